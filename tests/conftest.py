@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import os
 import shutil
 from collections.abc import Callable, Generator, Iterator
@@ -28,6 +29,8 @@ SERVERLESS = ("tests/unit", "tests/sdk", "tests/docs")
 
 _servers = pytest.StashKey[ServersOfRun]()
 _served = pytest.StashKey[list[Served]]()
+
+gc.set_threshold(50_000)  # new objects between two collections; Python's own is 700
 
 hypothesis.settings.register_profile("default", max_examples=50, deadline=None)
 # the same examples every time, so that a red run is about the change
@@ -91,6 +94,11 @@ def pytest_configure(config: pytest.Config) -> None:
 def pytest_unconfigure(config: pytest.Config) -> None:
     if servers := config.stash.get(_servers, None):
         servers.end()
+
+
+def pytest_collection_finish() -> None:
+    """What is collected stays for the whole run: the garbage collector need not walk it again and again."""
+    gc.freeze()
 
 
 def left_out_lines(config: pytest.Config) -> list[str]:

@@ -3,19 +3,18 @@
 from __future__ import annotations
 
 import json
-import shutil
+import os
 import threading
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from typing import Any
 
-import pytest
-
+from tests.support import chromium
 from tests.support.ports import free_port
 from tests.support.processes import Process
+from tests.support.unavailable import had
 from tests.support.waiting import wait_until
 
-BROWSERS = ("chromium", "chromium-browser", "google-chrome")
 START_SECONDS = 90.0
 
 
@@ -82,14 +81,11 @@ def _handler(text: str, told: list[tuple[str, Any]]) -> type[BaseHTTPRequestHand
 
 def browse(page: Page, folder: Path) -> Process:
     """A browser that shows the page; it asks nobody but this machine. Kill its group."""
-    program = next(filter(None, map(shutil.which, BROWSERS)), None)
-    if program is None:
-        pytest.skip(f"no browser on this machine: none of {', '.join(BROWSERS)}")
     return Process(
         [
-            program,
-            "--headless=new",
-            "--no-sandbox",
+            had(chromium.program),
+            "--headless",
+            *([] if os.geteuid() else ["--no-sandbox"]),  # root has none
             "--disable-gpu",
             "--disable-dev-shm-usage",
             "--disable-background-networking",

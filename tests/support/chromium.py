@@ -2,29 +2,32 @@
 
 from __future__ import annotations
 
-import shutil
 from collections.abc import Iterator
 from contextlib import contextmanager
 
 from playwright.sync_api import Browser, sync_playwright
 
-from tests.support.browsing import BROWSERS
-from tests.support.unavailable import Unavailable
+from tests.support.debian import install, on_path
 
+SHELL = "chromium-headless-shell"
+"""Chromium without its own windows and toolbars, which it otherwise draws for every context."""
+BROWSERS = (SHELL, "chromium", "chromium-browser", "google-chrome")
 STEP_MILLISECONDS = 60_000
+
+
+def program() -> str:
+    """Where the browser lies, installed now if the machine has none; raises Unavailable."""
+    if not any(map(on_path, BROWSERS)):
+        install(SHELL, "fonts-liberation")
+    return next(filter(None, map(on_path, BROWSERS)))
 
 
 @contextmanager
 def chromium() -> Iterator[Browser]:
-    """The browser, ended with the block; raises Unavailable where there is none."""
-    found = next((path for path in map(shutil.which, BROWSERS) if path), None)
-    if found is None:
-        raise Unavailable(f"none of {', '.join(BROWSERS)} is on this machine")
+    """The browser, ended with the block; raises Unavailable where none can be had."""
+    found = program()
     with sync_playwright() as player:
-        # without its sandbox, which root has not; nothing but loopback is opened
-        browser = player.chromium.launch(
-            executable_path=found, args=["--no-sandbox"], timeout=STEP_MILLISECONDS
-        )
+        browser = player.chromium.launch(executable_path=found, timeout=STEP_MILLISECONDS)
         try:
             yield browser
         finally:

@@ -1,4 +1,4 @@
-"""Programs from Debian's packages: unpacked into a cache and never installed, so no root is needed.
+"""Programs from Debian's packages: unpacked into a cache wherever they run so, which needs no root.
 
 They run with the C library that came with them, through its loader, so the machine's own does not matter.
 A suite moves on, so a fetch on another day can bring a later release.
@@ -10,7 +10,8 @@ import fcntl
 import os
 import re
 import shutil
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
 from urllib.parse import urlsplit
@@ -44,6 +45,32 @@ def cache() -> Path:
     return Path(
         os.environ.get("RESTANTE_TEST_CACHE") or Path.home() / ".cache" / "restante-tests"
     ).absolute()
+
+
+@contextmanager
+def alone(purpose: str) -> Iterator[None]:
+    """One process of this user at a time: of two that want the same, the second finds it done."""
+    cache().mkdir(parents=True, exist_ok=True)
+    with (cache() / f"{purpose}.lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        yield
+
+
+def on_path(name: str) -> str | None:
+    """Where the machine's own program lies; servers are often in a folder that is not on a user's PATH."""
+    return shutil.which(name, path=os.environ.get("PATH", "") + ":/usr/sbin:/usr/local/sbin")
+
+
+def install(*packages: str) -> None:
+    """Install what cannot run from a folder; raises Unavailable unless this is root with apt."""
+    names = " ".join(packages)
+    if os.geteuid() or not shutil.which("apt-get"):
+        raise Unavailable(f"not installed (on Debian, as root: apt-get install {names})")
+    quiet = {**os.environ, "DEBIAN_FRONTEND": "noninteractive"}
+    apt = ["apt-get", "-q", "-y", "--no-install-recommends"]
+    with alone("installing"):
+        run([*apt, "update"], failing="reading the package lists", env=quiet)
+        run([*apt, "install", *packages], failing=f"installing {names}", env=quiet)
 
 
 def mirror() -> str:
@@ -95,9 +122,7 @@ def unpacked(name: str, package: str, *, suite: str) -> Path:
     kept = cache() / name
     if kept.is_dir():
         return kept
-    cache().mkdir(parents=True, exist_ok=True)
-    with (cache() / "lock").open("w") as lock:
-        fcntl.flock(lock, fcntl.LOCK_EX)  # of two runs at once, the second finds it done
+    with alone("unpacking"):
         if kept.is_dir():
             return kept
         for tool in ("apt-get", "dpkg"):
@@ -126,8 +151,7 @@ def command(root: Path, program: str) -> list[str]:
 
 def program(name: str, package: str) -> list[str]:
     """The start of a program's command line: the machine's own, or that of Debian's package."""
-    path = os.environ.get("PATH", "") + ":/usr/sbin:/usr/local/sbin"
-    own = shutil.which(name, path=path)
+    own = on_path(name)
     return [own] if own else command(unpacked(package, package, suite="stable"), name)
 
 

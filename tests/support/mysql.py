@@ -5,7 +5,6 @@ Debian stable has MariaDB only, and MariaDB takes SQL that MySQL refuses.
 
 from __future__ import annotations
 
-import fcntl
 import os
 import shutil
 from pathlib import Path
@@ -46,8 +45,7 @@ def server_command() -> list[str]:
 def initialise(data: Path) -> None:
     """Fill a new data folder (root without a password) from a copy in the cache: making one takes 5 s."""
     template = cache() / "mysql-data"
-    with (cache() / "lock").open("w") as lock:
-        fcntl.flock(lock, fcntl.LOCK_EX)
+    with debian.alone("mysql-data"):
         stale = template.exists() and template.stat().st_mtime < root().stat().st_mtime
         if stale or not template.exists():
             fresh = cache() / "mysql-data.new"
