@@ -6,13 +6,12 @@ peers' folder comes last in the path.
 
 from __future__ import annotations
 
-import fcntl
 import shutil
 import sys
 import sysconfig
 from pathlib import Path
 
-from tests.support.debian import cache
+from tests.support.debian import alone, cache
 from tests.support.unavailable import run
 
 REQUIREMENTS = Path(__file__).with_name("requirements.txt")
@@ -24,9 +23,7 @@ def ensure() -> Path:
     Raises Unavailable with pip's words.
     """
     folder = cache() / "peers"
-    folder.parent.mkdir(parents=True, exist_ok=True)
-    with (cache() / "lock").open("w") as lock:
-        fcntl.flock(lock, fcntl.LOCK_EX)  # of two runs at once, the second finds it done
+    with alone("peers"):
         _make(folder)
     libraries = sysconfig.get_path("purelib", "venv", {"base": str(folder)})
     if libraries not in sys.path:
