@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 from time import perf_counter
 
-from flask import Flask, Response, request
+from flask import Flask, Response, request, request_started
 
 from blueprints.request_facts import facts, route_of
 
@@ -15,11 +15,12 @@ _CAME = "restante.came"
 
 def install(app: Flask) -> None:
     """Write them. Streams and held calls have theirs when they are first answered."""
-    app.before_request(_begin)
+    # by the signal: a preflight or a refusal is answered before the hooks that follow its own
+    request_started.connect(_begin, app)
     app.after_request(_end)
 
 
-def _begin() -> None:
+def _begin(_app: Flask) -> None:
     request.environ[_CAME] = perf_counter()
 
 
