@@ -12,6 +12,7 @@ from flask.testing import FlaskClient
 
 from app import create_app
 from blueprints.manual.answers import ANSWERS
+from blueprints.manual.search import MOST_WORDS, search
 from blueprints.manual.shelf import BESIDE, FOLDER, READERS, WITHIN, names
 from config import Settings
 from tests.support.serving import SECRET_KEY
@@ -135,6 +136,12 @@ def test_a_search_finds_the_section_that_says_it(client: FlaskClient) -> None:
 def test_every_word_has_to_be_there(client: FlaskClient) -> None:
     assert "Nothing found" in client.get("/docs/search?q=idempotency+xyzzy").text
     assert "Search the docs" in client.get("/docs/search").text
+
+
+def test_a_word_counts_once_and_only_so_many_do() -> None:
+    assert search("t " * 50) == search("T") != []
+    most = " ".join("abcdefistw"[:MOST_WORDS])
+    assert search(f"{most} xyzzy") == search(most) != []
 
 
 def test_what_is_asked_for_is_shown_as_text(client: FlaskClient) -> None:
