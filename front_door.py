@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import base64
 import json
+import re
 import time
 import urllib.error
 import urllib.request
@@ -29,6 +30,7 @@ PUBLIC = "/problems"
 ODD = ("/problems//not-found", "/x/../problems", "/x/%2e%2e/problems")
 """Addresses of nothing, until somebody tidies them up."""
 LARGE_BODY = 7 * 1024 * 1024
+_ORIGIN = re.compile(r"https?://[^/?#@]+")
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,6 +60,10 @@ def look_from_outside(
     `patient`: until a heartbeat has come.
     """
     url = url.rstrip("/")
+    if not _ORIGIN.fullmatch(url):  # not repeated: it may hold a password
+        sentence = "--url is a scheme, a host and perhaps a port: write https://inbox.example."
+        yield Finding(Level.REFUSED, "url", sentence)
+        return
     proxied = environ.get("RESTANTE_TRUSTED_PROXIES", "0") != "0"
     try:
         yield from _basics(url)
@@ -65,7 +71,7 @@ def look_from_outside(
         if proxied or not is_loopback(urlsplit(url).hostname or ""):
             yield from _inside(url)
         yield from _stream(url, environ, patient=patient)
-    except (OSError, HTTPException) as error:
+    except (OSError, HTTPException, ValueError) as error:
         yield Finding(Level.REFUSED, "url", f"{url} does not answer as Restante does: {error}")
 
 

@@ -54,6 +54,8 @@ def parse_address(text: str) -> Address:
     if parts is None:
         raise ArgumentError("no database URL")
     before, hosts, after = parts.groups()
+    if hosts and "@" in hosts + after.partition("?")[0]:  # it would be shown as host or name
+        raise ArgumentError("an @ in a password is written %40")
     try:
         urls = [make_url(f"{before}{host}{after}") for host in hosts.split(",")]
     except ValueError as error:  # a port that is no number
@@ -69,7 +71,9 @@ def check_database_url(text: str) -> str:
     try:
         address = parse_address(text)
     except ArgumentError:
-        raise ValueError("is no database URL; write mysql://user:password@host/name") from None
+        raise ValueError(
+            "is no database URL; write mysql://user:password@host/name (an @ in the password as %40)"
+        ) from None
     url = address.url
     if url.get_backend_name() not in BACKENDS:
         raise ValueError(

@@ -41,6 +41,8 @@ def test_several_hosts_are_read_with_their_ports() -> None:
         "mysql://u@db1:a,db2/mail",
         "mysql://u@db1:one/mail",
         "no url",
+        "mysql://u:sec@ret@db/mail",
+        "mysql://u:sec@r/et@db/mail",
     ],
 )
 def test_what_is_no_list_of_hosts_is_refused(text: str) -> None:

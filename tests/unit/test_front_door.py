@@ -196,3 +196,12 @@ def test_nobody_there() -> None:
         pass
     (finding,) = look_from_outside(url, {})
     assert (finding.level, finding.subject) == (Level.REFUSED, "url")
+
+
+@pytest.mark.parametrize(
+    "url", ["mail.example", "http://[", "http://u:sesame@127.0.0.1:1", "file:///"]
+)
+def test_what_is_no_address_is_said_without_its_password(url: str) -> None:
+    (finding,) = look_from_outside(url, {})
+    assert (finding.level, finding.subject) == (Level.REFUSED, "url")
+    assert "sesame" not in finding.sentence
