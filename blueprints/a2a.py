@@ -45,6 +45,10 @@ A2A_JSON = "application/a2a+json"
 MOST_DAYS = 30
 
 
+class NoReceiver(Unauthenticated):
+    """No valid X-A2A-Notification-Token came: POST /api/v1/a2a/receivers gives one."""
+
+
 class ReceiverBody(Body):
     """Whose inbox, in which project, for how long."""
 
@@ -140,8 +144,11 @@ def notify() -> Response:
     token = asked.environ.get("HTTP_X_A2A_NOTIFICATION_TOKEN", "")
     receiver = Receivers(here.settings.secret_keys).read(token, now=here.authority.now())
     if receiver is None:
-        raise Unauthenticated(TOKEN_FIELD, presented=bool(token))
-    _, lender = bearer(asked, receiver.lender)
+        raise NoReceiver(TOKEN_FIELD, presented=bool(token))
+    try:
+        _, lender = bearer(asked, receiver.lender)
+    except Unauthenticated as ended:
+        raise NoReceiver(ended.reason, presented=True, bearer=ended.bearer) from None
     if lender.must_sign:
         raise SignatureMissing
     lender.require(Verb.PUBLISH, receiver.project)

@@ -44,12 +44,12 @@ class CloudEvent(BaseModel):
     id: Attribute
     source: Attribute
     type: Annotated[str, Field(min_length=1, max_length=128)]
-    time: Attribute | None = None
+    time: Annotated[Attribute, Field(json_schema_extra={"format": "date-time"})] | None = None
     subject: Attribute | None = None
     datacontenttype: Attribute | None = None
     dataschema: Attribute | None = None
     data: Any = None
-    data_base64: Attribute | None = None
+    data_base64: Annotated[Attribute, Field(json_schema_extra={"format": "byte"})] | None = None
 
 
 class CloudEvents(RootModel[list[CloudEvent]]):

@@ -10,7 +10,9 @@ from __future__ import annotations
 
 import hashlib
 import re
+from base64 import b64decode
 from collections.abc import Mapping
+from datetime import datetime
 from typing import Any
 
 import orjson
@@ -60,6 +62,9 @@ _WRAPPED_AS = {
     "expirytime": "expires_at",
     "traceparent": "traceparent",
 }
+_ROUTED_BY = ("type", "correlationid", "causationid", "partitionkey")
+_TEXTS = ("time", "subject", "datacontenttype", "dataschema", "data_base64")
+_TIMESTAMP = re.compile(r"\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d(\.\d+)?(Z|[+-]\d\d:[0-5]\d)")
 _NAME = re.compile(r"[a-z0-9]{1,64}")
 _INTEGERS = range(-(2**31), 2**31)
 
@@ -90,11 +95,25 @@ def _attribute(name: str, value: Any) -> str | None:
         return "must be named in lower-case letters and digits, at most 64"
     if name.startswith(OURS) and name not in PUBLISHED_AS:
         return "is not known here: remove it"
+    if name in _TEXTS:
+        return _required(value) or _text(name, value)
     if isinstance(value, bool) or (isinstance(value, str) and value):
         return None
     if isinstance(value, int) and value in _INTEGERS:
         return None
     return "must be a string that is not empty, an integer of 32 bits, or true or false"
+
+
+def _text(name: str, value: str) -> str | None:
+    """What the libraries of its readers would stumble over."""
+    try:
+        if name == "time":
+            datetime.fromisoformat(value.upper() if _TIMESTAMP.fullmatch(value.upper()) else "")
+        elif name == "data_base64":
+            b64decode(value, validate=True)
+    except ValueError:
+        return "must be an instant (RFC 3339)" if name == "time" else "must be Base64 (RFC 4648)"
+    return None
 
 
 def publication(event: Mapping[str, Any]) -> dict[str, Any]:
@@ -118,7 +137,9 @@ def payload(event: Mapping[str, Any], data: bytes | None) -> bytes:
         for name, value in event.items()
         if value is not None and name != "data" and not name.startswith(OURS)
     }
-    text = orjson.dumps(own)
+    text = orjson.dumps(
+        own, option=orjson.OPT_SORT_KEYS
+    )  # sent again in another order it is the same
     return text if data is None else text[:-1] + b',"data":' + data + b"}"
 
 
@@ -143,7 +164,7 @@ def leaving(
         known[name] = None if event.get(member) is None else str(event[member])
     producer = event["producer"]
     known["restantesender"], known["restantesigned"] = producer["id"], producer["signed"]
-    if text is not None and came_as_one(content):
+    if text is not None and _came_as_one(event, content):
         return _dumped(known)[:-1] + b"," + text[text.index(b"{") + 1 :]
     wrapped = {
         "specversion": SPECVERSION,
@@ -159,12 +180,13 @@ def leaving(
     return about[:-1] + b',"data":' + text + b"}"
 
 
-def came_as_one(content: Any) -> bool:
-    """Whether a payload is a CloudEvent that claims nothing of ours."""
+def _came_as_one(event: Mapping[str, Any], content: Any) -> bool:
+    """Whether a payload is a CloudEvent that claims nothing of ours, and nothing else than its event."""
     return (
         isinstance(content, dict)
         and content.get("specversion") == SPECVERSION
         and not any(name.startswith(OURS) for name in content)
+        and all(content.get(name) == event[PUBLISHED_AS[name]] for name in _ROUTED_BY)
         and not faults(content)
     )
 

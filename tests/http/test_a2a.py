@@ -128,6 +128,7 @@ def test_every_token_that_does_not_hold_is_refused_alike(
         assert answer.status_code == 401, wrong
         told.append({k: v for k, v in answer.json.items() if k != "request_id"})
     assert all(one == told[0] for one in told)
+    assert "/a2a/receivers" in told[0]["detail"]
     assert notify(alice, "").json["type"] == "/problems/unauthenticated"
     receivers = Receivers(world.house.settings.secret_keys)
     now = world.house.authority.now()

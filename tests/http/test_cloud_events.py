@@ -102,6 +102,10 @@ def test_source_and_id_publish_once(alice: Caller, bob: Caller) -> None:
     first = send(alice, "A/events", event()).json["events"][0]
     again = send(alice, "A/events", event()).json["events"][0]
     assert (again["event_id"], again["existing"]) == (first["event_id"], True)
+    turned = dict(reversed(loads(to_structured(event(), FORMAT).body).items()))
+    data = dumps(turned).replace(b'"build":', b'"build": ')
+    resent = alice.post("A/events", data=data, headers={"Content-Type": ONE})
+    assert resent.json["events"][0]["event_id"] == first["event_id"]
     other = send(alice, "A/events", event({"build": 513}))
     assert other.json["type"] == "/problems/idempotency-key-reused"
     assert (
@@ -170,6 +174,14 @@ def test_a_payload_says_nothing_that_the_server_says(alice: Caller) -> None:
     }
 
 
+@pytest.mark.parametrize("name", ["type", "correlationid", "causationid", "partitionkey"])
+def test_a_payload_that_contradicts_its_event_is_only_its_data(alice: Caller, name: str) -> None:
+    posing = {"specversion": "1.0", "id": "1", "source": "s", "type": "note", name: "approved"}
+    alice.publish(alice, type="note", payload=posing)
+    (told,) = batch(alice.get("A/inbox", headers={"Accept": BATCH}))
+    assert (told.get_type(), told.get_data()) == ("note", posing)
+
+
 FAULTS: list[tuple[dict[str, Any], str]] = [
     ({"specversion": "0.3"}, "/specversion"),
     ({"id": ""}, "/id"),
@@ -185,6 +197,11 @@ FAULTS: list[tuple[dict[str, Any], str]] = [
     ({"restantepriority": "7"}, "/restantepriority"),
     ({"restanterecipients": "agt_1"}, "/restanterecipients"),
     ({"partitionkey": "k" * 201}, "/partitionkey"),
+    ({"time": "x"}, "/time"),
+    ({"time": "2031-02-30T09:30:00Z"}, "/time"),
+    ({"time": "2031-02-01"}, "/time"),
+    ({"subject": 7}, "/subject"),
+    ({"data": None, "data_base64": "A"}, "/data_base64"),
     ({"expirytime": "soon"}, "/expirytime"),
 ]
 
