@@ -38,6 +38,9 @@ _COPIES = {
     "inbox (recipient_id, tenant_id, epoch, head, changed_at)": (
         f"{_ID}, tenant_id, epoch, :most, changed_at FROM crowd JOIN inbox ON recipient_id = :r"
     ),
+    "presence (recipient_id, tenant_id, last_seen_at)": (
+        f"{_ID}, tenant_id, created_at - INTERVAL n SECOND FROM crowd JOIN principal ON principal_id = :r"
+    ),
     (
         "agent_inbox (recipient_id, sequence_number, event_id, project_id, gate, `rank`,"
         " payload_bytes, max_attempts, available_at)"

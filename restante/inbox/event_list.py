@@ -116,7 +116,9 @@ def _heads(
     asked = select(inbox.c.recipient_id, inbox.c.head).where(
         inbox.c.tenant_id == tenant_id, inbox.c.head > 0
     )
-    if recipient_id is not None:
+    if recipient_id is None:
+        asked = asked.with_hint(inbox, "FORCE INDEX (ix_inbox_tenant_id_changed_at)", "mysql")
+    else:
         asked = asked.where(inbox.c.recipient_id == recipient_id)
     rows = (
         session.connection()

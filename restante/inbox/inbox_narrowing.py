@@ -67,39 +67,40 @@ class Narrowing:
         if self.which is Which.FULL:
             found = self._may_be_full()
             agents = found.join(principal, principal.c.principal_id == found.c.recipient_id)
-            return self._of(agents.outerjoin(inbox_standing, _ITS))
+            return self._of(agents)
         index = BY_STATUS if self.which in _IDLE else BY_NAME
-        return self._of(principal.outerjoin(inbox_standing, _ITS)).with_hint(
-            principal, index, "mysql"
-        )
+        return self._of(principal).with_hint(principal, index, "mysql")
 
     def along(self, column: ColumnElement[Any]) -> Select[Any]:
-        """Those in whose inbox something lay, by the index of that column of the standing.
+        """Those that have a row in the column's table (standing or presence), by that column's index.
 
         Where those that are looked for may be few, they are found first instead.
         """
         if self.begins or self.which is Which.FULL or self.which in _IDLE:
             return self.agents()
-        index = f"FORCE INDEX (ix_inbox_standing_tenant_id_{column.key}_recipient_id)"
+        table = column.table
+        index = f"FORCE INDEX (ix_{table.name}_tenant_id_{column.key}_recipient_id)"
         return (
-            self._of(inbox_standing.join(principal, _ITS))
-            .where(LAY.tenant_id == self.tenant_id)
-            .with_hint(inbox_standing, index, "mysql")
+            self._of(table.join(principal, _its(table)), table)
+            .where(table.c.tenant_id == self.tenant_id)
+            .with_hint(table, index, "mysql")
             .prefix_with("STRAIGHT_JOIN", dialect="mysql")
         )
 
     def limited(self) -> Select[Any]:
         """Those that have a limit of their own, if something lay in their inboxes."""
         return (
-            self._of(principal.join(inbox_standing, _ITS))
+            self._of(principal.join(inbox_standing, _its(inbox_standing)), inbox_standing)
             .where(principal.c.max_pending.is_not(None))
             .with_hint(principal, "FORCE INDEX (ix_principal_tenant_id_max_pending)", "mysql")
             .prefix_with("STRAIGHT_JOIN", dialect="mysql")
         )
 
-    def _of(self, source: FromClause) -> Select[Any]:
-        there = presence.c.recipient_id == principal.c.principal_id
-        query = select(*machines().selected_columns).select_from(source.outerjoin(presence, there))
+    def _of(self, source: FromClause, joined: FromClause | None = None) -> Select[Any]:
+        for table in (inbox_standing, presence):
+            if table is not joined:
+                source = source.outerjoin(table, _its(table))
+        query = select(*machines().selected_columns).select_from(source)
         query = query.where(
             principal.c.tenant_id == self.tenant_id,
             principal.c.kind == PrincipalKind.AGENT.value,
@@ -153,4 +154,5 @@ def _streams(now: datetime) -> ColumnElement[bool]:
     )
 
 
-_ITS = LAY.recipient_id == principal.c.principal_id
+def _its(table: FromClause) -> ColumnElement[bool]:
+    return table.c.recipient_id == principal.c.principal_id

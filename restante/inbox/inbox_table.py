@@ -2,7 +2,7 @@
 
 What lies in an inbox is ordered by the last sample, since no page counts events to find its rows: first
 those that have something to be ordered by, along an index of the sample, then the others by name. Read
-are those shown and those that a filter passes over; where they go by when they were seen, each agent.
+are those shown and those that a filter passes over.
 """
 
 from __future__ import annotations
@@ -97,10 +97,7 @@ def _first(
     falls: bool,
 ) -> Sequence[Any]:
     """Those that have something to be ordered by, after that place; what is alike goes by id."""
-    if column is _COLUMNS[By.SEEN]:
-        query, id_ = narrowing.agents(), principal.c.principal_id
-    else:
-        query, id_ = narrowing.along(column), LAY.recipient_id
+    query, id_ = narrowing.along(column), column.table.c.recipient_id
     query = query.add_columns(column.label("place")).where(_something(column))
     if place is not None:
         said, last = place[0], bytes.fromhex(place[1])
@@ -126,9 +123,7 @@ def _others(
     name = principal.c.name
     query = narrowing.agents().add_columns(null().label("place"))
     if column is not None:
-        query = query.where(
-            or_(column.is_(None), column == 0) if _counts(column) else column.is_(None)
-        )
+        query = query.where(~_something(column))
     if place is not None:
         query = query.where(name < place[1] if falls else name > place[1])
     query = query.order_by(name.desc() if falls else name.asc()).limit(limit)
@@ -136,11 +131,9 @@ def _others(
 
 
 def _something(column: ColumnElement[Any]) -> ColumnElement[bool]:
-    return column > 0 if _counts(column) else column.is_not(None)
-
-
-def _counts(column: ColumnElement[Any]) -> bool:
-    return column.type.python_type is int
+    """Whether an agent stands in the column's order; never NULL, so its opposite finds all others."""
+    said = column > 0 if column.type.python_type is int else column.is_not(None)
+    return and_(column.table.c.tenant_id.is_not(None), said)
 
 
 def _all_have(which: Which | None, by: By) -> bool:

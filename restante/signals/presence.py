@@ -7,12 +7,12 @@ import time
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from sqlalchemy import case, func
+from sqlalchemy import case, func, select
 from sqlalchemy.dialects import mysql, sqlite
 from sqlalchemy.orm import Session
 
 from restante.storage.clock import database_now
-from restante.storage.tables.inboxes import presence
+from restante.storage.tables.inboxes import inbox, presence
 
 PAUSE_SECONDS = 10.0
 """An agent's row is written at most this often by one process."""
@@ -52,9 +52,14 @@ def write_presence(session: Session, seen: Mapping[bytes, int | None]) -> None:
     if not seen:
         return
     now = database_now(session)
+    whose = select(inbox.c.recipient_id, inbox.c.tenant_id).where(
+        inbox.c.recipient_id.in_(list(seen))
+    )
+    tenants = {row.recipient_id: row.tenant_id for row in session.connection().execute(whose)}
     rows = [
         {
             "recipient_id": recipient_id,
+            "tenant_id": tenants.get(recipient_id),
             "last_seen_at": now,
             "read_cursor": cursor or 0,
             "read_at": None if cursor is None else now,
@@ -80,6 +85,7 @@ def _upsert(dialect: str, rows: list[dict[str, Any]]) -> Any:
 
 def _merged(new: Any, kept: Any, greatest: Any) -> dict[str, Any]:
     return {
+        "tenant_id": new.tenant_id,
         "last_seen_at": greatest(kept.last_seen_at, new.last_seen_at),
         "read_at": case(
             (new.read_at.is_not(None) & (new.read_cursor >= kept.read_cursor), new.read_at),

@@ -18,13 +18,14 @@ from restante.audit.entries import IN_PROCESS
 from restante.identity.administrators import Administrator
 from restante.identity.roles import Role
 from restante.inbox.attention import attention
+from restante.inbox.event_list import Wanted, list_tenant_events
 from restante.inbox.filling import list_filling
 from restante.inbox.inbox_narrowing import Which
 from restante.inbox.inbox_table import By, list_inboxes
 from restante.storage.clock import database_now
 from restante.storage.ids import new_id, new_ids
 from restante.storage.tables.identity import principal
-from restante.storage.tables.inboxes import inbox
+from restante.storage.tables.inboxes import inbox, presence
 from restante.storage.tables.operation import inbox_standing
 from tests.architecture.plans import cost_of
 from tests.support.databases import TestDatabase
@@ -36,7 +37,7 @@ LINES = 30 * (PAGE + 1)
 """What the rows of a page touch, each with what lies in its inbox."""
 LIMITED = 20
 """Agents that have a limit of their own."""
-TABLES = (principal, inbox, inbox_standing)
+TABLES = (principal, inbox, inbox_standing, presence)
 ANALYSE = text(f"ANALYZE TABLE {', '.join(table.name for table in TABLES)}")
 
 
@@ -59,8 +60,24 @@ def who(database: TestDatabase) -> Administrator:
         for number, id_ in ids
     ]
     inboxes = [
-        {"recipient_id": id_, "tenant_id": tenant_id, "epoch": id_, "unsettled_bound": 1}
-        for _, id_ in ids
+        {
+            "recipient_id": id_,
+            "tenant_id": tenant_id,
+            "epoch": id_,
+            "head": 1,
+            "unsettled_bound": 1,
+            "changed_at": now - timedelta(seconds=number),
+        }
+        for number, id_ in ids
+    ]
+    seen = [
+        {
+            "recipient_id": id_,
+            "tenant_id": tenant_id,
+            "last_seen_at": now - timedelta(days=1 + number % 11),
+        }
+        for number, id_ in ids
+        if number % 4
     ]
     lying = [
         {
@@ -77,7 +94,7 @@ def who(database: TestDatabase) -> Administrator:
         if number % 3
     ]
     with database.engine.begin() as connection:
-        for table, rows in zip(TABLES, (agents, inboxes, lying), strict=True):
+        for table, rows in zip(TABLES, (agents, inboxes, lying, seen), strict=True):
             connection.execute(insert(table), rows)
     return Administrator(tenant_id, IN_PROCESS, role=Role.OPERATOR)
 
@@ -85,6 +102,7 @@ def who(database: TestDatabase) -> Administrator:
 def test_pages_of_inboxes_touch_what_they_show(database: TestDatabase, who: Administrator) -> None:
     cases: list[tuple[str, Callable[[Session], Any], int]] = [
         ("attention", lambda s: attention(s, who), 2 * LINES),
+        ("events", lambda s: list_tenant_events(s, who, Wanted(), limit=PAGE), LINES),
         ("filling", lambda s: list_filling(s, who), 5 * LIMITED + 5 * PAGE),
         (
             "full",
@@ -96,7 +114,7 @@ def test_pages_of_inboxes_touch_what_they_show(database: TestDatabase, who: Admi
         for by in By:
             page = partial(list_inboxes, administrator=who, limit=PAGE, which=few, by=by)
             cases.append((f"{few} {by}", page, LINES))
-    for by in set(By) - {By.SEEN}:
+    for by in By:
         for backwards in (False, True):
             for which in (None, Which.ACTIVE, Which.AWAY, Which.AWAY_WITH_MAIL):
                 page = partial(

@@ -20,6 +20,7 @@ inbox = Table(
     Column("changed_at", Instant, nullable=True),
     CheckConstraint("oldest_cursor <= head", name="floor"),
     Index(None, "tenant_id"),
+    Index(None, "tenant_id", "changed_at"),
     **TABLE_OPTIONS,
 )
 
@@ -55,5 +56,9 @@ presence = Table(
     Column("read_cursor", Number, nullable=False, server_default="0"),
     Column("read_at", Instant, nullable=True),
     Column("streams", Integer, nullable=False, server_default="0"),
+    Column(
+        "tenant_id", Id, nullable=True
+    ),  # null where only an earlier release has written the row
+    Index(None, "tenant_id", "last_seen_at", "recipient_id"),
     **TABLE_OPTIONS,
 )
