@@ -172,13 +172,6 @@ def test_a_result_that_the_server_refuses_does_not_undo_the_work(error: Exceptio
     assert end is End.KNOWN
 
 
-def test_a_release_refused_for_its_wording_still_goes_back() -> None:
-    verb = Release(error=Failure("c", "m"))
-    end, effects, _ = walk(None, verb, [refusal(ValidationFailed, 422)])
-    assert effects[-2:] == [Settle(verb), Settle(Release())]
-    assert end is End.FAILED
-
-
 # what a handler's return means after it was told to stop
 
 

@@ -1,6 +1,7 @@
 /** From what a handler did to the verb that says so to the server. */
-import { RestanteError } from "./errors.js";
+import { OAuthError, RestanteError } from "./errors.js";
 import { Stopped } from "./delivery.js";
+import { scopeOf } from "./settle_calls.js";
 
 const RESULT_LIMIT_BYTES = 8 * 1024;
 const CODE_LIMIT = 100;
@@ -86,12 +87,22 @@ export function verbOfStop(delivery) {
   return ["cancel_requested", "shutdown"].includes(delivery.stopReason) ? new Release() : null;
 }
 
-/** A turn that was refused for what it says: nothing of it was done, and the attempt failed. */
-export function refusedTurn(error) {
-  return new Release({
-    error: failed(error.slug.replaceAll("-", "_"), `the turn was refused: ${error.message}`, "none"),
-  });
+/** A verb that was refused for what it says: nothing of it was done, and the attempt failed. */
+export function refused(verb, error) {
+  const needs = error instanceof OAuthError ? ` It needs ${scopeOf(verb, [])}.` : ""; // its text names no scope
+  const message = `the ${nameOf(verb)} was refused: ${reasonOf(error)}${needs}`;
+  const code = (error.slug ?? error.error).replaceAll("-", "_");
+  return new Release({ error: failed(code, message, verb instanceof Turn ? "none" : "failed") });
 }
+
+/** A refusal with the members that it names. */
+export const reasonOf = (error) =>
+  [error.message, ...(error.errors ?? []).map(({ pointer, detail }) => `${pointer} ${detail}`)].join("; ");
+
+const VERBS = { ack: Ack, release: Release, reject: Reject, turn: Turn };
+
+/** The API's name of a verb; undefined: it is none. */
+export const nameOf = (verb) => Object.keys(VERBS).find((name) => verb instanceof VERBS[name]);
 
 /** A failure within the lengths that every server takes; the end of a message says most. */
 export function failed(code, message, outcome = "failed") {
@@ -104,13 +115,6 @@ export function failed(code, message, outcome = "failed") {
 
 /** A text without lone surrogates, which no server takes. */
 const wellFormed = (text) => String(text).replaceAll(/\p{Surrogate}/gu, "\uFFFD");
-
-/** The same end without its words; null: it had none. */
-export function bareOf(verb) {
-  if (verb instanceof Ack && verb.result !== null) return new Ack();
-  const worded = verb instanceof Release && (verb.error !== null || verb.delay_seconds !== null);
-  return worded ? new Release() : null;
-}
 
 /** The turn with one end of the lease, and its memory as writes. */
 function turnOf(delivery, turn) {

@@ -59,7 +59,7 @@ export function turn(core, parts, { projects = [], idempotencyKey } = {}) {
 }
 
 /** One token has to have the scopes of all parts; one that only settles is had unasked. */
-function scopeOf({ memory = [], publish = [] }, projects) {
+export function scopeOf({ memory = [], publish = [] }, projects) {
   if (!memory.length && !publish.length) return null;
   const asked = new Set(projects.map((project) => `agent:${project}:claim`));
   for (const { project } of memory) asked.add(`agent:${project}:memory`);

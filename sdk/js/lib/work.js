@@ -7,10 +7,11 @@
  */
 import { uniform } from "./clock.js";
 import * as errors from "./errors.js";
-import { Ack, Release, Turn, bareOf, refusedTurn, verbOfError, verbOfResult, verbOfStop } from "./outcome.js";
+import { Ack, Release, Turn, nameOf, reasonOf, refused, verbOfError, verbOfResult, verbOfStop } from "./outcome.js";
 import { platform } from "./platform.js";
 
 const PAUSE_CEILING_SECONDS = 5;
+const CLAIM_OVER = [errors.StaleClaim, errors.NotFound, errors.TurnConflict];
 
 /**
  * How the delivery ended, a name of the summary: acked, known (acked without work: the record had it), released,
@@ -18,7 +19,7 @@ const PAUSE_CEILING_SECONDS = 5;
  * told to, nothing left to settle), unsettled (no settle got through; the lease will end).
  */
 export async function work(delivery, { client, state, handler, random, pause, log }) {
-  const settling = new Settling(delivery, { client, random, pause });
+  const settling = new Settling(delivery, { client, random, pause, log });
   const known = await state.find(delivery.event.event_id);
   if (known !== null) return (await settling.settle(new Ack(known.result))) ?? "known";
   const verb = await handled(delivery, handler, log);
@@ -41,31 +42,19 @@ async function handled(delivery, handler, log) {
 }
 
 class Settling {
-  constructor(delivery, { client, random, pause }) {
-    Object.assign(this, { delivery, client, random, pause });
+  constructor(delivery, { client, random, pause, log }) {
+    Object.assign(this, { delivery, client, random, pause, log });
   }
 
   /** Until it is done or refused, for as long as the lease is ours; null: done as it was said. */
   async settle(verb) {
     try {
-      return await (verb instanceof Turn ? this.#take(verb) : this.#tell(verb));
+      return await this.#tell(verb);
     } catch (error) {
-      if (error instanceof errors.StaleClaim || error instanceof errors.NotFound) return this.#stale();
-      const bare = errors.isRefused(error) ? bareOf(verb) : null;
-      if (bare !== null) return this.settle(bare); // without the words the event is still done, or still goes back
-      if (error instanceof errors.RestanteError) return "unsettled";
-      throw error;
-    }
-  }
-
-  /** As `settle`; a turn that is refused for what it says is a failed attempt. */
-  async #take(turn) {
-    try {
-      return await this.#tell(turn);
-    } catch (error) {
-      if (!(error instanceof errors.ApiError)) throw error;
-      if (error instanceof errors.TurnConflict && error.isStale) return this.#stale();
-      return (await this.settle(refusedTurn(error))) ?? "failed";
+      if (!(error instanceof errors.RestanteError)) throw error;
+      if (CLAIM_OVER.some((kind) => error instanceof kind)) return this.#stale();
+      this.#warn("settle-failed", error);
+      return "unsettled";
     }
   }
 
@@ -76,15 +65,35 @@ class Settling {
   async #tell(verb) {
     for (let failures = 0; ; failures += 1) {
       try {
-        await this.#call(verb);
-        return null;
+        return await this.#say(verb);
       } catch (error) {
-        const again = errors.isPassing(error) || errors.isAccess(error);
-        if (!again && !(error instanceof errors.IdempotencyInFlight)) throw error;
+        if (!isWaitedOut(error)) throw error;
+        if (!failures) this.#warn("settle-waits", error);
         await this.pause(this.delivery, this.#wait(error, failures));
         if (this.delivery.mustStop) return "unsettled";
       }
     }
+  }
+
+  /**
+   * One try. Refused for what it says, an ack goes without its result; all else is a failed attempt. A turn that
+   * lacks a scope may lack the claim's own. Then its failure is refused as well, and the next try is the turn's again.
+   */
+  async #say(verb) {
+    try {
+      await this.#call(verb);
+      return null;
+    } catch (error) {
+      if (!isItsFault(verb, error)) throw error;
+      const done = verb instanceof Ack;
+      await this.#call(done ? new Ack() : refused(verb, error));
+      this.#warn(done ? "drop-words" : "settle-refused", error);
+      return done ? null : "failed";
+    }
+  }
+
+  #warn(what, error) {
+    this.log.warn(`${what} event_id=${this.delivery.event.event_id} error=${reasonOf(error)}`);
   }
 
   #wait(error, failures) {
@@ -103,7 +112,7 @@ class Settling {
 
   #turn(turn) {
     const { event, generation } = this.delivery;
-    const name = turn.end instanceof Ack ? "ack" : turn.end instanceof Release ? "release" : "reject";
+    const name = nameOf(turn.end);
     const said = Object.entries(turn.end).filter(([, value]) => value !== null);
     const parts = { [name]: [{ event_id: event.event_id, claim_generation: generation, ...Object.fromEntries(said) }] };
     if (turn.memory.length) parts.memory = turn.memory;
@@ -119,6 +128,16 @@ class Settling {
     this.delivery.stop("lease_lost");
     return "stale";
   }
+}
+
+const isWaitedOut = (error) =>
+  errors.isPassing(error) || errors.isAccess(error) || error instanceof errors.IdempotencyInFlight;
+
+function isItsFault(verb, error) {
+  if (!(verb instanceof Turn)) return errors.isRefused(error) && Object.values(verb).some((said) => said !== null);
+  if (error instanceof errors.TurnConflict) return !error.isStale;
+  if (error instanceof errors.InsufficientScope || error instanceof errors.InvalidScope) return true;
+  return error instanceof errors.ApiError && !isWaitedOut(error);
 }
 
 function endOf(verb) {

@@ -7,10 +7,11 @@ from collections.abc import Mapping
 from typing import Any
 
 from restante_agent import jsontext
-from restante_agent.errors import ApiError, RestanteError
+from restante_agent.errors import ApiError, OAuthError, RestanteError
 from restante_agent.model.memory import MemoryWrite, Turn
 from restante_agent.model.settle import Ack, Failure, FailureOutcome, Reject, Release
 from restante_agent.runtime.delivery import Delivery, Stopped, StopReason
+from restante_agent.wire.turn_calls import scope_of
 
 log = logging.getLogger("restante_agent")
 
@@ -97,10 +98,15 @@ def settled_by(turn: Turn) -> Ack | Release | Reject:
     return Ack()
 
 
-def refused_turn(error: ApiError) -> Release:
-    """A turn that was refused for what it says: nothing of it was done, and the attempt failed."""
-    message = f"the turn was refused: {error}"
-    return Release(error=failed(error.slug.replace("-", "_"), message, FailureOutcome.NONE))
+def refused(verb: Verb, error: ApiError | OAuthError) -> Release:
+    """A verb that was refused for what it says: nothing of it was done, and the attempt failed."""
+    code = error.slug.replace("-", "_") if isinstance(error, ApiError) else error.error
+    message = f"the {type(verb).__name__.lower()} was refused: {error}"
+    if isinstance(verb, Turn) and isinstance(error, OAuthError):  # its text names no scope
+        writes = [write for write in verb.memory if isinstance(write, MemoryWrite)]
+        message += f" It needs {scope_of(writes, verb.publish, ())}."
+    outcome = FailureOutcome.NONE if isinstance(verb, Turn) else FailureOutcome.FAILED
+    return Release(error=failed(code, message, outcome))
 
 
 def verb_of_error(delivery: Delivery, error: BaseException) -> Verb | None:

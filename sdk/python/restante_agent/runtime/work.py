@@ -20,6 +20,8 @@ from restante_agent.errors import (
     REFUSED,
     ApiError,
     IdempotencyInFlight,
+    InsufficientScope,
+    InvalidScope,
     NotFound,
     RestanteError,
     StaleClaim,
@@ -28,7 +30,7 @@ from restante_agent.memory_errors import TurnConflict
 from restante_agent.model.memory import MemoryWrite, Turn, Turned
 from restante_agent.model.settle import Ack, Reject, Release, Settlement
 from restante_agent.runtime.delivery import Delivery, StopReason
-from restante_agent.runtime.outcome import Verb, refused_turn, settled_by
+from restante_agent.runtime.outcome import Verb, refused, settled_by
 from restante_agent.runtime.record import Finished
 from restante_agent.wire import settle_calls, turn_calls
 from restante_agent.wire.call import Call
@@ -37,6 +39,7 @@ from restante_agent.wire.core import Core
 log = logging.getLogger("restante_agent")
 
 PAUSE_CEILING_SECONDS = 5.0
+WAITED_OUT = (*PASSING, *ACCESS, IdempotencyInFlight)
 
 
 class End(StrEnum):
@@ -141,35 +144,13 @@ def work(delivery: Delivery, random: Random) -> Work:
 def _settle(delivery: Delivery, verb: Verb, random: Random) -> Generator[Effect, Any, End | None]:
     """Until it is done or refused, for as long as the lease is ours; None: done as it was said."""
     try:
-        if isinstance(verb, Turn):
-            return (yield from _take(delivery, verb, random))
         return (yield from _tell(delivery, verb, random))
-    except (StaleClaim, NotFound):
+    except (StaleClaim, NotFound, TurnConflict):
         delivery.stop(StopReason.LEASE_LOST)
         return End.STALE
-    except REFUSED as error:
-        bare = Ack() if isinstance(verb, Ack) else Release() if isinstance(verb, Release) else verb
-        if bare == verb:
-            return End.UNSETTLED
-        log.warning("drop-words event_id=%s error=%s", delivery.event.event_id, error)
-    except RestanteError:
+    except RestanteError as error:
+        log.warning("settle-failed event_id=%s error=%s", delivery.event.event_id, error)
         return End.UNSETTLED
-    # Refused for its wording; without it the event is still done, or still goes back.
-    return (yield from _settle(delivery, bare, random))
-
-
-def _take(delivery: Delivery, turn: Turn, random: Random) -> Generator[Effect, Any, End | None]:
-    """As `_settle`; a turn that is refused for what it says is a failed attempt."""
-    try:
-        return (yield from _tell(delivery, turn, random))
-    except TurnConflict as error:
-        if error.is_stale:
-            delivery.stop(StopReason.LEASE_LOST)
-            return End.STALE
-        release = refused_turn(error)
-    except ApiError as error:
-        release = refused_turn(error)
-    return (yield from _settle(delivery, release, random)) or End.FAILED
 
 
 def _tell(delivery: Delivery, verb: Verb, random: Random) -> Generator[Effect, Any, End | None]:
@@ -180,8 +161,10 @@ def _tell(delivery: Delivery, verb: Verb, random: Random) -> Generator[Effect, A
     failures = 0
     while True:
         try:
-            yield Settle(verb)
-        except (*PASSING, *ACCESS, IdempotencyInFlight) as error:
+            return (yield from _say(delivery, verb))
+        except WAITED_OUT as error:
+            if not failures:
+                log.warning("settle-waits event_id=%s error=%s", delivery.event.event_id, error)
             named = error.retry_after_seconds if isinstance(error, ApiError) else None
             ceiling = min(PAUSE_CEILING_SECONDS, 2.0**failures)
             wait = named * random.uniform(1.0, 1.25) if named else random.uniform(0.1, ceiling)
@@ -189,8 +172,33 @@ def _tell(delivery: Delivery, verb: Verb, random: Random) -> Generator[Effect, A
             yield Pause(wait)
             if delivery.must_stop:
                 return End.UNSETTLED
-        else:
-            return None
+
+
+def _say(delivery: Delivery, verb: Verb) -> Generator[Effect, Any, End | None]:
+    """One try. Refused for what it says, an ack goes without its result; all else is a failed attempt.
+
+    A turn that lacks a scope may lack the claim's own. Then its failure is refused as well, and the
+    next try is the turn's again.
+    """
+    try:
+        yield Settle(verb)
+    except (ApiError, InvalidScope) as error:
+        if not _is_its_fault(verb, error):
+            raise
+        done = isinstance(verb, Ack)
+        yield Settle(Ack() if done else refused(verb, error))
+        what = "drop-words" if done else "settle-refused"
+        log.warning("%s event_id=%s error=%s", what, delivery.event.event_id, error)
+        return None if done else End.FAILED
+    return None
+
+
+def _is_its_fault(verb: Verb, error: ApiError | InvalidScope) -> bool:
+    if not isinstance(verb, Turn):
+        return isinstance(error, REFUSED) and verb not in (Ack(), Release())
+    if isinstance(error, TurnConflict):
+        return not error.is_stale
+    return isinstance(error, InsufficientScope | InvalidScope) or not isinstance(error, WAITED_OUT)
 
 
 def _end_of(verb: Verb) -> End:

@@ -38,12 +38,12 @@ def turn(
         path=f"{core.agent_path}/inbox/turn",
         body=members,
         headers={"idempotency-key": idempotency_key or new_key()},
-        scope=_scope(memory, publish, projects),
+        scope=scope_of(memory, publish, projects),
     )
     return Call(request, reader(Turned, replayed=_replayed))
 
 
-def _scope(
+def scope_of(
     memory: Sequence[MemoryWrite], publish: Sequence[Publication], projects: Sequence[str]
 ) -> str | None:
     """One token has to have the scopes of all parts; one that only settles is had unasked."""

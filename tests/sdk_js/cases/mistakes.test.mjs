@@ -1,0 +1,54 @@
+/** What a handler gets wrong costs one attempt and is named: it neither hangs nor ends the runner. */
+import assert from "node:assert/strict";
+import { test } from "node:test";
+
+import { Agent, AttemptFailed, Release, Turn } from "restante-agent";
+
+import { AGENT, ok, problem, quiet, stage } from "./fake.mjs";
+
+/** One event, which `handler` has at its first claim: the summary, the last failure that was sent, the warnings. */
+async function once(handler, before = () => null, options = {}) {
+  const { client, inbox } = stage(options);
+  const log = quiet();
+  inbox.publish();
+  inbox.before = before;
+  const agent = new Agent(client, ({ generation }) => (generation > 1 ? null : handler()), { stream: false, log });
+  const summary = await agent.run({ untilEmpty: true, handleSignals: false });
+  const failure = inbox.requests.findLast(({ body }) => body?.error)?.body.error;
+  return { ...summary, failure, warned: log.said.join("\n") };
+}
+
+function assertNamed({ failed, failure, warned }, named) {
+  assert.equal(failed, 1, String(named));
+  assert.match(failure.message, named);
+  assert.match(warned, named);
+}
+
+const throwing = (thrown) => () => Promise.reject(thrown);
+const elsewhere = () => new Turn({ publish: [{ recipients: [AGENT], project: "other", payload: {} }] });
+const NO_TOKEN = { error: "invalid_scope", error_description: "Not granted." };
+
+test("a turn without a grant fails, unless the claim has none either", async () => {
+  const forbidden = problem(403, "insufficient-scope", { detail: "agent:other:publish" });
+  for (const before of [
+    ({ path }) => (path.endsWith("/turn") ? forbidden : null),
+    ({ path, body }) => (path === "/oauth/token" && body.includes("other") ? { status: 400, body: NO_TOKEN } : null),
+  ]) {
+    const ended = await once(elsewhere, before);
+    assertNamed(ended, /scope/);
+    assert.match(ended.failure.message, /agent:other:publish/);
+  }
+  const answers = [forbidden, forbidden, ok({})];
+  const back = await once(elsewhere, ({ path, body }) => (path.endsWith("/turn") || body?.error ? answers.shift() : null));
+  assert.deepEqual([back.claimed, back.acked, back.failed], [1, 1, 0]);
+});
+
+test("a release that the server refuses is one failed attempt that names the mistake", async () => {
+  const invalid = (pointer) => problem(422, "validation-error", { errors: [{ pointer, detail: "is wrong" }] });
+  const before = ({ body }) => {
+    if (body?.delay_seconds < 0) return invalid("/delay_seconds");
+    return body?.error?.outcome === "timeout" ? invalid("/error/outcome") : null;
+  };
+  assertNamed(await once(() => new Release({ delay_seconds: -1 }), before), /delay_seconds/);
+  assertNamed(await once(throwing(new AttemptFailed("c", "m", { outcome: "timeout" })), before), /error.outcome/);
+});
