@@ -13,10 +13,23 @@ from tests.sdk.real_server import PROJECT, Server
 from tests.sdk.test_turns import TURN
 from tests.sdk.test_work import refusal, walk
 
+
+class UnreadableError(Exception):
+    def __str__(self) -> str:
+        raise ValueError
+
+
+WRONG: Any = "timeout"
 ELSEWHERE = sdk.Publication(recipients=["agt_x"], project="other", payload={"type": "t"})
 MISTAKES: list[tuple[Any, str]] = [
     (sdk.Turn(publish=[ELSEWHERE]), "agent:other:publish"),
     (sdk.Release(-1), "delay_seconds"),
+    (sdk.Release(float("nan")), "delay_seconds"),
+    (sdk.Release(error=sdk.Failure("c", "m", WRONG)), "/error/outcome"),
+    (sdk.Release(error=WRONG), "AttributeError"),
+    (sdk.AttemptFailed("c", outcome=WRONG), "/error/outcome"),
+    (sdk.Turn(reject=WRONG), "a Reject"),
+    (UnreadableError(), "UnreadableError"),
 ]
 
 

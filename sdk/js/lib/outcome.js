@@ -6,6 +6,7 @@ import { scopeOf } from "./settle_calls.js";
 const RESULT_LIMIT_BYTES = 8 * 1024;
 const CODE_LIMIT = 100;
 const MESSAGE_LIMIT = 1_000;
+const UNREADABLE = "a value that cannot be read as a text";
 
 /** Done. `result`: a JSON object of at most 8 KiB, kept with the event. */
 export class Ack {
@@ -16,7 +17,8 @@ export class Ack {
 
 /** Given back; without `error` {code, message, outcome} the attempt is not counted. */
 export class Release {
-  constructor({ delay_seconds = null, error = null } = {}) {
+  constructor(options = {}) {
+    const { delay_seconds = null, error = null } = checked("Release", options, ["delay_seconds", "error"]);
     Object.assign(this, { delay_seconds, error });
   }
 }
@@ -34,7 +36,9 @@ export class Reject {
  * a list of {project, key, value, if_version?}.
  */
 export class Turn {
-  constructor({ ack = null, release = null, reject = null, publish = [], memory = [] } = {}) {
+  constructor(parts = {}) {
+    checked("Turn", parts, ["ack", "release", "reject", "publish", "memory"]);
+    const { ack = null, release = null, reject = null, publish = [], memory = [] } = parts;
     Object.assign(this, { ack, release, reject, publish, memory });
   }
 
@@ -46,40 +50,83 @@ export class Turn {
 
 /** Thrown by a handler to name the failure; any other error is named after its class. */
 export class AttemptFailed extends RestanteError {
-  constructor(code, message = "", { outcome = "failed", delay_seconds = null } = {}) {
+  constructor(code, message = "", options = {}) {
+    const { outcome, delay_seconds = null } = checked("AttemptFailed", options, ["outcome", "delay_seconds"]);
     super(message ? `${code}: ${message}` : code);
     this.failure = failed(code, message, outcome);
     this.delay_seconds = delay_seconds;
   }
 }
 
+const isObject = (value) => value !== null && typeof value === "object" && !Array.isArray(value);
+
+/** Of what kind each option is. Which values are allowed is the server's to say. */
+const KINDS = {
+  delay_seconds: ["a number", Number.isFinite],
+  error: ["an object", isObject],
+  outcome: ["a text", (value) => typeof value === "string"],
+  ack: ["an object", isObject],
+  release: ["a Release", (value) => value instanceof Release],
+  reject: ["a Reject", (value) => value instanceof Reject],
+  publish: ["a list", Array.isArray],
+  memory: ["an object or a list", (value) => typeof value === "object"],
+};
+
+/** `options`, or a TypeError for what would never reach the server, and so be passed over in silence. */
+function checked(verb, options, names) {
+  const takes = `${verb} takes { ${names.join(", ")} }`;
+  if (!isObject(options)) throw new TypeError(takes);
+  for (const [name, value] of Object.entries(options)) {
+    if (!names.includes(name)) throw new TypeError(`${takes}, not ${name}`);
+    const [kind, fits] = KINDS[name];
+    if (value !== null && value !== undefined && !fits(value)) throw new TypeError(`${name} of ${verb} must be ${kind}`);
+  }
+  return options;
+}
+
 /** What to settle after a handler returned; null: nothing, the lease is not ours any more. */
-export function verbOfResult(delivery, result) {
+export function verbOfResult(delivery, result, log) {
   const nothing = result === undefined || result === null;
   if (nothing && delivery.stopSeen) return verbOfStop(delivery);
-  if (result instanceof Turn) return turnOf(delivery, result);
-  if (result instanceof Ack) return new Ack(fitting(result.result));
+  if (result instanceof Turn) return turnOf(delivery, result, log);
+  if (result instanceof Ack) return new Ack(fitting(delivery, result.result, log));
   if (result instanceof Reject) {
-    return new Reject(wellFormed(result.reason ?? "").slice(0, MESSAGE_LIMIT) || "rejected by its handler");
+    return new Reject(cut(result.reason, 0, MESSAGE_LIMIT) || "rejected by its handler");
   }
   if (result instanceof Release) {
     const { delay_seconds, error } = result;
     return new Release({ delay_seconds, error: error && failed(error.code, error.message, error.outcome) });
   }
-  if (nothing || isObject(result)) return new Ack(fitting(result ?? null));
+  if (nothing || isObject(result)) return new Ack(fitting(delivery, result, log));
   const told = `the handler returned ${Array.isArray(result) ? "a list" : `a ${typeof result}`}`;
   return new Release({ error: failed("handler_result", `${told}: not nothing, an object or a verb`) });
 }
 
-/** What to settle after a handler threw. */
-export function verbOfError(delivery, error) {
+/** What to settle after a handler threw. Anything can be thrown, also what throws when it is looked at. */
+export function verbOfError(delivery, error, log) {
+  let verb = new Release({ error: failed("error", UNREADABLE) });
+  let stack;
+  try {
+    verb = verbOfThrown(delivery, error);
+    stack = error?.stack;
+  } catch {
+    // the attempt has failed all the same
+  }
+  if (verb?.error) log.warn(`handler event_id=${delivery.event.event_id} threw ${textOf(stack ?? verb.error.message)}`);
+  return verb;
+}
+
+function verbOfThrown(delivery, error) {
   // what fetch and its like throw of an aborted signal is its reason, or an AbortError
   const gaveUp = error instanceof Stopped || error?.name === "AbortError";
   if (gaveUp && delivery.stopReason !== null) return verbOfStop(delivery);
   if (error instanceof AttemptFailed) {
     return new Release({ delay_seconds: error.delay_seconds, error: error.failure });
   }
-  return new Release({ error: failed(error?.name ?? "error", error?.message ?? String(error)) });
+  if (nameOf(error)) {
+    return new Release({ error: failed("handler_result", `a verb (${nameOf(error)}) is to be returned, not thrown`) });
+  }
+  return new Release({ error: failed(error?.name ?? "error", error?.message ?? textOf(error)) });
 }
 
 /** A handler that stopped when told: give back what is still ours. */
@@ -105,28 +152,37 @@ const VERBS = { ack: Ack, release: Release, reject: Reject, turn: Turn };
 export const nameOf = (verb) => Object.keys(VERBS).find((name) => verb instanceof VERBS[name]);
 
 /** A failure within the lengths that every server takes; the end of a message says most. */
-export function failed(code, message, outcome = "failed") {
+export function failed(code, message, outcome) {
   return {
-    code: wellFormed(code ?? "").slice(0, CODE_LIMIT) || "error",
-    message: wellFormed(message ?? "").slice(-MESSAGE_LIMIT),
-    outcome,
+    code: cut(code, 0, CODE_LIMIT) || "error",
+    message: cut(message, -MESSAGE_LIMIT),
+    outcome: textOf(outcome ?? "failed"),
   };
 }
 
-/** A text without lone surrogates, which no server takes. */
-const wellFormed = (text) => String(text).replaceAll(/\p{Surrogate}/gu, "\uFFFD");
+/** A part of a text without lone surrogates, which no server takes and which cutting makes, too. */
+const cut = (text, from, to) => textOf(text ?? "").slice(from, to).replaceAll(/\p{Surrogate}/gu, "\uFFFD");
+
+/** Any value as a text; not every one lets itself be made one. */
+function textOf(value) {
+  try {
+    return String(value);
+  } catch {
+    return UNREADABLE;
+  }
+}
 
 /** The turn with one end of the lease, and its memory as writes. */
-function turnOf(delivery, turn) {
+function turnOf(delivery, turn, log) {
   const ends = ["ack", "release", "reject"].filter((name) => turn[name] !== null && turn[name] !== undefined);
   if (ends.length > 1) {
     return new Release({ error: failed("handler_result", "a turn has one of ack, release and reject") });
   }
-  const end = verbOfResult(delivery, turn[ends[0]] ?? new Ack());
+  const end = verbOfResult(delivery, turn[ends[0]] ?? new Ack(), log);
   const { project } = delivery.event;
   const memory = Array.isArray(turn.memory)
     ? turn.memory
-    : Object.entries(turn.memory).map(([key, value]) => ({ project, key, value: value ?? null }));
+    : Object.entries(turn.memory ?? {}).map(([key, value]) => ({ project, key, value: value ?? null }));
   try {
     JSON.stringify([memory, turn.publish]);
   } catch (error) {
@@ -136,21 +192,22 @@ function turnOf(delivery, turn) {
     ack: end instanceof Ack ? end : null,
     release: end instanceof Release ? end : null,
     reject: end instanceof Reject ? end : null,
-    publish: turn.publish,
+    publish: turn.publish ?? [],
     memory,
   });
 }
 
 /** The work is done. A result that cannot be kept must not make it be done again. */
-function fitting(result) {
+function fitting(delivery, result, log) {
   if (result === null || result === undefined) return null;
   try {
-    const text = isObject(result) ? JSON.stringify(result) : undefined;
-    if (text !== undefined && new TextEncoder().encode(text).length <= RESULT_LIMIT_BYTES) return JSON.parse(text);
-  } catch {
-    // a circle, or a BigInt
+    const text = JSON.stringify(result);
+    if (!text?.startsWith("{")) throw new TypeError("it is no JSON object");
+    const bytes = new TextEncoder().encode(text).length;
+    if (bytes > RESULT_LIMIT_BYTES) throw new RangeError(`${bytes} bytes are more than ${RESULT_LIMIT_BYTES}`);
+    return JSON.parse(text);
+  } catch (error) {
+    log.warn(`drop-result event_id=${delivery.event.event_id} error=${textOf(error)}`);
+    return null;
   }
-  return null;
 }
-
-const isObject = (value) => value !== null && typeof value === "object" && !Array.isArray(value);

@@ -31,13 +31,9 @@ export async function work(delivery, { client, state, handler, random, pause, lo
 async function handled(delivery, handler, log) {
   if (delivery.stopReason !== null) return verbOfStop(delivery); // before it was begun
   try {
-    return verbOfResult(delivery, await platform.handled.run(delivery.traceparent, () => handler(delivery)));
+    return verbOfResult(delivery, await platform.handled.run(delivery.traceparent, () => handler(delivery)), log);
   } catch (error) {
-    const verb = verbOfError(delivery, error);
-    if (verb instanceof Release && verb.error) {
-      log.warn(`handler event_id=${delivery.event.event_id} threw ${error?.stack ?? error}`);
-    }
-    return verb;
+    return verbOfError(delivery, error, log);
   }
 }
 

@@ -2,7 +2,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 
-import { Agent, AttemptFailed, Release, Turn } from "restante-agent";
+import { Agent, AttemptFailed, Reject, Release, Turn } from "restante-agent";
 
 import { AGENT, ok, problem, quiet, stage } from "./fake.mjs";
 
@@ -51,4 +51,35 @@ test("a release that the server refuses is one failed attempt that names the mis
   };
   assertNamed(await once(() => new Release({ delay_seconds: -1 }), before), /delay_seconds/);
   assertNamed(await once(throwing(new AttemptFailed("c", "m", { outcome: "timeout" })), before), /error.outcome/);
+});
+
+test("whatever is thrown, and an option that is misspelt or of another kind, is a failed attempt", async () => {
+  const { proxy, revoke } = Proxy.revocable({}, {});
+  revoke();
+  for (const [handler, named] of [
+    ...[Object.create(null), { toString: 1 }, proxy].map((odd) => [throwing(odd), /cannot be read/]),
+    [throwing(Symbol("odd")), /odd/],
+    [throwing(new Reject("no")), /returned, not thrown/],
+    [() => new Release({ delaySeconds: 60 }), /not delaySeconds/],
+    [() => new Release({ delay_seconds: NaN }), /must be a number/],
+    [() => new Release(60), /takes . delay_seconds/],
+    [() => new Turn({ publications: [] }), /not publications/],
+    [() => new Turn({ publish: {} }), /must be a list/],
+    [() => new Turn({ release: { delay_seconds: 1 } }), /must be a Release/],
+  ]) {
+    assertNamed(await once(handler), named);
+  }
+  const { failure } = await once(throwing(new Error(`${"🎈".repeat(600)}a`)));
+  assert.doesNotMatch(failure.message, /\p{Surrogate}/u);
+});
+
+test("a result that cannot be kept is dropped with a warning", async () => {
+  const circle = {};
+  circle.circle = circle;
+  const before = ({ body }) => (body?.result?.half ? problem(400, "malformed-json") : null);
+  for (const result of [{ a: 1n }, { a: "é".repeat(5000) }, { half: "\uD800" }, circle]) {
+    const { claimed, acked, warned } = await once(() => result, before);
+    assert.deepEqual([claimed, acked], [1, 1]);
+    assert.match(warned, /^drop-\w+ event_id=evt_/);
+  }
 });

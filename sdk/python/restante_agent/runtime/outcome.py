@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Mapping
+from contextlib import suppress
 from typing import Any
 
 from restante_agent import jsontext
@@ -52,13 +53,9 @@ def verb_of_result(delivery: Delivery, result: HandlerResult) -> Verb | None:
     if result is None or isinstance(result, Mapping):
         return Ack(_fitting(delivery, result))
     if isinstance(result, Reject):
-        return Reject(_plain(str(result.reason))[:MESSAGE_LIMIT] or "rejected by its handler")
+        return Reject(_plain(result.reason)[:MESSAGE_LIMIT] or "rejected by its handler")
     if isinstance(result, Release):
-        error = result.error
-        if error is None:
-            return result
-        failure = failed(str(error.code), str(error.message), FailureOutcome(error.outcome))
-        return Release(result.delay_seconds, failure)
+        return _release(result.delay_seconds, result.error)
     kind = type(result).__name__
     failure = failed(
         "handler_result", f"the handler returned {kind}: not None, an object or a verb"
@@ -66,11 +63,26 @@ def verb_of_result(delivery: Delivery, result: HandlerResult) -> Verb | None:
     return Release(error=failure)
 
 
+def _release(delay_seconds: float | None, error: Failure | AttemptFailed | None) -> Release:
+    """Fit to be sent. Which values are allowed is the server's to say."""
+    try:
+        jsontext.dumps(delay_seconds)
+    except (TypeError, ValueError):
+        return Release(error=failed("handler_result", "delay_seconds must be a number"))
+    failure = None if error is None else failed(error.code, error.message, error.outcome)
+    return Release(delay_seconds, failure)
+
+
 def _turn(delivery: Delivery, turn: Turn) -> Verb:
     """The turn with one end of the lease, and its memory as writes."""
     ends = [end for end in (turn.release, turn.reject) if end is not None]
     if len(ends) + (turn.ack is not None) > 1:
         return Release(error=failed("handler_result", "a turn has one of ack, release and reject"))
+    if not all(isinstance(end, Release | Reject) for end in ends) or not isinstance(
+        turn.ack, Ack | Mapping | None
+    ):
+        told = "a turn ends by an object, an Ack, a Release or a Reject"
+        return Release(error=failed("handler_result", told))
     end = ends[0] if ends else Ack() if turn.ack is None else turn.ack
     verb = verb_of_result(delivery, end)
     memory = turn.memory
@@ -114,9 +126,8 @@ def verb_of_error(delivery: Delivery, error: BaseException) -> Verb | None:
     if isinstance(error, Stopped):
         return verb_of_stop(delivery)
     if isinstance(error, AttemptFailed):
-        failure = failed(error.code, error.message, error.outcome)
-        return Release(delay_seconds=error.delay_seconds, error=failure)
-    return Release(error=failed(type(error).__name__, str(error)))
+        return _release(error.delay_seconds, error)
+    return Release(error=failed(type(error).__name__, _plain(error)))
 
 
 def verb_of_stop(delivery: Delivery) -> Verb | None:
@@ -132,9 +143,11 @@ def failed(code: str, message: str, outcome: FailureOutcome = FailureOutcome.FAI
     return Failure(code[:CODE_LIMIT] or "error", message[-MESSAGE_LIMIT:], outcome)
 
 
-def _plain(text: str) -> str:
-    """Without lone surrogates, which no server takes."""
-    return text.encode(errors="replace").decode()
+def _plain(value: object) -> str:
+    """Any value as a text without lone surrogates, which no server takes."""
+    with suppress(Exception):  # its `__str__` is the handler's code
+        return str(value).encode(errors="replace").decode()
+    return "a value that cannot be read as a text"
 
 
 def _fitting(delivery: Delivery, result: Mapping[str, Any] | None) -> Mapping[str, Any] | None:
@@ -143,7 +156,7 @@ def _fitting(delivery: Delivery, result: Mapping[str, Any] | None) -> Mapping[st
         return None
     try:
         size = len(jsontext.dumps(result))
-    except (TypeError, ValueError):
+    except (TypeError, ValueError, RecursionError):
         log.exception("drop-result event_id=%s", delivery.event.event_id)
         return None
     if size > RESULT_LIMIT_BYTES:

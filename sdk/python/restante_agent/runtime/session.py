@@ -174,13 +174,13 @@ class Session:
         try:
             with handling(delivery.event) as delivery.traceparent:
                 result = self._handler(delivery)
+            return verb_of_result(delivery, result)
         except (Exception, SystemExit) as error:
             if not isinstance(error, Stopped):
                 log.warning(
                     "handler event_id=%s raised=%r", delivery.event.event_id, error, exc_info=error
                 )
             return verb_of_error(delivery, error)
-        return verb_of_result(delivery, result)
 
     def _remember(self, delivery: Delivery, effect: Remember) -> None:
         try:
