@@ -83,3 +83,9 @@ def test_who_sent_it_is_what_the_server_says() -> None:
 def test_no_two_renderings_have_one_mark() -> None:
     event = Event(event_id="e", project="p", type="t", status="claimed", payload={})
     assert len({render_untrusted(event) for _ in range(20)}) == 20
+
+
+def test_depth_does_not_multiply_the_length() -> None:
+    sent = '{"a":' + "[" * 58 + "0,0" + "]" * 58 + "}"
+    event = Event(event_id="e", project="p", type="t", status="claimed", payload=json.loads(sent))
+    assert sent in render_untrusted(event)

@@ -20,7 +20,8 @@ export function renderUntrusted(event) {
     causation_id: event.causation_id ?? null,
     payload: event.payload,
   };
-  const body = JSON.stringify(content, null, 1).replace(/[^\n\x20-\x7e]|[`<>&~]/g, escaped);
+  // not indented: a sender could multiply its length by its depth
+  const body = JSON.stringify(content).replace(/[^\n\x20-\x7e]|[`<>&~]/g, escaped);
   let mark = hex(randomBytes(16));
   while (body.includes(mark)) mark = hex(randomBytes(16));
   return [

@@ -39,7 +39,8 @@ def render_untrusted(event: Event) -> str:
 
 def fence(content: Any, *, source: str) -> str:
     """Any JSON for a prompt, as `render_untrusted` has it. `source` stands outside: the server's words."""
-    body = json.dumps(content, ensure_ascii=True, indent=1).translate(_ESCAPES)
+    # not indented: a sender could multiply its length by its depth
+    body = json.dumps(content, ensure_ascii=True, separators=(",", ":")).translate(_ESCAPES)
     mark = secrets.token_hex(16)
     while mark in body:
         mark = secrets.token_hex(16)

@@ -38,3 +38,8 @@ test("memory as it is seen keeps each key's higher version, and forgets another 
   view.replace({ epoch: "b", memory_revision: 1, memory: [entry("m", 1)] });
   assert.deepEqual([view.values("p"), view.revision], [{ m: 1 }, 1]);
 });
+
+test("depth does not multiply the length", () => {
+  const sent = `{"a":${"[".repeat(58)}0,0${"]".repeat(58)}}`;
+  assert.ok(renderUntrusted({ type: "t", payload: JSON.parse(sent) }).includes(sent));
+});
