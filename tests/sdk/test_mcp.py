@@ -165,3 +165,19 @@ def test_over_stdio_as_a_harness_starts_it(real_server: Server, tmp_path: Path) 
         assert detail.status == "pending"
         assert detail.last_error is not None
         assert detail.last_error["code"] == "harness_ended"
+
+
+def test_the_only_project_need_not_be_named(real_server: Server, tmp_path: Path) -> None:
+    agent = real_server.agent(*ALL)
+
+    async def main() -> None:
+        async with harness(agent, tmp_path, projects=[PROJECT]) as model:
+            await model.done("publish", payload={"type": "t"}, recipients=[agent.client_id])
+            await model.done("memory_put", key="k", value=1)
+            assert fenced(text(await model.call("memory_get", key="k")))[0]["project"] == PROJECT
+            await model.refused("memory_get", key="k", project="other")
+            await model.done("memory_delete", key="k")
+        async with harness(agent, tmp_path, projects=[PROJECT, "other"]) as model:
+            assert "In which project?" in await model.refused("memory_get", key="k")
+
+    anyio.run(main)

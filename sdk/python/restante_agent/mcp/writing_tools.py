@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import hashlib
+from collections.abc import Sequence
 from typing import Annotated, Any
 
 from mcp.server.mcpserver.exceptions import ToolError
@@ -14,6 +15,7 @@ from restante_agent.errors import PASSING, IdempotencyInFlight
 from restante_agent.mcp.desk import Desk, calling
 from restante_agent.mcp.inbox_tools import LeaseName, Result, checked, released
 from restante_agent.mcp.lease import Lease
+from restante_agent.mcp.project import project_of
 from restante_agent.mcp.shown import answer
 from restante_agent.model.event import ClaimedEvent
 from restante_agent.model.memory import MemoryWrite, Turn
@@ -73,7 +75,9 @@ class WritingTools:
         payload: Annotated[dict[str, Any], Field(description="The content: any JSON object.")],
         type: Annotated[str | None, Field(max_length=128, description="Else payload.type.")] = None,
         recipients: Recipients = None,
-        project: Annotated[str | None, Field(description="Needed without in_reply_to.")] = None,
+        project: Annotated[
+            str | None, Field(description="Else that of in_reply_to, or the one that is served.")
+        ] = None,
         in_reply_to: Annotated[
             str | None, Field(description="A lease held: the message answers its event.")
         ] = None,
@@ -91,7 +95,7 @@ class WritingTools:
             priority=priority,
         )
         with calling():
-            made = await self._once(addressed(message, answered))
+            made = await self._once(addressed(message, answered, served=self._desk.rules.projects))
         return answer(
             f"Sent to {len(made.events)}.",
             events=[
@@ -176,7 +180,9 @@ def turn_of(
     )
 
 
-def addressed(message: Message, answered: ClaimedEvent | None) -> Publication:
+def addressed(
+    message: Message, answered: ClaimedEvent | None, *, served: Sequence[str] | None = None
+) -> Publication:
     """To whom it names; an answer goes to `reply_to`, or to the agent that sent the event."""
     recipients, project = message.recipients, message.project
     if answered is not None:
@@ -184,11 +190,9 @@ def addressed(message: Message, answered: ClaimedEvent | None) -> Publication:
         recipients = recipients or _sender_of(answered)
     if not recipients:
         raise ToolError("Nobody to send it to. Next: the same tool with recipients, like agt_….")
-    if project is None:
-        raise ToolError("In which project? Next: the same tool with project, or with in_reply_to.")
     return Publication(
         payload=message.payload,
-        project=project,
+        project=project_of(project, served),
         recipients=recipients,
         type=message.type,
         priority=message.priority,
