@@ -21,7 +21,7 @@ from tests.support.serving import RestanteProcess, environment
 from tests.support.unavailable import had
 from tests.support.waiting import wait_until
 
-PAGE_AT, PAGE_PORT = "http://127.0.0.1:8080", "http.server 8080"
+PAGE_AT = "http://127.0.0.1:8080"
 
 
 @dataclass(frozen=True, slots=True)
@@ -67,7 +67,6 @@ def test_four_agents_share_the_demo_tenants_work(checkout: Checkout, tmp_path: P
     site = f"http://127.0.0.1:{port}"
     script = f"\necho; echo '{END}'\n".join(b.text for b in shown if b.language == "sh")
     script = script.replace(SERVED_AT, checkout.url).replace(PAGE_AT, site)
-    script = script.replace(PAGE_PORT, f"http.server {port}")
     context = chromium()
     browser = had(context.__enter__)
     try:
