@@ -62,6 +62,8 @@ export class HandedTokens {
 
 /** A token is renewed a minute before its end, or at 80 % of a shorter life, counted from the request. */
 export function tokenOf(members, issuedAt) {
+  // handed on by a page's own server; as an unexpected answer it would be asked for again for ever
+  if (members?.error === "invalid_scope") throw new InvalidScope(members.error, members.error_description);
   const value = members?.access_token;
   const bearer = String(members?.token_type ?? "bearer").toLowerCase() === "bearer";
   if (typeof value !== "string" || !value || !bearer) {

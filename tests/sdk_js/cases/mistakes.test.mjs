@@ -83,3 +83,9 @@ test("a result that cannot be kept is dropped with a warning", async () => {
     assert.match(warned, /^drop-\w+ event_id=evt_/);
   }
 });
+
+test("a page that is handed the refusal of a scope fails its turn, too", async () => {
+  const token = async ({ scope }) => (scope ? NO_TOKEN : { access_token: "token-1" });
+  const page = { clientId: undefined, clientSecret: undefined, agentId: AGENT, token };
+  assertNamed(await once(elsewhere, undefined, page), /invalid_scope/);
+});
