@@ -183,6 +183,9 @@ function turnOf(delivery, turn, log) {
   const memory = Array.isArray(turn.memory)
     ? turn.memory
     : Object.entries(turn.memory ?? {}).map(([key, value]) => ({ project, key, value: value ?? null }));
+  if (![...memory, ...(turn.publish ?? [])].every((part) => typeof part?.project === "string")) {
+    throw new TypeError("each publication and each write of a Turn must name its project");
+  }
   try {
     JSON.stringify([memory, turn.publish]);
   } catch (error) {

@@ -65,6 +65,8 @@ test("whatever is thrown, and an option that is misspelt or of another kind, is 
     [() => new Release(60), /takes . delay_seconds/],
     [() => new Turn({ publications: [] }), /not publications/],
     [() => new Turn({ publish: {} }), /must be a list/],
+    [() => new Turn({ publish: [null] }), /its project/],
+    [() => new Turn({ memory: [{ key: "k" }] }), /its project/],
     [() => new Turn({ release: { delay_seconds: 1 } }), /must be a Release/],
   ]) {
     assertNamed(await once(handler), named);
