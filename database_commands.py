@@ -32,6 +32,7 @@ from restante.storage import copying, incarnation, schema
 from restante.storage.address import check_database_url, parse_address
 from restante.storage.copying import CopyRefused
 from restante.storage.instance import lock_for_serving
+from restante.storage.lineage import Lineage
 from restante.storage.transaction import Database
 
 
@@ -68,10 +69,13 @@ def db_restored(*, as_json: bool) -> None:
     with database() as house:
         if settings.embedded:
             lock_for_serving(settings.database_file)  # until this command ends
+        lineage = Lineage(settings.instance, house.run(incarnation.current).id)
         last: bytes | None = b""
         inboxes = 0
         while last is not None:
-            last, number = house.run(functools.partial(restore_inboxes, after=last))
+            last, number = house.run(
+                functools.partial(restore_inboxes, after=last, leaps=lineage.leaps)
+            )
             inboxes += number
         last = b""
         while last is not None:
@@ -80,6 +84,7 @@ def db_restored(*, as_json: bool) -> None:
         ended = house.run(end_logins)
         house.run(forget_streams)
         begun = house.run(incarnation.begin)
+        lineage.note(begun.id)
         house.run(lambda s: record(s, Entry(None, by_command(), Action.DATABASE_RESTORED)))
     say(
         {

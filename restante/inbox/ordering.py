@@ -7,7 +7,7 @@ does. Callers lock the rows (`lock_keys`) before the rows of events.
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable
-from dataclasses import dataclass
+from dataclasses import asdict, dataclass
 
 from sqlalchemy import ColumnElement, Select, and_, bindparam, delete, insert, select, update
 from sqlalchemy.orm import Session
@@ -15,8 +15,9 @@ from sqlalchemy.orm import Session
 from restante.inbox.by_key import update_by_place
 from restante.inbox.lifecycle import Gate
 from restante.signals.rings import ring
+from restante.storage.statement import Statement
 from restante.storage.tables.events import agent_inbox
-from restante.storage.tables.inboxes import ordering_key, ordering_waiting
+from restante.storage.tables.inboxes import inbox, ordering_key, ordering_waiting
 
 
 @dataclass(slots=True)
@@ -65,19 +66,16 @@ def lock_keys(
 def open_keys(session: Session, names: Collection[KeyName]) -> dict[KeyName, Key]:
     """Lock the rows of these keys, making those that are missing.
 
-    Only for one who holds the inbox rows: he is the only one who makes key rows there.
+    Only for one who holds the inbox rows: he is the only one who makes key rows there. A new key's
+    fences begin above the inbox's oldest cursor, which a restore raises: it may have been used in the lost time.
     """
     found = lock_keys(session, names)
-    missing = [Key(*name) for name in sorted(set(names) - found.keys())]
+    missing = sorted(set(names) - found.keys())
     if missing:
-        session.connection().execute(
-            insert(ordering_key),
-            [
-                {"recipient_id": k.recipient_id, "project_id": k.project_id, "key_hash": k.key_hash}
-                for k in missing
-            ],
-        )
-        found.update({(k.recipient_id, k.project_id, k.key_hash): k for k in missing})
+        floors = dict(_FLOORS.rows(session, {"recipients": list({name[0] for name in missing})}))
+        made = {name: Key(*name, fence=floors[name[0]]) for name in missing}
+        session.connection().execute(insert(ordering_key), [asdict(key) for key in made.values()])
+        found |= made
     return found
 
 
@@ -169,6 +167,11 @@ def _is(key: Key, sequence: int) -> ColumnElement[bool]:
     )
 
 
+_FLOORS = Statement(
+    select(inbox.c.recipient_id, inbox.c.oldest_cursor).where(
+        inbox.c.recipient_id.in_(bindparam("recipients", expanding=True))
+    )
+)
 _SAVE = (
     update(ordering_key)
     .where(

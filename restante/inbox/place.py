@@ -96,7 +96,7 @@ def place(
             arrival.available_at,
         )
         claim_only = _CLAIM_ONLY in arrival.envelope
-        if arrival.key_hash is None and arrival.expires_at is None and not claim_only:
+        if not (arrival.key_hash or arrival.expires_at or claim_only or arrival.claim_generation):
             plain.append(row)
         else:
             special.append(
@@ -108,6 +108,7 @@ def place(
                     arrival.expires_at,
                     arrival.expires_at,
                     claim_only,
+                    arrival.claim_generation,
                 )
             )
         contents.append((recipient_id, number, arrival.envelope, arrival.options, arrival.payload))
@@ -163,6 +164,7 @@ _SPECIAL = Insert(
     "expires_at",
     "due_at",
     "claim_only",
+    "claim_generation",
 )
 _CONTENT = Insert(
     event_content, "recipient_id", "sequence_number", "envelope", "options", "payload"

@@ -186,3 +186,4 @@ class Arrival:
     published: Published | None = field(default=None, repr=False)
     # the hash of its producer and supersedes_key
     supersedes: bytes | None = None
+    claim_generation: int = 0

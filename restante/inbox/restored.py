@@ -12,7 +12,7 @@ from sqlalchemy.orm import Session
 from restante.inbox.lifecycle import Gate
 from restante.storage.clock import database_now
 from restante.storage.ids import new_id
-from restante.storage.tables.events import agent_inbox
+from restante.storage.tables.events import agent_inbox, scheduled_event
 from restante.storage.tables.inboxes import inbox, ordering_key
 from restante.storage.tables.signals import node, open_stream, wake
 
@@ -20,9 +20,10 @@ LEAP = 2**20
 BATCH = 50
 
 
-def restore_inboxes(session: Session, after: bytes) -> tuple[bytes | None, int]:
+def restore_inboxes(session: Session, after: bytes, *, leaps: int = 1) -> tuple[bytes | None, int]:
     """Begin new epochs for the next inboxes by id → the last of them (None: no more), and how many.
 
+    `leaps`: more than one where earlier restores have used the numbers next to these (storage/lineage.py).
     Repeating it is safe: it leaps once more.
     """
     recipients = session.connection().execute(
@@ -34,7 +35,7 @@ def restore_inboxes(session: Session, after: bytes) -> tuple[bytes | None, int]:
     )
     found = recipients.scalars().all()
     for recipient_id in found:
-        _restore(session, recipient_id)
+        _restore(session, recipient_id, leaps * LEAP)
     return (found[-1] if found else None), len(found)
 
 
@@ -44,18 +45,20 @@ def forget_streams(session: Session) -> None:
         session.connection().execute(delete(table))
 
 
-def _restore(session: Session, recipient_id: bytes) -> None:
+def _restore(session: Session, recipient_id: bytes, by: int) -> None:
     connection = session.connection()
-    head = inbox.c.head + LEAP
+    head = inbox.c.head + by
     # one column at a time: MySQL would let a later one see what an earlier one was set to
     connection.execute(_of(inbox, recipient_id).values(head=head, epoch=new_id()))
     connection.execute(_of(inbox, recipient_id).values(oldest_cursor=inbox.c.head))
-    connection.execute(_of(ordering_key, recipient_id).values(fence=ordering_key.c.fence + LEAP))
+    connection.execute(_of(ordering_key, recipient_id).values(fence=ordering_key.c.fence + by))
     connection.execute(
         _of(agent_inbox, recipient_id)
         .where(agent_inbox.c.gate < Gate.COMPLETED)
-        .values(claim_generation=agent_inbox.c.claim_generation + LEAP)
+        .values(claim_generation=agent_inbox.c.claim_generation + by)
     )
+    first = scheduled_event.c.first_generation + by
+    connection.execute(_of(scheduled_event, recipient_id).values(first_generation=first))
     # its holder is refused by the generation already; the timers then end the lease by their rules
     now = database_now(session)
     connection.execute(

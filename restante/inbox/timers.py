@@ -124,6 +124,7 @@ def _admit(session: Session, recipient_id: bytes, *, nowait: bool) -> int:
             envelope=row.envelope,
             options=row.options,
             payload=row.payload,
+            claim_generation=row.first_generation,
         )
         for row in rows
     ]

@@ -71,3 +71,18 @@ def test_retention_leaves_young_mail_below_the_new_floor_alone(mail: Mailbox) ->
     assert (mail.gate(pending), mail.row(done)) == (Gate.CLAIMABLE, None)
     set_rules(mail.database, retention_keeps_unsettled=False)
     assert mail.retain() == 1
+
+
+def test_a_key_that_the_backup_does_not_know_begins_above_the_lost_time(mail: Mailbox) -> None:
+    restore(mail)
+    mail.publish(ordering_key="first used in the lost time")
+    assert mail.take_one().told["fence"] > LEAP
+
+
+def test_what_was_scheduled_in_the_backup_is_not_claimed_by_a_lost_generation(
+    mail: Mailbox,
+) -> None:
+    mail.publish(delay_seconds=60)
+    restore(mail)
+    pass_time(mail.database, 61)
+    assert mail.take_one().generation == LEAP + 1

@@ -106,6 +106,8 @@ scheduled_event = Table(
     Column("envelope", Blob, nullable=False),
     Column("options", Blob, nullable=True),
     Column("payload", Blob, nullable=False),
+    # its claim_generation when it is due: before a restore it may have been claimed already
+    Column("first_generation", Number, nullable=False, server_default="0"),
     CheckConstraint("gate IN (0, 7)", name="gate"),
     CheckConstraint("(gate = 0) = (due_at IS NOT NULL)", name="scheduled_has_timer"),
     CheckConstraint("(gate = 7) = (final_at IS NOT NULL)", name="final_has_instant"),
