@@ -13,7 +13,7 @@ from collections.abc import Mapping, Sequence
 from datetime import datetime
 from typing import Any
 
-from sqlalchemy import insert, select, update
+from sqlalchemy import bindparam, insert, select, update
 from sqlalchemy.exc import IntegrityError
 from sqlalchemy.orm import Session
 
@@ -67,22 +67,14 @@ def _append(session: Session, chain_id: bytes, entries: Sequence[Entry]) -> None
         row = _row(chain_id, number, previous, now, entry)
         previous = row["entry_hash"]
         rows.append(row)
-    connection.execute(insert(audit_entry), rows)
-    connection.execute(
-        update(audit_chain)
-        .where(audit_chain.c.chain_id == chain_id)
-        .values(last_number=number, last_hash=previous)
-    )
+    connection.execute(_APPEND, rows)
+    connection.execute(_MOVE_END, {"chain": chain_id, "last_number": number, "last_hash": previous})
 
 
 def _end(session: Session, chain_id: bytes) -> tuple[int, bytes]:
     """The last number and hash of the chain, its row locked; begun where there is none."""
     connection = session.connection()
-    row = connection.execute(
-        select(audit_chain.c.last_number, audit_chain.c.last_hash)
-        .where(audit_chain.c.chain_id == chain_id)
-        .with_for_update()
-    ).one_or_none()
+    row = connection.execute(_LOCK_END, {"chain": chain_id}).one_or_none()
     if row is not None:
         return row.last_number, row.last_hash
     try:
@@ -124,3 +116,9 @@ def _text(value: Any) -> Any:
 
 
 _HASHED = tuple(column.name for column in audit_entry.columns if column.name != "entry_hash")
+_OF_CHAIN = audit_chain.c.chain_id == bindparam("chain")
+_LOCK_END = (
+    select(audit_chain.c.last_number, audit_chain.c.last_hash).where(_OF_CHAIN).with_for_update()
+)
+_MOVE_END = update(audit_chain).where(_OF_CHAIN)
+_APPEND = insert(audit_entry)

@@ -7,11 +7,15 @@ that somebody else holds.
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from typing import Any
 
-from sqlalchemy import Select, Update, select, update
+from sqlalchemy import Select, Update, bindparam, select, update
+from sqlalchemy.orm import Session
 
-from restante.storage.tables.events import agent_inbox
+from restante.storage.statement import Statement
+from restante.storage.tables.events import agent_inbox, event_content
+from restante.storage.tables.inboxes import inbox
 
 _BY_PLACE = "FORCE INDEX (PRIMARY)"
 _BY_EVENT_ID = "FORCE INDEX (uq_agent_inbox_event_id)"
@@ -30,3 +34,34 @@ def update_by_place() -> Update:
 def select_by_event_id(*columns: Any) -> Select[Any]:
     """Columns of rows named by event id."""
     return select(*columns).with_hint(agent_inbox, _BY_EVENT_ID, "mysql")
+
+
+def place_of(row: Any) -> dict[str, Any]:
+    """The values of AT_PLACE."""
+    return {"recipient": row.recipient_id, "number": row.sequence_number}
+
+
+def change(session: Session, row: Any, columns: Mapping[str, Any]) -> None:
+    """Set columns of a row that is locked."""
+    session.connection().execute(_CHANGE, {**place_of(row), **columns})
+
+
+def content_of(session: Session, row: Any) -> Any:
+    """`envelope`, `options` and `tenant_id` of the event at a row's place."""
+    (content,) = _CONTENT.rows(session, place_of(row))
+    return content
+
+
+AT_PLACE = (
+    agent_inbox.c.recipient_id == bindparam("recipient"),
+    agent_inbox.c.sequence_number == bindparam("number"),
+)
+_CHANGE = update_by_place().where(*AT_PLACE)
+_CONTENT = Statement(
+    select(event_content.c.envelope, event_content.c.options, inbox.c.tenant_id)
+    .join(inbox, inbox.c.recipient_id == event_content.c.recipient_id)
+    .where(
+        event_content.c.recipient_id == bindparam("recipient"),
+        event_content.c.sequence_number == bindparam("number"),
+    )
+)

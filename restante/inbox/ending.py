@@ -7,11 +7,11 @@ from collections.abc import Mapping
 from datetime import datetime, timedelta
 from typing import Any, NamedTuple
 
-from sqlalchemy import bindparam, select
+from sqlalchemy import select
 from sqlalchemy.orm import Session
 
 from restante.inbox import failures, history, ordering, reports
-from restante.inbox.by_key import update_by_place
+from restante.inbox.by_key import change, content_of
 from restante.inbox.ends import tell_end
 from restante.inbox.envelope import Options
 from restante.inbox.failures import Failure
@@ -20,7 +20,7 @@ from restante.inbox.lifecycle import ClaimEnd, Gate, backoff_ceiling
 from restante.inbox.ordering import Key, KeyName
 from restante.observations import What, observe
 from restante.signals.rings import ring
-from restante.storage.tables.events import agent_inbox, event_content
+from restante.storage.tables.events import agent_inbox
 from restante.storage.tables.identity import project
 
 Keys = Mapping[KeyName, Key]
@@ -135,7 +135,7 @@ def fail(
     if row.expires_at is not None and row.expires_at <= now:
         return finish(session, row, Gate.EXPIRED, now, keys, reason="expires_at")
     if delay is None:
-        options = _options(session, row)
+        options = Options.load(content_of(session, row).options)
         most = backoff_ceiling(row.attempts, options.backoff_base, options.backoff_max)
         delay = most * random.random()  # noqa: S311 - jitter, not a secret
     return wait(
@@ -175,29 +175,7 @@ def _ended_by(failure: Failure) -> ClaimEnd:
 def _set(session: Session, row: Any, **columns: Any) -> None:
     """Write a row that has left its claim."""
     values = {"claim_expires_at": None, "consumer": None, "due_at": None, **columns}
-    session.connection().execute(
-        update_by_place()
-        .where(
-            agent_inbox.c.recipient_id == bindparam("of_recipient"),
-            agent_inbox.c.sequence_number == bindparam("of_number"),
-        )
-        .values({name: bindparam(f"new_{name}") for name in values}),
-        {
-            "of_recipient": row.recipient_id,
-            "of_number": row.sequence_number,
-            **{f"new_{name}": value for name, value in values.items()},
-        },
-    )
-
-
-def _options(session: Session, row: Any) -> Options:
-    stored = session.connection().execute(
-        select(event_content.c.options).where(
-            event_content.c.recipient_id == row.recipient_id,
-            event_content.c.sequence_number == row.sequence_number,
-        )
-    )
-    return Options.load(stored.scalar_one())
+    change(session, row, values)
 
 
 def _holds(session: Session, project_id: bytes) -> bool:

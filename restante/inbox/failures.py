@@ -10,14 +10,13 @@ from enum import StrEnum
 from typing import Any
 
 import orjson
-from sqlalchemy import insert, select, update
+from sqlalchemy import bindparam, insert, select, update
 from sqlalchemy.orm import Session
 
+from restante.inbox.by_key import content_of
 from restante.inbox.envelope import instant
 from restante.storage.ids import Prefix, encode_id
-from restante.storage.tables.events import event_content
 from restante.storage.tables.failures import event_failure
-from restante.storage.tables.inboxes import inbox
 
 MESSAGE_KEPT = 2_000
 CODE_KEPT = 128
@@ -72,14 +71,7 @@ def record(
 ) -> None:
     """Keep an event's last failure; with a reason, as one that put it into quarantine."""
     connection = session.connection()
-    context = connection.execute(
-        select(event_content.c.envelope, inbox.c.tenant_id)
-        .join(inbox, inbox.c.recipient_id == event_content.c.recipient_id)
-        .where(
-            event_content.c.recipient_id == row.recipient_id,
-            event_content.c.sequence_number == row.sequence_number,
-        )
-    ).one()
+    context = content_of(session, row)
     values = {
         "code": failure.code[:CODE_KEPT],
         "message": failure.message[:MESSAGE_KEPT],
@@ -90,12 +82,10 @@ def record(
         "quarantined_at": now if quarantine_reason else None,
         "quarantine_reason": quarantine_reason,
     }
-    changed = connection.execute(
-        update(event_failure).where(event_failure.c.event_id == row.event_id).values(values)
-    )
+    changed = connection.execute(_CHANGE, {"event": row.event_id, **values})
     if changed.rowcount == 0:
         connection.execute(
-            insert(event_failure),
+            _FIRST,
             {
                 "event_id": row.event_id,
                 "tenant_id": context.tenant_id,
@@ -108,18 +98,12 @@ def record(
 
 def leave_quarantine(session: Session, event_id: bytes) -> None:
     """The event is out of quarantine; what happened stays known."""
-    session.connection().execute(
-        update(event_failure)
-        .where(event_failure.c.event_id == event_id)
-        .values(quarantined_at=None)
-    )
+    session.connection().execute(_CHANGE, {"event": event_id, "quarantined_at": None})
 
 
 def supersede(session: Session, event_id: bytes, by: bytes) -> None:
     """The work of a quarantined event goes on in another one."""
-    session.connection().execute(
-        update(event_failure).where(event_failure.c.event_id == event_id).values(superseded_by=by)
-    )
+    session.connection().execute(_CHANGE, {"event": event_id, "superseded_by": by})
 
 
 def superseded_by(session: Session, event_id: bytes) -> bytes | None:
@@ -157,3 +141,7 @@ def last_error(session: Session, event_id: bytes) -> Failed:
     }
     by = None if row.superseded_by is None else encode_id(Prefix.EVENT, row.superseded_by)
     return Failed(error, row.failure_signature, by)
+
+
+_FIRST = insert(event_failure)
+_CHANGE = update(event_failure).where(event_failure.c.event_id == bindparam("event"))

@@ -7,11 +7,12 @@ from datetime import datetime
 from enum import StrEnum
 from typing import Any
 
-from sqlalchemy import delete, insert, select
+from sqlalchemy import bindparam, delete, insert, select
 from sqlalchemy.orm import Session
 
 from restante.inbox.envelope import instant
 from restante.storage.ids import new_id
+from restante.storage.statement import Statement
 from restante.storage.tables.failures import event_history
 
 KEPT = 50
@@ -47,7 +48,7 @@ def note(
     """Add an entry to an event's timeline."""
     connection = session.connection()
     connection.execute(
-        insert(event_history),
+        _NOTE,
         {
             "event_id": event_id,
             "entry_id": new_id(),
@@ -59,17 +60,11 @@ def note(
             "actor": actor,
         },
     )
-    too_old = connection.execute(
-        select(event_history.c.entry_id)
-        .where(event_history.c.event_id == event_id)
-        .order_by(event_history.c.entry_id.desc())
-        .limit(1)
-        .offset(KEPT)
-    ).scalar()
+    too_old = _TOO_OLD.first(session, {"event": event_id})
     if too_old is not None:
         connection.execute(
             delete(event_history).where(
-                event_history.c.event_id == event_id, event_history.c.entry_id <= too_old
+                event_history.c.event_id == event_id, event_history.c.entry_id <= too_old.entry_id
             )
         )
 
@@ -79,7 +74,7 @@ def note_claims(
 ) -> None:
     """Add to each timeline of the rows being claimed to which trace their claim belongs."""
     session.connection().execute(
-        insert(event_history),
+        _NOTE,
         [
             {
                 "event_id": row.event_id,
@@ -115,3 +110,13 @@ def timeline(session: Session, event_id: bytes) -> list[dict[str, Any]]:
         }
         for row in reversed(rows.all())
     ]
+
+
+_NOTE = insert(event_history)
+_TOO_OLD = Statement(
+    select(event_history.c.entry_id)
+    .where(event_history.c.event_id == bindparam("event"))
+    .order_by(event_history.c.entry_id.desc())
+    .limit(1)
+    .offset(KEPT)
+)

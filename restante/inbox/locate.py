@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Any
 
-from sqlalchemy import select
+from sqlalchemy import bindparam, select
 from sqlalchemy.orm import Session
 
 from restante.errors import NotFound
@@ -32,23 +32,28 @@ class Located:
     row: Any
 
 
-_LIVE = select(
-    agent_inbox,
-    event_content.c.envelope,
-    event_content.c.options,
-    event_content.c.payload,
-    event_content.c.result,
-).join(
-    event_content,
-    (event_content.c.recipient_id == agent_inbox.c.recipient_id)
-    & (event_content.c.sequence_number == agent_inbox.c.sequence_number),
+_LIVE = (
+    select(
+        agent_inbox,
+        event_content.c.envelope,
+        event_content.c.options,
+        event_content.c.payload,
+        event_content.c.result,
+    )
+    .join(
+        event_content,
+        (event_content.c.recipient_id == agent_inbox.c.recipient_id)
+        & (event_content.c.sequence_number == agent_inbox.c.sequence_number),
+    )
+    .where(agent_inbox.c.event_id == bindparam("event"))
 )
+_OWNER = select(inbox.c.tenant_id).where(inbox.c.recipient_id == bindparam("recipient"))
 
 
 def by_event_id(session: Session, event_id: bytes) -> Located:
     """The event with all its columns; NotFound. The caller checks tenant and project."""
     connection = session.connection()
-    row = connection.execute(_LIVE.where(agent_inbox.c.event_id == event_id)).first()
+    row = connection.execute(_LIVE, {"event": event_id}).first()
     if row is not None:
         return _located("agent_inbox", row, row.sequence_number)
     row = connection.execute(
@@ -62,7 +67,7 @@ def by_event_id(session: Session, event_id: bytes) -> Located:
     if row is not None:
         return _located("archived_event", row, row.sequence_number)
     # it may have become due between the first look and the second
-    row = connection.execute(_LIVE.where(agent_inbox.c.event_id == event_id)).first()
+    row = connection.execute(_LIVE, {"event": event_id}).first()
     if row is None:
         raise NotFound
     return _located("agent_inbox", row, row.sequence_number)
@@ -73,9 +78,7 @@ def of_tenant(session: Session, tenant_id: bytes, event_id: bytes | None) -> Loc
     if event_id is None:
         raise NotFound
     found = by_event_id(session, event_id)
-    owner = session.connection().execute(
-        select(inbox.c.tenant_id).where(inbox.c.recipient_id == found.recipient_id)
-    )
+    owner = session.connection().execute(_OWNER, {"recipient": found.recipient_id})
     if owner.scalar() != tenant_id:
         raise NotFound
     return found

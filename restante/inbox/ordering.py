@@ -67,7 +67,7 @@ def open_keys(session: Session, names: Collection[KeyName]) -> dict[KeyName, Key
     """Lock the rows of these keys, making those that are missing.
 
     Only for one who holds the inbox rows: he is the only one who makes key rows there. A new key's
-    fences begin above the inbox's oldest cursor, which a restore raises: it may have been used in the lost time.
+    fences begin above the inbox's oldest cursor, which a restore raises: the lost time may have had it.
     """
     found = lock_keys(session, names)
     missing = sorted(set(names) - found.keys())

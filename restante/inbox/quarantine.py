@@ -5,20 +5,21 @@ from __future__ import annotations
 from datetime import datetime
 from typing import Any
 
-from sqlalchemy import func, select, update
+from sqlalchemy import bindparam, func, select
 from sqlalchemy.orm import Session
 
 from restante.errors import RestanteError
-from restante.inbox import ending, failures, history, locate, ordering
-from restante.inbox.by_key import select_by_place, update_by_place
+from restante.inbox import capacity, ending, failures, history, locate, ordering
+from restante.inbox.by_key import AT_PLACE, change, place_of, select_by_place
 from restante.inbox.history import Kind
 from restante.inbox.lifecycle import Gate
 from restante.inbox.place import lock_inboxes
 from restante.signals.rings import ring
 from restante.storage.clock import database_now
+from restante.storage.statement import Statement
 from restante.storage.tables.events import agent_inbox
 from restante.storage.tables.identity import principal
-from restante.storage.tables.inboxes import inbox, ordering_waiting
+from restante.storage.tables.inboxes import ordering_waiting
 
 
 class NotQuarantined(RestanteError):
@@ -85,22 +86,10 @@ def redrive(
         values["expires_at"] = None
     else:
         values["due_at"] = row.expires_at
-    connection = session.connection()
-    connection.execute(
-        update_by_place()
-        .where(
-            agent_inbox.c.recipient_id == row.recipient_id,
-            agent_inbox.c.sequence_number == row.sequence_number,
-        )
-        .values(values)
-    )
+    change(session, row, values)
     if waits and key is not None:
         ordering.wait(session, [(key, row.sequence_number)])
-    connection.execute(
-        update(inbox)
-        .where(inbox.c.recipient_id == row.recipient_id)
-        .values(unsettled_bound=inbox.c.unsettled_bound + 1)
-    )
+    capacity.add(session, {row.recipient_id: 1})
     failures.leave_quarantine(session, event_id)
     _note(session, row, Kind.REDRIVEN, now, reason, actor)
     ring(session, row.recipient_id, row.project_id)
@@ -126,8 +115,7 @@ def give_up(
 
 def check_there(session: Session, recipient_id: bytes) -> None:
     """RecipientGone where nobody would claim what is put back."""
-    asked = select(principal.c.status).where(principal.c.principal_id == recipient_id)
-    if session.connection().execute(asked).scalar() == "removed":
+    if session.connection().execute(_STATUS, {"agent": recipient_id}).scalar() == "removed":
         raise RecipientGone
 
 
@@ -188,18 +176,7 @@ def lock_quarantined(session: Session, found: locate.Located) -> tuple[Any, endi
     """The key's row, then the event's, which must be in quarantine."""
     name = (found.recipient_id, found.project_id, found.row.key_hash)
     keys = ordering.lock_keys(session, [name]) if found.row.key_hash is not None else {}
-    row = (
-        session.connection()
-        .execute(
-            select_by_place(*ending.LOCKED)
-            .where(
-                agent_inbox.c.recipient_id == found.recipient_id,
-                agent_inbox.c.sequence_number == found.sequence_number,
-            )
-            .with_for_update()
-        )
-        .first()
-    )
+    row = _LOCK.first(session, place_of(found))
     if row is None or Gate(row.gate) is not Gate.QUARANTINED:
         raise NotQuarantined
     return row, keys
@@ -215,3 +192,7 @@ def _note(session: Session, row: Any, kind: Kind, now: Any, reason: str, actor: 
         reason=reason,
         actor=actor,
     )
+
+
+_LOCK = Statement(select_by_place(*ending.LOCKED).where(*AT_PLACE).with_for_update())
+_STATUS = select(principal.c.status).where(principal.c.principal_id == bindparam("agent"))

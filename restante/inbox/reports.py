@@ -9,16 +9,15 @@ from datetime import datetime
 from typing import Any
 
 import orjson
-from sqlalchemy import select
 from sqlalchemy.orm import Session
 
 from restante.inbox.arriving import arrive_later
+from restante.inbox.by_key import content_of
 from restante.inbox.envelope import Options, instant
 from restante.inbox.lifecycle import STATUS_OF, Gate
 from restante.inbox.publication import Arrival
 from restante.inbox.rules import rules
 from restante.storage.ids import Prefix, decode_id, encode_id, new_id
-from restante.storage.tables.events import event_content
 
 TYPE = "delivery_report"
 BY_SERVER = {"kind": "server", "id": "restante", "name": "restante", "signed": False}
@@ -27,17 +26,7 @@ BY_SERVER = {"kind": "server", "id": "restante", "name": "restante", "signed": F
 
 def report(session: Session, row: Any, gate: Gate, now: datetime, *, reason: str | None) -> None:
     """Tell the producer of `row`'s event of its end, if he asked to be told."""
-    content = (
-        session.connection()
-        .execute(
-            select(event_content.c.envelope, event_content.c.options).where(
-                event_content.c.recipient_id == row.recipient_id,
-                event_content.c.sequence_number == row.sequence_number,
-            )
-        )
-        .one()
-    )
-    report_content(session, row, content, gate, now, reason=reason)
+    report_content(session, row, content_of(session, row), gate, now, reason=reason)
 
 
 def report_content(
