@@ -61,10 +61,8 @@ class Crew:
         """End them."""
         for process, pipe in self._members:
             pipe.close()
-            process.join(5)
-            if process.is_alive():
-                process.kill()
-                process.join()
+            process.kill()  # it would wait for ever: a fork holds this end of its pipe too
+            process.join()
 
 
 def _answer(pipe: Any) -> Any:

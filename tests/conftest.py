@@ -11,6 +11,8 @@ from pathlib import Path
 import hypothesis
 import pytest
 from sqlalchemy import Engine
+from xdist.remote import Producer
+from xdist.scheduler import LoadFileScheduling
 
 from restante.storage.engine import make_engine
 from tests.support.databases import (
@@ -26,6 +28,10 @@ from tests.support.session import KINDS, ServersOfRun, known_url
 
 # Folders whose tests touch no database server: asking for these alone starts none.
 SERVERLESS = ("tests/unit", "tests/sdk", "tests/docs")
+# Attacks share one served installation. Races watch InnoDB's table of transactions, which is brought up
+# to date only when nobody has read it for a tenth of a second.
+TOGETHER = ("tests/attacks", "tests/races")
+LONG = (*TOGETHER, "tests/acceptance", "tests/browser", "tests/chaos", "tests/docs", "tests/fuzz")
 
 _servers = pytest.StashKey[ServersOfRun]()
 _served = pytest.StashKey[list[Served]]()
@@ -99,6 +105,23 @@ def pytest_unconfigure(config: pytest.Config) -> None:
 def pytest_collection_finish() -> None:
     """What is collected stays for the whole run: the garbage collector need not walk it again and again."""
     gc.freeze()
+
+
+class ByFile(LoadFileScheduling):
+    """A file's tests stay on one worker, so what they share is made once; so do those of TOGETHER."""
+
+    def _split_scope(self, nodeid: str) -> str:
+        return next(filter(nodeid.startswith, TOGETHER), nodeid.partition("::")[0])
+
+
+def pytest_xdist_make_scheduler(config: pytest.Config, log: Producer) -> ByFile:
+    return ByFile(config, log)
+
+
+@pytest.hookimpl(trylast=True)
+def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
+    """The long ones first, so that no worker is left alone with one of them in the end."""
+    items.sort(key=lambda item: not item.nodeid.startswith(LONG))
 
 
 def left_out_lines(config: pytest.Config) -> list[str]:

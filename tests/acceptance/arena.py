@@ -9,8 +9,9 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-from sqlalchemy import NullPool, create_engine, text
+from sqlalchemy import text
 
+from tests.support.databases import onlooker
 from tests.support.servers import Server, start
 from tests.support.serving import RestanteCommand, Served
 
@@ -50,7 +51,7 @@ class Arena:
 
     def rows(self, statement: str, **values: Any) -> list[Any]:
         """What the database says, asked past the server that is tested."""
-        engine = create_engine(self.url, poolclass=NullPool)
+        engine = onlooker(self.url)
         with engine.connect() as connection:
             return list(connection.execute(text(statement), values))
 

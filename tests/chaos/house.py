@@ -16,7 +16,7 @@ from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from sqlalchemy import NullPool, create_engine, text
+from sqlalchemy import text
 
 from restante.storage.engine import make_engine
 from restante.storage.transaction import Database
@@ -28,6 +28,7 @@ from tests.chaos.disk import small
 from tests.chaos.history import Call, calls, read_lines
 from tests.chaos.producer import PROJECT
 from tests.chaos.proxy import Proxy
+from tests.support.databases import onlooker
 from tests.support.ports import free_port
 from tests.support.processes import Process
 from tests.support.servers import Server
@@ -128,7 +129,7 @@ class House:
 
     def number(self, statement: str) -> int:
         """The one number that a statement gives, asked past everything that is tested."""
-        engine = create_engine(self.cellar.url, poolclass=NullPool)
+        engine = onlooker(self.cellar.url)
         with engine.connect() as connection:
             return int(connection.execute(text(statement)).scalar_one())
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ast
 import re
+from functools import cache
 from pathlib import Path
 
 import pytest
@@ -24,6 +25,7 @@ def is_path(name: str) -> bool:
     ) in ROOMS
 
 
+@cache
 def symbols(file: Path) -> set[str]:
     """What a module defines at its top, and in its classes as Class.member."""
     found = set()

@@ -25,7 +25,7 @@ def snapshot(database: Database) -> Rows:
     def work(session: Session) -> Rows:
         rows: Rows = {}
         filled = set(session.connection().exec_driver_sql(FILLED).scalars())
-        for table in metadata.sorted_tables:
+        for table in metadata.tables.values():
             if table.name in HINTS or table.name not in filled:
                 continue
             keys = [column.name for column in table.primary_key]

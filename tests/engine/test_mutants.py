@@ -7,6 +7,8 @@ spoilt is Python. A guard that no test notices is a rule without a test.
 from __future__ import annotations
 
 import inspect
+import time
+from collections import defaultdict
 from collections.abc import Callable, Iterator
 from functools import partial
 from typing import Any
@@ -136,21 +138,32 @@ def sqlite(tables_on: Callable[[str], tuple[str, Any]]) -> Any:
 @pytest.mark.timeout(300)
 def test_a_spoilt_guard_is_noticed(function: Callable[..., Any], sqlite: Any) -> None:
     scenarios = scenarios_of(*GUARDS[function])
-    survivors, noticing = [], set()
+    survivors, noticing, in_vain = [], set(), defaultdict[Scenario, float](float)
     for what, variant in mutants(function):
         if is_alike(what):
             continue
         with in_place_of(function, variant):
-            noticed = next((s for s in scenarios if fails(s, sqlite)), None)
+            noticed = first_that_fails(scenarios, sqlite, in_vain)
         if noticed is None:
             survivors.append(what)
-        else:  # the next is likely to be noticed by the same
+        else:
             noticing.add(noticed)
-            scenarios.remove(noticed)
-            scenarios.insert(0, noticed)
     assert not survivors
     # and they fail for nothing else
     assert not [scenario for scenario in noticing if fails(scenario, sqlite)]
+
+
+def first_that_fails(
+    scenarios: list[Scenario], sqlite: Any, in_vain: dict[Scenario, float]
+) -> Scenario | None:
+    """First the one that noticed last; in the end those that have taken the most seconds in vain."""
+    for scenario in sorted(scenarios, key=in_vain.__getitem__):
+        began = time.process_time()
+        if fails(scenario, sqlite):
+            in_vain[scenario] = min(in_vain.values()) - 0.01
+            return scenario
+        in_vain[scenario] += time.process_time() - began
+    return None
 
 
 def is_alike(what: str) -> bool:

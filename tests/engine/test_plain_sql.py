@@ -33,6 +33,7 @@ PAYLOAD = '{"order": 103, "for": "Mina \u00e9"}'.encode()
 def connect(database: TestDatabase) -> Any:
     url = make_url(database.url)
     return pymysql.connect(
+        ssl_disabled=True,
         host=url.host,
         port=url.port or 3306,
         user=url.username,

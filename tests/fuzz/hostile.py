@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import string
 from collections.abc import Iterator
-from functools import cache
+from functools import cache, lru_cache
 
 MARK = "zq7x"
 PRODUCT = "1787569"
@@ -154,6 +154,7 @@ def _values() -> Iterator[bytes]:
     yield from (quoted(f"a{control}b") for control in CONTROLS)
 
 
+@lru_cache(maxsize=4096)
 def encoded(text: str) -> str:
     """Every byte of it percent-encoded, but for letters and digits."""
     raw = text.encode("utf-8", "surrogatepass")

@@ -79,6 +79,7 @@ def test_every_page_is_for_some_reader_or_a_decision() -> None:
 
 def test_pages_load_nothing_from_elsewhere_and_lead_to_what_is_there(client: FlaskClient) -> None:
     found = {path: seen(client, path) for path in pages()}
+    tried = {CONSOLE}
     for path, page in found.items():
         assert page.loads
         assert all(target.startswith("/static/") for target in page.loads), path
@@ -91,7 +92,8 @@ def test_pages_load_nothing_from_elsewhere_and_lead_to_what_is_there(client: Fla
             if target in found or not target:
                 if anchor:
                     assert anchor in found[target or path].anchors, (path, link)
-            elif target != CONSOLE:
+            elif target not in tried:
+                tried.add(target)
                 assert client.get(target).status_code == 200, (path, link)
 
 

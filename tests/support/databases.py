@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+from functools import cache
 from pathlib import Path
 from typing import Any
 
 import pymysql
-from sqlalchemy import Engine, event
+from sqlalchemy import Engine, NullPool, create_engine, event
 from sqlalchemy.engine import make_url
 
 from command_line import MIGRATIONS
@@ -45,7 +46,11 @@ def create_empty(kind: str, name: str, folder: Path) -> str:
         raise LookupError(f"this run has no {kind} server")
     parts = make_url(url)
     with pymysql.connect(
-        host=parts.host, port=parts.port or 3306, user=parts.username or "root", autocommit=True
+        host=parts.host,
+        port=parts.port or 3306,
+        user=parts.username or "root",
+        autocommit=True,
+        ssl_disabled=True,
     ) as connection:
         cursor = connection.cursor()
         cursor.execute(f"DROP DATABASE IF EXISTS `{name}`")
@@ -97,3 +102,11 @@ _LAST_FIRST = [table.name for table in reversed(metadata.sorted_tables)]
 FILLED = " UNION ALL ".join(
     f"SELECT '{name}' WHERE EXISTS (SELECT 1 FROM {name})" for name in _LAST_FIRST
 )
+
+
+@cache
+def onlooker(url: str) -> Engine:
+    """For who asks a database past what is tested: a new connection each time, as it may be killed."""
+    # else PyMySQL reads the system's certificates for each, which takes longer than all the rest
+    plain = {} if url.startswith("sqlite") else {"ssl_disabled": True}
+    return create_engine(url, poolclass=NullPool, connect_args=plain)

@@ -45,7 +45,12 @@ class Server:
     def connect(self) -> pymysql.connections.Connection[pymysql.cursors.Cursor]:
         """A connection outside of all that is tested, in autocommit."""
         return pymysql.connect(
-            host="127.0.0.1", port=self.port, user="root", connect_timeout=5, autocommit=True
+            host="127.0.0.1",
+            port=self.port,
+            user="root",
+            connect_timeout=5,
+            autocommit=True,
+            ssl_disabled=True,
         )
 
     def execute(self, statement: str) -> tuple[tuple[object, ...], ...]:

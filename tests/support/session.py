@@ -14,6 +14,7 @@ from tests.support.servers import Server
 from tests.support.unavailable import Unavailable
 
 KINDS = ("sqlite", "mariadb", "mysql")
+MEMORY, ROOM_BYTES = "/dev/shm", 6 * 2**30  # noqa: S108 - a folder of our own is made there
 
 # A server ends with the thread that started it (processes.die_with_parent): these outlive their work.
 _threads = ThreadPoolExecutor(2)
@@ -29,12 +30,20 @@ def known_url(kind: str) -> str | None:
     return os.environ.get(variable(kind)) or None
 
 
+def _memory() -> str | None:
+    """A folder in memory where that has room: a server flushes each table it makes, whatever it is told."""
+    has_room = os.access(MEMORY, os.W_OK) and shutil.disk_usage(MEMORY).free > ROOM_BYTES
+    return MEMORY if has_room else None
+
+
 @dataclass
 class ServersOfRun:
     """What the controlling process holds; `left_out` says by kind why a server could not be had."""
 
     folder: Path = field(
-        default_factory=lambda: Path(tempfile.mkdtemp(prefix="restante-test-servers-"))
+        default_factory=lambda: Path(
+            tempfile.mkdtemp(prefix="restante-test-servers-", dir=_memory())
+        )
     )
     running: list[Server] = field(default_factory=list)
     left_out: dict[str, str] = field(default_factory=dict)
