@@ -31,6 +31,12 @@ MOST_GROWTH_KIB = 96 * 1024
 """Of all web workers together, after the first round: what Python keeps of 8 MiB that it has read."""
 SHOWN = 20
 HOST = "127.0.0.1"
+MEANINGS = {
+    0: "no status, the connection was closed; allowed, as for what cannot be read as HTTP",
+    501: "an unknown transfer coding is refused; allowed to raw bytes alone",
+    503: "busy; allowed with Retry-After",
+    505: "an unknown version of HTTP is refused; allowed to raw bytes alone",
+}
 
 
 @dataclass
@@ -165,6 +171,8 @@ def _run(fuzz: Fuzz, seconds: float, most: int, stack: ExitStack) -> int:
     if "Traceback" in log:
         fuzz.found.append(f"the log has a traceback: {log[log.index('Traceback') :][:2000]}")
     say(f"answers {fuzz.statuses.total()}: {dict(sorted(fuzz.statuses.items()))}")
+    for status in sorted(MEANINGS.keys() & fuzz.statuses.keys()):
+        say(f"  {status}: {MEANINGS[status]}")
     say(f"memory of the web workers: {before} KiB after the first round, {grown:+} KiB since")
     say(f"found {len(fuzz.found)}")
     for one in fuzz.found[:SHOWN]:
