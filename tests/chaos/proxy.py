@@ -147,6 +147,10 @@ class Proxy:
         self._server.close()
         await self._cut()
         await self._set(None)
+        # again and again: a connection that was just accepted begins its task a turn later
+        while tasks := asyncio.all_tasks() - {asyncio.current_task()}:
+            await asyncio.wait(tasks, timeout=0.05)
+            await self._cut()
 
     async def _accept(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         try:

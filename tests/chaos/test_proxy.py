@@ -78,6 +78,13 @@ def is_silent(wire: socket.socket) -> bool:
     return False
 
 
+def test_closing_leaves_no_task_behind(echo: Echo) -> None:
+    proxy = Proxy(echo.listener.getsockname()[1])
+    with dial(proxy), socket.create_connection(("127.0.0.1", proxy.port)):
+        proxy.close()
+    assert not asyncio.all_tasks(proxy._loop)
+
+
 def test_a_cut_resets_both_ends(proxy: Proxy, echo: Echo) -> None:
     with dial(proxy) as wire:
         assert proxy.cut() == 1
