@@ -75,6 +75,7 @@ def cellar(
         if backend == "cluster":
             group = start_group(folder / backend, options=options, between=door)
             stack.callback(group.kill)
+            stack.enter_context(group.watched())
         elif server is None:
             server = start(backend, folder / backend, options=options)
             stack.callback(server.kill)

@@ -1,6 +1,7 @@
 """A run: faults under clients for so many seconds, then quiet, then the checker.
 
-`python -m tests.chaos.run mariadb --seconds 60 --seed 7`; ends by itself, with 1 where a promise was broken.
+`python -m tests.chaos.run mariadb --seconds 60 --seed 7`; ends by itself, with 1 where a promise was broken,
+with 3 where it broke off.
 """
 
 from __future__ import annotations
@@ -8,7 +9,6 @@ from __future__ import annotations
 import argparse
 import random
 import sys
-import tempfile
 import time
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Sequence
@@ -20,6 +20,7 @@ from typing import Any
 
 from tests.acceptance.seeds import drawn_seed, say
 from tests.chaos import clocks
+from tests.chaos.breaking_off import folder_of_run
 from tests.chaos.checker import Violation, violations
 from tests.chaos.disk import begin_again_with_mounts
 from tests.chaos.faults import OF_BACKENDS, ON_SMALL_DISKS, inflict
@@ -199,28 +200,26 @@ def main(argv: Sequence[str] | None = None) -> None:
     more = special(args.backend, seed)
     length = f"{args.times} faults" if args.times else f"{args.seconds:.0f} s"
     say(f"chaos on {args.backend}, seed {seed}, {length}")
-    try:
-        with tempfile.TemporaryDirectory(prefix="restante-chaos-") as temporary:
-            folder = args.keep or Path(temporary)
-            with house(
-                args.backend,
-                folder,
-                seed=seed,
-                crew=Crew(),
-                broken=args.broken,
-                options=args.server_option,
-                **more,
-            ) as one:
-                on_disk = ON_SMALL_DISKS if "small_disk" in more else {}
-                names = args.fault or [*OF_BACKENDS[args.backend], *on_disk]
-                report = torment(
-                    one,
-                    for_times(names, args.times, seed)
-                    if args.times
-                    else for_seconds(names, args.seconds, seed),
-                )
-    except Unavailable as error:
-        sys.exit(f"chaos cannot be run here: {error}")
+    with (
+        folder_of_run(args.keep) as folder,
+        house(
+            args.backend,
+            folder,
+            seed=seed,
+            crew=Crew(),
+            broken=args.broken,
+            options=args.server_option,
+            **more,
+        ) as one,
+    ):
+        on_disk = ON_SMALL_DISKS if "small_disk" in more else {}
+        names = args.fault or [*OF_BACKENDS[args.backend], *on_disk]
+        report = torment(
+            one,
+            for_times(names, args.times, seed)
+            if args.times
+            else for_seconds(names, args.seconds, seed),
+        )
     for line in report.lines():
         say(line)
     sys.exit(1 if report.found else 0)

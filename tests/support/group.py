@@ -7,11 +7,12 @@ Needs 650 MB of memory and 300 MB of disk a member.
 from __future__ import annotations
 
 import uuid
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
+from textwrap import indent
 
 import pymysql
 
@@ -32,6 +33,7 @@ VIEW = (
     " WHERE MEMBER_STATE = 'ONLINE')"
     " FROM performance_schema.replication_group_member_stats WHERE MEMBER_ID = @@server_uuid"
 )
+SEEN = "SELECT MEMBER_PORT, MEMBER_STATE, MEMBER_ROLE FROM performance_schema.replication_group_members"
 REJOINING_SECONDS = 60.0
 # each member has it before it joins, as members log in to each other with it; not in the binary
 # log, which would make this member's history another than the group's
@@ -120,6 +122,18 @@ class Group:
 
         wait_until(are_alike, "all members have the same", timeout_seconds=seconds)
 
+    @contextmanager
+    def watched(self) -> Iterator[None]:
+        """An error within gets a note on each member, as it is then; after that all are ended."""
+        try:
+            yield
+        except Exception as error:
+            for member in self.members:
+                error.add_note(f"{member.folder.name}, port {member.port}, {_condition(member)}:")
+                error.add_note(indent(member.process.tail(8), "    "))
+            self.kill()
+            raise
+
     def kill(self) -> None:
         """SIGKILL to all."""
         for member in self.members:
@@ -143,24 +157,26 @@ def start_group(
     reached = [between(port) for port in ports]
     name = str(uuid.uuid4())
     group = Group([])
-    # one after the other: the first to start makes what all are copied from
-    for number, port in enumerate(ports, start=1):
-        given = [*member_options(number, reached, name), *options]
-        member = group._threads.submit(
-            start, "mysql", folder / f"m{number}", durable=durable, port=port, options=given
-        ).result()
-        group.members.append(member)
-        with member.connect() as connection, connection.cursor() as cursor:
-            for statement in RECOVERY:
-                cursor.execute(statement)
-    first = group.members[0]
-    first.execute("SET GLOBAL group_replication_bootstrap_group = ON")
-    first.execute(BEGIN)
-    # left on, the next start would make a second group
-    first.execute("SET GLOBAL group_replication_bootstrap_group = OFF")
-    for member in group.members:
-        group.bring_back(member)
-        member.options = [option for option in member.options if option != NOT_YET]
+    with group.watched():
+        # one after the other: the first to start makes what all are copied from
+        for number, port in enumerate(ports, start=1):
+            given = [*member_options(number, reached, name), *options]
+            member = group._threads.submit(
+                start, "mysql", folder / f"m{number}", durable=durable, port=port, options=given
+            ).result()
+            group.members.append(member)
+            with member.connect() as connection, connection.cursor() as cursor:
+                for statement in RECOVERY:
+                    cursor.execute(statement)
+        first = group.members[0]
+        first.execute("SET GLOBAL group_replication_bootstrap_group = ON")
+        first.execute(BEGIN)
+        # left on, the next start would make a second group
+        first.execute("SET GLOBAL group_replication_bootstrap_group = OFF")
+        for member in group.members:
+            group.bring_back(member)
+            member.options = [option for option in member.options if option != NOT_YET]
+        wait_until(group._is_whole, "the group is whole", timeout_seconds=REJOINING_SECONDS)
     return group
 
 
@@ -198,6 +214,24 @@ def _leads(member: Server) -> bool:
             return what_it_lacks(connection) is None
     except pymysql.MySQLError:
         return False
+
+
+def _condition(member: Server) -> str:
+    """What it is and whom it sees, in words; one that hangs is not waited for."""
+    if not member.process.is_running():
+        return "has ended"
+    try:
+        with (
+            pymysql.connect(
+                host="127.0.0.1", port=member.port, user="root", read_timeout=5
+            ) as connection,
+            connection.cursor() as cursor,
+        ):
+            cursor.execute(SEEN)
+            seen = ", ".join(" ".join(map(str, row)).strip() for row in cursor.fetchall())
+            return f"{what_it_lacks(connection) or 'is the primary'}, and sees {seen or 'nobody'}"
+    except pymysql.MySQLError as error:
+        return f"does not answer {error}"
 
 
 def _state(member: Server) -> str:
