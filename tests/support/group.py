@@ -200,7 +200,7 @@ def member_options(number: int, ports: Sequence[int], name: str) -> list[str]:
         NOT_YET,
         "--group-replication-consistency=BEFORE_ON_PRIMARY_FAILOVER",
         "--group-replication-member-expel-timeout=0",
-        "--group-replication-unreachable-majority-timeout=10",
+        "--group-replication-unreachable-majority-timeout=60",
         *OF_TESTS,
     ]
 
