@@ -209,8 +209,10 @@ def leak_test(
     context: click.Context, *, database_url: str, seed: int | None, as_json: bool
 ) -> None:
     """Try on a disposable database whether this build loses mail; exit 1 where it does."""
+    from workers.leak_test.hand import hush_retries  # noqa: PLC0415 - no other command needs it
     from workers.leak_test.run import leak_test as run  # noqa: PLC0415 - no other command needs it
 
+    hush_retries()
     seed = randbits(32) if seed is None else seed
     click.echo(f"seed {seed}", err=True)
     engine = open_engine_on(database_url, "--database-url")

@@ -60,7 +60,7 @@ def test_nothing_is_lost_when_processes_are_killed(
     told = json.loads(out)
     assert (code, told["ok"]) == (0, True), out
     assert told["seed"] == 11
-    assert "seed 11" in err
+    assert err == "seed 11\n"
     assert {check["name"] for check in told["checks"]} >= {"no_loss", "replay", "poison_threshold"}
     assert told["faults"] == {"publications": 160, "kills": 10, "events": 320}
 

@@ -7,6 +7,7 @@ nothing, after an answer one line: what stands there was acknowledged.
 from __future__ import annotations
 
 import json
+import logging
 import os
 import random
 import sys
@@ -48,8 +49,16 @@ def lines(file: Path) -> list[dict[str, Any]]:
     return [json.loads(line) for line in text.splitlines(keepends=True) if line.endswith("\n")]
 
 
+def hush_retries() -> None:
+    """These processes are meant to meet each other's locks: a repeated transaction is no news."""
+    logging.getLogger("restante.storage").addFilter(
+        lambda record: not record.getMessage().startswith("retry ")
+    )
+
+
 def main() -> None:
     """Do it until it is done, or for ever."""
+    hush_retries()
     told = json.load(sys.stdin)
     engine = make_engine(told["url"], busy_seconds=BUSY_SECONDS)
     deletions = Deletions(engine)
