@@ -144,6 +144,7 @@ def test_a_database_is_made_and_moved_to(
             cursor.execute(statement)
     server = make_url(known_url(backend) or "")
     url = f"mysql://{name}:{PASSWORD}@{server.host}:{server.port}/{name}"
+    installation["RESTANTE_SECRET_KEY"] = ""  # who comes from SQLite has never set one
     RestanteCommand(installation["RESTANTE_DATABASE_URL"], settings=installation).create_tenant(
         "acme"
     )
