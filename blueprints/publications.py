@@ -79,7 +79,7 @@ class Message(Body):
         description="Expires if nobody has begun it by then (RFC 3339, any offset); or give "
         "expires_in_seconds.",
     )
-    expires_in_seconds: PositiveSeconds | None = Field(None, description="The same, from now.")
+    expires_in_seconds: PositiveSeconds | None = Field(None, description="From available_at on.")
     max_attempts: Annotated[int, Field(ge=1, le=100), BeforeValidator(integral)] | None = Field(
         None, description="After so many failed ones it is quarantined; left out: the server's, 5."
     )
