@@ -1,7 +1,7 @@
 /** From what a handler did to the verb that says so to the server. */
 import { OAuthError, RestanteError } from "./errors.js";
 import { Stopped } from "./delivery.js";
-import { scopeOf } from "./settle_calls.js";
+import { scopeOf } from "./turn_scope.js";
 
 const RESULT_LIMIT_BYTES = 8 * 1024;
 const CODE_LIMIT = 100;

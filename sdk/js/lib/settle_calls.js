@@ -3,6 +3,7 @@ import { newKey } from "./bytes.js";
 import { body, documentOf, replayable, segment, timed } from "./call.js";
 import { StaleClaim, UnexpectedAnswer } from "./errors.js";
 import { errorFromMembers } from "./problem.js";
+import { scopeOf } from "./turn_scope.js";
 
 /** The event is done. Repeating it is safe: the first outcome is answered again. */
 export const ack = (core, eventId, generation, { result } = {}) => ({
@@ -56,15 +57,6 @@ export function turn(core, parts, { projects = [], idempotencyKey } = {}) {
     },
     read: replayable,
   };
-}
-
-/** One token has to have the scopes of all parts; one that only settles is had unasked. */
-export function scopeOf({ memory = [], publish = [] }, projects) {
-  if (!memory.length && !publish.length) return null;
-  const asked = new Set(projects.map((project) => `agent:${project}:claim`));
-  for (const { project } of memory) asked.add(`agent:${project}:memory`);
-  for (const { project } of publish) asked.add(`agent:${project}:publish`);
-  return [...asked].sort().join(" ");
 }
 
 const settling = (core, verb, eventId, members) => ({
