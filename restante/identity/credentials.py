@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from sqlalchemy import insert, select
+from sqlalchemy import bindparam, insert, select
 from sqlalchemy.orm import Session
 
 from restante.identity.principal import PrincipalKind
@@ -53,27 +53,8 @@ def live_credentials(
     session: Session, kind: PrincipalKind, principal_id: bytes, *, of_kind: str
 ) -> Sequence[Any]:
     """The credentials of a kind that an active client may prove itself by: ids, secret_hash, public_jwk."""
-    return (
-        session.connection()
-        .execute(
-            select(
-                principal.c.principal_id,
-                principal.c.tenant_id,
-                credential.c.credential_id,
-                credential.c.secret_hash,
-                credential.c.public_jwk,
-            )
-            .join(credential, credential.c.principal_id == principal.c.principal_id)
-            .where(
-                principal.c.principal_id == principal_id,
-                principal.c.kind == kind.value,
-                principal.c.status == "active",
-                credential.c.kind == of_kind,
-                credential.c.revoked_at.is_(None),
-            )
-        )
-        .all()
-    )
+    values = {"client": principal_id, "client_kind": kind.value, "of_kind": of_kind}
+    return session.connection().execute(_LIVE, values).all()
 
 
 def authenticate_client(session: Session, client_id: str, secret: str) -> Client | None:
@@ -107,3 +88,22 @@ def named_client(client_id: str) -> tuple[PrincipalKind, bytes]:
 
 def _hashed(secret: str) -> bytes:
     return hashlib.sha256(secret.encode("utf-8", "surrogatepass")).digest()
+
+
+_LIVE = (
+    select(
+        principal.c.principal_id,
+        principal.c.tenant_id,
+        credential.c.credential_id,
+        credential.c.secret_hash,
+        credential.c.public_jwk,
+    )
+    .join(credential, credential.c.principal_id == principal.c.principal_id)
+    .where(
+        principal.c.principal_id == bindparam("client"),
+        principal.c.kind == bindparam("client_kind"),
+        principal.c.status == "active",
+        credential.c.kind == bindparam("of_kind"),
+        credential.c.revoked_at.is_(None),
+    )
+)

@@ -11,12 +11,13 @@ from collections.abc import Iterable
 from datetime import datetime, timedelta
 from ipaddress import IPv4Address, IPv6Network, ip_address
 
-from sqlalchemy import case, delete, insert, select, update
+from sqlalchemy import bindparam, case, delete, insert, select, update
 from sqlalchemy.exc import IntegrityError
 from sqlalchemy.orm import Session
 
 from restante.errors import RateLimited
 from restante.storage.clock import database_now, offset, utc_now
+from restante.storage.statement import Statement
 from restante.storage.tables.identity import failed_attempt
 from restante.storage.transaction import Repeat
 
@@ -41,15 +42,7 @@ def refuse_guessers(
     session: Session, subjects: Iterable[str], *, most: int = MOST_FAILURES
 ) -> None:
     """Raise RateLimited where one of the subjects (`client:…`, `address:…`) has failed too often."""
-    often = session.connection().execute(
-        select(failed_attempt.c.window_began_at, utc_now().label("now"))
-        .where(
-            failed_attempt.c.subject_hash.in_([_hashed(subject) for subject in subjects]),
-            failed_attempt.c.failures >= most,
-        )
-        .order_by(failed_attempt.c.window_began_at.desc())
-    )
-    newest = often.first()
+    newest = _OFTEN.first(session, {"subjects": list(map(_hashed, subjects)), "most": most})
     if newest is None:
         return
     left = newest.window_began_at + WINDOW - (newest.now + offset(session))
@@ -102,3 +95,13 @@ def _count_first(session: Session, subject_hash: bytes, now: datetime) -> None:
 
 def _hashed(subject: str) -> bytes:
     return hashlib.sha256(subject.encode("utf-8", "surrogatepass")).digest()
+
+
+_OFTEN = Statement(
+    select(failed_attempt.c.window_began_at, utc_now().label("now"))
+    .where(
+        failed_attempt.c.subject_hash.in_(bindparam("subjects", expanding=True)),
+        failed_attempt.c.failures >= bindparam("most"),
+    )
+    .order_by(failed_attempt.c.window_began_at.desc())
+)
