@@ -72,6 +72,7 @@ demo: venv ## real webhooks for agents that are away, and kills; BACKEND=mariadb
 acceptance: venv ## the acceptances in full, on MariaDB and MySQL (half an hour)
 	@for backend in mariadb mysql; do for name in fire demo webhooks; do \
 		$(BIN)/python -m tests.acceptance.full $$name $$backend || exit 1; done; done
+	@exec $(BIN)/python -m pytest --full tests/browser
 
 .PHONY: chaos
 chaos: venv ## faults under clients, then the checker; BACKEND=mariadb, mysql, sqlite, cluster SECONDS=60 SEED=7 BROKEN=no_fence

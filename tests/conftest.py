@@ -5,6 +5,7 @@ from __future__ import annotations
 import gc
 import os
 import shutil
+import signal
 from collections.abc import Callable, Generator, Iterator
 from pathlib import Path
 
@@ -31,11 +32,13 @@ SERVERLESS = ("tests/unit", "tests/sdk", "tests/docs")
 # Attacks share one served installation. Races watch InnoDB's table of transactions, which is brought up
 # to date only when nobody has read it for a tenth of a second.
 TOGETHER = ("tests/attacks", "tests/races")
-LONG = (*TOGETHER, "tests/acceptance", "tests/browser", "tests/chaos", "tests/docs", "tests/fuzz")
+LONG = (*TOGETHER, "tests/acceptance", "tests/browser", "tests/chaos", "tests/sdk")
 
 _servers = pytest.StashKey[ServersOfRun]()
 _served = pytest.StashKey[list[Served]]()
 
+# a shell has what it starts with `&` ignore Ctrl-C, and the programs of tests would inherit that
+signal.signal(signal.SIGINT, signal.default_int_handler)
 gc.set_threshold(50_000)  # new objects between two collections; Python's own is 700
 
 hypothesis.settings.register_profile("default", max_examples=50, deadline=None)
@@ -54,6 +57,9 @@ def pytest_addoption(parser: pytest.Parser) -> None:
         "--backends",
         default=",".join(KINDS),
         help="databases to test on, comma-separated (default: %(default)s)",
+    )
+    parser.addoption(
+        "--full", action="store_true", help="the console at full size, as `make acceptance` has it"
     )
 
 

@@ -26,10 +26,10 @@ def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
     asked = [kind for kind in wanted_kinds(metafunc.config) if kind == "sqlite" or known_url(kind)]
     servers = [kind for kind in ("mysql", "mariadb") if kind in asked][:1]
     kinds = [kind for kind in asked if kind == "sqlite"] + servers
-    metafunc.parametrize("attacked", kinds, scope="session")
+    metafunc.parametrize("attacked", kinds, scope="package")
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="package")
 def served_arena(attacked: str, worker_folder: Path, worker_name: str) -> Iterator[Arena]:
     url = create_empty(attacked, f"restante_{worker_name}_attacks", worker_folder)
     engine = make_engine(url)

@@ -22,17 +22,22 @@ from tests.support.databases import create_empty
 from tests.support.session import known_url
 
 pytestmark = pytest.mark.timeout(400)
-WAVE = 5_000
 WAVE_MILLISECONDS = 300_000
 INDIA = timezone(timedelta(hours=5, minutes=30))
 
 
 @pytest.fixture(scope="module")
-def house(worker_folder: Path, worker_name: str) -> Iterator[Furnished]:
+def wave(pytestconfig: pytest.Config) -> int:
+    """How many events fail by one cause: in any case more than the frame of a page counts."""
+    return 5_000 if pytestconfig.getoption("--full") else 1_100
+
+
+@pytest.fixture(scope="module")
+def house(worker_folder: Path, worker_name: str, wave: int) -> Iterator[Furnished]:
     """Served on MySQL where the run has it."""
     kind = next(one for one in ("mysql", "mariadb", "sqlite") if one == "sqlite" or known_url(one))
     url = create_empty(kind, f"restante_{worker_name}_jobs", worker_folder)
-    with furnished(url, worker_folder, poison=WAVE) as one:
+    with furnished(url, worker_folder, poison=wave) as one:
         yield one
 
 
@@ -62,22 +67,22 @@ def status(house: Furnished, path: str) -> Any:
     return answer.json
 
 
-def test_a_wave_of_five_thousand_is_put_back(house: Furnished, page: Page) -> None:
+def test_a_wave_of_failures_is_put_back(house: Furnished, page: Page, wave: int) -> None:
     page.goto("/overview")
     expect(page).to_have_title(re.compile(r"^\(!\) Overview"))
     page.locator("#needs").get_by_role("link", name="Triage").first.click()
     expect(page.get_by_role("heading", level=1)).to_contain_text("E_SCHEMA")
     page.get_by_role("link", name="Redrive all").click()
-    expect(page.locator(".sums")).to_contain_text(f"{WAVE:,}")
+    expect(page.locator(".sums")).to_contain_text(f"{wave:,}")
     page.get_by_label("All at once").check()
     page.get_by_label("Why").fill("the field is there now")
-    page.get_by_role("button", name=f"Redrive {WAVE:,} events").click()
-    expect(page.get_by_role("heading", level=1)).to_contain_text(f"{WAVE:,}")
+    page.get_by_role("button", name=f"Redrive {wave:,} events").click()
+    expect(page.get_by_role("heading", level=1)).to_contain_text(f"{wave:,}")
     expect(page.get_by_text("Done")).to_be_visible(timeout=WAVE_MILLISECONDS)  # without a reload
     left = status(house, "admin/quarantine?limit=1")
     assert sum(group["count"] for group in left["groups"]) == 3
     clerk = house.agents["invoice-reconciler"]
-    assert clerk.get("A/inbox/stats").json["pending"] >= WAVE
+    assert clerk.get("A/inbox/stats").json["pending"] >= wave
 
 
 def test_callbacks_are_approved_and_refused(house: Furnished, page: Page) -> None:

@@ -16,6 +16,7 @@ from tests.support.databases import FILLED
 Rows = dict[tuple[str, Any], tuple[Any, ...]]
 # what the world is told, and what is only ever a bound
 HINTS = {"wake", "sample"}
+ALL_OF = {table: select(table) for table in metadata.tables.values()}
 LOG = "agent_inbox"
 
 
@@ -25,11 +26,11 @@ def snapshot(database: Database) -> Rows:
     def work(session: Session) -> Rows:
         rows: Rows = {}
         filled = set(session.connection().exec_driver_sql(FILLED).scalars())
-        for table in metadata.tables.values():
+        for table, all_of in ALL_OF.items():
             if table.name in HINTS or table.name not in filled:
                 continue
             keys = [column.name for column in table.primary_key]
-            for row in session.connection().execute(select(table)):
+            for row in session.connection().execute(all_of):
                 mapping = row._mapping
                 rows[table.name, tuple(mapping[k] for k in keys)] = tuple(row)
         return rows

@@ -52,6 +52,7 @@ RECOVERY = (
     ),
 )
 OF_TESTS = (
+    "--performance-schema=ON",
     "--group-replication-ip-allowlist=127.0.0.1/32",
     "--group-replication-message-cache-size=134217728",
 )

@@ -66,4 +66,10 @@ def initialise(data: Path) -> None:
 
 def relaxed_options() -> list[str]:
     """Faster, and a crash of the machine may lose commits; locks and isolation are untouched."""
-    return ["--innodb-flush-log-at-trx-commit=0", "--sync-binlog=0", "--innodb-doublewrite=OFF"]
+    return [
+        "--innodb-flush-log-at-trx-commit=0",
+        "--sync-binlog=0",
+        "--innodb-doublewrite=OFF",
+        "--innodb-log-writer-threads=OFF",
+        "--performance-schema=OFF",
+    ]
