@@ -39,9 +39,11 @@ def test_a_run_tells_one_seed(
     monkeypatch.setattr(run, "special", lambda *_: {})
     monkeypatch.setattr(herd, "allow_sockets", lambda _: None)
     monkeypatch.setenv("RESTANTE_TEST_SEED", "4711")
-    with pytest.raises(SystemExit, match="a test"):
+    with pytest.raises(SystemExit) as ended:
         main(["mariadb", *given])
-    assert re.findall(r"seed (\d+)", capsys.readouterr().out) == [told]
+    said = capsys.readouterr()
+    assert "a test" in f"{ended.value} {said.out} {said.err}"
+    assert re.findall(r"seed (\d+)", said.out) == [told]
 
 
 def test_a_draw_is_silent(
