@@ -20,7 +20,7 @@ from restante.identity.called import called
 from restante.identity.roles import Right
 from restante.identity.server_keys import ServerKey, live_keys
 from restante.identity.sessions import SignedIn
-from restante.identity.tenant_list import list_tenants, open_tenant
+from restante.identity.tenant_list import MOST, list_tenants, open_tenant
 from restante.sampling.upkeep import database_report, upkeep
 from restante.storage.clock import database_now
 from restante.storage.transaction import Session
@@ -121,6 +121,7 @@ def _tenants(
         here="platform",
         status=422 if fault else 200,
         tenants=found,
+        most=MOST,
         page_token=token,
         first="page" not in request.args,
         fault=fault,

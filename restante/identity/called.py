@@ -7,6 +7,7 @@ from collections.abc import Iterable
 from sqlalchemy import select
 from sqlalchemy.orm import Session
 
+from restante.identity.principal import PrincipalKind
 from restante.storage.ids import Prefix, decode_id, encode_id
 from restante.storage.tables.callbacks import callback
 from restante.storage.tables.identity import principal, project
@@ -50,14 +51,7 @@ def called(session: Session, tenant_id: bytes | None, ids: Iterable[str | None])
 
 def agent_called(session: Session, tenant_id: bytes, name: str) -> bytes | None:
     """The id of the tenant's agent of that name, removed or not; None: it has none."""
-    rows = session.connection().execute(
-        select(principal.c.principal_id, principal.c.name, principal.c.kind).where(
-            principal.c.tenant_id == tenant_id, principal.c.name == name
-        )
-    )
-    # utf8mb4_bin compares without spaces at the end
-    found = [row.principal_id for row in rows if row.name == name and row.kind == "agent"]
-    return found[0] if found else None
+    return _machine_called(session, tenant_id, PrincipalKind.AGENT, name)
 
 
 def id_called(session: Session, tenant_id: bytes, name: str) -> str | None:
@@ -70,13 +64,24 @@ def id_called(session: Session, tenant_id: bytes, name: str) -> str | None:
     ).scalar()
     if found is not None:
         return encode_id(Prefix.OPERATOR, found)
-    rows = connection.execute(
-        select(principal.c.principal_id, principal.c.name, principal.c.kind)
-        .where(principal.c.tenant_id == tenant_id, principal.c.name == name)
-        .order_by(principal.c.kind)
-    )
-    for row in rows:
-        if row.name == name:  # utf8mb4_bin compares without spaces at the end
-            prefix = Prefix.AGENT if row.kind == "agent" else Prefix.SERVICE
-            return encode_id(prefix, row.principal_id)
+    for kind, prefix in (
+        (PrincipalKind.AGENT, Prefix.AGENT),
+        (PrincipalKind.SERVICE, Prefix.SERVICE),
+    ):
+        if (found := _machine_called(session, tenant_id, kind, name)) is not None:
+            return encode_id(prefix, found)
     return None
+
+
+def _machine_called(
+    session: Session, tenant_id: bytes, kind: PrincipalKind, name: str
+) -> bytes | None:
+    rows = session.connection().execute(
+        select(principal.c.principal_id, principal.c.name).where(
+            principal.c.tenant_id == tenant_id,
+            principal.c.kind == kind.value,
+            principal.c.name == name,
+        )
+    )
+    # utf8mb4_bin compares without spaces at the end
+    return next((row.principal_id for row in rows.all() if row.name == name), None)

@@ -5,12 +5,13 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass
+from typing import Any, TypeVar
 
-from sqlalchemy import ColumnElement, exists, func, literal, select
+from sqlalchemy import Select, func, select
 from sqlalchemy.orm import Session
 
 from restante.identity.administrators import Administrator
-from restante.identity.machine_list import MachineStatus
+from restante.identity.machine_list import BY_NAME, MachineStatus
 from restante.identity.principal import PrincipalKind
 from restante.identity.projects import projects_of
 from restante.identity.roles import Right
@@ -20,6 +21,8 @@ from restante.storage.ids import Prefix, encode_id
 from restante.storage.tables.identity import granted_scope, principal
 
 EVERY = "*"
+FEW = 200
+Query = TypeVar("Query", bound=Select[*tuple[Any, ...]])
 
 
 @dataclass(frozen=True, slots=True)
@@ -72,7 +75,7 @@ def list_granted(
         query = query.where(principal.c.name.startswith(begins, autoescape=True))
     if project or verb:
         slugs = [project] if project else list(projects_of(session, who.tenant_id))
-        query = query.where(_has_one_of([*slugs, EVERY], [verb] if verb else list(Verb)))
+        query = _having(session, query, [*slugs, EVERY], [verb] if verb else list(Verb))
     if after is not None:
         query = query.where(principal.c.name > after)
     rows = session.connection().execute(query.order_by(principal.c.name).limit(limit + 1)).all()
@@ -102,29 +105,26 @@ def count_reachable(
     session: Session, tenant_id: bytes, project: str, *, but: bytes, most: int
 ) -> int:
     """How many other active agents an event of the project may be sent to; at most `most` + 1."""
-    others = (
-        select(literal(1).label("one"))
-        .where(
-            principal.c.tenant_id == tenant_id,
-            principal.c.kind == PrincipalKind.AGENT.value,
-            principal.c.status != MachineStatus.REMOVED.value,
-            principal.c.principal_id != but,
-            _has_one_of([project, EVERY], [Verb.READ, Verb.CLAIM]),
-        )
-        .limit(most + 1)
-        .subquery()
+    others = select(principal.c.principal_id).where(
+        principal.c.tenant_id == tenant_id,
+        principal.c.kind == PrincipalKind.AGENT.value,
+        principal.c.status != MachineStatus.REMOVED.value,
+        principal.c.principal_id != but,
     )
-    query = select(func.count()).select_from(others)
+    reachable = _having(session, others, [project, EVERY], [Verb.READ, Verb.CLAIM])
+    query = select(func.count()).select_from(reachable.limit(most + 1).subquery())
     return int(session.connection().execute(query).scalar_one())
 
 
-def _has_one_of(slugs: Sequence[str], verbs: Sequence[Verb]) -> ColumnElement[bool]:
+def _having(session: Session, agents: Query, slugs: Sequence[str], verbs: Sequence[Verb]) -> Query:
+    """Those with one of these verbs in one of these projects: few by their grants, many along their names."""
     scopes = [str(ProjectScope(slug, verb)) for slug in slugs for verb in verbs]
-    return (
-        exists()
-        .where(
-            granted_scope.c.principal_id == principal.c.principal_id,
-            granted_scope.c.scope.in_(scopes),
+    holders = select(granted_scope.c.principal_id).where(granted_scope.c.scope.in_(scopes))
+    some = session.connection().execute(holders.limit(FEW + 1)).scalars().all()
+    if len(some) <= FEW:
+        return agents.where(principal.c.principal_id.in_(some)).with_hint(
+            principal, "FORCE INDEX (PRIMARY)", "mysql"
         )
-        .correlate(principal)
-    )
+    # a value and no EXISTS, for which the servers would first gather all holders
+    own = holders.where(granted_scope.c.principal_id == principal.c.principal_id).limit(1)
+    return agents.where(own.scalar_subquery().is_not(None)).with_hint(principal, BY_NAME, "mysql")

@@ -5,16 +5,19 @@ from __future__ import annotations
 from dataclasses import dataclass
 from datetime import datetime
 
-from sqlalchemy import func, select
+from sqlalchemy import func, literal, select
 from sqlalchemy.orm import Session
 
 from restante.audit.entries import Origin
+from restante.identity.machine_list import BY_STATUS
 from restante.identity.operators import Operator
 from restante.identity.roles import Right, require
 from restante.identity.tenants import Tenant, create_tenant
 from restante.storage import page_token
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.tables.identity import principal, project, tenant
+
+MOST = 10_000
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -33,13 +36,16 @@ class TenantLine:
 def list_tenants(
     session: Session, operator: Operator, *, limit: int, token: str | None = None
 ) -> tuple[list[TenantLine], str | None]:
-    """By name → (tenants, next page token). Raises RightMissing, PageTokenInvalid."""
+    """By name → (tenants, next page token); agents and services are counted to MOST + 1.
+
+    Raises RightMissing, PageTokenInvalid.
+    """
     require(operator.role, Right.TENANTS_READ)
-    return all_tenants(session, limit=limit, token=token)
+    return all_tenants(session, limit=limit, token=token, most=MOST + 1)
 
 
 def all_tenants(
-    session: Session, *, limit: int, token: str | None = None
+    session: Session, *, limit: int, token: str | None = None, most: int | None = None
 ) -> tuple[list[TenantLine], str | None]:
     """The same for whoever has the database itself. Raises PageTokenInvalid."""
     of = ("tenants",)
@@ -58,13 +64,7 @@ def all_tenants(
         .where(project.c.tenant_id.in_(ids))
         .group_by(project.c.tenant_id)
     )
-    machines = connection.execute(
-        select(principal.c.tenant_id, principal.c.kind, func.count().label("many"))
-        .where(principal.c.tenant_id.in_(ids), principal.c.status != "removed")
-        .group_by(principal.c.tenant_id, principal.c.kind)
-    )
     of_projects = {row.tenant_id: row.many for row in projects}
-    of_machines = {(row.tenant_id, row.kind): row.many for row in machines}
     return [
         TenantLine(
             tenant_id=encode_id(Prefix.TENANT, row.tenant_id),
@@ -72,11 +72,29 @@ def all_tenants(
             require_signatures=row.require_signatures,
             created_at=row.created_at,
             projects=of_projects.get(row.tenant_id, 0),
-            agents=of_machines.get((row.tenant_id, "agent"), 0),
-            services=of_machines.get((row.tenant_id, "service"), 0),
+            agents=_count(session, row.tenant_id, "agent", most),
+            services=_count(session, row.tenant_id, "service", most),
         )
         for row in shown
     ], more
+
+
+def _count(session: Session, tenant_id: bytes, kind: str, most: int | None) -> int:
+    there = (
+        select(literal(1).label("one"))
+        .with_hint(principal, BY_STATUS, "mysql")
+        .where(
+            principal.c.tenant_id == tenant_id,
+            principal.c.kind == kind,
+            principal.c.status != "removed",
+        )
+        .limit(most)
+    )
+    return (
+        session.connection()
+        .execute(select(func.count()).select_from(there.subquery()))
+        .scalar_one()
+    )
 
 
 def open_tenant(

@@ -33,7 +33,7 @@ LIVE = 100
 class InboxLine:
     """An agent with what is in its inbox. `counts`: of the states that are not final, at most MOST + 1.
 
-    From LIVE on, a count may be some seconds old. `called`: a callback of the agent's is active.
+    From LIVE on, a count is as old as the last sample. `called`: a callback of the agent's is active.
     """
 
     agent: Machine

@@ -160,16 +160,16 @@ def upsert(
     """Write rows by their primary key: where it is there, add to some columns and set others."""
     connection, kept = session.connection(), table.c
     if connection.dialect.name == "sqlite":
-        statement = sqlite.insert(table).values(rows)
+        statement = sqlite.insert(table)
         new: Any = statement.excluded
         changes = {name: kept[name] + new[name] for name in added} | {n: new[n] for n in said}
         keys = [column.name for column in table.primary_key]
-        connection.execute(statement.on_conflict_do_update(index_elements=keys, set_=changes))
+        connection.execute(statement.on_conflict_do_update(index_elements=keys, set_=changes), rows)
         return
-    insert = mysql.insert(table).values(rows)
+    insert = mysql.insert(table)
     new = insert.inserted
     changes = {name: kept[name] + new[name] for name in added} | {n: new[n] for n in said}
-    connection.execute(insert.on_duplicate_key_update(changes))
+    connection.execute(insert.on_duplicate_key_update(changes), rows)
 
 
 _TENANTS = select(inbox.c.recipient_id, inbox.c.tenant_id).where(

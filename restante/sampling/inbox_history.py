@@ -7,7 +7,6 @@ stands (`history.py`) is the one whose rows are whole, and an inbox without a ro
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from dataclasses import asdict
 from datetime import datetime, timedelta
 from typing import Any
 
@@ -22,7 +21,8 @@ from restante.storage.tables.operation import inbox_history, tenant_history
 SLOT = timedelta(seconds=HALF_HOUR)
 SLOTS = 48
 KEPT = timedelta(hours=25)
-FRESH = timedelta(minutes=2)
+FRESH = timedelta(minutes=10)
+"""With a hundred thousand inboxes a sampler that is well comes by only every few minutes."""
 _SAID = ("pending", "scheduled", "claimed", "quarantined", "oldest_at")
 
 
@@ -39,7 +39,7 @@ def write_depths(session: Session, at: datetime, depths: Sequence[Depth]) -> int
     }
     rows = []
     for depth in depths:
-        says = {name: value for name, value in asdict(depth).items() if name in _SAID}
+        says = {name: getattr(depth, name) for name in _SAID}
         was = known.get(depth.recipient_id)
         if any(says.values()) if was is None else was != tuple(says[name] for name in _SAID):
             of_slot = {"slot_at": slot, "keep_until": slot + KEPT}

@@ -7,12 +7,13 @@ import time
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from sqlalchemy import case, func, select
+from sqlalchemy import case, func
 from sqlalchemy.dialects import mysql, sqlite
 from sqlalchemy.orm import Session
 
+from restante.sampling.history import tenants_of
 from restante.storage.clock import database_now
-from restante.storage.tables.inboxes import inbox, presence
+from restante.storage.tables.inboxes import presence
 
 PAUSE_SECONDS = 10.0
 """An agent's row is written at most this often by one process."""
@@ -52,10 +53,7 @@ def write_presence(session: Session, seen: Mapping[bytes, int | None]) -> None:
     if not seen:
         return
     now = database_now(session)
-    whose = select(inbox.c.recipient_id, inbox.c.tenant_id).where(
-        inbox.c.recipient_id.in_(list(seen))
-    )
-    tenants = {row.recipient_id: row.tenant_id for row in session.connection().execute(whose)}
+    tenants = tenants_of(session, list(seen))
     rows = [
         {
             "recipient_id": recipient_id,

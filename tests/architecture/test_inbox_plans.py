@@ -16,6 +16,8 @@ from sqlalchemy.orm import Session
 
 from restante.audit.entries import IN_PROCESS
 from restante.identity.administrators import Administrator
+from restante.identity.called import agent_called
+from restante.identity.grant_list import list_granted
 from restante.identity.roles import Role
 from restante.inbox.attention import attention
 from restante.inbox.event_list import Wanted, list_tenant_events
@@ -24,7 +26,7 @@ from restante.inbox.inbox_narrowing import Which
 from restante.inbox.inbox_table import By, list_inboxes
 from restante.storage.clock import database_now
 from restante.storage.ids import new_id, new_ids
-from restante.storage.tables.identity import principal
+from restante.storage.tables.identity import granted_scope, principal
 from restante.storage.tables.inboxes import inbox, presence
 from restante.storage.tables.operation import inbox_standing
 from tests.architecture.plans import cost_of
@@ -37,7 +39,7 @@ LINES = 30 * (PAGE + 1)
 """What the rows of a page touch, each with what lies in its inbox."""
 LIMITED = 20
 """Agents that have a limit of their own."""
-TABLES = (principal, inbox, inbox_standing, presence)
+TABLES = (principal, inbox, inbox_standing, presence, granted_scope)
 ANALYSE = text(f"ANALYZE TABLE {', '.join(table.name for table in TABLES)}")
 
 
@@ -93,8 +95,12 @@ def who(database: TestDatabase) -> Administrator:
         for number, id_ in ids
         if number % 3
     ]
+    grants = [
+        {"principal_id": id_, "scope": f"agent:{'main' if number % 1_000 else 'rare'}:read"}
+        for number, id_ in ids
+    ]
     with database.engine.begin() as connection:
-        for table, rows in zip(TABLES, (agents, inboxes, lying, seen), strict=True):
+        for table, rows in zip(TABLES, (agents, inboxes, lying, seen, grants), strict=True):
             connection.execute(insert(table), rows)
     return Administrator(tenant_id, IN_PROCESS, role=Role.OPERATOR)
 
@@ -103,6 +109,9 @@ def test_pages_of_inboxes_touch_what_they_show(database: TestDatabase, who: Admi
     cases: list[tuple[str, Callable[[Session], Any], int]] = [
         ("attention", lambda s: attention(s, who), 2 * LINES),
         ("events", lambda s: list_tenant_events(s, who, Wanted(), limit=PAGE), LINES),
+        ("granted to many", lambda s: list_granted(s, who, limit=PAGE, project="main"), LINES),
+        ("granted to few", lambda s: list_granted(s, who, limit=PAGE, project="rare"), LINES),
+        ("by name", lambda s: agent_called(s, who.tenant_id, "agent-05000"), 5),
         ("filling", lambda s: list_filling(s, who), 5 * LIMITED + 5 * PAGE),
         (
             "full",
@@ -135,3 +144,12 @@ def test_pages_of_inboxes_touch_what_they_show(database: TestDatabase, who: Admi
             cost = cost_of(database, work)
             assert cost.rows <= most, (looked, case, cost.rows, most, cost.statements)
         database.run(lambda s: s.connection().execute(ANALYSE).all())
+
+
+def test_holders_are_the_same_by_their_grants_and_along_their_names(
+    database: TestDatabase, who: Administrator, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for few in (0, AGENTS):
+        monkeypatch.setattr("restante.identity.grant_list.FEW", few)
+        found, _ = database.run(lambda s: list_granted(s, who, limit=PAGE, project="rare"))
+        assert [one.name for one in found] == [f"agent-{n:05}" for n in range(0, AGENTS, 1_000)]

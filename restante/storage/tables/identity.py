@@ -61,6 +61,7 @@ granted_scope = Table(
     metadata,
     Column("principal_id", Id, primary_key=True),
     Column("scope", ascii_text(96), primary_key=True),
+    Index(None, "scope"),
     **TABLE_OPTIONS,
 )
 
