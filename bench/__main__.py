@@ -40,7 +40,7 @@ def main() -> None:
     promises: list[Promise] = []
     with contextlib.ExitStack() as closing:
         folder = Path(closing.enter_context(tempfile.TemporaryDirectory(dir=args.folder)))
-        running = [_start(kind, folder, closing) for kind in args.kinds.split(",")]
+        running = [_start(kind, folder, closing, args.pool_gib) for kind in args.kinds.split(",")]
         results["servers"] = {server.kind: settings(server) for server in running}
         for scenario in args.scenarios.split(","):
             print(f"\n{scenario}", flush=True)
@@ -73,11 +73,12 @@ def _arguments() -> argparse.Namespace:
     )
     parser.add_argument("--console-events", type=int, default=console.MANY)
     parser.add_argument("--console-agents", type=int, default=furnishing.AGENTS)
-    parser.add_argument("--rounds", type=int, help="of throughput (3; short: 1)")
+    parser.add_argument("--rounds", type=int, help="of throughput (5; short: 1)")
     parser.add_argument("--seconds", type=float, help="of each slice of throughput (1.5; short: 1)")
     parser.add_argument(
         "--quiet-seconds", type=float, default=2.0, help="wait so long for a calm machine"
     )
+    parser.add_argument("--pool-gib", type=int, default=2, help="each server's buffer pool")
     parser.add_argument("--folder", help="where the servers' data lies (not in memory)")
     parser.add_argument(
         "--out", type=Path, help="the result file (default: bench/results/DATE.json)"
@@ -87,14 +88,14 @@ def _arguments() -> argparse.Namespace:
     )
     parser.add_argument("--strict", action="store_true", help="exit 1 where a promise is broken")
     args = parser.parse_args()
-    args.rounds = args.rounds or (1 if args.short else 3)
+    args.rounds = args.rounds or (1 if args.short else 5)
     args.seconds = args.seconds or (1.0 if args.short else 1.5)
     return args
 
 
-def _start(kind: str, folder: Path, closing: contextlib.ExitStack) -> Server:
+def _start(kind: str, folder: Path, closing: contextlib.ExitStack, pool_gib: int) -> Server:
     """A server with the settings it comes with, durable, and room for the large inbox in memory."""
-    options = ["--innodb-buffer-pool-size=2G", "--innodb-redo-log-capacity=1G"]
+    options = [f"--innodb-buffer-pool-size={pool_gib}G", "--innodb-redo-log-capacity=1G"]
     if kind == "mariadb":
         options[1] = "--innodb-log-file-size=1G"
     server = servers.start(kind, folder / kind, options=options)

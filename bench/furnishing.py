@@ -20,6 +20,7 @@ from restante.audit.chain import entry_hash
 from restante.coordination.assignments import State
 from restante.identity.agents import create_agent
 from restante.storage.clock import database_now
+from restante.storage.engine import make_engine
 from restante.storage.ids import Prefix, decode_id, encode_id, new_ids
 from restante.storage.tables.assignments import assignment
 from restante.storage.tables.audit import audit_chain, audit_entry
@@ -70,7 +71,8 @@ def furnish(world: World, home: Household, events: int, *, agents: int = AGENTS)
     tenant_id = world.tenants["acme"]
     first = decode_id(Prefix.AGENT, home.agent.id)
     others = run(lambda s: [_agent(s, tenant_id, number) for number in range(1, AGENTS)])
-    with world.house.database.engine.connect() as connection:
+    patient = make_engine(world.house.settings.database_url, read_timeout_seconds=900)
+    with patient.connect() as connection:
         connection.execute(text("CREATE TABLE numbers (n INT PRIMARY KEY)"))
         shares = list(_shares(events))
         numbers = (f"({n})" for n in range(shares[0]))
@@ -84,6 +86,7 @@ def furnish(world: World, home: Household, events: int, *, agents: int = AGENTS)
         connection.execute(text("DROP TABLE numbers"))
         connection.commit()
         crowd.crowd(connection, first, others_beside)
+    patient.dispose()
     for rows, table in (
         (_attempts(run(database_now), home, amount.of("attempts")), callback_attempt),
         (_assignments(run, home, amount.of("assignments")), assignment),
