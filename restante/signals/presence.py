@@ -64,17 +64,17 @@ def write_presence(session: Session, seen: Mapping[bytes, int | None]) -> None:
         }
         for recipient_id, cursor in sorted(seen.items())
     ]
-    session.connection().execute(_upsert(session.connection().dialect.name, rows))
+    session.connection().execute(_upsert(session.connection().dialect.name), rows)
 
 
-def _upsert(dialect: str, rows: list[dict[str, Any]]) -> Any:
+def _upsert(dialect: str) -> Any:
     kept = presence.c
     if dialect == "sqlite":
-        statement = sqlite.insert(presence).values(rows)
+        statement = sqlite.insert(presence)
         return statement.on_conflict_do_update(
             index_elements=["recipient_id"], set_=_merged(statement.excluded, kept, func.max)
         )
-    insert = mysql.insert(presence).values(rows)
+    insert = mysql.insert(presence)
     # MySQL assigns from left to right, each seeing the values before it: the mark comes last
     return insert.on_duplicate_key_update(
         list(_merged(insert.inserted, kept, func.greatest).items())
