@@ -57,7 +57,10 @@ def test_every_end_of_a_lease(real_server: Server, tmp_path: Path) -> None:
             assert len((await model.done("held"))["leases"]) == 3
             renewed = await model.done("renew", lease=names[0], progress={"step": 1})
             assert renewed["cancel_requested"] is False
-            given = await model.done("release", lease=names[0], error="it was down", outcome="none")
+            # a backoff is drawn from nothing upwards: only a delay keeps it from the next claim
+            given = await model.done(
+                "release", lease=names[0], error="it was down", outcome="none", delay_seconds=3600
+            )
             assert given["status"] == "pending"
             assert (await model.done("release", lease=names[1]))["status"] == "pending"
             assert (await model.done("reject", lease=names[2], reason="never"))["status"] == (
