@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+import time
 from collections.abc import Mapping, Sequence
 from typing import Generic
 
@@ -24,6 +25,11 @@ SLICES = 4
 """More than a few streams are gone through in slices, so that no call waits for all of them."""
 LOOKS_APART = 5
 """A closed connection is noticed within so many rounds."""
+EARLY = 1 / 30
+"""Who is due within this share of a heartbeat is checked with one who is due now: so a process asks
+thirty times a heartbeat at most, whatever the number of its streams."""
+AT_ONCE, BETWEEN_SECONDS = 20, 0.001
+"""So many frames are written before calls have their turn."""
 
 
 class Beats(Service, Generic[Pass]):
@@ -45,7 +51,7 @@ class Beats(Service, Generic[Pass]):
 
     def run_once(self) -> Mapping[str, int]:
         now = self._streams.clock()
-        due: list[Stream[Pass]] = []
+        is_time = False
         some = self._streams.all()
         slices = SLICES if len(some) > FEW else 1
         look, start = divmod(self._turn, slices)
@@ -59,7 +65,10 @@ class Beats(Service, Generic[Pass]):
             elif stream.ending is not None or stream.beating:
                 self._hurry(stream, now)
             elif stream.beat_at <= now:
-                due.append(stream)
+                is_time = True
+        soon = now + self._streams.heartbeat_seconds * EARLY
+        near = [stream for stream in some if stream.beat_at <= soon] if is_time else []
+        due = [stream for stream in near if stream.ending is None and not stream.beating]
         revoked = 0
         for first in range(0, len(due), MOST_CHECKED):
             revoked += self._beat(due[first : first + MOST_CHECKED])
@@ -74,7 +83,9 @@ class Beats(Service, Generic[Pass]):
             return 0
         revoked = 0
         now = self._streams.clock()
-        for stream in streams:
+        for number, stream in enumerate(streams, 1):
+            if number % AT_ONCE == 0:
+                time.sleep(BETWEEN_SECONDS)
             stream.unchecked = 0
             project_ids = allowed[stream.standing]
             if not project_ids:

@@ -27,8 +27,7 @@ class Sweeper(Service):
 
     def run_once(self) -> Mapping[str, int]:
         now = self._streams.clock()
-        open_now = [(s, s.sweep_at) for s in self._streams.all() if s.ending is None]
-        due = [(s, at) for s, at in open_now if at <= now]
+        due = [(s, at) for s in self._streams.all() if (at := s.sweep_at) <= now and not s.ending]
         more, due = len(due) > MOST_STREAMS, due[:MOST_STREAMS]
         pairs = {(s.recipient_id, p) for s, _ in due for p in s.project_ids}
         found = self._database.run(lambda session: waiting(session, pairs)) if pairs else {}

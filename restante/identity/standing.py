@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Collection, Mapping
+from functools import cache
 
 from sqlalchemy import bindparam, null, or_, select, union_all
 from sqlalchemy.orm import Session
@@ -12,6 +14,7 @@ from restante.identity.requested_scopes import still_given
 from restante.identity.scopes import ProjectScope, Scope, Verb, parse_scope
 from restante.identity.tokens import Claims
 from restante.storage.clock import database_now
+from restante.storage.statement import Statement
 from restante.storage.tables.identity import (
     credential,
     granted_scope,
@@ -29,34 +32,34 @@ def may_read(session: Session, bearers: Collection[Claims]) -> dict[Claims, froz
     """
     if not bearers:
         return {}
-    connection = session.connection()
     ids = {"principals": sorted({b.principal_id for b in bearers})}
-    kids = set(connection.execute(_KEYS, {"now": database_now(session)}).scalars())
-    tenants = {r.principal_id: r.tenant_id for r in connection.execute(_ACTIVE, ids)}
-    grants: dict[bytes, set[Scope]] = {}
-    credentials: dict[bytes, set[bytes]] = {}
+    kids = {row.kid for row in _KEYS.rows(session, {"now": database_now(session)})}
+    tenants = dict(_ACTIVE.rows(session, ids))
+    grants = defaultdict[bytes, frozenset[str]](frozenset)
+    credentials: set[tuple[bytes, bytes]] = set()
     revoked: set[tuple[bytes, str]] = set()
-    for principal_id, scope, credential_id, token_id in connection.execute(_RIGHTS, ids):
+    for principal_id, scope, credential_id, token_id in _RIGHTS.rows(session, ids):
         if token_id is not None:
             revoked.add((principal_id, token_id))
         elif credential_id is not None:
-            credentials.setdefault(principal_id, set()).add(credential_id)
-        elif (parsed := parse_scope(scope)) is not None:
-            grants.setdefault(principal_id, set()).add(parsed)
-    slugs: dict[bytes, dict[str, bytes]] = {}
-    for tenant_id, slug, project_id in connection.execute(
-        _PROJECTS, {"tenants": sorted(set(tenants.values()))}
-    ):
-        slugs.setdefault(tenant_id, {})[slug] = project_id
+            credentials.add((principal_id, credential_id))
+        else:
+            grants[principal_id] |= {scope}
+    slugs = defaultdict[bytes, dict[str, bytes]](dict)
+    for row in _PROJECTS.rows(session, {"tenants": sorted(set(tenants.values()))}):
+        slugs[row.tenant_id][row.slug] = row.project_id
+
+    @cache  # most agents of a tenant have the same rights
+    def readable(
+        tenant_id: bytes, scopes: frozenset[Scope], granted: frozenset[str]
+    ) -> frozenset[bytes]:
+        return _readable(scopes, list(filter(None, map(parse_scope, granted))), slugs[tenant_id])
+
     return {
-        bearer: _readable(
-            bearer,
-            grants.get(bearer.principal_id, set()),
-            slugs.get(tenants[bearer.principal_id], {}),
-        )
+        bearer: readable(tenants[bearer.principal_id], bearer.scopes, grants[bearer.principal_id])
         if bearer.principal_id in tenants
         and bearer.kid in kids
-        and bearer.credential_id in credentials.get(bearer.principal_id, ())
+        and (bearer.principal_id, bearer.credential_id) in credentials
         and (bearer.principal_id, bearer.token_id) not in revoked
         else frozenset()
         for bearer in bearers
@@ -64,9 +67,9 @@ def may_read(session: Session, bearers: Collection[Claims]) -> dict[Claims, froz
 
 
 def _readable(
-    bearer: Claims, grants: Collection[Scope], projects: Mapping[str, bytes]
+    scopes: Collection[Scope], grants: Collection[Scope], projects: Mapping[str, bytes]
 ) -> frozenset[bytes]:
-    given = still_given(bearer.scopes, grants=grants, slugs=projects.keys())
+    given = still_given(scopes, grants=grants, slugs=projects.keys())
     return frozenset(
         projects[scope.project]
         for scope in given
@@ -74,29 +77,37 @@ def _readable(
     )
 
 
-_KEYS = select(token_key.c.kid).where(
-    or_(token_key.c.verifies_until.is_(None), token_key.c.verifies_until > bindparam("now"))
+_KEYS = Statement(
+    select(token_key.c.kid).where(
+        or_(token_key.c.verifies_until.is_(None), token_key.c.verifies_until > bindparam("now"))
+    )
 )
-_ACTIVE = select(principal.c.principal_id, principal.c.tenant_id).where(
-    principal.c.principal_id.in_(bindparam("principals", expanding=True)),
-    principal.c.kind == PrincipalKind.AGENT.value,
-    principal.c.status == "active",
+_ACTIVE = Statement(
+    select(principal.c.principal_id, principal.c.tenant_id).where(
+        principal.c.principal_id.in_(bindparam("principals", expanding=True)),
+        principal.c.kind == PrincipalKind.AGENT.value,
+        principal.c.status == "active",
+    )
 )
-_RIGHTS = union_all(
-    select(
-        granted_scope.c.principal_id,
-        granted_scope.c.scope,
-        null().label("credential_id"),
-        null().label("token_id"),
-    ).where(granted_scope.c.principal_id.in_(bindparam("principals", expanding=True))),
-    select(credential.c.principal_id, null(), credential.c.credential_id, null()).where(
-        credential.c.principal_id.in_(bindparam("principals", expanding=True)),
-        credential.c.revoked_at.is_(None),
-    ),
-    select(revoked_token.c.principal_id, null(), null(), revoked_token.c.token_id).where(
-        revoked_token.c.principal_id.in_(bindparam("principals", expanding=True))
-    ),
+_RIGHTS = Statement(
+    union_all(
+        select(
+            granted_scope.c.principal_id,
+            granted_scope.c.scope,
+            null().label("credential_id"),
+            null().label("token_id"),
+        ).where(granted_scope.c.principal_id.in_(bindparam("principals", expanding=True))),
+        select(credential.c.principal_id, null(), credential.c.credential_id, null()).where(
+            credential.c.principal_id.in_(bindparam("principals", expanding=True)),
+            credential.c.revoked_at.is_(None),
+        ),
+        select(revoked_token.c.principal_id, null(), null(), revoked_token.c.token_id).where(
+            revoked_token.c.principal_id.in_(bindparam("principals", expanding=True))
+        ),
+    )
 )
-_PROJECTS = select(project.c.tenant_id, project.c.slug, project.c.project_id).where(
-    project.c.tenant_id.in_(bindparam("tenants", expanding=True))
+_PROJECTS = Statement(
+    select(project.c.tenant_id, project.c.slug, project.c.project_id).where(
+        project.c.tenant_id.in_(bindparam("tenants", expanding=True))
+    )
 )

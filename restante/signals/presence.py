@@ -5,14 +5,17 @@ from __future__ import annotations
 import threading
 import time
 from collections.abc import Callable, Mapping
+from datetime import datetime
 from typing import Any
 
-from sqlalchemy import case, func
+from sqlalchemy import bindparam, case, func, update
 from sqlalchemy.dialects import mysql, sqlite
 from sqlalchemy.orm import Session
 
 from restante.sampling.history import tenants_of
+from restante.storage.base import Instant
 from restante.storage.clock import database_now
+from restante.storage.statement import Statement
 from restante.storage.tables.inboxes import presence
 
 PAUSE_SECONDS = 10.0
@@ -53,6 +56,14 @@ def write_presence(session: Session, seen: Mapping[bytes, int | None]) -> None:
     if not seen:
         return
     now = database_now(session)
+    # most have their row, and only listen
+    if _SEEN_AGAIN.run(session, {"recipients": sorted(seen), "now": now}) == len(seen):
+        seen = {agent: cursor for agent, cursor in seen.items() if cursor is not None}
+    if seen:
+        _write_rows(session, seen, now)
+
+
+def _write_rows(session: Session, seen: Mapping[bytes, int | None], now: datetime) -> None:
     tenants = tenants_of(session, list(seen))
     rows = [
         {
@@ -91,3 +102,15 @@ def _merged(new: Any, kept: Any, greatest: Any) -> dict[str, Any]:
         ),
         "read_cursor": greatest(kept.read_cursor, new.read_cursor),
     }
+
+
+_NOW, _LAST = bindparam("now", type_=Instant), presence.c.last_seen_at
+_SEEN_AGAIN = Statement(
+    update(presence)
+    .with_hint("FORCE INDEX (PRIMARY)", dialect_name="mysql")
+    .where(
+        presence.c.recipient_id.in_(bindparam("recipients", expanding=True)),
+        presence.c.tenant_id.is_not(None),
+    )
+    .values(last_seen_at=case((_LAST < _NOW, _NOW), else_=_LAST))
+)

@@ -8,7 +8,7 @@ from sqlalchemy import select
 
 from restante.signals.presence import MOST_ROWS, PAUSE_SECONDS, Notes, write_presence
 from restante.storage.tables.inboxes import presence
-from tests.factories import pass_time
+from tests.factories import Tenant, pass_time
 from tests.support.databases import TestDatabase
 
 ME, OTHER = b"m" * 16, b"o" * 16
@@ -73,3 +73,21 @@ def test_many_agents_are_written_in_bounded_pieces() -> None:
     for number in range(MOST_ROWS + 5):
         notes.note(number.to_bytes(16))
     assert (len(notes.take()), len(notes.take()), len(notes.take())) == (MOST_ROWS, 5, 0)
+
+
+def test_who_has_a_row_is_seen_again_and_never_earlier(
+    database: TestDatabase, tenant: Tenant
+) -> None:
+    listener, reader, newcomer = (tenant.agent().id for _ in range(3))
+    write(database, {listener: 4, reader: None})
+    first = row(database, listener)
+    pass_time(database, 3600)
+    write(database, {listener: None, reader: 7})
+    second = row(database, listener)
+    assert second.last_seen_at > first.last_seen_at
+    assert (second.read_cursor, second.read_at) == (4, first.read_at)
+    assert row(database, reader).read_cursor == 7
+    pass_time(database, -3600)
+    write(database, {listener: None, newcomer: None})
+    assert row(database, listener) == second
+    assert row(database, newcomer).tenant_id == second.tenant_id

@@ -17,7 +17,7 @@ from restante.storage.tables.logins import revoked_token
 from tests.factories import Mailbox, Tenant
 from tests.support.databases import TestDatabase
 from tests.workers.conftest import HEARTBEAT_SECONDS, Clock
-from workers.heartbeat import FEW, MOST_UNCHECKED, SLICES, Heartbeat
+from workers.heartbeat import FEW, MOST_UNCHECKED, Heartbeat
 
 Subscribe = Callable[[Mailbox], Stream[Claims]]
 
@@ -211,7 +211,7 @@ def test_a_closed_connection_is_noticed_within_five_passes(
     assert stream.beating  # so that its writer finds out
 
 
-def test_many_streams_are_gone_through_in_slices(
+def test_many_streams_are_asked_about_thirty_times_a_heartbeat_and_none_is_late(
     heartbeat: Heartbeat,
     subscribe: Subscribe,
     streams: Streams[Claims],
@@ -222,8 +222,12 @@ def test_many_streams_are_gone_through_in_slices(
     standing, projects = subscribe(mail).standing, [p.id for p in mail.tenant.projects.values()]
     for number in range(FEW):
         assert streams.open(number.to_bytes(16), projects, standing=standing) is not None
-    clock.now += HEARTBEAT_SECONDS
-    beats = [heartbeat.run_once()["beats"] for _ in range(SLICES)]
-    assert sum(beats) == FEW + 1
-    assert max(beats) - min(beats) <= 1
+    for number, stream in enumerate(streams.all()):
+        stream.beat_at = clock.now + 0.9 * HEARTBEAT_SECONDS * number / FEW
+    beats = []
+    for _ in range(120):
+        clock.now += HEARTBEAT_SECONDS / 120
+        beats.append(heartbeat.run_once()["beats"])
     assert all(stream.beating for stream in streams.all())
+    assert sum(beats) == FEW + 1
+    assert 15 <= sum(map(bool, beats)) <= 30
