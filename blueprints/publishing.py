@@ -145,15 +145,11 @@ def told_of(published: Sequence[Published]) -> list[dict[str, Any]]:
 
 def _with_reachability(session: Session, made: list[dict[str, Any]]) -> list[dict[str, Any]]:
     """The same, with how each recipient can be reached, where there are few."""
-    recipients = {event["recipient_id"] for event in made}
-    if len(recipients) > MOST_RECIPIENTS:
+    heads = {event["recipient_id"]: event["sequence_number"] or 0 for event in made}
+    if len(heads) > MOST_RECIPIENTS:
         return made
-    raw = {told: decode_id(Prefix.AGENT, told) or b"" for told in recipients}
-    arrived = dict.fromkeys(raw.values(), 0)
-    for event in made:
-        if event["status"] == "pending" and "existing" not in event:
-            arrived[raw[event["recipient_id"]]] += 1
-    known = house().reachability.of(session, arrived)
+    raw = {told: decode_id(Prefix.AGENT, told) or b"" for told in heads}
+    known = house().reachability.of(session, {raw[told]: head for told, head in heads.items()})
     return [{**event, "reachability": known[raw[event["recipient_id"]]]} for event in made]
 
 

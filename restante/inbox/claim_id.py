@@ -12,6 +12,7 @@ import re
 from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import datetime
+from functools import lru_cache
 from typing import Any
 
 from sqlalchemy import ColumnElement, LargeBinary, cast, delete, insert, select
@@ -153,14 +154,15 @@ def claimed_json(
         content.payload,
         status=Gate.CLAIMED,
         attempts=attempts,
-        more=_LEASE
-        % (
-            generation,
-            b"null" if row.fence_base is None else b"%d" % (row.fence_base + generation),
-            quoted(ends),
-            max(0, int((ends - now).total_seconds() * 1000)),
-        ),
+        more=_lease_members(generation, row.fence_base, ends, now),
     )
+
+
+@lru_cache(maxsize=16)  # the events of a claim have them in common
+def _lease_members(generation: int, fence_base: int | None, ends: datetime, now: datetime) -> bytes:
+    fence = b"null" if fence_base is None else b"%d" % (fence_base + generation)
+    remaining_ms = max(0, int((ends - now).total_seconds() * 1000))
+    return _LEASE % (generation, fence, quoted(ends), remaining_ms)
 
 
 _LEASE = b',"claim_generation":%d,"fence":%b,"claim_expires_at":%b,"lease_remaining_ms":%d'

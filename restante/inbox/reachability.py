@@ -32,6 +32,8 @@ POLLS = timedelta(milliseconds=STREAM_OPEN_MS * 2)
 _FRESH_SECONDS = 1.0
 _LOOKS = 5
 """At one recipient in that time; who is published to more often is told what that adds up to."""
+_FEW = 100
+"""More are counted once in that time: the publisher holds the inbox's row meanwhile."""
 _KEPT = 10_000
 
 
@@ -39,18 +41,18 @@ _KEPT = 10_000
 class _Known:
     at: float
     looks: int
-    told: dict[str, Any]
+    row: Any
 
 
 class Reachability:
-    """What one process knows of recipients that are published to often, its own events added."""
+    """What one process knows of recipients that are published to often, with what has come since."""
 
     def __init__(self, *, clock: Callable[[], float] = time.monotonic) -> None:
         self._clock = clock
         self._known: dict[bytes, _Known] = {}
 
-    def of(self, session: Session, arrived: Mapping[bytes, int]) -> dict[bytes, dict[str, Any]]:
-        """`arrived`: {recipient: its new pending events} → {recipient: {mode, last_seen_at, …}}.
+    def of(self, session: Session, heads: Mapping[bytes, int]) -> dict[bytes, dict[str, Any]]:
+        """`heads`: {recipient: the last sequence just given, or 0} → {recipient: {mode, last_seen_at, …}}.
 
         `mode`: stream, callback, poll or away; `pending`, with `capped`. After the events are written.
         """
@@ -58,16 +60,13 @@ class Reachability:
         if len(self._known) > _KEPT:
             self._known.clear()
         told = {}
-        for recipient_id, new in arrived.items():
-            known = self._known.get(recipient_id)
+        for recipient_id, head in heads.items():
+            known, asked = self._known.get(recipient_id), {"recipient": recipient_id}
             if known is None or now - known.at > _FRESH_SECONDS:
-                known = self._known[recipient_id] = _Known(now, 1, reach(session, recipient_id))
-            elif known.looks < _LOOKS:
-                known.looks, known.told = known.looks + 1, reach(session, recipient_id)
-            else:
-                pending = min(known.told["pending"] + new, COUNTED)
-                known.told = {**known.told, "pending": pending}
-            told[recipient_id] = known.told
+                known = self._known[recipient_id] = _Known(now, 1, _LOOK.first(session, asked))
+            elif known.looks < _LOOKS and known.row.pending < _FEW:
+                known.looks, known.row = known.looks + 1, _LOOK.first(session, asked)
+            told[recipient_id] = _told(session, known.row, arrived=max(head - known.row.head, 0))
         return told
 
 
@@ -79,19 +78,17 @@ def reach(session: Session, recipient_id: bytes) -> dict[str, Any]:
 def reach_many(session: Session, recipient_ids: Sequence[bytes]) -> dict[bytes, dict[str, Any]]:
     """The same of several, asked together → by recipient."""
     found = _LOOK.rows_of_each(session, [{"recipient": one} for one in recipient_ids])
-    return {
-        one: _told(row, row.now + offset(session))
-        for one, (row,) in zip(recipient_ids, found, strict=True)
-    }
+    return {one: _told(session, row) for one, (row,) in zip(recipient_ids, found, strict=True)}
 
 
-def _told(row: Any, now: datetime) -> dict[str, Any]:
+def _told(session: Session, row: Any, *, arrived: int = 0) -> dict[str, Any]:
+    now, pending = row.now + offset(session), row.pending + arrived
     told: dict[str, Any] = {
         "mode": _mode(now, row.stream_seen_at, row.last_seen_at, called=bool(row.called)),
         "last_seen_at": instant(row.last_seen_at),
-        "pending": min(row.pending, COUNTED),
+        "pending": min(pending, COUNTED),
     }
-    return told | {"capped": True} if row.pending > COUNTED else told
+    return told | {"capped": True} if pending > COUNTED else told
 
 
 def _mode(
@@ -133,6 +130,10 @@ _PENDING = (
 _LOOK = Statement(
     select(
         utc_now().label("now"),
+        select(func.coalesce(func.max(inbox.c.head), 0))
+        .where(inbox.c.recipient_id == bindparam("recipient"))
+        .scalar_subquery()
+        .label("head"),
         select(presence.c.last_seen_at)
         .where(presence.c.recipient_id == bindparam("recipient"))
         .scalar_subquery()

@@ -25,6 +25,8 @@ Row = tuple[Any, ...]
 
 LONG_PACKET = 0xFFFFFF
 """A packet of this length goes on in the next one."""
+OWN_COLUMNS = 3
+"""Rows of a batch mostly differ in their first columns alone: the same bytes behind these are read once."""
 
 _OK = 0x00
 _NULL = 0xFB
@@ -148,6 +150,8 @@ def _read_answer(connection: Any, packets: _Packets) -> Answer:
         shape = _shapes[key] = tuple(_reader(description) for description in described)
     packets.next()  # the end of the descriptions
     rows: list[Row] = []
+    own, common = shape[:OWN_COLUMNS], shape[OWN_COLUMNS:]
+    ends: dict[bytes, Row] = {b"": ()}
     while True:
         data = packets.next()
         if data[0] == _END and len(data) < 9:
@@ -155,7 +159,11 @@ def _read_answer(connection: Any, packets: _Packets) -> Answer:
             return Answer(rows)
         if data[0] == _ERROR:
             pymysql.err.raise_mysql_exception(data)
-        rows.append(_values(data, shape))
+        values, rest = _values(data, own)
+        end = ends.get(rest)
+        if end is None:
+            end = ends[rest] = _values(rest, common)[0]
+        rows.append(values + end)
 
 
 class _Packets:
@@ -206,8 +214,8 @@ def _number(data: bytes, at: int) -> tuple[int, int]:
     return int.from_bytes(data[at + 1 : at + 1 + size], "little"), at + 1 + size
 
 
-def _values(data: bytes, shape: tuple[Read | None, ...]) -> Row:
-    """The values of a row: each a length and so many bytes."""
+def _values(data: bytes, shape: tuple[Read | None, ...]) -> tuple[Row, bytes]:
+    """The first values of a row, each a length and so many bytes, and what is left of it."""
     at = 0
     values: list[Any] = []
     add = values.append
@@ -222,7 +230,7 @@ def _values(data: bytes, shape: tuple[Read | None, ...]) -> Row:
         end = at + length
         add(data[at:end] if read is None else read(data[at:end]))
         at = end
-    return tuple(values)
+    return tuple(values), data[at:]
 
 
 # the rows of an answer have most of their instants in common

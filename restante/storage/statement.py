@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections import namedtuple
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from datetime import datetime
+from functools import partial
 from typing import Any
 
 from sqlalchemy import CompoundSelect, Connection, Dialect, Select, Table, Update, insert
@@ -44,8 +45,7 @@ class Statement:
         if connection.dialect.name == "sqlite":
             return connection.execute(self._core, dict(values)).all()
         (answer,) = _ask(session, connection, [self._write(connection, values)])
-        row = self._row
-        return [row(found) for found in answer.rows]
+        return list(map(self._row, answer.rows))
 
     def rows_of_each(self, session: Session, many: Sequence[Values]) -> list[Sequence[Any]]:
         """What a SELECT finds with each of these values, all of it asked together."""
@@ -53,8 +53,7 @@ class Statement:
         if connection.dialect.name == "sqlite":
             return [self.rows(session, values) for values in many]
         answers = _ask(session, connection, [self._write(connection, values) for values in many])
-        row = self._row
-        return [[row(found) for found in answer.rows] for answer in answers]
+        return [list(map(self._row, answer.rows)) for answer in answers]
 
     def first(self, session: Session, values: Values) -> Any | None:
         """The first row, or None."""
@@ -98,7 +97,7 @@ class Statement:
         if not isinstance(self._core, Update):
             keys = list(self._core.selected_columns.keys())
             made: Any = namedtuple  # noqa: PYI024 - the names are data, and no checker knows them
-            self._row = made("Row", keys, rename=True)._make
+            self._row = partial(tuple.__new__, made("Row", keys, rename=True))
         text: str = compiled.string
         for name, bind in compiled.binds.items():
             if bind.expanding:

@@ -18,6 +18,11 @@ SELECTS = (
     "SELECT 1 AS a, NULL AS b, 'ä' AS c, X'00FF' AS d, TIMESTAMP'2031-05-06 07:08:09.000010' AS e",
     "SELECT -5 AS a, 18446744073709551615 AS b, 1.50 AS c, 0.25e0 AS d, '' AS e",
     *(f"SELECT REPEAT('x', {n}) AS a, {n} AS b" for n in (250, 251, 65_535, 65_536)),
+    # rows that end alike, and nearly so
+    " UNION ALL ".join(
+        f"SELECT {10**n}, NULL, REPEAT('x', {n * 100}), {end}"
+        for n, end in enumerate(["7, ''", "7, ''", "7, NULL", "NULL, '7'", "7, ''"])
+    ),
     "SELECT 1 AS a FROM inbox WHERE 1 = 0",
 )
 

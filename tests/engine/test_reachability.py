@@ -3,15 +3,15 @@
 from __future__ import annotations
 
 from restante.egress.refusal import Cause
-from restante.inbox.reachability import Reachability, reach
+from restante.inbox.reachability import COUNTED, Reachability, reach
 from restante.webhooks.states import Step
 from tests.engine.hooks import VERBS, Hooks
 from tests.factories import Mailbox, make_tenant
 from tests.support.databases import TestDatabase
 
 
-def pending(known: Reachability, mail: Mailbox, new: int = 1) -> int:
-    told = mail.run(lambda session: known.of(session, {mail.id: new}))
+def pending(known: Reachability, mail: Mailbox, head: int = 0) -> int:
+    told = mail.run(lambda session: known.of(session, {mail.id: head}))
     number: int = told[mail.id]["pending"]
     return number
 
@@ -34,9 +34,24 @@ def test_who_is_published_to_often_is_looked_at_a_few_times_a_second(mail: Mailb
         mail.publish()
         assert pending(known, mail) == number
     mail.ack(mail.take_one())
-    assert pending(known, mail, 3) == 8
+    assert pending(known, mail, 8) == 8
     now = 1.5
-    assert pending(known, mail, 3) == 4
+    assert pending(known, mail, 5) == 4
+
+
+def test_a_long_queue_is_counted_once_a_second_and_what_anybody_adds_is_added(
+    mail: Mailbox,
+) -> None:
+    now = 0.0
+    known = Reachability(clock=lambda: now)
+    mail.publish_many([mail.publication() for _ in range(100)])
+    assert pending(known, mail, 100) == 100
+    mail.ack(mail.take_one())
+    assert pending(known, mail, 130) == 130
+    told = mail.run(lambda session: known.of(session, {mail.id: COUNTED + 1}))[mail.id]
+    assert (told["pending"], told["capped"]) == (COUNTED, True)
+    now = 1.5
+    assert pending(known, mail, 100) == 99
 
 
 def test_an_active_callback_reaches_who_does_not_ask_until_its_receiver_fails(
