@@ -13,6 +13,7 @@ import threading
 import time
 from collections.abc import Sequence
 from dataclasses import asdict, dataclass
+from datetime import datetime
 from pathlib import Path
 from typing import Any
 
@@ -44,7 +45,8 @@ class Doorbell:
     """What one server did, lengths in milliseconds.
 
     `frame_*`: from the publish's request to the frame; `after_*`: from its answer, 0 where the frame
-    was first; `elsewhere_*`: as `frame_*`, published at another host. `probe_*`: the p99 of a small call.
+    was first; `written_p50_ms`: from the event's `created_at`, read before its rows are written;
+    `elsewhere_*`: as `frame_*`, published at another host. `probe_*`: the p99 of a small call.
     `rss_kb`: of one stream, in KiB. `statements`, `few_statements`: a second, while nothing happens, with
     `idle` streams and with 100; `idle_percent`, `few_percent`: of one core that the workers took for it.
     """
@@ -53,6 +55,7 @@ class Doorbell:
     ringing: int
     frame_p50_ms: float
     frame_p99_ms: float
+    written_p50_ms: float
     after_p50_ms: float
     after_p99_ms: float
     elsewhere_p50_ms: float
@@ -92,7 +95,7 @@ def measure(
         agents = product.agents(-(-idle // STREAMS_OF_AN_AGENT))
         prober = agents[-1]
         rung = agents[: -(-ringing // STREAMS_OF_AN_AGENT)]
-        frames, after = _ring(product, rung, ringing, rings, port=product.port)
+        frames, written, after = _ring(product, rung, ringing, rings, port=product.port)
         elsewhere = _rung_elsewhere(product, folder, rung, ringing, max(20, rings // 3))
         time.sleep(2)  # what the first streams left behind is tidied up
         _probe(product, prober, 1.0)
@@ -115,6 +118,7 @@ def measure(
             ringing=ringing,
             frame_p50_ms=_quantile(frames, 0.5),
             frame_p99_ms=_quantile(frames, 0.99),
+            written_p50_ms=_quantile(written, 0.5),
             after_p50_ms=_quantile(after, 0.5),
             after_p99_ms=_quantile(after, 0.99),
             elsewhere_p50_ms=_quantile(elsewhere, 0.5),
@@ -145,7 +149,7 @@ def _rung_elsewhere(
     there = Served(product.url, log=folder / "elsewhere.log", settings=apart)
     try:
         there.wait_until_ready()
-        frames, _ = _ring(product, agents, count, rings, port=there.port)
+        frames, _, _ = _ring(product, agents, count, rings, port=there.port)
         return frames
     finally:
         there.stop()
@@ -158,11 +162,12 @@ def _spread(agents: Sequence[Agent], count: int) -> list[Agent]:
 
 def _ring(
     product: Product, agents: Sequence[Agent], count: int, rings: int, *, port: int
-) -> tuple[list[float], list[float]]:
-    """Publish to one agent after another, at `port` → seconds to each frame, from request and answer."""
+) -> tuple[list[float], list[float], list[float]]:
+    """Publish to one agent after another → seconds to each frame, from request, `created_at` and answer."""
     listeners = Listeners(product.port, _spread(agents, count))
     bodies = payloads(8)
     frames: list[float] = []
+    written: list[float] = []
     after: list[float] = []
     try:
         clients = {
@@ -184,17 +189,21 @@ def _ring(
                 if time.monotonic() > ends:
                     raise RuntimeError(f"no frame within {FRAME_SECONDS} s of a publish")
             publisher.join()
+            claimed = client.claim(10)
+            created = datetime.fromisoformat(claimed[-1]["created_at"]).timestamp()
+            created += time.monotonic() - time.time()
             if number >= 0:
+                written += [stream.heard_at - created for stream in waiting]
                 frames += [stream.heard_at - asked for stream in waiting]
                 after += [max(0.0, stream.heard_at - answered[0]) for stream in waiting]
-            client.ack(client.claim(10))
+            client.ack(claimed)
             client.close()
             ends = time.monotonic() + LEAST_PAUSE_SECONDS
             while time.monotonic() < ends:
                 listeners.listen(0.005)
     finally:
         listeners.close()
-    return frames, after
+    return frames, written, after
 
 
 def _publish(client: HTTPClient, body: bytes, answered: list[float]) -> None:
