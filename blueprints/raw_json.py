@@ -26,6 +26,7 @@ _SCALAR: Any = re.compile(_STRING + rb'|[^\s,\]}"\[{]++')
 _SPACE: Any = re.compile(rb"[\s,]*+")
 _END: Any = re.compile(rb"\s*+}")
 _END_OF_ARRAY: Any = re.compile(rb"\s*+\]")
+_OBJECT, _ARRAY, _ESCAPE = b"{[\\"
 # an envelope is less deep; what lies deeper is unknown, and refused by its name
 _WALKED = 6
 
@@ -109,7 +110,7 @@ def _is_crowded(value: dict[str, Any], raw: frozenset[str]) -> bool:
 
 def _may_name(text: bytes, raw: frozenset[str]) -> bool:
     """Whether a name of `raw` may stand in the text; escaped, it could be written in many ways."""
-    return b"\\" in text or any(b'"%b"' % name.encode() in text for name in raw)
+    return _ESCAPE in text or any(b'"%b"' % name.encode() in text for name in raw)
 
 
 def _names_in(value: Any, depth: int) -> int:
@@ -194,7 +195,7 @@ class _Walk:
         """
         text, (before, name, behind, first) = self.text, alike
         start = at + len(before)
-        if not text.startswith(before, at) or text[start] != 0x7B:
+        if not text.startswith(before, at) or text[start] != _OBJECT:
             return 0
         stop = self.skip(start)
         if not text.startswith(behind, stop):
@@ -215,13 +216,15 @@ class _Walk:
     def skip(self, at: int) -> int:
         """The same without looking inside."""
         text = self.text
-        closed = b"}" if text[at] == 0x7B else b"]"
+        closed = b"}" if text[at] == _OBJECT else b"]"
         end = text.index(closed, at) + 1
+        inner = text[at + 1 : end]
         # nothing opens in between, and outside of strings: quotes are even, and none is escaped
         if (
-            text.count(b'"', at, end) % 2 == 0
-            and text.count(b"{", at, end) + text.count(b"[", at, end) == 1
-            and text.find(b'\\"', at, end) < 0
+            _OBJECT not in inner
+            and _ARRAY not in inner
+            and inner.count(b'"') % 2 == 0
+            and (_ESCAPE not in inner or b'\\"' not in inner)
         ):
             return end
         nested = _NESTED.match(text, at)

@@ -66,6 +66,7 @@ def place(
     """
     names = {(a.recipient_id, a.project_id, a.key_hash) for a in arrivals if a.key_hash}
     keys = ordering.open_keys(session, names) if names else {}
+    of_work = {envelope for envelope in {a.envelope for a in arrivals} if _CLAIM_ONLY in envelope}
     next_number = dict(heads)
     plain: list[tuple[Any, ...]] = []
     special: list[tuple[Any, ...]] = []
@@ -95,7 +96,7 @@ def place(
             arrival.max_attempts,
             arrival.available_at,
         )
-        claim_only = _CLAIM_ONLY in arrival.envelope
+        claim_only = arrival.envelope in of_work
         if not (arrival.key_hash or arrival.expires_at or claim_only or arrival.claim_generation):
             plain.append(row)
         else:

@@ -157,7 +157,7 @@ def hash_key(key: str) -> bytes:
     return hashlib.sha256(key.encode()).digest()
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class Published:
     """One event for one recipient. `sequence_number` is known once it is written (publish.write)."""
 
@@ -168,7 +168,7 @@ class Published:
     existing: bool = False
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class Arrival:
     """An event on its way into an inbox: what its row will be."""
 

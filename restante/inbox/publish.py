@@ -98,23 +98,23 @@ def publish(
             if twin is not None:
                 published.append(repeats.existing(session, twin, publication, recipient_id))
                 continue
-            event = Published(event_id=next(ids), recipient_id=recipient_id, gate=gate)
+            event = Published(next(ids), recipient_id, gate)
             published.append(event)
             arrivals.append(
-                Arrival(
-                    event_id=event.event_id,
-                    recipient_id=recipient_id,
-                    project_id=project_id,
-                    rank=-publication.priority,
-                    max_attempts=attempts,
-                    key_hash=key_hash,
-                    available_at=available_at,
-                    expires_at=expires_at,
-                    envelope=envelope,
-                    options=options,
-                    payload=payload,
-                    published=event,
-                    supersedes=supersedes,
+                Arrival(  # by keyword it takes twice as long
+                    event.event_id,
+                    recipient_id,
+                    project_id,
+                    -publication.priority,
+                    attempts,
+                    key_hash,
+                    available_at,
+                    expires_at,
+                    envelope,
+                    options,
+                    payload,
+                    event,
+                    supersedes,
                 )
             )
             if own_key:

@@ -145,7 +145,7 @@ class Insert:
         driver: Any = connection.connection.dbapi_connection
         columns = [_literals(driver, column) for column in zip(*rows, strict=True)]
         common = _taken_out(columns, len(rows))
-        statements = [head + ",".join(part) for part in _parts(_filled_in(columns, len(rows)))]
+        statements = [f"{head}({'),('.join(part)})" for part in _parts(_rows(columns, len(rows)))]
         if not common:
             return statements
         # variables of the session, which are not to outlive the statement
@@ -180,14 +180,10 @@ def _taken_out(columns: list[str | list[str]], rows: int) -> dict[str, str]:
     return common
 
 
-def _filled_in(columns: Sequence[str | list[str]], rows: int) -> list[str]:
-    """The rows' texts: what they have in common is a form into which the rest is filled."""
-    form = ",".join([c.replace("%", "%%") if isinstance(c, str) else "%s" for c in columns])
-    own = [column for column in columns if not isinstance(column, str)]
-    if not own:
-        return [f"({form % ()})"] * rows
-    form = f"({form})"
-    return [form % values for values in zip(*own, strict=True)]
+def _rows(columns: Sequence[str | list[str]], count: int) -> list[str]:
+    """The values of each row, with commas between them."""
+    whole = [[column] * count if isinstance(column, str) else column for column in columns]
+    return list(map(",".join, zip(*whole, strict=True)))
 
 
 def _parts(texts: list[str]) -> Iterator[list[str]]:

@@ -26,8 +26,8 @@ def test_what_rows_have_in_common_is_said_once_and_means_the_same() -> None:
         statement._literals(None, c) for c in ((7, 7, 7), (1, 2, 3), (b"a%s", b"a%s", b"a%s"))
     ]
     assert columns == ["7", ["1", "2", "3"], "X'612573'"]
-    assert statement._filled_in(columns, 3) == [f"(7,{n},X'612573')" for n in (1, 2, 3)]
-    assert statement._filled_in(["7", "'50%'"], 2) == ["(7,'50%')"] * 2
+    assert statement._rows(columns, 3) == [f"7,{n},X'612573'" for n in (1, 2, 3)]
+    assert statement._rows(["7", "'50%'"], 2) == ["7,'50%'"] * 2
 
 
 def test_long_bytes_are_a_variable_where_that_leaves_out_enough() -> None:
