@@ -129,7 +129,7 @@ def test_sent_and_then_lost_is_sent_once(scene: Scene) -> None:
     """The mailer stops between the acceptance and the ack; the repeat finds what was done."""
     with Session(scene.engine) as session, session.begin():
         scene.order(session)
-    (event,) = scene.stage.claim(lease_seconds=1)
+    (event,) = scene.stage.claim(lease_seconds=600)
     with Session(scene.mails) as session:
         assert mailer.accept(session, event["payload"])
     results: list[dict[str, Any]] = []

@@ -210,12 +210,12 @@ def test_a_publications_own_key_names_its_event(world: World, alice: Caller, bob
 
 def test_readiness_tells_the_lag_of_maintenance(world: World, alice: Caller, bob: Caller) -> None:
     bob.publish(alice)
-    alice.claim(lease_seconds=1)
+    alice.claim(lease_seconds=100)
     assert world.client.get("/health/ready").json == {
         "status": "ready",
         "maintenance_lag_seconds": 0.0,
     }
-    world.pass_time(11)
+    world.pass_time(110)
     lag = world.client.get("/health/ready").json["maintenance_lag_seconds"]
     assert 9 < lag < 20
 

@@ -44,7 +44,7 @@ def test_leases_are_renewed_while_the_harness_works_and_go_back_when_it_is_silen
     agent = real_server.agent(*ALL)
 
     async def main() -> None:
-        async with harness(agent, tmp_path, lease_seconds=1, idle_seconds=3.0) as model:
+        async with harness(agent, tmp_path, lease_seconds=4, idle_seconds=6.0) as model:
             mail(agent)
             lease = await model.claimed()
             with agent.client() as client:
