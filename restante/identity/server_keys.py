@@ -14,11 +14,12 @@ from enum import StrEnum
 from typing import Any
 
 from joserfc.jwk import OKPKey
-from sqlalchemy import ColumnElement, insert, or_, select, update
+from sqlalchemy import ColumnElement, bindparam, insert, or_, select, update
 from sqlalchemy.orm import Session
 
 from restante.identity.sealing import Sealer
 from restante.identity.tokens import ALGORITHM, LIFETIME_SECONDS
+from restante.storage.statement import Statement
 from restante.storage.tables.identity import token_key
 from restante.storage.tables.operation import incarnation
 
@@ -115,20 +116,7 @@ class ServerKeys:
         )
 
     def _signer(self, session: Session, now: datetime) -> Any:
-        return (
-            session.connection()
-            .execute(
-                select(token_key.c.kid, token_key.c.private_sealed)
-                .where(
-                    token_key.c.purpose == self.purpose.value,
-                    _later(token_key.c.signs_until, now),
-                    _later(token_key.c.verifies_until, now),
-                )
-                .order_by(token_key.c.created_at, token_key.c.kid)
-                .limit(1)
-            )
-            .one_or_none()
-        )
+        return _SIGNER.first(session, {"purpose": self.purpose.value, "now": now})
 
 
 def sealed_for(purpose: str) -> str:
@@ -156,5 +144,17 @@ def live_keys(
     return [ServerKey(**{**row._mapping, "purpose": Purpose(row.purpose)}) for row in rows]  # noqa: SLF001 - SQLAlchemy's own name
 
 
-def _later(column: Any, now: datetime) -> ColumnElement[bool]:
+def _later(column: Any, now: datetime | ColumnElement[datetime]) -> ColumnElement[bool]:
     return or_(column.is_(None), column > now)
+
+
+_SIGNER = Statement(
+    select(token_key.c.kid, token_key.c.private_sealed)
+    .where(
+        token_key.c.purpose == bindparam("purpose"),
+        _later(token_key.c.signs_until, bindparam("now")),
+        _later(token_key.c.verifies_until, bindparam("now")),
+    )
+    .order_by(token_key.c.created_at, token_key.c.kid)
+    .limit(1)
+)
