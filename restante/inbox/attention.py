@@ -83,7 +83,7 @@ class Attention:
 
 
 def attention(session: Session, administrator: Administrator) -> Attention:
-    """Now. Costs three statements an inbox looked at, and none over events but by the claim's index."""
+    """Now. Costs a few statements an inbox looked at, each bounded by an index."""
     administrator.require(Right.EVENTS_READ)
     groups = list_groups(session, administrator, Filter())
     now = database_now(session)

@@ -24,6 +24,7 @@ from restante.inbox.lifecycle import STATUS_OF, Gate, Status
 from restante.storage import page_token
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id
+from restante.storage.statement import Statement
 from restante.storage.tables.events import agent_inbox, event_content
 from restante.storage.tables.inboxes import inbox
 
@@ -135,7 +136,7 @@ def _walk(
     most = FIRST
     while True:
         values = {"recipient": recipient_id, "below": below, "most": most}
-        rows = session.connection().execute(_BACK, values).all()
+        rows = _BACK.rows(session, values)
         for row in rows:
             if since is not None and row.available_at < since:
                 return
@@ -179,7 +180,7 @@ _SHOWN = (
     *("recipient_id", "sequence_number", "event_id", "project_id", "gate"),
     *("attempts", "max_attempts", "claim_expires_at", "available_at", "expires_at", "due_at"),
 )
-_BACK = (
+_BACK = Statement(
     select(*(agent_inbox.c[name] for name in _SHOWN), event_content.c.envelope)
     .with_hint(agent_inbox, "FORCE INDEX (PRIMARY)", "mysql")
     .join(

@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 
-from sqlalchemy import Select, func, literal, null, select, union_all
+from sqlalchemy import bindparam, select
 from sqlalchemy.orm import Session
 
 from restante.identity.administrators import Administrator
@@ -19,6 +19,7 @@ from restante.identity.roles import Right
 from restante.inbox.inbox_list import InboxLine
 from restante.inbox.lifecycle import ClaimEnd, Gate, Status
 from restante.storage.clock import database_now
+from restante.storage.statement import Statement
 from restante.storage.tables.events import agent_inbox
 from restante.storage.tables.failures import event_failure
 
@@ -42,64 +43,63 @@ def list_untaken(
 ) -> list[Untaken]:
     """Of these inboxes those that have some, the one that waits longest first."""
     administrator.require(Right.EVENTS_READ)
-    projects = [one.id for one in projects_of(session, administrator.tenant_id).values()]
+    tenant_id = administrator.tenant_id
+    projects = [one.id for one in projects_of(session, tenant_id).values()]
     before = database_now(session) - SINCE
     found = []
     for line in lines:
-        waits = line.counts[Status.PENDING] or line.counts[Status.CLAIMED]
-        if not waits or not projects:
+        if not line.counts[Status.PENDING] and not line.counts[Status.CLAIMED]:
             continue
-        looks = [_ended(line.agent.id, before), *(_heads(line.agent.id, id_) for id_ in projects)]
-        heads = union_all(*(look.subquery().select() for look in looks)).subquery()
-        ended_at = func.coalesce(heads.c.ended_at, event_failure.c.failed_at)
-        row = (
-            session.connection()
-            .execute(
-                select(func.count().label("number"), func.min(ended_at).label("since"))
-                .select_from(heads)
-                .outerjoin(event_failure, event_failure.c.event_id == heads.c.event_id)
-                .where(heads.c.claim_ended_by == ClaimEnd.LEASE_OVER.value, ended_at <= before)
-            )
-            .one()
-        )
-        if row.number:
-            found.append(Untaken(line, row.number, row.since))
+        of = {"tenant": tenant_id, "recipient": line.agent.id, "before": before}
+        ends = [row.ended_at for row in _ENDED.rows(session, of)]
+        if projects and _HAS_FAILED.rows(session, of):
+            heads = _GIVEN_BACK.rows_of_each(session, [{**of, "project": id_} for id_ in projects])
+            ends += [row.failed_at for rows in heads for row in rows]
+        if ends:
+            found.append(Untaken(line, len(ends), min(ends)))
     return sorted(found, key=lambda one: one.since)
 
 
-def _heads(recipient_id: bytes, project_id: bytes) -> Select[tuple[bytes, int, datetime]]:
-    """What a claim would take next."""
-    return (
-        select(
-            agent_inbox.c.event_id,
-            agent_inbox.c.claim_ended_by,
-            null().cast(agent_inbox.c.claim_expires_at.type).label("ended_at"),
-        )
-        .with_hint(agent_inbox, "FORCE INDEX (claim)", "mysql")
-        .where(
-            agent_inbox.c.recipient_id == recipient_id,
-            agent_inbox.c.project_id == project_id,
-            agent_inbox.c.gate == Gate.CLAIMABLE.value,
-        )
-        .order_by(agent_inbox.c.rank, agent_inbox.c.sequence_number)
-        .limit(LOOKED_AT)
+# leases over whose rows nobody has rewritten: no maintenance runs, and nobody has looked
+_ENDED = Statement(
+    select(agent_inbox.c.claim_expires_at.label("ended_at"))
+    .with_hint(agent_inbox, "FORCE INDEX (due_of_inbox)", "mysql")
+    .where(
+        agent_inbox.c.recipient_id == bindparam("recipient"),
+        agent_inbox.c.due_at <= bindparam("before"),
+        agent_inbox.c.gate == Gate.CLAIMED.value,
     )
-
-
-def _ended(recipient_id: bytes, before: datetime) -> Select[tuple[bytes, int, datetime]]:
-    """Leases over whose rows nobody has rewritten: no maintenance runs, and nobody has looked."""
-    return (
-        select(
-            agent_inbox.c.event_id,
-            literal(ClaimEnd.LEASE_OVER.value).label("claim_ended_by"),
-            agent_inbox.c.claim_expires_at.label("ended_at"),
-        )
-        .with_hint(agent_inbox, "FORCE INDEX (due_of_inbox)", "mysql")
-        .where(
-            agent_inbox.c.recipient_id == recipient_id,
-            agent_inbox.c.due_at <= before,
-            agent_inbox.c.gate == Gate.CLAIMED.value,
-        )
-        .order_by(agent_inbox.c.due_at)
-        .limit(LOOKED_AT)
+    .order_by(agent_inbox.c.due_at)
+    .limit(LOOKED_AT)
+)
+_HAS_FAILED = Statement(
+    select(event_failure.c.event_id)
+    .with_hint(event_failure, "FORCE INDEX (quarantine_of_inbox)", "mysql")
+    .where(
+        event_failure.c.tenant_id == bindparam("tenant"),
+        event_failure.c.recipient_id == bindparam("recipient"),
+        event_failure.c.quarantined_at.is_(None),
     )
+    .limit(1)
+)
+# what a claim would take next
+_HEADS = (
+    select(agent_inbox.c.event_id, agent_inbox.c.claim_ended_by)
+    .with_hint(agent_inbox, "FORCE INDEX (claim)", "mysql")
+    .where(
+        agent_inbox.c.recipient_id == bindparam("recipient"),
+        agent_inbox.c.project_id == bindparam("project"),
+        agent_inbox.c.gate == Gate.CLAIMABLE.value,
+    )
+    .order_by(agent_inbox.c.rank, agent_inbox.c.sequence_number)
+    .limit(LOOKED_AT)
+    .subquery()
+)
+_GIVEN_BACK = Statement(
+    select(event_failure.c.failed_at)
+    .join_from(_HEADS, event_failure, event_failure.c.event_id == _HEADS.c.event_id)
+    .where(
+        _HEADS.c.claim_ended_by == ClaimEnd.LEASE_OVER.value,
+        event_failure.c.failed_at <= bindparam("before"),
+    )
+)

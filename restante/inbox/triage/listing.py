@@ -33,6 +33,8 @@ def count_quarantined(
 ) -> int:
     """How many events lie in the tenant's quarantine; most + 1: more than `most`."""
     administrator.require(Right.QUARANTINE_READ)
+    if sum(session.info.get(COUNTED_BY_CAUSE, {}).values()) > most:
+        return most + 1
     some = (
         select(literal(1).label("one"))
         .select_from(event_failure)
