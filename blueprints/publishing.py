@@ -61,7 +61,10 @@ class Reachable(Answer):
 
     mode: Literal["stream", "poll", "callback", "away"]
     last_seen_at: WireInstant | None
-    pending: int = Field(description="What waits for it; at most 10,000, then `capped`.")
+    pending: int = Field(
+        description="What waits for it, perhaps with what was taken in the last second; at most "
+        "10,000, then `capped`."
+    )
     capped: bool | None = None
 
 
@@ -145,7 +148,10 @@ def told_of(published: Sequence[Published]) -> list[dict[str, Any]]:
 
 def _with_reachability(session: Session, made: list[dict[str, Any]]) -> list[dict[str, Any]]:
     """The same, with how each recipient can be reached, where there are few."""
-    heads = {event["recipient_id"]: event["sequence_number"] or 0 for event in made}
+    heads = {event["recipient_id"]: 0 for event in made}
+    for event in made:
+        if (event["sequence_number"] or 0) > heads[event["recipient_id"]]:
+            heads[event["recipient_id"]] = event["sequence_number"]
     if len(heads) > MOST_RECIPIENTS:
         return made
     raw = {told: decode_id(Prefix.AGENT, told) or b"" for told in heads}

@@ -42,6 +42,7 @@ class _Known:
     at: float
     looks: int
     row: Any
+    arrived: int = 0
 
 
 class Reachability:
@@ -52,7 +53,7 @@ class Reachability:
         self._known: dict[bytes, _Known] = {}
 
     def of(self, session: Session, heads: Mapping[bytes, int]) -> dict[bytes, dict[str, Any]]:
-        """`heads`: {recipient: the last sequence just given, or 0} → {recipient: {mode, last_seen_at, …}}.
+        """`heads`: {recipient: highest sequence of the call, or 0} → {recipient: {mode, last_seen_at, …}}.
 
         `mode`: stream, callback, poll or away; `pending`, with `capped`. After the events are written.
         """
@@ -65,8 +66,10 @@ class Reachability:
             if known is None or now - known.at > _FRESH_SECONDS:
                 known = self._known[recipient_id] = _Known(now, 1, _LOOK.first(session, asked))
             elif known.looks < _LOOKS and known.row.pending < _FEW:
-                known.looks, known.row = known.looks + 1, _LOOK.first(session, asked)
-            told[recipient_id] = _told(session, known.row, arrived=max(head - known.row.head, 0))
+                row = _LOOK.first(session, asked)
+                known.looks, known.row, known.arrived = known.looks + 1, row, 0
+            known.arrived = max(known.arrived, head - known.row.head)
+            told[recipient_id] = _told(session, known.row, arrived=known.arrived)
         return told
 
 

@@ -48,6 +48,7 @@ def test_a_long_queue_is_counted_once_a_second_and_what_anybody_adds_is_added(
     assert pending(known, mail, 100) == 100
     mail.ack(mail.take_one())
     assert pending(known, mail, 130) == 130
+    assert pending(known, mail, 0) == pending(known, mail, 7) == 130
     told = mail.run(lambda session: known.of(session, {mail.id: COUNTED + 1}))[mail.id]
     assert (told["pending"], told["capped"]) == (COUNTED, True)
     now = 1.5

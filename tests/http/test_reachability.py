@@ -1,0 +1,26 @@
+"""What the answer to a publication says of a long queue."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from tests.http.world import Caller, World
+
+
+@pytest.mark.parametrize("last", [{"delay_seconds": 600}, {"idempotency_key": "k"}], ids=str)
+def test_what_is_scheduled_or_repeated_takes_nothing_from_the_count(
+    world: World, alice: Caller, bob: Caller, last: dict[str, Any]
+) -> None:
+    world.house.reachability._clock = lambda: 0.0
+    plain = {"recipients": [alice.id], "project": "main", "type": "note", "payload": {}}
+
+    def pending(*events: dict[str, Any]) -> set[int]:
+        answer = bob.post("events", {"events": events})
+        return {event["reachability"]["pending"] for event in answer.json["events"]}
+
+    assert pending(plain | {"idempotency_key": "k"}, *[plain] * 149) == {150}
+    assert pending(*[plain] * 20, plain | last) == {170}
+    assert pending(plain | last) == {170}
+    assert pending(plain) == {171}
