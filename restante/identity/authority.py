@@ -214,7 +214,7 @@ def _load(session: Session, principal_ids: Sequence[bytes]) -> dict[bytes, _Stat
     grants: defaultdict[bytes, set[Scope]] = defaultdict(set)
     credentials: defaultdict[bytes, set[bytes]] = defaultdict(set)
     revoked: defaultdict[bytes, set[str]] = defaultdict(set)
-    for row in _RIGHTS.rows(session, wanted):
+    for row in RIGHTS.rows(session, wanted):
         if row.credential_id is not None:
             credentials[row.principal_id].add(row.credential_id)
         elif row.token_id is not None:
@@ -250,7 +250,7 @@ _PRINCIPALS = Statement(
     .join(tenant, tenant.c.tenant_id == principal.c.tenant_id)
     .where(principal.c.principal_id.in_(bindparam("principal_ids", expanding=True)))
 )
-_RIGHTS = Statement(
+RIGHTS = Statement(
     union_all(
         select(
             granted_scope.c.principal_id,
@@ -267,3 +267,4 @@ _RIGHTS = Statement(
         ),
     )
 )
+"""Of some principals, a row for each grant, each live credential and each revoked token."""

@@ -6,23 +6,17 @@ from collections import defaultdict
 from collections.abc import Collection, Mapping
 from functools import cache
 
-from sqlalchemy import bindparam, null, or_, select, union_all
+from sqlalchemy import bindparam, or_, select
 from sqlalchemy.orm import Session
 
+from restante.identity.authority import RIGHTS
 from restante.identity.principal import PrincipalKind
 from restante.identity.requested_scopes import still_given
 from restante.identity.scopes import ProjectScope, Scope, Verb, parse_scope
 from restante.identity.tokens import Claims
 from restante.storage.clock import database_now
 from restante.storage.statement import Statement
-from restante.storage.tables.identity import (
-    credential,
-    granted_scope,
-    principal,
-    project,
-    token_key,
-)
-from restante.storage.tables.logins import revoked_token
+from restante.storage.tables.identity import principal, project, token_key
 
 
 def may_read(session: Session, bearers: Collection[Claims]) -> dict[Claims, frozenset[bytes]]:
@@ -32,13 +26,13 @@ def may_read(session: Session, bearers: Collection[Claims]) -> dict[Claims, froz
     """
     if not bearers:
         return {}
-    ids = {"principals": sorted({b.principal_id for b in bearers})}
+    ids = {"principal_ids": sorted({b.principal_id for b in bearers})}
     kids = {row.kid for row in _KEYS.rows(session, {"now": database_now(session)})}
     tenants = dict(_ACTIVE.rows(session, ids))
     grants = defaultdict[bytes, frozenset[str]](frozenset)
     credentials: set[tuple[bytes, bytes]] = set()
     revoked: set[tuple[bytes, str]] = set()
-    for principal_id, scope, credential_id, token_id in _RIGHTS.rows(session, ids):
+    for principal_id, scope, credential_id, token_id in RIGHTS.rows(session, ids):
         if token_id is not None:
             revoked.add((principal_id, token_id))
         elif credential_id is not None:
@@ -84,26 +78,9 @@ _KEYS = Statement(
 )
 _ACTIVE = Statement(
     select(principal.c.principal_id, principal.c.tenant_id).where(
-        principal.c.principal_id.in_(bindparam("principals", expanding=True)),
+        principal.c.principal_id.in_(bindparam("principal_ids", expanding=True)),
         principal.c.kind == PrincipalKind.AGENT.value,
         principal.c.status == "active",
-    )
-)
-_RIGHTS = Statement(
-    union_all(
-        select(
-            granted_scope.c.principal_id,
-            granted_scope.c.scope,
-            null().label("credential_id"),
-            null().label("token_id"),
-        ).where(granted_scope.c.principal_id.in_(bindparam("principals", expanding=True))),
-        select(credential.c.principal_id, null(), credential.c.credential_id, null()).where(
-            credential.c.principal_id.in_(bindparam("principals", expanding=True)),
-            credential.c.revoked_at.is_(None),
-        ),
-        select(revoked_token.c.principal_id, null(), null(), revoked_token.c.token_id).where(
-            revoked_token.c.principal_id.in_(bindparam("principals", expanding=True))
-        ),
     )
 )
 _PROJECTS = Statement(
