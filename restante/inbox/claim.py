@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from datetime import datetime, timedelta
 from typing import Any
 
-from sqlalchemy import bindparam, func, select
+from sqlalchemy import Select, bindparam, func, select
 from sqlalchemy.orm import Session
 
 from restante.identity.principal import Principal, Project
@@ -197,8 +197,22 @@ def _lease(
     ]
 
 
+def select_claimable(*columns: Any) -> Select[Any]:
+    """Columns of what a claim of `recipient` in `project` would take, in its order."""
+    return (
+        select(*columns)
+        .with_hint(agent_inbox, "FORCE INDEX (claim)", "mysql")
+        .where(
+            agent_inbox.c.recipient_id == bindparam("recipient"),
+            agent_inbox.c.project_id == bindparam("project"),
+            agent_inbox.c.gate == Gate.CLAIMABLE.value,
+        )
+        .order_by(agent_inbox.c.rank, agent_inbox.c.sequence_number)
+    )
+
+
 _LOCK = Statement(
-    select(
+    select_claimable(
         agent_inbox.c.sequence_number,
         agent_inbox.c.event_id,
         agent_inbox.c.payload_bytes,
@@ -213,13 +227,6 @@ _LOCK = Statement(
         # a statement that never waits has a fresh clock
         utc_now().label("now"),
     )
-    .with_hint(agent_inbox, "FORCE INDEX (claim)", "mysql")
-    .where(
-        agent_inbox.c.recipient_id == bindparam("recipient"),
-        agent_inbox.c.project_id == bindparam("project"),
-        agent_inbox.c.gate == Gate.CLAIMABLE.value,
-    )
-    .order_by(agent_inbox.c.rank, agent_inbox.c.sequence_number)
     .limit(bindparam("room"))
     .with_for_update(skip_locked=True)
 )

@@ -16,6 +16,7 @@ from sqlalchemy.orm import Session
 from restante.identity.administrators import Administrator
 from restante.identity.projects import projects_of
 from restante.identity.roles import Right
+from restante.inbox.claim import select_claimable
 from restante.inbox.inbox_list import InboxLine
 from restante.inbox.lifecycle import ClaimEnd, Gate, Status
 from restante.storage.clock import database_now
@@ -82,16 +83,8 @@ _HAS_FAILED = Statement(
     )
     .limit(1)
 )
-# what a claim would take next
 _HEADS = (
-    select(agent_inbox.c.event_id, agent_inbox.c.claim_ended_by)
-    .with_hint(agent_inbox, "FORCE INDEX (claim)", "mysql")
-    .where(
-        agent_inbox.c.recipient_id == bindparam("recipient"),
-        agent_inbox.c.project_id == bindparam("project"),
-        agent_inbox.c.gate == Gate.CLAIMABLE.value,
-    )
-    .order_by(agent_inbox.c.rank, agent_inbox.c.sequence_number)
+    select_claimable(agent_inbox.c.event_id, agent_inbox.c.claim_ended_by)
     .limit(LOOKED_AT)
     .subquery()
 )
