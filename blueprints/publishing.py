@@ -149,11 +149,11 @@ def told_of(published: Sequence[Published]) -> list[dict[str, Any]]:
 def _with_reachability(session: Session, made: list[dict[str, Any]]) -> list[dict[str, Any]]:
     """The same, with how each recipient can be reached, where there are few."""
     heads = {event["recipient_id"]: 0 for event in made}
+    if len(heads) > MOST_RECIPIENTS:
+        return made
     for event in made:
         if (event["sequence_number"] or 0) > heads[event["recipient_id"]]:
             heads[event["recipient_id"]] = event["sequence_number"]
-    if len(heads) > MOST_RECIPIENTS:
-        return made
     raw = {told: decode_id(Prefix.AGENT, told) or b"" for told in heads}
     known = house().reachability.of(session, {raw[told]: head for told, head in heads.items()})
     return [{**event, "reachability": known[raw[event["recipient_id"]]]} for event in made]
