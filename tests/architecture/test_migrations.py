@@ -16,14 +16,14 @@ from restante.storage.engine import make_engine
 from restante.storage.schema import upgrade
 from restante.storage.tables import metadata
 from tests.architecture.sources import ROOT
+from tests.support.databases import create_migrated
 
 MIGRATIONS = ROOT / "migrations"
 
 
-@pytest.fixture
-def migrated(empty_database_url: str) -> Iterator[Engine]:
-    engine = make_engine(empty_database_url)
-    upgrade(engine, MIGRATIONS)
+@pytest.fixture(scope="module")
+def migrated(backend: str, worker_folder: Path, worker_name: str) -> Iterator[Engine]:
+    engine = make_engine(create_migrated(backend, f"restante_{worker_name}_schema", worker_folder))
     yield engine
     engine.dispose()
 

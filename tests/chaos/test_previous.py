@@ -16,7 +16,7 @@ import pytest
 from restante.storage.engine import make_engine
 from restante.storage.transaction import Database
 from tests.acceptance.stage import Stage, call, token_of
-from tests.chaos.rolling import Node, before
+from tests.chaos.rolling import Node, Release, before
 from tests.support.ports import free_port
 from tests.support.serving import environment
 from tests.support.unavailable import had
@@ -24,10 +24,14 @@ from tests.support.unavailable import had
 ERROR = {"code": "e", "message": "m", "outcome": "failed"}
 
 
+@pytest.fixture(scope="module")
+def old(tmp_path_factory: pytest.TempPathFactory) -> Release:
+    return had(lambda: before(tmp_path_factory.mktemp("release")))
+
+
 @pytest.fixture
-def served(migrated_database_url: str, tmp_path: Path) -> Iterator[Node]:
+def served(old: Release, migrated_database_url: str, tmp_path: Path) -> Iterator[Node]:
     """A web node of it."""
-    old = had(lambda: before(tmp_path))
     log = tmp_path / "serve.log"
     node = Node(migrated_database_url, old, free_port(), log, {})
     node.wait_until_ready()
