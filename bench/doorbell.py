@@ -13,10 +13,10 @@ import threading
 import time
 from collections.abc import Sequence
 from dataclasses import asdict, dataclass
-from datetime import datetime
 from pathlib import Path
 from typing import Any
 
+from bench.commits import publishes_committed
 from bench.listeners import Listeners, allow_sockets
 from bench.payloads import payloads
 from bench.product import Agent, Product
@@ -26,12 +26,15 @@ from tests.support.servers import Server
 from tests.support.serving import Served
 
 STREAMS_OF_AN_AGENT = 8
+WARM_RINGS = 10
 LEAST_PAUSE_SECONDS = 0.02
 FRAME_SECONDS = 5.0
 PROBE_SECONDS = 0.02
 
 MOST_P50_MS = 5.0
 MOST_P99_MS = 50.0
+MOST_COMMIT_P50_MS = 10.0
+MOST_COMMIT_P99_MS = 100.0
 MOST_ELSEWHERE_P99_MS = 500.0
 MOST_RSS_KB = 22.0
 MOST_PROBE = 2.0
@@ -44,8 +47,7 @@ FEW = 100
 class Doorbell:
     """What one server did, lengths in milliseconds.
 
-    `frame_*`: from the publish's request to the frame; `after_*`: from its answer, 0 where the frame
-    was first; `written_p50_ms`: from the event's `created_at`, read before its rows are written;
+    `frame_*`: from the publish's request to the frame; `commit_*`: from its COMMIT's arrival at the server;
     `elsewhere_*`: as `frame_*`, published at another host. `probe_*`: the p99 of a small call.
     `rss_kb`: of one stream, in KiB. `statements`, `few_statements`: a second, while nothing happens, with
     `idle` streams and with 100; `idle_percent`, `few_percent`: of one core that the workers took for it.
@@ -55,9 +57,8 @@ class Doorbell:
     ringing: int
     frame_p50_ms: float
     frame_p99_ms: float
-    written_p50_ms: float
-    after_p50_ms: float
-    after_p99_ms: float
+    commit_p50_ms: float
+    commit_p99_ms: float
     elsewhere_p50_ms: float
     elsewhere_p99_ms: float
     idle: int
@@ -85,6 +86,14 @@ class Doorbell:
         return {**asdict(self), **ratios}
 
 
+@dataclass(frozen=True)
+class Ring:
+    """When a publish was asked for, and when each stream of its agent had the frame, in Unix seconds."""
+
+    asked: float
+    heard: list[float]
+
+
 def measure(
     server: Server, folder: Path, *, ringing: int, idle: int, rings: int, seconds: float
 ) -> Doorbell:
@@ -95,7 +104,14 @@ def measure(
         agents = product.agents(-(-idle // STREAMS_OF_AN_AGENT))
         prober = agents[-1]
         rung = agents[: -(-ringing // STREAMS_OF_AN_AGENT)]
-        frames, written, after = _ring(product, rung, ringing, rings, port=product.port)
+        frames = _since_request(_ring(product, rung, ringing, rings, port=product.port))
+        with publishes_committed(server) as commits:  # a round of its own: the log slows a publish
+            logged = _ring(product, rung, ringing, rings, port=product.port)
+        committed = [
+            heard - commit
+            for ring, commit in zip(logged, commits[WARM_RINGS:], strict=True)
+            for heard in ring.heard
+        ]
         elsewhere = _rung_elsewhere(product, folder, rung, ringing, max(20, rings // 3))
         time.sleep(2)  # what the first streams left behind is tidied up
         _probe(product, prober, 1.0)
@@ -118,9 +134,8 @@ def measure(
             ringing=ringing,
             frame_p50_ms=_quantile(frames, 0.5),
             frame_p99_ms=_quantile(frames, 0.99),
-            written_p50_ms=_quantile(written, 0.5),
-            after_p50_ms=_quantile(after, 0.5),
-            after_p99_ms=_quantile(after, 0.99),
+            commit_p50_ms=_quantile(committed, 0.5),
+            commit_p99_ms=_quantile(committed, 0.99),
             elsewhere_p50_ms=_quantile(elsewhere, 0.5),
             elsewhere_p99_ms=_quantile(elsewhere, 0.99),
             idle=idle,
@@ -139,7 +154,7 @@ def measure(
 def _rung_elsewhere(
     product: Product, folder: Path, agents: Sequence[Agent], count: int, rings: int
 ) -> list[float]:
-    """As `_ring`, published at another host."""
+    """Seconds from the request to each frame, published at another host."""
     meeting = tempfile.mkdtemp(prefix="bench-")  # short: sockets are made in it
     apart = {
         "RESTANTE_PUBLIC_URL": product.served.url,
@@ -149,8 +164,7 @@ def _rung_elsewhere(
     there = Served(product.url, log=folder / "elsewhere.log", settings=apart)
     try:
         there.wait_until_ready()
-        frames, _, _ = _ring(product, agents, count, rings, port=there.port)
-        return frames
+        return _since_request(_ring(product, agents, count, rings, port=there.port))
     finally:
         there.stop()
         shutil.rmtree(meeting, ignore_errors=True)
@@ -162,26 +176,23 @@ def _spread(agents: Sequence[Agent], count: int) -> list[Agent]:
 
 def _ring(
     product: Product, agents: Sequence[Agent], count: int, rings: int, *, port: int
-) -> tuple[list[float], list[float], list[float]]:
-    """Publish to one agent after another → seconds to each frame, from request, `created_at` and answer."""
+) -> list[Ring]:
+    """Publish to one agent after another; the first WARM_RINGS come on top and are not told."""
     listeners = Listeners(product.port, _spread(agents, count))
     bodies = payloads(8)
-    frames: list[float] = []
-    written: list[float] = []
-    after: list[float] = []
+    rung: list[Ring] = []
     try:
         clients = {
             agent.agent_id: HTTPClient("127.0.0.1", port, agent.agent_id, agent.tokens)
             for agent in agents
         }
-        for number in range(-10, rings):
+        for _ in range(WARM_RINGS + rings):
             agent = random.choice(agents)
             client = clients[agent.agent_id]
             waiting = list(listeners.of(agent))
             cursor = max(stream.cursor for stream in waiting)
-            answered: list[float] = []
             asked = time.monotonic()
-            publisher = threading.Thread(target=_publish, args=(client, next(bodies), answered))
+            publisher = threading.Thread(target=client.publish, args=([next(bodies)],))
             publisher.start()
             ends = asked + FRAME_SECONDS
             while any(stream.cursor <= cursor for stream in waiting):
@@ -189,26 +200,20 @@ def _ring(
                 if time.monotonic() > ends:
                     raise RuntimeError(f"no frame within {FRAME_SECONDS} s of a publish")
             publisher.join()
-            claimed = client.claim(10)
-            created = datetime.fromisoformat(claimed[-1]["created_at"]).timestamp()
-            created += time.monotonic() - time.time()
-            if number >= 0:
-                written += [stream.heard_at - created for stream in waiting]
-                frames += [stream.heard_at - asked for stream in waiting]
-                after += [max(0.0, stream.heard_at - answered[0]) for stream in waiting]
-            client.ack(claimed)
+            unix = time.time() - time.monotonic()
+            rung.append(Ring(unix + asked, [unix + stream.heard_at for stream in waiting]))
+            client.ack(client.claim(10))
             client.close()
             ends = time.monotonic() + LEAST_PAUSE_SECONDS
             while time.monotonic() < ends:
                 listeners.listen(0.005)
     finally:
         listeners.close()
-    return frames, written, after
+    return rung[WARM_RINGS:]
 
 
-def _publish(client: HTTPClient, body: bytes, answered: list[float]) -> None:
-    client.publish([body])
-    answered.append(time.monotonic())
+def _since_request(rings: Sequence[Ring]) -> list[float]:
+    return [heard - ring.asked for ring in rings for heard in ring.heard]
 
 
 def _probe(product: Product, agent: Agent, seconds: float) -> list[float]:

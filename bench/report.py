@@ -117,6 +117,16 @@ def doorbell_promises(found: Sequence[Doorbell]) -> Iterable[Promise]:
                 doorbell.MOST_P99_MS,
             ),
             (
+                f"commit to frame, {ringing} streams, p50 ms",
+                one.commit_p50_ms,
+                doorbell.MOST_COMMIT_P50_MS,
+            ),
+            (
+                f"commit to frame, {ringing} streams, p99 ms",
+                one.commit_p99_ms,
+                doorbell.MOST_COMMIT_P99_MS,
+            ),
+            (
                 f"publish at another host to frame, {ringing} streams, p99 ms",
                 one.elsewhere_p99_ms,
                 doorbell.MOST_ELSEWHERE_P99_MS,

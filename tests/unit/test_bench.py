@@ -11,6 +11,7 @@ from typing import Any
 import pytest
 
 from bench import history
+from bench.commits import commits_of_publishes
 from bench.crew import Crew
 from bench.herd import Client
 from bench.product import Agent
@@ -164,3 +165,17 @@ def test_a_stream_that_ends_before_it_is_open_is_no_stream(
     server.shutdown(socket.SHUT_WR)
     found = client.read() or client.read()
     assert found == told
+
+
+def test_a_publish_is_timed_by_its_own_commit() -> None:
+    insert = b"INSERT INTO agent_inbox (recipient_id, s"
+    logged = [
+        (1, "web", insert),
+        (2, "tailer", b"COMMIT"),
+        (3, "web", b"COMMIT"),
+        (4, "web", b"COMMIT"),
+        (5, "web", insert),
+        (6, "web", b"ROLLBACK"),
+        (7, "web", b"COMMIT"),
+    ]
+    assert list(commits_of_publishes(logged)) == [3]
