@@ -42,7 +42,7 @@ signal.signal(signal.SIGINT, signal.default_int_handler)
 gc.set_threshold(50_000)  # new objects between two collections; Python's own is 700
 
 hypothesis.settings.register_profile("default", max_examples=50, deadline=None)
-# the same examples every time, so that a red run is about the change
+# the same seed every time; examples still differ with what is imported, whose constants are drawn too
 hypothesis.settings.register_profile(
     "ci", max_examples=100, deadline=None, derandomize=True, database=None
 )

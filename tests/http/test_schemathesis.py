@@ -8,7 +8,7 @@ from typing import Any, NamedTuple
 
 import pytest
 import schemathesis
-from hypothesis import HealthCheck, Phase, given
+from hypothesis import HealthCheck, Phase, assume, given
 from hypothesis import settings as hypothesis_settings
 from hypothesis.errors import Unsatisfiable
 from schemathesis import GenerationMode
@@ -97,6 +97,7 @@ def test_every_answer_is_documented(
     @given(case=operation.as_strategy(generation_mode=mode))
     def check(case: Any) -> None:
         steer(case, served, chance)
+        assume(not is_another_path(path, case.path_parameters))
         answer = case.call()
         # what the state refuses (410, 422 for another's cursor) is no fault of the data
         case.validate_response(
@@ -113,6 +114,19 @@ def test_every_answer_is_documented(
         # there is nothing to get wrong: no body, and no parameter that has a form
         assert mode is GenerationMode.NEGATIVE
         assert "requestBody" not in operation.definition.raw
+
+
+def is_another_path(path: str, parameters: dict[str, Any]) -> bool:
+    """Tell whether a value spells a path of its own, which is matched first (OpenAPI 3.1, 4.8.8.1)."""
+    spelt = {path.replace(f"{{{name}}}", str(value)) for name, value in parameters.items()}
+    return any(one in DOCUMENT["paths"] for one in spelt - {path})
+
+
+def test_only_what_asks_another_operation_is_left_out() -> None:
+    path = "/api/v1/agents/{agent_id}/inbox/{event_id}"
+    assert is_another_path(path, {"agent_id": "a", "event_id": "turn"})
+    assert not is_another_path(path, {"agent_id": "turn", "event_id": "turned"})
+    assert not is_another_path(f"{path}/ack", {"agent_id": "a", "event_id": "turn"})
 
 
 def steer(case: Any, served: Served, chance: random.Random) -> None:
