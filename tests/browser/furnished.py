@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any
 
 from playwright.sync_api import Browser, BrowserContext
-from sqlalchemy import delete, insert, update
+from sqlalchemy import insert, update
 from sqlalchemy.orm import Session
 
 from restante.audit.entries import Origin
@@ -27,6 +27,7 @@ from restante.storage.tables.operators import operator
 from tests.console.desk import template_of
 from tests.http.callbacks import call_out_to, decided, registered
 from tests.http.world import ALL_VERBS, Caller, World, open_world, verbs
+from tests.support.ports import free_port
 from tests.support.serving import RestanteCommand, Served
 
 TENANT = "Alder Freight"
@@ -53,8 +54,8 @@ NEAR = "localhost:8443"
 class Furnished:
     """What is there; `ids` by the names that routes give them."""
 
-    served: Served
     world: World
+    served: Served = field(init=False)
     operators: dict[Role, Operator] = field(default_factory=dict)
     agents: dict[str, Caller] = field(default_factory=dict)
     ids: dict[str, str] = field(default_factory=dict)
@@ -88,17 +89,19 @@ def furnished(
         "RESTANTE_EGRESS_ALLOW": NEAR,
     }
     RestanteCommand(url, settings=settings).upgrade()
-    served = Served(url, log=folder / "serve.log", settings=settings)
-    try:
-        served.wait_until_ready()
-        with open_world(url, {"public_url": served.url, "egress_allow": NEAR}) as world:
-            one = Furnished(served, world)
-            _settle(one)
-            if full:
-                _fill(one, poison)
+    port = free_port()
+    with open_world(url, {"public_url": f"http://127.0.0.1:{port}", "egress_allow": NEAR}) as world:
+        one = Furnished(world)
+        _settle(one)
+        if full:
+            _fill(one, poison)
+        # not before: its sampler would write the rows of history that are made up here
+        one.served = Served(url, log=folder / "serve.log", port=port, settings=settings)
+        try:
+            one.served.wait_until_ready()
             yield one
-    finally:
-        served.process.kill_group()
+        finally:
+            one.served.process.kill_group()
 
 
 def _settle(one: Furnished) -> None:
@@ -202,8 +205,6 @@ def _remember(session: Session, tenant_id: bytes) -> None:
     """A day and a month of history that anybody could have had; some agents were there just now."""
     now = database_now(session)
     connection = session.connection()
-    sampled = tenant_history.c.tenant_id == tenant_id  # by the house, while it was furnished
-    connection.execute(delete(tenant_history).where(sampled))
     for span_seconds, kept in KEPT.items():
         span = timedelta(seconds=span_seconds)
         last = slot_of(now, span_seconds)
