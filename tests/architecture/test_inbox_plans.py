@@ -48,7 +48,7 @@ def who(database: TestDatabase) -> Administrator:
     """Of a tenant with thousands of agents, two thirds of which hold something, many the same."""
     tenant_id, now = new_id(), database.run(database_now)
     ids = list(enumerate(new_ids(AGENTS)))
-    agents: list[dict[str, Any]] = [
+    agents = [
         {
             "principal_id": id_,
             "tenant_id": tenant_id,
@@ -99,8 +99,9 @@ def who(database: TestDatabase) -> Administrator:
         {"principal_id": id_, "scope": f"agent:{'main' if number % 1_000 else 'rare'}:read"}
         for number, id_ in ids
     ]
+    contents: list[list[dict[str, Any]]] = [agents, inboxes, lying, seen, grants]
     with database.engine.begin() as connection:
-        for table, rows in zip(TABLES, (agents, inboxes, lying, seen, grants), strict=True):
+        for table, rows in zip(TABLES, contents, strict=True):
             connection.execute(insert(table), rows)
     return Administrator(tenant_id, IN_PROCESS, role=Role.OPERATOR)
 
