@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import random
 import socket
 
@@ -21,10 +22,15 @@ def is_free(port: int) -> bool:
 
 
 def free_port() -> int:
-    """A port that nobody listens on; drawn at random, so that parallel runs seldom meet."""
+    """A port that nobody listens on; drawn at random, so that parallel runs seldom meet.
+
+    Each worker of a run has ports of its own: none takes that of another's server while it is down.
+    """
+    worker = int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw"))
+    workers = int(os.environ.get("PYTEST_XDIST_WORKER_COUNT", "1"))
     draw = random.SystemRandom()
     for _ in range(1000):
-        port = draw.randrange(LOWEST, HIGHEST)
+        port = draw.randrange(LOWEST + worker, HIGHEST, workers)
         if is_free(port):
             return port
     raise RuntimeError(f"no free port between {LOWEST} and {HIGHEST}")
