@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 import time
 from pathlib import Path
 from random import Random
@@ -13,6 +12,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from restante_agent import Agent, Client, Delivery, Publication, RetryPolicy
+from tests.acceptance.seeds import new_seed
 from tests.sdk.conftest import HandClock, make_client
 from tests.sdk.fake_answers import AGENT, SECRET, Reply, problem
 from tests.sdk.fake_inbox import FakeInbox
@@ -94,8 +94,7 @@ class FastClock:
 
 def test_a_runner_under_fire_works_each_event_once(tmp_path: Path) -> None:
     clock = FastClock()
-    inbox, seed = FakeInbox(clock.monotonic), Random().randrange(2**32)
-    logging.getLogger("restante_agent").warning("seed=%d", seed)  # shown when the test fails
+    inbox, seed = FakeInbox(clock.monotonic), new_seed()
     random = Random(seed)
     for number in range(40):
         inbox.publish({"n": number}, ordering_key=f"k{number % 4}")
@@ -115,7 +114,8 @@ def test_a_runner_under_fire_works_each_event_once(tmp_path: Path) -> None:
             client, handle, state_dir=tmp_path, concurrency=4, clock=clock, random=Random(seed)
         )
         while not inbox.all_completed():
-            agent.run(until_empty=True, handle_signals=False)
+            # some plans strike so many claims in a row that a run would rightly give up
+            agent.run(until_empty=True, give_up_seconds=None, handle_signals=False)
     assert faults.struck > 5
     assert sorted(seen) == list(range(40))
     for key in range(4):
