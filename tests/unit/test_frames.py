@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import json
 import socket
-import threading
 from datetime import datetime
+from types import SimpleNamespace
 
 import pytest
 
@@ -76,23 +76,24 @@ def test_what_is_said_and_in_which_order(streams: Streams[object], stream: Strea
 
 
 def test_rings_in_quick_succession_are_one_frame(
-    streams: Streams[object], stream: Stream[object]
+    streams: Streams[object], stream: Stream[object], monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    pauses: list[float] = []
+
+    def ring_meanwhile(seconds: float) -> None:
+        pauses.append(seconds)
+        streams.hub.ring_many([Ring(ME, P, head) for head in range(3, 100)])
+
+    clock = SimpleNamespace(monotonic=lambda: 100.0, sleep=ring_meanwhile)
+    monkeypatch.setattr("blueprints.agents.stream.time", clock)
     frames = Frames(streams, stream, b"first")
     next(frames)
     streams.hub.ring_many([Ring(ME, P, 1)])
     assert next(frames) == ring_frame(1)
     streams.hub.ring_many([Ring(ME, P, 2)])
-    found: list[bytes] = []
-    reader = threading.Thread(target=lambda: found.append(next(frames)))
-    reader.start()
-    for head in range(3, 100):
-        streams.hub.ring_many([Ring(ME, P, head)])
-    reader.join(30)
-    stream.end(End.SHUTDOWN)
-    rest = list(frames)
-    assert found[-1] == ring_frame(99) or rest[0] == ring_frame(99)
-    assert len(found) + len(rest) <= 4
+    assert next(frames) == ring_frame(99)
+    assert pauses == [pytest.approx(Frames.gap_seconds)]
+    assert not stream.rung
 
 
 def test_a_stream_that_is_thrown_away_is_closed(
