@@ -199,7 +199,7 @@ def test_keys_lead_somewhere_and_times_are_local_if_one_likes(house: Furnished, 
     page.keyboard.press("Escape")
     page.keyboard.press("g")
     page.keyboard.press("i")
-    expect(page).to_have_url(re.compile("/inboxes$"))
+    page.wait_for_url(re.compile("/inboxes$"))  # and for its scripts, which hear the keys
     page.keyboard.press("j")
     page.keyboard.press("j")
     page.keyboard.press("Enter")
