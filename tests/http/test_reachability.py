@@ -1,4 +1,4 @@
-"""What the answer to a publication says of a long queue."""
+"""What the answer to a publication says of its recipient's queue."""
 
 from __future__ import annotations
 
@@ -24,3 +24,13 @@ def test_what_is_scheduled_or_repeated_takes_nothing_from_the_count(
     assert pending(*[plain] * 20, plain | last) == {170}
     assert pending(plain | last) == {170}
     assert pending(plain) == {171}
+
+
+def test_a_repeat_names_the_same_event_and_what_waits_now(alice: Caller, bob: Caller) -> None:
+    body = {"recipients": [alice.id], "project": "main", "type": "note", "payload": {}}
+    first, _, again = (
+        bob.post("events", body, headers={"Idempotency-Key": key}).json["events"][0]
+        for key in ("one", "another", "one")
+    )
+    assert [told.pop("reachability")["pending"] for told in (first, again)] == [1, 2]
+    assert again == first
