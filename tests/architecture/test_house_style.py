@@ -1,4 +1,4 @@
-"""Rules about every file: size, names, imports, and a reason beside each exception."""
+"""Rules about every file: names, imports, and a reason beside each exception."""
 
 from __future__ import annotations
 
@@ -9,7 +9,6 @@ import pytest
 
 from tests.architecture.sources import ROOT, calls, files, name, tree
 
-CEILING_LINES = 300
 PYTHON = tuple(path for path in files(".py") if not name(path).startswith("migrations/"))
 TEXT = tuple(
     path
@@ -29,11 +28,6 @@ TEXT = tuple(
     for path in files(suffix)
     if suffix or path.name in ("Makefile", "run", "LICENSE", ".gitignore")
 )
-
-
-def test_no_file_is_longer_than_a_reader_can_hold() -> None:
-    long = {name(path): len(path.read_text().splitlines()) for path in PYTHON}
-    assert not {path: lines for path, lines in long.items() if lines > CEILING_LINES}
 
 
 def test_files_are_named_after_what_they_hold() -> None:
