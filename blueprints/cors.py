@@ -25,7 +25,7 @@ SENT = (
 SHOWN = (
     "ETag, X-Request-Id, Retry-After, WWW-Authenticate, Accept-Signature, Restante-Version, "
     "Idempotency-Replayed, Restante-Next-Cursor, Restante-Has-More, Restante-Claimable, Restante-Epoch, "
-    "Restante-Next-Poll-Ms, Restante-Claim-Id, Restante-Reason, Restante-Spent"
+    "Restante-Next-Poll-Ms, Restante-Claim-Id, Restante-Reason, Restante-Spent, Restante-Next-Page-Token"
 )
 PREFLIGHT_SECONDS = 600
 """How long a browser goes by a preflight. It lets nobody read anything: that is decided with each answer."""

@@ -14,7 +14,7 @@ from blueprints.cloud_events import AddressedCloudEvent, taking
 from blueprints.endpoint import Endpoint
 from blueprints.fields import Answer, Body, IdText, PageToken, Query, QueryLimit, Reason
 from blueprints.publications import AddressedMessage, PublishBody
-from blueprints.shapes import LastError, Producer, Status, WireInstant
+from blueprints.shapes import LastError, Producer, Status, StoredResult, WireInstant
 from restante.errors import EventFinal, PageTokenInvalid, ValidationFailed
 from restante.identity.scopes import TenantScope, Verb
 from restante.inbox.cancel import CANCEL_REQUESTED, cancel
@@ -57,7 +57,7 @@ class Receipt(Answer):
     cancelled_at: WireInstant | None
     expired_at: WireInstant | None
     quarantined_at: WireInstant | None
-    result: dict[str, Any] | None
+    result: StoredResult
     last_error: LastError | None
 
 

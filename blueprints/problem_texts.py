@@ -169,9 +169,9 @@ TEXTS: dict[str, Text] = {
         },
     ),
     "payload-too-large": Text(
-        "The body, one payload, or all payloads times their recipients have more bytes than this server "
-        "takes. Nothing was written.",
-        "Put what is large where it can be fetched and publish its address; or spread the call over several.",
+        "The request body, a payload, a result, or all payloads times their recipients exceed this "
+        "server's limit. Nothing was written.",
+        "Store large data elsewhere and send its URL, or split the request into several.",
         {"limit_bytes": 262144},
     ),
     "unsupported-media-type": Text(

@@ -19,6 +19,10 @@ WireInstant = Annotated[
     ),
 ]
 
+StoredResult = Annotated[
+    Any, Field(description="The JSON value that the ack carried, or null if it had none.")
+]
+
 
 class Producer(Answer):
     """Who published; stamped by the server."""

@@ -21,19 +21,20 @@ from blueprints.fields import (
     Epoch,
     LeaseSeconds,
     Limit,
+    PageToken,
     Query,
+    QueryLimit,
     Slug,
     Tidy,
     WaitSeconds,
 )
 from blueprints.shapes import ClaimedEvent
-from restante.errors import CursorGone
+from restante.errors import CursorGone, PageTokenInvalid
 from restante.identity.scopes import Verb
 from restante.inbox.claim import ClaimRequest, claim
-from restante.inbox.claim_id import live_events
+from restante.inbox.claim_id import list_live_claims
 from restante.inbox.rules import rules
 from restante.inbox.settle import release_consumer
-from restante.storage.clock import database_now
 from restante.storage.combine import Kind, Sharing
 from restante.storage.transaction import Session
 
@@ -84,16 +85,19 @@ class Claim(Answer):
     spent: bool = False
 
 
-class ConsumerQuery(Query):
-    """Whose claims."""
+class LiveClaimsQuery(Query):
+    """Selects a page of live claims."""
 
     consumer: Consumer | None = None
+    limit: QueryLimit = 1000
+    page_token: PageToken | None = None
 
 
 class LiveClaims(Answer):
-    """Every live lease, with payloads."""
+    """A page of the events that are under a live lease, with their payloads."""
 
     events: list[ClaimedEvent]
+    next_page_token: str | None
 
 
 class ConsumerBody(Body):
@@ -188,23 +192,20 @@ def claim_events(session: Session, call: Call) -> Reply:
     tag="Claims",
     summary="List live claims",
     description="The events under a live lease of this agent, or of one of its consumers, with their "
-    "payloads: what a process that restarts goes on with.",
-    query=ConsumerQuery,
+    "payloads: what a process that restarts goes on with. A page ends at `limit` events or at 4 MiB.",
+    query=LiveClaimsQuery,
     answer=LiveClaims,
-    answer_examples={"one": {"events": [examples.CLAIMED_EVENT]}},
+    answer_examples={"one": {"events": [examples.CLAIMED_EVENT], "next_page_token": None}},
+    problems=(PageTokenInvalid,),
     cloud_events=True,
 ).route(agents, "/inbox/claims")
 def list_claims(session: Session, call: Call) -> Reply:
     """Live leases."""
-    agent = call.principal
-    events = live_events(
-        session,
-        agent.id,
-        agent.require_any(Verb.CLAIM),
-        database_now(session),
-        consumer=call.query.consumer,
+    query: LiveClaimsQuery = call.query
+    events, token = list_live_claims(
+        session, call.principal, consumer=query.consumer, limit=query.limit, token=query.page_token
     )
-    return Reply({"events": [Fragment(event) for event in events]})
+    return Reply({"events": [Fragment(event) for event in events], "next_page_token": token})
 
 
 @Endpoint(

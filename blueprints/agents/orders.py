@@ -7,13 +7,12 @@ from typing import Annotated, Literal
 from pydantic import AfterValidator, Field, WithJsonSchema
 from pydantic_core import PydanticCustomError
 
-from blueprints.fields import Body, Generation, IdText, LeaseSeconds, RawObject, Seconds
+from blueprints.fields import Body, Generation, IdText, LeaseSeconds, RawObject, RawValue, Seconds
 from blueprints.raw_json import Raw
 from restante.errors import ValidationFailed
 from restante.inbox.failures import Failure, Outcome
 from restante.inbox.orders import Ack, Reject, Release, Renew
 
-RESULT_BYTES = 8 * 1024
 PROGRESS_BYTES = 4 * 1024
 MOST_ORDERS = 1000
 
@@ -30,10 +29,12 @@ def _at_most(limit: int) -> AfterValidator:
 
 
 Result = Annotated[
-    RawObject,
-    _at_most(RESULT_BYTES),
+    RawValue,
     WithJsonSchema(
-        {"type": "object", "description": f"What came of it; at most {RESULT_BYTES} bytes."}
+        {
+            "description": "Any JSON value, up to the payload limit; it is returned byte for byte. "
+            "null means no result."
+        }
     ),
 ]
 Progress = Annotated[

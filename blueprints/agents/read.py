@@ -15,7 +15,7 @@ from blueprints.agents.blueprint import agents, asked_projects
 from blueprints.calls import Call, Reply
 from blueprints.endpoint import Endpoint
 from blueprints.fields import Answer, Body, Cursor, Epoch, Query, QueryCursor, QueryLimit, QueryWait
-from blueprints.shapes import Event, LastError, WireInstant
+from blueprints.shapes import Event, LastError, StoredResult, WireInstant
 from extensions import house
 from restante.errors import CursorGone
 from restante.identity.scopes import SLUG, Verb
@@ -104,7 +104,7 @@ class Departure(Answer):
 class EventDetail(Event):
     """One event, with what became of it."""
 
-    result: dict[str, Any] | None
+    result: StoredResult
     last_error: LastError | None
     failure_signature: str | None = Field(description="The same for failures of one kind.")
     superseded_by: str | None = Field(

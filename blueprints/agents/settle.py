@@ -26,7 +26,7 @@ from blueprints.endpoint import Endpoint
 from blueprints.fields import Answer, Body
 from blueprints.problems import members_of
 from blueprints.shapes import Problem, Status, WireInstant
-from restante.errors import NotFound, RestanteError, StaleClaim
+from restante.errors import NotFound, PayloadTooLarge, RestanteError, StaleClaim
 from restante.identity.scopes import Verb
 from restante.inbox.orders import Order
 from restante.inbox.settle import settle_many, settle_one
@@ -138,7 +138,7 @@ def _settle(session: Session, call: Call) -> Reply:
             "completed_at": examples.LATER,
         }
     },
-    problems=(StaleClaim,),
+    problems=(StaleClaim, PayloadTooLarge),
     shares=_shares,
 ).route(agents, "/inbox/<event_id>/ack")
 def ack_event(session: Session, call: Call) -> Reply:
@@ -272,14 +272,16 @@ def settle_events(session: Session, call: Call) -> Reply:
     return Reply(
         {
             "results": [
-                _result(body.event_id, NotFound() if raw is None else next(outcomes))
-                for body, raw in zip(named, raw_ids, strict=True)
+                _result(index, body.event_id, NotFound() if raw is None else next(outcomes))
+                for index, (body, raw) in enumerate(zip(named, raw_ids, strict=True))
             ]
         }
     )
 
 
-def _result(event_id: str, outcome: dict[str, Any] | RestanteError) -> dict[str, Any]:
+def _result(index: int, event_id: str, outcome: dict[str, Any] | RestanteError) -> dict[str, Any]:
+    if isinstance(outcome, PayloadTooLarge):  # only an ack has a result, and the acks come first
+        outcome.members["pointer"] = f"/ack/{index}/result"
     if isinstance(outcome, RestanteError):
         return {"event_id": event_id, "problem": members_of(outcome)}
     return outcome

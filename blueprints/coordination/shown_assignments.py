@@ -9,7 +9,7 @@ from pydantic import Field
 
 from blueprints import examples
 from blueprints.fields import Answer
-from blueprints.shapes import WireInstant
+from blueprints.shapes import StoredResult, WireInstant
 from restante.coordination import assignments
 from restante.coordination.routing import decisions
 from restante.identity.principal import Principal
@@ -50,7 +50,7 @@ class Assignment(Answer):
     policy: Literal["least_loaded", "sticky", "in_order"]
     capability: str | None
     routing: list[Decision]
-    result: dict[str, Any] | None
+    result: StoredResult
     reason: str | None = Field(description="Why it ended otherwise than by an ack.")
     created_by: str
     created_at: WireInstant

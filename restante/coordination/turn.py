@@ -25,6 +25,7 @@ from restante.errors import (
 )
 from restante.identity.principal import Principal
 from restante.identity.scopes import Verb
+from restante.inbox.ack import oversized
 from restante.inbox.orders import Ack, Answer, Order, Reject, Release
 from restante.inbox.place import lock_inboxes
 from restante.inbox.publication import Publication, Published, numbered
@@ -85,6 +86,9 @@ def take_turn(session: Session, agent: Principal, turn: Turn) -> Turned:
     An ack that has completed its event before is answered again only in a turn that does nothing
     else: what a turn publishes and writes must not be done twice for one event.
     """
+    for index, order in enumerate(turn.ack):
+        if too_large := oversized(session, order, f"/ack/{index}/result"):
+            raise too_large
     refused: Refused = list(_refused_recipients(session, agent, turn.publish))
     if turn.publish and not refused:
         lock_inboxes(session, {r for p in turn.publish for r in p.recipients})

@@ -15,13 +15,17 @@ from datetime import datetime
 from functools import lru_cache
 from typing import Any
 
-from sqlalchemy import ColumnElement, LargeBinary, cast, delete, insert, select
+from sqlalchemy import ColumnElement, LargeBinary, Select, cast, delete, insert, select
 from sqlalchemy.exc import IntegrityError
 from sqlalchemy.orm import Session
 
-from restante.identity.principal import Project
+from restante.identity.principal import Principal, Project
+from restante.identity.scopes import Verb
 from restante.inbox.envelope import event_json, quoted
 from restante.inbox.lifecycle import Gate
+from restante.inbox.page_size import fit_page, stored_size
+from restante.storage import page_token
+from restante.storage.clock import database_now
 from restante.storage.ids import new_id
 from restante.storage.tables.events import agent_inbox, event_content
 from restante.storage.tables.keys import claim_record
@@ -108,11 +112,57 @@ def live_events(
     projects: Sequence[Project],
     now: datetime,
     *,
-    claim_ref: bytes | None = None,
-    consumer: str | None = None,
+    claim_ref: bytes,
 ) -> list[bytes]:
-    """The events under a live lease, of one claim or of one consumer, with payloads, as JSON."""
-    statement = (
+    """Return as JSON the events of one claim whose leases are still live.
+
+    The claim itself was limited to one page, so the list needs no limit of its own.
+    """
+    live = _live(recipient_id, projects, now)
+    return _load(session, live.where(agent_inbox.c.claim_ref == claim_ref), now)
+
+
+def list_live_claims(
+    session: Session, agent: Principal, *, consumer: str | None, limit: int, token: str | None
+) -> tuple[list[bytes], str | None]:
+    """List one page of the events that an agent holds under a live lease, in claim order.
+
+    Args:
+        session: The open transaction.
+        agent: The owner of the inbox.
+        consumer: List only this consumer's events. None lists those of all consumers.
+        limit: The maximum number of events. A page also ends at `PAGE_BYTES`.
+        token: The previous page's token, or None for the first page.
+
+    Returns:
+        The events as JSON objects, and the next page's token or None.
+
+    Raises:
+        InsufficientScope: The agent may not claim in any project.
+        PageTokenInvalid: The token was not issued for this list.
+
+    """
+    now = database_now(session)
+    live = _live(agent.id, agent.require_any(Verb.CLAIM), now)
+    if consumer is not None:
+        live = live.where(held_by(consumer))
+    name = ("claims", agent.public_id, consumer or "")
+    rank, number = agent_inbox.c.rank, agent_inbox.c.sequence_number
+    if (after := page_token.take(session, name, token)) is not None:
+        live = live.where((rank > after[0]) | ((rank == after[0]) & (number > after[1])))
+    size = stored_size(event_content.c.envelope, event_content.c.progress)
+    sizes = live.with_only_columns(rank, number, agent_inbox.c.payload_bytes, size)
+    rows = session.connection().execute(sizes.limit(limit + 1)).all()
+    fitting = fit_page(rows[:limit], lambda row: row.payload_bytes + row.size)
+    page, next_token = page_token.cut(
+        session, name, rows, len(fitting), lambda row: [row.rank, row.sequence_number]
+    )
+    numbers = [row.sequence_number for row in page]
+    return _load(session, live.where(number.in_(numbers)), now), next_token
+
+
+def _live(recipient_id: bytes, projects: Sequence[Project], now: datetime) -> Select[Any]:
+    return (
         select(agent_inbox, event_content.c.envelope, event_content.c.payload)
         .join(
             event_content,
@@ -127,10 +177,9 @@ def live_events(
         )
         .order_by(agent_inbox.c.rank, agent_inbox.c.sequence_number)  # as they were given
     )
-    if claim_ref is not None:
-        statement = statement.where(agent_inbox.c.claim_ref == claim_ref)
-    if consumer is not None:
-        statement = statement.where(held_by(consumer))
+
+
+def _load(session: Session, statement: Select[Any], now: datetime) -> list[bytes]:
     return [
         claimed_json(
             row,

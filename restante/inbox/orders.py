@@ -13,7 +13,7 @@ Answer = dict[str, Any]
 
 # a dataclass that is frozen takes three times as long to make, and there may be a thousand
 class Ack(NamedTuple):
-    """The work is done. `result`: a JSON object's text."""
+    """The work is done. `result` is the text of any JSON value, or None for no result."""
 
     event_id: bytes
     claim_generation: int

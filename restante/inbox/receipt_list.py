@@ -47,8 +47,8 @@ def page_of(
     verbs: tuple[Verb, ...],
     after: int | str | None,
     limit: int,
-) -> tuple[list[bytes], int | str | None]:
-    """→ (ids of the next `limit` events the producer may see, place to go on after; None: no more).
+) -> tuple[list[Entry], int | str | None]:
+    """→ (the next `limit` events the producer may see, place to go on after; None: no more).
 
     It looks past those of others, PAGE_EXAMINED at most.
     """
@@ -59,14 +59,13 @@ def page_of(
         looked_at = entries(after, asked)
         visible = _visible(session, producer, [entry.event_id for entry in looked_at], verbs)
         found += [entry for entry in looked_at if entry.event_id in visible]
-        ids = [entry.event_id for entry in found[:limit]]
         if len(found) > limit:
-            return ids, found[limit - 1].place
+            return found[:limit], found[limit - 1].place
         if len(looked_at) < asked:
-            return ids, None
+            return found, None
         examined, after, asked = examined + asked, looked_at[-1].place, EXAMINED_AT_ONCE
         if examined >= PAGE_EXAMINED:
-            return ids, after
+            return found, after
 
 
 def of_correlation(session: Session, tenant_id: bytes, correlation_id: str) -> Entries:

@@ -18,7 +18,9 @@ from restante.inbox.browse import status_gate
 from restante.inbox.cancel import check_visible
 from restante.inbox.envelope import instant
 from restante.inbox.lifecycle import STATUS_OF, Gate
+from restante.inbox.page_size import ITEM_OVERHEAD_BYTES
 from restante.inbox.receipt_list import of_correlation, of_recipient, page_of
+from restante.inbox.rules import PAGE_BYTES
 from restante.storage import page_token
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id
@@ -61,16 +63,22 @@ def list_receipts(
         else of_recipient(session, producer.tenant_id, query.recipient_id)
     )
     after = page_token.take(session, of, query.page_token)
-    ids, place = page_of(session, producer, entries, verbs=VERBS, after=after, limit=query.limit)
+    listed, place = page_of(session, producer, entries, verbs=VERBS, after=after, limit=query.limit)
     now = database_now(session)
-    receipts = []
-    for event_id in ids:
+    receipts: list[Receipt] = []
+    size = 0
+    for index, entry in enumerate(listed):
         try:
-            found = locate.by_event_id(session, event_id)
+            found = locate.by_event_id(session, entry.event_id)
             check_visible(session, producer, found, TenantScope.EVENTS_READ, verbs=VERBS)
         except NotFound:
             continue
-        receipts.append(_receipt(session, found, now))
+        one = _receipt(session, found, now)
+        size += len(orjson.dumps(one)) + 1
+        if receipts and size > PAGE_BYTES - ITEM_OVERHEAD_BYTES:
+            place = listed[index - 1].place
+            break
+        receipts.append(one)
     return receipts, None if place is None else page_token.give(session, of, place)
 
 

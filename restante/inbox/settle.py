@@ -25,7 +25,7 @@ from restante.storage.tables.events import agent_inbox
 
 
 def settle_one(session: Session, agent: Principal, order: Order) -> Answer:
-    """Carry out one order. Raises StaleClaim and NotFound: nothing was changed then."""
+    """Carry out one order. Raises StaleClaim, NotFound or PayloadTooLarge, and then changes nothing."""
     (outcome,) = settle_many(session, agent, [order])
     if isinstance(outcome, RestanteError):
         raise outcome
@@ -63,6 +63,8 @@ def settle_many(
             continue
         row = held.rows[order.event_id]
         match order:
+            case Ack() if too_large := ack.oversized(session, order):
+                outcomes.append(too_large)
             case Ack():
                 acked.append((order, row))
                 outcomes.append(ack.answer(row, held.now))

@@ -71,6 +71,7 @@ def test_an_answer_is_for_the_origins_of_its_callers_tenant(
             # what a batch of CloudEvents has besides
             *("Restante-Next-Cursor", "Restante-Has-More", "Restante-Claimable", "Restante-Epoch"),
             *("Restante-Next-Poll-Ms", "Restante-Claim-Id", "Restante-Reason", "Restante-Spent"),
+            "Restante-Next-Page-Token",
         } == set(shown)
         assert "Access-Control-Allow-Credentials" not in answer.headers
     for caller, origin in ((alice, THEIRS), (rival, OURS), (alice, NOBODYS)):
