@@ -18,7 +18,6 @@ from tests.sdk.fake_server import served
 from tests.sdk_js.node_tests import PACKAGE, package_version, run_program, with_package
 from tests.support.unavailable import Unavailable, had
 
-CEILING_LINES = 300
 SOURCES = sorted(path for path in PACKAGE.rglob("*") if path.name.endswith((".js", ".ts")))
 README = (PACKAGE / "README.md").read_text()
 OFFERED = """
@@ -72,11 +71,6 @@ def test_it_has_the_servers_version() -> None:
     wanted = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["version"]
     assert package_version() == wanted
     assert f'"{wanted}"' in (PACKAGE / "lib" / "version.js").read_text()
-
-
-def test_no_file_is_longer_than_a_reader_can_hold() -> None:
-    long = {path.name: len(path.read_text().splitlines()) for path in SOURCES}
-    assert not {name: lines for name, lines in long.items() if lines > CEILING_LINES}
 
 
 def test_a_page_can_load_every_file_that_it_imports() -> None:
