@@ -29,9 +29,12 @@ export function claim(core, { claim_id: claimId, ...members } = {}) {
       body: body({ limit: 10, ...members, claim_id: claimId ?? newKey() }),
       holdSeconds: members.wait_seconds ?? 0,
     },
-    // a held claim takes its events near the end of the wait, so the lease counts from the answer
-    read: (answer) =>
-      members.wait_seconds ? { ...documentOf(answer), sent_at: answer.receivedAt } : timed(answer),
+    // A long poll claims just before it answers. The end of the wait bounds that instant, because the response may be
+    // read much later, after a suspend.
+    read: (answer) => ({
+      ...documentOf(answer),
+      sent_at: Math.min(answer.receivedAt, answer.sentAt + (members.wait_seconds ?? 0)),
+    }),
   };
 }
 

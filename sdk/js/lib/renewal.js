@@ -19,13 +19,38 @@ export class Renewal {
     this.#access = new Access("renewing leases", board.log);
   }
 
-  /** Until the board is closed. */
+  /** Renew leases and stop the handlers of expired ones, until the board is closed. */
   async run() {
     const { board } = this;
+    const unsubscribe = board.clock.onStep?.((now) => {
+      board.log.info("clock-step: the machine was suspended or its clock was set");
+      board.leases.confirmAll(now);
+      board.changed();
+    });
+    try {
+      await Promise.all([this.#renewWhenDue(), this.#stopWhenExpired()]);
+    } finally {
+      unsubscribe?.();
+    }
+  }
+
+  async #renewWhenDue() {
+    const { board } = this;
     while (!board.closed) {
-      const left = board.leases.nextAt() - board.clock.now();
+      const now = board.clock.now(); // First, because noticing a step changes the leases.
+      const left = board.leases.nextAt() - now;
       if (left > 0) await board.wait(left);
       else await this.runOnce();
+    }
+  }
+
+  /** A loop of its own, so that a renewal that hangs cannot delay stopping a handler. */
+  async #stopWhenExpired() {
+    const { board } = this;
+    while (!board.closed) {
+      const now = board.clock.now();
+      for (const delivery of board.leases.over(now)) delivery.stop("lease_expired");
+      await board.wait(board.leases.nextExpiry() - now);
     }
   }
 
@@ -35,7 +60,6 @@ export class Renewal {
     const due = leases.due(clock.now());
     if (due.length === 1) await this.#renew(due[0]);
     else for (let at = 0; at < due.length; at += BATCH) await this.#renewMany(due.slice(at, at + BATCH));
-    for (const delivery of leases.over(clock.now())) delivery.stop("lease_expired");
     return due.length;
   }
 
@@ -83,6 +107,7 @@ export class Renewal {
     this.#access.granted();
     const remainingSeconds = (left ?? this.leaseSeconds * 1000) / 1000;
     this.board.leases.renewed(delivery, { since, remainingSeconds });
+    this.board.changed();
     if (cancel) delivery.stop("cancel_requested");
   }
 

@@ -17,6 +17,7 @@ from restante_agent import settings
 from restante_agent.doorbell_stream import AsyncDoorbellStream
 from restante_agent.errors import UnexpectedAnswer
 from restante_agent.login.kept import KeptLogin
+from restante_agent.runtime import clock
 from restante_agent.transport import LIMITS, lost, lower, signed, timeout_of
 from restante_agent.wire import inbox_calls, memory_calls, publish_calls, settle_calls, turn_calls
 from restante_agent.wire.bind import awaiting
@@ -47,9 +48,9 @@ class AsyncClient:
         read_seconds: float = 15.0,
         transport: httpx2.AsyncBaseTransport | None = None,
         random: Random | None = None,
-        monotonic: Callable[[], float] = time.monotonic,
+        monotonic: Callable[[], float] = clock.elapsed_seconds,
         wall: Callable[[], float] = time.time,
-        sleep: Callable[[float], Awaitable[None]] = anyio.sleep,
+        sleep: Callable[[float], Awaitable[None]] = clock.sleep_async,
     ) -> None:
         self.core: Core = settings.core_for(
             base_url,

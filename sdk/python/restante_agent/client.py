@@ -16,6 +16,7 @@ import httpx2
 from restante_agent import settings
 from restante_agent.doorbell_stream import DoorbellStream
 from restante_agent.login.kept import KeptLogin
+from restante_agent.runtime import clock
 from restante_agent.sender import Sender
 from restante_agent.wire import inbox_calls, memory_calls, publish_calls, settle_calls, turn_calls
 from restante_agent.wire.bind import blocking
@@ -53,9 +54,9 @@ class Client:
         read_seconds: float = 15.0,
         transport: httpx2.BaseTransport | None = None,
         random: Random | None = None,
-        monotonic: Callable[[], float] = time.monotonic,
+        monotonic: Callable[[], float] = clock.elapsed_seconds,
         wall: Callable[[], float] = time.time,
-        sleep: Callable[[float], None] = time.sleep,
+        sleep: Callable[[float], None] = clock.sleep,
     ) -> None:
         self.core: Core = settings.core_for(
             base_url,

@@ -5,7 +5,6 @@ Acknowledge with `Client.commit`, or not at all; the position is kept in a file 
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from random import Random
@@ -20,6 +19,7 @@ from restante_agent.errors import (
     UnexpectedAnswer,
 )
 from restante_agent.model.inbox import Page, State
+from restante_agent.runtime import clock
 from restante_agent.runtime.access import Access
 from restante_agent.runtime.places import state_directory
 from restante_agent.runtime.plan import Recovery
@@ -52,7 +52,7 @@ class Reader:
         limit: int = 100,
         recovery: Recovery | None = None,
         random: Random | None = None,
-        sleep: Callable[[float], None] = time.sleep,
+        sleep: Callable[[float], None] = clock.sleep,
     ) -> None:
         self._client, self._projects, self._status = client, projects, status
         self._limit, self._recovery, self._sleep = limit, recovery, sleep

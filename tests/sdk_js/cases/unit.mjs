@@ -10,3 +10,4 @@ import "./state.test.mjs";
 import "./trace.test.mjs";
 import "./untrusted.test.mjs";
 import "./webhook.test.mjs";
+import "./suspend.test.mjs";

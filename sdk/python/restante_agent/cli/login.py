@@ -18,6 +18,7 @@ from restante_agent.login.device import log_in
 from restante_agent.login.finding import ANY_AGENT
 from restante_agent.login.kept import KeptLogin
 from restante_agent.login.sealing import Place
+from restante_agent.runtime import clock
 from restante_agent.sender import Sender
 from restante_agent.wire.device_login import Codes
 
@@ -68,8 +69,8 @@ def login(connection: Connection, /, *, scopes: tuple[str, ...]) -> None:
         random=Random(),  # noqa: S311 - spreads waits, guards nothing
     )
     try:
-        with contextlib.closing(Sender(None, time.monotonic)) as sender:
-            made = sender.play(exchange, sleep=time.sleep)
+        with contextlib.closing(Sender(None, clock.elapsed_seconds)) as sender:
+            made = sender.play(exchange, sleep=clock.sleep)
     except KeyboardInterrupt:
         print("\nrestante-agent: given up; nothing was kept", file=sys.stderr)
         sys.exit(INTERRUPTED)

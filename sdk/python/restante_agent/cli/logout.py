@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import time
 from random import Random
 
 import click
@@ -11,6 +10,7 @@ import click
 from restante_agent.cli.connection import Connection, connected
 from restante_agent.cli.screen import say, write_json
 from restante_agent.login.device import log_out
+from restante_agent.runtime import clock
 from restante_agent.sender import Sender
 
 
@@ -26,8 +26,8 @@ def logout(connection: Connection, /, *, local: bool) -> None:
     """
     login = connection.login()
     random = Random()  # noqa: S311 - spreads waits, guards nothing
-    with contextlib.closing(Sender(None, time.monotonic)) as sender:
-        ended = sender.play(log_out(login, random=random, local=local), sleep=time.sleep)
+    with contextlib.closing(Sender(None, clock.elapsed_seconds)) as sender:
+        ended = sender.play(log_out(login, random=random, local=local), sleep=clock.sleep)
     if connection.as_json:
         write_json(
             {"url": login.base_url, "agent_id": login.agent_id, "revoked": ended and not local}

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import time
-
 import click
 
 from restante_agent.cli.connection import Connection, connected, of_projects
@@ -12,6 +10,7 @@ from restante_agent.client import Client
 from restante_agent.errors import ConfigurationError, CursorGone
 from restante_agent.model.event import Event
 from restante_agent.model.inbox import Page
+from restante_agent.runtime import clock
 
 FOLLOW_WAIT_SECONDS = 30
 
@@ -54,7 +53,7 @@ def tail(
             if not page.events and not page.has_more:
                 # Something claimable ends the server's wait at once; its pace is kept to.
                 pause = (page.next_poll_ms or 1000) / 1000
-                time.sleep(pause if page.claimable else min(1.0, pause))
+                clock.sleep(pause if page.claimable else min(1.0, pause))
 
 
 class Reader:

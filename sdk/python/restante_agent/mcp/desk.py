@@ -214,6 +214,11 @@ class Desk:
 
     async def keep(self) -> None:
         """Renew for as long as it is not cancelled; give back what the model forgot."""
+        async with anyio.create_task_group() as group:
+            group.start_soon(self._renewal.watch)
+            await self._renew_forever()
+
+    async def _renew_forever(self) -> None:
         board = self._board
         client = self.client.with_options(retry=NO_RETRY, read_seconds=self._renewal.read_seconds)
         while True:

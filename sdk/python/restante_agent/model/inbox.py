@@ -29,7 +29,7 @@ class Page:
 class Claim:
     """The answer to a claim. `spent`: this claim_id took events whose leases are all over.
 
-    `sent_at` is the client's monotonic clock when the request left, so that
+    `sent_at` is `runtime.clock.elapsed_seconds()` when the request left, so that
     ``sent_at + lease_remaining_ms / 1000`` never overstates a lease.
     """
 

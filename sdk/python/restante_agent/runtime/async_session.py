@@ -14,6 +14,7 @@ from restante_agent.async_client import AsyncClient
 from restante_agent.errors import ConfigurationError, RestanteError
 from restante_agent.runtime.bell import Bell
 from restante_agent.runtime.board import Board, Summary
+from restante_agent.runtime.clock import sleep_async
 from restante_agent.runtime.delivery import Delivery, Stopped, StopReason
 from restante_agent.runtime.inquiry import Inquiry
 from restante_agent.runtime.intake import ClaimNow, Intake, Wait
@@ -77,6 +78,7 @@ class AsyncSession:
         failure: Exception | None = None
         async with anyio.create_task_group() as group:
             group.start_soon(self._keep)
+            group.start_soon(self._renewal.watch)
             if self._plan.stream:
                 group.start_soon(self._listen)
             try:
@@ -145,7 +147,7 @@ class AsyncSession:
                 call = settle_call(self._client.core, delivery, effect.verb)
                 tell_quarantine(delivery, await self._client.perform(call))
             case Pause():
-                await anyio.sleep(effect.seconds)
+                await sleep_async(effect.seconds)
         return None
 
     async def _handle(self, delivery: Delivery) -> Verb | None:
@@ -195,7 +197,7 @@ class AsyncSession:
             except RestanteError as error:
                 wait = self._listening.failed(error)
             self._listening.lost()
-            await anyio.sleep(wait or 0.0)
+            await sleep_async(wait or 0.0)
 
     async def _one_stream(self, client: AsyncClient) -> float:
         with anyio.CancelScope() as self._stream_scope:

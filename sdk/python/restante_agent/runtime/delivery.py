@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable, Mapping
 from enum import StrEnum
 from threading import Event as Flag
@@ -11,6 +10,7 @@ from typing import Any
 
 from restante_agent.errors import RestanteError
 from restante_agent.model.event import ClaimedEvent
+from restante_agent.runtime.clock import elapsed_seconds
 
 
 class StopReason(StrEnum):
@@ -34,7 +34,7 @@ class Delivery:
     """
 
     def __init__(
-        self, event: ClaimedEvent, *, monotonic: Callable[[], float] = time.monotonic
+        self, event: ClaimedEvent, *, monotonic: Callable[[], float] = elapsed_seconds
     ) -> None:
         self.event = event
         # W3C Trace Context of this handling; what is called from it may be told

@@ -1,4 +1,4 @@
-"""The thread that renews leases and watches the stream's silence."""
+"""The threads that renew leases and watch the stream's silence."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from collections.abc import Callable
 
 from restante_agent.client import Client
 from restante_agent.runtime.board import Board
-from restante_agent.runtime.renewal import Renewal
+from restante_agent.runtime.renewal import WATCH_SECONDS, Renewal
 from restante_agent.runtime.script import play
 from restante_agent.wire.retry import NO_RETRY
 
@@ -24,6 +24,14 @@ class Keeper:
     def run(self) -> None:
         while self._wait():
             self.run_once()
+
+    def watch(self) -> None:
+        """Stop handlers whose lease has expired, even while `run` waits for a response."""
+        board = self._board
+        while not board.closed:
+            self._renewal.give_up_what_is_over()
+            with board.changed:
+                board.wait(WATCH_SECONDS)
 
     def run_once(self) -> int:
         """Renew what is due; how many renewals were sent."""

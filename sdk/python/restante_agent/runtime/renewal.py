@@ -5,6 +5,8 @@ from __future__ import annotations
 import logging
 import math
 
+import anyio
+
 from restante_agent.errors import (
     ACCESS,
     REFUSED,
@@ -16,6 +18,7 @@ from restante_agent.errors import (
 from restante_agent.model.settle import Renew, Renewed, Settled, Settlement
 from restante_agent.runtime.access import Access
 from restante_agent.runtime.board import Board
+from restante_agent.runtime.clock import count_steps
 from restante_agent.runtime.delivery import Delivery, StopReason
 from restante_agent.runtime.script import Script
 from restante_agent.wire import settle_calls
@@ -24,6 +27,8 @@ from restante_agent.wire.core import Core
 log = logging.getLogger("restante_agent")
 
 BATCH = 100
+WATCH_SECONDS = 0.2
+"""How often a runner checks for a suspend and for expired leases."""
 
 
 class Renewal:
@@ -36,6 +41,7 @@ class Renewal:
     def __init__(self, core: Core, board: Board, *, lease_seconds: int) -> None:
         self._core, self._board, self._lease_seconds = core, board, lease_seconds
         self._access = Access("renewing leases")
+        self._steps = count_steps()
 
     @property
     def read_seconds(self) -> float:
@@ -62,11 +68,26 @@ class Renewal:
         with self._board.changed:
             return self._board.leases.due(self._board.clock.monotonic())
 
+    async def watch(self) -> None:
+        """Call `give_up_what_is_over` regularly until cancelled.
+
+        Run this in its own task, so that a renewal that hangs cannot delay stopping a handler.
+        """
+        while True:
+            await anyio.sleep(WATCH_SECONDS)
+            self.give_up_what_is_over()
+
     def give_up_what_is_over(self) -> None:
-        """Tell the handlers whose lease ended by this machine's clock."""
+        """Stop the handlers whose lease has expired, and wake all loops after a clock step."""
         board = self._board
         with board.changed:
-            over = board.leases.over(board.clock.monotonic())
+            now = board.clock.monotonic()
+            if (steps := count_steps()) != self._steps:
+                log.info("clock-step: the machine was suspended or its clock was set")
+                self._steps = steps
+                board.leases.confirm_all(board.clock.monotonic())
+                board.changed.notify_all()
+            over = board.leases.over(now)
         for delivery in over:
             delivery.stop(StopReason.LEASE_EXPIRED)
 

@@ -73,7 +73,11 @@ class Session:
         self._keeper = Keeper(client, board, renewal, on_silence=self._doorbell.abort)
         self._asking = client.with_options(retry=NO_RETRY)
         self._queue: SimpleQueue[Delivery | None] = SimpleQueue()
-        loops = [self._keeper.run, *([self._doorbell.run] if plan.stream else [])]
+        loops = [
+            self._keeper.run,
+            self._keeper.watch,
+            *([self._doorbell.run] if plan.stream else []),
+        ]
         loops += [self._worker] * plan.concurrency
         self._threads = [
             Thread(target=self._guarded, args=(loop,), daemon=True, name="restante")

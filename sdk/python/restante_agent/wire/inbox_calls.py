@@ -103,8 +103,13 @@ def claim(
         body=members,
         hold_seconds=wait_seconds or 0.0,
     )
-    # A held claim takes its events near the end of the wait, so the lease counts from the answer.
-    return Call(request, reader(Claim, sent_at=_received_at if wait_seconds else sent_at))
+
+    def leased_at(answer: Answer) -> float:
+        # A long poll claims just before it answers. The end of the wait bounds that instant,
+        # because the response may be read much later, after a suspend.
+        return min(answer.received_at, answer.sent_at + (wait_seconds or 0))
+
+    return Call(request, reader(Claim, sent_at=leased_at))
 
 
 def claims(core: Core, *, consumer: str | None = None) -> Call[Held]:
@@ -175,7 +180,3 @@ def _read_request(core: Core, hold_seconds: float | None, **members: object) -> 
 
 def _etag(answer: Answer) -> str | None:
     return answer.headers.get("etag")
-
-
-def _received_at(answer: Answer) -> float:
-    return answer.received_at
