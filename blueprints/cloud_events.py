@@ -22,7 +22,7 @@ from restante.errors import ValidationFailed
 
 BATCH = "application/cloudevents-batch+json"
 _DATA = frozenset({"data"})
-_KEPT = frozenset({"payload", "result"})
+_KEPT = frozenset({"payload", "result", "progress"})
 Attribute = Annotated[str, Field(min_length=1)]
 
 
@@ -180,6 +180,8 @@ def _are_wanted(asked: Request) -> bool:
 
 def _told(event: bytes) -> bytes:
     members = read_object(event, _KEPT)
+    if (progress := members.get("progress")) is not None:
+        members["progress"] = cloud_events.json_attribute(progress.text)
     payload: Raw | None = members["payload"]
     value, text = (None, None) if payload is None else (payload.value, payload.text)
     return cloud_events.leaving(members, value, text, public_url=house().settings.public_url)

@@ -14,7 +14,7 @@ from blueprints.cloud_events import AddressedCloudEvent, taking
 from blueprints.endpoint import Endpoint
 from blueprints.fields import Answer, Body, IdText, PageToken, Query, QueryLimit, Reason
 from blueprints.publications import AddressedMessage, PublishBody
-from blueprints.shapes import LastError, Producer, Status, StoredResult, WireInstant
+from blueprints.shapes import LastError, LastProgress, Producer, Status, StoredResult, WireInstant
 from restante.errors import EventFinal, PageTokenInvalid, ValidationFailed
 from restante.identity.scopes import TenantScope, Verb
 from restante.inbox.cancel import CANCEL_REQUESTED, cancel
@@ -58,6 +58,7 @@ class Receipt(Answer):
     expired_at: WireInstant | None
     quarantined_at: WireInstant | None
     result: StoredResult
+    progress: LastProgress
     last_error: LastError | None
 
 
@@ -118,6 +119,7 @@ RECEIPT: dict[str, Any] = {
     "expired_at": None,
     "quarantined_at": None,
     "result": {"pull_request": 17},
+    "progress": {"step": 3},
     "last_error": None,
 }
 READERS = any_of(Verb.READ, Verb.PUBLISH, TenantScope.EVENTS_READ, TenantScope.EVENTS_PUBLISH)

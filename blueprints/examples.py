@@ -50,6 +50,7 @@ CLAIMED_EVENT: dict[str, Any] = {
     "fence": 31,
     "claim_expires_at": LATER,
     "lease_remaining_ms": 60000,
+    "progress": None,
 }
 STALE_PROBLEM: dict[str, Any] = {
     "type": "/problems/stale-claim",

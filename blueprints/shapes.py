@@ -18,6 +18,10 @@ WireInstant = Annotated[
         description="RFC 3339, UTC, six decimals.",
     ),
 ]
+LastProgress = Annotated[
+    dict[str, Any] | None,
+    Field(description="The last `progress` sent with a renewal, in any attempt; null if none."),
+]
 
 StoredResult = Annotated[
     Any, Field(description="The JSON value that the ack carried, or null if it had none.")
@@ -83,6 +87,7 @@ class ClaimedEvent(Event):
     fence: int | None = Field(description="Grows with every claim in the event's ordering key.")
     claim_expires_at: WireInstant
     lease_remaining_ms: int
+    progress: LastProgress
 
 
 class Problem(Answer):

@@ -15,7 +15,7 @@ from blueprints.agents.blueprint import agents, asked_projects
 from blueprints.calls import Call, Reply
 from blueprints.endpoint import Endpoint
 from blueprints.fields import Answer, Body, Cursor, Epoch, Query, QueryCursor, QueryLimit, QueryWait
-from blueprints.shapes import Event, LastError, StoredResult, WireInstant
+from blueprints.shapes import Event, LastError, LastProgress, StoredResult, WireInstant
 from extensions import house
 from restante.errors import CursorGone
 from restante.identity.scopes import SLUG, Verb
@@ -105,6 +105,7 @@ class EventDetail(Event):
     """One event, with what became of it."""
 
     result: StoredResult
+    progress: LastProgress
     last_error: LastError | None
     failure_signature: str | None = Field(description="The same for failures of one kind.")
     superseded_by: str | None = Field(
@@ -253,6 +254,7 @@ def read_stats(session: Session, call: Call) -> Reply:
         "released once": {
             **examples.EVENT,
             "result": None,
+            "progress": {"step": 3},
             "last_error": None,
             "failure_signature": None,
             "superseded_by": None,

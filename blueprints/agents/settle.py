@@ -206,7 +206,8 @@ def reject_event(session: Session, call: Call) -> Reply:
     tag="Claims",
     summary="Renew a lease",
     description="A claim lasts 24 hours at most in all. The answer says whether somebody asked to cancel "
-    "the event.",
+    "the event. `progress` replaces the event's last progress, which appears in the receipt, in the "
+    "event and in its next claim.",
     body=RenewBody,
     examples={
         "plain": _GENERATION,

@@ -156,7 +156,14 @@ def _event(
 def _shown(event: Inspected, content: Content | None) -> dict[str, Any]:
     """Of what it says and what came of it, as much as a page takes."""
     if content is None:
-        return {"payload": None, "result": None, "rules": (), "cut": False, "most": MOST}
+        return {
+            "payload": None,
+            "result": None,
+            "progress": None,
+            "rules": (),
+            "cut": False,
+            "most": MOST,
+        }
     error = event.last_error["message"] if event.last_error else None
     payload = content.payload
     text = None
@@ -167,6 +174,7 @@ def _shown(event: Inspected, content: Content | None) -> dict[str, Any]:
     return {
         "payload": None if text is None else lines(text, rules=content.rules, error=error),
         "result": None if content.result is None else lines(laid_out(content.result)),
+        "progress": None if content.progress is None else lines(laid_out(content.progress)),
         "rules": content.rules,
         "cut": payload is not None and len(payload) > MOST,
         "most": MOST,

@@ -46,6 +46,7 @@ TOLD_AS = {
     "restantereplyto": "reply_to",
     "restanteleaseends": "claim_expires_at",
     "restanteleasems": "lease_remaining_ms",
+    "restanteprogress": "progress",
 }
 _IN_DIGITS = {
     "restantesequence": "sequence_number",
@@ -67,6 +68,8 @@ _TEXTS = ("time", "subject", "datacontenttype", "dataschema", "data_base64")
 _TIMESTAMP = re.compile(r"\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d(\.\d+)?(Z|[+-]\d\d:[0-5]\d)")
 _NAME = re.compile(r"[a-z0-9]{1,64}")
 _INTEGERS = range(-(2**31), 2**31)
+# In valid JSON, the first group occurs only between tokens and the second only inside strings.
+_WITHOUT_CONTROLS = dict.fromkeys(b"\t\n\r", " ") | {c: f"\\u{c:04x}" for c in range(0x7F, 0xA0)}
 
 
 def faults(event: Mapping[str, Any]) -> list[dict[str, str]]:
@@ -178,6 +181,14 @@ def leaving(
         return _dumped(wrapped)
     about = _dumped({**wrapped, "datacontenttype": "application/json"})
     return about[:-1] + b',"data":' + text + b"}"
+
+
+def json_attribute(text: bytes) -> str:
+    """Convert JSON text to a CloudEvents String that parses to the same value.
+
+    An attribute cannot be an object or contain control characters (CloudEvents 1.0.2, "Type System").
+    """
+    return text.decode().translate(_WITHOUT_CONTROLS)
 
 
 def _came_as_one(event: Mapping[str, Any], content: Any) -> bool:

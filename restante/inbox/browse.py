@@ -98,9 +98,11 @@ def located_json(session: Session, found: locate.Located, now: datetime) -> byte
     gate = status_gate(found.row, found.gate, now)
     shown = found.row.payload if gate not in (Gate.COMPLETED, Gate.QUARANTINED) else None
     result = getattr(found.row, "result", None)
+    progress = getattr(found.row, "progress", None)
     failed = failures.last_error(session, found.event_id)
     beyond = {
         "result": None if result is None else orjson.Fragment(result),
+        "progress": None if progress is None else orjson.Fragment(progress),
         "last_error": failed.error,
         "failure_signature": failed.signature,
         "superseded_by": failed.superseded_by,

@@ -252,7 +252,10 @@ _CLAIM = Statement(
 )
 _CONTENT = Statement(
     select(
-        event_content.c.sequence_number, event_content.c.envelope, event_content.c.payload
+        event_content.c.sequence_number,
+        event_content.c.envelope,
+        event_content.c.payload,
+        event_content.c.progress,
     ).where(
         event_content.c.recipient_id == bindparam("recipient"),
         event_content.c.sequence_number.in_(bindparam("numbers", expanding=True)),

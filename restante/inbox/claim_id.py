@@ -163,7 +163,9 @@ def list_live_claims(
 
 def _live(recipient_id: bytes, projects: Sequence[Project], now: datetime) -> Select[Any]:
     return (
-        select(agent_inbox, event_content.c.envelope, event_content.c.payload)
+        select(
+            agent_inbox, event_content.c.envelope, event_content.c.payload, event_content.c.progress
+        )
         .join(
             event_content,
             (event_content.c.recipient_id == agent_inbox.c.recipient_id)
@@ -196,14 +198,15 @@ def _load(session: Session, statement: Select[Any], now: datetime) -> list[bytes
 def claimed_json(
     row: Any, content: Any, *, generation: int, attempts: int, ends: datetime, now: datetime
 ) -> bytes:
-    """A claimed event: as read, and its generation, fence and lease."""
+    """Render a claimed event as JSON, with its generation, fence, lease and last progress."""
+    lease = _lease_members(generation, row.fence_base, ends, now)
     return event_json(
         row,
         content.envelope,
         content.payload,
         status=Gate.CLAIMED,
         attempts=attempts,
-        more=_lease_members(generation, row.fence_base, ends, now),
+        more=b'%b,"progress":%b' % (lease, content.progress or b"null"),
     )
 
 

@@ -65,6 +65,7 @@ class Inspected(Brief):
     archived: bool
     payload_bytes: int | None
     result_bytes: int | None
+    progress_bytes: int | None
     last_error: Mapping[str, Any] | None
     failure_signature: str | None
     superseded_by: str | None
@@ -80,6 +81,7 @@ def inspect(session: Session, administrator: Administrator, event_id: bytes | No
     failed = failures.last_error(session, found.event_id)
     brief = _brief(found, database_now(session))
     held = brief.status is Status.CLAIMED
+    progress = getattr(row, "progress", None)
     return Inspected(
         event_id=brief.event_id,
         recipient_id=brief.recipient_id,
@@ -104,6 +106,7 @@ def inspect(session: Session, administrator: Administrator, event_id: bytes | No
         archived=found.table == "archived_event",
         payload_bytes=None if row.payload is None else len(row.payload),
         result_bytes=None if (result := getattr(row, "result", None)) is None else len(result),
+        progress_bytes=None if progress is None else len(progress),
         last_error=failed.error,
         failure_signature=failed.signature,
         superseded_by=failed.superseded_by,
@@ -121,24 +124,26 @@ class Content:
 
     payload: bytes | None
     result: bytes | None
+    progress: bytes | None
     rules: tuple[str, ...] = ()
 
 
 def read_content(session: Session, administrator: Administrator, event_id: bytes | None) -> Content:
     """What the administrator may see of it, and an entry of the audit; no entry where there is nothing.
 
-    Of a result nothing is told where anything is redacted: the rules are about payloads. Raises
-    NotFound and what `Administrator.require` does.
+    Redaction rules describe payloads, so result and progress are withheld if any rule applies.
+    Raises NotFound and what `Administrator.require` does.
     """
     administrator.require(Right.EVENTS_READ)
     found = locate.of_tenant(session, administrator.tenant_id, event_id)
     rules = redacted_for(session, administrator)
     payload: bytes | None = found.row.payload
     result: bytes | None = getattr(found.row, "result", None)
-    _note_reading(session, administrator, found, payload or result)
-    return Content(
-        None if payload is None else redact(payload, rules), None if rules else result, rules
-    )
+    progress: bytes | None = getattr(found.row, "progress", None)
+    _note_reading(session, administrator, found, payload or result or progress)
+    if rules:
+        result = progress = None
+    return Content(None if payload is None else redact(payload, rules), result, progress, rules)
 
 
 def read_payload(

@@ -39,6 +39,7 @@ _LIVE = (
         event_content.c.options,
         event_content.c.payload,
         event_content.c.result,
+        event_content.c.progress,
     )
     .join(
         event_content,

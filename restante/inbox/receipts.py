@@ -92,6 +92,7 @@ def _receipt(session: Session, found: locate.Located, now: datetime) -> Receipt:
     envelope = orjson.loads(row.envelope)
     gate = status_gate(row, found.gate, now)
     result = getattr(row, "result", None)
+    progress = getattr(row, "progress", None)
     read_at = _read_at(session, found)
     claimed_at = getattr(row, "first_claimed_at", None)
     final_at = row.final_at
@@ -116,6 +117,7 @@ def _receipt(session: Session, found: locate.Located, now: datetime) -> Receipt:
         "expired_at": instant(final_at) if gate is Gate.EXPIRED else None,
         "quarantined_at": error["at"] if error and gate is Gate.QUARANTINED else None,
         "result": None if result is None else orjson.Fragment(result),
+        "progress": None if progress is None else orjson.Fragment(progress),
         "last_error": error,
     }
 

@@ -224,7 +224,11 @@ def _move(
     connection = session.connection()
     rows = connection.execute(
         select(
-            agent_inbox, event_content.c.envelope, event_content.c.payload, event_content.c.result
+            agent_inbox,
+            event_content.c.envelope,
+            event_content.c.payload,
+            event_content.c.result,
+            event_content.c.progress,
         )
         .join(
             event_content,
@@ -275,6 +279,7 @@ def _archived(
         "envelope": row.envelope,
         "payload": row.payload if expired_here else None,
         "result": getattr(row, "result", None),
+        "progress": getattr(row, "progress", None),
     }
 
 

@@ -141,3 +141,19 @@ def test_failures_alike_are_told_as_one_and_causes_come_before_what_they_caused(
     ]
     browser.get(f"/events/{second['event_id']}")
     assert [a for a in browser.page.all("a") if a.text == first["event_id"]]
+
+
+def test_progress_is_hidden_like_a_result(world: World, alice: Caller, bob: Caller) -> None:
+    redacted(world, "/n")
+    event = bob.publish(alice)[0]["event_id"]
+    alice.claim()
+    alice.post(f"A/inbox/{event}/renew", {"claim_generation": 1, "progress": {"iban": IBAN}})
+    assert IBAN not in opened(signed_in(world), event).answer.text
+    alice.post(f"A/inbox/{event}/ack", {"claim_generation": 1})
+    admin = signed_in(world, role=Role.TENANT_ADMIN, email="a@example.com")
+    assert IBAN not in admin.get(f"/events/{event}").text
+    assert "Show the progress" in admin.page.buttons()
+    before = actions(world).count(("payload.read", "done"))
+    admin.send(f"/events/{event}/payload#progress")
+    assert IBAN in admin.page.one("section", id="progress").text
+    assert actions(world).count(("payload.read", "done")) == before + 1

@@ -96,3 +96,18 @@ def test_a_late_renew_does_not_bring_a_lease_back(mail: Mailbox) -> None:
     with unchanged(mail.database), pytest.raises(StaleClaim) as stale:
         mail.renew(late, progress=b"{}")
     assert stale.value.members == {"reason": "reclaimed", "current_generation": 2}
+
+
+def test_progress_survives_redrive_completion_and_archiving(mail: Mailbox) -> None:
+    mail.publish()
+    event = mail.take_one()
+    mail.renew(event, progress=b'{"done":2}')
+    mail.reject(event)
+    mail.redrive(event.id)
+    again = mail.take_one()
+    assert again.told["progress"] == {"done": 2}
+    mail.ack(again)
+    assert mail.read(event.id)["progress"] == {"done": 2}
+    pass_time(mail.database, days=31)
+    assert mail.retain() == 1
+    assert mail.read(event.id)["progress"] == {"done": 2}

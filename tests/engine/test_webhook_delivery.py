@@ -267,3 +267,13 @@ def test_what_was_tried_is_counted(hooks: Hooks, mail: Mailbox) -> None:
     hooks.active(mail)
     hooks.pass_once()
     assert counted == [("callback_tried", ("delivered",))]
+
+
+def test_delivery_carries_the_last_progress(hooks: Hooks, mail: Mailbox) -> None:
+    mail.publish()
+    event = mail.take_one()
+    mail.renew(event, progress=b'{"done":2}')
+    mail.release(event)
+    hooks.active(mail)
+    assert hooks.pass_once() == 1
+    assert [body["progress"] for body in hooks.receiver.bodies] == [{"done": 2}]
