@@ -104,6 +104,8 @@ def shown_assignment(
     """As JSON has it, for one who may see it. Raises NotFound."""
     row = assignments.find_assignment(session, who, assignment_id)
     slugs = {project.id: project.slug for project in who.projects.values()}
+    # `tenant:events:cancel` finds any assignment, but gives no access to its result.
+    result = row.result if assignments.may_read(who, row) else None
     return {
         "assignment_id": encode_id(Prefix.ASSIGNMENT, row.assignment_id),
         "project": slugs[row.project_id],
@@ -113,7 +115,7 @@ def shown_assignment(
         "policy": row.policy,
         "capability": row.capability,
         "routing": decisions(session, row.assignment_id),
-        "result": None if row.result is None else Fragment(row.result),
+        "result": None if result is None else Fragment(result),
         "reason": row.reason,
         "created_by": row.created_by,
         "created_at": instant(row.created_at),

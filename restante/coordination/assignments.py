@@ -121,7 +121,7 @@ def assign(session: Session, producer: Principal, work: Work) -> bytes:
 
 
 def find_assignment(session: Session, who: Principal, assignment_id: bytes | None) -> Any:
-    """The row, for who made it, for the agent that has it, and with tenant:events:read. NotFound."""
+    """Return the row if the caller may read or cancel it. Raises NotFound otherwise."""
     row = (
         session.connection()
         .execute(
@@ -134,12 +134,17 @@ def find_assignment(session: Session, who: Principal, assignment_id: bytes | Non
     )
     if row is None:
         raise NotFound
-    if who.has(TenantScope.EVENTS_READ) or who.has(TenantScope.EVENTS_CANCEL):
-        return row
-    covered = {p.id for verb in (Verb.READ, Verb.PUBLISH) for p in who.covered(verb)}
-    if row.project_id not in covered or who.public_id not in _parties(row):
+    if not who.has(TenantScope.EVENTS_CANCEL) and not may_read(who, row):
         raise NotFound
     return row
+
+
+def may_read(who: Principal, row: Any) -> bool:
+    """Return whether the caller created or holds the assignment, or has `tenant:events:read`."""
+    if who.has(TenantScope.EVENTS_READ):
+        return True
+    covered = {p.id for verb in (Verb.READ, Verb.PUBLISH) for p in who.covered(verb)}
+    return row.project_id in covered and who.public_id in _parties(row)
 
 
 def cancel(session: Session, who: Principal, assignment_id: bytes | None, reason: str) -> bool:

@@ -207,3 +207,17 @@ def test_a_repeat_with_its_key_moves_it_once(boss: Caller, one: Caller, two: Cal
     assert (first.status_code, again.json) == (200, first.json)
     assert again.headers["Idempotency-Replayed"] == "true"
     assert len(read(boss, made)["routing"]) == 2
+
+
+def test_cancel_scope_does_not_reveal_the_result(
+    boss: Caller, ci: Caller, one: Caller, two: Caller
+) -> None:
+    made = assign(ci, one, two)
+    path = f"admin/assignments/{made['assignment_id']}/reassign"
+    request = {"json": {"reason": "gone fishing"}, "headers": {"Idempotency-Key": "k"}}
+    assert boss.post(path, **request).status_code == 200
+    settle(two, "ack", result={"iban": "s3cret"})
+    assert read(ci, made)["result"] == {"iban": "s3cret"}
+    replay = boss.post(path, **request)
+    assert (replay.json["state"], replay.json["result"]) == ("completed", None)
+    assert "s3cret" not in boss.get(f"assignments/{made['assignment_id']}").text
