@@ -12,9 +12,9 @@ from orjson import dumps
 
 from blueprints.agents.stream import HEADERS, MEDIA_TYPE, RETRY_MS, Frames, Line, ending_frame
 from blueprints.console import pages
-from blueprints.console.sessions import with_session
+from blueprints.console.sessions import ForeignForm, is_same_origin, refuse, with_session
 from extensions import house
-from restante.errors import Overloaded
+from restante.errors import Overloaded, RestanteError
 from restante.identity.sessions import SignedIn
 from restante.identity.watchers import Watcher
 from restante.signals.changes import ALL, PLATFORM, Watch
@@ -49,8 +49,10 @@ class Changed(Frames[Watcher]):
 
 @blueprint.get("/live")
 @with_session(polled=True)
-def live(session: Session, who: SignedIn) -> Response:
+def live(session: Session, who: SignedIn) -> Response | RestanteError:
     """Open it; it ends with the session it was opened in, or when its operator gets another role."""
+    if not is_same_origin(request):
+        return refuse(session, who, ForeignForm("Another origin tried to open the live stream."))
     if request.method == "HEAD":
         return pages.protect(Response(content_type=MEDIA_TYPE, headers=_headers()))
     here = house()

@@ -78,7 +78,7 @@ def with_session(
             token = cookies.read(request, cookies.SESSION)
             refused = None if _is_our_form(request, token, most_bytes) else ForeignForm()
             if token is None:
-                return _nobody(SignedOut() if refused and _is_same_site(request) else refused)
+                return _nobody(SignedOut() if refused and is_same_origin(request) else refused)
 
             def work(session: Session) -> Response | SignedIn | RestanteError:
                 found = resume_session(session, token, used=not (polled or asks_by_itself()))
@@ -170,14 +170,14 @@ def _is_our_form(asked: Request, cookie: str | None, most_bytes: int = MOST_BYTE
     sent = read_form(asked).get(CSRF_FIELD, "")
     wanted = cookies.csrf_token(cookie) if cookie else ""
     return (
-        _is_same_site(asked)
+        is_same_origin(asked)
         and bool(wanted)
         and hmac.compare_digest(sent.encode("utf-8", "surrogatepass"), wanted.encode())
     )
 
 
-def _is_same_site(asked: Request) -> bool:
-    """What the browser says of where the form was; the token decides where it says nothing."""
+def is_same_origin(asked: Request) -> bool:
+    """Return False if `Origin` or `Sec-Fetch-Site` shows that another origin sent the request."""
     origin, site = asked.headers.get("Origin"), asked.headers.get("Sec-Fetch-Site")
     return origin in (None, house().settings.public_url) and site in (None, "same-origin")
 

@@ -27,7 +27,7 @@ from restante.identity.grants import grants_of
 from restante.identity.principal import PrincipalKind
 from restante.identity.projects import projects_of
 from restante.identity.refreshing import Refreshed, refresh
-from restante.identity.requested_scopes import InvalidScope, scopes_for_token
+from restante.identity.requested_scopes import InvalidScope, scopes_for_token, split_scopes
 from restante.identity.scopes import Scope
 
 _WORTHLESS = "The grant is unknown, over, used, revoked or of another client."
@@ -143,6 +143,11 @@ class _DeviceCode(_Issues, DeviceCodeGrant):  # type: ignore[misc] # authlib has
     TOKEN_ENDPOINT_AUTH_METHODS = ANY
 
     def query_device_credential(self, device_code: str) -> _Granted:
+        try:
+            # The approval fixed the scopes, but a malformed parameter is still an error.
+            split_scopes(self.request.payload.scope)
+        except InvalidScope as error:
+            raise InvalidScopeError(error.detail) from None
         found = poll(
             current_session(),
             device_code,

@@ -19,7 +19,7 @@ from restante.identity.grants import grants_of
 from restante.identity.logins import Approved, begin_family, hash_of
 from restante.identity.principal import PrincipalKind
 from restante.identity.projects import projects_of
-from restante.identity.requested_scopes import MOST_SCOPES, InvalidScope, still_given
+from restante.identity.requested_scopes import MOST_SCOPES, InvalidScope, split_scopes, still_given
 from restante.identity.scopes import ProjectScope, Scope, parse_scope
 from restante.identity.token_refusals import record_refusal
 from restante.identity.user_codes import UserCodes
@@ -185,9 +185,9 @@ def _agent(session: Session, client: str) -> Any:
 
 
 def _checked(asked: str | None) -> str | None:
-    if asked is None or not asked.strip():
+    texts = split_scopes(asked)
+    if not texts:
         return None
-    texts = list(dict.fromkeys(asked.split(" ")))
     for text in texts:
         scope = parse_scope(text)
         if not isinstance(scope, ProjectScope) or scope.project == "*":

@@ -19,7 +19,7 @@ from restante.audit.entries import Entry, Origin
 from restante.identity.grants import grants_of
 from restante.identity.logins import IDLE_LIFETIME, RefreshTokens, hash_of
 from restante.identity.projects import projects_of
-from restante.identity.requested_scopes import InvalidScope, still_given
+from restante.identity.requested_scopes import InvalidScope, split_scopes, still_given
 from restante.identity.scopes import Scope, parse_scope
 from restante.identity.token_refusals import record_refusal
 from restante.storage.clock import database_now
@@ -162,7 +162,8 @@ def _is_late(session: Session, token: Any, now: datetime) -> bool:
 
 def _scopes(session: Session, family: Any, asked: str | None) -> frozenset[Scope]:
     cap = {scope for text in family.scopes.split() if (scope := parse_scope(text)) is not None}
-    wanted = cap if asked is None or not asked.strip() else _wanted(asked, cap)
+    texts = split_scopes(asked)
+    wanted = _wanted(texts, cap) if texts else cap
     return still_given(
         wanted,
         grants=grants_of(session, family.principal_id),
@@ -170,8 +171,8 @@ def _scopes(session: Session, family: Any, asked: str | None) -> frozenset[Scope
     )
 
 
-def _wanted(asked: str, cap: set[Scope]) -> set[Scope]:
-    found = {parse_scope(text) for text in asked.split(" ")}
+def _wanted(texts: list[str], cap: set[Scope]) -> set[Scope]:
+    found = {parse_scope(text) for text in texts}
     if not found <= cap:
         raise InvalidScope("A scope that was asked for is not that of the login.")
     return {scope for scope in found if scope is not None}

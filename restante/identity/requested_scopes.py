@@ -15,6 +15,24 @@ class InvalidScope(RestanteError):
     """The scope asked for is unknown, malformed or more than what is granted."""
 
 
+def split_scopes(asked: str | None) -> list[str]:
+    """Return the distinct scope names in a `scope` parameter, in order.
+
+    An empty parameter counts as omitted (RFC 6749, section 3.2) and gives an empty list.
+
+    Raises:
+        InvalidScope: The parameter contains only white space.
+
+    """
+    if not asked:
+        return []
+    if asked.isspace():
+        raise InvalidScope(
+            "The scope parameter contains only white space. Name scopes, or omit it for the default."
+        )
+    return list(dict.fromkeys(asked.split(" ")))
+
+
 def scopes_for_token(
     asked: str | None, kind: PrincipalKind, *, grants: Iterable[Scope], slugs: Collection[str]
 ) -> list[Scope]:
@@ -24,7 +42,8 @@ def scopes_for_token(
     `slugs`: the projects the tenant has at this moment, which is what a grant of `*` means.
     """
     given = expand(grants, slugs)
-    if asked is None or not asked.strip():
+    texts = split_scopes(asked)
+    if not texts:
         scopes = [s for s in given if kind is PrincipalKind.SERVICE or _is_default(s)]
         if not scopes:
             raise InvalidScope(
@@ -32,7 +51,7 @@ def scopes_for_token(
             )
     else:
         scopes = []
-        for text in dict.fromkeys(asked.split(" ")):
+        for text in texts:
             scope = parse_scope(text)
             if scope is None or scope not in given:
                 # one answer for an unknown, a foreign and an ungranted project

@@ -168,3 +168,15 @@ def test_wu_016_a_page_that_is_kept_up_to_date_keeps_no_session_alive(world: Wor
     headers = {"Restante-Live": "1", "HX-Request": "true"}
     answer = browser.get("/quarantine", headers=headers)
     assert (answer.status_code, answer.headers["HX-Redirect"]) == (401, "/sign-in")
+
+
+@pytest.mark.parametrize(
+    "headers",
+    [{"Origin": "https://evil.example"}, {"Origin": "null"}, {"Sec-Fetch-Site": "same-site"}],
+)
+def test_stream_refuses_a_foreign_origin(world: World, headers: dict[str, str]) -> None:
+    browser = signed_in(world)
+    assert browser.get("/live", headers=headers).status_code == 403
+    assert not world.house.watches.all()
+    own = {"Origin": world.house.settings.public_url, "Sec-Fetch-Site": "same-origin"}
+    assert browser.ask("HEAD", "/live", headers=own).status_code == 200

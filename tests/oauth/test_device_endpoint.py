@@ -219,3 +219,22 @@ def test_the_host_that_is_asked_for_changes_nothing(login: Login, headers: dict[
     secret = {"Authorization": basic(public_id(login.bob), login.bob.client_secret)}
     answer = login.server.client.post("/oauth/token", data=form, headers=headers | secret)
     assert answer.status_code in (200, 400), answer.text
+
+
+@pytest.mark.parametrize("blank", [" ", "   ", "\t", "\r\n"])
+def test_scope_of_only_white_space_is_invalid_in_every_grant(login: Login, blank: str) -> None:
+    server, client = login.server, public_id(login.bob)
+    begun = begin(login).json
+    assert login.approve(begun["user_code"])
+    refresh_token = log_in(login).json["refresh_token"]
+    device_grant = {"grant_type": DEVICE, "device_code": begun["device_code"], "client_id": client}
+    for answer in (
+        server.ask(login.bob, scope=blank),
+        begin(login, scope=blank),
+        refresh(login, refresh_token, scope=blank),
+        post(server, "token", **device_grant, scope=blank),
+    ):
+        assert error(answer) == (400, "invalid_scope")
+    # Nothing was spent, and an empty parameter counts as omitted.
+    assert refresh(login, refresh_token, scope="").status_code == 200
+    assert post(server, "token", **device_grant).status_code == 200
