@@ -58,7 +58,7 @@ def _errors(refused: dict[str, Any]) -> dict[str, Any]:
         "405": oauth_error("This address takes POST.", "invalid_request", "Allow"),
         "413": oauth_error("The body is too large.", "invalid_request"),
         "429": oauth_error(
-            "20 failed authentications of the client or address within a minute, or far too many grants that "
+            "20 failed authentications from the address within a minute, or far too many grants that "
             "are worth nothing.",
             "temporarily_unavailable",
             "Retry-After",

@@ -99,7 +99,6 @@ def proof_of(asked: Request) -> Proof:
 
 def attempt_of(asked: Request) -> Attempt:
     """The request as it is counted and told of in the audit."""
-    proof = proof_of(asked)
-    named = proof.client
+    named = proof_of(asked).client
     by = Origin(Actor(ActorKind.CLIENT, named), asked.remote_addr, request_id(asked))
-    return Attempt(named, not proof.is_public, by)
+    return Attempt(named, by)

@@ -1,7 +1,7 @@
 """Devices that want to log in (RFC 8628): what an operator sees of one, and what he says to it.
 
 A code that is unknown, over, decided by another or of another tenant answers like one that never was.
-Codes that do not hold are counted per operator, per address and for all together, and are in the
+Codes that do not hold are counted per operator, per address and per tenant, and are in the
 audit; callers commit both.
 """
 
@@ -34,10 +34,9 @@ from restante.storage.tables.identity import principal
 from restante.storage.tables.logins import device_authorization as device
 
 MOST_WRONG_CODES = 10
-MOST_WRONG_CODES_OF_ALL = 200
+MAX_WRONG_CODES_PER_TENANT = 200
 USER_CODES = "restante.user_codes"
 """Key of `session.info`: the UserCodes of this process."""
-_ALL = "user_code:all"
 
 
 class Approver(Protocol):
@@ -94,7 +93,8 @@ def look_up(
     if by.address is not None:
         subjects.append(f"user_code:{network_of(by.address)}")
     refuse_guessers(session, subjects, most=MOST_WRONG_CODES)
-    refuse_guessers(session, [_ALL], most=MOST_WRONG_CODES_OF_ALL)
+    of_tenant = f"user_code:{(operator.tenant_id or b'').hex()}"
+    refuse_guessers(session, [of_tenant], most=MAX_WRONG_CODES_PER_TENANT)
     codes: UserCodes = session.info[USER_CODES]
     row = (
         session.connection()
@@ -109,7 +109,7 @@ def look_up(
         session
     )  # asked in any case: a code that is there costs no more than another
     if row is None or not _is_shown(row, operator, now):
-        count_failure(session, [*subjects, _ALL])
+        count_failure(session, [*subjects, of_tenant])
         record(
             session,
             Entry(

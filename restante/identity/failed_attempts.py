@@ -1,7 +1,8 @@
-"""Failed authentications, counted for a minute per client and per address, over all nodes.
+"""Counters of failed attempts, over one minute and across all nodes.
 
-Guessing 256 bits is hopeless anyway; the limit keeps the guesser from costing much. A limit per
-client cannot tell its owner from a stranger, so it ends with its minute and shuts nobody out for good.
+Secrets have 256 bits, so the limits only bound the cost of guessing. A counter's subject must be
+something that the caller controls, such as its address or its own session. Otherwise a stranger
+could lock its owner out.
 """
 
 from __future__ import annotations
@@ -41,7 +42,7 @@ def network_of(address: str | None) -> str:
 def refuse_guessers(
     session: Session, subjects: Iterable[str], *, most: int = MOST_FAILURES
 ) -> None:
-    """Raise RateLimited where one of the subjects (`client:…`, `address:…`) has failed too often."""
+    """Raise RateLimited where one of the subjects (such as `address:…`) has failed too often."""
     newest = _OFTEN.first(session, {"subjects": list(map(_hashed, subjects)), "most": most})
     if newest is None:
         return

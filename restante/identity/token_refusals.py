@@ -1,7 +1,7 @@
 """What the OAuth endpoints refuse: counted against guessing, and kept in the audit.
 
-A client that has to prove itself is counted by its name and its address, one that has nothing to
-prove (a device) by its address alone: else a stranger could shut all devices out.
+Failures are counted per address only. Client ids are public, so a counter per client would let
+anyone lock a client out.
 """
 
 from __future__ import annotations
@@ -26,21 +26,19 @@ MOST_DEVICES = 60
 
 @dataclass(frozen=True, slots=True)
 class Attempt:
-    """A request to an OAuth endpoint. `client`: whose it says it is; `proves`: and brings a proof of."""
+    """A request to an OAuth endpoint. `client` is the client id that it names, unverified."""
 
     client: str | None
-    proves: bool
     by: Origin
 
     @property
     def subjects(self) -> list[str]:
-        """What a failed authentication is counted for."""
-        subjects = [f"address:{network_of(self.by.address)}"]
-        return [*subjects, f"client:{self.client}"] if self.proves and self.client else subjects
+        """Return the counters that a failed authentication increments."""
+        return [f"address:{network_of(self.by.address)}"]
 
 
 def refuse_tired(session: Session, attempt: Attempt) -> None:
-    """Raise RateLimited where too much has failed for this address or client within a minute."""
+    """Raise RateLimited where too much has failed for this address within a minute."""
     refuse_guessers(session, attempt.subjects)
     refuse_guessers(session, [_grants(attempt)], most=MOST_BAD_GRANTS)
 

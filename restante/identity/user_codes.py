@@ -10,7 +10,7 @@ from restante.identity.sealing import derive
 
 LETTERS = "BCDFGHJKLMNPQRSTVWXZ"  # no vowels: no words; no digits: no 0 for O
 LENGTH = 10
-"""20^10 codes: 2,000 guesses, as many as are let pass in the life of a code, hit with 2^-32."""
+"""20^10 codes: the 2,000 guesses that one tenant gets in a code's lifetime hit it with 2^-32."""
 
 
 class UserCodes:

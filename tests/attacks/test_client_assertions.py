@@ -199,12 +199,12 @@ def test_jo_092_client_id_names_another(carol: Keyed, acme: Tenant) -> None:
     assert answer.error == "400 invalid_request"
 
 
-def test_failed_assertions_are_counted_for_whom_they_name(carol: Keyed) -> None:
-    """From wherever they come; a key of somebody else says nothing for him."""
+def test_failed_assertions_are_counted_per_address(carol: Keyed) -> None:
     forger = Keyed(carol.who, ed25519.Ed25519PrivateKey.generate())
+    elsewhere(carol)
     for _ in range(MOST_FAILURES):
-        elsewhere(carol)
         assert forger.prove().error == INVALID
-    answer = elsewhere(carol).prove()
+    answer = forger.prove()
     assert answer.error == "429 temporarily_unavailable"
     assert 1 <= int(answer.headers["Retry-After"]) <= 60
+    assert elsewhere(carol).prove().status == 200

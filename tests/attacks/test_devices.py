@@ -11,7 +11,7 @@ from hashlib import sha256
 import pytest
 from sqlalchemy import select
 
-from restante.identity.devices import MOST_WRONG_CODES, MOST_WRONG_CODES_OF_ALL
+from restante.identity.devices import MAX_WRONG_CODES_PER_TENANT, MOST_WRONG_CODES
 from restante.identity.logins import hash_of
 from restante.identity.user_codes import LENGTH, LETTERS
 from restante.storage.clock import database_now
@@ -114,7 +114,7 @@ def test_jo_079_the_code_of_another_client(bob: Attacker, acme: Tenant, boss: Op
 
 
 def test_jo_080_guessing_user_codes(bob: Attacker, acme: Tenant, boss: Operator) -> None:
-    """Ten wrong ones by an operator or from an address, 200 by all together, and no more that minute."""
+    """Ten wrong ones by an operator or from an address, 200 in one tenant, and no more that minute."""
     bob.arena.change(failed_attempt.delete())
     code = begin(bob)["user_code"]
     csrf = csrf_of(boss)
@@ -129,15 +129,16 @@ def test_jo_080_guessing_user_codes(bob: Attacker, acme: Tenant, boss: Operator)
     assert moved.post("/device", csrf=csrf, user_code=code).status == 429
     beside = replace(new_operator(acme), wire=boss.wire)
     assert beside.post("/device", user_code=code).status == 429
-    # many operators from many addresses: all but two of what is let pass of all together
-    together = failed_attempt.c.subject_hash == sha256(b"user_code:all").digest()
+    # Many operators from many addresses have used all but two of the tenant's attempts.
+    subject = f"user_code:{acme.id.hex()}"
+    together = failed_attempt.c.subject_hash == sha256(subject.encode()).digest()
     counted = failed_attempt.update().where(together)
-    bob.arena.change(counted.values(failures=MOST_WRONG_CODES_OF_ALL - 2))
+    bob.arena.change(counted.values(failures=MAX_WRONG_CODES_PER_TENANT - 2))
     for _ in range(2):
         assert new_operator(acme).approve("BCDFG-BCDFG").status == 404
     assert new_operator(acme).approve(code).status == 429
     # as many as are let pass while a code lives hit it with 2^-32 at most
-    assert len(LETTERS) ** LENGTH / 2**32 >= MOST_WRONG_CODES_OF_ALL * 10
+    assert len(LETTERS) ** LENGTH / 2**32 >= MAX_WRONG_CODES_PER_TENANT * 10
     bob.arena.change(failed_attempt.delete())
     assert boss.approve(code).status == 200
 

@@ -80,7 +80,7 @@ def test_jo_055_a_wrong_secret_and_an_unknown_client(alice: Attacker) -> None:
 
 
 def test_jo_056_guessing_secrets(alice: Attacker, acme: Tenant) -> None:
-    """Slowed down for client and address, told in the audit, and nobody is shut out for good."""
+    """Guesses are limited per address and audited. The client still works from other addresses."""
     wrong, statuses = basic(alice.id, "wrong"), []
     for _ in range(30):
         answer = alice.wire.form(TOKEN, wrong, **PLAIN)
@@ -90,7 +90,7 @@ def test_jo_056_guessing_secrets(alice: Attacker, acme: Tenant) -> None:
     assert right.error == "429 temporarily_unavailable"
     assert 1 <= int(right.headers["Retry-After"]) <= 60
     elsewhere, other = alice.arena.wire(new_address()), acme.agent()
-    assert elsewhere.form(TOKEN, alice.basic, **PLAIN).status == 429
+    assert elsewhere.form(TOKEN, alice.basic, **PLAIN).status == 200
     assert elsewhere.form(TOKEN, other.basic, **PLAIN).status == 200
     assert alice.wire.form(TOKEN, other.basic, **PLAIN).status == 429
     entries = alice.arena.audited("token.refuse", alice.id)

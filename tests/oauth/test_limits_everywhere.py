@@ -17,6 +17,7 @@ from restante.identity import assertions, credentials
 from restante.identity.assertions import TYPE
 from restante.identity.devices import MOST_WRONG_CODES
 from restante.identity.failed_attempts import MOST_FAILURES
+from restante.identity.roles import Role
 from restante.identity.sign_in_links import Purpose, make_link
 from tests.console.browsing import Browser, device, operator_of, signed_in
 from tests.http.world import World, open_world, unknown_id, verbs
@@ -44,21 +45,21 @@ def proves(world: World, client_id: str, secret: str, address: str) -> Any:
     )
 
 
-def test_a_client_is_guarded_by_all(worlds: tuple[World, World]) -> None:
-    """Whoever guesses goes from node to node and from address to address in vain."""
+@pytest.mark.parametrize("path", ["token", "revoke", "introspect", "device_authorization"])
+def test_failures_from_other_addresses_do_not_lock_out_a_client(
+    worlds: tuple[World, World], path: str
+) -> None:
     alice = worlds[0].agent("acme", "alice", verbs("main"))
-    bob = worlds[0].agent("acme", "bob", verbs("main"))
     for number in range(MOST_FAILURES):
-        answer = proves(worlds[number % 2], alice.id, "wrong", f"192.0.2.{number}")
+        answer = worlds[number % 2].client.post(
+            f"/oauth/{path}",
+            data={"grant_type": "client_credentials", "token": "x"},
+            auth=(alice.id, "wrong"),
+            environ_base={"REMOTE_ADDR": "192.0.2.1"},
+        )
         assert answer.status_code == 401
     for world in worlds:
-        for secret in ("wrong", alice.secret):
-            limited = proves(world, alice.id, secret, "198.51.100.1")
-            assert limited.status_code == 429
-            assert 1 <= int(limited.headers["Retry-After"]) <= 62
-        assert proves(world, bob.id, bob.secret, "198.51.100.1").status_code == 200
-    for world in worlds:
-        world.pass_time(61)
+        assert proves(world, alice.id, "wrong", "192.0.2.1").status_code == 429
         assert proves(world, alice.id, alice.secret, "198.51.100.1").status_code == 200
 
 
@@ -172,3 +173,18 @@ def ask(world: World, way: str, client_id: str, number: int) -> Any:
         "client_assertion": bent(way, client_id),
     }
     return world.client.post("/oauth/token", data=form, environ_base={"REMOTE_ADDR": address})
+
+
+def test_wrong_user_codes_of_one_tenant_do_not_lock_out_another(
+    worlds: tuple[World, World], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    world = worlds[0]
+    monkeypatch.setattr("restante.identity.devices.MAX_WRONG_CODES_PER_TENANT", 2)
+    world.tenant("rival", "main")
+    rival = signed_in(world, tenant="rival", role=Role.TENANT_ADMIN)
+    admin = signed_in(world, role=Role.TENANT_ADMIN)
+    for status in (404, 404, 429):
+        rival.get("/device")
+        assert rival.send("/device", user_code="BCDFG-HJKLM").status_code == status
+    admin.get("/device")
+    assert admin.send("/device", user_code=device(world).user_code).status_code == 200

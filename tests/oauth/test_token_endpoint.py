@@ -286,7 +286,7 @@ def test_a_guesser_is_slowed_down_and_nobody_is_shut_out_for_good(server: Server
     assert answer.status_code == 429
     assert 1 <= int(answer.headers["Retry-After"]) <= 60
     assert answer.mimetype == "application/json"
-    # the address is as tired as the client: another client of another address is not
+    # The limit applies to the address, not to the client.
     assert server.ask(eve).status_code == 429
     elsewhere = {"REMOTE_ADDR": "192.0.2.7"}
     right = {"Authorization": basic(public_id(eve), eve.client_secret)}
@@ -294,6 +294,6 @@ def test_a_guesser_is_slowed_down_and_nobody_is_shut_out_for_good(server: Server
     assert answer.status_code == 200
     right = {"Authorization": basic(public_id(bob), bob.client_secret)}
     answer = server.client.post("/oauth/token", data=FORM, headers=right, environ_base=elsewhere)
-    assert answer.status_code == 429
+    assert answer.status_code == 200
     server.house.database.clock_offset = timedelta(seconds=61)
     assert server.ask(bob).status_code == 200
