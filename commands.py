@@ -44,7 +44,10 @@ from restante.storage.ids import Prefix, encode_id
 from workers.maintain import run_maintenance
 from workers.start import start
 
-GRANTS = "agent:<project or *>:read, …:claim or …:publish; repeatable. Changed at /api/v1/admin."
+GRANTS = (
+    "agent:<project or *>:<action>, where the action is read, claim, publish, memory, callback or "
+    "peer_memory. Repeatable. Changed at /api/v1/admin."
+)
 SCOPES = "tenant:events:publish or agent:<project or *>:publish; repeatable. Not changed later."
 
 

@@ -8,8 +8,9 @@ _VERBS = {
     Verb.READ: "Read the own inbox, its statistics and receipts, and subscribe to it, in the project.",
     Verb.CLAIM: "Claim and settle events of the own inbox, in the project.",
     Verb.PUBLISH: "Publish events to agents that have the project.",
-    Verb.MEMORY: "Write the memory of agents, in the project.",
+    Verb.MEMORY: "Write the agent's own memory in the project.",
     Verb.CALLBACK: "Register callbacks for the own inbox, in the project.",
+    Verb.PEER_MEMORY: "Write the memory of other agents in the project, without reading it.",
 }
 _TENANT = {
     TenantScope.AGENTS_READ: "Read agents, services and projects.",

@@ -4,7 +4,7 @@
   const form = document.getElementById("changes");
   const editor = document.getElementById("editor");
   if (!form || !editor || !editor.showPopover) return; // the cells are links to a form that does the same
-  const SHORT = { read: "rd", claim: "cl", publish: "pu", memory: "me", callback: "cb" };
+  const SHORT = { read: "rd", claim: "cl", publish: "pu", memory: "me", callback: "cb", peer_memory: "pm" };
   const VERBS = Object.keys(SHORT);
   const boxes = [...editor.querySelectorAll("input")];
   const set = document.getElementById("set");

@@ -54,7 +54,8 @@ def read_agent_grants(session: Session, call: Call) -> Reply:
     access=having(Right.GRANTS_WRITE),
     tag=TAG,
     summary="Replace an agent's grants",
-    description="`agent:<project or *>:<verb>`, verbs `read`, `claim`, `publish`, `memory`, `callback`. What "
+    description="`agent:<project or *>:<verb>`, verbs `read`, `claim`, `publish`, `memory`, `callback`, "
+    "`peer_memory`. What "
     "is not named is taken away, within a second on every server and from tokens that are out too; what is "
     "new is in tokens got from now on. `tenant:` scopes are for services, and are what these were made with.",
     body=GrantsBody,

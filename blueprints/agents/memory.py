@@ -7,7 +7,7 @@ from typing import Annotated, Any, ClassVar, Literal
 from pydantic import BeforeValidator, Field, WithJsonSchema
 
 from blueprints import examples
-from blueprints.access import any_of, own
+from blueprints.access import Access, own
 from blueprints.agents.blueprint import agents, asked_projects
 from blueprints.agents.read import QueryProjects
 from blueprints.bodies import RAW
@@ -18,22 +18,45 @@ from blueprints.fields import BIGGEST, Answer, Body, Query, QueryLimit, RawObjec
 from blueprints.shapes import WireInstant
 from restante.coordination.changes import read_changes
 from restante.coordination.entries import Entry, read_entry
-from restante.coordination.memory import VALUE_BYTES, Delete, Merge, Put, Write, writable, write_one
+from restante.coordination.memory import (
+    VALUE_BYTES,
+    Delete,
+    Merge,
+    Put,
+    Write,
+    may_read,
+    writable,
+    write_action,
+    write_one,
+)
 from restante.coordination.memory_keys import check_key
 from restante.errors import (
     CursorGone,
     InboxFull,
+    InsufficientScope,
     NotFound,
     PayloadTooLarge,
     RecipientRefused,
     TooManyKeys,
     VersionConflict,
 )
+from restante.identity.principal import Principal
 from restante.identity.scopes import TenantScope, Verb
 from restante.storage.ids import Prefix, decode_id
 from restante.storage.transaction import Session
 
-WRITERS = any_of(Verb.MEMORY, TenantScope.MEMORY_WRITE)
+
+class WriterAccess(Access):
+    """Access to memory writes. The required scope depends on whose memory the path names."""
+
+    def admit(self, principal: Principal, path: dict[str, str]) -> None:
+        """Raise InsufficientScope if the caller has the required action in no project."""
+        action = write_action(principal, decode_id(Prefix.AGENT, path["agent_id"]))
+        if not principal.has(TenantScope.MEMORY_WRITE) and not principal.covered(action):
+            raise InsufficientScope(f"agent:{path['project']}:{action}")
+
+
+WRITERS = WriterAccess(scopes=(Verb.MEMORY, Verb.PEER_MEMORY, TenantScope.MEMORY_WRITE))
 REVALIDATED = {"Cache-Control": "private, no-cache"}
 _KEY = "/memory/<project>/<key:key>"
 
@@ -108,6 +131,16 @@ class MemoryEntry(Answer):
     deleted: bool
 
 
+class WrittenEntry(MemoryEntry):
+    """The entry after a write."""
+
+    value: Any = Field(
+        default=None,
+        description="Present only if the caller may read the entry: the agent itself, with `read` "
+        "for the project.",
+    )
+
+
 class MemoryChanges(Answer):
     """The keys that changed, each once, in the order of their last writes."""
 
@@ -136,18 +169,18 @@ TOMBSTONE: dict[str, Any] = {
     "deleted": True,
 }
 _TELLS = (
-    "Written by the agent itself, by another agent with `memory` for the project, or by a service with "
-    "`tenant:memory:write`; whoever else writes it, the agent is told by an event of type `memory_update` "
-    "in the same transaction."
+    "An agent needs `memory` to write its own memory. Any other caller needs `peer_memory` for the project "
+    "or `tenant:memory:write`, and the agent then gets a `memory_update` event in the same transaction. "
+    "The response has no `value` unless the caller may read the entry."
 )
 _REFUSALS = (VersionConflict, RecipientRefused, PayloadTooLarge, TooManyKeys, InboxFull)
 
 
 def _write(session: Session, call: Call, change: Put | Merge | Delete) -> Reply:
-    project = writable(call.principal, call.path["project"])
+    agent_id = decode_id(Prefix.AGENT, call.path["agent_id"])
+    project = writable(call.principal, agent_id, call.path["project"])
     key = call.path["key"]
     check_key(key, "key")
-    agent_id = decode_id(Prefix.AGENT, call.path["agent_id"])
     if agent_id is None:
         raise NotFound
     written = write_one(
@@ -157,11 +190,12 @@ def _write(session: Session, call: Call, change: Put | Merge | Delete) -> Reply:
         Write(project=project, key=key, change=change, expect=expected(call.request)),
         notify=call.query.notify == "true",
     )
-    return _told(written, NO_STORE)
+    return _told(written, NO_STORE, with_value=may_read(call.principal, agent_id, project))
 
 
-def _told(entry: Entry, headers: dict[str, str]) -> Reply:
-    return Reply(entry.told(), 200, {"ETag": f'"{entry.version}"', **headers})
+def _told(entry: Entry, headers: dict[str, str], *, with_value: bool = True) -> Reply:
+    content = entry.told() if with_value else entry.told_shortly()
+    return Reply(content, 200, {"ETag": f'"{entry.version}"', **headers})
 
 
 @Endpoint(
@@ -173,7 +207,7 @@ def _told(entry: Entry, headers: dict[str, str]) -> Reply:
     query=NotifyQuery,
     body=PutBody,
     examples={"object": {"value": ENTRY["value"]}, "null": {"value": None}},
-    answer=MemoryEntry,
+    answer=WrittenEntry,
     answer_examples={"written": ENTRY},
     problems=_REFUSALS,
     conditional=True,
@@ -193,7 +227,7 @@ def put_memory(session: Session, call: Call) -> Reply:
     query=NotifyQuery,
     body=MergeBody,
     examples={"one member": {"merge": {"builds": 12, "failing": None}}},
-    answer=MemoryEntry,
+    answer=WrittenEntry,
     answer_examples={"written": ENTRY},
     problems=_REFUSALS,
     conditional=True,
@@ -210,7 +244,7 @@ def patch_memory(session: Session, call: Call) -> Reply:
     summary="Delete a key of memory",
     description=f"A tombstone is kept for as long as events are. {_TELLS}",
     query=NotifyQuery,
-    answer=MemoryEntry,
+    answer=WrittenEntry,
     answer_examples={"deleted": TOMBSTONE},
     problems=_REFUSALS,
     conditional=True,

@@ -13,6 +13,7 @@ SHORT = {
     Verb.PUBLISH: "pu",
     Verb.MEMORY: "me",
     Verb.CALLBACK: "cb",
+    Verb.PEER_MEMORY: "pm",
 }
 KEYS = {
     Verb.READ: "r",
@@ -20,6 +21,7 @@ KEYS = {
     Verb.PUBLISH: "p",
     Verb.MEMORY: "m",
     Verb.CALLBACK: "b",
+    Verb.PEER_MEMORY: "e",
 }
 
 
@@ -33,7 +35,7 @@ class Cell:
 
     @property
     def slots(self) -> list[tuple[str, str]]:
-        """(sign, kind) of the five, in their order; kind: on, through or empty."""
+        """(sign, kind) of each action, in order; kind: on, through or empty."""
         return [
             (SHORT[verb], "on")
             if verb in self.granted

@@ -39,8 +39,14 @@ TEMPLATES = (
     Template(
         "keeps",
         "Works and keeps memory",
-        "also writes what other agents of the project remember",
+        "also writes its own memory",
         (Verb.READ, Verb.CLAIM, Verb.PUBLISH, Verb.MEMORY),
+    ),
+    Template(
+        "coordinates",
+        "Coordinates other agents",
+        "also writes the memory of other agents in the project, but cannot read it",
+        (Verb.READ, Verb.CLAIM, Verb.PUBLISH, Verb.MEMORY, Verb.PEER_MEMORY),
     ),
     Template(
         "called",

@@ -22,8 +22,9 @@ _OF_VERBS = {
     Verb.READ: ("rd", "Read", "its mail in"),
     Verb.CLAIM: ("cl", "Claim and settle", "its mail in"),
     Verb.PUBLISH: ("pu", "Send", "events to agents of"),
-    Verb.MEMORY: ("me", "Write", "memory in"),
+    Verb.MEMORY: ("me", "Write", "its own memory in"),
     Verb.CALLBACK: ("cb", "Register", "callbacks for"),
+    Verb.PEER_MEMORY: ("pm", "Write", "the memory of other agents in"),
 }
 
 

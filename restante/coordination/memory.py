@@ -24,7 +24,7 @@ from restante.errors import (
     TooManyMemoryKeys,
     VersionConflict,
 )
-from restante.identity.principal import Principal, Project
+from restante.identity.principal import Principal, PrincipalKind, Project
 from restante.identity.scopes import ProjectScope, TenantScope, Verb
 from restante.inbox.merge_patch import merged
 from restante.inbox.place import lock_inboxes
@@ -73,14 +73,28 @@ class Write:
         return self.project.id, hash_key(self.key)
 
 
-def writable(writer: Principal, slug: str) -> Project:
-    """The project named, for writing memory in it.
+def write_action(writer: Principal, agent_id: bytes | None) -> Verb:
+    """Return the scope action that `writer` needs to write the memory of `agent_id`."""
+    is_owner = writer.kind is PrincipalKind.AGENT and writer.id == agent_id
+    return Verb.MEMORY if is_owner else Verb.PEER_MEMORY
 
-    Raises InsufficientScope; NotFound where it is not there and the writer may write in all there are.
+
+def writable(writer: Principal, agent_id: bytes | None, slug: str) -> Project:
+    """Return the project `slug` if `writer` may write the memory of `agent_id` in it.
+
+    Raises:
+        InsufficientScope: The writer lacks `memory` (its own memory) or `peer_memory` (any other).
+        NotFound: The writer has `tenant:memory:write` and the project does not exist.
+
     """
     if writer.has(TenantScope.MEMORY_WRITE) and slug not in writer.projects:
         raise NotFound
-    return writer.require(Verb.MEMORY, slug)
+    return writer.require(write_action(writer, agent_id), slug)
+
+
+def may_read(reader: Principal, agent_id: bytes, project: Project) -> bool:
+    """Return whether `reader` may see values in the memory of `agent_id` in this project."""
+    return reader.id == agent_id and project in reader.covered(Verb.READ)
 
 
 def write_one(

@@ -12,7 +12,7 @@ from restante.storage.ids import Prefix, encode_id
 
 _EVERYWHERE = {
     Verb.PUBLISH: TenantScope.EVENTS_PUBLISH,
-    Verb.MEMORY: TenantScope.MEMORY_WRITE,
+    Verb.PEER_MEMORY: TenantScope.MEMORY_WRITE,
 }
 """Verbs that a tenant scope gives in every project of the tenant."""
 

@@ -17,6 +17,7 @@ class Verb(StrEnum):
     PUBLISH = "publish"
     MEMORY = "memory"
     CALLBACK = "callback"
+    PEER_MEMORY = "peer_memory"
 
 
 class TenantScope(StrEnum):

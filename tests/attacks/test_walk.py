@@ -18,7 +18,7 @@ from tests.attacks.wire import Answer, bearer
 from tests.http.walk import Ids, Route, routes
 from tests.support.serving import SECRET_KEY
 
-VERBS = ("read", "claim", "publish", "memory", "callback")
+VERBS = ("read", "claim", "publish", "memory", "callback", "peer_memory")
 
 
 def application(tmp_path: Any) -> Flask:

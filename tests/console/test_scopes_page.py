@@ -41,7 +41,7 @@ def test_the_matrix_shows_what_is_granted_and_what_comes_through_the_star(desk: 
         i.attributes.get("class")
         for i in desk.admin.page.all("a", **{"class": "cell", "data-project": "main"})[0].all("i")
     ]
-    assert kinds == ["through", "on", None, None, None]
+    assert kinds == ["through", "on", None, None, None, None]
 
 
 def test_agents_are_paged_and_narrowed_by_name_project_and_verb(desk: Desk) -> None:

@@ -34,7 +34,7 @@ def scribe(tenant: Tenant) -> Principal:
 
 def writer_in(tenant: Tenant, slug: str) -> Principal:
     """Another agent that may write memory in a project, and nothing else."""
-    return tenant.principal(PrincipalKind.AGENT, [ProjectScope(slug, Verb.MEMORY)])
+    return tenant.principal(PrincipalKind.AGENT, [ProjectScope(slug, Verb.PEER_MEMORY)])
 
 
 def version(number: int) -> Expect:
@@ -66,7 +66,7 @@ def write(
     notify: bool = False,
 ) -> Entry:
     writer = by or mail.agent
-    asked = Write(project=writable(writer, project), key=key, change=change, expect=expect)
+    asked = Write(project=writable(writer, mail.id, project), key=key, change=change, expect=expect)
     return mail.run(lambda s: write_one(s, writer, mail.id, asked, notify=notify))
 
 

@@ -255,12 +255,12 @@ def test_who_may_write(mail: Mailbox, tenant: Tenant) -> None:
     only_q = writer_in(tenant, "q")
     for slug in ("p", "no-such"):
         with pytest.raises(InsufficientScope):
-            writable(only_q, slug)
+            writable(only_q, mail.id, slug)
         with pytest.raises(InsufficientScope):
-            writable(tenant.service, slug)
+            writable(tenant.service, mail.id, slug)
     with pytest.raises(NotFound):
-        writable(scribe(tenant), "no-such")
-    assert writable(scribe(tenant), "q").slug == "q"
+        writable(scribe(tenant), mail.id, "no-such")
+    assert writable(scribe(tenant), mail.id, "q").slug == "q"
 
 
 def test_whose_memory_may_be_written_alike_for_all_that_may_not(

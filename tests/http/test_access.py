@@ -87,7 +87,9 @@ def test_a_token_with_the_verb_for_no_project_is_403_before_its_body_is_read(wor
     holders = {verb: world.agent("acme", f"only-{verb}", verbs("main", verb)) for verb in Verb}
     for rule, method, access in token_rules(world.app):
         for verb, holder in holders.items():
-            path = address(rule, holder.id, unknown_id("evt"))
+            for_peer = verb is Verb.PEER_MEMORY and not access.own
+            agent_id = holders[Verb.READ].id if for_peer else holder.id
+            path = address(rule, agent_id, unknown_id("evt"))
             answer = holder.call(method, path, data=b"nonsense")
             if verb in access.scopes:
                 assert answer.status_code not in (401, 403), (method, path)

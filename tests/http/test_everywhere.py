@@ -258,10 +258,12 @@ def test_a_turn_its_memory_and_the_state(world: World, alice: Caller, bob: Calle
     assert bob.get("A/inbox/stats").json["head"] == 1
     read = alice.get("A/memory/main/ä/b")
     assert f'"value":{value}' in read.text
-    written = bob.call(
+    peer = world.agent("acme", "peer", ["agent:main:peer_memory"])
+    written = peer.call(
         "PATCH", f"agents/{alice.id}/memory/main/ä/b", json={"merge": {"n": None, "m": 2}}
     )
-    assert (written.json["version"], written.json["value"]) == (2, {"text": "ää", "m": 2})
+    assert written.json["version"] == 2
+    assert alice.get("A/memory/main/ä/b").json["value"] == {"text": "ää", "m": 2}
     assert alice.get("A/inbox").json["events"][-1]["type"] == "memory_update"
     stale = alice.call("DELETE", "A/memory/main/ä/b", headers={"If-Match": read.headers["ETag"]})
     assert (stale.status_code, stale.json["current_version"]) == (412, 2)

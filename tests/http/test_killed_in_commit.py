@@ -180,7 +180,8 @@ def home(
         if kind == "sqlite":  # processes die here, not machines
             event.listen(world.house.database.engine, "connect", _sync_nothing)
         house = settle_in(world, "acme", "one")
-        worker, second = (world.agent("acme", name, verbs("main")) for name in ("w", "s"))
+        grants = [*verbs("main"), "agent:main:peer_memory"]
+        worker, second = (world.agent("acme", name, grants) for name in ("w", "s"))
         mail = [worker.publish(worker)[0] for _ in range(4)]
         worker.claim(limit=4, lease_seconds=43_200)
         wanted = {"project": "main", "policy": "in_order", "payload": {}}

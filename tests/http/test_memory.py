@@ -192,9 +192,10 @@ def test_changes_since_a_revision(world: World, alice: Caller) -> None:
         assert alice.get(f"A/memory?after_revision={wrong}").status_code == 422
 
 
-def test_what_a_write_costs(alice: Caller, bob: Caller, counted: Any) -> None:
+def test_what_a_write_costs(world: World, alice: Caller, counted: Any) -> None:
     """An agent's own write, and another's, of which it is told by an event in its inbox."""
     put(alice, "k", 1)
+    bob = world.agent("acme", "bob", ["agent:main:peer_memory"])
     bob.call("PUT", f"agents/{alice.id}/memory/main/k", json={"value": 1})
 
     def tables(seen: list[str]) -> list[str]:

@@ -14,7 +14,8 @@ def put(caller: Caller, key: str, value: Any, **given: Any) -> Any:
     return caller.call("PUT", f"A/memory/main/{quote(key)}", json={"value": value}, **given)
 
 
-def test_others_write_and_the_agent_is_told(world: World, alice: Caller, bob: Caller) -> None:
+def test_others_write_and_the_agent_is_told(world: World, alice: Caller) -> None:
+    bob = world.agent("acme", "bob", verbs("main", "peer_memory"))
     scribe = world.service("acme", "scribe", ["tenant:memory:write"])
     path = f"agents/{alice.id}/memory/main/k"
     assert bob.call("PUT", path, json={"value": 1}).json["version"] == 1
@@ -40,14 +41,21 @@ def test_others_write_and_the_agent_is_told(world: World, alice: Caller, bob: Ca
 
 def test_who_may_write_what(world: World, alice: Caller, bob: Caller) -> None:
     reader = world.agent("acme", "reader", verbs("main", "read"))
-    writer = world.agent("acme", "writer", verbs("other", "memory"))
+    writer = world.agent("acme", "writer", verbs("other", "peer_memory"))
     scribe = world.service("acme", "scribe", ["tenant:memory:write"])
     here = f"agents/{alice.id}/memory"
-    for caller, slug in ((reader, "main"), (writer, "main"), (writer, "nowhere"), (bob, "other")):
+    service = world.service("acme", "service", verbs("main", "memory"))
+    for caller, slug in (
+        (reader, "main"),
+        (writer, "main"),
+        (writer, "nowhere"),
+        (bob, "main"),
+        (service, "main"),
+    ):
         for method, body in (("PUT", {"value": 1}), ("PATCH", {"merge": {}}), ("DELETE", None)):
             answer = caller.call(method, f"{here}/{slug}/k", json=body)
             assert answer.status_code == 403, (method, slug)
-            assert answer.json["required_scope"] == f"agent:{slug}:memory"
+            assert answer.json["required_scope"] == f"agent:{slug}:peer_memory"
     assert scribe.call("PUT", f"{here}/nowhere/k", json={"value": 1}).status_code == 404
     # alice has nothing to do with `other`, and nobody of these names is here
     world.tenant("rival", "main")
@@ -94,3 +102,42 @@ def test_what_is_no_project_is_refused_like_one_that_is_not_covered(
         challenge = answer.headers["WWW-Authenticate"]
         assert challenge.startswith('Bearer realm="restante", error="insufficient_scope"')
         assert challenge.count('"') == (6 if slug == "*" else 4)  # never text that breaks the field
+
+
+def test_peer_memory_does_not_cover_own_memory(world: World) -> None:
+    peer = world.agent("acme", "peer", verbs("main", "read", "peer_memory"))
+    answer = put(peer, "k", 1)
+    assert (answer.status_code, answer.json["required_scope"]) == (403, "agent:main:memory")
+
+
+@pytest.mark.parametrize("who", ["peer", "service", "owner without read", "owner reading other"])
+def test_writer_without_read_access_never_sees_the_value(world: World, who: str) -> None:
+    owner = world.agent("acme", "owner", [*verbs("main"), "agent:other:read"])
+    writer = {
+        "peer": lambda: world.agent("acme", "peer", [*verbs("main"), "agent:main:peer_memory"]),
+        "service": lambda: world.service("acme", "scribe", ["tenant:memory:write"]),
+        "owner without read": lambda: world.narrowed(owner, ["agent:main:memory"]),
+        "owner reading other": lambda: world.narrowed(
+            owner, ["agent:main:memory", "agent:other:read"]
+        ),
+    }[who]()
+    put(owner, "k", {"api_key": "s3cret", "padding": "x" * 200_000})
+    path = f"agents/{owner.id}/memory/main/k"
+    answers = [
+        writer.call("PATCH", path, json={"merge": {}}),
+        writer.call("PATCH", path, json={"merge": {}}, headers={"If-Match": '"99"'}),
+        writer.call("PATCH", path, json={"merge": {"more": "y" * 100_000}}),
+        writer.call("PUT", path, json={"value": 1}),
+        writer.call("DELETE", path),
+    ]
+    assert [answer.status_code for answer in answers] == [200, 412, 413, 200, 200]
+    for answer in answers:
+        assert "value" not in answer.json
+        assert "s3cret" not in answer.text
+    assert (answers[0].json["version"], answers[0].headers["ETag"]) == (2, '"2"')
+
+
+def test_owner_with_read_access_gets_the_merged_value(alice: Caller) -> None:
+    put(alice, "k", {"a": 1})
+    answer = alice.call("PATCH", "A/memory/main/k", json={"merge": {"b": 2}})
+    assert answer.json["value"] == {"a": 1, "b": 2}
