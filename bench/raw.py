@@ -206,7 +206,7 @@ def _look(to: str) -> str:
         f" WHERE project.tenant_id = x'{TENANT}' LIMIT 10000) AS held),"
         " (SELECT count(*) FROM (SELECT `rank` FROM agent_inbox FORCE INDEX (claim)"
         f" WHERE recipient_id = x'{to}' AND project_id = x'{PROJECT}' AND gate = {PENDING}"
-        " ORDER BY `rank`, sequence_number LIMIT 102) AS there), 0"
+        " ORDER BY `rank`, sequence_number LIMIT 102) AS there)"
         " FROM inbox INNER JOIN principal ON principal.principal_id = inbox.recipient_id"
         f" WHERE inbox.recipient_id = x'{to}'"
     )

@@ -123,8 +123,8 @@ def _shares(call: Call) -> Sharing:
     tag="Claims",
     summary="Claim events under a lease",
     description="The best claimable events of the covered projects: highest priority first, then lowest "
-    "sequence. Two claimers at once get disjoint events. Repeating a `claim_id` returns what that claim "
-    "still holds and claims nothing.",
+    "sequence number, across all of them. Two claimers at once get disjoint events. Repeating a "
+    "`claim_id` returns what that claim still holds and claims nothing.",
     body=ClaimBody,
     examples={
         "plain": {"limit": 10, "lease_seconds": 60},

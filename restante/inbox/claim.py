@@ -1,7 +1,6 @@
 """Claim: take events under a lease. Two claimers at once get disjoint events and neither waits.
 
-One locking statement per covered project over one index, equality on its first three columns, no
-other condition (decision 0001). What it locked it takes, expires, or leaves for the next call.
+`claim_order` chooses and locks the events. This module checks limits and writes the leases.
 """
 
 from __future__ import annotations
@@ -11,19 +10,20 @@ from dataclasses import dataclass
 from datetime import datetime, timedelta
 from typing import Any
 
-from sqlalchemy import Select, bindparam, func, select
+from sqlalchemy import bindparam, func, select
 from sqlalchemy.orm import Session
 
 from restante.identity.principal import Principal, Project
 from restante.inbox import history, timers
 from restante.inbox.by_key import update_by_place
 from restante.inbox.claim_id import ClaimId, claimed_json, forget, is_known, keep, live_events
+from restante.inbox.claim_order import lock_next
 from restante.inbox.in_flight import HELD, InFlight
 from restante.inbox.lifecycle import Gate
 from restante.inbox.look import COUNTED, Look, check_cursor, look
-from restante.inbox.rules import PAGE_BYTES
+from restante.inbox.page_size import fit_page
 from restante.observations import What, observe
-from restante.storage.clock import offset, utc_now
+from restante.storage.clock import offset
 from restante.storage.statement import Statement, stretch
 from restante.storage.tables.events import agent_inbox, event_content
 
@@ -69,7 +69,7 @@ def claim(session: Session, agent: Principal, request: ClaimRequest) -> Claimed:
         return _answer(seen, claim_id, [], reason="paused")
     if seen.in_flight >= seen.max_in_flight:
         return _answer(seen, claim_id, [], reason="in_flight")
-    keeps = request.claim_id is not None and bool(seen.best)
+    keeps = request.claim_id is not None and bool(seen.claimable_projects)
     if keeps:  # before anything is taken: a first call that still runs is waited for
         keep(session, agent.id, claim_id, seen.now)
     rows, now = _take(
@@ -132,25 +132,12 @@ def _answer(
 def _take(
     session: Session, recipient_id: bytes, seen: Look, room: int
 ) -> tuple[list[Any], datetime]:
-    """Lock up to `room` rows, the best project first, no more than a page of payload."""
-    taken: list[Any] = []
-    now, size = seen.now, 0
-    for _, project in seen.best:
-        rows = _LOCK.rows(
-            session,
-            {"recipient": recipient_id, "project": project.id, "room": room - len(taken)},
-        )
-        for row in rows:
-            now = row.now + offset(session)
-            if row.expires_at is not None and row.expires_at <= now:
-                continue  # its timer is due: the next look expires it
-            size += row.payload_bytes
-            if taken and size > PAGE_BYTES:
-                return taken, now
-            taken.append(row)
-        if len(taken) >= room:
-            break
-    return taken, now
+    """Lock the next events, up to `room` of them and one page of payload, and read the clock."""
+    rows = lock_next(session, recipient_id, seen.claimable_projects, room)
+    now = max(row.now for row in rows) + offset(session) if rows else seen.now
+    # An event that has just expired is left to its timer.
+    live = (row for row in rows if row.expires_at is None or row.expires_at > now)
+    return fit_page(live, lambda row: row.payload_bytes), now
 
 
 def _lease(
@@ -197,39 +184,6 @@ def _lease(
     ]
 
 
-def select_claimable(*columns: Any) -> Select[Any]:
-    """Columns of what a claim of `recipient` in `project` would take, in its order."""
-    return (
-        select(*columns)
-        .with_hint(agent_inbox, "FORCE INDEX (claim)", "mysql")
-        .where(
-            agent_inbox.c.recipient_id == bindparam("recipient"),
-            agent_inbox.c.project_id == bindparam("project"),
-            agent_inbox.c.gate == Gate.CLAIMABLE.value,
-        )
-        .order_by(agent_inbox.c.rank, agent_inbox.c.sequence_number)
-    )
-
-
-_LOCK = Statement(
-    select_claimable(
-        agent_inbox.c.sequence_number,
-        agent_inbox.c.event_id,
-        agent_inbox.c.payload_bytes,
-        agent_inbox.c.attempts,
-        agent_inbox.c.max_attempts,
-        agent_inbox.c.claim_generation,
-        agent_inbox.c.ordering_sequence,
-        agent_inbox.c.fence_base,
-        agent_inbox.c.available_at,
-        agent_inbox.c.expires_at,
-        agent_inbox.c.redriven,
-        # a statement that never waits has a fresh clock
-        utc_now().label("now"),
-    )
-    .limit(bindparam("room"))
-    .with_for_update(skip_locked=True)
-)
 _CLAIM = Statement(
     update_by_place()
     .where(

@@ -38,7 +38,7 @@ HELD_COUNTED = 10_000
 
 @dataclass(frozen=True, slots=True)
 class Look:
-    """An inbox as one statement saw it. `best`: (rank of the first, project), best first."""
+    """An inbox as one statement saw it."""
 
     now: datetime
     epoch: bytes
@@ -51,7 +51,7 @@ class Look:
     streaming: bool
     in_flight: int
     counted: int
-    best: tuple[tuple[int, Project], ...]
+    claimable_projects: tuple[Project, ...]
 
     def claimable(self, taken: int = 0) -> int:
         """How many could be claimed, to 100, once `taken` of those seen are gone."""
@@ -92,15 +92,7 @@ def look(
     if row is None:
         raise NotFound
     now = row.now + offset(session)
-    counts, ranks = row[-2 * len(ordered) :: 2], row[-2 * len(ordered) + 1 :: 2]
-    best = sorted(
-        (
-            (rank, p)
-            for rank, count, p in zip(ranks, counts, ordered, strict=True)
-            if rank is not None and count
-        ),
-        key=lambda pair: pair[0],
-    )
+    counts = row[len(row) - len(ordered) :]
     return Look(
         now=now,
         epoch=row.epoch,
@@ -115,7 +107,7 @@ def look(
         streaming=row.stream_seen_at is not None and now - row.stream_seen_at < STREAM_ALIVE,
         in_flight=row.in_flight if counts_held else 0,
         counted=sum(counts),
-        best=tuple(best),
+        claimable_projects=tuple(p for p, count in zip(ordered, counts, strict=True) if count),
     )
 
 
@@ -243,9 +235,6 @@ def _build(covered: int, *, counts_held: bool) -> Select[Any]:
         columns.append(
             select(func.count()).select_from(counted).scalar_subquery().label(f"count_{i}")
         )
-        # which of one is the best needs no look
-        first = literal(0) if covered == 1 else claimable.limit(1).scalar_subquery()
-        columns.append(first.label(f"rank_{i}"))
     return (
         select(*columns)
         .select_from(inbox)

@@ -16,7 +16,7 @@ from sqlalchemy.orm import Session
 from restante.identity.administrators import Administrator
 from restante.identity.projects import projects_of
 from restante.identity.roles import Right
-from restante.inbox.claim import select_claimable
+from restante.inbox.claim_order import select_claimable
 from restante.inbox.inbox_list import InboxLine
 from restante.inbox.lifecycle import ClaimEnd, Gate, Status
 from restante.storage.clock import database_now

@@ -59,7 +59,7 @@ def test_rows_in_proportion(large: Large, verb: str) -> None:
 
 def test_the_claim_itself_goes_by_its_index_and_does_not_sort(large: Large) -> None:
     mail = large.mail
-    request = ClaimRequest(projects=tuple(mail.tenant.projects.values()), limit=10)
+    request = ClaimRequest(projects=(mail.tenant.projects[large.slug],), limit=10)
     cost = cost_of(mail.database, lambda s: tried(s, mail, request))
     locks = [s for s in cost.statements if "SKIP LOCKED" in s]
     assert locks
@@ -68,6 +68,17 @@ def test_the_claim_itself_goes_by_its_index_and_does_not_sort(large: Large) -> N
         assert (step.access, step.key) == ("ref", "claim")
         assert "filesort" not in step.extra
         assert "temporary" not in step.extra
+
+
+def test_claim_across_projects_locks_by_whole_primary_keys(large: Large) -> None:
+    mail = large.mail
+    request = ClaimRequest(projects=tuple(mail.tenant.projects.values()), limit=10)
+    cost = cost_of(mail.database, lambda s: tried(s, mail, request))
+    (lock,) = [s for s in cost.statements if "SKIP LOCKED" in s]
+    (step,) = plan(mail.database.engine, lock)
+    assert (step.access, step.key) == ("range", "PRIMARY")
+    assert "filesort" not in step.extra
+    assert "temporary" not in step.extra
 
 
 def test_what_retention_leaves_is_read_from_its_floor(large: Large) -> None:

@@ -1,6 +1,8 @@
 from __future__ import annotations
 
+import random
 import secrets
+from collections.abc import Sequence
 from datetime import datetime, timedelta
 
 import orjson
@@ -15,6 +17,7 @@ from restante.inbox.rules import PAGE_BYTES
 from restante.storage.clock import database_now
 from tests.engine.snapshot import only_changing, unchanged
 from tests.factories import Mailbox, Tenant, make_tenant, pass_time, set_rules
+from tests.support.databases import TestDatabase
 
 
 def test_a_claim_takes_the_event_under_a_lease(mail: Mailbox, gallery: dict[str, bytes]) -> None:
@@ -54,6 +57,24 @@ def test_the_best_project_comes_first_and_only_those_asked_for(mail: Mailbox) ->
     mail.publish(project="p")
     wanted = mail.publish(project="q")
     assert [e.id for e in mail.take("q")] == [wanted.event_id]
+
+
+@pytest.mark.parametrize("limit", [1, 7, 1000])
+@pytest.mark.parametrize("priorities", [(0,), (0, 0, 0, 0, 5, -3), range(-100, 101)])
+def test_order_across_projects_is_priority_then_sequence(
+    database: TestDatabase, limit: int, priorities: Sequence[int]
+) -> None:
+    mail = make_tenant(database, *"abcde").agent()
+    draw = random.Random(limit)
+    drawn = [
+        (draw.choice("aaaabbcde"), draw.choice(priorities)) for _ in range(min(30 * limit, 900))
+    ]
+    published = mail.publish_many(mail.publication(project=p, priority=n) for p, n in drawn)
+    expected = [
+        published[i].event_id for i in sorted(range(len(drawn)), key=lambda i: -drawn[i][1])
+    ]
+    for start in range(0, len(expected), limit):
+        assert [e.id for e in mail.take(limit=limit)] == expected[start : start + limit]
 
 
 def test_a_token_claims_only_in_the_projects_it_covers(mail: Mailbox, tenant: Tenant) -> None:

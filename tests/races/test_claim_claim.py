@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import pytest
 
+from restante.inbox import claim_order
 from restante.inbox.lifecycle import Gate
 from tests.factories import Mailbox
-from tests.races.players import Player, at_once
+from tests.races.players import Player, at_once, stop_after
 from tests.races.verbs import acking, cancelling, claiming, ids
 
 pytestmark = pytest.mark.servers_only
@@ -83,3 +84,31 @@ def test_many_claimers_share_an_inbox_without_a_rest(mail: Mailbox) -> None:
     assert len(taken) == len(set(taken)) == 120
     assert set(taken) == {p.event_id for p in published}
     assert {mail.row(e).claim_generation for e in taken} == {1}
+
+
+@pytest.mark.parametrize("priorities", [(0,), (0, 1, 0, 2, 0)])
+@pytest.mark.parametrize("limits", [(1, 1, 1, 1), (3, 2, 5, 1), (150, 1, 2)])
+def test_open_claims_take_consecutive_events_across_projects(
+    mail: Mailbox, limits: tuple[int, ...], priorities: tuple[int, ...]
+) -> None:
+    """Each claim gets the next events in order, so none locked an event that it did not take."""
+    drawn = [("pqppq"[i % 5], priorities[i // 2 % len(priorities)]) for i in range(160)]
+    published = mail.publish_many(mail.publication(project=p, priority=n) for p, n in drawn)
+    expected = [published[i].event_id for i in sorted(range(160), key=lambda i: -drawn[i][1])]
+    players = [Player(mail.database, claiming(mail, limit=n), holding=True) for n in limits]
+    assert [e for player in players for e in ids(player.commit())] == expected[: sum(limits)]
+    assert mail.database.retries == {}
+
+
+def test_claim_skips_candidates_that_were_claimed_since_it_listed_them(
+    mail: Mailbox, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    published = [mail.publish(project=p).event_id for p in "pqpq"]
+    with stop_after(monkeypatch, claim_order, "_merged_queue") as stop:
+        slow = Player(mail.database, lambda s: (claiming(mail, limit=1)(s), mail.ack(taken[0])))
+        stop.wait_until_reached()
+        taken = mail.take(limit=2)
+    # The ack ran on another connection while the slow claim's transaction was still open.
+    claimed, acked = slow.answer()
+    assert (ids(claimed), acked["status"]) == (published[2:3], "completed")
+    assert mail.database.retries == {}
