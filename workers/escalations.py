@@ -25,6 +25,7 @@ class Escalations(Service):
     def __init__(self, database: Database) -> None:
         super().__init__()
         self._database = database
+        self._after: dict[bytes, bytes] = {}
 
     def run_once(self) -> Mapping[str, int]:
         did = {"told": 0, "failed": 0, "more": 0}
@@ -33,8 +34,12 @@ class Escalations(Service):
         return did
 
     def _run(self, policy: Policy, did: dict[str, int]) -> None:
-        waiting = partial(waiting_inboxes, policy=policy, limit=INBOXES)
+        after = self._after.pop(policy.project_id, b"")
+        waiting = partial(waiting_inboxes, policy=policy, limit=INBOXES, after=after)
         found = self._database.run(waiting)
+        # Continue behind a full batch, so that busy inboxes with low ids cannot starve the others.
+        if len(found) == INBOXES:
+            self._after[policy.project_id] = found[-1]
         for recipient_id in found:
             try:
                 told = self._database.run(

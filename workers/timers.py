@@ -24,9 +24,13 @@ class Timers(Service):
     def __init__(self, database: Database) -> None:
         super().__init__()
         self._database = database
+        self._after = b""
 
     def run_once(self) -> Mapping[str, int]:
-        due = self._database.run(lambda session: due_inboxes(session, limit=INBOXES))
+        after = self._after
+        due = self._database.run(lambda session: due_inboxes(session, limit=INBOXES, after=after))
+        # Continue behind a full batch, so that busy inboxes with low ids cannot starve the others.
+        self._after = due[-1] if len(due) == INBOXES else b""
         moved = failed = 0
         for recipient_id in due:
             try:
@@ -41,5 +45,5 @@ class Timers(Service):
             "inboxes": len(due),
             "moved": moved,
             "failed": failed,
-            "more": int(len(due) == INBOXES and moved > 0),
+            "more": int(moved > 0 if len(due) == INBOXES else bool(after)),
         }

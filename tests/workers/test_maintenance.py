@@ -6,7 +6,8 @@ import threading
 from datetime import timedelta
 from pathlib import Path
 
-from sqlalchemy import func, insert, select
+import pytest
+from sqlalchemy import func, insert, select, update
 
 from restante.inbox.lifecycle import Gate
 from restante.inbox.orders import Ack
@@ -15,10 +16,13 @@ from restante.sampling.samples import ALL, SLOT_SECONDS, Measure, latest_samples
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.pruning import ROWS, prune
+from restante.storage.tables.identity import project
 from restante.storage.tables.keys import claim_record
+from restante.storage.tables.unread import unread_escalation
 from tests.factories import Mailbox, Tenant, pass_time, set_rules
 from tests.support.databases import TestDatabase
 from tests.support.waiting import wait_until
+from workers.escalations import Escalations
 from workers.maintenance import LOCK_FILE, Maintenance, maintenance_services
 from workers.metrics import Metrics
 from workers.pruner import Pruner
@@ -217,3 +221,35 @@ def test_one_pass_of_everything(database: TestDatabase, mail: Mailbox) -> None:
     did = Services(maintenance_services(database)).run_once()
     assert did["timers"]["moved"] == 1
     assert set(did) >= {"timers", "retention", "pruner", "sampler", "key_rotation"}
+
+
+def test_busy_inboxes_do_not_starve_the_timers_of_others(
+    database: TestDatabase, tenant: Tenant, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("workers.timers.INBOXES", 2)
+    *busy, last = sorted((tenant.agent() for _ in range(3)), key=lambda mail: mail.id)
+    event = last.publish(delay_seconds=5.0)
+    timers = Timers(database)
+    for _ in range(2):
+        for mail in busy:
+            mail.publish(delay_seconds=5.0)
+        pass_time(database, 6)
+        timers.run_once()
+    assert last.gate(event.event_id) is Gate.CLAIMABLE
+
+
+def test_busy_inboxes_do_not_starve_the_escalations_of_others(
+    database: TestDatabase, tenant: Tenant, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("workers.escalations.INBOXES", 2)
+    database.run(lambda s: s.connection().execute(update(project).values(unread_after_seconds=60)))
+    *busy, last = sorted((tenant.agent() for _ in range(3)), key=lambda mail: mail.id)
+    event = last.publish()
+    escalations = Escalations(database)
+    for _ in range(2):
+        for mail in busy:
+            mail.publish()
+        pass_time(database, 61)
+        escalations.run_once()
+    noted = select(unread_escalation.c.event_id)
+    assert event.event_id in database.run(lambda s: s.connection().execute(noted).scalars().all())
