@@ -9,7 +9,6 @@ from typing import Any, Literal
 from pydantic import Field
 
 from blueprints import examples
-from blueprints.bodies import idempotency_key
 from blueprints.calls import Call, Reply
 from blueprints.fields import Answer
 from blueprints.idempotency import once
@@ -99,9 +98,7 @@ def shares(call: Call) -> Sharing | None:
     if len(named) > 1 or any(message.idempotency_key for message in messages):
         return None
     (inbox,) = named
-    key = idempotency_key(call.request)
-    once = None if key is None else call.principal.id + key.encode()
-    return Sharing(kind=Kind.PUBLISH, order=inbox.encode(), events=events, once=once)
+    return Sharing(kind=Kind.PUBLISH, order=inbox.encode(), events=events)
 
 
 def publish_call(session: Session, call: Call, *, here: str | None = None) -> Reply:

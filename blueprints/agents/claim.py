@@ -113,8 +113,7 @@ class ReleasedClaims(Answer):
 
 
 def _shares(call: Call) -> Sharing:
-    inbox = call.principal.id
-    return Sharing(kind=Kind.CLAIM, order=inbox, events=call.body.limit, once=inbox)
+    return Sharing(kind=Kind.CLAIM, order=call.principal.id, events=call.body.limit)
 
 
 @Endpoint(

@@ -110,8 +110,8 @@ def _shares(call: Call) -> Sharing | None:
     if isinstance(asked, SettleBody):
         if asked.release or asked.reject or asked.renew:
             return None
-        return Sharing(kind=Kind.ACK, order=inbox, events=len(asked.ack or ()), once=inbox)
-    return Sharing(kind=Kind.ACK, order=inbox, events=1, once=inbox)
+        return Sharing(kind=Kind.ACK, order=inbox, events=len(asked.ack or ()))
+    return Sharing(kind=Kind.ACK, order=inbox, events=1)
 
 
 def _settle(session: Session, call: Call) -> Reply:

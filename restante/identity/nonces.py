@@ -31,7 +31,7 @@ def spend(run: Run, spending: Spending) -> bool:
         nonce_hash,
         expires_at + timedelta(seconds=SKEW_SECONDS),
     )
-    sharing = Sharing(kind=Kind.NONCE, order=nonce_hash, events=1, once=nonce_hash)
+    sharing = Sharing(kind=Kind.NONCE, order=nonce_hash, events=1)
     try:
         run(lambda session: _SPENT.later(session, [row]), sharing)
     except IntegrityError:

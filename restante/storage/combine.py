@@ -54,15 +54,13 @@ class Kind(StrEnum):
 class Sharing:
     """How a call may share a transaction.
 
-    `order`: its place among the others, the id of the inbox or the hash of the nonce whose row it
-    locks. `once`: two calls with the same never share (a claim locks what it takes, and no SKIP
-    LOCKED skips its own).
+    Calls run in ascending `order`, which is the id of the inbox or the hash of the nonce whose row
+    the call locks. `events` is the number of events that the call handles.
     """
 
     kind: Kind
     order: bytes
     events: int
-    once: bytes | None = None
 
 
 class _Call:
@@ -196,20 +194,14 @@ class Combiner:
         taken: list[_Call] = []
         left: list[_Call] = []
         events = 0
-        once: set[bytes | None] = set()
         for call in self._waiting:
             sharing = call.sharing
             events += sharing.events
-            if taken and (
-                len(taken) >= MOST_CALLS
-                or events > MOST_EVENTS
-                or (sharing.once is not None and sharing.once in once)
-            ):
+            if taken and (len(taken) >= MOST_CALLS or events > MOST_EVENTS):
                 events -= sharing.events
                 left.append(call)
             else:
                 taken.append(call)
-                once.add(sharing.once)
         self._waiting = left
         return taken
 

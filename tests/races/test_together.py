@@ -11,7 +11,9 @@ from sqlalchemy import text
 from sqlalchemy.orm import Session
 
 from restante.errors import NotFound, OutcomeUnknown, StaleClaim
-from restante.inbox.publish import write
+from restante.inbox.lifecycle import Gate
+from restante.inbox.publish import publish, write
+from restante.storage.clock import database_now
 from restante.storage.together import Outcome, Spoilt, Work, run_together
 from restante.storage.transaction import Database, Repeat
 from tests.factories import Event, Mailbox, Tenant
@@ -48,6 +50,52 @@ def test_publications_for_one_inbox_follow_each_other(mail: Mailbox) -> None:
     numbers = [published.sequence_number for o in outcomes for published in o.answer]
     assert numbers == [1, 2, 3, 4]
     assert mail.inbox_row().head == 4
+
+
+def test_requests_in_one_transaction_never_interleave(mail: Mailbox) -> None:
+    steps: list[str] = []
+
+    def request(name: str) -> Work:
+        def work(session: Session) -> None:
+            for _ in range(3):
+                database_now(session)
+                steps.append(name)
+
+        return work
+
+    together(mail.database, request("a"), request("b"))
+    assert "".join(steps) == "aaabbb"
+
+
+def test_publishes_with_old_and_new_ordering_keys_leave_one_head(mail: Mailbox) -> None:
+    mail.publish(ordering_key="hot")
+    mail.ack(mail.take_one())
+
+    def batch(new_key: str) -> Work:
+        events = [mail.publication(ordering_key=key) for key in ("hot", new_key)]
+        return lambda session: publish(session, mail.tenant.service, events)
+
+    together(mail.database, batch("a"), batch("b"), batch("c"))
+    handed_out = []
+    while claimed := mail.take(limit=10):
+        hot = [event.told for event in claimed if event.told["ordering_key"] == "hot"]
+        handed_out.append([(event["ordering_sequence"], event["fence"]) for event in hot])
+        for event in claimed:
+            mail.ack(event)
+    assert handed_out == [[(2, 2)], [(3, 3)], [(4, 4)]]
+
+
+def test_last_publish_of_a_shared_transaction_supersedes_the_others(mail: Mailbox) -> None:
+    works = (publishing(mail, supersedes_key="state") for _ in range(3))
+    outcomes = together(mail.database, *works)
+    gates = [mail.gate(outcome.answer[0].event_id) for outcome in outcomes]
+    assert gates == [Gate.CANCELLED, Gate.CANCELLED, Gate.CLAIMABLE]
+
+
+def test_claims_of_one_inbox_in_a_shared_transaction_get_different_events(mail: Mailbox) -> None:
+    published = [mail.publish().event_id for _ in range(3)]
+    outcomes = together(mail.database, *(claiming(mail, limit=1) for _ in published))
+    assert [ids(outcome.answer) for outcome in outcomes] == [[event] for event in published]
 
 
 def test_a_refusal_spoils_nothing(mails: list[Mailbox]) -> None:
@@ -116,8 +164,6 @@ def test_two_transactions_of_many_wait_for_each_other_in_order(mails: list[Mailb
 
     def stop(session: Session) -> None:
         connection_id(session.connection())
-        session.ask("SELECT 1")  # type: ignore[attr-defined]  # a Unit
-        session.ask("SELECT 1")  # type: ignore[attr-defined]  # a Unit
         hold.set()
         assert go.wait(PATIENCE_SECONDS)
 

@@ -117,16 +117,6 @@ def test_who_finds_room_runs_alone_and_at_once(monkeypatch: pytest.MonkeyPatch) 
     assert (house.alone, house.shared) == (["a"], [])
 
 
-def test_two_of_one_inbox_do_not_share(monkeypatch: pytest.MonkeyPatch) -> None:
-    house = House(monkeypatch)
-    house.fill()
-    house.wait("a", "b", once=b"one")
-    house.wait("c", once=b"other")
-    house.end()
-    assert house.shared == [["a", "c"]]
-    assert house.alone == ["b"]
-
-
 def test_a_transaction_has_its_bounds(monkeypatch: pytest.MonkeyPatch) -> None:
     house = House(monkeypatch)
     house.fill()
