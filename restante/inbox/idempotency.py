@@ -22,7 +22,7 @@ from restante.inbox.repeats import KEPT_LONGER
 from restante.inbox.rules import rules
 from restante.storage.clock import database_now
 from restante.storage.tables.keys import idempotency_key
-from restante.storage.transaction import Repeat, is_held
+from restante.storage.transaction import Repeat, attempt, is_held
 
 
 def request_hash(method: str, path: str, body: bytes) -> bytes:
@@ -43,15 +43,10 @@ def replay(session: Session, principal: Identified, key: str, hashed: bytes) -> 
 
     Raises IdempotencyKeyReused for another request, IdempotencyInFlight while the first runs.
     """
-    try:
-        row = _find(session, principal, key, _KNOWN.with_for_update(nowait=True))
-    except OperationalError as error:
-        if not is_held(error):
-            raise
-        # what is committed is held by another repeat, and answers this one as well
-        row = _find(session, principal, key, _KNOWN)
-        if row is None:
-            raise IdempotencyInFlight from None
+    # A stored response never changes, so a second try can read it without the lock.
+    row = _find(session, principal, key, _KNOWN) if attempt(session) else None
+    if row is None:
+        row = _lock(session, principal, key)
     if row is None:
         _take(session, principal, key, hashed)
         return None
@@ -80,6 +75,18 @@ def keep(
         )
         .values(values)
     )
+
+
+def _lock(session: Session, principal: Identified, key: str) -> Any | None:
+    try:
+        return _find(session, principal, key, _KNOWN.with_for_update(nowait=True))
+    except OperationalError as error:
+        if not is_held(error):
+            raise
+        # The transaction cannot continue: with innodb_rollback_on_timeout it is already rolled back.
+        if _find(session, principal, key, _KNOWN) is None:
+            raise IdempotencyInFlight from None
+        raise Repeat from None  # The first request has committed, and another retry holds the lock.
 
 
 def _find(session: Session, principal: Identified, key: str, known: Select[Any]) -> Any | None:

@@ -23,10 +23,13 @@ from restante.storage.tables.inboxes import inbox
 
 
 def lock_inboxes(
-    session: Session, recipient_ids: Collection[bytes], *, nowait: bool = False
+    session: Session, recipient_ids: Collection[bytes], *, skip_locked: bool = False
 ) -> dict[bytes, Any]:
-    """Lock inbox rows, ascending → {recipient id: row of (head, unsettled_bound)}."""
-    statement = _LOCK_NOWAIT if nowait else _LOCK
+    """Lock inbox rows in ascending order and return them by recipient id.
+
+    With `skip_locked`, an inbox that another transaction has locked is left out of the result.
+    """
+    statement = _LOCK_OR_SKIP if skip_locked else _LOCK
     rows = statement.rows(session, {"recipients": sorted(recipient_ids)})
     return {row.recipient_id: row for row in rows}
 
@@ -197,4 +200,4 @@ _ROWS = (
     .order_by(inbox.c.recipient_id)
 )
 _LOCK = Statement(_ROWS.with_for_update())
-_LOCK_NOWAIT = Statement(_ROWS.with_for_update(nowait=True))
+_LOCK_OR_SKIP = Statement(_ROWS.with_for_update(skip_locked=True))

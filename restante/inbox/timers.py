@@ -11,7 +11,6 @@ from datetime import datetime
 from typing import Any
 
 from sqlalchemy import Table, delete, select, union_all
-from sqlalchemy.exc import OperationalError
 from sqlalchemy.orm import Session
 
 from restante.inbox import ending, failures, history, ordering
@@ -23,7 +22,6 @@ from restante.inbox.publication import Arrival
 from restante.observations import What, observe
 from restante.storage.clock import database_now
 from restante.storage.tables.events import agent_inbox, scheduled_event
-from restante.storage.transaction import is_held
 
 BATCH = 200
 ROUNDS = 10
@@ -98,12 +96,9 @@ def _admit(session: Session, recipient_id: bytes, *, nowait: bool) -> int:
         is None
     ):
         return 0
-    try:
-        heads = lock_inboxes(session, [recipient_id], nowait=nowait)
-    except OperationalError as error:
-        if nowait and is_held(error):
-            return 0
-        raise
+    heads = lock_inboxes(session, [recipient_id], skip_locked=nowait)
+    if not heads:
+        return 0
     # under the inbox lock nobody else admits; a cancel may hold one of them, which then waits
     rows = connection.execute(due.with_for_update(skip_locked=True)).all()
     if not rows:

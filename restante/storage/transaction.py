@@ -256,7 +256,11 @@ def _code(error: DBAPIError) -> int | None:
 
 
 def is_held(error: DBAPIError) -> bool:
-    """Tell whether a NOWAIT found its row locked (3572 on MySQL, 1205 on MariaDB)."""
+    """Return whether a NOWAIT found its row locked (error 3572 on MySQL, 1205 on MariaDB).
+
+    The caller must end the transaction, because `innodb_rollback_on_timeout` may have rolled it
+    back already. To carry on past a locked row, use SKIP LOCKED.
+    """
     return bool(error.orig and error.orig.args and error.orig.args[0] in (1205, 3572))
 
 
