@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, fields
 from datetime import datetime, timedelta
 
 import orjson
@@ -68,15 +68,18 @@ class Publication:
         return available, expires
 
     def body_hash(self) -> bytes:
-        """SHA-256 over everything but the recipients: the same body, for an idempotency key."""
-        told = [
-            getattr(self, name)
-            for name in self.__dataclass_fields__
-            if name not in _NOT_OF_THE_BODY
-        ]
-        if self.supersedes_key is not None:
-            told.append(self.supersedes_key)
-        return hashlib.sha256(repr(told).encode()).digest()
+        """Return the SHA-256 hash that decides whether a retry with an idempotency key is the same.
+
+        The encoding is canonical, so every process computes the same hash. Fields at their default
+        are left out, so adding a field does not change the hashes that are already stored.
+        """
+        body = {
+            one.name: _canonical(value)
+            for one in fields(self)
+            if one.name not in _NOT_OF_THE_BODY
+            and (value := getattr(self, one.name)) != one.default
+        }
+        return hashlib.sha256(orjson.dumps(body, option=orjson.OPT_SORT_KEYS)).digest()
 
     def key_hash(self) -> bytes | None:
         """The ordering key's, so that keys are compared exactly."""
@@ -137,11 +140,23 @@ class Publication:
         )
 
 
-# a retried request carries another trace, and names the same recipients in its own way; what came
-# later is told only where it is said, so that keys from before are still known
-_NOT_OF_THE_BODY = frozenset(
-    {"recipients", "idempotency_key", "traceparent", "more", "supersedes_key"}
-)
+# A retry has a new trace, and a key is stored per recipient.
+_NOT_OF_THE_BODY = frozenset({"recipients", "idempotency_key", "traceparent", "more"})
+
+
+def _canonical(value: object) -> object:
+    """Return a JSON value that is the same for equal values, such as 5 and 5.0."""
+    match value:
+        case bytes():
+            return hashlib.sha256(value).hexdigest()
+        case int() | float():
+            return float(value).hex()
+        case frozenset():
+            return sorted(value)
+        case tuple():
+            return [_canonical(item) for item in value]
+        case _:
+            return value
 
 
 def numbered(publications: Sequence[Publication]) -> Iterator[tuple[int, Publication]]:

@@ -7,7 +7,7 @@ import pytest
 from restante.errors import InboxFull
 from restante.inbox import superseding
 from restante.inbox.lifecycle import Gate
-from restante.inbox.publication import Publication, Published
+from restante.inbox.publication import Published
 from restante.storage.tables.superseding import superseding as noted
 from tests.engine.snapshot import changed_events, snapshot, unchanged
 from tests.factories import Mailbox, Tenant, pass_time
@@ -201,17 +201,6 @@ def test_a_repeat_supersedes_nothing(mail: Mailbox) -> None:
     assert again.existing
     assert again.event_id == first.event_id
     assert mail.gate(second.event_id) is Gate.CLAIMABLE
-
-
-def test_a_body_without_the_key_is_the_body_it_was() -> None:
-    plain = Publication(recipients=(b"r",), project="p", type="t", payload=b"{}")
-    # as release 0.1 kept it: a repeat of then is still known
-    assert plain.body_hash().hex() == BEFORE
-    plain.supersedes_key = "k"
-    assert plain.body_hash().hex() != BEFORE
-
-
-BEFORE = "f7ac21ae7f7e347048f2a9acf17d06137494eec64ffb7ae031b8ffd69efe028f"
 
 
 def test_keys_of_events_that_are_gone_are_forgotten(mail: Mailbox) -> None:

@@ -47,7 +47,7 @@ class Publication:
         if self.recipients:
             members["recipients"] = list(self.recipients)
         if self.report:
-            members["report"] = list(self.report)
+            members["report"] = sorted(self.report)  # A set has a different order in each process.
         for name in _PLAIN:
             value = getattr(self, name)
             if value is not None:
