@@ -79,6 +79,11 @@ chaos: venv ## faults under clients, then the checker; BACKEND=mariadb, mysql, s
 	@exec $(BIN)/python -m tests.chaos.run $(or $(BACKEND),mariadb) --seconds $(or $(SECONDS),60) \
 		$(if $(SEED),--seed $(SEED)) $(if $(BROKEN),--broken $(BROKEN)) $(CHAOS_ARGS)
 
+.PHONY: stress
+stress: venv ## concurrent random mixes of every write, then the checker; BACKEND=mariadb, mysql, sqlite SECONDS=60 SEED=7
+	@exec $(BIN)/python -m tests.chaos.stress $(or $(BACKEND),mariadb) --seconds $(or $(SECONDS),60) \
+		$(if $(SEED),--seed $(SEED)) $(if $(BROKEN),--broken $(BROKEN)) $(CHAOS_ARGS)
+
 .PHONY: drill
 drill: venv ## a rolling restart onto a new release under load, and a restored backup; BACKEND=mariadb, mysql SEED=7
 	@$(BIN)/python -m tests.chaos.rolling $(or $(BACKEND),mariadb) $(if $(SEED),--seed $(SEED))

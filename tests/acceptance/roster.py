@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from dataclasses import dataclass
 
 from sqlalchemy.orm import Session
@@ -41,9 +42,16 @@ def enrol(arena: Arena, project: str, agents: int) -> Roster:
         engine.dispose()
 
 
-def enrol_in(database: Database, project: str, agents: int) -> Roster:
+def enrol_in(
+    database: Database,
+    project: str,
+    agents: int,
+    *,
+    verbs: Sequence[str] = ("read", "claim"),
+    service_scopes: Sequence[str] = (TenantScope.EVENTS_PUBLISH.value,),
+) -> Roster:
     """What `restante tenant|project|agent|service create` would make, without a process for each."""
-    grants = [f"agent:{project}:{verb}" for verb in ("read", "claim")]
+    grants = [f"agent:{project}:{verb}" for verb in verbs]
 
     def work(session: Session) -> Roster:
         tenant = create_tenant(session, "acceptance", require_signatures=False)
@@ -52,8 +60,7 @@ def enrol_in(database: Database, project: str, agents: int) -> Roster:
             create_agent(session, tenant.id, name=f"agent-{i}", grants=grants)
             for i in range(agents)
         ]
-        scopes = [TenantScope.EVENTS_PUBLISH.value]
-        producer = create_service(session, tenant.id, name="producer", scopes=scopes)
+        producer = create_service(session, tenant.id, name="producer", scopes=list(service_scopes))
         return Roster(
             [_member(Prefix.AGENT, one) for one in made], _member(Prefix.SERVICE, producer)
         )

@@ -6,6 +6,7 @@ import time
 from typing import Any
 
 from tests.chaos.client import Answer, Caller
+from tests.chaos.producer import HOT_KEYS, PROJECT, draw_publication, history_entry
 
 LEASE_SECONDS = 1
 MOST_HELD_SECONDS = 1.15
@@ -39,20 +40,25 @@ def _seen(answer: dict[str, Any]) -> dict[str, Any]:
 class Consumer:
     """Claims, works, settles; repeats what was not answered, and some of what was."""
 
-    def __init__(self, caller: Caller, agent_id: str) -> None:
+    def __init__(self, caller: Caller, agent_id: str, agents: list[str], slow_share: float) -> None:
         self._caller, self._draw = caller, caller.draw
+        self._agent_id, self._agents, self._slow_share = agent_id, agents, slow_share
         self._path = f"/api/v1/agents/{agent_id}/inbox"
         self._old: list[tuple[str, int]] = []
 
     def work(self) -> None:
         """For ever."""
         while True:
-            for event in self._claim():
+            events = self._claim()
+            if len(events) > 1 and self._draw.random() < 0.4:
+                self._ack_batch(events)
+                continue
+            for event in events:
                 self._one(event)
 
     def _claim(self) -> list[dict[str, Any]]:
         body = {
-            "limit": self._draw.choice((1, 3)),
+            "limit": self._draw.choice((1, 3, 6)),
             "lease_seconds": LEASE_SECONDS,
             "consumer": self._caller.name,
             "claim_id": f"{self._draw.getrandbits(96):024x}",
@@ -75,18 +81,48 @@ class Consumer:
         if event["type"] == "chaos.poison":
             self._settle("release", named, error=FAILED)
             return
-        chance = self._draw.random()
-        if chance < 0.1:
+        if self._draw.random() < self._slow_share:
             time.sleep(self._draw.uniform(0.85, MOST_HELD_SECONDS) * LEASE_SECONDS)
+        chance = self._draw.random()
         if chance > 0.97:
             self._settle("renew", named, lease_seconds=LEASE_SECONDS)
         if chance > 0.9:
             verb = self._draw.choice(("release", "release", "reject"))
             more = {"reason": "on purpose"} if verb == "reject" else {}
             self._settle(verb, named, **more)
+        elif chance < 0.15 and event["type"] == "chaos.mail":
+            self._turn(named)
         else:
             self._settle("ack", named)
         self._again(named)
+
+    def _ack_batch(self, events: list[dict[str, Any]]) -> None:
+        acks = [(event["event_id"], event["claim_generation"]) for event in events]
+        asked = [{"event_id": event, "generation": generation} for event, generation in acks]
+        body = [{"event_id": event, "claim_generation": generation} for event, generation in acks]
+        self._send("settle", {"ack": asked}, ("POST", f"{self._path}/settle", {"ack": body}))
+
+    def _turn(self, named: tuple[str, int]) -> None:
+        """Acknowledge an event, publish a reply and write memory in one transaction."""
+        event, generation = named
+        name = f"reply-{event}-{generation}"
+        recipients = self._draw.sample(self._agents, self._draw.randint(1, len(self._agents)))
+        reply = draw_publication(name, recipients, self._draw.randrange(HOT_KEYS), self._draw)
+        reply |= {"type": "chaos.reply", "report": ["cancelled", "expired"]}
+        if "supersedes_key" in reply:  # The checker treats a supersede key as global.
+            reply["supersedes_key"] += self._agent_id
+        body = {
+            "ack": [{"event_id": event, "claim_generation": generation}],
+            "memory": [{"project": PROJECT, "key": "last", "value": name}],
+            "publish": [reply],
+        }
+        asked = {
+            "agent_id": self._agent_id,
+            "ack": {"event_id": event, "generation": generation},
+            "publish": history_entry(name, [reply]),
+        }
+        if self._send("turn", asked, ("POST", f"{self._path}/turn", body), key=name) == 429:
+            self._settle("ack", named)  # A recipient's inbox is full.
 
     def _again(self, named: tuple[str, int]) -> None:
         """An ack that comes late, twice or with a number that is over or was never given."""
@@ -100,18 +136,32 @@ class Consumer:
         event, generation = named
         request = ("POST", f"{self._path}/{event}/{verb}", {"claim_generation": generation, **more})
         asked = {"event_id": event, "generation": generation, **more}
+        self._send(verb, asked, request, tries=tries)
+
+    def _send(
+        self,
+        verb: str,
+        asked: dict[str, Any],
+        request: tuple[str, str, Any],
+        *,
+        tries: int = TRIES,
+        key: str | None = None,
+    ) -> int:
+        """Send a request until it gets a definite response, and return the last status."""
+        status = 0
         for _ in range(tries):
-            answer = self._caller.call(verb, asked, request)
-            if answer[0] in (200, 404, 409):
-                return
+            status, _ = answer = self._caller.call(verb, asked, request, key=key)
+            if status in (200, 404, 409, 429):
+                break
             self._caller.pause(answer)
+        return status
 
 
 class Reader:
     """Follows a log from where it is kept, page by page, and begins anew behind the floor now and then."""
 
     def __init__(self, caller: Caller, agent_id: str) -> None:
-        self._caller, self._draw = caller, caller.draw
+        self._caller, self._draw, self._agent_id = caller, caller.draw, agent_id
         self._path = f"/api/v1/agents/{agent_id}/inbox"
 
     def work(self) -> None:
@@ -128,4 +178,8 @@ class Reader:
                 cursor = oldest if at_end and self._draw.random() < 0.3 else told["next_cursor"]
             elif status == 410:
                 cursor = oldest = told["oldest_cursor"]
+            if status == 200 and self._draw.random() < 0.01:
+                body = {"through_cursor": told["next_cursor"]}
+                asked = {"agent_id": self._agent_id, **body}
+                self._caller.call("commit", asked, ("POST", f"{self._path}/commit", body))
             self._caller.pause((status, told))

@@ -17,7 +17,7 @@ from restante.storage.tables.events import (
     event_content,
     scheduled_event,
 )
-from restante.storage.tables.inboxes import inbox
+from restante.storage.tables.inboxes import inbox, ordering_key
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -34,6 +34,9 @@ class Row:
     max_attempts: int = 5
     key: str | None = None
     ordering_sequence: int | None = None
+    redriven: bool = False
+    report_of: str | None = None
+    """For a delivery report, the id of the event that it reports on."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,6 +45,8 @@ class Books:
 
     rows: list[Row]
     heads: Mapping[str, int]
+    key_heads: frozenset[tuple[str, int]] = frozenset()
+    """The recipient and sequence number of each event that an ordering key names as its head."""
 
 
 def read_books(connection: Connection) -> Books:
@@ -61,7 +66,12 @@ def read_books(connection: Connection) -> Books:
         encode_id(Prefix.AGENT, row.recipient_id): row.head
         for row in connection.execute(select(inbox.c.recipient_id, inbox.c.head))
     }
-    return Books([_row(row) for row in found], heads)
+    key_heads = frozenset(
+        (encode_id(Prefix.AGENT, row.recipient_id), row.head_sequence)
+        for row in connection.execute(select(ordering_key))
+        if row.head_sequence is not None
+    )
+    return Books([_row(row) for row in found], heads, key_heads)
 
 
 def _row(row: Any) -> Row:
@@ -77,4 +87,6 @@ def _row(row: Any) -> Row:
         max_attempts=row.max_attempts,
         key=told.get("ordering_key"),
         ordering_sequence=getattr(row, "ordering_sequence", None),
+        redriven=getattr(row, "redriven", False),
+        report_of=told["causation_id"] if told.get("type") == "delivery_report" else None,
     )

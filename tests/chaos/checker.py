@@ -7,14 +7,16 @@ each of them.
 
 from __future__ import annotations
 
-from collections import defaultdict
+from bisect import bisect_left
+from collections import Counter, defaultdict
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
-from itertools import pairwise
+from itertools import accumulate, pairwise
+from typing import Any, NamedTuple
 
 from tests.chaos import claims
 from tests.chaos.books import Books, Row
-from tests.chaos.history import Call, Outcome
+from tests.chaos.history import Call, Outcome, single_steps
 
 
 @dataclass(frozen=True, slots=True)
@@ -33,12 +35,25 @@ class Run:
     books: Books
 
     def __post_init__(self) -> None:
+        self.calls = list(single_steps(self.calls))
         self.rows = {row.event_id: row for row in self.books.rows}
+        self.published = [row for row in self.books.rows if row.report_of is None]
         self.claims = claims.claims(self.calls)
+        self.items: dict[str, dict[str, Any]] = {
+            item["name"]: item for call in self.of("publish") for item in call.asked["items"]
+        }
 
     def of(self, *verbs: str) -> list[Call]:
         """The calls of these verbs, as they were sent."""
         return [call for call in self.calls if call.verb in verbs]
+
+    def possible(self, *verbs: str) -> list[Call]:
+        """Return the calls of these verbs that took effect or may have."""
+        return [call for call in self.of(*verbs) if call.outcome is not Outcome.REFUSED]
+
+    def option(self, row: Row, field: str) -> Any:
+        """Return a field of the publication that created this event, or None."""
+        return None if row.report_of else self.items.get(row.name, {}).get(field)
 
 
 def violations(calls: list[Call], books: Books) -> list[Violation]:
@@ -60,11 +75,13 @@ def nothing_lost(run: Run) -> Iterator[str]:
 
 def nothing_torn(run: Run) -> Iterator[str]:
     """Of a publish all events are there or none, and none that nobody published."""
-    there = {(row.name, row.recipient_id) for row in run.books.rows}
+    there = {(row.name, row.recipient_id) for row in run.published}
     asked = set()
     for call in run.of("publish"):
-        wanted = set(_wanted(call))
-        asked |= wanted
+        if call.outcome is not Outcome.REFUSED:
+            asked.update(_wanted(call))
+        # Another request may have sent a publication that has its own idempotency key.
+        wanted = {one for one in _wanted(call) if "idempotency_key" not in run.items[one[0]]}
         if 0 < len(wanted & there) < len(wanted):
             yield f"of {call.asked['key']} only {sorted(wanted & there)} is there"
     for name, recipient in there - asked:
@@ -81,7 +98,7 @@ def keys_answered_once(run: Run) -> Iterator[str]:
             if first != made:
                 yield f"{call.asked['key']} was answered with {first} and with {made}"
     seen: dict[tuple[str, str], str] = {}
-    for row in run.books.rows:
+    for row in run.published:
         other = seen.setdefault((row.name, row.recipient_id), row.event_id)
         if other != row.event_id:
             yield f"{row.name} is there twice: {other}, {row.event_id}"
@@ -116,7 +133,7 @@ def commit_order(run: Run) -> Iterator[str]:
             now = {
                 e["recipient_id"]: e["sequence_number"]
                 for e in reversed(call.told["events"])
-                if e["sequence_number"] is not None
+                if e["sequence_number"] is not None and not e.get("existing")
             }
             known = acknowledged.get(key)
             if known is None or call.answered_at < known[0]:
@@ -160,8 +177,17 @@ def no_stale_settle(run: Run) -> Iterator[str]:
             yield f"{call.verb} of {event} by claim {generation} was taken without a live lease"
         if call.verb == "ack" and (row.status, row.generation) != ("completed", generation):
             yield f"{event} was acked by claim {generation}, is {row.status} of {row.generation}"
+    committed: dict[str, int] = defaultdict(int)
+    for call in run.possible("commit"):
+        agent = call.asked["agent_id"]
+        committed[agent] = max(committed[agent], call.asked["through_cursor"])
     for row in run.books.rows:
-        if row.status == "completed" and (row.event_id, row.generation) not in tried:
+        by_commit = row.generation == 0 and (row.sequence or 0) <= committed[row.recipient_id]
+        if (
+            row.status == "completed"
+            and (row.event_id, row.generation) not in tried
+            and not by_commit
+        ):
             yield f"{row.event_id} was completed by claim {row.generation}, which never acked"
 
 
@@ -178,6 +204,16 @@ def one_holder(run: Run) -> Iterator[str]:
         for before, after in pairwise(held):
             if after.got_at < before.surely_until:
                 yield f"{what}: {after.name} was handed out while {before.name} was held"
+
+
+def generations_unique(run: Run) -> Iterator[str]:
+    """No two claim requests get the same generation of an event."""
+    claim_ids: dict[tuple[str, int], str] = {}
+    for call in run.of("claim"):
+        for event in call.told.get("events", ()):
+            name = event["event_id"], event["generation"]
+            if claim_ids.setdefault(name, call.asked["claim_id"]) != call.asked["claim_id"]:
+                yield f"{name} was handed out to {claim_ids[name]} and {call.asked['claim_id']}"
 
 
 def keys_in_order(run: Run) -> Iterator[str]:
@@ -198,6 +234,9 @@ def keys_in_order(run: Run) -> Iterator[str]:
 
 
 def _fences_that_fell(key: tuple[str, str], taken: list[claims.Claim]) -> Iterator[str]:
+    for fence, times in Counter(claim.fence for claim in taken).items():
+        if times > 1:
+            yield f"{key}: fence {fence} was handed out {times} times"
     taken.sort(key=lambda claim: claim.got_at)
     for before, after in pairwise(taken):
         if after.sent_at > before.got_at and (after.fence or 0) <= (before.fence or 0):
@@ -208,13 +247,113 @@ def _overtaken(
     run: Run, key: tuple[str, str], rows: list[Row], by_event: dict[str, list[claims.Claim]]
 ) -> Iterator[str]:
     """What was handed out before the event ahead of it in its key, that was completed, was acked."""
-    for earlier, later in pairwise(rows):
-        holder = run.claims.get((earlier.event_id, earlier.generation))
-        got = min((claim.got_at for claim in by_event[later.event_id]), default=None)
-        if earlier.status != "completed" or holder is None or holder.acked_at is None:
+    acked_at, ahead = 0, ""
+    for row in rows:
+        if any(claim.got_at < acked_at for claim in by_event[row.event_id]):
+            yield f"{key}: {row.event_id} was handed out before {ahead} was acked"
+        holder = run.claims.get((row.event_id, row.generation))
+        # A redriven event has let the later ones pass while it was in quarantine.
+        if row.status == "completed" and not row.redriven and holder and holder.acked_at:
+            acked_at, ahead = max((acked_at, ahead), (holder.acked_at, row.event_id))
+
+
+def one_head_per_key(run: Run) -> Iterator[str]:
+    """An ordering key with open events has exactly one of them as its head, and otherwise none."""
+    heads: dict[tuple[str, str], int] = {}
+    for row in run.books.rows:
+        if row.key is None or row.sequence is None:
             continue
-        if got is not None and got < holder.acked_at:
-            yield f"{key}: {later.event_id} was handed out before {earlier.event_id} was acked"
+        is_head = (row.recipient_id, row.sequence) in run.books.key_heads
+        if row.status in ("pending", "claimed"):
+            heads[row.recipient_id, row.key] = heads.get((row.recipient_id, row.key), 0) + is_head
+        elif is_head:
+            yield f"{row.event_id} is {row.status} and still the head of {row.key}"
+    for key, number in heads.items():
+        if number != 1:
+            yield f"{key} has open events and {number} heads"
+
+
+def superseded_not_started(run: Run) -> Iterator[str]:
+    """An event is not claimed for the first time after a newer one with its supersede key was accepted."""
+    first_sent: dict[str, int] = {}
+    groups: dict[tuple[str, str], dict[str, _Accepted]] = defaultdict(dict)
+    for call in run.of("publish"):
+        sent_at = first_sent.setdefault(call.asked["key"], call.sent_at)
+        if call.outcome is not Outcome.OK or call.answered_at is None:
+            continue
+        for (name, recipient), event in zip(_wanted(call), call.told["events"], strict=True):
+            if (key := run.items[name].get("supersedes_key")) and not event.get("existing"):
+                accepted = _Accepted(call.answered_at, sent_at, event["sequence_number"] or 0)
+                groups[recipient, key].setdefault(event["event_id"], accepted)
+    for key, events in groups.items():
+        ordered = sorted(events.values())
+        last_sent = list(accumulate((one.sent_at for one in ordered), max))
+        highest = list(accumulate((one.sequence for one in ordered), max))
+        for event_id, own in events.items():
+            claim = run.claims.get((event_id, 1))
+            known = bisect_left(ordered, (claim.sent_at,)) - 1 if claim else -1
+            if known >= 0 and (last_sent[known] > own.at or highest[known] > own.sequence > 0):
+                yield f"{key}: {event_id} was started after it had been superseded"
+
+
+class _Accepted(NamedTuple):
+    at: int
+    sent_at: int
+    sequence: int
+    """0 for an event that was scheduled."""
+
+
+def ends_have_causes(run: Run) -> Iterator[str]:
+    """Only a request or an option of the event cancels, expires or redrives it, and a cancel holds."""
+    cancelled = {call.asked["event_id"] for call in run.possible("cancel")}
+    cancelled.update(one for call in run.possible("discard") for one in call.asked["event_ids"])
+    redriven = {one for call in run.possible("redrive") for one in call.asked["event_ids"]}
+    for row in run.books.rows:
+        may_be_cancelled = row.event_id in cancelled or run.option(row, "supersedes_key")
+        if row.status == "cancelled" and not may_be_cancelled:
+            yield f"{row.event_id} is cancelled, and no request asked for that"
+        if row.status == "expired" and not run.option(row, "expires_in_seconds"):
+            yield f"{row.event_id} has expired without an expiry time"
+        if row.redriven and row.event_id not in redriven:
+            yield f"{row.event_id} was redriven, and no request asked for that"
+    for call in run.of("cancel"):
+        known = run.rows.get(call.asked["event_id"])
+        if known and call.status == 200 and known.status != "cancelled":
+            yield f"{known.event_id} is {known.status} after it was cancelled"
+        if (
+            known
+            and call.status == 202
+            and known.status not in ("cancelled", "completed", "claimed")
+        ):
+            yield f"{known.event_id} is {known.status} after its holder was asked to stop"
+
+
+def reported_once(run: Run) -> Iterator[str]:
+    """An event gets exactly one delivery report if it asked for one for its status, and otherwise none."""
+    reports = Counter(row.report_of for row in run.books.rows)
+    for row in run.published:
+        if reports[row.event_id] != int(row.status in (run.option(row, "report") or ())):
+            yield f"{row.event_id} is {row.status} and has {reports[row.event_id]} reports"
+
+
+def turns_atomic(run: Run) -> Iterator[str]:
+    """A turn's reply exists exactly if its ack took effect, and no two turns share a memory revision."""
+    names = {row.name for row in run.published}
+    acks = Counter((call.asked["event_id"], call.asked["generation"]) for call in run.of("ack"))
+    in_turns = Counter(tuple(call.asked["ack"].values()) for call in run.of("turn"))
+    revisions: dict[tuple[str, int], str] = {}
+    for call in run.of("turn"):
+        name, ack = call.asked["publish"]["key"], tuple(call.asked["ack"].values())
+        row = run.rows.get(ack[0])
+        acked = row is not None and (row.status, row.generation) == ("completed", ack[1])
+        if name in names and not acked:
+            yield f"{name} was published without the ack of its turn"
+        if name not in names and acked and acks[ack] == in_turns[ack]:
+            yield f"{ack} was acknowledged without the reply of its turn"
+        for entry in call.told.get("memory", ()):
+            other = revisions.setdefault((call.asked["agent_id"], entry["memory_revision"]), name)
+            if other != name:
+                yield f"{name} and {other} both got memory revision {entry['memory_revision']}"
 
 
 def within_attempts(run: Run) -> Iterator[str]:
@@ -235,6 +374,14 @@ def no_fault(run: Run) -> Iterator[str]:
             yield f"{call.client} got 500 to {call.verb}: {call.told.get('request_id')}"
 
 
+def requests_valid(run: Run) -> Iterator[str]:
+    """The clients send only valid requests, so none is rejected as invalid or forbidden."""
+    for call in run.calls:
+        # An event can leave quarantine between the operator's listing and the request.
+        if call.status in (400, 403, 413, 422) and call.verb not in ("redrive", "discard"):
+            yield f"{call.client} got {call.status} to {call.verb}: {call.told}"
+
+
 def _wanted(call: Call) -> list[tuple[str, str]]:
     return [(item["name"], to) for item in call.asked["items"] for to in item["recipients"]]
 
@@ -248,7 +395,14 @@ RULES: dict[str, Callable[[Run], Iterator[str]]] = {
     "nothing_skipped": nothing_skipped,
     "no_stale_settle": no_stale_settle,
     "one_holder": one_holder,
+    "generations_unique": generations_unique,
     "keys_in_order": keys_in_order,
+    "one_head_per_key": one_head_per_key,
+    "superseded_not_started": superseded_not_started,
+    "ends_have_causes": ends_have_causes,
+    "reported_once": reported_once,
+    "turns_atomic": turns_atomic,
     "within_attempts": within_attempts,
     "no_fault": no_fault,
+    "requests_valid": requests_valid,
 }

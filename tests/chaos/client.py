@@ -28,10 +28,11 @@ class Caller:
     """One client with one connection, made anew where it broke."""
 
     def __init__(self, told: dict[str, Any], journal: Journal, draw: random.Random) -> None:
-        """`told`: port, client_id, client_secret, name, start (a number that no other start had)."""
+        """`told`: port, client_id, client_secret, scope, name, start (unique to this process)."""
         self.name = told["name"]
         self._port = told["port"]
         self._pair = f"{told['client_id']}:{told['client_secret']}"
+        self._scope = told["scope"]
         self._calls = (f"{self.name}/{told['start']}/{n}" for n in count())
         self._journal, self.draw = journal, draw
         self._token = ""
@@ -77,7 +78,7 @@ class Caller:
             basic = base64.b64encode(self._pair.encode()).decode()
             form = "application/x-www-form-urlencoded"
             headers = {"Authorization": f"Basic {basic}", "Content-Type": form}
-            body = urlencode({"grant_type": "client_credentials"})
+            body = urlencode({"grant_type": "client_credentials", "scope": self._scope})
             answer = self._send("POST", "/oauth/token", body, headers)
             self._token = answer[1].get("access_token", "")
             if not self._token:

@@ -1,7 +1,6 @@
-"""A client in a process of its own, to be killed at any time: `python -m tests.chaos.hand FILE`.
+"""A client in its own process, so that it can be killed: `python -m tests.chaos.hand FILE`.
 
-FILE is JSON: role, name, start, seed, port, client_id, client_secret, agents, journal, stop (a file
-that ends a producer once it is there).
+FILE holds the client's configuration as JSON. `House.start_hand` writes it.
 """
 
 from __future__ import annotations
@@ -14,21 +13,31 @@ from pathlib import Path
 from tests.chaos.agent import Consumer, Reader
 from tests.chaos.client import Caller
 from tests.chaos.history import Journal, calls, read_lines
-from tests.chaos.producer import produce
+from tests.chaos.producer import Sender, last_round, produce
+from tests.chaos.triage import triage
 
 
 def main() -> None:
-    told = json.loads(Path(sys.argv[1]).read_text())
-    file = Path(told["journal"])
-    caller = Caller(told, Journal(file), random.Random(told["seed"]))
-    if told["role"] == "producer":
-        done = [call for call in calls(read_lines(file)) if call.status == 201]
-        first = max((int(c.asked["key"].rpartition("-")[2]) + 1 for c in done), default=0)
-        produce(caller, told["agents"], first, Path(told["stop"]).exists)
-    elif told["role"] == "consumer":
-        Consumer(caller, told["client_id"]).work()
+    config = json.loads(Path(sys.argv[1]).read_text())
+    file, stop = Path(config["journal"]), Path(config["stop"]).exists
+    journal = Journal(file)
+
+    def caller(name: str = config["name"]) -> Caller:
+        draw = random.Random(f"{config['seed']} {config['start']} {name}")
+        return Caller(config | {"name": name}, journal, draw)
+
+    if config["role"] == "producer":
+        senders = [
+            Sender(caller(f"{config['name']}.{number}"), config["seed"], config["agents"])
+            for number in range(config["connections"])
+        ]
+        produce(senders, last_round(calls(read_lines(file))), config["gap_seconds"], stop)
+    elif config["role"] == "consumer":
+        Consumer(caller(), config["client_id"], config["agents"], config["slow_share"]).work()
+    elif config["role"] == "operator":
+        triage(caller(), stop)
     else:
-        Reader(caller, told["client_id"]).work()
+        Reader(caller(), config["client_id"]).work()
 
 
 if __name__ == "__main__":

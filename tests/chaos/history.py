@@ -11,7 +11,7 @@ import json
 import os
 import time
 from collections.abc import Iterable, Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from enum import StrEnum
 from pathlib import Path
 from typing import Any
@@ -40,12 +40,35 @@ class Call:
     @property
     def outcome(self) -> Outcome:
         """Whether it is known to have happened, known not to have, or neither."""
-        if 200 <= self.status < 300:
-            return Outcome.OK
-        unknown = self.status in (0, 500, 502, 504)
-        if unknown or (self.status == 503 and self.told.get("type") != "/problems/overloaded"):
-            return Outcome.AMBIGUOUS
-        return Outcome.REFUSED
+        return outcome_of(self.status, self.told)
+
+
+def outcome_of(status: int, body: dict[str, Any]) -> Outcome:
+    """Return what a response says about its request. Status 0 means that there was no response."""
+    if 200 <= status < 300:
+        return Outcome.OK
+    unknown = status in (0, 500, 502, 504)
+    if unknown or (status == 503 and body.get("type") != "/problems/overloaded"):
+        return Outcome.AMBIGUOUS
+    return Outcome.REFUSED
+
+
+def single_steps(history: Iterable[Call]) -> Iterator[Call]:
+    """Yield each call, and after a turn or a batch settle also the acks and the publish inside it."""
+    for call in history:
+        yield call
+        if call.verb == "turn":
+            yield replace(call, verb="ack", asked=call.asked["ack"])
+            published = (
+                {"events": call.told["publish"]} if call.outcome is Outcome.OK else call.told
+            )
+            yield replace(call, verb="publish", asked=call.asked["publish"], told=published)
+        elif call.verb == "settle":
+            problems = {one["event_id"]: one.get("problem") for one in call.told.get("results", ())}
+            for ack in call.asked["ack"]:
+                problem = problems.get(ack["event_id"])
+                status = problem["status"] if problem else call.status
+                yield replace(call, verb="ack", asked=ack, status=status)
 
 
 class Journal:

@@ -13,14 +13,14 @@ import os
 import sys
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
-from dataclasses import dataclass, field
+from dataclasses import asdict, dataclass, field
 from pathlib import Path
 
 from sqlalchemy import text
 
 from restante.storage.engine import make_engine
 from restante.storage.transaction import Database
-from tests.acceptance.roster import Member, Roster, enrol_in
+from tests.acceptance.roster import Roster, enrol_in
 from tests.chaos.books import Books, read_books
 from tests.chaos.cellar import Cellar, cellar
 from tests.chaos.clocks import off_by
@@ -48,17 +48,43 @@ SETTINGS = {
     "RESTANTE_RETENTION_DAYS": f"{RETENTION_SECONDS / 86_400:.8f}",
     "RESTANTE_RETENTION_UNSETTLED": "keep",
     "RESTANTE_HEARTBEAT_SECONDS": "5",
+    "RESTANTE_MAX_PENDING": "200",  # Low enough that publishes also take the path that counts.
 }
+AGENT_VERBS = ("read", "claim", "publish", "memory")
+SERVICE_SCOPES = (
+    "tenant:events:publish",
+    "tenant:events:cancel",
+    "tenant:quarantine:read",
+    "tenant:quarantine:write",
+)
 BROKEN = Path(__file__).parent / "broken"
 
 
 @dataclass(frozen=True, slots=True)
 class Crew:
-    """How many clients; a reader for every agent."""
+    """The clients of a run. There is also one operator.
+
+    Attributes:
+        connections: Simultaneous requests of each producer.
+        gap_seconds: The longest pause between two rounds of a producer.
+        slow_share: The share of events that a consumer holds until about the end of their lease.
+
+    """
 
     producers: int = 2
+    connections: int = 4
+    gap_seconds: float = 1.6
     agents: int = 2
     consumers: int = 4
+    slow_share: float = 0.1
+    readers: int = 2
+
+
+def create_clients(database: Database, crew: Crew) -> Roster:
+    """Create the tenant, the agents and the service with the scopes that the clients need."""
+    return enrol_in(
+        database, PROJECT, crew.agents, verbs=AGENT_VERBS, service_scopes=SERVICE_SCOPES
+    )
 
 
 @dataclass(repr=False)
@@ -90,21 +116,31 @@ class House:
             self.start_hand(f"producer-{number}")
         for number in range(self.crew.consumers):
             self.start_hand(f"consumer-{number}")
-        for number in range(self.crew.agents):
+        for number in range(self.crew.readers):
             self.start_hand(f"reader-{number}")
+        self.start_hand("operator-0")
+
+    def assert_clients_running(self) -> None:
+        """Fail if a client has exited by itself."""
+        for name, hand in self.hands.items():
+            assert hand.is_running(), f"{name} ended by itself:\n{hand.tail()}"
 
     def start_hand(self, name: str) -> None:
         """Start a client, anew where it was killed."""
         role, _, number = name.partition("-")
         agents = self.roster.agents
-        member: Member = (
-            self.roster.producer if role == "producer" else agents[int(number) % len(agents)]
-        )
+        if role in ("producer", "operator"):
+            member, scope = self.roster.producer, " ".join(SERVICE_SCOPES)
+        else:
+            member = agents[int(number) % len(agents)]
+            scope = " ".join(f"agent:{PROJECT}:{verb}" for verb in AGENT_VERBS)
         told = {
+            **asdict(self.crew),
+            "scope": scope,
             "role": role,
             "name": name,
             "start": self.starts,
-            "seed": f"{self.seed} {self.starts} {name}",
+            "seed": self.seed,
             "port": self.streets[self.starts % len(self.streets)].port,
             "client_id": member.client_id,
             "client_secret": member.client_secret,
@@ -200,7 +236,7 @@ def house(
         if server is None:
             RestanteCommand(below.shown, settings=node_settings(settings, folder, 0)).upgrade()
         engine = make_engine(below.shown)
-        roster = enrol_in(Database(engine), PROJECT, crew.agents)
+        roster = create_clients(Database(engine), crew)
         engine.dispose()
         nodes, streets = [], []
         ports = [free_port() for _ in range(2 if backend == "cluster" else 1)]

@@ -1,7 +1,7 @@
-"""A producer: publishes until it is told to stop, each call again with its key until 201, some once more.
+"""A producer that sends bursts of concurrent publishes, and cancels some of its events.
 
-A call is drawn from the producer's seed and the call's number, so that one that was killed sends the
-same again.
+All producers draw from the same few keys, so their requests conflict. The requests of a round are
+derived from the seed and the round's number, so a producer that was killed can send them again.
 """
 
 from __future__ import annotations
@@ -9,90 +9,185 @@ from __future__ import annotations
 import random
 import time
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass
+from itertools import count
 from typing import Any
 
-from tests.chaos.client import Caller
+from tests.chaos.client import Answer, Caller
+from tests.chaos.history import Call, Outcome, outcome_of
 
 PROJECT = "chaos"
 PATH = "/api/v1/events"
-KEYS = 3
-GAP_SECONDS = 0.3
-"""So that agents that work slowly, and not always well, keep up."""
-LATE = 20
-"""Of so many earlier calls one may be sent once more."""
+HOT_KEYS = 4
+SUPERSEDE_KEYS = 2
+REMEMBERED_REQUESTS = 20
+BACKLOG = 150
+"""A producer pauses while an inbox has more pending events than this."""
+
+Publication = dict[str, Any]
 
 
-def publications(name: str, number: int, agents: list[str]) -> list[dict[str, Any]]:
-    """Those of a producer's call."""
-    draw = random.Random(f"{name} {number}")
-    return [
-        _publication(f"{name}-{number}-{i}", name, agents, draw)
-        for i in range(draw.choice((1, 1, 1, 4)))
-    ]
+@dataclass(frozen=True, slots=True)
+class Request:
+    """A publish. Without an `Idempotency-Key` header it is only retried after a definite refusal."""
+
+    name: str
+    events: list[Publication]
+    has_header: bool
 
 
-def _publication(
-    correlation: str, name: str, agents: list[str], draw: random.Random
-) -> dict[str, Any]:
-    key = draw.randrange(KEYS * 2)
-    later = {"delay_seconds": draw.random()} if key >= KEYS and draw.random() < 0.1 else {}
-    poison = key >= KEYS and draw.random() < 0.05
-    keyed = {"ordering_key": f"{name}/{key}"} if key < KEYS else {}
-    return {
-        "recipients": draw.sample(agents, draw.choice((1, 1, min(2, len(agents))))),
+def draw_publication(
+    name: str, recipients: list[str], number: int, draw: random.Random
+) -> Publication:
+    """Return a publication with a random mix of options.
+
+    Args:
+        name: Its correlation id, by which the checker recognises it.
+        recipients: Agent ids.
+        number: The round. Publications of one round choose from the same ordering keys.
+        draw: The source of randomness.
+
+    """
+    poison = draw.random() < 0.03
+    publication: Publication = {
+        "recipients": recipients,
         "project": PROJECT,
         "type": "chaos.poison" if poison else "chaos.mail",
         "payload": {"text": "für später " * draw.randrange(20)},
         "priority": draw.choice((0, 0, 0, 10)),
-        "correlation_id": correlation,
+        "correlation_id": name,
         "max_attempts": 2 if poison else 50,
         "backoff": {"base_seconds": 0, "max_seconds": 0},
-        **keyed,
-        **later,
+    }
+    hot_key = f"hot-{number % HOT_KEYS}"
+    options = (
+        (0.8, "ordering_key", draw.choice((hot_key, hot_key, f"new-{number}", name, name))),
+        (0.1, "supersedes_key", f"state-{draw.randrange(SUPERSEDE_KEYS)}"),
+        (0.07, "delay_seconds", draw.random()),
+        (0.05, "expires_in_seconds", draw.uniform(0.05, 2)),
+    )
+    return publication | {
+        field: value for chance, field, value in options if draw.random() < chance
     }
 
 
-def asked(key: str, events: list[dict[str, Any]]) -> dict[str, Any]:
-    """A publish as the history has it."""
+def draw_request(seed: int, sender: str, number: int, agents: list[str]) -> Request:
+    """Return the request that `sender` makes in round `number`."""
+    name = f"{sender}-{number}"
+    draw = random.Random(f"{seed} {name}")
+    # Requests for one and the same inbox are the ones that share a transaction and conflict in it.
+    fans_out = draw.random() < 0.25
+    events = [
+        draw_publication(
+            f"{name}-{index}",
+            draw.sample(agents, draw.randint(1, len(agents)))
+            if fans_out
+            else [agents[number % len(agents)]],
+            number,
+            draw,
+        )
+        for index in range(draw.choice((1, 2, 3, 4)))
+    ]
+    if draw.random() < 0.2:
+        events.insert(draw.randint(0, len(events)), _shared_publication(seed, number, agents))
+    return Request(name, events, has_header=draw.random() < 0.5)
+
+
+def _shared_publication(seed: int, number: int, agents: list[str]) -> Publication:
+    """Return a publication that any sender may send in this round, under one idempotency key."""
+    name = f"shared-{number}"
+    draw = random.Random(f"{seed} {name}")
+    recipients = draw.sample(agents, draw.randint(1, len(agents)))
+    return draw_publication(name, recipients, number, draw) | {"idempotency_key": name}
+
+
+def history_entry(key: str, events: Sequence[Publication]) -> dict[str, Any]:
+    """Return what the history records about a publish request."""
+    checked = ("recipients", "supersedes_key", "idempotency_key", "expires_in_seconds", "report")
     items = [
-        {
-            "name": one["correlation_id"],
-            "recipients": one["recipients"],
-            "ordering_key": one.get("ordering_key"),
-        }
+        {"name": one["correlation_id"], **{field: one[field] for field in checked if field in one}}
         for one in events
     ]
     return {"key": key, "items": items}
 
 
-def _told(answer: dict[str, Any]) -> dict[str, Any]:
-    members = ("event_id", "recipient_id", "sequence_number")
-    return {"events": [{m: event[m] for m in members} for event in answer["events"]]}
+class Sender:
+    """One connection of a producer."""
 
+    def __init__(self, caller: Caller, seed: int, agents: list[str]) -> None:
+        self._caller, self._seed, self._agents = caller, seed, agents
+        self._sent: deque[tuple[Request, list[str]]] = deque(maxlen=REMEMBERED_REQUESTS)
 
-def produce(caller: Caller, agents: list[str], first: int, stopped: Callable[[], bool]) -> None:
-    """From this call on; a call that has been sent is brought to its end."""
-    sent: deque[int] = deque(maxlen=LATE)
+    def send_round(self, number: int, *, may_have_been_sent: bool) -> int:
+        """Send this round's request and return the largest backlog that the response reports."""
+        request = draw_request(self._seed, self._caller.name, number, self._agents)
+        if may_have_been_sent and not request.has_header:
+            return 0
+        events = self._publish(request)
+        if events:
+            self._sent.append((request, [event["event_id"] for event in events]))
+            self._revisit()
+        return max((event["reachability"]["pending"] for event in events), default=0)
 
-    def send(number: int) -> tuple[int, dict[str, Any]]:
-        key = f"{caller.name}-call-{number}"
-        events = publications(caller.name, number, agents)
-        return caller.call(
-            "publish", asked(key, events), ("POST", PATH, {"events": events}), key=key, tell=_told
+    def _publish(self, request: Request) -> list[dict[str, Any]]:
+        while True:
+            status, body = answer = self._send(request)
+            if status == 201:
+                return list(body["events"])
+            if 400 <= status < 500 and status not in (401, 409, 429):
+                raise AssertionError(f"{request.name} was answered with {answer}")
+            if not request.has_header and outcome_of(status, body) is Outcome.AMBIGUOUS:
+                return []
+            self._caller.pause(answer)
+
+    def _send(self, request: Request) -> Answer:
+        return self._caller.call(
+            "publish",
+            history_entry(request.name, request.events),
+            ("POST", PATH, {"events": request.events}),
+            key=request.name if request.has_header else None,
         )
 
-    number = first
-    while not stopped():
-        answer = send(number)
-        while answer[0] != 201:
-            if 400 <= answer[0] < 500 and answer[0] not in (401, 409, 429):
-                raise AssertionError(f"{answer} to call {number}")
-            caller.pause(answer)
-            answer = send(number)
-        sent.append(number)
-        number += 1
-        if caller.draw.random() < 0.1:
-            caller.hang_up()
-            send(caller.draw.choice(sent))
-        time.sleep(caller.draw.uniform(0, GAP_SECONDS))
+    def _revisit(self) -> None:
+        """Sometimes repeat an earlier request on a new connection, or cancel a recent event."""
+        draw = self._caller.draw
+        request, _ = draw.choice(self._sent)
+        if request.has_header and draw.random() < 0.2:
+            self._caller.hang_up()
+            self._send(request)
+        if draw.random() < 0.1:
+            event_id = draw.choice(self._sent[-1][1])
+            cancel = ("POST", f"{PATH}/{event_id}/cancel", {"reason": "on purpose"})
+            self._caller.call("cancel", {"event_id": event_id}, cancel)
+
+
+def last_round(history: Sequence[Call]) -> int | None:
+    """Return the last round of which the history has a request, or None."""
+    names = (call.asked["key"] for call in history if call.verb == "publish")
+    return max((int(name.rpartition("-")[2]) for name in names), default=None)
+
+
+def produce(
+    senders: Sequence[Sender], interrupted: int | None, gap_seconds: float, stop: Callable[[], bool]
+) -> None:
+    """Send rounds of simultaneous requests until `stop` returns true.
+
+    Args:
+        senders: Each sends one request per round.
+        interrupted: The round in which this producer was killed, or None at its first start.
+        gap_seconds: The longest pause between two rounds.
+        stop: Asked after each round.
+
+    """
+    with ThreadPoolExecutor(len(senders)) as pool:
+        for number in count(interrupted or 0):
+            sending = [
+                pool.submit(sender.send_round, number, may_have_been_sent=number == interrupted)
+                for sender in senders
+            ]
+            backlog = max(future.result() for future in sending)
+            if stop():
+                return
+            time.sleep(random.uniform(0, gap_seconds) + (1 if backlog > BACKLOG else 0))

@@ -19,11 +19,9 @@ from pathlib import Path
 
 from restante.storage.engine import make_engine
 from restante.storage.transaction import Database
-from tests.acceptance.roster import enrol_in
 from tests.acceptance.seeds import drawn_seed, say
 from tests.chaos.cellar import cellar
-from tests.chaos.house import DATABASE, SETTINGS, Crew, House, node_settings
-from tests.chaos.producer import PROJECT
+from tests.chaos.house import DATABASE, SETTINGS, Crew, House, create_clients, node_settings
 from tests.chaos.proxy import Proxy
 from tests.chaos.run import Report, torment
 from tests.support.ports import free_port
@@ -95,7 +93,7 @@ def served_by(
         settings = {**SETTINGS, "RESTANTE_PUBLIC_URL": f"http://127.0.0.1:{ports[0]}"}
         upgrade(release, below.shown, node_settings(settings, folder, 0))
         engine = make_engine(below.url)
-        roster = enrol_in(Database(engine), PROJECT, crew.agents)
+        roster = create_clients(Database(engine), crew)
         engine.dispose()
         nodes: list[Served] = []
         streets = []

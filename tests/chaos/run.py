@@ -93,13 +93,18 @@ def torment(one: House, names: Iterable[str], *, pace: float = 1.0) -> Report:
         began_at = time.monotonic_ns()
         inflict(one, name, draw, pace=pace)
         done.append(Struck(name, began_at, time.monotonic_ns()))
-        _all_at_work(one)
+        one.assert_clients_running()
+    return check_run(one, faults=done)
+
+
+def check_run(one: House, *, faults: list[Struck]) -> Report:
+    """Stop the producers, let the agents finish, and compare the history with the database."""
     unsettled = _quieten(one)
     calls, (books, *others) = one.calls(), one.books()
     found = [*violations(calls, books), *unsettled]
     if any(set(other.rows) != set(books.rows) or other.heads != books.heads for other in others):
         found.append(Violation("members_agree", "the members of the group have different events"))
-    return Report(calls, done, len(books.rows), found)
+    return Report(calls, faults, len(books.rows), found)
 
 
 def for_seconds(names: Sequence[str], seconds: float, seed: int) -> Iterator[str]:
@@ -123,11 +128,6 @@ def _bags(names: Sequence[str], seed: int) -> Iterator[str]:
     draw = random.Random(f"{seed} bags")
     while True:
         yield from draw.sample(names, len(names))
-
-
-def _all_at_work(one: House) -> None:
-    for name, hand in one.hands.items():
-        assert hand.is_running(), f"{name} ended by itself:\n{hand.tail()}"
 
 
 def _quieten(one: House) -> list[Violation]:

@@ -39,7 +39,7 @@ def test_every_promise_is_kept_whatever_fails(
         pytest.skip("one server is enough, and MariaDB is not among those of this run")
     url = make_url(migrated_on("mariadb"))
     server = Server("mariadb", tmp_path, url.port or 0, (), tied=True)
-    crew = Crew(producers=1, agents=1, consumers=2)
+    crew = Crew(producers=1, agents=1, consumers=2, readers=1)
     database = url.database or ""
     with house("mariadb", tmp_path, seed=SEED, crew=crew, server=server, database=database) as one:
         report = torment(one, FAULTS, pace=PACE)

@@ -33,9 +33,9 @@ def call(verb: str, at: float, status: int, asked: dict[str, Any], told: dict[st
     )
 
 
-def publish(at: float, number: int, *, status: int = 201) -> Call:
+def publish(at: float, number: int, *, status: int = 201, **options: Any) -> Call:
     """Event `e<number>`, the number's in inbox `a`, of key `k`."""
-    item = {"name": f"n{number}", "recipients": ["a"], "ordering_key": "k"}
+    item = {"name": f"n{number}", "recipients": ["a"], "ordering_key": "k", **options}
     event = {"event_id": f"e{number}", "recipient_id": "a", "sequence_number": number}
     told = {"events": [event]} if status == 201 else {}
     return call("publish", at, status, {"key": f"call-{number}", "items": [item]}, told)
@@ -57,6 +57,18 @@ def claim(at: float, number: int, generation: int = 1, *, fence: int, attempts: 
 
 def ack(at: float, number: int, generation: int = 1, *, status: int = 200) -> Call:
     return call("ack", at, status, {"event_id": f"e{number}", "generation": generation}, {})
+
+
+def turn(at: float, number: int, *, status: int, revision: int = 1) -> Call:
+    """Acknowledge event `e<number>` and publish the reply `n<number + 2>`."""
+    reply = publish(at, number + 2)
+    asked = {
+        "agent_id": "a",
+        "ack": {"event_id": f"e{number}", "generation": 1},
+        "publish": reply.asked | {"key": f"n{number + 2}"},
+    }
+    told = {"publish": reply.told["events"], "memory": [{"memory_revision": revision}]}
+    return call("turn", at, status, asked, told if status == 200 else {})
 
 
 def read(at: float, after: int, up_to: int, numbers: list[int]) -> Call:
@@ -94,11 +106,18 @@ HISTORY = {
 ROWS = {1: row(1), 2: row(2)}
 
 
-def broken(history: dict[str, Call | None], rows: dict[int, Row | None], head: int = 2) -> set[str]:
+def broken(
+    history: dict[str, Call | None],
+    rows: dict[int, Row | None],
+    head: int = 2,
+    heads: tuple[int, ...] = (),
+) -> set[str]:
     """The rules that find something once these calls and rows are exchanged, added or taken away."""
     made = [c for c in (HISTORY | history).values() if c is not None]
     there = [r for r in (ROWS | rows).values() if r is not None]
-    found = violations(sorted(made, key=lambda c: c.sent_at), Books(there, {"a": head}))
+    waiting = [r.sequence for r in there if r.status == "pending" and r.key and r.sequence]
+    key_heads = frozenset(("a", number) for number in (heads or waiting[:1]))
+    found = violations(sorted(made, key=lambda c: c.sent_at), Books(there, {"a": head}, key_heads))
     return {violation.rule for violation in found}
 
 
@@ -125,6 +144,22 @@ WRONG: dict[str, Callable[[], set[str]]] = {
     "no_stale_settle": lambda: broken({"a2 stale": ack(3.2, 2, 7)}, {}),
     "one_holder": lambda: broken({"c2 twice": claim(3.1, 2, 2, fence=3)}, {}),
     "keys_in_order": lambda: broken({}, {1: row(1, ordering_sequence=2)}),
+    "generations_unique": lambda: broken(
+        {"c2 again": replace(HISTORY["c2"], asked={"claim_id": "other", "lease_seconds": 1})}, {}
+    ),
+    "one_head_per_key": lambda: broken({}, {}, heads=(2,)),
+    "superseded_not_started": lambda: broken(
+        {
+            "p1": publish(0, 1, supersedes_key="s"),
+            "p1 again": None,
+            "p2": publish(1, 2, supersedes_key="s"),
+        },
+        {},
+    ),
+    "ends_have_causes": lambda: broken({"a2": None}, {2: row(2, status="cancelled")}),
+    "reported_once": lambda: broken({}, {3: row(3, key=None, report_of="e1")}, 3),
+    "turns_atomic": lambda: broken({"a2": turn(3.5, 2, status=0)}, {}),
+    "requests_valid": lambda: broken({"p3": publish(6, 3, status=422)}, {}),
     "within_attempts": lambda: broken({}, {2: row(2, status="pending", attempts=2)}),
     "no_fault": lambda: broken({"r": call("read", 5, 500, {"after": 0}, {})}, {}),
 }
@@ -151,6 +186,42 @@ def test_other_ways_to_be_wrong() -> None:
     assert "keys_in_order" in broken({"c2": claim(2.2, 2, fence=2)}, {})  # before e1 was acked
     assert "within_attempts" in broken({"c2": claim(3, 2, fence=2, attempts=3)}, {})
     assert "nothing_lost" in broken({}, {2: row(2, name="n7")})
+
+
+def test_events_of_one_key_with_the_same_fence_are_found() -> None:
+    """Simultaneous claims have no order, so the rule that fences rise cannot see this."""
+    found = broken(
+        {"c2": claim(2, 2, fence=1), "a1": None, "a1 late": None}, {1: row(1, status="quarantined")}
+    )
+    assert "keys_in_order" in found
+
+
+def test_turns_are_checked_as_an_ack_and_a_publish() -> None:
+    replies: dict[int, Row | None] = {
+        number: row(number, key=None, status="pending", generation=0, attempts=0)
+        for number in (3, 4)
+    }
+    turns: dict[str, Call | None] = {
+        "a1": turn(2.5, 1, status=200),
+        "a2": turn(3.5, 2, status=200, revision=2),
+    }
+    assert broken(turns, replies, 4) == set()
+    assert broken(turns | {"a2": turn(3.5, 2, status=200)}, replies, 4) == {"turns_atomic"}
+    assert "nothing_lost" in broken(turns, {3: replies[3]}, 3)
+    assert "nothing_torn" in broken(turns | {"a2": turn(3.5, 2, status=409)}, replies, 4)
+
+
+def test_acks_of_a_batch_are_checked_one_by_one() -> None:
+    acks = [{"event_id": "e2", "generation": 7}]
+    stale = {"results": [{"event_id": "e2", "problem": {"status": 409}}]}
+    assert broken({"a2 stale": call("settle", 3.2, 200, {"ack": acks}, stale)}, {}) == set()
+    accepted = call("settle", 3.2, 200, {"ack": acks}, {"results": [{"event_id": "e2"}]})
+    assert "no_stale_settle" in broken({"a2 stale": accepted}, {})
+
+
+def test_cancel_that_did_not_hold_is_found() -> None:
+    cancel = call("cancel", 1.5, 200, {"event_id": "e2"}, {})
+    assert broken({"cancel": cancel}, {}) == {"ends_have_causes"}
 
 
 def test_what_was_written_down_is_read_whatever_was_cut_off(tmp_path: Path) -> None:

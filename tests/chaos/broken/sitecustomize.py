@@ -11,6 +11,7 @@ import os
 import select
 import sys
 import time
+from functools import partial
 from types import ModuleType
 from typing import Any
 
@@ -94,7 +95,30 @@ def late_floor(retention: Any) -> None:
     retention.Retention._eat = eat
 
 
+def interleaved_requests(together: Any) -> None:
+    """Requests that share a transaction take turns whenever they wait for the database."""
+    from greenlet import getcurrent, greenlet  # noqa: PLC0415 - not before the server wants it
+
+    class Yielding(together._RequestSession):
+        def ask(self, *texts: str) -> Any:
+            answers = super().ask(*texts)
+            getcurrent().parent.switch()
+            return answers
+
+    def interleave(shared: Any, works: Any) -> list[Any]:
+        outcomes = {}
+        requests = [greenlet(partial(Yielding(shared).run, work)) for work, _ in works]
+        for request, (_, context) in zip(requests, works, strict=True):
+            request.gr_context = context
+        while unfinished := [request for request in requests if not request.dead]:
+            outcomes |= {request: request.switch() for request in unfinished}
+        return [outcomes[request] for request in requests]
+
+    together._run_in_order = interleave
+
+
 BROKEN = {
+    "interleaved_requests": ("restante.storage.together", interleaved_requests),
     "no_fence": ("restante.inbox.lifecycle", no_fence),
     "commit_before_event": ("restante.inbox.publish", commit_before_event),
     "blind_scavenger": ("restante.inbox.timers", blind_scavenger),

@@ -1,0 +1,42 @@
+"""A short stress run on each database server. `make stress` runs for as long as you like."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+from sqlalchemy import make_url
+
+from tests.acceptance.seeds import drawn_seed, say
+from tests.chaos.history import Outcome
+from tests.chaos.house import house
+from tests.chaos.run import check_run
+from tests.chaos.stress import CREW
+from tests.support.servers import Server
+from tests.support.waiting import wait_until
+
+PUBLISHES = 400
+WRITES = {"publish", "claim", "ack", "settle", "turn", "release", "reject", "cancel", "redrive"}
+
+
+@pytest.mark.servers_only
+@pytest.mark.timeout(400)
+def test_concurrent_mixes_of_all_writes_keep_every_invariant(
+    backend: str, migrated_database_url: str, tmp_path: Path
+) -> None:
+    seed, url = drawn_seed(), make_url(migrated_database_url)
+    say(f"seed {seed}")
+    server = Server(backend, tmp_path, url.port or 0, (), tied=True)
+    with house(
+        backend, tmp_path, seed=seed, crew=CREW, server=server, database=url.database or ""
+    ) as installation:
+
+        def has_done_enough() -> bool:
+            installation.assert_clients_running()
+            verbs = [call.verb for call in installation.calls() if call.outcome is Outcome.OK]
+            return set(verbs) >= WRITES and verbs.count("publish") >= PUBLISHES
+
+        wait_until(has_done_enough, "every kind of write has succeeded", timeout_seconds=240)
+        report = check_run(installation, faults=[])
+    say("\n".join(report.lines()))
+    assert report.found == []
