@@ -28,11 +28,11 @@ class Method(StrEnum):
     NONE = "none"
 
 
-PROVING = (Method.BASIC, Method.ASSERTION)
-ANY = (*PROVING, Method.NONE)
+PROVING: list[str] = [Method.BASIC, Method.ASSERTION]
+ANY: list[str] = [*PROVING, Method.NONE]
 
 
-class KnownClient(ClientMixin):  # type: ignore[misc] # authlib has no types
+class KnownClient(ClientMixin):
     """A client with its client_id. `proved` None: it is public, anybody may say so."""
 
     def __init__(self, name: str, method: Method, proved: Client | None) -> None:

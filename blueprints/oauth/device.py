@@ -5,16 +5,15 @@ from __future__ import annotations
 from typing import Any
 from urllib.parse import urlencode
 
-from authlib.consts import default_json_headers
-from authlib.oauth2.rfc6749 import InvalidClientError, InvalidScopeError, OAuth2Request
+from authlib.oauth2.rfc6749 import InvalidClientError, InvalidScopeError, JsonResponse
 from authlib.oauth2.rfc8628 import DeviceAuthorizationEndpoint
 from flask import Blueprint, Response, request
 
 from blueprints.access import public, states
-from blueprints.oauth.clients import ANY
+from blueprints.oauth.clients import ANY, KnownClient
 from blueprints.oauth.forms import METHODS, attempt_of
 from blueprints.oauth.refusals import refuse_in_json
-from blueprints.oauth.server import answer, current_session, server
+from blueprints.oauth.server import AuthlibRequest, answer, current_session, server
 from extensions import house
 from restante.identity.device_logins import start
 from restante.identity.requested_scopes import InvalidScope
@@ -26,14 +25,12 @@ blueprint = Blueprint("oauth_device", __name__)
 refuse_in_json(blueprint)
 
 
-class _DeviceAuthorization(DeviceAuthorizationEndpoint):  # type: ignore[misc] # no types
+class _DeviceAuthorization(DeviceAuthorizationEndpoint[KnownClient, Any]):
     CLIENT_AUTH_METHODS = ANY
 
-    def create_endpoint_response(
-        self, asked: OAuth2Request
-    ) -> tuple[int, dict[str, Any], list[tuple[str, str]]]:
+    def create_endpoint_response(self, asked: AuthlibRequest) -> JsonResponse:
         client = self.authenticate_client(asked)
-        return 200, _begin(client.name), default_json_headers
+        return JsonResponse(_begin(client.name))
 
 
 def _begin(client: str) -> dict[str, Any]:

@@ -66,7 +66,7 @@ class _Issues:
     granted: _Granted
     request: Any
 
-    def generate_token(self, **_: Any) -> dict[str, Any]:
+    def generate_token(self, *_args: Any, **_kwargs: Any) -> dict[str, Any]:
         """The answer's members (RFC 6749, section 5.1)."""
         granted = self.granted
         issued = house().token_keys.issue(current_session(), granted.client, granted.scopes)
@@ -90,7 +90,7 @@ class _Issues:
         return self.granted
 
 
-class _ClientCredentials(_Issues, ClientCredentialsGrant):  # type: ignore[misc] # no types
+class _ClientCredentials(_Issues, ClientCredentialsGrant[KnownClient, _Granted]):
     TOKEN_ENDPOINT_AUTH_METHODS = PROVING
 
     def validate_requested_scope(self) -> None:
@@ -108,8 +108,12 @@ class _ClientCredentials(_Issues, ClientCredentialsGrant):  # type: ignore[misc]
             raise InvalidScopeError(error.detail) from None
         self.granted = _Granted(client, scopes, self.request.client.name)
 
+    def resolve_scope(self, scope: str | None) -> str:
+        """Return the scopes that `validate_requested_scope` chose from the client's grants."""
+        return self.granted.get_scope()
 
-class _Refresh(_Issues, RefreshTokenGrant):  # type: ignore[misc] # authlib has no types
+
+class _Refresh(_Issues, RefreshTokenGrant[KnownClient, _Granted, Any]):
     TOKEN_ENDPOINT_AUTH_METHODS = ANY
     INCLUDE_NEW_REFRESH_TOKEN = True
 
@@ -139,7 +143,7 @@ class _Refresh(_Issues, RefreshTokenGrant):  # type: ignore[misc] # authlib has 
         """It is spent already."""
 
 
-class _DeviceCode(_Issues, DeviceCodeGrant):  # type: ignore[misc] # authlib has no types
+class _DeviceCode(_Issues, DeviceCodeGrant[KnownClient, _Granted, Any]):
     TOKEN_ENDPOINT_AUTH_METHODS = ANY
 
     def query_device_credential(self, device_code: str) -> _Granted:

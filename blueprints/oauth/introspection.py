@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from typing import Any
 
-from authlib.oauth2.rfc6749 import OAuth2Request
 from authlib.oauth2.rfc7662 import IntrospectionEndpoint
 from flask import Blueprint, Response
 
@@ -12,7 +11,7 @@ from blueprints.access import public, states
 from blueprints.oauth.clients import PROVING, KnownClient
 from blueprints.oauth.forms import METHODS
 from blueprints.oauth.refusals import refuse_in_json
-from blueprints.oauth.server import answer, current_session, server
+from blueprints.oauth.server import AuthlibRequest, answer, current_session, server
 from extensions import house
 from restante.identity.introspecting import Active, introspect
 
@@ -22,11 +21,11 @@ blueprint = Blueprint("oauth_introspection", __name__)
 refuse_in_json(blueprint)
 
 
-class _Introspection(IntrospectionEndpoint):  # type: ignore[misc] # authlib has no types
+class _Introspection(IntrospectionEndpoint[KnownClient, Any, Any]):
     # a public client has been told all that there is to say when it got the token
     CLIENT_AUTH_METHODS = PROVING
 
-    def authenticate_token(self, request: OAuth2Request, client: KnownClient) -> Active | None:
+    def authenticate_token(self, request: AuthlibRequest, client: KnownClient) -> Active | None:
         here = house()
         return introspect(
             current_session(),

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from authlib.oauth2.rfc6749 import OAuth2Request
+from typing import Any
+
 from authlib.oauth2.rfc7009 import RevocationEndpoint
 from flask import Blueprint, Response, request
 
@@ -10,7 +11,7 @@ from blueprints.access import public, states
 from blueprints.oauth.clients import ANY, KnownClient
 from blueprints.oauth.forms import METHODS, attempt_of
 from blueprints.oauth.refusals import refuse_in_json
-from blueprints.oauth.server import answer, current_session, server
+from blueprints.oauth.server import AuthlibRequest, answer, current_session, server
 from extensions import house
 from restante.bridges.a2a_tokens import Receivers
 from restante.identity.held_tokens import Holder
@@ -23,10 +24,10 @@ blueprint = Blueprint("oauth_revocation", __name__)
 refuse_in_json(blueprint)
 
 
-class _Revocation(RevocationEndpoint):  # type: ignore[misc] # authlib has no types
+class _Revocation(RevocationEndpoint[KnownClient, Any, Any]):
     CLIENT_AUTH_METHODS = ANY
 
-    def authenticate_token(self, asked: OAuth2Request, client: KnownClient) -> bytes | None:
+    def authenticate_token(self, asked: AuthlibRequest, client: KnownClient) -> bytes | None:
         """The principal whose token was ended. What is none of the client's own is not there."""
         session, here = current_session(), house()
         # the hint is not needed: both kinds are told apart by what they are
@@ -43,7 +44,7 @@ class _Revocation(RevocationEndpoint):  # type: ignore[misc] # authlib has no ty
             after_commit(session, lambda: here.authority.expire(found))
         return found
 
-    def revoke_token(self, token: bytes, asked: OAuth2Request) -> None:
+    def revoke_token(self, token: bytes, asked: AuthlibRequest) -> None:
         """It is ended already."""
 
 

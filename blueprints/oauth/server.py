@@ -6,7 +6,7 @@ audit written and the family of a stolen refresh token ended.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Any
 
 from authlib.integrations.flask_oauth2 import AuthorizationServer
@@ -34,7 +34,10 @@ from restante.storage.transaction import Session
 TOKEN_PATH = "/oauth/token"
 
 
-class _Request(OAuth2Request):  # type: ignore[misc] # authlib has no types
+AuthlibRequest = OAuth2Request[KnownClient, Any]
+
+
+class _Request(AuthlibRequest):
     """What authlib reads of the request: its form and fields, at the address that the settings say.
 
     The `Host` that came along is nobody's address, and behind a proxy the scheme is not the caller's.
@@ -50,12 +53,12 @@ class _Request(OAuth2Request):  # type: ignore[misc] # authlib has no types
         return request.form
 
 
-class _Server(AuthorizationServer):  # type: ignore[misc] # authlib has no types
-    def create_oauth2_request(self, asked: object) -> _Request:
+class _Server(AuthorizationServer[KnownClient, Any]):
+    def create_oauth2_request(self, asked: object) -> Any:
         return _Request()
 
     def authenticate_client(
-        self, asked: OAuth2Request, methods: list[str], endpoint: str = "token"
+        self, asked: AuthlibRequest, methods: Sequence[str], endpoint: str = "token"
     ) -> KnownClient:
         """One error for an unknown client, a wrong proof and none."""
         issuer = house().settings.public_url
@@ -70,7 +73,7 @@ class _Server(AuthorizationServer):  # type: ignore[misc] # authlib has no types
         asked.client = found
         return found
 
-    def get_token_grant(self, asked: OAuth2Request) -> Any:
+    def get_token_grant(self, asked: AuthlibRequest) -> Any:
         known = [kind.GRANT_TYPE for kind, _ in self._token_grants]
         if asked.payload.grant_type not in known:
             error = UnsupportedGrantTypeError(asked.payload.grant_type)
@@ -78,7 +81,7 @@ class _Server(AuthorizationServer):  # type: ignore[misc] # authlib has no types
             raise error
         return super().get_token_grant(asked)
 
-    def handle_error_response(self, asked: OAuth2Request, error: OAuth2Error) -> Response:
+    def handle_error_response(self, asked: AuthlibRequest, error: OAuth2Error) -> Response:
         return _refused(error)
 
 
@@ -114,10 +117,10 @@ def _refused(error: OAuth2Error) -> Response:
         note_bad_grant(session, attempt)
     elif error.error in ("invalid_scope", "unauthorized_client"):
         record_refusal(session, attempt.client, error.error, by=attempt.by)
-    return refusal(error.error, text, error.status_code)
+    return refusal(error.error or "invalid_request", text, error.status_code)
 
 
-def _keep_nothing(token: dict[str, Any], request: OAuth2Request) -> None:
+def _keep_nothing(token: dict[str, Any], request: AuthlibRequest) -> None:
     """Access tokens are not kept: every request checks them against their principal."""
 
 
