@@ -31,6 +31,10 @@ class RestanteError(Exception):
         return f"{self.detail.removesuffix('.')}: {told}{more}"
 
 
+class UnsupportedSession(RestanteError):
+    """Events cannot be published in this session's transaction."""
+
+
 class ValidationFailed(RestanteError):
     """The request has members that are missing, unknown or out of range."""
 

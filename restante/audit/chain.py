@@ -18,6 +18,7 @@ from sqlalchemy.exc import IntegrityError
 from sqlalchemy.orm import Session
 
 from restante.audit.entries import Entry
+from restante.storage.application import join_transaction
 from restante.storage.clock import database_now
 from restante.storage.ids import new_id
 from restante.storage.tables.audit import audit_chain, audit_entry
@@ -38,6 +39,7 @@ def record(session: Session, *entries: Entry) -> None:
     They are written as its very last statements, so that the chain's row, which every audited
     change of the tenant wants, is locked for no longer than the commit takes.
     """
+    session = join_transaction(session)
     session.info.setdefault(_WAITING, []).extend(entries)
     as_the_last(session, _write)
 

@@ -21,9 +21,9 @@ from restante.identity.projects import projects_of
 from restante.identity.requested_scopes import expand
 from restante.identity.scopes import SLUG, parse_scope
 from restante.inbox.publication import Publication
+from restante.storage.application import join_transaction
 from restante.storage.ids import Prefix, decode_id
 from restante.storage.tables.identity import granted_scope, principal
-from restante.storage.transaction import adopt
 
 PAYLOAD_BYTES = 256 * 1024
 _ENDS = frozenset({"quarantined", "expired", "cancelled"})
@@ -36,7 +36,7 @@ def producer_of(session: Session, public_id: str) -> Principal:
     Its grants are read once: ask again in every transaction. Raises NotFound for one that is unknown,
     disabled or removed.
     """
-    adopt(session)
+    session = join_transaction(session, writes=False)
     connection = session.connection()
     for kind, prefix in _PREFIXES.items():
         raw = decode_id(prefix, public_id)

@@ -24,11 +24,12 @@ from restante.inbox.place import advance_one, lock_inboxes, place
 from restante.inbox.publication import Arrival, Publication, Published, hash_key, numbered
 from restante.inbox.recipients import Recipients, check_recipients, project_of
 from restante.inbox.rules import rules
+from restante.storage.application import join_transaction
 from restante.storage.ids import new_ids
 from restante.storage.statement import Insert
 from restante.storage.tables.events import event_correlation, scheduled_event
 from restante.storage.tables.keys import publication_key
-from restante.storage.transaction import Repeat, adopt, before_commit
+from restante.storage.transaction import Repeat, before_commit
 
 _RECORDED = "restante.tx.recorded"
 
@@ -63,8 +64,9 @@ def publish(
     Raises InsufficientScope or ValidationFailed for a project, RecipientRefused (unknown, foreign,
     removed or without the project: alike), IdempotencyKeyReused; when written, InboxFull, and Repeat
     where another transaction used an idempotency_key meanwhile: run this one again.
+    Raises UnsupportedSession for a session in which the events could not be written.
     """
-    adopt(session)
+    session = join_transaction(session)
     projects = _projects(producer, publications)
     recipients = check_recipients(session, producer, publications)
     twins = repeats.find_twins(session, producer, publications)

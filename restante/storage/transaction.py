@@ -9,7 +9,6 @@ second try on.
 
 from __future__ import annotations
 
-import copy
 import logging
 import random
 import threading
@@ -19,13 +18,13 @@ from collections.abc import Callable, Mapping
 from datetime import timedelta
 from typing import Any, TypeVar
 
-from sqlalchemy import Connection, Engine, event
+from sqlalchemy import Engine
 from sqlalchemy.exc import DBAPIError
 from sqlalchemy.exc import TimeoutError as NoSlot
 from sqlalchemy.orm import Session
 
 from restante.errors import OutcomeUnknown, Overloaded
-from restante.storage.clock import OFFSET, teach_clock
+from restante.storage.clock import OFFSET
 from restante.storage.members import REFUSALS
 from restante.storage.unit import Unit
 
@@ -46,8 +45,7 @@ NO_SPACE = ("disk is full", "errno: 28", "No space left", "error 28 ")
 TRIES = 4
 SQLITE_WAIT_SECONDS = 1.0
 _TRY = "restante.try"
-_ADOPTED = "restante.adopted"
-_TRANSIENT = "restante.tx."  # what lives as long as a transaction
+TRANSIENT = "restante.tx."  # what lives as long as a transaction
 _BEFORE_COMMIT = "restante.tx.before_commit"
 _LAST = "restante.tx.last"
 _AFTER_COMMIT = "restante.tx.after_commit"
@@ -58,6 +56,21 @@ def attempt(session: Session) -> int:
     """Which try of this unit of work runs: 0 the first."""
     tries: int = session.info.get(_TRY, 0)
     return tries
+
+
+def is_unit_of_work(session: Session) -> bool:
+    """Return whether the session's commit runs the writes given to `before_commit`."""
+    return _TRY in session.info
+
+
+def mark_unit_of_work(session: Session) -> None:
+    """Declare that the session's commit runs the writes given to `before_commit`."""
+    session.info[_TRY] = 0
+
+
+def has_writes(session: Session) -> bool:
+    """Return whether writes still wait for the commit, or one of them has failed."""
+    return any(session.info.get(key) for key in (_BEFORE_COMMIT, _LAST, _FAILED))
 
 
 class Repeat(Exception):
@@ -76,8 +89,7 @@ def as_the_last(session: Session, write: Callable[[Session], None]) -> None:
 
 def _keep(session: Session, where: str, write: Callable[[Session], None]) -> None:
     if _TRY not in session.info:
-        adopt(session)
-        session.connection()  # it says nothing of the rollback of what it has not begun
+        raise TypeError("Nothing would write this at commit: call join_transaction(session) first.")
     writes = session.info.setdefault(where, [])
     if write not in writes:
         writes.append(write)
@@ -102,45 +114,6 @@ def run_after_commit(session: Session) -> None:
     """Run the hints of a transaction that has committed."""
     for hint in session.info.pop(_AFTER_COMMIT, ()):
         hint()
-
-
-def adopt(session: Session) -> None:
-    """Give a session that an application made itself the ends of a unit of work. Once is enough.
-
-    On SQLite its connections learn the functions that the engine's own know. What was recorded and not
-    written goes with a rollback, like everything else; with that of a savepoint goes what was recorded
-    since.
-    """
-    if _TRY in session.info or session.info.get(_ADOPTED):
-        return
-    since: dict[object, dict[str, Any]] = {}
-
-    def teach(session: Session, transaction: Any, connection: Connection) -> None:
-        if connection.dialect.name == "sqlite":
-            teach_clock(connection.connection.dbapi_connection)
-
-    def transient(session: Session) -> dict[str, Any]:
-        return {k: v for k, v in session.info.items() if str(k).startswith(_TRANSIENT)}
-
-    def remember(session: Session, transaction: Any) -> None:
-        if transaction.nested:
-            since[transaction] = {k: copy.copy(v) for k, v in transient(session).items()}
-
-    def forget(session: Session, transaction: Any) -> None:
-        for key in transient(session):
-            del session.info[key]
-        session.info.update(since.pop(transaction, {}))
-        if not transaction.nested:
-            since.clear()
-
-    session.info[_ADOPTED] = True
-    event.listen(session, "after_begin", teach)
-    teach(session, None, session.connection())
-    event.listen(session, "before_commit", run_before_commit)
-    event.listen(session, "after_commit", run_after_commit)
-    event.listen(session, "after_transaction_create", remember)
-    event.listen(session, "after_commit", lambda _: since.clear())
-    event.listen(session, "after_soft_rollback", forget)
 
 
 def after_commit(session: Session, hint: Callable[[], None]) -> None:

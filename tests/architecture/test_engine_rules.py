@@ -30,7 +30,11 @@ def test_only_the_unit_of_work_commits_or_rolls_back() -> None:
     assert not found(
         ENGINE,
         lambda used: used.endswith(ends),
-        except_in=("restante/storage/transaction.py", "restante/storage/unit.py"),
+        except_in=(
+            "restante/storage/transaction.py",
+            "restante/storage/unit.py",
+            "restante/storage/application.py",
+        ),
     )
 
 
