@@ -28,8 +28,9 @@ class OneAttempt(Answer):
     at: WireInstant
     event_id: str | None = Field(description="null: it said only that something is there.")
     outcome: Literal["delivered", "accepted", "gone", "refused", "failed"] = Field(
-        description="`accepted`: 202, the receiver settles itself; `gone`: 410; `refused`: another 4xx, a "
-        "failed attempt of the event; `failed`: of the transport, counts against the callback alone."
+        description="`accepted`: 202, the receiver settles itself; `gone`: 410; `refused`: 400, 409, "
+        "413 or 422, a failed attempt of the event; `failed`: any other status or no response, which "
+        "counts against the callback only."
     )
     status: int | None = Field(description="Of HTTP; null: there was no answer.")
     duration_ms: int | None

@@ -14,7 +14,10 @@ from restante.egress.client import Answer
 LONGEST = timedelta(minutes=15)
 FIRST = timedelta(seconds=2)
 MOST_FAILURES = 10
+SURVIVED_OUTAGE = timedelta(minutes=10)
+"""An outage this short never suspends a callback, however short its random pauses were."""
 FAILING = timedelta(hours=24)
+_ABOUT_THE_EVENT = frozenset({400, 409, 413, 422})
 _SECONDS = re.compile(r"[0-9]+")
 
 
@@ -24,20 +27,24 @@ class Outcome(StrEnum):
     DELIVERED = "delivered"  # 2xx
     ACCEPTED = "accepted"  # 202: the receiver settles itself
     GONE = "gone"  # 410: the callback is suspended
-    REFUSED = "refused"  # any other 4xx: an attempt of the event has failed
-    FAILED = "failed"  # the transport's, whatever it was: counts against the callback alone
+    REFUSED = "refused"  # 400, 409, 413, 422: an attempt of the event has failed
+    FAILED = "failed"  # any other status, or no response: counts against the callback alone
     BLOCKED = "blocked"  # the URL is not allowed any more
 
 
-def outcome_of(status: int) -> Outcome:
-    """By the status of the answer. What is no answer of HTTP's is the transport's."""
+def outcome_of(status: int, *, carried_event: bool = True) -> Outcome:
+    """Classify the HTTP status of a receiver's response.
+
+    Statuses such as 401, 403 and 404 often come from a proxy and would be the same for every event,
+    so they count against the endpoint. So does every error for a notification, which has no event.
+    """
     if status == 202:
         return Outcome.ACCEPTED
     if 200 <= status < 300:
         return Outcome.DELIVERED
     if status == 410:
         return Outcome.GONE
-    if 400 <= status < 500 and status not in (408, 429):
+    if carried_event and status in _ABOUT_THE_EVENT:
         return Outcome.REFUSED
     return Outcome.FAILED
 

@@ -162,7 +162,8 @@ class Relay:
             outcome = Outcome.BLOCKED if blocked else Outcome.FAILED
             return Result(outcome, None, self._clock() - began)
         asked = retry_after(answer, parcel.now)
-        return Result(outcome_of(answer.status), answer.status, answer.seconds, asked)
+        outcome = outcome_of(answer.status, carried_event=parcel.event_id is not None)
+        return Result(outcome, answer.status, answer.seconds, asked)
 
     def challenge_due(self, *, most: int) -> int:
         """Challenge active callbacks whose time has come → how many. Raises the first error, after all."""

@@ -25,7 +25,7 @@ from restante.storage.ids import new_id
 from restante.storage.tables.callbacks import callback, callback_attempt
 from restante.webhooks.circuit import STEPS, Circuit, Sign
 from restante.webhooks.delivery import Parcel, Result
-from restante.webhooks.outcomes import FAILING, MOST_FAILURES, Outcome, pause
+from restante.webhooks.outcomes import FAILING, MOST_FAILURES, SURVIVED_OUTAGE, Outcome, pause
 from restante.webhooks.states import Status
 from restante.webhooks.suspension import suspended
 from restante.webhooks.turns import IDLE, Turn
@@ -159,6 +159,8 @@ def _values(
             return values | _suspended(session, turn, why, now)
         # not before what was given back may be claimed again: it is the first to go out
         waits = max(pause(failures, result.asked), GIVEN_BACK)
+        if failures == MOST_FAILURES - 1:
+            waits = max(waits, since + SURVIVED_OUTAGE - now)
         return values | {"due_at": now + waits, "turn": row.turn + 1}
     values = {"failures": 0, "failing_since": None, **took}
     values["circuit"] = STEPS[circuit, Sign.ANSWERED].value

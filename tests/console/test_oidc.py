@@ -190,3 +190,13 @@ def test_who_has_one_place_only_is_not_told_of_more(visitor: Visitor, world: Wor
     shown = visitor.get("/sign-in/which").text
     assert "more than one place" not in shown
     assert "only, by this sign-in" in shown
+
+
+@pytest.mark.parametrize("status", [400, 401, 403])
+def test_proxy_error_at_the_token_endpoint_does_not_blame_the_client_secret(
+    visitor: Visitor, caplog: pytest.LogCaptureFixture, status: int
+) -> None:
+    visitor.provider.answers["/token"] = (status, b"<html>Blocked</html>")
+    visitor.sign_in()
+    assert not visitor.is_in()
+    assert f"returned {status} without an OAuth error" in caplog.text

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from datetime import timedelta
+
 import orjson
 import pytest
 from sqlalchemy import delete
@@ -9,6 +11,7 @@ from sqlalchemy import delete
 from restante.audit.entries import IN_PROCESS
 from restante.egress.refusal import Cause
 from restante.identity.scopes import Verb
+from restante.inbox.rules import RULES, Rules
 from restante.observations import ON_OBSERVED, What
 from restante.storage.tables.identity import granted_scope
 from restante.webhooks import registration
@@ -88,8 +91,8 @@ def test_202_leaves_the_settling_to_the_receiver_within_its_limit(
     assert [state for state, _ in states(mail)][2] == "pending"
 
 
-@pytest.mark.parametrize("status", [400, 401, 404, 422])
-def test_another_4xx_is_a_failed_attempt_of_the_event(
+@pytest.mark.parametrize("status", [400, 409, 413, 422])
+def test_400_409_413_and_422_are_failed_attempts_of_the_event(
     hooks: Hooks, mail: Mailbox, status: int
 ) -> None:
     mail.publish()
@@ -102,7 +105,7 @@ def test_another_4xx_is_a_failed_attempt_of_the_event(
     assert hooks.attempts(one) == [("refused", status)] * sent
 
 
-@pytest.mark.parametrize("status", [302, 408, 429, 500, 503])
+@pytest.mark.parametrize("status", [302, 401, 403, 404, 405, 408, 429, 500, 503])
 def test_what_the_transport_does_counts_against_the_callback_alone(
     hooks: Hooks, mail: Mailbox, status: int
 ) -> None:
@@ -277,3 +280,50 @@ def test_delivery_carries_the_last_progress(hooks: Hooks, mail: Mailbox) -> None
     hooks.active(mail)
     assert hooks.pass_once() == 1
     assert [body["progress"] for body in hooks.receiver.bodies] == [{"done": 2}]
+
+
+@pytest.mark.parametrize("shortest_pauses", [False, True])
+def test_events_behind_two_minutes_of_404_are_all_delivered(
+    hooks: Hooks, mail: Mailbox, monkeypatch: pytest.MonkeyPatch, *, shortest_pauses: bool
+) -> None:
+    if shortest_pauses:
+        monkeypatch.setattr("restante.webhooks.settling.pause", lambda *_: timedelta(0))
+    one = hooks.active(mail)
+    for _ in range(40):
+        mail.publish()
+    answers(hooks, 404)
+    for _ in range(60):
+        hooks.pass_once()
+        pass_time(hooks.database, 2)
+    assert (hooks.now(one).status, hooks.now(one).circuit) == ("active", "open")
+    assert set(states(mail)) == {("pending", 0)}
+    answers(hooks, 204)
+    pass_time(hooks.database, 900)
+    assert hooks.pass_once() == 40
+    assert [body["attempts"] for body in hooks.receiver.bodies[-40:]] == [1] * 40
+    assert set(states(mail)) == {("completed", 1)}
+    assert hooks.now(one).circuit == "closed"
+
+
+def test_endpoint_failures_are_not_a_release_loop(hooks: Hooks, mail: Mailbox) -> None:
+    hooks.database.info[RULES] = Rules(max_releases=1)
+    mail.publish()
+    one = hooks.active(mail)
+    answers(hooks, 403)
+    for _ in range(5):
+        assert hooks.pass_once() == 1
+        pass_time(hooks.database, 2)
+        hooks.make_due(one)
+    assert states(mail) == [("pending", 0)]
+
+
+@pytest.mark.parametrize("status", [400, 404, 422])
+def test_refused_notification_counts_against_the_endpoint(
+    hooks: Hooks, mail: Mailbox, status: int
+) -> None:
+    mail.publish()
+    one = hooks.active(mail, mode=Mode.NOTIFY)
+    answers(hooks, status)
+    assert hooks.pass_once() == 1
+    row = hooks.row(one)
+    assert (row.failures, row.circuit, row.notified_cursor) == (1, "open", None)

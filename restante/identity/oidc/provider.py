@@ -213,7 +213,13 @@ def _refusal(answer: Answer) -> ProviderFailed | TokenRefused:
         word = None
     if word == "invalid_grant":
         return TokenRefused("the provider does not take the code")
-    shown = word if isinstance(word, str) and word.isascii() and len(word) <= 40 else "no reason"
+    if not isinstance(word, str):
+        note = (
+            f"its token endpoint returned {answer.status} without an OAuth error: "
+            "check the proxies and firewalls between this server and the provider"
+        )
+        return ProviderFailed(Cause.STATUS, note)
+    shown = word if word.isascii() and len(word) <= 40 else "no reason"
     note = (
         f"its token endpoint answers {answer.status} ({shown}): look at the client's id and secret"
     )
