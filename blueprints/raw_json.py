@@ -27,6 +27,7 @@ _SPACE: Any = re.compile(rb"[\s,]*+")
 _END: Any = re.compile(rb"\s*+}")
 _END_OF_ARRAY: Any = re.compile(rb"\s*+\]")
 _OBJECT, _ARRAY, _ESCAPE = b"{[\\"
+_OPENING = {dict: _OBJECT, list: _ARRAY}
 # an envelope is less deep; what lies deeper is unknown, and refused by its name
 _WALKED = 6
 
@@ -176,6 +177,7 @@ class _Walk:
                 alike = self.around(start, at, item, self.found[found:])
             else:
                 at = _SCALAR.match(text, at).end()
+                alike = None  # `Raw.more` lists only items that follow without a gap
         end: int = _END_OF_ARRAY.match(text, at).end()
         return end
 
@@ -206,6 +208,8 @@ class _Walk:
 
     def value(self, at: int, value: Any, depth: int) -> int:
         """From the first byte of an array or object to behind its last."""
+        if self.text[at] != _OPENING[type(value)]:
+            raise KeyError  # `value` belongs to a later member with the same name
         if depth < _WALKED:
             if type(value) is dict:
                 return self.members(at + 1, value, depth + 1)

@@ -76,3 +76,13 @@ def test_the_key_of_a_message_is_good_for_the_next_call(alice: Caller) -> None:
     again = alice.post("events", {"events": [*numbered(alice, 1, 2), *keyed]}).json["events"]
     assert [event.get("existing", False) for event in again] == [False, False, True]
     assert again[2]["event_id"] == made["event_id"]
+
+
+@pytest.mark.parametrize("stray", [None, 7, "text", True])
+def test_stray_item_between_alike_events_is_422(alice: Caller, stray: Any) -> None:
+    first, last = numbered(alice, 1, 2)
+    items = [first, stray, last]
+    assert pointers(alice.post("events", {"events": items})) == ["/events/1"]
+    turn = alice.post("A/inbox/turn", {"publish": items}, headers={"Idempotency-Key": "k"})
+    assert pointers(turn) == ["/publish/1"]
+    assert alice.get("A/inbox").json["events"] == []
