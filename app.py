@@ -28,6 +28,7 @@ from blueprints import (
 from blueprints.access import public, states
 from blueprints.admin import admin
 from blueprints.agents import EventConverter, KeyConverter, agents
+from blueprints.body_limits import SMALL_BODY_BYTES
 from blueprints.coordination import coordination
 from blueprints.endpoint import BEGAN
 from blueprints.health import metrics, probes
@@ -59,7 +60,8 @@ def create_app(settings: Settings | None = None) -> Flask:
     app = Flask("restante", root_path=str(HOME), static_folder=None)
     # whatever FLASK_DEBUG says: this is the production server, and it shows nobody its insides
     app.debug = False
-    app.config["MAX_CONTENT_LENGTH"] = settings.body_limit_bytes
+    # for a route that declares no limit of its own
+    app.config["MAX_CONTENT_LENGTH"] = SMALL_BODY_BYTES
     app.config["PROVIDE_AUTOMATIC_OPTIONS"] = False
     # an address has one spelling: nothing redirects to another
     app.url_map.merge_slashes = False

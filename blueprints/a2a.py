@@ -13,6 +13,7 @@ from pydantic import Field
 from blueprints import examples
 from blueprints.access import any_of, public, states
 from blueprints.bodies import read_bytes
+from blueprints.body_limits import BodyLimit
 from blueprints.calls import Call, Reply
 from blueprints.endpoint import Endpoint
 from blueprints.fields import Answer, Body, IdText, Slug
@@ -153,7 +154,7 @@ def notify() -> Response:
         raise SignatureMissing
     lender.require(Verb.PUBLISH, receiver.project)
     here.rates.take(lender.id)
-    text = read_bytes(asked, here.settings.body_limit_bytes, (A2A_JSON,))
+    text = read_bytes(asked, BodyLimit.PAYLOAD.size(here.settings), (A2A_JSON,))
     publication = read_notification(text, receiver, here.settings.payload_limit_bytes)
 
     def work(session: Session) -> None:

@@ -50,6 +50,12 @@ def read_content(request: Request, limit: int) -> bytes:
     return content
 
 
+def check_unused_body(request: Request, limit: int) -> None:
+    """Raise BodyTooLarge if a route that ignores its body was sent more than `limit` bytes."""
+    if _announced(request.environ, limit) is None:
+        _whole(request.environ, None, limit)
+
+
 def has_no_body(request: Request) -> bool:
     """Whether the request announces no body."""
     environ = request.environ
@@ -79,6 +85,8 @@ def read_bytes(request: Request, limit: int, also: Container[str] = ()) -> bytes
     text: bytes | None = environ.get(_CONTENT)
     if text is None:
         text = _whole(environ, length, limit)
+    if len(text) > limit:  # it was read for its signature, before the media type was known
+        raise _too_large(limit)
     if not text:
         raise MalformedJson(
             "The body is empty; send a JSON object, {} where there is nothing to say."
@@ -92,8 +100,17 @@ def _announced(environ: dict[str, Any], limit: int) -> int | None:
     announced = environ.get("CONTENT_LENGTH", "")
     length = int(announced) if announced.isdecimal() and len(announced) < 19 else None
     if length is not None and length > limit:
-        raise BodyTooLarge(f"The body may have {limit} bytes.", limit_bytes=limit)
+        raise _too_large(limit, length)
     return length
+
+
+def _too_large(limit: int, length: int | None = None) -> BodyTooLarge:
+    size = f"more than {limit}" if length is None else length
+    return BodyTooLarge(
+        f"The request body has {size} bytes, and this route accepts at most {limit}. "
+        "Send less in one request.",
+        limit_bytes=limit,
+    )
 
 
 def _whole(environ: dict[str, Any], length: int | None, limit: int) -> bytes:
@@ -112,7 +129,7 @@ def _read(environ: dict[str, Any], length: int | None, limit: int) -> bytes:
             return b""
         text: bytes = environ["wsgi.input"].read(limit + 1)
         if len(text) > limit:
-            raise BodyTooLarge(f"The body may have {limit} bytes.", limit_bytes=limit)
+            raise _too_large(limit)
         return text
     text = environ["wsgi.input"].read(length)
     if len(text) < length:
@@ -120,19 +137,24 @@ def _read(environ: dict[str, Any], length: int | None, limit: int) -> bytes:
     return text
 
 
-def read_body(text: bytes, model: type[BaseModel]) -> Any:
-    """A body as its model, or as the variant of it that it is. Raises MalformedJson and ValidationFailed."""
-    value = read_members(text, getattr(model, "raw_members", RAW))
+def read_body(text: bytes, model: type[BaseModel], *, largest_raw: int | None = None) -> Any:
+    """Parse a body as its model, or as the variant of the model that it matches.
+
+    See `read_object` for `largest_raw`. Raises MalformedJson and ValidationFailed.
+    """
+    value = read_members(text, getattr(model, "raw_members", RAW), largest_raw=largest_raw)
     choose: Callable[[dict[str, Any]], type[BaseModel]] | None = getattr(model, "variant", None)
     if choose is not None:
         model = choose(value)
     return checked(value, model)
 
 
-def read_members(text: bytes, raw: frozenset[str]) -> dict[str, Any]:
+def read_members(
+    text: bytes, raw: frozenset[str], *, largest_raw: int | None = None
+) -> dict[str, Any]:
     """A JSON object, its members named in `raw` as they came. Raises MalformedJson and ValidationFailed."""
     try:
-        return read_object(text, raw)
+        return read_object(text, raw, largest_raw=largest_raw)
     except NoObject as error:
         raise MalformedJson(str(error)) from None
     except Crowded:

@@ -16,6 +16,7 @@ from pydantic import BaseModel, ValidationError
 
 from blueprints.access import Access, states
 from blueprints.bodies import (
+    check_unused_body,
     has_no_body,
     media_type,
     read_body,
@@ -23,6 +24,7 @@ from blueprints.bodies import (
     read_content,
     read_query,
 )
+from blueprints.body_limits import BodyLimit
 from blueprints.calls import Call, Reply
 from blueprints.changed import changed_by
 from blueprints.cloud_events import Reading, negotiated
@@ -31,6 +33,7 @@ from blueprints.principal import authenticate
 from blueprints.signatures import check_signature, check_unsigned, is_signed
 from blueprints.waiting import hold
 from extensions import house
+from restante.coordination.memory import VALUE_BYTES
 from restante.errors import RestanteError, ValidationFailed
 from restante.signals.changes import Topic
 from restante.storage.combine import Sharing
@@ -66,6 +69,7 @@ class Endpoint:
     # by status: when it is given, and which of the examples it has; same shape
     other_statuses: dict[int, tuple[str, str]] = field(default_factory=dict)
     body: type[BaseModel] | None = None
+    body_limit: BodyLimit = BodyLimit.SMALL
     examples: dict[str, Any] = field(default_factory=dict)
     # the same body in other media types
     also: Mapping[str, Reading] = field(default_factory=dict)
@@ -131,7 +135,7 @@ def endpoint_of(view: Callable[..., Any]) -> Endpoint | None:
 def _view(
     endpoint: Endpoint, look_of: Callable[[Call], Look], topics: Sequence[Topic]
 ) -> Callable[..., Response]:
-    access, body, query = endpoint.access, endpoint.body, endpoint.query
+    access, query = endpoint.access, endpoint.query
     wait_seconds = endpoint.wait_seconds
     defaults = _defaults(query)
 
@@ -141,7 +145,7 @@ def _view(
         here = house()
         claims, principal = authenticate(asked)
         if is_signed(asked.environ):
-            limit = here.settings.body_limit_bytes
+            limit = endpoint.body_limit.size(here.settings)
             principal = check_signature(asked, principal, lambda: read_content(asked, limit))
         elif principal.must_sign and not endpoint.unsigned:
             check_unsigned(asked, principal)
@@ -154,8 +158,7 @@ def _view(
             call.query = read_query(asked, query)
         else:
             call.query = defaults
-        if body is not None:
-            _take_body(endpoint, body, call)
+        _take_body(endpoint, call)
 
         look = look_of(call)
         seconds = wait_seconds(call) if wait_seconds is not None and asked.method != "HEAD" else 0
@@ -173,15 +176,27 @@ def _view(
     return view
 
 
-def _take_body(endpoint: Endpoint, body: type[BaseModel], call: Call) -> None:
+def _take_body(endpoint: Endpoint, call: Call) -> None:
     """Read the body into the call."""
-    asked, also = call.request, endpoint.also
+    asked, body, also = call.request, endpoint.body, endpoint.also
+    if body is None:
+        if not has_no_body(asked):
+            check_unused_body(asked, endpoint.body_limit.size(house().settings))
+        return
     if endpoint.body_optional and has_no_body(asked):
         call.body = body()
         return
-    call.text = read_bytes(asked, house().settings.body_limit_bytes, also)
+    settings = house().settings
     other = also.get(media_type(asked)) if also else None
-    call.body = read_body(call.text, body) if other is None else other.read(call.text)
+    if other is not None:  # these media types carry one event, also on a route that takes a batch
+        call.text = read_bytes(asked, BodyLimit.PAYLOAD.size(settings), also)
+        call.body = other.read(call.text)
+        return
+    call.text = read_bytes(asked, endpoint.body_limit.size(settings))
+    largest = None
+    if endpoint.body_limit is BodyLimit.BATCH:
+        largest = max(settings.payload_limit_bytes, VALUE_BYTES)
+    call.body = read_body(call.text, body, largest_raw=largest)
 
 
 def _look(endpoint: Endpoint, handler: Handler, call: Call) -> Look:

@@ -9,6 +9,7 @@ from pydantic import Field, model_validator
 
 from blueprints import examples, publishing
 from blueprints.access import any_of
+from blueprints.body_limits import BodyLimit
 from blueprints.calls import Call, Reply
 from blueprints.cloud_events import AddressedCloudEvent, taking
 from blueprints.endpoint import Endpoint
@@ -149,6 +150,7 @@ READERS = any_of(Verb.READ, Verb.PUBLISH, TenantScope.EVENTS_READ, TenantScope.E
     creates=True,
     traced=True,
     shares=publishing.shares,
+    body_limit=BodyLimit.BATCH,
 ).route(blueprint, "")
 def publish_events(session: Session, call: Call) -> Reply:
     """Publish."""

@@ -3,6 +3,9 @@
 orjson reads and checks the whole body. A second, shallow walk over its bytes finds where the
 members that are kept raw begin and end, and refuses a name that stands twice in the envelope
 (RFC 8259, section 4, leaves open which of the two counts). What is inside a payload is not walked.
+
+Parsing takes up to 40 bytes of memory for each byte of text. A batch with very many values is
+therefore reduced to an outline first, and its payloads are validated one at a time.
 """
 
 from __future__ import annotations
@@ -26,8 +29,9 @@ _SCALAR: Any = re.compile(_STRING + rb'|[^\s,\]}"\[{]++')
 _SPACE: Any = re.compile(rb"[\s,]*+")
 _END: Any = re.compile(rb"\s*+}")
 _END_OF_ARRAY: Any = re.compile(rb"\s*+\]")
+_STRING_OR_NAME = re.compile(rb"(" + _STRING + rb")(\s*+:\s*+(?=[\[{]))?+")
 _OBJECT, _ARRAY, _ESCAPE = b"{[\\"
-_OPENING = {dict: _OBJECT, list: _ARRAY}
+_OPENING: dict[type, int] = {dict: _OBJECT, list: _ARRAY}
 # an envelope is less deep; what lies deeper is unknown, and refused by its name
 _WALKED = 6
 
@@ -46,6 +50,9 @@ _NESTED = _nested(DEEPEST)
 
 MOST_PARTS = 50_000
 """Members and items of an envelope: a call of 1,000 publications has fewer than 40,000."""
+
+DENSE_VALUES = 4 * MOST_PARTS
+"""A batch with more values than this is not parsed in one piece."""
 
 
 class Crowded(Exception):
@@ -72,15 +79,32 @@ Alike = tuple[bytes, str, bytes, Raw]
 """What stands before a member's value, its name, what stands behind it, and the first one."""
 
 
-def read_object(text: bytes, raw: frozenset[str]) -> dict[str, Any]:
-    """The object that `text` is, its members named in `raw` as Raw or None, wherever in the envelope.
+def read_object(
+    text: bytes, raw: frozenset[str], *, largest_raw: int | None = None
+) -> dict[str, Any]:
+    """Parse a JSON object, and keep some of its members as the bytes that were received.
 
-    Raises NoObject, and Crowded.
+    Args:
+        text: The request body.
+        raw: The names of the members, at any level of the envelope, that become `Raw` or None.
+        largest_raw: For batches only: the size in bytes beyond which the caller refuses every raw
+            member. Larger ones may then be returned unvalidated, and the `Raw.value` of an array or
+            object may be emptied of everything but its `type`.
+
+    Raises:
+        NoObject: The text is not a JSON object, repeats a name or is nested too deeply.
+        Crowded: The envelope has more than `MOST_PARTS` members and items.
+
     """
+    ends: dict[int, int] = {}
     try:
-        value = orjson.loads(text)
+        if largest_raw is not None and len(text) > DENSE_VALUES and _values(text) > DENSE_VALUES:
+            value = orjson.loads(_outline(text, raw, largest_raw, ends))
+        else:
+            value = orjson.loads(text)
     except orjson.JSONDecodeError as error:
-        raise NoObject(f"The body is no JSON: {error}.") from None
+        # a position in an outline, or in one of its payloads, would mislead
+        raise NoObject(f"The body is no JSON: {error.msg if ends else error}.") from None
     if type(value) is not dict:
         raise NoObject("The body must be a JSON object: { … }.")
     # a part is two bytes at least; each would be walked, and could be a fault to be told
@@ -90,11 +114,53 @@ def read_object(text: bytes, raw: frozenset[str]) -> dict[str, Any]:
     if not _may_name(text, raw) and text.count(b":") == _names_in(value, 0):
         return value
     try:
-        _Walk(text, raw).members(text.index(b"{") + 1, value, 0)
+        _Walk(text, raw, ends).members(text.index(b"{") + 1, value, 0)
     except (KeyError, IndexError, TypeError, AttributeError):
         # text and value can only differ where the text names a member twice
         raise NoObject("A member is named twice in one object.") from None
     return value
+
+
+def _values(text: bytes) -> int:
+    """Return an upper bound for the number of values in the arrays and objects of a text."""
+    return text.count(b",") + text.count(b"[") + text.count(b"{")
+
+
+def _outline(text: bytes, raw: frozenset[str], largest_raw: int, ends: dict[int, int]) -> bytes:
+    """Return the text with each raw array or object emptied, and record in `ends` where they end.
+
+    The text has not been validated yet, so the work must stay linear for any input.
+    """
+    outline: list[bytes] = []
+    between_strings: list[bytes] = []
+    at = copied = 0
+    while (quote := text.find(b'"', at)) >= 0 and (string := _STRING_OR_NAME.match(text, quote)):
+        between_strings.append(text[at:quote])
+        if len(between_strings) > 2 * MOST_PARTS:  # a member has at most two strings
+            raise Crowded
+        at = string.end()
+        if string[2] is None or orjson.loads(string[1]) not in raw:
+            continue
+        nested = _NESTED.match(text, at)
+        if nested is None:
+            raise NoObject(
+                f"The value of {string[1].decode()} is incomplete or nested deeper than {DEEPEST} "
+                "levels. Check its brackets, or make it flatter."
+            )
+        ends[at] = end = nested.end()
+        outline += text[copied:at], _emptied(text[at:end], largest_raw)
+        at = copied = end
+    if _values(b"".join(between_strings)) + _values(text[at:]) > 2 * MOST_PARTS:
+        raise Crowded
+    return b"".join(outline) + text[copied:]
+
+
+def _emptied(text: bytes, largest_raw: int) -> bytes:
+    """Validate an array or object unless it is too large, and return it with only its `type`."""
+    value = orjson.loads(text) if len(text) <= largest_raw else None
+    if type(value) is dict and type(value.get("type")) is str:
+        return orjson.dumps({"type": value["type"]})
+    return b"{}" if text[0] == _OBJECT else b"[]"
 
 
 def _is_crowded(value: dict[str, Any], raw: frozenset[str]) -> bool:
@@ -134,10 +200,11 @@ def _names_in(value: Any, depth: int) -> int:
 class _Walk:
     """One walk over a text that orjson has accepted."""
 
-    __slots__ = ("found", "raw", "text")
+    __slots__ = ("ends", "found", "raw", "text")
 
-    def __init__(self, text: bytes, raw: frozenset[str]) -> None:
+    def __init__(self, text: bytes, raw: frozenset[str], ends: dict[int, int]) -> None:
         self.text = text
+        self.ends = ends  # where the values that `_outline` has skipped already end
         self.raw = raw
         self.found: list[tuple[str, int, int]] = []  # the raw members: name, start, end
 
@@ -219,6 +286,8 @@ class _Walk:
 
     def skip(self, at: int) -> int:
         """The same without looking inside."""
+        if at in self.ends:
+            return self.ends[at]
         text = self.text
         closed = b"}" if text[at] == _OBJECT else b"]"
         end = text.index(closed, at) + 1

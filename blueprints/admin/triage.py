@@ -12,6 +12,7 @@ from blueprints.admin.blueprint import admin, administrator, having
 from blueprints.admin.jobs import DRY_RUN, JOB, PATCH_DRY_RUN, TAG, Job, shown_job
 from blueprints.admin.quarantine import GROUP, Narrowing
 from blueprints.bodies import RAW
+from blueprints.body_limits import BodyLimit
 from blueprints.calls import Call, Reply
 from blueprints.endpoint import Endpoint
 from blueprints.fields import Body, IdText, Payload, Reason, widened
@@ -152,6 +153,7 @@ PROBLEMS = (IdempotencyKeyReused, IdempotencyInFlight, PayloadTooLarge)
     other_statuses={200: ("It was a dry run.", "dry_run")},
     problems=PROBLEMS,
     creates=True,
+    body_limit=BodyLimit.BATCH,
 ).route(admin, "/quarantine/redrive")
 def redrive_many(session: Session, call: Call) -> Reply:
     """Put back, or corrected."""
@@ -182,6 +184,7 @@ def redrive_many(session: Session, call: Call) -> Reply:
     other_statuses={200: ("It was a dry run.", "dry_run")},
     problems=PROBLEMS,
     creates=True,
+    body_limit=BodyLimit.BATCH,
 ).route(admin, "/quarantine/discard")
 def discard_many(session: Session, call: Call) -> Reply:
     """Given up."""

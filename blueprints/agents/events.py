@@ -5,6 +5,7 @@ from __future__ import annotations
 from blueprints import publishing
 from blueprints.access import any_of
 from blueprints.agents.blueprint import agents
+from blueprints.body_limits import BodyLimit
 from blueprints.calls import Call, Reply
 from blueprints.cloud_events import PublishedCloudEvent, taking
 from blueprints.endpoint import Endpoint
@@ -29,6 +30,7 @@ from restante.storage.transaction import Session
     creates=True,
     traced=True,
     shares=publishing.shares,
+    body_limit=BodyLimit.BATCH,
 ).route(agents, "/events")
 def publish_here(session: Session, call: Call) -> Reply:
     """Publish."""

@@ -11,6 +11,7 @@ from blueprints.access import Access, own
 from blueprints.agents.blueprint import agents, asked_projects
 from blueprints.agents.read import QueryProjects
 from blueprints.bodies import RAW
+from blueprints.body_limits import BodyLimit
 from blueprints.calls import NO_STORE, Call, Reply
 from blueprints.conditions import expected
 from blueprints.endpoint import Endpoint
@@ -211,6 +212,7 @@ def _told(entry: Entry, headers: dict[str, str], *, with_value: bool = True) -> 
     answer_examples={"written": ENTRY},
     problems=_REFUSALS,
     conditional=True,
+    body_limit=BodyLimit.PAYLOAD,
 ).route(agents, _KEY)
 def put_memory(session: Session, call: Call) -> Reply:
     """Put."""
@@ -231,6 +233,7 @@ def put_memory(session: Session, call: Call) -> Reply:
     answer_examples={"written": ENTRY},
     problems=_REFUSALS,
     conditional=True,
+    body_limit=BodyLimit.PAYLOAD,
 ).route(agents, _KEY)
 def patch_memory(session: Session, call: Call) -> Reply:
     """Merge."""

@@ -21,6 +21,7 @@ from blueprints.agents.orders import (
     RenewBody,
     check_orders,
 )
+from blueprints.body_limits import BodyLimit
 from blueprints.calls import Call, Reply
 from blueprints.endpoint import Endpoint
 from blueprints.fields import Answer, Body
@@ -140,6 +141,7 @@ def _settle(session: Session, call: Call) -> Reply:
     },
     problems=(StaleClaim, PayloadTooLarge),
     shares=_shares,
+    body_limit=BodyLimit.PAYLOAD,
 ).route(agents, "/inbox/<event_id>/ack")
 def ack_event(session: Session, call: Call) -> Reply:
     """Ack."""
@@ -261,6 +263,7 @@ def renew_event(session: Session, call: Call) -> Reply:
         }
     },
     shares=_shares,
+    body_limit=BodyLimit.BATCH,
 ).route(agents, "/inbox/settle")
 def settle_events(session: Session, call: Call) -> Reply:
     """Settle many."""

@@ -20,6 +20,7 @@ from blueprints.access import own, states
 from blueprints.agents.blueprint import agents
 from blueprints.agents.tickets import admitted
 from blueprints.bodies import read_content, read_query
+from blueprints.body_limits import SMALL_BODY_BYTES
 from blueprints.fields import Query, QueryCursor
 from blueprints.signatures import check_signature, is_signed
 from extensions import house
@@ -148,9 +149,8 @@ def subscribe(agent_id: str) -> Response:
     here = house()
     claims, principal, ticket = admitted(request, agent_id)
     if is_signed(request.environ):
-        limit = here.settings.body_limit_bytes
         asked = request._get_current_object()  # type: ignore[attr-defined] # noqa: SLF001 - Flask's own way
-        check_signature(asked, principal, lambda: read_content(asked, limit))
+        check_signature(asked, principal, lambda: read_content(asked, SMALL_BODY_BYTES))
     ACCESS.admit(principal, {"agent_id": agent_id})
     query = read_query(request, SubscribeQuery)
     if request.method == "HEAD":

@@ -12,6 +12,7 @@ from blueprints.agents.memory import ENTRY
 from blueprints.agents.settle import Acked, Released
 from blueprints.agents.turn_body import TurnBody, of_this_body, publications_in, turn_of
 from blueprints.bodies import idempotency_key
+from blueprints.body_limits import BodyLimit
 from blueprints.calls import Call, Reply
 from blueprints.endpoint import Endpoint
 from blueprints.fields import Answer
@@ -108,6 +109,7 @@ _MADE = {
     ),
     creates=True,
     traced=True,
+    body_limit=BodyLimit.BATCH,
 ).route(agents, "/inbox/turn")
 def turn_inbox(session: Session, call: Call) -> Reply:
     """Turn."""

@@ -11,7 +11,7 @@ from itertools import chain
 import orjson
 from flask import Blueprint, Response, request
 
-from blueprints.console.drafts import MOST_BYTES
+from blueprints.body_limits import BodyLimit
 from blueprints.console.form_keys import made_before, new_form_key, once
 from blueprints.console.laid_out import laid_out
 from blueprints.console.pages import see
@@ -37,7 +37,7 @@ _SHOWN = 400
 
 
 @blueprint.post("/events/<event_id>/amend")
-@with_session(Right.EVENTS_REDRIVE, most_bytes=MOST_BYTES)
+@with_session(Right.EVENTS_REDRIVE, most_bytes=BodyLimit.PAYLOAD_FORM)
 def amend(session: Session, who: SignedIn, event_id: str) -> Response | RestanteError:
     """Opened, checked, or done; `step` says which. Only the last changes anything but the audit."""
     admin, raw = administrator(who), decode_id(Prefix.EVENT, event_id)

@@ -15,8 +15,6 @@ from restante.identity.sessions import SignedIn
 from restante.storage.transaction import Session
 
 FIELD = "draft"
-MOST_BYTES = 4 * 1024 * 1024
-"""Of a form with a payload of the greatest size, each byte of it written as three."""
 NOT_KEPT = frozenset({"csrf"})
 TURNS = frozenset({"redrive", "amend", "discard"})
 _QUARANTINE = "/quarantine"

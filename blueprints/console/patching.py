@@ -9,8 +9,9 @@ from typing import Any
 
 from flask import Blueprint, Response, request
 
+from blueprints.body_limits import BodyLimit
 from blueprints.console.amend import diff_of, wrong_with
-from blueprints.console.drafts import FIELD, MOST_BYTES, keep_turned, typed_before
+from blueprints.console.drafts import FIELD, keep_turned, typed_before
 from blueprints.console.form_keys import made_before, new_form_key, once
 from blueprints.console.laid_out import laid_out
 from blueprints.console.narrowing import ALL, Narrowing, narrowing
@@ -59,7 +60,7 @@ def describe(session: Session, who: SignedIn) -> Response:
 
 
 @blueprint.post("/quarantine/amend")
-@with_session(Right.EVENTS_REDRIVE, most_bytes=MOST_BYTES)
+@with_session(Right.EVENTS_REDRIVE, most_bytes=BodyLimit.PAYLOAD_FORM)
 def amend_many(session: Session, who: SignedIn) -> Response:
     """Checked, or done; `step` says which. Only the second changes anything but the audit."""
     form = request.form

@@ -11,6 +11,7 @@ from urllib.parse import urlsplit
 from flask import Request, Response, request
 
 from blueprints.access import signed_in, states
+from blueprints.body_limits import BodyLimit
 from blueprints.changed import changed_by
 from blueprints.console import cookies
 from blueprints.console.kept import after_sign_in, to_be_proved
@@ -59,7 +60,7 @@ def with_session(
     anew: bool = False,
     polled: bool = False,
     calls_out: bool = False,
-    most_bytes: int = MOST_BYTES,
+    most_bytes: int | BodyLimit = MOST_BYTES,
 ) -> Callable[[View], Served]:
     """A view that is handed (session of the database, SignedIn) within the one unit of work.
 
@@ -163,11 +164,13 @@ def _nobody(refused: RestanteError | None, wanted: str | None = None) -> Respons
     return see(to_sign_in(request, wanted))
 
 
-def _is_our_form(asked: Request, cookie: str | None, most_bytes: int = MOST_BYTES) -> bool:
+def _is_our_form(
+    asked: Request, cookie: str | None, most_bytes: int | BodyLimit = MOST_BYTES
+) -> bool:
     if asked.method in ("GET", "HEAD"):
         return True
-    asked.max_content_length = asked.max_form_memory_size = most_bytes
-    sent = read_form(asked).get(CSRF_FIELD, "")
+    limit = most_bytes if isinstance(most_bytes, int) else most_bytes.size(house().settings)
+    sent = read_form(asked, limit).get(CSRF_FIELD, "")
     wanted = cookies.csrf_token(cookie) if cookie else ""
     return (
         is_same_origin(asked)

@@ -7,7 +7,8 @@ from typing import Any
 from flask import Blueprint, Response, request
 from werkzeug.datastructures import MultiDict
 
-from blueprints.console.drafts import FIELD, MOST_BYTES, TURNS, keep_turned, typed_before
+from blueprints.body_limits import BodyLimit
+from blueprints.console.drafts import FIELD, TURNS, keep_turned, typed_before
 from blueprints.console.form_keys import new_form_key, once
 from blueprints.console.narrowing import ALL, COUNTED, Narrowing, check_address, narrowing
 from blueprints.console.pages import see
@@ -49,7 +50,7 @@ def count_redrive(session: Session, who: SignedIn) -> Response:
 
 
 @blueprint.post("/quarantine/redrive")
-@with_session(Right.EVENTS_REDRIVE, most_bytes=MOST_BYTES)
+@with_session(Right.EVENTS_REDRIVE, most_bytes=BodyLimit.PAYLOAD_FORM)
 def redrive(session: Session, who: SignedIn) -> Response:
     """Put back those that were counted."""
     return _start(session, who, Action.REDRIVE)
@@ -63,7 +64,7 @@ def count_discard(session: Session, who: SignedIn) -> Response:
 
 
 @blueprint.post("/quarantine/discard")
-@with_session(Right.EVENTS_DISCARD, most_bytes=MOST_BYTES)
+@with_session(Right.EVENTS_DISCARD, most_bytes=BodyLimit.PAYLOAD_FORM)
 def discard(session: Session, who: SignedIn) -> Response:
     """Give up those that were counted."""
     return _start(session, who, Action.DISCARD)

@@ -8,6 +8,7 @@ from pydantic import BeforeValidator, Field, model_validator
 
 from blueprints import examples
 from blueprints.access import any_of
+from blueprints.body_limits import BodyLimit
 from blueprints.calls import Call, Reply
 from blueprints.coordination.blueprint import coordination
 from blueprints.coordination.rooms import WRITERS, agent_named
@@ -135,6 +136,7 @@ class EndBody(Body):
         IdempotencyInFlight,
     ),
     creates=True,
+    body_limit=BodyLimit.PAYLOAD,
 ).route(coordination, "/assignments")
 def assign(session: Session, call: Call) -> Reply:
     """Choose somebody."""

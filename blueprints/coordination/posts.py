@@ -10,6 +10,7 @@ from pydantic_core import PydanticCustomError
 
 from blueprints import examples
 from blueprints.bodies import RAW
+from blueprints.body_limits import BodyLimit
 from blueprints.calls import Call, Reply
 from blueprints.coordination.blueprint import coordination
 from blueprints.coordination.rooms import READERS, TAG, WRITERS, room_of
@@ -118,6 +119,7 @@ POST: dict[str, Any] = {
     status=201,
     problems=(IdempotencyKeyReused, IdempotencyInFlight, InboxFull, PayloadTooLarge),
     creates=True,
+    body_limit=BodyLimit.PAYLOAD,
 ).route(coordination, "/rooms/<room_id>/posts")
 def add_post(session: Session, call: Call) -> Reply:
     """Say it."""

@@ -48,7 +48,6 @@ def refuse_form(*required: str) -> Response | None:
     """The refusal of a request that is no proper form with these parameters, whatever it says; or None."""
     if request.method != "POST":
         return refusal("invalid_request", "This address takes POST.", 405, Allow="POST")
-    request.max_content_length = MOST_BYTES
     fault = fault_of(request, *required)
     return refusal("invalid_request", fault) if fault else None
 
@@ -61,7 +60,7 @@ def fault_of(asked: Request, *required: str) -> str | None:
         return f"The body must be {_FORM}."
     if asked.headers.get("Content-Encoding", "identity") != "identity":
         return "The body must come as it is, without Content-Encoding."
-    if any(len(values) > 1 for _, values in read_form(asked).lists()):
+    if any(len(values) > 1 for _, values in read_form(asked, MOST_BYTES).lists()):
         return "A parameter is repeated."
     for name in required:
         if not asked.form.get(name):

@@ -176,6 +176,13 @@ def _value(write: Write, row: Any | None, room: Counter[bytes]) -> bytes | None:
             return None
         case Put(value):
             pass
+        case Merge(patch) if len(patch) > VALUE_BYTES:
+            raise PayloadTooLarge(
+                f"The merge patch has {len(patch)} bytes, and the limit is {VALUE_BYTES}. "
+                "Send several smaller patches.",
+                pointer="/merge",
+                limit_bytes=VALUE_BYTES,
+            )
         case Merge(patch):
             value = merged(row.value if row is not None else None, patch)
     if len(value) > VALUE_BYTES:

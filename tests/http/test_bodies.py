@@ -37,7 +37,7 @@ def pointers(answer: Any) -> list[str]:
         b'{"limit":1,"limit":2}',
         b'{"claim_id":"\\ud800"}',
         b'{"claim_id":"\xff"}',
-        b'{"limit":' + b"[" * 50_000 + b"]" * 50_000 + b"}",
+        b'{"limit":' + b"[" * 30_000 + b"]" * 30_000 + b"}",
     ],
     ids=lambda body: repr(body[:24]),
 )

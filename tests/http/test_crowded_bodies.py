@@ -11,8 +11,8 @@ from tests.http.world import Caller
 @pytest.mark.parametrize(
     ("path", "body"),
     [
-        ("claim", b"{" + b",".join(b'"%x":0' % number for number in range(50_001)) + b"}"),
-        ("claim", b'{"projects":[' + b"{}," * 50_000 + b"{}]}"),
+        ("turn", b"{" + b",".join(b'"%x":0' % number for number in range(50_001)) + b"}"),
+        ("turn", b'{"publish":[' + b"{}," * 50_000 + b"{}]}"),
         ("settle", b'{"ack":[' + b'{"result":{}},' * 30_000 + b"{}]}"),
         ("settle", b'{"ack":' + b"[" * 900 + b"{}," * 50_000 + b"{}" + b"]" * 900 + b"}"),
     ],

@@ -28,7 +28,7 @@ def test_a_call_makes_at_most_a_thousand_events(alice: Caller) -> None:
 def sent(world: World, alice: Caller, stream: Any, length: int | None) -> Any:
     """The answer to a body as a server hands it over; without a length it is chunked."""
     environ = EnvironBuilder(
-        path=alice.address("A/inbox/claim"),
+        path=alice.address("A/inbox/settle"),
         method="POST",
         content_type=JSON,
         headers={"Authorization": f"Bearer {alice.token}"},
@@ -42,7 +42,7 @@ def sent(world: World, alice: Caller, stream: Any, length: int | None) -> Any:
 
 
 def test_a_chunked_body_is_read_and_limited(world: World, alice: Caller) -> None:
-    assert sent(world, alice, io.BytesIO(b'{"limit":1}'), None).status_code == 200
+    assert sent(world, alice, io.BytesIO(b'{"ack":[]}'), None).status_code == 200
     answer = sent(world, alice, io.BytesIO(b" " * (256 * 1024 + 1)), None)
     assert (answer.status_code, answer.json["type"]) == (413, "/problems/payload-too-large")
 

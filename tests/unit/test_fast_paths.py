@@ -9,9 +9,10 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
-from hypothesis import example, given
+from hypothesis import assume, example, given
 from hypothesis import strategies as st
 
+from blueprints import raw_json
 from blueprints.agents.turn_body import TurnBody
 from blueprints.bodies import read_body
 from blueprints.publications import AddressedMessage, AddressedMessages, publications_of
@@ -95,6 +96,32 @@ def test_scanner_agrees_with_json_loads(body: str) -> None:
             read_object(text, KEPT)
     else:
         assert_same(read_object(text, KEPT), json.loads(body), text)
+
+
+def raw_texts(body: bytes, **options: Any) -> Any:
+    """Return the parsed body with each raw member as its text and type, or None if it is refused."""
+
+    def plain(value: Any) -> Any:
+        if type(value) is Raw:
+            kind = value.value.get("type") if type(value.value) is dict else None
+            return value.text, type(value.value), type(kind) is str and kind, len(value.more)
+        if type(value) is dict:
+            return {name: plain(inner) for name, inner in value.items()}
+        return list(map(plain, value)) if type(value) is list else value
+
+    try:
+        return plain(read_object(body, KEPT, **options))
+    except NoObject:
+        return None
+
+
+@given(BODIES, st.integers(0, 200), st.sampled_from(["", "", *'"\\[]{},:']))
+def test_outline_agrees_with_parsing_the_whole_body(body: str, at: int, damage: str) -> None:
+    assume(depth(json.loads(body, object_pairs_hook=Pairs)) <= 6)
+    text = (body[:at] + damage + body[at:]).encode()
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(raw_json, "DENSE_VALUES", 0)
+        assert raw_texts(text, largest_raw=len(text)) == raw_texts(text)
 
 
 _AGENTS = ["agt_" + digit * 32 for digit in "12"]
