@@ -84,6 +84,7 @@ class Settings(BaseSettings):
     max_attempts: int = Field(default=5, ge=1, le=100)
     max_releases: int = Field(default=100, ge=1, le=30_000)
     max_pending: int = Field(default=100_000, ge=1)
+    max_delay_days: float = Field(default=366.0, gt=0, le=36_500, allow_inf_nan=False)
     max_in_flight: int = Field(default=1_000, ge=1, le=1_000_000)
     retention_days: float = Field(default=30.0, gt=0, le=36_500, allow_inf_nan=False)
     retention_unsettled: Literal["expire", "keep"] = "expire"

@@ -32,6 +32,7 @@ from restante.identity.token_keys import TokenKeys
 from restante.identity.tokens import Claims
 from restante.identity.user_codes import UserCodes
 from restante.identity.watchers import Watcher
+from restante.inbox.capacity import COUNTS
 from restante.inbox.ends import ON_END
 from restante.inbox.in_flight import HELD, InFlight
 from restante.inbox.known_recipients import KNOWN, Known
@@ -119,6 +120,7 @@ def install(app: Flask, settings: Settings) -> House:
         USER_CODES: UserCodes(settings.secret_keys),
         KEY_SCHEDULE: key_schedule(settings),
         HELD: InFlight(),
+        COUNTS: {},
         KNOWN: Known(),
         ON_RING: hub.ring_many,
         ON_END: on_end,
@@ -185,6 +187,7 @@ def rules_of(settings: Settings) -> Rules:
         max_attempts=settings.max_attempts,
         max_releases=settings.max_releases,
         max_pending=settings.max_pending,
+        max_delay_days=settings.max_delay_days,
         max_in_flight=settings.max_in_flight,
         max_payload_bytes=settings.payload_limit_bytes,
         retention_seconds=settings.retention_days * 86_400,

@@ -71,9 +71,13 @@ class Message(Body):
         None, description="The events of an inbox with one key are worked one after the other."
     )
     available_at: Instant | None = Field(
-        None, description="Not before this instant (RFC 3339, any offset); or give delay_seconds."
+        None,
+        description="Not before this instant (RFC 3339, any offset); or give delay_seconds. At most "
+        "RESTANTE_MAX_DELAY_DAYS (366) days ahead.",
     )
-    delay_seconds: Seconds | None = Field(None, description="Not before so long from now.")
+    delay_seconds: Seconds | None = Field(
+        None, description="Not before so long from now. At most RESTANTE_MAX_DELAY_DAYS (366) days."
+    )
     expires_at: Instant | None = Field(
         None,
         description="Expires if nobody has begun it by then (RFC 3339, any offset); or give "

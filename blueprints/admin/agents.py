@@ -156,8 +156,8 @@ def read_agent(session: Session, call: Call) -> Reply:
     tag=TAG,
     summary="Change an agent",
     description="`capabilities` are what assignments choose by. It claims no more while it holds "
-    "`max_in_flight` events, and publishing to it is 429 while `max_pending` of its events are unsettled. "
-    "Every server goes by it within a second.",
+    "`max_in_flight` events, and publishing to it is 429 while `max_pending` of its events are pending. "
+    "Scheduled events have a separate limit of the same size. Every server goes by it within a second.",
     body=AgentChange,
     examples={
         "capabilities": {"capabilities": ["build", "test:linux"]},

@@ -49,7 +49,8 @@ class Tenant(Answer):
         description="Origins whose pages may read what its agents are answered."
     )
     max_pending: int | None = Field(
-        description="Unsettled events in all of its inboxes; beyond it publishing is 429. null: no limit."
+        description="The limit on pending events, and separately on scheduled events, in all inboxes "
+        "together. Beyond it, publishing returns 429. null means no limit."
     )
     redacted_paths: list[str] = Field(
         description="What operators of the console are not shown of payloads, administrators excepted."

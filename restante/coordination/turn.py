@@ -26,6 +26,7 @@ from restante.errors import (
 from restante.identity.principal import Principal
 from restante.identity.scopes import Verb
 from restante.inbox.ack import oversized
+from restante.inbox.delays import delay_error
 from restante.inbox.orders import Ack, Answer, Order, Reject, Release
 from restante.inbox.place import lock_inboxes
 from restante.inbox.publication import Publication, Published, numbered
@@ -89,6 +90,9 @@ def take_turn(session: Session, agent: Principal, turn: Turn) -> Turned:
     for index, order in enumerate(turn.ack):
         if too_large := oversized(session, order, f"/ack/{index}/result"):
             raise too_large
+    for index, delay in enumerate(one.delay_seconds for one in turn.release):
+        if too_long := delay_error(session, delay, f"/release/{index}/delay_seconds"):
+            raise too_long
     refused: Refused = list(_refused_recipients(session, agent, turn.publish))
     if turn.publish and not refused:
         lock_inboxes(session, {r for p in turn.publish for r in p.recipients})

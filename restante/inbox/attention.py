@@ -130,7 +130,7 @@ def _deepest(session: Session, tenant_id: bytes, limit: int) -> list[bytes]:
     )
     ids = list(session.connection().execute(asked).scalars())
     if len(ids) < limit:
-        bound = inbox.c.unsettled_bound
+        bound = inbox.c.unsettled_bound + inbox.c.scheduled_total
         others = (
             select(inbox.c.recipient_id)
             .where(inbox.c.tenant_id == tenant_id, bound > 0, inbox.c.recipient_id.not_in(ids))

@@ -1,12 +1,22 @@
-"""How much may wait: `max_pending`, of an inbox and of a tenant, without a count at every publish.
+"""Enforce `max_pending` for inboxes and tenants without counting the backlog at every publish.
 
-An inbox row keeps a bound that is never below what is unsettled; only when it reaches the limit is
-it counted anew, by an index, no further than the limit. All of it under the inbox row's lock.
+Pending events and scheduled events each have their own limit of `max_pending`. Every check first
+compares a cheap upper bound with the limit, and counts rows only if that bound is too high.
+
+- For the pending events of an inbox, the bound is the column `unsettled_bound`.
+- For the other checks, the bound is this process's last count plus everything that has arrived
+  since. `head` and `scheduled_total` only grow, so they show the arrivals through all processes.
+
+The caller holds the locks of the recipients' inbox rows. Concurrent publishes to different inboxes
+do not wait for each other, so together they can exceed a tenant's limit.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
+from datetime import datetime, timedelta
+from functools import partial
+from typing import Any
 
 from sqlalchemy import Select, bindparam, func, literal, select, update
 from sqlalchemy.orm import Session
@@ -15,68 +25,151 @@ from restante.errors import InboxFull
 from restante.inbox.lifecycle import PENDING_GATES, Gate
 from restante.inbox.look import HELD_COUNTED
 from restante.storage.ids import Prefix, encode_id
+from restante.storage.statement import Statement
 from restante.storage.tables.events import agent_inbox, scheduled_event
 from restante.storage.tables.identity import project
 from restante.storage.tables.inboxes import inbox
 from restante.storage.unit import Unit
 
+COUNTS = "restante.capacity.counts"
+"""Key of `session.info`: a dict in which a process keeps its last counts. Optional."""
+
+COUNT_LIFETIME = timedelta(seconds=60)
+"""How long a count is used. A redrive adds a pending event that only a new count finds."""
+
+_MAX_COUNTS = 10_000
+
 
 def check(
     session: Session,
-    counts: Mapping[bytes, int],
-    bounds: Mapping[bytes, int],
+    rows: Mapping[bytes, Any],
     limits: Mapping[bytes, int],
+    *,
+    due: Mapping[bytes, int],
+    scheduled: Mapping[bytes, int],
+    now: datetime,
 ) -> None:
-    """Is there room for `counts` more in each inbox? InboxFull names those where there is not."""
-    full = []
-    for recipient_id, more in sorted(counts.items()):
-        limit = limits[recipient_id]
-        if bounds[recipient_id] + more <= limit:
-            continue
-        waiting = count_unsettled(session, recipient_id, limit)
-        if waiting + more > limit:
-            full.append(encode_id(Prefix.AGENT, recipient_id))
-        # an application's own snapshot may be older than what waits: the bound stays what it was
-        elif isinstance(session, Unit):
-            # what is claimed does not wait, and may come back without asking here
-            held = _count(session, _HELD, recipient_id, HELD_COUNTED)
-            session.connection().execute(
-                _SET_BOUND, {"recipient": recipient_id, "waiting": waiting + held}
-            )
+    """Check that each inbox has room for its new events.
+
+    Args:
+        session: The open transaction.
+        rows: The locked inbox rows by recipient id, from `lock_inboxes`.
+        limits: `max_pending` by recipient id.
+        due: The number of new events that are due now, by recipient id.
+        scheduled: The number of new scheduled events, by recipient id.
+        now: The database's time.
+
+    Raises:
+        InboxFull: Names the recipients that have no room.
+
+    """
+    full = [
+        encode_id(Prefix.AGENT, r)
+        for r, more in sorted(due.items())
+        if not _pending_fits(session, rows[r], limits[r] - more)
+    ]
     if full:
         raise InboxFull(recipients=full)
-
-
-def check_tenant(session: Session, tenant_id: bytes, limit: int | None, more: int) -> None:
-    """The tenant's own limit, where it has set one. Counted: it is the price of setting one."""
-    if limit is None:
-        return
-    connection = session.connection()
-    waiting = 0
-    for statement in (_TENANT_PENDING, _TENANT_SCHEDULED):
-        waiting += connection.execute(
-            statement, {"tenant": tenant_id, "most": limit + 1}
-        ).scalar_one()
-    if waiting + more > limit:
+    for r, more in sorted(scheduled.items()):
+        count = partial(_count, session, _SCHEDULED, r, limits[r] + 1)
+        if not _fits(
+            session, ("scheduled", r), rows[r].scheduled_total, limits[r] - more, now, count
+        ):
+            full.append(encode_id(Prefix.AGENT, r))
+    if full:
         raise InboxFull(
-            "The tenant has too much waiting: nothing was written.",
-            recipients=[],
-            tenant_max_pending=limit,
+            "A recipient would have more scheduled events than its max_pending, so nothing was "
+            "written. Cancel scheduled events, or retry when some have become due.",
+            recipients=full,
         )
 
 
-def count_unsettled(session: Session, recipient_id: bytes, most: int) -> int:
-    """Pending and scheduled events of an inbox, counted to a little over `most`."""
-    return sum(
-        _count(session, statement, recipient_id, most + 1) for statement in (_PENDING, _SCHEDULED)
-    )
+def check_tenant(
+    session: Session, tenant_id: bytes, limit: int, *, due: int, scheduled: int, now: datetime
+) -> None:
+    """Check that a tenant has room for new events. Call it before their inboxes' heads move.
+
+    Raises:
+        InboxFull: The pending or the scheduled events of all its inboxes would exceed `limit`.
+
+    """
+    # Read the totals before counting: an event that arrives in between is then counted twice
+    # instead of being missed.
+    (totals,) = _TENANT_TOTALS.rows(session, {"tenant": tenant_id})
+
+    def count(statement: Select[int]) -> int:
+        values = {"tenant": tenant_id, "most": limit + 1}
+        return session.connection().execute(statement, values).scalar_one()
+
+    for kind, more, total, bound, exact in (
+        ("pending", due, totals.head, _TENANT_UNSETTLED, _TENANT_PENDING),
+        ("scheduled", scheduled, totals.scheduled, _TENANT_SCHEDULED, None),
+    ):
+        room = limit - more
+        if not more or _fits(
+            session, (kind, tenant_id), int(total), room, now, partial(count, bound)
+        ):
+            continue
+        # The bound includes claimed events, because they can return. The limit does not.
+        if exact is None or count(exact) > room:
+            raise InboxFull(
+                f"The tenant would have more than {limit} {kind} events, so nothing was written. "
+                "Retry later, or raise the tenant's max_pending.",
+                recipients=[],
+                tenant_max_pending=limit,
+            )
 
 
 def add(session: Session, counts: Mapping[bytes, int]) -> None:
-    """Raise the bounds of inboxes whose rows are locked, for events without a sequence yet."""
+    """Raise the pending bounds of locked inboxes for events that become pending again."""
     session.connection().execute(
         _ADD, [{"recipient": r, "more": n} for r, n in sorted(counts.items())]
     )
+
+
+def add_scheduled(session: Session, counts: Mapping[bytes, int]) -> None:
+    """Add new scheduled events to the totals of locked inboxes."""
+    session.connection().execute(
+        _ADD_SCHEDULED, [{"recipient": r, "more": n} for r, n in sorted(counts.items())]
+    )
+
+
+def _pending_fits(session: Session, row: Any, room: int) -> bool:
+    """Return whether an inbox has at most `room` pending events. Tighten its bound after a count."""
+    if row.unsettled_bound <= room:
+        return True
+    if room < 0 or (pending := _count(session, _PENDING, row.recipient_id, room + 1)) > room:
+        return False
+    # An application's session may count in an old snapshot, so it leaves the bound as it is.
+    if isinstance(session, Unit):
+        # Claimed events can become pending again without passing this check.
+        held = _count(session, _HELD, row.recipient_id, HELD_COUNTED)
+        session.connection().execute(
+            _SET_BOUND, {"recipient": row.recipient_id, "waiting": pending + held}
+        )
+    return True
+
+
+def _fits(
+    session: Session,
+    key: tuple[str, bytes],
+    total: int,
+    room: int,
+    now: datetime,
+    count: Callable[[], int],
+) -> bool:
+    """Return whether at most `room` of the `total` events that ever arrived are still there."""
+    counts: dict[tuple[str, bytes], tuple[int, datetime]] = session.info.get(COUNTS, {})
+    departed, valid_until = counts.get(key, (0, now))
+    if total - (departed if now < valid_until else 0) <= room:
+        return True
+    remaining = count()
+    if remaining > room:
+        return False
+    if len(counts) >= _MAX_COUNTS:
+        counts.clear()
+    counts[key] = (total - remaining, now + COUNT_LIFETIME)
+    return True
 
 
 def _count(session: Session, statement: Select[int], recipient_id: bytes, most: int) -> int:
@@ -115,7 +208,15 @@ _HELD = _counted(_rows_in(Gate.CLAIMED).where(inbox.c.recipient_id == bindparam(
 _PENDING = _counted(_PENDING_ROWS.where(inbox.c.recipient_id == bindparam("recipient")))
 _SCHEDULED = _counted(_SCHEDULED_ROWS.where(inbox.c.recipient_id == bindparam("recipient")))
 _TENANT_PENDING = _counted(_PENDING_ROWS.where(inbox.c.tenant_id == bindparam("tenant")))
+_TENANT_UNSETTLED = _counted(
+    _rows_in(*PENDING_GATES, Gate.CLAIMED).where(inbox.c.tenant_id == bindparam("tenant"))
+)
 _TENANT_SCHEDULED = _counted(_SCHEDULED_ROWS.where(inbox.c.tenant_id == bindparam("tenant")))
+_TENANT_TOTALS = Statement(
+    select(
+        func.sum(inbox.c.head).label("head"), func.sum(inbox.c.scheduled_total).label("scheduled")
+    ).where(inbox.c.tenant_id == bindparam("tenant"))
+)
 _SET_BOUND = (
     update(inbox)
     .where(inbox.c.recipient_id == bindparam("recipient"))
@@ -125,4 +226,9 @@ _ADD = (
     update(inbox)
     .where(inbox.c.recipient_id == bindparam("recipient"))
     .values(unsettled_bound=inbox.c.unsettled_bound + bindparam("more"))
+)
+_ADD_SCHEDULED = (
+    update(inbox)
+    .where(inbox.c.recipient_id == bindparam("recipient"))
+    .values(scheduled_total=inbox.c.scheduled_total + bindparam("more"))
 )

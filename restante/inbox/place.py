@@ -195,7 +195,7 @@ _ADVANCE_ONE = Statement(
     )
 )
 _ROWS = (
-    select(inbox.c.recipient_id, inbox.c.head, inbox.c.unsettled_bound)
+    select(inbox.c.recipient_id, inbox.c.head, inbox.c.unsettled_bound, inbox.c.scheduled_total)
     .where(inbox.c.recipient_id.in_(bindparam("recipients", expanding=True)))
     .order_by(inbox.c.recipient_id)
 )

@@ -19,6 +19,7 @@ from sqlalchemy.orm import Session
 
 from restante.identity.principal import Principal, Project
 from restante.inbox import capacity, repeats, superseding
+from restante.inbox.delays import checked_times
 from restante.inbox.lifecycle import Gate
 from restante.inbox.place import advance_one, lock_inboxes, place
 from restante.inbox.publication import Arrival, Publication, Published, hash_key, numbered
@@ -81,7 +82,7 @@ def publish(
     keys: list[dict[str, object]] = []
     correlations: list[tuple[bytes, bytes, bytes]] = []
     for index, publication in numbered(publications):
-        available_at, expires_at = publication.times(now, f"/events/{index}")
+        available_at, expires_at = checked_times(session, publication, now, f"/events/{index}")
         gate = Gate.SCHEDULED if available_at > now else Gate.CLAIMABLE
         told = publication.told()
         if told != told_before:  # most calls say the same of many payloads
@@ -141,16 +142,27 @@ def write(session: Session) -> None:
     placed = [a for a in recorded.arrivals if a.available_at <= now]
     counts = Counter(a.recipient_id for a in recorded.arrivals)
     newer = [a for a in recorded.arrivals if a.supersedes is not None]
-    heads = None if newer else _advance_one(session, recorded, placed, counts)
+    later = [a for a in recorded.arrivals if a.available_at > now]
+    tenant_limit = recorded.first.tenant_limit
+    is_plain = not newer and tenant_limit is None
+    heads = _advance_one(session, recorded, placed, counts) if is_plain else None
     advanced = heads is not None
     if heads is None:
         rows = lock_inboxes(session, counts)
         if newer:  # what goes makes room
             superseding.cancel_older(session, newer, now)
-        bounds = {r: row.unsettled_bound for r, row in rows.items()}
-        capacity.check(session, counts, bounds, recorded.limits)
+        due = Counter(a.recipient_id for a in placed)
+        capacity.check(session, rows, recorded.limits, due=due, scheduled=counts - due, now=now)
         heads = {a.recipient_id: rows[a.recipient_id].head for a in placed}
-    capacity.check_tenant(session, recorded.tenant_id, recorded.first.tenant_limit, counts.total())
+    if tenant_limit is not None:
+        capacity.check_tenant(
+            session,
+            recorded.tenant_id,
+            tenant_limit,
+            due=len(placed),
+            scheduled=len(later),
+            now=now,
+        )
     try:
         _insert(session, publication_key, recorded.keys)
     except IntegrityError as error:
@@ -158,7 +170,7 @@ def write(session: Session) -> None:
     _CORRELATIONS.later(session, recorded.correlations)
     if placed:
         place(session, placed, heads, now, advanced=advanced)
-    _schedule(session, [a for a in recorded.arrivals if a.available_at > now])
+    _schedule(session, later)
     superseding.cancel_own(session, newer)
 
 
@@ -226,7 +238,7 @@ def _schedule(session: Session, arrivals: Sequence[Arrival]) -> None:
             for a in arrivals
         ],
     )
-    capacity.add(session, Counter(a.recipient_id for a in arrivals))
+    capacity.add_scheduled(session, Counter(a.recipient_id for a in arrivals))
 
 
 def _insert(session: Session, table: Table, rows: Sequence[dict[str, Any]]) -> None:

@@ -17,6 +17,7 @@ from restante.identity.principal import Principal
 from restante.identity.scopes import Verb
 from restante.inbox import ack, release, renew
 from restante.inbox.claim_id import held_by
+from restante.inbox.delays import delay_error
 from restante.inbox.fencing import hold, refusal
 from restante.inbox.lifecycle import Gate
 from restante.inbox.orders import Ack, Answer, Order, Reject, Release, Renew
@@ -25,7 +26,7 @@ from restante.storage.tables.events import agent_inbox
 
 
 def settle_one(session: Session, agent: Principal, order: Order) -> Answer:
-    """Carry out one order. Raises StaleClaim, NotFound or PayloadTooLarge, and then changes nothing."""
+    """Carry out one order. An order that is refused raises its error and changes nothing."""
     (outcome,) = settle_many(session, agent, [order])
     if isinstance(outcome, RestanteError):
         raise outcome
@@ -69,7 +70,8 @@ def settle_many(
                 acked.append((order, row))
                 outcomes.append(ack.answer(row, held.now))
             case Release():
-                outcomes.append(release.release(session, held, order, row))
+                too_long = delay_error(session, order.delay_seconds, "/delay_seconds")
+                outcomes.append(too_long or release.release(session, held, order, row))
             case Reject():
                 outcomes.append(release.reject(session, agent, held, order, row))
             case Renew():

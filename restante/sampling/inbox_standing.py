@@ -31,7 +31,8 @@ def write_inboxes(session: Session, depths: Sequence[Depth]) -> int:
             emptied += [] if was is None else [depth.recipient_id]
         elif was != tuple(says.values()):
             of_inbox = {"recipient_id": depth.recipient_id, "tenant_id": depth.tenant_id}
-            unsettled = depth.pending + depth.scheduled
+            # Each of the two has its own limit, so the larger one says how full the inbox is.
+            unsettled = max(depth.pending, depth.scheduled)
             rows.append({**of_inbox, **says, "unsettled": unsettled})
     if rows:
         upsert(session, inbox_standing, rows, said=(*_SAID, "unsettled"))

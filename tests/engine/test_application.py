@@ -184,3 +184,21 @@ def test_whom_a_message_may_not_be_for_and_how_large_it_may_be() -> None:
     later = datetime(2031, 1, 1, 3, tzinfo=UTC) + timedelta(hours=1)
     made = message([AGENT], project="p", payload={"type": "t"}, available_at=later)
     assert made.available_at == datetime(2031, 1, 1, 4)
+
+
+@pytest.mark.parametrize(
+    "fields",
+    [
+        {"delay_seconds": 366 * 86_400 + 1},
+        {"delay_seconds": float("inf")},
+        {"available_at": datetime(8000, 1, 1, tzinfo=UTC)},
+    ],
+)
+def test_scheduling_beyond_the_limit_raises(
+    engine: Engine, mail: Mailbox, fields: dict[str, Any]
+) -> None:
+    with Session(engine) as session, pytest.raises(ValidationFailed) as raised:
+        put(session, mail, **fields)
+    (fault,) = raised.value.members["errors"]
+    assert fault["pointer"].endswith(*fields)
+    assert "366 days" in fault["detail"]

@@ -6,8 +6,10 @@ import pytest
 from sqlalchemy import update
 
 from restante.errors import InboxFull
+from restante.inbox.capacity import COUNTS
 from restante.inbox.orders import Ack, Reject
 from restante.storage.tables.identity import tenant as tenants
+from tests.architecture.plans import statements_of
 from tests.engine.snapshot import unchanged
 from tests.factories import Mailbox, Tenant, pass_time, set_rules
 
@@ -32,8 +34,7 @@ def test_a_publish_beyond_the_limit_names_the_full_inbox(mail: Mailbox, tenant: 
 
 
 def test_what_waits_counts_whatever_it_waits_for(mail: Mailbox) -> None:
-    mail.set_limits(max_pending=4)
-    mail.publish(delay_seconds=60)
+    mail.set_limits(max_pending=3)
     mail.publish(ordering_key="k")
     mail.publish(ordering_key="k")
     mail.publish()
@@ -95,9 +96,77 @@ def test_a_tenants_own_limit(mail: Mailbox, tenant: Tenant) -> None:
     mail.run(lambda s: s.connection().execute(limit))
     other = tenant.agent()
     mail.publish()
-    other.publish(delay_seconds=60)
+    other.publish()
     assert refused(mail, 2) == {"recipients": [], "tenant_max_pending": 3}
     mail.publish()
     refused(mail)
     mail.ack(mail.take_one())
     mail.publish()
+
+
+def limit_to(mail: Mailbox, owner: str, limit: int) -> None:
+    """Set the limit of the agent or the tenant, in a process that remembers its counts."""
+    mail.database.info[COUNTS] = {}
+    if owner == "agent":
+        mail.set_limits(max_pending=limit)
+    else:
+        mail.run(lambda s: s.connection().execute(update(tenants).values(max_pending=limit)))
+
+
+@pytest.mark.parametrize("owner", ["agent", "tenant"])
+def test_scheduled_events_have_a_limit_of_their_own(mail: Mailbox, owner: str) -> None:
+    limit_to(mail, owner, 2)
+    scheduled = mail.publish_many(mail.publication(delay_seconds=60) for _ in range(2))
+    refused(mail, delay_seconds=60)
+    mail.publish_many(mail.publication() for _ in range(2))
+    refused(mail)
+    mail.cancel(scheduled[0].event_id)
+    mail.publish(delay_seconds=60)
+    refused(mail, delay_seconds=60)
+
+
+@pytest.mark.parametrize("owner", ["agent", "tenant"])
+def test_batch_counts_each_event_against_its_own_limit(mail: Mailbox, owner: str) -> None:
+    limit_to(mail, owner, 2)
+    mail.publish_many(mail.publication(delay_seconds=s) for s in (0, 60, 0, 60))
+    refused(mail)
+    refused(mail, delay_seconds=60)
+
+
+@pytest.mark.parametrize("owner", ["agent", "tenant"])
+@pytest.mark.parametrize("delay", [0, 60])
+def test_publish_below_the_limit_does_not_count_the_backlog(
+    mail: Mailbox, owner: str, delay: int
+) -> None:
+    limit_to(mail, owner, 4)
+    for _ in range(4):
+        mail.cancel(mail.publish(delay_seconds=delay).event_id)
+    mail.publish(delay_seconds=delay)
+    with statements_of(mail.database.engine) as statements:
+        for _ in range(3):
+            mail.publish(delay_seconds=delay)
+    assert [s for s in statements if "count(" in s] == []
+    refused(mail, delay_seconds=delay)
+
+
+@pytest.mark.parametrize("delay", [0, 60])
+def test_tenant_limit_includes_what_other_processes_published(mail: Mailbox, delay: int) -> None:
+    limit_to(mail, "tenant", 3)
+    for _ in range(3):
+        mail.cancel(mail.publish(delay_seconds=delay).event_id)
+    mail.publish(delay_seconds=delay)
+    own = mail.database.info.pop(COUNTS)
+    other = mail.tenant.agent()
+    other.publish_many(other.publication(delay_seconds=delay) for _ in range(2))
+    mail.database.info[COUNTS] = own
+    refused(mail, delay_seconds=delay)
+
+
+def test_tenant_limit_includes_events_released_since_the_last_count(mail: Mailbox) -> None:
+    limit_to(mail, "tenant", 3)
+    mail.publish_many(mail.publication() for _ in range(3))
+    held = mail.take()
+    mail.publish()
+    for event in held:
+        mail.release(event)
+    refused(mail)

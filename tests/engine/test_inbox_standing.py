@@ -119,7 +119,7 @@ def test_a_row_for_each_in_which_anything_lies_written_when_it_changed(mail: Mai
     mail.publish(delay_seconds=600)
     sample(mail)
     assert standing(mail) == {
-        mail.id: (1, 1, 0, 0, 2),
+        mail.id: (1, 1, 0, 0, 1),
         claims.id: (0, 0, 1, 0, 0),
         waits.id: (0, 1, 0, 0, 1),
     }

@@ -137,7 +137,7 @@ def test_what_is_about_to_be_full_is_found_by_what_lies_and_is_still_to_come(
 ) -> None:
     first, _, third, fourth, _ = five
     who = operator(first.tenant.id)
-    third.publish_many([third.publication(delay_seconds=600)] * 3)
+    third.publish_many([third.publication(delay_seconds=600)] * 4)
     third.set_limits(max_pending=5)
     fourth.set_limits(max_pending=2)
     first.set_limits(max_pending=3)

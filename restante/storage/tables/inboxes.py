@@ -15,8 +15,10 @@ inbox = Table(
     Column("head", Number, nullable=False, server_default="0"),
     # the smallest cursor not answered 410; raised and committed before the rows below it go
     Column("oldest_cursor", Number, nullable=False, server_default="0"),
-    # never less than the unsettled events there are; counted anew when it reaches max_pending
+    # An upper bound of the pending and claimed events, recounted when it reaches max_pending.
     Column("unsettled_bound", Number, nullable=False, server_default="0"),
+    # The number of events that were ever scheduled for this inbox. It only grows.
+    Column("scheduled_total", Number, nullable=False, server_default="0"),
     Column("changed_at", Instant, nullable=True),
     CheckConstraint("oldest_cursor <= head", name="floor"),
     Index(None, "tenant_id"),
