@@ -136,7 +136,7 @@ def test_a_cancel_is_learnt_at_the_renewal_and_the_event_given_back(
             "pending",
             ("upstream", "down", "none"),
         ),
-        ("text", "pending", ("handler_result", None, "failed")),
+        ("text", "completed", None),
     ],
 )
 def test_what_a_handler_does_is_what_the_server_hears(

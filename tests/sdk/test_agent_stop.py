@@ -59,14 +59,14 @@ def test_a_result_that_was_refused_keeps_nobody_from_starting(
     def before(method: str, path: str, body: Any) -> Reply | None:
         return problem(400, "malformed-json") if body and body.get("result") else None
 
-    summary = make(server, lambda _: {"a": "\ud800"}, tmp_path).run(until_empty=True)
-    assert (summary.acked, inbox.rows[event_id].result) == (1, {"a": "\ud800"})
+    summary = make(server, lambda _: {"a": 1}, tmp_path).run(until_empty=True)
+    assert (summary.acked, inbox.rows[event_id].result) == (1, {"a": 1})
     inbox.before = before
     agent = make(server, done, tmp_path)
     inbox.rows[event_id].status = "claimed"
     inbox.rows[event_id].deadline = inbox.now() + 60
     agent.run(until_empty=True)
-    assert (inbox.rows[event_id].status, inbox.rows[event_id].result) == ("completed", None)
+    assert (inbox.rows[event_id].status, inbox.rows[event_id].result) == ("quarantined", {"a": 1})
 
 
 def test_a_stop_lets_the_handler_finish_and_claims_no_more(

@@ -175,7 +175,7 @@ def test_a_command_for_each_event(cli: Cli, tmp_path: Path) -> None:
     assert result["env"]["RESTANTE_FENCE"] == "1"
     assert result["env"]["RESTANTE_PROJECT"] == "demo"
     assert "RESTANTE_CLIENT_SECRET" not in result["env"]
-    assert (rows["text"].status, rows["text"].result) == ("completed", None)
+    assert (rows["text"].status, rows["text"].result) == ("completed", "not json")
     assert (rows["busy"].status, rows["busy"].last_error) == ("pending", None)
     assert rows["deaf"].status == "completed"
     assert rows["bad"].last_error == {

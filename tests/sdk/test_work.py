@@ -35,6 +35,7 @@ from restante_agent.runtime.outcome import Verb, verb_of_error, verb_of_result
 from restante_agent.runtime.record import Finished
 from restante_agent.runtime.work import (
     End,
+    Forget,
     Handle,
     Pause,
     Recall,
@@ -81,7 +82,7 @@ def walk(
                     effect = steps.send(known)
                 case Handle():
                     effect = steps.send(verb)
-                case Remember():
+                case Remember() | Forget():
                     effect = steps.send(None)
                 case Pause():
                     if lost_in_pause:
@@ -160,16 +161,18 @@ def test_a_server_that_is_away_is_waited_for_while_the_lease_is_ours() -> None:
 
 @pytest.mark.parametrize(
     "error",
-    [refusal(BadRequest, 400), refusal(PayloadTooLarge, 413), refusal(ValidationFailed, 422)],
+    [
+        refusal(BadRequest, 400),
+        refusal(PayloadTooLarge, 413),
+        ValidationFailed(Problem("x", 422, members={"errors": [{"pointer": "/result"}]})),
+    ],
 )
-def test_a_result_that_the_server_refuses_does_not_undo_the_work(error: Exception) -> None:
-    """Else its event would come again until it lies in quarantine, and each time be refused."""
-    end, effects, _ = walk(None, Ack({"n": 1}), [error])
-    assert effects[-2:] == [Settle(Ack({"n": 1})), Settle(Ack())]
-    assert end is End.ACKED
-    end, effects, _ = walk(Finished({"n": 1}), None, [error])
-    assert effects[-2:] == [Settle(Ack({"n": 1})), Settle(Ack())]
-    assert end is End.KNOWN
+def test_result_that_the_server_refuses_rejects_the_event(error: Exception) -> None:
+    code = "result_too_large" if isinstance(error, PayloadTooLarge) else "result_invalid"
+    for known, verb in ((None, Ack({"n": 1})), (Finished({"n": 1}), None)):
+        end, effects, _ = walk(known, verb, [error])
+        assert effects[-3:] == [Settle(Ack({"n": 1})), Settle(Reject(f"{code}: {error}")), Forget()]
+        assert end is End.REJECTED
 
 
 # what a handler's return means after it was told to stop
@@ -191,12 +194,6 @@ def test_a_handler_that_saw_the_flag_and_returns_nothing_has_given_up() -> None:
         assert verb_of_result(delivery, {"n": 1}) == Ack({"n": 1})
 
 
-def test_a_result_that_cannot_be_kept_does_not_undo_the_work() -> None:
-    assert verb_of_result(make(), {"big": "x" * 9000}) == Ack()
-    assert verb_of_result(make(), {"odd": object()}) == Ack()
-    assert verb_of_result(make(), {"nan": float("nan")}) == Ack()
-
-
 def test_what_a_handler_puts_into_a_verb_is_made_fit_to_send() -> None:
     odd: Any = ValueError("an exception where text is asked for")
     assert verb_of_result(make(), Reject(odd)) == Reject("an exception where text is asked for")
@@ -215,6 +212,7 @@ def test_failures_are_cut_to_what_servers_take() -> None:
     assert isinstance(verb, Release)
     assert verb.error is not None
     assert len(verb.error.message) == 1000
+    assert verb.error.message.startswith("[truncated]")
     assert verb.error.message.endswith("end")
 
 

@@ -18,8 +18,9 @@ const QUIET = { info() {}, warn: (text) => console.warn(`restante: ${text}`), er
 /**
  * Works an agent's inbox: rings, claims, renews, hands events to `handler(delivery)`, settles.
  *
- * The handler returns nothing or a JSON object (done, with that result), or an Ack, Release, Reject or Turn; what it
- * throws is a failed attempt. Up to `concurrency` run at once. An event that was finished before is acked without
+ * The handler returns a result (any JSON value; null or undefined for none), or an Ack, Release, Reject or Turn. A
+ * result that cannot be stored rejects the event.
+ * An exception is a failed attempt. Up to `concurrency` run at once. An event that was finished before is acked without
  * calling it. `leaseSeconds`: renewed in the background, so it need not cover the work, only outages. `recovery(
  * problem, state)` is called after a 410, before work goes on. `consumer`: the name under which events are held.
  */

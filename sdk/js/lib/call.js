@@ -1,8 +1,17 @@
 /** A call: its request, how its answer is read, and which refusal of a retry means "it happened". */
 import { ApiError, ConfigurationError, UnexpectedAnswer } from "./errors.js";
 
+/** Make a call. Its `nextPage(value)` returns the call that continues a paged result, or null when it is complete. */
+export async function perform(core, first) {
+  for (let call = first; ; ) {
+    const value = await performOnce(core, call);
+    call = call.nextPage?.(value);
+    if (!call) return value;
+  }
+}
+
 /** `already` turns the refusal of a repeated call into the answer that got lost, or null. */
-export async function perform(core, { request, read = documentOf, already }) {
+async function performOnce(core, { request, read = documentOf, already }) {
   let answer;
   try {
     answer = await core.exchange(request);

@@ -2,6 +2,7 @@
 import { utf8 } from "./bytes.js";
 import * as errors from "./errors.js";
 import { send } from "./http.js";
+import { MAX_DEPTH, toJsonValue } from "./json_value.js";
 import { platform } from "./platform.js";
 import { errorOf } from "./problem.js";
 import { waitBefore } from "./retry.js";
@@ -11,6 +12,8 @@ import { HandedTokens, tokenOf } from "./token.js";
 import { outgoing } from "./trace.js";
 
 const MENDS = 3;
+/** The levels of a request body around a payload, as in {"events": [{"payload": …}]}. */
+const ENVELOPE_DEPTH = 3;
 
 /** Settings of a client, and the exchanges made with them. `shared`: of all its views. */
 export class Core {
@@ -192,7 +195,7 @@ export class Core {
     }
     const text = found.toString();
     const url = this.baseUrl + path + (text && `${path.includes("?") ? "&" : "?"}${text}`);
-    const content = body === undefined ? null : JSON.stringify(body);
+    const content = body === undefined ? null : JSON.stringify(toJsonValue(body, "body", MAX_DEPTH + ENVELOPE_DEPTH));
     const all = { accept: "application/json", ...headers };
     if (platform.userAgent) all["user-agent"] = platform.userAgent;
     if (content !== null) all["content-type"] = "application/json";

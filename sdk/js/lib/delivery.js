@@ -1,6 +1,9 @@
 /** What a handler is given: the event, its fencing numbers, and the word to stop. */
 import { RestanteError } from "./errors.js";
+import { jsonBytes, toJsonValue } from "./json_value.js";
 import { traceOf } from "./trace.js";
+
+const PROGRESS_LIMIT_BYTES = 4 * 1024;
 
 /** The reason of a delivery's signal; a handler lets it pass. */
 export class Stopped extends RestanteError {
@@ -23,7 +26,7 @@ export class Stopped extends RestanteError {
  * cancel_requested (the producer took it back; an ack still wins), shutdown; null while the work may go on.
  */
 export class Delivery {
-  progress = null;
+  unsentProgress = null;
   stopReason = null;
   stopSeen = false;
   #abort = new AbortController();
@@ -32,6 +35,8 @@ export class Delivery {
 
   constructor(event, { clock }) {
     this.event = event;
+    /** The latest progress: from report(), or before that from an earlier attempt. */
+    this.progress = event.progress ?? null;
     Object.assign(this, traceOf(event));
     this.#clock = clock;
   }
@@ -70,9 +75,22 @@ export class Delivery {
     if (this.stopped) throw new Stopped(this.stopReason);
   }
 
-  /** Progress (a JSON object, at most 4 KiB) to be sent with the next renewal. */
+  /**
+   * Record progress for the producer's receipt and for the next attempt of the event. It is sent with the next renewal,
+   * or before the event is settled. Throws a TypeError unless it is a JSON object, and a RangeError above 4 KiB.
+   */
   report(progress) {
-    this.progress = progress;
+    const plain = toJsonValue(progress, "progress");
+    if (plain === null || typeof plain !== "object" || Array.isArray(plain)) {
+      throw new TypeError(`progress must be a JSON object, not ${Array.isArray(plain) ? "an array" : typeof progress}`);
+    }
+    const size = jsonBytes(plain);
+    if (size > PROGRESS_LIMIT_BYTES) {
+      throw new RangeError(
+        `progress has ${size} bytes, and the limit is ${PROGRESS_LIMIT_BYTES}; store large state in the agent's memory`,
+      );
+    }
+    this.progress = this.unsentProgress = plain;
   }
 
   /** For the runner. A lost lease is said even after a milder reason. */

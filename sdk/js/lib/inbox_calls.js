@@ -38,11 +38,19 @@ export function claim(core, { claim_id: claimId, ...members } = {}) {
   };
 }
 
-/** The live leases, with payloads; of one consumer when it is named. */
-export const claims = (core, { consumer } = {}) => ({
-  request: { method: "GET", path: `${core.agentPath}/inbox/claims`, query: { consumer } },
-  read: timed,
-});
+/** Return all live leases with their payloads, from every page; only `consumer`'s if given. */
+export function claims(core, { consumer } = {}) {
+  const path = `${core.agentPath}/inbox/claims`;
+  const pageAfter = (earlier) => ({
+    request: { method: "GET", path, query: { consumer, page_token: earlier?.next_page_token } },
+    read: (answer) => {
+      const page = timed(answer);
+      return earlier ? { ...page, events: [...earlier.events, ...page.events], sent_at: earlier.sent_at } : page;
+    },
+    nextPage: (held) => (held.next_page_token ? pageAfter(held) : null),
+  });
+  return pageAfter(null);
+}
 
 /** Give back everything `consumer` holds; the attempts are not counted. */
 export const releaseAll = (core, { consumer }) => ({

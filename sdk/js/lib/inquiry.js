@@ -3,7 +3,7 @@ import { newKey } from "./bytes.js";
 import { uniform } from "./clock.js";
 import { Access } from "./board.js";
 import * as errors from "./errors.js";
-import { failed } from "./outcome.js";
+import { Ack, failed, isResultRefused, rejectRefusedResult } from "./outcome.js";
 import { convergedState } from "./state_sync.js";
 
 const HEAD_AGE_SECONDS = 600;
@@ -142,13 +142,14 @@ export class Inquiry {
     this.#leftoversSettled = true;
   }
 
-  /** The work is done: a result that the server refuses must not keep its event open. */
+  /** Acknowledge finished work, or reject its event if the server refuses the result. */
   async #ack(eventId, generation, known) {
     try {
       await this.client.ack(eventId, generation, known);
     } catch (error) {
-      if (known.result === null || !errors.isRefused(error)) throw error;
-      await this.client.ack(eventId, generation);
+      if (!isResultRefused(new Ack(known.result), error)) throw error;
+      await this.client.reject(eventId, generation, rejectRefusedResult(eventId, error, this.board.log));
+      await this.state.forget(eventId);
     }
   }
 

@@ -1,14 +1,16 @@
 /** From what a handler did to the verb that says so to the server. */
-import { OAuthError, RestanteError } from "./errors.js";
+import { isRefused, OAuthError, PayloadTooLarge, RestanteError } from "./errors.js";
 import { Stopped } from "./delivery.js";
+import { jsonBytes, MAX_DEPTH, toJsonValue } from "./json_value.js";
 import { scopeOf } from "./turn_scope.js";
 
-const RESULT_LIMIT_BYTES = 8 * 1024;
+const REASON_LIMIT = 2_000;
+const TRUNCATED = "[truncated]";
 const CODE_LIMIT = 100;
 const MESSAGE_LIMIT = 1_000;
 const UNREADABLE = "a value that cannot be read as a text";
 
-/** Done. `result`: a JSON object of at most 8 KiB, kept with the event. */
+/** Completes the event. `result` is any JSON value up to the payload limit; null means none. */
 export class Ack {
   constructor(result = null) {
     this.result = result;
@@ -65,7 +67,7 @@ const KINDS = {
   delay_seconds: ["a number", Number.isFinite],
   error: ["an object", isObject],
   outcome: ["a text", (value) => typeof value === "string"],
-  ack: ["an object", isObject],
+  ack: ["a result or an Ack", (value) => value instanceof Ack || !nameOf(value)],
   release: ["a Release", (value) => value instanceof Release],
   reject: ["a Reject", (value) => value instanceof Reject],
   publish: ["a list", Array.isArray],
@@ -89,17 +91,18 @@ export function verbOfResult(delivery, result, log) {
   const nothing = result === undefined || result === null;
   if (nothing && delivery.stopSeen) return verbOfStop(delivery);
   if (result instanceof Turn) return turnOf(delivery, result, log);
-  if (result instanceof Ack) return new Ack(fitting(delivery, result.result, log));
   if (result instanceof Reject) {
-    return new Reject(cut(result.reason, 0, MESSAGE_LIMIT) || "rejected by its handler");
+    return new Reject(keepStart(result.reason, REASON_LIMIT) || "rejected by its handler");
   }
   if (result instanceof Release) {
     const { delay_seconds, error } = result;
     return new Release({ delay_seconds, error: error && failed(error.code, error.message, error.outcome) });
   }
-  if (nothing || isObject(result)) return new Ack(fitting(delivery, result, log));
-  const told = `the handler returned ${Array.isArray(result) ? "a list" : `a ${typeof result}`}`;
-  return new Release({ error: failed("handler_result", `${told}: not nothing, an object or a verb`) });
+  try {
+    return new Ack(toJsonValue(result instanceof Ack ? result.result : result, "result"));
+  } catch (error) {
+    return rejectResult(delivery.event.event_id, "result_invalid", textOf(error?.message ?? error), log);
+  }
 }
 
 /** What to settle after a handler threw. Anything can be thrown, also what throws when it is looked at. */
@@ -154,14 +157,24 @@ export const nameOf = (verb) => Object.keys(VERBS).find((name) => verb instanceo
 /** A failure within the lengths that every server takes; the end of a message says most. */
 export function failed(code, message, outcome) {
   return {
-    code: cut(code, 0, CODE_LIMIT) || "error",
-    message: cut(message, -MESSAGE_LIMIT),
+    code: keepStart(code, CODE_LIMIT) || "error",
+    message: keepEnd(message, MESSAGE_LIMIT),
     outcome: textOf(outcome ?? "failed"),
   };
 }
 
 /** A part of a text without lone surrogates, which no server takes and which cutting makes, too. */
 const cut = (text, from, to) => textOf(text ?? "").slice(from, to).replaceAll(/\p{Surrogate}/gu, "\uFFFD");
+
+function keepStart(value, limit) {
+  const text = cut(value);
+  return text.length > limit ? cut(text, 0, limit - TRUNCATED.length) + TRUNCATED : text;
+}
+
+function keepEnd(value, limit) {
+  const text = cut(value);
+  return text.length > limit ? TRUNCATED + cut(text, TRUNCATED.length - limit) : text;
+}
 
 /** Any value as a text; not every one lets itself be made one. */
 function textOf(value) {
@@ -179,6 +192,7 @@ function turnOf(delivery, turn, log) {
     return new Release({ error: failed("handler_result", "a turn has one of ack, release and reject") });
   }
   const end = verbOfResult(delivery, turn[ends[0]] ?? new Ack(), log);
+  if (end instanceof Reject && ends[0] !== "reject") return end; // An invalid result: do none of the turn.
   const { project } = delivery.event;
   const memory = Array.isArray(turn.memory)
     ? turn.memory
@@ -187,7 +201,8 @@ function turnOf(delivery, turn, log) {
     throw new TypeError("each publication and each write of a Turn must name its project");
   }
   try {
-    JSON.stringify([memory, turn.publish]);
+    toJsonValue(turn.memory, "memory", MAX_DEPTH + 2);
+    toJsonValue(turn.publish, "publish", MAX_DEPTH + 2);
   } catch (error) {
     return new Release({ error: failed("handler_result", `the turn is no JSON: ${error.message}`) });
   }
@@ -200,17 +215,23 @@ function turnOf(delivery, turn, log) {
   });
 }
 
-/** The work is done. A result that cannot be kept must not make it be done again. */
-function fitting(delivery, result, log) {
-  if (result === null || result === undefined) return null;
-  try {
-    const text = JSON.stringify(result);
-    if (!text?.startsWith("{")) throw new TypeError("it is no JSON object");
-    const bytes = new TextEncoder().encode(text).length;
-    if (bytes > RESULT_LIMIT_BYTES) throw new RangeError(`${bytes} bytes are more than ${RESULT_LIMIT_BYTES}`);
-    return JSON.parse(text);
-  } catch (error) {
-    log.warn(`drop-result event_id=${delivery.event.event_id} error=${textOf(error)}`);
-    return null;
-  }
+/** Log why a result cannot be stored, and return a Reject whose reason starts with `code`. */
+function rejectResult(eventId, code, cause, log) {
+  const reason = keepStart(`${code}: ${cause}`, REASON_LIMIT);
+  log.warn(`result-rejected event_id=${eventId} reason=${reason}`);
+  return new Reject(reason);
+}
+
+/** Return the Reject for a result that the server refused with `error`. */
+export const rejectRefusedResult = (eventId, error, log) =>
+  rejectResult(eventId, error instanceof PayloadTooLarge ? "result_too_large" : "result_invalid", reasonOf(error), log);
+
+/** Return whether the server refused `verb` because of its result, not another part of a turn. */
+export function isResultRefused(verb, error) {
+  const result = (verb instanceof Turn ? verb.ack : verb)?.result ?? null;
+  if (result === null || !isRefused(error)) return false;
+  if (verb instanceof Ack) return error.errors?.some(({ pointer }) => String(pointer).startsWith("/result")) ?? true;
+  const details = error.errors ?? [error.problem.members];
+  if (details.some(({ pointer }) => String(pointer).startsWith("/ack/0/result"))) return true;
+  return jsonBytes(result) > (error.member("limit_bytes") ?? Infinity); // A body that is too large is refused unparsed.
 }

@@ -58,14 +58,14 @@ export class Renewal {
   async runOnce() {
     const { leases, clock } = this.board;
     const due = leases.due(clock.now());
-    if (due.length === 1) await this.#renew(due[0]);
+    if (due.length === 1) await this.renew(due[0]);
     else for (let at = 0; at < due.length; at += BATCH) await this.#renewMany(due.slice(at, at + BATCH));
     return due.length;
   }
 
   async #renewMany(batch) {
     const since = this.board.clock.now();
-    const lines = batch.map(({ event, progress }) => ({
+    const lines = batch.map(({ event, unsentProgress: progress }) => ({
       event_id: event.event_id,
       claim_generation: event.claim_generation,
       lease_seconds: this.leaseSeconds,
@@ -76,7 +76,7 @@ export class Renewal {
       results = await this.client.settle({ renew: lines });
     } catch (error) {
       if (!errors.isRefused(error)) return this.#failed(error, `count=${batch.length}`);
-      for (const delivery of batch) await this.#renew(delivery); // one's progress is refused; find out whose
+      for (const delivery of batch) await this.renew(delivery); // one's progress is refused; find out whose
       return;
     }
     const found = new Map(results.map((result) => [result.event_id, result]));
@@ -87,19 +87,20 @@ export class Renewal {
     }
   }
 
-  async #renew(delivery) {
-    const { event, progress } = delivery;
+  /** Renew one lease with its unsent progress. Failures are logged, not thrown. */
+  async renew(delivery) {
+    const { event, unsentProgress: progress } = delivery;
     try {
       const renewed = await this.client.renew(event.event_id, event.claim_generation, {
         lease_seconds: this.leaseSeconds,
         progress,
       });
-      if (delivery.progress === progress) delivery.progress = null;
+      if (delivery.unsentProgress === progress) delivery.unsentProgress = null;
       this.#renewed(delivery, renewed.sent_at, renewed);
     } catch (error) {
       if (error instanceof errors.StaleClaim || error instanceof errors.NotFound) this.#lost(delivery, error);
-      else if (errors.isRefused(error)) delivery.progress = null;
       else this.#failed(error, `event_id=${event.event_id}`);
+      if (errors.isRefused(error)) delivery.unsentProgress = null;
     }
   }
 

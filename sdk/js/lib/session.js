@@ -68,11 +68,11 @@ export class Session {
   }
 
   async #work(delivery) {
-    const { board, client, state, handler } = this;
+    const { board, client, state, renewal, handler } = this;
     const pause = (one, seconds) => this.#pause(one, seconds);
     let end = "unsettled";
     try {
-      end = await work(delivery, { client, state, handler, random: board.random, pause, log: board.log });
+      end = await work(delivery, { client, state, renewal, handler, random: board.random, pause, log: board.log });
     } finally {
       board.log.info(`${end} event_id=${delivery.event.event_id}`);
       board.leases.drop(delivery);

@@ -8,10 +8,12 @@ import { homedir } from "node:os";
 import { join } from "node:path";
 
 import { ConfigurationError } from "./errors.js";
+import { FinishedEvents, LARGE_TOTAL } from "./finished_events.js";
 import { guarded, Slots } from "./slots.js";
 import { isAhead, RECORD_LIMIT } from "./state_memory.js";
 
 const POSITION_FILE = "position.json";
+const CHUNK_BYTES = 16 * 1024 * 1024;
 const KEY_FILE = "signing-key.json";
 /** Longer than the calls that make a key. */
 const KEY_SECONDS = 120;
@@ -62,35 +64,48 @@ class FileState {
   #record;
   #limit;
   #slots;
-  #finished = new Map();
+  #finished;
   #readTo = 0;
   #lines = 0;
+  #rewrittenBytes = 0;
   #turn = Promise.resolve();
 
   constructor(folder, record, limit) {
     this.#folder = folder;
     this.#record = record;
     this.#limit = limit;
+    this.#finished = new FinishedEvents(limit);
     this.#slots = new Slots(folder);
   }
 
   find(eventId) {
     return this.#alone(async () => {
       await this.#catchUp();
-      return this.#finished.get(eventId) ?? null;
+      return this.#finished.find(eventId);
     });
   }
 
   add(eventId, result) {
     return this.#alone(async () => {
       await this.#catchUp();
-      if (this.#finished.has(eventId)) return;
-      // begun with a line break: what a process that was killed left half written stays a line of its own
-      await this.#record.appendFile(`\n${JSON.stringify({ event_id: eventId, result })}\n`);
-      await this.#record.datasync();
-      await this.#catchUp();
-      if (this.#lines > 2 * this.#limit) await this.#slots.whenAlone(() => this.#rewrite());
+      if (this.#finished.find(eventId) === null) await this.#append({ event_id: eventId, result });
     });
+  }
+
+  forget(eventId) {
+    return this.#alone(async () => {
+      await this.#catchUp();
+      if (this.#finished.find(eventId) !== null) await this.#append({ event_id: eventId, forgotten: true });
+    });
+  }
+
+  async #append(entry) {
+    // begun with a line break: what a process that was killed left half written stays a line of its own
+    await this.#record.appendFile(`\n${JSON.stringify(entry)}\n`);
+    await this.#record.datasync();
+    await this.#catchUp();
+    const tooLong = this.#lines > 2 * this.#limit || this.#readTo > this.#rewrittenBytes + 2 * LARGE_TOTAL;
+    if (tooLong) await this.#slots.whenAlone(() => this.#rewrite());
   }
 
   async position() {
@@ -147,13 +162,19 @@ class FileState {
     if (there === null || there.ino !== held.ino) await this.#reopen(path);
     const { size } = await this.#record.stat();
     if (size <= this.#readTo) return;
-    const { buffer, bytesRead } = await this.#record.read({
-      buffer: Buffer.alloc(size - this.#readTo),
-      position: this.#readTo,
-    });
-    const whole = buffer.subarray(0, bytesRead).lastIndexOf(10) + 1;
-    this.#readTo += whole;
-    for (const line of buffer.subarray(0, whole).toString().split("\n")) this.#take(line);
+    // In chunks, because the whole file can exceed the longest possible string.
+    let partial = Buffer.alloc(0);
+    for (let position = this.#readTo; position < size; ) {
+      const chunk = Buffer.alloc(Math.min(size - position, CHUNK_BYTES));
+      const { bytesRead } = await this.#record.read({ buffer: chunk, position });
+      if (!bytesRead) return;
+      position += bytesRead;
+      const buffer = Buffer.concat([partial, chunk.subarray(0, bytesRead)]);
+      const whole = buffer.lastIndexOf(10) + 1;
+      this.#readTo += whole;
+      partial = buffer.subarray(whole);
+      for (const line of buffer.subarray(0, whole).toString().split("\n")) this.#take(line);
+    }
   }
 
   #take(line) {
@@ -165,14 +186,14 @@ class FileState {
       return; // half a line of a process that was killed: its event was not acked either
     }
     this.#lines += 1;
-    this.#finished.set(entry.event_id, { result: entry.result });
-    if (this.#finished.size > this.#limit) this.#finished.delete(this.#finished.keys().next().value);
+    if (entry.forgotten) this.#finished.forget(entry.event_id);
+    else this.#finished.add(entry.event_id, entry.result);
   }
 
   async #reopen(path) {
     await this.#record.close();
     this.#record = await open(path, "a+", 0o600);
-    this.#finished.clear();
+    this.#finished = new FinishedEvents(this.#limit);
     this.#readTo = this.#lines = 0;
   }
 
@@ -182,6 +203,7 @@ class FileState {
     await this.#replace("record.jsonl", `${entries.join("\n")}\n`);
     await this.#reopen(join(this.#folder, "record.jsonl"));
     await this.#catchUp();
+    this.#rewrittenBytes = this.#readTo;
   }
 
   #write(name, value) {

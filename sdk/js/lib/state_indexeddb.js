@@ -51,6 +51,13 @@ class IndexedDbState {
     });
   }
 
+  async forget(eventId) {
+    await this.#change(FINISHED, (store) => {
+      const lookup = store.index("event_id").getKey(eventId);
+      lookup.onsuccess = () => lookup.result !== undefined && store.delete(lookup.result);
+    });
+  }
+
   async position() {
     return (await done(this.#db.transaction(ONE).objectStore(ONE).get("position"))) ?? null;
   }

@@ -5,6 +5,7 @@
  * the history that `epoch` names. `lasting`: whether it outlives the process. `extractable`: whether a
  * signing key is kept as a JWK, where a CryptoKey cannot be.
  */
+import { FinishedEvents } from "./finished_events.js";
 import { platform } from "./platform.js";
 
 export const RECORD_LIMIT = 10_000;
@@ -12,25 +13,27 @@ export const RECORD_LIMIT = 10_000;
 export class MemoryState {
   lasting = false;
   extractable = false;
-  #finished = new Map();
+  #finished;
   #position = null;
   #key = null;
-  #limit;
 
   constructor({ limit = RECORD_LIMIT } = {}) {
-    this.#limit = limit;
+    this.#finished = new FinishedEvents(limit);
   }
 
   /** {result} of an event worked before, else null. */
   async find(eventId) {
-    return this.#finished.get(eventId) ?? null;
+    return this.#finished.find(eventId);
   }
 
   /** Durable when it resolves, where the kind is; the oldest beyond the limit go. */
   async add(eventId, result) {
-    if (this.#finished.has(eventId)) return;
-    this.#finished.set(eventId, { result });
-    if (this.#finished.size > this.#limit) this.#finished.delete(this.#finished.keys().next().value);
+    this.#finished.add(eventId, result);
+  }
+
+  /** Remove an event, so that its next delivery runs the handler. */
+  async forget(eventId) {
+    this.#finished.forget(eventId);
   }
 
   async position() {

@@ -7,7 +7,9 @@
  */
 import { uniform } from "./clock.js";
 import * as errors from "./errors.js";
-import { Ack, Release, Turn, nameOf, reasonOf, refused, verbOfError, verbOfResult, verbOfStop } from "./outcome.js";
+import {
+  Ack, Release, Turn, isResultRefused, nameOf, reasonOf, refused, rejectRefusedResult, verbOfError, verbOfResult, verbOfStop,
+} from "./outcome.js";
 import { platform } from "./platform.js";
 
 const PAUSE_CEILING_SECONDS = 5;
@@ -18,8 +20,8 @@ const CLAIM_OVER = [errors.StaleClaim, errors.NotFound, errors.TurnConflict];
  * failed (released with an error), rejected, stale (the claim was over before the settle), stopped (given up when
  * told to, nothing left to settle), unsettled (no settle got through; the lease will end).
  */
-export async function work(delivery, { client, state, handler, random, pause, log }) {
-  const settling = new Settling(delivery, { client, random, pause, log });
+export async function work(delivery, { client, state, renewal, handler, random, pause, log }) {
+  const settling = new Settling(delivery, { client, state, renewal, random, pause, log });
   const known = await state.find(delivery.event.event_id);
   if (known !== null) return (await settling.settle(new Ack(known.result))) ?? "known";
   const verb = await handled(delivery, handler, log);
@@ -38,8 +40,8 @@ async function handled(delivery, handler, log) {
 }
 
 class Settling {
-  constructor(delivery, { client, random, pause, log }) {
-    Object.assign(this, { delivery, client, random, pause, log });
+  constructor(delivery, { client, state, renewal, random, pause, log }) {
+    Object.assign(this, { delivery, client, state, renewal, random, pause, log });
   }
 
   /** Until it is done or refused, for as long as the lease is ours; null: done as it was said. */
@@ -72,19 +74,25 @@ class Settling {
   }
 
   /**
-   * One try. Refused for what it says, an ack goes without its result; all else is a failed attempt. A turn that
+   * One try. A refused result rejects the event; any other refused content is a failed attempt. A turn that
    * lacks a scope may lack the claim's own. Then its failure is refused as well, and the next try is the turn's again.
    */
   async #say(verb) {
+    if (this.delivery.unsentProgress !== null) await this.renewal.renew(this.delivery);
     try {
       await this.#call(verb);
       return null;
     } catch (error) {
       if (!isItsFault(verb, error)) throw error;
-      const done = verb instanceof Ack;
-      await this.#call(done ? new Ack() : refused(verb, error));
-      this.#warn(done ? "drop-words" : "settle-refused", error);
-      return done ? null : "failed";
+      if (isResultRefused(verb, error)) {
+        const { event_id: eventId } = this.delivery.event;
+        await this.#call(rejectRefusedResult(eventId, error, this.log));
+        await this.state.forget(eventId); // A redrive must run the handler.
+        return "rejected";
+      }
+      await this.#call(refused(verb, error));
+      this.#warn("settle-refused", error);
+      return "failed";
     }
   }
 
@@ -130,6 +138,7 @@ const isWaitedOut = (error) =>
   errors.isPassing(error) || errors.isAccess(error) || error instanceof errors.IdempotencyInFlight;
 
 function isItsFault(verb, error) {
+  if (verb instanceof Ack) return isResultRefused(verb, error);
   if (!(verb instanceof Turn)) return errors.isRefused(error) && Object.values(verb).some((said) => said !== null);
   if (error instanceof errors.TurnConflict) return !error.isStale;
   if (error instanceof errors.InsufficientScope || error instanceof errors.InvalidScope) return true;

@@ -20,11 +20,14 @@ export interface Delivery<Payload = any> {
   readonly traceparent: string | null;
   readonly links: string[];
   throwIfStopped(): void;
+  /** The latest progress: from report(), or before that from an earlier attempt. */
+  readonly progress: wire.JsonObject | null;
+  /** Throws unless `progress` is a JSON object of at most 4 KiB. */
   report(progress: wire.JsonObject): void;
 }
 
 export class Ack {
-  constructor(result?: wire.JsonObject | null);
+  constructor(result?: wire.Result);
 }
 export class Release {
   constructor(options?: { delay_seconds?: number | null; error?: wire.Failure | null });
@@ -34,7 +37,7 @@ export class Reject {
 }
 export class Turn {
   constructor(parts?: {
-    ack?: Ack | wire.JsonObject | null;
+    ack?: Ack | wire.Result;
     release?: Release | null;
     reject?: Reject | null;
     publish?: wire.Publication[];
@@ -45,7 +48,7 @@ export class AttemptFailed extends Error {
   constructor(code: string, message?: string, options?: { outcome?: wire.Failure["outcome"]; delay_seconds?: number });
 }
 
-export type HandlerResult = void | null | undefined | wire.JsonObject | Ack | Release | Reject | Turn;
+export type HandlerResult = void | undefined | wire.Result | Ack | Release | Reject | Turn;
 export type Handler = (delivery: Delivery) => HandlerResult | Promise<HandlerResult>;
 
 export interface Summary {

@@ -28,8 +28,9 @@ export interface Position {
 export interface AgentState {
   lasting: boolean;
   extractable: boolean;
-  find(eventId: string): Promise<{ result: wire.JsonObject | null } | null>;
-  add(eventId: string, result: wire.JsonObject | null): Promise<void>;
+  find(eventId: string): Promise<{ result: wire.Json } | null>;
+  add(eventId: string, result: wire.Json): Promise<void>;
+  forget(eventId: string): Promise<void>;
   position(): Promise<Position | null>;
   move(position: Position): Promise<void>;
   reset(position: Position): Promise<void>;
@@ -45,6 +46,7 @@ export class MemoryState implements AgentState {
   extractable: boolean;
   find: AgentState["find"];
   add: AgentState["add"];
+  forget: AgentState["forget"];
   position: AgentState["position"];
   move: AgentState["move"];
   reset: AgentState["reset"];
@@ -123,7 +125,7 @@ export class Client {
   stats(): Promise<wire.Stats>;
   state(options?: { url?: string; limit?: number; page_token?: string }): Promise<wire.State>;
 
-  ack(eventId: string, claimGeneration: number, options?: { result?: wire.JsonObject }): Promise<{ event_id: string; status: "completed"; completed_at: string; cancel_requested?: boolean }>;
+  ack(eventId: string, claimGeneration: number, options?: { result?: wire.Result }): Promise<{ event_id: string; status: "completed"; completed_at: string; cancel_requested?: boolean }>;
   release(eventId: string, claimGeneration: number, options?: { delay_seconds?: number; error?: wire.Failure }): Promise<{ status: wire.EventStatus; not_before: string | null }>;
   reject(eventId: string, claimGeneration: number, options: { reason: string }): Promise<{ status: wire.EventStatus }>;
   renew(eventId: string, claimGeneration: number, options?: { lease_seconds?: number; progress?: wire.JsonObject }): Promise<{ claim_expires_at: string; lease_remaining_ms: number; cancel_requested: boolean; deadline_passed: boolean; sent_at: number }>;

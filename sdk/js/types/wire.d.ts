@@ -2,6 +2,9 @@
 export type Json = null | boolean | number | string | Json[] | { [name: string]: Json };
 export type JsonObject = { [name: string]: Json };
 
+/** Any value that JSON can represent, including class instances and objects with `toJSON`. null means no result. */
+export type Result = null | boolean | number | string | object;
+
 export type EventStatus =
   | "scheduled" | "pending" | "claimed" | "completed" | "quarantined" | "cancelled" | "expired";
 
@@ -44,10 +47,13 @@ export interface ClaimedEvent<Payload = any> extends Event<Payload> {
   fence: number | null;
   claim_expires_at: string;
   lease_remaining_ms: number;
+  /** The last progress that an earlier attempt reported. */
+  progress?: JsonObject | null;
 }
 
 export interface EventDetail extends Event {
-  result: JsonObject | null;
+  result: Json;
+  progress: JsonObject | null;
   last_error: JsonObject | null;
   timeline: { at: string; kind: string; generation: number | null; consumer: string | null; reason: string | null }[];
 }
@@ -145,7 +151,10 @@ export interface Receipt {
   event_id: string;
   status: string;
   recipient_id: string;
-  result: JsonObject | null;
+  result: Json;
+  progress: JsonObject | null;
+  attempts: number;
+  last_error: JsonObject | null;
 }
 
 export interface MemoryEntry {
@@ -178,7 +187,7 @@ export interface Settlement {
 }
 
 export interface Orders {
-  ack?: (Settlement & { result?: JsonObject })[];
+  ack?: (Settlement & { result?: Result })[];
   release?: (Settlement & { delay_seconds?: number; error?: Failure })[];
   reject?: (Settlement & { reason: string })[];
   renew?: (Settlement & { lease_seconds?: number; progress?: JsonObject })[];

@@ -27,8 +27,9 @@ class Agent:
     ...     return {"length": len(delivery.event.payload)}
     >>> Agent(Client.from_environment(), handle).run()
 
-    The handler returns None or a JSON object (done, with that result), or ``Ack``, ``Release`` or
-    ``Reject``; what it raises is a failed attempt. It is called in up to `concurrency` threads.
+    The handler returns a result (any JSON value, dataclass or Pydantic model; None for none), or
+    ``Ack``, ``Release`` or ``Reject``. A result that cannot be stored rejects the event.
+    An exception is a failed attempt. The handler is called in up to `concurrency` threads.
     An event that was finished before is acked without calling it.
 
     `lease_seconds`: how long an event is taken for; renewed in the background, so it need not

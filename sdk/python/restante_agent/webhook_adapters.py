@@ -7,22 +7,41 @@ from collections.abc import Awaitable, Callable, Mapping, MutableMapping
 from typing import Any
 from urllib.parse import quote, urlsplit
 
+from restante_agent.async_client import AsyncClient
+from restante_agent.client import Client
+from restante_agent.errors import ConfigurationError
+from restante_agent.model.memory import Turn
+from restante_agent.model.settle import Ack, Reject, Release
+from restante_agent.runtime.results import ack_or_reject
+from restante_agent.runtime.script import Script, play, play_async
 from restante_agent.webhook import ChallengeAnswer, Delivery, Receiver
 from restante_agent.webhook_message import NotGenuine
+from restante_agent.wire.core import Core
 
 MOST_BYTES = 16 * 1024 * 1024
-Handle = Callable[[Delivery], int | None]
-AsyncHandle = Callable[[Delivery], Awaitable[int | None]]
+Handle = Callable[[Delivery], object]
+AsyncHandle = Callable[[Delivery], Awaitable[object]]
 Message = MutableMapping[str, Any]
 JSON = {"Content-Type": "application/json"}
+_NEEDS_CLIENT = (
+    "the webhook handler returned a result, which an HTTP response cannot carry; pass client= so"
+    " that the event is acknowledged with it, or return None or an HTTP status"
+)
 
 
 def flask_answer(
-    receiver: Receiver, request: Any, handle: Handle, *, origin: str | None = None
+    receiver: Receiver,
+    request: Any,
+    handle: Handle,
+    *,
+    origin: str | None = None,
+    client: Client | None = None,
 ) -> tuple[bytes, int, dict[str, str]]:
     """What a Flask view returns, given its `request`.
 
     `handle` returns the status to answer, None: 204. 202 says that it will settle the event itself.
+    Any other value is a result: `client` acknowledges the event with it, or rejects the event if it
+    cannot be stored. Write ``Ack(42)`` for a result that is an integer.
     What it raises is answered by Flask with 500, and the delivery comes again.
     `origin`: scheme and authority under which we are called, where a proxy hides them.
     """
@@ -41,21 +60,33 @@ def flask_answer(
         return b"", 401, {}
     if isinstance(came, ChallengeAnswer):
         return came.body, 200, JSON
-    return b"", handle(came) or 204, {}
+    returned = handle(came)
+    if (status := _status_of(returned)) is not None:
+        return b"", status, {}
+    if client is None:
+        raise ConfigurationError(_NEEDS_CLIENT)
+    return b"", play(client, _store_result(client.core, came, returned)), {}
 
 
 class AsgiReceiver:
     """An ASGI application: mount it where the callback's URL leads.
 
     `handle` may be a coroutine; one that is none holds the event loop while it works.
+    Its return value, `origin` and `client` are as for `flask_answer`.
     """
 
     def __init__(
-        self, receiver: Receiver, handle: Handle | AsyncHandle, *, origin: str | None = None
+        self,
+        receiver: Receiver,
+        handle: Handle | AsyncHandle,
+        *,
+        origin: str | None = None,
+        client: AsyncClient | None = None,
     ) -> None:
         self._receiver = receiver
         self._handle = handle
         self._origin = origin
+        self._client = client
 
     async def __call__(
         self,
@@ -92,8 +123,36 @@ class AsgiReceiver:
         if isinstance(came, ChallengeAnswer):
             return 200, came.body
         said = self._handle(came)
-        status = await said if inspect.isawaitable(said) else said
-        return status or 204, b""
+        returned = await said if inspect.isawaitable(said) else said
+        if (status := _status_of(returned)) is not None:
+            return status, b""
+        if self._client is None:
+            raise ConfigurationError(_NEEDS_CLIENT)
+        return await play_async(self._client, _store_result(self._client.core, came, returned)), b""
+
+
+def _status_of(returned: object) -> int | None:
+    """Return the HTTP status that a handler's return value means, or None if it is a result."""
+    if returned is None:
+        return 204
+    return returned if isinstance(returned, int) and 200 <= returned <= 599 else None
+
+
+def _store_result(core: Core, delivery: Delivery, returned: object) -> Script[int]:
+    generation = delivery.body.get("claim_generation")
+    if generation is None:
+        raise ConfigurationError(
+            "the webhook handler returned a result, but a notification has no event to store it"
+            " with; return None, or register the callback with mode deliver"
+        )
+    if isinstance(returned, Release | Reject | Turn):
+        raise ConfigurationError(
+            f"a webhook handler cannot return {type(returned).__name__}; settle the event with the"
+            " client and return 202"
+        )
+    result = returned.result if isinstance(returned, Ack) else returned
+    yield from ack_or_reject(core, delivery.id, generation, result)
+    return 202
 
 
 async def _read(receive: Callable[[], Awaitable[Message]]) -> bytes | None:

@@ -59,19 +59,19 @@ test("what a handler returns or throws says how the event ends", async () => {
   assert.deepEqual([never.status, never.reason], ["quarantined", "never"]);
   assert.deepEqual(named.error, { code: "no_stock", message: "none left", outcome: "none" });
   assert.equal(later.status, "pending");
-  assert.equal(large.result, undefined, "a result that cannot be kept does not undo the work");
+  assert.equal(large.result.text.length, 9000);
   const codes = verb(there.inbox, "release").map(({ error }) => error?.code);
-  assert.deepEqual(codes, ["RangeError", "no_stock", undefined, "handler_result"]);
-  assert.deepEqual([summary.acked, summary.rejected, summary.failed, summary.released], [5, 1, 3, 1]);
+  assert.deepEqual(codes, ["RangeError", "no_stock", undefined]);
+  assert.deepEqual([summary.acked, summary.rejected, summary.failed, summary.released], [5, 1, 2, 1]);
 });
 
-test("a result that the server refuses does not undo the work, now or at the next start", async () => {
+test("a result that the server refuses rejects the event", async () => {
   const there = stage();
   const eventId = there.inbox.publish();
   there.inbox.before = ({ path, body }) => (path.endsWith("/ack") && body.result ? problem(400, "malformed-json") : null);
-  const { summary } = await run(there, () => ({ half: "\uD800" }));
-  assert.deepEqual([summary.acked, there.inbox.row(eventId).status], [1, "completed"]);
-  assert.deepEqual(verb(there.inbox, "ack").map(({ result }) => result ?? null), [{ half: "\uD800" }, null]);
+  const { summary } = await run(there, () => ({ odd: 1 }));
+  assert.deepEqual([summary.rejected, there.inbox.row(eventId).status], [1, "quarantined"]);
+  assert.deepEqual(verb(there.inbox, "ack").map(({ result }) => result ?? null), [{ odd: 1 }]);
   const thrown = there.inbox.publish();
   const failing = await run(there, () => {
     throw new AttemptFailed("odd", "half of \uD83D", { delay_seconds: 1000 });

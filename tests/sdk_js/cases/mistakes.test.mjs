@@ -71,18 +71,18 @@ test("whatever is thrown, and an option that is misspelt or of another kind, is 
   ]) {
     assertNamed(await once(handler), named);
   }
+  const withSet = await once(() => new Turn({ memory: { seen: new Set([1]) } }));
+  assert.match(withSet.failure.message, /memory.seen is of type Set/);
   const { failure } = await once(throwing(new Error(`${"🎈".repeat(600)}a`)));
   assert.doesNotMatch(failure.message, /\p{Surrogate}/u);
 });
 
-test("a result that cannot be kept is dropped with a warning", async () => {
-  const circle = {};
-  circle.circle = circle;
-  const before = ({ body }) => (body?.result?.half ? problem(400, "malformed-json") : null);
-  for (const result of [{ a: 1n }, { a: "é".repeat(5000) }, { half: "\uD800" }, circle]) {
-    const { claimed, acked, warned } = await once(() => result, before);
-    assert.deepEqual([claimed, acked], [1, 1]);
-    assert.match(warned, /^drop-\w+ event_id=evt_/);
+test("a result that cannot be stored rejects the event with a warning", async () => {
+  const before = ({ body }) => (body?.result?.refused ? problem(400, "malformed-json") : null);
+  for (const result of [{ a: 1n }, { refused: true }]) {
+    const { claimed, rejected, warned } = await once(() => result, before);
+    assert.deepEqual([claimed, rejected], [1, 1]);
+    assert.match(warned, /^result-rejected event_id=evt_\w+ reason=result_invalid/);
   }
 });
 

@@ -1,12 +1,13 @@
 """A command as handler: the event on stdin, the outcome in the exit code.
 
-0 acks, with stdout as the result if it is a JSON object; 75 (EX_TEMPFAIL) releases with a delay;
+0 acks, with stdout as the result (JSON, or else a string); 75 (EX_TEMPFAIL) releases with a delay;
 anything else releases with an error: code ``exit_N`` or ``signal_N``, message the end of stderr.
 """
 
 from __future__ import annotations
 
 import contextlib
+import json
 import logging
 import os
 import signal
@@ -14,20 +15,22 @@ import subprocess
 from collections import deque
 from collections.abc import Mapping, Sequence
 from threading import Thread, Timer
-from typing import IO
+from typing import IO, NoReturn
 
 from restante_agent import jsontext
 from restante_agent.cli.command_line import end_with_parent
-from restante_agent.model.settle import Ack, FailureOutcome, Release
+from restante_agent.model.settle import Ack, FailureOutcome, Reject, Release
 from restante_agent.runtime.delivery import Delivery
 from restante_agent.runtime.outcome import Verb, failed
+from restante_agent.runtime.results import reject_result
 from restante_agent.untrusted import render_untrusted
 
 log = logging.getLogger("restante_agent")
 
 TEMPFAIL = 75
 KILL_AFTER_SECONDS = 5.0
-STDOUT_KEPT_BYTES = 64 * 1024
+STDOUT_KEPT_BYTES = 256 * 1024 * 1024
+"""Protects this process from endless output. The server decides how large a result may be."""
 STDERR_KEPT_LINES = 20
 # What a grandchild that keeps the pipes open may delay the settle by.
 PIPES_SECONDS = 1.0
@@ -84,7 +87,7 @@ class CommandHandler:
             message = f"no end within {self._timeout_seconds:g} s\n{child.stderr_end()}"
             return Release(error=failed("timeout", message, FailureOutcome.UNKNOWN))
         if code == 0:
-            return Ack(child.result())
+            return child.result(delivery.event.event_id)
         delivery.raise_if_stopped()
         if code == TEMPFAIL:
             return Release(delay_seconds=self._delay_seconds)
@@ -142,13 +145,24 @@ class Child:
         self._killer.daemon = True
         self._killer.start()
 
-    def result(self) -> Mapping[str, object] | None:
-        """Stdout, if it is one JSON object."""
+    def result(self, event_id: str) -> Ack | Reject:
+        """Return an Ack with stdout as its result, or a Reject if stdout cannot be a result."""
+        if self._readers[0].is_alive():
+            log.warning(
+                "exec event_id=%s: a background process still has stdout open; what it writes"
+                " from now on is not part of the result",
+                event_id,
+            )
+        if len(self._stdout) > STDOUT_KEPT_BYTES:
+            cause = f"the command wrote more than {STDOUT_KEPT_BYTES} bytes to stdout"
+            return reject_result(event_id, "result_too_large", cause)
         try:
-            value = jsontext.loads(bytes(self._stdout))
-        except (ValueError, RecursionError):
-            return None
-        return value if isinstance(value, dict) else None
+            text = bytes(self._stdout).decode()
+            return Ack(json.loads(text, parse_constant=_refuse_constant))
+        except (UnicodeDecodeError, RecursionError) as error:
+            return reject_result(event_id, "result_invalid", f"stdout cannot be read: {error}")
+        except ValueError:
+            return Ack(text.removesuffix("\n") if text.strip() else None)
 
     def stderr_end(self) -> str:
         return b"".join(self._stderr).decode(errors="replace").strip()
@@ -171,6 +185,10 @@ class Child:
             if self._echo is not None:
                 self._echo.write(line)
                 self._echo.flush()
+
+
+def _refuse_constant(name: str) -> NoReturn:
+    raise ValueError(f"{name} is not JSON")
 
 
 def _piped(pipe: IO[bytes] | None) -> IO[bytes]:

@@ -8,8 +8,11 @@ import click
 
 from restante_agent.cli.connection import Connection, connected
 from restante_agent.cli.screen import say, write_json
-from restante_agent.cli.values import json_object
-from restante_agent.model.settle import Failure, FailureOutcome
+from restante_agent.cli.values import json_object, json_value
+from restante_agent.errors import RestanteError
+from restante_agent.model.settle import Failure, FailureOutcome, Reject
+from restante_agent.runtime.results import ack_or_reject
+from restante_agent.runtime.script import play
 
 generation_option = click.option(
     "--generation", type=int, required=True, help="The claim_generation that `claim` printed."
@@ -20,13 +23,18 @@ generation_option = click.option(
 @connected
 @click.argument("event_id")
 @generation_option
-@click.option("--result", type=json_object, metavar="JSON", help="A JSON object of at most 8 KiB.")
-def ack(
-    connection: Connection, /, *, event_id: str, generation: int, result: dict[str, Any] | None
-) -> None:
-    """The event is done."""
+@click.option(
+    "--result", type=json_value, metavar="JSON", help="Any JSON value, @file, or - for stdin."
+)
+def ack(connection: Connection, /, *, event_id: str, generation: int, result: Any) -> None:
+    """Acknowledge an event.
+
+    If the server cannot store the result, the event is rejected (quarantined) and the exit code is 3.
+    """
     with connection.client() as client:
-        acked = client.ack(event_id, generation, result=result)
+        acked = play(client, ack_or_reject(client.core, event_id, generation, result))
+    if isinstance(acked, Reject):
+        raise RestanteError(f"{event_id} was rejected and is in quarantine: {acked.reason}")
     _tell(connection, acked.raw, f"{event_id} {acked.status}")
 
 

@@ -13,7 +13,7 @@ from restante_agent.errors import CursorGone
 from restante_agent.mcp.desk import Desk, calling
 from restante_agent.mcp.shown import answer, facts_of, told_all
 from restante_agent.model.settle import Ack, FailureOutcome, Reject, Release
-from restante_agent.runtime.outcome import RESULT_LIMIT_BYTES, failed
+from restante_agent.runtime.outcome import failed
 
 LeaseName = Annotated[
     str, Field(description="A lease as `claim` named it, like lease_0123456789ab.")
@@ -161,6 +161,6 @@ def released(delay_seconds: float | None, error: str | None, outcome: str) -> Re
 
 def checked(result: dict[str, Any] | None) -> dict[str, Any] | None:
     """Refused here, since what is acked is first noted as done."""
-    if result is not None and len(jsontext.dumps(result)) > RESULT_LIMIT_BYTES:
+    if result is not None and len(jsontext.dumps(result)) > 8 * 1024:
         raise ToolError("The result is over 8 KiB. Next: ack with less in it, or with a link.")
     return result

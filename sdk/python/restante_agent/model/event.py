@@ -60,6 +60,8 @@ class Event:
     corrects: str | None = None
     redriven: bool | None = None
     traceparent: str | None = None
+    progress: Mapping[str, Any] | None = None
+    """The last progress that a renewal reported. Set in claims and in `Client.event`."""
     raw: Mapping[str, Any] = field(default_factory=dict, repr=False, compare=False)
 
 
@@ -92,6 +94,6 @@ class TimelineEntry:
 class EventDetail(Event):
     """One event with what became of it (5.6)."""
 
-    result: Mapping[str, Any] | None = None
+    result: Any = None
     last_error: Mapping[str, Any] | None = None
     timeline: tuple[TimelineEntry, ...] = ()

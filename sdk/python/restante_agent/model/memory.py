@@ -8,7 +8,7 @@ from datetime import datetime
 from typing import Any
 
 from restante_agent.model.publish import Publication, PublishedEvent
-from restante_agent.model.settle import Ack, Acked, Reject, Release, Released
+from restante_agent.model.settle import Acked, Reject, Release, Released
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -63,7 +63,7 @@ class Turn:
     key, in the event's project (None deletes), or MemoryWrites.
     """
 
-    ack: Ack | Mapping[str, Any] | None = None
+    ack: Any = None
     release: Release | None = None
     reject: Reject | None = None
     publish: Sequence[Publication] = ()

@@ -114,12 +114,15 @@ class Published:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Receipt:
-    """What the producer may know of an event; times and result are members of `raw`."""
+    """What the producer may know of an event; timestamps are in `raw`."""
 
     event_id: str
     status: str
     recipient_id: str | None = None
-    result: Mapping[str, Any] | None = None
+    result: Any = None
+    progress: Mapping[str, Any] | None = None
+    attempts: int = 0
+    last_error: Mapping[str, Any] | None = None
     raw: Mapping[str, Any] = field(default_factory=dict, repr=False, compare=False)
 
 

@@ -30,9 +30,9 @@ class Failure:
 
 @dataclass(frozen=True, slots=True)
 class Ack:
-    """The event is done. `result`: a JSON object of at most 8 KiB, kept with the event."""
+    """Completes the event. `result` is any JSON value up to the payload limit; None means none."""
 
-    result: Mapping[str, Any] | None = None
+    result: Any = None
 
 
 @dataclass(frozen=True, slots=True)

@@ -34,10 +34,12 @@ from restante_agent.runtime.session import FAREWELL
 from restante_agent.runtime.work import (
     Effect,
     End,
+    Forget,
     Handle,
     Pause,
     Recall,
     Remember,
+    SendProgress,
     Settle,
     settle_call,
     tell_quarantine,
@@ -142,7 +144,12 @@ class AsyncSession:
             case Handle():
                 return await self._handle(delivery)
             case Remember():
-                await self._remember(delivery, effect)
+                await self._write_record(self._record.add, delivery.event.event_id, effect.result)
+            case Forget():
+                await self._write_record(self._record.forget, delivery.event.event_id)
+            case SendProgress():
+                client = self._client.with_options(retry=NO_RETRY)
+                await play_async(client, self._renewal.renew(delivery))
             case Settle():
                 call = settle_call(self._client.core, delivery, effect.verb)
                 tell_quarantine(delivery, await self._client.perform(call))
@@ -170,9 +177,9 @@ class AsyncSession:
                 return verb_of_error(delivery, error)
         return verb_of_stop(delivery)
 
-    async def _remember(self, delivery: Delivery, effect: Remember) -> None:
+    async def _write_record(self, write: Callable[..., None], *arguments: object) -> None:
         try:
-            await anyio.to_thread.run_sync(self._record.add, delivery.event.event_id, effect.result)
+            await anyio.to_thread.run_sync(write, *arguments)
         except sqlite3.Error as error:
             self._board.fail(ConfigurationError(f"the record cannot be written: {error}"))
 

@@ -8,9 +8,13 @@ from threading import Event as Flag
 from threading import Lock
 from typing import Any
 
+from restante_agent import jsontext
 from restante_agent.errors import RestanteError
+from restante_agent.json_value import to_json_value
 from restante_agent.model.event import ClaimedEvent
 from restante_agent.runtime.clock import elapsed_seconds
+
+PROGRESS_LIMIT_BYTES = 4 * 1024
 
 
 class StopReason(StrEnum):
@@ -39,7 +43,9 @@ class Delivery:
         self.event = event
         # W3C Trace Context of this handling; what is called from it may be told
         self.traceparent = event.traceparent
-        self.progress: Mapping[str, Any] | None = None
+        # The latest progress: from `report`, or before that from an earlier attempt.
+        self.progress: Mapping[str, Any] | None = event.progress
+        self.unsent_progress: Mapping[str, Any] | None = None
         self.stop_reason: StopReason | None = None
         self.stop_seen = False
         self._monotonic = monotonic
@@ -81,9 +87,27 @@ class Delivery:
         if self.stopped:
             raise Stopped(str(self.stop_reason))
 
-    def report(self, progress: Mapping[str, Any]) -> None:
-        """Progress (a JSON object, at most 4 KiB) to be sent with the next renewal."""
-        self.progress = progress
+    def report(self, progress: object) -> None:
+        """Record progress for the producer's receipt and for the next attempt of the event.
+
+        It is sent with the next renewal, or before the event is settled.
+
+        Args:
+            progress: A mapping, dataclass or Pydantic model of at most 4 KiB as JSON.
+
+        Raises:
+            ValueError: It is not a JSON object, or it is too large.
+
+        """
+        plain = to_json_value(progress, "progress")
+        if not isinstance(plain, dict):
+            raise ValueError(f"progress must be a JSON object, not {type(progress).__name__}")  # noqa: TRY004 - one error type for callers
+        if (size := len(jsontext.dumps(plain))) > PROGRESS_LIMIT_BYTES:
+            raise ValueError(
+                f"progress has {size} bytes, and the limit is {PROGRESS_LIMIT_BYTES};"
+                " store large state in the agent's memory"
+            )
+        self.progress = self.unsent_progress = plain
 
     def on_stop(self, listener: Callable[[StopReason], None]) -> None:
         """Call `listener` once when the work is to stop; at once if it is already."""

@@ -2,25 +2,24 @@
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Mapping
 from contextlib import suppress
-from typing import Any
+from dataclasses import replace
 
 from restante_agent import jsontext
 from restante_agent.errors import ApiError, OAuthError, RestanteError
+from restante_agent.json_value import to_json_value
 from restante_agent.model.memory import MemoryWrite, Turn
 from restante_agent.model.settle import Ack, Failure, FailureOutcome, Reject, Release
 from restante_agent.runtime.delivery import Delivery, Stopped, StopReason
+from restante_agent.runtime.results import TRUNCATED, make_ack, make_reject
 from restante_agent.wire.turn_calls import scope_of
 
-log = logging.getLogger("restante_agent")
-
-RESULT_LIMIT_BYTES = 8 * 1024
 CODE_LIMIT, MESSAGE_LIMIT = 100, 1_000
 
 Verb = Ack | Release | Reject | Turn
-HandlerResult = Verb | Mapping[str, Any] | None
+HandlerResult = object
+"""A verb, None for no result, or any value that `to_json_value` converts."""
 
 
 class AttemptFailed(RestanteError):
@@ -48,19 +47,11 @@ def verb_of_result(delivery: Delivery, result: HandlerResult) -> Verb | None:
         return verb_of_stop(delivery)
     if isinstance(result, Turn):
         return _turn(delivery, result)
-    if isinstance(result, Ack):
-        return Ack(_fitting(delivery, result.result))
-    if result is None or isinstance(result, Mapping):
-        return Ack(_fitting(delivery, result))
     if isinstance(result, Reject):
-        return Reject(_plain(result.reason)[:MESSAGE_LIMIT] or "rejected by its handler")
+        return make_reject(_plain(result.reason) or "rejected by its handler")
     if isinstance(result, Release):
         return _release(result.delay_seconds, result.error)
-    kind = type(result).__name__
-    failure = failed(
-        "handler_result", f"the handler returned {kind}: not None, an object or a verb"
-    )
-    return Release(error=failure)
+    return make_ack(delivery.event.event_id, result.result if isinstance(result, Ack) else result)
 
 
 def _release(delay_seconds: float | None, error: Failure | AttemptFailed | None) -> Release:
@@ -78,27 +69,33 @@ def _turn(delivery: Delivery, turn: Turn) -> Verb:
     ends = [end for end in (turn.release, turn.reject) if end is not None]
     if len(ends) + (turn.ack is not None) > 1:
         return Release(error=failed("handler_result", "a turn has one of ack, release and reject"))
-    if not all(isinstance(end, Release | Reject) for end in ends) or not isinstance(
-        turn.ack, Ack | Mapping | None
+    if not all(isinstance(end, Release | Reject) for end in ends) or isinstance(
+        turn.ack, Release | Reject | Turn
     ):
-        told = "a turn ends by an object, an Ack, a Release or a Reject"
+        told = "a turn ends by a result, an Ack, a Release or a Reject"
         return Release(error=failed("handler_result", told))
     end = ends[0] if ends else Ack() if turn.ack is None else turn.ack
     verb = verb_of_result(delivery, end)
+    if isinstance(verb, Reject) and turn.reject is None:  # An invalid result: do none of the turn.
+        return verb
     memory = turn.memory
     if isinstance(memory, Mapping):
         project = delivery.event.project
         memory = [MemoryWrite(project, str(key), value) for key, value in memory.items()]
     try:
-        jsontext.dumps([*(one.as_json() for one in memory), *(p.as_json() for p in turn.publish)])
+        writes = [replace(one, value=to_json_value(one.value, "value")) for one in memory]
+        publish = [
+            replace(one, payload=to_json_value(one.payload, "payload")) for one in turn.publish
+        ]
+        jsontext.dumps([*(one.as_json() for one in writes), *(one.as_json() for one in publish)])
     except (AttributeError, TypeError, ValueError) as error:
         return Release(error=failed("handler_result", f"the turn is no JSON: {error}"))
     return Turn(
         ack=verb if isinstance(verb, Ack) else None,
         release=verb if isinstance(verb, Release) else None,
         reject=verb if isinstance(verb, Reject) else None,
-        publish=tuple(turn.publish),
-        memory=tuple(memory),
+        publish=tuple(publish),
+        memory=tuple(writes),
     )
 
 
@@ -140,7 +137,11 @@ def verb_of_stop(delivery: Delivery) -> Verb | None:
 def failed(code: str, message: str, outcome: FailureOutcome = FailureOutcome.FAILED) -> Failure:
     """A failure within the lengths that every server takes; the end of a message says most."""
     code, message = _plain(code), _plain(message)
-    return Failure(code[:CODE_LIMIT] or "error", message[-MESSAGE_LIMIT:], outcome)
+    if len(code) > CODE_LIMIT:
+        code = code[: CODE_LIMIT - len(TRUNCATED)] + TRUNCATED
+    if len(message) > MESSAGE_LIMIT:
+        message = TRUNCATED + message[len(TRUNCATED) - MESSAGE_LIMIT :]
+    return Failure(code or "error", message, outcome)
 
 
 def _plain(value: object) -> str:
@@ -148,18 +149,3 @@ def _plain(value: object) -> str:
     with suppress(Exception):  # its `__str__` is the handler's code
         return str(value).encode(errors="replace").decode()
     return "a value that cannot be read as a text"
-
-
-def _fitting(delivery: Delivery, result: Mapping[str, Any] | None) -> Mapping[str, Any] | None:
-    # The work is done. A result that cannot be kept must not make it be done again.
-    if result is None:
-        return None
-    try:
-        size = len(jsontext.dumps(result))
-    except (TypeError, ValueError, RecursionError):
-        log.exception("drop-result event_id=%s", delivery.event.event_id)
-        return None
-    if size > RESULT_LIMIT_BYTES:
-        log.error("drop-result event_id=%s bytes=%d", delivery.event.event_id, size)
-        return None
-    return result

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import sqlite3
 import time
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
@@ -18,6 +18,18 @@ from typing import Any
 from restante_agent import jsontext
 from restante_agent.errors import ConfigurationError
 
+LARGE_BYTES = 8 * 1024
+LARGE_TOTAL_BYTES = 64 * 1024 * 1024
+"""Events with a result above `LARGE_BYTES` are remembered up to this total, newest first."""
+
+_PRUNE_LARGE = """
+DELETE FROM finished WHERE number IN (
+    SELECT number FROM (
+        SELECT number, sum(length(result)) OVER (ORDER BY number DESC) - length(result) AS newer
+        FROM finished WHERE length(result) > ?
+    ) WHERE newer >= ?
+)
+"""
 _SCHEMA = """
 CREATE TABLE IF NOT EXISTS finished (
     number INTEGER PRIMARY KEY AUTOINCREMENT,
@@ -36,7 +48,7 @@ CREATE TABLE IF NOT EXISTS position (
 class Finished:
     """An event worked before, with the result its handler gave."""
 
-    result: Mapping[str, Any] | None
+    result: Any
 
 
 @dataclass(frozen=True, slots=True)
@@ -79,7 +91,7 @@ class Record:
             return None
         return Finished(None if row[0] is None else jsontext.loads(row[0]))
 
-    def add(self, event_id: str, result: Mapping[str, Any] | None) -> None:
+    def add(self, event_id: str, result: Any) -> None:
         """Durable when it returns (synchronous=FULL); the oldest beyond the limit go."""
         text = None if result is None else jsontext.dumps(result)
         with self._transaction() as db:
@@ -90,6 +102,13 @@ class Record:
                 "DELETE FROM finished WHERE number <= (SELECT max(number) FROM finished) - ?",
                 (self._limit,),
             )
+            if text is not None and len(text) > LARGE_BYTES:
+                db.execute(_PRUNE_LARGE, (LARGE_BYTES, LARGE_TOTAL_BYTES))
+
+    def forget(self, event_id: str) -> None:
+        """Remove an event, so that its next delivery runs the handler."""
+        with self._transaction() as db:
+            db.execute("DELETE FROM finished WHERE event_id = ?", (event_id,))
 
     def position(self) -> Position | None:
         with self._lock:

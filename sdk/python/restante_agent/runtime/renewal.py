@@ -94,7 +94,7 @@ class Renewal:
     def renew_all(self, due: list[Delivery]) -> Script[None]:
         """One call for all; each stands or falls alone."""
         if len(due) == 1:
-            yield from self._renew(due[0])
+            yield from self.renew(due[0])
             return
         for start in range(0, len(due), BATCH):
             batch = due[start : start + BATCH]
@@ -105,7 +105,7 @@ class Renewal:
                 )
             except REFUSED:  # one's progress is refused; find out whose
                 for delivery in batch:
-                    yield from self._renew(delivery)
+                    yield from self.renew(delivery)
             except ACCESS as error:
                 self._access.refused(error)
             except RestanteError as error:
@@ -115,8 +115,9 @@ class Renewal:
                 for delivery in batch:
                     self._take_in(delivery, found.get(delivery.event.event_id), since)
 
-    def _renew(self, delivery: Delivery) -> Script[None]:
-        event, progress = delivery.event, delivery.progress
+    def renew(self, delivery: Delivery) -> Script[None]:
+        """Renew one lease with its unsent progress. Failures are logged, not raised."""
+        event, progress = delivery.event, delivery.unsent_progress
         try:
             renewed: Renewed = yield settle_calls.renew(
                 self._core,
@@ -129,20 +130,20 @@ class Renewal:
             self._lost(delivery, error)
         except REFUSED as error:
             log.warning("drop-progress event_id=%s error=%s", event.event_id, error)
-            delivery.progress = None
+            delivery.unsent_progress = None
         except ACCESS as error:
             self._access.refused(error)
         except RestanteError as error:
             log.warning("renew-failed event_id=%s error=%s", event.event_id, error)
         else:
-            if delivery.progress is progress:
-                delivery.progress = None
+            if delivery.unsent_progress is progress:
+                delivery.unsent_progress = None
             self._renewed(delivery, renewed.sent_at, renewed.lease_remaining_ms / 1000)
             if renewed.cancel_requested:
                 delivery.stop(StopReason.CANCEL_REQUESTED)
 
     def _line(self, delivery: Delivery) -> Settlement:
-        verb = Renew(self._lease_seconds, delivery.progress)
+        verb = Renew(self._lease_seconds, delivery.unsent_progress)
         return Settlement(delivery.event.event_id, delivery.generation, verb)
 
     def _take_in(self, delivery: Delivery, result: Settled | None, since: float) -> None:

@@ -32,10 +32,12 @@ from restante_agent.runtime.script import play
 from restante_agent.runtime.work import (
     Effect,
     End,
+    Forget,
     Handle,
     Pause,
     Recall,
     Remember,
+    SendProgress,
     Settle,
     settle_call,
     tell_quarantine,
@@ -69,7 +71,7 @@ class Session:
         self._consumer, self._plan = consumer, plan
         self._intake = Intake(board, plan)
         self._doorbell = Doorbell(client, board)
-        renewal = Renewal(client.core, board, lease_seconds=plan.lease_seconds)
+        self._renewal = renewal = Renewal(client.core, board, lease_seconds=plan.lease_seconds)
         self._keeper = Keeper(client, board, renewal, on_silence=self._doorbell.abort)
         self._asking = client.with_options(retry=NO_RETRY)
         self._queue: SimpleQueue[Delivery | None] = SimpleQueue()
@@ -155,7 +157,11 @@ class Session:
             case Handle():
                 return self._handle(delivery)
             case Remember():
-                self._remember(delivery, effect)
+                self._write_record(self._record.add, delivery.event.event_id, effect.result)
+            case Forget():
+                self._write_record(self._record.forget, delivery.event.event_id)
+            case SendProgress():
+                play(self._asking, self._renewal.renew(delivery))
             case Settle():
                 call = settle_call(self._client.core, delivery, effect.verb)
                 tell_quarantine(delivery, self._client.perform(call))
@@ -186,9 +192,9 @@ class Session:
                 )
             return verb_of_error(delivery, error)
 
-    def _remember(self, delivery: Delivery, effect: Remember) -> None:
+    def _write_record(self, write: Callable[..., None], *arguments: object) -> None:
         try:
-            self._record.add(delivery.event.event_id, effect.result)
+            write(*arguments)
         except sqlite3.Error as error:
             # The work is done: ack it all the same, then stop rather than run without a record.
             self._board.fail(ConfigurationError(f"the record cannot be written: {error}"))

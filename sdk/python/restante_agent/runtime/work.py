@@ -8,7 +8,7 @@ A turn is not remembered: an event that comes again has had none of it, so all o
 from __future__ import annotations
 
 import logging
-from collections.abc import Generator, Mapping
+from collections.abc import Generator
 from dataclasses import dataclass
 from enum import StrEnum
 from random import Random
@@ -32,6 +32,11 @@ from restante_agent.model.settle import Ack, Reject, Release, Settlement
 from restante_agent.runtime.delivery import Delivery, StopReason
 from restante_agent.runtime.outcome import Verb, refused, settled_by
 from restante_agent.runtime.record import Finished
+from restante_agent.runtime.results import (
+    is_ack_result_at_fault,
+    is_turn_result_at_fault,
+    reject_refused_result,
+)
 from restante_agent.wire import settle_calls, turn_calls
 from restante_agent.wire.call import Call
 from restante_agent.wire.core import Core
@@ -69,7 +74,17 @@ class Handle:
 class Remember:
     """Effect: write the record, durably."""
 
-    result: Mapping[str, Any] | None
+    result: Any
+
+
+@dataclass(frozen=True, slots=True)
+class Forget:
+    """Effect: remove the event from the record, so that a redrive runs the handler."""
+
+
+@dataclass(frozen=True, slots=True)
+class SendProgress:
+    """Effect: renew the lease with the progress that no renewal has carried yet."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -86,7 +101,7 @@ class Pause:
     seconds: float
 
 
-Effect = Recall | Handle | Remember | Settle | Pause
+Effect = Recall | Handle | Remember | Forget | SendProgress | Settle | Pause
 Work = Generator[Effect, Any, End]
 
 
@@ -175,27 +190,40 @@ def _tell(delivery: Delivery, verb: Verb, random: Random) -> Generator[Effect, A
 
 
 def _say(delivery: Delivery, verb: Verb) -> Generator[Effect, Any, End | None]:
-    """One try. Refused for what it says, an ack goes without its result; all else is a failed attempt.
+    """One try. A refused result rejects the event; any other refused content is a failed attempt.
 
     A turn that lacks a scope may lack the claim's own. Then its failure is refused as well, and the
     next try is the turn's again.
     """
+    if delivery.unsent_progress is not None:
+        yield SendProgress()
     try:
         yield Settle(verb)
     except (ApiError, InvalidScope) as error:
         if not _is_its_fault(verb, error):
             raise
-        done = isinstance(verb, Ack)
-        yield Settle(Ack() if done else refused(verb, error))
-        what = "drop-words" if done else "settle-refused"
-        log.warning("%s event_id=%s error=%s", what, delivery.event.event_id, error)
-        return None if done else End.FAILED
+        event_id = delivery.event.event_id
+        if isinstance(error, ApiError) and _is_result_refused(verb, error):
+            yield Settle(reject_refused_result(event_id, error))
+            yield Forget()
+            return End.REJECTED
+        yield Settle(refused(verb, error))
+        log.warning("settle-refused event_id=%s error=%s", event_id, error)
+        return End.FAILED
     return None
 
 
+def _is_result_refused(verb: Verb, error: ApiError) -> bool:
+    if isinstance(verb, Turn) and isinstance(verb.ack, Ack):
+        return is_turn_result_at_fault(verb.ack.result, error)
+    return isinstance(verb, Ack)
+
+
 def _is_its_fault(verb: Verb, error: ApiError | InvalidScope) -> bool:
+    if isinstance(verb, Ack):
+        return is_ack_result_at_fault(verb.result, error)
     if not isinstance(verb, Turn):
-        return isinstance(error, REFUSED) and verb not in (Ack(), Release())
+        return isinstance(error, REFUSED) and verb != Release()
     if isinstance(error, TurnConflict):
         return not error.is_stale
     return isinstance(error, InsufficientScope | InvalidScope) or not isinstance(error, WAITED_OUT)

@@ -19,13 +19,26 @@ T = TypeVar("T")
 
 @dataclass(frozen=True, slots=True)
 class Call(Generic[T]):
-    """`already` turns the refusal of a repeated call into the answer that got lost, or None."""
+    """`already` turns the refusal of a repeated call into the answer that got lost, or None.
+
+    `next_page` returns the call that continues a paged result, or None when it is complete.
+    """
 
     request: Request
     read: Callable[[Answer], T]
     already: Callable[[ApiError], T | None] | None = None
+    next_page: Callable[[T], Call[T] | None] | None = None
 
     def exchange(self, core: Core) -> Exchange[T]:
+        call = self
+        while True:
+            value = yield from call._exchange_once(core)
+            following = call.next_page(value) if call.next_page else None
+            if following is None:
+                return value
+            call = following
+
+    def _exchange_once(self, core: Core) -> Exchange[T]:
         try:
             answer = yield from core.exchange(self.request)
         except ApiError as error:

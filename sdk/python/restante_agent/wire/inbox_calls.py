@@ -113,12 +113,25 @@ def claim(
 
 
 def claims(core: Core, *, consumer: str | None = None) -> Call[Held]:
-    """The live leases, with payloads; of one consumer when it is named."""
-    path = f"{core.agent_path}/inbox/claims"
-    return Call(
-        Request(method="GET", path=path, query=query(consumer=consumer)),
-        reader(Held, sent_at=sent_at),
-    )
+    """Return all live leases with their payloads, from every page; only `consumer`'s if given."""
+    path, read_page = f"{core.agent_path}/inbox/claims", reader(Held, sent_at=sent_at)
+
+    def page_after(earlier: Held | None) -> Call[Held]:
+        def read_all(answer: Answer) -> Held:
+            page = read_page(answer)
+            if earlier is None:
+                return page
+            raw = {**page.raw, "events": [*earlier.raw["events"], *page.raw["events"]]}
+            return Held(events=earlier.events + page.events, sent_at=earlier.sent_at, raw=raw)
+
+        token = earlier.raw["next_page_token"] if earlier else None
+        return Call(
+            Request(method="GET", path=path, query=query(consumer=consumer, page_token=token)),
+            read_all,
+            next_page=lambda held: page_after(held) if held.raw.get("next_page_token") else None,
+        )
+
+    return page_after(None)
 
 
 def release_all(core: Core, *, consumer: str) -> Call[ReleasedAll]:

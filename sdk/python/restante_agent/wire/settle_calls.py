@@ -6,6 +6,7 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 
 from restante_agent.errors import ApiError, StaleClaim, UnexpectedAnswer
+from restante_agent.json_value import to_json_value
 from restante_agent.model.decode import decode
 from restante_agent.model.settle import (
     Ack,
@@ -26,10 +27,17 @@ from restante_agent.wire.core import Core
 from restante_agent.wire.step import Answer, Request
 
 
-def ack(
-    core: Core, event_id: str, claim_generation: int, *, result: Mapping[str, Any] | None = None
-) -> Call[Acked]:
-    """The event is done. Repeating it is safe: the first outcome is answered again."""
+def ack(core: Core, event_id: str, claim_generation: int, *, result: Any = None) -> Call[Acked]:
+    """Acknowledge an event. Repeating the call is safe and returns the first outcome.
+
+    `result` is any JSON value, dataclass or Pydantic model. None means no result.
+
+    Raises:
+        ValueError: The result cannot be serialised. Nothing was sent.
+        PayloadTooLarge: The result exceeds the server's payload limit. The lease is still held.
+        StaleClaim: The lease is over.
+
+    """
     verb = Ack(result)
     return Call(_request(core, "ack", event_id, claim_generation, verb), reader(Acked))
 
@@ -109,7 +117,7 @@ def _request(
 def _members(generation: int, verb: Ack | Release | Reject | Renew) -> dict[str, Any]:
     match verb:
         case Ack():
-            members = body(result=verb.result)
+            members = body(result=to_json_value(verb.result, "result"))
         case Release():
             failure = verb.error
             members = body(delay_seconds=verb.delay_seconds, error=failure and _failure(failure))

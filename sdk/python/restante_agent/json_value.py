@@ -1,0 +1,111 @@
+"""Conversion of a handler's values to plain JSON values, without silently changing any."""
+
+from __future__ import annotations
+
+import dataclasses
+import json
+import math
+from collections.abc import Mapping
+from datetime import date, time
+from decimal import Decimal
+from enum import Enum
+from typing import Any
+from uuid import UUID
+
+from restante_agent import jsontext
+
+MAX_DEPTH = 64
+"""The levels of nesting that the server accepts."""
+
+
+def to_json_value(value: Any, name: str) -> Any:
+    """Return a copy of `value` that consists of dicts, lists, strings, numbers, booleans and None.
+
+    Dataclasses and Pydantic models become dicts, tuples become lists, enums become their values,
+    and dates, times, UUIDs and decimals become strings, at any depth.
+
+    Args:
+        value: The value to convert.
+        name: What error messages call it, such as ``result``.
+
+    Raises:
+        ValueError: JSON cannot represent a part of the value. The message names that part.
+
+    """
+    try:
+        plain = _convert(value, name, 0)
+        jsontext.dumps(plain)  # Refuses integers with too many digits.
+    except RecursionError:
+        raise ValueError(
+            f"{name} contains itself or is nested more than {MAX_DEPTH} levels deep"
+        ) from None
+    except ValueError:
+        raise
+    except Exception as error:  # Properties and model serialisers are the caller's code.
+        raise ValueError(f"{name} cannot be serialised: {error!r}") from error
+    return plain
+
+
+def _convert(value: Any, path: str, depth: int) -> Any:
+    if isinstance(value, Enum):
+        return _convert(value.value, path, depth)
+    if value is None or isinstance(value, str | int | float):
+        return _check_scalar(value, path)
+    if isinstance(value, date | time):
+        return value.isoformat()
+    if isinstance(value, UUID | Decimal):
+        return str(value)
+    if not isinstance(value, Mapping | list | tuple):
+        return _convert(_dump_object(value, path), path, depth)
+    if depth >= MAX_DEPTH:
+        raise RecursionError
+    if not isinstance(value, Mapping):
+        return [_convert(item, f"{path}[{index}]", depth + 1) for index, item in enumerate(value)]
+    fields: dict[str, Any] = {}
+    for key, item in value.items():
+        name = _convert_key(key, path)
+        if name in fields:
+            raise ValueError(f"{path} has two keys that both become {name!r}")
+        fields[name] = _convert(item, f"{path}.{name}", depth + 1)
+    return fields
+
+
+def _check_scalar(value: Any, path: str) -> Any:
+    if isinstance(value, float) and not math.isfinite(value):
+        raise ValueError(f"{path} is {value}, which JSON cannot represent")
+    if isinstance(value, str):
+        try:
+            value.encode()
+        except UnicodeEncodeError:
+            raise ValueError(f"{path} contains a lone surrogate, which is not valid text") from None
+    return value
+
+
+def _convert_key(key: Any, path: str) -> str:
+    plain = _convert(key, f"a key of {path}", 0)
+    if isinstance(plain, dict | list):
+        raise ValueError(f"{path} has a key of type {type(key).__name__}; use a string")  # noqa: TRY004 - one error type for callers
+    return plain if isinstance(plain, str) else json.dumps(plain)
+
+
+def _dump_object(value: Any, path: str) -> Any:
+    kind = type(value)
+    if hasattr(kind, "model_dump"):  # Pydantic 2
+        _check_floats(value.model_dump(), path)  # Its JSON mode can turn NaN into null.
+        return value.model_dump(mode="json")
+    if hasattr(kind, "__fields__") and hasattr(kind, "json"):  # Pydantic 1
+        return json.loads(value.json())
+    if dataclasses.is_dataclass(kind):
+        return {field.name: getattr(value, field.name) for field in dataclasses.fields(value)}
+    raise ValueError(
+        f"{path} has type {kind.__name__}, which JSON cannot represent; convert it to a dict, a list"
+        " or a string"
+    )
+
+
+def _check_floats(value: Any, path: str) -> None:
+    if isinstance(value, float):
+        _check_scalar(value, path)
+    elif isinstance(value, dict | list | tuple):
+        for key, item in value.items() if isinstance(value, dict) else enumerate(value):
+            _check_floats(item, f"{path}.{key}")
