@@ -33,6 +33,7 @@ from restante.identity.scopes import ProjectScope, Scope, TenantScope, Verb
 from restante.identity.signatures.refusals import SignatureMissing
 from restante.identity.tokens import new_token_id
 from restante.inbox.envelope import instant
+from restante.inbox.provenance import check_type
 from restante.inbox.publication import Publication
 from restante.inbox.publish import publish, write
 from restante.inbox.recipients import check_recipients
@@ -181,6 +182,7 @@ def read_notification(text: bytes, receiver: Receiver, most: int) -> Publication
             "", "must be a push notification of A2A: a task, a message or an update of one"
         )
     check_size([[payload]], [["recipient"]], most, many=False)
+    check_type(payload.value.get("type"), "/type")
     if told.task is not None and not is_tidy(told.task):
         raise ValidationFailed.at("/taskId", UNTIDY)
     return replace(

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import string
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 from typing import Annotated, Any, Literal
+from urllib.parse import quote
 
 from flask import Request
 from orjson import Fragment, dumps
@@ -14,15 +16,17 @@ from blueprints import examples
 from blueprints.bodies import MOST_ERRORS, checked, read_members
 from blueprints.calls import Reply
 from blueprints.fields import Body
-from blueprints.raw_json import Raw, read_object
+from blueprints.raw_json import Raw
 from extensions import house
 from restante.bridges import cloud_events
 from restante.bridges.cloud_events import MEDIA_TYPE, OURS
 from restante.errors import ValidationFailed
+from restante.inbox.json_text import check_depth, iter_members
+from restante.inbox.provenance import check_type
 
 BATCH = "application/cloudevents-batch+json"
 _DATA = frozenset({"data"})
-_KEPT = frozenset({"payload", "result", "progress"})
+_HEADER_SAFE = string.punctuation.replace("%", "") + " "
 Attribute = Annotated[str, Field(min_length=1)]
 
 
@@ -136,8 +140,16 @@ def _read(text: bytes, message: type[Body]) -> Body:
     value = read_members(text, _DATA)
     if found := cloud_events.faults(value):
         raise ValidationFailed(errors=found[:MOST_ERRORS])
+    check_type(value["type"], "/type")
+    if cloud_events.is_generated_source(value["source"], house().settings.public_url):
+        raise ValidationFailed.at(
+            "/source",
+            f"is {value['source']!r}, which is reserved for events that the server converts to "
+            "CloudEvents. Use a URI that identifies your own system.",
+        )
     data: Raw | None = value.get("data")
     kept = cloud_events.payload(value, None if data is None else data.text)
+    check_depth(kept, "/data", added_levels=1)
     try:
         members = {**cloud_events.publication(value), "payload": Raw(kept, dict(value), [])}
         read: Body = checked(members, message)
@@ -166,7 +178,7 @@ def negotiated(reply: Reply, asked: Request) -> Reply:
     for name, value in content.items():
         if name != "events" and value is not None:
             headers[f"Restante-{name.replace('_', '-').title()}"] = (
-                value if type(value) is str else dumps(value).decode()
+                quote(value, _HEADER_SAFE) if type(value) is str else dumps(value).decode()
             )
     return replace(reply, content=events, headers=headers, media_type=BATCH)
 
@@ -179,9 +191,12 @@ def _are_wanted(asked: Request) -> bool:
 
 
 def _told(event: bytes) -> bytes:
-    members = read_object(event, _KEPT)
-    if (progress := members.get("progress")) is not None:
-        members["progress"] = cloud_events.json_attribute(progress.text)
-    payload: Raw | None = members["payload"]
-    value, text = (None, None) if payload is None else (payload.value, payload.text)
-    return cloud_events.leaving(members, value, text, public_url=house().settings.public_url)
+    """Convert a stored event. This runs after the commit, so no input limit may apply here."""
+    members = {member.name: member for member in iter_members(event)}
+    values = {name: member.value for name, member in members.items()}
+    if values.get("progress") is not None:
+        values["progress"] = cloud_events.json_attribute(members["progress"].text)
+    text = None if values["payload"] is None else members["payload"].text
+    return cloud_events.leaving(
+        values, values["payload"], text, public_url=house().settings.public_url
+    )

@@ -16,36 +16,22 @@ from typing import Any, NamedTuple
 
 import orjson
 
-DEEPEST = 64
-"""Levels of nesting in a payload."""
+from restante.inbox.json_text import DEEPEST, NESTED, STRING
 
 # Possessive throughout: the text is JSON already, so nothing ever has to be tried another way.
-_STRING = rb'"[^"\\]*+(?:\\.[^"\\]*+)*+"'
 _MEMBER = re.compile(
-    rb'[\s,]*+"([^"\\]*+(?:\\.[^"\\]*+)*+)"\s*+:\s*+(' + _STRING + rb'|[^\s,\]}"\[{]++)?+'
+    rb'[\s,]*+"([^"\\]*+(?:\\.[^"\\]*+)*+)"\s*+:\s*+(' + STRING + rb'|[^\s,\]}"\[{]++)?+'
 )
 # typed as what always matches: the text is JSON
-_SCALAR: Any = re.compile(_STRING + rb'|[^\s,\]}"\[{]++')
+_SCALAR: Any = re.compile(STRING + rb'|[^\s,\]}"\[{]++')
 _SPACE: Any = re.compile(rb"[\s,]*+")
 _END: Any = re.compile(rb"\s*+}")
 _END_OF_ARRAY: Any = re.compile(rb"\s*+\]")
-_STRING_OR_NAME = re.compile(rb"(" + _STRING + rb")(\s*+:\s*+(?=[\[{]))?+")
+_STRING_OR_NAME = re.compile(rb"(" + STRING + rb")(\s*+:\s*+(?=[\[{]))?+")
 _OBJECT, _ARRAY, _ESCAPE = b"{[\\"
 _OPENING: dict[type, int] = {dict: _OBJECT, list: _ARRAY}
 # an envelope is less deep; what lies deeper is unknown, and refused by its name
 _WALKED = 6
-
-
-def _nested(levels: int) -> re.Pattern[bytes]:
-    """An array or object of at most so many levels: one expression within the other."""
-    pattern = rb""
-    for _ in range(levels):
-        inner = rb"|" + pattern if pattern else b""
-        pattern = rb"[\[{](?:[^\"\[\]{}]++|" + _STRING + inner + rb")*+[\]}]"
-    return re.compile(pattern)
-
-
-_NESTED = _nested(DEEPEST)
 
 
 MOST_PARTS = 50_000
@@ -141,7 +127,7 @@ def _outline(text: bytes, raw: frozenset[str], largest_raw: int, ends: dict[int,
         at = string.end()
         if string[2] is None or orjson.loads(string[1]) not in raw:
             continue
-        nested = _NESTED.match(text, at)
+        nested = NESTED.match(text, at)
         if nested is None:
             raise NoObject(
                 f"The value of {string[1].decode()} is incomplete or nested deeper than {DEEPEST} "
@@ -300,7 +286,7 @@ class _Walk:
             and (_ESCAPE not in inner or b'\\"' not in inner)
         ):
             return end
-        nested = _NESTED.match(text, at)
+        nested = NESTED.match(text, at)
         if nested is None:
             raise NoObject(
                 f"The body is nested deeper than {DEEPEST} levels, which is not read here: make it "

@@ -182,7 +182,8 @@ class Mailbox:
         self, publications: Iterable[Publication], *, producer: Principal | None = None
     ) -> list[Published]:
         by, listed = producer or self.tenant.service, list(publications)
-        return self.run(lambda session: publish(session, by, listed))
+        # a test may stand in for the server's assignments
+        return self.run(lambda s: publish(s, by, listed, server_type="work_assignment"))
 
     def claim(self, *slugs: str, **members: Any) -> Claimed:
         """Claim in these projects (all covered for claim unless named)."""

@@ -18,7 +18,6 @@ from blueprints.console.pages import see
 from blueprints.console.sessions import refuse, with_session
 from blueprints.console.shell import administrator, shell
 from blueprints.console.triage import MOST_REASON
-from blueprints.raw_json import DEEPEST
 from extensions import house
 from restante.errors import RestanteError, ValidationFailed
 from restante.identity.administrators import Administrator
@@ -26,6 +25,7 @@ from restante.identity.called import called
 from restante.identity.roles import Right, RightMissing
 from restante.identity.sessions import SignedIn
 from restante.inbox.inspection import Inspected, inspect, read_payload
+from restante.inbox.json_text import DEEPEST, NESTED
 from restante.inbox.lifecycle import Status
 from restante.inbox.triage import jobs
 from restante.inbox.triage.jobs import Action, Order
@@ -118,31 +118,20 @@ def wrong_with(text: str, *, most_bytes: int, what: str = "payload") -> str | No
     if len(text.encode("utf-8", "surrogatepass")) > most_bytes:
         return f"A {what} may have {most_bytes:,} bytes; this has more."
     try:
-        value = json.loads(text)
+        value = json.loads(text, parse_int=float)  # int() refuses more than 4,300 digits
     except json.JSONDecodeError as error:
         return f"Line {error.lineno}, column {error.colno}: {error.msg}."
     except RecursionError:
         return f"It is nested deeper than {DEEPEST} levels."
     if not isinstance(value, dict):
         return f"Line 1, column 1: a {what} is a JSON object, {{ … }}."
-    if _depth(value) > DEEPEST:
+    if NESTED.match(text.lstrip().encode("utf-8", "surrogatepass")) is None:
         return f"It is nested deeper than {DEEPEST} levels."
     try:
         orjson.loads(text)
     except (orjson.JSONDecodeError, UnicodeEncodeError) as error:
         return f"It is no JSON: {error}."
     return None
-
-
-def _depth(value: object) -> int:
-    deepest, left = 0, [(value, 1)]
-    while left:
-        one, depth = left.pop()
-        inner = one.values() if isinstance(one, dict) else one if isinstance(one, list) else None
-        if inner is not None:
-            deepest = max(deepest, depth)
-            left += [(child, depth + 1) for child in inner]
-    return deepest
 
 
 def diff_of(before: str, after: str) -> Iterator[tuple[str, str]]:

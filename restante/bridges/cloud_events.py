@@ -17,6 +17,8 @@ from typing import Any
 
 import orjson
 
+from restante.inbox.json_text import iter_members
+
 MEDIA_TYPE = "application/cloudevents+json"
 SPECVERSION = "1.0"
 OURS = "restante"
@@ -67,6 +69,7 @@ _ROUTED_BY = ("type", "correlationid", "causationid", "partitionkey")
 _TEXTS = ("time", "subject", "datacontenttype", "dataschema", "data_base64")
 _TIMESTAMP = re.compile(r"\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d(\.\d+)?(Z|[+-]\d\d:[0-5]\d)")
 _NAME = re.compile(r"[a-z0-9]{1,64}")
+_PRODUCER_ID = re.compile(r"[a-z]+_[0-9a-f]{32}|restante")
 _INTEGERS = range(-(2**31), 2**31)
 # In valid JSON, the first group occurs only between tokens and the second only inside strings.
 _WITHOUT_CONTROLS = dict.fromkeys(b"\t\n\r", " ") | {c: f"\\u{c:04x}" for c in range(0x7F, 0xA0)}
@@ -167,7 +170,7 @@ def leaving(
         known[name] = None if event.get(member) is None else str(event[member])
     producer = event["producer"]
     known["restantesender"], known["restantesigned"] = producer["id"], producer["signed"]
-    if text is not None and _came_as_one(event, content):
+    if text is not None and _came_as_one(event, content, text, public_url):
         return _dumped(known)[:-1] + b"," + text[text.index(b"{") + 1 :]
     wrapped = {
         "specversion": SPECVERSION,
@@ -183,6 +186,12 @@ def leaving(
     return about[:-1] + b',"data":' + text + b"}"
 
 
+def is_generated_source(source: str, public_url: str) -> bool:
+    """Return whether `source` has the form that the server gives to the events that it converts."""
+    base, _, producer = source.rpartition("/")
+    return base == public_url and _PRODUCER_ID.fullmatch(producer) is not None
+
+
 def json_attribute(text: bytes) -> str:
     """Convert JSON text to a CloudEvents String that parses to the same value.
 
@@ -191,7 +200,7 @@ def json_attribute(text: bytes) -> str:
     return text.decode().translate(_WITHOUT_CONTROLS)
 
 
-def _came_as_one(event: Mapping[str, Any], content: Any) -> bool:
+def _came_as_one(event: Mapping[str, Any], content: Any, text: bytes, public_url: str) -> bool:
     """Whether a payload is a CloudEvent that claims nothing of ours, and nothing else than its event."""
     return (
         isinstance(content, dict)
@@ -199,6 +208,9 @@ def _came_as_one(event: Mapping[str, Any], content: Any) -> bool:
         and not any(name.startswith(OURS) for name in content)
         and all(content.get(name) == event[PUBLISHED_AS[name]] for name in _ROUTED_BY)
         and not faults(content)
+        and not is_generated_source(content["source"], public_url)
+        # parsers disagree about which of two equal names counts
+        and sum(1 for _ in iter_members(text)) == len(content)
     )
 
 

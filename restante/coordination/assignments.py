@@ -23,6 +23,7 @@ from restante.errors import EventFinal, NotFound
 from restante.identity.principal import Principal
 from restante.identity.scopes import TenantScope, Verb
 from restante.inbox import cancel as events
+from restante.inbox.provenance import check_payload_type
 from restante.inbox.publication import Publication, hash_key
 from restante.inbox.publish import publish, write
 from restante.inbox.recipients import check_recipients, project_of
@@ -67,6 +68,7 @@ def assign(session: Session, producer: Principal, work: Work) -> bytes:
     """
     message = _message(work, work.candidates or ())
     within = project_of(producer, message, "")
+    check_payload_type(work.payload, "", server_type=TYPE)  # also if nobody gets it now
     if work.candidates:
         check_recipients(session, producer, [message])
     candidates = find_candidates(
@@ -86,7 +88,7 @@ def assign(session: Session, producer: Principal, work: Work) -> bytes:
     said = _message(work, (), correlation_id=encode_id(Prefix.ASSIGNMENT, assignment_id))
     if chosen is not None:
         said.recipients = (chosen.agent_id,)
-        (event,) = publish(session, producer, [said])
+        (event,) = publish(session, producer, [said], server_type=TYPE)
         event_id = event.event_id
         write(session)  # inbox rows before the rest
     row: dict[str, Any] = {

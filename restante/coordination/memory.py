@@ -159,7 +159,7 @@ def write_many(
         memory_rows.save(session, agent_id, places, rows, writer=writer.public_id)
         if tells:
             notices = [_notice(agent_id, write, entry) for write, entry in written]
-            publish(session, _teller(writer, written), notices)
+            publish(session, _teller(writer, written), notices, server_type=EVENT_TYPE)
     return outcomes
 
 

@@ -18,6 +18,7 @@ from restante.coordination.rooms import Room, find_room, member_ids
 from restante.errors import NotFound, PayloadTooLarge, RecipientRefused, ValidationFailed
 from restante.identity.principal import Principal, PrincipalKind
 from restante.identity.scopes import Verb
+from restante.inbox.json_text import check_depth
 from restante.inbox.publication import Publication
 from restante.inbox.publish import publish, write
 from restante.inbox.rules import PAGE_BYTES
@@ -47,7 +48,7 @@ def add_post(
     """Post `content` (JSON), at most `most_bytes` as an event's payload → the post's number.
 
     A member that was removed or has lost the project is passed over. Raises NotFound,
-    PayloadTooLarge, InboxFull.
+    PayloadTooLarge, ValidationFailed, InboxFull.
     """
     within = find_room(session, author, room_id, Verb.PUBLISH)
     post_id = new_id()
@@ -67,6 +68,7 @@ def add_post(
             pointer="/content",
             limit_bytes=most_bytes,
         )
+    check_depth(payload, "/content", added_levels=1)
     if len(payload) * len(to) > MOST_BYTES:
         raise PayloadTooLarge(
             f"A post times those it goes to may have {MOST_BYTES} bytes.", limit_bytes=MOST_BYTES
@@ -139,7 +141,7 @@ def _tell(
             recipients=tuple(to), project=within.project.slug, type=TYPE, payload=payload
         )
         try:
-            publish(session, author, [message])
+            publish(session, author, [message], server_type=TYPE)
             break
         except RecipientRefused as refused:
             gone = {decode_id(Prefix.AGENT, told) for told in refused.members["recipients"]}

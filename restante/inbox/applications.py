@@ -20,6 +20,7 @@ from restante.identity.principal import Principal, PrincipalKind
 from restante.identity.projects import projects_of
 from restante.identity.requested_scopes import expand
 from restante.identity.scopes import SLUG, parse_scope
+from restante.inbox.json_text import check_depth
 from restante.inbox.publication import Publication
 from restante.storage.application import join_transaction
 from restante.storage.ids import Prefix, decode_id
@@ -123,6 +124,7 @@ def message(
         raise ValidationFailed.at("/payload", f"is no JSON object: {error}") from error
     if len(text) > payload_limit_bytes:
         raise PayloadTooLarge(f"A payload may have {payload_limit_bytes} bytes.")
+    check_depth(text, "/payload")
     return Publication(
         recipients=tuple(_agent(name) for name in recipients),
         project=project,

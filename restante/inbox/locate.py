@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from sqlalchemy import bindparam, select
+from sqlalchemy import Select, bindparam, select
 from sqlalchemy.orm import Session
 
 from restante.errors import NotFound
@@ -48,6 +49,16 @@ _LIVE = (
     )
     .where(agent_inbox.c.event_id == bindparam("event"))
 )
+# In the order in which an event moves, so that one that moves meanwhile is not missed.
+_ENVELOPES: tuple[Select[Any], ...] = (
+    select(scheduled_event.c.event_id, scheduled_event.c.project_id, scheduled_event.c.envelope),
+    select(agent_inbox.c.event_id, agent_inbox.c.project_id, event_content.c.envelope).join(
+        event_content,
+        (event_content.c.recipient_id == agent_inbox.c.recipient_id)
+        & (event_content.c.sequence_number == agent_inbox.c.sequence_number),
+    ),
+    select(archived_event.c.event_id, archived_event.c.project_id, archived_event.c.envelope),
+)
 _OWNER = select(inbox.c.tenant_id).where(inbox.c.recipient_id == bindparam("recipient"))
 
 
@@ -83,6 +94,14 @@ def of_tenant(session: Session, tenant_id: bytes, event_id: bytes | None) -> Loc
     if owner.scalar() != tenant_id:
         raise NotFound
     return found
+
+
+def envelopes(session: Session, event_ids: Sequence[bytes]) -> Iterator[Any]:
+    """Yield a row with `event_id`, `project_id` and `envelope` for each of these events that exists."""
+    for query in _ENVELOPES:
+        yield from session.connection().execute(
+            query.where(query.selected_columns.event_id.in_(event_ids))
+        )
 
 
 def _located(table: str, row: Any, sequence_number: int | None) -> Located:

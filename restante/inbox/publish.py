@@ -18,7 +18,7 @@ from sqlalchemy.exc import IntegrityError
 from sqlalchemy.orm import Session
 
 from restante.identity.principal import Principal, Project
-from restante.inbox import capacity, repeats, superseding
+from restante.inbox import capacity, provenance, repeats, superseding
 from restante.inbox.delays import checked_times
 from restante.inbox.lifecycle import Gate
 from restante.inbox.place import advance_one, lock_inboxes, place
@@ -58,20 +58,28 @@ class _Recorded:
 
 
 def publish(
-    session: Session, producer: Principal, publications: Sequence[Publication]
+    session: Session,
+    producer: Principal,
+    publications: Sequence[Publication],
+    *,
+    server_type: str | None = None,
 ) -> list[Published]:
     """Record publications → one Published per publication and recipient, in the order listed.
 
     Raises InsufficientScope or ValidationFailed for a project, RecipientRefused (unknown, foreign,
     removed or without the project: alike), IdempotencyKeyReused; when written, InboxFull, and Repeat
     where another transaction used an idempotency_key meanwhile: run this one again.
+    Raises ValidationFailed for a reserved type, and for a `corrects` that names no event of this
+    producer. `server_type` is for the server's own use: it permits that one reserved type.
     Raises UnsupportedSession for a session in which the events could not be written.
     """
     session = join_transaction(session)
     projects = _projects(producer, publications)
+    provenance.check_types(publications, server_type=server_type)
     recipients = check_recipients(session, producer, publications)
     twins = repeats.find_twins(session, producer, publications)
     recorded = _recorded(session, producer, recipients)
+    provenance.check_corrections(session, producer, publications, recorded.arrivals)
     ids = iter(new_ids(sum(len(p.recipients) * (1 + len(p.more)) for p in publications)))
     now, most = recorded.first.now, rules(session).max_attempts
     published: list[Published] = []

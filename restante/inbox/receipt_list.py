@@ -8,17 +8,17 @@ from dataclasses import dataclass
 from typing import Any
 
 import orjson
-from sqlalchemy import Select, select
+from sqlalchemy import select
 from sqlalchemy.orm import Session
 
 from restante.identity.principal import Principal
 from restante.identity.scopes import TenantScope, Verb
+from restante.inbox import locate
 from restante.inbox.publication import hash_key
 from restante.inbox.rules import PAGE_EXAMINED
 from restante.storage.tables.events import (
     agent_inbox,
     archived_event,
-    event_content,
     event_correlation,
     scheduled_event,
 )
@@ -149,22 +149,9 @@ def _visible(
     if producer.has(TenantScope.EVENTS_READ):
         return frozenset(ids)
     covered = {project.id for verb in verbs for project in producer.covered(verb)}
-    own = set()
-    for asked in _ENVELOPES:
-        id_ = asked.selected_columns.event_id
-        for row in session.connection().execute(asked.where(id_.in_(ids))):
-            is_own = orjson.loads(row.envelope)["producer"]["id"] == producer.public_id
-            if is_own and row.project_id in covered:
-                own.add(row.event_id)
-    return frozenset(own)
-
-
-_ENVELOPES: tuple[Select[Any], ...] = (
-    select(agent_inbox.c.event_id, agent_inbox.c.project_id, event_content.c.envelope).join(
-        event_content,
-        (event_content.c.recipient_id == agent_inbox.c.recipient_id)
-        & (event_content.c.sequence_number == agent_inbox.c.sequence_number),
-    ),
-    select(scheduled_event.c.event_id, scheduled_event.c.project_id, scheduled_event.c.envelope),
-    select(archived_event.c.event_id, archived_event.c.project_id, archived_event.c.envelope),
-)
+    return frozenset(
+        row.event_id
+        for row in locate.envelopes(session, ids)
+        if row.project_id in covered
+        and orjson.loads(row.envelope)["producer"]["id"] == producer.public_id
+    )

@@ -164,11 +164,12 @@ class World:
 
 
 @contextmanager
-def open_world(url: str, settings: dict[str, object]) -> Iterator[World]:
+def open_world(url: str, settings: dict[str, object], *, populate: bool = True) -> Iterator[World]:
     """The application on a database that has its tables; tenant acme with main and other."""
     app = create_app(Settings(**{"database_url": url, "secret_key": SECRET_KEY, **settings}))
     one = World(app, app.test_client())
-    one.tenant("acme", "main", "other")
+    if populate:
+        one.tenant("acme", "main", "other")
     yield one
     with app.app_context():
         extensions.db.engine.dispose()

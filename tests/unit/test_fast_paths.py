@@ -20,6 +20,7 @@ from blueprints.raw_json import NoObject, Raw, read_object
 from restante.errors import ValidationFailed
 from restante.inbox.claim_id import claimed_json
 from restante.inbox.envelope import event_json
+from restante.inbox.json_text import iter_members
 from restante.inbox.lifecycle import STATUS_OF, Gate
 from restante.inbox.publication import Publication
 from tests.support.json_texts import OBJECTS, SCALARS, TEXT, VALUES, arrays, padded
@@ -122,6 +123,16 @@ def test_outline_agrees_with_parsing_the_whole_body(body: str, at: int, damage: 
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(raw_json, "DENSE_VALUES", 0)
         assert raw_texts(text, largest_raw=len(text)) == raw_texts(text)
+
+
+@given(padded(OBJECTS))
+def test_members_agree_with_json_loads(text: str) -> None:
+    members = list(iter_members(text.encode()))
+    assert [m.name for m in members] == [
+        name for name, _ in json.loads(text, object_pairs_hook=Pairs)
+    ]
+    assert {m.name: m.value for m in members} == json.loads(text)
+    assert all(json.loads(m.text) == m.value for m in members)
 
 
 _AGENTS = ["agt_" + digit * 32 for digit in "12"]

@@ -1,0 +1,66 @@
+"""Inspect JSON text that is stored byte for byte: its depth and its top-level members."""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Iterator
+from typing import Any, NamedTuple
+
+from restante.errors import ValidationFailed
+
+DEEPEST = 64
+"""Levels of nesting that a new payload may have. Stored data is read at any depth."""
+
+STRING = rb'"[^"\\]*+(?:\\.[^"\\]*+)*+"'
+
+
+def _nested(levels: int) -> re.Pattern[bytes]:
+    pattern = rb""
+    for _ in range(levels):
+        inner = rb"|" + pattern if pattern else b""
+        pattern = rb"[\[{](?:[^\"\[\]{}]++|" + STRING + inner + rb")*+[\]}]"
+    return re.compile(pattern)
+
+
+NESTED = _nested(DEEPEST)
+"""Matches an array or object of at most `DEEPEST` levels, in linear time."""
+
+_SEPARATORS: Any = re.compile(r"[\s,:]*")  # typed as Any because it always matches
+_DECODER = json.JSONDecoder()
+
+
+class Member(NamedTuple):
+    """A member of a JSON object, with its parsed value and the text of that value."""
+
+    name: str
+    value: Any
+    text: bytes
+
+
+def check_depth(payload: bytes, pointer: str, *, added_levels: int = 0) -> None:
+    """Raise ValidationFailed at `pointer` if a payload is nested too deeply to be accepted.
+
+    Args:
+        payload: The text of a JSON object, exactly as it will be stored.
+        pointer: The request field that the payload was made from.
+        added_levels: The levels that the server wrapped around that field.
+
+    """
+    if NESTED.match(payload) is None:
+        raise ValidationFailed.at(
+            pointer,
+            f"is nested deeper than {DEEPEST - added_levels} levels. Make it flatter, or put the "
+            "deeper part into a string.",
+        )
+
+
+def iter_members(text: bytes) -> Iterator[Member]:
+    """Yield the top-level members of a valid JSON object in order, including repeated names."""
+    source = text.decode()
+    at = source.index("{") + 1
+    while source[at := _SEPARATORS.match(source, at).end()] != "}":
+        name, at = _DECODER.raw_decode(source, at)
+        start = _SEPARATORS.match(source, at).end()
+        value, at = _DECODER.raw_decode(source, start)
+        yield Member(name, value, source[start:at].encode())

@@ -1,0 +1,96 @@
+"""Keep a producer from posing as the server or as another producer.
+
+Consumers rely on two things: only the server publishes its own event types, and an event corrects
+only an event of the same producer. Triage does not go through `publish`, so it is exempt.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+
+import orjson
+from sqlalchemy.orm import Session
+
+from restante.errors import ValidationFailed
+from restante.identity.principal import Principal
+from restante.inbox import locate
+from restante.inbox.json_text import iter_members
+from restante.inbox.publication import Arrival, Publication, numbered
+from restante.storage.ids import Prefix, encode_id
+
+SERVER_TYPES = frozenset(
+    {
+        "meeting_room_post",
+        "delivery_report",
+        "memory_update",
+        "work_assignment",
+        "callback_suspended",
+        "unread_escalation",
+        "a2a.request",
+    }
+)
+SERVER_TYPE_PREFIX = "restante."
+
+# A payload is parsed only if it has a reserved type somewhere, or escapes a character of one.
+_NAMES = "|".join(map(re.escape, [*sorted(SERVER_TYPES), SERVER_TYPE_PREFIX]))
+_RESERVED_TYPE = re.compile(rf'"type"\s*+:\s*+"(?:{_NAMES})'.encode())
+_ESCAPED_CHARACTER = re.compile(rb"\\u00(?:[67]|2[eE]|32|5[fF])")
+
+
+def check_type(name: object, pointer: str, *, server_type: str | None = None) -> None:
+    """Raise ValidationFailed at `pointer` if `name` is a reserved type other than `server_type`."""
+    if not isinstance(name, str) or name == server_type:
+        return
+    if name in SERVER_TYPES or name.startswith(SERVER_TYPE_PREFIX):
+        raise ValidationFailed.at(
+            pointer,
+            f"is {name[:128]!r}, which is reserved for events that the server creates. "
+            "Use a type of your own.",
+        )
+
+
+def check_payload_type(payload: bytes, pointer: str, *, server_type: str | None = None) -> None:
+    """Apply `check_type` to a payload's `type`. `pointer` leads to the publication."""
+    if _RESERVED_TYPE.search(payload) or _ESCAPED_CHARACTER.search(payload):
+        for member in iter_members(payload):  # all of them: parsers disagree about repeated names
+            if member.name == "type":
+                check_type(member.value, f"{pointer}/payload/type", server_type=server_type)
+
+
+def check_types(publications: Sequence[Publication], *, server_type: str | None) -> None:
+    """Raise ValidationFailed if a publication has a reserved `type` or `payload.type`."""
+    for first, publication in numbered(publications):
+        check_type(publication.type, f"/events/{first}/type", server_type=server_type)
+        for index, payload in enumerate((publication.payload, *publication.more), first):
+            check_payload_type(payload, f"/events/{index}", server_type=server_type)
+
+
+def check_corrections(
+    session: Session,
+    producer: Principal,
+    publications: Sequence[Publication],
+    unwritten: Sequence[Arrival],
+) -> None:
+    """Raise ValidationFailed unless every `corrects` names an event of this producer.
+
+    Unknown and foreign ids get the same error. `unwritten` holds the events that this transaction
+    has published but not written yet.
+    """
+    wanted = {p.corrects for p in publications if p.corrects is not None}
+    if not wanted:
+        return
+    envelopes = {row.event_id: row.envelope for row in locate.envelopes(session, sorted(wanted))}
+    envelopes |= {one.event_id: one.envelope for one in unwritten if one.event_id in wanted}
+    own = {
+        event_id
+        for event_id, envelope in envelopes.items()
+        if orjson.loads(envelope)["producer"]["id"] == producer.public_id
+    }
+    for index, publication in numbered(publications):
+        if publication.corrects is not None and publication.corrects not in own:
+            raise ValidationFailed.at(
+                f"/events/{index}/corrects",
+                f"is {encode_id(Prefix.EVENT, publication.corrects)}, which is not an event that "
+                "you published. Name one of your own events, or use causation_id instead.",
+            )
