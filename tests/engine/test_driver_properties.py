@@ -75,7 +75,7 @@ def execute(connection: Connection, text: str, values: Any = None) -> list[tuple
 
 
 def fill(connection: Connection, rows: list[tuple[Any, ...]]) -> None:
-    execute(connection, "DELETE FROM sample")
+    execute(connection, "ROLLBACK")  # empties the table
     for row in rows:
         execute(connection, "INSERT INTO sample VALUES %s", (row,))
 
@@ -103,7 +103,7 @@ def test_insert_stores_what_the_cursor_stores(
 ) -> None:
     fill(connection, rows)
     expected = execute(connection, SELECT)
-    execute(connection, "DELETE FROM sample")
+    execute(connection, "ROLLBACK")  # empties the table
     Insert(SAMPLE, *COLUMNS).later(Session(bind=connection), rows)
     assert execute(connection, SELECT) == expected == rows
 
