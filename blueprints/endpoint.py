@@ -6,7 +6,7 @@ Nothing is looked up per request that could be known when the route was made.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from time import perf_counter
 from typing import Any
@@ -29,12 +29,13 @@ from blueprints.calls import Call, Reply
 from blueprints.changed import changed_by
 from blueprints.cloud_events import Reading, negotiated
 from blueprints.fields import Query
-from blueprints.principal import authenticate
-from blueprints.signatures import check_signature, check_unsigned, is_signed
+from blueprints.principal import authenticate, bearer
+from blueprints.signatures import SAFE, check_signature, check_unsigned, is_signed
 from blueprints.waiting import hold
 from extensions import house
 from restante.coordination.memory import VALUE_BYTES
 from restante.errors import RestanteError, ValidationFailed
+from restante.identity.principal import PrincipalKind
 from restante.signals.changes import Topic
 from restante.storage.combine import Sharing
 from restante.storage.transaction import Session
@@ -91,6 +92,9 @@ class Endpoint:
     conditional: bool = False
     # need not be signed, whatever the tenant wants
     unsigned: bool = False
+    # The slugs of all projects that a call uses. If given, a service's cached state is used as long
+    # as it has them all. Otherwise each call with a tenant scope reloads the state.
+    projects: Callable[[Call], Iterable[str]] | None = None
     # how a call may share a transaction with others that wait; None: not at all
     shares: Callable[[Call], Sharing | None] = _alone
 
@@ -143,11 +147,13 @@ def _view(
         asked = request._get_current_object()  # type: ignore[attr-defined] # noqa: SLF001 - Flask's own way
         asked.environ[BEGAN] = perf_counter()
         here = house()
-        claims, principal = authenticate(asked)
+        claims, principal = authenticate(asked, all_projects=endpoint.projects is None)
         if is_signed(asked.environ):
             limit = endpoint.body_limit.size(here.settings)
             principal = check_signature(asked, principal, lambda: read_content(asked, limit))
-        elif principal.must_sign and not endpoint.unsigned:
+        elif principal.must_sign and not endpoint.unsigned and asked.method not in SAFE:
+            # The tenant may have just made signatures optional.
+            _, principal = bearer(asked, claims, reload=True)
             check_unsigned(asked, principal)
         access.admit(principal, path)
         here.rates.take(principal.id)
@@ -159,6 +165,7 @@ def _view(
         else:
             call.query = defaults
         _take_body(endpoint, call)
+        _find_new_projects(endpoint, call)
 
         look = look_of(call)
         seconds = wait_seconds(call) if wait_seconds is not None and asked.method != "HEAD" else 0
@@ -174,6 +181,15 @@ def _view(
         return reply.response()
 
     return view
+
+
+def _find_new_projects(endpoint: Endpoint, call: Call) -> None:
+    """Reload a service's state if the call names a project that its cached state lacks."""
+    principal = call.principal
+    if endpoint.projects is None or principal.kind is not PrincipalKind.SERVICE:
+        return
+    if any(slug not in principal.projects for slug in endpoint.projects(call)):
+        _, call.principal = bearer(call.request, call.claims, reload=True)
 
 
 def _take_body(endpoint: Endpoint, call: Call) -> None:

@@ -149,6 +149,7 @@ READERS = any_of(Verb.READ, Verb.PUBLISH, TenantScope.EVENTS_READ, TenantScope.E
     problems=publishing.PROBLEMS,
     creates=True,
     traced=True,
+    projects=publishing.named_projects,
     shares=publishing.shares,
     body_limit=BodyLimit.BATCH,
 ).route(blueprint, "")

@@ -10,28 +10,34 @@ from blueprints.sent_form import read_form
 from extensions import house
 from restante.errors import AmbiguousCredentials, InsufficientScope, RestanteError, Unauthenticated
 from restante.identity.principal import Principal
+from restante.identity.scopes import TenantScope
 from restante.identity.tokens import Claims
 
 REALM = "restante"
 _TOKEN = re.compile(r"[A-Za-z0-9._~+/-]+=*")
 _SCOPE_TOKEN = re.compile(r"[!#-\[\]-~]+")  # RFC 6749, section 3.3
+_TENANT_SCOPES = frozenset(TenantScope)
 _CALLER = "restante.caller"
 _FORM = "application/x-www-form-urlencoded"
 
 
-def authenticate(request: Request) -> tuple[Claims, Principal]:
+def authenticate(request: Request, *, all_projects: bool = False) -> tuple[Claims, Principal]:
     """What the token says, and the caller with what he may do now.
 
-    Opens a unit of work where nothing fresh is known.
+    Opens a unit of work where nothing fresh is known. With `all_projects`, `Principal.projects`
+    includes every project that the token covers, even one that was created a moment ago.
 
     Raises Unauthenticated (no token, or one that does not hold) and AmbiguousCredentials (more than one).
     """
-    return bearer(request, house().authority.claims(bearer_token(request)))
+    claims = house().authority.claims(bearer_token(request))
+    # Only a tenant scope covers projects that are newer than the token.
+    reload = all_projects and not _TENANT_SCOPES.isdisjoint(claims.scopes)
+    return bearer(request, claims, reload=reload)
 
 
-def bearer(request: Request, claims: Claims) -> tuple[Claims, Principal]:
+def bearer(request: Request, claims: Claims, *, reload: bool = False) -> tuple[Claims, Principal]:
     """The same for claims that are known to be good by themselves."""
-    principal = request.environ[_CALLER] = house().authority.principal(claims)
+    principal = request.environ[_CALLER] = house().authority.principal(claims, reload=reload)
     return claims, principal
 
 

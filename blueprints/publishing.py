@@ -101,6 +101,12 @@ def shares(call: Call) -> Sharing | None:
     return Sharing(kind=Kind.PUBLISH, order=inbox.encode(), events=events)
 
 
+def named_projects(call: Call) -> set[str]:
+    """Return the slugs of the projects that a publish request names."""
+    body = call.body
+    return {message.project for message in ([body] if isinstance(body, Message) else body.events)}
+
+
 def publish_call(session: Session, call: Call, *, here: str | None = None) -> Reply:
     """Publish what the body says; `here`: the agent of the address."""
     publications = publications_of(

@@ -29,6 +29,7 @@ from restante.storage.transaction import Session
     problems=publishing.PROBLEMS,
     creates=True,
     traced=True,
+    projects=publishing.named_projects,
     shares=publishing.shares,
     body_limit=BodyLimit.BATCH,
 ).route(agents, "/events")

@@ -177,6 +177,10 @@ _TELLS = (
 _REFUSALS = (VersionConflict, RecipientRefused, PayloadTooLarge, TooManyKeys, InboxFull)
 
 
+def _named_project(call: Call) -> list[str]:
+    return [call.path["project"]]
+
+
 def _write(session: Session, call: Call, change: Put | Merge | Delete) -> Reply:
     agent_id = decode_id(Prefix.AGENT, call.path["agent_id"])
     project = writable(call.principal, agent_id, call.path["project"])
@@ -213,6 +217,7 @@ def _told(entry: Entry, headers: dict[str, str], *, with_value: bool = True) -> 
     problems=_REFUSALS,
     conditional=True,
     body_limit=BodyLimit.PAYLOAD,
+    projects=_named_project,
 ).route(agents, _KEY)
 def put_memory(session: Session, call: Call) -> Reply:
     """Put."""
@@ -234,6 +239,7 @@ def put_memory(session: Session, call: Call) -> Reply:
     problems=_REFUSALS,
     conditional=True,
     body_limit=BodyLimit.PAYLOAD,
+    projects=_named_project,
 ).route(agents, _KEY)
 def patch_memory(session: Session, call: Call) -> Reply:
     """Merge."""
@@ -251,6 +257,7 @@ def patch_memory(session: Session, call: Call) -> Reply:
     answer_examples={"deleted": TOMBSTONE},
     problems=_REFUSALS,
     conditional=True,
+    projects=_named_project,
 ).route(agents, _KEY)
 def delete_memory(session: Session, call: Call) -> Reply:
     """Delete."""

@@ -1,8 +1,8 @@
 """From a bearer token to what its bearer may do now.
 
-The signature of a token is verified once; every request looks at the state of its principal,
-credential and grants, which is at most half a second old, so that what is disabled, revoked or
-withdrawn ends on every node within one second.
+A token's signature is verified once. Its state (principal, credential, grants) is cached for half a
+second, so a revocation takes effect on every node within one second. A restriction that can be lifted
+is never served from the cache, so enabling a principal or restoring a grant takes effect at once.
 """
 
 from __future__ import annotations
@@ -10,29 +10,26 @@ from __future__ import annotations
 import hashlib
 import threading
 import time
-from collections import defaultdict
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from datetime import UTC
-from itertools import islice
+from functools import partial
+from itertools import count, islice
 from math import inf
 
 from joserfc.jwk import OKPKey
-from sqlalchemy import bindparam, null, select, union_all
 from sqlalchemy.orm import Session
 
 from restante.errors import Unauthenticated
-from restante.identity.principal import Principal, PrincipalKind, Project
+from restante.identity.principal import Principal, Project
+from restante.identity.project_cache import ProjectCache
 from restante.identity.projects import projects_of
 from restante.identity.recent import STATE_SECONDS, Cell, Held, Recent
-from restante.identity.requested_scopes import still_given
-from restante.identity.scopes import Scope, parse_scope
+from restante.identity.scopes import TenantScope
 from restante.identity.token_keys import TokenKeys
+from restante.identity.token_state import TokenState, load_token_states
 from restante.identity.tokens import Claims, UnknownKey, check_time, verify
 from restante.storage.clock import database_now
-from restante.storage.statement import Statement
-from restante.storage.tables.identity import credential, granted_scope, principal, tenant
-from restante.storage.tables.logins import revoked_token
 from restante.storage.transaction import Database
 
 MOST_TOKENS = 20_000
@@ -51,20 +48,13 @@ class _Keys:
     read_at: float
 
 
-@dataclass(frozen=True, slots=True)
-class _State:
-    """A principal as it is now, and what became of its tokens' scopes."""
+@dataclass(slots=True, eq=False)
+class _CachedToken:
+    """The cached state of a token, and the principal last built from a state."""
 
-    tenant_id: bytes
-    kind: PrincipalKind
-    name: str
-    active: bool
-    requires_signatures: bool
-    grants: frozenset[Scope]
-    credentials: frozenset[bytes]
-    revoked_tokens: frozenset[str]
-    projects: Mapping[str, Project]
-    principals: dict[frozenset[Scope], Principal] = field(default_factory=dict)
+    claims: Claims
+    state: Cell[TokenState] = field(default_factory=Cell)
+    built: tuple[TokenState, Principal] | None = None
 
 
 class Authority:
@@ -83,9 +73,13 @@ class Authority:
         self._keys: Cell[_Keys] = Cell()
         self._looked_again_at = -inf
         self._claims: Recent[bytes, Claims] = Recent(MOST_TOKENS)
-        self._states: Recent[bytes, Cell[_State | None]] = Recent(MOST_PRINCIPALS)
-        # those that have called since some were last looked at: they are looked at together
-        self._calling: dict[bytes, Cell[_State | None]] = {}
+        self._states: Recent[tuple[Claims, int | None], _CachedToken] = Recent(MOST_TOKENS)
+        # `expire` gives a principal a new generation, which is part of its tokens' cache keys.
+        self._generations: Recent[bytes, int] = Recent(MOST_PRINCIPALS)
+        self._next_generation = count()
+        self._projects = ProjectCache(database)
+        # Tokens used since their last load, oldest first. They are loaded in batches.
+        self._calling: dict[_CachedToken, None] = {}
         self._looking = threading.Lock()
 
     def claims(self, token: str) -> Claims:
@@ -97,8 +91,6 @@ class Authority:
         if claims is None:
             claims = self._verified(token, known)
             self._claims.put(digest, claims)
-            # a token that is new here may stand on rights newer than those that are known
-            self.expire(claims.principal_id)
         else:
             _check(claims, known, now)
         return claims
@@ -130,45 +122,75 @@ class Authority:
     def _now(self, known: _Keys) -> float:
         return known.database_seconds + self._monotonic() - known.read_at
 
-    def principal(self, claims: Claims) -> Principal:
-        """Whom the claims name, as he is now (at most half a second ago); streams ask at each heartbeat.
+    def principal(self, claims: Claims, *, reload: bool = False) -> Principal:
+        """Return the caller that the claims name, with the scopes that its grants still cover.
 
-        He has those scopes of his token that his grants still give. Opens no transaction when the
-        state is fresh. Raises Unauthenticated: he is gone or disabled, or his credential is revoked.
+        Args:
+            claims: The verified claims of a token.
+            reload: Read the state now instead of using one that is up to half a second old.
+                This costs two statements of bounded size.
+
+        Raises:
+            Unauthenticated: The principal is disabled or removed, or the token or its credential
+                is revoked.
+
         """
-        cell = self._states.get(claims.principal_id)
-        if cell is None:
-            self._states.put(claims.principal_id, cell := Cell())
-        self._calling[claims.principal_id] = cell
-        state = cell.fresh(self._monotonic, lambda: self._look(claims.principal_id, cell))
-        return _bearer(claims, state)
+        key = (claims, self._generations.get(claims.principal_id))
+        token = self._states.get_or_add(key, partial(_CachedToken, claims))
+        state = self._state_of(token, reload=reload)
+        built = token.built
+        if built is not None and built[0] is state:
+            return built[1]
+        _require_valid(claims, state)
+        if built is not None and built[0] == state and state.projects_revision is not None:
+            found = built[1]
+        else:
+            projects = self._projects.get(state.tenant_id, state.projects_revision)
+            found = _build_principal(claims, state, projects)
+        token.built = state, found
+        return found
 
     def principal_now(self, session: Session, claims: Claims) -> Principal:
-        """The same out of the caller's own transaction, as he is at this moment."""
-        return _bearer(claims, _load(session, [claims.principal_id]).get(claims.principal_id))
+        """Return the same as `principal`, read in the caller's transaction without any cache."""
+        state = load_token_states(session, [claims])[claims]
+        _require_valid(claims, state)
+        return _build_principal(claims, state, projects_of(session, state.tenant_id))
 
     def expire(self, principal_id: bytes) -> None:
-        """Something of the principal has just been withdrawn here: look at it again."""
-        if (cell := self._states.get(principal_id)) is not None:
-            cell.expire()
+        """Discard the cached state of all tokens of a principal in this process."""
+        self._generations.put(principal_id, next(self._next_generation))
 
-    def _look(self, principal_id: bytes, cell: Cell[_State | None]) -> _State | None:
-        """A principal as it is now, and with it others that have called and grow old."""
+    def _state_of(self, token: _CachedToken, *, reload: bool) -> TokenState:
+        self._calling[token] = None
+        load, held = partial(self._load_batch, token), token.state.held
+        if not reload and (held is None or not held.value.restricted):
+            state = token.state.fresh(self._monotonic, load)
+            # Another request may have loaded this state before the restriction was lifted.
+            if not state.restricted:
+                return state
+        return token.state.reload(self._monotonic, load)
+
+    def _load_batch(self, token: _CachedToken) -> TokenState:
+        """Load a token's state, together with that of other tokens in use that expires soon.
+
+        The lock makes concurrent callers share statements and one connection. The work under it
+        is bounded by `MOST_TOGETHER`; projects are loaded outside it.
+        """
         with self._looking:
             now = self._monotonic()
-            if (held := cell.found(now)) is not None:
-                return held.value  # somebody has just looked at it together with his own
+            if (held := token.state.found(now)) is not None:
+                return held.value  # The previous batch included it.
             calling, self._calling = self._calling, {}
-            others = {
-                other_id: (other, other.expiries)
-                for other_id, other in islice(calling.items(), MOST_TOGETHER)
-                if other.found(now + STATE_SECONDS / 2) is None
-            }
-            states = self._database.run(lambda s: _load(s, sorted({principal_id, *others})))
-            for other_id, (other, expiries) in others.items():
-                if other is not cell:
-                    other.held = Held(states.get(other_id), now, expiries)
-            return states.get(principal_id)
+            due = (one for one in list(calling) if one.state.found(now + STATE_SECONDS / 2) is None)
+            batch = {one: one.state.expiries for one in (token, *islice(due, MOST_TOGETHER))}
+            self._calling.update(dict.fromkeys(due))
+            states = self._database.run(
+                lambda session: load_token_states(session, [one.claims for one in batch])
+            )
+            for other, expiries in batch.items():
+                if other is not token:
+                    other.state.held = Held(states[other.claims], now, expiries)
+            return states[token.claims]
 
     def _load_keys(self) -> _Keys:
         def load(session: Session) -> _Keys:
@@ -185,86 +207,24 @@ def _check(claims: Claims, known: _Keys, now: float) -> None:
     check_time(claims, now)
 
 
-def _bearer(claims: Claims, state: _State | None) -> Principal:
-    """Whom the claims name, by what is known of him; Unauthenticated where that does not hold."""
-    if state is None or not state.active or state.kind is not claims.kind:
-        raise Unauthenticated("principal_gone", presented=True, bearer=claims.public_id)
-    if claims.credential_id not in state.credentials:
-        raise Unauthenticated("credential_revoked", presented=True, bearer=claims.public_id)
-    if claims.token_id in state.revoked_tokens:
-        raise Unauthenticated("token_revoked", presented=True, bearer=claims.public_id)
-    found = state.principals.get(claims.scopes)
-    if found is None:
-        found = state.principals[claims.scopes] = Principal(
-            tenant_id=state.tenant_id,
-            kind=state.kind,
-            id=claims.principal_id,
-            name=state.name,
-            scopes=still_given(claims.scopes, grants=state.grants, slugs=state.projects.keys()),
-            projects=state.projects,
-            must_sign=state.requires_signatures and state.kind is PrincipalKind.AGENT,
-        )
-    return found
+def _require_valid(claims: Claims, state: TokenState) -> None:
+    if state.refusal is not None:
+        raise Unauthenticated(state.refusal, presented=True, bearer=claims.public_id)
 
 
-def _load(session: Session, principal_ids: Sequence[bytes]) -> dict[bytes, _State]:
-    """Those of these principals that there are."""
-    wanted = {"principal_ids": list(principal_ids)}
-    rows = _PRINCIPALS.rows(session, wanted)
-    grants: defaultdict[bytes, set[Scope]] = defaultdict(set)
-    credentials: defaultdict[bytes, set[bytes]] = defaultdict(set)
-    revoked: defaultdict[bytes, set[str]] = defaultdict(set)
-    for row in RIGHTS.rows(session, wanted):
-        if row.credential_id is not None:
-            credentials[row.principal_id].add(row.credential_id)
-        elif row.token_id is not None:
-            revoked[row.principal_id].add(row.token_id)
-        elif (parsed := parse_scope(row.scope)) is not None:
-            grants[row.principal_id].add(parsed)
-    projects = {t: projects_of(session, t) for t in {row.tenant_id for row in rows}}
-    return {
-        row.principal_id: _State(
-            tenant_id=row.tenant_id,
-            kind=PrincipalKind(row.kind),
-            name=row.name,
-            active=row.status == "active",
-            requires_signatures=bool(row.require_signatures),
-            grants=frozenset(grants[row.principal_id]),
-            credentials=frozenset(credentials[row.principal_id]),
-            revoked_tokens=frozenset(revoked[row.principal_id]),
-            projects=projects[row.tenant_id],
-        )
-        for row in rows
-    }
-
-
-_PRINCIPALS = Statement(
-    select(
-        principal.c.principal_id,
-        principal.c.tenant_id,
-        principal.c.kind,
-        principal.c.name,
-        principal.c.status,
-        tenant.c.require_signatures,
-    )
-    .join(tenant, tenant.c.tenant_id == principal.c.tenant_id)
-    .where(principal.c.principal_id.in_(bindparam("principal_ids", expanding=True)))
-)
-RIGHTS = Statement(
-    union_all(
-        select(
-            granted_scope.c.principal_id,
-            granted_scope.c.scope,
-            null().label("credential_id"),
-            null().label("token_id"),
-        ).where(granted_scope.c.principal_id.in_(bindparam("principal_ids", expanding=True))),
-        select(credential.c.principal_id, null(), credential.c.credential_id, null()).where(
-            credential.c.principal_id.in_(bindparam("principal_ids", expanding=True)),
-            credential.c.revoked_at.is_(None),
+def _build_principal(
+    claims: Claims, state: TokenState, projects: Mapping[str, Project]
+) -> Principal:
+    return Principal(
+        tenant_id=state.tenant_id,
+        kind=claims.kind,
+        id=claims.principal_id,
+        name=state.name,
+        scopes=frozenset(
+            scope
+            for scope in state.scopes
+            if isinstance(scope, TenantScope) or scope.project in projects
         ),
-        select(revoked_token.c.principal_id, null(), null(), revoked_token.c.token_id).where(
-            revoked_token.c.principal_id.in_(bindparam("principal_ids", expanding=True))
-        ),
+        projects=projects,
+        must_sign=state.must_sign,
     )
-)
-"""Of some principals, a row for each grant, each live credential and each revoked token."""

@@ -34,16 +34,12 @@ class KnownSigners:
 
     def find(self, principal_id: bytes, key_id: str) -> VerifyingKey | None:
         """The live key of that id, if it is this agent's."""
-        cell = self._held.get(principal_id)
-        if cell is None:
-            self._held.put(principal_id, cell := Cell())
+        cell = self._held.get_or_add(principal_id, Cell)
 
         def load(session: Session) -> Mapping[str, VerifyingKey]:
             return self._keys.verifying(session, principal_id, now=database_now(session))
 
-        look = partial(cell.fresh, self._monotonic, lambda: self._database.run(load))
-        before, keys = cell.held, look()
-        if key_id not in keys and cell.held is before:
-            cell.expire()
-            keys = look()
-        return keys.get(key_id)
+        run = partial(self._database.run, load)
+        held = cell.held
+        is_cached = held is not None and key_id in held.value
+        return (cell.fresh if is_cached else cell.reload)(self._monotonic, run).get(key_id)

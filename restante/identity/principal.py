@@ -93,7 +93,9 @@ class Principal:
 
     def require(self, verb: Verb, slug: str) -> Project:
         """The project named, or InsufficientScope, whether or not that project exists."""
-        for project in self.covered(verb):
-            if project.slug == slug:
-                return project
+        project = self.projects.get(slug)
+        if project is not None and (
+            _EVERYWHERE.get(verb) in self.scopes or ProjectScope(slug, verb) in self.scopes
+        ):
+            return project
         raise InsufficientScope(f"agent:{slug}:{verb}")

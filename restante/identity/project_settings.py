@@ -16,7 +16,7 @@ from restante.audit.chain import record
 from restante.audit.entries import Entry
 from restante.errors import NotFound, RecipientRefused, ValidationFailed
 from restante.identity.administrators import Administrator
-from restante.identity.projects import create_project
+from restante.identity.projects import create_project, mark_projects_changed
 from restante.identity.roles import Right
 from restante.identity.scopes import SLUG
 from restante.inbox.escalation_policy import holds
@@ -121,6 +121,7 @@ def change_project(
             {name: _column(session, who, found, name, value) for name, value in changed.items()}
         )
     )
+    mark_projects_changed(session, who.tenant_id)
     told = (f"{name} {'null' if value is None else value}" for name, value in changed.items())
     reason = f"{slug}: {', '.join(told)}"
     record(

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from sqlalchemy import bindparam, insert, select
+from sqlalchemy import bindparam, insert, select, update
 from sqlalchemy.exc import IntegrityError
 from sqlalchemy.orm import Session
 
@@ -15,7 +15,7 @@ from restante.identity.principal import Project
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id, new_id
 from restante.storage.statement import Statement
-from restante.storage.tables.identity import project
+from restante.storage.tables.identity import project, tenant
 from restante.storage.transaction import Repeat
 
 
@@ -35,6 +35,7 @@ def create_project(
         )
     except IntegrityError:
         raise Repeat from None  # somebody else's, made meanwhile: the repeat finds it
+    mark_projects_changed(session, tenant_id)
     target = encode_id(Prefix.PROJECT, made.id)
     record(session, Entry(tenant_id, by, Action.PROJECT_CREATE, target, reason=slug))
     return made
@@ -46,6 +47,21 @@ def projects_of(session: Session, tenant_id: bytes) -> dict[str, Project]:
     return {
         row.slug: Project(row.project_id, row.slug, row.on_quarantine == "hold") for row in rows
     }
+
+
+def mark_projects_changed(session: Session, tenant_id: bytes) -> None:
+    """Make every process reload the tenant's projects. Call it in the transaction of the change."""
+    # Not a counter, which would repeat its values after a backup is restored.
+    session.connection().execute(
+        update(tenant).where(tenant.c.tenant_id == tenant_id).values(projects_revision=new_id())
+    )
+
+
+def projects_revision(session: Session, tenant_id: bytes) -> bytes | None:
+    """Return the id of the last change to the tenant's projects, or None if none is recorded."""
+    query = select(tenant.c.projects_revision).where(tenant.c.tenant_id == tenant_id)
+    revision: bytes | None = session.connection().execute(query).scalar()
+    return revision
 
 
 _OF_TENANT = Statement(

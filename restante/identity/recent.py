@@ -34,10 +34,22 @@ class Recent(Generic[K, V]):
     def put(self, key: K, value: V) -> None:
         """Keep it; the one longest unused goes where there are too many."""
         with self._lock:
-            self._values[key] = value
-            self._values.move_to_end(key)
-            if len(self._values) > self._most:
-                self._values.popitem(last=False)
+            self._store(key, value)
+
+    def get_or_add(self, key: K, create: Callable[[], V]) -> V:
+        """Return the value of `key`, storing the result of `create()` first if there is none."""
+        with self._lock:
+            value = self._values.get(key)
+            if value is None:
+                value = create()
+            self._store(key, value)
+            return value
+
+    def _store(self, key: K, value: V) -> None:
+        self._values[key] = value
+        self._values.move_to_end(key)
+        if len(self._values) > self._most:
+            self._values.popitem(last=False)
 
 
 @dataclass(frozen=True, slots=True)
@@ -72,6 +84,17 @@ class Cell(Generic[V]):
         with self.lock:
             held = self.found(now())
             if held is None:
+                asked_at, expiries = now(), self.expiries
+                self.held = held = Held(load(), asked_at, expiries)
+            return held.value
+
+    def reload(self, now: Callable[[], float], load: Callable[[], V]) -> V:
+        """Return a value whose load began after this call. Concurrent callers share one load."""
+        self.expire()
+        wanted = self.expiries
+        with self.lock:
+            held = self.held
+            if held is None or held.expiries < wanted:
                 asked_at, expiries = now(), self.expiries
                 self.held = held = Held(load(), asked_at, expiries)
             return held.value

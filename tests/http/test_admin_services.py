@@ -49,8 +49,7 @@ def token_status(world: World, made: dict[str, str]) -> int:
 
 def later(world: World) -> None:
     """What is known of who calls is too old from now on."""
-    for cell in world.house.authority._states._values.values():
-        cell.expire()
+    world.house.authority._states._values.clear()
 
 
 def names(caller: Caller, query: str = "") -> list[str]:

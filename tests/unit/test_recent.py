@@ -8,6 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from restante.identity.recent import STATE_SECONDS, Cell, Recent
+from tests.support.waiting import wait_until
 
 
 def test_of_many_callers_one_renews_and_the_others_get_what_it_found() -> None:
@@ -85,3 +86,25 @@ def test_the_least_used_go_first() -> None:
     recent.get(1)
     recent.put(3, "c")
     assert (recent.get(1), recent.get(2), recent.get(3)) == ("a", None, "c")
+
+
+def test_reload_ignores_a_load_that_began_before_it() -> None:
+    cell: Cell[int] = Cell()
+    assert cell.fresh(lambda: 0.0, lambda: 1) == 1
+    assert cell.reload(lambda: 0.0, lambda: 2) == 2
+    assert cell.fresh(lambda: 0.0, lambda: 3) == 2
+
+
+def test_waiting_reloads_share_one_load() -> None:
+    cell: Cell[int] = Cell()
+    loads: list[int] = []
+
+    def load() -> int:
+        loads.append(1)
+        return len(loads)
+
+    with ThreadPoolExecutor(8) as pool:
+        with cell.lock:
+            waiting = [pool.submit(cell.reload, lambda: 0.0, load) for _ in range(8)]
+            wait_until(lambda: cell.expiries == 8, "all callers wait")
+        assert {one.result() for one in waiting} == {1}

@@ -17,6 +17,8 @@ tenant = Table(
     Column("created_at", Instant, nullable=False),
     # JSON: what operators are not shown of payloads (redaction.py)
     Column("redacted_paths", Text, nullable=True),
+    # A new id whenever one of the tenant's projects is created or changed (project_cache.py).
+    Column("projects_revision", Id, nullable=True),
     **TABLE_OPTIONS,
 )
 

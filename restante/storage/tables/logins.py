@@ -95,6 +95,7 @@ revoked_token = Table(
     Column("principal_id", Id, primary_key=True),
     Column("token_id", ascii_text(32), primary_key=True),  # its `jti`
     Column("expires_at", Instant, nullable=False),
+    Index(None, "token_id"),
     Index(None, "expires_at"),
     **TABLE_OPTIONS,
 )
