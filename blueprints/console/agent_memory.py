@@ -5,7 +5,7 @@ from __future__ import annotations
 from flask import Blueprint, Response, request
 
 from blueprints.console.agent_shell import agent_page, line_of
-from blueprints.console.laid_out import MOST, laid_out
+from blueprints.console.laid_out import MOST, laid_out, with_redaction_labels
 from blueprints.console.sessions import with_session
 from blueprints.console.shell import administrator
 from restante.coordination.memory_browser import list_memory, read_value
@@ -57,7 +57,7 @@ def _page(
         project=project,
         key=key or None,
     )
-    text = None if shown is None else laid_out(shown[2])
+    text = None if shown is None else with_redaction_labels(laid_out(shown[2]))
     return agent_page(
         "agent_memory.html",
         session,

@@ -53,6 +53,11 @@ def lines(text: str, *, rules: Collection[str] = (), error: str | None = None) -
     ]
 
 
+def with_redaction_labels(text: str) -> str:
+    """Return the text with each redacted value written as `[redacted: RULE]`."""
+    return re.sub(f"{MARK}([^{MARK}]*){MARK}", r"[redacted: \1]", text)
+
+
 def _parts(line: str, rules: Collection[str]) -> Iterator[tuple[str, bool]]:
     rest = line
     for rule in rules:

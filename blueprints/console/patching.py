@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Mapping
 from hashlib import sha256
 from typing import Any
@@ -13,7 +12,7 @@ from blueprints.body_limits import BodyLimit
 from blueprints.console.amend import diff_of, wrong_with
 from blueprints.console.drafts import FIELD, keep_turned, typed_before
 from blueprints.console.form_keys import made_before, new_form_key, once
-from blueprints.console.laid_out import laid_out
+from blueprints.console.laid_out import laid_out, with_redaction_labels
 from blueprints.console.narrowing import ALL, Narrowing, narrowing
 from blueprints.console.pages import see
 from blueprints.console.sessions import refuse, with_session
@@ -37,7 +36,6 @@ from restante.identity.roles import Right, RightMissing
 from restante.identity.sessions import SignedIn
 from restante.inbox.inspection import read_patched
 from restante.inbox.merge_patch import named_twice
-from restante.inbox.redaction import MARK
 from restante.inbox.triage import jobs
 from restante.inbox.triage.jobs import Action, Job, Order, SelectionChanged
 from restante.inbox.triage.patching import NotPatched, check_may_write
@@ -49,7 +47,6 @@ EMPTY = "{\n  \n}"
 UNSEEN = (
     "Nothing was done: what changes was changed since it was checked. This is what it would do now."
 )
-_REDACTED = re.compile(f"{MARK}([^{MARK}]*){MARK}")
 
 
 @blueprint.get("/quarantine/amend")
@@ -168,9 +165,7 @@ def _sample(session: Session, admin: Administrator, dry: Job, patch: bytes) -> d
         one = read_patched(session, admin, first, patch)
     except (NotFound, NotPatched):  # it has left since it was counted
         return {}
-    before, after = (
-        _REDACTED.sub(r"[redacted: \1]", laid_out(text)) for text in (one.before, one.after)
-    )
+    before, after = (with_redaction_labels(laid_out(text)) for text in (one.before, one.after))
     return {
         "diff": list(diff_of(before, after)),
         "sample": encode_id(Prefix.EVENT, first),

@@ -18,7 +18,9 @@ from restante.identity.administrators import Administrator
 from restante.identity.machine_list import Machine
 from restante.identity.projects import projects_of
 from restante.identity.roles import Right
+from restante.identity.tenant_settings import redacted_for
 from restante.inbox.publication import hash_key
+from restante.inbox.redaction import redact
 from restante.storage import page_token
 from restante.storage.tables.memory import memory_entry
 
@@ -81,7 +83,7 @@ def list_memory(
 def read_value(
     session: Session, who: Administrator, agent: Machine, *, project: str, key: str
 ) -> bytes:
-    """The value of a key as it was received, and an entry of the audit.
+    """Return the value of a key with the tenant's redacted paths applied, and audit the read.
 
     Raises NotFound (a deleted one too) and what `Administrator.require` does.
     """
@@ -100,7 +102,7 @@ def read_value(
     told = f"memory of {project}: {key}"
     entry = Entry(who.tenant_id, who.by, Action.PAYLOAD_READ, agent.public_id, reason=told)
     record(session, entry)
-    return value
+    return redact(value, redacted_for(session, who))
 
 
 def _entries(agent: Machine) -> Select[Any]:

@@ -157,3 +157,16 @@ def test_progress_is_hidden_like_a_result(world: World, alice: Caller, bob: Call
     admin.send(f"/events/{event}/payload#progress")
     assert IBAN in admin.page.one("section", id="progress").text
     assert actions(world).count(("payload.read", "done")) == before + 1
+
+
+def test_redaction_applies_to_memory_values(world: World, alice: Caller) -> None:
+    redacted(world, "/customer/iban")
+    value = {"customer": {"iban": IBAN, "name": "Acme Ltd"}}
+    assert alice.call("PUT", "A/memory/main/k", json={"value": value}).status_code == 200
+    for role, sees_all in ((Role.OPERATOR, False), (Role.TENANT_ADMIN, True)):
+        browser = signed_in(world, role=role, email=f"{role}@example.com")
+        form = {"csrf": browser.token(), "of": "main", "shown": "k"}
+        shown = browser.post(f"/inboxes/{alice.id}/memory", form).text
+        assert "Acme Ltd" in shown
+        assert (IBAN in shown) is sees_all
+        assert "\0" not in shown
