@@ -11,6 +11,11 @@ from sqlalchemy.orm import Session
 from command_line import as_json, by_command, database, refusing, say
 from config import load_settings
 from list_commands import list_operators
+from restante.identity.approved_logins import (
+    ApprovedLogin,
+    list_approved_logins,
+    revoke_approved_logins,
+)
 from restante.identity.operators import (
     Operator,
     disable_operator,
@@ -22,6 +27,7 @@ from restante.identity.operators import (
 from restante.identity.roles import Role
 from restante.identity.sign_in_links import Purpose, make_link
 from restante.identity.tenants import find_tenant
+from restante.inbox.envelope import instant
 
 _TENANT = click.option("--tenant", metavar="T", help="The tenant's id or name.")
 _EMAIL = click.option("--email", required=True, metavar="E")
@@ -91,16 +97,56 @@ def operator_unbind(tenant: str | None, email: str, *, as_json: bool) -> None:
 @operator.command("disable")
 @_TENANT
 @_EMAIL
+@click.option(
+    "--revoke-logins",
+    is_flag=True,
+    help="Also revoke the device logins that the operator approved.",
+)
 @as_json
 @refusing
-def operator_disable(tenant: str | None, email: str, *, as_json: bool) -> None:
-    """End an operator's sessions and links, and let him in no more."""
+def operator_disable(tenant: str | None, email: str, *, revoke_logins: bool, as_json: bool) -> None:
+    """Block an operator's sign-in and end their sessions and links.
 
-    def work(session: Session, found: Operator) -> None:
+    Lists the device logins that the operator approved. They keep working unless --revoke-logins is
+    given. The command can be repeated.
+    """
+
+    def work(session: Session) -> tuple[Operator, list[ApprovedLogin]]:
+        found = find_operator(session, email, _named(session, tenant))
         disable_operator(session, found.tenant_id, found.id, by=by_command())
+        if revoke_logins:
+            return found, revoke_approved_logins(session, found.id, by=by_command())
+        return found, list_approved_logins(session, found.id)
 
-    said = "His sessions and links have ended; he cannot sign in."
-    _change(tenant, email, work, said, as_json=as_json)
+    with database() as house:
+        who, logins = house.run(work)
+    lines = [f"operator_id: {who.public_id}", "(The operator is disabled and signed out.)"]
+    if logins:
+        lines.append(
+            "Revoked these device logins, which the operator approved:"
+            if revoke_logins
+            else "These device logins, which the operator approved, still work. "
+            "Repeat the command with --revoke-logins to revoke them:"
+        )
+    lines += [
+        f"  {one.credential_id}  {one.agent_name}  on {one.host or 'an unnamed host'}"
+        f"  since {instant(one.created_at)}"
+        for one in logins
+    ]
+    listed = [
+        {
+            "credential_id": one.credential_id,
+            "agent_id": one.agent_id,
+            "agent_name": one.agent_name,
+            "host": one.host,
+            "address": one.address,
+            "created_at": instant(one.created_at),
+            "expires_at": instant(one.expires_at),
+            "revoked": revoke_logins,
+        }
+        for one in logins
+    ]
+    say({"operator_id": who.public_id, "logins": listed}, "\n".join(lines), as_json=as_json)
 
 
 @operator.command("enable")

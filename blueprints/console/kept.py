@@ -18,6 +18,7 @@ KEPT = frozenset(
     {
         *("why", "name", "email", "role", "scope", "more", "unsigned", "step", "form_key"),
         *("change", "agent", "grant", "shown", "alone", "agents", "from", "project", "template"),
+        "revoke_logins",
         *(f"{what}-{row}" for what in ("pattern", "verb") for row in range(100)),
     }
 )
@@ -34,12 +35,16 @@ WHAT = {
     "/callbacks/<callback_id>/resume": "Resume the callback",
     "/callbacks/<callback_id>/secret": "Make another secret of the callback",
     "/callbacks/<callback_id>/suspend": "Suspend the callback",
+    "/device": "Look up the device",
+    "/device/approve": "Approve the device",
+    "/device/refuse": "Refuse the device",
     "/inboxes/<agent_id>/credentials/<credential_id>/revoke": "Revoke the credential",
     "/inboxes/<agent_id>/credentials/key": "Register the key",
     "/inboxes/<agent_id>/credentials/secret": "Make a client secret",
     "/members/<operator_id>/disable": "Disable the member",
     "/members/<operator_id>/enable": "Enable the member",
     "/members/<operator_id>/invitation": "Make another link for the member",
+    "/members/<operator_id>/logins/revoke": "Revoke the device logins that the member approved",
     "/members/<operator_id>/role": "Change the role of the member",
     "/members/<operator_id>/sessions/<session_id>/end": "End the session",
     "/members/<operator_id>/sessions/end": "End all sessions of the member",

@@ -18,9 +18,10 @@ from restante.storage.transaction import Session
 
 blueprint = Blueprint("console_members", __name__)
 MEMBERS = 50
+MAX_LOGINS_SHOWN = 100
 WORDS = {
-    Role.OPERATOR: "sees everything of the tenant; redrives, discards and cancels; approves devices",
-    Role.TENANT_ADMIN: "also agents, scopes, credentials, callbacks, members and settings",
+    Role.OPERATOR: "sees everything of the tenant; redrives, discards and cancels",
+    Role.TENANT_ADMIN: "also agents, scopes, credentials, device logins, callbacks, members and settings",
 }
 
 
@@ -99,6 +100,16 @@ def disable(session: Session, who: SignedIn, operator_id: str) -> Response:
         members.disable_member(session, administrator(who), operator_id)
     except members.LastAdministrator as error:
         return _one(session, who, operator_id, status=409, fault=error.detail)
+    if request.form.get("revoke_logins") == "yes":
+        members.revoke_logins_approved_by(session, administrator(who), operator_id)
+    return _back(operator_id)
+
+
+@blueprint.post("/members/<operator_id>/logins/revoke")
+@with_session(Right.OPERATORS_WRITE)
+def revoke_logins(session: Session, who: SignedIn, operator_id: str) -> Response:
+    """Revoke all device logins that the member approved."""
+    members.revoke_logins_approved_by(session, administrator(who), operator_id)
     return _back(operator_id)
 
 
@@ -179,6 +190,7 @@ def _one(
     admin = administrator(who)
     found = members.read_member(session, admin, operator_id)
     may_change = may(who.operator.role, Right.OPERATORS_WRITE)
+    logins = members.logins_approved_by(session, admin, found, limit=MAX_LOGINS_SHOWN + 1)
     return shell(
         "member.html",
         session,
@@ -187,6 +199,9 @@ def _one(
         status=status,
         member=found,
         sessions=members.sessions_of(session, admin, found),
+        logins=logins[:MAX_LOGINS_SHOWN],
+        more_logins=len(logins) > MAX_LOGINS_SHOWN,
+        may_approve=may(found.operator.role, Right.DEVICES_APPROVE),
         words=WORDS,
         fault=fault,
         grouped=_grouped(),

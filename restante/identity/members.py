@@ -19,6 +19,11 @@ from restante.audit.chain import record
 from restante.audit.entries import Entry
 from restante.errors import NotFound, RestanteError, ValidationFailed
 from restante.identity.administrators import Administrator
+from restante.identity.approved_logins import (
+    ApprovedLogin,
+    list_approved_logins,
+    revoke_approved_logins,
+)
 from restante.identity.operators import (
     Operator,
     OperatorStatus,
@@ -104,6 +109,27 @@ def sessions_of(session: Session, who: Administrator, member: Member) -> list[Li
     """His sessions that are not over. Raises what `Administrator.require` does."""
     who.require(Right.OPERATORS_READ)
     return list_sessions(session, member.operator.id)
+
+
+def logins_approved_by(
+    session: Session, who: Administrator, member: Member, *, limit: int
+) -> list[ApprovedLogin]:
+    """Return up to `limit` live device logins that the member approved, newest first."""
+    who.require(Right.OPERATORS_READ)
+    return list_approved_logins(session, member.operator.id, limit=limit)
+
+
+def revoke_logins_approved_by(session: Session, who: Administrator, public_id: str) -> None:
+    """Revoke all device logins that the member approved.
+
+    Raises:
+        NotFound: The tenant has no such member.
+        RightMissing: The caller's role may not change members and credentials.
+        ProofTooOld: The caller has not authenticated recently.
+
+    """
+    who.require(Right.CREDENTIALS_WRITE)
+    revoke_approved_logins(session, _to_change(session, who, public_id).operator.id, by=who.by)
 
 
 def invite_member(

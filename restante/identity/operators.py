@@ -16,7 +16,8 @@ from restante.audit.actions import Action, ActorKind
 from restante.audit.chain import record
 from restante.audit.entries import IN_PROCESS, Actor, Entry, Origin
 from restante.errors import NotFound, ValidationFailed
-from restante.identity.roles import Role
+from restante.identity.approved_logins import cancel_unused_approvals
+from restante.identity.roles import Right, Role, may
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id, new_id
 from restante.storage.tables.identity import tenant
@@ -152,6 +153,7 @@ def disable_operator(
         raise NotFound
     for table in (operator_session, sign_in_link):
         connection.execute(delete(table).where(table.c.operator_id == operator_id))
+    cancel_unused_approvals(session, operator_id)
     target = encode_id(Prefix.OPERATOR, operator_id)
     record(session, Entry(tenant_id, by, Action.OPERATOR_DISABLE, target))
 
@@ -194,6 +196,8 @@ def change_role(
         update(operator).where(operator.c.operator_id == who.id).values(role=role.value)
     )
     connection.execute(delete(operator_session).where(operator_session.c.operator_id == who.id))
+    if not may(role, Right.DEVICES_APPROVE):
+        cancel_unused_approvals(session, who.id)
     reason = f"{who.role} is now {role}"
     record(session, Entry(who.tenant_id, by, Action.OPERATOR_UPDATE, who.public_id, reason=reason))
     return replace(who, role=role)

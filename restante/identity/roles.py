@@ -53,12 +53,14 @@ class Rule:
     """Who has a right, and what it is. `anew`: only within minutes of proving anew who one is.
 
     `scope`: what a service needs for the same through the API; None: no service may.
+    `remedy`: what to tell somebody whose role lacks the right.
     """
 
     meaning: str
     roles: frozenset[Role]
     anew: bool = False
     scope: TenantScope | None = None
+    remedy: str = ""
 
 
 class RightMissing(RestanteError):
@@ -99,7 +101,12 @@ RULES: Mapping[Right, Rule] = {
         _ALL_OF_TENANT,
         scope=TenantScope.EVENTS_PUBLISH,
     ),
-    Right.DEVICES_APPROVE: Rule("approve or refuse the login of an agent's device", _ALL_OF_TENANT),
+    Right.DEVICES_APPROVE: Rule(
+        "approve or refuse the login of an agent's device",
+        _ADMIN,
+        anew=True,
+        remedy="Ask a tenant admin to open this page and enter the code that the device shows.",
+    ),
     Right.CALLBACKS_READ: Rule(
         "see callbacks and their deliveries", _ALL_OF_TENANT, scope=TenantScope.CALLBACKS_READ
     ),
@@ -166,7 +173,7 @@ def missing(right: Right) -> RightMissing:
     """What is said to whose role has it not: which role it takes."""
     rule = RULES[right]
     roles = " or ".join(role.replace("_", " ") for role in Role if role in rule.roles)
-    return RightMissing(f"To {rule.meaning} takes the role {roles}.")
+    return RightMissing(f"To {rule.meaning} takes the role {roles}. {rule.remedy}".rstrip())
 
 
 def as_table() -> str:

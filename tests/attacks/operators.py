@@ -52,7 +52,7 @@ class Operator:
         return f"restante-session={self.session}"
 
 
-def new_operator(tenant: Tenant, role: Role = Role.OPERATOR) -> Operator:
+def new_operator(tenant: Tenant, role: Role = Role.TENANT_ADMIN) -> Operator:
     """A new operator of the tenant, signed in a moment ago."""
     arena, email = tenant.arena, f"{secrets.token_hex(6)}@example.com"
     who = arena.run(lambda s: invite(s, tenant.id, email=email, role=role))

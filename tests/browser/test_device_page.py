@@ -58,7 +58,14 @@ def fits(page: Page) -> None:
 def test_a_device_is_let_in_by_one_thumb_without_scripts(served: Served, page: Page) -> None:
     device = waiting(served)
     link = served.command.json(
-        "operator", "invite", "--tenant", "acme", "--email", "o@example.com", "--role", "operator"
+        "operator",
+        "invite",
+        "--tenant",
+        "acme",
+        "--email",
+        "o@example.com",
+        "--role",
+        "tenant_admin",
     )["url"]
     page.goto(device["verification_uri_complete"])
     expect(page.get_by_role("heading", level=1)).to_have_text("Sign in")
@@ -93,7 +100,14 @@ def test_wu_025_nothing_is_shown_by_going_back_after_signing_out(
     served: Served, page: Page
 ) -> None:
     link = served.command.json(
-        "operator", "invite", "--tenant", "acme", "--email", "o@example.com", "--role", "operator"
+        "operator",
+        "invite",
+        "--tenant",
+        "acme",
+        "--email",
+        "o@example.com",
+        "--role",
+        "tenant_admin",
     )["url"]
     page.goto(link)
     page.get_by_role("button", name="Sign in").click()

@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
+from datetime import datetime
+
 import pytest
+from sqlalchemy import update
 
 from restante.identity.device_logins import LoggedIn, Poll
 from restante.identity.roles import Role
+from restante.storage.tables.logins import device_authorization
 from tests.console.browsing import (
     Browser,
     actions,
@@ -28,7 +32,7 @@ def dock(world: World) -> Caller:
 
 @pytest.fixture
 def browser(world: World) -> Browser:
-    return signed_in(world)
+    return signed_in(world, role=Role.TENANT_ADMIN)
 
 
 def looked_up(browser: Browser, code: str, **typed: str) -> Browser:
@@ -133,7 +137,7 @@ def test_a_form_that_is_sent_twice_is_answered_alike_and_done_once(
         assert (browser.answer.status_code, browser.heading) == (200, heading), path
     assert [action for action, _ in actions(world)].count("device.approve") == 1
     assert ("device.deny", "done") not in actions(world)
-    colleague = signed_in(world, email="b@example.com")
+    colleague = signed_in(world, email="b@example.com", role=Role.TENANT_ADMIN)
     looked_up(colleague, waiting.user_code)
     assert colleague.heading == "No device waits with this code"
 
@@ -144,7 +148,7 @@ def test_jo_082_unknown_foreign_over_and_decided_codes_are_alike(
     world.tenant("rival", "main")
     rival = world.agent("rival", "dock-tablet", verbs("main"))
     foreign, over, decided = device(world, rival.id), device(world, dock.id), device(world)
-    stranger = signed_in(world, tenant="rival")
+    stranger = signed_in(world, tenant="rival", role=Role.TENANT_ADMIN)
     looked_up(stranger, decided.user_code, agent=rival.id)
     stranger.send("/device/refuse")
     pages = []
@@ -152,7 +156,8 @@ def test_jo_082_unknown_foreign_over_and_decided_codes_are_alike(
         looked_up(browser, code)
         assert browser.answer.status_code == 404
         pages.append(same_page(browser, code))
-    world.pass_time(601)
+    expired = update(device_authorization).values(expires_at=datetime(2000, 1, 1))
+    world.house.database.run(lambda s: s.connection().execute(expired))
     looked_up(browser, over.user_code)
     pages.append(same_page(browser, over.user_code))
     assert set(pages) == {pages[0]}
@@ -179,7 +184,7 @@ def test_jo_080_ten_wrong_codes_then_a_pause(world: World, browser: Browser, doc
     browser.send("/device", user_code=waiting.user_code)
     assert (browser.answer.status_code, browser.heading) == (429, "Too many tries")
     assert 1 <= int(browser.answer.headers["Retry-After"]) <= 60
-    neighbour = signed_in(world, email="b@example.com")
+    neighbour = signed_in(world, email="b@example.com", role=Role.TENANT_ADMIN)
     assert looked_up(neighbour, waiting.user_code).answer.status_code == 429, "from that address"
     neighbour.address = "198.51.100.1"
     assert looked_up(neighbour, waiting.user_code).answer.status_code == 200
@@ -227,11 +232,11 @@ def test_who_is_signed_out_signs_in_first_and_comes_back(world: World, dock: Cal
     lead = browser.answer.headers["Location"]
     assert lead == f"/sign-in?next=/device%3Fuser_code%3D{waiting.user_code}"
     assert "/device" in browser.get(lead).text
-    begun = browser.signs_in(operator_of(world))
+    begun = browser.signs_in(operator_of(world, role=Role.TENANT_ADMIN))
     assert begun.headers["Location"] == f"/device?user_code={waiting.user_code}"
     browser.get(begun.headers["Location"])
     assert browser.page.one("input", name="user_code").attributes["value"] == waiting.user_code
-    again = signed_in(world, email="b@example.com")
+    again = signed_in(world, email="b@example.com", role=Role.TENANT_ADMIN)
     assert again.answer.headers["Location"] == "/overview", (
         "it was remembered in that browser alone"
     )
@@ -241,7 +246,7 @@ def test_an_operator_of_the_platform_has_no_devices(world: World, dock: Caller) 
     browser = signed_in(world, tenant=None, role=Role.PLATFORM_ADMIN)
     browser.get("/device")
     assert browser.answer.status_code == 403
-    assert "takes the role operator or tenant admin" in browser.page.text
+    assert "takes the role tenant admin" in browser.page.text
     assert browser.answer.headers["X-Request-Id"] in browser.page.text
     assert actions(world)[-1] == ("request.refuse", "refused")
     assert audited(world)[-1].target == "/device"

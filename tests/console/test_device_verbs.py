@@ -39,7 +39,9 @@ def tenant(database: TestDatabase) -> Tenant:
 
 @pytest.fixture
 def who(database: TestDatabase, tenant: Tenant) -> Operator:
-    return database.run(lambda s: invite(s, tenant.id, email="ops@example.com", role=Role.OPERATOR))
+    return database.run(
+        lambda s: invite(s, tenant.id, email="ops@example.com", role=Role.TENANT_ADMIN)
+    )
 
 
 def agent(database: TestDatabase, tenant: Tenant, name: str) -> bytes:
@@ -59,7 +61,7 @@ def test_a_decision_stays_and_is_told_again_to_who_made_it(
     dock = agent(database, tenant, "dock")
     code = waiting(database, dock).user_code
     colleague = database.run(
-        lambda s: invite(s, tenant.id, email="b@example.com", role=Role.OPERATOR)
+        lambda s: invite(s, tenant.id, email="b@example.com", role=Role.TENANT_ADMIN)
     )
     for verb in (approve, approve, deny):
         found = database.run(lambda s, v=verb: v(s, who, user_code=code, by=FROM))
@@ -134,7 +136,7 @@ def test_wrong_codes_are_counted_from_the_address_too(
     database: TestDatabase, tenant: Tenant, who: Operator
 ) -> None:
     colleague = database.run(
-        lambda s: invite(s, tenant.id, email="b@example.com", role=Role.OPERATOR)
+        lambda s: invite(s, tenant.id, email="b@example.com", role=Role.TENANT_ADMIN)
     )
     for _ in range(10):
         assert database.run(lambda s: look_up(s, "BCDFG", operator=who, by=FROM)) is None
@@ -149,7 +151,7 @@ def test_all_other_sessions_end_at_once(
     database: TestDatabase, tenant: Tenant, who: Operator
 ) -> None:
     colleague = database.run(
-        lambda s: invite(s, tenant.id, email="b@example.com", role=Role.OPERATOR)
+        lambda s: invite(s, tenant.id, email="b@example.com", role=Role.TENANT_ADMIN)
     )
 
     def begin(one: Operator) -> str:

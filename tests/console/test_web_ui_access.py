@@ -108,7 +108,7 @@ def test_wu_039_a_session_of_another_is_as_one_that_never_was(world: World) -> N
 
 
 def test_who_is_disabled_sees_no_page_from_then_on(world: World) -> None:
-    who = operator_of(world)
+    who = operator_of(world, role=Role.TENANT_ADMIN)
     browser = signed_in(world, who)
     assert browser.get("/device").status_code == 200
     world.house.database.run(lambda s: disable_operator(s, who.tenant_id, who.id))
@@ -117,7 +117,7 @@ def test_who_is_disabled_sees_no_page_from_then_on(world: World) -> None:
 
 @pytest.mark.parametrize("method", ["PUT", "DELETE", "PATCH", "FOO", "post", "TRACE", "OPTIONS"])
 def test_wu_041_other_methods_are_refused(world: World, method: str) -> None:
-    browser = signed_in(world)
+    browser = signed_in(world, role=Role.TENANT_ADMIN)
     for path in ("/device/approve", "/sign-out", "/account"):
         answer = browser.ask(method, path, headers=HTML)
         # the test client says POST for `post`, as a lenient server might
@@ -189,7 +189,7 @@ def test_wu_043_style_sheets_are_all_that_is_served_as_files(world: World, path:
 
 def test_wu_048_what_is_done_at_sign_in_is_in_the_audit(world: World) -> None:
     """One entry each, with who, where and by which request; refused tries too."""
-    who = operator_of(world)
+    who = operator_of(world, role=Role.TENANT_ADMIN)
     dock = world.agent("acme", "dock", verbs("main"))
     browser = signed_in(world, who)
     steps: list[tuple[str, str]] = []

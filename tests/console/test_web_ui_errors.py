@@ -13,6 +13,7 @@ from sqlalchemy.exc import OperationalError
 from app import create_app
 from config import Settings
 from restante.errors import Overloaded
+from restante.identity.roles import Role
 from restante.storage.transaction import Database
 from tests.console.browsing import Browser, device, signed_in
 from tests.http.world import World, unknown_id, verbs
@@ -35,7 +36,7 @@ def test_wu_044_what_fails_here_tells_its_request_id_alone(
     def fail(*_: object, **__: object) -> None:
         raise RuntimeError("the secret is swordfish")
 
-    browser = signed_in(world)
+    browser = signed_in(world, role=Role.TENANT_ADMIN)
     browser.get("/device")
     monkeypatch.setattr("blueprints.console.device.look_up", fail)
     browser.send("/device", user_code="BCDFG")
@@ -45,7 +46,7 @@ def test_wu_044_what_fails_here_tells_its_request_id_alone(
 
 
 def test_wu_044_pages_of_what_is_refused(world: World) -> None:
-    browser = signed_in(world)
+    browser = signed_in(world, role=Role.TENANT_ADMIN)
     browser.get("/nowhere", headers=HTML)
     shows_nothing(browser, 404)
     browser.ask("DELETE", "/device", headers=HTML)
@@ -105,7 +106,7 @@ def test_wu_046_what_is_no_code_costs_what_a_foreign_one_costs(
     decided = device(world)
     over = device(world)
     world.pass_time(601)
-    browser = signed_in(world)
+    browser = signed_in(world, role=Role.TENANT_ADMIN)
     told = []
     for code in ("BCDFG-HJKLM", foreign.user_code, decided.user_code, over.user_code, ""):
         browser.get("/device")
@@ -131,7 +132,7 @@ def test_wu_047_a_large_form_is_not_read(world: World, length: int) -> None:
         def readable(self) -> bool:
             return True
 
-    browser = signed_in(world)
+    browser = signed_in(world, role=Role.TENANT_ADMIN)
     answer = browser.ask(
         "POST",
         "/device",
@@ -160,14 +161,14 @@ def test_wu_047_a_large_form_is_not_read(world: World, length: int) -> None:
 def test_wu_047_a_broken_form_is_refused(
     world: World, data: str | bytes, content_type: str, expected: int
 ) -> None:
-    browser = signed_in(world)
+    browser = signed_in(world, role=Role.TENANT_ADMIN)
     answer = browser.ask("POST", "/device", data=data, content_type=content_type)
     assert answer.status_code == expected
     assert answer.mimetype == "text/html"
 
 
 def test_wu_031_bytes_that_are_no_text_are_typed_in_vain(world: World) -> None:
-    browser = signed_in(world)
+    browser = signed_in(world, role=Role.TENANT_ADMIN)
     token = browser.token()
     for typed in ("%00", "%ff%fe", "%ed%a0%80", "%ef%bb%bf", "%1f%8b%08", "a%0d%0ab"):
         body = f"csrf={token}&user_code={typed}"

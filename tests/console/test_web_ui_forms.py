@@ -50,7 +50,7 @@ def rows(world: World, *left_out: str) -> dict[str, list[Any]]:
 
 
 def test_wu_001_a_request_of_htmx_needs_the_token_like_any_other(world: World) -> None:
-    browser = signed_in(world)
+    browser = signed_in(world, role=Role.TENANT_ADMIN)
     waiting = device(world, world.agent("acme", "a", verbs("main")).id)
     before = rows(world, "audit_entry", "audit_chain")
     form = {"user_code": waiting.user_code, "same": "yes"}
@@ -203,14 +203,14 @@ def test_wu_012_the_way_back_of_a_page_is_a_page_of_ours(world: World) -> None:
         lead = answer.headers.get("Location", "/")
         assert lead.startswith("/")
         assert not lead.startswith("//")
-    signed = signed_in(world)
+    signed = signed_in(world, role=Role.TENANT_ADMIN)
     out = signed.post("/sign-out", {"csrf": signed.token(), "next": "//evil.example"})
     assert out.headers["Location"] == "/signed-out"
 
 
 def test_wu_040_members_that_no_form_has_are_ignored(world: World) -> None:
     rival_tenant = world.tenant("rival", "main")
-    browser = signed_in(world)
+    browser = signed_in(world, role=Role.TENANT_ADMIN)
     dock = world.agent("acme", "dock", verbs("main"))
     waiting = device(world, dock.id)
     form = {
@@ -218,7 +218,7 @@ def test_wu_040_members_that_no_form_has_are_ignored(world: World) -> None:
         "user_code": waiting.user_code,
         "same": "yes",
         "tenant_id": rival_tenant.hex(),
-        "role": "tenant_admin",
+        "role": "platform_admin",
         "status": "spent",
         "scopes[]": "agent:main:publish",
         "asked_scopes": "agent:main:publish",
@@ -231,5 +231,5 @@ def test_wu_040_members_that_no_form_has_are_ignored(world: World) -> None:
         "device.approve",
         "shed at 192.0.2.1: agent:main:claim agent:main:read",
     )
-    assert "operator" in browser.get("/account").text
-    assert "tenant admin" not in browser.answer.text
+    assert "tenant admin" in browser.get("/account").text
+    assert "platform admin" not in browser.answer.text

@@ -8,6 +8,7 @@ from collections.abc import Iterator
 import pytest
 from werkzeug.test import TestResponse
 
+from restante.identity.roles import Role
 from tests.console.browsing import Browser, audited, device, operator_of, signed_in
 from tests.console.html import parse
 from tests.http.world import World, verbs
@@ -17,7 +18,7 @@ HTML = {"Accept": "text/html"}
 
 def answers(world: World) -> Iterator[tuple[str, TestResponse]]:
     """Every page there is, those of failures too, and a style sheet."""
-    browser = signed_in(world)
+    browser = signed_in(world, role=Role.TENANT_ADMIN)
     dock = world.agent("acme", "dock", verbs("main")).id
     for path in ("/account", "/device", "/signed-out", "/sign-in", "/sign-in/again"):
         yield path, browser.get(path)
@@ -114,13 +115,13 @@ class TestOnHttps:
         return {"public_url": "https://inbox.example.com"}
 
     def test_wu_021_browsers_stay_on_https(self, world: World) -> None:
-        browser = signed_in(world)
+        browser = signed_in(world, role=Role.TENANT_ADMIN)
         for path in ("/account", "/device", "/nowhere", *PUBLIC):
             answer = browser.get(path, headers=HTML)
             assert answer.headers["Strict-Transport-Security"].startswith("max-age=31536000"), path
 
     def test_wu_035_links_are_those_of_the_settings(self, world: World) -> None:
-        browser = signed_in(world)
+        browser = signed_in(world, role=Role.TENANT_ADMIN)
         for host in ("evil.example", "inbox.example.com.evil.example", "inbox.example.com:444"):
             for path in ("/device", "/sign-in", "/sign-in?next=/device", "/account"):
                 answer = browser.get(path, base_url=f"https://{host}")
@@ -132,7 +133,7 @@ class TestOnHttps:
 
 
 def test_wu_022_no_other_origin_reads_a_page(world: World) -> None:
-    browser = signed_in(world)
+    browser = signed_in(world, role=Role.TENANT_ADMIN)
     for origin in ("https://evil.example", "null"):
         for path in ("/account", "/device", "/sign-in", "/static/console.css"):
             asked = {"Origin": origin, "Access-Control-Request-Method": "POST"}
@@ -167,7 +168,7 @@ def test_wu_036_what_a_caller_says_of_proxies_is_nothing(world: World) -> None:
         "X-Forwarded-For": "203.0.113.99",
         "Forwarded": "for=203.0.113.99;host=evil.example;proto=https",
     }
-    who = operator_of(world)
+    who = operator_of(world, role=Role.TENANT_ADMIN)
     browser = Browser(world)
     browser.client.environ_base.update(
         {f"HTTP_{name.upper().replace('-', '_')}": value for name, value in said.items()}

@@ -59,7 +59,14 @@ def test_an_operator_signs_in_and_lets_a_device_in_at_a_real_server(served: Serv
     command.create_project("acme", "main")
     agent = command.create_agent("acme", "dock", grants=("agent:main:read",))
     link = command.json(
-        "operator", "invite", "--tenant", "acme", "--email", "o@example.com", "--role", "operator"
+        "operator",
+        "invite",
+        "--tenant",
+        "acme",
+        "--email",
+        "o@example.com",
+        "--role",
+        "tenant_admin",
     )["url"]
     started, _ = ask(
         served, "POST", "/oauth/device_authorization", urlencode({"client_id": agent["client_id"]})

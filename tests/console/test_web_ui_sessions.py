@@ -43,7 +43,7 @@ def test_wu_014_cookies_on_loopback(world: World) -> None:
     browser.get("/device?user_code=X")
     browser.get(browser.answer.headers["Location"])
     given = browser.answer.headers.getlist("Set-Cookie")
-    browser.signs_in(operator_of(world))
+    browser.signs_in(operator_of(world, role=Role.TENANT_ADMIN))
     given += browser.answer.headers.getlist("Set-Cookie")
     browser.post("/sign-out", {"csrf": browser.token()})
     given += browser.answer.headers.getlist("Set-Cookie")
@@ -65,7 +65,10 @@ class TestOnHttps:
         browser = Browser(world)
         browser.get("/sign-in?next=/device")
         given = browser.answer.headers.getlist("Set-Cookie")
-        assert browser.signs_in(operator_of(world)).headers["Location"] == "/device"
+        assert (
+            browser.signs_in(operator_of(world, role=Role.TENANT_ADMIN)).headers["Location"]
+            == "/device"
+        )
         given += browser.answer.headers.getlist("Set-Cookie")
         assert len(given) == 4
         for header in given:
@@ -75,7 +78,7 @@ class TestOnHttps:
 
     def test_wu_014_a_cookie_without_the_prefix_is_none(self, world: World) -> None:
         """Another host of the domain can plant one; it cannot plant a `__Host-` one."""
-        browser = signed_in(world)
+        browser = signed_in(world, role=Role.TENANT_ADMIN)
         kept = browser.client.get_cookie(f"__Host-{SESSION}", domain="inbox.example.com")
         assert kept is not None
         other = Browser(world)
@@ -156,7 +159,7 @@ def test_wu_016_idle_and_too_long_are_signed_out(world: World) -> None:
 
 
 def test_wu_017_a_part_of_a_page_without_a_session_sends_the_page_away(world: World) -> None:
-    browser = signed_in(world)
+    browser = signed_in(world, role=Role.TENANT_ADMIN)
     kept = str(browser.cookie())
     browser.post("/sign-out", {"csrf": browser.token()})
     browser.client.set_cookie(SESSION, kept, domain="127.0.0.1")
@@ -177,7 +180,7 @@ def test_wu_026_history_is_not_restored_for_who_is_signed_out(world: World) -> N
 
 def test_wu_025_nothing_is_kept_to_go_back_to(world: World) -> None:
     """Neither a cache nor a page's memory: what is `no-store` is asked for again."""
-    browser = signed_in(world)
+    browser = signed_in(world, role=Role.TENANT_ADMIN)
     for path in ("/account", "/device"):
         assert browser.get(path).headers["Cache-Control"] == "no-store"
     browser.post("/sign-out", {"csrf": browser.token()})

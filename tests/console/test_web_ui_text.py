@@ -76,7 +76,7 @@ def test_wu_027_markup_of_others_is_text(world: World, attack: str) -> None:
         world.tenants[name] = tenant.id
         email = "a@example.com" if text == "harmless" else "<svg/onload=x>@b.example"
         who = world.house.database.run(
-            lambda s, t=tenant.id, e=email: invite(s, t, email=e, role=Role.OPERATOR)
+            lambda s, t=tenant.id, e=email: invite(s, t, email=e, role=Role.TENANT_ADMIN)
         )
         browser = Browser(world, address="192.0.2.9" if text == "harmless" else "192.0.2.10")
         browser.client.environ_base["HTTP_USER_AGENT"] = text
@@ -114,7 +114,7 @@ def test_wu_029_what_cannot_be_seen_is_written_out(text: str, shown: str) -> Non
 def test_wu_029_names_of_others_stand_by_themselves(world: World) -> None:
     """Each in an element of its own, so that what runs the other way turns no neighbour."""
     dock = world.agent("acme", "שלום", verbs("main"))
-    browser = signed_in(world)
+    browser = signed_in(world, role=Role.TENANT_ADMIN)
     waiting = device(world, dock.id, host="מארח", user_agent="תוכנה")
     browser.get("/device")
     browser.send("/device", user_code=waiting.user_code)
@@ -123,7 +123,7 @@ def test_wu_029_names_of_others_stand_by_themselves(world: World) -> None:
 
 
 def test_wu_030_what_a_device_says_is_bounded(world: World) -> None:
-    browser = signed_in(world)
+    browser = signed_in(world, role=Role.TENANT_ADMIN)
     waiting = device(world, host="h" * 100_000, user_agent="u" * 1_000_000)
     browser.get("/device")
     browser.send("/device", user_code=waiting.user_code)
@@ -133,7 +133,7 @@ def test_wu_030_what_a_device_says_is_bounded(world: World) -> None:
 
 def test_wu_032_no_text_of_others_is_in_a_header(world: World) -> None:
     attack = 'x"\r\nHX-Redirect: //evil.example'
-    browser = signed_in(world)
+    browser = signed_in(world, role=Role.TENANT_ADMIN)
     waiting = device(world, host=attack, user_agent=attack)
     for path, data in (
         ("/device", {"user_code": waiting.user_code, "named": attack}),
@@ -153,7 +153,7 @@ def test_wu_032_no_text_of_others_is_in_a_header(world: World) -> None:
 
 def test_wu_050_an_entry_of_the_audit_is_one_line(world: World) -> None:
     host = "x\n2026-01-01 admin deleted tenant \x1b[31m\u2028"
-    browser = signed_in(world)
+    browser = signed_in(world, role=Role.TENANT_ADMIN)
     waiting = device(world, host=host)
     browser.get("/device")
     browser.send("/device", user_code=waiting.user_code)
@@ -165,7 +165,7 @@ def test_wu_050_an_entry_of_the_audit_is_one_line(world: World) -> None:
 
 def test_wu_049_no_secret_is_on_a_page_or_in_the_audit(world: World) -> None:
     """Neither of the session, nor of the link, nor the codes of the device."""
-    who = operator_of(world)
+    who = operator_of(world, role=Role.TENANT_ADMIN)
     browser = Browser(world)
     browser.signs_in(who)
     cookie = str(browser.cookie())

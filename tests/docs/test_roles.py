@@ -23,7 +23,7 @@ def test_the_roles_are_those_of_the_contract() -> None:
     assert not of[Role.PLATFORM_ADMIN] & of[Role.TENANT_ADMIN]
     assert of[Role.OPERATOR] == {
         *(Right.AGENTS_READ, Right.EVENTS_READ, Right.CALLBACKS_READ, Right.AUDIT_READ),
-        *(Right.EVENTS_REDRIVE, Right.EVENTS_DISCARD, Right.EVENTS_CANCEL, Right.DEVICES_APPROVE),
+        *(Right.EVENTS_REDRIVE, Right.EVENTS_DISCARD, Right.EVENTS_CANCEL),
         *(Right.GRANTS_READ, Right.QUARANTINE_READ, Right.ASSIGNMENTS_REASSIGN),
     }
     assert of[Role.PLATFORM_ADMIN] == {
@@ -32,3 +32,4 @@ def test_the_roles_are_those_of_the_contract() -> None:
     # issue 3, part 6: approving webhooks and assigning scopes ask who one is
     assert RULES[Right.CALLBACKS_WRITE].anew
     assert RULES[Right.GRANTS_WRITE].anew
+    assert RULES[Right.DEVICES_APPROVE].anew

@@ -28,7 +28,7 @@ TOKENS = RefreshTokens(["k" * 40])
 class Operator:
     id: bytes
     tenant_id: bytes | None
-    role: Role = Role.OPERATOR
+    role: Role = Role.TENANT_ADMIN
 
 
 @dataclass

@@ -80,7 +80,7 @@ def test_an_address_is_guarded_against_by_all(worlds: tuple[World, World], addre
 def test_user_codes_are_guarded_by_all(worlds: tuple[World, World]) -> None:
     """An operator who guesses on one node and then on the other, and one who takes another address."""
     first, second = worlds
-    who = operator_of(first)
+    who = operator_of(first, role=Role.TENANT_ADMIN)
     there, elsewhere = signed_in(first, who), signed_in(second, who)
     waiting = device(first, first.agent("acme", "a", verbs("main")).id)
     for number in range(MOST_WRONG_CODES):

@@ -52,7 +52,7 @@ def test_codes_that_wait_and_those_that_are_approved_give_nothing(login: Login) 
 
 def test_operators_sign_in_anew_by_new_links(login: Login) -> None:
     who: Operator = login.run(
-        lambda s: invite(s, login.tenant.id, email="ops@example.com", role=Role.OPERATOR)
+        lambda s: invite(s, login.tenant.id, email="ops@example.com", role=Role.TENANT_ADMIN)
     )
     used, link = (login.run(lambda s: make_link(s, who, Purpose.SIGN_IN)) for _ in range(2))
     cookie = login.run(lambda s: sign_in_by_link(s, used, by=IN_PROCESS))

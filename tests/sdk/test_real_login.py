@@ -35,7 +35,7 @@ class Operator:
 
     def __init__(self, server: Server, tenant: str, email: str) -> None:
         link = server.command.json(
-            "operator", "invite", "--tenant", tenant, "--email", email, "--role", "operator"
+            "operator", "invite", "--tenant", tenant, "--email", email, "--role", "tenant_admin"
         )["url"]
         self.http = httpx2.Client(base_url=server.served.url, follow_redirects=True)
         self.page = parse(self.http.get(link).text)

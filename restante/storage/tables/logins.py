@@ -24,6 +24,7 @@ refresh_family = Table(
     Column("refreshed_at", Instant, nullable=False),
     Column("expires_at", Instant, nullable=False),  # however fresh its rotations are
     Index(None, "principal_id"),
+    Index(None, "approved_by"),
     Index(None, "expires_at"),
     **TABLE_OPTIONS,
 )

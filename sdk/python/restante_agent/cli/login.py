@@ -36,7 +36,7 @@ INTERRUPTED = 130
 def login(connection: Connection, /, *, scopes: tuple[str, ...]) -> None:
     """Log this machine in as an agent, without a secret.
 
-    Prints a code, and the address where an operator approves it; with --json on stderr. Without
+    Prints a code, and the address where a tenant admin approves it; with --json on stderr. Without
     --agent the operator picks the agent. The login is kept for all commands and processes of this
     user, and is used wherever no secret is set.
     """
