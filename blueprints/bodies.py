@@ -24,7 +24,7 @@ RAW = frozenset({"payload", "result", "progress"})
 
 MOST_ERRORS = 100
 _CONTENT = "restante.content"
-_JSON = re.compile(r'application/json(\s*;\s*charset="?utf-?8"?)?\s*;?\s*', re.IGNORECASE)
+_JSON = re.compile(r'application/json(\s*+;\s*+charset="?utf-?8"?)?\s*+;?\s*+', re.IGNORECASE)
 _KEY = re.compile(r"[!-~](?:[ -~]{0,126}[!-~])?")
 _COUNTED = re.compile(r" after validation, not (?:\d+|more)$")
 _PATTERNS = {TIDY: UNTIDY, SAYS_WHY: NO_REASON}

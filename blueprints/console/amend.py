@@ -2,11 +2,8 @@
 
 from __future__ import annotations
 
-import difflib
 import json
-from collections.abc import Iterator
 from dataclasses import replace
-from itertools import chain
 
 import orjson
 from flask import Blueprint, Response, request
@@ -14,6 +11,7 @@ from flask import Blueprint, Response, request
 from blueprints.body_limits import BodyLimit
 from blueprints.console.form_keys import made_before, new_form_key, once
 from blueprints.console.laid_out import laid_out
+from blueprints.console.line_diff import diff_lines
 from blueprints.console.pages import see
 from blueprints.console.sessions import refuse, with_session
 from blueprints.console.shell import administrator, shell
@@ -33,7 +31,6 @@ from restante.storage.ids import Prefix, decode_id, encode_id
 from restante.storage.transaction import Session
 
 blueprint = Blueprint("console_amend", __name__)
-_SHOWN = 400
 
 
 @blueprint.post("/events/<event_id>/amend")
@@ -61,11 +58,12 @@ def amend(session: Session, who: SignedIn, event_id: str) -> Response | Restante
         amended_payload=typed.encode("utf-8", "surrogatepass"),
     )
     needs_force = _needs_force(session, admin, order)
-    fault = None
+    fault, diff = None, None
     if step not in ("check", "go"):
         typed = before
     else:
         fault = wrong_with(typed, most_bytes=house().settings.payload_limit_bytes)
+        diff = diff_lines(before, typed) if fault is None else None
         if fault is None and step == "go" and not 0 < len(reason) <= MOST_REASON:
             fault = f"Say why, in at most {MOST_REASON:,} characters: it is kept with the event."
         elif fault is None and step == "go" and needs_force and not order.force:
@@ -92,7 +90,7 @@ def amend(session: Session, who: SignedIn, event_id: str) -> Response | Restante
         needs_force=needs_force,
         force=order.force,
         checked=step in ("check", "go"),
-        diff=list(diff_of(before, typed)),
+        diff=diff,
         names=called(session, admin.tenant_id, [event.recipient_id]),
     )
 
@@ -132,25 +130,3 @@ def wrong_with(text: str, *, most_bytes: int, what: str = "payload") -> str | No
     except (orjson.JSONDecodeError, UnicodeEncodeError) as error:
         return f"It is no JSON: {error}."
     return None
-
-
-def diff_of(before: str, after: str) -> Iterator[tuple[str, str]]:
-    """(added, removed or nothing, line) of the lines that change and those around them.
-
-    A comma alone, since something follows now or nothing does any more, is no change.
-    """
-    old, new = before.split("\n"), after.split("\n")
-    matcher = difflib.SequenceMatcher(
-        None, [line.rstrip(",") for line in old], [line.rstrip(",") for line in new]
-    )
-    shown = 0
-    for tag, from_old, to_old, from_new, to_new in chain(*matcher.get_grouped_opcodes(2)):
-        changes = tag != "equal"
-        lines = [("removed", f"-{line}") for line in old[from_old:to_old] if changes]
-        kind, sign = ("added", "+") if changes else ("", " ")
-        for kind, line in [*lines, *((kind, f"{sign}{line}") for line in new[from_new:to_new])]:
-            if shown == _SHOWN:
-                yield "", "…"
-                return
-            shown += 1
-            yield kind, line[:_SHOWN]

@@ -8,7 +8,7 @@ from urllib.parse import quote
 
 from flask import Blueprint, Response, make_response, request
 
-from blueprints.console.laid_out import MOST, laid_out, lines
+from blueprints.console.laid_out import MOST, indent_start, laid_out, lines
 from blueprints.console.pages import HEADERS, protect, see
 from blueprints.console.sessions import refuse, with_session
 from blueprints.console.shell import administrator, shell
@@ -168,9 +168,8 @@ def _shown(event: Inspected, content: Content | None) -> dict[str, Any]:
     payload = content.payload
     text = None
     if payload is not None:
-        text = laid_out(payload, None if content.rules else MOST)
-        # what is redacted is laid out whole, then cut: a value must not end before its end
-        text = text[:MOST] if content.rules else text
+        # what is redacted is laid out, then cut: a value must not end before its end
+        text = indent_start(payload, MOST) if content.rules else laid_out(payload)
     return {
         "payload": None if text is None else lines(text, rules=content.rules, error=error),
         "result": None if content.result is None else lines(laid_out(content.result)),

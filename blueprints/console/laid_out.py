@@ -10,6 +10,8 @@ from restante.inbox.redaction import MARK, TOKEN, parts_of, places
 
 MOST = 64 * 1024
 """Bytes that a page shows; what is longer is cut, and had as a file."""
+MAX_INDENTED = 512 * 1024
+"""Characters of indented text. Indentation can make deeply nested JSON 60 times as long."""
 _POINTER = re.compile(r"(?<![\w/~.-])(?:/[\w~.-]+)+")
 
 
@@ -24,15 +26,21 @@ class Line:
 def laid_out(payload: bytes, most: int | None = MOST) -> str:
     """Indented by two spaces; longer than `most`: the beginning, as it stands.
 
-    What is no UTF-8 is shown as hexadecimal escapes.
+    What is no UTF-8 is shown as hexadecimal escapes. JSON that would grow beyond MAX_INDENTED is
+    returned without indentation.
     """
     if most is not None and len(payload) > most:
         return payload[:most].decode("utf-8", "backslashreplace")
-    text = payload.decode("utf-8", "backslashreplace")
+    text = indent_start(payload, MAX_INDENTED + 1)
+    return text if len(text) <= MAX_INDENTED else payload.decode("utf-8", "backslashreplace")
+
+
+def indent_start(payload: bytes, characters: int) -> str:
+    """Return the first `characters` of the indented JSON, without indenting the rest."""
     parts: list[str] = []
-    depth = 0
-    tokens = [found[0] for found in TOKEN.finditer(text)]
-    for before, token in zip(["", *tokens], tokens, strict=False):
+    depth, length, before = 0, 0, ""
+    for found in TOKEN.finditer(payload.decode("utf-8", "backslashreplace")):
+        token = found[0]
         if token in "]}":
             depth -= 1
             parts.append(token if before in ("[", "{") else _line(depth) + token)
@@ -41,7 +49,10 @@ def laid_out(payload: bytes, most: int | None = MOST) -> str:
         else:
             parts.append(_line(depth) + token if before in ("[", "{", ",") else token)
             depth += token in "[{"
-    return "".join(parts)
+        length, before = length + len(parts[-1]), token
+        if length >= characters:
+            break
+    return "".join(parts)[:characters]
 
 
 def lines(text: str, *, rules: Collection[str] = (), error: str | None = None) -> list[Line]:

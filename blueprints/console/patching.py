@@ -9,10 +9,11 @@ from typing import Any
 from flask import Blueprint, Response, request
 
 from blueprints.body_limits import BodyLimit
-from blueprints.console.amend import diff_of, wrong_with
+from blueprints.console.amend import wrong_with
 from blueprints.console.drafts import FIELD, keep_turned, typed_before
 from blueprints.console.form_keys import made_before, new_form_key, once
 from blueprints.console.laid_out import laid_out, with_redaction_labels
+from blueprints.console.line_diff import diff_lines
 from blueprints.console.narrowing import ALL, Narrowing, narrowing
 from blueprints.console.pages import see
 from blueprints.console.sessions import refuse, with_session
@@ -167,7 +168,7 @@ def _sample(session: Session, admin: Administrator, dry: Job, patch: bytes) -> d
         return {}
     before, after = (with_redaction_labels(laid_out(text)) for text in (one.before, one.after))
     return {
-        "diff": list(diff_of(before, after)),
+        "diff": diff_lines(before, after),
         "sample": encode_id(Prefix.EVENT, first),
         "redacted": bool(one.rules),
     }

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from flask import Blueprint, Response, request
 
-from blueprints.console.laid_out import MOST, laid_out, lines
+from blueprints.console.laid_out import MOST, indent_start, lines
 from blueprints.console.sessions import with_session
 from blueprints.console.shell import administrator, shell
 from restante.coordination.room_list import list_heads, list_rooms, read_contents, read_room
@@ -77,8 +77,7 @@ def _room(session: Session, who: SignedIn, room_id: str, *, told: bool) -> Respo
         line=line,
         posts=shown,
         contents={
-            n: lines(laid_out(text, None)[:MOST_OF_POST], rules=rules)
-            for n, text in contents.items()
+            n: lines(indent_start(text, MOST_OF_POST), rules=rules) for n, text in contents.items()
         },
         rules=rules,
         most=MOST_OF_POST,

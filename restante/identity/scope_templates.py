@@ -10,6 +10,7 @@ import re
 from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass
 from datetime import datetime
+from fnmatch import fnmatchcase
 from typing import Any
 
 from sqlalchemy import delete, func, insert, select
@@ -46,8 +47,7 @@ class Rule:
         """Whether it is about this project; `*` is one, and only the pattern `*` means it."""
         if EVERY in (self.pattern, project):
             return self.pattern == project
-        parts = map(re.escape, self.pattern.split("*"))
-        return re.fullmatch(".*".join(parts), project) is not None
+        return fnmatchcase(project, self.pattern)  # unlike a plain regex, it never backtracks
 
     def __str__(self) -> str:
         return f"{self.pattern}: {', '.join(self.verbs) or 'nothing'}"

@@ -20,7 +20,7 @@ MARK = "\0"
 MOST_RULES = 50
 RULE_LENGTH = 200
 ANY = "*"
-TOKEN = re.compile(r'"(?:[^"\\]|\\.)*"|\0[^\0]*\0|[\[\]{},:]|[^\s\[\]{},:"\0]+|\0')
+TOKEN = re.compile(r'"(?:[^"\\]++|\\.)*+"?|\0[^\0]*\0|[\[\]{},:]|[^\s\[\]{},:"\0]+|\0')
 """The tokens of JSON text, and what stands for a value that is kept back."""
 
 
@@ -56,21 +56,62 @@ def redact(payload: bytes, rules: Sequence[str]) -> bytes:
         text = payload.decode()
     except (orjson.JSONDecodeError, UnicodeDecodeError):
         return f"{MARK}{rules[0]}{MARK}".encode()
-    known = [(rule, parts_of(rule)) for rule in rules]
     kept: list[str] = []
-    depth = 0
-    for found, path in places(text):
-        token = found[0]
-        if depth:  # within a value that is kept back
-            depth += (token in "[{") - (token in "]}")
-            continue
-        rule = None if path is None else next((r for r, parts in known if _is(path, parts)), None)
-        if rule is None:
-            kept.append(token)
-            continue
-        kept.append(f"{MARK}{rule}{MARK}")
-        depth = int(token in "[{")
+    # For each open array or object: the rules that can match inside it, and the array index.
+    containers: list[_Matcher] = []
+    indexes: list[int | None] = []
+    matcher = _Matcher([(rule, parts_of(rule)) for rule in rules])  # for the next value
+    tokens = (found[0] for found in TOKEN.finditer(text))
+    before = ""
+    for token in tokens:
+        if token in "]}":
+            del containers[-1], indexes[-1]
+        elif token not in ",:":
+            starts_item = before in ("[", "{", ",")
+            if starts_item and (index := indexes[-1]) is not None:
+                matcher, indexes[-1] = containers[-1].enter(str(index)), index + 1
+            if starts_item and indexes[-1] is None:
+                matcher = containers[-1].enter(_name(token))
+            elif matcher.matched is not None:
+                _skip_value(token, tokens)
+                kept.append(before := f"{MARK}{matcher.matched}{MARK}")
+                continue
+            elif token in "[{":
+                containers.append(matcher)
+                indexes.append(0 if token == "[" else None)
+        kept.append(before := token)
     return "".join(kept).encode()
+
+
+class _Matcher:
+    """The rules that match the path so far, each with its remaining parts.
+
+    Steps are cached, so a value costs one lookup instead of a comparison of its path with every rule.
+    """
+
+    def __init__(self, rules: list[tuple[str, tuple[str, ...]]]) -> None:
+        self.matched = next((rule for rule, parts in rules if not parts), None)
+        self._rules = [(rule, parts) for rule, parts in rules if parts]
+        self._names = {parts[0] for _, parts in self._rules}
+        self._steps: dict[str, _Matcher] = {}
+
+    def enter(self, name: str) -> _Matcher:
+        """Return the matcher for the member or array index `name`."""
+        if not self._rules:
+            return self
+        name = name if name in self._names else ANY
+        if name not in self._steps:
+            self._steps[name] = _Matcher(
+                [(rule, parts[1:]) for rule, parts in self._rules if parts[0] in (ANY, name)]
+            )
+        return self._steps[name]
+
+
+def _skip_value(first: str, tokens: Iterator[str]) -> None:
+    depth = int(first in "[{")
+    while depth:
+        token = next(tokens)
+        depth += (token in "[{") - (token in "]}")
 
 
 def written(patch: Any, rules: Sequence[str]) -> str | None:
@@ -122,7 +163,3 @@ def _name(token: str) -> str:
         return str(json.loads(token))
     except ValueError:
         return token
-
-
-def _is(path: tuple[str, ...], parts: tuple[str, ...]) -> bool:
-    return len(path) == len(parts) and all(b in (ANY, a) for a, b in zip(path, parts, strict=True))

@@ -239,3 +239,20 @@ def test_a_long_thread_goes_on_elsewhere(world: World, alice: Caller, bob: Calle
     (more,) = [one for one in browser.page.all("a") if one.text == "more of the thread"]
     browser.get(more.attributes["href"])
     assert "21 events, in the order of their making" in browser.page.text
+
+
+def test_amend_page_says_when_the_diff_is_coarse_and_never_diffs_refused_text(
+    world: World, alice: Caller, bob: Caller
+) -> None:
+    (event,) = poison(alice, bob, "x")
+    browser = signed_in(world)
+    path = f"/events/{event}/amend"
+    browser.get(f"/events/{event}")
+    browser.send(path)
+    many = '{"a": [\n' + "1,\n" * 5_000
+    browser.send(path, step="check", payload=many + "1]}")
+    assert "Too many lines differ" in browser.page.text
+    browser.send(path, step="check", payload=many, why="a reason")
+    assert browser.answer.status_code == 422
+    assert browser.page.all("ol", **{"class": "diff"}) == []
+    assert "Nothing: it is the payload as it was" not in browser.page.text

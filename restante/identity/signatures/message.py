@@ -7,7 +7,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
 _DEFAULT_PORTS = {"https": "443", "http": "80"}
-_OBSOLETE_FOLD = re.compile(r"[ \t]*\r?\n[ \t]+")
+_OBSOLETE_FOLD = re.compile(r"(?:(?<![ \t])[ \t]++)?\r?\n[ \t]+")
 _ABSOLUTE = re.compile(r"https?://([^/?#]*)", re.IGNORECASE)
 
 

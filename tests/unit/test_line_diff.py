@@ -1,0 +1,84 @@
+"""What changes in a payload, line by line."""
+
+from __future__ import annotations
+
+from hypothesis import given
+from hypothesis import strategies as st
+
+from blueprints.console.laid_out import laid_out
+from blueprints.console.line_diff import MAX_COMPARISONS, MAX_LINES, diff_lines, find_changes
+
+
+def test_a_comma_alone_is_no_change() -> None:
+    before, after = laid_out(b'{"a":[1,2]}'), laid_out(b'{"a":[1,2],"b":3}')
+    changed = [
+        (kind, line[0] + line[1:].strip()) for kind, line in diff_lines(before, after).lines if kind
+    ]
+    assert changed == [("added", '+"b": 3')]
+    changed = [
+        (kind, line[0] + line[1:].strip()) for kind, line in diff_lines(after, before).lines if kind
+    ]
+    assert changed == [("removed", '-"b": 3')]
+    assert diff_lines(before, before).lines == []
+
+
+def test_lines_that_change_stand_among_those_around_them() -> None:
+    before = laid_out(b'{"a":1,"b":2,"c":3,"d":4,"e":"x,"}')
+    after = laid_out(b'{"a":1,"b":2,"c":3,"d":5,"e":"x"}')
+    assert [
+        (kind, line[0] + line[1:].strip()) for kind, line in diff_lines(before, after).lines
+    ] == [
+        ("", ' "b": 2,'),
+        ("", ' "c": 3,'),
+        ("removed", '-"d": 4,'),
+        ("removed", '-"e": "x,"'),
+        ("added", '+"d": 5,'),
+        ("added", '+"e": "x"'),
+        ("", " }"),
+    ]
+
+
+def test_a_very_long_one_is_cut() -> None:
+    found = diff_lines("", "\n".join(map(str, range(5_000)))).lines
+    assert found[-1] == ("", "…")
+    assert len(found) < 5_000
+
+
+@given(st.lists(st.integers(0, 3)), st.lists(st.integers(0, 3)))
+def test_changes_turn_the_old_lines_into_the_new(old: list[int], new: list[int]) -> None:
+    changes = find_changes(old, new)
+    assert changes is not None
+    for removed, added in reversed(changes):
+        old[removed.start : removed.stop] = new[added.start : added.stop]
+    assert old == new
+
+
+def test_number_of_comparisons_is_bounded() -> None:
+    comparisons = 0
+
+    class Line(int):
+        __hash__ = int.__hash__
+
+        def __eq__(self, other: object) -> bool:
+            nonlocal comparisons
+            comparisons += 1
+            return int.__eq__(self, other)
+
+    old, new = ([Line(n * step % 120) for n in range(30_000)] for step in (1, 7))
+    assert find_changes(old, new) is None
+    assert 0 < comparisons <= MAX_COMPARISONS
+
+
+def test_texts_that_differ_too_much_get_a_coarse_diff_of_both_sides() -> None:
+    diff = diff_lines(*("\n".join(str(n * step % 120) for n in range(30_000)) for step in (1, 7)))
+    assert diff.coarse
+    assert diff.lines[0] == ("removed", "-1")
+    assert ("added", "+7") in diff.lines
+    assert len(diff.lines) == MAX_LINES + 2
+
+
+def test_distant_edits_in_a_long_text_are_exact() -> None:
+    lines = [str(n) for n in range(30_000)]
+    diff = diff_lines("\n".join(lines), "\n".join(["x", *lines[1:-1], "y"]))
+    assert not diff.coarse
+    assert [line for kind, line in diff.lines if kind] == ["-0", "+x", "-29999", "+y"]
