@@ -112,7 +112,7 @@ def install(app: Flask, settings: Settings) -> House:
     app.config["SQLALCHEMY_DATABASE_URI"] = parse_address(settings.database_url).url
     app.config[_SLOTS] = settings.database_slots
     db.init_app(app)
-    migrate.init_app(app, db)
+    migrate.init_app(app, db, directory=f"{app.root_path}/migrations")
     hub, metrics, tally = Hub(), Metrics(), Tally()
     info = {
         RULES: rules_of(settings),

@@ -38,11 +38,16 @@ def serve(settings: Settings, *, host: str, port: int, workers: int | None, news
         "PUBLIC_URL": settings.public_url,
         "MAINTENANCE": settings.maintenance,
     }
-    environment = {**os.environ, **{PREFIX + name: text for name, text in given.items()}}
+    # These belong to some other gunicorn application, and gunicorn would act on them.
+    foreign = ("GUNICORN_", "WEB_CONCURRENCY")
+    environment = {name: text for name, text in os.environ.items() if not name.startswith(foreign)}
+    environment |= {PREFIX + name: text for name, text in given.items()}
+    # -P keeps the current directory, which may hold a config.py or app.py, out of sys.path.
+    program = [sys.executable, "-P", "-m", "workers.serving"]
     sys.stdout.flush()
     sys.stderr.flush()
     os.execve(  # noqa: S606 - this very interpreter
-        sys.executable, [sys.executable, "-m", "workers.serving", *options], environment
+        sys.executable, [*program, *options], environment
     )
 
 

@@ -37,7 +37,7 @@ EXPOSE 8000
 STOPSIGNAL SIGTERM
 # traffic may come: 503 while it drains or its database does not answer
 HEALTHCHECK --interval=10s --timeout=5s --start-period=30s \
-    CMD ["python", "-c", "import urllib.request; urllib.request.urlopen('http://127.0.0.1:8000/health/ready', timeout=4)"]
+    CMD ["python", "-P", "-c", "import urllib.request; urllib.request.urlopen('http://127.0.0.1:8000/health/ready', timeout=4)"]
 # in the form of a list, so that the signal reaches it and no shell
 ENTRYPOINT ["restante"]
 CMD ["serve", "--host", "0.0.0.0", "--port", "8000"]

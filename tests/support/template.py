@@ -118,7 +118,7 @@ def _become(argv: list[str], env: dict[str, str], cwd: str, stdout: str, stderr:
 
 def _go_on(_program: str, argv: Sequence[str], env: Mapping[str, str]) -> None:
     """Instead of a fresh interpreter for `python -m workers.serving`: this one is as fresh."""
-    _, _, module, *options = argv
+    module, *options = argv[argv.index("-m") + 1 :]
     os.environ.clear()
     os.environ.update(env)
     sys.argv = [module, *options]

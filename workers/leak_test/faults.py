@@ -62,7 +62,7 @@ class Run:
             "service_id": self.ground.service.id.hex(),
             "agent_ids": [box.agent.id.hex() for box in boxes],
         }
-        program = [sys.executable, "-m", "workers.leak_test.hand"]
+        program = [sys.executable, "-P", "-m", "workers.leak_test.hand"]
         hand = subprocess.Popen(  # noqa: S603 - our own program
             program, stdin=subprocess.PIPE, stdout=subprocess.DEVNULL, stderr=sys.stderr
         )

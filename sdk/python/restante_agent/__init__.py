@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from restante_agent import _safe_path  # noqa: F401 - must run before any library is imported
 from restante_agent.agent import Agent
 from restante_agent.async_agent import AsyncAgent
 from restante_agent.async_client import AsyncClient
