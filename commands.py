@@ -9,6 +9,7 @@ import dataclasses
 import functools
 import logging
 import os
+import signal
 from secrets import randbits
 from typing import Any
 
@@ -28,9 +29,8 @@ from command_line import (
 )
 from config import load_settings
 from database_commands import db
-from doctor import examine_all
+from doctor import Examination
 from egress_commands import egress
-from front_door import look_from_outside
 from key_commands import keys, secrets
 from list_commands import list_agents, list_all_tenants, list_services, list_tenant_projects
 from operator_commands import operator
@@ -249,25 +249,37 @@ def serve(host: str, port: int, *, workers: int | None, demo: bool, as_json: boo
 
 
 @main.command()
-@click.option("--url", metavar="U", help="Also try what is served there, through its proxy.")
+@click.option("--url", metavar="U", help="Test the server at this URL, and its proxy.")
 @click.option("--patient", is_flag=True, help="With --url: wait for a stream's first heartbeat.")
 @as_json
 @click.pass_context
 def doctor(context: click.Context, *, url: str | None, patient: bool, as_json: bool) -> None:
-    """Look at settings, server, schema and clocks. Exit 1 where `serve` would refuse to start."""
-    examination = examine_all(MIGRATIONS)
-    if url is not None:
-        examination.findings += look_from_outside(url, os.environ, patient=patient)
+    """Check the settings and database, then get a token, publish, claim and ack a test event.
+
+    Exits with 1 if `serve` would not start or a step fails. The test data is deleted afterwards.
+    """
+    # SIGTERM acts like Ctrl-C, so that the test data is deleted.
+    previous = signal.signal(signal.SIGTERM, signal.default_int_handler)
+    context.call_on_close(lambda: signal.signal(signal.SIGTERM, previous))
+    examination = Examination(url, patient=patient)
+    examination.run(MIGRATIONS, os.environ)
     answer = {
         "ok": examination.ok,
         "server": examination.server,
         "database": examination.database,
+        "self_test": examination.self_test,
         "findings": [dataclasses.asdict(finding) for finding in examination.findings],
     }
     lines = [f"{f.level.upper():8} {f.subject}: {f.sentence}" for f in examination.findings]
     where = f"Database: {examination.server}, {examination.database}"
-    text = "\n".join([where, *lines, "" if lines else "Nothing to mend."])
-    say(answer, text.rstrip(), as_json=as_json)
+    place = "in this process" if url is None else f"against {examination.url}"
+    result = {
+        "passed": f"Self-test passed {place}: token, publish, claim, ack.",
+        "failed": "Self-test failed.",
+        "skipped": "Self-test (token, publish, claim, ack) not run: fix the errors above first.",
+    }[examination.self_test]
+    text = "\n".join([where, *lines, result, *([] if lines else ["No problems found."])])
+    say(answer, text, as_json=as_json)
     context.exit(0 if examination.ok else 1)
 
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import difflib
-import os
 import resource
 import time
 from collections.abc import Collection, Iterator, Mapping
@@ -11,12 +10,14 @@ from datetime import UTC
 from functools import partial
 from itertools import takewhile
 from pathlib import Path
+from typing import Literal
 
 from sqlalchemy import Engine, func, select, text
 from sqlalchemy.exc import DBAPIError
 
 from config import PREFIX, Settings, SettingsRefused, load_settings
-from restante.errors import NotFound
+from front_door import look_from_outside
+from restante.errors import NotFound, Overloaded
 from restante.identity.oidc.metadata import ProviderFailed
 from restante.identity.oidc.provider import Provider
 from restante.identity.sealing import SealBroken
@@ -31,6 +32,7 @@ from restante.storage.finding import Finding, Level
 from restante.storage.probe import examine
 from restante.storage.tables.inboxes import inbox
 from restante.storage.transaction import Database, Session
+from round_trip import RoundTrip, explain_error, permission_remedy
 from workers import conditions
 from workers.egress import make_egress
 
@@ -42,18 +44,24 @@ _OTHERS = ("RESTANTE_URL", "RESTANTE_CLIENT_", "RESTANTE_TEST_")
 class Examination:
     """Everything found; `server` is the database's product and version, once it answered."""
 
-    def __init__(self) -> None:
+    def __init__(self, url: str | None = None, *, patient: bool = False) -> None:
+        """Prepare the checks. `url` names a running server to test; `patient` waits for its heartbeat."""
+        self.url = url and url.rstrip("/")
+        self.patient = patient
+        self.self_test: Literal["passed", "failed", "skipped"] = "skipped"
         self.server = self.database = "none"
         self.findings: list[Finding] = []
 
     @property
     def ok(self) -> bool:
-        """Whether `serve` would start."""
+        """Return whether `serve` would start and the self-test did not fail."""
         return all(finding.level is not Level.REFUSED for finding in self.findings)
 
     def run(self, migrations: Path, environ: Mapping[str, str]) -> None:
-        """Look at all but the proxy; changes nothing."""
+        """Run every check, and the self-test if the checks found no error."""
         self.findings += unknown_settings(environ)
+        if self.url is not None:
+            self.findings += look_from_outside(self.url, environ, patient=self.patient)
         try:
             settings = load_settings()
         except SettingsRefused as error:
@@ -75,7 +83,11 @@ class Examination:
                 f"The database, {self.database}, does not answer: {error.orig}. See that it runs, and that "
                 "RESTANTE_DATABASE_URL has its right host, port, user and password."
             )
+            if permission_remedy(error) is not None:
+                sentence = explain_error(error)
             self.findings.append(_refused("database", sentence))
+        except Overloaded as error:
+            self.findings.append(_refused("database", explain_error(error)))
         finally:
             engine.dispose()
 
@@ -83,7 +95,7 @@ class Examination:
         server = examine(engine)
         self.server = server.name
         self.findings += server.findings
-        if not self.ok:
+        if any(finding.level is Level.REFUSED for finding in server.findings):
             return
         try:
             schema.check(engine, migrations)
@@ -100,6 +112,11 @@ class Examination:
         except (incarnation.DatabaseOlderThanSeen, incarnation.HalfCopied) as error:
             self.findings.append(_refused("incarnation", error.detail))
         self.findings += identity_provider(settings, database)
+        if self.ok:  # it writes, which a wrong secret key or a restored database must not do
+            round_trip = RoundTrip(settings, database, self.url)
+            failures = round_trip.run()
+            self.findings += failures
+            self.self_test = "failed" if failures else "passed"
 
 
 def unknown_settings(environ: Mapping[str, str]) -> Iterator[Finding]:
@@ -199,10 +216,3 @@ def identity_provider(settings: Settings, database: Database) -> Iterator[Findin
 
 def _refused(subject: str, sentence: str) -> Finding:
     return Finding(Level.REFUSED, subject, sentence)
-
-
-def examine_all(migrations: Path) -> Examination:
-    """The examination of this machine's settings and database."""
-    examination = Examination()
-    examination.run(migrations, os.environ)
-    return examination

@@ -19,17 +19,18 @@ from http.client import HTTPException
 from urllib.parse import urlsplit
 
 from config import is_loopback
+from restante.identity.self_test import INVALID_TOKEN
 from restante.storage.finding import Finding, Level
 
 TIMEOUT_SECONDS = 10
 FIRST_FRAME_SECONDS = 5
 HEARTBEAT_SECONDS = 310
 """The longest there may be between two heartbeats, and a bit."""
-LARGE_TOKEN = 6_000
 PUBLIC = "/problems"
 ODD = ("/problems//not-found", "/x/../problems", "/x/%2e%2e/problems")
 """Addresses of nothing, until somebody tidies them up."""
 LARGE_BODY = 7 * 1024 * 1024
+NETWORK_ERRORS = (OSError, HTTPException)
 _ORIGIN = re.compile(r"https?://[^/?#@]+")
 
 
@@ -49,7 +50,9 @@ class _NoRedirects(urllib.request.HTTPRedirectHandler):
         return None
 
 
-_opener = urllib.request.build_opener(_NoRedirects)
+# A proxy could read the secrets in a plain http request, so only https uses one.
+_proxies = {scheme: url for scheme, url in urllib.request.getproxies().items() if scheme == "https"}
+_opener = urllib.request.build_opener(_NoRedirects, urllib.request.ProxyHandler(_proxies))
 
 
 def look_from_outside(
@@ -76,9 +79,9 @@ def look_from_outside(
 
 
 def _basics(url: str) -> Iterator[Finding]:
-    if not _ask(f"{url}{PUBLIC}").is_ours:
+    if not send_request(f"{url}{PUBLIC}").is_ours:
         raise HTTPException("something else is there, or a proxy drops the Restante-Version field")
-    told = json.loads(_ask(f"{url}/.well-known/oauth-authorization-server").body)
+    told = json.loads(send_request(f"{url}/.well-known/oauth-authorization-server").body)
     if told["issuer"] != url:
         yield Finding(
             Level.WARNING,
@@ -86,7 +89,7 @@ def _basics(url: str) -> Iterator[Finding]:
             f"RESTANTE_PUBLIC_URL is {told['issuer']}, and this address is {url}: tokens and signatures "
             "are made for the former, so clients have to use that one.",
         )
-    elif _ask(f"{url}/sign-in").status == 421:
+    elif send_request(f"{url}/sign-in").status == 421:
         yield Finding(
             Level.WARNING,
             "host",
@@ -97,13 +100,13 @@ def _basics(url: str) -> Iterator[Finding]:
 
 
 def _requests(url: str) -> Iterator[Finding]:
-    headers = {"Authorization": f"Bearer {'d' * LARGE_TOKEN}"}
-    large = _ask(f"{url}/api/v1/events?limit=1", headers=headers)
+    headers = {"Authorization": f"Bearer {INVALID_TOKEN}"}
+    large = send_request(f"{url}/api/v1/events?limit=1", headers=headers)
     if not large.is_ours:
         yield Finding(
             Level.WARNING,
             "header_size",
-            f"A token of {LARGE_TOKEN} bytes does not arrive, and one with many scopes is as long: "
+            f"A token of {len(INVALID_TOKEN)} bytes does not arrive, and one with many scopes is as long: "
             "let fields have 16 KiB (nginx: large_client_header_buffers 4 16k).",
         )
     elif "invalid_token" not in large.headers.get("WWW-Authenticate", ""):
@@ -112,10 +115,10 @@ def _requests(url: str) -> Iterator[Finding]:
             "authorization",
             "The Authorization field does not arrive: let the proxy pass it on unchanged.",
         )
-    if not _ask(f"{url}{PUBLIC}", method="PUT").is_ours:
+    if not send_request(f"{url}{PUBLIC}", method="PUT").is_ours:
         sentence = "PUT does not arrive: let the proxy pass every method on."
         yield Finding(Level.WARNING, "methods", sentence)
-    if any(_ask(f"{url}{odd}").status != 404 for odd in ODD):
+    if any(send_request(f"{url}{odd}").status != 404 for odd in ODD):
         yield Finding(
             Level.WARNING,
             "paths",
@@ -123,9 +126,11 @@ def _requests(url: str) -> Iterator[Finding]:
             "neither merge slashes nor resolve dots nor decode (nginx: nothing after the name in "
             "proxy_pass).",
         )
-    headers = {"Authorization": "Bearer doctor", "Content-Type": "application/json"}
+    headers = {"Content-Type": "application/json"}
     try:
-        sent = _ask(f"{url}/api/v1/events", method="POST", headers=headers, body=bytes(LARGE_BODY))
+        sent = send_request(
+            f"{url}/api/v1/events", method="POST", headers=headers, body=bytes(LARGE_BODY)
+        )
     except OSError:
         return  # without a proxy the refusal comes, and the line goes, before all of it is sent
     if sent.status == 413 and not sent.is_ours:
@@ -137,7 +142,7 @@ def _requests(url: str) -> Iterator[Finding]:
 
 
 def _inside(url: str) -> Iterator[Finding]:
-    shown = [path for path in ("/metrics", "/health/ready") if _ask(f"{url}{path}").is_ours]
+    shown = [path for path in ("/metrics", "/health/ready") if send_request(f"{url}{path}").is_ours]
     if shown:
         yield Finding(
             Level.WARNING,
@@ -156,7 +161,7 @@ def _stream(url: str, environ: Mapping[str, str], *, patient: bool) -> Iterator[
         yield Finding(Level.NOTE, "streams", sentence)
         return
     basic = base64.b64encode(f"{client_id}:{secret}".encode()).decode()
-    got = _ask(
+    got = send_request(
         f"{url}/oauth/token",
         method="POST",
         headers={"Authorization": f"Basic {basic}"},
@@ -219,13 +224,14 @@ def _buffered(what: str) -> Finding:
     )
 
 
-def _ask(
+def send_request(
     url: str,
     *,
     method: str = "GET",
     headers: Mapping[str, str] | None = None,
     body: bytes | None = None,
 ) -> _Answer:
+    """Send one request without following redirects, and return up to 1 MiB of any response."""
     request = urllib.request.Request(url, data=body, method=method, headers=dict(headers or {}))  # noqa: S310 - see above
     try:
         with _opener.open(request, timeout=TIMEOUT_SECONDS) as answer:

@@ -12,6 +12,7 @@ from restante.audit.actions import ActorKind
 from restante.audit.entries import Actor, Origin
 from restante.errors import InsufficientScope, NotItsOwn, RestanteError, Unauthenticated
 from restante.identity.request_refusals import RefusedCall
+from restante.identity.self_test import INVALID_TOKEN
 from restante.identity.tokens import EXPIRED
 
 
@@ -27,7 +28,8 @@ def note_refused(error: RestanteError, asked: Request) -> None:
 
 def _refused(error: RestanteError, asked: Request) -> RefusedCall | None:
     if isinstance(error, Unauthenticated):
-        if not error.presented or error.reason == EXPIRED:
+        from_doctor = asked.headers.get("Authorization") == f"Bearer {INVALID_TOKEN}"
+        if not error.presented or error.reason == EXPIRED or from_doctor:
             return None
         kind = why = f"the token does not hold ({error.reason})"
         if error.bearer is None:

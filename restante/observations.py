@@ -8,6 +8,7 @@ from typing import NamedTuple
 
 from sqlalchemy.orm import Session
 
+from restante.storage.self_test_ids import is_self_test
 from restante.storage.transaction import after_commit
 
 ON_OBSERVED = "restante.on_observed"
@@ -63,7 +64,7 @@ def observe(
 ) -> None:
     """Have it told once the transaction has committed."""
     observer: Observer | None = session.info.get(ON_OBSERVED)
-    if observer is None:
+    if observer is None or is_self_test(recipient_id):
         return
     observed: list[Observation] | None = session.info.get(_OBSERVED)
     if observed is None:

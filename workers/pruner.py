@@ -8,6 +8,7 @@ from functools import partial
 
 from restante.coordination.past_assignments import ASSIGNMENTS, prune_assignments
 from restante.identity.families import prune_families
+from restante.identity.self_test import prune_self_tests
 from restante.inbox import superseding
 from restante.inbox.retention import prune_with_retention
 from restante.signals.pruning import RingPruner
@@ -104,6 +105,7 @@ class Pruner(Service):
         did["refresh_family"] = self._database.run(prune_families)
         assignments = did["assignment"] = self._database.run(prune_assignments)
         did["wake"] = self._database.run(self._rings.run)
+        did["self_test"] = self._database.run(prune_self_tests)
         did["node"] = self._database.run(forget_nodes)
         did["more"] = int(max(did.values()) >= ROWS or assignments >= ASSIGNMENTS)
         return did

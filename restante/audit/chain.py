@@ -21,6 +21,7 @@ from restante.audit.entries import Entry
 from restante.storage.application import join_transaction
 from restante.storage.clock import database_now
 from restante.storage.ids import new_id
+from restante.storage.self_test_ids import is_self_test
 from restante.storage.tables.audit import audit_chain, audit_entry
 from restante.storage.transaction import Repeat, as_the_last
 
@@ -54,7 +55,8 @@ def entry_hash(row: Mapping[str, Any]) -> bytes:
 def _write(session: Session) -> None:
     chains: defaultdict[bytes, list[Entry]] = defaultdict(list)
     for entry in session.info.pop(_WAITING, []):
-        chains[entry.tenant_id or PLATFORM].append(entry)
+        if not is_self_test(entry.tenant_id):
+            chains[entry.tenant_id or PLATFORM].append(entry)
     for chain_id in sorted(chains):
         _append(session, chain_id, chains[chain_id])
 

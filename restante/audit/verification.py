@@ -11,6 +11,7 @@ from sqlalchemy.orm import Session
 from restante.audit.chain import BEGINNING, PLATFORM, entry_hash
 from restante.storage.base import Id
 from restante.storage.ids import Prefix, encode_id
+from restante.storage.self_test_ids import not_self_test
 from restante.storage.tables.audit import audit_chain, audit_entry
 from restante.storage.tables.identity import principal, project, tenant
 
@@ -143,10 +144,9 @@ def _lost_chain(session: Session) -> Broken | None:
         .exists()
         for one in (project, principal)
     )
-    own = select(tenant.c.tenant_id).where(
-        or_(*peopled), ~_has_chain(tenant.c.tenant_id).correlate(tenant)
-    )
-    platforms = select(tenant.c.tenant_id).where(~_has_chain(literal(PLATFORM, Id)))
+    tenants = select(tenant.c.tenant_id).where(not_self_test(tenant.c.tenant_id))
+    own = tenants.where(or_(*peopled), ~_has_chain(tenant.c.tenant_id).correlate(tenant))
+    platforms = tenants.where(~_has_chain(literal(PLATFORM, Id)))
     connection = session.connection()
     if connection.execute(platforms.limit(1)).scalar() is not None:
         return Broken(PLATFORM, 1, "its chain is missing")

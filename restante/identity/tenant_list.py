@@ -15,6 +15,7 @@ from restante.identity.roles import Right, require
 from restante.identity.tenants import Tenant, create_tenant
 from restante.storage import page_token
 from restante.storage.ids import Prefix, encode_id
+from restante.storage.self_test_ids import not_self_test
 from restante.storage.tables.identity import principal, project, tenant
 
 MOST = 10_000
@@ -52,7 +53,7 @@ def all_tenants(
     after = page_token.take(session, of, token)
     asked = select(
         tenant.c.tenant_id, tenant.c.name, tenant.c.require_signatures, tenant.c.created_at
-    )
+    ).where(not_self_test(tenant.c.tenant_id))
     if after is not None:
         asked = asked.where(tenant.c.name > after)
     connection = session.connection()

@@ -81,7 +81,7 @@ def complete(
     delivered = _since([row.available_at for _, row in acked], held.now, timedelta(milliseconds=1))
     observe(session, What.DELIVERED_MS, lengths=delivered, recipient_id=agent.id)
     worked = _since([row.first_claimed_at for _, row in acked], held.now, timedelta(seconds=1))
-    observe(session, What.COMPLETED_SECONDS, lengths=worked)
+    observe(session, What.COMPLETED_SECONDS, lengths=worked, recipient_id=agent.id)
     for order, row in acked:
         if row.claim_only:
             tell_end(session, row, Gate.COMPLETED, result=order.result)

@@ -151,7 +151,7 @@ def _lease(
     """Put the locked rows under a lease → the events as JSON, in the order of `rows`."""
     again = sum(row.claim_generation > 0 for row in rows)
     if again < len(rows):
-        observe(session, What.CLAIMED, "first", times=len(rows) - again)
+        observe(session, What.CLAIMED, "first", times=len(rows) - again, recipient_id=recipient_id)
     if again:
         observe(session, What.CLAIMED, "again", times=again)
     ends = now + timedelta(seconds=request.lease_seconds)

@@ -9,6 +9,7 @@ from sqlalchemy import bindparam, case, func, literal, select, true, union_all
 from sqlalchemy.orm import Session
 
 from restante.inbox.lifecycle import PENDING_GATES, Gate
+from restante.storage.self_test_ids import not_self_test
 from restante.storage.tables.events import agent_inbox, scheduled_event
 from restante.storage.tables.identity import project
 from restante.storage.tables.inboxes import inbox
@@ -64,7 +65,7 @@ def depths(session: Session, after: bytes) -> tuple[list[Depth], bytes | None]:
 
 _NEXT = (
     select(inbox.c.recipient_id, inbox.c.tenant_id, inbox.c.head)
-    .where(inbox.c.recipient_id > bindparam("after"))
+    .where(inbox.c.recipient_id > bindparam("after"), not_self_test(inbox.c.recipient_id))
     .order_by(inbox.c.recipient_id)
     .limit(INBOXES)
 )

@@ -16,6 +16,8 @@ CLASSES_MS: tuple[int, ...] = (
 )
 """Upper bounds of the classes of delivery latency; the last class has none."""
 
+_TALLIED = frozenset({What.LEASE_EXPIRED, What.QUARANTINED, What.DELIVERED_MS})
+
 
 @dataclass(slots=True)
 class Counts:
@@ -43,7 +45,7 @@ class Tally:
         """Count what tells in whose inbox it was (observations.ON_OBSERVED)."""
         with self._lock:
             for seen in observations:
-                if seen.recipient_id is None:
+                if seen.recipient_id is None or seen.what not in _TALLIED:
                     continue
                 counts = self._counts.setdefault(seen.recipient_id, Counts())
                 if seen.what is What.LEASE_EXPIRED:

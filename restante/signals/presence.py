@@ -15,6 +15,7 @@ from sqlalchemy.orm import Session
 from restante.sampling.history import tenants_of
 from restante.storage.base import Instant
 from restante.storage.clock import database_now
+from restante.storage.self_test_ids import is_self_test
 from restante.storage.statement import Statement
 from restante.storage.tables.inboxes import presence
 
@@ -34,6 +35,8 @@ class Notes:
 
     def note(self, recipient_id: bytes, *, read_cursor: int | None = None) -> None:
         """The agent was here; it has read to `read_cursor`, where that is said."""
+        if is_self_test(recipient_id):
+            return
         with self._lock:
             known = self._seen.get(recipient_id)
             self._seen[recipient_id] = (

@@ -10,6 +10,7 @@ from tests.docs.pages import ROOT
 SOURCES = (
     "doctor.py",
     "front_door.py",
+    "round_trip.py",
     "workers/conditions.py",
     "restante/storage/probe.py",
     "restante/storage/durability.py",
@@ -18,6 +19,7 @@ MAKERS = {"Finding": 1, "_refused": 0, "_warning": 0, "_lossy": 0}
 """Where a call that makes a finding has its subject."""
 PAGE = (ROOT / "docs" / "deploy.md").read_text().partition("## What doctor finds")[2]
 TRIED = [
+    "acceptance/test_doctor_self_test.py",
     *("acceptance/test_commands.py", "engine/test_doctor.py", "unit/test_conditions.py"),
     *("unit/test_front_door.py", "unit/test_probe.py", "console/test_commands.py"),
 ]

@@ -1,0 +1,205 @@
+"""`restante doctor` proves token, publish, claim and ack, and leaves nothing behind."""
+
+from __future__ import annotations
+
+import json
+import os
+import signal
+import urllib.request
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from datetime import timedelta
+from pathlib import Path
+from typing import Any
+
+import pytest
+from click.testing import CliRunner
+from sqlalchemy import func, make_url, select
+
+import commands
+from restante.identity.self_test import LIFETIME, create_self_test
+from restante.sampling.depths import depths
+from restante.storage.engine import make_engine
+from restante.storage.tables import metadata
+from restante.storage.transaction import Database
+from tests.support.serving import RestanteCommand, Served
+from workers.pruner import Pruner
+
+CREATED_ONCE = {"token_key", "incarnation"}
+SERVERS_OWN = {"node", "sample"}
+
+
+@pytest.fixture
+def installation(migrated_database_url: str) -> Iterator[Database]:
+    engine = make_engine(migrated_database_url, busy_seconds=10)
+    yield Database(engine)
+    engine.dispose()
+
+
+@pytest.fixture
+def command(migrated_database_url: str, tmp_path: Path) -> RestanteCommand:
+    settings = {"RESTANTE_INSTANCE": str(tmp_path / "instance")}
+    return RestanteCommand(migrated_database_url, settings=settings)
+
+
+@pytest.fixture
+def doctor_here(command: RestanteCommand) -> Callable[[], Any]:
+    """Run doctor in this process, where a test can break the code."""
+    return lambda: CliRunner(env=command.environment).invoke(commands.main, ["doctor"])
+
+
+def filled_tables(database: Database) -> set[str]:
+    with database.engine.connect() as connection:
+        return {
+            name
+            for name, table in metadata.tables.items()
+            if connection.scalar(select(func.count()).select_from(table))
+        } - CREATED_ONCE
+
+
+def failure(command: RestanteCommand, *options: str) -> str:
+    done = command.run("doctor", "--json", *options)
+    report = json.loads(done.stdout)
+    assert (done.returncode, report["ok"]) == (1, False)
+    assert report["self_test"] != "passed"
+    return " ".join(f["sentence"] for f in report["findings"] if f["level"] == "refused")
+
+
+def test_healthy_installation_passes_and_keeps_no_rows(
+    command: RestanteCommand, installation: Database
+) -> None:
+    assert "Self-test passed in this process: token, publish, claim, ack." in command.text("doctor")
+    assert filled_tables(installation) == set()
+
+
+def test_concurrent_doctors_beside_a_server_leave_no_rows_or_metrics(
+    migrated_database_url: str, serve: Callable[..., Served], installation: Database
+) -> None:
+    served = serve(migrated_database_url, workers=1)
+    runs = [("doctor",), ("doctor", "--url", served.url)] * 2
+    served.command.text("--version")  # starts the process that the threads fork from
+    with ThreadPoolExecutor(len(runs)) as pool:
+        reports = list(pool.map(lambda words: served.command.json(*words), runs))
+    assert [report["self_test"] for report in reports] == ["passed"] * len(runs)
+    with urllib.request.urlopen(f"{served.url}/metrics") as response:
+        metrics = response.read().decode()
+    assert '/ack",status="200"} 2.0' in metrics
+    assert 'claims_total{kind="first"} 0.0' in metrics
+    assert "delivery_latency_ms_count 0.0" in metrics
+    assert "completion_seconds_count 0.0" in metrics
+    served.stop()
+    assert filled_tables(installation) <= SERVERS_OWN
+
+
+def test_rows_of_a_killed_doctor_are_hidden_and_expire(
+    command: RestanteCommand, installation: Database
+) -> None:
+    installation.run(create_self_test)
+    assert command.json("tenant", "list")["tenants"] == []
+    assert command.json("audit", "verify")["ok"]
+    assert installation.run(lambda session: depths(session, b"")) == ([], None)
+    assert Pruner(installation).run_once()["self_test"] == 0
+    installation.clock_offset = LIFETIME + timedelta(seconds=2)
+    assert Pruner(installation).run_once()["self_test"] == 1
+    assert filled_tables(installation) == set()
+
+
+def test_next_doctor_deletes_the_rows_of_a_killed_one(
+    command: RestanteCommand, installation: Database
+) -> None:
+    installation.clock_offset = -2 * LIFETIME
+    installation.run(create_self_test)
+    command.text("doctor")
+    assert filled_tables(installation) == set()
+
+
+@pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
+def test_interrupted_doctor_deletes_its_rows(
+    doctor_here: Callable[[], Any],
+    installation: Database,
+    monkeypatch: pytest.MonkeyPatch,
+    number: int,
+) -> None:
+    monkeypatch.setattr("round_trip.RoundTrip._exercise", lambda *_: os.kill(os.getpid(), number))
+    assert doctor_here().exit_code == 1
+    assert filled_tables(installation) == set()
+
+
+@pytest.mark.parametrize(
+    ("step", "broken"),
+    [
+        ("start", "app.create_app"),
+        ("token", "restante.identity.token_keys.TokenKeys.issue"),
+        ("publish", "restante.inbox.publication.Publication.envelope"),
+        ("claim", "restante.inbox.claim._lease"),
+        ("ack", "restante.inbox.ack._since"),
+    ],
+)
+def test_failing_step_is_named_with_its_cause(
+    doctor_here: Callable[[], Any],
+    installation: Database,
+    monkeypatch: pytest.MonkeyPatch,
+    step: str,
+    broken: str,
+) -> None:
+    def fail(*_: Any, **__: Any) -> None:
+        raise NotImplementedError("an incompatible library")
+
+    monkeypatch.setattr(broken, fail)
+    result = doctor_here()
+    assert result.exit_code == 1
+    assert f"failed at step '{step}'" in result.stdout
+    assert "NotImplementedError: an incompatible library. Run `pip check`" in result.stdout
+    assert filled_tables(installation) == set()
+
+
+def test_wrong_secret_key_fails(command: RestanteCommand) -> None:
+    command.text("doctor")
+    command.environment["RESTANTE_SECRET_KEY"] = "another-secret-key-that-is-long-enough"
+    assert "RESTANTE_SECRET_KEY" in failure(command)
+
+
+def test_server_on_another_database_fails_at_the_token(
+    command: RestanteCommand, serve: Callable[..., Served], tmp_path: Path
+) -> None:
+    other = f"sqlite:///{tmp_path}/other.db"
+    RestanteCommand(other).upgrade()
+    sentence = failure(command, "--url", serve(other, workers=1).url)
+    assert "step 'token'" in sentence
+    assert "the server's RESTANTE_DATABASE_URL" in sentence
+
+
+def test_read_only_sqlite_file_fails(tmp_path: Path) -> None:
+    file = tmp_path / "restante.db"
+    command = RestanteCommand(f"sqlite:///{file}")
+    command.upgrade()
+    with file.open("r+b") as stream:  # unlike file permissions, this also stops root
+        stream.seek(18)  # the file format's write version
+        stream.write(b"\x03")
+    assert "make the SQLite file and its directory writable" in failure(command)
+
+
+@pytest.mark.servers_only
+@pytest.mark.parametrize("missing", ["INSERT", "UPDATE", "DELETE", "everything"])
+def test_database_account_without_a_privilege_fails(
+    command: RestanteCommand, installation: Database, migrated_database_url: str, missing: str
+) -> None:
+    command.text("doctor")
+    url = make_url(migrated_database_url)
+    user = f"limited_{os.getpid()}"
+    rights = {"INSERT", "UPDATE", "DELETE"} - {missing} if missing != "everything" else set()
+    with installation.engine.begin() as connection:
+        connection.exec_driver_sql(f"CREATE USER {user}@'127.0.0.1' IDENTIFIED BY 'secret'")
+        try:
+            granted = ", ".join(["SELECT", *rights])
+            connection.exec_driver_sql(
+                f"GRANT {granted} ON `{url.database}`.* TO {user}@'127.0.0.1'"
+            )
+            limited = url.set(username=user, password="secret").render_as_string(
+                hide_password=False
+            )
+            command.environment["RESTANTE_DATABASE_URL"] = limited
+            assert "Grant SELECT, INSERT, UPDATE and DELETE" in failure(command)
+        finally:
+            connection.exec_driver_sql(f"DROP USER {user}@'127.0.0.1'")
+    assert filled_tables(installation) == set()
