@@ -4,11 +4,11 @@ import * as errors from "./errors.js";
 import { send } from "./http.js";
 import { MAX_DEPTH, toJsonValue } from "./json_value.js";
 import { platform } from "./platform.js";
-import { errorOf } from "./problem.js";
+import { errorOf, isJsonSuccess } from "./problem.js";
 import { waitBefore } from "./retry.js";
 import { signatureFields } from "./signature.js";
 import { keyRequest, Signing } from "./signing.js";
-import { HandedTokens, tokenOf } from "./token.js";
+import { HandedTokens, tokenError, tokenOf } from "./token.js";
 import { outgoing } from "./trace.js";
 
 const MENDS = 3;
@@ -46,7 +46,8 @@ export class Core {
 
   /**
    * The answer to a request (below 400); else the typed error of the last try is thrown. `request`: {method,
-   * path, query?, body?, headers?, scope?, holdSeconds?, stream?, signal?}; every try carries the same keys.
+   * path, query?, body?, headers?, scope?, holdSeconds?, stream?, signal?, expects?}; every try carries the same keys.
+   * `expects` names a field that every successful response has.
    */
   async exchange(request) {
     const sent = this.#prepare(request);
@@ -73,7 +74,7 @@ export class Core {
       throw error;
     }
     this.shared.serverVersion = answer.headers.get("restante-version") ?? this.shared.serverVersion;
-    if (answer.status >= 200 && answer.status < 400) return answer;
+    if (isSuccess(request, answer)) return answer;
     const error = errorOf(answer);
     if (tried.rejected === null && tokenRefused(error)) {
       tried.rejected = token;
@@ -125,20 +126,20 @@ export class Core {
     const token =
       known instanceof HandedTokens
         ? tokenOf(await known.provide({ scope, fresh }), sentAt)
-        : known.read(await this.#repeated(known.request(this.baseUrl, scope)));
+        : known.read(await this.#repeated(known.request(this.baseUrl, scope), "access_token", tokenError));
     this.shared.tokens.set(scope, token);
     return token;
   }
 
-  /** An answer that is not to be waited for, where tokens and keys are asked for. */
-  async #repeated(request) {
+  /** Request a token or a key, with retries. Returns the response that has the field `expects`, or throws. */
+  async #repeated(request, expects, toError) {
     const tried = { attempt: 0, waited: 0 };
     for (;;) {
       let error;
       try {
         const answer = await send(this, { readSeconds: this.readSeconds, ...request });
-        if (answer.status !== 429 && answer.status < 500) return answer;
-        error = errorOf(answer);
+        if (isJsonSuccess(answer, expects)) return answer;
+        error = toError(answer);
       } catch (thrown) {
         if (!(thrown instanceof errors.Unreachable)) throw thrown;
         error = thrown;
@@ -160,14 +161,13 @@ export class Core {
   async #newKey(state) {
     const { body, take } = await keyRequest(state);
     const token = await this.token(null, { fresh: true });
-    const answer = await this.#repeated({
+    const request = {
       method: "POST",
       url: `${this.baseUrl}${this.agentPath}/signing-keys`,
       headers: { accept: "application/json", "content-type": "application/json", authorization: `Bearer ${token}` },
       content: JSON.stringify(body),
-    });
-    if (answer.status >= 400) throw errorOf(answer);
-    return take(answer, this.clock.wall());
+    };
+    return take(await this.#repeated(request, "key_id", errorOf), this.clock.wall());
   }
 
   async #signed({ method, url, content }, headers, pen) {
@@ -203,6 +203,11 @@ export class Core {
     if (trace !== null) all.traceparent = trace;
     return { method, url, headers: all, content, readSeconds: this.readSeconds + holdSeconds, stream, signal };
   }
+}
+
+function isSuccess(request, answer) {
+  if (request.stream) return answer.response !== undefined;
+  return isJsonSuccess(answer, request.expects) || (answer.status === 304 && "if-none-match" in (request.headers ?? {}));
 }
 
 /** A signature that does not hold is a 401 too; a new token does not mend it. */

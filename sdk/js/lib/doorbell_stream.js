@@ -30,11 +30,6 @@ export class DoorbellStream {
   }
 
   async *[Symbol.asyncIterator]() {
-    const kind = this.#response.headers.get("content-type") ?? "no content type";
-    if (!kind.startsWith("text/event-stream")) {
-      this.abort();
-      throw new UnexpectedAnswer(`this is no doorbell: ${kind}`);
-    }
     const reader = this.#response.body.getReader();
     const decoder = new TextDecoder();
     let text = "";

@@ -20,6 +20,18 @@ export class ConfigurationError extends RestanteError {}
 /** The server answered something this version cannot read (a proxy's page, a missing member). */
 export class UnexpectedAnswer extends RestanteError {}
 
+/**
+ * A proxy, gateway or captive portal answered instead of the server. This is temporary. `status` is its HTTP status,
+ * which says nothing about the event, the cursor or the credentials. Its 429 and 5xx are RateLimited and ServerFailure.
+ */
+export class IntermediaryError extends UnexpectedAnswer {
+  constructor(message, { status }) {
+    super(message);
+    this.retryable = status >= 400; // A portal's page or a redirect outlasts one call's retries.
+    this.status = status;
+  }
+}
+
 /** No answer came. `mayHaveHappened` is false only when the request surely never reached the server. */
 export class Unreachable extends RestanteError {
   retryable = true;

@@ -6,7 +6,7 @@ const NEVER_SENT = new Set(["ECONNREFUSED", "ENOTFOUND", "EAI_AGAIN", "UND_ERR_C
 
 /**
  * {status, headers, content, sentAt, receivedAt, response?, abort?}; the times are the clock's. With `stream`
- * an answer below 400 is handed over unread; `signal` gives the call up. No cookie, no cache, and no redirect that a token would follow.
+ * an event stream is handed over unread; `signal` gives the call up. No cookie, no cache, and no redirect that a token would follow.
  */
 export async function send({ fetch, clock }, { method, url, headers, content, readSeconds, stream, signal }) {
   const abort = new AbortController();
@@ -29,7 +29,7 @@ export async function send({ fetch, clock }, { method, url, headers, content, re
       referrerPolicy: "no-referrer",
       signal: abort.signal,
     });
-    const kept = stream && response.status < 400;
+    const kept = stream && response.status === 200 && response.headers.get("content-type")?.startsWith("text/event-stream");
     const text = kept ? "" : await response.text();
     const answer = { status: response.status, headers: response.headers, content: text, sentAt };
     return { ...answer, receivedAt: clock.now(), ...(kept && { response, abort }) };

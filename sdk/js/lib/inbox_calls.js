@@ -14,6 +14,7 @@ export function read(core, { projects, if_none_match: etag, ...query } = {}) {
       query: { ...query, projects: commas(projects) },
       headers: etag === undefined ? {} : { "if-none-match": etag },
       holdSeconds: query.wait_seconds ?? 0,
+      expects: "events",
     },
     read: (answer) =>
       answer.status === 304 ? null : { ...documentOf(answer), etag: answer.headers.get("etag") },
@@ -28,6 +29,7 @@ export function claim(core, { claim_id: claimId, ...members } = {}) {
       path: `${core.agentPath}/inbox/claim`,
       body: body({ limit: 10, ...members, claim_id: claimId ?? newKey() }),
       holdSeconds: members.wait_seconds ?? 0,
+      expects: "events",
     },
     // A long poll claims just before it answers. The end of the wait bounds that instant, because the response may be
     // read much later, after a suspend.
@@ -42,7 +44,7 @@ export function claim(core, { claim_id: claimId, ...members } = {}) {
 export function claims(core, { consumer } = {}) {
   const path = `${core.agentPath}/inbox/claims`;
   const pageAfter = (earlier) => ({
-    request: { method: "GET", path, query: { consumer, page_token: earlier?.next_page_token } },
+    request: { method: "GET", path, query: { consumer, page_token: earlier?.next_page_token }, expects: "events" },
     read: (answer) => {
       const page = timed(answer);
       return earlier ? { ...page, events: [...earlier.events, ...page.events], sent_at: earlier.sent_at } : page;
@@ -68,7 +70,9 @@ export const event = (core, eventId) => ({
 });
 
 /** Counts, head, oldest cursor and epoch of the inbox. */
-export const stats = (core) => ({ request: { method: "GET", path: `${core.agentPath}/inbox/stats` } });
+export const stats = (core) => ({
+  request: { method: "GET", path: `${core.agentPath}/inbox/stats`, expects: "head" },
+});
 
 /** A page of the baseline to go on from; `url` is the `stateUrl` of a CursorGone. */
 export const state = (core, { url, limit, page_token } = {}) => ({
@@ -76,6 +80,7 @@ export const state = (core, { url, limit, page_token } = {}) => ({
     method: "GET",
     path: url ? localPath(core, url) : `${core.agentPath}/state`,
     query: { limit, page_token },
+    expects: page_token ? "memory" : "cursor",
   },
 });
 

@@ -161,7 +161,7 @@ export class Inquiry {
         state = await convergedState(this.client, gone.stateUrl);
       } catch (error) {
         const kinds = [errors.NotFound, errors.InsufficientScope, errors.UnexpectedAnswer];
-        if (!kinds.some((kind) => error instanceof kind)) throw error;
+        if (error instanceof errors.IntermediaryError || !kinds.some((kind) => error instanceof kind)) throw error;
       }
     }
     await this.plan.recovery?.(gone, state);

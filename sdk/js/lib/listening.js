@@ -62,6 +62,7 @@ export class Listening {
       board.fail(error);
       return null;
     }
+    if (error instanceof errors.IntermediaryError) board.log.warn(`stream-lost error=${error.message}`);
     return this.#policy.afterLoss({ error });
   }
 

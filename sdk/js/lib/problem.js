@@ -21,7 +21,7 @@ const BY_SLUG = {
   "outcome-unknown": errors.OutcomeUnknown,
 };
 
-/** For slugs added after this version, and for proxies that speak no problem+json. */
+/** For slugs added after this version. */
 const BY_STATUS = {
   400: errors.BadRequest,
   401: errors.Unauthenticated,
@@ -35,23 +35,37 @@ const BY_STATUS = {
   429: errors.RateLimited,
 };
 
-/** What a proxy may say of itself; any other 4xx without a problem document is not Restante's. */
-const ANYBODYS = [401, 403, 408, 413, 429];
+/** Gateways send problem documents too, with about:blank or a URL of their own as the type. */
+const PROBLEM_TYPE = /^\/problems\/[a-z0-9-]+$/;
 
-/** The typed error for an answer of 400 or above. */
+/**
+ * Return the error for a response that is not a success. Only Restante's own problem document is a verdict. Anything
+ * else is a temporary failure.
+ */
 export function errorOf({ status, headers, content }) {
-  const members = documentOf(headers, content);
-  if (!("type" in members) && status < 500 && !ANYBODYS.includes(status)) {
-    const kind = headers.get("content-type") ?? "no content type";
-    return new errors.UnexpectedAnswer(
-      `HTTP ${status} with ${kind} instead of a problem document; is this URL a Restante server?`,
-    );
+  let members = documentOf(headers, content);
+  if (status < 400 || typeof members.type !== "string" || !PROBLEM_TYPE.test(members.type)) {
+    const detail =
+      `HTTP ${status} (${headers.get("content-type") ?? "no content type"}) did not come from Restante: something ` +
+      `between the agent and the server, such as a proxy, ${status >= 400 ? "refused" : "answered"} the request. ` +
+      "If this lasts, check the network, the proxy's limits and that the URL is a Restante server";
+    if (status !== 429 && status < 500) return new errors.IntermediaryError(detail, { status });
+    members = { detail };
   }
   return errorFromMembers(members, {
     status,
     requestId: headers.get("x-request-id") ?? "",
     retryAfterSeconds: retryAfter(headers),
   });
+}
+
+/**
+ * Return whether a response is a 2xx with a JSON object that has the field `required`, if one is given. An error, a
+ * redirect and a captive portal's page are not.
+ */
+export function isJsonSuccess({ status, content }, required) {
+  if (status < 200 || status >= 300 || !/^\s*\{/.test(content)) return false;
+  return required === undefined || content.includes(`"${required}"`);
 }
 
 /** The typed error for a problem document, also for one inside a settle result. */

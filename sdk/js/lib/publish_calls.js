@@ -45,6 +45,7 @@ function publishing(path, members, publications, idempotencyKey) {
       path,
       body: members,
       headers: { "idempotency-key": key },
+      expects: "events",
       // `publish` is not among the scopes given unasked
       scope: [...scopes].sort().join(" "),
     },
@@ -78,6 +79,7 @@ export const memoryList = (core, { projects, ...query } = {}) => ({
     method: "GET",
     path: `${core.agentPath}/memory`,
     query: { ...query, projects: commas(projects) },
+    expects: "entries",
   },
 });
 
@@ -90,6 +92,7 @@ function writing(core, method, project, key, { if_version: version, agent_id: ag
       query: notify ? { notify: "true" } : {},
       body: members,
       headers: version === undefined ? {} : condition,
+      expects: "version",
       scope: `agent:${project}:memory`,
     },
   };

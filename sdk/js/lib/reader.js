@@ -13,9 +13,14 @@ const FAILURE_CEILING_SECONDS = 60;
  */
 export async function* pages(client, { position = null, keep, follow = true, recovery, ...query } = {}) {
   const { clock, random } = client.core;
-  for (let failures = 0; ; ) {
+  for (let failures = 0, gone = null; ; ) {
     let page;
     try {
+      if (gone !== null) {
+        position = await recover(client, gone, recovery);
+        gone = null;
+        await keep?.(position);
+      }
       page = await client.read({
         ...query,
         after_cursor: position?.cursor,
@@ -25,8 +30,7 @@ export async function* pages(client, { position = null, keep, follow = true, rec
       failures = 0;
     } catch (error) {
       if (error instanceof CursorGone) {
-        position = await recover(client, error, recovery);
-        await keep?.(position);
+        gone = error;
         continue;
       }
       if (!follow || !isPassing(error)) throw error;

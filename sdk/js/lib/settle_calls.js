@@ -63,6 +63,7 @@ const settling = (core, verb, eventId, members) => ({
   method: "POST",
   path: `${core.agentPath}/inbox/${segment(eventId, "event_id")}/${verb}`,
   body: body(members),
+  expects: { ack: "event_id", renew: "lease_remaining_ms" }[verb] ?? "status",
 });
 
 const isStale = (refusal, reason) => refusal instanceof StaleClaim && refusal.reason === reason;

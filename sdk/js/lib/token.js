@@ -1,9 +1,16 @@
 /** Access tokens: by client_credentials (RFC 6749 2.3.1, 4.4), or from whoever hands a page its tokens. */
-import { ConfigurationError, InvalidClient, InvalidScope, OAuthError, UnexpectedAnswer } from "./errors.js";
-import { errorOf } from "./problem.js";
+import { ConfigurationError, InvalidClient, InvalidScope, OAuthError, RestanteError, UnexpectedAnswer, Unreachable } from "./errors.js";
+import { errorFromMembers, errorOf, retryAfter } from "./problem.js";
 
 const TOKEN_PATH = "/oauth/token";
 const KINDS = { invalid_client: InvalidClient, invalid_scope: InvalidScope };
+/**
+ * OAuth error codes are words joined by underscores and come with 400, except for those listed here. Gateways repeat
+ * the status text instead, as in "Forbidden" or "bad_request".
+ */
+const ERROR_CODE = /^(?!bad_request)[a-z]+(_[a-z]+)+$/;
+const STATUSES_BY_CODE = new Map([["invalid_request", [400, 405, 413, 415]], ["invalid_client", [400, 401]]]);
+const TEMPORARY_CODES = ["temporarily_unavailable", "server_error"];
 
 /** A machine principal's id and secret. `scope` null: the server's default. */
 export class ClientCredentials {
@@ -35,9 +42,8 @@ export class ClientCredentials {
     };
   }
 
-  /** The token of an answer; throws what a refusal stands for. */
+  /** Return the token of a successful response. */
   read(answer) {
-    if (answer.status !== 200) throw tokenError(answer);
     let members = null;
     try {
       members = JSON.parse(answer.content);
@@ -53,10 +59,22 @@ export class ClientCredentials {
  * `provide({scope, fresh})` resolves to {access_token, expires_in}; `fresh`: made in this minute.
  */
 export class HandedTokens {
+  #provide;
+
   constructor(provide, agentId) {
     this.principalId = agentId;
     this.scope = null;
-    this.provide = provide;
+    this.#provide = provide;
+  }
+
+  /** A failure of the page's own request, such as a portal's HTML that is not JSON, is temporary. */
+  async provide(wanted) {
+    try {
+      return await this.#provide(wanted);
+    } catch (error) {
+      if (error instanceof RestanteError) throw error;
+      throw new Unreachable(`the token function failed: ${error}`, { mayHaveHappened: false, cause: error });
+    }
   }
 }
 
@@ -73,16 +91,22 @@ export function tokenOf(members, issuedAt) {
   return { value, refreshAt: issuedAt + Math.max(life - 60, life * 0.8) };
 }
 
-/** RFC 6749 5.2. */
-function tokenError(answer) {
-  if (answer.status === 429 || answer.status >= 500) return errorOf(answer);
+/**
+ * Return the error for a token response that is not a success (RFC 6749 5.2). A gateway's JSON, such as {"error":
+ * "Forbidden"}, is not an OAuth error.
+ */
+export function tokenError(answer) {
+  const { status, headers, content } = answer;
+  let code, text;
   try {
-    const { error, error_description: text = "" } = JSON.parse(answer.content);
-    if (typeof error === "string") {
-      return new (KINDS[error] ?? OAuthError)(error, String(text), answer.status);
-    }
+    ({ error: code, error_description: text = "" } = JSON.parse(content));
   } catch {
-    // a proxy's page
+    return errorOf(answer);
   }
-  return errorOf(answer);
+  if (TEMPORARY_CODES.includes(code) && (status === 429 || status >= 500)) {
+    return errorFromMembers({ detail: text || code }, { status, retryAfterSeconds: retryAfter(headers) });
+  }
+  const statuses = STATUSES_BY_CODE.get(code) ?? [400];
+  if (!ERROR_CODE.test(code) || !statuses.includes(status)) return errorOf(answer);
+  return new (KINDS[code] ?? OAuthError)(code, String(text), status);
 }

@@ -1,6 +1,6 @@
 /** Deliveries' signatures of RFC 9421, of the one form that the server signs, and the keys they are by. */
 import { base64, fromBase64, sha256, utf8 } from "./bytes.js";
-import { RestanteError } from "./errors.js";
+import { RestanteError, UnexpectedAnswer } from "./errors.js";
 import { platform } from "./platform.js";
 
 const TAG = "restante-webhook";
@@ -45,7 +45,10 @@ export class KeySet {
   async #renew(ageSeconds) {
     const now = this.#clock();
     if (!this.#get || now - this.#gotAt < ageSeconds) return false;
-    this.#keys = await this.#get();
+    const keys = await this.#get();
+    // Such as a proxy's JSON error.
+    if (!Array.isArray(keys?.keys)) throw new UnexpectedAnswer("the jwks function returned something that is not a key set");
+    this.#keys = keys;
     this.#gotAt = now;
     return true;
   }

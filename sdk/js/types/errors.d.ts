@@ -7,6 +7,10 @@ export class RestanteError extends Error {
 }
 export class ConfigurationError extends RestanteError {}
 export class UnexpectedAnswer extends RestanteError {}
+/** A proxy, gateway or captive portal answered instead of the server. This is temporary. */
+export class IntermediaryError extends UnexpectedAnswer {
+  status: number;
+}
 export class Unreachable extends RestanteError {
   mayHaveHappened: boolean;
 }

@@ -25,7 +25,17 @@ from restante_agent.wire.call import Call
 from restante_agent.wire.core import Core
 from restante_agent.wire.retry import RetryPolicy
 from restante_agent.wire.signature import Pen, SigningKey
-from restante_agent.wire.step import Answer, Authorize, Exchange, Lost, Pause, Reply, Send, Sign
+from restante_agent.wire.step import (
+    Answer,
+    Authorize,
+    Exchange,
+    Lost,
+    Pause,
+    Reply,
+    Send,
+    Sign,
+    is_event_stream,
+)
 
 T = TypeVar("T")
 
@@ -227,7 +237,11 @@ class AsyncClient:
         sent_at = self._monotonic()
         try:
             response = await self._http.send(request, stream=step.stream)
-            if step.stream and response.status_code < 400 and opened is not None:
+            if (
+                opened is not None
+                and step.stream
+                and is_event_stream(response.status_code, response.headers)
+            ):
                 opened.append(response)
                 content = b""
             else:

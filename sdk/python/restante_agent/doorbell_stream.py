@@ -29,7 +29,7 @@ class DoorbellStream:
                 self.retry_ms = event.retry if event.retry is not None else self.retry_ms
                 if event.data or event.event != "message":
                     yield frame_of(event.event, event.data)
-        except httpx2.SSEError as error:
+        except (httpx2.SSEError, httpx2.DecodingError) as error:
             raise UnexpectedAnswer(f"this is no doorbell: {error}") from error
         except httpx2.TransportError as error:
             raise lost(error) from error
@@ -60,7 +60,7 @@ class AsyncDoorbellStream:
                 self.retry_ms = event.retry if event.retry is not None else self.retry_ms
                 if event.data or event.event != "message":
                     yield frame_of(event.event, event.data)
-        except httpx2.SSEError as error:
+        except (httpx2.SSEError, httpx2.DecodingError) as error:
             raise UnexpectedAnswer(f"this is no doorbell: {error}") from error
         except httpx2.TransportError as error:
             raise lost(error) from error

@@ -9,13 +9,13 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
-from typing import Any, ClassVar
+from typing import Any
 
 
 class RestanteError(Exception):
     """Base of everything raised here."""
 
-    retryable: ClassVar[bool] = False
+    retryable = False
 
 
 class ConfigurationError(RestanteError):
@@ -24,6 +24,19 @@ class ConfigurationError(RestanteError):
 
 class UnexpectedAnswer(RestanteError):
     """The server answered something this version cannot read (a proxy's page, a missing member)."""
+
+
+class IntermediaryError(UnexpectedAnswer):
+    """A proxy, gateway or captive portal answered instead of the server. This is temporary.
+
+    `status` is its HTTP status, which says nothing about the event, the cursor or the credentials.
+    An intermediary's 429 and 5xx are `RateLimited` and `ServerFailure`.
+    """
+
+    def __init__(self, message: str, *, status: int) -> None:
+        super().__init__(message)
+        self.retryable = status >= 400  # A portal's page or a redirect outlasts one call's retries.
+        self.status = status
 
 
 class Unreachable(RestanteError):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping
 from email.utils import parsedate_to_datetime
 from typing import Any
@@ -28,7 +29,7 @@ _BY_SLUG: dict[str, type[errors.ApiError]] = {
     "outcome-unknown": errors.OutcomeUnknown,
 }
 
-# For slugs added after this version, and for proxies that speak no problem+json.
+# For slugs added after this version.
 _BY_STATUS: dict[int, type[errors.ApiError]] = {
     400: errors.BadRequest,
     401: errors.Unauthenticated,
@@ -43,23 +44,36 @@ _BY_STATUS: dict[int, type[errors.ApiError]] = {
 }
 
 
-# What a proxy may say of itself; any other 4xx without a problem document is not Restante's.
-_ANYBODYS = (401, 403, 408, 413, 429)
+# Gateways send problem documents too, with ``about:blank`` or a URL of their own as the type.
+_PROBLEM_TYPE = re.compile(r"/problems/[a-z0-9-]+")
 
 
 def error_of(status: int, headers: Mapping[str, str], content: bytes) -> errors.RestanteError:
-    """The typed error for an answer of 400 or above; header names are lower case."""
+    """Return the error for a response that is not a success. Header names are lower case.
+
+    Only Restante's own problem document is a verdict. Anything else is a temporary failure.
+    """
     members = _document(headers, content)
-    if "type" not in members and status < 500 and status not in _ANYBODYS:
-        kind = headers.get("content-type", "no content type")
-        return errors.UnexpectedAnswer(
-            f"HTTP {status} with {kind} instead of a problem document; is this URL a Restante server?"
-        )
+    if status < 400 or not _PROBLEM_TYPE.fullmatch(str(members.get("type"))):
+        detail = _describe_intermediary(status, headers)
+        if status != 429 and status < 500:
+            return errors.IntermediaryError(detail, status=status)
+        members = {"detail": detail}
     return error_from_members(
         members,
         status=status,
         request_id=headers.get("x-request-id", ""),
         retry_after_seconds=retry_after(headers),
+    )
+
+
+def _describe_intermediary(status: int, headers: Mapping[str, str]) -> str:
+    kind = headers.get("content-type", "no content type")
+    action = "refused" if status >= 400 else "answered"
+    return (
+        f"HTTP {status} ({kind}) did not come from Restante: something between the agent and the"
+        f" server, such as a proxy, {action} the request. If this lasts, check the network, the"
+        " proxy's limits and that the URL is a Restante server"
     )
 
 

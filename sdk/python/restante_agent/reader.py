@@ -5,6 +5,7 @@ Acknowledge with `Client.commit`, or not at all; the position is kept in a file 
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from random import Random
@@ -14,6 +15,7 @@ from restante_agent.errors import (
     ACCESS,
     PASSING,
     CursorGone,
+    IntermediaryError,
     NotFound,
     RestanteError,
     UnexpectedAnswer,
@@ -24,6 +26,8 @@ from restante_agent.runtime.access import Access
 from restante_agent.runtime.places import state_directory
 from restante_agent.runtime.plan import Recovery
 from restante_agent.runtime.record import Position, Record
+
+log = logging.getLogger("restante_agent")
 
 WAIT_SECONDS = 30
 FAILURE_CEILING_SECONDS = 60.0
@@ -116,6 +120,8 @@ class Reader:
         if gone.state_url is not None:
             try:
                 state = self._client.state(gone.state_url)
+            except IntermediaryError:
+                raise
             except (NotFound, UnexpectedAnswer):
                 state = None
         if self._recovery is not None:
@@ -126,6 +132,7 @@ class Reader:
 
     def _waits_out(self, error: RestanteError) -> bool:
         if not isinstance(error, ACCESS):
+            log.warning("read-failed error=%s", error)
             return True
         if self._admitted:
             self._access.refused(error)

@@ -11,7 +11,7 @@ import httpx2
 
 from restante_agent.errors import UnexpectedAnswer
 from restante_agent.transport import LIMITS, lost, lower, signed, timeout_of
-from restante_agent.wire.step import Answer, Exchange, Lost, Pause, Reply, Send
+from restante_agent.wire.step import Answer, Exchange, Lost, Pause, Reply, Send, is_event_stream
 
 T = TypeVar("T")
 
@@ -72,7 +72,11 @@ class Sender:
         sent_at = self._monotonic()
         try:
             response = self._http.send(request, stream=step.stream)
-            if step.stream and response.status_code < 400 and opened is not None:
+            if (
+                opened is not None
+                and step.stream
+                and is_event_stream(response.status_code, response.headers)
+            ):
                 opened.append(response)
                 content = b""
             else:

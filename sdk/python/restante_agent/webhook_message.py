@@ -13,6 +13,8 @@ from urllib.parse import urlsplit
 from cryptography.exceptions import InvalidSignature
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
 
+from restante_agent.errors import UnexpectedAnswer
+
 TAG = "restante-webhook"
 TOLERANCE_SECONDS = 300
 SKEW_SECONDS = 30
@@ -61,7 +63,10 @@ class KeySet:
         now = self._clock()
         if self._get is None or now - self._got_at < age_seconds:
             return False
-        self._keys, self._got_at = self._get(), now
+        keys = self._get()
+        if not isinstance(keys.get("keys"), list | tuple):  # Such as a proxy's JSON error.
+            raise UnexpectedAnswer("the jwks function returned something that is not a key set")
+        self._keys, self._got_at = keys, now
         return True
 
     def _find(self, kid: str) -> Ed25519PublicKey | None:

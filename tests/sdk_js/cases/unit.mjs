@@ -11,3 +11,4 @@ import "./trace.test.mjs";
 import "./untrusted.test.mjs";
 import "./webhook.test.mjs";
 import "./suspend.test.mjs";
+import "./intermediaries.test.mjs";

@@ -26,8 +26,8 @@ USAGE, REFUSED, STALE, DENIED, UNAVAILABLE, GONE = 2, 3, 4, 5, 6, 7
 
 EPILOG = (
     "Exit codes: 0 done; 2 wrong usage or setting; 3 refused by the server; 4 the claim is over"
-    " (409 stale-claim); 5 not allowed (401, 403, token refused); 6 no answer, or the server is"
-    " overloaded: try again; 7 the cursor is gone (410)."
+    " (409 stale-claim); 5 not allowed (401, 403, token refused); 6 no answer, the server is"
+    " overloaded, or a proxy refused the request: try again; 7 the cursor is gone (410)."
 )
 
 

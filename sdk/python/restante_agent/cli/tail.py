@@ -7,12 +7,13 @@ import click
 from restante_agent.cli.connection import Connection, connected, of_projects
 from restante_agent.cli.screen import brief, events, printable, say, write_json
 from restante_agent.client import Client
-from restante_agent.errors import ConfigurationError, CursorGone
+from restante_agent.errors import PASSING, ConfigurationError, CursorGone
 from restante_agent.model.event import Event
 from restante_agent.model.inbox import Page
 from restante_agent.runtime import clock
 
 FOLLOW_WAIT_SECONDS = 30
+FOLLOW_PAUSE_SECONDS = 5
 
 
 @click.command()
@@ -48,7 +49,14 @@ def tail(
             return
         _show(page, lines=json_lines)
         while follow:
-            page = reader.next(limit=100, wait_seconds=FOLLOW_WAIT_SECONDS)
+            try:
+                page = reader.next(limit=100, wait_seconds=FOLLOW_WAIT_SECONDS)
+            except PASSING as error:  # The client has already retried with backoff.
+                click.echo(printable(f"still following: {error}"), err=True)
+                clock.sleep(
+                    max(FOLLOW_PAUSE_SECONDS, getattr(error, "retry_after_seconds", 0) or 0)
+                )
+                continue
             _show(page, lines=json_lines, headless=True)
             if not page.events and not page.has_more:
                 # Something claimable ends the server's wait at once; its pace is kept to.

@@ -7,7 +7,12 @@ from collections.abc import Callable, Collection
 from dataclasses import dataclass
 from random import Random
 
-from restante_agent.errors import ConfigurationError, OAuthError, UnexpectedAnswer, Unreachable
+from restante_agent.errors import (
+    PASSING,
+    ConfigurationError,
+    OAuthError,
+    UnexpectedAnswer,
+)
 from restante_agent.login.kept import KeptLogin
 from restante_agent.wire.device_login import Codes, approved, begun, discovered, revoked
 from restante_agent.wire.login import Kept, kept_from, locked, subject_of
@@ -60,7 +65,7 @@ def log_in(
         login.unlock()
     if before is not None:
         # what cannot be given back ends by itself, when nobody has used it for a while
-        with contextlib.suppress(OAuthError, Unreachable, UnexpectedAnswer):
+        with contextlib.suppress(OAuthError, *PASSING):
             yield from revoked(endpoints, before.client_id, before.refresh_token)
     return LoggedIn(login, kept, key_in)
 

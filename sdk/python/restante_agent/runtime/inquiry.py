@@ -9,6 +9,7 @@ from restante_agent.errors import (
     PASSING,
     CursorGone,
     InsufficientScope,
+    IntermediaryError,
     NotFound,
     RestanteError,
     UnexpectedAnswer,
@@ -162,6 +163,8 @@ class Inquiry:
         if gone.state_url is not None:
             try:
                 state = yield from converged_state(self._core, gone.state_url)
+            except IntermediaryError:
+                raise
             except (NotFound, InsufficientScope, UnexpectedAnswer):
                 log.info("no-state url=%s", gone.state_url)
         if self._plan.recovery is not None:

@@ -5,7 +5,13 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable
 
-from restante_agent.errors import ACCESS, InsufficientScope, NotFound, RestanteError
+from restante_agent.errors import (
+    ACCESS,
+    InsufficientScope,
+    IntermediaryError,
+    NotFound,
+    RestanteError,
+)
 from restante_agent.model.frame import Frame, Heartbeat, Ready, Reconnect, Revoked, Ring
 from restante_agent.runtime.access import Access
 from restante_agent.runtime.board import Board
@@ -69,7 +75,8 @@ class Listening:
         if isinstance(error, (*ACCESS, NotFound)):
             self._board.fail(error)
             return None
-        log.info("stream-lost error=%s", error)
+        level = logging.WARNING if isinstance(error, IntermediaryError) else logging.INFO
+        log.log(level, "stream-lost error=%s", error)
         return self._policy.after_loss(error=error, retry_ms=None)
 
     def lost(self) -> None:

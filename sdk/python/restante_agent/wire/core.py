@@ -33,6 +33,7 @@ from restante_agent.wire.step import (
     Request,
     Send,
     Sign,
+    is_event_stream,
     loss_of,
 )
 from restante_agent.wire.token import (
@@ -109,7 +110,7 @@ class Core:
             error: RestanteError
             if isinstance(reply, Answer):
                 self._note_version(reply)
-                if reply.status < 400:
+                if _is_success(request, reply):
                     return reply
                 error = error_of(reply.status, reply.headers, reply.content)
                 if rejected is None and _token_refused(error):
@@ -157,7 +158,7 @@ class Core:
             )
             error: RestanteError
             if isinstance(reply, Answer):
-                if reply.status == 200:
+                if reply.is_json_success:
                     token = self.shared.tokens[scope] = token_from(reply)
                     return token
                 error = token_error(reply)
@@ -210,7 +211,7 @@ class Core:
             )
             error: RestanteError
             if isinstance(reply, Answer):
-                if reply.status < 400:
+                if reply.is_json_success:
                     return reply
                 error = error_of(reply.status, reply.headers, reply.content)
             else:
@@ -268,6 +269,12 @@ class Core:
         if version and version != self.shared.server_version:
             self.shared.server_version = version
             log.info("server version=%s", version)
+
+
+def _is_success(request: Request, answer: Answer) -> bool:
+    if request.stream:
+        return is_event_stream(answer.status, answer.headers)
+    return answer.is_json_success or (answer.status == 304 and "if-none-match" in request.headers)
 
 
 def _token_refused(error: RestanteError) -> bool:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Callable, Collection
 from dataclasses import dataclass, field
 from typing import Any
@@ -9,6 +10,7 @@ from urllib.parse import urlsplit
 
 from restante_agent import jsontext
 from restante_agent.errors import (
+    IntermediaryError,
     LoginRefused,
     OAuthError,
     RateLimited,
@@ -19,6 +21,8 @@ from restante_agent.errors import (
 )
 from restante_agent.wire.step import Answer, Exchange, Pause, Reply, Send, loss_of
 from restante_agent.wire.token import USER_AGENT, form_post, token_error
+
+log = logging.getLogger("restante_agent")
 
 GRANT_TYPE = "urn:ietf:params:oauth:grant-type:device_code"
 METADATA_PATH = "/.well-known/oauth-authorization-server"
@@ -115,7 +119,7 @@ def approved(
     kept: list[Answer] = []
 
     def once(answer: Answer) -> None:
-        if answer.status == 200:
+        if answer.is_json_success:
             keep(answer)
             kept.append(answer)
 
@@ -135,6 +139,8 @@ def approved(
         error = token_error(reply) if isinstance(reply, Answer) else loss_of(reply)
         interval = _slower(error, interval)
         pause = interval
+        if not isinstance(error, OAuthError):
+            log.warning("still waiting for approval: %s", error)
         if isinstance(error, RateLimited | ServerFailure):
             pause = max(interval, error.retry_after_seconds or 0.0)
     raise LoginRefused("expired_token", _REFUSED["expired_token"])
@@ -152,7 +158,7 @@ def revoked(endpoints: Endpoints, client_id: str, refresh_token: str) -> Exchang
     reply = yield form_post(endpoints.revocation, fields, read_seconds=_READ_SECONDS)
     if not isinstance(reply, Answer):
         raise loss_of(reply)
-    if reply.status != 200:
+    if not (reply.is_json_success or (reply.status == 200 and not reply.content)):
         raise token_error(reply)
 
 
@@ -166,7 +172,7 @@ def _slower(error: RestanteError, interval: float) -> float:
         if error.error in _REFUSED:
             raise LoginRefused(error.error, _REFUSED[error.error], status=error.status)
         raise error
-    if isinstance(error, Unreachable):  # RFC 8628, section 3.5: back off
+    if isinstance(error, Unreachable | IntermediaryError):  # RFC 8628, section 3.5: back off
         return max(interval, min(interval * 2, _MOST_INTERVAL_SECONDS))
     if isinstance(error, RateLimited | ServerFailure):
         return interval
@@ -176,7 +182,7 @@ def _slower(error: RestanteError, interval: float) -> float:
 def _members(reply: Reply, what: str) -> dict[str, Any]:
     if not isinstance(reply, Answer):
         raise loss_of(reply)
-    if reply.status >= 400:
+    if not reply.is_json_success:
         raise token_error(reply)
     try:
         members = jsontext.loads(reply.content)

@@ -10,6 +10,7 @@ from typing import Protocol
 
 from restante_agent import jsontext
 from restante_agent.errors import (
+    IntermediaryError,
     LoginBusy,
     LoginEnded,
     OAuthError,
@@ -149,7 +150,7 @@ def _turn(
         got: list[Token] = []
 
         def keep(answer: Answer) -> None:
-            if answer.status == 200:
+            if answer.is_json_success:
                 token = token_from(answer)
                 shelf.write(kept_from(answer, token, now=login.wall(), before=kept))
                 got.append(token)
@@ -222,7 +223,9 @@ def subject_of(access_token: str) -> str:
 
 def _repeat(error: RestanteError, random: Random) -> float | None:
     """Seconds until a refresh is repeated that may have been done though no token came."""
-    if isinstance(error, Unreachable) and error.may_have_happened:
+    if isinstance(error, IntermediaryError) or (
+        isinstance(error, Unreachable) and error.may_have_happened
+    ):
         return random.uniform(0.0, _REPEAT_SECONDS)
     if isinstance(error, ServerFailure):
         named = error.retry_after_seconds

@@ -80,6 +80,11 @@ class Answer:
     sent_at: float = 0.0
     received_at: float = 0.0
 
+    @property
+    def is_json_success(self) -> bool:
+        """Whether this is a 2xx with a JSON object, not an error, a redirect or a portal's page."""
+        return 200 <= self.status < 300 and self.content.lstrip().startswith(b"{")
+
 
 @dataclass(frozen=True, slots=True)
 class Lost:
@@ -91,6 +96,11 @@ class Lost:
 Step = Send | Pause | Authorize | Sign
 Reply = Answer | Lost | Pen | str | None
 Exchange = Generator[Step, Reply, T]
+
+
+def is_event_stream(status: int, headers: Mapping[str, str]) -> bool:
+    """Return whether a response opens a stream of server-sent events."""
+    return status == 200 and headers.get("content-type", "").startswith("text/event-stream")
 
 
 def loss_of(reply: Reply) -> Unreachable:

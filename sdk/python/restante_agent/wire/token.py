@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import base64
 import platform
+import re
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from urllib.parse import quote, urlencode
@@ -16,12 +17,18 @@ from restante_agent.errors import (
     RestanteError,
     UnexpectedAnswer,
 )
-from restante_agent.problem import error_of
+from restante_agent.problem import error_from_members, error_of, retry_after
 from restante_agent.version import __version__
 from restante_agent.wire.step import Answer, Send
 
 TOKEN_PATH = "/oauth/token"
 USER_AGENT = f"restante-agent/{__version__} python/{platform.python_version()}"
+
+# OAuth error codes are words joined by underscores and come with 400, except for those listed here.
+# Gateways repeat the status text instead, as in "Forbidden" or "bad_request".
+_ERROR_CODE = re.compile(r"(?!bad_request)[a-z]+(_[a-z]+)+")
+_STATUSES_BY_CODE = {"invalid_request": (400, 405, 413, 415), "invalid_client": (400, 401)}
+_TEMPORARY_CODES = ("temporarily_unavailable", "server_error", "slow_down")
 
 
 @dataclass(frozen=True, slots=True)
@@ -114,16 +121,22 @@ def form_post(
 
 
 def token_error(answer: Answer) -> RestanteError:
-    """The error of a token answer of 400 or above (RFC 6749 5.2)."""
-    if answer.status == 429 or answer.status >= 500:
-        return error_of(answer.status, answer.headers, answer.content)
+    """Return the error for an OAuth endpoint's response that is not a success (RFC 6749 5.2).
+
+    A gateway's JSON, such as ``{"error": "Forbidden"}``, is not an OAuth error.
+    """
     try:
         members = jsontext.loads(answer.content)
         code, text = str(members["error"]), str(members.get("error_description") or "")
     except (ValueError, KeyError, TypeError, AttributeError):
-        return error_of(answer.status, answer.headers, answer.content)
-    kinds: dict[str, type[OAuthError]] = {
-        "invalid_client": InvalidClient,
-        "invalid_scope": InvalidScope,
-    }
-    return kinds.get(code, OAuthError)(code, text, status=answer.status)
+        code = text = ""
+    status = answer.status
+    if code in _TEMPORARY_CODES and (status == 429 or status >= 500):
+        wait = retry_after(answer.headers)
+        return error_from_members({"detail": text or code}, status=status, retry_after_seconds=wait)
+    if _ERROR_CODE.fullmatch(code) and status in _STATUSES_BY_CODE.get(code, (400,)):
+        kind = {"invalid_client": InvalidClient, "invalid_scope": InvalidScope}.get(
+            code, OAuthError
+        )
+        return kind(code, text, status=status)
+    return error_of(status, answer.headers, answer.content)
