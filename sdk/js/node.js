@@ -3,6 +3,7 @@ import { AsyncLocalStorage } from "node:async_hooks";
 import { webcrypto } from "node:crypto";
 import { setMaxListeners } from "node:events";
 
+import { fetchFor } from "./lib/node_fetch.js";
 import { platform } from "./lib/platform.js";
 import { hasKey, openFiles } from "./lib/state_file.js";
 import { version } from "./lib/version.js";
@@ -15,6 +16,7 @@ Object.assign(platform, {
   userAgent: `restante-agent/${version} node/${process.versions.node}`,
   openState: openFiles,
   hasKey,
+  fetchFor,
   manyListeners: (signal) => setMaxListeners(0, signal),
   sharesStream: () => false,
   environment: () => process.env,

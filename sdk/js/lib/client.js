@@ -5,6 +5,7 @@ import { Core } from "./core.js";
 import { DoorbellStream } from "./doorbell_stream.js";
 import { ConfigurationError } from "./errors.js";
 import * as inbox from "./inbox_calls.js";
+import { isLoopback } from "./loopback.js";
 import { platform } from "./platform.js";
 import * as publishing from "./publish_calls.js";
 import { DEFAULT_RETRY } from "./retry.js";
@@ -14,8 +15,6 @@ import { MemoryState } from "./state_memory.js";
 import { ClientCredentials, HandedTokens } from "./token.js";
 import { checkedTraceparent } from "./trace.js";
 
-const LOOPBACK = ["localhost", "127.0.0.1", "[::1]"];
-
 /**
  * new Client({url, clientId, clientSecret}), or in a page, which keeps no secret, new Client({url, agentId, token})
  * with token = async ({scope, fresh}) => ({access_token, expires_in}).
@@ -23,7 +22,8 @@ const LOOPBACK = ["localhost", "127.0.0.1", "[::1]"];
  * `sign`: true from the first request, false never, a key of signingKey() by it; otherwise as soon as the server
  * asks. `state` ("memory", or an object as in state_memory.js) and `stateDir` say where record, position and
  * signing key are. `traceparent`: the trace that calls belong to (W3C Trace Context), or a function that is asked for
- * it at each call; else, in Node, that of the event whose handler makes the call. `fetch`, `clock` and `random` are there for tests.
+ * it at each call; else, in Node, that of the event whose handler makes the call.
+ * `fetch` replaces the transport, including its proxy handling. `clock` and `random` are there for tests.
  */
 export class Client {
   constructor(options) {
@@ -108,7 +108,7 @@ function coreOf({ url, clientId, clientSecret, token, scope = null, agentId = nu
     readSeconds: options.readSeconds ?? 15,
     random: options.random ?? Math.random,
     clock: options.clock ?? systemClock,
-    fetch: options.fetch ?? ((...args) => globalThis.fetch(...args)),
+    fetch: options.fetch ?? platform.fetchFor(origin),
     state: stateOf(options, { origin, agentId: principalId, stateDir: options.stateDir }),
   });
 }
@@ -143,7 +143,9 @@ export function checkedUrl(url) {
   if (!["http:", "https:"].includes(parts.protocol) || parts.pathname !== "/" || parts.search || parts.hash) {
     throw new ConfigurationError(`${parts.href}: the base URL is an http origin, without a path`);
   }
-  if (parts.protocol === "http:" && !LOOPBACK.includes(parts.hostname)) {
+  // Some resolvers send names under localhost to DNS, which may answer with any address.
+  const isLocal = isLoopback(parts.hostname) && !parts.hostname.includes(".localhost");
+  if (parts.protocol === "http:" && !isLocal) {
     throw new ConfigurationError(`${parts.href}: a secret travels only by https, or http on loopback`);
   }
   return parts.origin;

@@ -44,7 +44,7 @@ export async function send({ fetch, clock }, { method, url, headers, content, re
 /** The error for what fetch threw. */
 export function lost(error, signal) {
   if (signal.aborted && signal.reason instanceof Unreachable) return signal.reason;
-  const code = error?.cause?.code;
+  const code = error?.cause?.code ?? error?.code;
   const told = [error?.message, code].filter(Boolean).join(": ");
   return new Unreachable(told || "no answer came", {
     mayHaveHappened: !NEVER_SENT.has(code),

@@ -19,6 +19,8 @@ export const platform = {
   /** Have `stop` called when the process is told to end; what it returns undoes that. */
   onStopSignals: () => () => {},
   environment: () => ({}),
+  /** Return the fetch function for the server at an origin. A browser applies its own proxy settings. */
+  fetchFor: () => (...args) => globalThis.fetch(...args),
   /** What is carried through the handler's own calls, its traceparent. A page has nothing that follows them. */
   handled: { run: (_traceparent, work) => work(), current: () => null },
 };

@@ -18,7 +18,7 @@ from restante_agent.doorbell_stream import AsyncDoorbellStream
 from restante_agent.errors import UnexpectedAnswer
 from restante_agent.login.kept import KeptLogin
 from restante_agent.runtime import clock
-from restante_agent.transport import LIMITS, lost, lower, signed, timeout_of
+from restante_agent.transport import lost, lower, open_async_http, signed, timeout_of
 from restante_agent.wire import inbox_calls, memory_calls, publish_calls, settle_calls, turn_calls
 from restante_agent.wire.bind import awaiting
 from restante_agent.wire.call import Call
@@ -78,7 +78,7 @@ class AsyncClient:
             read_seconds=read_seconds,
             random=random,
         )
-        self._http = httpx2.AsyncClient(transport=transport, limits=LIMITS, follow_redirects=False)
+        self._http = open_async_http(self.core.base_url, transport)
         self._monotonic, self._sleep, self._wall = monotonic, sleep, wall
         self._keys = settings.signing_file(self.core, state_dir)
         self._token_lock, self._key_lock = anyio.Lock(), anyio.Lock()

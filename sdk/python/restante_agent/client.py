@@ -74,7 +74,7 @@ class Client:
             read_seconds=read_seconds,
             random=random,
         )
-        self._sender = Sender(transport, monotonic)
+        self._sender = Sender(transport, monotonic, base_url=self.core.base_url)
         self._monotonic, self._sleep, self._wall = monotonic, sleep, wall
         self._keys = settings.signing_file(self.core, state_dir)
         self._token_lock, self._key_lock = Lock(), Lock()

@@ -10,19 +10,23 @@ from typing import TypeVar
 import httpx2
 
 from restante_agent.errors import UnexpectedAnswer
-from restante_agent.transport import LIMITS, lost, lower, signed, timeout_of
+from restante_agent.transport import lost, lower, open_http, signed, timeout_of
 from restante_agent.wire.step import Answer, Exchange, Lost, Pause, Reply, Send, is_event_stream
 
 T = TypeVar("T")
 
 
 class Sender:
-    """Connections, shared by all threads of a client."""
+    """Connections, shared by all threads of a client. Without `base_url` no proxy is used."""
 
     def __init__(
-        self, transport: httpx2.BaseTransport | None, monotonic: Callable[[], float]
+        self,
+        transport: httpx2.BaseTransport | None,
+        monotonic: Callable[[], float],
+        *,
+        base_url: str = "",
     ) -> None:
-        self._http = httpx2.Client(transport=transport, limits=LIMITS, follow_redirects=False)
+        self._http = open_http(base_url, transport)
         self._monotonic = monotonic
 
     def send(self, step: Send, opened: list[httpx2.Response] | None = None) -> Answer | Lost:

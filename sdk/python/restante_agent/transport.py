@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
+from urllib.parse import urlsplit
 
 import httpx2
 
-from restante_agent.errors import TimedOut, Unreachable
+from restante_agent.base_url import is_loopback
+from restante_agent.errors import ConfigurationError, TimedOut, Unreachable
 from restante_agent.wire.signature import signature_fields
 from restante_agent.wire.step import Send
 
@@ -17,9 +20,51 @@ _NEVER_SENT = (
     httpx2.ConnectError,
     httpx2.ConnectTimeout,
     httpx2.PoolTimeout,
+    httpx2.ProxyError,
     httpx2.UnsupportedProtocol,
 )
 LIMITS = httpx2.Limits(max_connections=100, max_keepalive_connections=20, keepalive_expiry=30.0)
+
+
+def open_http(base_url: str, transport: httpx2.BaseTransport | None) -> httpx2.Client:
+    """Return the HTTP client for a server. It uses the environment's proxy, except for loopback.
+
+    Raises:
+        ConfigurationError: A proxy variable cannot be used.
+
+    """
+    if transport is None and _is_direct(base_url):
+        transport = httpx2.HTTPTransport(limits=LIMITS)  # An explicit transport turns proxies off.
+    with _checking_proxy_variables():
+        return httpx2.Client(transport=transport, limits=LIMITS, follow_redirects=False)
+
+
+def open_async_http(
+    base_url: str, transport: httpx2.AsyncBaseTransport | None
+) -> httpx2.AsyncClient:
+    """Return the async HTTP client for a server, as `open_http` does."""
+    if transport is None and _is_direct(base_url):
+        transport = httpx2.AsyncHTTPTransport(limits=LIMITS)
+    with _checking_proxy_variables():
+        return httpx2.AsyncClient(transport=transport, limits=LIMITS, follow_redirects=False)
+
+
+def _is_direct(base_url: str) -> bool:
+    """A proxy gets only https, which it tunnels, so it never sees a secret."""
+    parts = urlsplit(base_url)
+    return parts.scheme != "https" or is_loopback(parts.hostname or "")
+
+
+@contextmanager
+def _checking_proxy_variables() -> Iterator[None]:
+    try:
+        yield
+    except (ImportError, ValueError, httpx2.InvalidURL):
+        # Without the cause, which may quote the proxy's password.
+        raise ConfigurationError(
+            "HTTPS_PROXY, HTTP_PROXY, ALL_PROXY or NO_PROXY cannot be used: give a proxy as"
+            " http://host:port, or install httpx2[socks] for a SOCKS proxy"
+        ) from None
 
 
 def timeout_of(send: Send) -> httpx2.Timeout:
@@ -50,6 +95,8 @@ def lost(error: httpx2.TransportError) -> Unreachable:
     """Our error for theirs. Their text names hosts and causes, never headers or bodies."""
     kind = TimedOut if isinstance(error, httpx2.TimeoutException) else Unreachable
     text = str(error) or type(error).__name__
+    if isinstance(error, httpx2.ProxyError):
+        text = f"the proxy between the agent and the server refused the request ({text})"
     return kind(
         f"no answer from {_origin(error)}: {text}",
         may_have_happened=not isinstance(error, _NEVER_SENT),

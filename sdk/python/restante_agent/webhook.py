@@ -18,6 +18,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
+from restante_agent.webhook_keys import make_key_fetcher
 from restante_agent.webhook_message import (
     TOLERANCE_SECONDS,
     Jwks,
@@ -26,7 +27,7 @@ from restante_agent.webhook_message import (
     check_message,
 )
 
-__all__ = ["ChallengeAnswer", "Delivery", "NotGenuine", "Receiver"]
+__all__ = ["ChallengeAnswer", "Delivery", "NotGenuine", "Receiver", "make_key_fetcher"]
 
 # A challenge is answered with the MAC that a signature of Standard Webhooks is too, of a text that has
 # dots. Who could have any text answered could sign deliveries.

@@ -69,7 +69,8 @@ def login(connection: Connection, /, *, scopes: tuple[str, ...]) -> None:
         random=Random(),  # noqa: S311 - spreads waits, guards nothing
     )
     try:
-        with contextlib.closing(Sender(None, clock.elapsed_seconds)) as sender:
+        sender = Sender(None, clock.elapsed_seconds, base_url=checked_url(connection.url))
+        with contextlib.closing(sender):
             made = sender.play(exchange, sleep=clock.sleep)
     except KeyboardInterrupt:
         print("\nrestante-agent: given up; nothing was kept", file=sys.stderr)

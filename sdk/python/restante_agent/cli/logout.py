@@ -26,7 +26,7 @@ def logout(connection: Connection, /, *, local: bool) -> None:
     """
     login = connection.login()
     random = Random()  # noqa: S311 - spreads waits, guards nothing
-    with contextlib.closing(Sender(None, clock.elapsed_seconds)) as sender:
+    with contextlib.closing(Sender(None, clock.elapsed_seconds, base_url=login.base_url)) as sender:
         ended = sender.play(log_out(login, random=random, local=local), sleep=clock.sleep)
     if connection.as_json:
         write_json(

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import os
 import secrets
 import ssl
@@ -16,19 +15,16 @@ from random import Random
 from typing import Any
 
 import click
-import httpx2
 
 from restante_agent.base_url import checked_url
 from restante_agent.cli.exits import leave
 from restante_agent.cli.screen import brief, printable, write_json
-from restante_agent.errors import ConfigurationError, RestanteError, UnexpectedAnswer, Unreachable
+from restante_agent.errors import ConfigurationError, RestanteError
 from restante_agent.runtime.plan import GIVE_UP_SECONDS
 from restante_agent.webhook import Receiver
+from restante_agent.webhook_keys import make_key_fetcher
 from restante_agent.webhook_server import Came, WebhookServer
 from restante_agent.wire.retry import RetryPolicy
-
-JWKS_PATH = "/oauth/jwks.json"
-ANSWER_SECONDS = 5.0
 
 
 @click.command("webhook-serve")
@@ -94,7 +90,7 @@ def webhook_serve(
     told = _Telling(count, as_json=as_json)
     try:
         there = _secrets(secret_file)
-        jwks = None if url is None else _keys_of(checked_url(url))
+        jwks = None if url is None else make_key_fetcher(url)
         if jwks is not None:
             first_keys(jwks, give_up_seconds)  # so that a wrong URL is said now
         try:
@@ -135,7 +131,7 @@ def first_keys(
         tries += 1
         try:
             jwks()
-        except Unreachable as error:
+        except RestanteError as error:
             waited = monotonic() - began
             wait = policy.wait_before(tries, error, waited_seconds=waited, random=random)
             if wait is None:
@@ -225,25 +221,6 @@ def _secrets(file: Path) -> list[str]:
     if not found:
         raise ConfigurationError(f"{file} is empty: remove it, and a secret is made")
     return found
-
-
-def _keys_of(base_url: str) -> Callable[[], dict[str, Any]]:
-    """What gets the server's key set, raising the errors of this package."""
-
-    def get() -> dict[str, Any]:
-        try:
-            answer = httpx2.get(base_url + JWKS_PATH, timeout=ANSWER_SECONDS)
-        except httpx2.TransportError as error:
-            raise Unreachable(f"the keys of {base_url} cannot be had: {error}") from error
-        try:
-            found = answer.raise_for_status().json()
-        except (httpx2.HTTPStatusError, json.JSONDecodeError) as error:
-            raise UnexpectedAnswer(f"{base_url + JWKS_PATH} is no key set: {error}") from error
-        if not isinstance(found, dict) or not isinstance(found.get("keys"), list):
-            raise UnexpectedAnswer(f"{base_url + JWKS_PATH} is no key set")
-        return found
-
-    return get
 
 
 def _tls(cert: Path | None, key: Path | None) -> ssl.SSLContext | None:
