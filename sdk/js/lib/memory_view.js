@@ -30,6 +30,7 @@ export class MemoryView {
   /** Take entries in, in any order: of each key the higher version stays. */
   take(entries) {
     for (const entry of entries) {
+      if (entry.value === undefined && !entry.deleted) continue; // The response to a writer that may not read.
       const known = this.#entries.get(nameOf(entry));
       if (!known || known.version < entry.version) this.#entries.set(nameOf(entry), entry);
     }

@@ -84,6 +84,7 @@ export const memoryList = (core, { projects, ...query } = {}) => ({
 });
 
 function writing(core, method, project, key, { if_version: version, agent_id: agentId, notify } = {}, members) {
+  const isOwn = (agentId ?? core.agentId) === core.credentials.principalId;
   const condition = version ? { "if-match": `"${version}"` } : { "if-none-match": "*" };
   return {
     request: {
@@ -93,7 +94,7 @@ function writing(core, method, project, key, { if_version: version, agent_id: ag
       body: members,
       headers: version === undefined ? {} : condition,
       expects: "version",
-      scope: `agent:${project}:memory`,
+      scope: `agent:${project}:${isOwn ? "memory" : "peer_memory"}`,
     },
   };
 }

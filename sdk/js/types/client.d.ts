@@ -139,9 +139,9 @@ export class Client {
   cancel(eventId: string, options: { reason: string; project?: string }): Promise<{ status: "cancelled" | "cancel_requested" }>;
 
   memoryGet(project: string, key: string): Promise<wire.MemoryEntry>;
-  memoryPut(project: string, key: string, value: wire.Json, options?: Writing): Promise<wire.MemoryEntry>;
-  memoryPatch(project: string, key: string, merge: wire.JsonObject, options?: Writing): Promise<wire.MemoryEntry>;
-  memoryDelete(project: string, key: string, options?: Writing): Promise<wire.MemoryEntry>;
+  memoryPut(project: string, key: string, value: wire.Json, options?: Writing): Promise<wire.WrittenEntry>;
+  memoryPatch(project: string, key: string, merge: wire.JsonObject, options?: Writing): Promise<wire.WrittenEntry>;
+  memoryDelete(project: string, key: string, options?: Writing): Promise<wire.WrittenEntry>;
   memoryList(query?: { after_revision?: number; limit?: number; projects?: string[] }): Promise<wire.MemoryChanges>;
 }
 
@@ -150,7 +150,7 @@ export class MemoryView {
   get(project: string, key: string): wire.MemoryEntry | null;
   values(project: string): { [key: string]: wire.Json };
   entries(): wire.MemoryEntry[];
-  take(entries: Iterable<wire.MemoryEntry>): void;
+  take(entries: Iterable<wire.WrittenEntry>): void;
   goOn(changes: wire.MemoryChanges): void;
   replace(state: wire.State): void;
 }

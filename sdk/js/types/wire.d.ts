@@ -167,6 +167,9 @@ export interface MemoryEntry {
   deleted?: boolean;
 }
 
+/** The response to a write. It has no `value` if the writer may not read the entry. */
+export type WrittenEntry = Omit<MemoryEntry, "value"> & { value?: Json };
+
 export interface MemoryChanges {
   entries: MemoryEntry[];
   memory_revision: number;

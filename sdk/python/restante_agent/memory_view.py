@@ -77,6 +77,8 @@ class MemoryView:
 
     def _take(self, entries: Iterable[MemoryEntry]) -> None:
         for entry in entries:
+            if entry.raw and "value" not in entry.raw and not entry.deleted:
+                continue  # The response to a writer that may not read; its None is not the value.
             known = self._entries.get((entry.project, entry.key))
             if known is None or known.version < entry.version:
                 self._entries[entry.project, entry.key] = entry

@@ -94,13 +94,14 @@ def _write(
     headers: dict[str, str] = {}
     if if_version is not None:
         headers = {"if-match": f'"{if_version}"'} if if_version else {"if-none-match": "*"}
+    is_own = (agent_id or core.agent_id) == core.credentials.principal_id
     request = Request(
         method=method,
         path=_path(core, agent_id, project, key),
         query=(("notify", "true"),) if notify else (),
         body=body,
         headers=headers,
-        scope=f"agent:{project}:memory",
+        scope=f"agent:{project}:{'memory' if is_own else 'peer_memory'}",
     )
     return Call(request, reader(MemoryEntry))
 
