@@ -37,6 +37,7 @@ from restante.inbox.ends import ON_END
 from restante.inbox.in_flight import HELD, InFlight
 from restante.inbox.known_recipients import KNOWN, Known
 from restante.inbox.reachability import Reachability
+from restante.inbox.read_marks import ReadBuffer
 from restante.inbox.rules import RULES, Rules
 from restante.observations import ON_OBSERVED, both
 from restante.sampling.tally import Tally
@@ -96,6 +97,7 @@ class House:
     watches: Streams[Watcher]
     changes: Changes
     notes: Notes
+    reads: ReadBuffer
     reachability: Reachability
     metrics: Metrics
     tally: Tally
@@ -155,6 +157,7 @@ def install(app: Flask, settings: Settings) -> House:
         ),
         changes=Changes(),
         notes=Notes(),
+        reads=ReadBuffer(),
         reachability=Reachability(),
         metrics=metrics,
         tally=tally,

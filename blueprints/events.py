@@ -51,7 +51,8 @@ class Receipt(Answer):
     accepted_at: WireInstant
     available_at: WireInstant
     read_at: WireInstant | None = Field(
-        description="When its reader had read past it, give or take ten seconds."
+        description="When a page of the inbox first showed the event to its agent, or the agent's "
+        "cursor in that project passed it. It can be up to ten seconds late and never changes."
     )
     claimed_at: WireInstant | None
     completed_at: WireInstant | None

@@ -24,6 +24,7 @@ from restante.inbox.lifecycle import Gate
 from restante.inbox.orders import Ack, Order, Reject, Release, Renew
 from restante.inbox.publication import Publication, Published
 from restante.inbox.publish import publish
+from restante.inbox.read_marks import write_marks
 from restante.inbox.rules import RULES, Rules
 from restante.inbox.settle import settle_many, settle_one
 from restante.storage.clock import database_now
@@ -257,6 +258,11 @@ class Mailbox:
         projects = tuple(p for p in covered if not slugs or p.slug in slugs)
         request = ReadRequest(projects=projects, **members)
         return self.run(lambda session: read_page(session, self.agent, request))
+
+    def mark_read(self, *slugs: str, **members: Any) -> None:
+        """Read a page and store its read marks at once."""
+        marks = self.page(*slugs, **members).marks
+        self.run(lambda session: write_marks(session, {self.id: marks}))
 
     def read(self, event_id: bytes) -> dict[str, Any]:
         text = self.run(lambda session: read_event(session, self.agent, event_id))

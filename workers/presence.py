@@ -1,4 +1,4 @@
-"""Writes down when agents were last seen and how far they have read."""
+"""Write when agents were last seen."""
 
 from __future__ import annotations
 

@@ -10,6 +10,7 @@ from restante.coordination.past_assignments import ASSIGNMENTS, prune_assignment
 from restante.identity.families import prune_families
 from restante.identity.self_test import prune_self_tests
 from restante.inbox import superseding
+from restante.inbox.read_marks import prune_marks
 from restante.inbox.retention import prune_with_retention
 from restante.signals.pruning import RingPruner
 from restante.signals.registry import forget_nodes
@@ -102,6 +103,7 @@ class Pruner(Service):
                 partial(prune_with_retention, column=column)
             )
         did["superseding"] = self._database.run(partial(superseding.prune, limit=ROWS))
+        did["read_mark"] = self._database.run(prune_marks)
         did["refresh_family"] = self._database.run(prune_families)
         assignments = did["assignment"] = self._database.run(prune_assignments)
         did["wake"] = self._database.run(self._rings.run)

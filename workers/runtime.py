@@ -17,6 +17,7 @@ from workers.heartbeat import Heartbeat
 from workers.history import History
 from workers.maintenance import Maintenance
 from workers.presence import Presence
+from workers.read_marks import ReadMarks
 from workers.registrar import Registrar
 from workers.service import Services
 from workers.spans import send_the_last
@@ -64,6 +65,7 @@ class Runtime:
                 Watching(self.database, house.changes, house.watches),
                 History(self.database, house.tally),
                 Presence(self.database, house.notes),
+                ReadMarks(self.database, house.reads),
                 Watermark(self.database, house.settings.instance, house.settings.database_url),
                 FigureKeeper(
                     self.database, house.metrics, [house.database, self.database], self.streams

@@ -137,7 +137,8 @@ class Stats(Answer):
     tag="Inbox",
     summary="Read the inbox after a cursor",
     description="Every event of the covered projects after the cursor, in any state. Reading changes no "
-    "event.",
+    "event. In the projects that are read, the returned events and those at or below `after_cursor` "
+    "count as read in their receipts.",
     query=PageQuery,
     answer=Page,
     answer_examples={
@@ -169,13 +170,15 @@ def read_inbox(session: Session, call: Call) -> Reply:
             epoch=asked.epoch,
         ),
     )
-    house().notes.note(call.principal.id, read_cursor=page.next_cursor)
     tag = _tag(page.events, has_more=page.has_more, claimable=page.claimable)
     headers = {"ETag": f"W/{tag}", **REVALIDATED}
     # with more behind what it looked through the reader has to go on, not to wait
     empty = not (page.events or page.claimable or page.has_more)
     known = call.request.environ.get("HTTP_IF_NONE_MATCH", "")
-    if tag in known or known == "*":
+    unchanged = tag in known or known == "*"
+    has_body = not unchanged and call.request.method != "HEAD"
+    house().reads.add(call.principal.id, page.marks if has_body else page.cursor_marks)
+    if unchanged:
         return Reply(b"", 304, headers, empty=empty)
     content = {
         "events": [Fragment(event) for event in page.events],

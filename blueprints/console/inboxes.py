@@ -26,6 +26,7 @@ from restante.inbox.inbox_list import LIVE, MOST, read_inbox
 from restante.inbox.inbox_table import InboxPage, list_inboxes
 from restante.inbox.lifecycle import Status
 from restante.inbox.reachability import POLLS
+from restante.inbox.read_marks import read_positions
 from restante.sampling.inbox_history import SLOT, trails
 from restante.storage.transaction import Session
 
@@ -106,6 +107,7 @@ def inbox(session: Session, who: SignedIn, agent_id: str) -> Response:
         page_token=token,
         first="page" not in request.args,
         held=held,
+        read_positions=read_positions(session, line.agent.id),
         more_held=more_held is not None,
         cells=[cell for cell in cells if cell.granted][:GRANTS],
         number=len(one.grants),

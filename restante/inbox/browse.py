@@ -18,6 +18,7 @@ from restante.inbox import failures, history, locate, timers
 from restante.inbox.envelope import event_json, instant
 from restante.inbox.lifecycle import FINAL_GATES, Gate, effective_gate
 from restante.inbox.look import Look, check_cursor, look
+from restante.inbox.read_marks import Mark
 from restante.inbox.rules import PAGE_BYTES, PAGE_EXAMINED
 from restante.storage.clock import database_now
 from restante.storage.tables.events import agent_inbox, event_content
@@ -40,7 +41,10 @@ class ReadRequest:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Page:
-    """`next_cursor` says how far it looked, even with no event in it."""
+    """A page of events. `next_cursor` says how far it looked, even if it has no event.
+
+    `marks` apply once the events are sent. `cursor_marks` follow from `after_cursor` alone.
+    """
 
     events: list[bytes]
     next_cursor: int
@@ -48,6 +52,8 @@ class Page:
     claimable: int
     epoch: str
     next_poll_ms: int
+    marks: list[Mark]
+    cursor_marks: list[Mark]
 
 
 def seen(session: Session, agent: Principal, projects: Sequence[Project]) -> Look:
@@ -73,6 +79,16 @@ def read_page(session: Session, agent: Principal, request: ReadRequest) -> Page:
         raise Repeat  # who named no cursor has lost none: from the new floor, then
     check_cursor(session, agent.id, floor, after, request.epoch)
     claimable = 0 if first.paused else first.claimable()
+    # Without a cursor, the reader says nothing about the events below the oldest cursor.
+    start = after if request.after_cursor is None else 0
+
+    def mark(through: int, *, open_only: bool = False) -> list[Mark]:
+        projects = request.projects if through > start else ()
+        return [Mark(p.id, open_only, start, through, first.now) for p in projects]
+
+    marks = mark(cursor)
+    if request.open_only:
+        marks = mark(after) + (mark(cursor, open_only=True) if events else [])
     return Page(
         events=events,
         next_cursor=cursor,
@@ -80,6 +96,8 @@ def read_page(session: Session, agent: Principal, request: ReadRequest) -> Page:
         claimable=claimable,
         epoch=first.epoch.hex(),
         next_poll_ms=first.next_poll_ms(claimable),
+        marks=marks,
+        cursor_marks=mark(after),
     )
 
 

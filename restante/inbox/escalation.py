@@ -1,6 +1,6 @@
 """Unread for too long: told once an event, to an agent of the project or to the operators.
 
-Unread is what is pending, was never claimed, and lies beyond how far its agent has read. A mark per
+Unread is what is pending, was never claimed, and has no read mark (read_marks.py). A mark per
 inbox and project says how far was looked, so that no event is looked at twice and none carries a
 timer of its own. Event rows are read and not locked: claims never meet this. Lock order: the inbox
 row of the agent that is told, then the mark.
@@ -23,12 +23,13 @@ from restante.inbox.escalation_policy import Policy, holds
 from restante.inbox.lifecycle import PENDING_GATES
 from restante.inbox.place import lock_inboxes, place
 from restante.inbox.publication import Arrival
+from restante.inbox.read_marks import read_times
 from restante.inbox.reports import server_envelope
 from restante.inbox.rules import rules
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id, new_ids
 from restante.storage.tables.events import agent_inbox, event_content
-from restante.storage.tables.inboxes import inbox, presence
+from restante.storage.tables.inboxes import inbox
 from restante.storage.tables.unread import unread_escalation, unread_mark
 from restante.storage.transaction import Repeat
 
@@ -85,18 +86,16 @@ def escalate(session: Session, policy: Policy, recipient_id: bytes) -> Escalated
         ripe.append(row)
     if not ripe:
         return Escalated(0, has_more=False)
-    read_to = connection.execute(
-        select(presence.c.read_cursor).where(presence.c.recipient_id == recipient_id)
-    ).scalar()
-    unread = [
+    unclaimed = [
         row
         for row in ripe
         if row.project_id == policy.project_id
         and row.gate in _PENDING
         and row.first_claimed_at is None
-        and row.sequence_number > (read_to or 0)
         and (row.expires_at is None or row.expires_at > now)
     ]
+    read = read_times(session, unclaimed)
+    unread = [row for row in unclaimed if row.sequence_number not in read]
     connection.execute(
         update(unread_mark)
         .where(
@@ -257,6 +256,7 @@ _NEXT = (
         agent_inbox.c.gate,
         agent_inbox.c.available_at,
         agent_inbox.c.expires_at,
+        agent_inbox.c.final_at,
         agent_inbox.c.first_claimed_at,
     )
     .with_hint(agent_inbox, "FORCE INDEX (PRIMARY)", "mysql")

@@ -21,7 +21,7 @@ from restante.sampling.inbox_history import fresh_depths
 from restante.storage.clock import database_now
 from restante.storage.tables.events import agent_inbox, scheduled_event
 from restante.storage.tables.identity import project
-from restante.storage.tables.inboxes import inbox, presence
+from restante.storage.tables.inboxes import inbox
 from restante.storage.tables.signals import node, open_stream
 
 MOST = 10_000
@@ -43,7 +43,6 @@ class InboxLine:
     oldest_pending_at: datetime | None
     head: int
     oldest_cursor: int
-    read_cursor: int | None
 
 
 def read_inbox(session: Session, administrator: Administrator, public_id: str) -> InboxLine:
@@ -84,7 +83,6 @@ def line_of(
         oldest_pending_at=oldest_at,
         head=row.head,
         oldest_cursor=row.oldest_cursor,
-        read_cursor=row.read_cursor,
     )
 
 
@@ -125,7 +123,6 @@ _LINE = (
     select(
         inbox.c.head,
         inbox.c.oldest_cursor,
-        presence.c.read_cursor,
         select(func.count()).select_from(_SCHEDULED).scalar_subquery().label("scheduled"),
         *(
             select(func.count())
@@ -157,6 +154,6 @@ _LINE = (
         .label("streams"),
         is_called(bindparam("recipient")).label("called"),
     )
-    .select_from(inbox.outerjoin(presence, presence.c.recipient_id == inbox.c.recipient_id))
+    .select_from(inbox)
     .where(inbox.c.recipient_id == bindparam("recipient"))
 )

@@ -7,7 +7,6 @@ from datetime import datetime
 from typing import Any
 
 import orjson
-from sqlalchemy import select
 from sqlalchemy.orm import Session
 
 from restante.errors import InsufficientScope, NotFound
@@ -19,12 +18,12 @@ from restante.inbox.cancel import check_visible
 from restante.inbox.envelope import instant
 from restante.inbox.lifecycle import STATUS_OF, Gate
 from restante.inbox.page_size import ITEM_OVERHEAD_BYTES
+from restante.inbox.read_marks import read_times
 from restante.inbox.receipt_list import of_correlation, of_recipient, page_of
 from restante.inbox.rules import PAGE_BYTES
 from restante.storage import page_token
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id
-from restante.storage.tables.inboxes import presence
 
 Receipt = dict[str, Any]
 
@@ -134,16 +133,6 @@ def _stage(gate: Gate, read_at: datetime | None, claimed_at: datetime | None) ->
 
 
 def _read_at(session: Session, found: locate.Located) -> datetime | None:
-    """From the inbox's read mark, which moves at most once in 10 s."""
-    if found.sequence_number is None:
-        return None
-    return (
-        session.connection()
-        .execute(
-            select(presence.c.read_at).where(
-                presence.c.recipient_id == found.recipient_id,
-                presence.c.read_cursor >= found.sequence_number,
-            )
-        )
-        .scalar()
-    )
+    if found.table == "agent_inbox":
+        return read_times(session, [found.row]).get(found.row.sequence_number)
+    return getattr(found.row, "read_at", None)

@@ -19,6 +19,7 @@ from restante.inbox.by_key import select_by_place
 from restante.inbox.ends import tell_end
 from restante.inbox.lifecycle import FINAL_GATES, PENDING_GATES, Gate
 from restante.inbox.place import lock_inboxes
+from restante.inbox.read_marks import read_times
 from restante.inbox.rules import rules
 from restante.storage.clock import database_now
 from restante.storage.pruning import prune
@@ -240,10 +241,12 @@ def _move(
             agent_inbox.c.sequence_number.in_(numbers),
         )
     ).all()
+    read = read_times(session, rows)
     connection.execute(
         insert(archived_event),
         [
             _archived(row, row.sequence_number, now, expired_here=row.sequence_number in unsettled)
+            | {"read_at": read.get(row.sequence_number)}
             for row in rows
         ],
     )

@@ -1,11 +1,10 @@
-"""Presence: when an agent was last seen and how far it has read. Hints, written now and then."""
+"""Presence: when an agent was last seen. It is a hint, written in the background."""
 
 from __future__ import annotations
 
 import threading
 import time
-from collections.abc import Callable, Mapping
-from datetime import datetime
+from collections.abc import Callable, Collection
 from typing import Any
 
 from sqlalchemy import bindparam, case, func, update
@@ -30,81 +29,56 @@ class Notes:
     def __init__(self, *, clock: Callable[[], float] = time.monotonic) -> None:
         self._clock = clock
         self._lock = threading.Lock()
-        self._seen: dict[bytes, int | None] = {}
+        self._seen: dict[bytes, None] = {}  # a set in the order of arrival
         self._written: dict[bytes, float] = {}
 
-    def note(self, recipient_id: bytes, *, read_cursor: int | None = None) -> None:
-        """The agent was here; it has read to `read_cursor`, where that is said."""
+    def note(self, recipient_id: bytes) -> None:
+        """Record that the agent was seen."""
         if is_self_test(recipient_id):
             return
         with self._lock:
-            known = self._seen.get(recipient_id)
-            self._seen[recipient_id] = (
-                read_cursor if known is None else max(known, read_cursor or 0)
-            )
+            self._seen[recipient_id] = None
 
-    def take(self) -> dict[bytes, int | None]:
-        """At most 500 agents due to be written, with their read marks; the others stay."""
+    def take(self) -> list[bytes]:
+        """Remove and return up to 500 agents that are due to be written."""
         now = self._clock()
         with self._lock:
             self._written = {r: at for r, at in self._written.items() if at + PAUSE_SECONDS > now}
             due = [r for r in self._seen if r not in self._written][:MOST_ROWS]
             for recipient_id in due:
                 self._written[recipient_id] = now
-            return {recipient_id: self._seen.pop(recipient_id) for recipient_id in due}
+                del self._seen[recipient_id]
+            return due
 
 
-def write_presence(session: Session, seen: Mapping[bytes, int | None]) -> None:
-    """Write when agents were seen and how far they have read; marks only go up."""
+def write_presence(session: Session, seen: Collection[bytes]) -> None:
+    """Set `last_seen_at` of these agents to now, never backwards. Their rows stay locked."""
     if not seen:
         return
     now = database_now(session)
-    # most have their row, and only listen
     if _SEEN_AGAIN.run(session, {"recipients": sorted(seen), "now": now}) == len(seen):
-        seen = {agent: cursor for agent, cursor in seen.items() if cursor is not None}
-    if seen:
-        _write_rows(session, seen, now)
-
-
-def _write_rows(session: Session, seen: Mapping[bytes, int | None], now: datetime) -> None:
+        return
     tenants = tenants_of(session, list(seen))
     rows = [
-        {
-            "recipient_id": recipient_id,
-            "tenant_id": tenants.get(recipient_id),
-            "last_seen_at": now,
-            "read_cursor": cursor or 0,
-            "read_at": None if cursor is None else now,
-        }
-        for recipient_id, cursor in sorted(seen.items())
+        {"recipient_id": recipient_id, "tenant_id": tenants.get(recipient_id), "last_seen_at": now}
+        for recipient_id in sorted(seen)
     ]
     session.connection().execute(_upsert(session.connection().dialect.name), rows)
 
 
 def _upsert(dialect: str) -> Any:
-    kept = presence.c
     if dialect == "sqlite":
         statement = sqlite.insert(presence)
         return statement.on_conflict_do_update(
-            index_elements=["recipient_id"], set_=_merged(statement.excluded, kept, func.max)
+            index_elements=["recipient_id"], set_=_merged(statement.excluded, func.max)
         )
     insert = mysql.insert(presence)
-    # MySQL assigns from left to right, each seeing the values before it: the mark comes last
-    return insert.on_duplicate_key_update(
-        list(_merged(insert.inserted, kept, func.greatest).items())
-    )
+    return insert.on_duplicate_key_update(_merged(insert.inserted, func.greatest))
 
 
-def _merged(new: Any, kept: Any, greatest: Any) -> dict[str, Any]:
-    return {
-        "tenant_id": new.tenant_id,
-        "last_seen_at": greatest(kept.last_seen_at, new.last_seen_at),
-        "read_at": case(
-            (new.read_at.is_not(None) & (new.read_cursor >= kept.read_cursor), new.read_at),
-            else_=kept.read_at,
-        ),
-        "read_cursor": greatest(kept.read_cursor, new.read_cursor),
-    }
+def _merged(new: Any, greatest: Any) -> dict[str, Any]:
+    latest = greatest(presence.c.last_seen_at, new.last_seen_at)
+    return {"tenant_id": new.tenant_id, "last_seen_at": latest}
 
 
 _NOW, _LAST = bindparam("now", type_=Instant), presence.c.last_seen_at

@@ -83,7 +83,7 @@ def test_what_an_away_agent_will_pass_on_is_no_warning(
         assert ("Nothing passes it on" in browser.page.text) is warned
     raw = decode_id(Prefix.AGENT, alice.id)
     assert raw is not None
-    world.house.database.run(lambda s: write_presence(s, {raw: None}))
+    world.house.database.run(lambda s: write_presence(s, [raw]))
     browser.get(f"/assignments/{stays}")
     assert "alice has it in its inbox." in browser.page.text
     assert "Nothing passes it on" not in browser.page.text

@@ -6,11 +6,10 @@ import pytest
 
 from restante.identity.roles import Role
 from restante.inbox.restored import restore_inboxes
-from restante.signals.presence import write_presence
-from restante.storage.ids import Prefix, decode_id
 from tests.console.browsing import actions, signed_in
 from tests.http.test_triage import poison
 from tests.http.world import Caller, World, unknown_id, verbs
+from workers.read_marks import ReadMarks
 from workers.sampler import Sampler
 
 ACTS = ("pause", "resume", "disable", "enable")
@@ -202,8 +201,8 @@ def test_what_a_restore_leaps_over_was_not_left_unread(
 ) -> None:
     for _ in range(3):
         bob.publish(alice)
-    read_to = {decode_id(Prefix.AGENT, alice.id) or b"": 1}
-    world.house.database.run(lambda s: write_presence(s, read_to))
+    alice.get("A/inbox?limit=1")
+    ReadMarks(world.house.database, world.house.reads).run_once()
     browser = signed_in(world)
     browser.get(f"/inboxes/{alice.id}")
     assert "Read to 1, 2 behind the head." in browser.page.one("section", id="read").text

@@ -9,7 +9,6 @@ from sqlalchemy import update
 
 from restante.inbox import escalation_list
 from restante.inbox.escalation_list import Escalation
-from restante.signals.presence import write_presence
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.tables.identity import granted_scope, principal, project
 from tests.engine.snapshot import unchanged
@@ -97,7 +96,7 @@ def test_what_was_read_claimed_or_ended_is_not_unread(
 ) -> None:
     ask(tenant, boss)
     mail.publish()
-    mail.run(lambda session: write_presence(session, {mail.id: 1}))
+    mail.mark_read()
     for _ in range(4):
         mail.publish()
     first, second, third = mail.take(limit=3)

@@ -230,5 +230,5 @@ def test_who_was_seen_by_the_release_before_alone_comes_last_until_seen_again(
     mail.run(lambda s: s.connection().execute(insert(presence), without_tenant))
     listed = ids(table(mail, by=By.SEEN))
     assert (listed[0], listed.count(mail.id)) == (other.id, 1)
-    mail.run(lambda s: write_presence(s, {mail.id: None}))
+    mail.run(lambda s: write_presence(s, [mail.id]))
     assert ids(table(mail, by=By.SEEN))[:2] == [mail.id, other.id]

@@ -63,7 +63,7 @@ def test_a_stream_that_is_due_gets_its_heartbeat(
     assert heartbeat.run_once() == {"beats": 1, "revoked": 0}
     assert stream.beating
     assert clock.now < stream.beat_at <= clock.now + HEARTBEAT_SECONDS
-    assert notes.take() == {mail.id: None}
+    assert notes.take() == [mail.id]
 
 
 @pytest.mark.parametrize("what", ["disabled", "credential", "grants", "token", "key"])

@@ -141,6 +141,7 @@ archived_event = Table(
     Column("payload", Blob, nullable=True),
     Column("result", Blob, nullable=True),
     Column("progress", Blob, nullable=True),
+    Column("read_at", Instant, nullable=True),
     CheckConstraint("gate BETWEEN 6 AND 8", name="gate"),
     Index("archived_of_inbox", "recipient_id", "sequence_number"),
     **TABLE_OPTIONS,

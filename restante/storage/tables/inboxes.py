@@ -55,6 +55,7 @@ presence = Table(
     metadata,
     Column("recipient_id", Id, primary_key=True),
     Column("last_seen_at", Instant, nullable=False),
+    # Unused since read_mark replaced them. Migrations only add, so the next two columns remain.
     Column("read_cursor", Number, nullable=False, server_default="0"),
     Column("read_at", Instant, nullable=True),
     Column("streams", Integer, nullable=False, server_default="0"),

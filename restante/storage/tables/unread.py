@@ -1,10 +1,25 @@
-"""Events that nobody has read for too long, and how far that was looked for."""
+"""Which events were read, and the escalation of those that stay unread."""
 
 from __future__ import annotations
 
-from sqlalchemy import Column, Index, Table
+from sqlalchemy import Boolean, Column, Index, Table
 
 from restante.storage.base import TABLE_OPTIONS, Id, Instant, Number, metadata
+
+# A range of one project's events that the agent was shown (inbox/read_marks.py).
+read_mark = Table(
+    "read_mark",
+    metadata,
+    Column("recipient_id", Id, primary_key=True),
+    Column("project_id", Id, primary_key=True),
+    Column("open_only", Boolean, primary_key=True),
+    Column("through_sequence", Number, primary_key=True, autoincrement=False),
+    Column("after_sequence", Number, nullable=False),
+    Column("read_at", Instant, nullable=False),
+    Column("prune_at", Instant, nullable=False),
+    Index("read_mark_age", "prune_at"),
+    **TABLE_OPTIONS,
+)
 
 # Up to here an inbox was looked through for a project's unread events: none is looked at twice.
 unread_mark = Table(
