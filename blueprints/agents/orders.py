@@ -12,8 +12,8 @@ from blueprints.raw_json import Raw
 from restante.errors import ValidationFailed
 from restante.inbox.failures import Failure, Outcome
 from restante.inbox.orders import Ack, Reject, Release, Renew
+from restante.inbox.rules import PROGRESS_BYTES
 
-PROGRESS_BYTES = 4 * 1024
 MOST_ORDERS = 1000
 
 

@@ -22,6 +22,7 @@ from restante.identity.roles import Right
 from restante.inbox import locate
 from restante.inbox.browse import status_gate
 from restante.inbox.lifecycle import STATUS_OF, Status
+from restante.inbox.page_size import CONTENT
 from restante.storage import page_token
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id
@@ -207,7 +208,7 @@ def _listed(row: Any, slugs: dict[bytes, str]) -> Listed:
 
 def _status(session: Session, event_id: bytes, now: datetime) -> Status | None:
     try:
-        found = locate.by_event_id(session, event_id)
+        found = locate.by_event_id(session, event_id, without=CONTENT)
     except NotFound:
         return None
     return STATUS_OF[status_gate(found.row, found.gate, now)]

@@ -19,9 +19,9 @@ from restante.errors import NotFound, PayloadTooLarge, RecipientRefused, Validat
 from restante.identity.principal import Principal, PrincipalKind
 from restante.identity.scopes import Verb
 from restante.inbox.json_text import check_depth
+from restante.inbox.page_size import fit_page, iter_sizes, stored_size
 from restante.inbox.publication import Publication
 from restante.inbox.publish import publish, write
-from restante.inbox.rules import PAGE_BYTES
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, decode_id, encode_id, new_id
 from restante.storage.tables.rooms import room, room_member, room_post
@@ -106,19 +106,17 @@ def list_posts(
             "after", f"must be at most {within.last_number}: the number of the room's last post"
         )
     connection = session.connection()
-    rows = connection.execute(
-        select(room_post)
-        .where(room_post.c.room_id == within.id, room_post.c.number > after)
-        .order_by(room_post.c.number)
-        .limit(limit + 1)
-    ).all()
-    posts: list[Post] = []
-    size = 0
-    for row in rows[:limit]:
-        size += len(row.content)
-        if posts and size > PAGE_BYTES:
-            break
-        posts.append(Post(row.post_id, row.number, row.author, row.content, row.created_at))
+    number = room_post.c.number
+    later = select(room_post).where(room_post.c.room_id == within.id, number > after)
+    sizes = later.with_only_columns(number, stored_size(room_post.c.content))
+    fitting = fit_page(iter_sizes(session, sizes, number, limit), lambda row: row.size)
+    last = fitting[-1].number if fitting else after
+    posts = [
+        Post(row.post_id, row.number, row.author, row.content, row.created_at)
+        for row in connection.execute(later.where(number <= last).order_by(number))
+    ]
+    following = later.with_only_columns(number).where(number > last).limit(1)
+    has_more = connection.execute(following).first() is not None
     if reader.kind is PrincipalKind.AGENT and after:
         connection.execute(
             update(room_member)
@@ -129,7 +127,7 @@ def list_posts(
             )
             .values(read_number=after)
         )
-    return posts, len(rows) > len(posts)
+    return posts, has_more
 
 
 def _tell(

@@ -16,6 +16,7 @@ from restante.identity.roles import Right
 from restante.inbox.browse import status_gate
 from restante.inbox.lifecycle import STATUS_OF, Status
 from restante.inbox.locate import by_event_id
+from restante.inbox.page_size import CONTENT
 from restante.storage import page_token
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id
@@ -87,7 +88,7 @@ def list_escalations(
     listed = []
     for row in session.connection().execute(asked).all():
         try:
-            found = by_event_id(session, row.event_id)
+            found = by_event_id(session, row.event_id, without=CONTENT)
         except NotFound:
             continue
         listed.append(

@@ -20,6 +20,7 @@ from restante.identity.scopes import Verb
 from restante.inbox import ending, ordering
 from restante.inbox.by_key import select_by_event_id
 from restante.inbox.lifecycle import ClaimEnd, Gate, Lease, Stale, fence
+from restante.inbox.page_size import CONTENT, without_columns
 from restante.storage.clock import database_now, offset, utc_now
 from restante.storage.statement import Statement
 from restante.storage.tables.events import agent_inbox, archived_event, scheduled_event
@@ -80,11 +81,7 @@ def refusal(
 
 def archived(session: Session, agent: Principal, event_id: bytes) -> Any | None:
     """The event's row in the archive, where the agent's claim scope covers it."""
-    row = (
-        session.connection()
-        .execute(select(archived_event).where(archived_event.c.event_id == event_id))
-        .first()
-    )
+    row = session.connection().execute(_ARCHIVED, {"event": event_id}).first()
     covered = {p.id for p in agent.covered(Verb.CLAIM)}
     if row is None or row.recipient_id != agent.id or row.project_id not in covered:
         return None
@@ -133,6 +130,9 @@ def _of_events(*columns: ColumnElement[Any]) -> Select[Any]:
     )
 
 
+_ARCHIVED = without_columns(select(archived_event), CONTENT).where(
+    archived_event.c.event_id == bindparam("event")
+)
 _WHOLE = _of_events(*ending.LOCKED, utc_now().label("now"))
 _FIND = Statement(_WHOLE)
 _LOCK_NOWAIT = Statement(_WHOLE.with_for_update(nowait=True))

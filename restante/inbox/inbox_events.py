@@ -19,6 +19,7 @@ from restante.identity.projects import projects_of
 from restante.identity.roles import Right
 from restante.inbox.browse import status_gate
 from restante.inbox.lifecycle import STATUS_OF, Gate, Status
+from restante.inbox.page_size import CONTENT, without_columns
 from restante.storage import page_token
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id
@@ -122,7 +123,7 @@ def _of_gate(
 def _scheduled(session: Session, recipient_id: bytes, place: Any, limit: int) -> Sequence[Any]:
     table = scheduled_event.c
     query = (
-        select(scheduled_event)
+        without_columns(select(scheduled_event), CONTENT)
         .where(table.recipient_id == recipient_id, table.due_at.is_not(None))
         .order_by(table.due_at, table.event_id)
         .limit(limit)

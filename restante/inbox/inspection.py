@@ -20,6 +20,7 @@ from restante.identity.tenant_settings import redacted_for
 from restante.inbox import failures, history, locate
 from restante.inbox.browse import status_gate
 from restante.inbox.lifecycle import STATUS_OF, Status
+from restante.inbox.page_size import CONTENT
 from restante.inbox.receipt_list import of_correlation
 from restante.inbox.redaction import redact
 from restante.inbox.rules import rules as settings
@@ -207,7 +208,9 @@ def thread(
     events = []
     for entry in entries[:limit]:
         try:
-            found = locate.of_tenant(session, administrator.tenant_id, entry.event_id)
+            found = locate.of_tenant(
+                session, administrator.tenant_id, entry.event_id, without=CONTENT
+            )
         except NotFound:
             continue
         events.append(_brief(found, now))

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
+from functools import cache
 from typing import Any
 
 from sqlalchemy import Select, bindparam, select
@@ -11,6 +12,7 @@ from sqlalchemy.orm import Session
 
 from restante.errors import NotFound
 from restante.inbox.lifecycle import Gate
+from restante.inbox.page_size import without_columns
 from restante.storage.tables.events import (
     agent_inbox,
     archived_event,
@@ -49,6 +51,8 @@ _LIVE = (
     )
     .where(agent_inbox.c.event_id == bindparam("event"))
 )
+_SCHEDULED = select(scheduled_event).where(scheduled_event.c.event_id == bindparam("event"))
+_ARCHIVED = select(archived_event).where(archived_event.c.event_id == bindparam("event"))
 # In the order in which an event moves, so that one that moves meanwhile is not missed.
 _ENVELOPES: tuple[Select[Any], ...] = (
     select(scheduled_event.c.event_id, scheduled_event.c.project_id, scheduled_event.c.envelope),
@@ -62,34 +66,37 @@ _ENVELOPES: tuple[Select[Any], ...] = (
 _OWNER = select(inbox.c.tenant_id).where(inbox.c.recipient_id == bindparam("recipient"))
 
 
-def by_event_id(session: Session, event_id: bytes) -> Located:
-    """The event with all its columns; NotFound. The caller checks tenant and project."""
+def by_event_id(session: Session, event_id: bytes, *, without: tuple[str, ...] = ()) -> Located:
+    """Find an event in any table, or raise NotFound. The caller checks tenant and project.
+
+    `without` names large columns that the caller does not need. Every loop should pass it.
+    """
     connection = session.connection()
-    row = connection.execute(_LIVE, {"event": event_id}).first()
-    if row is not None:
-        return _located("agent_inbox", row, row.sequence_number)
-    row = connection.execute(
-        select(scheduled_event).where(scheduled_event.c.event_id == event_id)
-    ).first()
-    if row is not None:
-        return _located("scheduled_event", row, None)
-    row = connection.execute(
-        select(archived_event).where(archived_event.c.event_id == event_id)
-    ).first()
-    if row is not None:
-        return _located("archived_event", row, row.sequence_number)
-    # it may have become due between the first look and the second
-    row = connection.execute(_LIVE, {"event": event_id}).first()
-    if row is None:
-        raise NotFound
-    return _located("agent_inbox", row, row.sequence_number)
+    for table, query in _lookups(without):
+        row = connection.execute(query, {"event": event_id}).first()
+        if row is not None:
+            return _located(table, row, getattr(row, "sequence_number", None))
+    raise NotFound
 
 
-def of_tenant(session: Session, tenant_id: bytes, event_id: bytes | None) -> Located:
+@cache
+def _lookups(without: tuple[str, ...]) -> list[tuple[str, Select[Any]]]:
+    queries = (
+        ("agent_inbox", _LIVE),
+        ("scheduled_event", _SCHEDULED),
+        ("archived_event", _ARCHIVED),
+        ("agent_inbox", _LIVE),  # it may have become due between the first lookup and the second
+    )
+    return [(table, without_columns(query, without)) for table, query in queries]
+
+
+def of_tenant(
+    session: Session, tenant_id: bytes, event_id: bytes | None, *, without: tuple[str, ...] = ()
+) -> Located:
     """The same of a tenant's event; NotFound for another's as for none."""
     if event_id is None:
         raise NotFound
-    found = by_event_id(session, event_id)
+    found = by_event_id(session, event_id, without=without)
     owner = session.connection().execute(_OWNER, {"recipient": found.recipient_id})
     if owner.scalar() != tenant_id:
         raise NotFound

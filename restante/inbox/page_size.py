@@ -1,11 +1,12 @@
-"""Cut a list to the size of a page."""
+"""Cut a list to the size of a page, without loading large values that it does not return."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Collection, Iterable, Iterator
 from typing import Any, TypeVar
 
-from sqlalchemy import ColumnElement, func, literal
+from sqlalchemy import ColumnElement, Select, func, literal
+from sqlalchemy.orm import Session
 
 from restante.inbox.rules import PAGE_BYTES
 
@@ -13,6 +14,11 @@ T = TypeVar("T")
 
 ITEM_OVERHEAD_BYTES = 512
 """Allowance for the ids, times and field names that a response adds to each stored item."""
+
+CONTENT = ("payload", "result", "progress")
+"""The names of an event's large columns."""
+
+_FIRST_CHUNK = 32
 
 
 def fit_page(items: Iterable[T], size: Callable[[T], int]) -> list[T]:
@@ -42,3 +48,27 @@ def stored_size(*blobs: ColumnElement[Any]) -> ColumnElement[int]:
     for blob in blobs:
         total = total + func.coalesce(func.length(blob), 0)
     return total.label("size")
+
+
+def iter_sizes(
+    session: Session, query: Select[Any], key: ColumnElement[int], limit: int
+) -> Iterator[Any]:
+    """Yield up to `limit` rows of a query that selects `stored_size`, ascending by its unique `key`.
+
+    InnoDB reads a whole blob to measure it. The rows are therefore fetched in growing chunks, and
+    `fit_page` stops the measuring soon after the page is full.
+    """
+    chunk, rest = _FIRST_CHUNK, query
+    while limit > 0:
+        rows = session.connection().execute(rest.order_by(key).limit(min(chunk, limit))).all()
+        yield from rows
+        if len(rows) < chunk:
+            return
+        limit, chunk = limit - chunk, 2 * chunk
+        rest = query.where(key > getattr(rows[-1], str(key.key)))
+
+
+def without_columns(query: Select[Any], names: Collection[str]) -> Select[Any]:
+    """Return the query without the selected columns that have these names."""
+    kept = [column for column in query.selected_columns if column.key not in names]
+    return query.with_only_columns(*kept, maintain_column_froms=True)

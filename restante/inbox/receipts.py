@@ -44,7 +44,7 @@ class ReceiptQuery:
 def receipt(session: Session, producer: Principal, event_id: bytes) -> Receipt:
     """The receipt of one own event (tenant:events:read: any of the tenant). Raises NotFound."""
     _require(producer)
-    found = locate.by_event_id(session, event_id)
+    found = locate.by_event_id(session, event_id, without=("payload",))
     check_visible(session, producer, found, TenantScope.EVENTS_READ, verbs=VERBS)
     return _receipt(session, found, database_now(session))
 
@@ -68,7 +68,7 @@ def list_receipts(
     size = 0
     for index, entry in enumerate(listed):
         try:
-            found = locate.by_event_id(session, entry.event_id)
+            found = locate.by_event_id(session, entry.event_id, without=("payload",))
             check_visible(session, producer, found, TenantScope.EVENTS_READ, verbs=VERBS)
         except NotFound:
             continue

@@ -11,6 +11,7 @@ from sqlalchemy.orm import Session
 from restante.errors import IdempotencyKeyReused, ValidationFailed
 from restante.identity.principal import Principal
 from restante.inbox import locate
+from restante.inbox.page_size import CONTENT
 from restante.inbox.publication import Publication, Published, hash_key, numbered
 from restante.inbox.rules import rules
 from restante.storage.tables.keys import publication_key
@@ -64,7 +65,7 @@ def existing(
         raise IdempotencyKeyReused(
             "This publication's idempotency_key was used with another body: take a new key."
         )
-    found = locate.by_event_id(session, event_id)
+    found = locate.by_event_id(session, event_id, without=CONTENT)
     return Published(
         event_id=event_id,
         recipient_id=recipient_id,

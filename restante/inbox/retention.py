@@ -18,6 +18,7 @@ from restante.inbox import ending, ordering, reports
 from restante.inbox.by_key import select_by_place
 from restante.inbox.ends import tell_end
 from restante.inbox.lifecycle import FINAL_GATES, PENDING_GATES, Gate
+from restante.inbox.page_size import CONTENT, fit_page, iter_sizes, stored_size, without_columns
 from restante.inbox.place import lock_inboxes
 from restante.inbox.read_marks import read_times
 from restante.inbox.rules import rules
@@ -113,6 +114,7 @@ def archive(session: Session, recipient_id: bytes) -> int:
     ).all()
     if not below:
         return 0
+    below = below[: _count_fitting(session, recipient_id, [row.sequence_number for row in below])]
     names = {ending.key_name(row) for row in below if row.key_hash is not None}
     keys = ordering.lock_keys(session, names) if names else {}
     rows = connection.execute(
@@ -142,7 +144,7 @@ def prune_scheduled(session: Session, *, limit: int = BATCH) -> int:
     now = database_now(session)
     old = now - timedelta(seconds=rules(session).retention_seconds)
     rows = connection.execute(
-        select(scheduled_event)
+        without_columns(select(scheduled_event), CONTENT)
         .where(scheduled_event.c.final_at < old)
         .order_by(scheduled_event.c.final_at)
         .limit(limit)
@@ -206,6 +208,16 @@ def _front(recipient_id: bytes, floor: int) -> Any:
         .order_by(agent_inbox.c.sequence_number)
         .limit(BATCH)
     )
+
+
+def _count_fitting(session: Session, recipient_id: bytes, numbers: Sequence[int]) -> int:
+    """Return how many of these events, from the first, have at most one page of content."""
+    content = event_content.c
+    sizes = select(
+        content.sequence_number, stored_size(*(content[name] for name in CONTENT))
+    ).where(content.recipient_id == recipient_id, content.sequence_number.in_(numbers))
+    rows = iter_sizes(session, sizes, content.sequence_number, len(numbers))
+    return max(1, len(fit_page(rows, lambda row: row.size)))
 
 
 def _stops(session: Session, event: Any, now: datetime) -> bool:

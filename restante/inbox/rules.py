@@ -33,6 +33,9 @@ MAX_CLAIM_SECONDS = 86_400
 PAGE_BYTES = 4 * 1024 * 1024
 """Payload bytes after which a page or a claim ends, never below one event."""
 
+PROGRESS_BYTES = 4 * 1024
+"""The maximum size of the progress that a renewal reports."""
+
 PAGE_EXAMINED = 2_000
 """Events after which a page ends, found or not."""
 

@@ -22,6 +22,7 @@ from restante.inbox.ends import tell_end
 from restante.inbox.history import Kind
 from restante.inbox.lifecycle import FINAL_GATES, Gate
 from restante.inbox.ordering import KeyName
+from restante.inbox.page_size import CONTENT, without_columns
 from restante.inbox.publication import Arrival
 from restante.inbox.rules import rules
 from restante.storage.clock import database_now
@@ -127,7 +128,7 @@ def _cancel(
         .with_for_update()
     ).all()
     scheduled = connection.execute(
-        select(scheduled_event)
+        without_columns(select(scheduled_event), CONTENT)
         .where(scheduled_event.c.event_id.in_(ids), scheduled_event.c.gate == Gate.SCHEDULED)
         .order_by(scheduled_event.c.event_id)
         .with_for_update()

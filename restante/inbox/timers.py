@@ -17,6 +17,7 @@ from restante.inbox import ending, failures, history, ordering
 from restante.inbox.by_key import select_by_place
 from restante.inbox.history import Kind
 from restante.inbox.lifecycle import Gate
+from restante.inbox.page_size import fit_page
 from restante.inbox.place import lock_inboxes, place
 from restante.inbox.publication import Arrival
 from restante.observations import What, observe
@@ -34,9 +35,10 @@ def run_due(session: Session, recipient_id: bytes, *, nowait: bool = False) -> i
     """
     moved = 0
     for _ in range(ROUNDS):
-        number = _admit(session, recipient_id, nowait=nowait) + _run(session, recipient_id)
+        admitted, has_more = _admit(session, recipient_id, nowait=nowait)
+        number = admitted + _run(session, recipient_id)
         moved += number
-        if number < BATCH:
+        if number < BATCH and not has_more:
             break
     return moved
 
@@ -81,8 +83,11 @@ def oldest_due(session: Session) -> datetime | None:
     return min(session.connection().execute(firsts).scalars(), default=None)
 
 
-def _admit(session: Session, recipient_id: bytes, *, nowait: bool) -> int:
-    """Give scheduled events that are due their place, by (available_at, event id)."""
+def _admit(session: Session, recipient_id: bytes, *, nowait: bool) -> tuple[int, bool]:
+    """Give scheduled events that are due their place, by (available_at, event id).
+
+    Returns how many were placed, and whether others had to wait because one page of payload was full.
+    """
     connection = session.connection()
     now = database_now(session)
     due = (
@@ -95,17 +100,20 @@ def _admit(session: Session, recipient_id: bytes, *, nowait: bool) -> int:
         connection.execute(due.with_only_columns(scheduled_event.c.event_id).limit(1)).first()
         is None
     ):
-        return 0
+        return 0, False
     heads = lock_inboxes(session, [recipient_id], skip_locked=nowait)
     if not heads:
-        return 0
+        return 0, False
     # under the inbox lock nobody else admits; a cancel may hold one of them, which then waits
-    rows = connection.execute(due.with_for_update(skip_locked=True)).all()
-    if not rows:
-        return 0
-    connection.execute(
-        delete(scheduled_event).where(scheduled_event.c.event_id.in_([r.event_id for r in rows]))
-    )
+    sizes = due.with_only_columns(scheduled_event.c.event_id, scheduled_event.c.payload_bytes)
+    locked = connection.execute(sizes.with_for_update(skip_locked=True)).all()
+    if not locked:
+        return 0, False
+    fitting = [row.event_id for row in fit_page(locked, lambda row: row.payload_bytes)]
+    load = select(scheduled_event).where(scheduled_event.c.event_id.in_(fitting))
+    loaded = {row.event_id: row for row in connection.execute(load)}
+    rows = [loaded[event_id] for event_id in fitting]
+    connection.execute(delete(scheduled_event).where(scheduled_event.c.event_id.in_(fitting)))
     arrivals = [
         Arrival(
             event_id=row.event_id,
@@ -124,7 +132,7 @@ def _admit(session: Session, recipient_id: bytes, *, nowait: bool) -> int:
         for row in rows
     ]
     place(session, arrivals, {recipient_id: heads[recipient_id].head}, now)
-    return len(rows)
+    return len(rows), len(rows) < len(locked)
 
 
 def _run(session: Session, recipient_id: bytes) -> int:

@@ -8,7 +8,9 @@ from sqlalchemy.orm import Session
 from restante.audit.actions import Action, Outcome
 from restante.identity.administrators import Administrator
 from restante.identity.roles import Right
+from restante.inbox.page_size import without_columns
 from restante.inbox.triage.jobs import Job, State, job_of
+from restante.inbox.triage.patching import CONTENT_DROPPED
 from restante.storage import page_token
 from restante.storage.tables.audit import audit_entry
 from restante.storage.tables.triage import triage_job
@@ -21,7 +23,9 @@ def list_jobs(
     administrator.require(Right.QUARANTINE_READ)
     of = ("jobs", administrator.tenant_id.hex())
     before = page_token.take(session, of, token)
-    query = select(triage_job).where(triage_job.c.tenant_id == administrator.tenant_id)
+    query = without_columns(select(triage_job), CONTENT_DROPPED).where(
+        triage_job.c.tenant_id == administrator.tenant_id
+    )
     if before is not None:
         query = query.where(triage_job.c.job_id < bytes.fromhex(before))
     rows = (

@@ -112,10 +112,11 @@ def list_quarantined(
             continue
         if found.gate is not Gate.QUARANTINED:
             continue  # it has left since
-        size += len(found.row.payload or b"")
+        event = _quarantined_json(session, found, row.quarantined_at)
+        size += len(event)
         if told and size > PAGE_BYTES:
             return told, _token(session, of, rows[n - 1])
-        told.append(_quarantined_json(session, found, row.quarantined_at))
+        told.append(event)
     return told, _token(session, of, rows[limit - 1]) if len(rows) > limit else None
 
 

@@ -16,6 +16,7 @@ from restante.identity.administrators import Administrator
 from restante.identity.roles import Right, RightMissing, missing
 from restante.identity.tenant_settings import redacted_for
 from restante.inbox.merge_patch import merged
+from restante.inbox.page_size import fit_page
 from restante.inbox.redaction import written
 from restante.inbox.rules import rules
 from restante.storage.tables.events import agent_inbox, event_content
@@ -90,8 +91,12 @@ def check_may_write(session: Session, who: Administrator, patch: bytes | None) -
 
 
 def fit_of(session: Session, events: Sequence[bytes], patch: bytes) -> Fit:
-    """What the patch would make of the first LOOKED_AT of these events."""
-    some = events[:LOOKED_AT]
+    """Try the patch on the first of these events: at most LOOKED_AT, and one page of payload."""
+    measure = select(agent_inbox.c.event_id, agent_inbox.c.payload_bytes).where(
+        agent_inbox.c.event_id.in_(events[:LOOKED_AT])
+    )
+    sizes = {row.event_id: row.payload_bytes for row in session.connection().execute(measure)}
+    some = fit_page(events[:LOOKED_AT], lambda event_id: sizes.get(event_id, 0))
     rows = session.connection().execute(
         select(agent_inbox.c.event_id, event_content.c.payload)
         .join(

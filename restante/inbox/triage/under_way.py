@@ -10,7 +10,9 @@ from sqlalchemy.orm import Session
 
 from restante.identity.administrators import Administrator
 from restante.identity.roles import Right
+from restante.inbox.page_size import without_columns
 from restante.inbox.triage.jobs import Job, job_of
+from restante.inbox.triage.patching import CONTENT_DROPPED
 from restante.inbox.triage.selection import Filter
 from restante.storage.tables.failures import event_failure
 from restante.storage.tables.triage import triage_item, triage_job
@@ -62,7 +64,7 @@ def under_way(
     nor what came back. Raises what `Administrator.require` does.
     """
     administrator.require(Right.QUARANTINE_READ)
-    wanted = select(triage_job).where(
+    wanted = without_columns(select(triage_job), CONTENT_DROPPED).where(
         triage_job.c.tenant_id == administrator.tenant_id, triage_job.c.due_at.is_not(None)
     )
     if job_id is not None:
