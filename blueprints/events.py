@@ -58,6 +58,10 @@ class Receipt(Answer):
     completed_at: WireInstant | None
     cancelled_at: WireInstant | None
     expired_at: WireInstant | None
+    expiry_reason: Literal["expires_at", "retention"] | None = Field(
+        description="Why the event expired: its own deadline, or it was still pending when the "
+        "retention period ended."
+    )
     quarantined_at: WireInstant | None
     result: StoredResult
     progress: LastProgress
@@ -119,6 +123,7 @@ RECEIPT: dict[str, Any] = {
     "completed_at": examples.LATER,
     "cancelled_at": None,
     "expired_at": None,
+    "expiry_reason": None,
     "quarantined_at": None,
     "result": {"pull_request": 17},
     "progress": {"step": 3},

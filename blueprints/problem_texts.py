@@ -128,6 +128,13 @@ TEXTS: dict[str, Text] = {
         "The event is completed, cancelled or expired, and stays that.",
         "There is nothing left to cancel. To take back what it did, publish another event.",
     ),
+    "republish-refused": Text(
+        "Only an event that expired through retention can be republished, and only once. `reason` is "
+        "`not_expired_by_retention`, `already_republished`, `assignment` or `recipient_gone`.",
+        "After `already_republished`, follow the event in `republished_as`. Redrive a quarantined event, "
+        "create a new assignment for expired work, or grant the recipient its project again.",
+        {"reason": "already_republished", "republished_as": "evt_0198c5b27c417d518e0b1c2d3e4f5061"},
+    ),
     "callback-conflict": Text(
         "The callback is in a state in which this cannot be done to it, its agent has as many as it may, "
         "another request changed it meanwhile, or another active callback with mode `deliver` has the "

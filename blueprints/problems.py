@@ -98,6 +98,7 @@ KINDS: dict[type[errors.RestanteError], Kind] = {
     errors.TooManyKeys: Kind("too-many-keys", 409, "There are too many keys"),
     errors.StaleClaim: Kind("stale-claim", 409, "The claim is not the current one"),
     errors.EventFinal: Kind("event-final", 409, "The event is final"),
+    errors.RepublishRefused: Kind("republish-refused", 409, "The event cannot be republished"),
     errors.IdempotencyInFlight: Kind(
         "idempotency-in-flight", 409, "The first request is still running"
     ),

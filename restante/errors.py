@@ -125,6 +125,10 @@ class EventFinal(RestanteError):
     """The event is completed, cancelled or expired: there is nothing left to cancel."""
 
 
+class RepublishRefused(RestanteError):
+    """The event cannot be republished, and nothing was changed."""
+
+
 class CallbackRefused(RestanteError):
     """This URL is not taken as a callback: an https URL with a public host name is."""
 

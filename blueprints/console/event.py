@@ -15,7 +15,7 @@ from blueprints.console.shell import administrator, shell
 from blueprints.console.story import corrected_by, story
 from blueprints.console.triage import MOST_REASON
 from restante.coordination.assignments import TYPE as ASSIGNED
-from restante.errors import EventFinal, NotFound, RestanteError
+from restante.errors import EventFinal, NotFound, RepublishRefused, RestanteError
 from restante.identity.called import called
 from restante.identity.roles import Right, RightMissing, may
 from restante.identity.sessions import SignedIn
@@ -25,6 +25,7 @@ from restante.inbox.inspection import Content, Inspected, inspect, read_content,
 from restante.inbox.lifecycle import FINAL, Status
 from restante.inbox.thread import Threaded, thread_of
 from restante.inbox.triage.listing import COUNTED, count_of_cause
+from restante.inbox.triage.republish import republish
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, decode_id
 from restante.storage.transaction import Session
@@ -97,6 +98,25 @@ def cancel(session: Session, who: SignedIn, event_id: str) -> Response:
         fault = f"It is {final.members['event_status']} already. Nothing was done."
         return _event(session, who, event_id, status=409, fault=fault)
     return see(f"/events/{event_id}")
+
+
+@blueprint.post("/events/<event_id>/republish")
+@with_session(Right.EVENTS_REDRIVE)
+def republish_event(session: Session, who: SignedIn, event_id: str) -> Response:
+    """Republish an event that expired through retention, and redirect to the new event."""
+    reason = request.form.get("why", "").strip()
+    if not 0 < len(reason) <= MOST_REASON:
+        fault = f"Enter a reason of 1 to {MOST_REASON:,} characters. Nothing was published."
+        return _event(session, who, event_id, status=422, fault=fault)
+    raw_id = decode_id(Prefix.EVENT, event_id)
+    try:
+        copy = republish(session, administrator(who), raw_id, reason=reason).event_id
+    except RepublishRefused as refused:
+        # The second request of a double click leads to the same page as the first.
+        if "republished_as" not in refused.members:
+            return _event(session, who, event_id, status=409, fault=refused.detail)
+        copy = refused.members["republished_as"]
+    return see(f"/events/{copy}")
 
 
 def _event(

@@ -24,6 +24,7 @@ _SAID = {
     "cancel_requested": ("cancelled", "Asked to cancel"),
     "cancelled": ("cancelled", "Cancelled"),
     "expired": ("expired", "Expired"),
+    "republished": ("back", "Republished"),
     "delivery_failed": ("failed", "Delivery failed"),
 }
 REASONS = {
@@ -141,7 +142,8 @@ def _entries(event: Inspected) -> Iterator[Entry]:
     ends = {entry["kind"] for entry in event.timeline}
     if event.status is Status.EXPIRED and "expired" not in ends:
         at = event.final_at or event.expires_at
-        yield Entry(icon="expired", title="Expired before it was started", at=at)
+        cause = "through retention" if event.expired_by_retention else "before it was started"
+        yield Entry(icon="expired", title=f"Expired {cause}", at=at)
 
 
 def _present(event: Inspected) -> str | None:

@@ -67,6 +67,7 @@ class Action(StrEnum):
     EVENT_DISCARD = "event.discard"
     EVENT_CANCEL = "event.cancel"
     EVENT_AMEND = "event.amend"
+    EVENT_REPUBLISH = "event.republish"
     ASSIGNMENT_REASSIGN = "assignment.reassign"
     PAYLOAD_READ = "payload.read"
     AUDIT_EXPORT = "audit.export"

@@ -124,7 +124,7 @@ def located_json(session: Session, found: locate.Located, now: datetime) -> byte
         "last_error": failed.error,
         "failure_signature": failed.signature,
         "superseded_by": failed.superseded_by,
-        "timeline": history.timeline(session, found.event_id) + _expiry(found.row, gate),
+        "timeline": _timeline(session, found, gate),
     }
     return event_json(
         _Moving(found),
@@ -135,18 +135,24 @@ def located_json(session: Session, found: locate.Located, now: datetime) -> byte
     )
 
 
-def _expiry(row: Any, gate: Gate) -> list[dict[str, Any]]:
-    """That it expired, as the last entry of its timeline: the row says it, no entry is written."""
+def expiry_reason(row: Any, gate: Gate) -> str | None:
+    """Return why an event expired, `retention` or `expires_at`, or None if it did not."""
+    return (getattr(row, "reason", None) or "expires_at") if gate is Gate.EXPIRED else None
+
+
+def _timeline(session: Session, found: locate.Located, gate: Gate) -> list[dict[str, Any]]:
+    """Return the stored timeline with an entry for the expiry, which only the row records."""
+    row, entries = found.row, history.timeline(session, found.event_id)
     if gate is not Gate.EXPIRED:
-        return []
-    entry = {
+        return entries
+    expiry = {
         "at": instant(row.final_at or row.expires_at),
         "kind": history.Kind.EXPIRED,
         "generation": getattr(row, "claim_generation", 0),
         "consumer": None,
-        "reason": getattr(row, "reason", None) or "expires_at",
+        "reason": expiry_reason(row, gate),
     }
-    return [entry]
+    return sorted([*entries, expiry], key=lambda entry: entry["kind"] == history.Kind.REPUBLISHED)
 
 
 class _Moving:

@@ -31,6 +31,7 @@ class Kind(StrEnum):
     CANCEL_REQUESTED = "cancel_requested"
     CANCELLED = "cancelled"
     EXPIRED = "expired"
+    REPUBLISHED = "republished"
     DELIVERY_FAILED = "delivery_failed"
 
 

@@ -17,7 +17,7 @@ from restante.errors import NotFound
 from restante.identity.administrators import Administrator
 from restante.identity.roles import Right
 from restante.identity.tenant_settings import redacted_for
-from restante.inbox import failures, history, locate
+from restante.inbox import failures, history, locate, retention
 from restante.inbox.browse import status_gate
 from restante.inbox.lifecycle import STATUS_OF, Status
 from restante.inbox.page_size import CONTENT
@@ -64,6 +64,8 @@ class Inspected(Brief):
     redriven: bool
     cancel_requested: bool
     archived: bool
+    expired_by_retention: bool
+    republished_as: str | None
     payload_bytes: int | None
     result_bytes: int | None
     progress_bytes: int | None
@@ -83,6 +85,7 @@ def inspect(session: Session, administrator: Administrator, event_id: bytes | No
     brief = _brief(found, database_now(session))
     held = brief.status is Status.CLAIMED
     progress = getattr(row, "progress", None)
+    copy = getattr(row, "republished_as", None)
     return Inspected(
         event_id=brief.event_id,
         recipient_id=brief.recipient_id,
@@ -105,6 +108,8 @@ def inspect(session: Session, administrator: Administrator, event_id: bytes | No
         redriven=bool(getattr(row, "redriven", False)),
         cancel_requested=bool(getattr(row, "cancel_requested", False)),
         archived=found.table == "archived_event",
+        expired_by_retention=getattr(row, "reason", None) == retention.REASON,
+        republished_as=None if copy is None else encode_id(Prefix.EVENT, copy),
         payload_bytes=None if row.payload is None else len(row.payload),
         result_bytes=None if (result := getattr(row, "result", None)) is None else len(result),
         progress_bytes=None if progress is None else len(progress),

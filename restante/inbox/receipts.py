@@ -13,7 +13,7 @@ from restante.errors import InsufficientScope, NotFound
 from restante.identity.principal import Principal
 from restante.identity.scopes import TenantScope, Verb
 from restante.inbox import failures, locate
-from restante.inbox.browse import status_gate
+from restante.inbox.browse import expiry_reason, status_gate
 from restante.inbox.cancel import check_visible
 from restante.inbox.envelope import instant
 from restante.inbox.lifecycle import STATUS_OF, Gate
@@ -114,6 +114,7 @@ def _receipt(session: Session, found: locate.Located, now: datetime) -> Receipt:
         "completed_at": instant(final_at) if gate is Gate.COMPLETED else None,
         "cancelled_at": instant(final_at) if gate is Gate.CANCELLED else None,
         "expired_at": instant(final_at) if gate is Gate.EXPIRED else None,
+        "expiry_reason": expiry_reason(row, gate),
         "quarantined_at": error["at"] if error and gate is Gate.QUARANTINED else None,
         "result": None if result is None else orjson.Fragment(result),
         "progress": None if progress is None else orjson.Fragment(progress),

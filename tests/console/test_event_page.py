@@ -11,6 +11,7 @@ from tests.console.browsing import actions, audited, signed_in
 from tests.console.html import parse
 from tests.console.test_web_ui_text import ATTACKS, skeleton
 from tests.console.well_made import check_light, check_made
+from tests.http.household import expire_by_retention
 from tests.http.test_triage import poison, work_off
 from tests.http.world import Caller, World, unknown_id, verbs
 
@@ -256,3 +257,26 @@ def test_amend_page_says_when_the_diff_is_coarse_and_never_diffs_refused_text(
     assert browser.answer.status_code == 422
     assert browser.page.all("ol", **{"class": "diff"}) == []
     assert "Nothing: it is the payload as it was" not in browser.page.text
+
+
+def test_event_that_expired_through_retention_is_republished_once(
+    world: World, alice: Caller, bob: Caller
+) -> None:
+    path = f"/events/{bob.publish(alice)[0]['event_id']}"
+    browser = signed_in(world)
+    browser.get(path)
+    assert "Republish this event" not in browser.page.buttons()
+    form = {"csrf": browser.token(), "why": "The agent is back."}
+    assert browser.post(f"{path}/republish", form).status_code == 409
+    expire_by_retention(world, alice)
+    browser.get(path)
+    assert "expired through retention" in browser.page.one("div", id="banner").text
+    assert browser.send(f"{path}/republish", why=" ").status_code == 422
+    clicks = [browser.post(f"{path}/republish", form) for _ in range(2)]
+    (copy,) = alice.claim()
+    assert [click.headers["Location"] for click in clicks] == [f"/events/{copy['event_id']}"] * 2
+    assert actions(world).count(("event.republish", "done")) == 1
+    browser.get(path)
+    assert "Republish this event" not in browser.page.buttons()
+    link = browser.page.one("div", id="banner").one("a")
+    assert link.attributes["href"] == f"/events/{copy['event_id']}"

@@ -3,7 +3,13 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
+from datetime import datetime
 
+from sqlalchemy import update
+
+from restante.inbox import retention
+from restante.storage.ids import Prefix, decode_id
+from restante.storage.tables.events import agent_inbox
 from tests.http.callbacks import call_out_to, decided, registered
 from tests.http.walk import ALL_TENANT, ALL_VERBS, Ids, Route
 from tests.http.world import Caller, World, verbs
@@ -22,12 +28,28 @@ class Household:
         return self.boss if route.administers else self.agent
 
 
+def expire_by_retention(world: World, agent: Caller) -> None:
+    """Backdate all events in an agent's inbox and run retention on it."""
+    recipient_id = decode_id(Prefix.AGENT, agent.id) or b""
+    backdate = (
+        update(agent_inbox)
+        .where(agent_inbox.c.recipient_id == recipient_id)
+        .values(available_at=datetime(2000, 1, 1))
+    )
+    run = world.house.database.run
+    run(lambda s: s.connection().execute(backdate))
+    run(lambda s: retention.raise_floor(s, recipient_id))
+    run(lambda s: retention.archive(s, recipient_id))
+
+
 def settle_in(world: World, tenant: str, name: str) -> Household:
     """A household of that tenant, which must not want signatures yet."""
     one = world.agent(tenant, name, verbs("main", *ALL_VERBS))
     other = world.agent(tenant, f"{name}-other", verbs("main", *ALL_VERBS))
     boss = world.service(tenant, f"{name}-boss", ALL_TENANT)
     worker = world.service(tenant, f"{name}-worker", ["tenant:agents:read"])
+    expired = one.publish(other)[0]["event_id"]
+    expire_by_retention(world, other)
     rejected, claimed, waiting = (one.publish(one)[0]["event_id"] for _ in range(3))
     one.claim(limit=2, consumer="c", lease_seconds=43_200)
     refusal = {"claim_generation": 1, "reason": "no"}
@@ -57,6 +79,7 @@ def settle_in(world: World, tenant: str, name: str) -> Household:
         event_id=waiting,
         claimed=claimed,
         rejected=rejected,
+        expired=expired,
         key_id=one.post("A/signing-keys", {}).json["key_id"],
         room_id=room.json["room_id"],
         job_id=job.json["job_id"],

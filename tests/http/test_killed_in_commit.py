@@ -28,7 +28,7 @@ from tests.support.session import known_url
 
 VERBS_OF = (
     *(f"{A}/inbox", f"{A}/events", f"{A}/memory", "/api/v1/events", "/api/v1/rooms"),
-    *("/api/v1/assignments", "/api/v1/admin/quarantine"),
+    *("/api/v1/assignments", "/api/v1/admin/quarantine", "/api/v1/admin/events"),
 )
 KEYED = {"Idempotency-Key": "once"}
 PUBLICATION = {"project": "main", "type": "t", "payload": {"n": 1}}

@@ -41,6 +41,7 @@ class Ids:
     event_id: str = field(default_factory=lambda: unknown_id("evt"))
     claimed: str = field(default_factory=lambda: unknown_id("evt"))
     rejected: str = field(default_factory=lambda: unknown_id("evt"))
+    expired: str = field(default_factory=lambda: unknown_id("evt"))
     key_id: str = field(default_factory=lambda: unknown_id("key"))
     room_id: str = field(default_factory=lambda: unknown_id("room"))
     job_id: str = field(default_factory=lambda: unknown_id("job"))
@@ -199,6 +200,9 @@ CALLS: dict[tuple[str, str], Good] = {
             ("resume", "suspended"),
         )
     },
+    ("POST", f"{ADMIN}/events/<event_id>/republish"): Good(
+        lambda _: {"reason": "again"}, named={"event_id": "expired"}
+    ),
     ("GET", f"{ADMIN}/jobs/<job_id>"): NOTHING,
     ("POST", f"{ADMIN}/jobs/<job_id>/cancel"): NOTHING,
     ("GET", f"{ADMIN}/projects"): NOTHING,

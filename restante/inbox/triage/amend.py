@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import replace
+from datetime import datetime
 from typing import Any
 
 import orjson
@@ -17,7 +18,7 @@ from sqlalchemy.orm import Session
 from restante.audit.actions import ActorKind
 from restante.audit.entries import Actor
 from restante.errors import RestanteError
-from restante.inbox import failures, quarantine
+from restante.inbox import failures, locate, quarantine
 from restante.inbox.envelope import Options, instant
 from restante.inbox.place import lock_inboxes, place
 from restante.inbox.publication import Arrival, hash_key
@@ -68,23 +69,55 @@ def amend(
         payload = payload(old.payload or b"")
     because = f"corrected by {encode_id(Prefix.EVENT, made)}: {reason}"
     quarantine.give_up(session, row, keys, now, actor=by.id or by.kind, reason=because)
+    publish_correction(session, tenant_id, found, payload, event_id=made, by=by, head=head, now=now)
+    return made
+
+
+def publish_correction(
+    session: Session,
+    tenant_id: bytes,
+    found: locate.Located,
+    payload: bytes,
+    *,
+    event_id: bytes,
+    by: Actor,
+    head: int,
+    now: datetime,
+) -> None:
+    """Add a copy of an event to its inbox, with `corrects` naming the original.
+
+    The copy requests no delivery reports, and keeps `expires_at` only if that is still ahead.
+
+    Args:
+        session: The open transaction, which holds the lock of the inbox row.
+        tenant_id: The tenant of the inbox.
+        found: The original, in the inbox or in the archive.
+        payload: The JSON payload of the copy.
+        event_id: The id of the copy.
+        by: The producer of the copy.
+        head: The inbox's head, read under its lock.
+        now: The database's time.
+
+    """
+    old = found.row
     envelope = orjson.loads(old.envelope)
+    ordering_key = envelope["ordering_key"]
     envelope |= {
         "producer": _producer(session, by),
         "created_at": instant(now),
-        "corrects": encode_id(Prefix.EVENT, event_id),
+        "corrects": encode_id(Prefix.EVENT, found.event_id),
     }
     arrival = Arrival(
-        event_id=made,
+        event_id=event_id,
         recipient_id=found.recipient_id,
         project_id=found.project_id,
-        rank=old.rank,
-        max_attempts=row.max_attempts,
-        key_hash=row.key_hash,
+        rank=-envelope["priority"],
+        max_attempts=old.max_attempts,
+        key_hash=None if ordering_key is None else hash_key(ordering_key),
         available_at=now,
-        expires_at=row.expires_at if row.expires_at and row.expires_at > now else None,
+        expires_at=old.expires_at if old.expires_at and old.expires_at > now else None,
         envelope=orjson.dumps(envelope),
-        options=replace(Options.load(old.options), report=frozenset()).dump(),
+        options=replace(Options.load(getattr(old, "options", None)), report=frozenset()).dump(),
         payload=payload,
     )
     if envelope["correlation_id"] is not None:
@@ -93,11 +126,10 @@ def amend(
             {
                 "tenant_id": tenant_id,
                 "correlation_hash": hash_key(envelope["correlation_id"]),
-                "event_id": made,
+                "event_id": event_id,
             },
         )
     place(session, [arrival], {found.recipient_id: head}, now)
-    return made
 
 
 def _producer(session: Session, by: Actor) -> dict[str, Any]:

@@ -142,6 +142,7 @@ archived_event = Table(
     Column("result", Blob, nullable=True),
     Column("progress", Blob, nullable=True),
     Column("read_at", Instant, nullable=True),
+    Column("republished_as", Id, nullable=True),
     CheckConstraint("gate BETWEEN 6 AND 8", name="gate"),
     Index("archived_of_inbox", "recipient_id", "sequence_number"),
     **TABLE_OPTIONS,

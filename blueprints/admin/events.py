@@ -1,0 +1,66 @@
+"""Administration of single events."""
+
+from __future__ import annotations
+
+from dataclasses import asdict
+
+from pydantic import Field
+
+from blueprints import examples
+from blueprints.admin.blueprint import admin, administrator, having
+from blueprints.admin.jobs import TAG
+from blueprints.calls import Call, Reply
+from blueprints.endpoint import Endpoint
+from blueprints.fields import Answer, Body, Reason
+from blueprints.idempotency import once
+from restante.errors import IdempotencyInFlight, IdempotencyKeyReused, RepublishRefused
+from restante.identity.roles import Right
+from restante.inbox.triage.republish import republish
+from restante.storage.ids import Prefix, decode_id
+from restante.storage.transaction import Session
+
+
+class RepublishBody(Body):
+    """Why the event is published again."""
+
+    reason: Reason
+
+
+class RepublishedEvent(Answer):
+    """The new event."""
+
+    event_id: str
+    recipient_id: str
+    corrects: str = Field(description="The expired event.")
+
+
+@Endpoint(
+    method="POST",
+    access=having(Right.EVENTS_REDRIVE),
+    tag=TAG,
+    summary="Republish an event that expired through retention",
+    description="Publishes a new event with the same recipient, type and payload. Its `corrects` names "
+    "the expired event, and the caller is its producer. Each event can be republished once.",
+    body=RepublishBody,
+    examples={"plain": {"reason": "The agent is back after six weeks."}},
+    answer=RepublishedEvent,
+    answer_examples={
+        "republished": {
+            "event_id": examples.OTHER_EVENT_ID,
+            "recipient_id": examples.AGENT_ID,
+            "corrects": examples.EVENT_ID,
+        }
+    },
+    status=201,
+    problems=(RepublishRefused, IdempotencyKeyReused, IdempotencyInFlight),
+    creates=True,
+).route(admin, "/events/<event_id>/republish")
+def republish_event(session: Session, call: Call) -> Reply:
+    """Republish an event."""
+    event_id = decode_id(Prefix.EVENT, call.path["event_id"])
+    return once(
+        session,
+        call,
+        lambda: asdict(republish(session, administrator(call), event_id, reason=call.body.reason)),
+        render=lambda made: made,
+    )

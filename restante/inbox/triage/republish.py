@@ -1,0 +1,115 @@
+"""Publish an event again after it expired through retention.
+
+Lock order: the inbox row, the ordering key, then the archived event.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+import orjson
+from sqlalchemy import update
+from sqlalchemy.orm import Session
+
+from restante.audit.actions import Action
+from restante.audit.chain import record
+from restante.audit.entries import Entry
+from restante.errors import RepublishRefused
+from restante.identity.administrators import Administrator
+from restante.identity.roles import Right
+from restante.inbox import history, locate, retention
+from restante.inbox.browse import status_gate
+from restante.inbox.escalation_policy import holds
+from restante.inbox.lifecycle import STATUS_OF
+from restante.inbox.place import lock_inboxes
+from restante.inbox.triage.amend import publish_correction
+from restante.storage.clock import database_now
+from restante.storage.ids import Prefix, encode_id, new_id
+from restante.storage.tables.events import archived_event
+
+
+@dataclass(frozen=True, slots=True)
+class Republished:
+    """The public ids of the new event, its recipient and the expired event."""
+
+    event_id: str
+    recipient_id: str
+    corrects: str
+
+
+def republish(
+    session: Session, administrator: Administrator, event_id: bytes | None, *, reason: str
+) -> Republished:
+    """Publish a copy of an event that expired through retention. Each event allows this once.
+
+    Args:
+        session: The open transaction.
+        administrator: The operator or service, who becomes the producer of the copy.
+        event_id: The expired event, which stays expired. None stands for a malformed id.
+        reason: Text for the audit log and the expired event's timeline.
+
+    Raises:
+        NotFound: The tenant has no such event.
+        RepublishRefused: The event is not eligible. The error's `reason` says why.
+
+    """
+    administrator.require(Right.EVENTS_REDRIVE)
+    tenant_id, actor = administrator.tenant_id, administrator.by.actor
+    recipient_id = locate.of_tenant(session, tenant_id, event_id).recipient_id
+    head = lock_inboxes(session, [recipient_id])[recipient_id].head
+    # Read it again under the lock, which a concurrent republish holds until it commits.
+    found = locate.of_tenant(session, tenant_id, event_id)
+    _check_eligible(session, tenant_id, found)
+    made, now = new_id(), database_now(session)
+    publish_correction(
+        session, tenant_id, found, found.row.payload, event_id=made, by=actor, head=head, now=now
+    )
+    session.connection().execute(
+        update(archived_event)
+        .where(archived_event.c.event_id == found.event_id)
+        .values(republished_as=made)
+    )
+    old, new = encode_id(Prefix.EVENT, found.event_id), encode_id(Prefix.EVENT, made)
+    history.note(
+        session,
+        found.event_id,
+        history.Kind.REPUBLISHED,
+        now,
+        generation=found.row.claim_generation,
+        reason=reason,
+        actor=actor.id or actor.kind,
+    )
+    action = Action.EVENT_REPUBLISH
+    record(session, Entry(tenant_id, administrator.by, action, old, reason=f"as {new}: {reason}"))
+    return Republished(new, encode_id(Prefix.AGENT, recipient_id), old)
+
+
+def _check_eligible(session: Session, tenant_id: bytes, found: locate.Located) -> None:
+    row = found.row
+    if getattr(row, "reason", None) != retention.REASON:
+        status = STATUS_OF[status_gate(row, found.gate, database_now(session))]
+        raise RepublishRefused(
+            f"The event is {status}, and retention did not expire it. Redrive it if it is in "
+            "quarantine. Otherwise, ask its producer to publish a new event.",
+            reason="not_expired_by_retention",
+            event_status=status,
+        )
+    if row.republished_as is not None:
+        copy = encode_id(Prefix.EVENT, row.republished_as)
+        raise RepublishRefused(
+            f"The event was already republished as {copy}. Follow that event instead.",
+            reason="already_republished",
+            republished_as=copy,
+        )
+    envelope = orjson.loads(row.envelope)
+    if envelope["type"] == "work_assignment":
+        raise RepublishRefused(
+            "The event belongs to an assignment, which no longer follows it. Create a new assignment.",
+            reason="assignment",
+        )
+    if not holds(session, tenant_id, found.recipient_id, envelope["project"]):
+        raise RepublishRefused(
+            f"The recipient was removed or has no access to the project {envelope['project']}. "
+            "Grant it the project, or publish the payload to another agent.",
+            reason="recipient_gone",
+        )

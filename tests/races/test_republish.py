@@ -1,0 +1,33 @@
+"""Two concurrent requests to republish an event publish it once."""
+
+from __future__ import annotations
+
+from functools import partial
+
+import pytest
+
+from restante.audit.entries import IN_PROCESS
+from restante.errors import RepublishRefused
+from restante.identity.administrators import Administrator
+from restante.identity.roles import Role
+from restante.inbox.triage.republish import republish
+from tests.factories import Mailbox, pass_time
+from tests.races.players import Player
+
+pytestmark = pytest.mark.servers_only
+
+
+def test_second_republish_waits_and_is_refused(mail: Mailbox) -> None:
+    event = mail.publish().event_id
+    pass_time(mail.database, days=31)
+    mail.retain()
+    operator = Administrator(mail.tenant.id, IN_PROCESS, role=Role.OPERATOR)
+    work = partial(republish, administrator=operator, event_id=event, reason="again")
+    first = Player(mail.database, work, holding=True)
+    second = Player(mail.database, work)
+    second.wait_until_blocked()
+    made = first.commit()
+    with pytest.raises(RepublishRefused) as refused:
+        second.answer()
+    assert refused.value.members["republished_as"] == made.event_id
+    assert [e.told["event_id"] for e in mail.take()] == [made.event_id]
