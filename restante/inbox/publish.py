@@ -17,13 +17,14 @@ from sqlalchemy import Table, insert
 from sqlalchemy.exc import IntegrityError
 from sqlalchemy.orm import Session
 
+from restante.errors import InboxFull
 from restante.identity.principal import Principal, Project
 from restante.inbox import capacity, provenance, repeats, superseding
 from restante.inbox.delays import checked_times
 from restante.inbox.lifecycle import Gate
 from restante.inbox.place import advance_one, lock_inboxes, place
 from restante.inbox.publication import Arrival, Publication, Published, hash_key, numbered
-from restante.inbox.recipients import Recipients, check_recipients, project_of
+from restante.inbox.recipients import Recipients, check_recipients, current_limits, project_of
 from restante.inbox.rules import rules
 from restante.storage.application import join_transaction
 from restante.storage.ids import new_ids
@@ -151,8 +152,7 @@ def write(session: Session) -> None:
     counts = Counter(a.recipient_id for a in recorded.arrivals)
     newer = [a for a in recorded.arrivals if a.supersedes is not None]
     later = [a for a in recorded.arrivals if a.available_at > now]
-    tenant_limit = recorded.first.tenant_limit
-    is_plain = not newer and tenant_limit is None
+    is_plain = not newer and recorded.first.tenant_limit is None
     heads = _advance_one(session, recorded, placed, counts) if is_plain else None
     advanced = heads is not None
     if heads is None:
@@ -160,17 +160,8 @@ def write(session: Session) -> None:
         if newer:  # what goes makes room
             superseding.cancel_older(session, newer, now)
         due = Counter(a.recipient_id for a in placed)
-        capacity.check(session, rows, recorded.limits, due=due, scheduled=counts - due, now=now)
+        _check_capacity(session, recorded, rows, due=due, scheduled=counts - due)
         heads = {a.recipient_id: rows[a.recipient_id].head for a in placed}
-    if tenant_limit is not None:
-        capacity.check_tenant(
-            session,
-            recorded.tenant_id,
-            tenant_limit,
-            due=len(placed),
-            scheduled=len(later),
-            now=now,
-        )
     try:
         _insert(session, publication_key, recorded.keys)
     except IntegrityError as error:
@@ -180,6 +171,40 @@ def write(session: Session) -> None:
         place(session, placed, heads, now, advanced=advanced)
     _schedule(session, later)
     superseding.cancel_own(session, newer)
+
+
+def _check_capacity(
+    session: Session,
+    recorded: _Recorded,
+    rows: Mapping[bytes, Any],
+    *,
+    due: Counter[bytes],
+    scheduled: Counter[bytes],
+) -> None:
+    """Raise InboxFull if a locked inbox or the tenant has no room under its current limit."""
+    now = recorded.first.now
+
+    def check(limits: Mapping[bytes, int], tenant_limit: int | None) -> None:
+        capacity.check(session, rows, limits, due=due, scheduled=scheduled, now=now)
+        if tenant_limit is not None:
+            capacity.check_tenant(
+                session,
+                recorded.tenant_id,
+                tenant_limit,
+                due=due.total(),
+                scheduled=scheduled.total(),
+                now=now,
+            )
+
+    known = {r: recorded.limits[r] for r in rows}, recorded.first.tenant_limit
+    try:
+        check(*known)
+    except InboxFull:
+        # The limits may have come from the cache and been raised since.
+        current = current_limits(session, rows.keys())
+        if current == known:
+            raise
+        check(*current)
 
 
 def _advance_one(

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 from datetime import datetime
 
@@ -84,6 +84,23 @@ def check_recipients(
         },
         tenant_limit=rows[0].tenant_limit,
     )
+
+
+def current_limits(
+    session: Session, recipient_ids: Collection[bytes]
+) -> tuple[dict[bytes, int], int | None]:
+    """Return `max_pending` of each recipient and of their tenant, bypassing the cache."""
+    most = rules(session).max_pending
+    query = (
+        select(
+            principal.c.principal_id, principal.c.max_pending, tenant.c.max_pending.label("total")
+        )
+        .join(tenant, tenant.c.tenant_id == principal.c.tenant_id)
+        .where(principal.c.principal_id.in_(sorted(recipient_ids)))
+    )
+    rows = session.connection().execute(query).all()
+    limits = {r.principal_id: most if r.max_pending is None else r.max_pending for r in rows}
+    return limits, rows[0].total
 
 
 _LOOK_UP = Statement(

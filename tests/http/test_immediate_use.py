@@ -203,3 +203,14 @@ def test_other_revoked_tokens_of_a_principal_are_not_read(
     monkeypatch.setattr(Statement, "rows", rows)
     world.house.authority.principal(claims)
     assert 0 < len(read) < 20
+
+
+@pytest.mark.parametrize("whose", ["agent", "tenant"])
+def test_raised_max_pending_applies_at_once(
+    admin: Caller, ci: Caller, worker: Caller, whose: str
+) -> None:
+    path = "admin/tenant" if whose == "tenant" else f"admin/agents/{worker.id}"
+    body = {"recipients": [worker.id], "project": "main", "type": "note", "payload": {}}
+    for limit in (1, 2):
+        assert admin.call("PATCH", path, json={"max_pending": limit}).status_code == 200
+        assert [ci.post("events", body).status_code for _ in range(2)] == [201, 429]
