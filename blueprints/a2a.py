@@ -18,6 +18,7 @@ from blueprints.calls import Call, Reply
 from blueprints.endpoint import Endpoint
 from blueprints.fields import Answer, Body, IdText, Slug
 from blueprints.idempotency import refuse_key
+from blueprints.origins import origin_of
 from blueprints.principal import bearer
 from blueprints.problems import MalformedJson
 from blueprints.publication_sizes import check_size
@@ -26,19 +27,23 @@ from blueprints.shapes import WireInstant
 from extensions import house
 from restante.bridges.a2a import TOKEN_FIELD, notification
 from restante.bridges.a2a_tokens import Receiver, Receivers
-from restante.errors import RecipientRefused, Unauthenticated, ValidationFailed
+from restante.bridges.push_credentials import MAX_LIVE, create_push_credential
+from restante.errors import (
+    RecipientRefused,
+    TokenTooOld,
+    TooManyKeys,
+    Unauthenticated,
+    ValidationFailed,
+)
 from restante.identity.names import UNTIDY, is_tidy
-from restante.identity.principal import Principal
-from restante.identity.scopes import ProjectScope, Scope, TenantScope, Verb
+from restante.identity.scopes import TenantScope, Verb
 from restante.identity.signatures.refusals import SignatureMissing
-from restante.identity.tokens import new_token_id
 from restante.inbox.envelope import instant
 from restante.inbox.provenance import check_type
 from restante.inbox.publication import Publication
 from restante.inbox.publish import publish, write
 from restante.inbox.recipients import check_recipients
-from restante.storage.clock import database_now
-from restante.storage.ids import Prefix, decode_id
+from restante.storage.ids import Prefix, decode_id, encode_id
 from restante.storage.transaction import Session
 
 blueprint = Blueprint("a2a", __name__, url_prefix="/api/v1/a2a")
@@ -64,6 +69,7 @@ class MadeReceiver(Answer):
 
     url: str
     token: str
+    credential_id: str
     expires_at: WireInstant
 
 
@@ -76,8 +82,9 @@ class MadeReceiver(Answer):
     "each update is an event of the recipient's inbox: type `a2a.task`, `a2a.message`, `a2a.status-update` "
     "or `a2a.artifact-update`, the notification as its payload, the task's id as correlation_id and ordering "
     "key. Its producer is who asks for the token: make a service for each server that is to be told apart. "
-    "The token is good while the credential it was got with, and the right to publish there, are; to end it "
-    "alone, send it to `POST /oauth/revoke`. No "
+    "The token is a credential of the caller: administrators can list and revoke it, and the caller can "
+    "send it to `POST /oauth/revoke`. It also ends with the credential that created it and with the right "
+    f"to publish. The access token must not be older than 60 s. At most {MAX_LIVE} tokens may be live. No "
     "Idempotency-Key: the answer is a secret that is not kept. Agents that have to sign cannot lend their "
     "right: a service does.",
     body=ReceiverBody,
@@ -87,11 +94,12 @@ class MadeReceiver(Answer):
         "made": {
             "url": "https://inbox.example/api/v1/a2a/notifications",
             "token": "rsta_AVr7WXWFMGYqOGAIQsD4XbBIp3nNtbCRY3LzLcBYY9Q",
+            "credential_id": examples.KEY_ID,
             "expires_at": examples.LATER,
         }
     },
     status=201,
-    problems=(RecipientRefused,),
+    problems=(RecipientRefused, TokenTooOld, TooManyKeys),
 ).route(blueprint, "/receivers")
 def make_receiver(session: Session, call: Call) -> Reply:
     """A token."""
@@ -107,34 +115,26 @@ def make_receiver(session: Session, call: Call) -> Reply:
         raise RecipientRefused(recipients=[asked.recipient])
     principal.require(Verb.PUBLISH, asked.project)
     check_recipients(session, principal, [_publication(recipient_id, asked.project)])
-    now = int(database_now(session).replace(tzinfo=UTC).timestamp())
-    until = now + asked.expires_in_seconds
-    lender = replace(
-        call.claims,
-        scopes=_lent(principal, asked.project),
-        issued_at=now,
-        expires_at=until,
-        # a token for a day does not end with one of ten minutes, and may end before its time
-        token_id=new_token_id(),
-    )
-    made = Receivers(house().settings.secret_keys).token(
-        Receiver(lender=lender, recipient_id=recipient_id, project=asked.project)
+    made = create_push_credential(
+        session,
+        principal,
+        claims=call.claims,
+        recipient_id=recipient_id,
+        project=asked.project,
+        lifetime_seconds=asked.expires_in_seconds,
+        by=origin_of(call.request, principal),
     )
     return Reply(
         {
             "url": f"{house().settings.public_url}{blueprint.url_prefix}{NOTIFICATIONS}",
-            "token": made,
-            "expires_at": instant(datetime.fromtimestamp(until, UTC).replace(tzinfo=None)),
+            "token": Receivers(house().settings.secret_keys).token(made),
+            "credential_id": encode_id(Prefix.KEY, made.lender.credential_id),
+            "expires_at": instant(
+                datetime.fromtimestamp(made.expires_at, UTC).replace(tzinfo=None)
+            ),
         },
         201,
     )
-
-
-def _lent(principal: Principal, project: str) -> frozenset[Scope]:
-    """Of its scopes the one that lets it publish there."""
-    everywhere = TenantScope.EVENTS_PUBLISH
-    one = ProjectScope(project, Verb.PUBLISH)
-    return frozenset({everywhere if everywhere in principal.scopes else one})
 
 
 @blueprint.post(NOTIFICATIONS)

@@ -88,12 +88,12 @@ TEXTS: dict[str, Text] = {
         "Ask a tenant admin; docs/roles.md says which role may do what.",
     ),
     "token-too-old": Text(
-        "A signing key is made or registered only with an access token of the last 60 s.",
+        "Creating a signing key or an A2A push token needs an access token from the last 60 s.",
         "Get a new access token and repeat the request at once.",
     ),
     "too-many-keys": Text(
-        "There are as many live signing keys, client secrets or public keys as there may be, or 10,000 keys "
-        "in the agent's memory of this project. `detail` says which.",
+        "There are as many live signing keys, client secrets, public keys or A2A push tokens as there may "
+        "be, or 10,000 keys in the agent's memory of this project. `detail` says which.",
         "Delete or revoke one. A signing key also goes when it has run out.",
     ),
     "turn-conflict": Text(

@@ -88,7 +88,7 @@ class InsufficientScope(RestanteError):
 
 
 class TokenTooOld(RestanteError):
-    """A signing key is made or registered only with an access token of the last 60 s."""
+    """Creating a signing key or an A2A push token needs an access token from the last 60 s."""
 
 
 class TooManyKeys(RestanteError):

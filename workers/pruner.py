@@ -22,7 +22,7 @@ from restante.storage.tables.callbacks import (
     callback_host,
     callback_secret,
 )
-from restante.storage.tables.identity import token_key
+from restante.storage.tables.identity import credential, token_key
 from restante.storage.tables.keys import claim_record, idempotency_key, publication_key
 from restante.storage.tables.logins import (
     device_authorization,
@@ -54,6 +54,7 @@ KEPT = (
     # what ended is of no more use to anybody
     (signing_key.c.expires_at, timedelta(days=1)),
     (signing_key.c.revoked_at, timedelta(days=1)),
+    (credential.c.expires_at, timedelta(days=1)),
     (used_assertion.c.expires_at, timedelta(0)),
     (revoked_token.c.expires_at, timedelta(0)),
     (token_key.c.verifies_until, timedelta(0)),

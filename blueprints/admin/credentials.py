@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import Any, Literal
 
+from pydantic import Field
+
 from blueprints import examples
 from blueprints.admin.blueprint import admin, administrator, having
 from blueprints.admin.machines import TAG
@@ -44,14 +46,18 @@ class CredentialBody(Body):
 
 
 class OneCredential(Answer):
-    """A credential that is good. `host` and `expires_at` are those of a device's login."""
+    """A live credential. Device logins and A2A push tokens expire; a login has a `host`."""
 
     credential_id: str
-    type: Literal["client_secret", "public_jwk", "device"]
+    type: Literal["client_secret", "public_jwk", "device", "a2a_push"]
     created_at: WireInstant
     expires_at: WireInstant | None
     host: str | None
     public_jwk: dict[str, str] | None
+    description: str | None = Field(
+        default=None,
+        description="For an A2A push token only: the inbox and project it publishes to.",
+    )
 
 
 class NewCredential(OneCredential):
@@ -125,7 +131,8 @@ def _routes(kind: PrincipalKind, below: str, an: str, client_id: str) -> None:
             access=having(Right.AGENTS_READ),
             tag=TAG,
             summary=f"List {an}'s credentials",
-            description="Those that are good now, logins of devices too, oldest first; never a secret.",
+            description="Returns the live credentials, oldest first, including device logins and A2A "
+            "push tokens. No response contains a secret.",
             query=ListQuery,
             answer=Credentials,
             answer_examples={"two": {"credentials": [_SECRET, _KEY], "next_page_token": None}},
@@ -176,7 +183,7 @@ def _routes(kind: PrincipalKind, below: str, an: str, client_id: str) -> None:
             access=having(Right.CREDENTIALS_WRITE),
             tag=TAG,
             summary=f"Revoke {an}'s credential",
-            description="It ends with its tokens, its signing keys and, if it is a device's, its login, "
+            description="Its access tokens, signing keys, A2A push tokens and device login end with it, "
             "within a second on every server. Revoking it again answers the same.",
             answer=RevokedCredential,
             answer_examples={
@@ -221,6 +228,7 @@ def _shown(credential: Credential) -> dict[str, Any]:
         "expires_at": instant(credential.expires_at),
         "host": credential.host,
         "public_jwk": credential.public_jwk,
+        **({"description": credential.description} if credential.description else {}),
     }
 
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from datetime import UTC
 from functools import partial
 from typing import Any, Literal
 
@@ -17,14 +16,13 @@ from blueprints.origins import origin_of
 from blueprints.shapes import WireInstant
 from extensions import house
 from restante.errors import NotFound, TokenTooOld, TooManyKeys
+from restante.identity.credentials import require_fresh_token
 from restante.identity.scopes import Verb
 from restante.identity.signing_keys import live_keys, revoke_key
 from restante.inbox.envelope import instant
-from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, decode_id
 from restante.storage.transaction import Session
 
-TOKEN_SECONDS = 60
 ANY_SCOPE = Access(scopes=tuple(Verb), own=True)
 _ALGORITHM = Literal["hmac-sha256", "ed25519", "ecdsa-p256-sha256", "rsa-pss-sha512"]
 
@@ -99,9 +97,7 @@ _REGISTERED = {"key_id": examples.KEY_ID, "algorithm": "ed25519", "expires_at": 
 def make_signing_key(session: Session, call: Call) -> Reply:
     """Mint or register."""
     refuse_key(call)
-    now = database_now(session).replace(tzinfo=UTC)
-    if int(now.timestamp()) - call.claims.issued_at > TOKEN_SECONDS:
-        raise TokenTooOld
+    require_fresh_token(session, call.claims)
     keys = house().signing_keys
     make = (
         keys.mint

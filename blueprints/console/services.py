@@ -11,9 +11,11 @@ from blueprints.console.service_scopes import FAR, grouped, meaning_of, scopes_i
 from blueprints.console.sessions import with_session
 from blueprints.console.shell import administrator, shell
 from extensions import house
+from restante.bridges.push_credentials import MAX_LIVE
 from restante.errors import TooManyKeys, ValidationFailed
 from restante.identity.grants import grants_of
 from restante.identity.machine_credentials import (
+    MOST_PUBLIC_KEYS,
     MOST_SECRETS,
     add_secret,
     list_credentials,
@@ -29,7 +31,7 @@ from restante.storage.transaction import Session
 
 blueprint = Blueprint("console_services", __name__)
 SERVICES = 50
-CREDENTIALS = 50
+CREDENTIALS = MOST_SECRETS + MOST_PUBLIC_KEYS + MAX_LIVE  # All that a service can have.
 SERVICE = PrincipalKind.SERVICE
 
 

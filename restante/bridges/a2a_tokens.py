@@ -1,7 +1,7 @@
 """Tokens that are sent with push notifications: whose right they lend, for which inbox, for how long.
 
-Sealed, not kept: a token is good while the credential it was made with, its maker and his grants are. It
-says nothing to whoever reads it, and is of no use anywhere else.
+A token is encrypted and names its row in `credential` (push_credentials.py). It is valid while that row,
+its owner and the owner's grant are. It says nothing to whoever reads it, and is of no use anywhere else.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from restante.identity.sealing import SealBroken, Sealer
 from restante.identity.tokens import Claims
 
 PREFIX = "rsta_"  # so that scanners of logs know one when they see it
-_PURPOSE, _CONTEXT = "a2a receivers", "notification"
+_PURPOSE, _CONTEXT = "a2a receivers", "push credential"
 
 
 @dataclass(frozen=True, slots=True)

@@ -7,12 +7,15 @@ import hmac
 import secrets
 from collections.abc import Sequence
 from dataclasses import dataclass
+from datetime import UTC
 from typing import Any
 
-from sqlalchemy import bindparam, insert, select
+from sqlalchemy import and_, bindparam, exists, insert, or_, select
 from sqlalchemy.orm import Session
 
+from restante.errors import TokenTooOld
 from restante.identity.principal import PrincipalKind
+from restante.identity.tokens import Claims
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, decode_id, new_id
 from restante.storage.tables.identity import credential, principal
@@ -20,6 +23,19 @@ from restante.storage.tables.identity import credential, principal
 CLIENT_SECRET = "client_secret"
 _SECRET_PREFIX = "rst_"  # so that scanners of repositories know one when they see it
 _NOTHING = bytes(32)
+FRESH_TOKEN_SECONDS = 60
+
+_PARENT = credential.alias("parent")
+IS_UNREVOKED = and_(
+    credential.c.revoked_at.is_(None),
+    or_(
+        credential.c.parent_id.is_(None),
+        exists().where(
+            _PARENT.c.credential_id == credential.c.parent_id, _PARENT.c.revoked_at.is_(None)
+        ),
+    ),
+)
+"""The SQL condition that neither a credential nor the one that created it is revoked."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,6 +63,19 @@ def add_client_secret(
         )
     )
     return secret
+
+
+def require_fresh_token(session: Session, claims: Claims) -> None:
+    """Raise TokenTooOld unless the access token was issued in the last 60 seconds.
+
+    Creating anything that outlives the token needs this, which limits what a leaked token can do.
+    """
+    age = int(database_now(session).replace(tzinfo=UTC).timestamp()) - claims.issued_at
+    if age > FRESH_TOKEN_SECONDS:
+        raise TokenTooOld(
+            f"The access token is {age} seconds old, and this request needs one from the last "
+            f"{FRESH_TOKEN_SECONDS} seconds. Get a new token and repeat the request."
+        )
 
 
 def live_credentials(

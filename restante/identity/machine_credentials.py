@@ -18,7 +18,7 @@ from restante.errors import NotFound, TooManyKeys, ValidationFailed
 from restante.identity.administrators import Administrator
 from restante.identity.assertions import PUBLIC_JWK
 from restante.identity.client_keys import add_client_key, kept_key
-from restante.identity.credentials import CLIENT_SECRET, add_client_secret
+from restante.identity.credentials import CLIENT_SECRET, IS_UNREVOKED, add_client_secret
 from restante.identity.grants import grants_of
 from restante.identity.machine_list import Machine, find_lasting, find_machine
 from restante.identity.principal import PrincipalKind
@@ -37,7 +37,10 @@ MOST_PUBLIC_KEYS = 4
 
 @dataclass(frozen=True, slots=True)
 class Credential:
-    """`kind`: client_secret, public_jwk or device (a login; `host`: where, `expires_at`: at the latest)."""
+    """A credential. `kind` is client_secret, public_jwk, device or a2a_push.
+
+    A device login has a `host`, an A2A push token has a `description`, and both have `expires_at`.
+    """
 
     id: bytes
     kind: str
@@ -45,6 +48,7 @@ class Credential:
     public_jwk: dict[str, str] | None = None
     host: str | None = None
     expires_at: datetime | None = None
+    description: str | None = None
     # of a secret, and only when it is made
     secret: str | None = field(default=None, repr=False)
 
@@ -206,13 +210,15 @@ def _record(
     record(session, Entry(who.tenant_id, who.by, action, machine.public_id, reason=reason))
 
 
+_EXPIRES_AT = func.coalesce(credential.c.expires_at, refresh_family.c.expires_at)
 _CREDENTIALS = select(
     credential.c.credential_id,
     credential.c.kind,
     credential.c.created_at,
     credential.c.public_jwk,
     refresh_family.c.host,
-    refresh_family.c.expires_at,
+    credential.c.description,
+    _EXPIRES_AT.label("expires_at"),
 ).outerjoin(refresh_family, refresh_family.c.family_id == credential.c.credential_id)
 
 
@@ -225,11 +231,8 @@ def _one(machine: Machine, raw: bytes | None) -> Select[Any]:
 def _live(session: Session, machine: Machine) -> Select[Any]:
     return _CREDENTIALS.where(
         credential.c.principal_id == machine.id,
-        credential.c.revoked_at.is_(None),
-        or_(
-            refresh_family.c.expires_at.is_(None),
-            refresh_family.c.expires_at > database_now(session),
-        ),
+        IS_UNREVOKED,
+        or_(_EXPIRES_AT.is_(None), database_now(session) < _EXPIRES_AT),
     ).order_by(credential.c.credential_id)
 
 
@@ -241,5 +244,6 @@ def _credential(row: Any, secret: str | None = None) -> Credential:
         public_jwk=None if row.public_jwk is None else json.loads(row.public_jwk),
         host=row.host,
         expires_at=row.expires_at,
+        description=row.description,
         secret=secret,
     )

@@ -15,6 +15,7 @@ from typing import Any
 from sqlalchemy import bindparam, null, select, union_all
 from sqlalchemy.orm import Session
 
+from restante.identity.credentials import IS_UNREVOKED
 from restante.identity.principal import PrincipalKind
 from restante.identity.scopes import ProjectScope, Scope
 from restante.identity.tokens import Claims
@@ -123,7 +124,7 @@ _RIGHTS = Statement(
         ).where(granted_scope.c.principal_id.in_(bindparam("principal_ids", expanding=True))),
         select(credential.c.principal_id, null(), credential.c.credential_id, null()).where(
             credential.c.credential_id.in_(bindparam("credential_ids", expanding=True)),
-            credential.c.revoked_at.is_(None),
+            IS_UNREVOKED,
         ),
         select(revoked_token.c.principal_id, null(), null(), revoked_token.c.token_id).where(
             revoked_token.c.token_id.in_(bindparam("token_ids", expanding=True))

@@ -28,7 +28,12 @@ from a2a.types.a2a_pb2 import (
 from werkzeug.test import TestResponse
 
 from restante.bridges.a2a_tokens import Receivers
+from restante.bridges.push_credentials import MAX_LIVE
+from restante.identity import roles
+from tests.console.browsing import audited, signed_in
+from tests.http.administration import let_states_age
 from tests.http.world import Caller, World, unknown_id, verbs
+from workers.pruner import Pruner
 
 FIELD = "X-A2A-Notification-Token"
 PATH = "/api/v1/a2a/notifications"
@@ -164,7 +169,8 @@ def revoked(caller: Caller, token: str) -> int:
 
 
 def test_one_token_ends_alone(world: World, alice: Caller, travel: Caller, ci: Caller) -> None:
-    leaked, other = (receiver(travel, alice)["token"] for _ in range(2))
+    made = receiver(travel, alice)
+    leaked, other = made["token"], receiver(travel, alice)["token"]
     assert revoked(ci, leaked) == 200, "it is not its own, and it is not told so"
     assert notify(alice, leaked).status_code == 204
     for _ in range(2):  # the repeat changes nothing
@@ -177,7 +183,7 @@ def test_one_token_ends_alone(world: World, alice: Caller, travel: Caller, ci: C
     audit = world.service("acme", "auditor", ["tenant:audit:read"])
     entries = audit.get("admin/audit?limit=100").json["entries"]
     told = [(e["target"], e["reason"]) for e in entries if e["action"] == "token.revoke"]
-    assert told == [(travel.id, "a token for A2A notifications")]
+    assert told == [(travel.id, f"a token for A2A notifications, {made['credential_id']}")]
 
 
 def test_it_is_no_token_to_ask_about(alice: Caller, travel: Caller) -> None:
@@ -234,3 +240,91 @@ def test_what_is_no_notification_is_refused(
     assert answer.status_code == status, answer.text
     assert answer.content_type == "application/problem+json"
     assert alice.claim() == []
+
+
+@pytest.fixture
+def admin(world: World) -> Caller:
+    return world.service("acme", "admin", ["tenant:agents:write"])
+
+
+def push_credentials(admin: Caller, owner: Caller) -> list[dict[str, Any]]:
+    kind = "agents" if owner.id.startswith("agt_") else "services"
+    listed = admin.get(f"admin/{kind}/{owner.id}/credentials?limit=200").json["credentials"]
+    return [one for one in listed if one["type"] == "a2a_push"]
+
+
+@pytest.mark.parametrize("kind", ["agents", "services"])
+def test_token_is_listed_audited_and_revoked_like_any_credential(
+    world: World, admin: Caller, alice: Caller, bob: Caller, ci: Caller, kind: str
+) -> None:
+    owner = bob if kind == "agents" else ci
+    leaked, other = receiver(owner, alice), receiver(owner, alice)
+    first, _ = push_credentials(admin, owner)
+    assert (first["credential_id"], first["expires_at"]) == (
+        leaked["credential_id"],
+        leaked["expires_at"],
+    )
+    assert alice.id in first["description"]
+    assert notify(alice, leaked["token"]).status_code == 204
+    path = f"admin/{kind}/{owner.id}/credentials/{leaked['credential_id']}"
+    assert admin.call("DELETE", path).status_code == 200
+    let_states_age(world)
+    assert notify(alice, leaked["token"]).status_code == 401
+    assert notify(alice, other["token"]).status_code == 204
+    owner.publish(alice)
+    assert [one["credential_id"] for one in push_credentials(admin, owner)] == [
+        other["credential_id"]
+    ]
+    entries = [e for e in audited(world) if leaked["credential_id"] in (e.reason or "")]
+    assert [(e.action, e.target) for e in entries] == [
+        ("credential.create", owner.id),
+        ("credential.revoke", owner.id),
+    ]
+
+
+@pytest.mark.parametrize("kind", ["inboxes", "services"])
+def test_console_lists_and_revokes_the_token(
+    world: World, alice: Caller, bob: Caller, ci: Caller, kind: str
+) -> None:
+    owner = bob if kind == "inboxes" else ci
+    made, base = receiver(owner, alice), f"/{kind}/{owner.id}"
+    browser = signed_in(world, role=roles.Role.TENANT_ADMIN)
+    shown = browser.get(f"{base}/credentials" if owner is bob else base).text
+    assert "A2A push token" in shown
+    assert made["token"] not in shown
+    assert browser.send(f"{base}/credentials/{made['credential_id']}/revoke").status_code == 303
+    assert notify(alice, made["token"]).status_code == 401
+
+
+def test_token_ends_with_the_credential_that_created_it(
+    admin: Caller, alice: Caller, bob: Caller
+) -> None:
+    made = receiver(bob, alice)
+    path = f"admin/agents/{bob.id}/credentials"
+    secret = admin.get(path).json["credentials"][0]
+    assert admin.call("DELETE", f"{path}/{secret['credential_id']}").status_code == 200
+    assert notify(alice, made["token"]).status_code == 401
+    assert push_credentials(admin, bob) == []
+
+
+def test_creating_a_token_needs_a_fresh_access_token(
+    world: World, alice: Caller, ci: Caller
+) -> None:
+    world.pass_time(62)
+    answer = ci.post("a2a/receivers", {"recipient": alice.id, "project": "main"})
+    assert (answer.status_code, answer.json["type"]) == (403, "/problems/token-too-old")
+
+
+def test_live_tokens_are_limited_and_expired_ones_are_pruned(
+    world: World, admin: Caller, alice: Caller, ci: Caller
+) -> None:
+    for _ in range(MAX_LIVE):
+        receiver(ci, alice, expires_in_seconds=3600)
+    answer = ci.post("a2a/receivers", {"recipient": alice.id, "project": "main"})
+    assert (answer.status_code, answer.json["type"]) == (409, "/problems/too-many-keys")
+    world.pass_time(3601)
+    assert push_credentials(admin, ci) == []
+    kept = receiver(ci, alice, expires_in_seconds=7 * 86_400)
+    world.pass_time(86_400)
+    assert Pruner(world.house.database).run_once()["credential"] == MAX_LIVE
+    assert notify(alice, kept["token"]).status_code == 204

@@ -86,12 +86,19 @@ credential = Table(
     metadata,
     Column("credential_id", Id, primary_key=True),
     Column("principal_id", Id, nullable=False),
-    Column("kind", ascii_text(16), nullable=False),  # client_secret | public_jwk | device
+    Column(
+        "kind", ascii_text(16), nullable=False
+    ),  # client_secret | public_jwk | device | a2a_push
     Column("secret_hash", Hash, nullable=True),
     Column("public_jwk", Text, nullable=True),
     Column("created_at", Instant, nullable=False),
     Column("revoked_at", Instant, nullable=True),
+    # These three are set for a2a_push only. The credential ends when its parent does.
+    Column("parent_id", Id, nullable=True),
+    Column("expires_at", Instant, nullable=True),
+    Column("description", String(190), nullable=True),
     Index(None, "principal_id"),
+    Index(None, "expires_at"),
     **TABLE_OPTIONS,
 )
 

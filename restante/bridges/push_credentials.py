@@ -1,0 +1,103 @@
+"""A2A push tokens as stored credentials, which administrators can list and revoke one by one."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from datetime import UTC, timedelta
+
+from sqlalchemy import func, insert, select
+from sqlalchemy.orm import Session
+
+from restante.audit.actions import Action
+from restante.audit.chain import record
+from restante.audit.entries import Entry, Origin
+from restante.bridges.a2a_tokens import Receiver
+from restante.errors import TooManyKeys
+from restante.identity.credentials import IS_UNREVOKED, require_fresh_token
+from restante.identity.principal import Principal
+from restante.identity.scopes import ProjectScope, Scope, TenantScope, Verb
+from restante.identity.tokens import Claims, new_token_id
+from restante.storage.clock import database_now
+from restante.storage.ids import Prefix, encode_id, new_id
+from restante.storage.tables.identity import credential, principal
+
+A2A_PUSH = "a2a_push"
+MAX_LIVE = 100
+"""The number of live push tokens that one agent or service may have."""
+
+
+def create_push_credential(
+    session: Session,
+    owner: Principal,
+    *,
+    claims: Claims,
+    recipient_id: bytes,
+    project: str,
+    lifetime_seconds: int,
+    by: Origin,
+) -> Receiver:
+    """Store and audit a credential that publishes as `owner` to one inbox in one project.
+
+    The caller has checked that `owner` may publish there. The new credential ends with the one
+    behind `claims`, the access token of the request.
+
+    Returns:
+        The content of the token to hand out.
+
+    Raises:
+        TokenTooOld: The access token is older than 60 seconds.
+        TooManyKeys: The owner already has `MAX_LIVE` live push tokens.
+
+    """
+    require_fresh_token(session, claims)
+    connection = session.connection()
+    # The lock keeps concurrent requests from passing the limit together.
+    connection.execute(
+        select(principal.c.principal_id)
+        .where(principal.c.principal_id == owner.id)
+        .with_for_update()
+    )
+    now = database_now(session)
+    live = select(func.count()).where(
+        credential.c.principal_id == owner.id,
+        credential.c.kind == A2A_PUSH,
+        credential.c.expires_at > now,
+        IS_UNREVOKED,
+    )
+    if connection.execute(live).scalar_one() >= MAX_LIVE:
+        raise TooManyKeys(
+            f"The {owner.kind} has {MAX_LIVE} live A2A push tokens, which is the limit. Reuse one "
+            "for several tasks, revoke one, or choose a shorter expires_in_seconds."
+        )
+    credential_id = new_id()
+    expires_at = now.replace(microsecond=0) + timedelta(seconds=lifetime_seconds)
+    description = f"publishes to {encode_id(Prefix.AGENT, recipient_id)} in {project}"
+    connection.execute(
+        insert(credential).values(
+            credential_id=credential_id,
+            principal_id=owner.id,
+            kind=A2A_PUSH,
+            parent_id=claims.credential_id,
+            description=description,
+            created_at=now,
+            expires_at=expires_at,
+        )
+    )
+    reason = f"{A2A_PUSH} {encode_id(Prefix.KEY, credential_id)}: {description}"
+    record(
+        session,
+        Entry(owner.tenant_id, by, Action.CREDENTIAL_CREATE, owner.public_id, reason=reason),
+    )
+    scope: Scope = TenantScope.EVENTS_PUBLISH
+    if scope not in owner.scopes:
+        scope = ProjectScope(project, Verb.PUBLISH)
+    lender = replace(
+        claims,
+        # An id of its own, so that revoking the access token leaves it valid.
+        token_id=new_token_id(),
+        credential_id=credential_id,
+        scopes=frozenset({scope}),
+        issued_at=int(now.replace(tzinfo=UTC).timestamp()),
+        expires_at=int(expires_at.replace(tzinfo=UTC).timestamp()),
+    )
+    return Receiver(lender=lender, recipient_id=recipient_id, project=project)
