@@ -65,6 +65,12 @@ class PageQuery(Query):
     epoch: Epoch | None = None
 
 
+class StatsQuery(Query):
+    """The projects whose events are counted."""
+
+    projects: QueryProjects = None
+
+
 class Page(Answer):
     """Events after the cursor, in the order of their commits."""
 
@@ -224,6 +230,7 @@ def commit_inbox(session: Session, call: Call) -> Reply:
     tag="Inbox",
     summary="Read the statistics of the inbox",
     description="Counts are exact up to 10,000; beyond it 10,000 with `capped`.",
+    query=StatsQuery,
     answer=Stats,
     answer_examples={
         "busy": {
@@ -243,7 +250,8 @@ def commit_inbox(session: Session, call: Call) -> Reply:
 ).route(agents, "/inbox/stats")
 def read_stats(session: Session, call: Call) -> Reply:
     """Statistics."""
-    return Reply(stats(session, call.principal))
+    projects = asked_projects(call.principal, Verb.READ, call.query.projects)
+    return Reply(stats(session, call.principal, projects))
 
 
 @Endpoint(

@@ -25,9 +25,11 @@ MOST = 10_000
 _COUNTED = (*PENDING_GATES, Gate.CLAIMED, Gate.QUARANTINED)
 
 
-def stats(session: Session, agent: Principal) -> dict[str, Any]:
-    """The inbox in numbers, as JSON has them; pending and the like in covered projects only."""
-    projects = agent.require_any(Verb.READ)
+def stats(
+    session: Session, agent: Principal, projects: Sequence[Project] | None = None
+) -> dict[str, Any]:
+    """Count the inbox's events in `projects` (default: all that the agent may read)."""
+    projects = projects or agent.require_any(Verb.READ)
     first = seen(session, agent, projects)
     counts = _counts(session, agent.id, projects)
     told: dict[str, Any] = {}

@@ -133,6 +133,15 @@ def test_an_event_of_a_project_outside_the_token_is_404(world: World) -> None:
     assert narrow.get("A/inbox/stats").json["pending"] == 0
 
 
+def test_stats_count_only_the_requested_projects(world: World) -> None:
+    both = world.agent("acme", "counting", [*verbs("main"), *verbs("other")])
+    both.publish(both, project="other")
+    for projects, claimable in (("main", 0), ("other", 1), ("main,other", 1)):
+        assert both.get(f"A/inbox/stats?projects={projects}").json["claimable"] == claimable
+    narrow = world.narrowed(both, verbs("main"))
+    assert narrow.get("A/inbox/stats?projects=other").status_code == 403
+
+
 def test_services_with_tenant_scopes_reach_what_these_say(world: World, alice: Caller) -> None:
     reader = world.service("acme", "reader", [TenantScope.EVENTS_READ.value])
     canceller = world.service("acme", "canceller", [TenantScope.EVENTS_CANCEL.value])

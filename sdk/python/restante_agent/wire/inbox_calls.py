@@ -157,9 +157,16 @@ def event(core: Core, event_id: str) -> Call[EventDetail]:
     return Call(Request(method="GET", path=path), reader(EventDetail))
 
 
-def stats(core: Core) -> Call[Stats]:
-    """Counts, head, oldest cursor and epoch of the inbox."""
-    return Call(Request(method="GET", path=f"{core.agent_path}/inbox/stats"), reader(Stats))
+def stats(core: Core, *, projects: Sequence[str] | None = None) -> Call[Stats]:
+    """Return the inbox's counts, head, oldest cursor and epoch. No event is marked as read.
+
+    Args:
+        core: The client's shared state.
+        projects: Count only events of these projects. The default is all that the agent may read.
+
+    """
+    path = f"{core.agent_path}/inbox/stats"
+    return Call(Request(method="GET", path=path, query=query(projects=projects)), reader(Stats))
 
 
 def state(
