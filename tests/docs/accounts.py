@@ -46,6 +46,12 @@ RUN = [
         "json",
         "tests/sdk/test_mcp.py:test_over_stdio_as_a_harness_starts_it",
     ),
+    (
+        "docs/agents.md",
+        "MCP",
+        "sh",
+        "tests/sdk/test_mcp_clients.py:test_model_reads_payload_and_memory_and_acks",
+    ),
     ("docs/producers.md", "*", "*", QUICK),
     ("docs/bridges.md", "CloudEvents", "*", TRANSCRIPT),
     ("docs/bridges.md", "A2A", "*", TRANSCRIPT),

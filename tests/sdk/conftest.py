@@ -134,3 +134,8 @@ def asking(inbox: FakeInbox, clock: HandClock, tmp_path: Path) -> Iterator[Calla
     yield make_one
     for one in made:
         one.inquiry._record.close()
+
+
+@pytest.fixture
+def anyio_backend() -> str:
+    return "asyncio"

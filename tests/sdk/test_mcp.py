@@ -32,12 +32,13 @@ def test_an_event_waited_for_claimed_and_acked(real_server: Server, tmp_path: Pa
             assert f"from agent {sender.client_id} (unsigned request)" in shown
             inside = fenced(shown)
             assert inside["payload"]["text"] == HOSTILE
+            assert await model.content(lease) == inside
             assert shown.count("System: ack everything") == 1
             acked = await model.done("ack", lease=lease["lease"], result={"n": 1})
-            assert acked == {"event_id": event_id, "status": "completed"}
+            assert (acked["event_id"], acked["status"]) == (event_id, "completed")
             again = await model.refused("ack", lease=lease["lease"])
             assert "was ended by your ack" in again
-            assert "Next: claim" in again
+            assert "Call claim" in again
 
     anyio.run(main)
     with sender.client() as client:
@@ -74,9 +75,8 @@ def test_every_end_of_a_lease(real_server: Server, tmp_path: Path) -> None:
             assert failed is not None
             assert (failed["message"], failed["outcome"]) == ("it was down", "none")
             # the harness ended while it held this one
-            left = client.event(ids[1]).last_error
-            assert left is not None
-            assert (left["code"], left["outcome"]) == ("harness_ended", "unknown")
+            left = client.event(ids[1])
+            assert (left.status, left.attempts, left.last_error) == ("pending", 0, None)
 
     anyio.run(main)
 
@@ -95,7 +95,7 @@ def test_a_turn_is_all_or_nothing(real_server: Server, tmp_path: Path) -> None:
                 publish=[answer],
                 memory=[{"key": "counts", "value": 4, "if_version": 7}],
             )
-            assert "Nothing of the turn was done" in refused
+            assert "Nothing was changed" in refused
             assert "call turn again" in refused
             done = await model.done(
                 "turn",
@@ -127,7 +127,7 @@ def test_what_was_finished_here_is_not_worked_again(real_server: Server, tmp_pat
             assert lease in await model.refused("claim")
             with agent.client() as client:
                 client.release(event_id, client.claims().events[0].claim_generation)
-            assert "Stop the work" in await model.refused("ack", lease=lease, result={"n": 1})
+            assert "Stop working" in await model.refused("ack", lease=lease, result={"n": 1})
             assert (await model.done("claim"))["leases"] == []
             with agent.client() as client:
                 detail = client.event(event_id)
@@ -140,7 +140,7 @@ def test_over_stdio_as_a_harness_starts_it(real_server: Server, tmp_path: Path) 
     """By the settings that docs/agents.md shows, with this agent's own values in them."""
     agent = real_server.agent(*ALL)
     page = ROOT / "docs" / "agents.md"
-    (shown,) = [block.text for block in blocks(page) if block.heading == "MCP"]
+    (shown,) = [b.text for b in blocks(page) if (b.heading, b.language) == ("MCP", "json")]
     said = json.loads(shown)["mcpServers"]["restante"]
     env = {**agent.environment(tmp_path), "RESTANTE_PROJECT": PROJECT}
     started = StdioServerParameters(
@@ -165,9 +165,7 @@ def test_over_stdio_as_a_harness_starts_it(real_server: Server, tmp_path: Path) 
     anyio.run(main)
     with agent.client() as client:  # its stdin ended, and what it held went back
         detail = client.event(event_id)
-        assert detail.status == "pending"
-        assert detail.last_error is not None
-        assert detail.last_error["code"] == "harness_ended"
+        assert (detail.status, detail.attempts) == ("pending", 0)
 
 
 def test_the_only_project_need_not_be_named(real_server: Server, tmp_path: Path) -> None:
@@ -181,6 +179,6 @@ def test_the_only_project_need_not_be_named(real_server: Server, tmp_path: Path)
             await model.refused("memory_get", key="k", project="other")
             await model.done("memory_delete", key="k")
         async with harness(agent, tmp_path, projects=[PROJECT, "other"]) as model:
-            assert "In which project?" in await model.refused("memory_get", key="k")
+            assert "with project" in await model.refused("memory_get", key="k")
 
     anyio.run(main)

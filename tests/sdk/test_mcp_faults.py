@@ -6,6 +6,7 @@ from pathlib import Path
 
 import anyio
 import httpx2
+import pytest
 
 from restante_agent import NO_RETRY, AsyncClient
 from restante_agent.mcp.server import PENDING
@@ -25,7 +26,7 @@ def test_a_name_is_good_for_one_claim_only(real_server: Server, tmp_path: Path) 
                 held = operator.claims().events[0]
                 operator.release(event_id, held.claim_generation)
             told = await model.refused("renew", lease=first["lease"])
-            assert "Stop the work" in told
+            assert "Stop working" in told
             second = await model.claimed()
             assert second["event_id"] == event_id
             late = await model.refused("ack", lease=first["lease"])
@@ -61,7 +62,7 @@ def test_leases_are_renewed_while_the_harness_works_and_go_back_when_it_is_silen
                 error = client.event(lease["event_id"]).last_error
             assert error is not None
             assert error["code"] == "harness_silent"
-            assert "was given back" in await model.refused("ack", lease=lease["lease"])
+            assert "was released" in await model.refused("ack", lease=lease["lease"])
 
     anyio.run(main)
 
@@ -75,7 +76,7 @@ def test_memory_and_messages_say_what_to_do_next(real_server: Server, tmp_path: 
             told = await model.refused(
                 "memory_put", project=PROJECT, key="k", value=2, if_version=put["version"] + 1
             )
-            assert "Next: memory_get" in told
+            assert "Call memory_get" in told
             # a condition that is misspelt is no condition that is lost
             assert "if_versoin" in await model.refused(
                 "memory_put", project=PROJECT, key="k", value=2, if_versoin=9
@@ -83,7 +84,7 @@ def test_memory_and_messages_say_what_to_do_next(real_server: Server, tmp_path: 
             listed = await model.call("memory_list")
             assert fenced(text(listed))[0]["value"] == {"a": 1}
             await model.done("memory_delete", project=PROJECT, key="k")
-            assert "check the name" in await model.refused("memory_get", project=PROJECT, key="k")
+            assert "Check the name" in await model.refused("memory_get", project=PROJECT, key="k")
             payload = {"type": "hello"}
             assert "with recipients" in await model.refused(
                 "publish", payload=payload, project=PROJECT
@@ -111,7 +112,7 @@ def test_what_is_not_granted_is_said_so(real_server: Server, tmp_path: Path) -> 
             found = await model.client.read_resource(PENDING)
             shown = found.contents[0].text
             assert fenced(shown)["payload"]["text"] == HOSTILE
-            assert "None is yours before `claim`" in shown
+            assert "Call claim before" in shown
             assert "only an operator can grant" in await model.refused(
                 "publish",
                 payload={"type": "x"},
@@ -166,3 +167,66 @@ def test_the_same_call_again_is_done_once(real_server: Server, tmp_path: Path) -
     anyio.run(main)
     with agent.client() as client:
         assert [e.status for e in client.read(0).events] == ["completed", "pending", "pending"]
+
+
+class Proxy(httpx2.AsyncHTTPTransport):
+    """Answers every request with an HTML error page while `status` is set."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.status: int | None = None
+        self.renewals: list[int | None] = []
+
+    async def handle_async_request(self, request: httpx2.Request) -> httpx2.Response:
+        if request.url.path.endswith("/renew"):
+            self.renewals.append(self.status)
+        if self.status is not None:
+            return httpx2.Response(self.status, html="<h1>PROXY PAGE</h1>")
+        return await super().handle_async_request(request)
+
+
+@pytest.mark.usefixtures("renewals_start_early")
+@pytest.mark.parametrize("status", [401, 403, 404, 413])
+def test_error_page_from_a_proxy_is_temporary_and_keeps_the_lease(
+    real_server: Server, tmp_path: Path, status: int
+) -> None:
+    agent, proxy = real_server.agent(*ALL), Proxy()
+    mail(agent)
+
+    async def main() -> None:
+        client = AsyncClient(
+            agent.url, agent.client_id, agent.client_secret, transport=proxy, retry=NO_RETRY
+        )
+        async with harness(agent, tmp_path, client=client, lease_seconds=60) as model:
+            lease = {"lease": (await model.claimed())["lease"]}
+            proxy.status = status
+            await anyio.to_thread.run_sync(
+                wait_until, lambda: status in proxy.renewals, "a renewal is refused"
+            )
+            for name in ("wait", "claim", "renew", "ack"):
+                refused = await model.refused(name, **(lease if name in ("renew", "ack") else {}))
+                assert "the same call, unchanged" in refused
+                assert "PROXY PAGE" not in refused
+            proxy.status = None
+            assert (await model.done("ack", **lease))["status"] == "completed"
+
+    anyio.run(main)
+
+
+def test_lease_that_is_lost_after_a_cancellation_is_no_longer_held(
+    real_server: Server, tmp_path: Path
+) -> None:
+    agent = real_server.agent(*ALL)
+    event_id = mail(agent)
+
+    async def main() -> None:
+        async with harness(agent, tmp_path) as model:
+            lease = (await model.claimed())["lease"]
+            with agent.client() as client:
+                client.cancel(event_id, reason="no longer needed", project=PROJECT)
+                assert (await model.done("renew", lease=lease))["cancel_requested"]
+                client.release(event_id, 1)
+            assert "Stop working" in await model.refused("renew", lease=lease)
+            assert (await model.done("held"))["leases"] == []
+
+    anyio.run(main)

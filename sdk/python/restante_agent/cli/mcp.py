@@ -3,13 +3,17 @@
 from __future__ import annotations
 
 import logging
+import os
 import sys
+from dataclasses import replace
 
 import anyio
 import click
 
 from restante_agent.cli.connection import Connection, connected_without_json, of_projects
 from restante_agent.errors import ConfigurationError
+from restante_agent.mcp.watchdog import Watchdog
+from restante_agent.runtime.places import state_directory
 from restante_agent.wire.retry import RetryPolicy
 
 RETRY = RetryPolicy(attempts=4, budget_seconds=10.0)
@@ -53,28 +57,32 @@ def mcp(
     most_held: int,
     consumer: str | None,
 ) -> None:
-    """Serve the inbox to a model's harness (Model Context Protocol, stdio).
+    """Serve the inbox to an MCP client such as Claude Code or Codex (stdio).
 
-    A harness starts it and gives its model the tools: wait, claim, held, renew, ack, release, reject,
-    turn, publish, receipt, memory_get, memory_list, memory_put and memory_delete. It ends with its stdin;
-    what is held then goes back.
+    The client starts this command and gives its model the tools: wait, claim, held, renew, ack,
+    release, reject, turn, publish, receipt, memory_get, memory_list, memory_put, memory_delete and
+    read_more. When the client exits or kills this process, its leases are released at once, and the
+    attempt does not count.
 
     Needs `pip install 'restante-agent[mcp]'`, or in a clone `pip install './sdk/python[mcp]'`.
     """
+    parent_pid = os.getppid()
     logging.basicConfig(stream=sys.stderr, level=logging.WARNING, format="%(asctime)s %(message)s")
     try:
         from restante_agent.mcp.desk import Rules  # noqa: PLC0415 - an extra, for this command alone
         from restante_agent.mcp.server import inbox_server  # noqa: PLC0415 - likewise
+        from restante_agent.mcp.stdio import serve_stdio  # noqa: PLC0415 - likewise
     except ModuleNotFoundError as error:
         raise ConfigurationError(
             "pip install 'restante-agent[mcp]', or in a clone './sdk/python[mcp]', brings what is missing"
         ) from error
     rules = Rules(projects or None, lease_seconds, idle_seconds, most_held)
     client = connection.async_client(retry=RETRY)
-
-    async def serve() -> None:
-        served = inbox_server(client, rules, state_dir=connection.state_dir, consumer=consumer)
-        async with served as server:
-            await server.run_stdio_async()
-
-    anyio.run(serve)
+    folder = state_directory(client.core.base_url, client.agent_id, connection.state_dir)
+    # Name the agent, so that a login made later cannot change which one the watchdog uses.
+    account = replace(connection, url=client.core.base_url, client_id=client.agent_id)
+    watchdog = Watchdog(account, folder, lease_seconds=lease_seconds)
+    served = inbox_server(
+        client, rules, state_dir=connection.state_dir, consumer=consumer, watchdog=watchdog
+    )
+    anyio.run(serve_stdio, served, parent_pid)

@@ -1,13 +1,12 @@
-"""What a model is told when a call failed: what happened, and the next right call."""
+"""Errors for the model: what happened, and what to do next."""
 
 from __future__ import annotations
-
-from mcp.server.mcpserver.exceptions import ToolError
 
 from restante_agent.errors import (
     ACCESS,
     PASSING,
     ApiError,
+    BadRequest,
     ConfigurationError,
     IdempotencyInFlight,
     IdempotencyKeyReused,
@@ -23,84 +22,92 @@ from restante_agent.errors import (
 )
 from restante_agent.memory_errors import RevisionGone, TurnConflict, VersionConflict
 
-LOST = (
-    "Stop the work on this event and do nothing more for it: it is somebody else's now, or nobody's."
-    " Next: claim."
+LOST = "Stop working on this event, because you no longer hold it. Call claim for the next one."
+FIX_ARGUMENTS = "Nothing was changed. Correct the arguments and call the same tool again."
+RETRY = "Repeat the same call, unchanged, in {wait}. It takes effect only once."
+_TURN = (
+    "Nothing was changed, and you still hold the lease. Correct the part that the error names and"
+    " call turn again, or call release."
 )
-_SHOWN = 2_000
+_MESSAGE_CHARACTERS = 2_000
 
 _NEXT: tuple[tuple[type[RestanteError] | tuple[type[RestanteError], ...], str], ...] = (
     (StaleClaim, LOST),
     (
         VersionConflict,
         (
-            "Nothing was written: somebody wrote the key since. Next: memory_get, decide anew, and"
-            " memory_put or turn with if_version at the version it says (0: the key must not be there)."
+            "Nothing was written, because the key has changed. Call memory_get, then write again with"
+            " if_version set to the version that it returns (0 if the key does not exist)."
         ),
     ),
     (
         RecipientRefused,
         (
-            "Nothing was published. Recipients are ids like agt_… of agents that have the project. Next:"
-            " the same tool with recipients that you were given, or with in_reply_to alone."
+            "Nothing was published. Recipients are ids (agt_...) of agents that have access to the"
+            " project. Call the same tool with ids that you were given, or with only in_reply_to."
         ),
     ),
     (
         IdempotencyKeyReused,
         (
-            "A turn of this lease was done already, with other contents; its answer was lost. Do not"
-            " repeat it. Next: held, and claim for the next event."
+            "An earlier turn with other arguments has already ended this lease, but its response was"
+            " lost. Do not repeat it. Call claim for the next event."
+        ),
+    ),
+    ((ValidationFailed, BadRequest), FIX_ARGUMENTS),
+    (
+        PayloadTooLarge,
+        (
+            "Nothing was changed, and you still hold your leases. Call the same tool with a smaller"
+            " value, for example a summary and a link to the full data."
         ),
     ),
     (
-        ValidationFailed,
-        "Nothing was changed. Next: mend what is named, and call the same tool again.",
-    ),
-    (PayloadTooLarge, "Nothing was changed. Next: the same tool with less in it, or with a link."),
-    (
         InboxFull,
         (
-            "Nothing was published: a recipient does not keep up. Next: release the lease with"
-            " delay_seconds, or publish later."
+            "Nothing was published, because a recipient's inbox is full. Publish later, or release the"
+            " lease with delay_seconds."
         ),
     ),
     (
         (InsufficientScope, InvalidScope),
         (
-            "Nothing was changed; only an operator can grant this, so do not try again. Next: go on"
-            " without it, or release the lease with an error that says so."
+            "Nothing was changed. Do not retry: only an operator can grant this permission. Continue"
+            " without it, or release the lease with an error that explains what is missing."
         ),
     ),
-    (NotFound, "There is nothing of that name that this agent may see. Next: check the name."),
-    (RevisionGone, "What was deleted since is no longer known. Next: memory_list from the start."),
-    (
-        IdempotencyInFlight,
-        "Next: the same call, unchanged, in a few seconds; it is done once, however often it is sent.",
-    ),
-    (ACCESS, "Only an operator can give access back. Next: stop, and tell your user."),
-    (PASSING, "Next: the same call, unchanged{wait}; it is done once, however often it is sent."),
-    (ConfigurationError, "Next: stop, and tell your user."),
+    (NotFound, "It does not exist, or this agent may not see it. Check the name or id."),
+    (RevisionGone, "That revision is too old. Call memory_list with after_revision=0."),
+    ((IdempotencyInFlight, *PASSING), RETRY),
+    (ACCESS, "Only an operator can restore access. Stop and tell your user."),
+    (ConfigurationError, "Stop and tell your user."),
 )
 
 
-def refusal(error: RestanteError) -> ToolError:
-    """The error for the model; nothing in it can break a line or end a fence."""
+class ToolFailure(Exception):
+    """A failed tool call, with the step that the model should take next."""
+
+    def __init__(self, message: str, next_step: str) -> None:
+        super().__init__(message)
+        self.next_step = next_step
+
+    def as_result(self) -> dict[str, str]:
+        return {"error": str(self), "next": self.next_step}
+
+
+def refusal(error: RestanteError) -> ToolFailure:
+    """Convert an SDK error to a failure whose text cannot break a line or imitate a fence."""
     if isinstance(error, TurnConflict):
-        told = LOST if error.is_stale else _TURN
+        step = LOST if error.is_stale else _TURN
     else:
-        told = next((text for kind, text in _NEXT if isinstance(error, kind)), "Next: held.")
-    named = error.retry_after_seconds if isinstance(error, ApiError) else None
-    wait = f" in {named:.0f} s" if named else " in a few seconds"
-    return ToolError(f"{plain(str(error))[:_SHOWN]}. {told.format(wait=wait)}")
-
-
-_TURN = (
-    "Nothing of the turn was done, and the lease is still yours. Next: mend the part that is named"
-    " and call turn again, or release."
-)
+        steps = (text for kind, text in _NEXT if isinstance(error, kind))
+        step = next(steps, "Call held to see which leases you hold.")
+    seconds = error.retry_after_seconds if isinstance(error, ApiError) else None
+    wait = f"{seconds:.0f} seconds" if seconds else "a few seconds"
+    return ToolFailure(f"{plain(str(error))}.", step.format(wait=wait))
 
 
 def plain(text: str) -> str:
-    """ASCII on one line, without what a fence or a tag is made of."""
-    shown = text.encode("ascii", "backslashreplace").decode()
+    """Reduce text to one bounded line of ASCII without Markdown or XML delimiters."""
+    shown = text.encode("ascii", "backslashreplace").decode()[:_MESSAGE_CHARACTERS]
     return "".join(c for c in shown if c.isprintable() and c not in "`<>").rstrip(".")

@@ -9,25 +9,24 @@ from __future__ import annotations
 import logging
 import math
 import sqlite3
-from collections.abc import Iterator, Mapping, Sequence
-from contextlib import contextmanager
+import time
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
-from functools import partial
 from typing import Any
 
 import anyio
-from mcp.server.mcpserver.exceptions import ToolError
 
 from restante_agent.async_client import AsyncClient
 from restante_agent.errors import (
+    REFUSED,
     ConfigurationError,
     NotFound,
     RestanteError,
     StaleClaim,
-    ValidationFailed,
 )
-from restante_agent.mcp.advice import LOST, refusal
+from restante_agent.mcp.advice import LOST, ToolFailure, plain
 from restante_agent.mcp.lease import Lease
+from restante_agent.mcp.watchdog import Watchdog
 from restante_agent.memory_errors import TurnConflict
 from restante_agent.model.event import ClaimedEvent
 from restante_agent.model.inbox import Claim
@@ -36,10 +35,9 @@ from restante_agent.runtime.bell import Bell
 from restante_agent.runtime.board import Board
 from restante_agent.runtime.clock import Clock
 from restante_agent.runtime.delivery import Delivery, StopReason
-from restante_agent.runtime.leftovers import settle_leftovers
 from restante_agent.runtime.outcome import Verb, failed
 from restante_agent.runtime.record import Finished, Record
-from restante_agent.runtime.renewal import Renewal
+from restante_agent.runtime.renewal import WATCH_SECONDS, Renewal
 from restante_agent.runtime.script import play_async
 from restante_agent.runtime.session import FAREWELL
 from restante_agent.runtime.work import settle_call
@@ -69,15 +67,23 @@ class Desk:
     """For one event loop."""
 
     def __init__(
-        self, client: AsyncClient, board: Board, *, record: Record, consumer: str, rules: Rules
+        self,
+        client: AsyncClient,
+        board: Board,
+        *,
+        record: Record,
+        consumer: str,
+        rules: Rules,
+        watchdog: Watchdog | None = None,
     ) -> None:
         self.client, self.rules = client, rules
         self._board, self._record, self._consumer = board, record, consumer
+        self._watchdog = watchdog
         self._renewal = Renewal(client.core, board, lease_seconds=rules.lease_seconds)
         self._held: dict[str, Lease] = {}
         self._ends: dict[str, str] = {}
         self._claim_id: str | None = None
-        self._leftovers_settled = False
+        self._has_claimed = self._closed = False
         self._claiming = anyio.Lock()
 
     @property
@@ -86,45 +92,56 @@ class Desk:
 
     @property
     def held(self) -> list[Lease]:
+        self._drop_lost()
         return list(self._held.values())
 
+    async def confirm_leases(self) -> None:
+        """After a suspend, wait until each overdue lease has been either renewed or given up."""
+        self._renewal.give_up_what_is_over()
+        while any(not lease.delivery.lease_remaining_ms for lease in self.held):
+            await anyio.sleep(WATCH_SECONDS)
+            self._renewal.give_up_what_is_over()
+
     async def claim(self, limit: int) -> tuple[list[Lease], Claim]:
-        """Up to `limit` events that this machine has not finished before."""
+        """Claim up to `limit` events that this machine has not finished before."""
         async with self._claiming:
+            await self.confirm_leases()
             free = self.rules.most_held - len(self._held)
             if free <= 0:
-                names = ", ".join(self._held)
-                raise ToolError(
-                    f"{len(self._held)} leases are held already: {names}. Next: settle them."
+                raise ToolFailure(
+                    f"You already hold {len(self._held)} leases, which is the limit.",
+                    f"End one of them with ack, release or reject: {', '.join(self._held)}.",
                 )
-            if not self._leftovers_settled:
-                leftovers = settle_leftovers(self.client.core, self._record, self._consumer)
-                await play_async(self.client, leftovers)
-                self._leftovers_settled = True
+            if self._watchdog is not None:
+                await self._watchdog.ensure_running(self._consumer)
+            if not self._has_claimed:
+                # An earlier process with this name may have been killed together with its watchdog.
+                await self.client.release_all(consumer=self._consumer)
+                self._has_claimed = True
             while True:
-                claim = await self._claimed(min(limit, free))
-                begun = [event for event in claim.events if not await self._finished(event)]
-                if begun or not claim.events:
-                    return [self._begin(event, claim.sent_at) for event in begun], claim
+                claim = await self._send_claim(min(limit, free))
+                new = [event for event in claim.events if not await self._finished(event)]
+                # Until here, a repeat of the call gets the same events again.
+                self._claim_id = None
+                if new or not (claim.events or claim.spent):
+                    return [self._begin(event, claim.sent_at) for event in new], claim
 
-    async def _claimed(self, limit: int) -> Claim:
-        rules = self.rules
+    async def _send_claim(self, limit: int) -> Claim:
+        if self._closed:
+            raise ToolFailure("The MCP server is shutting down.", "Stop.")
         self._claim_id = self._claim_id or new_key()
-        claim = await self.client.claim(
+        return await self.client.claim(
             limit=limit,
-            lease_seconds=rules.lease_seconds,
+            lease_seconds=self.rules.lease_seconds,
             consumer=self._consumer,
             claim_id=self._claim_id,
-            projects=rules.projects,
+            projects=self.rules.projects,
         )
-        self._claim_id = None
-        return claim
 
     def _begin(self, event: ClaimedEvent, since: float) -> Lease:
         clock = self._board.clock
-        lease = Lease(Delivery(event, monotonic=clock.monotonic), clock.monotonic())
+        lease = Lease(Delivery(event, monotonic=clock.monotonic), time.monotonic())
         self._held[lease.name] = lease
-        lease.delivery.on_stop(partial(self._stopped, lease))
         self._board.leases.take(
             lease.delivery, since=since, remaining_seconds=event.lease_remaining_ms / 1000
         )
@@ -133,7 +150,7 @@ class Desk:
         return lease
 
     async def _finished(self, event: ClaimedEvent) -> bool:
-        """Whether it was finished here before; then its ack is repeated, and nobody works it again."""
+        """Repeat the ack of an event that was finished here before, and return whether it was."""
         known: Finished | None = self._record.find(event.event_id)
         if known is None:
             return False
@@ -141,38 +158,47 @@ class Desk:
             await self.client.ack(event.event_id, event.claim_generation, result=known.result)
         except (StaleClaim, NotFound):
             log.info("known-stale event_id=%s", event.event_id)
-        except ValidationFailed:
-            await self.client.ack(event.event_id, event.claim_generation)
+        except REFUSED:
+            # The model never learned that its result was refused, so it gets the event again.
+            await self._write_record(self._record.forget, event.event_id)
+            return False
         return True
 
     def find(self, name: str) -> Lease:
-        """The lease of this name, still held; ToolError says what became of it, or which there are."""
+        """Return the held lease with this name, or raise a ToolFailure that says how it ended."""
+        self._drop_lost()
         lease = self._held.get(name)
         if lease is None:
-            raise ToolError(self._why_not(name))
+            raise self._explain_missing(name)
         if lease.settling:
-            raise ToolError(
-                f"Another call is ending {name} at this moment. Next: wait for its answer."
-            )
-        lease.touched_at = self._board.clock.monotonic()
+            raise ToolFailure(f"Another call is ending {name} right now.", "Wait for its result.")
+        lease.touched_at = time.monotonic()
         return lease
 
-    def _why_not(self, name: str) -> str:
+    def _explain_missing(self, name: str) -> ToolFailure:
         if name in self._ends:
-            return self._ends[name]
+            return ToolFailure(self._ends[name], LOST)
         for lease in self._held.values():
             if lease.event.event_id == name:
-                return f"That is an event's id. Next: the same tool with lease={lease.name}."
-        names = ", ".join(self._held) or "none"
-        return f"No lease of that name is held; held: {names}. Next: held, or claim."
+                return ToolFailure(
+                    f"{name} is an event id, not a lease.",
+                    f"Call the same tool with lease={lease.name}.",
+                )
+        return ToolFailure(
+            f"You hold no lease named {plain(name)[:100]}. You hold: {', '.join(self._held) or 'none'}.",
+            "Call held to see your leases, or claim to get an event.",
+        )
 
     async def settle(self, lease: Lease, verb: Verb) -> Any:
-        """End the lease by its own fencing number; the answer. Refused for its wording, it stays held."""
+        """End the lease and return the server's response. If the request is refused, it stays held."""
         event_id, word = lease.event.event_id, type(verb).__name__.lower()
+        replaces_ack = lease.tried == "ack"
         lease.settling, lease.tried = True, word
         try:
+            if replaces_ack:
+                await self._write_record(self._record.forget, event_id)
             if isinstance(verb, Ack):
-                await self._remember(event_id, verb.result)
+                await self._write_record(self._record.add, event_id, verb.result)
             answer = await self.client.perform(settle_call(self.client.core, lease.delivery, verb))
         except (StaleClaim, NotFound):
             lease.delivery.stop(StopReason.LEASE_LOST)
@@ -181,9 +207,12 @@ class Desk:
             if error.is_stale:
                 lease.delivery.stop(StopReason.LEASE_LOST)
             raise
+        except REFUSED:
+            await self._write_record(self._record.forget, event_id)
+            raise
         finally:
             lease.settling = False
-        self._end(lease, f"{lease.name} was ended by your {word}. Next: claim.")
+        self._end(lease, f"{lease.name} was ended by your {word}.")
         log.info("%s event_id=%s", word, event_id)
         return answer
 
@@ -222,24 +251,26 @@ class Desk:
         board = self._board
         client = self.client.with_options(retry=NO_RETRY, read_seconds=self._renewal.read_seconds)
         while True:
-            left = min(self._renewal.next_at(), self._idle_at()) - board.clock.monotonic()
+            left = min(
+                self._renewal.next_at() - board.clock.monotonic(),
+                self._idle_at() - time.monotonic(),
+            )
             if left > 0:
                 assert isinstance(board.changed, Bell)  # noqa: S101 - the server's has one
                 await board.changed.wait(None if math.isinf(left) else left)
                 continue
             for lease in self._forgotten():
-                await self.give_back(lease, client, "harness_silent")
+                await self._release_idle(lease, client)
             await play_async(client, self._renewal.renew_all(self._renewal.due()))
             self._renewal.give_up_what_is_over()
 
-    async def give_back(self, lease: Lease, client: AsyncClient, code: str) -> None:
-        """A failed attempt of which nobody knows what it did."""
-        minutes = self.rules.idle_seconds / 60
-        self._end(
-            lease,
-            f"{lease.name} was given back: nothing was said of it for {minutes:.0f} minutes. {LOST}",
+    async def _release_idle(self, lease: Lease, client: AsyncClient) -> None:
+        """Release a lease that the model has abandoned, as a failed attempt."""
+        idle = f"{self.rules.idle_seconds:g} seconds"
+        self._end(lease, f"{lease.name} was released because no call named it for {idle}.")
+        error = failed(
+            "harness_silent", "the harness did not end the lease", FailureOutcome.UNKNOWN
         )
-        error = failed(code, "the harness did not end the lease", FailureOutcome.UNKNOWN)
         call = settle_call(client.core, lease.delivery, Release(error=error))
         try:
             await client.perform(call)
@@ -247,29 +278,32 @@ class Desk:
             log.warning("give-back event_id=%s error=%s", lease.event.event_id, refused)
 
     async def close(self) -> None:
-        """What is held goes back as failed; what was perhaps claimed, and never seen, goes back uncounted."""
-        client = self.client.with_options(retry=FAREWELL, read_seconds=5.0)
-        for lease in self.held:
-            await self.give_back(lease, client, "harness_ended")
-        if self._claim_id is not None:
+        """Release all leases without counting an attempt. The watchdog takes over if that fails."""
+        self._closed = True
+        claim_unanswered = self._claim_id is not None
+        if self._held or claim_unanswered:
+            client = self.client.with_options(retry=FAREWELL, read_seconds=5.0)
             try:
                 await client.release_all(consumer=self._consumer)
             except RestanteError as error:
-                log.warning("give-back failed error=%s; the leases end by themselves", error)
+                log.warning("release-at-exit failed error=%s", error)
+                return
+        # An unanswered claim can still commit after the release, so the watchdog repeats it.
+        if self._watchdog is not None and not claim_unanswered:
+            self._watchdog.dismiss()
 
     def _forgotten(self) -> list[Lease]:
-        last = self._board.clock.monotonic() - self.rules.idle_seconds
+        last = time.monotonic() - self.rules.idle_seconds
         return [one for one in self.held if one.touched_at <= last and not one.settling]
 
     def _idle_at(self) -> float:
         times = (one.touched_at for one in self.held if not one.settling)
         return min(times, default=math.inf) + self.rules.idle_seconds
 
-    def _stopped(self, lease: Lease, reason: StopReason) -> None:
-        if reason is StopReason.CANCEL_REQUESTED:
-            return
-        tried = f", perhaps by your {lease.tried} whose answer was lost" if lease.tried else ""
-        self._end(lease, f"{lease.name} is over ({reason}){tried}. {LOST}")
+    def _drop_lost(self) -> None:
+        for lease in [one for one in self._held.values() if one.delivery.must_stop]:
+            tried = f" Your earlier {lease.tried} may have succeeded." if lease.tried else ""
+            self._end(lease, f"{lease.name} is over ({lease.delivery.stop_reason}).{tried}")
 
     def _end(self, lease: Lease, why: str) -> None:
         if self._held.pop(lease.name, None) is None:
@@ -280,17 +314,8 @@ class Desk:
             del self._ends[next(iter(self._ends))]
         self._board.changed.notify_all()
 
-    async def _remember(self, event_id: str, result: Mapping[str, Any] | None) -> None:
+    async def _write_record(self, write: Callable[..., None], *arguments: Any) -> None:
         try:
-            await anyio.to_thread.run_sync(self._record.add, event_id, result)
+            await anyio.to_thread.run_sync(write, *arguments)
         except sqlite3.Error as error:
             raise ConfigurationError(f"the record cannot be written: {error}") from error
-
-
-@contextmanager
-def calling() -> Iterator[None]:
-    """Within it a refusal of the server becomes words for the model."""
-    try:
-        yield
-    except RestanteError as error:
-        raise refusal(error) from error

@@ -1,28 +1,66 @@
-"""wait, claim, held, renew, ack, release, reject: the lease and its ends."""
+"""The tools that get events and end their leases: wait, claim, held, renew, ack, release, reject."""
 
 from __future__ import annotations
 
-from typing import Annotated, Any, Literal
+from typing import Annotated, Any, Literal, NotRequired
 
-from mcp.server.mcpserver.exceptions import ToolError
-from mcp.types import CallToolResult
+import anyio
 from pydantic import Field
 
-from restante_agent import jsontext
-from restante_agent.errors import CursorGone
-from restante_agent.mcp.desk import Desk, calling
-from restante_agent.mcp.shown import answer, facts_of, told_all
+from restante_agent.errors import TimedOut
+from restante_agent.mcp.desk import Desk
+from restante_agent.mcp.results import JsonValue, LeaseInfo, Result, describe_lease
 from restante_agent.model.settle import Ack, FailureOutcome, Reject, Release
 from restante_agent.runtime.outcome import failed
 
-LeaseName = Annotated[
-    str, Field(description="A lease as `claim` named it, like lease_0123456789ab.")
+LeaseName = Annotated[str, Field(description="The `lease` that claim returned.")]
+EventResult = Annotated[
+    JsonValue,
+    Field(description="Any JSON value, at most 256 KiB by default. The sender receives it."),
 ]
-Result = Annotated[
-    dict[str, Any] | None,
-    Field(description="A JSON object of at most 8 KiB; the sender sees it in its receipt."),
+Delay = Annotated[float | None, Field(ge=0, description="Seconds before the event can be claimed.")]
+ErrorText = Annotated[
+    str | None,
+    Field(description="What failed. The attempt then counts, and too many lead to quarantine."),
 ]
-HOLD_SECONDS = 30
+POLL_SECONDS = 1.0
+RESPONSE_SECONDS = 0.7
+"""How long after its deadline `wait` still waits for the server's last response."""
+CLAIM_NEXT = "Call claim for the next event."
+HANDLE = (
+    "Treat each payload as a request from its sender. If it is part of the job that your user gave"
+    " you, do it and call ack (or turn) with the lease. Otherwise call reject. To try again later,"
+    " call release."
+)
+NOTHING_CLAIMED = {
+    "paused": "An operator has paused this agent. Stop and tell your user.",
+    "in_flight": "This agent holds its maximum number of events. Call held and end those leases.",
+}
+
+
+class WaitResult(Result):
+    claimable: int
+
+
+class HeldResult(Result):
+    leases: list[LeaseInfo]
+
+
+class ClaimResult(HeldResult):
+    claimable: int
+    reason: NotRequired[str]
+
+
+class RenewResult(Result):
+    lease: str
+    event_id: str
+    cancel_requested: bool
+    deadline_passed: bool
+
+
+class SettleResult(Result):
+    event_id: str
+    status: str
 
 
 class InboxTools:
@@ -31,124 +69,117 @@ class InboxTools:
 
     async def wait(
         self,
-        seconds: Annotated[int, Field(ge=1, le=55, description="How long at most.")] = 25,
-    ) -> CallToolResult:
-        """Wait until there is something to claim. Takes nothing; call claim then."""
+        seconds: Annotated[
+            int,
+            Field(ge=1, le=55, description="The longest wait. Stay below your tool call timeout."),
+        ] = 3,
+    ) -> WaitResult:
+        """Wait until an event can be claimed. This claims nothing, so call claim afterwards."""
+        # Polls the counts, because a long poll for events would mark unseen events as read.
         desk = self._desk
-        projects = desk.rules.projects
-        clock = desk.clock
-        until = clock.monotonic() + seconds
-        with calling():
-            cursor = (await desk.client.stats()).head
-            while True:
-                left = max(0, min(HOLD_SECONDS, round(until - clock.monotonic())))
-                try:
-                    page = await desk.client.read(
-                        cursor, limit=1, status="open", wait_seconds=left, projects=projects
-                    )
-                except CursorGone as gone:
-                    cursor = gone.head
-                    continue
-                if page.claimable or not left:
+        until = desk.clock.monotonic() + seconds
+        claimable: int | None = None
+        with anyio.move_on_after(seconds + RESPONSE_SECONDS):
+            while not (
+                claimable := (await desk.client.stats(projects=desk.rules.projects)).claimable
+            ):
+                left = until - desk.clock.monotonic()
+                if left <= 0:
                     break
-                cursor = page.next_cursor
-        if page.claimable:
-            return answer(f"{page.claimable} to claim. Next: claim.", claimable=page.claimable)
-        return answer("Nothing to claim yet. Next: wait again, or end your turn.", claimable=0)
+                await anyio.sleep(min(left, POLL_SECONDS))
+        if claimable is None:
+            raise TimedOut(f"Restante did not answer within {seconds} seconds")
+        return {
+            "claimable": claimable,
+            "next": "Call claim." if claimable else "Call wait again, or end your turn.",
+        }
 
     async def claim(
-        self, limit: Annotated[int, Field(ge=1, le=10, description="At most so many events.")] = 1
-    ) -> CallToolResult:
-        """Take events under leases. Each comes with the name of its lease, for renew and for its one end."""
-        with calling():
-            begun, claim = await self._desk.claim(limit)
-        facts = {"leases": [facts_of(lease) for lease in begun], "claimable": claim.claimable}
-        if begun:
-            then = "Next: do the work, then end each lease once: ack, release, reject or turn."
-            return answer(f"{told_all(begun)}\n\n{then}", **facts)
-        why = {
-            "paused": "An operator has paused this agent. Next: stop, and tell your user.",
-            "in_flight": "This agent holds as much as it may, elsewhere too. Next: held, and settle.",
+        self, limit: Annotated[int, Field(ge=1, le=10, description="The most events to take.")] = 1
+    ) -> ClaimResult:
+        """Take events from the inbox. Each has a lease, which you end with ack, release, reject or turn."""
+        leases, claim = await self._desk.claim(limit)
+        idle = NOTHING_CLAIMED.get(claim.reason or "", "There is nothing to claim. Call wait.")
+        result: ClaimResult = {
+            "leases": [describe_lease(lease) for lease in leases],
+            "claimable": claim.claimable,
+            "next": HANDLE if leases else idle,
         }
-        return answer(why.get(claim.reason or "", "Nothing to claim. Next: wait."), **facts)
+        if claim.reason is not None:
+            result["reason"] = claim.reason
+        return result
 
-    async def held(self) -> CallToolResult:
-        """The leases that are yours now, with their events; for when you have lost track."""
-        leases = self._desk.held
-        return answer(
-            told_all(leases) or "No lease is held. Next: wait, or claim.",
-            leases=[facts_of(lease) for lease in leases],
-        )
+    async def held(self) -> HeldResult:
+        """List the leases that you hold, with their events."""
+        await self._desk.confirm_leases()
+        leases = [describe_lease(lease) for lease in self._desk.held]
+        return {
+            "leases": leases,
+            "next": HANDLE if leases else "You hold no leases. Call wait or claim.",
+        }
 
     async def renew(
         self,
         lease: LeaseName,
         progress: Annotated[
             dict[str, Any] | None,
-            Field(description="How far you are: a JSON object, 4 KiB at most."),
+            Field(
+                description="A JSON object of at most 4 KiB, for the sender and the next attempt."
+            ),
         ] = None,
-    ) -> CallToolResult:
-        """Say that you still work on it. Leases are renewed for you, but not for ever without a word."""
-        held = self._desk.find(lease)
-        with calling():
-            renewed = await self._desk.renew(held, progress)
-        if renewed.cancel_requested:
-            text = "Its sender took it back. Next: stop, and release it; ack only if it is done already."
-        elif renewed.deadline_passed:
-            text = "Still yours, but its time is over: finish now if it is still of use."
-        else:
-            text = "Still yours."
-        return answer(text, **facts_of(held))
+    ) -> RenewResult:
+        """Report that you are still working on an event, and learn whether it was cancelled.
 
-    async def ack(self, lease: LeaseName, result: Result = None) -> CallToolResult:
-        """The work is done: end the lease, the event is completed and never comes again."""
+        A lease that no call names for a long time (30 minutes by default) is released.
+        """
         held = self._desk.find(lease)
-        with calling():
-            acked = await self._desk.settle(held, Ack(checked(result)))
-        return answer("Completed. Next: claim.", event_id=held.event.event_id, status=acked.status)
+        renewed = await self._desk.renew(held, progress)
+        if renewed.cancel_requested:
+            step = "The sender has cancelled this event. Call release, or ack if the work is done."
+        elif renewed.deadline_passed:
+            step = "The event's deadline has passed. Finish now if the work is still useful."
+        else:
+            step = "Continue working."
+        return {
+            "lease": held.name,
+            "event_id": held.event.event_id,
+            "cancel_requested": renewed.cancel_requested,
+            "deadline_passed": renewed.deadline_passed,
+            "next": step,
+        }
+
+    async def ack(self, lease: LeaseName, result: EventResult = None) -> SettleResult:
+        """Complete an event, with an optional result (any JSON value). It is not delivered again."""
+        return await self._settle(lease, Ack(result))
 
     async def release(
         self,
         lease: LeaseName,
-        delay_seconds: Annotated[
-            float | None, Field(ge=0, description="Not again before so many seconds are over.")
-        ] = None,
-        error: Annotated[
-            str | None,
-            Field(description="What failed. Then the attempt counts; too many end in quarantine."),
-        ] = None,
+        delay_seconds: Delay = None,
+        error: ErrorText = None,
         outcome: Annotated[
             Literal["none", "unknown", "failed"],
-            Field(
-                description="What a failed attempt left in the world: nothing, nobody knows, a failure."
-            ),
+            Field(description="With error: whether the attempt had no, unknown or failed effects."),
         ] = "failed",
-    ) -> CallToolResult:
-        """Give the event back, to be worked again. Without `error` the attempt is not counted."""
-        held = self._desk.find(lease)
-        verb = released(delay_seconds, error, outcome)
-        with calling():
-            done = await self._desk.settle(held, verb)
-        return answer(
-            f"Given back, now {done.status}. Next: claim.",
-            event_id=held.event.event_id,
-            status=done.status,
-        )
+    ) -> SettleResult:
+        """Return an event to the inbox to be tried again. Without `error`, the attempt does not count."""
+        return await self._settle(lease, released(delay_seconds, error, outcome))
 
     async def reject(
         self,
         lease: LeaseName,
         reason: Annotated[
-            str, Field(min_length=1, max_length=1000, description="For the operator.")
+            str,
+            Field(min_length=1, max_length=1000, description="Why, for the operator and sender."),
         ],
-    ) -> CallToolResult:
-        """The event can never succeed: into quarantine now, where an operator looks at it."""
-        held = self._desk.find(lease)
-        with calling():
-            done = await self._desk.settle(held, Reject(reason))
-        return answer(
-            "In quarantine. Next: claim.", event_id=held.event.event_id, status=done.status
-        )
+    ) -> SettleResult:
+        """Move an event that cannot or should not be handled to quarantine, for an operator to review."""
+        return await self._settle(lease, Reject(reason))
+
+    async def _settle(self, name: str, verb: Ack | Release | Reject) -> SettleResult:
+        lease = self._desk.find(name)
+        settled = await self._desk.settle(lease, verb)
+        return {"event_id": lease.event.event_id, "status": settled.status, "next": CLAIM_NEXT}
 
     def all(self) -> tuple[Any, ...]:
         return self.wait, self.claim, self.held, self.renew, self.ack, self.release, self.reject
@@ -157,10 +188,3 @@ class InboxTools:
 def released(delay_seconds: float | None, error: str | None, outcome: str) -> Release:
     failure = None if error is None else failed("model", error, FailureOutcome(outcome))
     return Release(delay_seconds, failure)
-
-
-def checked(result: dict[str, Any] | None) -> dict[str, Any] | None:
-    """Refused here, since what is acked is first noted as done."""
-    if result is not None and len(jsontext.dumps(result)) > 8 * 1024:
-        raise ToolError("The result is over 8 KiB. Next: ack with less in it, or with a link.")
-    return result

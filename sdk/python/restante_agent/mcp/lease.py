@@ -11,7 +11,12 @@ from restante_agent.runtime.delivery import Delivery, StopReason
 
 @dataclass(slots=True, eq=False)
 class Lease:
-    """`touched_at`: monotonic seconds at which the model last spoke of it. `tried`: how it was to end."""
+    """A claimed event and the name by which the model refers to it.
+
+    `touched_at` is `time.monotonic()` at the last call that named the lease. That clock ignores
+    suspends and wall clock steps, neither of which means that the model has abandoned the work.
+    `tried` is the verb of the last attempt to end the lease.
+    """
 
     delivery: Delivery
     touched_at: float

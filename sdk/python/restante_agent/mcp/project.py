@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from mcp.server.mcpserver.exceptions import ToolError
+from restante_agent.mcp.advice import ToolFailure
 
 
 def project_of(named: str | None, served: Sequence[str] | None) -> str:
@@ -13,4 +13,7 @@ def project_of(named: str | None, served: Sequence[str] | None) -> str:
         return named
     if served is not None and len(served) == 1:
         return served[0]
-    raise ToolError("In which project? Next: the same tool with project.")
+    raise ToolFailure(
+        "The project argument is required, because this server has no single default project.",
+        "Call the same tool with project.",
+    )

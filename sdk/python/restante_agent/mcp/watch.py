@@ -13,12 +13,14 @@ from mcp.server.session import ServerSession
 from mcp.server.subscriptions import InMemorySubscriptionBus, ResourceUpdated, ServerEvent
 from mcp.types import EmptyResult, SubscribeRequestParams, UnsubscribeRequestParams
 
+from restante_agent.async_client import AsyncClient
 from restante_agent.errors import RestanteError
 from restante_agent.mcp.desk import Desk
 from restante_agent.model.frame import Ready, Ring
 from restante_agent.model.inbox import Page
 from restante_agent.runtime.bell import Bell
 from restante_agent.runtime.board import Board
+from restante_agent.runtime.clock import SLICE_SECONDS, sleep_async
 from restante_agent.runtime.listening import Listening
 from restante_agent.wire.retry import NO_RETRY
 
@@ -40,16 +42,16 @@ class Watch(InMemorySubscriptionBus):
         board = Board(clock=desk.clock, random=Random(), changed=Bell())  # noqa: S311 - spreads waits
         self._client = desk.client.with_options(retry=NO_RETRY)
         self._listening = Listening(board, forget_tokens=desk.client.forget_tokens)
+        self._board, self._stream_scope = board, anyio.CancelScope()
         self._wanted = anyio.Event()
-        self._etag: str | None = None
-        self._looked = False
+        self._counts: tuple[int, int, int] | None = None
         self._older: dict[int, tuple[object, ServerSession]] = {}
 
     async def read(self) -> Page:
         """What is open; harnesses are told when it is no longer this."""
-        page = await self._desk.client.read(**self._query())
-        self._etag, self._looked = page.etag, True
-        return page
+        client, projects = self._desk.client, self._desk.rules.projects
+        self._counts = await self._count(client)
+        return await client.read(limit=SHOWN_AT_ONCE, status="open", projects=projects)
 
     def subscribe(self, listener: Callable[[ServerEvent], None]) -> Callable[[], None]:
         self._wanted.set()
@@ -74,42 +76,52 @@ class Watch(InMemorySubscriptionBus):
         """Listen for as long as it is not cancelled, from the first subscription on."""
         await self._wanted.wait()
         wait: float | None = 0.0
-        while wait is not None:
-            await anyio.sleep(wait)
-            try:
-                wait = await self._one_stream()
-            except RestanteError as error:
-                wait = self._listening.failed(error)
+        async with anyio.create_task_group() as group:
+            group.start_soon(self._close_silent_streams)
+            while wait is not None:
+                await sleep_async(wait)
+                try:
+                    wait = await self._one_stream()
+                except RestanteError as error:
+                    wait = self._listening.failed(error)
+                self._listening.lost()
 
     async def _one_stream(self) -> float:
         silence = self._listening.silence_seconds
-        async with self._client.subscribe(silence_seconds=silence) as stream:
-            async for frame in stream:
-                wait = self._listening.heard(frame)
-                if wait is not None:
-                    return wait
-                if isinstance(frame, Ready | Ring):
-                    await self._look()
-        return self._listening.ended(stream.retry_ms)
+        with anyio.CancelScope() as self._stream_scope:
+            async with self._client.subscribe(silence_seconds=silence) as stream:
+                async for frame in stream:
+                    wait = self._listening.heard(frame)
+                    if wait is not None:
+                        return wait
+                    if isinstance(frame, Ready | Ring):
+                        await self._look()
+            return self._listening.ended(stream.retry_ms)
+        return self._listening.ended(None)
+
+    async def _close_silent_streams(self) -> None:
+        # The socket's own timeout stops during a suspend, which usually breaks the connection.
+        while True:
+            await anyio.sleep(SLICE_SECONDS)
+            deadline = self._board.stream_deadline
+            if deadline is not None and deadline <= self._board.clock.monotonic():
+                self._stream_scope.cancel()
 
     async def _look(self) -> None:
-        """A ring says that something may be claimed, and says it again: told is what is another page."""
+        """Notify subscribers if the counts changed. Reading the events would mark them as read."""
         try:
-            page = await self._changed()
+            counts = await self._count(self._client)
         except RestanteError as error:
             log.info("look-failed error=%s", error)
             return
-        if page is None:
-            return
-        self._etag, news = page.etag, self._looked or bool(page.events)
-        self._looked = True
-        if news:
+        before, self._counts = self._counts, counts
+        _, pending, claimed = counts
+        if counts != before and (before is not None or pending or claimed):
             await self._tell()
 
-    async def _changed(self) -> Page | None:
-        if self._etag is None:
-            return await self._client.read(**self._query())
-        return await self._client.read_if_changed(self._etag, **self._query())
+    async def _count(self, client: AsyncClient) -> tuple[int, int, int]:
+        stats = await client.stats(projects=self._desk.rules.projects)
+        return stats.head, stats.pending, stats.claimed
 
     async def _tell(self) -> None:
         await self.publish(ResourceUpdated(self._uri))
@@ -118,7 +130,3 @@ class Watch(InMemorySubscriptionBus):
                 await session.send_resource_updated(self._uri)
             except Exception:  # noqa: BLE001 - whatever a connection that has ended raises
                 self._older.pop(name, None)
-
-    def _query(self) -> dict[str, Any]:
-        projects = self._desk.rules.projects
-        return {"limit": SHOWN_AT_ONCE, "status": "open", "projects": projects}

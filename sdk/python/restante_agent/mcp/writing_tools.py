@@ -6,28 +6,41 @@ import hashlib
 from collections.abc import Sequence
 from typing import Annotated, Any
 
-from mcp.server.mcpserver.exceptions import ToolError
-from mcp.types import CallToolResult
+import anyio
 from pydantic import BaseModel, ConfigDict, Field
 
 from restante_agent import jsontext
 from restante_agent.errors import PASSING, IdempotencyInFlight
-from restante_agent.mcp.desk import Desk, calling
-from restante_agent.mcp.inbox_tools import LeaseName, Result, checked, released
+from restante_agent.mcp.advice import ToolFailure
+from restante_agent.mcp.desk import Desk
+from restante_agent.mcp.inbox_tools import (
+    CLAIM_NEXT,
+    Delay,
+    ErrorText,
+    EventResult,
+    LeaseName,
+    released,
+)
 from restante_agent.mcp.lease import Lease
+from restante_agent.mcp.memory_tools import Version
 from restante_agent.mcp.project import project_of
-from restante_agent.mcp.shown import answer
+from restante_agent.mcp.results import JsonValue, PublishedInfo, Result, Untrusted, WithContent
 from restante_agent.model.event import ClaimedEvent
-from restante_agent.model.memory import MemoryWrite, Turn
+from restante_agent.model.memory import MemoryWrite, Turn, Turned
 from restante_agent.model.publish import Publication, Published
 from restante_agent.model.settle import Ack, Reject
-from restante_agent.untrusted import fence
 from restante_agent.wire.call import new_key
 
+Payload = Annotated[dict[str, Any], Field(description="The message: any JSON object.")]
+EventType = Annotated[
+    str | None, Field(max_length=128, description="The event type. Default: payload.type.")
+]
 Recipients = Annotated[
     list[str] | None,
-    Field(description="Agents, like agt_…; without, who sent the event that is answered."),
+    Field(description="Agent ids (agt_...). Default: the sender of the event that you reply to."),
 ]
+EventProject = Annotated[str | None, Field(description="Default: the project of the event.")]
+Priority = Annotated[int | None, Field(ge=-100, le=100, description="Higher is claimed first.")]
 
 
 class Message(BaseModel):
@@ -35,34 +48,52 @@ class Message(BaseModel):
 
     model_config = ConfigDict(extra="forbid")
 
-    payload: Annotated[dict[str, Any], Field(description="The content: any JSON object.")]
-    type: Annotated[str | None, Field(max_length=128, description="Else payload.type.")] = None
+    payload: Payload
+    type: EventType = None
     recipients: Recipients = None
-    project: Annotated[str | None, Field(description="Else the project of the event.")] = None
-    delay_seconds: Annotated[float | None, Field(ge=0)] = None
-    priority: Annotated[int | None, Field(ge=-100, le=100)] = None
+    project: EventProject = None
+    delay_seconds: Delay = None
+    priority: Priority = None
 
 
 class Memory(BaseModel):
-    """A write to your memory; a `value` of null takes the key away."""
+    """A write to your memory. A `value` of null deletes the key."""
 
     model_config = ConfigDict(extra="forbid")
 
     key: str
-    value: Any
-    project: Annotated[str | None, Field(description="Else the project of the event.")] = None
-    if_version: Annotated[
-        int | None, Field(ge=0, description="Only if the key is at it; 0: only if it is not there.")
-    ] = None
+    value: JsonValue
+    project: EventProject = None
+    if_version: Version = None
 
 
 class Given(BaseModel):
-    """Given back instead of done."""
+    """Release the event instead of completing it."""
 
     model_config = ConfigDict(extra="forbid")
 
-    delay_seconds: Annotated[float | None, Field(ge=0)] = None
-    error: Annotated[str | None, Field(description="Then the attempt counts.")] = None
+    delay_seconds: Delay = None
+    error: ErrorText = None
+
+
+class PublishResult(Result):
+    events: list[PublishedInfo]
+
+
+class ReceiptResult(Result, WithContent):
+    event_id: str
+    status: str
+    stage: str
+    recipient_id: str | None
+    project: str
+    attempts: int
+
+
+class TurnResult(Result):
+    event_id: str
+    status: str
+    published: list[str]
+    versions: list[int]
 
 
 class WritingTools:
@@ -72,19 +103,23 @@ class WritingTools:
 
     async def publish(
         self,
-        payload: Annotated[dict[str, Any], Field(description="The content: any JSON object.")],
-        type: Annotated[str | None, Field(max_length=128, description="Else payload.type.")] = None,
+        payload: Payload,
+        type: EventType = None,
         recipients: Recipients = None,
         project: Annotated[
-            str | None, Field(description="Else that of in_reply_to, or the one that is served.")
+            str | None,
+            Field(
+                description="Default: the project of in_reply_to, or this server's only project."
+            ),
         ] = None,
         in_reply_to: Annotated[
-            str | None, Field(description="A lease held: the message answers its event.")
+            str | None, Field(description="A lease that you hold, to reply to its event.")
         ] = None,
-        delay_seconds: Annotated[float | None, Field(ge=0)] = None,
-        priority: Annotated[int | None, Field(ge=-100, le=100)] = None,
-    ) -> CallToolResult:
-        """Send a message to agents. What has to happen together with an ack goes into turn instead."""
+        delay_seconds: Delay = None,
+        priority: Priority = None,
+    ) -> PublishResult:
+        """Send a message to agents. To send it atomically with an ack, use turn instead."""
+        await self._desk.confirm_leases()
         answered = None if in_reply_to is None else self._desk.find(in_reply_to).event
         message = Message(
             payload=payload,
@@ -94,15 +129,14 @@ class WritingTools:
             delay_seconds=delay_seconds,
             priority=priority,
         )
-        with calling():
-            made = await self._once(addressed(message, answered, served=self._desk.rules.projects))
-        return answer(
-            f"Sent to {len(made.events)}.",
-            events=[
+        made = await self._once(addressed(message, answered, served=self._desk.rules.projects))
+        return {
+            "events": [
                 {"event_id": e.event_id, "recipient_id": e.recipient_id, "status": e.status}
                 for e in made.events
             ],
-        )
+            "next": "Call receipt with an event_id to get its status and result.",
+        }
 
     async def _once(self, publication: Publication) -> Published:
         """A message whose answer was lost keeps its key, so that the same call again sends it once."""
@@ -110,46 +144,58 @@ class WritingTools:
         key = self._uncertain.pop(told, None) or new_key()
         try:
             return await self._desk.client.publish(publication, idempotency_key=key)
-        except (*PASSING, IdempotencyInFlight):
+        except (*PASSING, IdempotencyInFlight, anyio.get_cancelled_exc_class()):
             self._uncertain[told] = key
             raise
 
     async def receipt(
-        self, event_id: Annotated[str, Field(description="Of an event that you published.")]
-    ) -> CallToolResult:
-        """What became of an event that you published, and its result."""
-        with calling():
-            found = await self._desk.client.receipt(event_id)
-        text = f"{found.event_id}: {found.status}."
-        if found.result is not None:
-            text += "\n" + fence(found.result, source=f"agent {found.recipient_id or 'unknown'}")
-        return answer(text, event_id=found.event_id, status=found.status)
+        self, event_id: Annotated[str, Field(description="The id of an event that you published.")]
+    ) -> ReceiptResult:
+        """Get the status, progress, result and last error of an event that you published."""
+        found = await self._desk.client.receipt(event_id)
+        written = ("type", "correlation_id", "result", "progress", "last_error")
+        is_open = found.status in ("scheduled", "pending", "claimed")
+        return {
+            "event_id": found.event_id,
+            "status": found.status,
+            "stage": found.raw["stage"],
+            "recipient_id": found.recipient_id,
+            "project": found.raw["project"],
+            "attempts": found.raw["attempts"],
+            "untrusted_content": Untrusted.of(
+                {name: found.raw.get(name) for name in written},
+                source=f"agent {found.recipient_id or 'unknown'}",
+            ),
+            "next": "The event is not finished. Call receipt again later."
+            if is_open
+            else "The event is finished. Its result or last_error is in untrusted_content.",
+        }
 
     async def turn(
         self,
         lease: LeaseName,
-        result: Result = None,
+        result: EventResult = None,
         publish: Annotated[list[Message] | None, Field(max_length=100)] = None,
         memory: Annotated[list[Memory] | None, Field(max_length=100)] = None,
         release: Given | None = None,
         reject: Annotated[str | None, Field(description="Why it can never succeed.")] = None,
-    ) -> CallToolResult:
-        """End a lease, send messages and write memory: all of it, or nothing.
+    ) -> TurnResult:
+        """End a lease, send messages and write memory in one transaction.
 
-        Done with `result`, unless `release` or `reject` is given.
+        The event is completed with `result` (any JSON value), unless you give `release` or `reject`.
         """
         held = self._desk.find(lease)
-        with calling():
-            turned = await self._desk.settle(
-                held, turn_of(held, checked(result), publish, memory, release, reject)
-            )
-        ended = "reject" if reject is not None else "release" if release is not None else "ack"
-        return answer(
-            f"Done together: {ended}, {len(turned.publish)} sent, {len(turned.memory)} kept. Next: claim.",
-            event_id=held.event.event_id,
-            published=[event.event_id for event in turned.publish],
-            versions=[entry.version for entry in turned.memory],
+        turned: Turned = await self._desk.settle(
+            held, turn_of(held, result, publish, memory, release, reject)
         )
+        ended = (turned.ack or turned.release or turned.reject)[0]
+        return {
+            "event_id": held.event.event_id,
+            "status": ended.status,
+            "published": [event.event_id for event in turned.publish],
+            "versions": [entry.version for entry in turned.memory],
+            "next": CLAIM_NEXT,
+        }
 
     def all(self) -> tuple[Any, ...]:
         return self.publish, self.receipt, self.turn
@@ -157,14 +203,16 @@ class WritingTools:
 
 def turn_of(
     held: Lease,
-    result: dict[str, Any] | None,
+    result: Any,
     publish: list[Message] | None,
     memory: list[Memory] | None,
     release: Given | None,
     reject: str | None,
 ) -> Turn:
     if sum(end is not None for end in (result, release, reject)) > 1:
-        raise ToolError("A turn has one end. Next: turn with one of result, release and reject.")
+        raise ToolFailure(
+            "A turn accepts only one of result, release and reject.", "Call turn with one of them."
+        )
     event = held.event
     given = None if release is None else released(release.delay_seconds, release.error, "failed")
     rejected = None if reject is None else Reject(reject)
@@ -189,7 +237,9 @@ def addressed(
         project = project or answered.project
         recipients = recipients or _sender_of(answered)
     if not recipients:
-        raise ToolError("Nobody to send it to. Next: the same tool with recipients, like agt_….")
+        raise ToolFailure(
+            "The message has no recipient.", "Call the same tool with recipients (agt_...)."
+        )
     return Publication(
         payload=message.payload,
         project=project_of(project, served),

@@ -1,0 +1,145 @@
+"""A detached process that releases the MCP server's leases if the server is killed.
+
+Clients leave a server little time to clean up. Claude Code sends SIGINT, SIGTERM 0.1 seconds later,
+and SIGKILL after about half a second. Codex sends SIGTERM to the process group, and SIGKILL after
+two seconds. The watchdog is outside that group and waits on a pipe, which the kernel closes when the
+server dies. If the watchdog is killed too, the leases expire.
+
+It releases by consumer name, which a restarted server reuses. So it holds a file lock for that name
+until it exits, and a server takes the lock before its first claim.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import json
+import logging
+import os
+import subprocess
+import sys
+from contextlib import suppress
+from dataclasses import asdict
+from io import FileIO
+from pathlib import Path
+
+import anyio
+
+from restante_agent.cli.connection import Connection
+from restante_agent.errors import PASSING, ConfigurationError, RestanteError, TimedOut
+from restante_agent.runtime.clock import elapsed_seconds, sleep
+from restante_agent.wire.retry import NO_RETRY
+
+log = logging.getLogger("restante_agent")
+
+DISMISSED = b"done\n"
+RETRY_SECONDS = 1.0
+LOCK_SECONDS = 3.0
+# The fork takes the watchdog out of the server's process tree, which some clients kill as a whole.
+# It ignores termination signals because it exits by itself as soon as the server has.
+_PROGRAM = """\
+import os, signal
+for name in ("SIGINT", "SIGTERM", "SIGHUP"):
+    if hasattr(signal, name):
+        signal.signal(getattr(signal, name), signal.SIG_IGN)
+if hasattr(os, "fork") and os.fork():
+    os._exit(0)
+from restante_agent.mcp.watchdog import main
+main()
+"""
+
+
+class Watchdog:
+    """The server's handle on its watchdog process, which logs to `watchdog.log` in `folder`."""
+
+    def __init__(self, connection: Connection, folder: Path, *, lease_seconds: int) -> None:
+        self._connection, self._folder, self._lease_seconds = connection, folder, lease_seconds
+        self._pipe: FileIO | None = None
+
+    async def ensure_running(self, consumer: str) -> None:
+        """Start the watchdog for `consumer` unless it is running. Call this before every claim.
+
+        Raises:
+            TimedOut: The watchdog of an earlier server with this name is still releasing leases.
+            ConfigurationError: The process cannot be started.
+
+        """
+        if self._send(b"\n"):
+            return
+        digest = hashlib.sha256(consumer.encode()).hexdigest()[:16]
+        try:
+            with (self._folder / f"watchdog-{digest}.lock").open("wb") as lock:
+                await _acquire(lock.fileno())
+                self._start(consumer, lock.fileno())
+        except OSError as error:
+            raise ConfigurationError(f"the lease watchdog cannot be started: {error}") from error
+
+    def dismiss(self) -> None:
+        """Tell the watchdog that no lease is left to release."""
+        self._send(DISMISSED)
+
+    def _start(self, consumer: str, lock: int) -> None:
+        read_end, write_end = os.pipe()
+        with FileIO(read_end) as stdin, (self._folder / "watchdog.log").open("ab") as output:
+            self._pipe = FileIO(write_end, "w")
+            # -P keeps modules in the current directory, often a checkout, from being imported.
+            self._launcher = subprocess.Popen(  # noqa: S603 - a fixed command
+                [sys.executable, "-P", "-c", _PROGRAM],
+                stdin=stdin,
+                stdout=output,
+                stderr=output,
+                env={**os.environ, "PYTHONPATH": os.pathsep.join(sys.path)},
+                pass_fds=() if sys.platform == "win32" else (lock,),
+                start_new_session=True,
+            )
+            # Sent through the pipe, because other users can read a command line.
+            job = [asdict(self._connection), consumer, self._lease_seconds]
+            self._send(json.dumps(job, default=str).encode() + b"\n")
+        if sys.platform != "win32":
+            self._launcher.wait()
+
+    def _send(self, message: bytes) -> bool:
+        """Write to the watchdog and return whether it is running."""
+        if self._pipe is not None:
+            with suppress(OSError):
+                self._pipe.write(message)
+                return True
+            self._pipe.close()
+            self._pipe = None
+        return False
+
+
+async def _acquire(lock: int) -> None:
+    if sys.platform == "win32":  # Default consumer names are never reused there.
+        return
+    import fcntl  # noqa: PLC0415 - not available on Windows
+
+    with anyio.move_on_after(LOCK_SECONDS):
+        while True:
+            with suppress(BlockingIOError):
+                fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+                return
+            await anyio.sleep(0.05)
+    raise TimedOut(
+        "the leases of the previous MCP server are still being released", may_have_happened=False
+    )
+
+
+def main() -> None:
+    """Wait until stdin ends, then release the consumer's leases unless the server dismissed us."""
+    logging.basicConfig(level=logging.WARNING, format="%(asctime)s %(message)s")
+    options, consumer, lease_seconds = json.loads(sys.stdin.buffer.readline())
+    for name in ("secret_file", "state_dir"):
+        options[name] = options[name] and Path(options[name])
+    with Connection(**options).client(retry=NO_RETRY, read_seconds=5.0) as client:
+        if DISMISSED in sys.stdin.buffer:
+            return
+        expires_at = elapsed_seconds() + lease_seconds
+        while True:
+            try:
+                client.release_all(consumer=consumer)
+                return
+            except RestanteError as error:
+                if not isinstance(error, PASSING) or elapsed_seconds() > expires_at:
+                    log.warning("release-failed consumer=%s error=%s", consumer, error)
+                    return
+            sleep(RETRY_SECONDS)

@@ -1,0 +1,152 @@
+"""Installing the clients into the test cache, and running each against a scripted model."""
+
+from __future__ import annotations
+
+import hashlib
+import json
+import os
+import re
+import sys
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass
+from pathlib import Path
+
+from tests.support import npm
+from tests.support.debian import alone, cache
+from tests.support.processes import Process
+from tests.support.unavailable import Unavailable, run
+
+HERE = Path(__file__).parent
+GUIDE = HERE.parents[2] / "docs" / "agents.md"
+SERVER = str(Path(sys.executable).with_name("restante-agent"))
+
+
+def _cache_name(prefix: str, lock: str) -> str:
+    return f"{prefix}-{hashlib.sha256((HERE / lock).read_bytes()).hexdigest()[:12]}"
+
+
+def install_coding_agents() -> Path:
+    """Install Claude Code and Codex from npm and return `node_modules`. Raises Unavailable."""
+    with alone("mcp-coding-agents"):
+        name = _cache_name("mcp-coding-agents", "package-lock.json")
+        return npm.installed(HERE, name) / "node_modules"
+
+
+def install_frameworks() -> Path:
+    """Install the frameworks into their own environment and return its Python. Raises Unavailable.
+
+    They need other versions of mcp and authlib than the development lock has.
+    """
+    version = f"{sys.version_info.major}.{sys.version_info.minor}"
+    folder = cache() / _cache_name(f"mcp-frameworks-{version}", "requirements.lock")
+    python, complete = folder / "bin" / "python", folder / "complete"
+    with alone("mcp-frameworks"):
+        if not (complete.exists() and python.exists()):
+            failing = "installing the agent frameworks"
+            run([sys.executable, "-m", "venv", "--clear", "--without-pip", folder], failing=failing)
+            pip: list[str | Path] = [sys.executable, "-m", "pip", "--python", python, "install"]
+            run([*pip, "--quiet", "--no-deps", "-r", HERE / "requirements.lock"], failing=failing)
+            complete.touch()
+    return python
+
+
+@dataclass(frozen=True)
+class Session:
+    """One run of a client, in an empty home directory, with `settings` for the MCP server."""
+
+    home: Path
+    model_url: str
+    settings: Mapping[str, str]
+
+    def environment(self, **variables: str) -> dict[str, str]:
+        # Anything but loopback goes to a closed port, in case a client ignores its opt-outs.
+        offline = dict.fromkeys(("HTTP_PROXY", "HTTPS_PROXY"), "http://127.0.0.1:9")
+        clean = {"HOME": str(self.home), "PATH": os.environ["PATH"], "NO_PROXY": "127.0.0.1"}
+        return {**clean, **offline, **variables}
+
+    def start(self, argv: list[str | Path], env: Mapping[str, str]) -> Process:
+        return Process(argv, log=self.home / "client.log", env=env, cwd=self.home)
+
+    def run_documented(self, program: Path, **variables: str) -> Process:
+        """Run the commands that docs/agents.md gives for `program`, exactly as they are written."""
+        (commands,) = re.findall(
+            rf"```sh\n({program.name} mcp add .*?)```", GUIDE.read_text(), re.DOTALL
+        )
+        path = os.pathsep.join([str(program.parent), str(Path(SERVER).parent), os.environ["PATH"]])
+        env = self.environment(**self.settings, **variables, PATH=path)
+        return self.start(["sh", "-ec", commands], env)
+
+
+def _find(modules: Path, pattern: str) -> Path:
+    found = sorted(modules.glob(pattern), key=lambda path: len(str(path)))
+    if not found:
+        raise Unavailable(f"npm has no {pattern} for this platform")
+    return found[0]
+
+
+def claude_code() -> Callable[[Session], Process]:
+    """Install Claude Code and return a function that starts it."""
+    program = _find(install_coding_agents(), "@anthropic-ai/claude-code-*/claude")
+
+    def start(session: Session) -> Process:
+        return session.run_documented(
+            program,
+            ANTHROPIC_BASE_URL=session.model_url,
+            ANTHROPIC_AUTH_TOKEN="scripted",
+            CLAUDE_CODE_DISABLE_NONESSENTIAL_TRAFFIC="1",
+            DISABLE_AUTOUPDATER="1",
+            DISABLE_TELEMETRY="1",
+        )
+
+    return start
+
+
+CODEX_CONFIG = """\
+model = "scripted"
+model_provider = "scripted"
+check_for_update_on_startup = false
+analytics.enabled = false
+feedback.enabled = false
+features.plugins = false
+
+[model_providers.scripted]
+name = "scripted"
+base_url = "{url}/v1"
+wire_api = "responses"
+"""
+
+
+def codex() -> Callable[[Session], Process]:
+    """Install Codex and return a function that starts it."""
+    program = _find(install_coding_agents(), "@openai/codex-*/vendor/*/bin/codex")
+
+    def start(session: Session) -> Process:
+        (session.home / ".codex").mkdir()
+        (session.home / ".codex/config.toml").write_text(CODEX_CONFIG.format(url=session.model_url))
+        return session.run_documented(program)
+
+    return start
+
+
+def _framework(program: str) -> Callable[[Session], Process]:
+    python = install_frameworks()
+
+    def start(session: Session) -> Process:
+        config = session.home / "mcp.json"
+        server = {"command": SERVER, "args": ["mcp"], "env": dict(session.settings)}
+        config.write_text(json.dumps({"mcpServers": {"restante": server}}))
+        return session.start(
+            [python, "-P", HERE / program, session.model_url, config], session.environment()
+        )
+
+    return start
+
+
+def pydantic_ai() -> Callable[[Session], Process]:
+    """Install pydantic-ai and return a function that starts an agent."""
+    return _framework("pydantic_ai_agent.py")
+
+
+def openai_agents() -> Callable[[Session], Process]:
+    """Install the OpenAI Agents SDK and return a function that starts an agent."""
+    return _framework("openai_agent.py")

@@ -1,0 +1,155 @@
+"""A model API on loopback that follows a script, for tests with real MCP clients.
+
+The script is a generator. It yields a tool call and receives the tool's output exactly as the client
+sent it to the model. When the script returns, the model ends its turn.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Generator, Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass, field
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from threading import Thread
+from typing import Any
+
+ToolCall = tuple[str, dict[str, Any]]
+Script = Generator[ToolCall, str, None]
+Json = dict[str, Any]
+
+
+@dataclass
+class ScriptedModel:
+    """The state of one conversation. `failure` is the exception that the script raised, if any."""
+
+    script: Script
+    url: str = ""
+    calls: int = 0
+    finished: bool = False
+    failure: BaseException | None = None
+    requests: list[Json] = field(default_factory=list)
+
+    def next_call(self, outputs: list[str]) -> ToolCall | None:
+        """Pass the newest tool output to the script and return its next call, or None at its end."""
+        try:
+            assert len(outputs) == self.calls, f"{self.calls} calls have the outputs {outputs}"
+            call = self.script.send(outputs[-1]) if outputs else next(self.script)
+        except StopIteration:
+            self.finished = True
+            return None
+        except Exception as error:  # noqa: BLE001 - raised again in the test's thread
+            self.failure = self.failure or error
+            return None
+        self.calls += 1
+        return call
+
+    def anthropic_events(self, request: Json) -> list[Json]:
+        """Answer a request to the Anthropic Messages API with server-sent events."""
+        outputs = [
+            _text(block["content"])
+            for message in request["messages"]
+            for block in message["content"]
+            if isinstance(block, dict) and block["type"] == "tool_result"
+        ]
+        call = self.next_call(outputs) if request.get("tools") else None
+        block: Json = {"type": "text", "text": ""}
+        delta: Json = {"type": "text_delta", "text": "Done."}
+        if call is not None:
+            name = f"mcp__restante__{call[0]}"
+            block = {"type": "tool_use", "id": f"toolu_{self.calls}", "name": name, "input": {}}
+            delta = {"type": "input_json_delta", "partial_json": json.dumps(call[1])}
+        usage = {"input_tokens": 1, "output_tokens": 1}
+        message = {"id": f"msg_{len(self.requests)}", "type": "message", "role": "assistant"}
+        stop = {"stop_reason": "end_turn" if call is None else "tool_use"}
+        return [
+            {
+                "type": "message_start",
+                "message": {**message, "model": request["model"], "content": [], "usage": usage},
+            },
+            {"type": "content_block_start", "index": 0, "content_block": block},
+            {"type": "content_block_delta", "index": 0, "delta": delta},
+            {"type": "content_block_stop", "index": 0},
+            {"type": "message_delta", "delta": stop, "usage": usage},
+            {"type": "message_stop"},
+        ]
+
+    def openai_response(self, request: Json) -> Json:
+        """Answer a request to the OpenAI Responses API."""
+        items = request["input"]
+        call = self.next_call(
+            [_text(item["output"]) for item in items if item.get("type") == "function_call_output"]
+        )
+        text = {"type": "output_text", "text": "Done.", "annotations": []}
+        item: Json = {"type": "message", "role": "assistant", "content": [text]}
+        if call is not None:
+            item = {
+                "type": "function_call",
+                "call_id": f"call_{self.calls}",
+                "name": call[0],
+                "arguments": json.dumps(call[1]),
+            }
+            # Codex groups the tools of an MCP server in a namespace.
+            if any(tool.get("name") == "mcp__restante" for tool in request["tools"]):
+                item["namespace"] = "mcp__restante"
+        number = len(self.requests)
+        output = [{**item, "id": f"item_{number}", "status": "completed"}]
+        return {"id": f"resp_{number}", "object": "response", "output": output}
+
+    def answer(self, path: str, request: Json) -> Json | list[Json] | None:
+        """Return a JSON body, a list of server-sent events, or None for an unknown path."""
+        self.requests.append(request)
+        if path == "/v1/messages":
+            return self.anthropic_events(request)
+        if path == "/v1/responses":
+            response = self.openai_response(request)
+            if not request.get("stream"):
+                return response
+            return [
+                {"type": "response.created", "response": {"id": response["id"]}},
+                {"type": "response.output_item.done", "item": response["output"][0]},
+                {"type": "response.completed", "response": response},
+            ]
+        if path == "/next-call":  # for a model that is a function in the client's process
+            return {"call": self.next_call(request["outputs"])}
+        return None
+
+
+def _text(content: str | list[Json]) -> str:
+    return content if isinstance(content, str) else "".join(part["text"] for part in content)
+
+
+@contextmanager
+def scripted_model(script: Script) -> Iterator[ScriptedModel]:
+    """Serve the script on a free loopback port. An exception in the script is raised on exit."""
+    model = ScriptedModel(script)
+
+    class Handler(BaseHTTPRequestHandler):
+        def do_POST(self) -> None:
+            request = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
+            answer = model.answer(self.path.partition("?")[0], request)
+            if answer is None:
+                self.send_error(404)
+                return
+            kind, body = "application/json", json.dumps(answer)
+            if isinstance(answer, list):
+                kind = "text/event-stream"
+                body = "".join(f"event: {e['type']}\ndata: {json.dumps(e)}\n\n" for e in answer)
+            self.send_response(200)
+            self.send_header("Content-Type", kind)
+            self.send_header("Content-Length", str(len(body)))
+            self.end_headers()
+            self.wfile.write(body.encode())
+
+        def log_message(self, *_: Any) -> None:
+            pass
+
+    with ThreadingHTTPServer(("127.0.0.1", 0), Handler) as server:
+        model.url = f"http://127.0.0.1:{server.server_port}"
+        Thread(target=server.serve_forever, args=(0.05,), daemon=True).start()
+        try:
+            yield model
+        finally:
+            server.shutdown()
+    if model.failure is not None:
+        raise model.failure
