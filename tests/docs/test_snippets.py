@@ -14,7 +14,7 @@ from flask import Flask, request
 
 from restante_agent import Turn
 from restante_agent.cli.main import main
-from restante_agent.webhook import Receiver
+from restante_agent.webhook import Receiver, make_key_fetcher
 from restante_agent.webhook_adapters import flask_answer
 from tests.docs.command_words import takes
 from tests.docs.pages import ROOT, Block, blocks
@@ -69,6 +69,8 @@ def test_webhooks_of_the_packages_page(monkeypatch: pytest.MonkeyPatch) -> None:
         request=request,
         handle=seen.append,
         flask_answer=flask_answer,
+        make_key_fetcher=make_key_fetcher,
+        server="https://inbox.example",
     )
     assert made["hook"] is not None
     answer = app.test_client().post(

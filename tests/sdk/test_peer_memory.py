@@ -1,8 +1,10 @@
-"""Both SDKs ask for `peer_memory` when they write another agent's memory."""
+"""The scopes that both SDKs request to write their own or another agent's memory."""
 
 from __future__ import annotations
 
 from pathlib import Path
+
+import pytest
 
 from restante_agent import MemoryView
 from tests.sdk.real_server import PROJECT, Server
@@ -26,3 +28,17 @@ def test_peer_write_asks_for_peer_memory_and_gets_no_value(
     with owner.client() as client:
         client.memory_put(PROJECT, "own", 3, agent_id=owner.client_id)
         assert [entry.value for entry in client.memory_list().entries] == [1, 2, 3]
+
+
+@pytest.mark.parametrize(("verbs", "value"), [(("memory", "read"), 1), (("memory",), None)])
+def test_own_write_returns_the_value_if_the_agent_may_read(
+    real_server: Server, tmp_path: Path, verbs: tuple[str, ...], value: int | None
+) -> None:
+    account = real_server.agent(*verbs)
+    with account.client() as client:
+        assert client.memory_put(PROJECT, "python", 1).value == value
+    program = f"""
+        const entry = await Client.fromEnvironment().memoryPut("{PROJECT}", "node", 1);
+        console.log(entry.value ?? null);
+    """
+    assert run_node(account, tmp_path, program) == value

@@ -47,7 +47,8 @@ export class Core {
   /**
    * The answer to a request (below 400); else the typed error of the last try is thrown. `request`: {method,
    * path, query?, body?, headers?, scope?, holdSeconds?, stream?, signal?, expects?}; every try carries the same keys.
-   * `expects` names a field that every successful response has.
+   * `expects` names a field that every successful response has. A scope that ends with "?" is optional: it is left out
+   * if the agent is not granted it.
    */
   async exchange(request) {
     const sent = this.#prepare(request);
@@ -121,14 +122,20 @@ export class Core {
   }
 
   async #obtain(scope, fresh) {
-    const known = this.credentials;
-    const sentAt = this.clock.now();
-    const token =
-      known instanceof HandedTokens
-        ? tokenOf(await known.provide({ scope, fresh }), sentAt)
-        : known.read(await this.#repeated(known.request(this.baseUrl, scope), "access_token", tokenError));
+    const token = await this.#requestToken(scope?.replaceAll("?", "") ?? null, fresh).catch((error) => {
+      if (!(error instanceof errors.InvalidScope && scope?.includes("?"))) throw error;
+      return this.#requestToken(scope.split(" ").filter((one) => !one.endsWith("?")).join(" "), fresh);
+    });
     this.shared.tokens.set(scope, token);
     return token;
+  }
+
+  async #requestToken(scope, fresh) {
+    const known = this.credentials;
+    const sentAt = this.clock.now();
+    return known instanceof HandedTokens
+      ? tokenOf(await known.provide({ scope, fresh }), sentAt)
+      : known.read(await this.#repeated(known.request(this.baseUrl, scope), "access_token", tokenError));
   }
 
   /** Request a token or a key, with retries. Returns the response that has the field `expects`, or throws. */

@@ -94,7 +94,8 @@ function writing(core, method, project, key, { if_version: version, agent_id: ag
       body: members,
       headers: version === undefined ? {} : condition,
       expects: "version",
-      scope: `agent:${project}:${isOwn ? "memory" : "peer_memory"}`,
+      // The response has the value only if the token may read it.
+      scope: isOwn ? `agent:${project}:memory agent:${project}:read?` : `agent:${project}:peer_memory`,
     },
   };
 }

@@ -12,6 +12,7 @@ from restante_agent.errors import (
     ApiError,
     ConfigurationError,
     Conflict,
+    InvalidScope,
     OutcomeUnknown,
     Overloaded,
     RateLimited,
@@ -148,11 +149,11 @@ class Core:
                 known, retry=self.retry, random=self.random, rejected=rejected, fresh=fresh
             )
             return token
-        attempt, waited = 0, 0.0
+        attempt, waited, asked = 0, 0.0, scope or known.scope or ""
         while True:
             reply = yield form_post(
                 self.base_url + TOKEN_PATH,
-                known.form(scope or known.scope),
+                known.form(asked.replace("?", "")),
                 read_seconds=self.read_seconds,
                 authorization=known.basic(),
             )
@@ -162,6 +163,9 @@ class Core:
                     token = self.shared.tokens[scope] = token_from(reply)
                     return token
                 error = token_error(reply)
+                if isinstance(error, InvalidScope) and "?" in asked:
+                    asked = " ".join(one for one in asked.split() if not one.endswith("?"))
+                    continue
             else:
                 error = loss_of(reply)
             attempt += 1

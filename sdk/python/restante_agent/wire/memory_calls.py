@@ -95,13 +95,16 @@ def _write(
     if if_version is not None:
         headers = {"if-match": f'"{if_version}"'} if if_version else {"if-none-match": "*"}
     is_own = (agent_id or core.agent_id) == core.credentials.principal_id
+    # The response has the value only if the token may read it.
+    own_scope = f"agent:{project}:memory agent:{project}:read?"
+    scope = own_scope if is_own else f"agent:{project}:peer_memory"
     request = Request(
         method=method,
         path=_path(core, agent_id, project, key),
         query=(("notify", "true"),) if notify else (),
         body=body,
         headers=headers,
-        scope=f"agent:{project}:{'memory' if is_own else 'peer_memory'}",
+        scope=scope,
     )
     return Call(request, reader(MemoryEntry))
 

@@ -18,6 +18,7 @@ class Request:
 
     `path` is absolute and percent-encoded; `scope` names a scope the token must carry beyond what
     the client asks for by default; `hold_seconds` is how long the server may keep the answer back.
+    A scope that ends with ``?`` is optional: it is left out if the agent is not granted it.
     """
 
     method: str
