@@ -84,6 +84,7 @@ class ReceiptResult(Result, WithContent):
     event_id: str
     status: str
     stage: str
+    expiry_reason: str | None
     recipient_id: str | None
     project: str
     attempts: int
@@ -159,6 +160,7 @@ class WritingTools:
             "event_id": found.event_id,
             "status": found.status,
             "stage": found.raw["stage"],
+            "expiry_reason": found.raw.get("expiry_reason"),
             "recipient_id": found.recipient_id,
             "project": found.raw["project"],
             "attempts": found.raw["attempts"],
