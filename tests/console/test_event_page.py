@@ -280,3 +280,20 @@ def test_event_that_expired_through_retention_is_republished_once(
     assert "Republish this event" not in browser.page.buttons()
     link = browser.page.one("div", id="banner").one("a")
     assert link.attributes["href"] == f"/events/{copy['event_id']}"
+
+
+@pytest.mark.parametrize(
+    ("result", "shown"),
+    [(0, "0"), ("", '""'), ("word " * 20_000, '"word word')],
+    ids=["zero", "empty", "long"],
+)
+def test_any_result_is_shown_and_a_long_one_is_marked_as_cut(
+    world: World, alice: Caller, result: object, shown: str
+) -> None:
+    event_id = alice.publish(alice)[0]["event_id"]
+    alice.claim()
+    alice.post(f"A/inbox/{event_id}/ack", {"claim_generation": 1, "result": result})
+    browser = signed_in(world)
+    response = browser.post(f"/events/{event_id}/payload", {"csrf": browser.token()})
+    assert browser.page.one("pre").text.startswith(shown)
+    assert ("receipt has the whole result" in response.text) == (len(str(result)) > 65_536)
