@@ -197,6 +197,9 @@ def home(
         # what is looked up of tokens now stays fresh, so that a call has one commit, its own
         now = world.house.authority._monotonic()
         world.house.authority._monotonic = lambda: now
+        # Admin routes would reload the caller's state in a read-only transaction of its own.
+        cached = world.house.authority.principal
+        vars(world.house.authority)["principal"] = lambda claims, **_: cached(claims)
         assert {who.get("A/inbox/stats").status_code for who in (house.agent, worker)} == {200}
         assert house.boss.get("admin/tenant").status_code == 200
         yield Home(world, house, worker, second, work, mail)
