@@ -23,6 +23,7 @@ from restante.errors import (
 )
 from restante.inbox import Published, message, producer_of, publish
 from restante.inbox.lifecycle import Gate
+from restante.inbox.rules import RULES, Rules
 from restante.storage.tables.identity import granted_scope, principal
 from restante.storage.tables.identity import tenant as tenants
 from tests.engine.snapshot import unchanged
@@ -202,3 +203,10 @@ def test_scheduling_beyond_the_limit_raises(
     (fault,) = raised.value.members["errors"]
     assert fault["pointer"].endswith(*fields)
     assert "366 days" in fault["detail"]
+
+
+def test_application_can_set_its_own_delay_limit(engine: Engine, mail: Mailbox) -> None:
+    with Session(engine, info={RULES: Rules(max_delay_days=1)}) as session:
+        put(session, mail, delay_seconds=86_400)
+        with pytest.raises(ValidationFailed):
+            put(session, mail, delay_seconds=86_401)
