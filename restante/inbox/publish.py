@@ -91,6 +91,10 @@ def publish(
     keys: list[dict[str, object]] = []
     correlations: list[tuple[bytes, bytes, bytes]] = []
     for index, publication in numbered(publications):
+        # The times were valid when the events were created. They may have passed by now.
+        if twins and (earlier := repeats.all_existing(session, twins, publication)):
+            published += earlier
+            continue
         available_at, expires_at = checked_times(session, publication, now, f"/events/{index}")
         gate = Gate.SCHEDULED if available_at > now else Gate.CLAIMABLE
         told = publication.told()

@@ -75,6 +75,16 @@ def existing(
     )
 
 
+def all_existing(session: Session, twins: Twins, publication: Publication) -> list[Published]:
+    """Return the earlier events if every recipient already has this publication, or else nothing."""
+    if publication.idempotency_key is None:
+        return []
+    key_hash = hash_key(publication.idempotency_key)
+    if any((r, key_hash) not in twins for r in publication.recipients):
+        return []
+    return [existing(session, twins[r, key_hash], publication, r) for r in publication.recipients]
+
+
 def key_row(
     session: Session,
     producer: Principal,

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+from datetime import timedelta
+
 import pytest
 
 from restante.errors import IdempotencyKeyReused, ValidationFailed
 from restante.identity.principal import PrincipalKind
 from restante.identity.scopes import TenantScope
 from restante.inbox.lifecycle import Gate
+from restante.storage.clock import database_now
 from tests.engine.snapshot import unchanged
 from tests.factories import Mailbox, Tenant, pass_time
 
@@ -71,3 +74,13 @@ def test_keys_are_compared_exactly(mail: Mailbox) -> None:
     keys = ["k", "K", "k ", " k", "\u00e9", "e\u0301"]
     made = [mail.publish(idempotency_key=key) for key in keys]
     assert [p.existing for p in made] == [False] * len(keys)
+
+
+def test_retry_after_expires_at_returns_the_existing_event(mail: Mailbox) -> None:
+    fields = {"idempotency_key": "k", "expires_at": mail.run(database_now) + timedelta(seconds=60)}
+    first = mail.publish(**fields)
+    pass_time(mail.database, 61)
+    again = mail.publish(**fields)
+    assert (again.event_id, again.existing) == (first.event_id, True)
+    with pytest.raises(ValidationFailed):
+        mail.publish(recipients=(mail.id, mail.tenant.agent().id), **fields)
