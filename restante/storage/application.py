@@ -117,6 +117,9 @@ class JoinedTransaction(Session):
             self.write()
             driver.commit()
 
+        if not driver.in_transaction:
+            # sqlite3 begins only at the first write, and ignores a commit before that.
+            driver.execute("BEGIN IMMEDIATE")
         # sqlite3's methods cannot be replaced. SQLAlchemy's proxy of the connection can write first;
         # a commit on the driver's own object can only be refused.
         vars(pooled)["commit"] = write_and_commit

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import sqlite3
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from typing import Any
 
 import pytest
@@ -144,6 +145,16 @@ def test_commit_on_the_driver_writes_the_event_or_raises(shop: Shop, way: str) -
         else:
             DRIVER_COMMITS[way](driver)
     assert shop.stored() == (1, 1)
+
+
+def test_commit_on_the_driver_never_drops_an_event_that_is_the_only_write(shop: Shop) -> None:
+    committed = 0
+    with Session(shop.engine) as session, suppress(sqlite3.DatabaseError):
+        shop.publish(session)
+        driver: Any = session.connection().connection.dbapi_connection
+        driver.commit()
+        committed = 1
+    assert shop.stored() == (0, committed)
 
 
 @pytest.mark.servers_only
