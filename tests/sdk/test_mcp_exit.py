@@ -202,8 +202,9 @@ def test_late_watchdog_cannot_release_the_leases_of_a_restarted_server(
 
 
 @needs_proc
+@pytest.mark.parametrize("tool", ["wait", "held", "claim"])
 def test_restarted_server_recovers_leases_when_the_watchdog_was_killed_too(
-    agent: Account, start: Start, tmp_path: Path
+    agent: Account, start: Start, tmp_path: Path, tool: str
 ) -> None:
     event_id, first = mail(agent), start()
     assert first.call("claim")["leases"]
@@ -212,4 +213,13 @@ def test_restarted_server_recovers_leases_when_the_watchdog_was_killed_too(
     os.kill(watchdog, signal.SIGKILL)
     first.process.kill()
     first.process.wait()
-    assert start().call("claim")["leases"][0]["event_id"] == event_id
+    second = start()
+    result = second.call(tool)
+    if tool == "wait":
+        assert result["claimable"] == 1
+    if tool != "claim":
+        wait_until_released(agent, event_id)
+        result = second.call("claim")
+    (lease,) = result["leases"]
+    assert (lease["event_id"], lease["attempt"]) == (event_id, 1)
+    assert second.call("wait", seconds=1)["claimable"] == 0, "its own lease is not released"

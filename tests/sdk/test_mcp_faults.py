@@ -107,6 +107,8 @@ def test_what_is_not_granted_is_said_so(real_server: Server, tmp_path: Path) -> 
 
     async def main() -> None:
         async with harness(reader, tmp_path) as model:
+            assert (await model.done("wait"))["claimable"] == 1
+            assert (await model.done("held"))["leases"] == []
             told = await model.refused("claim")
             assert "only an operator can grant" in told
             found = await model.client.read_resource(PENDING)

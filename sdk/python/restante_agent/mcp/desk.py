@@ -11,6 +11,7 @@ import math
 import sqlite3
 import time
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any
 
@@ -20,6 +21,8 @@ from restante_agent.async_client import AsyncClient
 from restante_agent.errors import (
     REFUSED,
     ConfigurationError,
+    InsufficientScope,
+    InvalidScope,
     NotFound,
     RestanteError,
     StaleClaim,
@@ -83,7 +86,7 @@ class Desk:
         self._held: dict[str, Lease] = {}
         self._ends: dict[str, str] = {}
         self._claim_id: str | None = None
-        self._has_claimed = self._closed = False
+        self._recovered = self._closed = False
         self._claiming = anyio.Lock()
 
     @property
@@ -102,6 +105,20 @@ class Desk:
             await anyio.sleep(WATCH_SECONDS)
             self._renewal.give_up_what_is_over()
 
+    async def recover(self) -> None:
+        """Make the events of a killed predecessor claimable, unless that has been done."""
+        if not self._recovered:
+            # An agent that may only read has no leases to recover.
+            with suppress(InsufficientScope, InvalidScope):
+                async with self._claiming:
+                    await self._release_inherited()
+
+    async def _release_inherited(self) -> None:
+        # An earlier process with this name may have been killed together with its watchdog.
+        if not self._recovered:
+            await self.client.release_all(consumer=self._consumer)
+            self._recovered = True
+
     async def claim(self, limit: int) -> tuple[list[Lease], Claim]:
         """Claim up to `limit` events that this machine has not finished before."""
         async with self._claiming:
@@ -114,10 +131,7 @@ class Desk:
                 )
             if self._watchdog is not None:
                 await self._watchdog.ensure_running(self._consumer)
-            if not self._has_claimed:
-                # An earlier process with this name may have been killed together with its watchdog.
-                await self.client.release_all(consumer=self._consumer)
-                self._has_claimed = True
+            await self._release_inherited()
             while True:
                 claim = await self._send_claim(min(limit, free))
                 new = [event for event in claim.events if not await self._finished(event)]

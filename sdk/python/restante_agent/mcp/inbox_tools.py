@@ -80,6 +80,7 @@ class InboxTools:
         until = desk.clock.monotonic() + seconds
         claimable: int | None = None
         with anyio.move_on_after(seconds + RESPONSE_SECONDS):
+            await desk.recover()
             while not (
                 claimable := (await desk.client.stats(projects=desk.rules.projects)).claimable
             ):
@@ -111,6 +112,7 @@ class InboxTools:
 
     async def held(self) -> HeldResult:
         """List the leases that you hold, with their events."""
+        await self._desk.recover()
         await self._desk.confirm_leases()
         leases = [describe_lease(lease) for lease in self._desk.held]
         return {

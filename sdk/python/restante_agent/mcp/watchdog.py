@@ -3,7 +3,7 @@
 Clients leave a server little time to clean up. Claude Code sends SIGINT, SIGTERM 0.1 seconds later,
 and SIGKILL after about half a second. Codex sends SIGTERM to the process group, and SIGKILL after
 two seconds. The watchdog is outside that group and waits on a pipe, which the kernel closes when the
-server dies. If the watchdog is killed too, the leases expire.
+server dies. If the watchdog is killed too, a restarted server releases the leases, or they expire.
 
 It releases by consumer name, which a restarted server reuses. So it holds a file lock for that name
 until it exits, and a server takes the lock before its first claim.
