@@ -213,7 +213,8 @@ TEXTS: dict[str, Text] = {
     ),
     "inbox-full": Text(
         "A recipient or the tenant has reached its limit of pending events, or its separate limit of "
-        "scheduled events. Nothing was written for any recipient.",
+        "scheduled events. Scheduled events are also refused while the pending events exceed their "
+        "limit. Nothing was written for any recipient.",
         "Slow down and repeat later. If its agent is gone for good, have it disabled; if it is slow, have "
         "it claim more.",
         {"recipients": ["agt_0198c5a1f3de7c51a0b2c4d6e8f01234"]},

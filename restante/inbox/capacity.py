@@ -1,7 +1,11 @@
 """Enforce `max_pending` for inboxes and tenants without counting the backlog at every publish.
 
-Pending events and scheduled events each have their own limit of `max_pending`. Every check first
-compares a cheap upper bound with the limit, and counts rows only if that bound is too high.
+`max_pending` limits pending events and scheduled events separately. A scheduled event becomes
+pending without a check, so new ones are also refused while the pending events exceed the limit.
+Publishing therefore cannot grow the two together beyond twice the limit.
+
+Every check first compares a cheap upper bound with the limit, and counts rows only if that bound
+is too high.
 
 - For the pending events of an inbox, the bound is the column `unsettled_bound`.
 - For the other checks, the bound is this process's last count plus everything that has arrived
@@ -65,8 +69,8 @@ def check(
     """
     full = [
         encode_id(Prefix.AGENT, r)
-        for r, more in sorted(due.items())
-        if not _pending_fits(session, rows[r], limits[r] - more)
+        for r in sorted({*due, *scheduled})
+        if not _pending_fits(session, rows[r], limits[r] - due.get(r, 0))
     ]
     if full:
         raise InboxFull(recipients=full)
@@ -101,12 +105,11 @@ def check_tenant(
         values = {"tenant": tenant_id, "most": limit + 1}
         return session.connection().execute(statement, values).scalar_one()
 
-    for kind, more, total, bound, exact in (
-        ("pending", due, totals.head, _TENANT_UNSETTLED, _TENANT_PENDING),
-        ("scheduled", scheduled, totals.scheduled, _TENANT_SCHEDULED, None),
+    for kind, applies, room, total, bound, exact in (
+        ("pending", due or scheduled, limit - due, totals.head, _TENANT_UNSETTLED, _TENANT_PENDING),
+        ("scheduled", scheduled, limit - scheduled, totals.scheduled, _TENANT_SCHEDULED, None),
     ):
-        room = limit - more
-        if not more or _fits(
+        if not applies or _fits(
             session, (kind, tenant_id), int(total), room, now, partial(count, bound)
         ):
             continue

@@ -170,3 +170,18 @@ def test_tenant_limit_includes_events_released_since_the_last_count(mail: Mailbo
     for event in held:
         mail.release(event)
     refused(mail)
+
+
+@pytest.mark.parametrize("owner", ["agent", "tenant"])
+def test_short_delays_cannot_grow_the_backlog_beyond_twice_the_limit(
+    mail: Mailbox, owner: str
+) -> None:
+    limit_to(mail, owner, 3)
+    for _ in range(2):
+        mail.publish_many(mail.publication(delay_seconds=1) for _ in range(3))
+        pass_time(mail.database, 1)
+        mail.run_due()
+    for _ in range(3):
+        refused(mail, delay_seconds=1)
+        mail.take_one()
+    mail.publish(delay_seconds=1)
