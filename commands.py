@@ -40,6 +40,7 @@ from restante.identity.agents import create_agent
 from restante.identity.projects import create_project
 from restante.identity.services import create_service
 from restante.identity.tenants import create_tenant, find_tenant
+from restante.storage.finding import Level
 from restante.storage.ids import Prefix, encode_id
 from workers.maintain import run_maintenance
 from workers.start import start
@@ -270,8 +271,12 @@ def doctor(context: click.Context, *, url: str | None, patient: bool, as_json: b
         "self_test": examination.self_test,
         "findings": [dataclasses.asdict(finding) for finding in examination.findings],
     }
-    lines = [f"{f.level.upper():8} {f.subject}: {f.sentence}" for f in examination.findings]
-    where = f"Database: {examination.server}, {examination.database}"
+    lines = [
+        f"{'ERROR' if f.level is Level.REFUSED else f.level.upper():8} {f.subject}: {f.sentence}"
+        for f in examination.findings
+    ]
+    known = [part for part in (examination.server, examination.database) if part != "none"]
+    where = f"Database: {', '.join(known) or 'not checked'}"
     place = "in this process" if url is None else f"against {examination.url}"
     result = {
         "passed": f"Self-test passed {place}: token, publish, claim, ack.",

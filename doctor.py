@@ -85,6 +85,11 @@ class Examination:
             )
             if permission_remedy(error) is not None:
                 sentence = explain_error(error)
+            elif settings.embedded:
+                sentence = (
+                    f"SQLite cannot use {settings.database_file}: {error.orig}. Check the path in "
+                    "RESTANTE_DATABASE_URL, or restore a backup."
+                )
             self.findings.append(_refused("database", sentence))
         except Overloaded as error:
             self.findings.append(_refused("database", explain_error(error)))
@@ -101,6 +106,14 @@ class Examination:
             schema.check(engine, migrations)
         except schema.SchemaTooOld as error:
             self.findings.append(_refused("schema", error.detail))
+            return
+        if missing := schema.find_missing(engine):
+            sentence = (
+                f"The database lacks {', '.join(missing)}, although its migrations are up to date. "
+                "Check that the database user can see all tables. If they were dropped, restore a "
+                "backup and run `restante db restored`."
+            )
+            self.findings.append(_refused("schema", sentence))
             return
         database = Database(engine)
         self.findings += clocks(database)

@@ -142,7 +142,7 @@ class RoundTrip:
         """Return one member of the JSON response, repeating the request while the server is busy."""
         response = post(path, headers, body.encode())
         for _ in range(BUSY_TRIES - 1):
-            if response.status != 503:
+            if response.status not in (429, 503):
                 break
             time.sleep(BUSY_PAUSE_SECONDS)
             response = post(path, headers, body.encode())

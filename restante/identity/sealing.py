@@ -17,7 +17,15 @@ _NONCE_BYTES = 12
 
 
 class SealBroken(RestanteError):
-    """Sealed with another RESTANTE_SECRET_KEY: set that one, or as RESTANTE_SECRET_KEY_PREVIOUS."""
+    """A stored secret cannot be decrypted with any of the configured keys."""
+
+    def __init__(self, detail: str | None = None) -> None:
+        super().__init__(
+            detail
+            or "The stored secrets were encrypted with a different key. Put that key in "
+            "RESTANTE_SECRET_KEY or RESTANTE_SECRET_KEY_PREVIOUS, or restore secret.key in the "
+            "instance folder."
+        )
 
 
 class Sealer:

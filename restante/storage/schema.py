@@ -13,6 +13,7 @@ from pathlib import Path
 from sqlalchemy import Connection, Engine, inspect, text
 
 from restante.errors import Overloaded, RestanteError
+from restante.storage.tables import metadata
 
 LOCK_SECONDS = 25
 
@@ -46,6 +47,21 @@ def check(engine: Engine, migrations: Path) -> None:
         raise SchemaTooOld("The database has no tables yet: run `restante db upgrade` first.")
     if found < newest(migrations):
         raise SchemaTooOld
+
+
+def find_missing(engine: Engine) -> list[str]:
+    """Return the tables (`name`) and columns (`table.name`) of this release that the database lacks."""
+    missing = []
+    with engine.connect() as connection:
+        inspector = inspect(connection)
+        present = set(inspector.get_table_names())
+        for name, table in sorted(metadata.tables.items()):
+            if name not in present:
+                missing.append(name)
+                continue
+            columns = {column["name"] for column in inspector.get_columns(name)}
+            missing += [f"{name}.{one.name}" for one in table.columns if one.name not in columns]
+    return missing
 
 
 def revision(engine: Engine) -> str | None:

@@ -169,6 +169,28 @@ def test_server_on_another_database_fails_at_the_token(
     assert "the server's RESTANTE_DATABASE_URL" in sentence
 
 
+def test_rate_limit_does_not_fail_a_healthy_installation(command: RestanteCommand) -> None:
+    command.environment["RESTANTE_RATE_LIMIT_PER_SECOND"] = "1"
+    assert command.json("doctor")["self_test"] == "passed"
+
+
+def test_missing_tables_and_columns_are_named(empty_database_url: str) -> None:
+    command = RestanteCommand(empty_database_url)
+    command.upgrade()
+    engine = make_engine(empty_database_url)
+    with engine.begin() as connection:
+        connection.exec_driver_sql("DROP TABLE audit_entry")
+        connection.exec_driver_sql("ALTER TABLE event_content DROP COLUMN progress")
+    engine.dispose()
+    assert "lacks audit_entry, event_content.progress" in failure(command)
+
+
+def test_file_that_is_not_a_database_fails(tmp_path: Path) -> None:
+    file = tmp_path / "restante.db"
+    file.write_text("This is a text file.")
+    assert "restore a backup" in failure(RestanteCommand(f"sqlite:///{file}"))
+
+
 def test_read_only_sqlite_file_fails(tmp_path: Path) -> None:
     file = tmp_path / "restante.db"
     command = RestanteCommand(f"sqlite:///{file}")
