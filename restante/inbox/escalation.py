@@ -23,7 +23,7 @@ from restante.inbox.escalation_policy import Policy, holds
 from restante.inbox.lifecycle import PENDING_GATES
 from restante.inbox.place import lock_inboxes, place
 from restante.inbox.publication import Arrival
-from restante.inbox.read_marks import read_times
+from restante.inbox.read_marks import BUFFERED_FOR, may_have_buffered_marks, read_times
 from restante.inbox.reports import server_envelope
 from restante.inbox.rules import rules
 from restante.storage.clock import database_now
@@ -79,9 +79,13 @@ def escalate(session: Session, policy: Policy, recipient_id: bytes) -> Escalated
     mark = _lock_mark(session, policy, recipient_id)
     now = database_now(session)
     rows = connection.execute(_NEXT, {"recipient": recipient_id, "mark": mark}).all()
+    cutoff = now - policy.after
+    if may_have_buffered_marks(session, recipient_id, now):
+        # Wait for the marks of reads that happened before an event's deadline.
+        cutoff -= BUFFERED_FOR
     ripe = []
     for row in rows:
-        if row.available_at > now - policy.after:
+        if row.available_at > cutoff:
             break
         ripe.append(row)
     if not ripe:

@@ -30,10 +30,14 @@ from restante.storage.pruning import ROWS
 from restante.storage.statement import Statement
 from restante.storage.tables.events import agent_inbox
 from restante.storage.tables.identity import project
+from restante.storage.tables.inboxes import presence
 from restante.storage.tables.unread import read_mark
 
 FLUSH_INTERVAL_SECONDS = 10.0
 """One process writes the marks of an inbox at most this often."""
+
+BUFFERED_FOR = timedelta(seconds=FLUSH_INTERVAL_SECONDS + 2)
+"""How long a mark can stay buffered: the flush interval, plus slack for the job that writes it."""
 
 FLUSH_INBOXES = 100
 """Inboxes whose marks are written in one transaction."""
@@ -123,6 +127,17 @@ def write_marks(session: Session, marks: Marks) -> None:
             rows.append(asdict(replace(mark, after_sequence=after)) | own)
     if rows:
         session.connection().execute(insert(read_mark), rows)
+
+
+def may_have_buffered_marks(session: Session, recipient_id: bytes, now: datetime) -> bool:
+    """Return whether any process could be holding back marks of an inbox.
+
+    A process holds marks back only after a flush. Every flush updates the agent's presence and
+    leaves the inbox with a mark. The marks alone do not show when that was, because a flush stores
+    nothing that another process has already stored.
+    """
+    query = {"recipient": recipient_id, "since": now - BUFFERED_FOR}
+    return session.connection().execute(_ACTIVE_READER, query).first() is not None
 
 
 def read_times(session: Session, events: Sequence[Any]) -> dict[int, datetime]:
@@ -236,6 +251,11 @@ _POSITIONS = (
     select(project.c.slug, _ENDS.c.position)
     .join_from(_ENDS, project, project.c.project_id == _ENDS.c.project_id)
     .order_by(project.c.slug)
+)
+_ACTIVE_READER = select(presence.c.recipient_id).where(
+    presence.c.recipient_id == bindparam("recipient"),
+    presence.c.last_seen_at > bindparam("since"),
+    select(_THROUGH).where(read_mark.c.recipient_id == bindparam("recipient")).exists(),
 )
 _OLD = (
     select(read_mark)

@@ -9,11 +9,14 @@ from sqlalchemy import update
 
 from restante.inbox import escalation_list
 from restante.inbox.escalation_list import Escalation
+from restante.inbox.read_marks import BUFFERED_FOR, ReadBuffer
+from restante.signals.presence import write_presence
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.tables.identity import granted_scope, principal, project
 from tests.engine.snapshot import unchanged
 from tests.factories import Mailbox, Tenant, pass_time
 from workers.escalations import Escalations
+from workers.read_marks import ReadMarks
 
 NOBODY = {"told": 0, "failed": 0, "more": 0}
 
@@ -206,3 +209,64 @@ def test_retention_goes_on_beneath_it(tenant: Tenant, mail: Mailbox) -> None:
 def list_of_others(session: Any, tenant: Tenant) -> list[Escalation]:
     """Those of a tenant that has none."""
     return list(escalation_list.list_escalations(session, b"\0" * 16, limit=10))
+
+
+@pytest.mark.parametrize("first_read", ["p", "q", "stored by another process"])
+def test_event_whose_read_mark_is_still_buffered_is_not_escalated(
+    tenant: Tenant, mail: Mailbox, first_read: str
+) -> None:
+    seconds = [0.0]
+    buffer = ReadBuffer(clock=lambda: seconds[0])
+
+    def advance_and_flush(by: float) -> None:
+        seconds[0] += by
+        pass_time(mail.database, by)
+        ReadMarks(mail.database, buffer).run_once()
+
+    ask(tenant, None, seconds=3)
+    slug = "q" if first_read == "q" else "p"
+    mail.publish(project=slug)
+    if first_read != slug:
+        mail.mark_read(slug)
+        advance_and_flush(100)
+    buffer.add(mail.id, mail.page(slug).marks)
+    advance_and_flush(0)
+    advance_and_flush(1)
+    mail.publish()
+    buffer.add(mail.id, mail.page("p").marks)
+    for _ in range(10):
+        advance_and_flush(2)
+        assert look(tenant) == NOBODY
+
+
+def test_reading_another_project_postpones_an_escalation_by_a_bounded_time(
+    tenant: Tenant, mail: Mailbox
+) -> None:
+    ask(tenant, None, seconds=3)
+    mail.publish()
+    pass_time(mail.database, 3 + BUFFERED_FOR.total_seconds())
+    mail.publish(project="q")
+    mail.mark_read("q")
+    assert look(tenant)["told"] == 1
+
+
+def test_escalation_is_not_postponed_for_an_online_agent_that_has_not_read(
+    tenant: Tenant, mail: Mailbox
+) -> None:
+    ask(tenant, None, seconds=3)
+    mail.publish()
+    pass_time(mail.database, 3)
+    mail.run(lambda session: write_presence(session, [mail.id]))
+    assert look(tenant)["told"] == 1
+
+
+def test_escalation_is_not_postponed_for_an_agent_that_read_long_ago(
+    tenant: Tenant, mail: Mailbox
+) -> None:
+    ask(tenant, None, seconds=3)
+    mail.publish()
+    mail.mark_read()
+    pass_time(mail.database, 60)
+    mail.publish()
+    pass_time(mail.database, 3)
+    assert look(tenant)["told"] == 1
