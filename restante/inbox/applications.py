@@ -6,7 +6,9 @@ What a request's body is checked for at the edge, these check in the application
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping, Sequence
+import math
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from dataclasses import fields, is_dataclass
 from datetime import UTC, datetime
 from typing import Any
 
@@ -115,6 +117,7 @@ def message(
         "expires_at", expires_at is None or expires_in_seconds is None, "or the length, not both"
     )
     _check("delay_seconds", delay_seconds is None or delay_seconds >= 0, "must not be negative")
+    _check_finite(expires_in_seconds, "/expires_in_seconds")
     _check("report", set(report) <= _ENDS, f"knows {', '.join(sorted(_ENDS))}")
     corrected = None if corrects is None else decode_id(Prefix.EVENT, corrects)
     _check("corrects", corrects is None or corrected is not None, "is no id of an event")
@@ -125,6 +128,8 @@ def message(
     if len(text) > payload_limit_bytes:
         raise PayloadTooLarge(f"A payload may have {payload_limit_bytes} bytes.")
     check_depth(text, "/payload")
+    if b"null" in text:  # orjson writes NaN and infinity as null
+        _check_finite(payload, "/payload")
     return Publication(
         recipients=tuple(_agent(name) for name in recipients),
         project=project,
@@ -150,6 +155,24 @@ def message(
 def _check(name: str, holds: object, fault: str) -> None:
     if not holds:
         raise ValidationFailed.at(f"/{name}", fault)
+
+
+def _check_finite(value: object, pointer: str) -> None:
+    """Raise ValidationFailed at the first NaN or infinity in a value that orjson can serialise."""
+    children: Iterable[tuple[object, object]] = ()
+    if isinstance(value, float) and not math.isfinite(value):
+        raise ValidationFailed.at(
+            pointer, f"is {value}, which JSON cannot represent. Use a finite number or None."
+        )
+    if isinstance(value, Mapping):
+        children = value.items()
+    elif isinstance(value, list | tuple):
+        children = enumerate(value)
+    elif is_dataclass(value):
+        names = (field.name for field in fields(value) if not field.name.startswith("_"))
+        children = ((name, getattr(value, name)) for name in names)
+    for key, child in children:
+        _check_finite(child, f"{pointer}/{str(key).replace('~', '~0').replace('/', '~1')}")
 
 
 def _key(name: str, text: str | None, most: int) -> None:

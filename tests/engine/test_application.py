@@ -6,6 +6,7 @@ import subprocess
 import sys
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from typing import Any
 
@@ -210,3 +211,36 @@ def test_application_can_set_its_own_delay_limit(engine: Engine, mail: Mailbox) 
         put(session, mail, delay_seconds=86_400)
         with pytest.raises(ValidationFailed):
             put(session, mail, delay_seconds=86_401)
+
+
+@dataclass
+class Reading:
+    value: float
+
+
+@pytest.mark.parametrize("number", ["nan", "inf", "-inf"])
+@pytest.mark.parametrize(
+    ("wrap", "pointer"),
+    [
+        (lambda n: n, "/payload/x"),
+        (lambda n: [None, {"a/b~": (1.5, n)}], "/payload/x/1/a~1b~0/1"),
+        (Reading, "/payload/x/value"),
+    ],
+    ids=["field", "nested", "dataclass"],
+)
+def test_non_finite_number_in_a_payload_raises(
+    wrap: Callable[[float], object], pointer: str, number: str
+) -> None:
+    message([AGENT], project="p", type="t", payload={"x": wrap(0.5), "y": None})
+    with pytest.raises(ValidationFailed) as raised:
+        message([AGENT], project="p", type="t", payload={"x": wrap(float(number))})
+    (fault,) = raised.value.members["errors"]
+    assert fault["pointer"] == pointer
+    assert fault["detail"].startswith(f"is {number},")
+
+
+@pytest.mark.parametrize("number", ["nan", "inf", "-inf"])
+def test_non_finite_lifetime_raises(number: str) -> None:
+    with pytest.raises(ValidationFailed) as raised:
+        message([AGENT], project="p", type="t", payload={}, expires_in_seconds=float(number))
+    assert [fault["pointer"] for fault in raised.value.members["errors"]] == ["/expires_in_seconds"]
