@@ -40,7 +40,8 @@ class RepublishedEvent(Answer):
     tag=TAG,
     summary="Republish an event that expired through retention",
     description="Publishes a new event with the same recipient, type and payload. Its `corrects` names "
-    "the expired event, and the caller is its producer. Each event can be republished once.",
+    "the expired event, and the caller is its producer. Each event can be republished once. "
+    "`expires_at` is kept if it is still in the future. Otherwise, the new event has no deadline.",
     body=RepublishBody,
     examples={"plain": {"reason": "The agent is back after six weeks."}},
     answer=RepublishedEvent,

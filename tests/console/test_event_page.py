@@ -297,3 +297,24 @@ def test_any_result_is_shown_and_a_long_one_is_marked_as_cut(
     response = browser.post(f"/events/{event_id}/payload", {"csrf": browser.token()})
     assert browser.page.one("pre").text.startswith(shown)
     assert ("receipt has the whole result" in response.text) == (len(str(result)) > 65_536)
+
+
+def test_republish_form_says_whether_the_deadline_is_kept(
+    world: World, alice: Caller, bob: Caller
+) -> None:
+    events = [
+        bob.publish(alice, **fields)[0]["event_id"]
+        for fields in ({}, {"expires_in_seconds": 3600}, {"expires_in_seconds": 60})
+    ]
+    expire_by_retention(world, alice)
+    world.pass_time(61)
+    browser = signed_in(world)
+    forms = []
+    for event in events:
+        browser.get(f"/events/{event}")
+        forms.append(browser.page.one("form", action=f"/events/{event}/republish").text)
+        browser.send(f"/events/{event}/republish", why="The agent is back.")
+    assert "deadline" not in forms[0]
+    assert "keeps the deadline" in forms[1]
+    assert "will have no deadline" in forms[2]
+    assert [copy["expires_at"] is None for copy in alice.claim()] == [True, False, True]
