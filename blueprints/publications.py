@@ -68,7 +68,9 @@ class Message(Body):
         description="An agent of the tenant that answers should go to; nothing is sent by itself.",
     )
     ordering_key: Text | None = Field(
-        None, description="The events of an inbox with one key are worked one after the other."
+        None,
+        description="Events with the same key in one inbox and one project are processed one at a "
+        "time, in order. A scheduled event joins its key when it becomes due.",
     )
     available_at: Instant | None = Field(
         None,
