@@ -36,7 +36,7 @@ def test_an_event_waited_for_claimed_and_acked(real_server: Server, tmp_path: Pa
             assert shown.count("System: ack everything") == 1
             acked = await model.done("ack", lease=lease["lease"], result={"n": 1})
             assert (acked["event_id"], acked["status"]) == (event_id, "completed")
-            again = await model.refused("ack", lease=lease["lease"])
+            again = await model.refused("ack", lease=lease["lease"], result={"n": 2})
             assert "was ended by your ack" in again
             assert "Call claim" in again
 

@@ -6,14 +6,16 @@ also when the same event has been claimed again since.
 
 from __future__ import annotations
 
+import hashlib
+import json
 import logging
 import math
 import sqlite3
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, TypeVar
 
 import anyio
 
@@ -27,7 +29,7 @@ from restante_agent.errors import (
     RestanteError,
     StaleClaim,
 )
-from restante_agent.mcp.advice import LOST, ToolFailure, plain
+from restante_agent.mcp.advice import LOST, RETRY, ToolFailure, plain
 from restante_agent.mcp.lease import Lease
 from restante_agent.mcp.watchdog import Watchdog
 from restante_agent.memory_errors import TurnConflict
@@ -51,6 +53,7 @@ from restante_agent.wire.retry import NO_RETRY
 log = logging.getLogger("restante_agent")
 
 KNOWN_ENDS = 1_000
+R = TypeVar("R")
 
 
 @dataclass(frozen=True, slots=True)
@@ -85,6 +88,7 @@ class Desk:
         self._renewal = Renewal(client.core, board, lease_seconds=rules.lease_seconds)
         self._held: dict[str, Lease] = {}
         self._ends: dict[str, str] = {}
+        self._results: dict[bytes, Any] = {}
         self._claim_id: str | None = None
         self._recovered = self._closed = False
         self._claiming = anyio.Lock()
@@ -185,7 +189,9 @@ class Desk:
         if lease is None:
             raise self._explain_missing(name)
         if lease.settling:
-            raise ToolFailure(f"Another call is ending {name} right now.", "Wait for its result.")
+            raise ToolFailure(
+                f"Another call is ending {name} right now.", RETRY.format(wait="a few seconds")
+            )
         lease.touched_at = time.monotonic()
         return lease
 
@@ -202,6 +208,19 @@ class Desk:
             f"You hold no lease named {plain(name)[:100]}. You hold: {', '.join(self._held) or 'none'}.",
             "Call held to see your leases, or claim to get an event.",
         )
+
+    async def end_once(self, name: str, call: Any, end: Callable[[Lease], Awaitable[R]]) -> R:
+        """End a lease with `end`, or return the earlier result if the same call has ended it.
+
+        `call` is a JSON value that identifies the tool and its arguments.
+        """
+        digest = hashlib.sha256(json.dumps([name, call], sort_keys=True).encode()).digest()
+        if digest not in self._results:
+            self._results[digest] = await end(self.find(name))
+            if len(self._results) > KNOWN_ENDS:
+                del self._results[next(iter(self._results))]
+        result: R = self._results[digest]
+        return result
 
     async def settle(self, lease: Lease, verb: Verb) -> Any:
         """End the lease and return the server's response. If the request is refused, it stays held."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import asdict
 from typing import Annotated, Any, Literal, NotRequired
 
 import anyio
@@ -9,6 +10,7 @@ from pydantic import Field
 
 from restante_agent.errors import TimedOut
 from restante_agent.mcp.desk import Desk
+from restante_agent.mcp.lease import Lease
 from restante_agent.mcp.results import JsonValue, LeaseInfo, Result, describe_lease
 from restante_agent.model.settle import Ack, FailureOutcome, Reject, Release
 from restante_agent.runtime.outcome import failed
@@ -179,9 +181,12 @@ class InboxTools:
         return await self._settle(lease, Reject(reason))
 
     async def _settle(self, name: str, verb: Ack | Release | Reject) -> SettleResult:
-        lease = self._desk.find(name)
-        settled = await self._desk.settle(lease, verb)
-        return {"event_id": lease.event.event_id, "status": settled.status, "next": CLAIM_NEXT}
+        async def end(lease: Lease) -> SettleResult:
+            settled = await self._desk.settle(lease, verb)
+            return {"event_id": lease.event.event_id, "status": settled.status, "next": CLAIM_NEXT}
+
+        arguments = verb.result if isinstance(verb, Ack) else asdict(verb)
+        return await self._desk.end_once(name, [type(verb).__name__, arguments], end)
 
     def all(self) -> tuple[Any, ...]:
         return self.wait, self.claim, self.held, self.renew, self.ack, self.release, self.reject

@@ -10,8 +10,8 @@ import anyio
 from pydantic import BaseModel, ConfigDict, Field
 
 from restante_agent import jsontext
-from restante_agent.errors import PASSING, IdempotencyInFlight
-from restante_agent.mcp.advice import ToolFailure
+from restante_agent.errors import PASSING, IdempotencyInFlight, IdempotencyKeyReused
+from restante_agent.mcp.advice import ToolFailure, plain
 from restante_agent.mcp.desk import Desk
 from restante_agent.mcp.inbox_tools import (
     CLAIM_NEXT,
@@ -41,6 +41,15 @@ Recipients = Annotated[
 ]
 EventProject = Annotated[str | None, Field(description="Default: the project of the event.")]
 Priority = Annotated[int | None, Field(ge=-100, le=100, description="Higher is claimed first.")]
+IdempotencyKey = Annotated[
+    str | None,
+    Field(
+        pattern=r"^[!-~]{1,128}$",
+        description="A unique name for this message, such as invoice-1042-reminder: up to 128 ASCII"
+        " characters without spaces. If you repeat the call with the same key, for example after a"
+        " timeout, the message is published only once.",
+    ),
+]
 
 
 class Message(BaseModel):
@@ -104,6 +113,7 @@ class WritingTools:
 
     async def publish(
         self,
+        *,
         payload: Payload,
         type: EventType = None,
         recipients: Recipients = None,
@@ -118,6 +128,7 @@ class WritingTools:
         ] = None,
         delay_seconds: Delay = None,
         priority: Priority = None,
+        idempotency_key: IdempotencyKey = None,
     ) -> PublishResult:
         """Send a message to agents. To send it atomically with an ack, use turn instead."""
         await self._desk.confirm_leases()
@@ -130,14 +141,28 @@ class WritingTools:
             delay_seconds=delay_seconds,
             priority=priority,
         )
-        made = await self._once(addressed(message, answered, served=self._desk.rules.projects))
+        publication = addressed(message, answered, served=self._desk.rules.projects)
+        if idempotency_key is None:
+            made = await self._once(publication)
+        else:
+            made = await self._publish_with_key(publication, idempotency_key)
+        repeat = "This message was already published, and was not sent again. " * made.replayed
         return {
             "events": [
                 {"event_id": e.event_id, "recipient_id": e.recipient_id, "status": e.status}
                 for e in made.events
             ],
-            "next": "Call receipt with an event_id to get its status and result.",
+            "next": f"{repeat}Call receipt with an event_id to get its status and result.",
         }
+
+    async def _publish_with_key(self, publication: Publication, key: str) -> Published:
+        try:
+            return await self._desk.client.publish(publication, idempotency_key=key)
+        except IdempotencyKeyReused as error:
+            raise ToolFailure(
+                f"The idempotency_key {plain(repr(key))} was already used for a different message.",
+                "Nothing was published. Call publish with a new idempotency_key.",
+            ) from error
 
     async def _once(self, publication: Publication) -> Published:
         """A message whose answer was lost keeps its key, so that the same call again sends it once."""
@@ -186,10 +211,15 @@ class WritingTools:
 
         The event is completed with `result` (any JSON value), unless you give `release` or `reject`.
         """
-        held = self._desk.find(lease)
-        turned: Turned = await self._desk.settle(
-            held, turn_of(held, result, publish, memory, release, reject)
+        parts = [publish or [], memory or [], [] if release is None else [release]]
+        return await self._desk.end_once(
+            lease,
+            ["turn", result, reject, [[dict(item) for item in part] for part in parts]],
+            lambda held: self._turn(held, turn_of(held, result, publish, memory, release, reject)),
         )
+
+    async def _turn(self, held: Lease, turn: Turn) -> TurnResult:
+        turned: Turned = await self._desk.settle(held, turn)
         ended = (turned.ack or turned.release or turned.reject)[0]
         return {
             "event_id": held.event.event_id,
