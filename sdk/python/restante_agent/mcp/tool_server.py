@@ -16,6 +16,7 @@ from pydantic import BaseModel, ConfigDict, TypeAdapter, ValidationError, create
 from restante_agent import jsontext
 from restante_agent.errors import RestanteError
 from restante_agent.mcp.advice import FIX_ARGUMENTS, ToolFailure, plain, refusal
+from restante_agent.mcp.hints import TOOL_HINTS
 from restante_agent.mcp.paging import RESULT_BYTES, SMALL_RESULT_BYTES, Pager
 from restante_agent.mcp.results import render_text
 
@@ -82,6 +83,7 @@ class _Tool:
             description=inspect.getdoc(function),
             input_schema=self._arguments.model_json_schema(),
             output_schema=_output_schema(hints["return"]),
+            annotations=TOOL_HINTS[function.__name__],
         )
 
     async def run(self, arguments: dict[str, Any]) -> Mapping[str, Any]:
