@@ -1,4 +1,4 @@
-"""The leases a harness holds. Fencing numbers stay here: the model has names alone.
+"""The leases that an MCP client holds. The model uses lease names, never claim generations.
 
 A name is good for one claim. So an order that comes late, for a lease that was lost, settles nothing,
 also when the same event has been claimed again since.
