@@ -171,7 +171,7 @@ READ = [
     ),
     (
         "sdk/python/README.md",
-        "The inbox for a model's harness",
+        "MCP server",
         "json",
         f"{SNIPPETS}:test_the_settings_of_a_harness",
     ),

@@ -89,7 +89,7 @@ def test_an_event_is_fenced_as_the_packages_page_says() -> None:
 
 @pytest.mark.parametrize(
     ("page", "heading"),
-    [(PYTHON, "The inbox for a model's harness"), (ROOT / "docs" / "agents.md", "MCP")],
+    [(PYTHON, "MCP server"), (ROOT / "docs" / "agents.md", "MCP")],
     ids=["sdk/python", "docs/agents"],
 )
 def test_the_settings_of_a_harness(page: Path, heading: str) -> None:

@@ -30,7 +30,7 @@ def test_a_name_is_good_for_one_claim_only(real_server: Server, tmp_path: Path) 
             second = await model.claimed()
             assert second["event_id"] == event_id
             late = await model.refused("ack", lease=first["lease"])
-            assert "is over (lease_lost)" in late
+            assert f"You no longer hold {first['lease']}" in late
             assert f"lease={second['lease']}" in await model.refused("ack", lease=event_id)
             assert second["lease"] in await model.refused("renew", lease="lease_of_another_time")
             with agent.client() as client:
@@ -62,6 +62,7 @@ def test_leases_are_renewed_while_the_harness_works_and_go_back_when_it_is_silen
                 error = client.event(lease["event_id"]).last_error
             assert error is not None
             assert error["code"] == "harness_silent"
+            assert "no tool call used its lease for 6 seconds" in error["message"]
             assert "was released" in await model.refused("ack", lease=lease["lease"])
 
     anyio.run(main)

@@ -31,7 +31,7 @@ of_projects = click.option(
     multiple=True,
     envvar="RESTANTE_PROJECT",
     show_envvar=True,
-    help="Only events of this project; repeatable. Else of all that are granted.",
+    help="Use only events of this project. Can be repeated. Default: all projects that the agent can access.",
 )
 """For commands that take events."""
 
@@ -116,26 +116,28 @@ def connected_without_json(
 ) -> Callable[..., R]:
     """The same for a command whose stdout is not for people anyway."""
 
-    @click.option("--url", envvar="RESTANTE_URL", show_envvar=True, help="The server's base URL.")
+    @click.option("--url", envvar="RESTANTE_URL", show_envvar=True, help="Base URL of Restante.")
     @click.option(
         "--client-id",
         "--agent",
         "client_id",
         envvar="RESTANTE_CLIENT_ID",
         show_envvar=True,
-        help="agt_… or svc_…",
+        help="ID of the agent (agt_…) or service (svc_…).",
     )
     @click.option(
         "--client-secret-file",
         type=click.Path(path_type=Path, dir_okay=False),
-        help="File with the secret; else RESTANTE_CLIENT_SECRET; else what `login` has kept.",
+        help="File that contains the client secret. Default: RESTANTE_CLIENT_SECRET, or the"
+        " credentials saved by `login`.",
     )
     @click.option(
         "--state-dir",
         envvar="RESTANTE_STATE_DIR",
         show_envvar=True,
         type=click.Path(path_type=Path, file_okay=False),
-        help="Where logins and records of finished events are kept; else the user's state folder.",
+        help="Directory for saved logins and records of finished events. Default: the"
+        " user's state directory.",
     )
     @functools.wraps(command)
     @click.pass_context

@@ -1,4 +1,4 @@
-"""`restante-agent mcp`: the inbox for a model's harness, over stdio."""
+"""`restante-agent mcp`: the MCP server, over stdio."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ RETRY = RetryPolicy(attempts=4, budget_seconds=10.0)
     type=click.IntRange(10, 43_200),
     default=120,
     show_default=True,
-    help="Seconds; renewed while the harness works.",
+    help="Lease duration in seconds. Leases are renewed automatically.",
 )
 @click.option(
     "--idle",
@@ -37,16 +37,20 @@ RETRY = RetryPolicy(attempts=4, budget_seconds=10.0)
     type=click.FloatRange(1),
     default=1800.0,
     show_default=True,
-    help="Seconds after which an event goes back of which the model says nothing.",
+    help="Release an event as a failed attempt if no tool call uses its lease for this many seconds.",
 )
 @click.option(
     "--most-held",
     type=click.IntRange(1, 100),
     default=10,
     show_default=True,
-    help="Events held at once.",
+    help="Maximum number of events that the model can hold at once.",
 )
-@click.option("--consumer", help="A name for this holder; by default one per host and process.")
+@click.option(
+    "--consumer",
+    help="Name under which this process holds its leases. Default: a generated name"
+    " that is reused after a restart.",
+)
 def mcp(
     connection: Connection,
     /,
@@ -64,7 +68,8 @@ def mcp(
     read_more. When the client exits or kills this process, its leases are released at once, and the
     attempt does not count.
 
-    Needs `pip install 'restante-agent[mcp]'`, or in a clone `pip install './sdk/python[mcp]'`.
+    Requires the mcp extra: `pip install 'restante-agent[mcp]'`, or
+    `pip install './sdk/python[mcp]'` in a clone of the repository.
     """
     parent_pid = os.getppid()
     logging.basicConfig(stream=sys.stderr, level=logging.WARNING, format="%(asctime)s %(message)s")

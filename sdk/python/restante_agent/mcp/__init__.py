@@ -1,1 +1,1 @@
-"""The inbox for a model's harness: a Model Context Protocol server. Needs ``restante-agent[mcp]``."""
+"""The Model Context Protocol (MCP) server for an agent's inbox. Needs ``restante-agent[mcp]``."""

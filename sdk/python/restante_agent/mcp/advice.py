@@ -2,6 +2,10 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from typing import Any
+
 from restante_agent.errors import (
     ACCESS,
     PASSING,
@@ -21,6 +25,7 @@ from restante_agent.errors import (
     ValidationFailed,
 )
 from restante_agent.memory_errors import RevisionGone, TurnConflict, VersionConflict
+from restante_agent.model.memory import MemoryWrite
 
 LOST = "Stop working on this event, because you no longer hold it. Call claim for the next one."
 FIX_ARGUMENTS = "Nothing was changed. Correct the arguments and call the same tool again."
@@ -95,8 +100,8 @@ class ToolFailure(Exception):
         return {"error": str(self), "next": self.next_step}
 
 
-def refusal(error: RestanteError) -> ToolFailure:
-    """Convert an SDK error to a failure whose text cannot break a line or imitate a fence."""
+def refusal(error: RestanteError, writes: Sequence[MemoryWrite] = ()) -> ToolFailure:
+    """Convert an SDK error to a failure of one line, which cannot imitate an untrusted block."""
     if isinstance(error, TurnConflict):
         step = LOST if error.is_stale else _TURN
     else:
@@ -104,7 +109,59 @@ def refusal(error: RestanteError) -> ToolFailure:
         step = next(steps, "Call held to see which leases you hold.")
     seconds = error.retry_after_seconds if isinstance(error, ApiError) else None
     wait = f"{seconds:.0f} seconds" if seconds else "a few seconds"
-    return ToolFailure(f"{plain(str(error))}.", step.format(wait=wait))
+    return ToolFailure(f"{plain(_describe(error, writes))}.", step.format(wait=wait))
+
+
+@contextmanager
+def explaining(*, missing: str | None = None, writes: Sequence[MemoryWrite] = ()) -> Iterator[None]:
+    """Add a call's own arguments to the errors that Restante reports without them.
+
+    Args:
+        missing: The message to show if Restante responds with 404.
+        writes: The call's memory writes, to name the key and versions of a conflict.
+
+    """
+    try:
+        yield
+    except NotFound as error:
+        if missing is None:
+            raise
+        raise ToolFailure(f"{plain(missing)}.", refusal(error).next_step) from error
+    except (TurnConflict, VersionConflict) as error:
+        raise refusal(error, writes) from error
+
+
+def _describe(error: RestanteError, writes: Sequence[MemoryWrite]) -> str:
+    if isinstance(error, TurnConflict):
+        parts = (
+            f"{one['part']}[{one['index']}]: "
+            + _describe_part(
+                one["problem"], writes[one["index"]] if writes and one["part"] == "memory" else None
+            )
+            for one in error.failures
+        )
+        return f"No part of the turn was applied. {' '.join(parts)}"
+    if isinstance(error, StaleClaim | VersionConflict | RecipientRefused):
+        return _describe_part(error.problem.members, writes[0] if writes else None)
+    if isinstance(error, ValidationFailed) and error.errors:
+        problems = (f"{one.get('pointer', '')} {one.get('detail', '')}" for one in error.errors)
+        return f"Invalid arguments: {'; '.join(problems)}"
+    return str(error)
+
+
+def _describe_part(problem: Mapping[str, Any], write: MemoryWrite | None) -> str:
+    """Describe a problem document, which is the same inside and outside of a turn."""
+    kind = str(problem.get("type")).rpartition("/")[2]
+    if kind == "stale-claim":
+        return f"The lease has ended ({problem.get('reason')})."
+    if kind == "recipient-refused":
+        recipients = ", ".join(problem.get("recipients", ()))
+        return f"These recipients are unknown or lack access: {recipients}."
+    if kind == "version-conflict" and write is not None:
+        version = problem.get("current_version")
+        state = "does not exist" if version is None else f"has version {version}"
+        return f"The key {write.key!r} {state}, but if_version is {write.if_version}."
+    return str(problem.get("detail"))
 
 
 def plain(text: str) -> str:

@@ -300,9 +300,11 @@ class Desk:
     async def _release_idle(self, lease: Lease, client: AsyncClient) -> None:
         """Release a lease that the model has abandoned, as a failed attempt."""
         idle = f"{self.rules.idle_seconds:g} seconds"
-        self._end(lease, f"{lease.name} was released because no call named it for {idle}.")
+        self._end(lease, f"{lease.name} was released because no tool call used it for {idle}.")
         error = failed(
-            "harness_silent", "the harness did not end the lease", FailureOutcome.UNKNOWN
+            "harness_silent",
+            f"The MCP server released the event because no tool call used its lease for {idle}.",
+            FailureOutcome.UNKNOWN,
         )
         call = settle_call(client.core, lease.delivery, Release(error=error))
         try:
@@ -336,7 +338,12 @@ class Desk:
     def _drop_lost(self) -> None:
         for lease in [one for one in self._held.values() if one.delivery.must_stop]:
             tried = f" Your earlier {lease.tried} may have succeeded." if lease.tried else ""
-            self._end(lease, f"{lease.name} is over ({lease.delivery.stop_reason}).{tried}")
+            self._end(
+                lease,
+                f"You no longer hold {lease.name}: it expired, or the event was released or finished"
+                " elsewhere. A lease expires if it cannot be renewed, for example while this machine"
+                f" sleeps or is offline.{tried}",
+            )
 
     def _end(self, lease: Lease, why: str) -> None:
         if self._held.pop(lease.name, None) is None:

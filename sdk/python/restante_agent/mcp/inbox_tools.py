@@ -8,7 +8,9 @@ from typing import Annotated, Any, Literal, NotRequired
 import anyio
 from pydantic import Field
 
+from restante_agent import jsontext
 from restante_agent.errors import TimedOut
+from restante_agent.mcp.advice import ToolFailure
 from restante_agent.mcp.desk import Desk
 from restante_agent.mcp.lease import Lease
 from restante_agent.mcp.results import JsonValue, LeaseInfo, Result, describe_lease
@@ -25,6 +27,7 @@ ErrorText = Annotated[
     str | None,
     Field(description="What failed. The attempt then counts, and too many lead to quarantine."),
 ]
+PROGRESS_BYTES = 4096
 POLL_SECONDS = 1.0
 RESPONSE_SECONDS = 0.7
 """How long after its deadline `wait` still waits for the server's last response."""
@@ -94,7 +97,9 @@ class InboxTools:
             raise TimedOut(f"Restante did not answer within {seconds} seconds")
         return {
             "claimable": claimable,
-            "next": "Call claim." if claimable else "Call wait again, or end your turn.",
+            "next": "Call claim."
+            if claimable
+            else "Nothing has arrived. Call wait again, or stop.",
         }
 
     async def claim(
@@ -134,9 +139,14 @@ class InboxTools:
     ) -> RenewResult:
         """Report that you are still working on an event, and learn whether it was cancelled.
 
-        A lease that no call names for a long time (30 minutes by default) is released.
+        If no tool call uses the lease for a long time (30 minutes by default), it is released.
         """
         held = self._desk.find(lease)
+        if (size := len(jsontext.dumps(progress))) > PROGRESS_BYTES:
+            raise ToolFailure(
+                f"progress is {size} bytes as JSON, and the limit is {PROGRESS_BYTES}.",
+                "You still hold the lease. Call renew with a smaller progress.",
+            )
         renewed = await self._desk.renew(held, progress)
         if renewed.cancel_requested:
             step = "The sender has cancelled this event. Call release, or ack if the work is done."
@@ -163,7 +173,11 @@ class InboxTools:
         error: ErrorText = None,
         outcome: Annotated[
             Literal["none", "unknown", "failed"],
-            Field(description="With error: whether the attempt had no, unknown or failed effects."),
+            Field(
+                description="What the failed attempt left behind; used only with error. none: it"
+                " changed nothing. unknown: it may have changed something, for example a request"
+                " timed out. failed: the work was attempted and is known to have failed."
+            ),
         ] = "failed",
     ) -> SettleResult:
         """Return an event to the inbox to be tried again. Without `error`, the attempt does not count."""

@@ -55,7 +55,7 @@ class Pager:
     def fit(self, result: Mapping[str, Any], limit_bytes: int) -> Fields:
         """Convert a tool's result to JSON values that take at most `limit_bytes` as JSON or as text.
 
-        Each `Untrusted` becomes a fence. Long content is cut first, so that all items of a list
+        Each `Untrusted` becomes an untrusted block. Long content is cut first, so all list items
         stay visible if possible. Whatever is cut gets a `continuation` for `read_more`.
         """
         whole = _Page(result, characters=limit_bytes)

@@ -14,6 +14,6 @@ def project_of(named: str | None, served: Sequence[str] | None) -> str:
     if served is not None and len(served) == 1:
         return served[0]
     raise ToolFailure(
-        "The project argument is required, because this server has no single default project.",
+        "The project argument is required, because the MCP server has no single default project.",
         "Call the same tool with project.",
     )

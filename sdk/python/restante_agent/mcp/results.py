@@ -38,7 +38,7 @@ JsonValue = Annotated[
 
 @dataclass(frozen=True, slots=True)
 class Untrusted:
-    """JSON text that others wrote. The model is shown the part from `offset` on, inside a fence."""
+    """JSON text that others wrote. The model is shown the part from `offset` on, in an untrusted block."""
 
     body: str
     source: str
@@ -93,7 +93,7 @@ class OpenEvents(Result):
 
 
 def describe_event(event: Event) -> EventInfo:
-    """Describe an event, with everything that its sender or an earlier holder chose in the fence."""
+    """Describe an event. What its sender or an earlier holder wrote goes in an untrusted block."""
     optional = {
         "producer_name": event.producer.name if event.producer else None,
         "correlation_id": event.correlation_id,
@@ -131,7 +131,10 @@ def describe_lease(lease: Lease) -> LeaseInfo:
         notes.append("This event was claimed before. Check whether the work is already done.")
     if event.fence is not None:
         info["fence"] = event.fence
-        notes.append("Pass fence to the resource that you change, if it takes a fencing token.")
+        notes.append(
+            "The fence field is a fencing number. Pass it to the resource that you change,"
+            " if that accepts one."
+        )
     if lease.cancel_requested:
         notes.append("The sender has cancelled this event. Stop and release it.")
     if event.expires_at is not None:
@@ -155,7 +158,7 @@ def describe_open_events(page: Page) -> OpenEvents:
 
 
 def render_text(result: Mapping[str, Any]) -> str:
-    """Render every field of a result as `name: value`. A fence starts on a line of its own."""
+    """Render every field as `name: value`. An untrusted block starts on a line of its own."""
     return "\n".join(_render_fields(result))
 
 

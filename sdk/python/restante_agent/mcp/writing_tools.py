@@ -11,7 +11,7 @@ from pydantic import BaseModel, ConfigDict, Field
 
 from restante_agent import jsontext
 from restante_agent.errors import PASSING, IdempotencyInFlight, IdempotencyKeyReused
-from restante_agent.mcp.advice import ToolFailure, plain
+from restante_agent.mcp.advice import ToolFailure, explaining, plain
 from restante_agent.mcp.desk import Desk
 from restante_agent.mcp.inbox_tools import (
     CLAIM_NEXT,
@@ -76,7 +76,7 @@ class Memory(BaseModel):
     if_version: Version = None
 
 
-class Given(BaseModel):
+class ReleaseOptions(BaseModel):
     """Release the event instead of completing it."""
 
     model_config = ConfigDict(extra="forbid")
@@ -120,7 +120,7 @@ class WritingTools:
         project: Annotated[
             str | None,
             Field(
-                description="Default: the project of in_reply_to, or this server's only project."
+                description="Default: the project of in_reply_to, or the MCP server's only project."
             ),
         ] = None,
         in_reply_to: Annotated[
@@ -178,7 +178,10 @@ class WritingTools:
         self, event_id: Annotated[str, Field(description="The id of an event that you published.")]
     ) -> ReceiptResult:
         """Get the status, progress, result and last error of an event that you published."""
-        found = await self._desk.client.receipt(event_id)
+        with explaining(
+            missing=f"You have published no event {event_id!r}, or it has been deleted."
+        ):
+            found = await self._desk.client.receipt(event_id)
         written = ("type", "correlation_id", "result", "progress", "last_error")
         is_open = found.status in ("scheduled", "pending", "claimed")
         return {
@@ -204,7 +207,7 @@ class WritingTools:
         result: EventResult = None,
         publish: Annotated[list[Message] | None, Field(max_length=100)] = None,
         memory: Annotated[list[Memory] | None, Field(max_length=100)] = None,
-        release: Given | None = None,
+        release: ReleaseOptions | None = None,
         reject: Annotated[str | None, Field(description="Why it can never succeed.")] = None,
     ) -> TurnResult:
         """End a lease, send messages and write memory in one transaction.
@@ -219,7 +222,8 @@ class WritingTools:
         )
 
     async def _turn(self, held: Lease, turn: Turn) -> TurnResult:
-        turned: Turned = await self._desk.settle(held, turn)
+        with explaining(writes=[one for one in turn.memory if isinstance(one, MemoryWrite)]):
+            turned: Turned = await self._desk.settle(held, turn)
         ended = (turned.ack or turned.release or turned.reject)[0]
         return {
             "event_id": held.event.event_id,
@@ -238,7 +242,7 @@ def turn_of(
     result: Any,
     publish: list[Message] | None,
     memory: list[Memory] | None,
-    release: Given | None,
+    release: ReleaseOptions | None,
     reject: str | None,
 ) -> Turn:
     if sum(end is not None for end in (result, release, reject)) > 1:
@@ -268,6 +272,15 @@ def addressed(
     if answered is not None:
         project = project or answered.project
         recipients = recipients or _sender_of(answered)
+    if not recipients and answered is not None:
+        producer = answered.producer
+        is_service = producer is not None and producer.kind == "service"
+        sender = "a service, which" if is_service else "not an agent, so it"
+        raise ToolFailure(
+            f"The sender of {answered.event_id} is {sender} has no inbox to reply to. Nothing was changed.",
+            "Give your answer as the result of ack or turn, which the sender can read from the"
+            " receipt. To send a message to an agent instead, set recipients (agt_...).",
+        )
     if not recipients:
         raise ToolFailure(
             "The message has no recipient.", "Call the same tool with recipients (agt_...)."
