@@ -178,7 +178,7 @@ async def test_wait_counts_only_the_served_projects_and_marks_nothing_as_read(
         client = AsyncClient(agent.url, agent.client_id, agent.client_secret, transport=Recording())
         async with harness(agent, tmp_path, client=client, projects=[project]) as model:
             assert (await model.done("wait", seconds=1))["claimable"] == claimable
-    assert set(paths) == {"token", "stats"}
+    assert set(paths) == {"token", "release", "stats"}
 
 
 async def test_wait_returns_when_the_server_never_answers(agent: Account, tmp_path: Path) -> None:
