@@ -214,7 +214,11 @@ class WritingTools:
 
         The event is completed with `result` (any JSON value), unless you give `release` or `reject`.
         """
-        parts = [publish or [], memory or [], [] if release is None else [release]]
+        parts: list[Sequence[BaseModel]] = [
+            publish or [],
+            memory or [],
+            [] if release is None else [release],
+        ]
         return await self._desk.end_once(
             lease,
             ["turn", result, reject, [[dict(item) for item in part] for part in parts]],
