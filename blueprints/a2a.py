@@ -85,8 +85,8 @@ class MadeReceiver(Answer):
     "The token is a credential of the caller: administrators can list and revoke it, and the caller can "
     "send it to `POST /oauth/revoke`. It also ends with the credential that created it and with the right "
     f"to publish. The access token must not be older than 60 s. At most {MAX_LIVE} tokens may be live. No "
-    "Idempotency-Key: the answer is a secret that is not kept. Agents that have to sign cannot lend their "
-    "right: a service does.",
+    "Idempotency-Key: the answer is a secret that is not kept. If the tenant requires signatures, an "
+    "agent cannot create a push token, because push notifications are not signed. Create it as a service.",
     body=ReceiverBody,
     examples={"a day": {"recipient": examples.AGENT_ID, "project": "main"}},
     answer=MadeReceiver,
@@ -108,7 +108,9 @@ def make_receiver(session: Session, call: Call) -> Reply:
     principal = call.principal
     if principal.must_sign:
         raise ValidationFailed.at(
-            "", "agents of this tenant sign: have a service ask for the token"
+            "",
+            "an agent cannot create a push token, because this tenant requires signatures. "
+            "Create it as a service.",
         )
     recipient_id = decode_id(Prefix.AGENT, asked.recipient)
     if recipient_id is None:

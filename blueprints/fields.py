@@ -144,7 +144,11 @@ Generation = Annotated[
 ]
 Limit = Annotated[
     int,
-    Field(ge=1, le=1000, description="At most so many events; 4 MiB of payload end it too."),
+    Field(
+        ge=1,
+        le=1000,
+        description="The maximum number of events to return. A response also ends at 4 MiB of payloads.",
+    ),
     BeforeValidator(integral),
 ]
 WaitSeconds = Annotated[
@@ -206,7 +210,11 @@ Key = Annotated[Tidy, Field(min_length=1, max_length=128)]
 QueryCursor = Annotated[int, Field(ge=0, le=BIGGEST), BeforeValidator(digits)]
 QueryLimit = Annotated[
     int,
-    Field(ge=1, le=1000, description="At most so many; 4 MiB of payload end a page too."),
+    Field(
+        ge=1,
+        le=1000,
+        description="The maximum number of events to return. A page also ends at 4 MiB of payloads.",
+    ),
     BeforeValidator(digits),
 ]
 QueryWait = Annotated[
@@ -215,7 +223,9 @@ QueryWait = Annotated[
     BeforeValidator(digits),
 ]
 ListLimit = Annotated[
-    int, Field(ge=1, le=1000, description="At most so many."), BeforeValidator(digits)
+    int,
+    Field(ge=1, le=1000, description="The maximum number of items to return."),
+    BeforeValidator(digits),
 ]
 PageToken = Annotated[
     str, Field(max_length=2048, description="`next_page_token` of the page before, as it is.")

@@ -92,9 +92,11 @@ TEXTS: dict[str, Text] = {
         "Get a new access token and repeat the request at once.",
     ),
     "too-many-keys": Text(
-        "There are as many live signing keys, client secrets, public keys or A2A push tokens as there may "
-        "be, or 10,000 keys in the agent's memory of this project. `detail` says which.",
-        "Delete or revoke one. A signing key also goes when it has run out.",
+        "An agent or service has reached one of these limits: 100 live A2A push tokens, 4 live signing "
+        "keys, 2 client secrets, 4 public keys, or 10,000 memory keys in one project. `detail` says which.",
+        "Revoke a credential or delete a memory key, then retry. A2A push tokens and signing keys stop "
+        "counting when they expire. One push token can serve many tasks, so reuse it or request a "
+        "shorter `expires_in_seconds`. Revoke a push token with `POST /oauth/revoke`.",
     ),
     "turn-conflict": Text(
         "A part of the turn could not be done as it was said, so none of it was: `failures` says which part, "

@@ -80,8 +80,10 @@ class InsufficientScope(RestanteError):
 
     def __init__(self, *scopes: str) -> None:
         what = f"scope{'s' * (len(scopes) > 1)} {' and '.join(scopes)}"
+        these, them = ("these scopes", "them") if len(scopes) > 1 else ("this scope", "it")
         super().__init__(
-            f"This needs the {what}: ask for a token with it, and where that is refused for its grant.",
+            f"The token lacks the {what}. Request a token with {these}. If that is refused, ask an "
+            f"administrator to grant {them}.",
             required_scope=scopes[0],
         )
         self.scopes = scopes
@@ -150,7 +152,7 @@ class RecipientRefused(RestanteError):
 
 
 class InboxFull(RestanteError):
-    """A recipient has too much waiting: nothing was written."""
+    """A recipient's inbox is full, so nothing was written. Retry later, or raise its max_pending."""
 
 
 class PayloadTooLarge(RestanteError):

@@ -21,7 +21,9 @@ def _at_most(limit: int) -> AfterValidator:
     def check(value: Raw) -> Raw:
         if len(value.text) > limit:
             raise PydanticCustomError(
-                "too_long", f"Input should have at most {limit} bytes as sent"
+                "too_long",
+                f"Input should be at most {limit} bytes of JSON, but it is {len(value.text)} bytes, "
+                "including white space. Send less data.",
             )
         return value
 

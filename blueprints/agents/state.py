@@ -25,7 +25,11 @@ class StateQuery(Query):
 
     limit: Annotated[
         int,
-        Field(ge=1, le=1000, description="At most so many keys; 4 MiB of values end a page too."),
+        Field(
+            ge=1,
+            le=1000,
+            description="The maximum number of keys to return. A page also ends at 4 MiB of values.",
+        ),
         BeforeValidator(digits),
     ] = 1000
     page_token: PageToken | None = None

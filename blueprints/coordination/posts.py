@@ -90,7 +90,11 @@ class PostsQuery(Query):
     ] = 0
     limit: Annotated[
         int,
-        Field(ge=1, le=1000, description="At most so many; 4 MiB end a page too."),
+        Field(
+            ge=1,
+            le=1000,
+            description="The maximum number of posts to return. A page also ends at 4 MiB of content.",
+        ),
         BeforeValidator(digits),
     ] = 10
 

@@ -34,7 +34,10 @@ _WORTHLESS = "The grant is unknown, over, used, revoked or of another client."
 _POLLED: dict[Poll, tuple[type[OAuth2Error], str]] = {
     Poll.PENDING: (AuthorizationPendingError, "The operator has not decided yet."),
     Poll.SLOW_DOWN: (SlowDownError, "Asked too soon: wait 5 seconds longer between two requests."),
-    Poll.DENIED: (AccessDeniedError, "The operator has refused."),
+    Poll.DENIED: (
+        AccessDeniedError,
+        "The login was refused, or its approval was cancelled. Start a new login.",
+    ),
     Poll.EXPIRED: (ExpiredTokenError, "The code is too old: begin anew."),
     Poll.INVALID: (InvalidGrantError, _WORTHLESS),
 }

@@ -173,7 +173,7 @@ def missing(right: Right) -> RightMissing:
     """What is said to whose role has it not: which role it takes."""
     rule = RULES[right]
     roles = " or ".join(role.replace("_", " ") for role in Role if role in rule.roles)
-    return RightMissing(f"To {rule.meaning} takes the role {roles}. {rule.remedy}".rstrip())
+    return RightMissing(f"You need the role {roles} to {rule.meaning}. {rule.remedy}".rstrip())
 
 
 def as_table() -> str:

@@ -246,7 +246,7 @@ def test_an_operator_of_the_platform_has_no_devices(world: World, dock: Caller) 
     browser = signed_in(world, tenant=None, role=Role.PLATFORM_ADMIN)
     browser.get("/device")
     assert browser.answer.status_code == 403
-    assert "takes the role tenant admin" in browser.page.text
+    assert "You need the role tenant admin to" in browser.page.text
     assert browser.answer.headers["X-Request-Id"] in browser.page.text
     assert actions(world)[-1] == ("request.refuse", "refused")
     assert audited(world)[-1].target == "/device"

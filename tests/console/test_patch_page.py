@@ -116,7 +116,7 @@ def test_an_operator_is_not_shown_what_is_redacted_and_still_amends(
     assert browser.answer.status_code == 403
     said = browser.page.one("div", role="alert").text
     assert "It would write /n" in said
-    assert "takes the role tenant admin" in said
+    assert "You need the role tenant admin to" in said
     assert browser.page.form(AMEND)["patch"] == '{"n": 734455}'
     assert actions(world)[-1] == ("request.refuse", "refused")
     check(browser, patch='{"m": 2}')

@@ -55,7 +55,7 @@ def test_neither_an_editor_nor_a_result_shows_it(world: World, alice: Caller, bo
     assert not [one for one in browser.page.buttons() if one.startswith("Amend")]
     form = {"csrf": browser.token(), "step": "check", "payload": "{}"}
     answer = browser.post(f"/events/{event}/amend", form)
-    assert (answer.status_code, "takes the role tenant admin" in answer.text) == (403, True)
+    assert (answer.status_code, "You need the role tenant admin to" in answer.text) == (403, True)
     assert actions(world)[-1] == ("request.refuse", "refused")
     (done,) = bob.publish(alice)
     (held,) = alice.claim()

@@ -246,7 +246,7 @@ def test_the_write_and_its_event_are_one_transaction(
 def test_a_full_inbox_takes_no_write_it_would_be_told_of(mail: Mailbox, tenant: Tenant) -> None:
     mail.publish()
     mail.set_limits(max_pending=1)
-    with pytest.raises(Exception, match="too much waiting"):
+    with pytest.raises(Exception, match="inbox is full"):
         put(mail, "k", by=scribe(tenant))
     assert put(mail, "k").version == 1
 

@@ -226,7 +226,7 @@ def test_whoever_does_not_see_a_value_does_not_write_it(mail: Mailbox) -> None:
             with unchanged(mail.database), pytest.raises(RightMissing) as refused:
                 mail.run(lambda s, v=verb, w=wanted: v(s, operator, w))
             assert "/customer/iban" in refused.value.detail
-            assert "takes the role tenant admin" in refused.value.detail
+            assert "You need the role tenant admin to" in refused.value.detail
         mail.run(lambda s, w=wanted: jobs.count(s, admin_of(mail.tenant), w))
     beside = patch_of(EVERYTHING, b'{"customer":{"name":"x"}}')
     assert mail.run(lambda s: jobs.count(s, operator, beside)).fit.fits == 1

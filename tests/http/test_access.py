@@ -102,7 +102,7 @@ def test_a_token_with_the_verb_for_no_project_is_403_before_its_body_is_read(wor
             field = f'Bearer realm="restante", error="insufficient_scope", scope="{needed}"'
             assert answer.headers["WWW-Authenticate"] == field, path
             assert answer.json["detail"].startswith(
-                f"This needs the scope {needed}: ask for a token"
+                f"The token lacks the scope {needed}. Request a token with this scope."
             )
 
 

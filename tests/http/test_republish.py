@@ -7,6 +7,8 @@ from typing import Any
 import pytest
 from werkzeug.test import TestResponse
 
+from restante.inbox.lifecycle import Status
+from restante.inbox.triage.republish import REMEDIES
 from tests.http.administration import audited, faults, step
 from tests.http.household import expire_by_retention
 from tests.http.world import Caller, World, unknown_id, verbs
@@ -90,6 +92,10 @@ def test_event_that_did_not_expire_through_retention_returns_409(
     assert {refusal(answer) for answer in answers} == {"not_expired_by_retention"}
     statuses = [answer.json["event_status"] for answer in answers]
     assert statuses == ["completed", "expired", "pending", "scheduled"]
+    hints = ["already completed", "its own expires_at", "can still claim", "when it is due"]
+    for answer, hint in zip(answers, hints, strict=True):
+        assert hint in answer.json["detail"]
+        assert "Redrive" not in answer.json["detail"]
 
 
 def test_assignment_event_returns_409(
@@ -106,8 +112,10 @@ def test_recipient_that_could_not_receive_it_returns_409(
 ) -> None:
     admin.call("PUT", f"admin/agents/{alice.id}/grants", json={"grants": verbs("other")})
     assert refusal(republish(admin, expired)) == "recipient_gone"
+    assert "no longer has access to the project main" in republish(admin, expired).json["detail"]
     step(admin, alice, "remove")
     assert refusal(republish(admin, expired)) == "recipient_gone"
+    assert "was removed." in republish(admin, expired).json["detail"]
 
 
 def test_republish_needs_the_scope_the_tenant_and_a_reason(
@@ -120,3 +128,7 @@ def test_republish_needs_the_scope_the_tenant_and_a_reason(
     reader = world.service("acme", "reader", ["tenant:quarantine:read", "tenant:events:publish"])
     assert [republish(caller, expired).status_code for caller in (reader, bob)] == [403, 403]
     assert faults(admin.post(f"admin/events/{expired}/republish", {})) == ["/reason"]
+
+
+def test_refusal_has_a_remedy_for_every_status() -> None:
+    assert set(REMEDIES) == set(Status)

@@ -128,3 +128,11 @@ def test_results_count_towards_the_size_of_a_receipts_page(alice: Caller, bob: C
         second = bob.get(f"events?{query}&limit=1000&page_token={first.json['next_page_token']}")
         assert [e["event_id"] for e in first.json["events"] + second.json["events"]] == ids
         assert second.json["next_page_token"] is None
+
+
+def test_oversized_progress_error_gives_the_actual_size(alice: Caller, bob: Caller) -> None:
+    body = '{"claim_generation": 1, "progress": {"x":"' + "y" * 4992 + '"}}'
+    path = f"A/inbox/{claimed(bob, alice)}/renew"
+    response = alice.call("POST", path, data=body, content_type="application/json")
+    assert response.status_code == 422
+    assert "at most 4096 bytes of JSON, but it is 5000" in response.json["errors"][0]["detail"]

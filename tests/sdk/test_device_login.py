@@ -135,7 +135,7 @@ def test_it_waits_as_long_as_a_server_says_that_is_busy(device: Device) -> None:
 @pytest.mark.parametrize(
     ("code", "error", "message"),
     [
-        ("access_denied", LoginRefused, "an operator has refused"),
+        ("access_denied", LoginRefused, "refused, or its approval was cancelled"),
         ("expired_token", LoginRefused, "nobody has approved"),
         ("invalid_grant", LoginRefused, "log in again"),
         ("invalid_scope", InvalidScope, "invalid_scope"),

@@ -181,7 +181,7 @@ def test_a_refused_login_keeps_nothing_and_says_so(server: Server, machine: Mach
         "/device/refuse", machine.code_of(login)
     )
     assert machine.ends(login) == 5
-    assert "access_denied: an operator has refused this login" in login.log.read_text()
+    assert "access_denied: the login was refused" in login.log.read_text()
     assert not list((machine.folder / "state").glob("*/login.json"))
 
 

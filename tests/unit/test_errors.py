@@ -13,7 +13,10 @@ def test_an_error_names_the_fields_and_recipients_that_it_is_about() -> None:
     refused = RecipientRefused(recipients=["agt_1", "agt_2"])
     assert str(refused) == ("A recipient is unknown, removed or without the project: agt_1; agt_2")
     assert refused.detail == "A recipient is unknown, removed or without the project."
-    assert str(InboxFull(recipients=[])) == "A recipient has too much waiting: nothing was written."
+    assert (
+        str(InboxFull(recipients=[]))
+        == "A recipient's inbox is full, so nothing was written. Retry later, or raise its max_pending."
+    )
     assert str(NotFound("No tenant is called x.")) == "No tenant is called x."
 
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 import orjson
-from sqlalchemy import update
+from sqlalchemy import select, update
 from sqlalchemy.orm import Session
 
 from restante.audit.actions import Action
@@ -20,12 +20,25 @@ from restante.identity.roles import Right
 from restante.inbox import history, locate, retention
 from restante.inbox.browse import status_gate
 from restante.inbox.escalation_policy import holds
-from restante.inbox.lifecycle import STATUS_OF
+from restante.inbox.lifecycle import STATUS_OF, Status
 from restante.inbox.place import lock_inboxes
 from restante.inbox.triage.amend import publish_correction
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id, new_id
 from restante.storage.tables.events import archived_event
+from restante.storage.tables.identity import principal
+
+_ASK_PRODUCER = "If the work is needed, ask its producer to publish a new event."
+REMEDIES = {
+    Status.SCHEDULED: "This event is scheduled. Its agent can claim it when it is due.",
+    Status.PENDING: "This event is pending, so its agent can still claim it.",
+    Status.CLAIMED: "This event is claimed. Wait for its agent to finish or for the lease to end.",
+    Status.QUARANTINED: "This event is quarantined. Redrive it instead.",
+    Status.COMPLETED: f"This event is already completed. {_ASK_PRODUCER}",
+    Status.CANCELLED: f"This event was cancelled. {_ASK_PRODUCER}",
+    Status.EXPIRED: f"This event expired at its own expires_at. {_ASK_PRODUCER}",
+}
+"""What to do instead of republishing, by the status of an event that retention did not expire."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -89,8 +102,7 @@ def _check_eligible(session: Session, tenant_id: bytes, found: locate.Located) -
     if getattr(row, "reason", None) != retention.REASON:
         status = STATUS_OF[status_gate(row, found.gate, database_now(session))]
         raise RepublishRefused(
-            f"The event is {status}, and retention did not expire it. Redrive it if it is in "
-            "quarantine. Otherwise, ask its producer to publish a new event.",
+            f"Only events that expired through retention can be republished. {REMEDIES[status]}",
             reason="not_expired_by_retention",
             event_status=status,
         )
@@ -108,8 +120,16 @@ def _check_eligible(session: Session, tenant_id: bytes, found: locate.Located) -
             reason="assignment",
         )
     if not holds(session, tenant_id, found.recipient_id, envelope["project"]):
+        agent_status = select(principal.c.status).where(
+            principal.c.principal_id == found.recipient_id
+        )
+        if session.connection().scalar(agent_status) == "removed":
+            raise RepublishRefused(
+                "The recipient was removed. Publish the payload to another agent.",
+                reason="recipient_gone",
+            )
         raise RepublishRefused(
-            f"The recipient was removed or has no access to the project {envelope['project']}. "
-            "Grant it the project, or publish the payload to another agent.",
+            f"The recipient no longer has access to the project {envelope['project']}. Grant it "
+            "read or claim in that project and retry, or publish the payload to another agent.",
             reason="recipient_gone",
         )

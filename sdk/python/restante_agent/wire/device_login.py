@@ -31,7 +31,7 @@ SLOWER_SECONDS = 5.0
 _MOST_INTERVAL_SECONDS = 60.0
 _READ_SECONDS = 15.0
 _REFUSED = {
-    "access_denied": "an operator has refused this login",
+    "access_denied": "the login was refused, or its approval was cancelled",
     "expired_token": "nobody has approved this login in time: log in again",
     "invalid_grant": "this login is over, or its answer was lost on the way: log in again",
 }
