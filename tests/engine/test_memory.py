@@ -19,7 +19,7 @@ from restante.errors import (
     TooManyMemoryKeys,
     VersionConflict,
 )
-from restante.inbox import capacity
+from restante.inbox import superseding
 from restante.storage.tables.memory import agent_memory, memory_entry
 from tests.engine.remembering import (
     delete,
@@ -236,7 +236,7 @@ def test_the_write_and_its_event_are_one_transaction(
     def fail(*_: Any) -> None:
         raise ZeroDivisionError
 
-    monkeypatch.setattr(capacity, "check_tenant", fail)
+    monkeypatch.setattr(superseding, "cancel_own", fail)  # the last step of writing an event
     with pytest.raises(ZeroDivisionError):
         put(mail, "k", by=scribe(tenant))
     assert (rows(mail), mail.inbox_row().head) == (0, 0)
