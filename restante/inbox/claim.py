@@ -22,7 +22,6 @@ from restante.inbox.in_flight import HELD, InFlight
 from restante.inbox.lifecycle import Gate
 from restante.inbox.look import COUNTED, Look, check_cursor, look
 from restante.inbox.page_size import fit_page
-from restante.inbox.rules import PAGE_BYTES, PROGRESS_BYTES
 from restante.observations import What, observe
 from restante.storage.clock import offset
 from restante.storage.statement import Statement, stretch
@@ -139,11 +138,10 @@ def _take(
     # An event that has just expired is left to its timer.
     live = (row for row in rows if row.expires_at is None or row.expires_at > now)
     page = fit_page(live, lambda row: row.payload_bytes)
-    # Only an event that was claimed before can have progress. Measure it only if it could matter.
-    again = [row.sequence_number for row in page if row.claim_generation]
-    if again and sum(row.payload_bytes for row in page) + len(again) * PROGRESS_BYTES > PAGE_BYTES:
+    # Only an event that was claimed before can have progress.
+    if again := [row.sequence_number for row in page if row.claim_generation]:
         sizes = dict(_PROGRESS_SIZES.rows(session, {"recipient": recipient_id, "numbers": again}))
-        page = fit_page(page, lambda row: row.payload_bytes + (sizes.get(row.sequence_number) or 0))
+        page = fit_page(page, lambda row: row.payload_bytes + sizes.get(row.sequence_number, 0))
     return page, now
 
 
@@ -224,7 +222,8 @@ _CONTENT = Statement(
 )
 _PROGRESS_SIZES = Statement(
     select(
-        event_content.c.sequence_number, func.length(event_content.c.progress).label("size")
+        event_content.c.sequence_number,
+        func.coalesce(func.length(event_content.c.progress), 0).label("size"),
     ).where(
         event_content.c.recipient_id == bindparam("recipient"),
         event_content.c.sequence_number.in_(bindparam("numbers", expanding=True)),

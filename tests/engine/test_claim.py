@@ -127,6 +127,16 @@ def test_a_claim_ends_at_four_mebibytes_but_never_below_one_event(mail: Mailbox)
     assert len(mail.take()) == 1
 
 
+def test_progress_counts_towards_the_size_of_a_claim(mail: Mailbox) -> None:
+    for _ in range(2):
+        mail.publish(payload=b'{"x":"' + b"a" * (PAGE_BYTES // 2 - 100) + b'"}')
+    first, second = mail.take()
+    mail.renew(first, progress=b'{"x":"' + b"a" * 1000 + b'"}')
+    mail.release(first)
+    mail.release(second)
+    assert [len(mail.take()) for _ in range(2)] == [1, 1]
+
+
 def test_a_paused_agent_is_given_nothing(mail: Mailbox) -> None:
     mail.publish()
     mail.set_limits(paused=True)

@@ -64,17 +64,19 @@ def scenarios_of(*modules: Any) -> list[Scenario]:
 
 
 def spread(test: Scenario) -> list[Scenario]:
+    found = [test]
     for mark in getattr(test, "pytestmark", []):
         names = (
             [n.strip() for n in mark.args[0].split(",")]
             if isinstance(mark.args[0], str)
             else mark.args[0]
         )
-        return [
-            partial(test, **dict(zip(names, values if len(names) > 1 else [values], strict=True)))
+        found = [
+            partial(one, **dict(zip(names, values if len(names) > 1 else [values], strict=True)))
+            for one in found
             for values in mark.args[1]
         ]
-    return [test]
+    return found
 
 
 GUARDS: dict[Callable[..., Any], tuple[Any, ...]] = {
@@ -117,8 +119,7 @@ ALIKE: dict[tuple[str, str], str] = {
     ("quarantine", "without `row.key_hash is not None`"): "leave_key asks it again",
     ("leave", "without `0`"): "False is 0",
     ("_run", "never `not candidates`"): "saves statements",
-    ("_take", "never `len(taken) >= room`"): "saves statements: there is no room",
-    ("_take", "turned `len(taken) >= room`"): "a second project is asked by the next call",
+    ("_take", "never `rows`"): "one clock or the other",
     ("commit_through", "never `done`"): "saves statements",
     ("commit_through", "never `names`"): "saves statements",
     ("archive", "never `not below`"): "saves statements",
