@@ -1,12 +1,12 @@
 """Real identity providers as processes on loopback: the npm package oidc-provider, and oidc-provider-mock.
 
 The npm one is installed by npm into the tests' cache, by the lock beside it, whose hashes npm checks.
+oidc-provider-mock does not work with Authlib 1.10, so it has its own environment in the same cache.
 """
 
 from __future__ import annotations
 
 import os
-import sys
 import urllib.request
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
@@ -15,6 +15,7 @@ from pathlib import Path
 from tests.support.npm import installed, node
 from tests.support.ports import free_port
 from tests.support.processes import Process
+from tests.support.pypi import install_environment
 from tests.support.waiting import wait_until
 
 CLIENT_ID, CLIENT_SECRET = "restante", "a-client-secret-for-tests"
@@ -50,9 +51,10 @@ def start_npm_provider(redirect_uri: str, log: Path) -> RunningProvider:
 
 def start_mock_provider(claims: Sequence[str], log: Path) -> RunningProvider:
     """oidc-provider-mock, with predefined people: a JSON object each."""
+    python = install_environment("oidc-provider-mock", HERE / "requirements.lock")
     port = free_port()
     people = [word for one in claims for word in ("--user-claims", one)]
-    words = [sys.executable, "-m", "oidc_provider_mock", "--port", str(port), *people]
+    words: list[str | Path] = [python, "-m", "oidc_provider_mock", "--port", str(port), *people]
     return _started(words, port, log)
 
 

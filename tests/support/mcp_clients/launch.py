@@ -12,24 +12,21 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from tests.support import npm
-from tests.support.debian import alone, cache
+from tests.support.debian import alone
 from tests.support.processes import Process
-from tests.support.unavailable import Unavailable, run
+from tests.support.pypi import install_environment
+from tests.support.unavailable import Unavailable
 
 HERE = Path(__file__).parent
 GUIDE = HERE.parents[2] / "docs" / "agents.md"
 SERVER = str(Path(sys.executable).with_name("restante-agent"))
 
 
-def _cache_name(prefix: str, lock: str) -> str:
-    return f"{prefix}-{hashlib.sha256((HERE / lock).read_bytes()).hexdigest()[:12]}"
-
-
 def install_coding_agents() -> Path:
     """Install Claude Code and Codex from npm and return `node_modules`. Raises Unavailable."""
     with alone("mcp-coding-agents"):
-        name = _cache_name("mcp-coding-agents", "package-lock.json")
-        return npm.installed(HERE, name) / "node_modules"
+        digest = hashlib.sha256((HERE / "package-lock.json").read_bytes()).hexdigest()[:12]
+        return npm.installed(HERE, f"mcp-coding-agents-{digest}") / "node_modules"
 
 
 def install_frameworks() -> Path:
@@ -37,17 +34,7 @@ def install_frameworks() -> Path:
 
     They need other versions of mcp and authlib than the development lock has.
     """
-    version = f"{sys.version_info.major}.{sys.version_info.minor}"
-    folder = cache() / _cache_name(f"mcp-frameworks-{version}", "requirements.lock")
-    python, complete = folder / "bin" / "python", folder / "complete"
-    with alone("mcp-frameworks"):
-        if not (complete.exists() and python.exists()):
-            failing = "installing the agent frameworks"
-            run([sys.executable, "-m", "venv", "--clear", "--without-pip", folder], failing=failing)
-            pip: list[str | Path] = [sys.executable, "-m", "pip", "--python", python, "install"]
-            run([*pip, "--quiet", "--no-deps", "-r", HERE / "requirements.lock"], failing=failing)
-            complete.touch()
-    return python
+    return install_environment("mcp-frameworks", HERE / "requirements.lock")
 
 
 @dataclass(frozen=True)
