@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import re
 import signal
+import subprocess
+import sys
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
 from pathlib import Path
@@ -23,6 +26,7 @@ from tests.sdk.login_family import WHICH, Family
 from tests.sdk.real_server import COMMAND, PROJECT, Server
 from tests.sdk.running import Asking
 from tests.sdk.test_device_login import Device
+from tests.sdk.test_results import TOO_LARGE, outcome, publish
 from tests.sdk_js.node_tests import with_package
 from tests.support.npm import node
 from tests.support.ports import free_port
@@ -136,12 +140,13 @@ def test_device_login_keeps_polling(
 
 
 class RefusingNginx(Nginx):
-    """Answers 403 to every request while the file `switch` exists."""
+    """Answers 403 to every request while the file `switch` exists, and 413 above 1 MiB."""
 
     def adapted(self, text: str) -> str:
         self.switch = self.folder / "refuse"
         rule = f"location / {{\n            if (-f {self.switch}) {{ return 403; }}"
-        return replaced(super().adapted(text), ("location / {", rule))
+        limit = ("client_max_body_size 8m", "client_max_body_size 1m")
+        return replaced(super().adapted(text), ("location / {", rule), limit)
 
 
 @pytest.fixture
@@ -189,3 +194,75 @@ def test_worker_outlasts_refusals_by_nginx(
         assert EXPLANATION in worker.log.read_text()
         worker.signal(signal.SIGTERM)
         assert worker.popen.wait(30) == 0
+
+
+OVERSIZED_WORKERS = {
+    "blocking": """
+import os
+from restante_agent import Agent, Client, Turn
+from restante_agent.runtime.record import Record
+big = "x" * 2_000_000
+results = [None, big, Turn(ack=big), Turn(memory={"k": big}), "small"]
+handle = lambda delivery: results[delivery.event.payload["n"]]
+agent = Agent(Client.from_environment(), handle, consumer="crashed")
+Record(agent.state_dir / "record.sqlite3").add(os.environ["FINISHED"], big)
+agent.run(until_empty=True)
+""",
+    "async": """
+import anyio, os
+from restante_agent import AsyncAgent, AsyncClient, Turn
+from restante_agent.runtime.record import Record
+big = "x" * 2_000_000
+results = [None, big, Turn(ack=big), Turn(memory={"k": big}), "small"]
+async def handle(delivery):
+    return results[delivery.event.payload["n"]]
+async def main():
+    async with AsyncClient.from_environment() as client:
+        agent = AsyncAgent(client, handle, consumer="crashed")
+        Record(agent.state_dir / "record.sqlite3").add(os.environ["FINISHED"], big)
+        await agent.run(until_empty=True)
+anyio.run(main)
+""",
+    "javascript": """
+import { Agent, Client, Turn } from "restante-agent";
+const big = "x".repeat(2_000_000);
+const results = [null, big, new Turn({ ack: big }), new Turn({ memory: { k: big } }), "small"];
+const client = Client.fromEnvironment();
+await (await client.core.state()).add(process.env.FINISHED, big);
+const handle = ({ event }) => results[event.payload.n];
+await new Agent(client, handle, { consumer: "crashed" }).run({ untilEmpty: true });
+""",
+}
+
+
+@pytest.mark.parametrize("worker", OVERSIZED_WORKERS)
+def test_result_above_the_limit_of_nginx_rejects_the_event(
+    real_server: Server, nginx: RefusingNginx, tmp_path: Path, worker: str
+) -> None:
+    account = real_server.agent("read", "claim", "publish", "memory")
+    authority = str(tmp_path / "ca.pem")
+    with account.client() as client:
+        ids = publish(client, 5)
+        client.claim(limit=1, consumer="crashed")  # The first event was finished before a crash.
+        env = account.environment(tmp_path) | {"RESTANTE_URL": nginx.url, "FINISHED": ids[0]}
+        env |= {"SSL_CERT_FILE": authority, "NODE_EXTRA_CA_CERTS": authority}
+        argv = [sys.executable, "-c"]
+        if worker == "javascript":
+            argv = [had(node), "--input-type=module", "--eval"]
+        argv.append(OVERSIZED_WORKERS[worker])
+        subprocess.run(argv, env=env, cwd=with_package(tmp_path), timeout=60, check=True)
+        assert [outcome(client, event_id) for event_id in ids] == [*[TOO_LARGE] * 4, "small"]
+        for event_id in ids[:4]:
+            assert re.search(r"2000\d{3} bytes.*proxy", str(client.receipt(event_id).last_error))
+
+
+@pytest.mark.parametrize("refusals", [1, 2, 3, 4, 5, 6])
+def test_proxy_that_answers_413_to_everything_is_waited_out(
+    inbox: FakeInbox, client: Client, refusals: int
+) -> None:
+    inbox.publish()
+    (event,) = client.claim().events
+    responses = [RESPONSES["html-413"]] * refusals
+    inbox.before = lambda *_: responses.pop() if responses else None
+    client.ack(event.event_id, event.claim_generation, result="x" * 5000)
+    assert inbox.all_completed()

@@ -4,14 +4,17 @@ import * as errors from "./errors.js";
 import { send } from "./http.js";
 import { MAX_DEPTH, toJsonValue } from "./json_value.js";
 import { platform } from "./platform.js";
-import { errorOf, isJsonSuccess } from "./problem.js";
-import { waitBefore } from "./retry.js";
+import { jsonBytes } from "./json_value.js";
+import { errorOf, isJsonSuccess, proxyLimitError } from "./problem.js";
+import { NO_RETRY, waitBefore } from "./retry.js";
 import { signatureFields } from "./signature.js";
 import { keyRequest, Signing } from "./signing.js";
 import { HandedTokens, tokenError, tokenOf } from "./token.js";
 import { outgoing } from "./trace.js";
 
 const MENDS = 3;
+/** A 413 for a body of at most this size is never attributed to its size. */
+const SMALL_BODY_BYTES = 1024;
 /** The levels of a request body around a payload, as in {"events": [{"payload": …}]}. */
 const ENVELOPE_DEPTH = 3;
 
@@ -46,19 +49,34 @@ export class Core {
 
   /**
    * The answer to a request (below 400); else the typed error of the last try is thrown. `request`: {method,
-   * path, query?, body?, headers?, scope?, holdSeconds?, stream?, signal?, expects?}; every try carries the same keys.
+   * path, query?, body?, headers?, scope?, holdSeconds?, stream?, signal?, expects?, probe?}; every try carries the same keys.
    * `expects` names a field that every successful response has. A scope that ends with "?" is optional: it is left out
-   * if the agent is not granted it.
+   * if the agent is not granted it. `probe` is a small request without effect, which tells a proxy's size limit from
+   * a proxy's outage.
    */
   async exchange(request) {
     const sent = this.#prepare(request);
-    const tried = { attempt: 0, waited: 0, rejected: null, retried: false, mended: 0, badKey: null };
+    const tried = { attempt: 0, waited: 0, rejected: null, retried: false, mended: 0, badKey: null, probePassed: false };
     for (;;) {
       const error = await this.#try(request, sent, tried);
       if (!(error instanceof Error)) return error;
       if (error.again) continue;
-      await this.#pause(error, tried);
+      const proxy413 = error instanceof errors.IntermediaryError && error.status === 413;
+      const size = request.probe && proxy413 ? jsonBytes(request.body) : 0;
+      if (size > SMALL_BODY_BYTES && tried.probePassed) throw proxyLimitError(size);
+      tried.probePassed = size > SMALL_BODY_BYTES && (await this.#reachesServer(request.probe));
+      if (!tried.probePassed) await this.#pause(error, tried);
     }
+  }
+
+  async #reachesServer(probe) {
+    try {
+      await this.with({ retry: NO_RETRY }).exchange(probe);
+    } catch (error) {
+      if (errors.isPassing(error)) return false;
+      if (!(error instanceof errors.ApiError)) throw error; // Only Restante sends its problem documents.
+    }
+    return true;
   }
 
   /** An answer below 400, the error to wait for, or one with `again` that is mended already. */

@@ -147,8 +147,9 @@ export class Inquiry {
     try {
       await this.client.ack(eventId, generation, known);
     } catch (error) {
-      if (!isResultRefused(new Ack(known.result), error)) throw error;
-      await this.client.reject(eventId, generation, rejectRefusedResult(eventId, error, this.board.log));
+      const verb = new Ack(known.result);
+      if (!isResultRefused(verb, error)) throw error;
+      await this.client.reject(eventId, generation, rejectRefusedResult(eventId, verb, error, this.board.log));
       await this.state.forget(eventId);
     }
   }

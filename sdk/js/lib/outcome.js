@@ -2,6 +2,7 @@
 import { isRefused, OAuthError, PayloadTooLarge, RestanteError } from "./errors.js";
 import { Stopped } from "./delivery.js";
 import { jsonBytes, MAX_DEPTH, toJsonValue } from "./json_value.js";
+import { PROXY_LIMIT } from "./problem.js";
 import { scopeOf } from "./turn_scope.js";
 
 const REASON_LIMIT = 2_000;
@@ -223,12 +224,22 @@ function rejectResult(eventId, code, cause, log) {
 }
 
 /** Return the Reject for a result that the server refused with `error`. */
-export const rejectRefusedResult = (eventId, error, log) =>
-  rejectResult(eventId, error instanceof PayloadTooLarge ? "result_too_large" : "result_invalid", reasonOf(error), log);
+export function rejectRefusedResult(eventId, verb, error, log) {
+  // A body that the server refuses unparsed has a limit that is not the result's.
+  const unparsed = error.member("limit_bytes") && !error.member("pointer");
+  const cause = unparsed
+    ? `The result has ${jsonBytes(resultOf(verb))} bytes, which exceeds the server's payload limit (256 KiB by default). ` +
+      "Send a smaller result, or store it elsewhere and send its URL."
+    : reasonOf(error);
+  return rejectResult(eventId, error instanceof PayloadTooLarge ? "result_too_large" : "result_invalid", cause, log);
+}
+
+const resultOf = (verb) => (verb instanceof Turn ? verb.ack : verb)?.result ?? null;
 
 /** Return whether the server refused `verb` because of its result, not another part of a turn. */
 export function isResultRefused(verb, error) {
-  const result = (verb instanceof Turn ? verb.ack : verb)?.result ?? null;
+  if (error.slug === PROXY_LIMIT) return true;
+  const result = resultOf(verb);
   if (result === null || !isRefused(error)) return false;
   if (verb instanceof Ack) return error.errors?.some(({ pointer }) => String(pointer).startsWith("/result")) ?? true;
   const details = error.errors ?? [error.problem.members];

@@ -68,6 +68,17 @@ export function isJsonSuccess({ status, content }, required) {
   return required === undefined || content.includes(`"${required}"`);
 }
 
+/** The slug of a PayloadTooLarge that a proxy caused. */
+export const PROXY_LIMIT = "proxy-limit";
+
+/** Return the error for a request that a proxy refuses with 413 while it passes small ones. */
+export function proxyLimitError(sizeBytes) {
+  const detail =
+    `The request has ${sizeBytes} bytes, and a proxy between the agent and the server refuses it with HTTP 413 although ` +
+    "smaller requests pass. Send a smaller result, or raise the proxy's limit (nginx: client_max_body_size).";
+  return errorFromMembers({ type: PROXY_LIMIT, detail }, { status: 413 });
+}
+
 /** The typed error for a problem document, also for one inside a settle result. */
 export function errorFromMembers(members, { status, requestId = "", retryAfterSeconds = null }) {
   const slug = String(members.type ?? "").replace(/\/+$/, "").split("/").pop() || `http-${status}`;

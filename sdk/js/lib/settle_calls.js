@@ -7,7 +7,7 @@ import { scopeOf } from "./turn_scope.js";
 
 /** The event is done. Repeating it is safe: the first outcome is answered again. */
 export const ack = (core, eventId, generation, { result } = {}) => ({
-  request: settling(core, "ack", eventId, { claim_generation: generation, result }),
+  request: { ...settling(core, "ack", eventId, { claim_generation: generation, result }), probe: makeProbe(core) },
 });
 
 /** Give the event back: with `error` the attempt failed, without it never counted. */
@@ -54,10 +54,14 @@ export function turn(core, parts, { projects = [], idempotencyKey } = {}) {
       body: parts,
       headers: { "idempotency-key": idempotencyKey ?? newKey() },
       scope: scopeOf(parts, projects),
+      probe: makeProbe(core),
     },
     read: replayable,
   };
 }
+
+/** Return an empty settlement. Unlike a renewal, it cannot change the length of a lease. */
+const makeProbe = (core) => ({ method: "POST", path: `${core.agentPath}/inbox/settle`, body: {}, expects: "results" });
 
 const settling = (core, verb, eventId, members) => ({
   method: "POST",

@@ -86,7 +86,7 @@ class Settling {
       if (!isItsFault(verb, error)) throw error;
       if (isResultRefused(verb, error)) {
         const { event_id: eventId } = this.delivery.event;
-        await this.#call(rejectRefusedResult(eventId, error, this.log));
+        await this.#call(rejectRefusedResult(eventId, verb, error, this.log));
         await this.state.forget(eventId); // A redrive must run the handler.
         return "rejected";
       }

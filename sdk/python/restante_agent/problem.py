@@ -43,6 +43,8 @@ _BY_STATUS: dict[int, type[errors.ApiError]] = {
     429: errors.RateLimited,
 }
 
+PROXY_LIMIT = "proxy-limit"
+"""The slug of a `PayloadTooLarge` that a proxy caused."""
 
 # Gateways send problem documents too, with ``about:blank`` or a URL of their own as the type.
 _PROBLEM_TYPE = re.compile(r"/problems/[a-z0-9-]+")
@@ -65,6 +67,16 @@ def error_of(status: int, headers: Mapping[str, str], content: bytes) -> errors.
         request_id=headers.get("x-request-id", ""),
         retry_after_seconds=retry_after(headers),
     )
+
+
+def make_proxy_limit_error(size_bytes: int) -> errors.PayloadTooLarge:
+    """Return the error for a request that a proxy refuses with 413 while it passes small ones."""
+    detail = (
+        f"The request has {size_bytes} bytes, and a proxy between the agent and the server refuses"
+        " it with HTTP 413 although smaller requests pass. Send a smaller result, or raise the"
+        " proxy's limit (nginx: client_max_body_size)."
+    )
+    return errors.PayloadTooLarge(errors.Problem(slug=PROXY_LIMIT, status=413, detail=detail))
 
 
 def _describe_intermediary(status: int, headers: Mapping[str, str]) -> str:

@@ -58,3 +58,15 @@ test("a page's token function that throws is a temporary failure", async () => {
   const { client } = stage({ clientId: undefined, clientSecret: undefined, agentId: AGENT, token });
   await assert.rejects(client.stats(), { name: "Unreachable" });
 });
+
+test("a proxy that answers 413 to everything does not make a large result too large", async () => {
+  for (let refusals = 1; refusals <= 6; refusals += 1) {
+    const { client, inbox } = stage();
+    const eventId = inbox.publish();
+    await client.claim();
+    const responses = Array(refusals).fill(html(413));
+    inbox.before = () => responses.pop() ?? null;
+    await client.ack(eventId, 1, { result: "x".repeat(5000) });
+    assert.equal(inbox.row(eventId).status, "completed");
+  }
+});

@@ -48,10 +48,17 @@ def reject_result(event_id: str, code: str, cause: object) -> Reject:
     return reject
 
 
-def reject_refused_result(event_id: str, error: ApiError) -> Reject:
+def reject_refused_result(event_id: str, result: Any, error: ApiError) -> Reject:
     """Return the Reject for a result that the server refused with `error`."""
     code = "result_too_large" if isinstance(error, PayloadTooLarge) else "result_invalid"
-    return reject_result(event_id, code, error)
+    if error.member("limit_bytes") is None or error.member("pointer") is not None:
+        return reject_result(event_id, code, error)
+    # The server refused the body unparsed, and named a limit that is not the result's.
+    cause = (
+        f"The result has {len(jsontext.dumps(result))} bytes, which exceeds the server's payload"
+        " limit (256 KiB by default). Send a smaller result, or store it elsewhere and send its URL."
+    )
+    return reject_result(event_id, code, cause)
 
 
 def is_ack_result_at_fault(result: Any, error: RestanteError) -> bool:
@@ -88,7 +95,7 @@ def ack_or_reject(
         except REFUSED as error:
             if not is_ack_result_at_fault(verb.result, error):
                 raise
-            verb = reject_refused_result(event_id, error)
+            verb = reject_refused_result(event_id, verb.result, error)
         else:
             return acked
     yield settle_calls.reject(core, event_id, generation, reason=verb.reason)

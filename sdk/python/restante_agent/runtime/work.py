@@ -29,6 +29,7 @@ from restante_agent.errors import (
 from restante_agent.memory_errors import TurnConflict
 from restante_agent.model.memory import MemoryWrite, Turn, Turned
 from restante_agent.model.settle import Ack, Reject, Release, Settlement
+from restante_agent.problem import PROXY_LIMIT
 from restante_agent.runtime.delivery import Delivery, StopReason
 from restante_agent.runtime.outcome import Verb, refused, settled_by
 from restante_agent.runtime.record import Finished
@@ -204,7 +205,7 @@ def _say(delivery: Delivery, verb: Verb) -> Generator[Effect, Any, End | None]:
             raise
         event_id = delivery.event.event_id
         if isinstance(error, ApiError) and _is_result_refused(verb, error):
-            yield Settle(reject_refused_result(event_id, error))
+            yield Settle(reject_refused_result(event_id, _result_of(verb), error))
             yield Forget()
             return End.REJECTED
         yield Settle(refused(verb, error))
@@ -213,7 +214,14 @@ def _say(delivery: Delivery, verb: Verb) -> Generator[Effect, Any, End | None]:
     return None
 
 
+def _result_of(verb: Verb) -> Any:
+    end = settled_by(verb) if isinstance(verb, Turn) else verb
+    return end.result if isinstance(end, Ack) else None
+
+
 def _is_result_refused(verb: Verb, error: ApiError) -> bool:
+    if error.slug == PROXY_LIMIT:
+        return True
     if isinstance(verb, Turn) and isinstance(verb.ack, Ack):
         return is_turn_result_at_fault(verb.ack.result, error)
     return isinstance(verb, Ack)

@@ -3,15 +3,17 @@
 from __future__ import annotations
 
 import logging
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from random import Random
 from urllib.parse import urlencode, urlsplit
 
 from restante_agent import jsontext, traces
 from restante_agent.errors import (
+    PASSING,
     ApiError,
     ConfigurationError,
     Conflict,
+    IntermediaryError,
     InvalidScope,
     OutcomeUnknown,
     Overloaded,
@@ -21,9 +23,9 @@ from restante_agent.errors import (
     UnexpectedAnswer,
     Unreachable,
 )
-from restante_agent.problem import error_of
+from restante_agent.problem import error_of, make_proxy_limit_error
 from restante_agent.wire.login import Login, refreshed
-from restante_agent.wire.retry import RetryPolicy
+from restante_agent.wire.retry import NO_RETRY, RetryPolicy
 from restante_agent.wire.signature import Pen
 from restante_agent.wire.signing import KEYS_PATH, KeptKeys, Signing, minted_from
 from restante_agent.wire.step import (
@@ -48,6 +50,9 @@ from restante_agent.wire.token import (
 )
 
 log = logging.getLogger("restante_agent")
+
+SMALL_BODY_BYTES = 1024
+"""A 413 for a body of at most this size is never attributed to its size."""
 
 
 @dataclass(slots=True)
@@ -94,11 +99,10 @@ class Core:
         url, headers, content = self._prepare(request)
         attempt, waited, rejected, retried = 0, 0.0, None, False
         signing, bad_key, mended = self.shared.signing, None, 0
+        probed = False
         while True:
             token = yield Authorize(self._token_scope(request), rejected)
-            pen = (yield Sign(bad_key)) if signing.wanted and self.is_agent else None
-            if pen is not None and not isinstance(pen, Pen):
-                raise TypeError(f"a driver replies to Sign with Pen, not {pen!r}")
+            pen = yield from self._get_pen(bad_key)
             reply = yield Send(
                 method=request.method,
                 url=url,
@@ -124,6 +128,8 @@ class Core:
                     continue
             else:
                 error = loss_of(reply)
+            if probed := (yield from self._probe(request, content, error, probed=probed)):
+                continue
             attempt += 1
             wait = self.retry.wait_before(attempt, error, waited_seconds=waited, random=self.random)
             if wait is None:
@@ -135,6 +141,34 @@ class Core:
             kind = type(error).__name__
             log.debug("retry path=%s try=%d wait=%.2f error=%s", request.path, attempt, wait, kind)
             yield Pause(wait)
+
+    def _get_pen(self, bad_key: str | None) -> Exchange[Pen | None]:
+        pen = (yield Sign(bad_key)) if self.shared.signing.wanted and self.is_agent else None
+        if pen is not None and not isinstance(pen, Pen):
+            raise TypeError(f"a driver replies to Sign with Pen, not {pen!r}")
+        return pen
+
+    def _probe(
+        self, request: Request, content: bytes | None, error: RestanteError, *, probed: bool
+    ) -> Exchange[bool]:
+        """After a proxy's 413, return whether a small request reaches the server.
+
+        Raises:
+            PayloadTooLarge: One did just before this try (`probed`), so the size is the cause.
+
+        """
+        size = len(content or b"")
+        if request.probe is None or size <= SMALL_BODY_BYTES or not _is_proxy_413(error):
+            return False
+        if probed:
+            raise make_proxy_limit_error(size) from error
+        try:
+            yield from replace(self, retry=NO_RETRY).exchange(request.probe)
+        except PASSING:
+            return False
+        except ApiError:
+            pass  # Only Restante sends its problem documents.
+        return True
 
     def obtain(
         self, scope: str | None, rejected: str | None = None, *, fresh: bool = False
@@ -279,6 +313,10 @@ def _is_success(request: Request, answer: Answer) -> bool:
     if request.stream:
         return is_event_stream(answer.status, answer.headers)
     return answer.is_json_success or (answer.status == 304 and "if-none-match" in request.headers)
+
+
+def _is_proxy_413(error: RestanteError) -> bool:
+    return isinstance(error, IntermediaryError) and error.status == 413
 
 
 def _token_refused(error: RestanteError) -> bool:

@@ -34,7 +34,7 @@ def ack(core: Core, event_id: str, claim_generation: int, *, result: Any = None)
 
     Raises:
         ValueError: The result cannot be serialised. Nothing was sent.
-        PayloadTooLarge: The result exceeds the server's payload limit. The lease is still held.
+        PayloadTooLarge: The result exceeds the limit of the server or a proxy. The lease is kept.
         StaleClaim: The lease is over.
 
     """
@@ -95,6 +95,11 @@ def settle(core: Core, settlements: Sequence[Settlement]) -> Call[tuple[Settled,
     return Call(request, _read_settled)
 
 
+def make_probe(core: Core) -> Request:
+    """Return an empty settlement. Unlike a renewal, it cannot change the length of a lease."""
+    return Request(method="POST", path=f"{core.agent_path}/inbox/settle", body={})
+
+
 def members_by_verb(settlements: Sequence[Settlement]) -> dict[str, Any]:
     """Lists of orders, by the name of their verb."""
     members: dict[str, Any] = {}
@@ -111,7 +116,8 @@ def _request(
     core: Core, name: str, event_id: str, generation: int, verb: Ack | Release | Reject | Renew
 ) -> Request:
     path = f"{core.agent_path}/inbox/{segment(event_id, 'event_id')}/{name}"
-    return Request(method="POST", path=path, body=_members(generation, verb))
+    probe = make_probe(core) if isinstance(verb, Ack) else None
+    return Request(method="POST", path=path, body=_members(generation, verb), probe=probe)
 
 
 def _members(generation: int, verb: Ack | Release | Reject | Renew) -> dict[str, Any]:

@@ -19,6 +19,7 @@ class Request:
     `path` is absolute and percent-encoded; `scope` names a scope the token must carry beyond what
     the client asks for by default; `hold_seconds` is how long the server may keep the answer back.
     A scope that ends with ``?`` is optional: it is left out if the agent is not granted it.
+    `probe` is a small request without effect. It tells a proxy's size limit from a proxy's outage.
     """
 
     method: str
@@ -29,6 +30,7 @@ class Request:
     scope: str | None = None
     hold_seconds: float = 0.0
     stream: bool = False
+    probe: Request | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

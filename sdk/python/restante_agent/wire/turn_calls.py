@@ -10,7 +10,7 @@ from restante_agent.model.publish import Publication
 from restante_agent.model.settle import Settlement
 from restante_agent.wire.call import Call, new_key, reader
 from restante_agent.wire.core import Core
-from restante_agent.wire.settle_calls import members_by_verb
+from restante_agent.wire.settle_calls import make_probe, members_by_verb
 from restante_agent.wire.step import Answer, Request
 
 
@@ -39,6 +39,7 @@ def turn(
         body=members,
         headers={"idempotency-key": idempotency_key or new_key()},
         scope=scope_of(memory, publish, projects),
+        probe=make_probe(core),
     )
     return Call(request, reader(Turned, replayed=_replayed))
 
