@@ -28,7 +28,7 @@ class AsyncAgent:
 
     >>> async def handle(delivery):
     ...     return {"ok": True}
-    >>> await AsyncAgent(client, handle, concurrency=20).run()
+    >>> await AsyncAgent(client, handle, concurrency=20).run(handle_signals=True)
     """
 
     def __init__(
@@ -66,7 +66,11 @@ class AsyncAgent:
         give_up_seconds: float | None = GIVE_UP_SECONDS,
         handle_signals: bool = False,
     ) -> Summary:
-        """As `Agent.run`. Signals are left to the application unless `handle_signals` is set."""
+        """Handle events like `Agent.run`, but leave signals to the application by default.
+
+        Pass ``handle_signals=True`` in a standalone worker, so that SIGTERM and SIGINT let running
+        handlers finish. An application that handles signals itself calls `stop` instead.
+        """
         if self._board is not None:
             raise ConfigurationError("this agent is running already")
         with consumer_name(self.state_dir, self._consumer) as consumer:
