@@ -130,6 +130,20 @@ def test_wall_clock_step_renews_the_lease_and_keeps_it(
     assert delivery.stop_reason is None
 
 
+def test_lease_that_was_only_presumed_lost_is_released(
+    machine: Machine, delivery: Delivery
+) -> None:
+    inbox = machine.inbox
+    inbox.before = lambda _, path, __: None if path == "/oauth/token" else (502, {}, b"<html>")
+    machine.wall_offset += 2 * HOUR
+    wait_until(lambda: inbox.count("/release"), "a release is tried during the outage")
+    assert delivery.stop_reason is StopReason.LEASE_EXPIRED
+    inbox.before = lambda *_: None
+    (row,) = inbox.rows.values()
+    wait_until(lambda: inbox.count("/release") > 1 and row.generation == 2, "it is claimed again")
+    assert row.event["attempts"] == 1
+
+
 def test_token_that_expired_during_suspend_is_not_sent(
     machine: Machine, server: FakeServer
 ) -> None:

@@ -9,6 +9,8 @@ const ENDS = ["claimed", "acked", "known", "released", "failed", "rejected", "st
 export class Board {
   /** How far the inbox is, as a frame or a look at its stats said: {cursor, epoch}. */
   seenHead = null;
+  /** Deliveries given up by the local clock only. The server may still hold their leases. */
+  presumedLost = [];
   stopping = false;
   stopAt = 0;
   closed = false;

@@ -28,9 +28,9 @@ export class Inquiry {
     this.#access = new Access("claiming", board.log);
   }
 
-  /** Whether a claim was sent whose answer never came. */
+  /** Whether the server may hold leases for this consumer that no handler works on. */
   get uncertain() {
-    return this.#claimId !== null;
+    return this.#claimId !== null || this.board.presumedLost.length > 0;
   }
 
   /** Up to `limit` events; null when nothing came of it and `pacing` knows when to come again. */
@@ -38,6 +38,7 @@ export class Inquiry {
     this.board.pacing.asking();
     try {
       if (!this.#leftoversSettled) await this.#settleLeftovers();
+      await this.#releasePresumedLost();
       if (this.#gone !== null) await this.#recover(this.#gone);
       await this.#lookAtHead();
       return await this.#ask(limit);
@@ -140,6 +141,21 @@ export class Inquiry {
       }
     }
     this.#leftoversSettled = true;
+  }
+
+  /** Release the leases that expired by the local clock only, without counting an attempt. */
+  async #releasePresumedLost() {
+    const { presumedLost, log } = this.board;
+    while (presumedLost.length) {
+      const { event, generation } = presumedLost[0];
+      try {
+        await this.client.release(event.event_id, generation);
+      } catch (error) {
+        if (errors.isPassing(error) || !(error instanceof errors.RestanteError)) throw error;
+        log.info(`late-release-refused event_id=${event.event_id} error=${error.message}`); // Usually 409: it did expire.
+      }
+      presumedLost.shift();
+    }
   }
 
   /** Acknowledge finished work, or reject its event if the server refuses the result. */

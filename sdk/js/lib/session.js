@@ -77,6 +77,10 @@ export class Session {
       board.log.info(`${end} event_id=${delivery.event.event_id}`);
       board.leases.drop(delivery);
       board.counts[end] += 1;
+      if (delivery.stopReason === "lease_expired" && ["stopped", "unsettled"].includes(end)) {
+        board.presumedLost.push(delivery);
+        board.pacing.ring(); // The next claim releases it first.
+      }
       // the key's next event has just become claimable
       if (delivery.event.ordering_key || this.plan.untilEmpty) board.pacing.ring();
       board.changed();

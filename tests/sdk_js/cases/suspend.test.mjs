@@ -58,6 +58,24 @@ test("the handler stops after a suspend while the renewal hangs", async (t) => {
   });
 });
 
+test("a lease that was only presumed lost is released once the server is reachable", async (t) => {
+  const { machine, inbox, client } = setUp(t);
+  const eventId = inbox.publish();
+  const handler = async (delivery) => {
+    if (delivery.generation > 1) return "done";
+    inbox.before = ({ path }) => {
+      if (path.endsWith("/release") || path.endsWith("/claim")) inbox.before = () => null;
+      return path === "/oauth/token" ? null : { status: 502, body: "<html>" };
+    };
+    machine.wall = 2 * HOUR;
+    await aborted(delivery);
+    delivery.throwIfStopped();
+  };
+  const agent = new Agent(client, handler, { stream: false, leaseSeconds: HOUR, log: quiet() });
+  await agent.run({ untilEmpty: true, handleSignals: false });
+  assert.deepEqual([inbox.row(eventId).result, inbox.count("/release")], ["done", 2]);
+});
+
 for (const step of [2 * HOUR, -2 * HOUR, 60]) {
   test(`a wall clock step of ${step} s renews the lease and keeps it`, async (t) => {
     const there = setUp(t);

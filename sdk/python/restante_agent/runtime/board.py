@@ -11,7 +11,7 @@ from threading import Condition
 from restante_agent.errors import ACCESS, InsufficientScope, RestanteError
 from restante_agent.runtime.bell import Bell
 from restante_agent.runtime.clock import Clock
-from restante_agent.runtime.delivery import StopReason
+from restante_agent.runtime.delivery import Delivery, StopReason
 from restante_agent.runtime.leases import Leases
 from restante_agent.runtime.pacing import Pacing
 from restante_agent.runtime.record import Position
@@ -45,6 +45,8 @@ class Board:
     pacing: Pacing = field(init=False)
     leases: Leases = field(init=False)
     counts: Counter[str] = field(default_factory=Counter)
+    presumed_lost: list[Delivery] = field(default_factory=list)
+    """Given up by the local clock only. The server may still hold their leases."""
     seen_head: Position | None = None
     stream_deadline: float | None = None
     stopping: bool = False

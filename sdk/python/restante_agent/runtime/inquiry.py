@@ -17,7 +17,7 @@ from restante_agent.errors import (
 from restante_agent.model.inbox import Claim, State, Stats
 from restante_agent.runtime.access import Access
 from restante_agent.runtime.board import Board
-from restante_agent.runtime.leftovers import settle_leftovers
+from restante_agent.runtime.leftovers import release_presumed_lost, settle_leftovers
 from restante_agent.runtime.plan import Plan
 from restante_agent.runtime.record import Position, Record
 from restante_agent.runtime.script import Script
@@ -62,8 +62,8 @@ class Inquiry:
 
     @property
     def uncertain(self) -> bool:
-        """Whether a claim was sent whose answer never came."""
-        return self._claim_id is not None
+        """Whether the server may hold leases for this consumer that no handler works on."""
+        return self._claim_id is not None or bool(self._board.presumed_lost)
 
     def claim(self, limit: int) -> Script[Claim | None]:
         """Up to `limit` events; None when nothing came of it and `pacing` knows when to come again."""
@@ -73,6 +73,7 @@ class Inquiry:
             if not self._leftovers_settled:
                 yield from settle_leftovers(self._core, self._record, self._consumer)
                 self._leftovers_settled = True
+            yield from release_presumed_lost(self._core, self._board)
             if self._gone is not None:
                 yield from self._recover(self._gone)
             yield from self._look_at_head()

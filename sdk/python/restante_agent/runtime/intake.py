@@ -7,7 +7,7 @@ from dataclasses import dataclass
 
 from restante_agent.model.inbox import Claim
 from restante_agent.runtime.board import Board
-from restante_agent.runtime.delivery import Delivery
+from restante_agent.runtime.delivery import Delivery, StopReason
 from restante_agent.runtime.plan import Plan
 from restante_agent.runtime.work import End
 
@@ -70,6 +70,9 @@ class Intake:
         log.info("%s event_id=%s", end.value, delivery.event.event_id)
         board.leases.drop(delivery)
         board.counts[end.value] += 1
+        if delivery.stop_reason is StopReason.LEASE_EXPIRED and end in (End.STOPPED, End.UNSETTLED):
+            board.presumed_lost.append(delivery)
+            board.pacing.ring()  # The next claim releases it first.
         if delivery.event.ordering_key is not None or self._until_empty:
             board.pacing.ring()  # the key's next event has just become claimable
         board.changed.notify_all()

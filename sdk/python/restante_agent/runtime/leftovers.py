@@ -1,12 +1,13 @@
-"""What an earlier process of a consumer's name held when it was killed."""
+"""Leases without a handler: those of a killed process, and those that were presumed lost."""
 
 from __future__ import annotations
 
 import logging
 
-from restante_agent.errors import NotFound, StaleClaim
+from restante_agent.errors import PASSING, NotFound, RestanteError, StaleClaim
 from restante_agent.model.inbox import Held
 from restante_agent.model.settle import FailureOutcome, Reject
+from restante_agent.runtime.board import Board
 from restante_agent.runtime.outcome import failed
 from restante_agent.runtime.record import Record
 from restante_agent.runtime.results import ack_or_reject
@@ -44,3 +45,22 @@ def settle_leftovers(core: Core, record: Record, consumer: str) -> Script[None]:
         except (StaleClaim, NotFound):
             continue
         log.info("leftover event_id=%s known=%s", event.event_id, known is not None)
+
+
+def release_presumed_lost(core: Core, board: Board) -> Script[None]:
+    """Release the leases that expired by the local clock only, without counting an attempt.
+
+    A temporary failure is raised, and the remaining leases are kept for the next call.
+    """
+    with board.changed:
+        deliveries = list(board.presumed_lost)
+    for delivery in deliveries:
+        event_id = delivery.event.event_id
+        try:
+            yield settle_calls.release(core, event_id, delivery.generation)
+        except PASSING:
+            raise
+        except RestanteError as error:  # Usually 409: the lease did expire.
+            log.info("late-release-refused event_id=%s error=%s", event_id, error)
+        with board.changed:
+            board.presumed_lost.remove(delivery)
