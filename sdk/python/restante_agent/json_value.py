@@ -9,6 +9,7 @@ from collections.abc import Mapping
 from datetime import date, time
 from decimal import Decimal
 from enum import Enum
+from itertools import chain
 from typing import Any
 from uuid import UUID
 
@@ -33,7 +34,7 @@ def to_json_value(value: Any, name: str) -> Any:
 
     """
     try:
-        plain = _convert(value, name, 0)
+        plain = value if isinstance(value, jsontext.RawJson) else _convert(value, name, 0)
         jsontext.dumps(plain)  # Refuses integers with too many digits.
     except RecursionError:
         raise ValueError(
@@ -44,6 +45,23 @@ def to_json_value(value: Any, name: str) -> Any:
     except Exception as error:  # Properties and model serialisers are the caller's code.
         raise ValueError(f"{name} cannot be serialised: {error!r}") from error
     return plain
+
+
+def parse_result(text: str) -> Any:
+    """Return a result that is sent as `text`, byte for byte apart from surrounding white space.
+
+    Raises:
+        ValueError: The text is not JSON that the server accepts. For example, a number is out of
+            range, a string has a lone surrogate, or it is nested too deeply.
+
+    """
+    try:
+        # Objects become lists, so that the values of repeated keys are checked too.
+        parts = json.loads(text, parse_int=float, object_pairs_hook=lambda pairs: [*chain(*pairs)])
+    except RecursionError:
+        raise ValueError(f"result is nested more than {MAX_DEPTH} levels deep") from None
+    to_json_value(parts, "result")
+    return jsontext.loads_exact(text.strip().encode())
 
 
 def _convert(value: Any, path: str, depth: int) -> Any:

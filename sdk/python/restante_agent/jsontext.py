@@ -7,16 +7,37 @@ that a handler compares or hashes must come through as it was published.
 from __future__ import annotations
 
 import json
+import secrets
+from dataclasses import dataclass
+from functools import partial
 from typing import Any
+
+
+@dataclass(frozen=True, slots=True)
+class RawJson:
+    """Valid JSON text that `dumps` writes byte for byte, wherever it occurs in a value."""
+
+    text: bytes
 
 
 def dumps(value: Any) -> bytes:
     """Compact UTF-8 JSON. NaN and infinities are refused (ValueError): they are not JSON."""
-    text = json.dumps(value, ensure_ascii=False, separators=(",", ":"), allow_nan=False)
+    raw: dict[str, bytes] = {}
+
+    def make_placeholder(item: object) -> str:
+        if not isinstance(item, RawJson):
+            raise TypeError(f"Object of type {type(item).__name__} is not JSON serializable")
+        raw[placeholder := secrets.token_hex(16)] = item.text
+        return placeholder
+
+    write = partial(json.dumps, separators=(",", ":"), allow_nan=False, default=make_placeholder)
     try:
-        return text.encode()
+        text = write(value, ensure_ascii=False).encode()
     except UnicodeEncodeError:  # a lone surrogate, legal in JSON only as an escape
-        return json.dumps(value, separators=(",", ":"), allow_nan=False).encode()
+        text = write(value).encode()
+    for placeholder, original in raw.items():
+        text = text.replace(f'"{placeholder}"'.encode(), original)
+    return text
 
 
 def loads(text: bytes | str) -> Any:
@@ -31,6 +52,12 @@ def loads(text: bytes | str) -> Any:
         raise
     except ValueError:
         return json.loads(text, parse_int=_bounded_int)
+
+
+def loads_exact(text: bytes) -> Any:
+    """Parse JSON, but return `RawJson` where `dumps` would write the value differently."""
+    value = loads(text)
+    return value if dumps(value) == text else RawJson(text)
 
 
 def _bounded_int(digits: str) -> int | float:

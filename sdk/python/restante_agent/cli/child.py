@@ -7,7 +7,6 @@ anything else releases with an error: code ``exit_N`` or ``signal_N``, message t
 from __future__ import annotations
 
 import contextlib
-import json
 import logging
 import os
 import signal
@@ -15,10 +14,11 @@ import subprocess
 from collections import deque
 from collections.abc import Mapping, Sequence
 from threading import Thread, Timer
-from typing import IO, NoReturn
+from typing import IO
 
 from restante_agent import jsontext
 from restante_agent.cli.command_line import end_with_parent
+from restante_agent.json_value import parse_result
 from restante_agent.model.settle import Ack, FailureOutcome, Reject, Release
 from restante_agent.runtime.delivery import Delivery
 from restante_agent.runtime.outcome import Verb, failed
@@ -158,11 +158,15 @@ class Child:
             return reject_result(event_id, "result_too_large", cause)
         try:
             text = bytes(self._stdout).decode()
-            return Ack(json.loads(text, parse_constant=_refuse_constant))
-        except (UnicodeDecodeError, RecursionError) as error:
+            return Ack(parse_result(text))
+        except UnicodeDecodeError as error:
             return reject_result(event_id, "result_invalid", f"stdout cannot be read: {error}")
         except ValueError:
-            return Ack(text.removesuffix("\n") if text.strip() else None)
+            return Ack(
+                text.removesuffix("\r\n" if text.endswith("\r\n") else "\n")
+                if text.strip()
+                else None
+            )
 
     def stderr_end(self) -> str:
         return b"".join(self._stderr).decode(errors="replace").strip()
@@ -185,10 +189,6 @@ class Child:
             if self._echo is not None:
                 self._echo.write(line)
                 self._echo.flush()
-
-
-def _refuse_constant(name: str) -> NoReturn:
-    raise ValueError(f"{name} is not JSON")
 
 
 def _piped(pipe: IO[bytes] | None) -> IO[bytes]:

@@ -8,7 +8,7 @@ import click
 
 from restante_agent.cli.connection import Connection, connected
 from restante_agent.cli.screen import say, write_json
-from restante_agent.cli.values import json_object, json_value
+from restante_agent.cli.values import json_object, json_result
 from restante_agent.errors import RestanteError
 from restante_agent.model.settle import Failure, FailureOutcome, Reject
 from restante_agent.runtime.results import ack_or_reject
@@ -24,7 +24,7 @@ generation_option = click.option(
 @click.argument("event_id")
 @generation_option
 @click.option(
-    "--result", type=json_value, metavar="JSON", help="Any JSON value, @file, or - for stdin."
+    "--result", type=json_result, metavar="JSON", help="Any JSON value, @file, or - for stdin."
 )
 def ack(connection: Connection, /, *, event_id: str, generation: int, result: Any) -> None:
     """Acknowledge an event.

@@ -10,6 +10,7 @@ from typing import Any
 import click
 
 from restante_agent import instants, jsontext
+from restante_agent.json_value import parse_result
 
 
 def json_object(value: str) -> dict[str, Any]:
@@ -29,6 +30,15 @@ def json_value(value: str) -> Any:
         return _json(value)
     except (OSError, ValueError, RecursionError) as error:
         raise click.BadParameter(f"{error}; a text needs its quotes: '\"text\"'") from error
+
+
+def json_result(value: str) -> Any:
+    """Read a result that is sent byte for byte: the text itself, ``-`` for stdin, or ``@file``."""
+    try:
+        text = _text(value)
+        return parse_result(text if isinstance(text, str) else text.decode("utf-8-sig"))
+    except (OSError, ValueError) as error:
+        raise click.BadParameter(f"{error}; a string needs its quotes: '\"text\"'") from error
 
 
 def instant(value: str) -> datetime:

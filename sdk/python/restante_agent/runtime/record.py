@@ -89,7 +89,7 @@ class Record:
             ).fetchone()
         if row is None:
             return None
-        return Finished(None if row[0] is None else jsontext.loads(row[0]))
+        return Finished(None if row[0] is None else jsontext.loads_exact(row[0]))
 
     def add(self, event_id: str, result: Any) -> None:
         """Durable when it returns (synchronous=FULL); the oldest beyond the limit go."""
