@@ -10,10 +10,12 @@ from urllib.parse import quote, urlsplit
 from restante_agent.async_client import AsyncClient
 from restante_agent.client import Client
 from restante_agent.errors import ConfigurationError
-from restante_agent.model.memory import Turn
-from restante_agent.model.settle import Ack, Reject, Release
-from restante_agent.runtime.results import ack_or_reject
+from restante_agent.model.decode import decode
+from restante_agent.model.event import ClaimedEvent
+from restante_agent.runtime.delivery import Delivery as ClaimedDelivery
+from restante_agent.runtime.outcome import verb_of_result
 from restante_agent.runtime.script import Script, play, play_async
+from restante_agent.runtime.work import settle_once
 from restante_agent.webhook import ChallengeAnswer, Delivery, Receiver
 from restante_agent.webhook_message import NotGenuine
 from restante_agent.wire.core import Core
@@ -24,8 +26,8 @@ AsyncHandle = Callable[[Delivery], Awaitable[object]]
 Message = MutableMapping[str, Any]
 JSON = {"Content-Type": "application/json"}
 _NEEDS_CLIENT = (
-    "the webhook handler returned a result, which an HTTP response cannot carry; pass client= so"
-    " that the event is acknowledged with it, or return None or an HTTP status"
+    "the webhook handler returned a result, Release, Reject or Turn, which an HTTP response cannot"
+    " carry; pass client= so that the event is settled with it, or return None or an HTTP status"
 )
 
 
@@ -41,7 +43,8 @@ def flask_answer(
 
     `handle` returns the status to answer, None: 204. 202 says that it will settle the event itself.
     Any other value is a result: `client` acknowledges the event with it, or rejects the event if it
-    cannot be stored. Write ``Ack(42)`` for a result that is an integer.
+    cannot be stored. Write ``Ack(200)`` for a result that is an integer from 200 to 599.
+    A `Release`, `Reject` or `Turn` is sent through `client` too. The response is then 202.
     What it raises is answered by Flask with 500, and the delivery comes again.
     `origin`: scheme and authority under which we are called, where a proxy hides them.
     """
@@ -65,7 +68,7 @@ def flask_answer(
         return b"", status, {}
     if client is None:
         raise ConfigurationError(_NEEDS_CLIENT)
-    return b"", play(client, _store_result(client.core, came, returned)), {}
+    return b"", play(client, _settle(client.core, came, returned)), {}
 
 
 class AsgiReceiver:
@@ -128,7 +131,7 @@ class AsgiReceiver:
             return status, b""
         if self._client is None:
             raise ConfigurationError(_NEEDS_CLIENT)
-        return await play_async(self._client, _store_result(self._client.core, came, returned)), b""
+        return await play_async(self._client, _settle(self._client.core, came, returned)), b""
 
 
 def _status_of(returned: object) -> int | None:
@@ -138,20 +141,15 @@ def _status_of(returned: object) -> int | None:
     return returned if isinstance(returned, int) and 200 <= returned <= 599 else None
 
 
-def _store_result(core: Core, delivery: Delivery, returned: object) -> Script[int]:
-    generation = delivery.body.get("claim_generation")
-    if generation is None:
+def _settle(core: Core, delivery: Delivery, returned: object) -> Script[int]:
+    if delivery.body.get("claim_generation") is None:
         raise ConfigurationError(
             "the webhook handler returned a result, but a notification has no event to store it"
             " with; return None, or register the callback with mode deliver"
         )
-    if isinstance(returned, Release | Reject | Turn):
-        raise ConfigurationError(
-            f"a webhook handler cannot return {type(returned).__name__}; settle the event with the"
-            " client and return 202"
-        )
-    result = returned.result if isinstance(returned, Ack) else returned
-    yield from ack_or_reject(core, delivery.id, generation, result)
+    claimed = ClaimedDelivery(decode(ClaimedEvent, delivery.body))
+    if (verb := verb_of_result(claimed, returned)) is not None:
+        yield from settle_once(core, claimed, verb)
     return 202
 
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Generator
+from contextlib import suppress
 from dataclasses import dataclass
 from enum import StrEnum
 from random import Random
@@ -38,6 +39,7 @@ from restante_agent.runtime.results import (
     is_turn_result_at_fault,
     reject_refused_result,
 )
+from restante_agent.runtime.script import Script
 from restante_agent.wire import settle_calls, turn_calls
 from restante_agent.wire.call import Call
 from restante_agent.wire.core import Core
@@ -155,6 +157,21 @@ def work(delivery: Delivery, random: Random) -> Work:
         if isinstance(verb, Ack):
             yield Remember(verb.result)
     return (yield from _settle(delivery, verb, random)) or end
+
+
+def settle_once(core: Core, delivery: Delivery, verb: Verb) -> Script[None]:
+    """Settle an event without a runner. Refusals are handled alike, but outages are raised."""
+    steps = _say(delivery, verb)
+    with suppress(StopIteration):
+        effect = next(steps)
+        while True:
+            try:
+                if isinstance(effect, Settle):
+                    tell_quarantine(delivery, (yield settle_call(core, delivery, effect.verb)))
+            except RestanteError as error:
+                effect = steps.throw(error)
+            else:
+                effect = next(steps)
 
 
 def _settle(delivery: Delivery, verb: Verb, random: Random) -> Generator[Effect, Any, End | None]:
