@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import json
+import re
 import shlex
-from dataclasses import dataclass
+from contextlib import closing
+from dataclasses import dataclass, replace
 from datetime import date
 from pathlib import Path
 from typing import Any
@@ -16,16 +18,27 @@ from flask import Flask, request
 from pydantic import BaseModel
 
 import restante_agent as sdk
+from restante_agent import jsontext
 from restante_agent.json_value import MAX_DEPTH
 from restante_agent.runtime import record
 from restante_agent.runtime.record import Record
 from restante_agent.webhook import Delivery as WebhookDelivery
-from restante_agent.webhook_adapters import flask_answer
+from restante_agent.webhook_adapters import AsgiReceiver, flask_answer
+from restante_agent.wire import publish_calls
 from tests.sdk.real_server import PROJECT, Account, Server
+from tests.sdk.test_webhook_adapters import asgi
 from tests.sdk_js.node_tests import run_program, with_package
 
 INVALID, TOO_LARGE = "result_invalid", "result_too_large"
 OVER_PAYLOAD_LIMIT, OVER_BODY_LIMIT = 270_000, 20_000_000
+EXACT = ["12345678e5", "1.10", "12345678901234567.89", "-0", '{"a": 1.0E2,\n "a": "\\u00e9"}']
+NOT_STORABLE_AS_JSON = [
+    "1234e567",
+    "9" * 400,
+    '{"a":1e999,"a":1}',
+    '"\\ud800"',
+    "[" * 65 + "]" * 65,
+]
 
 
 class Message(BaseModel):
@@ -189,7 +202,11 @@ def test_javascript_rejects_an_oversized_result_from_before_a_crash(
 def test_exec_output_is_stored_or_rejected(real_server: Server, tmp_path: Path) -> None:
     cases = [
         (b"two\nlines\n", "two\nlines"),
+        (b"crlf\r\n", "crlf"),
         (b"[0]\n", [0]),
+        (b"null\n", None),
+        (b'"1.10"\n', "1.10"),
+        *((text.encode(), text) for text in NOT_STORABLE_AS_JSON),
         (b"\n", None),
         (b'{"a": NaN}', '{"a": NaN}'),
         (b"x" * 200_000, "x" * 200_000),
@@ -205,6 +222,30 @@ def test_exec_output_is_stored_or_rejected(real_server: Server, tmp_path: Path) 
         done = account.run("listen", "--until-empty", "--exec", command, state=tmp_path)
         assert done.returncode == 0, done.stderr
         assert [outcome(client, event_id) for event_id in ids] == [result for _, result in cases]
+
+
+def test_commands_send_json_results_byte_for_byte(real_server: Server, tmp_path: Path) -> None:
+    account = real_server.agent()
+    with account.client() as client:
+        ids = publish(client, len(EXACT) + 1)
+        by_hand = client.claim(limit=1).events[0].event_id
+        account.run("ack", by_hand, "--generation", "1", "--result", "1.10", state=tmp_path)
+        for event_id, text in zip(ids[1:], EXACT, strict=True):
+            (tmp_path / event_id).write_text(text + "\n")
+        command = f"cat {shlex.quote(str(tmp_path))}/$RESTANTE_EVENT_ID"
+        account.run("listen", "--until-empty", "--exec", command, state=tmp_path)
+        for event_id, text in zip(ids, ["1.10", *EXACT], strict=True):
+            call = replace(publish_calls.receipt(client.core, event_id), read=lambda a: a.content)
+            assert re.search(f'"result":{re.escape(text)}[,}}]', client.perform(call).decode())
+
+
+@pytest.mark.parametrize("text", EXACT)
+def test_record_keeps_a_result_byte_for_byte(tmp_path: Path, text: str) -> None:
+    with closing(Record(tmp_path / "record.sqlite3")) as finished:
+        finished.add("evt_1", jsontext.loads_exact(text.encode()))
+        known = finished.find("evt_1")
+    assert known is not None
+    assert jsontext.dumps([known.result]) == f"[{text}]".encode()
 
 
 @pytest.mark.parametrize(("size", "code"), [(0, 0), (OVER_PAYLOAD_LIMIT, 3)])
@@ -232,6 +273,59 @@ def test_webhook_handler_result_is_stored_or_rejected(
             flask_answer(receiver, request, lambda _: result)
         assert flask_answer(receiver, request, lambda _: result, client=client)[1] == 202
         assert outcome(client, event_id) == expected
+
+
+@pytest.mark.parametrize("adapter", ["flask", "asgi"])
+@pytest.mark.parametrize(
+    ("returned", "expected"),
+    [
+        ({"a": 1}, ("completed", {"a": 1})),
+        ("x" * OVER_PAYLOAD_LIMIT, ("quarantined", None)),
+        (sdk.Reject("no"), ("quarantined", None)),
+        (sdk.Release(delay_seconds=60), ("pending", None)),
+        (sdk.Turn(ack="done", memory={"key": 1}), ("completed", "done")),
+        (sdk.Turn(ack="done", memory={"key": {1}}), ("pending", None)),
+    ],
+    ids=["result", "too-large", "reject", "release", "turn", "invalid-turn"],
+)
+def test_webhook_handler_settles_through_the_client(
+    real_server: Server, adapter: str, returned: Any, expected: Any
+) -> None:
+    account = real_server.agent("read", "claim", "publish", "memory")
+    with account.client() as client, Flask("t").test_request_context(data=b"{}"):
+        (event_id,) = publish(client)
+        receiver = Mock()
+        receiver.receive.return_value = WebhookDelivery(event_id, {**client.claim().events[0].raw})
+
+        async def app(*arguments: Any) -> None:
+            async with account.async_client() as settler:
+                await AsgiReceiver(receiver, lambda _: returned, client=settler)(*arguments)
+
+        if adapter == "flask":
+            status = flask_answer(receiver, request, lambda _: returned, client=client)[1]
+        else:
+            status, _ = asgi(app, b"{}", {})
+        receipt = client.receipt(event_id)
+    assert (status, receipt.status, receipt.result) == (202, *expected)
+
+
+def test_javascript_names_what_is_wrong_with_a_result(real_server: Server, tmp_path: Path) -> None:
+    cases = {
+        "(function* () {})()": "result is of type Generator,",
+        "{at: new Date(NaN)}": "result.at is an invalid date",
+        'Buffer.from("a")': "result is of type Buffer,",
+        "new Uint8Array(1)": "result is of type Uint8Array,",
+    }
+    account = real_server.agent()
+    with account.client() as client:
+        ids = publish(client, len(cases))
+        program = f"""
+            const handle = ({{event}}) => [{", ".join(cases)}][event.payload.n];
+            await new Agent(Client.fromEnvironment(), handle).run({{untilEmpty: true}});
+        """
+        run_node(account, tmp_path, program)
+        for event_id, message in zip(ids, cases.values(), strict=True):
+            assert f"{INVALID}: {message}" in str(client.receipt(event_id).last_error)
 
 
 def test_record_bounds_the_total_size_of_large_results(

@@ -50,7 +50,7 @@ def test_flask() -> None:
     assert answer.json == {"challenge_response": response_to(NEW, one.token)}
 
 
-def asgi(app: AsgiReceiver, body: bytes, headers: dict[str, str], *more: Any) -> tuple[int, bytes]:
+def asgi(app: Any, body: bytes, headers: dict[str, str], *more: Any) -> tuple[int, bytes]:
     scope = {
         "type": "http",
         "method": "POST",

@@ -12,12 +12,14 @@ export const MAX_DEPTH = 64;
  */
 export function toJsonValue(value, name, maxDepth = MAX_DEPTH) {
   const convert = (given, path, depth) => {
-    const plain = typeof given?.toJSON === "function" && !isInvalidDate(given) ? given.toJSON() : given;
+    if (isInvalidDate(given)) throw new TypeError(`${path} is an invalid date; check the value that it was made from`);
+    // A Buffer's toJSON would store bytes as {"type": "Buffer", …}.
+    const plain = typeof given?.toJSON === "function" && !ArrayBuffer.isView(given) ? given.toJSON() : given;
     if (plain === undefined || plain === null) return null;
     if (typeof plain === "boolean" || Number.isFinite(plain)) return plain;
     if (typeof plain === "string") return checkText(plain, path);
     if (!Array.isArray(plain) && !hasDataFields(plain)) {
-      const kind = typeof plain === "number" ? plain : `of type ${plain.constructor?.name ?? typeof plain}`;
+      const kind = typeof plain === "number" ? plain : `of type ${plain.constructor?.name || plain[Symbol.toStringTag] || typeof plain}`;
       throw new TypeError(`${path} is ${kind}, which JSON cannot represent; convert it to an object, an array or a string`);
     }
     if (depth >= maxDepth) throw new TypeError(`${name} contains itself or is nested more than ${MAX_DEPTH} levels deep`);
