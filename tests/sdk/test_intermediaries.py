@@ -15,7 +15,7 @@ import httpx2
 import pytest
 import trustme
 
-from restante_agent import Client, IntermediaryError, Publication
+from restante_agent import Ack, Client, IntermediaryError, Publication, Settlement
 from restante_agent.cli.exits import UNAVAILABLE, code_of
 from tests.acceptance.proxies import Nginx, replaced
 from tests.sdk.conftest import HandClock, make_client
@@ -266,3 +266,23 @@ def test_proxy_that_answers_413_to_everything_is_waited_out(
     inbox.before = lambda *_: responses.pop() if responses else None
     client.ack(event.event_id, event.claim_generation, result="x" * 5000)
     assert inbox.all_completed()
+
+
+@pytest.mark.parametrize(
+    ("path", "call"),
+    [
+        ("/oauth/token", lambda client: client.stats()),
+        ("/ack", lambda client: client.ack("evt_1", 1)),
+        ("/release", lambda client: client.release("evt_1", 1)),
+        ("/reject", lambda client: client.reject("evt_1", 1, reason="no")),
+        ("/renew", lambda client: client.renew("evt_1", 1)),
+        ("/turn", lambda client: client.turn([Settlement("evt_1", 1, Ack())])),
+    ],
+)
+def test_foreign_json_with_status_200_is_a_temporary_failure(
+    inbox: FakeInbox, client: Client, path: str, call: Any
+) -> None:
+    response: Reply = (200, {"restante-version": ""}, {"ok": True})
+    inbox.before = lambda _, asked, __: response if asked.endswith(path) else None
+    with pytest.raises(IntermediaryError, match="did not come from Restante"):
+        call(client)

@@ -11,6 +11,7 @@ from urllib.parse import quote
 from restante_agent import jsontext
 from restante_agent.errors import ApiError, ConfigurationError, UnexpectedAnswer
 from restante_agent.model.decode import decode
+from restante_agent.problem import error_of
 from restante_agent.wire.core import Core
 from restante_agent.wire.step import Answer, Exchange, Request
 
@@ -46,7 +47,12 @@ class Call(Generic[T]):
             if lost is None:
                 raise
             return lost
-        return self.read(answer)
+        try:
+            return self.read(answer)
+        except UnexpectedAnswer as error:
+            if answer.headers.get("restante-version"):
+                raise
+            raise error_of(answer.status, answer.headers, answer.content) from error
 
 
 def document(answer: Answer) -> Any:
@@ -65,7 +71,13 @@ def reader(kind: type[T], **extra: Callable[[Answer], Any]) -> Callable[[Answer]
 
     def read(answer: Answer) -> T:
         more = {name: of(answer) for name, of in extra.items()}
-        return decode(kind, document(answer), more)
+        members = document(answer)
+        # Any object would decode into a kind whose fields all have defaults.
+        if not answer.headers.get("restante-version") and not any(
+            name in members for name in getattr(kind, "__dataclass_fields__", ())
+        ):
+            raise error_of(answer.status, answer.headers, answer.content)
+        return decode(kind, members, more)
 
     return read
 

@@ -193,7 +193,7 @@ class Core:
             )
             error: RestanteError
             if isinstance(reply, Answer):
-                if reply.is_json_success:
+                if reply.is_json_success and b'"access_token"' in reply.content:
                     token = self.shared.tokens[scope] = token_from(reply)
                     return token
                 error = token_error(reply)
