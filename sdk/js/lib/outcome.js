@@ -205,7 +205,7 @@ function turnOf(delivery, turn, log) {
     toJsonValue(turn.memory, "memory", MAX_DEPTH + 2);
     toJsonValue(turn.publish, "publish", MAX_DEPTH + 2);
   } catch (error) {
-    return new Release({ error: failed("handler_result", `the turn is no JSON: ${error.message}`) });
+    return new Release({ error: failed("handler_result", `the turn cannot be serialised as JSON: ${error.message}`) });
   }
   return new Turn({
     ack: end instanceof Ack ? end : null,

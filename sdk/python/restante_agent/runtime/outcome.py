@@ -89,7 +89,9 @@ def _turn(delivery: Delivery, turn: Turn) -> Verb:
         ]
         jsontext.dumps([*(one.as_json() for one in writes), *(one.as_json() for one in publish)])
     except (AttributeError, TypeError, ValueError) as error:
-        return Release(error=failed("handler_result", f"the turn is no JSON: {error}"))
+        return Release(
+            error=failed("handler_result", f"the turn cannot be serialised as JSON: {error}")
+        )
     return Turn(
         ack=verb if isinstance(verb, Ack) else None,
         release=verb if isinstance(verb, Release) else None,
