@@ -25,7 +25,7 @@ from restante_agent.runtime.record import Record
 from restante_agent.webhook import Delivery as WebhookDelivery
 from restante_agent.webhook_adapters import AsgiReceiver, flask_answer
 from restante_agent.wire import publish_calls
-from tests.sdk.real_server import PROJECT, Account, Server
+from tests.sdk.real_server import COMMAND, PROJECT, Account, Server
 from tests.sdk.test_webhook_adapters import asgi
 from tests.sdk_js.node_tests import run_program, with_package
 
@@ -237,6 +237,19 @@ def test_commands_send_json_results_byte_for_byte(real_server: Server, tmp_path:
         for event_id, text in zip(ids, ["1.10", *EXACT], strict=True):
             call = replace(publish_calls.receipt(client.core, event_id), read=lambda a: a.content)
             assert re.search(f'"result":{re.escape(text)}[,}}]', client.perform(call).decode())
+
+
+def test_exec_command_reports_progress(real_server: Server, tmp_path: Path) -> None:
+    account = real_server.agent()
+    command = (
+        f'{shlex.join(COMMAND)} renew "$RESTANTE_EVENT_ID" --generation "$RESTANTE_CLAIM_GENERATION"'
+        """ --lease 60 --progress '{"step": 2}' >&2; exit 75"""
+    )
+    with account.client() as client:
+        (event_id,) = publish(client)
+        words = ("listen", "--until-empty", "--pass-credentials", "--exec", command)
+        account.run(*words, state=tmp_path)
+        assert client.receipt(event_id).progress == {"step": 2}
 
 
 @pytest.mark.parametrize("text", EXACT)
