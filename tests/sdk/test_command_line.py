@@ -61,6 +61,22 @@ def cli(server: FakeServer, tmp_path: Path) -> Cli:
     return Cli(server, tmp_path)
 
 
+def test_publish_sends_numbers_as_they_were_typed(
+    cli: Cli, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    bodies: list[bytes] = []
+    handle = cli.server.inbox.handle
+
+    def record(*request: Any) -> Any:
+        bodies.append(request[-1])
+        return handle(*request)
+
+    monkeypatch.setattr(cli.server.inbox, "handle", record)
+    payload = '{"type":"price","amounts":[1.10,12345678901234567.89,2.5]}'
+    cli.json("publish", "--to", AGENT, "--project", "demo", stdin=payload)
+    assert payload.encode() in bodies[-1]
+
+
 def test_publish_claim_ack_tail_and_stats_by_hand(cli: Cli) -> None:
     payload = {"type": "note", "text": "Grüße\u001b[31m", "big": 12345678901234567890123}
     made = cli.json("publish", "--to", AGENT, "--project", "demo", stdin=json.dumps(payload))

@@ -34,7 +34,7 @@ def to_json_value(value: Any, name: str) -> Any:
 
     """
     try:
-        plain = value if isinstance(value, jsontext.RawJson) else _convert(value, name, 0)
+        plain = _convert(value, name, 0)
         jsontext.dumps(plain)  # Refuses integers with too many digits.
     except RecursionError:
         raise ValueError(
@@ -67,7 +67,7 @@ def parse_result(text: str) -> Any:
 def _convert(value: Any, path: str, depth: int) -> Any:
     if isinstance(value, Enum):
         return _convert(value.value, path, depth)
-    if value is None or isinstance(value, str | int | float):
+    if value is None or isinstance(value, str | int | float | jsontext.RawJson):
         return _check_scalar(value, path)
     if isinstance(value, date | time):
         return value.isoformat()

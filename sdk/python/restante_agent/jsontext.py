@@ -7,10 +7,14 @@ that a handler compares or hashes must come through as it was published.
 from __future__ import annotations
 
 import json
+import math
+import re
 import secrets
 from dataclasses import dataclass
 from functools import partial
 from typing import Any
+
+_PLACEHOLDER = re.compile(rb'"([0-9a-f]{32})"')
 
 
 @dataclass(frozen=True, slots=True)
@@ -35,8 +39,8 @@ def dumps(value: Any) -> bytes:
         text = write(value, ensure_ascii=False).encode()
     except UnicodeEncodeError:  # a lone surrogate, legal in JSON only as an escape
         text = write(value).encode()
-    for placeholder, original in raw.items():
-        text = text.replace(f'"{placeholder}"'.encode(), original)
+    if raw:
+        text = _PLACEHOLDER.sub(lambda found: raw.get(found[1].decode(), found[0]), text)
     return text
 
 
@@ -58,6 +62,16 @@ def loads_exact(text: bytes) -> Any:
     """Parse JSON, but return `RawJson` where `dumps` would write the value differently."""
     value = loads(text)
     return value if dumps(value) == text else RawJson(text)
+
+
+def loads_keeping_numbers(text: bytes | str) -> Any:
+    """Parse JSON, but return `RawJson` for each number that a float would round or respell."""
+
+    def parse_float(digits: str) -> float | RawJson:
+        number = float(digits)
+        return number if math.isinf(number) or repr(number) == digits else RawJson(digits.encode())
+
+    return json.loads(text, parse_float=parse_float)
 
 
 def _bounded_int(digits: str) -> int | float:

@@ -51,7 +51,7 @@ def instant(value: str) -> datetime:
 
 def _json(value: str) -> Any:
     """What can be sent as well: Python reads NaN, which is no JSON."""
-    read = jsontext.loads(_text(value))
+    read = jsontext.loads_keeping_numbers(_text(value))
     jsontext.dumps(read)
     return read
 
