@@ -20,7 +20,7 @@ WRITES = {"publish", "claim", "ack", "settle", "turn", "release", "reject", "can
 
 
 @pytest.mark.servers_only
-@pytest.mark.timeout(400)
+@pytest.mark.timeout(900)
 def test_concurrent_mixes_of_all_writes_keep_every_invariant(
     backend: str, migrated_database_url: str, tmp_path: Path
 ) -> None:
@@ -33,10 +33,12 @@ def test_concurrent_mixes_of_all_writes_keep_every_invariant(
 
         def has_done_enough() -> bool:
             installation.assert_clients_running()
+            if installation.number("SELECT SUM(head) FROM inbox") < 2 * PUBLISHES:
+                return False  # Reading the history is slow, so start only near the end.
             verbs = [call.verb for call in installation.calls() if call.outcome is Outcome.OK]
             return set(verbs) >= WRITES and verbs.count("publish") >= PUBLISHES
 
-        wait_until(has_done_enough, "every kind of write has succeeded", timeout_seconds=240)
+        wait_until(has_done_enough, "every kind of write has succeeded", timeout_seconds=600)
         report = check_run(installation, faults=[])
     say("\n".join(report.lines()))
     assert report.found == []
