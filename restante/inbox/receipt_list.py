@@ -48,9 +48,10 @@ def page_of(
     after: int | str | None,
     limit: int,
 ) -> tuple[list[Entry], int | str | None]:
-    """→ (the next `limit` events the producer may see, place to go on after; None: no more).
+    """Return the next `limit` events that the producer may see, and the position to continue from.
 
-    It looks past those of others, PAGE_EXAMINED at most.
+    The position is None on the last page. Events of other producers are skipped, and at most
+    `PAGE_EXAMINED` events are examined.
     """
     found: list[Entry] = []
     examined, asked = 0, limit + 1
