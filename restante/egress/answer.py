@@ -1,38 +1,32 @@
-"""Reading an answer (RFC 9112), strictly in what frames it: half an answer is none.
+"""Read an HTTP/1.1 response (RFC 9112) with h11, within size limits.
 
-The standard library's parser takes the end of the stream for the end of the head, a length that it
-cannot read for none, and drops fields behind a line that is no field. By an answer an event is
-settled, so here each of them is a failed call.
+A response can settle an event, so a truncated or malformed response is a failed call.
 
-A body without a length ends with the connection, also where TLS was not ended before (section 9.8
-leaves that to us): its head came whole, and nothing is believed of a body but what it proves itself.
+A body without a length ends when the connection closes, even without a TLS close_notify
+(section 9.8). The headers are complete by then, and callers validate any body that they use.
 """
 
 from __future__ import annotations
 
-import io
-import re
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
-from typing import TypeAlias
+from itertools import islice
+
+import h11
 
 from restante.egress.dial import Line
 from restante.egress.refusal import CallFailed, Cause
 
-Stream: TypeAlias = "io.BufferedReader[_Incoming]"
-
-HEAD_BYTES = 64 * 1024
-MOST_FIELDS = 100
-INTERIM_ANSWERS = 8
-TOKEN = re.compile(r"[!#$%&'*+.^_`|~0-9A-Za-z-]+")
-_STATUS = re.compile(r"HTTP/1\.[0-9] ([1-9][0-9]{2})(?: .*)?")
-_LENGTH = re.compile(r"[0-9]{1,18}")
-_CHUNK = re.compile(r"([0-9A-Fa-f]{1,16})[ \t]*(?:;.*)?")
+MAX_OVERHEAD_BYTES = 64 * 1024
+"""The number of bytes that headers and chunk framing may add to the body limit."""
+MAX_HEADERS = 100
+MAX_RESPONSES = 8
+"""The number of responses to one request, including interim (1xx) responses."""
 
 
 @dataclass(frozen=True, slots=True)
 class Received:
-    """Status, fields by lower-case name (the first of each), and at most the bytes that were asked for."""
+    """A parsed response. `fields` maps each lower-case header name to its first value."""
 
     status: int
     fields: Mapping[str, str]
@@ -40,133 +34,64 @@ class Received:
     truncated: bool
 
 
-@dataclass(frozen=True, slots=True)
-class _Head:
-    status: int
-    fields: list[tuple[str, str]]
-
-    def every(self, name: str) -> list[str]:
-        """All members of a field that is a list, however often it was sent (RFC 9110 section 5.3)."""
-        values = [value for named, value in self.fields if named == name]
-        return [member.strip(" \t") for value in values for member in value.split(",")]
+def new_connection() -> h11.Connection:
+    """Create the protocol state for one request and its response."""
+    return h11.Connection(h11.CLIENT, max_incomplete_event_size=MAX_OVERHEAD_BYTES)
 
 
-def read_answer(line: Line, *, method: str, limit: int) -> Received:
-    """Read one answer, at most `limit` bytes of its body; raises CallFailed."""
-    with io.BufferedReader(_Incoming(line, HEAD_BYTES + limit)) as stream:
-        head = _last_head(stream)
-        body = _body(stream, head, method, limit + 1)
+def read_response(http: h11.Connection, line: Line, *, method: str, limit: int) -> Received:
+    """Read the final response and at most `limit` bytes of its body.
+
+    Raises:
+        CallFailed: The response is malformed, incomplete or late.
+
+    """
+    events = _read_events(http, line, max_bytes=MAX_OVERHEAD_BYTES + limit)
+    response = _final_response(events)
     fields: dict[str, str] = {}
-    for name, value in head.fields:
-        fields.setdefault(name, value)
-    return Received(head.status, fields, body[:limit], truncated=len(body) > limit)
+    for name, value in response.headers:
+        fields.setdefault(name.decode("ascii"), value.decode("latin-1"))
+    # h11 accepts both headers together, but the framing is then ambiguous (section 6.3).
+    has_body = method != "HEAD" and response.status_code not in (204, 304)
+    if has_body and "transfer-encoding" in fields and "content-length" in fields:
+        raise _invalid("it has both Content-Length and Transfer-Encoding")
+    body = bytearray()
+    while len(body) <= limit and isinstance(event := next(events), h11.Data):
+        body += event.data
+    return Received(response.status_code, fields, bytes(body[:limit]), truncated=len(body) > limit)
 
 
-def _last_head(stream: Stream) -> _Head:
-    """The first that is not of an interim answer (RFC 9110 section 15.2)."""
-    for _ in range(INTERIM_ANSWERS):
-        head = _head(stream)
-        if head.status >= 200:
-            return head
-    raise _no_http("interim answers without end")
-
-
-def _head(stream: Stream) -> _Head:
-    found = _STATUS.fullmatch(_line(stream))
-    if found is None:
-        raise _no_http("it begins with no status line")
-    fields: list[tuple[str, str]] = []
-    while text := _line(stream):
-        if text[0] in " \t" and fields:  # folded, which is a space (RFC 9112 section 5.2)
-            name, value = fields.pop()
-            text = f"{name}:{value} {text.strip()}"
-        name, colon, value = text.partition(":")
-        name = name.rstrip(" \t").lower()
-        if not colon or not TOKEN.fullmatch(name):
-            raise _no_http("a line of its head is no field")
-        fields.append((name, value.strip(" \t")))
-        if len(fields) > MOST_FIELDS:
-            raise _no_http(f"it has more than {MOST_FIELDS} fields")
-    return _Head(int(found[1]), fields)
-
-
-def _body(stream: Stream, head: _Head, method: str, most: int) -> bytes:
-    """At most so many bytes of it (RFC 9112 section 6.3)."""
-    if method == "HEAD" or head.status in (204, 304):
-        return b""
-    codings, lengths = head.every("transfer-encoding"), head.every("content-length")
-    if codings:
-        if lengths or [coding.lower() for coding in codings] != ["chunked"]:
-            raise _no_http("it is framed in another way than chunks, or in two ways")
-        return _chunks(stream, most)
-    if not lengths:
-        return stream.read(most)
-    if len(set(lengths)) > 1 or not _LENGTH.fullmatch(lengths[0]):
-        raise _no_http("its length is no number")
-    return _exactly(stream, int(lengths[0]), most)
-
-
-def _chunks(stream: Stream, most: int) -> bytes:
-    body = b""
-    while True:
-        found = _CHUNK.fullmatch(_line(stream))
-        if found is None:
-            raise _no_http("a chunk has no length")
-        size = int(found[1], 16)
-        if size == 0:
+def _final_response(events: Iterator[object]) -> h11.Response:
+    """Skip interim responses (RFC 9110 section 15.2) and return the final one."""
+    for event in islice(events, MAX_RESPONSES):
+        if not isinstance(event, h11.Response | h11.InformationalResponse):
             break
-        body += _exactly(stream, size, most - len(body))
-        if len(body) == most:
-            return body
-        if _line(stream):
-            raise _no_http("a chunk is longer than it says")
-    while _line(stream):  # the trailer
-        pass
-    return body
+        if not event.http_version.startswith(b"1."):
+            raise _invalid("its version is not 1.x")
+        if len(event.headers) > MAX_HEADERS:
+            raise _invalid(f"it has more than {MAX_HEADERS} headers")
+        if isinstance(event, h11.Response):
+            return event
+    raise _invalid("no final response followed the interim responses")
 
 
-def _exactly(stream: Stream, size: int, most: int) -> bytes:
-    """So many bytes, or the most of them that are wanted."""
-    wanted = min(size, most)
-    data = stream.read(wanted)
-    if len(data) < wanted:
-        raise _no_http("it ended before its length")
-    return data
+def _read_events(http: h11.Connection, line: Line, *, max_bytes: int) -> Iterator[object]:
+    """Yield h11 events, parsing at most `max_bytes`. The connection enforces the deadline."""
+    while True:
+        try:
+            event = http.next_event()
+        except h11.RemoteProtocolError as error:
+            # h11 quotes the peer's bytes after the colon, and they must not reach a log.
+            raise _invalid(str(error).partition(":")[0]) from None
+        if event is not h11.NEED_DATA:
+            yield event
+            continue
+        if not max_bytes:
+            raise _invalid("its headers or chunk framing are too long")
+        data = line.receive()[:max_bytes]
+        max_bytes -= len(data)
+        http.receive_data(data)
 
 
-def _line(stream: Stream) -> str:
-    """One line without its end, which must be there."""
-    data = stream.readline()
-    if not data.endswith(b"\n"):
-        raise _no_http("it ended in the middle of a line")
-    data = data[:-1].removesuffix(b"\r")
-    if b"\r" in data or b"\0" in data:
-        raise _no_http("a line of it has characters that have no place there")
-    return data.decode("latin-1")
-
-
-def _no_http(why: str) -> CallFailed:
-    return CallFailed(Cause.PROTOCOL, f"the answer is no HTTP: {why}")
-
-
-class _Incoming(io.RawIOBase):
-    """A line as a file that has at most `limit` bytes."""
-
-    def __init__(self, line: Line, limit: int) -> None:
-        self._line = line
-        self._left = limit
-        self._held = b""
-
-    def readable(self) -> bool:
-        return True
-
-    def readinto(self, buffer: memoryview) -> int:  # type: ignore[override]  # BufferedReader hands this
-        if not self._held:
-            self._held = self._line.receive()
-        part = self._held[: len(buffer)]
-        self._held = self._held[len(part) :]
-        self._left -= len(part)
-        if self._left < 0:
-            raise CallFailed(Cause.PROTOCOL, "the answer's head or framing is too long")
-        buffer[: len(part)] = part
-        return len(part)
+def _invalid(reason: str) -> CallFailed:
+    return CallFailed(Cause.PROTOCOL, f"the response is not valid HTTP: {reason}")

@@ -9,10 +9,10 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 
 from restante import __version__
-from restante.egress.answer import read_answer
+from restante.egress.answer import new_connection, read_response
 from restante.egress.deadline import Clock, Deadline
 from restante.egress.dial import Certificate, Dial, Line
-from restante.egress.exchange import request_bytes
+from restante.egress.exchange import encode_request
 from restante.egress.policy import ANSWER_BYTES, Policy, Purpose
 from restante.egress.ranges import Address
 from restante.egress.refusal import CallFailed, Cause
@@ -99,7 +99,8 @@ class Egress:
         with _foreseen():
             route = self._route(url, purpose, deadline)
         named = {"User-Agent": f"Restante/{__version__}", **fields}
-        message = request_bytes(method, route.target, fields=named, body=body)
+        http = new_connection()
+        message = encode_request(http, method, route.target, fields=named, body=body)
         with _foreseen():
             address, line = self._open(route, deadline)
         try:
@@ -111,7 +112,7 @@ class Egress:
                 began += took
             with _foreseen():
                 line.send(message)
-                got = read_answer(line, method=method, limit=ANSWER_BYTES[purpose])
+                got = read_response(http, line, method=method, limit=ANSWER_BYTES[purpose])
         finally:
             line.close()
         return Answer(

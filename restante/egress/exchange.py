@@ -1,6 +1,6 @@
-"""One request as bytes (RFC 9112), for a line that is closed after its answer.
+"""Encode an outbound HTTP/1.1 request (RFC 9112) with h11.
 
-It is put together here, so the bytes that were signed are the bytes sent.
+The body is sent unchanged, so the bytes that were signed are the bytes on the wire.
 """
 
 from __future__ import annotations
@@ -8,12 +8,14 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping
 
-from restante.egress.answer import TOKEN
+import h11
+
 from restante.egress.url import Target
 
-_VALUE = re.compile(r"[!-~](?:[ -~]*[!-~])?|")
-# what frames the message, or would change whom it is for
-OURS = frozenset(
+# h11 also allows control characters in header values. This client sends printable ASCII only.
+_PRINTABLE = re.compile(r"[ -~]*")
+# These headers frame the message or change its destination, so callers cannot set them.
+_RESERVED_HEADERS = frozenset(
     {
         *("accept-encoding", "connection", "content-length", "cookie", "expect", "host"),
         *("keep-alive", "proxy-authorization", "te", "trailer", "transfer-encoding", "upgrade"),
@@ -21,18 +23,33 @@ OURS = frozenset(
 )
 
 
-def request_bytes(
-    method: str, target: Target, *, fields: Mapping[str, str], body: bytes | None
+def encode_request(
+    http: h11.Connection,
+    method: str,
+    target: Target,
+    *,
+    fields: Mapping[str, str],
+    body: bytes | None,
 ) -> bytes:
-    """The request; ValueError for a method or field that may not be sent."""
-    if not TOKEN.fullmatch(method):
-        raise ValueError(f"{method!r} is no method")
-    lines = [f"{method} {target.path} HTTP/1.1", f"Host: {target.authority}"]
+    """Return the bytes of a request that closes the connection after its response.
+
+    Raises:
+        ValueError: The method or a header is invalid, or a header is reserved. The message
+            omits header values, because they can be credentials.
+
+    """
+    headers = [("Host", target.authority)]
     for name, value in fields.items():
-        if not TOKEN.fullmatch(name) or name.lower() in OURS or not _VALUE.fullmatch(value):
-            raise ValueError(f"the field {name!r} may not be sent with {value!r}")
-        lines.append(f"{name}: {value}")
+        if name.lower() in _RESERVED_HEADERS or not _PRINTABLE.fullmatch(value):
+            raise ValueError(f"The header {name!r} may not be sent with this value.")
+        headers.append((name, value))
     if body is not None:
-        lines.append(f"Content-Length: {len(body)}")
-    lines += ["Accept-Encoding: identity", "Connection: close", "", ""]
-    return "\r\n".join(lines).encode("ascii") + (body or b"")
+        headers.append(("Content-Length", str(len(body))))
+    headers += [("Accept-Encoding", "identity"), ("Connection", "close")]
+    try:
+        request = h11.Request(method=method, target=target.path, headers=headers)
+    except (h11.LocalProtocolError, UnicodeError):
+        raise ValueError(
+            f"The request may not be sent: {method!r} is no method, or a header is malformed."
+        ) from None
+    return http.send(request) + http.send(h11.Data(body or b"")) + http.send(h11.EndOfMessage())

@@ -180,6 +180,9 @@ def test_an_answer_to_head_has_no_body() -> None:
         b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\nContent-Length: 2\r\n\r\n0\r\n\r\n",
         b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n0x2\r\nok\r\n0\r\n\r\n",
         b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n2\r\nokay\r\n0\r\n\r\n",
+        # RFC 9112 forbids a bare LF in chunk framing, and whitespace before a header's colon.
+        b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n2;a=b\nok\n0\nX: y\n\n",
+        b"HTTP/1.1 200 OK\r\nContent-Length : 2\r\n\r\nok",
     ],
     ids=lambda raw: repr(raw[:70]),
 )
@@ -193,7 +196,10 @@ def test_what_is_no_answer(raw: bytes) -> None:
     "raw",
     [
         b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok",
-        b"HTTP/1.0 103 \r\n\r\nHTTP/1.1 200\nTransfer-Encoding: Chunked\n\n2;a=b\nok\n0\nX: y\n\n",
+        (
+            b"HTTP/1.0 103 \r\n\r\nHTTP/1.1 200\nTransfer-Encoding: Chunked\n\n"
+            b"2;a=b\r\nok\r\n0\r\nX: y\n\n"
+        ),
         b"HTTP/1.1 410 Gone\r\nX: a\r\n folded\r\nConnection: close\r\n\r\n",
         b"HTTP/1.1 204 No Content\r\n\r\n",
     ],
@@ -207,7 +213,7 @@ def test_an_answer_that_is_cut_off_anywhere_is_none(raw: bytes) -> None:
 
 
 def test_a_length_that_is_said_twice_alike_is_one() -> None:
-    raw = b"HTTP/1.1 200 OK\r\nContent-Length : 2, 2\r\ncontent-length: 2\r\n\r\nok and more"
+    raw = b"HTTP/1.1 200 OK\r\nContent-Length: 2, 2\r\ncontent-length: 2\r\n\r\nok and more"
     assert answer(raw).body == b"ok"
 
 
