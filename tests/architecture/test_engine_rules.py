@@ -99,7 +99,7 @@ def test_no_blueprint_opens_a_unit_of_work_within_another() -> None:
 
 
 def test_authlib_stays_where_tokens_are_asked_for_and_people_sign_in() -> None:
-    rooms = ("blueprints/oauth/", "blueprints/login", "extensions.py")
+    rooms = ("blueprints/oauth/", "restante/identity/oidc/", "extensions.py")
     wrong = [
         f"{name(path)}:{line}"
         for path in (*SERVER, *(path for path in files(".py") if path.parent == ROOT))

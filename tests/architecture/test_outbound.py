@@ -29,6 +29,9 @@ OPENING = frozenset({"import_module", "__import__", "run_path", "run_module"})
 REASONS = {
     ("front_door.py", "http.client"): "doctor --url: the operator's own address, given by him",
     ("front_door.py", "urllib.request"): "the same",
+    ("restante/identity/oidc/provider.py", "authlib.oauth2.client"): (
+        "it has no transport of its own, and is given a session that calls restante.egress"
+    ),
     ("restante/signals/neighbours.py", "socket"): "datagrams between the processes of a host",
     ("blueprints/agents/stream.py", "socket"): "a duplicate of the caller's own connection",
     ("workers/outlet.py", "gevent.socket"): "the caller's own connection, once it is a stream",

@@ -8,10 +8,8 @@ in or turns away. What is lost between them costs a click.
 from __future__ import annotations
 
 import logging
-from base64 import urlsafe_b64encode
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from hashlib import sha256
 from typing import Any
 from urllib.parse import urlencode, urlsplit
 
@@ -98,27 +96,21 @@ class Entrance:
     ) -> str | TurnedAway:
         """The URL to go to. `anew`: to prove who one is again; `another`: as somebody else."""
         try:
-            endpoint = self.provider.metadata().authorization_endpoint
+            metadata = self.provider.metadata()
         except ProviderFailed as error:
             _log(error)
             return TurnedAway(Fault.PROVIDER)
         departed = self._database.run(lambda s: self._depart(s, visit, return_path, anew=anew))
         if isinstance(departed, TurnedAway):
             return departed
-        own = self.provider.configuration
-        asked = {
-            "response_type": "code",
-            "client_id": own.client_id,
-            "redirect_uri": own.redirect_uri,
-            "scope": own.scope,
-            "state": departed.state,
-            "nonce": departed.nonce,
-            "code_challenge": _challenge(departed.verifier),
-            "code_challenge_method": "S256",
-            **({"prompt": "login"} if anew or another else {}),
-            **({"max_age": "0"} if anew else {}),
-        }
-        return f"{endpoint}{'&' if '?' in endpoint else '?'}{urlencode(asked)}"
+        return self.provider.authorization_url(
+            metadata,
+            state=departed.state,
+            nonce=departed.nonce,
+            verifier=departed.verifier,
+            prompt="login" if anew or another else None,
+            max_age="0" if anew else None,
+        )
 
     def arrive(self, visit: Visit, returned: Returned) -> Entered | TurnedAway:
         """Come back. Raises RateLimited where too many from there have failed."""
@@ -227,8 +219,3 @@ def _together(claims: Mapping[str, Any], more: Mapping[str, Any]) -> Mapping[str
         {**claims, "email_verified": claims.get("email_verified")} if "email" in claims else claims
     )
     return {**more, **own}
-
-
-def _challenge(verifier: str) -> str:
-    """RFC 7636, section 4.2."""
-    return urlsafe_b64encode(sha256(verifier.encode("ascii")).digest()).rstrip(b"=").decode()

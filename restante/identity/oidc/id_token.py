@@ -10,13 +10,14 @@ from __future__ import annotations
 import hashlib
 import hmac
 import math
-from base64 import urlsafe_b64encode
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, cast
 
+from authlib.oauth2.claims import ClaimsOption
+from authlib.oidc.core import CodeIDToken
 from joserfc import jws
-from joserfc.errors import JoseError
+from joserfc.errors import ClaimError, JoseError
 from joserfc.jwk import JWKRegistry
 
 from restante.errors import RestanteError
@@ -40,7 +41,7 @@ ALGORITHMS: Mapping[str, tuple[str, str | None]] = {
     "Ed25519": ("OKP", "Ed25519"),
 }
 """Those taken, each with the kind and curve of its keys."""
-_HALVES = {"256": "sha256", "384": "sha384", "512": "sha512"}
+_VALIDATED_CLAIMS = ("iss", "sub", "aud", "exp", "iat", "nbf", "nonce", "azp", "at_hash")
 _FAULTS = (ValueError, TypeError, KeyError, RecursionError, OverflowError, JoseError)
 
 
@@ -90,8 +91,7 @@ def verify_id_token(
         claims = json_object(opened.payload)
     except _FAULTS as error:
         raise TokenRefused(f"its signature does not hold: {type(error).__name__}") from None
-    _check(claims, expected)
-    _check_access_token(claims, expected, algorithm)
+    _validate_claims(claims, expected, algorithm)
     return claims
 
 
@@ -142,40 +142,40 @@ def _key(kid: object, algorithm: str, keys: Sequence[Mapping[str, Any]]) -> Any:
         raise TokenRefused("the provider's key cannot be read") from None
 
 
-def _check(claims: Mapping[str, Any], expected: Expected) -> None:
-    if claims.get("iss") != expected.issuer:
-        raise TokenRefused("iss is another")
-    audience = claims.get("aud")
-    named = audience if isinstance(audience, list) else [audience]
-    if expected.client_id not in named:
-        raise TokenRefused("aud is another")
-    party = claims.get("azp")
-    if party != expected.client_id and (party is not None or len(named) > 1):
-        raise TokenRefused("azp is another or missing")
-    subject = claims.get("sub")
-    if not isinstance(subject, str) or not 0 < len(subject) <= _SUBJECT_CHARACTERS:
-        raise TokenRefused("sub is missing or too long")
-    nonce = claims.get("nonce")
-    if not isinstance(nonce, str) or not hmac.compare_digest(_sha256(nonce), expected.nonce_hash):
-        raise TokenRefused("nonce is another or missing")
-    now, issued = expected.now, instant(claims, "iat")
-    if instant(claims, "exp") <= now - SKEW_SECONDS:
-        raise TokenRefused("it has expired")
-    if not now - OLDEST_SECONDS - SKEW_SECONDS <= issued <= now + SKEW_SECONDS:
-        raise TokenRefused("it was made too long ago, or later than now")
-    if "nbf" in claims and instant(claims, "nbf") > now + SKEW_SECONDS:
-        raise TokenRefused("it is not good yet")
-
-
-def _check_access_token(claims: Mapping[str, Any], expected: Expected, algorithm: str) -> None:
-    """at_hash (section 3.1.3.6), where there is one; for EdDSA it is not defined."""
-    told, hashed = claims.get("at_hash"), _HALVES.get(algorithm[-3:])
-    if told is None or hashed is None or expected.access_token is None:
-        return
-    digest = hashlib.new(hashed, expected.access_token.encode("utf-8", "surrogatepass")).digest()
-    half = urlsafe_b64encode(digest[: len(digest) // 2]).rstrip(b"=")
-    if not isinstance(told, str) or not hmac.compare_digest(told.encode(), half):
-        raise TokenRefused("at_hash is of another access token")
+def _validate_claims(claims: Mapping[str, Any], expected: Expected, algorithm: str) -> None:
+    """Validate the claims with Authlib. The options add the checks that are stricter than its own."""
+    oldest = expected.now - OLDEST_SECONDS - SKEW_SECONDS
+    options: dict[str, ClaimsOption] = {
+        "iss": {"value": expected.issuer},
+        "sub": {"validate": lambda _, subject: 0 < len(subject) <= _SUBJECT_CHARACTERS},
+        "exp": {"validate": lambda _, expires_at: math.isfinite(expires_at)},
+        "iat": {"validate": lambda _, issued_at: issued_at >= oldest},
+        # Only a hash of the nonce is stored, so Authlib cannot compare the nonce itself.
+        "nonce": {
+            "essential": True,
+            "validate": lambda _, nonce: (
+                isinstance(nonce, str) and hmac.compare_digest(_sha256(nonce), expected.nonce_hash)
+            ),
+        },
+        # Authlib treats an empty value of these two claims as absent.
+        "azp": {"allow_blank": True, "validate": lambda _, azp: azp in (None, expected.client_id)},
+        "at_hash": {"allow_blank": True, "validate": lambda _, value: value is None or bool(value)},
+    }
+    # OpenID Connect does not define at_hash for EdDSA.
+    access_token = None if ALGORITHMS[algorithm][0] == "OKP" else expected.access_token
+    token = CodeIDToken(
+        {name: claims[name] for name in _VALIDATED_CLAIMS if name in claims},
+        {"alg": algorithm},
+        options,
+        {"client_id": expected.client_id, "access_token": access_token},
+    )
+    try:
+        # The cast keeps the fraction of a second, which Authlib compares correctly.
+        token.validate(now=cast("int", expected.now), leeway=SKEW_SECONDS)
+    except ClaimError as error:
+        raise TokenRefused(f"the claim {error.claim} is missing, invalid or expired") from None
+    except _FAULTS:
+        raise TokenRefused("a claim is malformed") from None
 
 
 def _sha256(text: str) -> bytes:

@@ -10,11 +10,13 @@ from __future__ import annotations
 import logging
 import threading
 import time
-from base64 import b64encode
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Generic, TypeVar
-from urllib.parse import quote_plus, urlencode
+from urllib.parse import urlencode
+
+from authlib.oauth2.auth import ClientAuth
+from authlib.oauth2.client import OAuth2Client
 
 from restante.egress.client import Answer, Egress
 from restante.egress.policy import Purpose
@@ -22,7 +24,6 @@ from restante.egress.refusal import CallFailed, EgressRefused
 from restante.identity.oidc.configuration import Configuration
 from restante.identity.oidc.id_token import Expected, TokenRefused, UnknownKey, verify_id_token
 from restante.identity.oidc.metadata import (
-    BASIC,
     Cause,
     Metadata,
     ProviderFailed,
@@ -40,7 +41,6 @@ AGAIN_SECONDS = 30.0
 """How long keys are good enough whatever key is asked for."""
 FAILED_SECONDS = 3.0
 """How long a failure is remembered: those who wait for the same answer do not each wait for a time-out."""
-_FORM = "application/x-www-form-urlencoded"
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,30 +80,33 @@ class Provider:
         if not self._keys.get(KEPT_SECONDS):
             raise ProviderFailed(Cause.UNFIT, "it publishes no key")
 
+    def authorization_url(
+        self, metadata: Metadata, *, state: str, nonce: str, verifier: str, **parameters: Any
+    ) -> str:
+        """Build the URL of an authorization request with a PKCE challenge (RFC 7636).
+
+        Extra query `parameters`, such as `prompt`, are omitted if their value is None.
+        """
+        url, _ = self._client(metadata).create_authorization_url(
+            metadata.authorization_endpoint, state, verifier, nonce=nonce, **parameters
+        )
+        return url
+
     def redeem(self, code: str, verifier: str) -> Tokens:
-        """Exchange a code (Core, section 3.1.3; RFC 7636). ProviderFailed, or TokenRefused: no good code."""
-        own, metadata = self.configuration, self.metadata()
-        form = {
-            "grant_type": "authorization_code",
-            "code": code,
-            "redirect_uri": own.redirect_uri,
-            "code_verifier": verifier,
-        }
-        fields = {"Content-Type": _FORM, "Accept": "application/json"}
-        if metadata.authentication == BASIC:
-            # RFC 6749, section 2.3.1: each is written as in a form first
-            pair = f"{quote_plus(own.client_id)}:{quote_plus(own.client_secret)}"
-            fields["Authorization"] = f"Basic {b64encode(pair.encode()).decode()}"
-        else:
-            form |= {"client_id": own.client_id, "client_secret": own.client_secret}
-        answer = self._call("POST", metadata.token_endpoint, fields, urlencode(form).encode())
-        if answer.status in (400, 401, 403):
-            raise _refusal(answer)
-        said = _object(answer)
-        id_token, access_token = said.get("id_token"), said.get("access_token")
-        if not isinstance(id_token, str):
-            raise TokenRefused("no ID token came for the code")
-        return Tokens(id_token, access_token if isinstance(access_token, str) else None)
+        """Exchange an authorization code for tokens (OpenID Connect Core, section 3.1.3).
+
+        Raises:
+            TokenRefused: The provider rejected the code or returned no ID token.
+            ProviderFailed: The call failed, or the provider rejected the client credentials.
+
+        """
+        metadata = self.metadata()
+        tokens = self._client(metadata).fetch_token(
+            metadata.token_endpoint, code=code, code_verifier=verifier
+        )
+        if "id_token" not in tokens:
+            raise TokenRefused("the token response has no ID token")
+        return Tokens(tokens["id_token"], tokens.get("access_token"))
 
     def verify(self, tokens: Tokens, *, nonce_hash: bytes, now: float) -> Mapping[str, Any]:
         """The claims of the ID token; TokenRefused, ProviderFailed."""
@@ -128,6 +131,18 @@ class Provider:
         if said.get("sub") != subject:
             raise TokenRefused("userinfo is about somebody else")
         return said
+
+    def _client(self, metadata: Metadata) -> OAuth2Client[Any, Any]:
+        """Create a client for one login. A client stores its tokens, so it cannot be shared."""
+        return OAuth2Client(
+            _EgressSession(self._call),
+            client_id=self.configuration.client_id,
+            client_secret=self.configuration.client_secret,
+            token_endpoint_auth_method=metadata.authentication,
+            scope=self.configuration.scope,
+            redirect_uri=self.configuration.redirect_uri,
+            code_challenge_method="S256",
+        )
 
     def _load_metadata(self) -> Metadata:
         issuer = self.configuration.issuer
@@ -166,6 +181,36 @@ class Provider:
         if answer.truncated:
             raise ProviderFailed(Cause.TOO_LARGE, f"the answer of {where} is too large")
         return answer
+
+
+@dataclass(frozen=True, slots=True)
+class _TokenResponse:
+    """A successful token response, in the shape that Authlib reads."""
+
+    status_code: int
+    document: Mapping[str, Any]
+
+    def json(self) -> dict[str, str]:
+        """Return only the tokens, so that a malformed field that is unused cannot fail a login."""
+        tokens = {name: self.document.get(name) for name in ("id_token", "access_token")}
+        return {name: value for name, value in tokens.items() if isinstance(value, str)}
+
+
+@dataclass(frozen=True, slots=True)
+class _EgressSession:
+    """The HTTP session for Authlib. It sends token requests through the egress client."""
+
+    send: Callable[[str, str, Mapping[str, str], bytes], Answer]
+
+    def post(
+        self, url: str, *, data: Mapping[str, str], headers: Mapping[str, str], auth: ClientAuth
+    ) -> _TokenResponse:
+        """Authenticate and send a token request. Raises ProviderFailed or TokenRefused."""
+        url, headers, body = auth.prepare("POST", url, dict(headers), urlencode(data))
+        response = self.send("POST", url, headers, body.encode())
+        if response.status in (400, 401, 403):
+            raise _refusal(response)
+        return _TokenResponse(response.status, _object(response))
 
 
 class _Kept(Generic[T]):
