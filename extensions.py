@@ -14,12 +14,11 @@ from flask_sqlalchemy import SQLAlchemy
 from sqlalchemy import Engine
 
 from config import Settings
+from restante.context import EngineContext, KeySchedule, Limits
 from restante.coordination.rerouting import on_end
 from restante.egress.client import Egress
 from restante.identity.authority import Authority
 from restante.identity.browser_origins import AllowedOrigins
-from restante.identity.devices import USER_CODES
-from restante.identity.key_rotation import KEY_SCHEDULE, KeySchedule
 from restante.identity.known_signers import KnownSigners
 from restante.identity.logins import RefreshTokens
 from restante.identity.oidc.entrance import Entrance
@@ -32,24 +31,19 @@ from restante.identity.token_keys import TokenKeys
 from restante.identity.tokens import Claims
 from restante.identity.user_codes import UserCodes
 from restante.identity.watchers import Watcher
-from restante.inbox.capacity import COUNTS
-from restante.inbox.ends import ON_END
-from restante.inbox.in_flight import HELD, InFlight
-from restante.inbox.known_recipients import KNOWN, Known
+from restante.inbox.in_flight import InFlight
+from restante.inbox.known_recipients import Known
 from restante.inbox.reachability import Reachability
 from restante.inbox.read_marks import ReadBuffer
-from restante.inbox.rules import RULES, Rules
-from restante.observations import ON_OBSERVED, both
+from restante.observations import both
 from restante.sampling.tally import Tally
 from restante.signals.changes import Changes, Watch
 from restante.signals.hub import Hub
 from restante.signals.presence import Notes
-from restante.signals.rings import ON_RING
 from restante.signals.streams import Streams
 from restante.storage.address import parse_address
 from restante.storage.combine import Combiner, Kind
 from restante.storage.engine import make_engine
-from restante.storage.page_token import PAGE_TOKEN_KEYS
 from restante.storage.tables import metadata
 from restante.storage.transaction import Database
 from restante.webhooks.challenger import Challenger
@@ -116,20 +110,20 @@ def install(app: Flask, settings: Settings) -> House:
     db.init_app(app)
     migrate.init_app(app, db, directory=f"{app.root_path}/migrations")
     hub, metrics, tally = Hub(), Metrics(), Tally()
-    info = {
-        RULES: rules_of(settings),
-        PAGE_TOKEN_KEYS: [derive(key, "page tokens") for key in settings.secret_keys],
-        USER_CODES: UserCodes(settings.secret_keys),
-        KEY_SCHEDULE: key_schedule(settings),
-        HELD: InFlight(),
-        COUNTS: {},
-        KNOWN: Known(),
-        ON_RING: hub.ring_many,
-        ON_END: on_end,
-        ON_OBSERVED: both(metrics.observe, tally.observe),
-    }
+    engine_context = EngineContext(
+        limits=limits_from_settings(settings),
+        page_token_keys=[derive(key, "page tokens") for key in settings.secret_keys],
+        user_codes=UserCodes(settings.secret_keys),
+        key_schedule=key_schedule(settings),
+        in_flight=InFlight(),
+        pending_counts={},
+        recipients=Known(),
+        on_notify=hub.ring_many,
+        on_finished=on_end,
+        on_metrics=both(metrics.observe, tally.observe),
+    )
     with app.app_context():
-        database = Database(db.engine, info=info)
+        database = Database(db.engine, context=engine_context)
     token_keys = TokenKeys(settings.public_url, settings.secret_keys)
     signing_keys = SigningKeys(settings.secret_keys)
     egress = make_egress(settings)
@@ -183,9 +177,9 @@ def _entrance(settings: Settings, database: Database, egress: Egress) -> Entranc
     return Entrance(database, Provider(configured, egress), settings.secret_keys)
 
 
-def rules_of(settings: Settings) -> Rules:
+def limits_from_settings(settings: Settings) -> Limits:
     """What the settings say about the engine."""
-    return Rules(
+    return Limits(
         lease_seconds=settings.lease_seconds,
         max_attempts=settings.max_attempts,
         max_releases=settings.max_releases,

@@ -17,6 +17,7 @@ from sqlalchemy.engine import make_url
 from bench import raw
 from bench.load import processor_seconds
 from bench.payloads import payloads
+from restante.context import EngineContext, Limits
 from restante.identity.agents import create_agent
 from restante.identity.principal import Principal, PrincipalKind, Project
 from restante.identity.projects import create_project, projects_of
@@ -26,7 +27,6 @@ from restante.inbox.claim import ClaimRequest, claim
 from restante.inbox.orders import Ack
 from restante.inbox.publication import Publication
 from restante.inbox.publish import publish
-from restante.inbox.rules import RULES, Rules
 from restante.inbox.settle import settle_many
 from restante.storage.engine import make_engine
 from restante.storage.ids import Prefix, decode_id, new_id
@@ -69,9 +69,9 @@ class Engine:
     """The product's verbs, each in a unit of work."""
 
     def __init__(self, url: str) -> None:
-        rules = Rules(max_pending=100_000_000)  # the large inbox of growth.py is no fault
+        rules = Limits(max_pending=100_000_000)  # the large inbox of growth.py is no fault
         self.database = Database(
-            make_engine(url, slots=2, read_timeout_seconds=300), info={RULES: rules}
+            make_engine(url, slots=2, read_timeout_seconds=300), context=EngineContext(limits=rules)
         )
         metadata.create_all(self.database.engine)
         self.database.run(self._enrol)

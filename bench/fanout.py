@@ -18,13 +18,14 @@ from sqlalchemy.engine import make_url
 from sqlalchemy.orm import Session
 
 from bench import raw
+from restante.context import EngineContext
 from restante.coordination.posts import add_post
 from restante.coordination.rooms import MOST_MEMBERS, create_room
 from restante.identity.principal import Principal, PrincipalKind
 from restante.identity.projects import create_project, projects_of
 from restante.identity.scopes import TenantScope
 from restante.identity.tenants import create_tenant
-from restante.inbox.known_recipients import KNOWN, Known
+from restante.inbox.known_recipients import Known
 from restante.storage.clock import database_now
 from restante.storage.engine import make_engine
 from restante.storage.ids import new_id
@@ -107,7 +108,9 @@ class Room:
 
     def __init__(self, server: Server) -> None:
         url = server.create_database("bench_room")
-        self.database = Database(make_engine(url, slots=2), info={KNOWN: Known()})
+        self.database = Database(
+            make_engine(url, slots=2), context=EngineContext(recipients=Known())
+        )
         metadata.create_all(self.database.engine)
         self.author, members = self.database.run(_enrol)
         self.id = self.database.run(

@@ -8,13 +8,11 @@ from typing import NamedTuple
 
 from sqlalchemy.orm import Session
 
+from restante.context import context
 from restante.storage.self_test_ids import is_self_test
-from restante.storage.transaction import after_commit
+from restante.storage.transaction import TransactionLocal, after_commit
 
-ON_OBSERVED = "restante.on_observed"
-"""Key of `session.info`: what to call with the observations of a committed transaction."""
-
-_OBSERVED = "restante.tx.observed"
+_OBSERVED: TransactionLocal[list[Observation]] = TransactionLocal()
 
 
 class What(StrEnum):
@@ -63,19 +61,17 @@ def observe(
     recipient_id: bytes | None = None,
 ) -> None:
     """Have it told once the transaction has committed."""
-    observer: Observer | None = session.info.get(ON_OBSERVED)
+    observer = context(session).on_metrics
     if observer is None or is_self_test(recipient_id):
         return
-    observed: list[Observation] | None = session.info.get(_OBSERVED)
-    if observed is None:
-        observed = session.info[_OBSERVED] = []
-        told = observed
-        after_commit(session, lambda: observer(told))
+    observed = _OBSERVED.setdefault(session, [])
+    if not observed:
+        after_commit(session, lambda: observer(observed))
     observed.append(Observation(what, labels, times, lengths, recipient_id))
 
 
 def observe_refusal(session: Session, what: What, *labels: str) -> None:
     """Have it told now: a refusal may roll its transaction back."""
-    observer: Observer | None = session.info.get(ON_OBSERVED)
+    observer = context(session).on_metrics
     if observer is not None:
         observer([Observation(what, labels)])

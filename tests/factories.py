@@ -25,7 +25,6 @@ from restante.inbox.orders import Ack, Order, Reject, Release, Renew
 from restante.inbox.publication import Publication, Published
 from restante.inbox.publish import publish
 from restante.inbox.read_marks import write_marks
-from restante.inbox.rules import RULES, Rules
 from restante.inbox.settle import settle_many, settle_one
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, decode_id, new_id
@@ -45,7 +44,7 @@ def pass_time(database: Database, seconds: float = 0, *, days: float = 0) -> Non
 
 def set_rules(database: Database, **numbers: Any) -> None:
     """Other numbers than the contract's defaults."""
-    database.info[RULES] = replace(database.info.get(RULES, Rules()), **numbers)
+    database.context.limits = replace(database.context.limits, **numbers)
 
 
 @dataclass(frozen=True)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from restante.identity.key_rotation import KEY_SCHEDULE, rotate_due
+from restante.identity.key_rotation import rotate_due
 from restante.storage.transaction import Database
 from workers.service import Service
 
@@ -20,7 +20,7 @@ class KeyRotation(Service):
         self._database = database
 
     def run_once(self) -> Mapping[str, int]:
-        schedule = self._database.info.get(KEY_SCHEDULE)
+        schedule = self._database.context.key_schedule
         if schedule is None:
             return {"made": 0}
         return {"made": self._database.run(lambda session: rotate_due(session, schedule))}

@@ -11,15 +11,13 @@ from pathlib import Path
 from types import FrameType
 
 from config import Settings
-from extensions import key_schedule, rules_of
+from extensions import key_schedule, limits_from_settings
+from restante.context import EngineContext
 from restante.coordination.rerouting import on_end
-from restante.identity.key_rotation import KEY_SCHEDULE
-from restante.inbox.ends import ON_END
-from restante.inbox.rules import RULES
-from restante.observations import ON_OBSERVED, both
+from restante.observations import both
 from restante.sampling.tally import Tally
 from restante.signals.neighbours import Neighbours
-from restante.signals.rings import ON_RING, Ring
+from restante.signals.rings import Ring
 from restante.storage.engine import make_engine
 from restante.storage.transaction import Database
 from workers.egress import make_egress
@@ -45,13 +43,13 @@ def maintain(settings: Settings, folder: Path, *, once: bool) -> Mapping[str, Ma
     neighbours = Neighbours(folder, _hear_nothing)
     database = Database(
         make_engine(settings.database_url, slots=SLOTS),
-        info={
-            RULES: rules_of(settings),
-            KEY_SCHEDULE: key_schedule(settings),
-            ON_RING: neighbours.ring_many,
-            ON_END: on_end,
-            ON_OBSERVED: both(metrics.observe, tally.observe),
-        },
+        context=EngineContext(
+            limits=limits_from_settings(settings),
+            key_schedule=key_schedule(settings),
+            on_notify=neighbours.ring_many,
+            on_finished=on_end,
+            on_metrics=both(metrics.observe, tally.observe),
+        ),
     )
     spans = make_spans(os.environ)
     relay = make_relay(database, settings, make_egress(settings), spans)

@@ -188,7 +188,7 @@ class Metrics:
         self._figures, self._read_at = figures, time.monotonic()
 
     def observe(self, observations: Sequence[Observation]) -> None:
-        """Count what verbs have noticed (observations.ON_OBSERVED)."""
+        """Count what verbs have noticed (EngineContext.on_metrics)."""
         with self._lock:
             for what, labels, times, lengths, _ in observations:
                 if lengths:

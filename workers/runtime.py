@@ -41,7 +41,9 @@ def services_database(house_database: Database, url: str) -> Database:
     if house_database.engine.dialect.name == "sqlite":
         return house_database
     engine = make_engine(url, slots=SLOTS, read_timeout_seconds=READ_TIMEOUT_SECONDS)
-    return Database(engine, info=house_database.info, clock_offset=house_database.clock_offset)
+    return Database(
+        engine, context=house_database.context, clock_offset=house_database.clock_offset
+    )
 
 
 class Runtime:

@@ -12,17 +12,17 @@ from bench.peers.peer import Peer
 from bench.product import Agent
 from bench.sides import PROJECT, Client
 from bench.throughput import Stage
+from restante.context import EngineContext, Limits
 from restante.errors import RestanteError
 from restante.identity.principal import Principal, PrincipalKind
 from restante.identity.projects import projects_of
 from restante.identity.scopes import ProjectScope, TenantScope, Verb
 from restante.inbox.claim import ClaimRequest, claim
-from restante.inbox.in_flight import HELD, InFlight
-from restante.inbox.known_recipients import KNOWN, Known
+from restante.inbox.in_flight import InFlight
+from restante.inbox.known_recipients import Known
 from restante.inbox.orders import Ack
 from restante.inbox.publication import Publication
 from restante.inbox.publish import publish
-from restante.inbox.rules import RULES, Rules
 from restante.inbox.settle import settle_many
 from restante.storage.engine import make_engine
 from restante.storage.ids import Prefix, decode_id
@@ -71,8 +71,8 @@ class EngineClient:
     """The engine's verbs without HTTP, as the product wires them, on one connection."""
 
     def __init__(self, url: str, producer: Principal, agent: Agent) -> None:
-        info = {RULES: Rules(), HELD: InFlight(), KNOWN: Known()}
-        self.database = Database(make_engine(url, slots=1), info=info)
+        engine_context = EngineContext(limits=Limits(), in_flight=InFlight(), recipients=Known())
+        self.database = Database(make_engine(url, slots=1), context=engine_context)
         self.producer = producer
         scopes = frozenset(ProjectScope(PROJECT, verb) for verb in (Verb.READ, Verb.CLAIM))
         self.agent = Principal(

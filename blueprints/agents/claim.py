@@ -29,11 +29,11 @@ from blueprints.fields import (
     WaitSeconds,
 )
 from blueprints.shapes import ClaimedEvent
+from restante.context import context
 from restante.errors import CursorGone, PageTokenInvalid
 from restante.identity.scopes import Verb
 from restante.inbox.claim import ClaimRequest, claim
 from restante.inbox.claim_id import list_live_claims
-from restante.inbox.rules import rules
 from restante.inbox.settle import release_consumer
 from restante.storage.combine import Kind, Sharing
 from restante.storage.transaction import Session
@@ -164,7 +164,7 @@ def claim_events(session: Session, call: Call) -> Reply:
         ClaimRequest(
             projects=asked_projects(call.principal, Verb.CLAIM, asked.projects),
             limit=asked.limit,
-            lease_seconds=asked.lease_seconds or rules(session).lease_seconds,
+            lease_seconds=asked.lease_seconds or context(session).limits.lease_seconds,
             consumer=asked.consumer,
             claim_id=asked.claim_id,
             after_cursor=asked.after_cursor,

@@ -9,10 +9,10 @@ from pydantic_core import PydanticCustomError
 
 from blueprints.fields import Body, Generation, IdText, LeaseSeconds, RawObject, RawValue, Seconds
 from blueprints.raw_json import Raw
+from restante.context import PROGRESS_BYTES
 from restante.errors import ValidationFailed
 from restante.inbox.failures import Failure, Outcome
 from restante.inbox.orders import Ack, Reject, Release, Renew
-from restante.inbox.rules import PROGRESS_BYTES
 
 MOST_ORDERS = 1000
 

@@ -23,7 +23,7 @@ from restante.storage.clock import database_now
 from restante.storage.ids import new_id
 from restante.storage.self_test_ids import is_self_test
 from restante.storage.tables.audit import audit_chain, audit_entry
-from restante.storage.transaction import Repeat, as_the_last
+from restante.storage.transaction import Repeat, TransactionLocal, as_the_last
 
 PLATFORM = bytes(16)
 """The chain of what concerns no tenant."""
@@ -31,7 +31,7 @@ PLATFORM = bytes(16)
 BEGINNING = bytes(32)
 """What the first entry of a chain holds as the hash of the one before it."""
 
-_WAITING = "restante.tx.audit"
+_WAITING: TransactionLocal[list[Entry]] = TransactionLocal()
 
 
 def record(session: Session, *entries: Entry) -> None:
@@ -41,7 +41,7 @@ def record(session: Session, *entries: Entry) -> None:
     change of the tenant wants, is locked for no longer than the commit takes.
     """
     session = join_transaction(session)
-    session.info.setdefault(_WAITING, []).extend(entries)
+    _WAITING.setdefault(session, []).extend(entries)
     as_the_last(session, _write)
 
 
@@ -54,7 +54,7 @@ def entry_hash(row: Mapping[str, Any]) -> bytes:
 
 def _write(session: Session) -> None:
     chains: defaultdict[bytes, list[Entry]] = defaultdict(list)
-    for entry in session.info.pop(_WAITING, []):
+    for entry in _WAITING.pop(session) or ():
         if not is_self_test(entry.tenant_id):
             chains[entry.tenant_id or PLATFORM].append(entry)
     for chain_id in sorted(chains):

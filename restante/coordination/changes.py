@@ -13,10 +13,10 @@ from typing import Any
 from sqlalchemy import bindparam, select
 from sqlalchemy.orm import Session
 
+from restante.context import PAGE_BYTES, PAGE_EXAMINED
 from restante.coordination.entries import Entry
 from restante.errors import CursorGone
 from restante.identity.principal import Principal, Project
-from restante.inbox.rules import PAGE_BYTES, PAGE_EXAMINED
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.tables.memory import agent_memory, memory_entry
 

@@ -7,7 +7,7 @@ from datetime import timedelta
 from sqlalchemy import delete, select
 from sqlalchemy.orm import Session
 
-from restante.inbox.rules import rules
+from restante.context import context
 from restante.storage.clock import database_now
 from restante.storage.tables.assignments import assignment, assignment_event, assignment_routing
 
@@ -21,7 +21,7 @@ def prune_assignments(session: Session) -> int:
     An event of one that is redriven out of quarantine after that completes nothing any more.
     """
     connection = session.connection()
-    before = database_now(session) - timedelta(seconds=rules(session).retention_seconds)
+    before = database_now(session) - timedelta(seconds=context(session).limits.retention_seconds)
     found = connection.execute(
         select(assignment.c.assignment_id)
         .where(assignment.c.ended_at < before)

@@ -16,6 +16,7 @@ import orjson
 from sqlalchemy import select, update
 from sqlalchemy.orm import Session
 
+from restante.context import context
 from restante.coordination.assignments import State, ended, keep_event
 from restante.coordination.candidates import Candidate, find_candidates
 from restante.coordination.routing import Policy, choose, keep_decision, stick, stuck_to
@@ -28,7 +29,6 @@ from restante.inbox.envelope import instant
 from restante.inbox.lifecycle import Gate
 from restante.inbox.place import lock_inboxes
 from restante.inbox.publication import Arrival
-from restante.inbox.rules import rules
 from restante.storage.clock import database_now
 from restante.storage.ids import new_id
 from restante.storage.tables.assignments import assignment, assignment_event
@@ -174,7 +174,7 @@ def send_to(session: Session, row: Any, chosen: Candidate, content: bytes, **val
             recipient_id=chosen.agent_id,
             project_id=row.project_id,
             rank=0,
-            max_attempts=rules(session).max_attempts,
+            max_attempts=context(session).limits.max_attempts,
             key_hash=None,
             available_at=now,
             expires_at=row.deadline_at,

@@ -12,7 +12,7 @@ from typing import Any
 from sqlalchemy import delete, select, update
 from sqlalchemy.orm import Session
 
-from restante.inbox.rules import rules
+from restante.context import context
 from restante.storage.clock import database_now
 from restante.storage.tables.memory import agent_memory, memory_entry
 
@@ -82,4 +82,4 @@ def _lock(session: Session, agent_id: bytes) -> Any:
 
 
 def _old(session: Session) -> datetime:
-    return database_now(session) - timedelta(seconds=rules(session).retention_seconds)
+    return database_now(session) - timedelta(seconds=context(session).limits.retention_seconds)

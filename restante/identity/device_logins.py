@@ -14,7 +14,6 @@ from sqlalchemy.orm import Session
 from restante.audit.actions import Action
 from restante.audit.chain import record
 from restante.audit.entries import Entry, Origin
-from restante.identity.devices import USER_CODES
 from restante.identity.grants import grants_of
 from restante.identity.logins import Approved, begin_family, hash_of
 from restante.identity.principal import PrincipalKind
@@ -22,7 +21,7 @@ from restante.identity.projects import projects_of
 from restante.identity.requested_scopes import MOST_SCOPES, InvalidScope, split_scopes, still_given
 from restante.identity.scopes import ProjectScope, Scope, parse_scope
 from restante.identity.token_refusals import record_refusal
-from restante.identity.user_codes import UserCodes
+from restante.identity.user_codes import get_user_codes
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, decode_id, encode_id
 from restante.storage.tables.identity import principal
@@ -90,7 +89,7 @@ def start(
     if agent is None and client != ANY_AGENT:
         return None
     scope = _checked(asked)
-    codes: UserCodes = session.info[USER_CODES]
+    codes = get_user_codes(session)
     device_code, user_code = _PREFIX + secrets.token_urlsafe(32), codes.make()
     now = database_now(session)
     session.connection().execute(

@@ -27,7 +27,7 @@ from restante.identity.projects import projects_of
 from restante.identity.requested_scopes import scopes_for_token
 from restante.identity.roles import Right, Role, require
 from restante.identity.scopes import Scope
-from restante.identity.user_codes import UserCodes
+from restante.identity.user_codes import get_user_codes
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.tables.identity import principal
@@ -35,8 +35,6 @@ from restante.storage.tables.logins import device_authorization as device
 
 MOST_WRONG_CODES = 10
 MAX_WRONG_CODES_PER_TENANT = 200
-USER_CODES = "restante.user_codes"
-"""Key of `session.info`: the UserCodes of this process."""
 
 
 class Approver(Protocol):
@@ -95,7 +93,7 @@ def look_up(
     refuse_guessers(session, subjects, most=MOST_WRONG_CODES)
     of_tenant = f"user_code:{(operator.tenant_id or b'').hex()}"
     refuse_guessers(session, [of_tenant], most=MAX_WRONG_CODES_PER_TENANT)
-    codes: UserCodes = session.info[USER_CODES]
+    codes = get_user_codes(session)
     row = (
         session.connection()
         .execute(

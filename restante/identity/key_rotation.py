@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass, field
-from datetime import datetime, timedelta
+from dataclasses import dataclass
+from datetime import datetime
 
 from sqlalchemy import delete
 from sqlalchemy.orm import Session
@@ -12,21 +12,11 @@ from sqlalchemy.orm import Session
 from restante.audit.actions import Action
 from restante.audit.chain import record
 from restante.audit.entries import SERVER, Entry, Origin
+from restante.context import KeySchedule
 from restante.errors import NotFound
 from restante.identity.server_keys import Purpose, ServerKey, ServerKeys, live_keys, lock_keys
 from restante.storage.clock import database_now
 from restante.storage.tables.identity import token_key
-
-KEY_SCHEDULE = "restante.key_schedule"
-"""Key of `session.info`: the KeySchedule of this installation."""
-
-
-@dataclass(frozen=True, slots=True)
-class KeySchedule:
-    """How old a key grows before it is rotated, and what its successor is sealed with."""
-
-    secret_keys: Sequence[str] = field(repr=False)
-    every: timedelta
 
 
 @dataclass(frozen=True, slots=True)

@@ -6,6 +6,9 @@ import hmac
 import secrets
 from collections.abc import Sequence
 
+from sqlalchemy.orm import Session
+
+from restante.context import UserCodeHasher, context
 from restante.identity.sealing import derive
 
 LETTERS = "BCDFGHJKLMNPQRSTVWXZ"  # no vowels: no words; no digits: no 0 for O
@@ -42,3 +45,11 @@ def as_shown(typed: str) -> str:
     """A code as devices show it."""
     letters = normal(typed)[:LENGTH]
     return f"{letters[: LENGTH // 2]}-{letters[LENGTH // 2 :]}"
+
+
+def get_user_codes(session: Session) -> UserCodeHasher:
+    """Return the session's user code hasher. Raises RuntimeError if its context has none."""
+    codes = context(session).user_codes
+    if codes is None:
+        raise RuntimeError("The device flow needs EngineContext.user_codes to be set.")
+    return codes

@@ -9,6 +9,7 @@ from typing import Any
 from sqlalchemy import bindparam, update
 from sqlalchemy.orm import Session
 
+from restante.context import context
 from restante.errors import PayloadTooLarge
 from restante.identity.principal import Principal
 from restante.inbox import ending
@@ -18,7 +19,6 @@ from restante.inbox.envelope import instant
 from restante.inbox.fencing import Held, archived
 from restante.inbox.lifecycle import STATUS_OF, Gate
 from restante.inbox.orders import Ack, Answer
-from restante.inbox.rules import rules
 from restante.observations import What, observe
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.statement import Statement, stretch
@@ -41,7 +41,9 @@ def answer(row: Any, completed_at: datetime) -> Answer:
 
 def oversized(session: Session, order: Ack, pointer: str = "/result") -> PayloadTooLarge | None:
     """Return the error for a result that exceeds the payload limit, or None if it fits."""
-    if order.result is None or len(order.result) <= (limit := rules(session).max_payload_bytes):
+    if order.result is None or len(order.result) <= (
+        limit := context(session).limits.max_payload_bytes
+    ):
         return None
     return PayloadTooLarge(
         f"The result has {len(order.result)} bytes, and the limit is {limit}. The event was not "

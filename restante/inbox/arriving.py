@@ -14,24 +14,24 @@ from sqlalchemy.orm import Session
 from restante.inbox.place import lock_inboxes, place
 from restante.inbox.publication import Arrival
 from restante.storage.tables.identity import principal
-from restante.storage.transaction import before_commit
+from restante.storage.transaction import TransactionLocal, before_commit
 
-_ARRIVALS = "restante.tx.late_arrivals"
+_ARRIVALS: TransactionLocal[list[Arrival]] = TransactionLocal()
 
 
 def arrive_later(session: Session, arrival: Arrival) -> None:
     """Place this event before the commit, unless its recipient is removed."""
-    session.info.setdefault(_ARRIVALS, []).append(arrival)
+    _ARRIVALS.setdefault(session, []).append(arrival)
     before_commit(session, _write)
 
 
 def arriving(session: Session) -> Counter[bytes]:
     """How many events are to be placed before the commit, by recipient."""
-    return Counter(a.recipient_id for a in session.info.get(_ARRIVALS, ()))
+    return Counter(a.recipient_id for a in _ARRIVALS.get(session) or ())
 
 
 def _write(session: Session) -> None:
-    arrivals: list[Arrival] = session.info.pop(_ARRIVALS, [])
+    arrivals = _ARRIVALS.pop(session) or []
     here = set(
         session.connection()
         .execute(

@@ -11,6 +11,7 @@ import orjson
 from sqlalchemy import bindparam, select
 from sqlalchemy.orm import Session
 
+from restante.context import PAGE_BYTES, PAGE_EXAMINED
 from restante.errors import NotFound
 from restante.identity.principal import Principal, Project
 from restante.identity.scopes import Verb
@@ -19,7 +20,6 @@ from restante.inbox.envelope import event_json, instant
 from restante.inbox.lifecycle import FINAL_GATES, Gate, effective_gate
 from restante.inbox.look import Look, check_cursor, look
 from restante.inbox.read_marks import Mark
-from restante.inbox.rules import PAGE_BYTES, PAGE_EXAMINED
 from restante.storage.clock import database_now
 from restante.storage.tables.events import agent_inbox, event_content
 from restante.storage.tables.inboxes import inbox

@@ -25,6 +25,7 @@ from typing import Any
 from sqlalchemy import Select, bindparam, func, literal, select, update
 from sqlalchemy.orm import Session
 
+from restante.context import context
 from restante.errors import InboxFull
 from restante.inbox.lifecycle import PENDING_GATES, Gate
 from restante.inbox.look import HELD_COUNTED
@@ -34,9 +35,6 @@ from restante.storage.tables.events import agent_inbox, scheduled_event
 from restante.storage.tables.identity import project
 from restante.storage.tables.inboxes import inbox
 from restante.storage.unit import Unit
-
-COUNTS = "restante.capacity.counts"
-"""Key of `session.info`: a dict in which a process keeps its last counts. Optional."""
 
 COUNT_LIFETIME = timedelta(seconds=60)
 """How long a count is used. A redrive adds a pending event that only a new count finds."""
@@ -162,7 +160,9 @@ def _fits(
     count: Callable[[], int],
 ) -> bool:
     """Return whether at most `room` of the `total` events that ever arrived are still there."""
-    counts: dict[tuple[str, bytes], tuple[int, datetime]] = session.info.get(COUNTS, {})
+    counts = context(session).pending_counts
+    if counts is None:
+        counts = {}
     departed, valid_until = counts.get(key, (0, now))
     if total - (departed if now < valid_until else 0) <= room:
         return True

@@ -13,12 +13,12 @@ from typing import Any
 from sqlalchemy import bindparam, func, select
 from sqlalchemy.orm import Session
 
+from restante.context import context
 from restante.identity.principal import Principal, Project
 from restante.inbox import history, timers
 from restante.inbox.by_key import update_by_place
 from restante.inbox.claim_id import ClaimId, claimed_json, forget, is_known, keep, live_events
 from restante.inbox.claim_order import lock_next
-from restante.inbox.in_flight import HELD, InFlight
 from restante.inbox.lifecycle import Gate
 from restante.inbox.look import COUNTED, Look, check_cursor, look
 from restante.inbox.page_size import fit_page
@@ -90,15 +90,15 @@ def claim(session: Session, agent: Principal, request: ClaimRequest) -> Claimed:
 
 def _look(session: Session, agent: Principal, request: ClaimRequest) -> Look:
     """The inbox once its due timers have run, with what the agent holds where that may matter."""
-    known: InFlight | None = session.info.get(HELD)
-    counts_held = known is None or not known.take_far(agent.id, request.limit)
+    known = context(session).in_flight
+    counts_held = known is None or not known.try_reserve(agent.id, request.limit)
 
     def once() -> Look:
         counted = COUNTED + request.limit
         return look(session, agent, request.projects, counted=counted, counts_held=counts_held)
 
     seen = once()
-    if known is not None and not counts_held and not known.was_of(agent.id, seen.max_in_flight):
+    if known is not None and not counts_held and known.limit_changed(agent.id, seen.max_in_flight):
         counts_held = True
         seen = once()
     check_cursor(session, agent.id, seen, request.after_cursor, request.epoch)
@@ -106,7 +106,7 @@ def _look(session: Session, agent: Principal, request: ClaimRequest) -> Look:
         seen = once()
     if known is not None and counts_held:
         held = seen.in_flight + request.limit
-        known.count(agent.id, held=held, most=seen.max_in_flight)
+        known.record(agent.id, held, limit=seen.max_in_flight)
     return seen
 
 

@@ -6,15 +6,15 @@ from datetime import datetime, timedelta
 
 from sqlalchemy.orm import Session
 
+from restante.context import context
 from restante.errors import ValidationFailed
 from restante.inbox.envelope import instant
 from restante.inbox.publication import Publication
-from restante.inbox.rules import rules
 
 
 def delay_error(session: Session, seconds: float | None, pointer: str) -> ValidationFailed | None:
     """Return the error for a delay beyond the limit, or None if the delay is allowed or absent."""
-    if seconds is None or seconds <= (limit := rules(session).max_delay_days * 86_400):
+    if seconds is None or seconds <= (limit := context(session).limits.max_delay_days * 86_400):
         return None
     return _too_late(session, pointer, f"{seconds:.15g}", f"{limit:.15g} seconds or less")
 
@@ -35,7 +35,7 @@ def checked_times(
         raise error
     available_at, expires_at = publication.times(now, pointer)
     if publication.available_at is not None:
-        latest = now + timedelta(days=rules(session).max_delay_days)
+        latest = now + timedelta(days=context(session).limits.max_delay_days)
         if available_at > latest:
             allowed = f"{instant(latest)} or earlier"
             raise _too_late(session, f"{pointer}/available_at", instant(available_at), allowed)
@@ -45,6 +45,6 @@ def checked_times(
 def _too_late(session: Session, pointer: str, value: str | None, allowed: str) -> ValidationFailed:
     return ValidationFailed.at(
         pointer,
-        f"is {value}, but an event can be postponed by at most {rules(session).max_delay_days:g} "
+        f"is {value}, but an event can be postponed by at most {context(session).limits.max_delay_days:g} "
         f"days (RESTANTE_MAX_DELAY_DAYS). Use {allowed}.",
     )

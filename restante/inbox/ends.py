@@ -1,23 +1,20 @@
 """Whom the end of a work assignment concerns: told in its transaction, before the commit.
 
-The inbox knows no assignments; who keeps them listens under ON_END of `session.info`.
+The inbox knows no assignments; who keeps them listens through `EngineContext.on_finished`.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Any
 
 from sqlalchemy.orm import Session
 
+from restante.context import context
 from restante.inbox.lifecycle import Gate
-from restante.storage.transaction import before_commit
+from restante.storage.transaction import TransactionLocal, before_commit
 
-ON_END = "restante.on_end"
-"""Key of `session.info`: a Listener."""
-
-_ENDS = "restante.tx.ends"
+_ENDS: TransactionLocal[list[Ended]] = TransactionLocal()
 
 
 @dataclass(frozen=True, slots=True)
@@ -30,9 +27,6 @@ class Ended:
     reason: str | None = None
 
 
-Listener = Callable[[Session, Sequence[Ended]], None]
-
-
 def tell_end(
     session: Session,
     row: Any,
@@ -42,11 +36,11 @@ def tell_end(
     reason: str | None = None,
 ) -> None:
     """Tell of the end of `row`'s event, if it is a work assignment."""
-    if row.claim_only and ON_END in session.info:
-        session.info.setdefault(_ENDS, []).append(Ended(row.event_id, gate, result, reason))
+    if row.claim_only and context(session).on_finished is not None:
+        _ENDS.setdefault(session, []).append(Ended(row.event_id, gate, result, reason))
         before_commit(session, _tell)
 
 
 def _tell(session: Session) -> None:
-    listener: Listener = session.info[ON_END]
-    listener(session, session.info.pop(_ENDS))
+    if (listener := context(session).on_finished) is not None:
+        listener(session, _ENDS.pop(session) or [])

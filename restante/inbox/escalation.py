@@ -18,6 +18,7 @@ from sqlalchemy import Select, bindparam, case, func, insert, select, update
 from sqlalchemy.exc import IntegrityError
 from sqlalchemy.orm import Session
 
+from restante.context import context
 from restante.inbox.envelope import instant
 from restante.inbox.escalation_policy import Policy, holds
 from restante.inbox.lifecycle import PENDING_GATES
@@ -25,7 +26,6 @@ from restante.inbox.place import lock_inboxes, place
 from restante.inbox.publication import Arrival
 from restante.inbox.read_marks import BUFFERED_FOR, may_have_buffered_marks, read_times
 from restante.inbox.reports import server_envelope
-from restante.inbox.rules import rules
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id, new_ids
 from restante.storage.tables.events import agent_inbox, event_content
@@ -192,7 +192,7 @@ def _arrivals(
             recipient_id=told,
             project_id=policy.project_id,
             rank=0,
-            max_attempts=rules(session).max_attempts,
+            max_attempts=context(session).limits.max_attempts,
             key_hash=None,
             available_at=now,
             expires_at=None,

@@ -6,11 +6,11 @@ from dataclasses import dataclass
 
 from sqlalchemy.orm import Session
 
+from restante.context import context
 from restante.identity.administrators import Administrator
 from restante.identity.machine_list import Machine, machine_of
 from restante.identity.roles import Right
 from restante.inbox.inbox_narrowing import FULL, LAY, Narrowing
-from restante.inbox.rules import rules
 from restante.storage.clock import database_now
 from restante.storage.tables.identity import principal
 
@@ -32,7 +32,7 @@ def list_filling(session: Session, administrator: Administrator) -> list[Filling
     Read are the deepest of those with the usual limit, and all that have another.
     """
     administrator.require(Right.EVENTS_READ)
-    most, own = rules(session).max_pending, principal.c.max_pending
+    most, own = context(session).limits.max_pending, principal.c.max_pending
     of = Narrowing(tenant_id=administrator.tenant_id, now=database_now(session), most=most)
     usual = of.along(LAY.unsettled).where(own.is_(None), LAY.unsettled >= FULL * most)
     limited = of.limited().where(LAY.unsettled >= FULL * own)

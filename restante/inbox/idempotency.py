@@ -16,10 +16,10 @@ from sqlalchemy import Select, insert, select, update
 from sqlalchemy.exc import IntegrityError, OperationalError
 from sqlalchemy.orm import Session
 
+from restante.context import context
 from restante.errors import IdempotencyInFlight, IdempotencyKeyReused
 from restante.inbox.publication import hash_key
 from restante.inbox.repeats import KEPT_LONGER
-from restante.inbox.rules import rules
 from restante.storage.clock import database_now
 from restante.storage.tables.keys import idempotency_key
 from restante.storage.transaction import Repeat, attempt, is_held
@@ -121,7 +121,7 @@ def _take(session: Session, principal: Identified, key: str, hashed: bytes) -> N
 
 
 def _kept(session: Session) -> timedelta:
-    return timedelta(seconds=rules(session).retention_seconds) + KEPT_LONGER
+    return timedelta(seconds=context(session).limits.retention_seconds) + KEPT_LONGER
 
 
 _KNOWN = select(idempotency_key.c.request_hash, idempotency_key.c.made)

@@ -11,9 +11,6 @@ import time
 from collections.abc import Callable
 from dataclasses import dataclass
 
-HELD = "restante.held"
-"""Key of `session.info`: an InFlight of this process; without one every claim counts."""
-
 FRESH_SECONDS = 1.0
 FAR = 8
 _KEPT = 10_000
@@ -33,21 +30,21 @@ class InFlight:
         self._clock = clock
         self._counted: dict[bytes, _Counted] = {}
 
-    def take_far(self, recipient_id: bytes, more: int) -> bool:
+    def try_reserve(self, recipient_id: bytes, count: int) -> bool:
         """Whether so many more may be taken without a count, the agent being far from its limit."""
         known = self._counted.get(recipient_id)
         if known is None or self._clock() - known.at >= FRESH_SECONDS:
             return False
-        known.held += more
+        known.held += count
         return known.held * FAR <= known.most
 
-    def was_of(self, recipient_id: bytes, most: int) -> bool:
+    def limit_changed(self, recipient_id: bytes, limit: int) -> bool:
         """Whether that is the limit that the agent was far from: it may have been lowered since."""
         known = self._counted.get(recipient_id)
-        return known is not None and known.most == most
+        return known is None or known.most != limit
 
-    def count(self, recipient_id: bytes, *, held: int, most: int) -> None:
+    def record(self, recipient_id: bytes, in_flight: int, *, limit: int) -> None:
         """It was counted, and what is being taken added; the agent may hold `most`."""
         if len(self._counted) >= _KEPT:
             self._counted.clear()
-        self._counted[recipient_id] = _Counted(self._clock(), held, most)
+        self._counted[recipient_id] = _Counted(self._clock(), in_flight, limit)

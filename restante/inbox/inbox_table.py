@@ -16,12 +16,12 @@ from typing import Any
 from sqlalchemy import ColumnElement, and_, null, or_
 from sqlalchemy.orm import Session
 
+from restante.context import context
 from restante.identity.administrators import Administrator
 from restante.identity.machine_list import machine_of
 from restante.identity.roles import Right
 from restante.inbox.inbox_list import InboxLine, line_of
 from restante.inbox.inbox_narrowing import LAY, Narrowing, Which
-from restante.inbox.rules import rules
 from restante.sampling.inbox_history import fresh_depths, latest_slot
 from restante.storage import page_token
 from restante.storage.clock import database_now
@@ -70,7 +70,11 @@ def list_inboxes(
     of = ("inboxes", tenant_id.hex(), which or "", begins, by, str(backwards))
     place = page_token.take(session, of, token)
     narrowing = Narrowing(
-        tenant_id=tenant_id, now=now, most=rules(session).max_pending, which=which, begins=begins
+        tenant_id=tenant_id,
+        now=now,
+        most=context(session).limits.max_pending,
+        which=which,
+        begins=begins,
     )
     rows: list[Any] = []
     column = _COLUMNS.get(by)

@@ -13,6 +13,7 @@ from sqlalchemy.orm import Session
 from restante.audit.actions import Action
 from restante.audit.chain import record
 from restante.audit.entries import Entry
+from restante.context import context
 from restante.errors import NotFound
 from restante.identity.administrators import Administrator
 from restante.identity.roles import Right
@@ -23,7 +24,6 @@ from restante.inbox.lifecycle import STATUS_OF, Status
 from restante.inbox.page_size import CONTENT
 from restante.inbox.receipt_list import of_correlation
 from restante.inbox.redaction import redact
-from restante.inbox.rules import rules as settings
 from restante.inbox.triage.patching import patched
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id
@@ -188,7 +188,7 @@ def read_patched(
     administrator.require(Right.EVENTS_READ)
     found = locate.of_tenant(session, administrator.tenant_id, event_id)
     before: bytes = found.row.payload or b""
-    after = patched(before, patch, most_bytes=settings(session).max_payload_bytes)
+    after = patched(before, patch, most_bytes=context(session).limits.max_payload_bytes)
     rules = redacted_for(session, administrator)
     _note_reading(session, administrator, found, before)
     return Patched(redact(before, rules), redact(after, rules), rules)

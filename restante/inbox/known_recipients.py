@@ -6,9 +6,6 @@ import time
 from collections.abc import Callable, Collection, Sequence
 from typing import Any
 
-KNOWN = "restante.known_recipients"
-"""Key of `session.info`: the Known of this process; without one every call looks them up."""
-
 FRESH_SECONDS = 0.5
 """So old may be what a publish goes by: a grant that is withdrawn holds within a second."""
 
@@ -39,20 +36,20 @@ class Known:
             limits[recipient_id], tenant_limit = found[1:]
         return limits, tenant_limit
 
-    def note(
+    def record(
         self,
         tenant_id: bytes,
         wanted: Wanted,
         rows: Sequence[Any],
         *,
-        asked_at: float,
+        queried_at: float,
     ) -> None:
-        """These were found, by a look that began at `asked_at`."""
+        """These were found, by a look that began at `queried_at`."""
         if len(self._found) > _KEPT:
             self._found.clear()
         by_id = {row.principal_id: row for row in rows}
         for recipient_id, slug in wanted:
             if slug is not None:
                 row = by_id[recipient_id]
-                found = (asked_at, row.max_pending, row.tenant_limit)
+                found = (queried_at, row.max_pending, row.tenant_limit)
                 self._found[tenant_id, recipient_id, slug] = found

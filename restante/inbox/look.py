@@ -15,11 +15,11 @@ from typing import Any
 from sqlalchemy import BindParameter, Select, bindparam, func, literal, literal_column, select
 from sqlalchemy.orm import Session
 
+from restante.context import context
 from restante.errors import CursorGone, NotFound
 from restante.identity.principal import Principal, Project
 from restante.inbox.lifecycle import Gate
 from restante.inbox.polling import STREAM_ALIVE, next_poll_ms
-from restante.inbox.rules import rules
 from restante.storage.base import Number
 from restante.storage.clock import offset, utc_now, utc_now_plus
 from restante.storage.ids import Prefix, encode_id
@@ -100,7 +100,7 @@ def look(
         oldest_cursor=row.oldest_cursor,
         changed_at=row.changed_at,
         paused=bool(row.paused),
-        max_in_flight=rules(session).max_in_flight
+        max_in_flight=context(session).limits.max_in_flight
         if row.max_in_flight is None
         else row.max_in_flight,
         is_due=row.is_due is not None or row.is_scheduled_due is not None,

@@ -8,7 +8,7 @@ from typing import Any, TypeVar
 from sqlalchemy import ColumnElement, Select, func, literal
 from sqlalchemy.orm import Session
 
-from restante.inbox.rules import PAGE_BYTES
+from restante.context import PAGE_BYTES
 
 T = TypeVar("T")
 

@@ -17,6 +17,7 @@ from sqlalchemy import Table, insert
 from sqlalchemy.exc import IntegrityError
 from sqlalchemy.orm import Session
 
+from restante.context import context
 from restante.errors import InboxFull
 from restante.identity.principal import Principal, Project
 from restante.inbox import capacity, provenance, repeats, superseding
@@ -25,15 +26,14 @@ from restante.inbox.lifecycle import Gate
 from restante.inbox.place import advance_one, lock_inboxes, place
 from restante.inbox.publication import Arrival, Publication, Published, hash_key, numbered
 from restante.inbox.recipients import Recipients, check_recipients, current_limits, project_of
-from restante.inbox.rules import rules
 from restante.storage.application import join_transaction
 from restante.storage.ids import new_ids
 from restante.storage.statement import Insert
 from restante.storage.tables.events import event_correlation, scheduled_event
 from restante.storage.tables.keys import publication_key
-from restante.storage.transaction import Repeat, before_commit
+from restante.storage.transaction import Repeat, TransactionLocal, before_commit
 
-_RECORDED = "restante.tx.recorded"
+_RECORDED: TransactionLocal[_Recorded] = TransactionLocal()
 
 
 @dataclass(slots=True)
@@ -82,7 +82,7 @@ def publish(
     recorded = _recorded(session, producer, recipients)
     provenance.check_corrections(session, producer, publications, recorded.arrivals)
     ids = iter(new_ids(sum(len(p.recipients) * (1 + len(p.more)) for p in publications)))
-    now, most = recorded.first.now, rules(session).max_attempts
+    now, most = recorded.first.now, context(session).limits.max_attempts
     published: list[Published] = []
     told_before: tuple[object, ...] = ()
     envelope = b""
@@ -148,7 +148,7 @@ def write(session: Session) -> None:
 
     Raises InboxFull, naming the recipients; nothing of the transaction is written then.
     """
-    recorded: _Recorded | None = session.info.pop(_RECORDED, None)
+    recorded = _RECORDED.pop(session)
     if recorded is None or not recorded.arrivals:
         return
     now = recorded.first.now
@@ -240,9 +240,9 @@ def _projects(producer: Principal, publications: Sequence[Publication]) -> dict[
 
 
 def _recorded(session: Session, producer: Principal, recipients: Recipients) -> _Recorded:
-    recorded: _Recorded | None = session.info.get(_RECORDED)
+    recorded = _RECORDED.get(session)
     if recorded is None:
-        recorded = session.info[_RECORDED] = _Recorded(producer.tenant_id, recipients)
+        recorded = _RECORDED.setdefault(session, _Recorded(producer.tenant_id, recipients))
         before_commit(session, write)
     recorded.limits.update(recipients.limits)
     return recorded

@@ -22,8 +22,8 @@ from typing import Any
 from sqlalchemy import bindparam, delete, func, insert, select, update
 from sqlalchemy.orm import Session
 
+from restante.context import context
 from restante.inbox.lifecycle import PENDING_GATES, Gate
-from restante.inbox.rules import rules
 from restante.signals.presence import write_presence
 from restante.storage.clock import database_now
 from restante.storage.pruning import ROWS
@@ -118,7 +118,7 @@ def write_marks(session: Session, marks: Marks) -> None:
         session,
         [{"recipient": r, "project": m.project_id, "open": m.open_only} for r, m in listed],
     )
-    retention = timedelta(seconds=rules(session).retention_seconds)
+    retention = timedelta(seconds=context(session).limits.retention_seconds)
     rows = []
     for (recipient_id, mark), last in zip(listed, ends, strict=True):
         after = max(mark.after_sequence, last[0].through_sequence if last else 0)

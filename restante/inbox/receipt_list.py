@@ -11,11 +11,11 @@ import orjson
 from sqlalchemy import select
 from sqlalchemy.orm import Session
 
+from restante.context import PAGE_EXAMINED
 from restante.identity.principal import Principal
 from restante.identity.scopes import TenantScope, Verb
 from restante.inbox import locate
 from restante.inbox.publication import hash_key
-from restante.inbox.rules import PAGE_EXAMINED
 from restante.storage.tables.events import (
     agent_inbox,
     archived_event,

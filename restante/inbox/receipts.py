@@ -9,6 +9,7 @@ from typing import Any
 import orjson
 from sqlalchemy.orm import Session
 
+from restante.context import PAGE_BYTES
 from restante.errors import InsufficientScope, NotFound
 from restante.identity.principal import Principal
 from restante.identity.scopes import TenantScope, Verb
@@ -20,7 +21,6 @@ from restante.inbox.lifecycle import STATUS_OF, Gate
 from restante.inbox.page_size import ITEM_OVERHEAD_BYTES
 from restante.inbox.read_marks import read_times
 from restante.inbox.receipt_list import of_correlation, of_recipient, page_of
-from restante.inbox.rules import PAGE_BYTES
 from restante.storage import page_token
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id

@@ -9,12 +9,11 @@ from datetime import datetime
 from sqlalchemy import bindparam, select
 from sqlalchemy.orm import Session
 
+from restante.context import context
 from restante.errors import RecipientRefused, ValidationFailed
 from restante.identity.principal import Principal, Project
 from restante.identity.scopes import TenantScope, Verb
-from restante.inbox.known_recipients import KNOWN, Known
 from restante.inbox.publication import Publication
-from restante.inbox.rules import rules
 from restante.storage.clock import database_now, offset, utc_now
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.statement import Statement
@@ -48,8 +47,8 @@ def check_recipients(
         (r, p.project) for p in publications for r in p.recipients
     }
     wanted |= {(p.reply_to, None) for p in publications if p.reply_to}
-    most = rules(session).max_pending
-    known: Known | None = session.info.get(KNOWN)
+    most = context(session).limits.max_pending
+    known = context(session).recipients
     if known is not None and (limits := known.limits(producer.tenant_id, wanted)) is not None:
         return Recipients(
             now=database_now(session),
@@ -58,7 +57,7 @@ def check_recipients(
         )
     slugs = sorted({p.project for p in publications})
     enough = [f"agent:{s}:{v}" for s in (*slugs, "*") for v in (Verb.READ, Verb.CLAIM)]
-    asked_at = 0.0 if known is None else known.clock()
+    queried_at = 0.0 if known is None else known.clock()
     rows = _LOOK_UP.rows(
         session,
         {
@@ -76,7 +75,7 @@ def check_recipients(
     if refused:
         raise RecipientRefused(recipients=sorted(encode_id(Prefix.AGENT, r) for r in refused))
     if known is not None:
-        known.note(producer.tenant_id, wanted, rows, asked_at=asked_at)
+        known.record(producer.tenant_id, wanted, rows, queried_at=queried_at)
     return Recipients(
         now=rows[0].now + offset(session),
         limits={
@@ -90,7 +89,7 @@ def current_limits(
     session: Session, recipient_ids: Collection[bytes]
 ) -> tuple[dict[bytes, int], int | None]:
     """Return `max_pending` of each recipient and of their tenant, bypassing the cache."""
-    most = rules(session).max_pending
+    most = context(session).limits.max_pending
     query = (
         select(
             principal.c.principal_id, principal.c.max_pending, tenant.c.max_pending.label("total")

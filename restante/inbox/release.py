@@ -7,6 +7,7 @@ from typing import Any
 
 from sqlalchemy.orm import Session
 
+from restante.context import context
 from restante.identity.principal import Principal
 from restante.inbox import ending, history
 from restante.inbox.ending import Landed
@@ -16,7 +17,6 @@ from restante.inbox.fencing import Held
 from restante.inbox.history import Kind
 from restante.inbox.lifecycle import STATUS_OF, ClaimEnd, Gate
 from restante.inbox.orders import Answer, Reject, Release
-from restante.inbox.rules import rules
 from restante.observations import What, observe
 from restante.storage.ids import Prefix, encode_id
 
@@ -61,7 +61,7 @@ def reject(session: Session, agent: Principal, held: Held, order: Reject, row: A
 
 def _give_back(session: Session, held: Held, row: Any, delay: timedelta | None) -> Landed:
     """More than `max_releases` immediate ones in a row are a loop."""
-    now, most = held.now, rules(session).max_releases
+    now, most = held.now, context(session).limits.max_releases
     if row.cancel_requested:
         return ending.cancel(session, row, now, held.keys)
     if row.expires_at is not None and row.expires_at <= now:

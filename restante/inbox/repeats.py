@@ -8,12 +8,12 @@ from datetime import datetime, timedelta
 from sqlalchemy import select
 from sqlalchemy.orm import Session
 
+from restante.context import context
 from restante.errors import IdempotencyKeyReused, ValidationFailed
 from restante.identity.principal import Principal
 from restante.inbox import locate
 from restante.inbox.page_size import CONTENT
 from restante.inbox.publication import Publication, Published, hash_key, numbered
-from restante.inbox.rules import rules
 from restante.storage.tables.keys import publication_key
 
 KEPT_LONGER = timedelta(days=30)
@@ -93,7 +93,7 @@ def key_row(
     available_at: datetime,
 ) -> dict[str, object]:
     """The row that makes a publication's key known."""
-    kept = timedelta(seconds=rules(session).retention_seconds) + KEPT_LONGER
+    kept = timedelta(seconds=context(session).limits.retention_seconds) + KEPT_LONGER
     return {
         "producer_id": producer.id,
         "recipient_id": event.recipient_id,

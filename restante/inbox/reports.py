@@ -11,12 +11,12 @@ from typing import Any
 import orjson
 from sqlalchemy.orm import Session
 
+from restante.context import context
 from restante.inbox.arriving import arrive_later
 from restante.inbox.by_key import content_of
 from restante.inbox.envelope import Options, instant
 from restante.inbox.lifecycle import STATUS_OF, Gate
 from restante.inbox.publication import Arrival
-from restante.inbox.rules import rules
 from restante.storage.ids import Prefix, decode_id, encode_id, new_id
 
 TYPE = "delivery_report"
@@ -55,7 +55,7 @@ def report_content(
         recipient_id=producer_id,
         project_id=row.project_id,
         rank=0,
-        max_attempts=rules(session).max_attempts,
+        max_attempts=context(session).limits.max_attempts,
         key_hash=None,
         available_at=now,
         expires_at=None,

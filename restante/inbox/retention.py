@@ -14,6 +14,7 @@ from typing import Any
 from sqlalchemy import Column, bindparam, delete, insert, or_, select, update
 from sqlalchemy.orm import Session
 
+from restante.context import context
 from restante.inbox import ending, ordering, reports
 from restante.inbox.by_key import select_by_place
 from restante.inbox.ends import tell_end
@@ -21,7 +22,6 @@ from restante.inbox.lifecycle import FINAL_GATES, PENDING_GATES, Gate
 from restante.inbox.page_size import CONTENT, fit_page, iter_sizes, stored_size, without_columns
 from restante.inbox.place import lock_inboxes
 from restante.inbox.read_marks import read_times
-from restante.inbox.rules import rules
 from restante.storage.clock import database_now
 from restante.storage.pruning import prune
 from restante.storage.statement import Statement
@@ -50,7 +50,7 @@ def aged_inboxes(session: Session, *, after: bytes, limit: int) -> list[bytes]:
 
 def ripe_inboxes(session: Session, recipient_ids: Sequence[bytes]) -> list[bytes]:
     """Those of these inboxes where `raise_floor` or `archive` may find something, in one look."""
-    old = database_now(session) - timedelta(seconds=rules(session).retention_seconds)
+    old = database_now(session) - timedelta(seconds=context(session).limits.retention_seconds)
     rows = _RIPE.rows(session, {"recipients": list(recipient_ids), "old": old})
     return [row.recipient_id for row in rows]
 
@@ -58,7 +58,7 @@ def ripe_inboxes(session: Session, recipient_ids: Sequence[bytes]) -> list[bytes
 def raise_floor(session: Session, recipient_id: bytes) -> int | None:
     """Raise `oldest_cursor` over the run of old events → the new floor, None where it stays."""
     now = database_now(session)
-    old = now - timedelta(seconds=rules(session).retention_seconds)
+    old = now - timedelta(seconds=context(session).limits.retention_seconds)
     row = lock_inboxes(session, [recipient_id]).get(recipient_id)
     if row is None:
         return None
@@ -87,9 +87,9 @@ def archive(session: Session, recipient_id: bytes) -> int:
     mail like any other, until they are old.
     """
     connection = session.connection()
-    old = database_now(session) - timedelta(seconds=rules(session).retention_seconds)
+    old = database_now(session) - timedelta(seconds=context(session).limits.retention_seconds)
     eaten = [agent_inbox.c.gate.in_(_FINAL)]
-    if not rules(session).retention_keeps_unsettled:
+    if not context(session).limits.retention_keeps_unsettled:
         # redriven from quarantine, they are mail again, below the floor
         eaten.append(agent_inbox.c.redriven.is_(False))
     floor = connection.execute(
@@ -142,7 +142,7 @@ def prune_scheduled(session: Session, *, limit: int = BATCH) -> int:
     """Cancelled before they were due and old: they have no place in the log to be eaten from."""
     connection = session.connection()
     now = database_now(session)
-    old = now - timedelta(seconds=rules(session).retention_seconds)
+    old = now - timedelta(seconds=context(session).limits.retention_seconds)
     rows = connection.execute(
         without_columns(select(scheduled_event), CONTENT)
         .where(scheduled_event.c.final_at < old)
@@ -162,7 +162,7 @@ def prune_scheduled(session: Session, *, limit: int = BATCH) -> int:
 
 def prune_with_retention(session: Session, column: Column[Any]) -> int:
     """Delete about a thousand rows whose instant is as long ago as events are kept → how many."""
-    return prune(session, column, timedelta(seconds=rules(session).retention_seconds))
+    return prune(session, column, timedelta(seconds=context(session).limits.retention_seconds))
 
 
 _FIRST = (
@@ -224,7 +224,7 @@ def _stops(session: Session, event: Any, now: datetime) -> bool:
     """Under a lease nothing is eaten; with RESTANTE_RETENTION_UNSETTLED=keep nothing unsettled."""
     if event.gate == Gate.CLAIMED:
         return True
-    return rules(session).retention_keeps_unsettled and event.gate in _PENDING
+    return context(session).limits.retention_keeps_unsettled and event.gate in _PENDING
 
 
 def _move(

@@ -16,6 +16,7 @@ from typing import Any
 from sqlalchemy import delete, insert, select, update
 from sqlalchemy.orm import Session
 
+from restante.context import context
 from restante.inbox import ending, ordering, reports
 from restante.inbox.by_key import select_by_event_id
 from restante.inbox.ends import tell_end
@@ -24,7 +25,6 @@ from restante.inbox.lifecycle import FINAL_GATES, Gate
 from restante.inbox.ordering import KeyName
 from restante.inbox.page_size import CONTENT, without_columns
 from restante.inbox.publication import Arrival
-from restante.inbox.rules import rules
 from restante.storage.clock import database_now
 from restante.storage.ids import new_id
 from restante.storage.tables.events import agent_inbox, event_content, scheduled_event
@@ -74,7 +74,7 @@ def cancel_own(session: Session, newer: Sequence[Arrival]) -> None:
 def prune(session: Session, *, limit: int) -> int:
     """Forget keys of events that retention has taken → how many."""
     connection = session.connection()
-    before = database_now(session) - timedelta(seconds=rules(session).retention_seconds)
+    before = database_now(session) - timedelta(seconds=context(session).limits.retention_seconds)
     gone = connection.execute(
         select(superseding.c.recipient_id, superseding.c.event_id)
         .where(

@@ -42,7 +42,7 @@ class Tally:
         self._counts: dict[bytes, Counts] = {}
 
     def observe(self, observations: Sequence[Observation]) -> None:
-        """Count what tells in whose inbox it was (observations.ON_OBSERVED)."""
+        """Count what tells in whose inbox it was (EngineContext.on_metrics)."""
         with self._lock:
             for seen in observations:
                 if seen.recipient_id is None or seen.what not in _TALLIED:

@@ -123,7 +123,7 @@ class Hub:
                 self._bells.pop(bell.recipient_id, None)
 
     def ring_many(self, rings: Sequence[Ring]) -> None:
-        """What a transaction of this process has committed (signals.rings.ON_RING)."""
+        """What a transaction of this process has committed (EngineContext.on_notify)."""
         self.hear_many(rings)
         if self.forward is not None:
             self.forward(rings)

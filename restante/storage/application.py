@@ -9,7 +9,6 @@ recorded work first, or fails.
 
 from __future__ import annotations
 
-import copy
 import re
 import sqlite3
 import weakref
@@ -20,19 +19,17 @@ from sqlalchemy import Connection, event
 from sqlalchemy.exc import UnboundExecutionError
 from sqlalchemy.orm import Session, SessionTransaction, scoped_session
 
+from restante.context import EngineContext, context
 from restante.errors import UnsupportedSession
 from restante.storage.clock import teach_clock
 from restante.storage.tables.inboxes import inbox
 from restante.storage.transaction import (
-    TRANSIENT,
-    has_writes,
-    is_unit_of_work,
-    mark_unit_of_work,
+    TransactionState,
     run_after_commit,
     run_before_commit,
+    transaction_state,
 )
 
-_JOINED = "restante.joined"
 _GUARD = "_restante_transaction"
 _SAVEPOINT = re.compile(
     r"\s*(SAVEPOINT|RELEASE|ROLLBACK(?:\s+WORK|\s+TRANSACTION)?\s+TO)(?:\s+SAVEPOINT)?\s+[`\"]?([\w$]+)",
@@ -50,14 +47,16 @@ _NEVER_COMMITS = re.compile(
 class JoinedTransaction(Session):
     """The session through which the engine works in one transaction of an application's connection."""
 
-    def __init__(self, connection: Connection, settings: dict[Any, Any]) -> None:
+    def __init__(self, connection: Connection, engine_context: EngineContext) -> None:
         # Like Unit, this provides only `connection()` and `info`, so Session.__init__ is not needed.
-        self.__dict__["info"] = {k: v for k, v in settings.items() if k != _JOINED}
-        mark_unit_of_work(self)
+        self.__dict__["info"] = {
+            EngineContext: engine_context,
+            TransactionState: TransactionState(),
+        }
         self.committed = False
         # A weak reference lets the pool reclaim a connection that the application never closed.
         self._connection = weakref.ref(connection)
-        self._savepoints: dict[str, dict[str, Any]] = {}
+        self._savepoints: dict[str, TransactionState] = {}
         self._writing = False
         self._has_authorizer = False
 
@@ -85,15 +84,13 @@ class JoinedTransaction(Session):
         if found := _SAVEPOINT.match(statement):
             self._follow_savepoint(found[1].upper(), found[2].lower())
         elif _ROLLBACK.match(statement):
-            self.restore({})
+            self.restore(None)
         else:
             self.write()
 
-    def restore(self, state: dict[str, Any]) -> None:
-        """Replace the recorded work with a copy of `state`."""
-        for key in self._state():
-            del self.info[key]
-        self.info.update({key: copy.copy(value) for key, value in state.items()})
+    def restore(self, state: TransactionState | None) -> None:
+        """Replace the recorded work with a copy of `state`, or discard it if that is None."""
+        self.info[TransactionState] = TransactionState() if state is None else state.snapshot()
 
     def guard_driver(self) -> None:
         """Catch commits that bypass SQLAlchemy.
@@ -135,28 +132,26 @@ class JoinedTransaction(Session):
             vars(pooled).pop("commit", None)
             pooled.dbapi_connection.set_authorizer(None)
 
-    def _state(self) -> dict[str, Any]:
-        return {k: v for k, v in self.info.items() if str(k).startswith(TRANSIENT)}
-
     def _follow_savepoint(self, verb: str, name: str) -> None:
         if verb == "SAVEPOINT":
-            self._savepoints[name] = {k: copy.copy(v) for k, v in self._state().items()}
+            self._savepoints[name] = transaction_state(self).snapshot()
         elif verb == "RELEASE":
             self._savepoints.pop(name, None)
             if self.connection().dialect.name == "sqlite":
                 self.write()  # sqlite3 omits BEGIN before SAVEPOINT, and RELEASE then commits
         else:
             # An unknown savepoint is older than everything that was recorded.
-            self.restore(self._savepoints.get(name, {}))
+            self.restore(self._savepoints.get(name))
 
     def _authorize(self, action: int, operation: str | None, *_: Any) -> int:
         if action == sqlite3.SQLITE_TRANSACTION and operation == "ROLLBACK":
-            self.restore({})
+            self.restore(None)
         commits = (action, operation) in (
             (sqlite3.SQLITE_TRANSACTION, "COMMIT"),
             (sqlite3.SQLITE_SAVEPOINT, "RELEASE"),
         )
-        return sqlite3.SQLITE_DENY if commits and has_writes(self) else sqlite3.SQLITE_OK
+        has_writes = transaction_state(self).has_writes
+        return sqlite3.SQLITE_DENY if commits and has_writes else sqlite3.SQLITE_OK
 
 
 _transactions: weakref.WeakKeyDictionary[Connection, JoinedTransaction] = (
@@ -177,19 +172,19 @@ def join_transaction(session: Any, *, writes: bool = True) -> Session:
             has no bind for Restante's tables, or (with `writes`) is in autocommit mode.
 
     """
-    if isinstance(session, Session) and is_unit_of_work(session):
+    if isinstance(session, Session) and TransactionState in session.info:
         return session
     if isinstance(session, scoped_session):
         session = session()
     connection = _connection_of(session)
     joined = _transactions.get(connection)
     if joined is None:
-        joined = _transactions[connection] = JoinedTransaction(connection, session.info)
+        joined = _transactions[connection] = JoinedTransaction(connection, context(session))
         if connection.dialect.name == "sqlite":
             teach_clock(connection.connection.dbapi_connection)
         for name, listener in _CONNECTION_LISTENERS:
             event.listen(connection, name, listener)  # SQLAlchemy ignores a repeated listener
-    session.info.setdefault(_JOINED, set()).add(joined)
+    session.info.setdefault(JoinedTransaction, set()).add(joined)
     if writes:
         joined.guard_driver()
     return joined
@@ -289,7 +284,7 @@ def _before_commit(connection: Connection, *_: Any) -> None:
 
 def _before_rollback(connection: Connection, *_: Any) -> None:
     if (joined := _transactions.get(connection)) is not None:
-        joined.restore({})
+        joined.restore(None)
         joined.end()
 
 
@@ -309,13 +304,13 @@ _CONNECTION_LISTENERS = (
 def _before_session_commit(session: Session) -> None:
     """Write before the first of the session's databases commits, so that an error stops them all."""
     if not session.in_nested_transaction():
-        for joined in session.info.get(_JOINED, ()):
+        for joined in session.info.get(JoinedTransaction, ()):
             joined.write()
 
 
 @event.listens_for(Session, "after_transaction_end")
 def _after_session_transaction(session: Session, transaction: SessionTransaction) -> None:
     if transaction.parent is None:
-        for joined in session.info.pop(_JOINED, ()):
+        for joined in session.info.pop(JoinedTransaction, ()):
             if joined.committed:
                 run_after_commit(joined)

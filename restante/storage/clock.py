@@ -14,11 +14,9 @@ from sqlalchemy.ext.compiler import compiles
 from sqlalchemy.orm import Session
 from sqlalchemy.sql.expression import FunctionElement
 
+from restante.context import context
 from restante.storage.base import Instant
 from restante.storage.statement import Statement
-
-OFFSET = "restante.clock_offset"
-"""Key of `session.info`: a timedelta added to the clock, so that tests can pass time."""
 
 
 class utc_now(FunctionElement[datetime]):  # noqa: N801 - reads as the SQL function it is
@@ -74,8 +72,7 @@ def teach_clock(driver: Any) -> None:
 
 def offset(session: Session) -> timedelta:
     """What to add to an instant the database gave."""
-    added: timedelta = session.info.get(OFFSET, timedelta(0))
-    return added
+    return context(session).clock_offset
 
 
 def database_now(session: Session) -> datetime:

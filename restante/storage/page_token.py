@@ -6,21 +6,18 @@ import base64
 import binascii
 import hashlib
 import hmac
-import os
 from collections.abc import Callable, Sequence
 from typing import Any, TypeVar
 
 import orjson
 from sqlalchemy.orm import Session
 
+from restante.context import context
 from restante.errors import PageTokenInvalid
 
 Row = TypeVar("Row")
-PAGE_TOKEN_KEYS = "restante.page_token_keys"
-"""Key of `session.info`: what tokens are sealed with, the same on every node, then what was before."""
 
 _MAC_BYTES = 16
-_NOBODYS = os.urandom(32)  # without a key, tokens are good in this process alone
 
 
 def give(session: Session, of: tuple[str, ...], position: Any) -> str:
@@ -58,6 +55,6 @@ def _text(raw: bytes) -> str:
 
 
 def _macs(session: Session, of: tuple[str, ...], body: bytes) -> list[bytes]:
-    keys: Sequence[bytes] = session.info.get(PAGE_TOKEN_KEYS, (_NOBODYS,))
+    keys = context(session).page_token_keys
     text = "\0".join(of).encode() + b"\0" + body
     return [hmac.digest(key, text, hashlib.sha256)[:_MAC_BYTES] for key in keys]

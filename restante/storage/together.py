@@ -19,7 +19,7 @@ from sqlalchemy.orm import Session
 
 from restante.errors import OutcomeUnknown, Overloaded, RestanteError
 from restante.storage.driver import Answer
-from restante.storage.transaction import Database, commit, run_before_commit
+from restante.storage.transaction import Database, TransactionState, commit, run_before_commit
 from restante.storage.unit import Unit
 
 Work = Callable[[Session], Any]
@@ -75,7 +75,8 @@ class _RequestSession(Unit):
     """One request's view of the shared transaction, with its own `info` and commit hooks."""
 
     def __init__(self, shared: Unit) -> None:
-        super().__init__(shared.bare_connection().engine, shared.info)
+        info = {**shared.info, TransactionState: TransactionState()}
+        super().__init__(shared.bare_connection().engine, info)
         self._shared = shared
         self._may_have_written = False
 

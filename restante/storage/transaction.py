@@ -9,22 +9,24 @@ second try on.
 
 from __future__ import annotations
 
+import copy
 import logging
 import random
 import threading
 import time
 from collections import Counter
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
+from dataclasses import dataclass, field, replace
 from datetime import timedelta
-from typing import Any, TypeVar
+from typing import Any, Generic, TypeVar
 
 from sqlalchemy import Engine
 from sqlalchemy.exc import DBAPIError
 from sqlalchemy.exc import TimeoutError as NoSlot
 from sqlalchemy.orm import Session
 
+from restante.context import EngineContext
 from restante.errors import OutcomeUnknown, Overloaded
-from restante.storage.clock import OFFSET
 from restante.storage.members import REFUSALS
 from restante.storage.unit import Unit
 
@@ -44,33 +46,84 @@ FULL = frozenset({1021, 1114, 1026})
 NO_SPACE = ("disk is full", "errno: 28", "No space left", "error 28 ")
 TRIES = 4
 SQLITE_WAIT_SECONDS = 1.0
-_TRY = "restante.try"
-TRANSIENT = "restante.tx."  # what lives as long as a transaction
-_BEFORE_COMMIT = "restante.tx.before_commit"
-_LAST = "restante.tx.last"
-_AFTER_COMMIT = "restante.tx.after_commit"
-_FAILED = "restante.tx.failed"
+
+
+@dataclass(slots=True)
+class TransactionState:
+    """The hooks and pending writes of one transaction.
+
+    Attributes:
+        attempt: How often the transaction has been retried: 0 the first time it runs.
+        before_commit: Hooks that write just before COMMIT, in order.
+        before_commit_last: Hooks that write after all of `before_commit`.
+        after_commit: Best-effort callbacks that run after COMMIT.
+        error: The error of a failed before-commit hook. The transaction cannot commit after it.
+        values: The values of `TransactionLocal` variables.
+
+    """
+
+    attempt: int = 0
+    before_commit: list[Callable[[Session], None]] = field(default_factory=list)
+    before_commit_last: list[Callable[[Session], None]] = field(default_factory=list)
+    after_commit: list[Callable[[], None]] = field(default_factory=list)
+    error: BaseException | None = None
+    values: dict[TransactionLocal[Any], Any] = field(default_factory=dict)
+
+    @property
+    def has_writes(self) -> bool:
+        """Whether writes still wait for the commit, or one of them has failed."""
+        return bool(self.before_commit or self.before_commit_last or self.error)
+
+    def snapshot(self) -> TransactionState:
+        """Return an independent copy, to restore after a rollback to a savepoint."""
+        return TransactionState(
+            self.attempt,
+            list(self.before_commit),
+            list(self.before_commit_last),
+            list(self.after_commit),
+            self.error,
+            {variable: copy.copy(value) for variable, value in self.values.items()},
+        )
+
+
+def transaction_state(session: Session) -> TransactionState:
+    """Return the state of the session's transaction.
+
+    Raises:
+        TypeError: The session is neither from `Database.run` nor from `join_transaction`.
+
+    """
+    state: TransactionState | None = session.info.get(TransactionState)
+    if state is None:
+        raise TypeError("Nothing would write this at commit: call join_transaction(session) first.")
+    return state
+
+
+class TransactionLocal(Generic[T]):
+    """A typed variable that has one value per transaction, such as rows to write at commit."""
+
+    __slots__ = ()
+
+    def get(self, session: Session) -> T | None:
+        """Return the value, or None if this transaction has not set one."""
+        state: TransactionState | None = session.info.get(TransactionState)
+        return None if state is None else state.values.get(self)
+
+    def setdefault(self, session: Session, default: T) -> T:
+        """Return the value, after setting it to `default` if there was none."""
+        value: T = transaction_state(session).values.setdefault(self, default)
+        return value
+
+    def pop(self, session: Session) -> T | None:
+        """Remove and return the value, or return None if there is none."""
+        value: T | None = transaction_state(session).values.pop(self, None)
+        return value
 
 
 def attempt(session: Session) -> int:
-    """Which try of this unit of work runs: 0 the first."""
-    tries: int = session.info.get(_TRY, 0)
-    return tries
-
-
-def is_unit_of_work(session: Session) -> bool:
-    """Return whether the session's commit runs the writes given to `before_commit`."""
-    return _TRY in session.info
-
-
-def mark_unit_of_work(session: Session) -> None:
-    """Declare that the session's commit runs the writes given to `before_commit`."""
-    session.info[_TRY] = 0
-
-
-def has_writes(session: Session) -> bool:
-    """Return whether writes still wait for the commit, or one of them has failed."""
-    return any(session.info.get(key) for key in (_BEFORE_COMMIT, _LAST, _FAILED))
+    """Return how often this transaction has been retried: 0 the first time it runs."""
+    state: TransactionState | None = session.info.get(TransactionState)
+    return 0 if state is None else state.attempt
 
 
 class Repeat(Exception):
@@ -79,20 +132,16 @@ class Repeat(Exception):
 
 def before_commit(session: Session, write: Callable[[Session], None]) -> None:
     """Have `write` run once, as the last statements of this transaction."""
-    _keep(session, _BEFORE_COMMIT, write)
+    hooks = transaction_state(session).before_commit
+    if write not in hooks:
+        hooks.append(write)
 
 
 def as_the_last(session: Session, write: Callable[[Session], None]) -> None:
     """Have it run once, after all that waits for the commit: for what locks what many others want."""
-    _keep(session, _LAST, write)
-
-
-def _keep(session: Session, where: str, write: Callable[[Session], None]) -> None:
-    if _TRY not in session.info:
-        raise TypeError("Nothing would write this at commit: call join_transaction(session) first.")
-    writes = session.info.setdefault(where, [])
-    if write not in writes:
-        writes.append(write)
+    hooks = transaction_state(session).before_commit_last
+    if write not in hooks:
+        hooks.append(write)
 
 
 def run_before_commit(session: Session) -> None:
@@ -100,31 +149,34 @@ def run_before_commit(session: Session) -> None:
 
     One that fails leaves the transaction to be rolled back: it cannot commit without it.
     """
-    if (failed := session.info.get(_FAILED)) is not None:
-        raise failed
-    while writes := session.info.get(_BEFORE_COMMIT) or session.info.get(_LAST):
+    state = transaction_state(session)
+    if state.error is not None:
+        raise state.error
+    while writes := state.before_commit or state.before_commit_last:
         try:
             writes.pop(0)(session)
         except BaseException as error:
-            session.info[_FAILED] = error
+            state.error = error
             raise
 
 
 def run_after_commit(session: Session) -> None:
     """Run the hints of a transaction that has committed."""
-    for hint in session.info.pop(_AFTER_COMMIT, ()):
-        hint()
+    state = transaction_state(session)
+    hooks, state.after_commit = state.after_commit, []
+    for hook in hooks:
+        hook()
 
 
 def after_commit(session: Session, hint: Callable[[], None]) -> None:
     """Run a hint once the transaction has committed. What must happen is a row, not a hint."""
-    session.info.setdefault(_AFTER_COMMIT, []).append(hint)
+    transaction_state(session).after_commit.append(hint)
 
 
 class Database:
     """An engine with its units of work.
 
-    `clock_offset` moves the clock of tests; `info` is put into every session (signals.rings.ON_RING).
+    `clock_offset` moves the clock of tests; `context` is attached to every session.
     """
 
     def __init__(
@@ -133,10 +185,10 @@ class Database:
         *,
         clock_offset: timedelta = timedelta(0),
         sleep: Callable[[float], None] = time.sleep,
-        info: Mapping[str, Any] | None = None,
+        context: EngineContext | None = None,
     ) -> None:
         self.engine = engine
-        self.info = dict(info or {})
+        self.context = context or EngineContext()
         self.clock_offset = clock_offset
         self.retries: Counter[str] = Counter()
         self._sleep = sleep
@@ -164,11 +216,12 @@ class Database:
 
     def unit(self, tries: int = 0) -> Unit:
         """The session of a new unit of work, or of another try of one."""
-        session = Unit(self.engine, self.info)
-        session.info[_TRY] = tries
+        context = self.context
         if self.clock_offset:
-            session.info[OFFSET] = self.clock_offset
-        return session
+            context = replace(context, clock_offset=self.clock_offset)
+        return Unit(
+            self.engine, {EngineContext: context, TransactionState: TransactionState(tries)}
+        )
 
     def count_retry(self, error: DBAPIError, tries: int = 0) -> None:
         """A transaction is rolled back and begun anew because of this."""

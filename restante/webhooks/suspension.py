@@ -11,13 +11,13 @@ from typing import Any
 import orjson
 from sqlalchemy.orm import Session
 
+from restante.context import context
 from restante.identity.principal import Project
 from restante.identity.scopes import Verb
 from restante.inbox.arriving import arrive_later
 from restante.inbox.envelope import instant
 from restante.inbox.publication import Arrival
 from restante.inbox.reports import BY_SERVER
-from restante.inbox.rules import rules
 from restante.storage.ids import new_id
 from restante.webhooks.callbacks import Callback
 from restante.webhooks.registration import NOT_ACTIVE
@@ -78,7 +78,7 @@ def _tell(session: Session, one: Callback, project: Project, reason: str, now: d
         recipient_id=one.agent_id,
         project_id=project.id,
         rank=0,
-        max_attempts=rules(session).max_attempts,
+        max_attempts=context(session).limits.max_attempts,
         key_hash=None,
         available_at=now,
         expires_at=None,

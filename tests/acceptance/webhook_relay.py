@@ -11,8 +11,8 @@ import sys
 from datetime import timedelta
 
 from config import load_settings
-from extensions import rules_of
-from restante.inbox.rules import RULES
+from extensions import limits_from_settings
+from restante.context import EngineContext
 from restante.storage.engine import make_engine
 from restante.storage.transaction import Database
 from workers.egress import make_egress
@@ -27,7 +27,7 @@ def main() -> None:
     database = Database(
         make_engine(settings.database_url, slots=8),
         clock_offset=timedelta(seconds=float(sys.argv[1])),
-        info={RULES: rules_of(settings)},
+        context=EngineContext(limits=limits_from_settings(settings)),
     )
     relay = make_relay(database, settings, make_egress(settings))
     Services([Timers(database), Webhooks(relay)]).start()

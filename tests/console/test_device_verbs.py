@@ -12,7 +12,7 @@ from restante.errors import NotFound, RateLimited
 from restante.identity.agents import create_agent
 from restante.identity.device_logins import ANY_AGENT, LoggedIn, Started, poll, start
 from restante.identity.device_review import choices, review
-from restante.identity.devices import USER_CODES, Decision, approve, deny, look_up
+from restante.identity.devices import Decision, approve, deny, look_up
 from restante.identity.operators import Operator, invite
 from restante.identity.projects import create_project
 from restante.identity.roles import Role
@@ -31,7 +31,7 @@ FROM = Origin(Actor(ActorKind.OPERATOR, "opr_x"), "192.0.2.7", "request-1")
 
 @pytest.fixture
 def tenant(database: TestDatabase) -> Tenant:
-    database.info[USER_CODES] = UserCodes(["k" * 40])
+    database.context.user_codes = UserCodes(["k" * 40])
     made = make_tenant(database)
     database.run(lambda s: create_project(s, made.id, "p1"))
     return made

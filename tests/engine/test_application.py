@@ -15,6 +15,7 @@ from sqlalchemy import Engine, create_engine, update
 from sqlalchemy.engine import make_url
 from sqlalchemy.orm import Session
 
+from restante.context import EngineContext, Limits
 from restante.errors import (
     InsufficientScope,
     NotFound,
@@ -24,7 +25,6 @@ from restante.errors import (
 )
 from restante.inbox import Published, message, producer_of, publish
 from restante.inbox.lifecycle import Gate
-from restante.inbox.rules import RULES, Rules
 from restante.storage.tables.identity import granted_scope, principal
 from restante.storage.tables.identity import tenant as tenants
 from tests.engine.snapshot import unchanged
@@ -207,7 +207,9 @@ def test_scheduling_beyond_the_limit_raises(
 
 
 def test_application_can_set_its_own_delay_limit(engine: Engine, mail: Mailbox) -> None:
-    with Session(engine, info={RULES: Rules(max_delay_days=1)}) as session:
+    with Session(
+        engine, info=EngineContext(limits=Limits(max_delay_days=1)).session_info()
+    ) as session:
         put(session, mail, delay_seconds=86_400)
         with pytest.raises(ValidationFailed):
             put(session, mail, delay_seconds=86_401)

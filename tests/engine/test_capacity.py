@@ -6,7 +6,6 @@ import pytest
 from sqlalchemy import update
 
 from restante.errors import InboxFull
-from restante.inbox.capacity import COUNTS
 from restante.inbox.orders import Ack, Reject
 from restante.storage.tables.identity import tenant as tenants
 from tests.architecture.plans import statements_of
@@ -106,7 +105,7 @@ def test_a_tenants_own_limit(mail: Mailbox, tenant: Tenant) -> None:
 
 def limit_to(mail: Mailbox, owner: str, limit: int) -> None:
     """Set the limit of the agent or the tenant, in a process that remembers its counts."""
-    mail.database.info[COUNTS] = {}
+    mail.database.context.pending_counts = {}
     if owner == "agent":
         mail.set_limits(max_pending=limit)
     else:
@@ -155,10 +154,10 @@ def test_tenant_limit_includes_what_other_processes_published(mail: Mailbox, del
     for _ in range(3):
         mail.cancel(mail.publish(delay_seconds=delay).event_id)
     mail.publish(delay_seconds=delay)
-    own = mail.database.info.pop(COUNTS)
+    own, mail.database.context.pending_counts = mail.database.context.pending_counts, None
     other = mail.tenant.agent()
     other.publish_many(other.publication(delay_seconds=delay) for _ in range(2))
-    mail.database.info[COUNTS] = own
+    mail.database.context.pending_counts = own
     refused(mail, delay_seconds=delay)
 
 

@@ -8,12 +8,12 @@ from datetime import datetime, timedelta
 import orjson
 import pytest
 
+from restante.context import PAGE_BYTES
 from restante.errors import CursorGone, NotFound
 from restante.identity.scopes import Verb
 from restante.inbox import timers
-from restante.inbox.in_flight import HELD, InFlight
+from restante.inbox.in_flight import InFlight
 from restante.inbox.lifecycle import Gate
-from restante.inbox.rules import PAGE_BYTES
 from restante.storage.clock import database_now
 from tests.engine.snapshot import only_changing, unchanged
 from tests.factories import Mailbox, Tenant, make_tenant, pass_time, set_rules
@@ -163,7 +163,7 @@ def test_an_agent_holds_at_most_max_in_flight(mail: Mailbox) -> None:
 
 def test_a_lower_max_in_flight_holds_at_once(mail: Mailbox) -> None:
     """Also where a process has counted a moment ago, and the limit of then was far."""
-    mail.database.info[HELD] = InFlight(clock=lambda: 0.0)
+    mail.database.context.in_flight = InFlight(clock=lambda: 0.0)
     mail.publish_many(mail.publication() for _ in range(8))
     assert len(mail.take(limit=1)) == 1
     mail.set_limits(max_in_flight=2)

@@ -6,12 +6,14 @@ The change is made in the same transaction, just before the lock; tests/races ha
 from __future__ import annotations
 
 from collections.abc import Callable
+from dataclasses import replace
 from datetime import timedelta
 from typing import Any
 
 import pytest
 from sqlalchemy.orm import Session
 
+from restante.context import EngineContext, context
 from restante.errors import EventFinal
 from restante.inbox import cancel as cancel_module
 from restante.inbox import commit as commit_module
@@ -21,7 +23,6 @@ from restante.inbox.commit import commit_through
 from restante.inbox.lifecycle import Gate
 from restante.inbox.orders import Ack, Reject, Release, Renew
 from restante.inbox.settle import settle_one
-from restante.storage.clock import OFFSET
 from tests.factories import Event, Mailbox, pass_time
 
 Change = Callable[[Session], Any]
@@ -60,7 +61,7 @@ def test_timers_leave_a_lease_that_was_renewed_or_settled(
     earlier = mail.database.clock_offset
 
     def change(session: Session) -> None:
-        session.info[OFFSET] = earlier
+        session.info[EngineContext] = replace(context(session), clock_offset=earlier)
         settle_one(session, mail.agent, Renew(renewed.id, 1, 5000))
         settle_one(session, mail.agent, Ack(acked.id, 1))
         settle_one(session, mail.agent, Release(released.id, 1, 5000.0))
@@ -153,7 +154,9 @@ def test_a_commit_does_not_complete_what_expired_while_it_looked(
     event = mail.publish(expires_in_seconds=60).event_id
 
     def wait(session: Session) -> None:
-        session.info[OFFSET] = mail.database.clock_offset + timedelta(hours=1)
+        session.info[EngineContext] = replace(
+            context(session), clock_offset=mail.database.clock_offset + timedelta(hours=1)
+        )
 
     just_after(monkeypatch, commit_module, "_candidates", wait)
     assert mail.run(lambda s: commit_through(s, mail.agent, 1, None)) == (0, False)

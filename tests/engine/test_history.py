@@ -9,7 +9,6 @@ from restante.identity.administrators import Administrator
 from restante.identity.operators import invite
 from restante.identity.roles import Role
 from restante.inbox.orders import Reject
-from restante.observations import ON_OBSERVED
 from restante.sampling.history import HALF_HOUR, KEPT, MINUTE, read_history
 from restante.sampling.series import RANGES, last_hour, series
 from restante.sampling.tally import Tally
@@ -40,7 +39,7 @@ def work(mail: Mailbox, *, acked: int, rejected: int = 0) -> None:
 def test_what_happens_is_added_up_by_tenant_and_shown_as_points(database: TestDatabase) -> None:
     ours, theirs = make_tenant(database), make_tenant(database)
     tally = Tally()
-    database.info[ON_OBSERVED] = tally.observe
+    database.context.on_metrics = tally.observe
     service, sampler, who = History(database, tally), Sampler(database), operator_of(ours)
     one, two, foreign = ours.agent(), ours.agent(), theirs.agent()
     one.publish()

@@ -8,10 +8,10 @@ import pytest
 from sqlalchemy import update
 from sqlalchemy.orm import Session
 
+from restante.context import EngineContext
 from restante.errors import InboxFull, RecipientRefused, ValidationFailed
 from restante.inbox.publication import Published
 from restante.inbox.publish import publish
-from restante.signals.rings import ON_RING
 from restante.storage.tables.identity import tenant as tenants
 from tests.engine.snapshot import unchanged
 from tests.factories import Mailbox
@@ -55,7 +55,7 @@ def test_ids_are_known_at_once_and_sequences_after_the_commit(
 
 def test_a_rollback_takes_it_along_and_rings_nothing(mail: Mailbox, session: Session) -> None:
     heard: list[object] = []
-    session.info[ON_RING] = heard.append
+    session.info.update(EngineContext(on_notify=heard.append).session_info())
     with unchanged(mail.database):
         rename(session, "new")
         put(session, mail)

@@ -9,10 +9,9 @@ import pytest
 from sqlalchemy import select
 
 from restante.audit.entries import IN_PROCESS
+from restante.context import KeySchedule
 from restante.errors import NotFound
 from restante.identity.key_rotation import (
-    KEY_SCHEDULE,
-    KeySchedule,
     Rotated,
     remove,
     rotate,
@@ -217,13 +216,13 @@ def test_by_schedule_once_however_many_ask(database: TestDatabase, keys: TokenKe
 def test_maintenance_rotates_where_there_is_a_schedule(
     database: TestDatabase, keys: TokenKeys
 ) -> None:
-    database.info[KEY_SCHEDULE] = SCHEDULE
+    database.context.key_schedule = SCHEDULE
     services = Services([s for s in maintenance_services(database) if isinstance(s, KeyRotation)])
     assert services.run_once() == {"key_rotation": {"made": 0}}
     pass_time(database, days=30)
     assert services.run_once() == {"key_rotation": {"made": 1}}
     assert services.run_once() == {"key_rotation": {"made": 0}}
-    database.info.pop(KEY_SCHEDULE)
+    database.context.key_schedule = None
     pass_time(database, days=100)
     assert services.run_once() == {"key_rotation": {"made": 0}}
 

@@ -215,7 +215,7 @@ def test_the_bell_rings_with_the_commit_and_never_on_rollback(mail: Mailbox) -> 
         return session.connection().execute(select(func.count()).select_from(wake)).scalar_one()
 
     heard: list[object] = []
-    mail.database.info["restante.on_ring"] = heard.append
+    mail.database.context.on_notify = heard.append
 
     def fails(session: Session) -> None:
         publish(session, mail.tenant.service, [mail.publication()])

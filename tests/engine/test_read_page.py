@@ -5,10 +5,10 @@ import pytest
 from sqlalchemy import insert, update
 from sqlalchemy.orm import Session
 
+from restante.context import PAGE_BYTES
 from restante.errors import CursorGone
 from restante.inbox import browse
 from restante.inbox.lifecycle import Gate
-from restante.inbox.rules import PAGE_BYTES
 from restante.storage.clock import database_now
 from restante.storage.ids import new_id
 from restante.storage.tables.inboxes import inbox

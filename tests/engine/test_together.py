@@ -23,7 +23,6 @@ from restante.coordination.rooms import add_member, remove_member
 from restante.coordination.routing import Policy
 from restante.coordination.turn import Turn, take_turn
 from restante.errors import EventFinal, NotFound, TurnConflict, ValidationFailed, VersionConflict
-from restante.inbox.ends import ON_END
 from restante.inbox.orders import Ack
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.tables.assignments import assignment
@@ -255,7 +254,7 @@ def _parsed(value: bytes | None) -> Any:
 
 @pytest.mark.timeout(3600)
 def test_agents_do_together_what_their_model_does(database: TestDatabase) -> None:
-    database.info[ON_END] = on_end
+    database.context.on_finished = on_end
     set_rules(database, max_attempts=1)  # no second attempt, and so no backoff, which has jitter
     on_servers = database.kind != "sqlite"
     machine = type("Agents", (Agents,), {"database": database})

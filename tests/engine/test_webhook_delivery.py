@@ -9,10 +9,10 @@ import pytest
 from sqlalchemy import delete
 
 from restante.audit.entries import IN_PROCESS
+from restante.context import Limits
 from restante.egress.refusal import Cause
 from restante.identity.scopes import Verb
-from restante.inbox.rules import RULES, Rules
-from restante.observations import ON_OBSERVED, What
+from restante.observations import What
 from restante.storage.tables.identity import granted_scope
 from restante.webhooks import registration
 from restante.webhooks.callbacks import Mode
@@ -263,7 +263,7 @@ def test_a_url_that_is_not_allowed_any_more_is_not_called(hooks: Hooks, mail: Ma
 
 def test_what_was_tried_is_counted(hooks: Hooks, mail: Mailbox) -> None:
     counted: list[tuple[str, tuple[str, ...]]] = []
-    hooks.database.info[ON_OBSERVED] = lambda seen: counted.extend(
+    hooks.database.context.on_metrics = lambda seen: counted.extend(
         (one.what, one.labels) for one in seen if one.what is What.CALLBACK_TRIED
     )
     mail.publish()
@@ -306,7 +306,7 @@ def test_events_behind_two_minutes_of_404_are_all_delivered(
 
 
 def test_endpoint_failures_are_not_a_release_loop(hooks: Hooks, mail: Mailbox) -> None:
-    hooks.database.info[RULES] = Rules(max_releases=1)
+    hooks.database.context.limits = Limits(max_releases=1)
     mail.publish()
     one = hooks.active(mail)
     answers(hooks, 403)

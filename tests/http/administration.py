@@ -59,7 +59,6 @@ def let_states_age(world: World) -> None:
     house, seconds = world.house, [STATE_SECONDS]
     real = house.authority._monotonic
     house.authority._monotonic = lambda: real() + seconds[0]
-    for known in house.database.info.values():
-        if hasattr(known, "clock"):
-            ago = known.clock
-            known.clock = lambda ago=ago: ago() + seconds[0]
+    cache = house.database.context.recipients
+    real_clock = cache.clock
+    cache.clock = lambda: real_clock() + seconds[0]

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from restante.signals.rings import ON_RING, Ring
+from restante.signals.rings import Ring
 from restante.storage.ids import Prefix, encode_id
 from tests.http.administration import administrator, audited, change, faults, let_states_age, step
 from tests.http.world import Caller, World, open_world, verbs
@@ -89,7 +89,7 @@ def test_a_paused_agent_is_given_nothing_until_it_goes_on(
     assert alice.post(f"A/inbox/{held['event_id']}/ack", {"claim_generation": 1}).status_code == 200
     assert len(alice.get("A/inbox?status=open").json["events"]) == 1
     rung: list[Ring] = []
-    world.house.database.info[ON_RING] = rung.extend
+    world.house.database.context.on_notify = rung.extend
     assert step(admin, alice, "resume")["paused"] is False
     assert [(encode_id(Prefix.AGENT, ring.recipient_id), ring.head) for ring in rung] == [
         (alice.id, 2)

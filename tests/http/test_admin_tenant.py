@@ -146,7 +146,7 @@ def test_the_limit_holds_for_all_inboxes_together(world: World, admin: Caller) -
     )
     assert (full.status_code, full.json["type"]) == (429, "/problems/inbox-full")
     change(admin, max_pending=None)
-    world.house.database.info.pop("restante.known_recipients")
+    world.house.database.context.recipients = None
     alice.publish(bob)
 
 

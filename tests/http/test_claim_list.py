@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from restante.inbox.rules import PAGE_BYTES
+from restante.context import PAGE_BYTES
 from tests.http.world import Caller, World, open_world
 from tests.support.databases import TestDatabase
 

@@ -15,7 +15,6 @@ from sqlalchemy import insert
 
 from restante.identity.projects import create_project
 from restante.identity.recent import STATE_SECONDS
-from restante.inbox.known_recipients import KNOWN
 from restante.storage.clock import database_now
 from restante.storage.ids import new_id
 from restante.storage.statement import Statement
@@ -37,7 +36,7 @@ def world(database: TestDatabase, clock: list[float]) -> Iterator[World]:
     with open_world(database.url, {}) as one:
         house = one.house
         house.authority._monotonic = house.signers._monotonic = lambda: clock[0]
-        house.database.info[KNOWN].clock = lambda: clock[0]
+        house.database.context.recipients.clock = lambda: clock[0]
         yield one
 
 

@@ -7,8 +7,8 @@ from typing import Any, TypeVar
 
 from sqlalchemy import event
 
+from restante.context import PAGE_BYTES
 from restante.inbox import retention, timers
-from restante.inbox.rules import PAGE_BYTES
 from restante.storage.ids import Prefix, decode_id
 from tests.console.browsing import signed_in
 from tests.http.world import Caller, World

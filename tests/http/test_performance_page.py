@@ -13,7 +13,6 @@ import pymysql
 import pytest
 from sqlalchemy import event
 
-from restante.inbox.known_recipients import KNOWN
 from restante.signals.hub import Bell
 from restante.storage import driver
 from tests.docs.pages import ROOT
@@ -83,7 +82,7 @@ def world(database: TestDatabase) -> Iterator[World]:
             return 1000.0
 
         house.authority._monotonic = house.signers._monotonic = still
-        house.database.info[KNOWN].clock = house.reachability._clock = still
+        house.database.context.recipients.clock = house.reachability._clock = still
         yield one
 
 

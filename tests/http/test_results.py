@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 from werkzeug.test import TestResponse
 
-from restante.inbox.rules import PAGE_BYTES
+from restante.context import PAGE_BYTES
 from tests.http.assigning import assign
 from tests.http.world import Caller, World, open_world
 from tests.support.databases import TestDatabase

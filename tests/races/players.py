@@ -9,12 +9,14 @@ from __future__ import annotations
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from dataclasses import replace
 from datetime import timedelta
 from typing import Any, Generic, TypeVar
 
 from sqlalchemy.orm import Session
 
-from restante.storage.clock import OFFSET, offset
+from restante.context import EngineContext, context
+from restante.storage.clock import offset
 from restante.storage.transaction import Database, run_before_commit
 from tests.support.locks import connection_id, wait_until_blocked
 
@@ -75,7 +77,9 @@ class Player(Generic[T]):
     def pass_time(self, seconds: float) -> None:
         """Move the clock of the try that runs now, as if its wait had lasted so long."""
         assert self.session is not None
-        self.session.info[OFFSET] = offset(self.session) + timedelta(seconds=seconds)
+        self.session.info[EngineContext] = replace(
+            context(self.session), clock_offset=offset(self.session) + timedelta(seconds=seconds)
+        )
 
     def wait_until_blocked(self) -> None:
         """Return once its connection waits for a lock of another."""

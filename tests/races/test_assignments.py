@@ -19,7 +19,6 @@ from restante.errors import RestanteError, ValidationFailed
 from restante.identity.administrators import Administrator
 from restante.identity.roles import Role
 from restante.inbox.claim import ClaimRequest, claim
-from restante.inbox.ends import ON_END
 from restante.inbox.lifecycle import Gate
 from restante.inbox.orders import Ack, Reject
 from restante.inbox.settle import settle_one
@@ -32,7 +31,7 @@ pytestmark = pytest.mark.servers_only
 
 @pytest.fixture(autouse=True)
 def _listening(tenant: Tenant) -> None:
-    tenant.database.info[ON_END] = on_end
+    tenant.database.context.on_finished = on_end
 
 
 def work_for(*candidates: Mailbox, **told: Any) -> Work:

@@ -85,6 +85,6 @@ def later(mail: Mailbox, seconds: float) -> Mailbox:
     database = Database(
         mail.database.engine,
         clock_offset=mail.database.clock_offset + timedelta(seconds=seconds),
-        info=mail.database.info,
+        context=mail.database.context,
     )
     return mail.on(database)

@@ -8,7 +8,7 @@ from sqlalchemy.orm import Session
 
 from restante.inbox.publish import publish
 from restante.signals.hub import Hub
-from restante.signals.rings import ON_RING, Ring
+from restante.signals.rings import Ring
 from restante.storage.tables.signals import wake
 from tests.factories import Mailbox, Tenant, pass_time
 from tests.support.databases import TestDatabase
@@ -17,7 +17,7 @@ from tests.support.databases import TestDatabase
 @pytest.fixture
 def hub(database: TestDatabase) -> Hub:
     hub = Hub()
-    database.info[ON_RING] = hub.ring_many
+    database.context.on_notify = hub.ring_many
     return hub
 
 
@@ -94,7 +94,7 @@ def test_the_end_of_a_keys_head_rings_for_the_next(hub: Hub, mail: Mailbox) -> N
 
 def test_a_ring_names_inbox_project_and_head(database: TestDatabase, mail: Mailbox) -> None:
     told: list[Ring] = []
-    database.info[ON_RING] = told.extend
+    database.context.on_notify = told.extend
     mail.publish()
     mail.publish(project="q")
     p, q = (mail.tenant.projects[slug].id for slug in "pq")

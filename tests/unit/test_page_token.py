@@ -5,15 +5,16 @@ from __future__ import annotations
 import pytest
 from sqlalchemy.orm import Session
 
+from restante.context import EngineContext
 from restante.errors import PageTokenInvalid
-from restante.storage.page_token import PAGE_TOKEN_KEYS, give, take
+from restante.storage.page_token import give, take
 
 OLD, NEW = b"o" * 32, b"n" * 32
 LIST = ("receipts", "c")
 
 
 def session(*keys: bytes) -> Session:
-    return Session(info={PAGE_TOKEN_KEYS: keys})
+    return Session(info=EngineContext(page_token_keys=keys).session_info())
 
 
 def test_a_list_goes_on_while_the_secret_key_is_changed() -> None:

@@ -11,7 +11,6 @@ from sqlalchemy import func, insert, select, update
 
 from restante.inbox.lifecycle import Gate
 from restante.inbox.orders import Ack
-from restante.observations import ON_OBSERVED
 from restante.sampling.samples import ALL, SLOT_SECONDS, Measure, latest_samples
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id
@@ -169,7 +168,7 @@ def test_the_deepest_are_named_and_the_rest_summed(database: TestDatabase, tenan
 def test_what_verbs_notice_is_counted(database: TestDatabase, mail: Mailbox) -> None:
     metrics = Metrics()
     before = _figures(metrics)
-    database.info[ON_OBSERVED] = metrics.observe
+    database.context.on_metrics = metrics.observe
     mail.publish_many([mail.publication(max_attempts=2) for _ in range(3)])
     first, second, third = mail.take(limit=3, lease_seconds=10)
     mail.ack(first)

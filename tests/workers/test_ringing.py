@@ -9,7 +9,7 @@ import pytest
 
 from restante.identity.tokens import Claims
 from restante.signals.echoes import Echoes
-from restante.signals.rings import ON_RING, Ring
+from restante.signals.rings import Ring
 from restante.signals.streams import Stream, Streams
 from tests.factories import Mailbox, pass_time
 from tests.support.databases import TestDatabase
@@ -100,7 +100,7 @@ def test_what_was_rung_directly_is_not_rung_again(
 ) -> None:
     hub, echoes = streams.hub, Echoes(streams.hub.listens)
     tailing = Tailing(database, hub, echoes)
-    database.info[ON_RING] = hub.ring_many
+    database.context.on_notify = hub.ring_many
     hub.forward = echoes.heard
     stream = subscribe(mail)
     tailing.run_once()

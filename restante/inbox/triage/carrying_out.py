@@ -16,10 +16,10 @@ from sqlalchemy.orm import Session
 
 from restante.audit.actions import ActorKind
 from restante.audit.entries import Actor
+from restante.context import context
 from restante.errors import NotFound, RestanteError
 from restante.inbox import quarantine
 from restante.inbox.place import lock_inboxes
-from restante.inbox.rules import rules
 from restante.inbox.triage import canary
 from restante.inbox.triage.amend import IsAssigned, amend
 from restante.inbox.triage.jobs import Action, State
@@ -160,7 +160,7 @@ def _do(session: Session, job: Any, event_id: bytes) -> bytes:
         case Action.DISCARD:
             quarantine.discard(session, job.tenant_id, event_id, actor=actor, reason=job.reason)
         case Action.AMEND | Action.PATCH:
-            most_bytes = rules(session).max_payload_bytes
+            most_bytes = context(session).limits.max_payload_bytes
             return amend(
                 session,
                 job.tenant_id,

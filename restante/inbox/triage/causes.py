@@ -77,7 +77,7 @@ def list_groups(
         (row for row in counted if row.events), key=lambda row: (-row.events, row.failure_signature)
     )[:GROUPS]
     if most == COUNTED and chosen == Filter(failure_signature=chosen.failure_signature):
-        known: dict[str, int] = session.info.setdefault(COUNTED_BY_CAUSE, {})
+        known = COUNTED_BY_CAUSE.setdefault(session, {})
         known.update((row.failure_signature, row.events) for row in lying)
     ids = [row.sample_id for row in lying]
     samples = {row.event_id: row for row in connection.execute(_SAMPLES, {"events": ids})}

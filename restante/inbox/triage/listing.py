@@ -10,21 +10,22 @@ import orjson
 from sqlalchemy import and_, func, literal, or_, select
 from sqlalchemy.orm import Session
 
+from restante.context import PAGE_BYTES
 from restante.errors import NotFound
 from restante.identity.administrators import Administrator
 from restante.identity.roles import Right
 from restante.inbox import failures, locate
 from restante.inbox.envelope import event_json, instant
 from restante.inbox.lifecycle import Gate
-from restante.inbox.rules import PAGE_BYTES
 from restante.inbox.triage.selection import Filter
 from restante.storage import page_token
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.tables.failures import event_failure
+from restante.storage.transaction import TransactionLocal
 
 COUNTED = 10_000
 """Counts are exact up to here (contract 3)."""
-COUNTED_BY_CAUSE = "restante.tx.counted_by_cause"
+COUNTED_BY_CAUSE: TransactionLocal[dict[str, int]] = TransactionLocal()
 """What one look at the quarantine has counted, no other one of the same transaction counts again."""
 
 
@@ -33,7 +34,7 @@ def count_quarantined(
 ) -> int:
     """How many events lie in the tenant's quarantine; most + 1: more than `most`."""
     administrator.require(Right.QUARANTINE_READ)
-    if sum(session.info.get(COUNTED_BY_CAUSE, {}).values()) > most:
+    if sum((COUNTED_BY_CAUSE.get(session) or {}).values()) > most:
         return most + 1
     some = (
         select(literal(1).label("one"))
@@ -56,7 +57,7 @@ def count_of_cause(
 ) -> int:
     """How many of a kind lie there; most + 1: more than `most`."""
     administrator.require(Right.QUARANTINE_READ)
-    known: dict[str, int] = session.info.setdefault(COUNTED_BY_CAUSE, {})
+    known = COUNTED_BY_CAUSE.setdefault(session, {})
     if failure_signature in known:
         return min(known[failure_signature], most + 1)
     of_cause = Filter(failure_signature=failure_signature)

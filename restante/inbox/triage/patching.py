@@ -11,6 +11,7 @@ from enum import StrEnum
 from sqlalchemy import select
 from sqlalchemy.orm import Session
 
+from restante.context import context
 from restante.errors import RestanteError
 from restante.identity.administrators import Administrator
 from restante.identity.roles import Right, RightMissing, missing
@@ -18,7 +19,6 @@ from restante.identity.tenant_settings import redacted_for
 from restante.inbox.merge_patch import merged
 from restante.inbox.page_size import fit_page
 from restante.inbox.redaction import written
-from restante.inbox.rules import rules
 from restante.storage.tables.events import agent_inbox, event_content
 
 LOOKED_AT = 100
@@ -107,7 +107,7 @@ def fit_of(session: Session, events: Sequence[bytes], patch: bytes) -> Fit:
         .where(agent_inbox.c.event_id.in_(some))
     )
     payloads = {row.event_id: row.payload for row in rows}
-    most_bytes, fits = rules(session).max_payload_bytes, []
+    most_bytes, fits = context(session).limits.max_payload_bytes, []
     unfit: dict[bytes, Unfit] = {}
     for event_id in some:
         try:

@@ -29,8 +29,10 @@ def commit_before_event(publish: Any) -> None:
     write = publish.write
 
     def write_afterwards(session: Any) -> None:
-        recorded = session.info.pop(publish._RECORDED, None)
-        engine, info = session._engine, {**session.info, publish._RECORDED: recorded}
+        from restante.storage.transaction import TransactionState, after_commit  # noqa: PLC0415
+
+        state = TransactionState(values={publish._RECORDED: publish._RECORDED.pop(session)})
+        engine, info = session._engine, {**session.info, TransactionState: state}
 
         def second() -> None:
             time.sleep(WINDOW_SECONDS)
@@ -41,7 +43,7 @@ def commit_before_event(publish: Any) -> None:
             finally:
                 another.close()
 
-        session.info.setdefault("restante.tx.after_commit", []).append(second)
+        after_commit(session, second)
 
     publish.write = write_afterwards
 

@@ -1,0 +1,147 @@
+"""The limits, caches and listeners that engine operations reach through their session.
+
+The engine reads no settings and no global state. The server builds one `EngineContext` per process
+and passes it to `Database`, which attaches it to every session. Operations call `context(session)`.
+Caches and listeners are declared as protocols here, so that this module imports no higher layer.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Collection, Sequence
+from dataclasses import dataclass, field
+from datetime import datetime, timedelta
+from typing import Any, Protocol
+
+from sqlalchemy.orm import Session
+
+MAX_CLAIM_SECONDS = 86_400
+"""The longest time for which an event can stay claimed, including renewals."""
+
+PAGE_BYTES = 4 * 1024 * 1024
+"""The payload bytes after which a page or a claim ends. It always holds at least one event."""
+
+PROGRESS_BYTES = 4 * 1024
+"""The maximum size of the progress that a renewal reports."""
+
+PAGE_EXAMINED = 2_000
+"""The number of events that one page scans at most, whether or not they match its filter."""
+
+_PROCESS_KEY = os.urandom(32)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Limits:
+    """The limits and defaults of an installation. docs/settings.md describes each of them."""
+
+    lease_seconds: int = 60
+    max_attempts: int = 5
+    max_releases: int = 100
+    max_pending: int = 100_000
+    max_delay_days: float = 366
+    max_in_flight: int = 1_000
+    max_payload_bytes: int = 256 * 1024
+    retention_seconds: float = 30 * 86_400
+    retention_keeps_unsettled: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class KeySchedule:
+    """How often the server's signing keys rotate, and the secret keys that encrypt new ones."""
+
+    secret_keys: Sequence[str] = field(repr=False)
+    every: timedelta
+
+
+class InFlightEstimates(Protocol):
+    """Estimates of how many events each agent holds, which let most claims skip the count."""
+
+    def try_reserve(self, recipient_id: bytes, count: int) -> bool:
+        """Add `count` to the estimate and return whether it is still far below the limit."""
+
+    def limit_changed(self, recipient_id: bytes, limit: int) -> bool:
+        """Return whether the estimate was made for a different limit."""
+
+    def record(self, recipient_id: bytes, in_flight: int, *, limit: int) -> None:
+        """Replace the estimate with an exact count."""
+
+
+class RecipientLookups(Protocol):
+    """Recent recipient lookups, which let most publishes skip the query."""
+
+    clock: Callable[[], float]
+
+    def limits(
+        self, tenant_id: bytes, wanted: Collection[tuple[bytes, str | None]], /
+    ) -> tuple[dict[bytes, int | None], int | None] | None:
+        """Return the `max_pending` of each recipient and of the tenant, or None on a miss."""
+
+    def record(
+        self,
+        tenant_id: bytes,
+        wanted: Collection[tuple[bytes, str | None]],
+        rows: Sequence[Any],
+        /,
+        *,
+        queried_at: float,
+    ) -> None:
+        """Store the rows of a lookup that started at `queried_at`, a value of `clock`."""
+
+
+class UserCodeHasher(Protocol):
+    """Generates and hashes the user codes of the OAuth device flow."""
+
+    def make(self) -> str:
+        """Return a new code."""
+
+    def hashed(self, code: str) -> bytes:
+        """Return the hash to store for a new code."""
+
+    def hashes(self, code: str) -> list[bytes]:
+        """Return the hashes under which a code may be stored, one for each secret key."""
+
+
+@dataclass(slots=True, kw_only=True)
+class EngineContext:
+    """Everything that engine operations need besides the database. All fields are optional.
+
+    Attributes:
+        limits: The installation's limits.
+        page_token_keys: The keys that sign page tokens, newest first. By default, tokens are valid
+            only in this process.
+        key_schedule: When signing keys rotate. Without it, they never do.
+        user_codes: Required only by the device flow.
+        in_flight: Without it, every claim counts the agent's events in flight.
+        recipients: Without it, every publish looks its recipients up.
+        pending_counts: The latest counts of unsettled events, with the time of each.
+        on_notify: Called after a commit with the notifications that it wrote.
+        on_finished: Called before a commit with the assignment events that finished in it.
+        on_metrics: Called after a commit with the measurements that it recorded.
+        clock_offset: Added to the database's clock, so that tests can advance time.
+
+    """
+
+    limits: Limits = Limits()
+    page_token_keys: Sequence[bytes] = field(default=(_PROCESS_KEY,), repr=False)
+    key_schedule: KeySchedule | None = None
+    user_codes: UserCodeHasher | None = None
+    in_flight: InFlightEstimates | None = None
+    recipients: RecipientLookups | None = None
+    pending_counts: dict[tuple[str, bytes], tuple[int, datetime]] | None = None
+    on_notify: Callable[[Sequence[Any]], None] | None = None
+    on_finished: Callable[[Session, Sequence[Any]], None] | None = None
+    on_metrics: Callable[[Sequence[Any]], None] | None = None
+    clock_offset: timedelta = timedelta(0)
+
+    def session_info(self) -> dict[Any, Any]:
+        """Return the `info` argument that attaches this context to a SQLAlchemy session."""
+        return {EngineContext: self}
+
+
+_DEFAULT = EngineContext()
+
+
+def context(session: Session) -> EngineContext:
+    """Return the context attached to the session, or the defaults if it has none."""
+    attached: EngineContext = session.info.get(EngineContext, _DEFAULT)
+    return attached
