@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import re
 from collections import defaultdict
+from pathlib import Path
 from typing import Any
 
 from flask import Blueprint, Flask, Response, current_app
-from orjson import OPT_INDENT_2, dumps
+from orjson import OPT_INDENT_2, dumps, loads
 from pydantic import BaseModel
 from pydantic.json_schema import models_json_schema
 
@@ -17,14 +18,16 @@ from blueprints.endpoint import Endpoint, endpoint_of
 from blueprints.examples import CALLBACK_ID, KEY_ID
 from blueprints.openapi_answers import (
     COMPONENT_HEADERS,
+    WITH_BODY,
     answers,
     component_examples,
+    headers,
+    problem_responses,
 )
-from blueprints.openapi_others import OTHERS
 from blueprints.openapi_scopes import SCOPES
 from blueprints.shapes import Problem
 from extensions import house
-from restante import __version__
+from restante import __version__, errors
 from restante.bridges.cloud_events import MEDIA_TYPE as ONE
 from restante.identity.signatures.profile import accept_signature
 
@@ -103,7 +106,7 @@ def _build(app: Flask) -> dict[str, Any]:
     paths: dict[str, dict[str, Any]] = defaultdict(dict)
     for path, name, endpoint in listed:
         paths[path][endpoint.method.lower()] = _operation(path, name, endpoint, by_model)
-    for path, operations in OTHERS.items():
+    for path, operations in _load_static_paths().items():
         paths[path].update(operations)
     return {
         "openapi": "3.1.0",
@@ -138,6 +141,32 @@ def _build(app: Flask) -> dict[str, Any]:
             },
         },
     }
+
+
+def _load_static_paths() -> dict[str, Any]:
+    """Load the operations that have no `Endpoint`, such as OAuth and health checks.
+
+    The file holds OpenAPI path items, with two abbreviations. `{"$include": name}` stands for an
+    entry of `fragments`. A response's `headers` lists the names that it adds to the standard ones.
+    """
+    static = loads(Path(__file__).with_name("openapi_static.json").read_bytes())
+
+    def expand(node: Any) -> Any:
+        if not isinstance(node, dict):
+            return node
+        if "$include" in node:
+            return expand(static["fragments"][node["$include"]])
+        return {
+            key: headers(*value) if key == "headers" else expand(value)
+            for key, value in node.items()
+        }
+
+    paths: dict[str, Any] = expand(static["paths"])
+    paths["/api/v1/agents/{agent_id}/subscribe"]["get"]["responses"] |= problem_responses(())
+    paths["/api/v1/a2a/notifications"]["post"]["responses"] |= problem_responses(
+        (*WITH_BODY, errors.RecipientRefused, errors.InboxFull, errors.PayloadTooLarge)
+    )
+    return paths
 
 
 def _operation(

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import defaultdict
+from collections.abc import Iterable
 from collections.abc import Set as AbstractSet
 from typing import Any
 
@@ -93,13 +94,17 @@ def answers(endpoint: Endpoint, content: dict[str, Any]) -> dict[str, Any]:
             "description": "It is what is known.",
             "headers": headers("ETag"),
         }
+    body_errors = WITH_BODY if endpoint.body is not None else ()
+    return found | problem_responses((*body_errors, *endpoint.problems))
+
+
+def problem_responses(extra_errors: Iterable[type[errors.RestanteError]]) -> dict[str, Any]:
+    """Return the error responses by status: those of every operation, and `extra_errors`."""
     kinds: dict[int, list[Kind]] = defaultdict(list)
-    for error in (*ALWAYS, *(WITH_BODY if endpoint.body is not None else ()), *endpoint.problems):
+    for error in (*ALWAYS, *extra_errors):
         if KINDS[error] not in kinds[KINDS[error].status]:
             kinds[KINDS[error].status].append(KINDS[error])
-    for status in sorted(kinds):
-        found[str(status)] = problems(kinds[status])
-    return found
+    return {str(status): problems(kinds[status]) for status in sorted(kinds)}
 
 
 def _media(content: dict[str, Any], names: AbstractSet[str]) -> dict[str, Any]:
