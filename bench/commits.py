@@ -32,7 +32,7 @@ def commits_of_publishes(logged: Iterable[tuple[Any, ...]]) -> Iterator[float]:
     """Of rows (time, connection, statement) the time of each COMMIT whose transaction wrote an event."""
     publishing = set()
     for at, connection, statement in logged:
-        if statement.startswith(b"INSERT INTO agent_inbox "):
+        if statement.startswith(b"INSERT INTO restante_agent_inbox "):
             publishing.add(connection)
         elif connection in publishing and statement in (b"COMMIT", b"ROLLBACK"):
             publishing.remove(connection)

@@ -23,35 +23,41 @@ def crowd(connection: Connection, model: bytes, count: int) -> None:
             connection.execute(copied, {"r": model, "most": EVENTS})
         connection.commit()
     connection.execute(text("DROP TEMPORARY TABLE crowd"))
-    for table in ("principal", "inbox", "agent_inbox", "event_content"):
+    for table in (
+        "restante_principal",
+        "restante_inbox",
+        "restante_agent_inbox",
+        "restante_event_content",
+    ):
         connection.execute(text(f"ANALYZE TABLE {table}")).all()
 
 
 _COPIES = {
-    "principal (principal_id, tenant_id, kind, name, created_at)": (
+    "restante_principal (principal_id, tenant_id, kind, name, created_at)": (
         f"{_ID}, tenant_id, kind, CONCAT('one-of-many-', n), created_at"
-        " FROM crowd JOIN principal ON principal_id = :r"
+        " FROM crowd JOIN restante_principal ON principal_id = :r"
     ),
-    "granted_scope (principal_id, scope)": (
-        f"{_ID}, scope FROM crowd JOIN granted_scope ON principal_id = :r"
+    "restante_granted_scope (principal_id, scope)": (
+        f"{_ID}, scope FROM crowd JOIN restante_granted_scope ON principal_id = :r"
     ),
-    "inbox (recipient_id, tenant_id, epoch, head, changed_at)": (
-        f"{_ID}, tenant_id, epoch, :most, changed_at FROM crowd JOIN inbox ON recipient_id = :r"
+    "restante_inbox (recipient_id, tenant_id, epoch, head, changed_at)": (
+        f"{_ID}, tenant_id, epoch, :most, changed_at FROM crowd JOIN restante_inbox ON recipient_id = :r"
     ),
-    "presence (recipient_id, tenant_id, last_seen_at)": (
-        f"{_ID}, tenant_id, created_at - INTERVAL n SECOND FROM crowd JOIN principal ON principal_id = :r"
+    "restante_presence (recipient_id, tenant_id, last_seen_at)": (
+        f"{_ID}, tenant_id, created_at - INTERVAL n SECOND FROM crowd JOIN restante_principal ON"
+        " principal_id = :r"
     ),
     (
-        "agent_inbox (recipient_id, sequence_number, event_id, project_id, gate, `rank`,"
+        "restante_agent_inbox (recipient_id, sequence_number, event_id, project_id, state, `rank`,"
         " payload_bytes, max_attempts, available_at)"
     ): (
         f"{_ID}, sequence_number, UNHEX(CONCAT('CC', LPAD(HEX(n * :most + sequence_number), 30,"
         " '0'))), project_id, 1, `rank`, payload_bytes, max_attempts, available_at FROM crowd"
-        " JOIN agent_inbox ON recipient_id = :r WHERE sequence_number <= :most ORDER BY n"
+        " JOIN restante_agent_inbox ON recipient_id = :r WHERE sequence_number <= :most ORDER BY n"
     ),
-    "event_content (recipient_id, sequence_number, envelope, payload)": (
+    "restante_event_content (recipient_id, sequence_number, envelope, payload)": (
         f"{_ID}, sequence_number, envelope, COALESCE(payload, '{{}}') FROM crowd"
-        " JOIN event_content ON recipient_id = :r WHERE sequence_number <= :most ORDER BY n"
+        " JOIN restante_event_content ON recipient_id = :r WHERE sequence_number <= :most ORDER BY n"
     ),
 }
 """{table and columns: what is selected}"""

@@ -90,11 +90,12 @@ class Floor:
         )
         with self._connection.cursor() as cursor:
             cursor.execute(
-                "INSERT INTO agent_inbox (recipient_id, sequence_number, event_id, project_id, gate,"
+                "INSERT INTO restante_agent_inbox (recipient_id, sequence_number, event_id,"
+                " project_id, state,"
                 f" `rank`, payload_bytes, max_attempts, available_at) VALUES {events}"
             )
             cursor.execute(
-                "INSERT INTO event_content (recipient_id, sequence_number, envelope, options,"
+                "INSERT INTO restante_event_content (recipient_id, sequence_number, envelope, options,"
                 f" payload) VALUES {contents}"
             )
         self._connection.commit()

@@ -134,37 +134,37 @@ def _events(
     values = {"r": recipient_id, "e": envelope, "y": payload, "agent": number, "count": count}
     connection.execute(
         text(
-            "INSERT INTO agent_inbox (recipient_id, sequence_number, event_id, project_id, gate,"
+            "INSERT INTO restante_agent_inbox (recipient_id, sequence_number, event_id, project_id, state,"
             " `rank`, payload_bytes, max_attempts, attempts, claim_generation, consumer, claimed_at,"
-            " first_claimed_at, claim_expires_at, available_at, not_before, due_at, final_at)"
+            " first_claimed_at, claim_expires_at, available_at, not_before, due_at, finished_at)"
             f" SELECT :r, {head + 1} + n, UNHEX(CONCAT(LPAD(HEX(FLOOR("
             f"UNIX_TIMESTAMP(made_at) * 1000)), 12, '0'), LPAD(HEX({0x7000 + number}), 4, '0'), '8',"
-            " LPAD(HEX(n), 15, '0'))), project_id, gate, IF(n % 50 = 0, -5, 0), 300, 5,"
-            " IF(gate IN (4, 5, 6), 1, 0), IF(gate IN (4, 5, 6), 1, 0), IF(gate = 4, 'loop-1', NULL),"
-            f" IF(gate = 4, {_NOW}, NULL), IF(gate IN (4, 5, 6), made_at, NULL),"
-            f" IF(gate = 4, {_NOW} + INTERVAL 12 HOUR, NULL), made_at,"
-            f" IF(gate = 3, {_NOW} + INTERVAL 1 DAY, NULL), IF(gate IN (3, 4),"
-            f" {_NOW} + INTERVAL IF(gate = 3, 24, 12) HOUR, NULL), IF(gate > 5, {_NOW}, NULL) FROM"
-            f" (SELECT n, {_GATE} AS gate, {_NOW} - INTERVAL FLOOR((:count - n) / :count * 2500000)"
+            " LPAD(HEX(n), 15, '0'))), project_id, state, IF(n % 50 = 0, -5, 0), 300, 5,"
+            " IF(state IN (4, 5, 6), 1, 0), IF(state IN (4, 5, 6), 1, 0), IF(state = 4, 'loop-1', NULL),"
+            f" IF(state = 4, {_NOW}, NULL), IF(state IN (4, 5, 6), made_at, NULL),"
+            f" IF(state = 4, {_NOW} + INTERVAL 12 HOUR, NULL), made_at,"
+            f" IF(state = 3, {_NOW} + INTERVAL 1 DAY, NULL), IF(state IN (3, 4),"
+            f" {_NOW} + INTERVAL IF(state = 3, 24, 12) HOUR, NULL), IF(state > 5, {_NOW}, NULL) FROM"
+            f" (SELECT n, {_GATE} AS state, {_NOW} - INTERVAL FLOOR((:count - n) / :count * 2500000)"
             " SECOND AS made_at, IF(n % 4, p.project_id, o.project_id) AS project_id FROM numbers"
-            " JOIN inbox i ON i.recipient_id = :r"
-            " JOIN project p ON p.tenant_id = i.tenant_id AND p.slug = 'main'"
-            " JOIN project o ON o.tenant_id = i.tenant_id AND o.slug = 'other'"
+            " JOIN restante_inbox i ON i.recipient_id = :r"
+            " JOIN restante_project p ON p.tenant_id = i.tenant_id AND p.slug = 'main'"
+            " JOIN restante_project o ON o.tenant_id = i.tenant_id AND o.slug = 'other'"
             " WHERE n < :count ORDER BY n) made"
         ),
         values,
     )
     connection.execute(
         text(
-            "INSERT INTO event_content (recipient_id, sequence_number, envelope, payload)"
-            " SELECT recipient_id, sequence_number, :e, IF(gate = 6, NULL, :y) FROM agent_inbox"
+            "INSERT INTO restante_event_content (recipient_id, sequence_number, envelope, payload)"
+            " SELECT recipient_id, sequence_number, :e, IF(state = 6, NULL, :y) FROM restante_agent_inbox"
             f" WHERE recipient_id = :r AND sequence_number > {head}"
         ),
         values,
     )
     connection.execute(
         text(
-            "UPDATE inbox SET head = head + :count, changed_at = UTC_TIMESTAMP(6),"
+            "UPDATE restante_inbox SET head = head + :count, changed_at = UTC_TIMESTAMP(6),"
             " unsettled_bound = unsettled_bound + :count DIV 5 WHERE recipient_id = :r"
         ),
         values,
@@ -176,14 +176,16 @@ def _failures(connection: Connection, tenant_id: bytes) -> None:
     """Of quarantined events: one cause came as a wave in the last minutes, the others bit by bit."""
     connection.execute(
         text(
-            "INSERT INTO event_failure (event_id, tenant_id, recipient_id, project_id, code, message,"
+            "INSERT INTO restante_event_failure (event_id, tenant_id, recipient_id, project_id,"
+            " code, message,"
             " outcome, failed_at, attempt, failure_signature, quarantined_at, quarantine_reason)"
             f" SELECT event_id, :t, recipient_id, project_id, SUBSTRING_INDEX({_SAID}, ':', 1),"
             f" {_SAID}, 'none', fell_at, 1, LEFT(SHA2(cause, 256), 32), fell_at, 'rejected' FROM"
             " (SELECT a.*, IF(CRC32(a.event_id) % 10 < 7, 1, 2 + CRC32(a.event_id) % 4) AS cause,"
             f" {_NOW} - INTERVAL CRC32(a.event_id) % IF(CRC32(a.event_id) % 10 < 7, 600, 600000)"
-            " SECOND AS fell_at FROM agent_inbox a LEFT JOIN event_failure f USING (event_id)"
-            " WHERE a.gate = 5 AND f.event_id IS NULL) fell"
+            " SECOND AS fell_at FROM restante_agent_inbox a LEFT JOIN restante_event_failure "
+            " USING (event_id)"
+            " WHERE a.state = 5 AND f.event_id IS NULL) fell"
         ),
         {"t": tenant_id},
     )
@@ -193,12 +195,12 @@ def _failures(connection: Connection, tenant_id: bytes) -> None:
 def _scheduled(connection: Connection, recipient_id: bytes, count: int) -> None:
     connection.execute(
         text(
-            "INSERT INTO scheduled_event (event_id, recipient_id, project_id, gate, `rank`,"
+            "INSERT INTO restante_scheduled_event (event_id, recipient_id, project_id, state, `rank`,"
             " payload_bytes, max_attempts, available_at, due_at, envelope, payload)"
             " SELECT UNHEX(CONCAT('EE', LPAD(HEX(n), 30, '0'))), :r, a.project_id, 0, 0, 2, 5,"
             f" {_NOW} + INTERVAL 1 + n % 20 DAY, {_NOW} + INTERVAL 1 + n % 20 DAY, c.envelope, '{{}}'"
-            " FROM numbers JOIN agent_inbox a ON a.recipient_id = :r AND a.sequence_number = 1"
-            " JOIN event_content c ON c.recipient_id = :r AND c.sequence_number = 1"
+            " FROM numbers JOIN restante_agent_inbox a ON a.recipient_id = :r AND a.sequence_number = 1"
+            " JOIN restante_event_content c ON c.recipient_id = :r AND c.sequence_number = 1"
             f" WHERE n < {count}"
         ),
         {"r": recipient_id},

@@ -140,7 +140,7 @@ class Inbox:
         return time.perf_counter() - began
 
     def _head(self) -> int:
-        asked = text("SELECT head FROM inbox WHERE recipient_id = :r")
+        asked = text("SELECT head FROM restante_inbox WHERE recipient_id = :r")
         with self.engine.database.engine.connect() as connection:
             row = connection.execute(asked, {"r": self.engine.agent.id})
             return int(row.scalar_one())
@@ -223,7 +223,7 @@ def _snapshot(inbox: Inbox) -> Iterator[None]:
         with connection.cursor() as cursor:
             cursor.execute("SET SESSION TRANSACTION ISOLATION LEVEL REPEATABLE READ")
             cursor.execute("START TRANSACTION WITH CONSISTENT SNAPSHOT")
-            cursor.execute("SELECT COUNT(*) FROM agent_inbox")
+            cursor.execute("SELECT COUNT(*) FROM restante_agent_inbox")
             cursor.fetchall()
         yield
     finally:

@@ -22,8 +22,8 @@ from tests.support.servers import Server, start
 from tests.support.serving import RestanteCommand
 
 CLIENTS = 16
-LIVE = ("agent_inbox", "event_content")
-ARCHIVE = ("archived_event",)
+LIVE = ("restante_agent_inbox", "restante_event_content")
+ARCHIVE = ("restante_archived_event",)
 WEIGHED = 20_000
 EMPTY = 500
 KINDS = ("mysql", "mariadb", "cluster")

@@ -49,11 +49,11 @@ def make_tables(url: str) -> None:
     metadata.create_all(engine)
     with engine.begin() as connection:
         connection.exec_driver_sql(
-            "INSERT INTO tenant (tenant_id, name, require_signatures, created_at)"
+            "INSERT INTO restante_tenant (tenant_id, name, require_signatures, created_at)"
             f" VALUES (x'{TENANT}', 'bench', 0, UTC_TIMESTAMP(6))"
         )
         connection.exec_driver_sql(
-            "INSERT INTO project (project_id, tenant_id, slug, created_at)"
+            "INSERT INTO restante_project (project_id, tenant_id, slug, created_at)"
             f" VALUES (x'{PROJECT}', x'{TENANT}', '{SLUG}', UTC_TIMESTAMP(6))"
         )
     engine.dispose()
@@ -65,13 +65,15 @@ def add_inboxes(connection: Connection, recipients: Sequence[bytes]) -> None:
         for recipient in recipients:
             to = recipient.hex()
             cursor.execute(
-                "INSERT INTO principal (principal_id, tenant_id, kind, name, created_at)"
+                "INSERT INTO restante_principal (principal_id, tenant_id, kind, name, created_at)"
                 f" VALUES (x'{to}', x'{TENANT}', 'agent', '{to}', UTC_TIMESTAMP(6))"
             )
             granted = ",".join(f"(x'{to}','{scope}')" for scope in SCOPES[:2])
-            cursor.execute(f"INSERT INTO granted_scope (principal_id, scope) VALUES {granted}")
             cursor.execute(
-                "INSERT INTO inbox (recipient_id, tenant_id, epoch, changed_at)"
+                f"INSERT INTO restante_granted_scope (principal_id, scope) VALUES {granted}"
+            )
+            cursor.execute(
+                "INSERT INTO restante_inbox (recipient_id, tenant_id, epoch, changed_at)"
                 f" VALUES (x'{to}', x'{TENANT}', x'{to}', UTC_TIMESTAMP(6))"
             )
     connection.commit()
@@ -84,17 +86,20 @@ def publish(
     to, count = recipient.hex(), len(payloads)
     with connection.cursor() as cursor:
         cursor.execute(
-            "SELECT principal.principal_id, principal.max_pending, tenant.max_pending,"
-            " granted_scope.scope, UTC_TIMESTAMP(6) FROM principal"
-            " INNER JOIN tenant ON tenant.tenant_id = principal.tenant_id"
-            " LEFT OUTER JOIN granted_scope ON granted_scope.principal_id = principal.principal_id"
-            f" AND granted_scope.scope IN {SCOPES} WHERE principal.principal_id IN (x'{to}')"
-            f" AND principal.tenant_id = x'{TENANT}' AND principal.kind = 'agent'"
-            " AND principal.status != 'removed'"
+            "SELECT restante_principal.principal_id, restante_principal.max_pending,"
+            " restante_tenant.max_pending,"
+            " restante_granted_scope.scope, UTC_TIMESTAMP(6) FROM restante_principal"
+            " INNER JOIN restante_tenant ON restante_tenant.tenant_id = restante_principal.tenant_id"
+            " LEFT OUTER JOIN restante_granted_scope ON restante_granted_scope.principal_id ="
+            " restante_principal.principal_id"
+            f" AND restante_granted_scope.scope IN {SCOPES} WHERE restante_principal.principal_id"
+            f" IN (x'{to}')"
+            f" AND restante_principal.tenant_id = x'{TENANT}' AND restante_principal.kind = 'agent'"
+            " AND restante_principal.status != 'removed'"
         )
         now = cursor.fetchall()[0][4]
         cursor.execute(
-            f"UPDATE inbox SET head=last_insert_id(head + {count}),"
+            f"UPDATE restante_inbox SET head=last_insert_id(head + {count}),"
             f" unsettled_bound=unsettled_bound + {count}, changed_at='{now}'"
             f" WHERE recipient_id = x'{to}' AND unsettled_bound <= {MOST_PENDING - count}"
         )
@@ -105,7 +110,7 @@ def publish(
             for (event_id, number), body in zip(made, payloads, strict=True)
         )
         cursor.execute(
-            "INSERT INTO agent_inbox (recipient_id, sequence_number, event_id, project_id, gate,"
+            "INSERT INTO restante_agent_inbox (recipient_id, sequence_number, event_id, project_id, state,"
             f" `rank`, payload_bytes, max_attempts, available_at) VALUES {events}"
         )
         contents = ",".join(
@@ -113,11 +118,11 @@ def publish(
             for (_, number), body in zip(made, payloads, strict=True)
         )
         cursor.execute(
-            "INSERT INTO event_content (recipient_id, sequence_number, envelope, options, payload)"
+            "INSERT INTO restante_event_content (recipient_id, sequence_number, envelope, options, payload)"
             f" VALUES {contents}"
         )
         cursor.execute(
-            "INSERT INTO wake (recipient_id, project_id, head)"
+            "INSERT INTO restante_notification (recipient_id, project_id, head)"
             f" VALUES (x'{to}', x'{PROJECT}', {last})"
         )
     connection.commit()
@@ -135,8 +140,8 @@ def claim(
         cursor.execute(
             "SELECT sequence_number, event_id, payload_bytes, attempts, max_attempts,"
             " claim_generation, ordering_sequence, fence_base, available_at, expires_at, redriven,"
-            " UTC_TIMESTAMP(6) FROM agent_inbox FORCE INDEX (claim)"
-            f" WHERE recipient_id=x'{to}' AND project_id=x'{PROJECT}' AND gate={PENDING}"
+            " UTC_TIMESTAMP(6) FROM restante_agent_inbox FORCE INDEX (ix_restante_agent_inbox_claim)"
+            f" WHERE recipient_id=x'{to}' AND project_id=x'{PROJECT}' AND state={PENDING}"
             f" ORDER BY `rank`, sequence_number LIMIT {limit} FOR UPDATE SKIP LOCKED"
         )
         rows = cursor.fetchall()
@@ -145,14 +150,14 @@ def claim(
             mine, now = _keys(to, [row[0] for row in rows]), rows[0][11]
             ends = f"TIMESTAMPADD(SECOND, 60, '{now}')"
             cursor.execute(
-                f"UPDATE agent_inbox FORCE INDEX (PRIMARY) SET gate={CLAIMED},"
+                f"UPDATE restante_agent_inbox FORCE INDEX (PRIMARY) SET state={CLAIMED},"
                 " attempts=attempts + 1, claim_generation=claim_generation + 1,"
                 f" claim_ref=x'{os.urandom(16).hex()}', consumer='bench', claimed_at='{now}',"
                 f" first_claimed_at=coalesce(first_claimed_at, '{now}'), claim_expires_at={ends},"
                 f" claim_ended_by=0, not_before=NULL, due_at={ends} WHERE {mine}"
             )
             cursor.execute(
-                f"SELECT sequence_number, envelope, payload FROM event_content WHERE {mine}"
+                f"SELECT sequence_number, envelope, payload FROM restante_event_content WHERE {mine}"
             )
             bodies = {number: payload for number, _, payload in cursor.fetchall()}
     connection.commit()
@@ -165,10 +170,10 @@ def ack(connection: Connection, recipient: bytes, held: Sequence[tuple[bytes, in
     ids = ",".join(f"x'{event_id.hex()}'" for event_id in wanted)
     with connection.cursor() as cursor:
         cursor.execute(
-            "SELECT recipient_id, sequence_number, event_id, project_id, gate, claim_generation,"
-            " claim_expires_at, claim_ended_by, key_hash, fence_base, final_at, cancel_requested,"
+            "SELECT recipient_id, sequence_number, event_id, project_id, state, claim_generation,"
+            " claim_expires_at, claim_ended_by, key_hash, fence_base, finished_at, cancel_requested,"
             " available_at, first_claimed_at, claim_only, UTC_TIMESTAMP(6)"
-            " FROM agent_inbox FORCE INDEX (uq_agent_inbox_event_id)"
+            " FROM restante_agent_inbox FORCE INDEX (uq_restante_agent_inbox_event_id)"
             f" WHERE event_id IN ({ids}) AND recipient_id=x'{to}' FOR UPDATE NOWAIT"
         )
         numbers = [
@@ -179,11 +184,11 @@ def ack(connection: Connection, recipient: bytes, held: Sequence[tuple[bytes, in
         if numbers:
             mine = _keys(to, numbers)
             cursor.execute(
-                f"UPDATE agent_inbox FORCE INDEX (PRIMARY) SET gate={FINAL}, consumer=NULL,"
+                f"UPDATE restante_agent_inbox FORCE INDEX (PRIMARY) SET state={FINAL}, consumer=NULL,"
                 " claim_expires_at=NULL, not_before=NULL, due_at=NULL,"
-                f" final_at=UTC_TIMESTAMP(6) WHERE {mine}"
+                f" finished_at=UTC_TIMESTAMP(6) WHERE {mine}"
             )
-            cursor.execute(f"UPDATE event_content SET payload=NULL WHERE {mine}")
+            cursor.execute(f"UPDATE restante_event_content SET payload=NULL WHERE {mine}")
     connection.commit()
     return len(numbers)
 
@@ -192,23 +197,29 @@ def _look(to: str) -> str:
     """What a claim reads before it locks: the inbox, what is due, what is in flight, what there is."""
     now = "TIMESTAMPADD(MICROSECOND, 0, UTC_TIMESTAMP(6))"
     return (
-        "SELECT UTC_TIMESTAMP(6), inbox.epoch, inbox.head, inbox.oldest_cursor, inbox.changed_at,"
-        " principal.paused, principal.max_in_flight,"
-        " (SELECT 1 FROM agent_inbox FORCE INDEX (due_of_inbox)"
+        "SELECT UTC_TIMESTAMP(6), restante_inbox.epoch, restante_inbox.head,"
+        " restante_inbox.oldest_cursor, restante_inbox.changed_at,"
+        " restante_principal.paused, restante_principal.max_in_flight,"
+        " (SELECT 1 FROM restante_agent_inbox FORCE INDEX (ix_restante_agent_inbox_recipient_id_due_at)"
         f" WHERE recipient_id = x'{to}' AND due_at <= {now} LIMIT 1),"
-        " (SELECT 1 FROM scheduled_event FORCE INDEX (scheduled_of_inbox)"
+        " (SELECT 1 FROM restante_scheduled_event FORCE INDEX"
+        " (ix_restante_scheduled_event_recipient_id_due_at_event_id)"
         f" WHERE recipient_id = x'{to}' AND due_at <= {now} LIMIT 1),"
-        " (SELECT max(node.seen_at) FROM open_stream INNER JOIN node"
-        f" ON node.node_id = open_stream.node_id WHERE open_stream.recipient_id = x'{to}'),"
-        " (SELECT count(*) FROM (SELECT 1 AS one FROM project INNER JOIN agent_inbox"
-        f" FORCE INDEX (claim) ON agent_inbox.recipient_id = x'{to}'"
-        f" AND agent_inbox.project_id = project.project_id AND agent_inbox.gate = {CLAIMED}"
-        f" WHERE project.tenant_id = x'{TENANT}' LIMIT 10000) AS held),"
-        " (SELECT count(*) FROM (SELECT `rank` FROM agent_inbox FORCE INDEX (claim)"
-        f" WHERE recipient_id = x'{to}' AND project_id = x'{PROJECT}' AND gate = {PENDING}"
+        " (SELECT max(restante_node.seen_at) FROM restante_open_stream INNER JOIN restante_node"
+        " ON restante_node.node_id = restante_open_stream.node_id WHERE"
+        f" restante_open_stream.recipient_id = x'{to}'),"
+        " (SELECT count(*) FROM (SELECT 1 AS one FROM restante_project INNER JOIN restante_agent_inbox"
+        f" FORCE INDEX (ix_restante_agent_inbox_claim) ON restante_agent_inbox.recipient_id = x'{to}'"
+        " AND restante_agent_inbox.project_id = restante_project.project_id AND"
+        f" restante_agent_inbox.state = {CLAIMED}"
+        f" WHERE restante_project.tenant_id = x'{TENANT}' LIMIT 10000) AS held),"
+        " (SELECT count(*) FROM (SELECT `rank` FROM restante_agent_inbox FORCE INDEX"
+        " (ix_restante_agent_inbox_claim)"
+        f" WHERE recipient_id = x'{to}' AND project_id = x'{PROJECT}' AND state = {PENDING}"
         " ORDER BY `rank`, sequence_number LIMIT 102) AS there)"
-        " FROM inbox INNER JOIN principal ON principal.principal_id = inbox.recipient_id"
-        f" WHERE inbox.recipient_id = x'{to}'"
+        " FROM restante_inbox INNER JOIN restante_principal ON restante_principal.principal_id ="
+        " restante_inbox.recipient_id"
+        f" WHERE restante_inbox.recipient_id = x'{to}'"
     )
 
 

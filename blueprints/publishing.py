@@ -141,7 +141,7 @@ def told_of(published: Sequence[Published]) -> list[dict[str, Any]]:
             "event_id": encode_id(Prefix.EVENT, event.event_id),
             "recipient_id": names[event.recipient_id],
             "sequence_number": event.sequence_number,
-            "status": STATUS_OF[event.gate],
+            "status": STATUS_OF[event.state],
         }
         if event.existing:
             members["existing"] = True

@@ -31,6 +31,7 @@ def run(connection: Connection) -> None:
     """Run what the command that loaded this file asks for."""
     context.configure(
         connection=connection,
+        version_table="restante_alembic_version",
         target_metadata=metadata,
         render_as_batch=connection.dialect.name == "sqlite",
         compare_type=type_differs,

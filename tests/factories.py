@@ -272,13 +272,13 @@ class Mailbox:
         query = select(agent_inbox).where(agent_inbox.c.event_id == event_id)
         return self.run(lambda session: session.connection().execute(query).first())
 
-    def gate(self, event_id: bytes) -> Gate | None:
+    def state(self, event_id: bytes) -> Gate | None:
         """Where the event stands as it is written: in the log or among the scheduled."""
         row = self.row(event_id)
         if row is None:
             query = select(scheduled_event).where(scheduled_event.c.event_id == event_id)
             row = self.run(lambda session: session.connection().execute(query).first())
-        return None if row is None else Gate(row.gate)
+        return None if row is None else Gate(row.state)
 
     def inbox_row(self) -> Any:
         query = select(inbox).where(inbox.c.recipient_id == self.id)

@@ -14,6 +14,7 @@ from restante.inbox.read_marks import prune_marks
 from restante.inbox.retention import prune_with_retention
 from restante.signals.pruning import RingPruner
 from restante.signals.registry import forget_nodes
+from restante.storage.base import TABLE_PREFIX
 from restante.storage.pruning import ROWS, prune
 from restante.storage.tables.assignments import assignment_sticky
 from restante.storage.tables.callbacks import (
@@ -22,7 +23,7 @@ from restante.storage.tables.callbacks import (
     callback_host,
     callback_secret,
 )
-from restante.storage.tables.identity import credential, token_key
+from restante.storage.tables.identity import credential, server_key
 from restante.storage.tables.keys import claim_record, idempotency_key, publication_key
 from restante.storage.tables.logins import (
     device_authorization,
@@ -46,8 +47,8 @@ from restante.storage.transaction import Database
 from workers.service import Service
 
 KEPT = (
-    (idempotency_key.c.keep_until, timedelta(0)),
-    (publication_key.c.keep_until, timedelta(0)),
+    (idempotency_key.c.expires_at, timedelta(0)),
+    (publication_key.c.expires_at, timedelta(0)),
     # a claim lasts a day at most; whoever repeats it later learns that it is spent, for a while
     (claim_record.c.created_at, timedelta(days=2)),
     (signature_nonce.c.expires_at, timedelta(0)),
@@ -57,7 +58,7 @@ KEPT = (
     (credential.c.expires_at, timedelta(days=1)),
     (used_assertion.c.expires_at, timedelta(0)),
     (revoked_token.c.expires_at, timedelta(0)),
-    (token_key.c.verifies_until, timedelta(0)),
+    (server_key.c.verifies_until, timedelta(0)),
     (subscribe_ticket.c.expires_at, timedelta(0)),
     (oidc_transaction.c.expires_at, timedelta(0)),
     (operator_session.c.expires_at, timedelta(0)),
@@ -67,15 +68,15 @@ KEPT = (
     (sign_in_link.c.expires_at, timedelta(days=1)),
     (refresh_token.c.expires_at, timedelta(days=1)),
     (sample.c.sampled_at, timedelta(days=3)),
-    (tenant_history.c.keep_until, timedelta(0)),
-    (inbox_history.c.keep_until, timedelta(0)),
+    (tenant_history.c.expires_at, timedelta(0)),
+    (inbox_history.c.expires_at, timedelta(0)),
     (triage_job.c.finished_at, timedelta(days=30)),
     (callback_secret.c.signs_until, timedelta(0)),
     (callback_challenge.c.sent_at, timedelta(days=1)),
     (callback_host.c.challenged_at, timedelta(days=1)),
-    (unread_escalation.c.noted_at, timedelta(days=30)),
+    (unread_escalation.c.created_at, timedelta(days=30)),
     # whoever has the work of its key next is chosen anew
-    (assignment_sticky.c.worked_at, timedelta(days=90)),
+    (assignment_sticky.c.last_used_at, timedelta(days=90)),
 )
 
 AS_EVENTS = (callback_attempt.c.at, room_post.c.created_at)
@@ -96,18 +97,18 @@ class Pruner(Service):
     def run_once(self) -> Mapping[str, int]:
         did: dict[str, int] = {}
         for column, kept in KEPT:
-            name = column.table.name
+            name = column.table.name.removeprefix(TABLE_PREFIX)
             pruned = self._database.run(partial(prune, column=column, kept=kept))
             did[name] = did.get(name, 0) + pruned
         for column in AS_EVENTS:
-            did[column.table.name] = self._database.run(
+            did[column.table.name.removeprefix(TABLE_PREFIX)] = self._database.run(
                 partial(prune_with_retention, column=column)
             )
-        did["superseding"] = self._database.run(partial(superseding.prune, limit=ROWS))
+        did["supersede_key"] = self._database.run(partial(superseding.prune, limit=ROWS))
         did["read_mark"] = self._database.run(prune_marks)
         did["refresh_family"] = self._database.run(prune_families)
         assignments = did["assignment"] = self._database.run(prune_assignments)
-        did["wake"] = self._database.run(self._rings.run)
+        did["notification"] = self._database.run(self._rings.run)
         did["self_test"] = self._database.run(prune_self_tests)
         did["node"] = self._database.run(forget_nodes)
         did["more"] = int(max(did.values()) >= ROWS or assignments >= ASSIGNMENTS)

@@ -156,7 +156,7 @@ def shown_job(job: jobs.Job) -> dict[str, Any]:
         "patch_fit": None if job.fit is None else _shown_fit(job.fit),
         "canary": job.canary,
         "canary_event_id": job.canary_event_id,
-        "stopped_because": job.stopped_because,
+        "stopped_because": job.stop_reason,
         "actor": job.actor_kind and {"kind": job.actor_kind, "id": job.actor_id},
         "created_at": instant(job.created_at),
         "finished_at": instant(job.finished_at),

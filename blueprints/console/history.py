@@ -38,7 +38,7 @@ def shown(points: Sequence[Point], wanted: Range, *, since: datetime | None) -> 
                 ("Arrivals", [point.arrivals for point in points]),
                 ("Completions", [point.completions for point in points]),
             ),
-            lane=[point.quarantinings for point in points],
+            lane=[point.newly_quarantined for point in points],
         ),
         latency=chart(
             (

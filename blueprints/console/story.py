@@ -137,11 +137,11 @@ def _entries(event: Inspected) -> Iterator[Entry]:
             quoted=reason,
             link=corrected[1] if corrected and one["kind"] == "discarded" else None,
         )
-    if event.status is Status.COMPLETED and event.final_at is not None:
-        yield Entry(icon="completed", title="Completed", at=event.final_at)
+    if event.status is Status.COMPLETED and event.finished_at is not None:
+        yield Entry(icon="completed", title="Completed", at=event.finished_at)
     ends = {entry["kind"] for entry in event.timeline}
     if event.status is Status.EXPIRED and "expired" not in ends:
-        at = event.final_at or event.expires_at
+        at = event.finished_at or event.expires_at
         cause = "through retention" if event.expired_by_retention else "before it was started"
         yield Entry(icon="expired", title=f"Expired {cause}", at=at)
 

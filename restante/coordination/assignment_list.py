@@ -211,7 +211,7 @@ def _status(session: Session, event_id: bytes, now: datetime) -> Status | None:
         found = locate.by_event_id(session, event_id, without=CONTENT)
     except NotFound:
         return None
-    return STATUS_OF[status_gate(found.row, found.gate, now)]
+    return STATUS_OF[status_gate(found.row, found.state, now)]
 
 
 _SAME = (

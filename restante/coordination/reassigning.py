@@ -161,7 +161,7 @@ def _move(session: Session, row: Any, agent_id: bytes | None) -> Move:
     event = _event(session, row)
     status = None
     if event is not None:
-        status = STATUS_OF[status_gate(event.row, event.gate, database_now(session))]
+        status = STATUS_OF[status_gate(event.row, event.state, database_now(session))]
     candidates, chosen, reason = next_of(session, row)
     if agent_id is not None:
         known = [one for one in candidates if one.agent_id == agent_id]

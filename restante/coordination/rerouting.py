@@ -52,7 +52,7 @@ def on_end(session: Session, ends: Sequence[Ended]) -> None:
         # an event that the assignment has left is no concern of it any more
         if row is None or row.event_id != end.event_id:
             continue
-        match end.gate:
+        match end.state:
             case Gate.COMPLETED if row.state in (State.ASSIGNED, State.UNROUTABLE):
                 _end(session, row, State.COMPLETED, result=end.result)
             case Gate.QUARANTINED if row.state == State.ASSIGNED:

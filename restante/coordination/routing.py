@@ -116,7 +116,7 @@ def stick(session: Session, project_id: bytes, sticky_hash: bytes, agent_id: byt
         "project_id": project_id,
         "sticky_hash": sticky_hash,
         "agent_id": agent_id,
-        "worked_at": database_now(session),
+        "last_used_at": database_now(session),
     }
     try:
         connection.execute(insert(assignment_sticky), row)

@@ -99,7 +99,7 @@ def start(
             client=client,
             tenant_id=agent and agent.tenant_id,
             principal_id=agent and agent.principal_id,
-            asked_scopes=scope,
+            requested_scopes=scope,
             host=_shown(host, 190),
             user_agent=_shown(user_agent, 512),
             address=address,

@@ -84,7 +84,7 @@ def review(session: Session, tenant_id: bytes, device: Device, *, principal_id: 
     else:
         try:
             gets = scopes_of_login(
-                session, tenant_id, principal_id=principal_id, asked=device.asked_scopes
+                session, tenant_id, principal_id=principal_id, asked=device.requested_scopes
             )
         except InvalidScope as error:
             why_not = error.detail

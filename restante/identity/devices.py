@@ -59,7 +59,7 @@ class Decision(StrEnum):
 class Device:
     """A device that waits. `principal_id` None: the operator picks the agent.
 
-    `asked_scopes` None: it gets what an agent gets that asks for none. Instants are UTC. `decided`:
+    `requested_scopes` None: it gets what an agent gets that asks for none. Instants are UTC. `decided`:
     it waits no more, since this operator has said so himself; `granted_scopes` is what it got.
     """
 
@@ -67,7 +67,7 @@ class Device:
     client: str
     principal_id: bytes | None
     agent_name: str | None
-    asked_scopes: str | None
+    requested_scopes: str | None
     host: str | None
     user_agent: str | None
     address: str | None
@@ -124,7 +124,7 @@ def look_up(
         client=row.client,
         principal_id=row.principal_id,
         agent_name=_name(session, row.principal_id),
-        asked_scopes=row.asked_scopes,
+        requested_scopes=row.requested_scopes,
         host=row.host,
         user_agent=row.user_agent,
         address=row.address,
@@ -184,7 +184,7 @@ def approve(
         raise NotFound
     _require_agent(session, operator.tenant_id, chosen)
     scopes = scopes_of_login(
-        session, operator.tenant_id, principal_id=chosen, asked=found.asked_scopes
+        session, operator.tenant_id, principal_id=chosen, asked=found.requested_scopes
     )
     granted = " ".join(map(str, scopes))
     _decide(session, found, operator, Decision.APPROVED, chosen=chosen, granted=granted)

@@ -46,7 +46,7 @@ def refuse_guessers(
     newest = _OFTEN.first(session, {"subjects": list(map(_hashed, subjects)), "most": most})
     if newest is None:
         return
-    left = newest.window_began_at + WINDOW - (newest.now + offset(session))
+    left = newest.window_started_at + WINDOW - (newest.now + offset(session))
     if left > timedelta():
         raise RateLimited(
             "Too many failed attempts.",
@@ -63,7 +63,7 @@ def count_failure(session: Session, subjects: Iterable[str]) -> None:
 
 
 def _count_again(session: Session, subject_hash: bytes, now: datetime) -> bool:
-    running = failed_attempt.c.window_began_at > now - WINDOW
+    running = failed_attempt.c.window_started_at > now - WINDOW
     counted = session.connection().execute(
         update(failed_attempt)
         .where(failed_attempt.c.subject_hash == subject_hash)
@@ -71,8 +71,8 @@ def _count_again(session: Session, subject_hash: bytes, now: datetime) -> bool:
         .ordered_values(
             (failed_attempt.c.failures, case((running, failed_attempt.c.failures + 1), else_=1)),
             (
-                failed_attempt.c.window_began_at,
-                case((running, failed_attempt.c.window_began_at), else_=now),
+                failed_attempt.c.window_started_at,
+                case((running, failed_attempt.c.window_started_at), else_=now),
             ),
         )
     )
@@ -82,12 +82,12 @@ def _count_again(session: Session, subject_hash: bytes, now: datetime) -> bool:
 def _count_first(session: Session, subject_hash: bytes, now: datetime) -> None:
     connection = session.connection()
     connection.execute(
-        delete(failed_attempt).where(failed_attempt.c.window_began_at <= now - WINDOW)
+        delete(failed_attempt).where(failed_attempt.c.window_started_at <= now - WINDOW)
     )
     try:
         connection.execute(
             insert(failed_attempt).values(
-                subject_hash=subject_hash, failures=1, window_began_at=now
+                subject_hash=subject_hash, failures=1, window_started_at=now
             )
         )
     except IntegrityError:
@@ -99,10 +99,10 @@ def _hashed(subject: str) -> bytes:
 
 
 _OFTEN = Statement(
-    select(failed_attempt.c.window_began_at, utc_now().label("now"))
+    select(failed_attempt.c.window_started_at, utc_now().label("now"))
     .where(
         failed_attempt.c.subject_hash.in_(bindparam("subjects", expanding=True)),
         failed_attempt.c.failures >= bindparam("most"),
     )
-    .order_by(failed_attempt.c.window_began_at.desc())
+    .order_by(failed_attempt.c.window_started_at.desc())
 )

@@ -75,7 +75,7 @@ def _refresh(session: Session, token: str) -> Refresh | None:
                 refresh_token.c.family_id,
                 refresh_token.c.created_at,
                 refresh_token.c.expires_at,
-                refresh_token.c.spent_at,
+                refresh_token.c.used_at,
             ).where(refresh_token.c.token_hash == hash_of(token))
         )
         .one_or_none()
@@ -83,7 +83,7 @@ def _refresh(session: Session, token: str) -> Refresh | None:
     family = None if row is None else _family(session, row.family_id)
     if row is None or family is None:
         return None
-    return Refresh(family, row.created_at, row.expires_at, row.spent_at is not None)
+    return Refresh(family, row.created_at, row.expires_at, row.used_at is not None)
 
 
 def _family(session: Session, family_id: bytes) -> Any:

@@ -16,7 +16,7 @@ from restante.context import KeySchedule
 from restante.errors import NotFound
 from restante.identity.server_keys import Purpose, ServerKey, ServerKeys, live_keys, lock_keys
 from restante.storage.clock import database_now
-from restante.storage.tables.identity import token_key
+from restante.storage.tables.identity import server_key
 
 
 @dataclass(frozen=True, slots=True)
@@ -66,7 +66,7 @@ def remove(session: Session, kid: str, secret_keys: Sequence[str], *, by: Origin
     removed = next((key for key in keys if key.kid == kid), None)
     if removed is None:
         raise NotFound(f"There is no key {kid}; there are: {', '.join(k.kid for k in keys)}.")
-    session.connection().execute(delete(token_key).where(token_key.c.kid == kid))
+    session.connection().execute(delete(server_key).where(server_key.c.kid == kid))
     record(session, Entry(None, by, Action.KEYS_REMOVE, kid, reason=f"{removed.purpose} key"))
     left = [k for k in keys if k.purpose is removed.purpose and k.kid != kid and k.may_sign(now)]
     made = []

@@ -24,8 +24,8 @@ from restante.storage.tables.inboxes import presence
 PREFIXES = {PrincipalKind.AGENT: Prefix.AGENT, PrincipalKind.SERVICE: Prefix.SERVICE}
 
 
-BY_NAME = "FORCE INDEX (uq_principal_tenant_id_kind_name)"
-BY_STATUS = "FORCE INDEX (ix_principal_tenant_id_kind_status_paused)"
+BY_NAME = "FORCE INDEX (uq_restante_principal_tenant_id_kind_name)"
+BY_STATUS = "FORCE INDEX (ix_restante_principal_tenant_id_kind_status_paused)"
 """For those that are few: else a server puts all of a tenant in order for a page."""
 
 

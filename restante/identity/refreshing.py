@@ -70,9 +70,7 @@ def refresh(
     if family.revoked_at is not None or family.expires_at <= now:
         record_refusal(session, target, "a refresh token of a login that has ended", by=by)
         return None
-    if family.client != client or (
-        token.spent_at is not None and not _is_late(session, token, now)
-    ):
+    if family.client != client or (token.used_at is not None and not _is_late(session, token, now)):
         kill_family(session, family, now=now)
         why = "another client" if family.client != client else "a spent token"
         record(
@@ -93,7 +91,7 @@ def refresh(
         why = "nothing of the login is left" if is_active else "the agent is not active"
         record_refusal(session, target, f"a refresh token: {why}", by=by)
         return None
-    if token.spent_at is None:
+    if token.used_at is None:
         child = _spend(session, token, presented, tokens, family=family, now=now)
     else:
         child = tokens.child_again(presented, token.child_hash)
@@ -150,11 +148,11 @@ def _locked_family(session: Session, token_hash: bytes) -> Any:
 
 def _is_late(session: Session, token: Any, now: datetime) -> bool:
     """Whether it is the newest spent one of its family, spent a moment ago."""
-    if token.child_hash is None or now - token.spent_at > GRACE:
+    if token.child_hash is None or now - token.used_at > GRACE:
         return False
     child = session.connection().execute(
         select(refresh_token.c.token_hash).where(
-            refresh_token.c.token_hash == token.child_hash, refresh_token.c.spent_at.is_(None)
+            refresh_token.c.token_hash == token.child_hash, refresh_token.c.used_at.is_(None)
         )
     )
     return child.one_or_none() is not None
@@ -191,8 +189,8 @@ def _spend(
     child = tokens.child(presented)
     spent = connection.execute(
         update(refresh_token)
-        .where(refresh_token.c.token_hash == token.token_hash, refresh_token.c.spent_at.is_(None))
-        .values(spent_at=now, child_hash=hash_of(child))
+        .where(refresh_token.c.token_hash == token.token_hash, refresh_token.c.used_at.is_(None))
+        .values(used_at=now, child_hash=hash_of(child))
     )
     if not spent.rowcount:
         return None

@@ -18,7 +18,7 @@ from restante.identity.oidc import journeys
 from restante.identity.sealing import SealBroken, Sealer
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.tables.callbacks import callback_secret
-from restante.storage.tables.identity import token_key
+from restante.storage.tables.identity import server_key
 from restante.storage.tables.operators import oidc_transaction
 from restante.storage.tables.signatures import signing_key
 from restante.webhooks import sealed as callback_secrets
@@ -41,25 +41,25 @@ class SealedColumn:
 
 SEALED = (
     SealedColumn(
-        token_key.c.private_sealed,
-        token_key.c.kid,
+        server_key.c.private_encrypted,
+        server_key.c.kid,
         purpose=lambda row: server_keys.sealed_for(row.purpose),
         context=lambda row: str(row.kid),
     ),
     SealedColumn(
-        signing_key.c.secret_sealed,
+        signing_key.c.secret_encrypted,
         signing_key.c.key_id,
         purpose=lambda _: signing_keys.SEALED_FOR,
         context=lambda row: encode_id(Prefix.KEY, row.key_id),
     ),
     SealedColumn(
-        oidc_transaction.c.verifier_sealed,
+        oidc_transaction.c.verifier_encrypted,
         oidc_transaction.c.state_hash,
         purpose=lambda _: journeys.SEALED_FOR,
         context=lambda row: row.state_hash.hex(),
     ),
     SealedColumn(
-        callback_secret.c.secret_sealed,
+        callback_secret.c.secret_encrypted,
         callback_secret.c.secret_id,
         purpose=lambda _: callback_secrets.SEALED_FOR,
         context=lambda row: callback_secrets.context_of(row.secret_id),

@@ -40,10 +40,10 @@ def end_logins(session: Session) -> Ended:
         .values(revoked_at=now)
     )
     connection.execute(
-        update(refresh_token).where(refresh_token.c.spent_at.is_(None)).values(spent_at=now)
+        update(refresh_token).where(refresh_token.c.used_at.is_(None)).values(used_at=now)
     )
     connection.execute(
-        update(sign_in_link).where(sign_in_link.c.spent_at.is_(None)).values(spent_at=now)
+        update(sign_in_link).where(sign_in_link.c.used_at.is_(None)).values(used_at=now)
     )
     sessions = connection.execute(delete(operator_session)).rowcount
     for table in (oidc_transaction, device_authorization, subscribe_ticket):

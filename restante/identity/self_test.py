@@ -23,7 +23,7 @@ from restante.storage.tables import metadata
 from restante.storage.tables.events import agent_inbox
 from restante.storage.tables.identity import principal, project, tenant
 from restante.storage.tables.inboxes import inbox
-from restante.storage.tables.signals import wake
+from restante.storage.tables.signals import notification
 
 PROJECT = "doctor"
 SCOPES = tuple(ProjectScope(PROJECT, verb) for verb in (Verb.PUBLISH, Verb.CLAIM))
@@ -60,8 +60,10 @@ def delete_self_test(session: Session, own: bytes) -> None:
     events = connection.scalars(
         select(agent_inbox.c.event_id).where(agent_inbox.c.recipient_id == own)
     ).all()
-    wakes = connection.scalars(select(wake.c.wake_id).where(wake.c.recipient_id == own)).all()
-    ids = {"event_id": events, "wake_id": wakes} | {name: [own] for name in _OWNER_COLUMNS}
+    wakes = connection.scalars(
+        select(notification.c.notification_id).where(notification.c.recipient_id == own)
+    ).all()
+    ids = {"event_id": events, "notification_id": wakes} | {name: [own] for name in _OWNER_COLUMNS}
     for table in metadata.sorted_tables:
         key = next(iter(table.primary_key))
         if ids.get(key.name):

@@ -20,7 +20,7 @@ from sqlalchemy.orm import Session
 from restante.identity.sealing import Sealer
 from restante.identity.tokens import ALGORITHM, LIFETIME_SECONDS
 from restante.storage.statement import Statement
-from restante.storage.tables.identity import token_key
+from restante.storage.tables.identity import server_key
 from restante.storage.tables.operation import incarnation
 
 PUBLISHED_BEFORE = timedelta(seconds=330)
@@ -73,7 +73,7 @@ class ServerKeys:
         if row is None:
             opened = self.make(session, now)
         elif opened is None or opened[0] != row.kid:
-            private = self._sealer.open(row.private_sealed, row.kid)
+            private = self._sealer.open(row.private_encrypted, row.kid)
             opened = row.kid, OKPKey.import_key(json.loads(private))
         self._opened = opened
         return opened
@@ -82,7 +82,7 @@ class ServerKeys:
         """Raises SealBroken where `signer` would; makes none where there is none."""
         row = self._signer(session, now)
         if row is not None:
-            self._sealer.open(row.private_sealed, row.kid)
+            self._sealer.open(row.private_encrypted, row.kid)
 
     def live(self, session: Session, now: datetime) -> list[ServerKey]:
         """Those that verify now, or will: oldest first."""
@@ -95,12 +95,12 @@ class ServerKeys:
         common = {"kid": kid, "alg": ALGORITHM, "use": "sig"}
         private = json.dumps({**key.as_dict(private=True), **common}).encode()
         session.connection().execute(
-            insert(token_key).values(
+            insert(server_key).values(
                 kid=kid,
                 purpose=self.purpose.value,
                 algorithm=ALGORITHM,
                 public_jwk=json.dumps({**key.as_dict(private=False), **common}),
-                private_sealed=self._sealer.seal(private, kid),
+                private_encrypted=self._sealer.seal(private, kid),
                 created_at=now,
             )
         )
@@ -110,8 +110,8 @@ class ServerKeys:
         """Have these sign until a successor that is made now is known everywhere, and verify on."""
         signs_until = now + PUBLISHED_BEFORE
         session.connection().execute(
-            update(token_key)
-            .where(token_key.c.kid.in_(sorted(kids)))
+            update(server_key)
+            .where(server_key.c.kid.in_(sorted(kids)))
             .values(signs_until=signs_until, verifies_until=signs_until + VERIFIES_AFTER)
         )
 
@@ -134,12 +134,12 @@ def live_keys(
 ) -> list[ServerKey]:
     """The keys of these purposes that verify now, or will: oldest first."""
     rows = session.connection().execute(
-        select(*(token_key.c[name] for name in ServerKey.__dataclass_fields__))
+        select(*(server_key.c[name] for name in ServerKey.__dataclass_fields__))
         .where(
-            token_key.c.purpose.in_([purpose.value for purpose in purposes]),
-            _later(token_key.c.verifies_until, now),
+            server_key.c.purpose.in_([purpose.value for purpose in purposes]),
+            _later(server_key.c.verifies_until, now),
         )
-        .order_by(token_key.c.created_at, token_key.c.kid)
+        .order_by(server_key.c.created_at, server_key.c.kid)
     )
     return [ServerKey(**{**row._mapping, "purpose": Purpose(row.purpose)}) for row in rows]  # noqa: SLF001 - SQLAlchemy's own name
 
@@ -149,12 +149,12 @@ def _later(column: Any, now: datetime | ColumnElement[datetime]) -> ColumnElemen
 
 
 _SIGNER = Statement(
-    select(token_key.c.kid, token_key.c.private_sealed)
+    select(server_key.c.kid, server_key.c.private_encrypted)
     .where(
-        token_key.c.purpose == bindparam("purpose"),
-        _later(token_key.c.signs_until, bindparam("now")),
-        _later(token_key.c.verifies_until, bindparam("now")),
+        server_key.c.purpose == bindparam("purpose"),
+        _later(server_key.c.signs_until, bindparam("now")),
+        _later(server_key.c.verifies_until, bindparam("now")),
     )
-    .order_by(token_key.c.created_at, token_key.c.kid)
+    .order_by(server_key.c.created_at, server_key.c.kid)
     .limit(1)
 )

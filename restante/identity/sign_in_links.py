@@ -87,7 +87,7 @@ def withdraw_links(session: Session, who: Operator) -> None:
     """Those of his that nobody has taken let nobody in any more."""
     session.connection().execute(
         delete(sign_in_link).where(
-            sign_in_link.c.operator_id == who.id, sign_in_link.c.spent_at.is_(None)
+            sign_in_link.c.operator_id == who.id, sign_in_link.c.used_at.is_(None)
         )
     )
 
@@ -97,7 +97,7 @@ def look_at_link(session: Session, secret: str) -> Operator | Refused:
     row = (
         session.connection()
         .execute(
-            select_operators(sign_in_link.c.spent_at, sign_in_link.c.expires_at)
+            select_operators(sign_in_link.c.used_at, sign_in_link.c.expires_at)
             .join(sign_in_link, sign_in_link.c.operator_id == operator.c.operator_id)
             .where(sign_in_link.c.link_hash == _hashed(secret))
         )
@@ -106,7 +106,7 @@ def look_at_link(session: Session, secret: str) -> Operator | Refused:
     if row is None:
         return Refused(Refusal.UNKNOWN)
     who = operator_of(row)
-    why = _why_not(who, row.spent_at, row.expires_at, database_now(session))
+    why = _why_not(who, row.used_at, row.expires_at, database_now(session))
     return who if why is None else Refused(why, who)
 
 
@@ -118,8 +118,8 @@ def take_link(session: Session, secret: str) -> Operator | Refused:
     connection = session.connection()
     taken = connection.execute(
         update(sign_in_link)
-        .where(sign_in_link.c.link_hash == _hashed(secret), sign_in_link.c.spent_at.is_(None))
-        .values(spent_at=database_now(session))
+        .where(sign_in_link.c.link_hash == _hashed(secret), sign_in_link.c.used_at.is_(None))
+        .values(used_at=database_now(session))
     )
     if not taken.rowcount:
         return Refused(Refusal.SPENT, found)
@@ -136,9 +136,9 @@ def take_link(session: Session, secret: str) -> Operator | Refused:
 
 
 def _why_not(
-    who: Operator, spent_at: datetime | None, expires_at: datetime, now: datetime
+    who: Operator, used_at: datetime | None, expires_at: datetime, now: datetime
 ) -> Refusal | None:
-    if spent_at is not None:
+    if used_at is not None:
         return Refusal.SPENT
     if expires_at <= now:
         return Refusal.EXPIRED

@@ -76,7 +76,7 @@ class SigningKeys:
             by=by,
             algorithm=Algorithm.HMAC_SHA256,
             lives=LIFETIME,
-            secret_sealed=self._sealer.seal(secret.encode(), encode_id(Prefix.KEY, raw)),
+            secret_encrypted=self._sealer.seal(secret.encode(), encode_id(Prefix.KEY, raw)),
         )
         return replace(made, secret=secret)
 
@@ -110,11 +110,11 @@ class SigningKeys:
         self, session: Session, principal_id: bytes, *, now: datetime
     ) -> dict[str, VerifyingKey]:
         """The live keys of an agent by id, opened."""
-        begun_at = session.connection().execute(select(incarnation.c.begun_at)).scalar()
+        begun_at = session.connection().execute(select(incarnation.c.started_at)).scalar()
         # clients count in whole seconds
         since = 0.0 if begun_at is None else begun_at.replace(tzinfo=UTC).timestamp() - 1
         rows = session.connection().execute(
-            _live(principal_id, now).add_columns(signing_key.c.secret_sealed)
+            _live(principal_id, now).add_columns(signing_key.c.secret_encrypted)
         )
         found = {}
         for row in rows:
@@ -122,7 +122,7 @@ class SigningKeys:
             material: Any
             try:
                 if row.public_jwk is None:
-                    material = self._sealer.open(row.secret_sealed, key_id)
+                    material = self._sealer.open(row.secret_encrypted, key_id)
                 else:
                     material = key_of(json.loads(row.public_jwk))[1]
             except SealBroken:

@@ -13,7 +13,7 @@ from restante.identity.token_state import load_token_states
 from restante.identity.tokens import Claims
 from restante.storage.clock import database_now
 from restante.storage.statement import Statement
-from restante.storage.tables.identity import project, token_key
+from restante.storage.tables.identity import project, server_key
 
 
 def may_read(session: Session, bearers: Collection[Claims]) -> dict[Claims, frozenset[bytes]]:
@@ -46,8 +46,8 @@ def may_read(session: Session, bearers: Collection[Claims]) -> dict[Claims, froz
 
 
 _KEYS = Statement(
-    select(token_key.c.kid).where(
-        or_(token_key.c.verifies_until.is_(None), token_key.c.verifies_until > bindparam("now"))
+    select(server_key.c.kid).where(
+        or_(server_key.c.verifies_until.is_(None), server_key.c.verifies_until > bindparam("now"))
     )
 )
 _PROJECTS = Statement(

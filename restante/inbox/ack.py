@@ -56,12 +56,12 @@ def oversized(session: Session, order: Ack, pointer: str = "/result") -> Payload
 def repeated(session: Session, agent: Principal, held: Held, order: Ack) -> Answer | None:
     """The first outcome again, where this generation completed the event; archived or not."""
     row = held.rows.get(order.event_id) or archived(session, agent, order.event_id)
-    if row is None or Gate(row.gate) is not Gate.COMPLETED:
+    if row is None or Gate(row.state) is not Gate.COMPLETED:
         return None
     # a commit through a cursor completes what was never claimed: no generation did that
     if order.claim_generation < 1 or row.claim_generation != order.claim_generation:
         return None
-    return answer(row, row.final_at)
+    return answer(row, row.finished_at)
 
 
 def complete(
@@ -105,8 +105,8 @@ COMPLETE = Statement(
         agent_inbox.c.sequence_number.in_(bindparam("numbers", expanding=True)),
     )
     .values(
-        gate=Gate.COMPLETED.value,
-        final_at=bindparam("completed"),
+        state=Gate.COMPLETED.value,
+        finished_at=bindparam("completed"),
         claim_expires_at=None,
         consumer=None,
         due_at=None,

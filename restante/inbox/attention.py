@@ -30,7 +30,7 @@ from restante.sampling.inbox_history import fresh_depths, fresh_standing
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.tables.inboxes import inbox
-from restante.storage.tables.operation import inbox_standing
+from restante.storage.tables.operation import inbox_depth
 
 INBOXES = 20
 CAUSES = 3
@@ -123,9 +123,9 @@ def attention(session: Session, administrator: Administrator) -> Attention:
 def _deepest(session: Session, tenant_id: bytes, limit: int) -> list[bytes]:
     """By the last sample, then those in which something may lie: came since, or was never sampled."""
     asked = (
-        select(inbox_standing.c.recipient_id)
-        .where(inbox_standing.c.tenant_id == tenant_id)
-        .order_by(inbox_standing.c.pending.desc(), inbox_standing.c.recipient_id.desc())
+        select(inbox_depth.c.recipient_id)
+        .where(inbox_depth.c.tenant_id == tenant_id)
+        .order_by(inbox_depth.c.pending.desc(), inbox_depth.c.recipient_id.desc())
         .limit(limit)
     )
     ids = list(session.connection().execute(asked).scalars())

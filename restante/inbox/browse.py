@@ -113,8 +113,8 @@ def read_event(session: Session, agent: Principal, event_id: bytes) -> bytes:
 
 def located_json(session: Session, found: locate.Located, now: datetime) -> bytes:
     """A located event, flat, with what one event tells beyond a page."""
-    gate = status_gate(found.row, found.gate, now)
-    shown = found.row.payload if gate not in (Gate.COMPLETED, Gate.QUARANTINED) else None
+    state = status_gate(found.row, found.state, now)
+    shown = found.row.payload if state not in (Gate.COMPLETED, Gate.QUARANTINED) else None
     result = getattr(found.row, "result", None)
     progress = getattr(found.row, "progress", None)
     failed = failures.last_error(session, found.event_id)
@@ -124,33 +124,33 @@ def located_json(session: Session, found: locate.Located, now: datetime) -> byte
         "last_error": failed.error,
         "failure_signature": failed.signature,
         "superseded_by": failed.superseded_by,
-        "timeline": _timeline(session, found, gate),
+        "timeline": _timeline(session, found, state),
     }
     return event_json(
         _Moving(found),
         found.row.envelope,
         shown,
-        status=gate,
+        status=state,
         more=b"," + orjson.dumps(beyond)[1:-1],
     )
 
 
-def expiry_reason(row: Any, gate: Gate) -> str | None:
+def expiry_reason(row: Any, state: Gate) -> str | None:
     """Return why an event expired, `retention` or `expires_at`, or None if it did not."""
-    return (getattr(row, "reason", None) or "expires_at") if gate is Gate.EXPIRED else None
+    return (getattr(row, "reason", None) or "expires_at") if state is Gate.EXPIRED else None
 
 
-def _timeline(session: Session, found: locate.Located, gate: Gate) -> list[dict[str, Any]]:
+def _timeline(session: Session, found: locate.Located, state: Gate) -> list[dict[str, Any]]:
     """Return the stored timeline with an entry for the expiry, which only the row records."""
     row, entries = found.row, history.timeline(session, found.event_id)
-    if gate is not Gate.EXPIRED:
+    if state is not Gate.EXPIRED:
         return entries
     expiry = {
-        "at": instant(row.final_at or row.expires_at),
+        "at": instant(row.finished_at or row.expires_at),
         "kind": history.Kind.EXPIRED,
         "generation": getattr(row, "claim_generation", 0),
         "consumer": None,
-        "reason": expiry_reason(row, gate),
+        "reason": expiry_reason(row, state),
     }
     return sorted([*entries, expiry], key=lambda entry: entry["kind"] == history.Kind.REPUBLISHED)
 
@@ -171,10 +171,10 @@ class _Moving:
 _UNSET = {"attempts": 0, "redriven": False}
 
 
-def status_gate(row: Any, gate: Gate, now: datetime) -> Gate:
-    """The effective gate of a row of any of the three tables."""
+def status_gate(row: Any, state: Gate, now: datetime) -> Gate:
+    """The effective state of a row of any of the three tables."""
     return effective_gate(
-        gate,
+        state,
         now,
         claim_expires_at=getattr(row, "claim_expires_at", None),
         expires_at=row.expires_at,
@@ -198,12 +198,12 @@ def _choose(
         )
         for row in rows:
             shown = row.project_id in projects and not (
-                request.open_only and status_gate(row, Gate(row.gate), now) in FINAL_GATES
+                request.open_only and status_gate(row, Gate(row.state), now) in FINAL_GATES
             )
             if shown and (len(chosen) == request.limit or (chosen and size > PAGE_BYTES)):
                 return chosen, cursor, True
             if shown:
-                size += 0 if row.gate in _WITHOUT_PAYLOAD else row.payload_bytes
+                size += 0 if row.state in _WITHOUT_PAYLOAD else row.payload_bytes
                 if chosen and size > PAGE_BYTES:
                     return chosen, cursor, True
                 chosen.append(row)
@@ -232,9 +232,9 @@ def _render(
         content = contents.get(row.sequence_number)
         if content is None:
             continue  # archived since it was read: the floor, looked at next, says so
-        gate = status_gate(row, Gate(row.gate), now)
-        payload = None if gate in _WITHOUT_PAYLOAD else content.payload
-        events.append(event_json(row, content.envelope, payload, status=gate))
+        state = status_gate(row, Gate(row.state), now)
+        payload = None if state in _WITHOUT_PAYLOAD else content.payload
+        events.append(event_json(row, content.envelope, payload, status=state))
     return events
 
 
@@ -244,7 +244,7 @@ _WALK = (
         agent_inbox.c.sequence_number,
         agent_inbox.c.event_id,
         agent_inbox.c.project_id,
-        agent_inbox.c.gate,
+        agent_inbox.c.state,
         agent_inbox.c.payload_bytes,
         agent_inbox.c.attempts,
         agent_inbox.c.max_attempts,

@@ -18,7 +18,7 @@ from restante.storage.tables.events import agent_inbox, event_content
 from restante.storage.tables.inboxes import inbox
 
 _BY_PLACE = "FORCE INDEX (PRIMARY)"
-_BY_EVENT_ID = "FORCE INDEX (uq_agent_inbox_event_id)"
+_BY_EVENT_ID = "FORCE INDEX (uq_restante_agent_inbox_event_id)"
 
 
 def select_by_place(*columns: Any) -> Select[Any]:

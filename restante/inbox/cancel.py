@@ -66,7 +66,7 @@ def withdraw(
     """
     found = locate.by_event_id(session, event_id)
     if found.table != "agent_inbox":
-        raise EventFinal(event_status=STATUS_OF[found.gate])
+        raise EventFinal(event_status=STATUS_OF[found.state])
     return _cancel_placed(session, by, found, reason, only_unread=only_unread)
 
 
@@ -103,7 +103,7 @@ def _cancel(session: Session, actor: str, found: locate.Located, reason: str) ->
     if found.sequence_number is None:  # it became due in between, or was cancelled before
         found = locate.by_event_id(session, found.event_id)
     if found.table != "agent_inbox":
-        raise EventFinal(event_status=STATUS_OF[found.gate])
+        raise EventFinal(event_status=STATUS_OF[found.state])
     return _cancel_placed(session, actor, found, reason) or Status.CANCELLED
 
 
@@ -112,13 +112,13 @@ def _cancel_scheduled(session: Session, actor: str, event_id: bytes, reason: str
     row = connection.execute(
         select(scheduled_event).where(scheduled_event.c.event_id == event_id).with_for_update()
     ).first()
-    if row is None or row.gate != Gate.SCHEDULED:
+    if row is None or row.state != Gate.SCHEDULED:
         return False
     now = database_now(session)
     connection.execute(
         update(scheduled_event)
         .where(scheduled_event.c.event_id == event_id)
-        .values(gate=Gate.CANCELLED, due_at=None, final_at=now)
+        .values(state=Gate.CANCELLED, due_at=None, finished_at=now)
     )
     _note(session, actor, event_id, Kind.CANCELLED, now, reason, generation=0)
     reports.report_content(session, row, row, Gate.CANCELLED, now, reason=reason)
@@ -149,15 +149,15 @@ def _cancel_placed(
         .first()
     )
     if row is None:
-        raise EventFinal(event_status=STATUS_OF[found.gate])
+        raise EventFinal(event_status=STATUS_OF[found.state])
     now = database_now(session)
-    gate = Gate(row.gate)
-    if gate in FINAL_GATES:
-        raise EventFinal(event_status=STATUS_OF[gate])
+    state = Gate(row.state)
+    if state in FINAL_GATES:
+        raise EventFinal(event_status=STATUS_OF[state])
     generation = row.claim_generation
     if only_unread and generation:
         return None
-    if gate is Gate.CLAIMED and row.claim_expires_at > now:
+    if state is Gate.CLAIMED and row.claim_expires_at > now:
         session.connection().execute(
             update_by_place()
             .where(
@@ -168,7 +168,7 @@ def _cancel_placed(
         )
         _note(session, actor, row.event_id, Kind.CANCEL_REQUESTED, now, reason, generation)
         return CANCEL_REQUESTED
-    if gate is Gate.QUARANTINED:
+    if state is Gate.QUARANTINED:
         failures.leave_quarantine(session, row.event_id)
     _note(session, actor, row.event_id, Kind.CANCELLED, now, reason, generation)
     ending.finish(session, row, Gate.CANCELLED, now, keys, reason=reason)

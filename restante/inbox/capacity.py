@@ -184,18 +184,18 @@ def _counted(rows: Select[int]) -> Select[int]:
     return select(func.count()).select_from(rows.limit(bindparam("most")).subquery())
 
 
-def _rows_in(*gates: Gate) -> Select[int]:
+def _rows_in(*states: Gate) -> Select[int]:
     """The projects first: then the claim's index answers by equality on its first three columns."""
     return (
         select(literal(1).label("one"))
-        .with_hint(agent_inbox, "FORCE INDEX (claim)", "mysql")
+        .with_hint(agent_inbox, "FORCE INDEX (ix_restante_agent_inbox_claim)", "mysql")
         .select_from(project)
         .join(inbox, inbox.c.tenant_id == project.c.tenant_id)
         .join(
             agent_inbox,
             (agent_inbox.c.recipient_id == inbox.c.recipient_id)
             & (agent_inbox.c.project_id == project.c.project_id)
-            & agent_inbox.c.gate.in_([gate.value for gate in gates]),
+            & agent_inbox.c.state.in_([state.value for state in states]),
         )
     )
 

@@ -196,7 +196,7 @@ _CLAIM = Statement(
         agent_inbox.c.sequence_number.in_(bindparam("numbers", expanding=True)),
     )
     .values(
-        gate=Gate.CLAIMED.value,
+        state=Gate.CLAIMED.value,
         claim_generation=agent_inbox.c.claim_generation + 1,
         attempts=agent_inbox.c.attempts + 1,
         consumer=bindparam("consumer_is"),

@@ -174,7 +174,7 @@ def _live(recipient_id: bytes, projects: Sequence[Project], now: datetime) -> Se
         .where(
             agent_inbox.c.recipient_id == recipient_id,
             agent_inbox.c.project_id.in_([p.id for p in projects]),
-            agent_inbox.c.gate == Gate.CLAIMED.value,
+            agent_inbox.c.state == Gate.CLAIMED.value,
             agent_inbox.c.claim_expires_at > now,
         )
         .order_by(agent_inbox.c.rank, agent_inbox.c.sequence_number)  # as they were given

@@ -80,11 +80,11 @@ def select_claimable(*columns: Any) -> Select[Any]:
     """Select columns of the claimable events of `recipient` in `project`, in claim order."""
     return (
         select(*columns)
-        .with_hint(agent_inbox, "FORCE INDEX (claim)", "mysql")
+        .with_hint(agent_inbox, "FORCE INDEX (ix_restante_agent_inbox_claim)", "mysql")
         .where(
             agent_inbox.c.recipient_id == bindparam("recipient"),
             agent_inbox.c.project_id == bindparam("project"),
-            agent_inbox.c.gate == Gate.CLAIMABLE.value,
+            agent_inbox.c.state == Gate.CLAIMABLE.value,
         )
         .order_by(agent_inbox.c.rank, agent_inbox.c.sequence_number)
     )
@@ -156,7 +156,7 @@ _LOCK_LISTED = Statement(
         agent_inbox.c.recipient_id == bindparam("recipient"),
         _NUMBER.in_(bindparam("numbers", expanding=True)),
         # Both servers unlock a row that a read by primary key rejects.
-        agent_inbox.c.gate == Gate.CLAIMABLE.value,
+        agent_inbox.c.state == Gate.CLAIMABLE.value,
     )
     .order_by(_NUMBER)
     .limit(bindparam("room"))

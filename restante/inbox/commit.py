@@ -52,7 +52,7 @@ def commit_through(
     done = [
         row
         for row in rows
-        if row.gate in _PENDING
+        if row.state in _PENDING
         and row.claim_generation == 0
         and (row.expires_at is None or row.expires_at > now)
     ]
@@ -73,16 +73,16 @@ def _candidates(
     connection = session.connection()
     found: list[Any] = []
     for project in projects:
-        for gate in PENDING_GATES:
-            place = {"recipient": recipient_id, "project": project.id, "gate_is": gate.value}
-            for rank, _ in ranks(session, recipient_id, project.id, gate):
+        for state in PENDING_GATES:
+            place = {"recipient": recipient_id, "project": project.id, "state_is": state.value}
+            for rank, _ in ranks(session, recipient_id, project.id, state):
                 found += connection.execute(
                     _PENDING_ROWS, {**place, "rank_is": rank, "through": through}
                 )
     return sorted(found, key=lambda row: row.sequence_number)
 
 
-_PENDING = frozenset(gate.value for gate in PENDING_GATES)
+_PENDING = frozenset(state.value for state in PENDING_GATES)
 _PENDING_ROWS = (
     select(
         agent_inbox.c.recipient_id,
@@ -93,7 +93,7 @@ _PENDING_ROWS = (
     .where(
         agent_inbox.c.recipient_id == bindparam("recipient"),
         agent_inbox.c.project_id == bindparam("project"),
-        agent_inbox.c.gate == bindparam("gate_is"),
+        agent_inbox.c.state == bindparam("state_is"),
         agent_inbox.c.rank == bindparam("rank_is"),
         agent_inbox.c.sequence_number <= bindparam("through"),
         agent_inbox.c.claim_generation == 0,

@@ -29,7 +29,7 @@ Keys = Mapping[KeyName, Key]
 class Landed(NamedTuple):
     """Where an event is now."""
 
-    gate: Gate
+    state: Gate
     not_before: datetime | None = None
 
 
@@ -38,7 +38,7 @@ LOCKED = (
     agent_inbox.c.sequence_number,
     agent_inbox.c.event_id,
     agent_inbox.c.project_id,
-    agent_inbox.c.gate,
+    agent_inbox.c.state,
     agent_inbox.c.attempts,
     agent_inbox.c.max_attempts,
     agent_inbox.c.releases,
@@ -54,7 +54,7 @@ LOCKED = (
     agent_inbox.c.not_before,
     agent_inbox.c.expires_at,
     agent_inbox.c.due_at,
-    agent_inbox.c.final_at,
+    agent_inbox.c.finished_at,
     agent_inbox.c.cancel_requested,
     agent_inbox.c.redriven,
     agent_inbox.c.claim_only,
@@ -76,14 +76,14 @@ def leave_key(session: Session, row: Any, keys: Keys) -> None:
 
 
 def finish(
-    session: Session, row: Any, gate: Gate, now: datetime, keys: Keys, *, reason: str
+    session: Session, row: Any, state: Gate, now: datetime, keys: Keys, *, reason: str
 ) -> Landed:
     """Cancelled or expired: final, reported where its producer asked for it."""
-    _set(session, row, gate=gate, final_at=now)
+    _set(session, row, state=state, finished_at=now)
     leave_key(session, row, keys)
-    reports.report(session, row, gate, now, reason=reason)
-    tell_end(session, row, gate, reason=reason)
-    return Landed(gate)
+    reports.report(session, row, state, now, reason=reason)
+    tell_end(session, row, state, reason=reason)
+    return Landed(state)
 
 
 def cancel(session: Session, row: Any, now: datetime, keys: Keys) -> Landed:
@@ -96,7 +96,7 @@ def quarantine(
 ) -> Landed:
     """Set the event aside, with why. Its key goes on, unless its project holds it."""
     observe(session, What.QUARANTINED, reason, recipient_id=row.recipient_id)
-    _set(session, row, gate=Gate.QUARANTINED, claim_ended_by=_ended_by(failure))
+    _set(session, row, state=Gate.QUARANTINED, claim_ended_by=_ended_by(failure))
     failures.record(session, row, failure, now, quarantine_reason=reason)
     history.note(
         session,
@@ -153,19 +153,19 @@ def wait(
 ) -> Landed:
     """Pending again: at once, or delayed `until` then. A delayed head keeps its key."""
     delayed = until is not None and until > now
-    gate = Gate.DELAYED if delayed else Gate.CLAIMABLE
+    state = Gate.DELAYED if delayed else Gate.CLAIMABLE
     timers = [t for t in (until if delayed else None, row.expires_at) if t is not None]
     _set(
         session,
         row,
-        gate=gate,
+        state=state,
         not_before=until if delayed else None,
         due_at=min(timers, default=None),
         **columns,
     )
-    if gate is Gate.CLAIMABLE:
+    if state is Gate.CLAIMABLE:
         ring(session, row.recipient_id, row.project_id)
-    return Landed(gate, until if delayed else None)
+    return Landed(state, until if delayed else None)
 
 
 def _ended_by(failure: Failure) -> ClaimEnd:

@@ -22,7 +22,7 @@ class Ended:
     """An event that is completed, cancelled, expired or in quarantine. `result`: JSON, of its ack."""
 
     event_id: bytes
-    gate: Gate
+    state: Gate
     result: bytes | None = None
     reason: str | None = None
 
@@ -30,14 +30,14 @@ class Ended:
 def tell_end(
     session: Session,
     row: Any,
-    gate: Gate,
+    state: Gate,
     *,
     result: bytes | None = None,
     reason: str | None = None,
 ) -> None:
     """Tell of the end of `row`'s event, if it is a work assignment."""
     if row.claim_only and context(session).on_finished is not None:
-        _ENDS.setdefault(session, []).append(Ended(row.event_id, gate, result, reason))
+        _ENDS.setdefault(session, []).append(Ended(row.event_id, state, result, reason))
         before_commit(session, _tell)
 
 

@@ -94,7 +94,7 @@ def escalate(session: Session, policy: Policy, recipient_id: bytes) -> Escalated
         row
         for row in ripe
         if row.project_id == policy.project_id
-        and row.gate in _PENDING
+        and row.state in _PENDING
         and row.first_claimed_at is None
         and (row.expires_at is None or row.expires_at > now)
     ]
@@ -162,7 +162,7 @@ def _note(
                 "tenant_id": policy.tenant_id,
                 "project_id": policy.project_id,
                 "recipient_id": row.recipient_id,
-                "noted_at": now,
+                "created_at": now,
                 "escalated_to": told,
                 "escalation_event_id": event_id,
             }
@@ -220,7 +220,7 @@ def _payload(row: Any, of: dict[str, Any], now: datetime) -> bytes:
     )
 
 
-_PENDING = frozenset(gate.value for gate in PENDING_GATES)
+_PENDING = frozenset(state.value for state in PENDING_GATES)
 _MARK = func.coalesce(unread_mark.c.sequence_number, 0)
 _FROM = case((inbox.c.oldest_cursor < _MARK, _MARK), else_=inbox.c.oldest_cursor)
 _FIRST = (
@@ -257,10 +257,10 @@ _NEXT = (
         agent_inbox.c.sequence_number,
         agent_inbox.c.event_id,
         agent_inbox.c.project_id,
-        agent_inbox.c.gate,
+        agent_inbox.c.state,
         agent_inbox.c.available_at,
         agent_inbox.c.expires_at,
-        agent_inbox.c.final_at,
+        agent_inbox.c.finished_at,
         agent_inbox.c.first_claimed_at,
     )
     .with_hint(agent_inbox, "FORCE INDEX (PRIMARY)", "mysql")

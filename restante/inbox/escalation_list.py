@@ -30,7 +30,7 @@ class Escalation:
     event_id: bytes
     recipient_id: bytes
     project_id: bytes
-    noted_at: datetime
+    created_at: datetime
     escalated_to: bytes | None
     status: Status
     type: str
@@ -96,9 +96,9 @@ def list_escalations(
                 event_id=row.event_id,
                 recipient_id=row.recipient_id,
                 project_id=row.project_id,
-                noted_at=row.noted_at,
+                created_at=row.created_at,
                 escalated_to=row.escalated_to,
-                status=STATUS_OF[status_gate(found.row, found.gate, now)],
+                status=STATUS_OF[status_gate(found.row, found.state, now)],
                 type=orjson.loads(found.row.envelope)["type"],
             )
         )

@@ -118,7 +118,9 @@ def _heads(
         inbox.c.tenant_id == tenant_id, inbox.c.head > 0
     )
     if recipient_id is None:
-        asked = asked.with_hint(inbox, "FORCE INDEX (ix_inbox_tenant_id_changed_at)", "mysql")
+        asked = asked.with_hint(
+            inbox, "FORCE INDEX (ix_restante_inbox_tenant_id_changed_at)", "mysql"
+        )
     else:
         asked = asked.where(inbox.c.recipient_id == recipient_id)
     rows = (
@@ -155,7 +157,7 @@ def _fits(row: Any, wanted: Wanted, now: datetime) -> bool:
 
 
 def _status(row: Any, now: datetime) -> Status:
-    return STATUS_OF[status_gate(row, Gate(row.gate), now)]
+    return STATUS_OF[status_gate(row, Gate(row.state), now)]
 
 
 def _browsed(row: Any, now: datetime) -> Browsed:
@@ -177,7 +179,7 @@ def _browsed(row: Any, now: datetime) -> Browsed:
 
 
 _SHOWN = (
-    *("recipient_id", "sequence_number", "event_id", "project_id", "gate"),
+    *("recipient_id", "sequence_number", "event_id", "project_id", "state"),
     *("attempts", "max_attempts", "claim_expires_at", "available_at", "expires_at", "due_at"),
 )
 _BACK = Statement(

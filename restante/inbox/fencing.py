@@ -59,12 +59,12 @@ def hold(
 def lease_of(row: Any) -> Lease:
     """What the fence looks at."""
     return Lease(
-        _GATES[row.gate], row.claim_generation, row.claim_expires_at, _ENDS[row.claim_ended_by]
+        _GATES[row.state], row.claim_generation, row.claim_expires_at, _ENDS[row.claim_ended_by]
     )
 
 
 # a fifth of the time that calling the enumeration takes
-_GATES = {gate.value: gate for gate in Gate}
+_GATES = {state.value: state for state in Gate}
 _ENDS = {end.value: end for end in ClaimEnd}
 
 
@@ -98,12 +98,12 @@ _ENDED = {
 def _absent(session: Session, agent: Principal, event_id: bytes) -> RestanteError:
     row = archived(session, agent, event_id)
     if row is not None:
-        return StaleClaim(_ENDED[Gate(row.gate)], row.claim_generation)
+        return StaleClaim(_ENDED[Gate(row.state)], row.claim_generation)
     covered = {p.id for p in agent.covered(Verb.CLAIM)}
     row = (
         session.connection()
         .execute(
-            select(scheduled_event.c.project_id, scheduled_event.c.gate).where(
+            select(scheduled_event.c.project_id, scheduled_event.c.state).where(
                 scheduled_event.c.event_id == event_id,
                 scheduled_event.c.recipient_id == agent.id,
             )
@@ -112,7 +112,7 @@ def _absent(session: Session, agent: Principal, event_id: bytes) -> RestanteErro
     )
     if row is None or row.project_id not in covered:
         return NotFound()
-    cancelled = Gate(row.gate) is Gate.CANCELLED
+    cancelled = Gate(row.state) is Gate.CANCELLED
     return StaleClaim(Stale.CANCELLED if cancelled else Stale.NEVER_CLAIMED, 0)
 
 
@@ -143,13 +143,13 @@ _LOCK_TO_ACK = Statement(
         agent_inbox.c.sequence_number,
         agent_inbox.c.event_id,
         agent_inbox.c.project_id,
-        agent_inbox.c.gate,
+        agent_inbox.c.state,
         agent_inbox.c.claim_generation,
         agent_inbox.c.claim_expires_at,
         agent_inbox.c.claim_ended_by,
         agent_inbox.c.key_hash,
         agent_inbox.c.fence_base,
-        agent_inbox.c.final_at,
+        agent_inbox.c.finished_at,
         agent_inbox.c.cancel_requested,
         agent_inbox.c.available_at,
         agent_inbox.c.first_claimed_at,

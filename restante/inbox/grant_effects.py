@@ -146,7 +146,7 @@ def _leases(session: Session, agent_id: bytes, slugs: Mapping[bytes, str]) -> li
         .where(
             agent_inbox.c.recipient_id == agent_id,
             agent_inbox.c.project_id.in_(sorted(slugs)),
-            agent_inbox.c.gate == Gate.CLAIMED.value,
+            agent_inbox.c.state == Gate.CLAIMED.value,
             agent_inbox.c.claim_expires_at > database_now(session),
         )
         .limit(LEASES + 1)
@@ -169,11 +169,11 @@ def _pending(session: Session, agent_id: bytes, projects: Sequence[Project]) -> 
     for project in projects:
         rows = (
             select(agent_inbox.c.sequence_number)
-            .with_hint(agent_inbox, "FORCE INDEX (claim)", "mysql")
+            .with_hint(agent_inbox, "FORCE INDEX (ix_restante_agent_inbox_claim)", "mysql")
             .where(
                 agent_inbox.c.recipient_id == agent_id,
                 agent_inbox.c.project_id == project.id,
-                agent_inbox.c.gate.in_([gate.value for gate in PENDING_GATES]),
+                agent_inbox.c.state.in_([state.value for state in PENDING_GATES]),
             )
             .limit(COUNTED + 1)
             .subquery()

@@ -52,7 +52,7 @@ def replay(session: Session, principal: Identified, key: str, hashed: bytes) -> 
         return None
     if row.request_hash != hashed:
         raise IdempotencyKeyReused
-    return orjson.loads(row.made)
+    return orjson.loads(row.result_ids)
 
 
 def keep(
@@ -64,9 +64,9 @@ def keep(
     latest_at: datetime | None = None,
 ) -> None:
     """Keep what a request made, as JSON, until well after `latest_at`, when its last is available."""
-    values: dict[str, Any] = {"made": orjson.dumps(made)}
+    values: dict[str, Any] = {"result_ids": orjson.dumps(made)}
     if latest_at is not None:
-        values["keep_until"] = latest_at + _kept(session)
+        values["expires_at"] = latest_at + _kept(session)
     session.connection().execute(
         update(idempotency_key)
         .where(
@@ -111,9 +111,9 @@ def _take(session: Session, principal: Identified, key: str, hashed: bytes) -> N
                 "principal_id": principal.id,
                 "key_hash": hash_key(key),
                 "request_hash": hashed,
-                "made": b"null",
+                "result_ids": b"null",
                 "created_at": now,
-                "keep_until": now + _kept(session),
+                "expires_at": now + _kept(session),
             },
         )
     except IntegrityError as error:
@@ -124,4 +124,4 @@ def _kept(session: Session) -> timedelta:
     return timedelta(seconds=context(session).limits.retention_seconds) + KEPT_LONGER
 
 
-_KNOWN = select(idempotency_key.c.request_hash, idempotency_key.c.made)
+_KNOWN = select(idempotency_key.c.request_hash, idempotency_key.c.result_ids)

@@ -68,10 +68,10 @@ def list_events(
     else:
         open_ = {Status.PENDING, Status.CLAIMED, Status.QUARANTINED}
         wanted = open_ if status is None else {status}
-        gates = [gate for gate, shown in STATUS_OF.items() if shown in wanted]
+        states = [state for state, shown in STATUS_OF.items() if shown in wanted]
         ids = [one.id for one in projects_of(session, administrator.tenant_id).values()]
         parts = [
-            _of_gate(session, agent.id, id_, g, place, limit + 1) for id_ in ids for g in gates
+            _of_gate(session, agent.id, id_, g, place, limit + 1) for id_ in ids for g in states
         ]
         merged = heapq.merge(*parts, key=lambda row: (row.rank, row.sequence_number))
         rows = list(islice(merged, limit + 1))
@@ -90,11 +90,11 @@ def list_events(
 
 
 def _of_gate(
-    session: Session, recipient_id: bytes, project_id: bytes, gate: Gate, place: Any, limit: int
+    session: Session, recipient_id: bytes, project_id: bytes, state: Gate, place: Any, limit: int
 ) -> Sequence[Any]:
     query = (
         select(agent_inbox, event_content.c.envelope)
-        .with_hint(agent_inbox, "FORCE INDEX (claim)", "mysql")
+        .with_hint(agent_inbox, "FORCE INDEX (ix_restante_agent_inbox_claim)", "mysql")
         .join(
             event_content,
             (event_content.c.recipient_id == agent_inbox.c.recipient_id)
@@ -103,7 +103,7 @@ def _of_gate(
         .where(
             agent_inbox.c.recipient_id == recipient_id,
             agent_inbox.c.project_id == project_id,
-            agent_inbox.c.gate == gate.value,
+            agent_inbox.c.state == state.value,
         )
         .order_by(agent_inbox.c.rank, agent_inbox.c.sequence_number)
         .limit(limit)
@@ -139,7 +139,7 @@ def _scheduled(session: Session, recipient_id: bytes, place: Any, limit: int) ->
 
 def _row(row: Any, now: datetime) -> InboxRow:
     envelope = orjson.loads(row.envelope)
-    status = STATUS_OF[status_gate(row, Gate(row.gate), now)]
+    status = STATUS_OF[status_gate(row, Gate(row.state), now)]
     held = status is Status.CLAIMED
     producer = envelope["producer"]
     return InboxRow(

@@ -90,19 +90,19 @@ _LIMIT = bindparam("most", type_=Integer())
 _COUNTED = (Status.SCHEDULED, Status.PENDING, Status.CLAIMED, Status.QUARANTINED)
 
 
-def _gates(*gates: Gate) -> Select[Any]:
-    """At most so many sequence numbers of the recipient's events in these gates, by the claim's index."""
+def _gates(*states: Gate) -> Select[Any]:
+    """At most so many sequence numbers of the recipient's events in these states, by the claim's index."""
     mine = agent_inbox.alias()
     return (
         select(mine.c.sequence_number)
-        .with_hint(mine, "FORCE INDEX (claim)", "mysql")
+        .with_hint(mine, "FORCE INDEX (ix_restante_agent_inbox_claim)", "mysql")
         .select_from(inbox)
         .join(project, project.c.tenant_id == inbox.c.tenant_id)
         .join(
             mine,
             (mine.c.recipient_id == inbox.c.recipient_id)
             & (mine.c.project_id == project.c.project_id)
-            & mine.c.gate.in_([gate.value for gate in gates]),
+            & mine.c.state.in_([state.value for state in states]),
         )
         .where(inbox.c.recipient_id == bindparam("recipient"))
         .limit(_LIMIT)
@@ -126,10 +126,10 @@ _LINE = (
         select(func.count()).select_from(_SCHEDULED).scalar_subquery().label("scheduled"),
         *(
             select(func.count())
-            .select_from(_gates(*gates).subquery())
+            .select_from(_gates(*states).subquery())
             .scalar_subquery()
             .label(name)
-            for name, gates in (
+            for name, states in (
                 ("pending", PENDING_GATES),
                 ("claimed", (Gate.CLAIMED,)),
                 ("quarantined", (Gate.QUARANTINED,)),

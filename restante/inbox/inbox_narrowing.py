@@ -28,12 +28,12 @@ from restante.inbox.polling import STREAM_ALIVE
 from restante.inbox.reachability import POLLS, is_called
 from restante.storage.tables.identity import principal
 from restante.storage.tables.inboxes import presence
-from restante.storage.tables.operation import inbox_standing
+from restante.storage.tables.operation import inbox_depth
 from restante.storage.tables.signals import node, open_stream
 
 FULL = 0.8
 """From this share of its `max_pending` on an inbox is about to be full."""
-LAY = inbox_standing.c
+LAY = inbox_depth.c
 """What the last sample says of an inbox; null: nothing lay in it."""
 
 
@@ -90,14 +90,16 @@ class Narrowing:
     def limited(self) -> Select[Any]:
         """Those that have a limit of their own, if something lay in their inboxes."""
         return (
-            self._of(principal.join(inbox_standing, _its(inbox_standing)), inbox_standing)
+            self._of(principal.join(inbox_depth, _its(inbox_depth)), inbox_depth)
             .where(principal.c.max_pending.is_not(None))
-            .with_hint(principal, "FORCE INDEX (ix_principal_tenant_id_max_pending)", "mysql")
+            .with_hint(
+                principal, "FORCE INDEX (ix_restante_principal_tenant_id_max_pending)", "mysql"
+            )
             .prefix_with("STRAIGHT_JOIN", dialect="mysql")
         )
 
     def _of(self, source: FromClause, joined: FromClause | None = None) -> Select[Any]:
-        for table in (inbox_standing, presence):
+        for table in (inbox_depth, presence):
             if table is not joined:
                 source = source.outerjoin(table, _its(table))
         query = select(*machines().selected_columns).select_from(source)

@@ -60,7 +60,7 @@ class Inspected(Brief):
     first_claimed_at: datetime | None
     claim_expires_at: datetime | None
     expires_at: datetime | None
-    final_at: datetime | None
+    finished_at: datetime | None
     redriven: bool
     cancel_requested: bool
     archived: bool
@@ -104,7 +104,7 @@ def inspect(session: Session, administrator: Administrator, event_id: bytes | No
         first_claimed_at=getattr(row, "first_claimed_at", None),
         claim_expires_at=getattr(row, "claim_expires_at", None) if held else None,
         expires_at=row.expires_at,
-        final_at=row.final_at,
+        finished_at=row.finished_at,
         redriven=bool(getattr(row, "redriven", False)),
         cancel_requested=bool(getattr(row, "cancel_requested", False)),
         archived=found.table == "archived_event",
@@ -228,7 +228,7 @@ def _brief(found: locate.Located, now: datetime) -> Brief:
         event_id=encode_id(Prefix.EVENT, found.event_id),
         recipient_id=encode_id(Prefix.AGENT, found.recipient_id),
         sequence_number=found.sequence_number,
-        status=STATUS_OF[status_gate(found.row, found.gate, now)],
+        status=STATUS_OF[status_gate(found.row, found.state, now)],
         type=envelope["type"],
         created_at=datetime.fromisoformat(envelope["created_at"].removesuffix("Z")),
         causation_id=envelope["causation_id"],

@@ -50,7 +50,7 @@ STATUS_OF = {
 
 PENDING_GATES = (Gate.CLAIMABLE, Gate.WAITING, Gate.DELAYED)
 FINAL_GATES = (Gate.COMPLETED, Gate.CANCELLED, Gate.EXPIRED)
-FINAL = frozenset(STATUS_OF[gate] for gate in FINAL_GATES)
+FINAL = frozenset(STATUS_OF[state] for state in FINAL_GATES)
 
 
 class Verb(StrEnum):
@@ -125,7 +125,7 @@ _ENDED = {
 class Lease(NamedTuple):
     """The columns of a row that the fence looks at."""
 
-    gate: Gate
+    state: Gate
     claim_generation: int
     claim_expires_at: datetime | None
     claim_ended_by: ClaimEnd
@@ -136,13 +136,13 @@ def fence(lease: Lease, generation: int, now: datetime) -> Stale | None:
 
     The one predicate that every settle passes, on a locked row, with a clock read after the lock.
     """
-    if lease.gate in _ENDED:
-        return _ENDED[lease.gate]
+    if lease.state in _ENDED:
+        return _ENDED[lease.state]
     if generation > lease.claim_generation or generation < 1:
         return Stale.NEVER_CLAIMED
     if generation < lease.claim_generation:
         return Stale.RECLAIMED
-    if lease.gate is not Gate.CLAIMED:
+    if lease.state is not Gate.CLAIMED:
         return (
             Stale.RELEASED if lease.claim_ended_by is ClaimEnd.GIVEN_BACK else Stale.LEASE_EXPIRED
         )
@@ -152,22 +152,22 @@ def fence(lease: Lease, generation: int, now: datetime) -> Stale | None:
 
 
 def effective_gate(
-    gate: Gate,
+    state: Gate,
     now: datetime,
     *,
     claim_expires_at: datetime | None = None,
     expires_at: datetime | None = None,
     due_at: datetime | None = None,
 ) -> Gate:
-    """The gate as a reader sees it, whether or not its row has been rewritten yet."""
-    if gate is Gate.CLAIMED:
+    """The state as a reader sees it, whether or not its row has been rewritten yet."""
+    if state is Gate.CLAIMED:
         is_over = claim_expires_at is not None and claim_expires_at <= now
-        return Gate.CLAIMABLE if is_over else gate
-    if gate in (Gate.DELAYED, Gate.SCHEDULED) and due_at is not None and due_at <= now:
-        gate = Gate.CLAIMABLE
-    if gate in PENDING_GATES and expires_at is not None and expires_at <= now:
+        return Gate.CLAIMABLE if is_over else state
+    if state in (Gate.DELAYED, Gate.SCHEDULED) and due_at is not None and due_at <= now:
+        state = Gate.CLAIMABLE
+    if state in PENDING_GATES and expires_at is not None and expires_at <= now:
         return Gate.EXPIRED
-    return gate
+    return state
 
 
 DEFAULT_BACKOFF_BASE = timedelta(seconds=5)

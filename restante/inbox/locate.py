@@ -30,7 +30,7 @@ class Located:
     recipient_id: bytes
     project_id: bytes
     sequence_number: int | None
-    gate: Gate
+    state: Gate
     table: str
     row: Any
 
@@ -117,7 +117,7 @@ def _located(table: str, row: Any, sequence_number: int | None) -> Located:
         row.recipient_id,
         row.project_id,
         sequence_number,
-        Gate(row.gate),
+        Gate(row.state),
         table,
         row,
     )

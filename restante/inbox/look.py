@@ -172,14 +172,20 @@ def _build(covered: int, *, counts_held: bool) -> Select[Any]:
     due: Select[Any] = (
         select(literal_column("1"))
         .select_from(agent_inbox)
-        .with_hint(agent_inbox, "FORCE INDEX (due_of_inbox)", "mysql")
+        .with_hint(
+            agent_inbox, "FORCE INDEX (ix_restante_agent_inbox_recipient_id_due_at)", "mysql"
+        )
         .where(agent_inbox.c.recipient_id == recipient, agent_inbox.c.due_at <= now)
         .limit(1)
     )
     scheduled_due: Select[Any] = (
         select(literal_column("1"))
         .select_from(scheduled_event)
-        .with_hint(scheduled_event, "FORCE INDEX (scheduled_of_inbox)", "mysql")
+        .with_hint(
+            scheduled_event,
+            "FORCE INDEX (ix_restante_scheduled_event_recipient_id_due_at_event_id)",
+            "mysql",
+        )
         .where(scheduled_event.c.recipient_id == recipient, scheduled_event.c.due_at <= now)
         .limit(1)
     )
@@ -194,13 +200,13 @@ def _build(covered: int, *, counts_held: bool) -> Select[Any]:
     held = (
         select(literal(1).label("one"))
         .prefix_with("STRAIGHT_JOIN", dialect="mysql")
-        .with_hint(agent_inbox, "FORCE INDEX (claim)", "mysql")
+        .with_hint(agent_inbox, "FORCE INDEX (ix_restante_agent_inbox_claim)", "mysql")
         .select_from(project)
         .join(
             agent_inbox,
             (agent_inbox.c.recipient_id == recipient)
             & (agent_inbox.c.project_id == project.c.project_id)
-            & (agent_inbox.c.gate == Gate.CLAIMED.value),
+            & (agent_inbox.c.state == Gate.CLAIMED.value),
         )
         .where(project.c.tenant_id == bindparam("tenant"))
         .limit(HELD_COUNTED)
@@ -223,11 +229,11 @@ def _build(covered: int, *, counts_held: bool) -> Select[Any]:
     for i in range(covered):
         claimable = (
             select(agent_inbox.c.rank)
-            .with_hint(agent_inbox, "FORCE INDEX (claim)", "mysql")
+            .with_hint(agent_inbox, "FORCE INDEX (ix_restante_agent_inbox_claim)", "mysql")
             .where(
                 agent_inbox.c.recipient_id == recipient,
                 agent_inbox.c.project_id == bindparam(f"project_{i}"),
-                agent_inbox.c.gate == Gate.CLAIMABLE.value,
+                agent_inbox.c.state == Gate.CLAIMABLE.value,
             )
             .order_by(agent_inbox.c.rank, agent_inbox.c.sequence_number)
         )

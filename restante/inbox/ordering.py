@@ -17,7 +17,7 @@ from restante.inbox.lifecycle import Gate
 from restante.signals.rings import ring
 from restante.storage.statement import Statement
 from restante.storage.tables.events import agent_inbox
-from restante.storage.tables.inboxes import inbox, ordering_key, ordering_waiting
+from restante.storage.tables.inboxes import blocked_event, inbox, ordering_key
 
 
 @dataclass(slots=True)
@@ -100,7 +100,7 @@ def wait(session: Session, waiting: Collection[tuple[Key, int]]) -> None:
     """Have events (by sequence number) wait for their key's head."""
     if waiting:
         session.connection().execute(
-            insert(ordering_waiting),
+            insert(blocked_event),
             [
                 {
                     "recipient_id": key.recipient_id,
@@ -119,7 +119,7 @@ def leave(session: Session, key: Key, sequence: int, *, fence: int | None) -> No
     `fence`: the last one given out with the event, where it was ever head.
     """
     if key.head_sequence != sequence:
-        session.connection().execute(delete(ordering_waiting).where(_is(key, sequence)))
+        session.connection().execute(delete(blocked_event).where(_is(key, sequence)))
         return
     key.fence = max(key.fence, fence or 0)
     key.head_sequence = session.connection().execute(_next(key)).scalar()
@@ -131,27 +131,27 @@ def leave(session: Session, key: Key, sequence: int, *, fence: int | None) -> No
 def promote(session: Session, key: Key, sequence: int) -> None:
     """Make a waiting event the head: claimable, its fences above all that were given out."""
     connection = session.connection()
-    connection.execute(delete(ordering_waiting).where(_is(key, sequence)))
+    connection.execute(delete(blocked_event).where(_is(key, sequence)))
     connection.execute(
         update_by_place()
         .where(
             agent_inbox.c.recipient_id == key.recipient_id,
             agent_inbox.c.sequence_number == sequence,
         )
-        .values(gate=Gate.CLAIMABLE, fence_base=key.fence - agent_inbox.c.claim_generation)
+        .values(state=Gate.CLAIMABLE, fence_base=key.fence - agent_inbox.c.claim_generation)
     )
     ring(session, key.recipient_id, key.project_id)
 
 
 def _next(key: Key) -> Select[int]:
     return (
-        select(ordering_waiting.c.sequence_number)
+        select(blocked_event.c.sequence_number)
         .where(
-            ordering_waiting.c.recipient_id == key.recipient_id,
-            ordering_waiting.c.project_id == key.project_id,
-            ordering_waiting.c.key_hash == key.key_hash,
+            blocked_event.c.recipient_id == key.recipient_id,
+            blocked_event.c.project_id == key.project_id,
+            blocked_event.c.key_hash == key.key_hash,
         )
-        .order_by(ordering_waiting.c.sequence_number)
+        .order_by(blocked_event.c.sequence_number)
         .limit(1)
         # the key's row is locked already; so it sees what is there under REPEATABLE READ too
         .with_for_update()
@@ -160,10 +160,10 @@ def _next(key: Key) -> Select[int]:
 
 def _is(key: Key, sequence: int) -> ColumnElement[bool]:
     return and_(
-        ordering_waiting.c.recipient_id == key.recipient_id,
-        ordering_waiting.c.project_id == key.project_id,
-        ordering_waiting.c.key_hash == key.key_hash,
-        ordering_waiting.c.sequence_number == sequence,
+        blocked_event.c.recipient_id == key.recipient_id,
+        blocked_event.c.project_id == key.project_id,
+        blocked_event.c.key_hash == key.key_hash,
+        blocked_event.c.sequence_number == sequence,
     )
 
 

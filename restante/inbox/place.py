@@ -78,7 +78,7 @@ def place(
     for arrival in arrivals:
         recipient_id = arrival.recipient_id
         number = next_number[recipient_id] = next_number[recipient_id] + 1
-        gate, fence_base, ordering_sequence = Gate.CLAIMABLE, None, None
+        state, fence_base, ordering_sequence = Gate.CLAIMABLE, None, None
         if arrival.key_hash is not None:
             key = keys[recipient_id, arrival.project_id, arrival.key_hash]
             key.ordering_sequence += 1
@@ -86,14 +86,14 @@ def place(
             if key.head_sequence is None:
                 key.head_sequence, fence_base = number, key.fence
             else:
-                gate = Gate.WAITING
+                state = Gate.WAITING
                 waiting.append((key, number))
         row = (
             recipient_id,
             number,
             arrival.event_id,
             arrival.project_id,
-            gate,
+            state,
             arrival.rank,
             len(arrival.payload),
             arrival.max_attempts,
@@ -118,7 +118,7 @@ def place(
         contents.append((recipient_id, number, arrival.envelope, arrival.options, arrival.payload))
         if arrival.published is not None:
             arrival.published.sequence_number = number
-            arrival.published.gate = gate
+            arrival.published.state = state
     _PLAIN.later(session, plain)
     _SPECIAL.later(session, special)
     _CONTENT.later(session, contents)
@@ -152,7 +152,7 @@ _COLUMNS = (
     "sequence_number",
     "event_id",
     "project_id",
-    "gate",
+    "state",
     "rank",
     "payload_bytes",
     "max_attempts",

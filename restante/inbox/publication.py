@@ -178,7 +178,7 @@ class Published:
 
     event_id: bytes
     recipient_id: bytes
-    gate: Gate
+    state: Gate
     sequence_number: int | None = None
     existing: bool = False
 

@@ -96,7 +96,7 @@ def publish(
             published += earlier
             continue
         available_at, expires_at = checked_times(session, publication, now, f"/events/{index}")
-        gate = Gate.SCHEDULED if available_at > now else Gate.CLAIMABLE
+        state = Gate.SCHEDULED if available_at > now else Gate.CLAIMABLE
         told = publication.told()
         if told != told_before:  # most calls say the same of many payloads
             told_before, envelope = told, publication.envelope(producer, now)
@@ -114,7 +114,7 @@ def publish(
             if twin is not None:
                 published.append(repeats.existing(session, twin, publication, recipient_id))
                 continue
-            event = Published(next(ids), recipient_id, gate)
+            event = Published(next(ids), recipient_id, state)
             published.append(event)
             arrivals.append(
                 Arrival(  # by keyword it takes twice as long
@@ -260,7 +260,7 @@ def _schedule(session: Session, arrivals: Sequence[Arrival]) -> None:
                 "event_id": a.event_id,
                 "recipient_id": a.recipient_id,
                 "project_id": a.project_id,
-                "gate": Gate.SCHEDULED,
+                "state": Gate.SCHEDULED,
                 "rank": a.rank,
                 "payload_bytes": len(a.payload),
                 "max_attempts": a.max_attempts,

@@ -19,7 +19,7 @@ from restante.storage.clock import database_now
 from restante.storage.statement import Statement
 from restante.storage.tables.events import agent_inbox
 from restante.storage.tables.identity import principal
-from restante.storage.tables.inboxes import ordering_waiting
+from restante.storage.tables.inboxes import blocked_event
 
 
 class NotQuarantined(RestanteError):
@@ -72,7 +72,7 @@ def redrive(
         check_in_time(session, found, keys, head)
     now = database_now(session)
     key = keys.get(ending.key_name(row)) if row.key_hash is not None else None
-    gate, waits = Gate.CLAIMABLE, False
+    state, waits = Gate.CLAIMABLE, False
     values: dict[str, Any] = {"attempts": 0, "releases": 0, "redriven": True}
     if key is not None and key.head_sequence is None:
         key.head_sequence = row.sequence_number
@@ -80,8 +80,8 @@ def redrive(
         # a head that its project held goes on from its own fences, which the key does not know yet
         values["fence_base"] = key.fence - row.claim_generation
     elif key is not None and key.head_sequence != row.sequence_number:
-        gate, waits = Gate.WAITING, True
-    values["gate"] = gate
+        state, waits = Gate.WAITING, True
+    values["state"] = state
     if row.expires_at is not None and row.expires_at <= now:
         values["expires_at"] = None
     else:
@@ -143,7 +143,7 @@ def later_settled(session: Session, row: Any, key: ordering.Key) -> int:
         .where(
             agent_inbox.c.recipient_id == key.recipient_id,
             agent_inbox.c.project_id == key.project_id,
-            agent_inbox.c.gate == Gate.QUARANTINED.value,
+            agent_inbox.c.state == Gate.QUARANTINED.value,
             agent_inbox.c.key_hash == key.key_hash,
             agent_inbox.c.sequence_number > row.sequence_number,
             agent_inbox.c.sequence_number != (key.head_sequence or 0),
@@ -151,12 +151,12 @@ def later_settled(session: Session, row: Any, key: ordering.Key) -> int:
     ).scalar_one()
     waiting = connection.execute(
         select(func.count())
-        .select_from(ordering_waiting)
+        .select_from(blocked_event)
         .where(
-            ordering_waiting.c.recipient_id == key.recipient_id,
-            ordering_waiting.c.project_id == key.project_id,
-            ordering_waiting.c.key_hash == key.key_hash,
-            ordering_waiting.c.sequence_number > row.sequence_number,
+            blocked_event.c.recipient_id == key.recipient_id,
+            blocked_event.c.project_id == key.project_id,
+            blocked_event.c.key_hash == key.key_hash,
+            blocked_event.c.sequence_number > row.sequence_number,
         )
     ).scalar_one()
     head_is_later = (key.head_sequence or 0) > row.sequence_number
@@ -177,7 +177,7 @@ def lock_quarantined(session: Session, found: locate.Located) -> tuple[Any, endi
     name = (found.recipient_id, found.project_id, found.row.key_hash)
     keys = ordering.lock_keys(session, [name]) if found.row.key_hash is not None else {}
     row = _LOCK.first(session, place_of(found))
-    if row is None or Gate(row.gate) is not Gate.QUARANTINED:
+    if row is None or Gate(row.state) is not Gate.QUARANTINED:
         raise NotQuarantined
     return row, keys
 

@@ -117,14 +117,14 @@ def is_called(agent_id: Any) -> ColumnElement[bool]:
 _PENDING = (
     select(literal(1).label("one"))
     # without the hint it is looked for through all that the inbox has ever had
-    .with_hint(agent_inbox, "FORCE INDEX (claim)", "mysql")
+    .with_hint(agent_inbox, "FORCE INDEX (ix_restante_agent_inbox_claim)", "mysql")
     .select_from(inbox)
     .join(project, project.c.tenant_id == inbox.c.tenant_id)
     .join(
         agent_inbox,
         (agent_inbox.c.recipient_id == inbox.c.recipient_id)
         & (agent_inbox.c.project_id == project.c.project_id)
-        & agent_inbox.c.gate.in_([gate.value for gate in PENDING_GATES]),
+        & agent_inbox.c.state.in_([state.value for state in PENDING_GATES]),
     )
     .where(inbox.c.recipient_id == bindparam("recipient"))
     .limit(COUNTED + 1)

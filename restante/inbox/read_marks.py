@@ -146,7 +146,7 @@ def read_times(session: Session, events: Sequence[Any]) -> dict[int, datetime]:
     Args:
         session: The open transaction.
         events: `agent_inbox` rows of one inbox, with `recipient_id`, `project_id`,
-            `sequence_number`, `gate`, `expires_at`, `final_at` and `first_claimed_at`.
+            `sequence_number`, `state`, `expires_at`, `finished_at` and `first_claimed_at`.
 
     """
     times: dict[int, datetime] = {}
@@ -222,8 +222,8 @@ def _covers(mark: Any, event: Any) -> bool:
     if not mark.open_only or event.first_claimed_at is not None:
         return True
     # A page omits an event from `expires_at` on, even before its timer has run.
-    can_expire = event.gate in (*PENDING_GATES, Gate.EXPIRED)
-    ended_at = event.expires_at if can_expire else event.final_at
+    can_expire = event.state in (*PENDING_GATES, Gate.EXPIRED)
+    ended_at = event.expires_at if can_expire else event.finished_at
     return ended_at is None or ended_at > mark.read_at
 
 

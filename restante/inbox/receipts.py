@@ -89,12 +89,12 @@ def _require(producer: Principal) -> None:
 def _receipt(session: Session, found: locate.Located, now: datetime) -> Receipt:
     row = found.row
     envelope = orjson.loads(row.envelope)
-    gate = status_gate(row, found.gate, now)
+    state = status_gate(row, found.state, now)
     result = getattr(row, "result", None)
     progress = getattr(row, "progress", None)
     read_at = _read_at(session, found)
     claimed_at = getattr(row, "first_claimed_at", None)
-    final_at = row.final_at
+    finished_at = row.finished_at
     error = failures.last_error(session, found.event_id).error
     return {
         "event_id": encode_id(Prefix.EVENT, found.event_id),
@@ -104,30 +104,30 @@ def _receipt(session: Session, found: locate.Located, now: datetime) -> Receipt:
         "type": envelope["type"],
         "correlation_id": envelope["correlation_id"],
         "producer": envelope["producer"],
-        "status": STATUS_OF[gate],
-        "stage": _stage(gate, read_at, claimed_at),
+        "status": STATUS_OF[state],
+        "stage": _stage(state, read_at, claimed_at),
         "attempts": getattr(row, "attempts", 0),
         "accepted_at": envelope["created_at"],
         "available_at": instant(row.available_at),
         "read_at": instant(read_at),
         "claimed_at": instant(claimed_at),
-        "completed_at": instant(final_at) if gate is Gate.COMPLETED else None,
-        "cancelled_at": instant(final_at) if gate is Gate.CANCELLED else None,
-        "expired_at": instant(final_at) if gate is Gate.EXPIRED else None,
-        "expiry_reason": expiry_reason(row, gate),
-        "quarantined_at": error["at"] if error and gate is Gate.QUARANTINED else None,
+        "completed_at": instant(finished_at) if state is Gate.COMPLETED else None,
+        "cancelled_at": instant(finished_at) if state is Gate.CANCELLED else None,
+        "expired_at": instant(finished_at) if state is Gate.EXPIRED else None,
+        "expiry_reason": expiry_reason(row, state),
+        "quarantined_at": error["at"] if error and state is Gate.QUARANTINED else None,
         "result": None if result is None else orjson.Fragment(result),
         "progress": None if progress is None else orjson.Fragment(progress),
         "last_error": error,
     }
 
 
-def _stage(gate: Gate, read_at: datetime | None, claimed_at: datetime | None) -> str:
+def _stage(state: Gate, read_at: datetime | None, claimed_at: datetime | None) -> str:
     """How far it has come: accepted, available, read, claimed, or how it ended."""
-    if gate is Gate.SCHEDULED:
+    if state is Gate.SCHEDULED:
         return "accepted"
-    if gate is Gate.CLAIMED or gate >= Gate.QUARANTINED:
-        return STATUS_OF[gate]
+    if state is Gate.CLAIMED or state >= Gate.QUARANTINED:
+        return STATUS_OF[state]
     if claimed_at is not None:
         return "claimed"
     return "available" if read_at is None else "read"

@@ -86,6 +86,6 @@ def _give_back(session: Session, held: Held, row: Any, delay: timedelta | None) 
 def _told(row: Any, landed: Landed) -> Answer:
     return {
         "event_id": encode_id(Prefix.EVENT, row.event_id),
-        "status": STATUS_OF[landed.gate],
+        "status": STATUS_OF[landed.state],
         "not_before": instant(landed.not_before),
     }

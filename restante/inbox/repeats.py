@@ -69,7 +69,7 @@ def existing(
     return Published(
         event_id=event_id,
         recipient_id=recipient_id,
-        gate=found.gate,
+        state=found.state,
         sequence_number=found.sequence_number,
         existing=True,
     )
@@ -100,5 +100,5 @@ def key_row(
         "key_hash": hash_key(publication.idempotency_key or ""),
         "body_hash": publication.body_hash(),
         "event_id": event.event_id,
-        "keep_until": available_at + kept,
+        "expires_at": available_at + kept,
     }

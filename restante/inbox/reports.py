@@ -24,16 +24,16 @@ BY_SERVER = {"kind": "server", "id": "restante", "name": "restante", "signed": F
 """The producer of what the server itself says."""
 
 
-def report(session: Session, row: Any, gate: Gate, now: datetime, *, reason: str | None) -> None:
+def report(session: Session, row: Any, state: Gate, now: datetime, *, reason: str | None) -> None:
     """Tell the producer of `row`'s event of its end, if he asked to be told."""
-    report_content(session, row, content_of(session, row), gate, now, reason=reason)
+    report_content(session, row, content_of(session, row), state, now, reason=reason)
 
 
 def report_content(
-    session: Session, row: Any, content: Any, gate: Gate, now: datetime, *, reason: str | None
+    session: Session, row: Any, content: Any, state: Gate, now: datetime, *, reason: str | None
 ) -> None:
     """The same, for one whose envelope and options are at hand."""
-    status = STATUS_OF[gate]
+    status = STATUS_OF[state]
     if status not in Options.load(content.options).report:
         return
     envelope = orjson.loads(content.envelope)

@@ -14,7 +14,7 @@ from restante.storage.clock import database_now
 from restante.storage.ids import new_id
 from restante.storage.tables.events import agent_inbox, scheduled_event
 from restante.storage.tables.inboxes import inbox, ordering_key
-from restante.storage.tables.signals import node, open_stream, wake
+from restante.storage.tables.signals import node, notification, open_stream
 
 LEAP = 2**20
 BATCH = 50
@@ -41,7 +41,7 @@ def restore_inboxes(session: Session, after: bytes, *, leaps: int = 1) -> tuple[
 
 def forget_streams(session: Session) -> None:
     """Drop what the backup says about open streams and rings: it was true in another time."""
-    for table in (open_stream, node, wake):
+    for table in (open_stream, node, notification):
         session.connection().execute(delete(table))
 
 
@@ -54,7 +54,7 @@ def _restore(session: Session, recipient_id: bytes, by: int) -> None:
     connection.execute(_of(ordering_key, recipient_id).values(fence=ordering_key.c.fence + by))
     connection.execute(
         _of(agent_inbox, recipient_id)
-        .where(agent_inbox.c.gate < Gate.COMPLETED)
+        .where(agent_inbox.c.state < Gate.COMPLETED)
         .values(claim_generation=agent_inbox.c.claim_generation + by)
     )
     first = scheduled_event.c.first_generation + by
@@ -63,7 +63,7 @@ def _restore(session: Session, recipient_id: bytes, by: int) -> None:
     now = database_now(session)
     connection.execute(
         _of(agent_inbox, recipient_id)
-        .where(agent_inbox.c.gate == Gate.CLAIMED)
+        .where(agent_inbox.c.state == Gate.CLAIMED)
         .values(claim_expires_at=now, due_at=now)
     )
 

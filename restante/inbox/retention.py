@@ -88,7 +88,7 @@ def archive(session: Session, recipient_id: bytes) -> int:
     """
     connection = session.connection()
     old = database_now(session) - timedelta(seconds=context(session).limits.retention_seconds)
-    eaten = [agent_inbox.c.gate.in_(_FINAL)]
+    eaten = [agent_inbox.c.state.in_(_FINAL)]
     if not context(session).limits.retention_keeps_unsettled:
         # redriven from quarantine, they are mail again, below the floor
         eaten.append(agent_inbox.c.redriven.is_(False))
@@ -106,7 +106,7 @@ def archive(session: Session, recipient_id: bytes) -> int:
             agent_inbox.c.recipient_id == recipient_id,
             agent_inbox.c.sequence_number <= floor,
             agent_inbox.c.available_at < old,
-            agent_inbox.c.gate.not_in([Gate.QUARANTINED.value, Gate.CLAIMED.value]),
+            agent_inbox.c.state.not_in([Gate.QUARANTINED.value, Gate.CLAIMED.value]),
             or_(*eaten),
         )
         .order_by(agent_inbox.c.sequence_number)
@@ -127,12 +127,12 @@ def archive(session: Session, recipient_id: bytes) -> int:
         .with_for_update(skip_locked=True)
     ).all()
     now = database_now(session)
-    unsettled = [row for row in rows if row.gate in _PENDING and not row.redriven]
+    unsettled = [row for row in rows if row.state in _PENDING and not row.redriven]
     for row in reversed(unsettled):
         ending.leave_key(session, row, keys)
         reports.report(session, row, Gate.EXPIRED, now, reason=REASON)
         tell_end(session, row, Gate.EXPIRED, reason=REASON)
-    moved = [row.sequence_number for row in rows if row.gate in _FINAL or row in unsettled]
+    moved = [row.sequence_number for row in rows if row.state in _FINAL or row in unsettled]
     if moved:
         _move(session, recipient_id, moved, {row.sequence_number for row in unsettled}, now)
     return len(moved)
@@ -145,8 +145,8 @@ def prune_scheduled(session: Session, *, limit: int = BATCH) -> int:
     old = now - timedelta(seconds=context(session).limits.retention_seconds)
     rows = connection.execute(
         without_columns(select(scheduled_event), CONTENT)
-        .where(scheduled_event.c.final_at < old)
-        .order_by(scheduled_event.c.final_at)
+        .where(scheduled_event.c.finished_at < old)
+        .order_by(scheduled_event.c.finished_at)
         .limit(limit)
         .with_for_update(skip_locked=True)
     ).all()
@@ -180,7 +180,7 @@ _FIRST_BELOW = (
     .where(
         agent_inbox.c.recipient_id == inbox.c.recipient_id,
         agent_inbox.c.sequence_number <= inbox.c.oldest_cursor,
-        agent_inbox.c.gate != Gate.QUARANTINED.value,
+        agent_inbox.c.state != Gate.QUARANTINED.value,
     )
     .order_by(agent_inbox.c.sequence_number)
     .limit(1)
@@ -200,7 +200,7 @@ def _front(recipient_id: bytes, floor: int) -> Any:
     return (
         select(
             agent_inbox.c.sequence_number,
-            agent_inbox.c.gate,
+            agent_inbox.c.state,
             agent_inbox.c.available_at,
             agent_inbox.c.claim_expires_at,
         )
@@ -222,9 +222,9 @@ def _count_fitting(session: Session, recipient_id: bytes, numbers: Sequence[int]
 
 def _stops(session: Session, event: Any, now: datetime) -> bool:
     """Under a lease nothing is eaten; with RESTANTE_RETENTION_UNSETTLED=keep nothing unsettled."""
-    if event.gate == Gate.CLAIMED:
+    if event.state == Gate.CLAIMED:
         return True
-    return context(session).limits.retention_keeps_unsettled and event.gate in _PENDING
+    return context(session).limits.retention_keeps_unsettled and event.state in _PENDING
 
 
 def _move(
@@ -278,7 +278,7 @@ def _archived(
         "recipient_id": row.recipient_id,
         "sequence_number": number,
         "project_id": row.project_id,
-        "gate": Gate.EXPIRED if expired_here else row.gate,
+        "state": Gate.EXPIRED if expired_here else row.state,
         "attempts": getattr(row, "attempts", 0),
         "max_attempts": row.max_attempts,
         "claim_generation": getattr(row, "claim_generation", 0),
@@ -286,7 +286,7 @@ def _archived(
         "available_at": row.available_at,
         "first_claimed_at": getattr(row, "first_claimed_at", None),
         "expires_at": row.expires_at,
-        "final_at": now if expired_here else row.final_at,
+        "finished_at": now if expired_here else row.finished_at,
         "archived_at": now,
         "cancel_requested": getattr(row, "cancel_requested", False),
         "redriven": getattr(row, "redriven", False),
@@ -298,5 +298,5 @@ def _archived(
     }
 
 
-_PENDING = frozenset(gate.value for gate in PENDING_GATES)
-_FINAL = frozenset(gate.value for gate in FINAL_GATES)
+_PENDING = frozenset(state.value for state in PENDING_GATES)
+_FINAL = frozenset(state.value for state in FINAL_GATES)

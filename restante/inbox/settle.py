@@ -88,7 +88,7 @@ def release_consumer(session: Session, agent: Principal, consumer: str) -> int:
         select(agent_inbox.c.event_id, agent_inbox.c.claim_generation).where(
             agent_inbox.c.recipient_id == agent.id,
             agent_inbox.c.project_id.in_(projects),
-            agent_inbox.c.gate == Gate.CLAIMED.value,
+            agent_inbox.c.state == Gate.CLAIMED.value,
             held_by(consumer),
         )
     )

@@ -33,14 +33,14 @@ def stats(
     first = seen(session, agent, projects)
     counts = _counts(session, agent.id, projects)
     told: dict[str, Any] = {}
-    for name, gates in (
+    for name, states in (
         ("pending", PENDING_GATES),
         ("claimable", (Gate.CLAIMABLE,)),
         ("scheduled", (Gate.SCHEDULED,)),
         ("claimed", (Gate.CLAIMED,)),
         ("quarantined", (Gate.QUARANTINED,)),
     ):
-        total = sum(counts.get(gate, 0) for gate in gates)
+        total = sum(counts.get(state, 0) for state in states)
         told[name] = min(total, MOST)
         if total > MOST:
             told["capped"] = True
@@ -65,8 +65,8 @@ def oldest_pending_at(
     lowest = [
         sequence
         for project in projects
-        for gate in PENDING_GATES
-        for _, sequence in ranks(session, recipient_id, project.id, gate)
+        for state in PENDING_GATES
+        for _, sequence in ranks(session, recipient_id, project.id, state)
     ]
     if not lowest:
         return None
@@ -85,21 +85,27 @@ def oldest_pending_at(
 def _counts(session: Session, recipient_id: bytes, projects: Sequence[Project]) -> dict[Gate, int]:
     parts = []
     for project in projects:
-        for gate in _COUNTED:
+        for state in _COUNTED:
             rows = (
                 select(literal(1).label("one"))
                 .where(
                     agent_inbox.c.recipient_id == recipient_id,
                     agent_inbox.c.project_id == project.id,
-                    agent_inbox.c.gate == gate.value,
+                    agent_inbox.c.state == state.value,
                 )
                 .limit(MOST + 1)
                 .subquery()
             )
-            parts.append(select(literal(gate.value).label("gate"), func.count()).select_from(rows))
+            parts.append(
+                select(literal(state.value).label("state"), func.count()).select_from(rows)
+            )
         waiting = (
             select(literal(1).label("one"))
-            .with_hint(scheduled_event, "FORCE INDEX (scheduled_of_inbox)", "mysql")
+            .with_hint(
+                scheduled_event,
+                "FORCE INDEX (ix_restante_scheduled_event_recipient_id_due_at_event_id)",
+                "mysql",
+            )
             .where(
                 scheduled_event.c.recipient_id == recipient_id,
                 scheduled_event.c.project_id == project.id,
@@ -109,7 +115,7 @@ def _counts(session: Session, recipient_id: bytes, projects: Sequence[Project]) 
             .subquery()
         )
         parts.append(
-            select(literal(Gate.SCHEDULED.value).label("gate"), func.count()).select_from(waiting)
+            select(literal(Gate.SCHEDULED.value).label("state"), func.count()).select_from(waiting)
         )
     counts: dict[Gate, int] = {}
     for value, number in session.connection().execute(union_all(*parts)):

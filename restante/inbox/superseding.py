@@ -29,7 +29,7 @@ from restante.storage.clock import database_now
 from restante.storage.ids import new_id
 from restante.storage.tables.events import agent_inbox, event_content, scheduled_event
 from restante.storage.tables.failures import event_history
-from restante.storage.tables.superseding import superseding
+from restante.storage.tables.superseding import supersede_key
 
 REASON = "superseded"
 
@@ -44,7 +44,7 @@ def cancel_older(session: Session, newer: Sequence[Arrival], now: datetime) -> N
     keys = {(a.recipient_id, a.project_id, a.key_hash) for a in newer if a.key_hash is not None}
     _cancel(session, names, keys)
     session.connection().execute(
-        insert(superseding),
+        insert(supersede_key),
         [
             {
                 "recipient_id": arrival.recipient_id,
@@ -52,7 +52,7 @@ def cancel_older(session: Session, newer: Sequence[Arrival], now: datetime) -> N
                 "key_hash": arrival.supersedes,
                 "event_id": arrival.event_id,
                 "ordering_hash": arrival.key_hash,
-                "noted_at": now,
+                "created_at": now,
             }
             for arrival in newer
         ],
@@ -68,7 +68,7 @@ def cancel_own(session: Session, newer: Sequence[Arrival]) -> None:
     _cancel(session, {_name(a) for a in older}, frozenset(), but=set(last.values()))
     for arrival in older:
         if arrival.published is not None:
-            arrival.published.gate = Gate.CANCELLED
+            arrival.published.state = Gate.CANCELLED
 
 
 def prune(session: Session, *, limit: int) -> int:
@@ -76,25 +76,25 @@ def prune(session: Session, *, limit: int) -> int:
     connection = session.connection()
     before = database_now(session) - timedelta(seconds=context(session).limits.retention_seconds)
     gone = connection.execute(
-        select(superseding.c.recipient_id, superseding.c.event_id)
+        select(supersede_key.c.recipient_id, supersede_key.c.event_id)
         .where(
-            superseding.c.noted_at < before,
+            supersede_key.c.created_at < before,
             ~select(agent_inbox.c.event_id)
-            .where(agent_inbox.c.event_id == superseding.c.event_id)
+            .where(agent_inbox.c.event_id == supersede_key.c.event_id)
             .exists(),
             ~select(scheduled_event.c.event_id)
-            .where(scheduled_event.c.event_id == superseding.c.event_id)
+            .where(scheduled_event.c.event_id == supersede_key.c.event_id)
             .exists(),
         )
-        .order_by(superseding.c.noted_at)
+        .order_by(supersede_key.c.created_at)
         .limit(limit)
     ).all()
     if not gone:
         return 0
     return connection.execute(
-        delete(superseding).where(
-            superseding.c.recipient_id.in_(sorted({row.recipient_id for row in gone})),
-            superseding.c.event_id.in_(sorted(row.event_id for row in gone)),
+        delete(supersede_key).where(
+            supersede_key.c.recipient_id.in_(sorted({row.recipient_id for row in gone})),
+            supersede_key.c.event_id.in_(sorted(row.event_id for row in gone)),
         )
     ).rowcount
 
@@ -129,13 +129,13 @@ def _cancel(
     ).all()
     scheduled = connection.execute(
         without_columns(select(scheduled_event), CONTENT)
-        .where(scheduled_event.c.event_id.in_(ids), scheduled_event.c.gate == Gate.SCHEDULED)
+        .where(scheduled_event.c.event_id.in_(ids), scheduled_event.c.state == Gate.SCHEDULED)
         .order_by(scheduled_event.c.event_id)
         .with_for_update()
     ).all()
     now = database_now(session)
     held = {row.event_id for row in placed if _stays(row, now)}
-    going = [row for row in placed if row.event_id not in held and row.gate not in _FINAL]
+    going = [row for row in placed if row.event_id not in held and row.state not in _FINAL]
     _finish(session, going, now, keys)
     _finish_scheduled(session, scheduled, now)
     _note(session, [*going, *scheduled], now)
@@ -148,13 +148,13 @@ def _noted(session: Session, names: Collection[KeyName]) -> list[Any]:
     for project_id, key_hash in sorted({name[1:] for name in names}):
         recipients = sorted(name[0] for name in names if name[1:] == (project_id, key_hash))
         found += session.connection().execute(
-            select(superseding)
+            select(supersede_key)
             # another way, which small tables tempt to, would lock the rows of other inboxes
-            .with_hint(superseding, "FORCE INDEX (PRIMARY)", "mysql")
+            .with_hint(supersede_key, "FORCE INDEX (PRIMARY)", "mysql")
             .where(
-                superseding.c.recipient_id.in_(recipients),
-                superseding.c.project_id == project_id,
-                superseding.c.key_hash == key_hash,
+                supersede_key.c.recipient_id.in_(recipients),
+                supersede_key.c.project_id == project_id,
+                supersede_key.c.key_hash == key_hash,
             )
             .with_for_update()
         )
@@ -162,9 +162,9 @@ def _noted(session: Session, names: Collection[KeyName]) -> list[Any]:
 
 
 def _stays(row: Any, now: datetime) -> bool:
-    if row.gate == Gate.CLAIMED:
+    if row.state == Gate.CLAIMED:
         return bool(row.claim_expires_at > now)
-    return bool(row.gate == Gate.QUARANTINED)
+    return bool(row.state == Gate.QUARANTINED)
 
 
 def _finish(session: Session, rows: Sequence[Any], now: datetime, keys: ending.Keys) -> None:
@@ -176,8 +176,8 @@ def _finish(session: Session, rows: Sequence[Any], now: datetime, keys: ending.K
         update(agent_inbox)
         .where(agent_inbox.c.event_id.in_(ids))
         .values(
-            gate=Gate.CANCELLED,
-            final_at=now,
+            state=Gate.CANCELLED,
+            finished_at=now,
             due_at=None,
             claim_expires_at=None,
             consumer=None,
@@ -208,7 +208,7 @@ def _finish_scheduled(session: Session, rows: Sequence[Any], now: datetime) -> N
     session.connection().execute(
         update(scheduled_event)
         .where(scheduled_event.c.event_id.in_([row.event_id for row in rows]))
-        .values(gate=Gate.CANCELLED, due_at=None, final_at=now)
+        .values(state=Gate.CANCELLED, due_at=None, finished_at=now)
     )
     for row in rows:
         reports.report_content(session, row, row, Gate.CANCELLED, now, reason=REASON)
@@ -238,11 +238,11 @@ def _forget(session: Session, rows: Sequence[Any]) -> None:
     """What is over is no more to be superseded."""
     if rows:
         session.connection().execute(
-            delete(superseding).where(
-                superseding.c.recipient_id.in_(sorted({row.recipient_id for row in rows})),
-                superseding.c.event_id.in_(sorted(row.event_id for row in rows)),
+            delete(supersede_key).where(
+                supersede_key.c.recipient_id.in_(sorted({row.recipient_id for row in rows})),
+                supersede_key.c.event_id.in_(sorted(row.event_id for row in rows)),
             )
         )
 
 
-_FINAL = frozenset(gate.value for gate in FINAL_GATES)
+_FINAL = frozenset(state.value for state in FINAL_GATES)

@@ -187,8 +187,8 @@ def _lock_due(session: Session, recipient_id: bytes, numbers: Sequence[int]) -> 
 
 def _end(session: Session, row: Any, now: datetime, keys: ending.Keys) -> None:
     """What a locked row's timer was for."""
-    gate = Gate(row.gate)
-    if gate is Gate.CLAIMED:
+    state = Gate(row.state)
+    if state is Gate.CLAIMED:
         observe(session, What.LEASE_EXPIRED, recipient_id=row.recipient_id)
         history.note(
             session,

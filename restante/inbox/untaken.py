@@ -64,18 +64,18 @@ def list_untaken(
 # leases over whose rows nobody has rewritten: no maintenance runs, and nobody has looked
 _ENDED = Statement(
     select(agent_inbox.c.claim_expires_at.label("ended_at"))
-    .with_hint(agent_inbox, "FORCE INDEX (due_of_inbox)", "mysql")
+    .with_hint(agent_inbox, "FORCE INDEX (ix_restante_agent_inbox_recipient_id_due_at)", "mysql")
     .where(
         agent_inbox.c.recipient_id == bindparam("recipient"),
         agent_inbox.c.due_at <= bindparam("before"),
-        agent_inbox.c.gate == Gate.CLAIMED.value,
+        agent_inbox.c.state == Gate.CLAIMED.value,
     )
     .order_by(agent_inbox.c.due_at)
     .limit(LOOKED_AT)
 )
 _HAS_FAILED = Statement(
     select(event_failure.c.event_id)
-    .with_hint(event_failure, "FORCE INDEX (quarantine_of_inbox)", "mysql")
+    .with_hint(event_failure, "FORCE INDEX (ix_restante_event_failure_by_inbox)", "mysql")
     .where(
         event_failure.c.tenant_id == bindparam("tenant"),
         event_failure.c.recipient_id == bindparam("recipient"),

@@ -34,7 +34,7 @@ class Depth:
 def depths(session: Session, after: bytes) -> tuple[list[Depth], bytes | None]:
     """The depths of the next two hundred inboxes, and the last one's id (None: there are no more).
 
-    Rows touched: one range per inbox, project and gate, and the events in it that are not done.
+    Rows touched: one range per inbox, project and state, and the events in it that are not done.
     """
     connection = session.connection()
     inboxes = connection.execute(_NEXT, {"after": after}).all()
@@ -74,13 +74,13 @@ _KINDS = dict.fromkeys(PENDING_GATES, "pending") | {
     Gate.CLAIMED: "claimed",
     Gate.QUARANTINED: "quarantined",
 }
-# one equality each: for a list of gates the server would read all of an inbox's completed entries
+# one equality each: for a list of states the server would read all of an inbox's completed entries
 _GATES = union_all(
     *(
-        select(literal(gate.value).label("gate"), literal(kind).label("kind"))
-        for gate, kind in _KINDS.items()
+        select(literal(state.value).label("state"), literal(kind).label("kind"))
+        for state, kind in _KINDS.items()
     )
-).subquery("gates")
+).subquery("states")
 _COUNTED = (
     select(
         inbox.c.recipient_id,
@@ -91,8 +91,8 @@ _COUNTED = (
         func.min(case((_GATES.c.kind == "pending", _LIES.c.sequence_number))).label("lowest"),
     )
     # the primary key would lead through everything that is completed
-    .with_hint(_LIES, "FORCE INDEX (claim)", "mysql")
-    # MySQL would take the gates last and read everything of an inbox for them
+    .with_hint(_LIES, "FORCE INDEX (ix_restante_agent_inbox_claim)", "mysql")
+    # MySQL would take the states last and read everything of an inbox for them
     .prefix_with("STRAIGHT_JOIN", dialect="mysql")
     .select_from(inbox)
     .join(project, project.c.tenant_id == inbox.c.tenant_id)
@@ -101,7 +101,7 @@ _COUNTED = (
         _LIES,
         (_LIES.c.recipient_id == inbox.c.recipient_id)
         & (_LIES.c.project_id == project.c.project_id)
-        & (_LIES.c.gate == _GATES.c.gate),
+        & (_LIES.c.state == _GATES.c.state),
     )
     .where(inbox.c.recipient_id.in_(bindparam("recipients", expanding=True)))
     .group_by(inbox.c.recipient_id)
@@ -114,7 +114,11 @@ _LYING = select(_COUNTED, agent_inbox.c.available_at).outerjoin(
 )
 _LATER = (
     select(scheduled_event.c.recipient_id, func.count().label("number"))
-    .with_hint(scheduled_event, "FORCE INDEX (scheduled_of_inbox)", "mysql")
+    .with_hint(
+        scheduled_event,
+        "FORCE INDEX (ix_restante_scheduled_event_recipient_id_due_at_event_id)",
+        "mysql",
+    )
     .where(
         scheduled_event.c.recipient_id.in_(bindparam("recipients", expanding=True)),
         scheduled_event.c.due_at.is_not(None),

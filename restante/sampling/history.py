@@ -64,12 +64,12 @@ def add_counts(session: Session, counts: Mapping[bytes, Counts]) -> None:
         {
             "tenant_id": tenant_id,
             "lease_expirations": some.lease_expirations,
-            "quarantinings": some.quarantinings,
+            "newly_quarantined": some.newly_quarantined,
             **dict(zip(_DELIVERED, some.delivered, strict=True)),
         }
         for tenant_id, some in sorted(counts.items())
     ]
-    names = ["lease_expirations", "quarantinings", *_DELIVERED]
+    names = ["lease_expirations", "newly_quarantined", *_DELIVERED]
     _write(session, rows, added=names)
 
 
@@ -128,7 +128,7 @@ def _slot(row: Any) -> Slot:
     return Slot(
         at=row.slot_at,
         standing=standing,
-        counts=Counts(row.lease_expirations, row.quarantinings, delivered),
+        counts=Counts(row.lease_expirations, row.newly_quarantined, delivered),
     )
 
 
@@ -143,7 +143,7 @@ def _write(
     now = at or database_now(session)
     for span_seconds, kept in KEPT.items():
         slot = slot_of(now, span_seconds)
-        of_slot = {"span_seconds": span_seconds, "slot_at": slot, "keep_until": slot + kept}
+        of_slot = {"span_seconds": span_seconds, "slot_at": slot, "expires_at": slot + kept}
         for start in range(0, len(rows), ROWS):
             values = [row | of_slot for row in rows[start : start + ROWS]]
             upsert(session, tenant_history, values, added=added, said=said)

@@ -42,7 +42,7 @@ def write_depths(session: Session, at: datetime, depths: Sequence[Depth]) -> int
         says = {name: getattr(depth, name) for name in _SAID}
         was = known.get(depth.recipient_id)
         if any(says.values()) if was is None else was != tuple(says[name] for name in _SAID):
-            of_slot = {"slot_at": slot, "keep_until": slot + KEPT}
+            of_slot = {"slot_at": slot, "expires_at": slot + KEPT}
             rows.append({"recipient_id": depth.recipient_id, **of_slot, **says})
     if rows:
         upsert(session, inbox_history, rows, said=_SAID)

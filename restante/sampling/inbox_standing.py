@@ -9,7 +9,7 @@ from sqlalchemy.orm import Session
 
 from restante.sampling.depths import Depth
 from restante.sampling.history import upsert
-from restante.storage.tables.operation import inbox_standing
+from restante.storage.tables.operation import inbox_depth
 
 _SAID = ("pending", "scheduled", "claimed", "quarantined", "oldest_at")
 
@@ -35,12 +35,12 @@ def write_inboxes(session: Session, depths: Sequence[Depth]) -> int:
             unsettled = max(depth.pending, depth.scheduled)
             rows.append({**of_inbox, **says, "unsettled": unsettled})
     if rows:
-        upsert(session, inbox_standing, rows, said=(*_SAID, "unsettled"))
+        upsert(session, inbox_depth, rows, said=(*_SAID, "unsettled"))
     if emptied:
         session.connection().execute(_EMPTIED, {"recipients": emptied})
     return len(rows) + len(emptied)
 
 
-_OF = inbox_standing.c.recipient_id.in_(bindparam("recipients", expanding=True))
-_KNOWN = select(inbox_standing).where(_OF)
-_EMPTIED = delete(inbox_standing).where(_OF)
+_OF = inbox_depth.c.recipient_id.in_(bindparam("recipients", expanding=True))
+_KNOWN = select(inbox_depth).where(_OF)
+_EMPTIED = delete(inbox_depth).where(_OF)

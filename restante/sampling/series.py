@@ -50,7 +50,7 @@ class Point:
     quarantined: float | None
     arrivals: float | None
     completions: float | None
-    quarantinings: int
+    newly_quarantined: int
     lease_expirations: int
     p50_ms: float | None
     p95_ms: float | None
@@ -145,7 +145,7 @@ def _point(
         quarantined=None if last is None else last.quarantined,
         arrivals=None if arrived is None else arrived / minutes,
         completions=sum(counts.delivered) / minutes if slots else None,
-        quarantinings=counts.quarantinings,
+        newly_quarantined=counts.newly_quarantined,
         lease_expirations=counts.lease_expirations,
         p50_ms=shares[0],
         p95_ms=shares[1],

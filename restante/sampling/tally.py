@@ -24,13 +24,13 @@ class Counts:
     """`delivered`: completions by class of latency."""
 
     lease_expirations: int = 0
-    quarantinings: int = 0
+    newly_quarantined: int = 0
     delivered: list[int] = field(default_factory=lambda: [0] * DELIVERED_CLASSES)
 
     def add(self, other: Counts) -> None:
         """Sum up."""
         self.lease_expirations += other.lease_expirations
-        self.quarantinings += other.quarantinings
+        self.newly_quarantined += other.newly_quarantined
         self.delivered = [a + b for a, b in zip(self.delivered, other.delivered, strict=True)]
 
 
@@ -51,7 +51,7 @@ class Tally:
                 if seen.what is What.LEASE_EXPIRED:
                     counts.lease_expirations += seen.times
                 elif seen.what is What.QUARANTINED:
-                    counts.quarantinings += seen.times
+                    counts.newly_quarantined += seen.times
                 elif seen.what is What.DELIVERED_MS:
                     for length in seen.lengths:
                         counts.delivered[bisect_left(CLASSES_MS, length)] += 1

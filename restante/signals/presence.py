@@ -60,10 +60,11 @@ def write_presence(session: Session, seen: Collection[bytes]) -> None:
         return
     tenants = tenants_of(session, list(seen))
     rows = [
-        {"recipient_id": recipient_id, "tenant_id": tenants.get(recipient_id), "last_seen_at": now}
-        for recipient_id in sorted(seen)
+        {"recipient_id": recipient_id, "tenant_id": tenants[recipient_id], "last_seen_at": now}
+        for recipient_id in sorted(tenants)
     ]
-    session.connection().execute(_upsert(session.connection().dialect.name), rows)
+    if rows:
+        session.connection().execute(_upsert(session.connection().dialect.name), rows)
 
 
 def _upsert(dialect: str) -> Any:
@@ -78,7 +79,7 @@ def _upsert(dialect: str) -> Any:
 
 def _merged(new: Any, greatest: Any) -> dict[str, Any]:
     latest = greatest(presence.c.last_seen_at, new.last_seen_at)
-    return {"tenant_id": new.tenant_id, "last_seen_at": latest}
+    return {"last_seen_at": latest}
 
 
 _NOW, _LAST = bindparam("now", type_=Instant), presence.c.last_seen_at
@@ -87,7 +88,6 @@ _SEEN_AGAIN = Statement(
     .with_hint("FORCE INDEX (PRIMARY)", dialect_name="mysql")
     .where(
         presence.c.recipient_id.in_(bindparam("recipients", expanding=True)),
-        presence.c.tenant_id.is_not(None),
     )
     .values(last_seen_at=case((_LAST < _NOW, _NOW), else_=_LAST))
 )

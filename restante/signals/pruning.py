@@ -9,7 +9,7 @@ from collections.abc import Callable
 from sqlalchemy import delete, func, select
 from sqlalchemy.orm import Session
 
-from restante.storage.tables.signals import wake
+from restante.storage.tables.signals import notification
 
 KEPT_SECONDS = 60.0
 ROWS = 5_000
@@ -37,7 +37,9 @@ class RingPruner:
         until = min(self._old, lowest + ROWS - 1)
         if until < lowest:
             return 0
-        return connection.execute(delete(wake).where(wake.c.wake_id <= until)).rowcount
+        return connection.execute(
+            delete(notification).where(notification.c.notification_id <= until)
+        ).rowcount
 
 
-_ENDS = select(func.min(wake.c.wake_id), func.max(wake.c.wake_id))
+_ENDS = select(func.min(notification.c.notification_id), func.max(notification.c.notification_id))

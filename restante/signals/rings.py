@@ -1,6 +1,6 @@
 """Rings: what a transaction has made claimable, for whom. Written with it, heard after it.
 
-The row in `wake` tells other hosts (tailer.py); the callback after the commit tells this process.
+The row in `notification` tells other hosts (tailer.py); the callback after the commit tells this process.
 A rolled-back transaction rings nothing.
 """
 
@@ -12,7 +12,7 @@ from sqlalchemy.orm import Session
 
 from restante.context import context
 from restante.storage.statement import Insert
-from restante.storage.tables.signals import wake
+from restante.storage.tables.signals import notification
 from restante.storage.transaction import TransactionLocal, after_commit, before_commit
 
 _RINGS: TransactionLocal[dict[tuple[bytes, bytes], Ring]] = TransactionLocal()
@@ -47,4 +47,4 @@ def _write(session: Session) -> None:
         after_commit(session, lambda: tell(rings))
 
 
-_WAKE = Insert(wake, "recipient_id", "project_id", "head")
+_WAKE = Insert(notification, "recipient_id", "project_id", "head")

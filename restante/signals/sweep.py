@@ -71,12 +71,12 @@ def _statement(count: int) -> TextClause:
 
 _TEXT = """
 SELECT w.r, w.p, i.head,
-    EXISTS (SELECT 1 FROM agent_inbox a
-        WHERE a.recipient_id = w.r AND a.project_id = w.p AND a.gate = :claimable)
-    OR EXISTS (SELECT 1 FROM agent_inbox a
+    EXISTS (SELECT 1 FROM restante_agent_inbox a
+        WHERE a.recipient_id = w.r AND a.project_id = w.p AND a.state = :claimable)
+    OR EXISTS (SELECT 1 FROM restante_agent_inbox a
         WHERE a.recipient_id = w.r AND a.due_at <= :now
-        AND a.project_id = w.p AND a.gate IN (:claimed, :delayed))
-    OR EXISTS (SELECT 1 FROM scheduled_event s
+        AND a.project_id = w.p AND a.state IN (:claimed, :delayed))
+    OR EXISTS (SELECT 1 FROM restante_scheduled_event s
         WHERE s.recipient_id = w.r AND s.due_at <= :now AND s.project_id = w.p) AS waits
-FROM (:pairs) w JOIN inbox i ON i.recipient_id = w.r
+FROM (:pairs) w JOIN restante_inbox i ON i.recipient_id = w.r
 """

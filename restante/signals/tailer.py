@@ -16,7 +16,7 @@ from sqlalchemy.orm import Session
 
 from restante.signals.rings import Ring
 from restante.storage.statement import Statement
-from restante.storage.tables.signals import wake
+from restante.storage.tables.signals import notification
 
 MISSED_SECONDS = 10.0
 """How long an id that was passed over may still appear: twice the longest lock wait."""
@@ -26,14 +26,14 @@ MOST_ROWS = 2_000
 
 @dataclass(frozen=True, slots=True)
 class Wake:
-    """A row of `wake`."""
+    """A row of `notification`."""
 
-    wake_id: int
+    notification_id: int
     ring: Ring
 
 
 class Tailer:
-    """How far one process has read `wake`. To be used by one thread."""
+    """How far one process has read `notification`. To be used by one thread."""
 
     def __init__(self, *, clock: Callable[[], float] = time.monotonic) -> None:
         self._clock = clock
@@ -48,7 +48,9 @@ class Tailer:
         if self._last is not None and last >= self._last:
             return
         near = session.connection().execute(
-            select(wake.c.wake_id).where(wake.c.wake_id > last - MOST_MISSED)
+            select(notification.c.notification_id).where(
+                notification.c.notification_id > last - MOST_MISSED
+            )
         )
         self._last, self.skipped = last, True
         self._missed = self._absent(last - MOST_MISSED, last, set(near.scalars()))
@@ -61,14 +63,14 @@ class Tailer:
         statement = _NEWER if not self._missed else _NEWER_OR_MISSED
         values = {"last": self._last, **({"missed": list(self._missed)} if self._missed else {})}
         rows = statement.rows(session, values)
-        return [Wake(r.wake_id, Ring(r.recipient_id, r.project_id, r.head)) for r in rows]
+        return [Wake(r.notification_id, Ring(r.recipient_id, r.project_id, r.head)) for r in rows]
 
     def note(self, wakes: list[Wake]) -> list[Ring]:
         """Take note of what was read; returns its rings."""
         last = self._last or 0
-        ids = {w.wake_id for w in wakes}
-        for wake_id in ids:
-            self._missed.pop(wake_id, None)
+        ids = {w.notification_id for w in wakes}
+        for notification_id in ids:
+            self._missed.pop(notification_id, None)
         highest = max(ids, default=0)
         if highest > last:
             self._missed.update(self._absent(max(last, highest - MOST_MISSED), highest, ids))
@@ -83,16 +85,25 @@ class Tailer:
 
     def _give_up(self) -> None:
         oldest = self._clock() - MISSED_SECONDS
-        for wake_id in [i for i, since in self._missed.items() if since < oldest]:
-            del self._missed[wake_id]
+        for notification_id in [i for i, since in self._missed.items() if since < oldest]:
+            del self._missed[notification_id]
 
 
-_LAST = select(func.max(wake.c.wake_id))
-_COLUMNS = select(wake.c.wake_id, wake.c.recipient_id, wake.c.project_id, wake.c.head)
-_IS_NEWER = wake.c.wake_id > bindparam("last")
-_NEWER = Statement(_COLUMNS.where(_IS_NEWER).order_by(wake.c.wake_id).limit(MOST_ROWS))
+_LAST = select(func.max(notification.c.notification_id))
+_COLUMNS = select(
+    notification.c.notification_id,
+    notification.c.recipient_id,
+    notification.c.project_id,
+    notification.c.head,
+)
+_IS_NEWER = notification.c.notification_id > bindparam("last")
+_NEWER = Statement(
+    _COLUMNS.where(_IS_NEWER).order_by(notification.c.notification_id).limit(MOST_ROWS)
+)
 _NEWER_OR_MISSED = Statement(
-    _COLUMNS.where(or_(_IS_NEWER, wake.c.wake_id.in_(bindparam("missed", expanding=True))))
-    .order_by(wake.c.wake_id)
+    _COLUMNS.where(
+        or_(_IS_NEWER, notification.c.notification_id.in_(bindparam("missed", expanding=True)))
+    )
+    .order_by(notification.c.notification_id)
     .limit(MOST_ROWS)
 )

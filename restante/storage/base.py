@@ -15,6 +15,9 @@ from sqlalchemy import (
 from sqlalchemy.dialects import mysql
 from sqlalchemy.types import BINARY, TypeEngine
 
+TABLE_PREFIX = "restante_"
+"""Starts every table name, so that Restante can share a database with another application."""
+
 metadata = MetaData(
     naming_convention={
         "ix": "ix_%(table_name)s_%(column_0_N_name)s",

@@ -35,13 +35,13 @@ from restante.storage.tables.audit import audit_chain
 from restante.storage.tables.events import agent_inbox
 from restante.storage.tables.inboxes import inbox
 from restante.storage.tables.operation import incarnation, sample
-from restante.storage.tables.signals import node, open_stream, wake
+from restante.storage.tables.signals import node, notification, open_stream
 from restante.storage.transaction import Database
 
 LEFT_OUT = {
     node: "which processes serve the old database",
     open_stream: "the streams they have open",
-    wake: "rings that have been rung",
+    notification: "rings that have been rung",
 }
 """Tables that are true of the old place alone, and why."""
 
@@ -135,7 +135,7 @@ def _begin(source: Session, session: Session) -> None:
     connection = session.connection()
     present = connection.execute(select(incarnation).with_for_update()).one_or_none()
     if present is not None and present.incarnation_id.startswith(COPYING):
-        if (present.incarnation_id, present.mark) != (mark, old["mark"]):
+        if (present.incarnation_id, present.checkpoint) != (mark, old["checkpoint"]):
             raise CopyRefused(
                 "The target is half a copy of another database, or of this one before it was served again: "
                 "empty it, run `restante db upgrade` on it, and begin anew."

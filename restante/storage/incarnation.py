@@ -56,7 +56,7 @@ def begin(session: Session) -> Incarnation:
     session.connection().execute(delete(incarnation))
     session.connection().execute(
         insert(incarnation).values(
-            incarnation_id=secrets.token_hex(16), begun_at=database_now(session), mark=0
+            incarnation_id=secrets.token_hex(16), started_at=database_now(session), checkpoint=0
         )
     )
     return current(session)
@@ -65,20 +65,24 @@ def begin(session: Session) -> Incarnation:
 def advance(session: Session) -> Incarnation:
     """Move the mark on by one."""
     current(session)
-    session.connection().execute(update(incarnation).values(mark=incarnation.c.mark + 1))
+    session.connection().execute(
+        update(incarnation).values(checkpoint=incarnation.c.checkpoint + 1)
+    )
     return current(session)
 
 
 def current(session: Session) -> Incarnation:
     """The history as it is; a new database begins its first. Raises HalfCopied."""
-    asked = select(incarnation.c.incarnation_id, incarnation.c.begun_at, incarnation.c.mark)
+    asked = select(incarnation.c.incarnation_id, incarnation.c.started_at, incarnation.c.checkpoint)
     row = session.connection().execute(asked).one_or_none()
     if row is None:
         return begin(session)
     if row.incarnation_id.startswith(COPYING):
         raise HalfCopied
-    begun_at: datetime = row.begun_at
-    return Incarnation(row.incarnation_id, begun_at.isoformat(timespec="microseconds"), row.mark)
+    begun_at: datetime = row.started_at
+    return Incarnation(
+        row.incarnation_id, begun_at.isoformat(timespec="microseconds"), row.checkpoint
+    )
 
 
 def check_seen(folder: Path, database_url: str, present: Incarnation) -> None:

@@ -72,9 +72,11 @@ def revision(engine: Engine) -> str | None:
 
 def revision_through(connection: Connection) -> str | None:
     """The same, through a connection that is open."""
-    if not inspect(connection).has_table("alembic_version"):
+    if not inspect(connection).has_table("restante_alembic_version"):
         return None
-    found: str | None = connection.execute(text("SELECT version_num FROM alembic_version")).scalar()
+    found: str | None = connection.execute(
+        text("SELECT version_num FROM restante_alembic_version")
+    ).scalar()
     return found
 
 

@@ -104,7 +104,7 @@ def decide(
     session.connection().execute(
         update(callback)
         .where(callback.c.callback_id == found.id)
-        .values(turn=callback.c.turn + 1, **row)
+        .values(lease_generation=callback.c.lease_generation + 1, **row)
     )
     record(
         session, Entry(who.tenant_id, who.by, ACTIONS[step], found.public_id, reason=reason.strip())

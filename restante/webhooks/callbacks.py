@@ -200,12 +200,12 @@ def _callbacks(tenant_id: bytes) -> Select[Any]:
 def callback_of(row: Any) -> Callback:
     """A row of the table, joined with its agent's name."""
     seen = None
-    if row.seen_address is not None:
+    if row.challenge_address_class is not None:
         seen = Seen(
-            AddressClass(row.seen_address),
-            tuple(json.loads(row.seen_names)),
-            row.seen_expires_at,
-            row.seen_latency_ms,
+            AddressClass(row.challenge_address_class),
+            tuple(json.loads(row.challenge_certificate_names)),
+            row.challenge_certificate_expires_at,
+            row.challenge_latency_ms,
         )
     circuit = Circuit(row.circuit)
     return Callback(

@@ -45,11 +45,11 @@ SLOW_SECONDS = 2.0
 """A receiver that takes so long is given half as many, and waits among those that ail."""
 
 
-def widened(at_once: int, *, slowest_seconds: float, most: int) -> int:
+def widened(concurrency: int, *, slowest_seconds: float, most: int) -> int:
     """How many at once after a round of as many, all of them answered. `most`: its `max_in_flight`."""
     if slowest_seconds >= SLOW_SECONDS:
-        return max(1, at_once // 2)
-    return max(1, min(at_once * 2, most, MOST_AT_ONCE))
+        return max(1, concurrency // 2)
+    return max(1, min(concurrency * 2, most, MOST_AT_ONCE))
 
 
 def ails(circuit: Circuit, took_seconds: float | None) -> bool:

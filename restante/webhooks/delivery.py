@@ -163,7 +163,7 @@ def _held(session: Session, turn: Turn) -> int:
         .select_from(agent_inbox)
         .where(
             agent_inbox.c.recipient_id == turn.callback.agent_id,
-            agent_inbox.c.gate == Gate.CLAIMED.value,
+            agent_inbox.c.state == Gate.CLAIMED.value,
             held_by(consumer_of(turn)),
         )
     )

@@ -86,10 +86,10 @@ def _passed(before: Callback, found: Judgement, now: datetime) -> dict[str, Any]
         row["challenge_due_at"] = now + AGAIN_AFTER
     if seen is not None:
         row |= {
-            "seen_address": seen.address.value,
-            "seen_names": json.dumps(seen.certificate_names),
-            "seen_expires_at": seen.certificate_expires_at,
-            "seen_latency_ms": seen.latency_ms,
+            "challenge_address_class": seen.address.value,
+            "challenge_certificate_names": json.dumps(seen.certificate_names),
+            "challenge_certificate_expires_at": seen.certificate_expires_at,
+            "challenge_latency_ms": seen.latency_ms,
         }
     return row
 

@@ -43,8 +43,8 @@ FRESH: dict[str, Any] = {
     "failures": 0,
     "failing_since": None,
     "circuit": Circuit.CLOSED.value,
-    "at_once": 1,
-    "took_ms": None,
+    "concurrency": 1,
+    "last_duration_ms": None,
     "suspended_at": None,
 }
 """Nothing is held against it, and it begins with one delivery at a time."""
@@ -128,7 +128,7 @@ def change(
     now = database_now(session)
     if starts_over:
         row |= {"status": found.stepped(Step.CHANGE).value, "status_reason": None, **NOT_ACTIVE}
-        row |= {"approved_at": None, "challenged_at": None, "seen_address": None}
+        row |= {"approved_at": None, "challenged_at": None, "challenge_address_class": None}
         row |= {**FRESH, "notified_cursor": None}
     session.connection().execute(update(callback).where(own).values(changed_at=now, **row))
     _note(session, agent, Action.CALLBACK_UPDATE, raw, by=by, reason=_told(wanted))
@@ -160,7 +160,7 @@ def remove(session: Session, agent: Principal, raw: bytes, *, by: Origin) -> Non
             status=found.stepped(Step.REMOVE).value,
             changed_at=database_now(session),
             challenge_id=None,
-            turn=callback.c.turn + 1,
+            lease_generation=callback.c.lease_generation + 1,
             **NOT_ACTIVE,
         )
     )

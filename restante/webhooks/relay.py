@@ -99,30 +99,30 @@ class Relay:
 
     def carry_out(self, turn: Turn) -> int:
         """Deliver until there is nothing, something fails, or it has been long enough → how many went out."""
-        began, sent, at_once = self._clock(), 0, turn.at_once
+        began, sent, concurrency = self._clock(), 0, turn.concurrency
         while sent < MOST_A_TURN and self._clock() - began < TURN_SECONDS:
             try:
-                batch = self._prepare(turn, at_once)
+                batch = self._prepare(turn, concurrency)
             except TurnOver:
                 log.info("callback_turn_over callback=%s", turn.callback.public_id)
                 return sent
             if not batch.parcels:
                 break
             alone = batch.is_last and len(batch.parcels) == 1  # then its settling ends the turn
-            deliver = partial(self._deliver, turn, ends_with=at_once if alone else None)
+            deliver = partial(self._deliver, turn, ends_with=concurrency if alone else None)
             done = list(self._side_by_side(deliver, batch.parcels))
             sent += len(done)
             if not all(one.goes_on for one in done):
                 return sent
-            if len(done) == at_once:
+            if len(done) == concurrency:
                 slowest, most = max(one.seconds for one in done), turn.callback.max_in_flight
-                at_once = widened(at_once, slowest_seconds=slowest, most=most)
+                concurrency = widened(concurrency, slowest_seconds=slowest, most=most)
             if batch.is_last:
                 break
         else:
-            self._end(turn, at_once, idle=False)
+            self._end(turn, concurrency, idle=False)
             return sent
-        self._end(turn, at_once, idle=True)
+        self._end(turn, concurrency, idle=True)
         return sent
 
     def give_up(self, turn: Turn) -> None:
@@ -216,8 +216,8 @@ class Relay:
         goes_on = self._patiently(lambda s: settle(s, turn, parcel, result, ends_with=ends_with))
         return Done(goes_on=goes_on, seconds=result.seconds)
 
-    def _end(self, turn: Turn, at_once: int, *, idle: bool) -> None:
-        self._patiently(lambda s: end_turn(s, turn, at_once=at_once, idle=idle))
+    def _end(self, turn: Turn, concurrency: int, *, idle: bool) -> None:
+        self._patiently(lambda s: end_turn(s, turn, concurrency=concurrency, idle=idle))
 
     def _patiently(self, work: Callable[[Session], T]) -> T:
         """What is not written down happens again: a busy database is asked a while, within the lease."""

@@ -35,7 +35,7 @@ class Secrets:
             insert(callback_secret).values(
                 secret_id=secret_id,
                 callback_id=callback_id,
-                secret_sealed=self._sealer.seal(secret.encode(), context_of(secret_id)),
+                secret_encrypted=self._sealer.seal(secret.encode(), context_of(secret_id)),
                 created_at=now,
             )
         )
@@ -43,7 +43,7 @@ class Secrets:
     def live(self, session: Session, callback_id: bytes, now: datetime) -> list[str]:
         """Those that sign now, the newest first. SealBroken where our secret keys open one no more."""
         rows = session.connection().execute(
-            select(callback_secret.c.secret_id, callback_secret.c.secret_sealed)
+            select(callback_secret.c.secret_id, callback_secret.c.secret_encrypted)
             .where(
                 callback_secret.c.callback_id == callback_id,
                 or_(callback_secret.c.signs_until.is_(None), callback_secret.c.signs_until > now),
@@ -53,7 +53,8 @@ class Secrets:
             )
         )
         return [
-            self._sealer.open(row.secret_sealed, context_of(row.secret_id)).decode() for row in rows
+            self._sealer.open(row.secret_encrypted, context_of(row.secret_id)).decode()
+            for row in rows
         ]
 
 

@@ -50,7 +50,7 @@ def settle(
         select(callback).where(callback.c.callback_id == turn.callback.id).with_for_update()
     ).one()
     now = database_now(session)
-    current = row.turn == turn.number and row.status == Status.ACTIVE.value
+    current = row.lease_generation == turn.number and row.status == Status.ACTIVE.value
     values = _values(session, row, turn, result, now) if current else {}
     connection.execute(
         insert(callback_attempt).values(
@@ -72,7 +72,7 @@ def settle(
     if goes_on and parcel.event_id is None:
         values["notified_cursor"] = parcel.cursor
     if goes_on and ends_with is not None:
-        goes_on, values["due_at"], values["at_once"] = False, now + IDLE, ends_with
+        goes_on, values["due_at"], values["concurrency"] = False, now + IDLE, ends_with
     connection.execute(
         update(callback).where(callback.c.callback_id == turn.callback.id).values(values)
     )
@@ -84,17 +84,17 @@ def give_back(session: Session, parcel: Parcel) -> None:
     _try(session, parcel, _given_back(parcel))
 
 
-def end_turn(session: Session, turn: Turn, *, at_once: int, idle: bool) -> None:
+def end_turn(session: Session, turn: Turn, *, concurrency: int, idle: bool) -> None:
     """Let another relay have the callback, at once or where there was nothing in a second."""
     now = database_now(session)
     session.connection().execute(
         update(callback)
         .where(
             callback.c.callback_id == turn.callback.id,
-            callback.c.turn == turn.number,
+            callback.c.lease_generation == turn.number,
             callback.c.status == Status.ACTIVE.value,
         )
-        .values(due_at=now + IDLE if idle else now, at_once=at_once)
+        .values(due_at=now + IDLE if idle else now, concurrency=concurrency)
     )
 
 
@@ -138,7 +138,7 @@ def _values(
     session: Session, row: Any, turn: Turn, result: Result, now: datetime
 ) -> dict[str, Any]:
     """Of the callback. `due_at` stands in it where its turn is over."""
-    took = {"took_ms": round(result.seconds * 1000)}
+    took = {"last_duration_ms": round(result.seconds * 1000)}
     circuit = Circuit(row.circuit)
     if result.outcome is Outcome.GONE:
         return took | _suspended(session, turn, "the receiver answered 410: it is gone", now)
@@ -148,7 +148,7 @@ def _values(
             "failures": failures,
             "failing_since": since,
             "circuit": STEPS[circuit, Sign.FAILED].value,
-            "at_once": 1,
+            "concurrency": 1,
             **took,
         }
         if failures >= MOST_FAILURES:
@@ -161,7 +161,7 @@ def _values(
         waits = max(pause(failures, result.asked), GIVEN_BACK)
         if failures == MOST_FAILURES - 1:
             waits = max(waits, since + SURVIVED_OUTAGE - now)
-        return values | {"due_at": now + waits, "turn": row.turn + 1}
+        return values | {"due_at": now + waits, "lease_generation": row.lease_generation + 1}
     values = {"failures": 0, "failing_since": None, **took}
     values["circuit"] = STEPS[circuit, Sign.ANSWERED].value
     if result.outcome is not Outcome.REFUSED:

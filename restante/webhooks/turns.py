@@ -37,13 +37,13 @@ LOOKED_AT = 200
 class Turn:
     """A callback that has something to send. `head`: of the inbox, when it was looked at.
 
-    `at_once`: how many deliveries it begins with. `ails`: they may well take long.
+    `concurrency`: how many deliveries it begins with. `ails`: they may well take long.
     """
 
     callback: Callback
     number: int
     head: int
-    at_once: int
+    concurrency: int
     circuit: Circuit
     ails: bool
 
@@ -104,14 +104,14 @@ def take_turns(session: Session, room: Room) -> Taken:
     _set_due(session, without, now + WITHOUT_RIGHTS)
     for circuit in Circuit:
         of_it = [turn.callback.id for turn in taken if turn.circuit is circuit]
-        values = {"turn": callback.c.turn + 1, "circuit": circuit.value}
+        values = {"lease_generation": callback.c.lease_generation + 1, "circuit": circuit.value}
         _set_due(session, of_it, now + TURN, **values)
     return Taken(taken, more=len(ids) == LOOKED_AT and len(taken) < room.free)
 
 
 def is_current(session: Session, turn: Turn, *, locked: bool = False) -> bool:
     """Whether the callback is active and the turn is still this one."""
-    query = select(callback.c.turn).where(
+    query = select(callback.c.lease_generation).where(
         callback.c.callback_id == turn.callback.id, callback.c.status == Status.ACTIVE.value
     )
     found = session.connection().execute(query.with_for_update() if locked else query).scalar()
@@ -119,9 +119,11 @@ def is_current(session: Session, turn: Turn, *, locked: bool = False) -> bool:
 
 
 def _turn(row: Any, one: Callback, head: int) -> Turn:
-    took = None if row.took_ms is None else row.took_ms / 1000
+    took = None if row.last_duration_ms is None else row.last_duration_ms / 1000
     ailing = ails(one.circuit, took)
-    return Turn(one, row.turn + 1, head, row.at_once, STEPS[one.circuit, Sign.TURN], ailing)
+    return Turn(
+        one, row.lease_generation + 1, head, row.concurrency, STEPS[one.circuit, Sign.TURN], ailing
+    )
 
 
 def _projects(standing: Standing | None, one: Callback) -> tuple[Any, ...]:

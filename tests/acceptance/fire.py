@@ -79,7 +79,7 @@ class Fire:
 
     def is_done(self, strikes: Strikes) -> bool:
         """Strike what is due; tell whether all is published and settled."""
-        completed = self.arena.number("SELECT COUNT(*) FROM agent_inbox WHERE gate = 6")
+        completed = self.arena.number("SELECT COUNT(*) FROM restante_agent_inbox WHERE state = 6")
         strikes.due(completed / self.load.events)
         for process in (*self.publishers, *self.consumers):
             if not process.is_running() and process.popen.returncode:

@@ -39,9 +39,9 @@ def _nothing_lost_nothing_added(fire: Fire, rows: dict[str, Any], published: lis
     acknowledged = {p["event"] for p in published}
     assert not acknowledged - rows.keys(), f"lost: {sorted(acknowledged - rows.keys())[:5]}"
     assert not rows.keys() - acknowledged, f"nobody's: {sorted(rows.keys() - acknowledged)[:5]}"
-    for table in ("scheduled_event", "archived_event"):
+    for table in ("restante_scheduled_event", "restante_archived_event"):
         assert fire.arena.number(f"SELECT COUNT(*) FROM {table}") == 0
-    open_ones = [event for event, row in rows.items() if row.gate != COMPLETED]
+    open_ones = [event for event, row in rows.items() if row.state != COMPLETED]
     assert not open_ones, f"not settled: {open_ones[:5]}"
 
 
@@ -108,7 +108,7 @@ def _in_order(rows: dict[str, Any], published: list[Line], steps: dict[str, list
 
 
 _ROWS = (
-    "SELECT event_id, recipient_id, sequence_number, gate, claim_generation, key_hash,"
-    " ordering_sequence FROM agent_inbox"
+    "SELECT event_id, recipient_id, sequence_number, state, claim_generation, key_hash,"
+    " ordering_sequence FROM restante_agent_inbox"
 )
-_HEADS = "SELECT recipient_id, head FROM inbox"
+_HEADS = "SELECT recipient_id, head FROM restante_inbox"

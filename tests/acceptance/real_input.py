@@ -70,7 +70,7 @@ class RealInput:
 
     def is_done(self, strikes: Strikes) -> bool:
         """Strike what is due, have ghosts settle; tell whether all is completed."""
-        completed = self.arena.number("SELECT COUNT(*) FROM agent_inbox WHERE gate = 6")
+        completed = self.arena.number("SELECT COUNT(*) FROM restante_agent_inbox WHERE state = 6")
         strikes.due(completed / len(self.sent))
         self.haunt()
         for agent in self.agents:
@@ -80,7 +80,7 @@ class RealInput:
 
     def haunt(self) -> None:
         """Settle for killed holders whose events others have claimed since: each must be refused."""
-        rows = self.arena.rows("SELECT event_id, claim_generation FROM agent_inbox")
+        rows = self.arena.rows("SELECT event_id, claim_generation FROM restante_agent_inbox")
         present = {f"evt_{row.event_id.hex()}": row.claim_generation for row in rows}
         for agent in self.agents:
             for run in agent.runs():

@@ -16,7 +16,7 @@ def audit(run: RealInput) -> str:
     """Every body arrived whole, its effect is there once, each repository in order."""
     rows = run.arena.rows(_ROWS)
     assert {f"evt_{row.event_id.hex()}" for row in rows} == run.sent.keys()
-    assert all(row.gate == 6 for row in rows)
+    assert all(row.state == 6 for row in rows)
     repeated = 0
     for agent in run.agents:
         mine = {event: body for event, body in run.sent.items() if run.recipients[event] is agent}
@@ -58,6 +58,6 @@ def _check_runs(agent: Away, mine: dict[str, Body], struck: list[int]) -> int:
 
 
 _ROWS = (
-    "SELECT e.event_id, e.gate, c.result FROM agent_inbox e JOIN event_content c"
+    "SELECT e.event_id, e.state, c.result FROM restante_agent_inbox e JOIN restante_event_content c"
     " ON c.recipient_id = e.recipient_id AND c.sequence_number = e.sequence_number"
 )

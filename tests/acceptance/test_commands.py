@@ -205,7 +205,7 @@ def test_a_restored_backup_is_not_served_until_told_so(
     restored = command.json("db", "restored")
     assert (restored["inboxes"], restored["logins"], restored["sessions"]) == (1, 0, 0)
     with closing(sqlite3.connect(database)) as connection:
-        good = "SELECT COUNT(*) FROM sign_in_link WHERE spent_at IS NULL"
+        good = "SELECT COUNT(*) FROM restante_sign_in_link WHERE used_at IS NULL"
         assert connection.execute(good).fetchone() == (0,), "it may have been used in the lost time"
     serve(url, settings=settings)
 
@@ -225,7 +225,7 @@ def test_the_demo_leaves_an_event_for_an_agent_that_is_away(tmp_path: Path) -> N
     here = f"sqlite:///{folder / 'restante.db'}"
     with closing(sqlite3.connect(folder / "restante.db")) as open_beside:
         # its log is there while anyone has it open
-        open_beside.execute("SELECT COUNT(*) FROM tenant").fetchone()
+        open_beside.execute("SELECT COUNT(*) FROM restante_tenant").fetchone()
         modes = {file.name: file.stat().st_mode & 0o777 for file in folder.glob("restante.db*")}
     assert set(modes) >= {"restante.db", "restante.db-wal", "restante.db-shm"}
     assert set(modes.values()) == {0o600}
@@ -240,8 +240,10 @@ def test_the_demo_leaves_an_event_for_an_agent_that_is_away(tmp_path: Path) -> N
         assert file.stat().st_mode & 0o777 == 0o600
         assert "RESTANTE_CLIENT_SECRET=rst_" in file.read_text()
     with closing(sqlite3.connect(folder / "restante.db")) as connection:
-        (mail,) = connection.execute("SELECT COUNT(*) FROM agent_inbox").fetchone()
-        (unsigned,) = connection.execute("SELECT require_signatures FROM tenant").fetchone()
+        (mail,) = connection.execute("SELECT COUNT(*) FROM restante_agent_inbox").fetchone()
+        (unsigned,) = connection.execute(
+            "SELECT require_signatures FROM restante_tenant"
+        ).fetchone()
     assert (mail, unsigned) == (1, 0)
 
 
@@ -265,7 +267,7 @@ def test_the_audit_is_verified(here: RestanteCommand, tmp_path: Path) -> None:
     here.create_project("acme", "p2")
     assert here.json("audit", "verify") == {"ok": True, "chains": 2, "entries": 3}
     with sqlite3.connect(tmp_path / "mail.db") as connection:
-        connection.execute("UPDATE audit_entry SET reason = 'p3' WHERE reason = 'p2'")
+        connection.execute("UPDATE restante_audit_entry SET reason = 'p3' WHERE reason = 'p2'")
     done = here.run("audit", "verify", "--json")
     assert done.returncode == 1
     broken = json.loads(done.stdout)["broken"]

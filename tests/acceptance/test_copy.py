@@ -42,8 +42,12 @@ def test_agents_go_on_with_their_cursors_on_the_new_server(
     assert str(served.process.pid) in beside.stderr
     served.stop()
     told = old.json("db", "copy", "--to", empty_database_url)
-    assert told["tables"]["agent_inbox"] == 4
-    assert told["left_out"].keys() == {"node", "open_stream", "wake"}
+    assert told["tables"]["restante_agent_inbox"] == 4
+    assert told["left_out"].keys() == {
+        "restante_node",
+        "restante_open_stream",
+        "restante_notification",
+    }
     assert told["rows"] == sum(told["tables"].values())
     assert new.json("audit", "verify")["ok"] is True
     again = old.run("db", "copy", "--to", empty_database_url, "--json")
@@ -105,7 +109,7 @@ def test_from_a_server_into_a_file(empty_database_url: str, tmp_path: Path) -> N
     old.create_agent("acme", "bob", grants=("agent:p:read",))
     told = old.json("db", "copy", "--to", file)
     assert {told["tables"][name] for name in ("tenant", "project", "inbox")} == {1}
-    assert told["audit"]["entries"] == told["tables"]["audit_entry"] > 3
+    assert told["audit"]["entries"] == told["tables"]["restante_audit_entry"] > 3
     # and what was copied is an entry of its own
     verified = new.json("audit", "verify")
     assert verified == {"ok": True, "chains": 2, "entries": told["audit"]["entries"] + 1}
@@ -116,7 +120,7 @@ def test_nothing_works_on_half_a_copy(tmp_path: Path) -> None:
     command = RestanteCommand(f"sqlite:///{tmp_path / 'mail.db'}", settings=settings)
     command.upgrade()
     with sqlite3.connect(tmp_path / "mail.db") as connection:
-        connection.execute("UPDATE incarnation SET incarnation_id = 'copying:x'")
+        connection.execute("UPDATE restante_incarnation SET incarnation_id = 'copying:x'")
     connection.close()
     for words in (
         ("serve", "--port", "1"),

@@ -25,7 +25,7 @@ from restante.storage.transaction import Database
 from tests.support.serving import RestanteCommand, Served
 from workers.pruner import Pruner
 
-CREATED_ONCE = {"token_key", "incarnation"}
+CREATED_ONCE = {"restante_server_key", "restante_incarnation"}
 SERVERS_OWN = {"node", "sample"}
 
 
@@ -179,10 +179,10 @@ def test_missing_tables_and_columns_are_named(empty_database_url: str) -> None:
     command.upgrade()
     engine = make_engine(empty_database_url)
     with engine.begin() as connection:
-        connection.exec_driver_sql("DROP TABLE audit_entry")
-        connection.exec_driver_sql("ALTER TABLE event_content DROP COLUMN progress")
+        connection.exec_driver_sql("DROP TABLE restante_audit_entry")
+        connection.exec_driver_sql("ALTER TABLE restante_event_content DROP COLUMN progress")
     engine.dispose()
-    assert "lacks audit_entry, event_content.progress" in failure(command)
+    assert "lacks restante_audit_entry, restante_event_content.progress" in failure(command)
 
 
 def test_file_that_is_not_a_database_fails(tmp_path: Path) -> None:

@@ -162,7 +162,7 @@ def test_logs_and_spans_have_ids_and_never_what_was_sent(
     secrets = say_much(one)
     first = one.publish()
     # a fault of ours: the traceback has its statement, and no value of it
-    with renamed(url, "event_content"):
+    with renamed(url, "restante_event_content"):
         body = {"recipients": [one.agent["agent_id"]], "project": "p", "type": "t"}
         status, told = call(
             f"{one.served.url}/api/v1/events",

@@ -63,7 +63,7 @@ def installation(tmp_path: Path) -> dict[str, str]:
 
 def tenants(file: Path) -> list[str]:
     with closing(sqlite3.connect(file)) as connection:
-        return [name for (name,) in connection.execute("SELECT name FROM tenant")]
+        return [name for (name,) in connection.execute("SELECT name FROM restante_tenant")]
 
 
 @pytest.mark.timeout(300)
@@ -80,7 +80,7 @@ def test_upgrade_backup_and_restore(installation: dict[str, str], tmp_path: Path
     assert [path.stat().st_mode & 0o077 for path in (kept.parent, kept)] == [0, 0]
     database = tmp_path / "instance" / "restante.db"
     with closing(sqlite3.connect(database)) as connection, connection:
-        connection.execute("UPDATE tenant SET name = 'later'")
+        connection.execute("UPDATE restante_tenant SET name = 'later'")
     assert tenants(kept) == ["acme"]
     restoring = f"KEPT={kept}\n{restore}"
     with (database.parent / "restante.db.serve-lock").open("w") as held:

@@ -28,7 +28,7 @@ def test_each_restore_leaps_beyond_all_before_it(tmp_path: Path) -> None:
         copy(backup, live)
         command.json("db", "restored")
         with closing(sqlite3.connect(live)) as connection:
-            return int(connection.execute("SELECT head FROM inbox").fetchone()[0]) / LEAP
+            return int(connection.execute("SELECT head FROM restante_inbox").fetchone()[0]) / LEAP
 
     copy(live, first)
     assert leaps_after_restoring(first) == 1

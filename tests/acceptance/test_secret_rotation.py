@@ -21,7 +21,7 @@ from restante.identity.scopes import parse_scope
 from restante.identity.tenants import find_tenant
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, decode_id
-from restante.storage.tables.identity import token_key
+from restante.storage.tables.identity import server_key
 from restante.storage.transaction import Database
 from tests.acceptance.conftest import upgraded
 from tests.acceptance.stage import call, token_of
@@ -171,11 +171,12 @@ def test_the_old_key_taken_away_too_early_is_said_at_the_start(house: House) -> 
     told = early.run("secrets", "rotate", "--json")
     assert told.returncode == 1
     columns = json.loads(told.stdout)["columns"]
-    assert columns["signing_key.secret_sealed"]["unopened"] == [house.signers[0].key_id]
-    assert len(columns["token_key.private_sealed"]["unopened"]) == 1
+    assert columns["restante_signing_key.secret_encrypted"]["unopened"] == [house.signers[0].key_id]
+    assert len(columns["restante_server_key.private_encrypted"]["unopened"]) == 1
     words = early.run("secrets", "rotate")
-    assert f"No secret key opens signing_key.secret_sealed of {house.signers[0].key_id}" in (
-        words.stdout
+    assert (
+        f"No secret key opens restante_signing_key.secret_encrypted of {house.signers[0].key_id}"
+        in (words.stdout)
     )
     assert NEWER_KEY not in words.stdout + words.stderr
     # keys that no server could open are not made either
@@ -191,7 +192,7 @@ def test_maintenance_rotates_a_key_that_has_grown_old(migrated_database_url: str
     database = upgraded(migrated_database_url)
     command = RestanteCommand(migrated_database_url)
     (first,) = command.json("keys", "rotate")["made"]
-    aged = update(token_key).values(created_at=database.run(database_now) - timedelta(days=35))
+    aged = update(server_key).values(created_at=database.run(database_now) - timedelta(days=35))
     database.run(lambda s: s.connection().execute(aged))
     database.engine.dispose()
     command.environment["RESTANTE_KEY_ROTATION_DAYS"] = "40"

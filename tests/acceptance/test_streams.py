@@ -156,7 +156,7 @@ def test_heartbeats_and_the_end_of_a_revoked_stream(stage: SetUp) -> None:
     assert stream.wait_for("ready").data["heartbeat_seconds"] == 1
     beats = [stream.wait_for("heartbeat", count=n) for n in (1, 2, 3)]
     assert beats[0].data == {}
-    disable = text("UPDATE principal SET status = 'disabled' WHERE kind = 'agent'")
+    disable = text("UPDATE restante_principal SET status = 'disabled' WHERE kind = 'agent'")
     here.database.run(lambda session: session.connection().execute(disable))
     stream.wait_for("revoked")
     assert stream.ended.wait(30)

@@ -171,7 +171,7 @@ class WebhookFire:
             else:
                 self._hooks.decide_in(session, one, step)
             held = select(agent_inbox.c.event_id, agent_inbox.c.claim_generation).where(
-                agent_inbox.c.recipient_id == box.id, agent_inbox.c.gate == Gate.CLAIMED.value
+                agent_inbox.c.recipient_id == box.id, agent_inbox.c.state == Gate.CLAIMED.value
             )
             rows = session.connection().execute(held)
             return {(encode_id(Prefix.EVENT, row[0]), row[1]) for row in rows}
@@ -195,7 +195,7 @@ class WebhookFire:
         """Events of callbacks that are there which are not completed yet."""
         boxes = [box.id for box, _ in self.mail[self.load.ended :]]
         query = select(agent_inbox.c.event_id).where(
-            agent_inbox.c.recipient_id.in_(boxes), agent_inbox.c.gate != Gate.COMPLETED.value
+            agent_inbox.c.recipient_id.in_(boxes), agent_inbox.c.state != Gate.COMPLETED.value
         )
         return len(self._run(lambda s: s.connection().execute(query).all()))
 

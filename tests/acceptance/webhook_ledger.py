@@ -21,7 +21,7 @@ def audit(fire: WebhookFire) -> str:
     rows = {encode_id(Prefix.EVENT, row.event_id): row for row in _rows(fire)}
     unheard = [event_id for event_id in live if not any(a.answered for a in deliveries[event_id])]
     assert not unheard, f"completed, and no receiver has it: {unheard[:5]}"
-    open_ones = [event_id for event_id in live if rows[event_id].gate != Gate.COMPLETED]
+    open_ones = [event_id for event_id in live if rows[event_id].state != Gate.COMPLETED]
     assert not open_ones, f"not acked: {open_ones[:5]}"
     for event_id in live:
         acked = rows[event_id].claim_generation
@@ -52,5 +52,5 @@ def _after_the_end(fire: WebhookFire) -> int:
 
 
 def _rows(fire: WebhookFire) -> list[Any]:
-    query = select(agent_inbox.c.event_id, agent_inbox.c.gate, agent_inbox.c.claim_generation)
+    query = select(agent_inbox.c.event_id, agent_inbox.c.state, agent_inbox.c.claim_generation)
     return list(fire.database.run(lambda s: s.connection().execute(query).all()))

@@ -135,7 +135,7 @@ def retentions(large: Large) -> Iterator[Guard]:
     yield Guard("raise the floor, nothing old", lambda s: retention.raise_floor(s, mail.id), 510)
     yield Guard("archive, nothing old", lambda s: retention.archive(s, mail.id), 10)
     old = text(
-        "UPDATE agent_inbox SET available_at = available_at - INTERVAL 40 DAY"
+        "UPDATE restante_agent_inbox SET available_at = available_at - INTERVAL 40 DAY"
         " WHERE recipient_id = :r AND sequence_number <= 20"
     )
     mail.run(lambda s: s.connection().execute(old, {"r": mail.id}))

@@ -81,31 +81,38 @@ def fill(
     }
     waiting = {"key_hash": key, "ordering_sequence": f"2 + n DIV {KEYS}"}
     delayed = dict.fromkeys(("not_before", "due_at"), "UTC_TIMESTAMP(6) + INTERVAL 1 DAY")
-    for gate, count, columns in (
-        (Gate.COMPLETED, amounts.completed, {"final_at": "UTC_TIMESTAMP(6)"}),
+    for state, count, columns in (
+        (Gate.COMPLETED, amounts.completed, {"finished_at": "UTC_TIMESTAMP(6)"}),
         (Gate.CLAIMABLE, amounts.claimable, claimable),
         (Gate.WAITING, amounts.waiting, waiting),
         (Gate.CLAIMABLE, amounts.elsewhere, {"project_id": f"X'{elsewhere_id.hex()}'"}),
         (Gate.DELAYED, amounts.delayed, delayed),
     ):
-        _events(connection, values, gate, head, count, columns)
-        if gate is Gate.WAITING:
+        _events(connection, values, state, head, count, columns)
+        if state is Gate.WAITING:
             _keys(connection, values, head, head - amounts.claimable)
         head += count
     _scheduled(connection, values, amounts.scheduled)
     connection.execute(
-        text("UPDATE inbox SET head = :head, unsettled_bound = :bound WHERE recipient_id = :r"),
+        text(
+            "UPDATE restante_inbox SET head = :head, unsettled_bound = :bound WHERE recipient_id = :r"
+        ),
         {**values, "head": head, "bound": head - amounts.completed + amounts.scheduled},
     )
     connection.commit()
-    for table in ("agent_inbox", "event_content", "scheduled_event", "ordering_waiting"):
+    for table in (
+        "restante_agent_inbox",
+        "restante_event_content",
+        "restante_scheduled_event",
+        "restante_blocked_event",
+    ):
         connection.execute(text(f"ANALYZE TABLE {table}")).all()
 
 
 def _events(
     connection: Connection,
     values: dict[str, Any],
-    gate: Gate,
+    state: Gate,
     head: int,
     count: int,
     columns: dict[str, str],
@@ -115,31 +122,31 @@ def _events(
         "sequence_number": f"{head + 1} + n",
         "event_id": f"UNHEX(LPAD(HEX({head} + n), 32, '0'))",
         "project_id": ":p",
-        "gate": str(gate.value),
+        "state": str(state.value),
         "`rank`": "n % 3 - 1",
         "payload_bytes": "300",
         "max_attempts": "5",
-        "claim_generation": "1" if gate is Gate.COMPLETED else "0",
+        "claim_generation": "1" if state is Gate.COMPLETED else "0",
         "available_at": "UTC_TIMESTAMP(6)",
         **columns,
     }
-    payload = "NULL" if gate is Gate.COMPLETED else ":y"
+    payload = "NULL" if state is Gate.COMPLETED else ":y"
     content = {
         "recipient_id": ":r",
         "sequence_number": f"{head + 1} + n",
         "envelope": ":e",
         "payload": payload,
     }
-    _many(connection, "agent_inbox", chosen, values, count)
-    _many(connection, "event_content", content, values, count)
+    _many(connection, "restante_agent_inbox", chosen, values, count)
+    _many(connection, "restante_event_content", content, values, count)
 
 
 def _keys(connection: Connection, values: dict[str, Any], waiting: int, heads: int) -> None:
     """Rows of the ordering keys: heads from `heads` on, those that wait behind `waiting`."""
     connection.execute(
         text(
-            "INSERT INTO ordering_key SELECT recipient_id, project_id, key_hash,"
-            " MIN(sequence_number), 0, COUNT(*) FROM agent_inbox WHERE recipient_id = :r"
+            "INSERT INTO restante_ordering_key SELECT recipient_id, project_id, key_hash,"
+            " MIN(sequence_number), 0, COUNT(*) FROM restante_agent_inbox WHERE recipient_id = :r"
             " AND sequence_number > :heads AND key_hash IS NOT NULL"
             " GROUP BY recipient_id, project_id, key_hash"
         ),
@@ -147,8 +154,8 @@ def _keys(connection: Connection, values: dict[str, Any], waiting: int, heads: i
     )
     connection.execute(
         text(
-            "INSERT INTO ordering_waiting SELECT recipient_id, project_id, key_hash,"
-            " sequence_number FROM agent_inbox WHERE recipient_id = :r AND gate = 2"
+            "INSERT INTO restante_blocked_event SELECT recipient_id, project_id, key_hash,"
+            " sequence_number FROM restante_agent_inbox WHERE recipient_id = :r AND state = 2"
             " AND sequence_number > :waiting"
         ),
         {**values, "waiting": waiting},
@@ -161,7 +168,7 @@ def _scheduled(connection: Connection, values: dict[str, Any], count: int) -> No
         "event_id": "UNHEX(CONCAT('EE', LPAD(HEX(n), 30, '0')))",
         "recipient_id": ":r",
         "project_id": ":p",
-        "gate": "0",
+        "state": "0",
         "`rank`": "0",
         "payload_bytes": "300",
         "max_attempts": "5",
@@ -170,7 +177,7 @@ def _scheduled(connection: Connection, values: dict[str, Any], count: int) -> No
         "envelope": ":e",
         "payload": ":y",
     }
-    _many(connection, "scheduled_event", chosen, values, count)
+    _many(connection, "restante_scheduled_event", chosen, values, count)
 
 
 def _many(

@@ -12,7 +12,13 @@ from sqlalchemy.orm import Session
 
 from restante.storage.transaction import Database
 
-LARGE = ("agent_inbox", "event_content", "scheduled_event", "ordering_waiting", "archived_event")
+LARGE = (
+    "restante_agent_inbox",
+    "restante_event_content",
+    "restante_scheduled_event",
+    "restante_blocked_event",
+    "restante_archived_event",
+)
 
 
 @dataclass(frozen=True)

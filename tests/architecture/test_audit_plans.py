@@ -44,7 +44,7 @@ def chain_id(database: TestDatabase) -> bytes:
     ]
     with database.engine.begin() as connection:
         connection.execute(insert(audit_entry), rows)
-        connection.execute(text("ANALYZE TABLE audit_entry"))
+        connection.execute(text("ANALYZE TABLE restante_audit_entry"))
     return made
 
 

@@ -28,7 +28,7 @@ from restante.storage.clock import database_now
 from restante.storage.ids import new_id, new_ids
 from restante.storage.tables.identity import granted_scope, principal
 from restante.storage.tables.inboxes import inbox, presence
-from restante.storage.tables.operation import inbox_standing
+from restante.storage.tables.operation import inbox_depth
 from tests.architecture.plans import cost_of
 from tests.support.databases import TestDatabase
 
@@ -39,7 +39,7 @@ LINES = 30 * (PAGE + 1)
 """What the rows of a page touch, each with what lies in its inbox."""
 LIMITED = 20
 """Agents that have a limit of their own."""
-TABLES = (principal, inbox, inbox_standing, presence, granted_scope)
+TABLES = (principal, inbox, inbox_depth, presence, granted_scope)
 ANALYSE = text(f"ANALYZE TABLE {', '.join(table.name for table in TABLES)}")
 
 

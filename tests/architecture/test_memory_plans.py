@@ -34,7 +34,7 @@ def mail(tenant: Tenant) -> Mailbox:
     for agent in (one, keeper(tenant)):
         fill(agent)
     with tenant.database.engine.begin() as connection:
-        connection.execute(text("ANALYZE TABLE memory_entry"))
+        connection.execute(text("ANALYZE TABLE restante_memory_entry"))
     return one
 
 

@@ -93,20 +93,20 @@ def test_migrations_only_add(empty_database_url: str) -> None:
 @pytest.mark.parametrize(
     "wrong",
     [
-        "CREATE UNIQUE INDEX one_name ON room (name)",
-        "DROP INDEX rooms_of_tenant",
-        "ALTER TABLE room DROP COLUMN created_at",
-        "ALTER TABLE room ADD COLUMN size INTEGER CHECK (size > 0)",
+        "CREATE UNIQUE INDEX one_name ON restante_room (name)",
+        "DROP INDEX ix_restante_room_tenant_id_room_id",
+        "ALTER TABLE restante_room DROP COLUMN created_at",
+        "ALTER TABLE restante_room ADD COLUMN size INTEGER CHECK (size > 0)",
     ],
 )
 def test_a_schema_that_demands_more_is_seen(tmp_path: Path, wrong: str) -> None:
     engine = make_engine(f"sqlite:///{tmp_path / 'mail.db'}")
     upgrade(engine, MIGRATIONS)
-    before = shapes(engine)["room"]
+    before = shapes(engine)["restante_room"]
     with engine.begin() as connection:
         connection.exec_driver_sql(wrong)
     assert list(before.narrowed(before)) == []
-    assert list(before.narrowed(shapes(engine)["room"])) != []
+    assert list(before.narrowed(shapes(engine)["restante_room"])) != []
     engine.dispose()
 
 

@@ -96,4 +96,6 @@ def test_what_pages_ask_touches_what_they_show(database: TestDatabase, who: Admi
         for case, work, most in cases:
             cost = cost_of(database, work)
             assert cost.rows <= most, (looked, case, cost.rows, most, cost.statements)
-        database.run(lambda s: s.connection().execute(text("ANALYZE TABLE event_failure")).all())
+        database.run(
+            lambda s: s.connection().execute(text("ANALYZE TABLE restante_event_failure")).all()
+        )

@@ -65,7 +65,7 @@ def test_the_claim_itself_goes_by_its_index_and_does_not_sort(large: Large) -> N
     assert locks
     for statement in locks:
         (step,) = plan(mail.database.engine, statement)
-        assert (step.access, step.key) == ("ref", "claim")
+        assert (step.access, step.key) == ("ref", "ix_restante_agent_inbox_claim")
         assert "filesort" not in step.extra
         assert "temporary" not in step.extra
 

@@ -32,23 +32,23 @@ def allowed(table: Table, **row: object) -> bool:
 
 def test_the_checks_of_the_log_are_the_lifecycles_rules() -> None:
     wrong = []
-    optional = ("claim_expires_at", "consumer", "due_at", "final_at", "key_hash")
-    for gate in [*(int(g) for g in Gate), 9]:
+    optional = ("claim_expires_at", "consumer", "due_at", "finished_at", "key_hash")
+    for state in [*(int(g) for g in Gate), 9]:
         for there in itertools.product([None, "x"], repeat=len(optional)):
             row = dict(zip(optional, there, strict=True))
-            is_claimed = gate == Gate.CLAIMED
-            ended = gate in FINAL_GATES or gate == Gate.QUARANTINED
+            is_claimed = state == Gate.CLAIMED
+            ended = state in FINAL_GATES or state == Gate.QUARANTINED
             rule = (
-                gate in STATUS_OF
-                and gate != Gate.SCHEDULED
+                state in STATUS_OF
+                and state != Gate.SCHEDULED
                 and (row["claim_expires_at"] is not None) == is_claimed
                 and (row["consumer"] is not None) == is_claimed
                 and not (ended and row["due_at"])
-                and (row["final_at"] is not None) == (gate in FINAL_GATES)
-                and not (gate == Gate.WAITING and row["key_hash"] is None)
+                and (row["finished_at"] is not None) == (state in FINAL_GATES)
+                and not (state == Gate.WAITING and row["key_hash"] is None)
             )
-            if allowed(agent_inbox, gate=gate, **row) != rule:
-                wrong.append((gate, row))
+            if allowed(agent_inbox, state=state, **row) != rule:
+                wrong.append((state, row))
     assert not wrong
     assert Gate.WAITING in PENDING_GATES
 
@@ -56,16 +56,18 @@ def test_the_checks_of_the_log_are_the_lifecycles_rules() -> None:
 def test_sequence_null_means_scheduled() -> None:
     assert not agent_inbox.c.sequence_number.nullable
     assert "sequence_number" not in scheduled_event.c
-    for gate in Gate:
+    for state in Gate:
         for due, final in itertools.product([None, "x"], repeat=2):
-            rule = (gate is Gate.SCHEDULED and due is not None and final is None) or (
-                gate is Gate.CANCELLED and due is None and final is not None
+            rule = (state is Gate.SCHEDULED and due is not None and final is None) or (
+                state is Gate.CANCELLED and due is None and final is not None
             )
-            assert allowed(scheduled_event, gate=gate.value, due_at=due, final_at=final) == rule
+            assert (
+                allowed(scheduled_event, state=state.value, due_at=due, finished_at=final) == rule
+            )
 
 
 def test_only_what_is_final_is_archived() -> None:
-    assert {g for g in Gate if allowed(archived_event, gate=g.value)} == set(FINAL_GATES)
+    assert {g for g in Gate if allowed(archived_event, state=g.value)} == set(FINAL_GATES)
 
 
 def test_idempotency_is_unique() -> None:

@@ -91,7 +91,13 @@ def test_jo_006_kid_as_a_path(alice: Attacker, kid: str) -> None:
 
 @pytest.mark.parametrize(
     "kid",
-    ["x' UNION SELECT 'c2VjcmV0' -- ", "1 OR 1=1", "' OR ''='", "%", '"; DROP TABLE token_key'],
+    [
+        "x' UNION SELECT 'c2VjcmV0' -- ",
+        "1 OR 1=1",
+        "' OR ''='",
+        "%",
+        '"; DROP TABLE restante_server_key',
+    ],
 )
 def test_jo_007_kid_as_sql(alice: Attacker, kid: str) -> None:
     unknown = alice.stats(alice.with_header(kid="unknown"))

@@ -11,7 +11,7 @@ from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 from restante.audit.entries import IN_PROCESS
 from restante.identity.key_rotation import remove, rotate
 from restante.storage.clock import database_now
-from restante.storage.tables.identity import token_key
+from restante.storage.tables.identity import server_key
 from tests.attacks.arena import Attacker, Tenant
 from tests.attacks.clients import algorithm, keyed
 from tests.attacks.logins import begin, log_in, poll, refresh
@@ -96,7 +96,7 @@ def test_jo_104_rotation(alice: Attacker) -> None:
     assert len(published) > 1
     assert old in published
     assert header_of(alice.signed_in().token)["kid"] == old
-    now, row = arena.run(database_now), token_key.update().where(token_key.c.kid == old)
+    now, row = arena.run(database_now), server_key.update().where(server_key.c.kid == old)
     arena.change(row.values(signs_until=now - timedelta(seconds=1)))
     newer = alice.signed_in()
     assert header_of(newer.token)["kid"] in published - {old}

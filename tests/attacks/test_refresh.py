@@ -37,10 +37,10 @@ def later(bob: Attacker, seconds: float) -> None:
     def move(session: Session) -> None:
         connection = session.connection()
         for row in connection.execute(select(refresh_token)).all():
-            if row.spent_at is not None:
-                earlier = row.spent_at - timedelta(seconds=seconds)
+            if row.used_at is not None:
+                earlier = row.used_at - timedelta(seconds=seconds)
                 own = refresh_token.c.token_hash == row.token_hash
-                connection.execute(refresh_token.update().where(own).values(spent_at=earlier))
+                connection.execute(refresh_token.update().where(own).values(used_at=earlier))
 
     bob.arena.run(move)
 
@@ -100,7 +100,7 @@ def test_jo_067_two_uses_at_one_moment(bob: Attacker, pool: ThreadPoolExecutor) 
     living = select(refresh_token.c.token_hash).join(
         refresh_family, refresh_family.c.family_id == refresh_token.c.family_id
     )
-    mine = refresh_family.c.principal_id == bob.raw, refresh_token.c.spent_at.is_(None)
+    mine = refresh_family.c.principal_id == bob.raw, refresh_token.c.used_at.is_(None)
     assert len(bob.arena.run(lambda s: s.connection().execute(living.where(*mine)).all())) == 1
 
 

@@ -100,10 +100,10 @@ def test_jo_056_guessing_secrets(alice: Attacker, acme: Tenant) -> None:
     }
     assert all(entry.request_id for entry in entries)
     assert "wrong" not in str(entries)
-    began = failed_attempt.c.window_began_at
+    began = failed_attempt.c.window_started_at
     moved = alice.arena.run(
         lambda s: [
-            (row.subject_hash, row.window_began_at - timedelta(seconds=61))
+            (row.subject_hash, row.window_started_at - timedelta(seconds=61))
             for row in s.connection().execute(failed_attempt.select())
         ]
     )

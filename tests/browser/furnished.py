@@ -224,14 +224,14 @@ def _remember(session: Session, tenant_id: bytes) -> None:
                     "tenant_id": tenant_id,
                     "span_seconds": span_seconds,
                     "slot_at": at,
-                    "keep_until": at + kept,
+                    "expires_at": at + kept,
                     "pending": 300 + (4_000 - number * span_seconds // 60 if burning else 40),
                     "oldest_pending_seconds": 900.0 + 60 * (number % 7),
                     "claimed": 190 + number % 37,
                     "quarantined": 8 + (5_200 - number * span_seconds // 3 if burning else 0),
                     "arrived": arrived,
                     "lease_expirations": number % 5 + (12 if burning and number < 20 else 0),
-                    "quarantinings": max(0, 55 - number // 4) if burning else 0,
+                    "newly_quarantined": max(0, 55 - number // 4) if burning else 0,
                     **{f"delivered_{place}": n for place, n in enumerate(delivered)},
                 }
             )

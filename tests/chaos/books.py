@@ -80,7 +80,7 @@ def _row(row: Any) -> Row:
         event_id=encode_id(Prefix.EVENT, row.event_id),
         recipient_id=encode_id(Prefix.AGENT, row.recipient_id),
         name=told.get("correlation_id") or "",
-        status=STATUS_OF[Gate(row.gate)].value,
+        status=STATUS_OF[Gate(row.state)].value,
         sequence=getattr(row, "sequence_number", None),
         generation=getattr(row, "claim_generation", 0),
         attempts=getattr(row, "attempts", 0),

@@ -177,7 +177,9 @@ def locks_held(house: House, draw: random.Random) -> Iterator[None]:
             with suppress(OperationalError):
                 connection.exec_driver_sql("BEGIN IMMEDIATE")
         else:
-            where = draw.choice(("inbox", "agent_inbox WHERE gate IN (1, 4) LIMIT 50"))
+            where = draw.choice(
+                ("restante_inbox", "restante_agent_inbox WHERE state IN (1, 4) LIMIT 50")
+            )
             with suppress(
                 OperationalError
             ):  # it may be the victim of a deadlock, which is a fault too
@@ -194,7 +196,7 @@ def snapshot_held(house: House, draw: random.Random) -> Iterator[None]:
     else:
         connection.exec_driver_sql("SET TRANSACTION ISOLATION LEVEL REPEATABLE READ")
         connection.exec_driver_sql("START TRANSACTION WITH CONSISTENT SNAPSHOT")
-    connection.execute(text("SELECT COUNT(*) FROM agent_inbox"))
+    connection.execute(text("SELECT COUNT(*) FROM restante_agent_inbox"))
     yield
 
 

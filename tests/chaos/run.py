@@ -34,8 +34,8 @@ QUIET_SECONDS = 40.0
 LONGEST_PAUSE_SECONDS = 1.5
 SHOWN = 10
 UNSETTLED = (
-    "SELECT (SELECT COUNT(*) FROM agent_inbox WHERE gate < 5)"
-    " + (SELECT COUNT(*) FROM scheduled_event WHERE gate = 0)"
+    "SELECT (SELECT COUNT(*) FROM restante_agent_inbox WHERE state < 5)"
+    " + (SELECT COUNT(*) FROM restante_scheduled_event WHERE state = 0)"
 )
 
 

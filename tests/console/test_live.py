@@ -14,7 +14,7 @@ from restante.identity.watchers import Watcher
 from restante.signals.changes import Topic
 from restante.signals.streams import MOST_OF_AN_AGENT, End, Stream
 from restante.storage.tables.operators import operator
-from restante.storage.tables.signals import wake
+from restante.storage.tables.signals import notification
 from tests.console.browsing import Browser, signed_in
 from tests.http.world import Caller, World
 from workers.watching import WatchBeats, Watching
@@ -44,7 +44,7 @@ def reason(stream: Stream[Watcher]) -> End | None:
 
 
 def rings(world: World) -> int:
-    counted = select(func.count()).select_from(wake)
+    counted = select(func.count()).select_from(notification)
     found: int = world.house.database.run(lambda s: s.connection().execute(counted).scalar_one())
     return found
 

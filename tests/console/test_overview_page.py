@@ -246,8 +246,8 @@ def test_the_overview_counts_nothing_twice(
     counts = [one for one in statements if "count(" in one and "oldest_cursor" not in one]
     told = {
         table: sum(f"FROM {table} " in one for one in counts)
-        for table in ("assignment", "callback")
+        for table in ("restante_assignment", "restante_callback")
     }
     assert told == {"assignment": 1, "callback": 2}, "those to approve, and those suspended"
-    failures = [one for one in statements if "FROM event_failure" in one]
+    failures = [one for one in statements if "FROM restante_event_failure" in one]
     assert 0 < len(failures) == len(set(failures))

@@ -17,7 +17,7 @@ from tests.console.things import things_of
 from tests.http.walking import Watch
 from tests.http.world import World, unknown_id
 
-SEEN = frozenset({"operator_session"})
+SEEN = frozenset({"restante_operator_session"})
 """That a session was seen is written once a minute."""
 ABSENT = {
     "session_id": unknown_id("ses"),

@@ -52,11 +52,11 @@ def rows(world: World, *left_out: str) -> dict[str, list[Any]]:
 def test_wu_001_a_request_of_htmx_needs_the_token_like_any_other(world: World) -> None:
     browser = signed_in(world, role=Role.TENANT_ADMIN)
     waiting = device(world, world.agent("acme", "a", verbs("main")).id)
-    before = rows(world, "audit_entry", "audit_chain")
+    before = rows(world, "restante_audit_entry", "restante_audit_chain")
     form = {"user_code": waiting.user_code, "same": "yes"}
     answer = browser.post("/device/approve", form, headers={"HX-Request": "true"})
     assert (answer.status_code, answer.mimetype) == (403, "text/html")
-    assert rows(world, "audit_entry", "audit_chain") == before
+    assert rows(world, "restante_audit_entry", "restante_audit_chain") == before
     assert actions(world)[-1] == ("request.refuse", "refused")
 
 
@@ -92,7 +92,9 @@ def test_wu_003_every_unsafe_route_wants_a_token(world: World) -> None:
     tried = 0
     for rule, method in routes(world, *UNSAFE):
         access = stated_by(world.app.view_functions[rule.endpoint])
-        before = rows(world, "audit_entry", "audit_chain", "failed_attempt")
+        before = rows(
+            world, "restante_audit_entry", "restante_audit_chain", "restante_failed_attempt"
+        )
         answer = browser.ask(method, filled(rule))
         if rule.endpoint.startswith(CONSOLE):
             # without an identity provider there is none to leave for
@@ -101,7 +103,10 @@ def test_wu_003_every_unsafe_route_wants_a_token(world: World) -> None:
             assert access is not None
             expected = {400, 401, 405} if access.public else {401}
         assert answer.status_code in expected, (method, rule.rule)
-        assert rows(world, "audit_entry", "audit_chain", "failed_attempt") == before, rule.rule
+        assert (
+            rows(world, "restante_audit_entry", "restante_audit_chain", "restante_failed_attempt")
+            == before
+        ), rule.rule
         tried += rule.endpoint.startswith(CONSOLE)
     assert tried >= 7
 
@@ -221,7 +226,7 @@ def test_wu_040_members_that_no_form_has_are_ignored(world: World) -> None:
         "role": "platform_admin",
         "status": "spent",
         "scopes[]": "agent:main:publish",
-        "asked_scopes": "agent:main:publish",
+        "requested_scopes": "agent:main:publish",
         "expires_at": "2099-01-01",
         "decided_by": "opr_" + "0" * 32,
     }

@@ -40,7 +40,7 @@ def test_every_verb_is_explained() -> None:
 
 def test_the_gates_are_those_of_the_page() -> None:
     rows = re.findall(r"^\| ([A-Z]+) \| (\d) \| (\w+) \|", PAGE.read_text(), re.MULTILINE)
-    assert rows == [(gate.name, str(gate.value), STATUS_OF[gate].value) for gate in Gate]
+    assert rows == [(state.name, str(state.value), STATUS_OF[state].value) for state in Gate]
 
 
 def checks(table: Table) -> dict[str, str]:
@@ -57,17 +57,17 @@ def test_the_schema_knows_the_same_gates() -> None:
     before_final, ended = min(FINAL_GATES) - 1, Gate.QUARANTINED.value
     assert sorted(FINAL_GATES) == list(range(before_final + 1, last + 1))
     assert checks(agent_inbox) == {
-        "gate": f"gate BETWEEN {Gate.CLAIMABLE.value} AND {last}",
-        "claimed_has_deadline": f"(gate = {claimed}) = (claim_expires_at IS NOT NULL)",
-        "claimed_has_consumer": f"(gate = {claimed}) = (consumer IS NOT NULL)",
-        "ended_has_no_timer": f"gate < {ended} OR due_at IS NULL",
-        "final_has_instant": f"(gate > {before_final}) = (final_at IS NOT NULL)",
-        "waiting_has_key": f"gate <> {Gate.WAITING.value} OR key_hash IS NOT NULL",
+        "state": f"state BETWEEN {Gate.CLAIMABLE.value} AND {last}",
+        "claimed_has_deadline": f"(state = {claimed}) = (claim_expires_at IS NOT NULL)",
+        "claimed_has_consumer": f"(state = {claimed}) = (consumer IS NOT NULL)",
+        "ended_has_no_timer": f"state < {ended} OR due_at IS NULL",
+        "finished_has_time": f"(state > {before_final}) = (finished_at IS NOT NULL)",
+        "waiting_has_key": f"state <> {Gate.WAITING.value} OR key_hash IS NOT NULL",
     }
     waits, cancelled = Gate.SCHEDULED.value, Gate.CANCELLED.value
     assert checks(scheduled_event) == {
-        "gate": f"gate IN ({waits}, {cancelled})",
-        "scheduled_has_timer": f"(gate = {waits}) = (due_at IS NOT NULL)",
-        "final_has_instant": f"(gate = {cancelled}) = (final_at IS NOT NULL)",
+        "state": f"state IN ({waits}, {cancelled})",
+        "scheduled_has_timer": f"(state = {waits}) = (due_at IS NOT NULL)",
+        "finished_has_time": f"(state = {cancelled}) = (finished_at IS NOT NULL)",
     }
-    assert checks(archived_event) == {"gate": f"gate BETWEEN {min(FINAL_GATES).value} AND {last}"}
+    assert checks(archived_event) == {"state": f"state BETWEEN {min(FINAL_GATES).value} AND {last}"}

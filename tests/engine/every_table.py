@@ -20,23 +20,23 @@ INSTANT = datetime(2031, 2, 3, 4, 5, 6, 70_008)
 BIG = 2**62 + 1
 # what the CHECKs ask for
 FITTING: dict[str, dict[str, Any]] = {
-    "agent_inbox": {
-        **dict.fromkeys(("claim_expires_at", "consumer", "final_at", "due_at")),
-        "gate": Gate.QUARANTINED,
+    "restante_agent_inbox": {
+        **dict.fromkeys(("claim_expires_at", "consumer", "finished_at", "due_at")),
+        "state": Gate.QUARANTINED,
     },
-    "agent_memory": {"memory_revision": BIG, "oldest_revision": 3},
-    "archived_event": {"gate": Gate.COMPLETED},
-    "assignment": {"state": "assigned"},
-    "callback": {"mode": "notify", "status": "active"},
-    "device_authorization": {"status": "approved"},
-    "inbox": {"head": 7, "oldest_cursor": 3},
-    "memory_entry": {"deleted_at": None},
-    "operator": {"role": "platform_admin", "status": "active"},
-    "operator_session": {"method": "link"},
-    "scheduled_event": {"gate": Gate.SCHEDULED, "final_at": None},
-    "sign_in_link": {"purpose": "invite"},
-    "signing_key": {"public_jwk": None},
-    "triage_job": {"state": "running", "finished_at": None},
+    "restante_agent_memory": {"memory_revision": BIG, "oldest_revision": 3},
+    "restante_archived_event": {"state": Gate.COMPLETED},
+    "restante_assignment": {"state": "assigned"},
+    "restante_callback": {"mode": "notify", "status": "active"},
+    "restante_device_authorization": {"status": "approved"},
+    "restante_inbox": {"head": 7, "oldest_cursor": 3},
+    "restante_memory_entry": {"deleted_at": None},
+    "restante_operator": {"role": "platform_admin", "status": "active"},
+    "restante_operator_session": {"method": "link"},
+    "restante_scheduled_event": {"state": Gate.SCHEDULED, "finished_at": None},
+    "restante_sign_in_link": {"purpose": "invite"},
+    "restante_signing_key": {"public_jwk": None},
+    "restante_triage_job": {"state": "running", "finished_at": None},
 }
 
 

@@ -53,7 +53,7 @@ def hang(mail: Mailbox, slug: str = "q") -> dict[str, bytes]:
         "unscheduled": unscheduled,
         "pending": pending,
     }
-    assert {name: mail.gate(event) for name, event in hung.items()} == {
+    assert {name: mail.state(event) for name, event in hung.items()} == {
         "archived": None,
         "expired": Gate.EXPIRED,
         "completed": Gate.COMPLETED,

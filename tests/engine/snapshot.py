@@ -15,9 +15,9 @@ from tests.support.databases import FILLED
 
 Rows = dict[tuple[str, Any], tuple[Any, ...]]
 # what the world is told, and what is only ever a bound
-HINTS = {"wake", "sample"}
+HINTS = {"restante_notification", "restante_sample"}
 ALL_OF = {table: select(table) for table in metadata.tables.values()}
-LOG = "agent_inbox"
+LOG = "restante_agent_inbox"
 
 
 def snapshot(database: Database) -> Rows:
@@ -50,9 +50,14 @@ def changed_events(before: Rows, after: Rows) -> set[bytes]:
     }
     found = set()
     for table, key in changed_rows(before, after):
-        if table in (LOG, "event_content"):
+        if table in (LOG, "restante_event_content"):
             found.add(places[key])
-        elif table in ("scheduled_event", "archived_event", "event_failure", "event_history"):
+        elif table in (
+            "restante_scheduled_event",
+            "restante_archived_event",
+            "restante_event_failure",
+            "restante_event_history",
+        ):
             found.add(key[0])
     return found
 

@@ -22,13 +22,13 @@ def test_an_ack_completes_the_event(mail: Mailbox, gallery: dict[str, bytes]) ->
     with only_changing(mail.database, event.id):
         told = mail.ack(event, b'{"r": 1}')
     row = mail.row(event.id)
-    assert (row.gate, row.claim_expires_at, row.consumer, row.due_at) == (6, None, None, None)
+    assert (row.state, row.claim_expires_at, row.consumer, row.due_at) == (6, None, None, None)
     assert row.claim_generation == 1
-    assert row.final_at >= before
+    assert row.finished_at >= before
     assert told == {
         "event_id": encode_id(Prefix.EVENT, event.id),
         "status": "completed",
-        "completed_at": row.final_at.isoformat(timespec="microseconds") + "Z",
+        "completed_at": row.finished_at.isoformat(timespec="microseconds") + "Z",
     }
     read = mail.read(event.id)
     assert (read["status"], read["payload"], read["result"]) == ("completed", None, {"r": 1})
@@ -78,7 +78,7 @@ def test_why_a_claim_does_not_hold(mail: Mailbox) -> None:
     pass_time(mail.database, 10)
     assert refused(mail, first) == ("lease_expired", 1)
     mail.run_due()
-    assert mail.gate(first.id) is Gate.CLAIMABLE
+    assert mail.state(first.id) is Gate.CLAIMABLE
     assert refused(mail, first) == ("lease_expired", 1)
     second = mail.take_one()
     assert refused(mail, first) == ("reclaimed", 2)
@@ -103,7 +103,7 @@ def test_a_redriven_event_whose_lease_had_ended_was_not_given_back(mail: Mailbox
     event = mail.take_one(lease_seconds=5)
     pass_time(mail.database, 6)
     mail.run_due()
-    assert mail.gate(event.id) is Gate.QUARANTINED
+    assert mail.state(event.id) is Gate.QUARANTINED
     mail.redrive(event.id)
     assert refused(mail, event) == ("lease_expired", 1)
 

@@ -85,8 +85,8 @@ def test_what_others_commit_after_its_snapshot_is_not_lost(engine: Engine, mail:
         newer = mail.publish(supersedes_key="s")
         session.commit()
     assert mine.sequence_number == 4
-    gates = [mail.gate(e.event_id) for e in (old, newer, waits, mine)]
-    assert gates == [Gate.CANCELLED, Gate.CANCELLED, Gate.CLAIMABLE, Gate.WAITING]
+    states = [mail.state(e.event_id) for e in (old, newer, waits, mine)]
+    assert states == [Gate.CANCELLED, Gate.CANCELLED, Gate.CLAIMABLE, Gate.WAITING]
 
 
 def test_many_at_once_number_densely(

@@ -19,7 +19,7 @@ def begun(mail: Mailbox, count: int = 3) -> tuple[bytes, list[bytes]]:
     ids = poison(mail, count)
     job_id = start(mail, order(EVERYTHING, canary=True))
     assert work_off(mail) == 1
-    assert [mail.gate(e) for e in ids] == [Gate.CLAIMABLE] + [Gate.QUARANTINED] * (count - 1)
+    assert [mail.state(e) for e in ids] == [Gate.CLAIMABLE] + [Gate.QUARANTINED] * (count - 1)
     assert (read(mail, job_id).canary_id, read(mail, job_id).state) == (ids[0], State.RUNNING)
     return job_id, ids
 
@@ -34,12 +34,12 @@ def test_the_rest_goes_once_the_first_is_completed(mail: Mailbox) -> None:
     job_id, ids = begun(mail)
     event = mail.take_one()
     look_again(mail)
-    assert mail.gate(ids[1]) is Gate.QUARANTINED
+    assert mail.state(ids[1]) is Gate.QUARANTINED
     mail.ack(event)
     look_again(mail)
     job = read(mail, job_id)
-    assert [mail.gate(e) for e in ids[1:]] == [Gate.CLAIMABLE] * 2
-    assert (job.state, job.done, job.stopped_because) == (State.COMPLETED, 3, None)
+    assert [mail.state(e) for e in ids[1:]] == [Gate.CLAIMABLE] * 2
+    assert (job.state, job.done, job.stop_reason) == (State.COMPLETED, 3, None)
 
 
 def test_the_rest_is_spread_out_from_when_it_begins(mail: Mailbox) -> None:
@@ -49,10 +49,10 @@ def test_the_rest_is_spread_out_from_when_it_begins(mail: Mailbox) -> None:
     pass_time(mail.database, 300)
     mail.ack(mail.take_one())
     look_again(mail)
-    assert mail.gate(ids[1]) is Gate.QUARANTINED
+    assert mail.state(ids[1]) is Gate.QUARANTINED
     pass_time(mail.database, 60)
     work_off(mail)
-    assert [mail.gate(e) for e in ids[1:]] == [Gate.CLAIMABLE, Gate.QUARANTINED]
+    assert [mail.state(e) for e in ids[1:]] == [Gate.CLAIMABLE, Gate.QUARANTINED]
 
 
 @pytest.mark.parametrize("ends", ["fails", "is quarantined", "is cancelled", "waits"])
@@ -72,11 +72,11 @@ def test_the_rest_stays_where_the_first_is_not_completed(mail: Mailbox, ends: st
     look_again(mail)
     job = read(mail, job_id)
     expected = "canary_late" if ends == "waits" else "canary_failed"
-    assert (job.state, job.done, job.stopped_because) == (State.CANCELLED, 1, expected)
+    assert (job.state, job.done, job.stop_reason) == (State.CANCELLED, 1, expected)
     assert job.canary_until is None
     pass_time(mail.database, 3600)
     assert work_off(mail) == 0
-    assert [mail.gate(e) for e in ids[1:]] == [Gate.QUARANTINED] * 2
+    assert [mail.state(e) for e in ids[1:]] == [Gate.QUARANTINED] * 2
 
 
 def test_the_first_that_can_go_is_the_one(mail: Mailbox) -> None:
@@ -86,7 +86,7 @@ def test_the_first_that_can_go_is_the_one(mail: Mailbox) -> None:
     work_off(mail)
     job = read(mail, job_id)
     assert (job.canary_id, job.done, job.skipped) == (ids[1], 1, 1)
-    assert mail.gate(ids[2]) is Gate.QUARANTINED
+    assert mail.state(ids[2]) is Gate.QUARANTINED
 
 
 def test_a_job_is_stopped_while_it_waits(mail: Mailbox) -> None:
@@ -95,11 +95,11 @@ def test_a_job_is_stopped_while_it_waits(mail: Mailbox) -> None:
     assert (ended.state, ended.canary_until) == (State.CANCELLED, None)
     mail.ack(mail.take_one())
     look_again(mail)
-    assert mail.gate(ids[1]) is Gate.QUARANTINED
+    assert mail.state(ids[1]) is Gate.QUARANTINED
 
 
 def test_only_a_redrive_has_a_first(mail: Mailbox) -> None:
     ids = poison(mail, 2)
     start(mail, order(EVERYTHING, Action.DISCARD, canary=True))
     work_off(mail)
-    assert [mail.gate(e) for e in ids] == [Gate.CANCELLED] * 2
+    assert [mail.state(e) for e in ids] == [Gate.CANCELLED] * 2

@@ -24,7 +24,7 @@ def test_what_has_not_started_is_cancelled(
     payload = None if state == "quarantined" else mail.read(event)["payload"]
     with only_changing(mail.database, event):
         assert mail.cancel(event, "wrong address") == "cancelled"
-    assert mail.gate(event) is Gate.CANCELLED
+    assert mail.state(event) is Gate.CANCELLED
     read = mail.read(event)
     assert read["status"] == "cancelled"
     assert read["payload"] == (payload or {"a": 1, "b": "é"})
@@ -42,12 +42,12 @@ def test_a_claimed_event_is_only_asked_for(mail: Mailbox, gallery: dict[str, byt
     with only_changing(mail.database, event):
         assert mail.cancel(event) == "cancel_requested"
     row = mail.row(event)
-    assert (row.gate, row.cancel_requested) == (Gate.CLAIMED, True)
+    assert (row.state, row.cancel_requested) == (Gate.CLAIMED, True)
     assert row.claim_expires_at == before.claim_expires_at
     assert mail.cancel(event) == "cancel_requested"
     pass_time(mail.database, 41_000)
     mail.run_due()
-    assert mail.gate(event) is Gate.CANCELLED
+    assert mail.state(event) is Gate.CANCELLED
 
 
 def test_a_lease_that_is_over_holds_nothing_up(mail: Mailbox) -> None:
@@ -119,7 +119,7 @@ def test_what_was_ever_claimed_is_not_withdrawn_as_unread(mail: Mailbox) -> None
     assert taken is None
     with only_changing(mail.database, unread):
         assert mail.run(lambda s: withdraw(s, unread, only_unread=True, **withdrawn)) == "cancelled"
-    assert mail.gate(unread) is Gate.CANCELLED
+    assert mail.state(unread) is Gate.CANCELLED
     assert mail.run(lambda s: withdraw(s, read, **withdrawn)) == "cancelled"
     with unchanged(mail.database), pytest.raises(EventFinal):
         mail.run(lambda s: withdraw(s, read, only_unread=True, **withdrawn))

@@ -26,7 +26,7 @@ def test_a_claim_takes_the_event_under_a_lease(mail: Mailbox, gallery: dict[str,
     with only_changing(mail.database, event):
         taken = mail.take_one("p", lease_seconds=90, consumer="laptop")
     row, told = mail.row(event), taken.told
-    assert (row.gate, row.consumer, row.claim_generation, row.attempts) == (4, "laptop", 1, 1)
+    assert (row.state, row.consumer, row.claim_generation, row.attempts) == (4, "laptop", 1, 1)
     assert row.claim_expires_at == row.due_at == row.claimed_at + timedelta(seconds=90)
     assert row.first_claimed_at == row.claimed_at >= before
     assert (told["status"], told["claim_generation"], told["attempts"]) == ("claimed", 1, 1)
@@ -197,7 +197,7 @@ def test_an_event_past_its_expiry_is_passed_over_and_ends(mail: Mailbox) -> None
     pass_time(mail.database, 10)
     with only_changing(mail.database, late, good):
         assert mail.take_one().id == good
-    assert mail.gate(late) is Gate.EXPIRED
+    assert mail.state(late) is Gate.EXPIRED
 
 
 def test_what_has_expired_is_passed_over_where_its_timer_has_not_run(
@@ -210,7 +210,7 @@ def test_what_has_expired_is_passed_over_where_its_timer_has_not_run(
     monkeypatch.setattr(timers, "run_due", lambda *_, **__: 0)
     with only_changing(mail.database, good):
         assert [e.id for e in mail.take()] == [good]
-    assert mail.gate(late) is Gate.CLAIMABLE
+    assert mail.state(late) is Gate.CLAIMABLE
 
 
 def test_other_inboxes_are_untouched(mail: Mailbox, tenant: Tenant, database) -> None:
@@ -218,7 +218,7 @@ def test_other_inboxes_are_untouched(mail: Mailbox, tenant: Tenant, database) ->
         theirs = other.publish().event_id
         with unchanged(database):
             assert mail.take() == []
-        assert other.gate(theirs) is Gate.CLAIMABLE
+        assert other.state(theirs) is Gate.CLAIMABLE
 
 
 def test_an_agent_without_an_inbox_is_not_found(tenant: Tenant) -> None:

@@ -31,11 +31,11 @@ def test_it_completes_what_was_never_claimed_and_nothing_else(
     narrow = mail.only("p")
     with only_changing(mail.database, released, *fine, expired):
         assert commit(narrow, through) == (2, False)
-    assert {mail.gate(e) for e in fine} == {Gate.COMPLETED}
-    assert mail.gate(expired) is Gate.EXPIRED
+    assert {mail.state(e) for e in fine} == {Gate.COMPLETED}
+    assert mail.state(expired) is Gate.EXPIRED
     for event in (failed, assignment, beyond):
-        assert mail.gate(event) is Gate.CLAIMABLE
-    assert mail.gate(scheduled) is Gate.SCHEDULED
+        assert mail.state(event) is Gate.CLAIMABLE
+    assert mail.state(scheduled) is Gate.SCHEDULED
     assert mail.read(fine[0])["payload"] is None
     with unchanged(mail.database):
         assert commit(narrow, through) == (0, False)
@@ -44,7 +44,7 @@ def test_it_completes_what_was_never_claimed_and_nothing_else(
 def test_waiting_and_delayed_ones_too(mail: Mailbox) -> None:
     ids = [mail.publish(ordering_key="k").event_id for _ in range(4)]
     assert commit(mail, 3) == (3, False)
-    assert [mail.gate(e) for e in ids] == [6, 6, 6, 1]
+    assert [mail.state(e) for e in ids] == [6, 6, 6, 1]
     assert mail.take_one().told["ordering_sequence"] == 4
 
 
@@ -52,7 +52,7 @@ def test_a_claimed_head_is_passed_over(mail: Mailbox) -> None:
     ids = [mail.publish(ordering_key="k").event_id for _ in range(3)]
     head = mail.take_one()
     assert commit(mail, 2) == (1, False)
-    assert [mail.gate(e) for e in ids] == [4, 6, 2]
+    assert [mail.state(e) for e in ids] == [4, 6, 2]
     mail.ack(head)
     assert mail.take_one().id == ids[2]
 
@@ -88,4 +88,4 @@ def test_it_needs_claim_and_covers_only_that(tenant: Tenant) -> None:
     other = mail.publish(project="q").event_id
     mail.publish()
     assert commit(mail.only("p"), 2) == (1, False)
-    assert mail.gate(other) is Gate.CLAIMABLE
+    assert mail.state(other) is Gate.CLAIMABLE

@@ -58,7 +58,9 @@ def test_mail_in_every_state_is_as_it_was_and_goes_on(
     before = snapshot(old)
     counts = move(old, database)
     assert snapshot(database) == before
-    assert counts["agent_inbox"] == len([key for table, key in before if table == "agent_inbox"])
+    assert counts["restante_agent_inbox"] == len(
+        [key for table, key in before if table == "restante_agent_inbox"]
+    )
     database.clock_offset = old.clock_offset
     there = mail.on(database)
     seen = mail.page(limit=3)
@@ -79,10 +81,12 @@ def test_a_row_of_every_table_is_as_it_was(old: TestDatabase, database: TestData
     before = snapshot(old)
     counts = move(old, database)
     # the incarnation, and what a test's snapshot leaves out, are looked at by themselves
-    assert {*counts, "incarnation", *(table.name for table in LEFT_OUT)} == set(metadata.tables)
+    assert {*counts, "restante_incarnation", *(table.name for table in LEFT_OUT)} == set(
+        metadata.tables
+    )
     assert all(counts.values())
     assert snapshot(database) == before
-    assert database.run(lambda s: copying.content(s, sample)).rows == counts["sample"] == 1
+    assert database.run(lambda s: copying.content(s, sample)).rows == counts[sample.name] == 1
     entry = database.run(lambda s: s.connection().execute(select(memory_entry)).one())
     assert (entry.value, entry.entry_key) == (BYTES, TEXT[:200])
     assert entry.updated_at.microsecond != INSTANT.microsecond
@@ -93,8 +97,12 @@ def test_every_table_of_the_migrations_is_copied_or_left_out_by_name(tmp_path: P
     engine = make_engine(create_empty("sqlite", "new", tmp_path))
     schema.upgrade(engine, MIGRATIONS)
     known = {table.name for table in (*copied_tables(), *LEFT_OUT)}
-    assert set(inspect(engine).get_table_names()) - known == {"alembic_version"}
-    assert {table.name for table in LEFT_OUT} == {"node", "open_stream", "wake"}
+    assert set(inspect(engine).get_table_names()) - known == {"restante_alembic_version"}
+    assert {table.name for table in LEFT_OUT} == {
+        "restante_node",
+        "restante_open_stream",
+        "restante_notification",
+    }
     engine.dispose()
 
 
@@ -107,7 +115,9 @@ def test_a_table_that_is_forgotten_is_noticed(
     monkeypatch.setattr(copying, "copied_tables", lambda: kept)
     before = snapshot(old)
     move(old, database)
-    assert {table for table, _ in before.keys() - snapshot(database).keys()} == {"event_content"}
+    assert {table for table, _ in before.keys() - snapshot(database).keys()} == {
+        "restante_event_content"
+    }
 
 
 def test_a_copy_that_was_broken_off_serves_nobody_and_goes_on(
@@ -144,7 +154,7 @@ def test_what_is_not_empty_is_refused_and_left_alone(
     mail = make_tenant(database).agent()
     mail.publish()
     before = snapshot(database)
-    with pytest.raises(CopyRefused, match="agent_inbox"):
+    with pytest.raises(CopyRefused, match="restante_agent_inbox"):
         move(old, database)
     assert snapshot(database) == before
 
@@ -168,7 +178,7 @@ def test_a_row_that_came_after_its_table_was_copied_is_noticed(
     database.run(lambda session: session.connection().execute(gone))
     changed = update(agent_inbox).values(attempts=3)
     old.run(lambda session: session.connection().execute(changed))
-    with pytest.raises(CopyRefused, match="agent_inbox is not the same"):
+    with pytest.raises(CopyRefused, match="restante_agent_inbox is not the same"):
         move(old, database)
 
 

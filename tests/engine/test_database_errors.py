@@ -41,7 +41,7 @@ def test_no_value_is_told(database: TestDatabase, write: Callable[[Session], Non
     with pytest.raises(IntegrityError) as refused:
         database.run(write)
     told = "".join(traceback.format_exception(refused.value))
-    assert "INSERT INTO room_post" in told.replace("`", "")
+    assert "INSERT INTO restante_room_post" in told.replace("`", "")
     for secret in (SECRET, SECRET.encode().hex(), "somebody"):
         assert secret not in told
 

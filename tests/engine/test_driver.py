@@ -23,7 +23,7 @@ SELECTS = (
         f"SELECT {10**n}, NULL, REPEAT('x', {n * 100}), {end}"
         for n, end in enumerate(["7, ''", "7, ''", "7, NULL", "NULL, '7'", "7, ''"])
     ),
-    "SELECT 1 AS a FROM inbox WHERE 1 = 0",
+    "SELECT 1 AS a FROM restante_inbox WHERE 1 = 0",
 )
 
 

@@ -13,19 +13,19 @@ from restante.storage.tables.keys import publication_key
 from tests.factories import Mailbox
 
 FORBIDDEN = [
-    ("pending", {"gate": Gate.CLAIMED}),
+    ("pending", {"state": Gate.CLAIMED}),
     ("pending", {"consumer": "somebody"}),
-    ("pending", {"gate": Gate.COMPLETED}),
-    ("pending", {"gate": Gate.WAITING}),
-    ("pending", {"gate": 9}),
-    ("pending", {"gate": Gate.SCHEDULED}),
+    ("pending", {"state": Gate.COMPLETED}),
+    ("pending", {"state": Gate.WAITING}),
+    ("pending", {"state": 9}),
+    ("pending", {"state": Gate.SCHEDULED}),
     ("claimed", {"claim_expires_at": None}),
     ("claimed", {"consumer": None}),
-    ("claimed", {"gate": Gate.CLAIMABLE}),
-    ("claimed", {"gate": Gate.QUARANTINED}),
-    ("completed", {"final_at": None}),
+    ("claimed", {"state": Gate.CLAIMABLE}),
+    ("claimed", {"state": Gate.QUARANTINED}),
+    ("completed", {"finished_at": None}),
     ("completed", {"consumer": "somebody"}),
-    ("completed", {"gate": Gate.CLAIMABLE}),
+    ("completed", {"state": Gate.CLAIMABLE}),
     ("pending", {"sequence_number": None}),
 ]
 
@@ -52,7 +52,7 @@ def test_the_schema_refuses_a_scheduled_event_that_is_none(
     mail: Mailbox, gallery: dict[str, bytes]
 ) -> None:
     of = scheduled_event.c.event_id == gallery["scheduled"]
-    for values in ({"gate": Gate.CANCELLED}, {"due_at": None}, {"gate": Gate.CLAIMABLE}):
+    for values in ({"state": Gate.CANCELLED}, {"due_at": None}, {"state": Gate.CLAIMABLE}):
         statement = update(scheduled_event).where(of).values(values)
         assert refused(mail, statement), values
 

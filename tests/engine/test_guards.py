@@ -69,8 +69,8 @@ def test_timers_leave_a_lease_that_was_renewed_or_settled(
     just_before(monkeypatch, timers, "_lock_due", change)
     pass_time(mail.database, 100)
     assert mail.run_due() == 0
-    gates = [mail.gate(e.id) for e in (renewed, acked, released)]
-    assert gates == [Gate.CLAIMED, Gate.COMPLETED, Gate.DELAYED]
+    states = [mail.state(e.id) for e in (renewed, acked, released)]
+    assert states == [Gate.CLAIMED, Gate.COMPLETED, Gate.DELAYED]
     assert mail.row(renewed.id).attempts == 1
 
 
@@ -83,8 +83,8 @@ def test_timers_leave_events_whose_key_somebody_holds(
     pass_time(mail.database, 100)
     monkeypatch.setattr(timers.ordering, "lock_keys", lambda *_, **__: {})
     assert mail.run_due() == 1
-    assert mail.gate(keyed.id) is Gate.CLAIMED
-    assert mail.gate(plain.id) is not Gate.CLAIMED
+    assert mail.state(keyed.id) is Gate.CLAIMED
+    assert mail.state(plain.id) is not Gate.CLAIMED
 
 
 def test_a_cancel_finds_the_event_final(mail: Mailbox, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -121,7 +121,7 @@ def test_a_cancel_finds_the_scheduled_event_in_the_inbox(
     pass_time(mail.database, 6)
     just_before(monkeypatch, cancel_module, "check_visible", lambda s: timers.run_due(s, mail.id))
     assert mail.cancel(event) == "cancelled"
-    assert (mail.gate(event), mail.inbox_row().head) == (Gate.CANCELLED, 1)
+    assert (mail.state(event), mail.inbox_row().head) == (Gate.CANCELLED, 1)
 
 
 def test_a_commit_passes_over_what_was_claimed_and_given_back(
@@ -142,9 +142,9 @@ def test_a_commit_passes_over_what_was_claimed_and_given_back(
     done = mail.run(lambda s: commit_through(s, mail.agent, 5, None))
     assert done == (1, False)
     ids = [Event.of(text).id for text in mail.page().events]
-    gates = [mail.gate(event) for event in ids]
+    states = [mail.state(event) for event in ids]
     ends = [Gate.COMPLETED, Gate.CANCELLED, Gate.COMPLETED]
-    assert gates == [Gate.CLAIMED, Gate.CLAIMABLE, *ends]
+    assert states == [Gate.CLAIMED, Gate.CLAIMABLE, *ends]
     assert mail.read(ids[2])["result"] == {"r": 1}
 
 
@@ -160,7 +160,7 @@ def test_a_commit_does_not_complete_what_expired_while_it_looked(
 
     just_after(monkeypatch, commit_module, "_candidates", wait)
     assert mail.run(lambda s: commit_through(s, mail.agent, 1, None)) == (0, False)
-    assert mail.gate(event) is Gate.CLAIMABLE
+    assert mail.state(event) is Gate.CLAIMABLE
 
 
 def test_a_redrive_finds_it_gone_from_quarantine(
@@ -198,5 +198,5 @@ def test_an_archive_leaves_what_was_claimed_or_redriven_meanwhile(
 
     just_before(monkeypatch, ordering, "lock_keys", change)
     assert mail.run(lambda s: retention.archive(s, mail.id)) == 1
-    assert [mail.gate(e) for e in events] == [Gate.CLAIMED, Gate.CLAIMABLE, None]
+    assert [mail.state(e) for e in events] == [Gate.CLAIMED, Gate.CLAIMABLE, None]
     assert mail.run(lambda s: retention.archive(s, mail.id)) == 0

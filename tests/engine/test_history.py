@@ -56,7 +56,7 @@ def test_what_happens_is_added_up_by_tenant_and_shown_as_points(database: TestDa
     pass_time(database, 20)
     sampler.run_once()
     hour = database.run(lambda s: last_hour(s, who))
-    assert (sum(hour.delivered), hour.quarantinings) == (5, 1)
+    assert (sum(hour.delivered), hour.newly_quarantined) == (5, 1)
     now = database.run(database_now)
     since = now - timedelta(hours=1)
     for span_seconds in (MINUTE, HALF_HOUR):
@@ -69,13 +69,13 @@ def test_what_happens_is_added_up_by_tenant_and_shown_as_points(database: TestDa
         assert (last.pending, last.quarantined, last.arrived) == (1, 1, 8)
     points = database.run(lambda s: series(s, who, RANGES["1h"]))
     assert len(points) == 60
-    assert sum(point.quarantinings for point in points) == 1
+    assert sum(point.newly_quarantined for point in points) == 1
     assert points[-1].p50_ms is None or points[-1].p50_ms >= 0
     assert sum(round(point.arrivals or 0) for point in points) == 8
     for name, wanted in RANGES.items():
         some = database.run(lambda s, one=wanted: series(s, who, one))
         assert len(some) == wanted.length // wanted.step, name
-        assert sum(point.quarantinings for point in some) == 1, name
+        assert sum(point.newly_quarantined for point in some) == 1, name
 
 
 def test_the_first_burst_of_a_tenant_is_shown_and_what_nobody_counted_is_not(

@@ -83,7 +83,7 @@ def test_it_outlives_the_events_it_made(mail: Mailbox) -> None:
     before = mail.run(database_now)
     request(mail)
     row = mail.run(lambda s: s.connection().execute(idempotency_key.select()).one())
-    assert (row.keep_until - before).days >= 59
+    assert (row.expires_at - before).days >= 59
     pass_time(mail.database, days=31)
     mail.retain()
     assert request(mail)["ids"]

@@ -15,7 +15,7 @@ from restante.inbox.inbox_table import By, list_inboxes
 from restante.inbox.lifecycle import Status
 from restante.sampling.depths import depths
 from restante.sampling.inbox_standing import write_inboxes
-from restante.storage.tables.operation import inbox_standing
+from restante.storage.tables.operation import inbox_depth
 from tests.engine.test_inbox_list import operator
 from tests.factories import Mailbox, make_tenant, pass_time, set_rules
 from tests.support.databases import TestDatabase
@@ -36,7 +36,7 @@ def paged(mail: Mailbox, limit: int, **asked: Any) -> list[bytes]:
 
 
 def standing(mail: Mailbox) -> dict[bytes, tuple[int, ...]]:
-    rows = mail.run(lambda s: s.connection().execute(select(inbox_standing)).all())
+    rows = mail.run(lambda s: s.connection().execute(select(inbox_depth)).all())
     return {
         row.recipient_id: (row.pending, row.scheduled, row.claimed, row.quarantined, row.unsettled)
         for row in rows

@@ -16,7 +16,6 @@ from restante.inbox.inbox_table import By, InboxPage, list_inboxes
 from restante.inbox.untaken import SINCE
 from restante.sampling.history import HALF_HOUR, slot_of
 from restante.sampling.inbox_history import KEPT, SLOT, SLOTS, trails, write_depths
-from restante.signals.presence import write_presence
 from restante.storage.clock import database_now
 from restante.storage.tables.inboxes import presence
 from restante.storage.tables.operation import inbox_history
@@ -218,17 +217,3 @@ def test_a_day_of_an_inbox_is_kept_by_half_hours(mail: Mailbox, database: TestDa
         pass
     assert mail.run(lambda s: s.connection().execute(rows).all()) == []
     assert mail.run(lambda s: write_depths(s, database_now(s), [])) == 0
-
-
-def test_who_was_seen_by_the_release_before_alone_comes_last_until_seen_again(
-    five: list[Mailbox],
-) -> None:
-    mail, other, *_ = five
-    mail.run(lambda s: s.connection().execute(presence.delete()))
-    seen(other, timedelta(hours=1))
-    without_tenant = {"recipient_id": mail.id, "last_seen_at": mail.run(database_now)}
-    mail.run(lambda s: s.connection().execute(insert(presence), without_tenant))
-    listed = ids(table(mail, by=By.SEEN))
-    assert (listed[0], listed.count(mail.id)) == (other.id, 1)
-    mail.run(lambda s: write_presence(s, [mail.id]))
-    assert ids(table(mail, by=By.SEEN))[:2] == [mail.id, other.id]

@@ -90,7 +90,7 @@ def test_a_running_server_marks_time_and_stops_marking_on_an_older_database(
     (file,) = tmp_path.iterdir()
     seen = file.read_text()
     table = incarnation.incarnation
-    database.run(lambda s: s.connection().execute(table.update().values(mark=0)))
+    database.run(lambda s: s.connection().execute(table.update().values(checkpoint=0)))
     with pytest.raises(DatabaseOlderThanSeen):
         watermark.run_once()
     assert file.read_text() == seen

@@ -30,7 +30,7 @@ from restante.identity.tokens import LIFETIME_SECONDS
 from restante.storage import incarnation
 from restante.storage.clock import database_now
 from restante.storage.tables.audit import audit_entry
-from restante.storage.tables.identity import token_key
+from restante.storage.tables.identity import server_key
 from tests.factories import pass_time
 from tests.support.databases import TestDatabase
 from workers.key_rotation import KeyRotation
@@ -101,12 +101,12 @@ def test_what_can_verify_nothing_is_deleted(database: TestDatabase, keys: TokenK
     (new,) = rotated(database).made
     pruner = Pruner(database)
     pass_time(database, AFTER_PUBLICATION)
-    assert pruner.run_once()["token_key"] == 0
+    assert pruner.run_once()["server_key"] == 0
     pass_time(database, VERIFIES_AFTER.total_seconds())
-    assert pruner.run_once()["token_key"] == 1
+    assert pruner.run_once()["server_key"] == 1
     pass_time(database, days=400)
-    assert pruner.run_once()["token_key"] == 0
-    kids = database.run(lambda s: s.connection().execute(select(token_key.c.kid)).scalars().all())
+    assert pruner.run_once()["server_key"] == 0
+    kids = database.run(lambda s: s.connection().execute(select(server_key.c.kid)).scalars().all())
     assert kids == [new]
     assert signer(database, keys) == new
 
@@ -247,6 +247,6 @@ def test_keys_of_another_purpose_rotate_too_and_verify_no_token(
 def test_a_private_key_opens_for_its_own_purpose_only(
     database: TestDatabase, keys: TokenKeys
 ) -> None:
-    row = database.run(lambda s: s.connection().execute(select(token_key)).one())
+    row = database.run(lambda s: s.connection().execute(select(server_key)).one())
     with pytest.raises(SealBroken):
-        ServerKeys(SECRETS, Purpose.WEBHOOK)._sealer.open(row.private_sealed, row.kid)
+        ServerKeys(SECRETS, Purpose.WEBHOOK)._sealer.open(row.private_encrypted, row.kid)

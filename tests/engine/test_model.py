@@ -18,7 +18,7 @@ from restante.inbox.failures import Failure
 from restante.inbox.lifecycle import STATUS_OF, Gate
 from restante.inbox.orders import Ack, Order, Reject, Release, Renew
 from restante.storage.tables.events import agent_inbox
-from restante.storage.tables.inboxes import ordering_key, ordering_waiting
+from restante.storage.tables.inboxes import blocked_event, ordering_key
 from tests.engine.model import Mail, Model
 from tests.factories import Event, Tenant, make_tenant, pass_time
 from tests.support.databases import TestDatabase
@@ -161,12 +161,12 @@ class Inbox(RuleBasedStateMachine):
             row = by_id.get(event_id)
             if mail.sequence is None:
                 assert row is None
-                gate = self.mail.gate(event_id)
-                assert gate is not None
-                assert STATUS_OF[gate] == mail.status
+                state = self.mail.state(event_id)
+                assert state is not None
+                assert STATUS_OF[state] == mail.status
                 continue
             assert row is not None
-            seen = (STATUS_OF[Gate(row.gate)], row.sequence_number, row.attempts)
+            seen = (STATUS_OF[Gate(row.state)], row.sequence_number, row.attempts)
             assert seen == (mail.status, mail.sequence, mail.attempts)
             assert (row.claim_generation, bool(row.redriven)) == (mail.generation, mail.redriven)
         assert len(rows) == self.model.head == self.mail.inbox_row().head
@@ -175,9 +175,9 @@ class Inbox(RuleBasedStateMachine):
     def same_keys(self, rows: Any) -> None:
         """A key's head and who waits for it stand in its own rows too."""
         claimable = {self.ids[m.number] for m in self.model.claimable()}
-        assert {r.event_id for r in rows if r.gate == Gate.CLAIMABLE} == claimable
-        heads = {r.sequence_number for r in rows if r.key_hash and r.gate in (1, 3, 4)}
-        waiting = {r.sequence_number for r in rows if r.gate == Gate.WAITING}
+        assert {r.event_id for r in rows if r.state == Gate.CLAIMABLE} == claimable
+        heads = {r.sequence_number for r in rows if r.key_hash and r.state in (1, 3, 4)}
+        waiting = {r.sequence_number for r in rows if r.state == Gate.WAITING}
 
         def numbers(column: Any) -> set[int]:
             query = select(column).where(column.table.c.recipient_id == self.mail.id)
@@ -185,7 +185,7 @@ class Inbox(RuleBasedStateMachine):
             return {number for number in found if number is not None}
 
         assert numbers(ordering_key.c.head_sequence) == heads
-        assert numbers(ordering_waiting.c.sequence_number) == waiting
+        assert numbers(blocked_event.c.sequence_number) == waiting
 
     @invariant()
     def same_page(self) -> None:

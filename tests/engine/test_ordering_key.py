@@ -14,8 +14,8 @@ def publish_three(mail: Mailbox, **members: object) -> list[bytes]:
     return [mail.publish(ordering_key="k", **members).event_id for _ in range(3)]
 
 
-def gates(mail: Mailbox, ids: list[bytes]) -> list[Gate | None]:
-    return [mail.gate(event) for event in ids]
+def states(mail: Mailbox, ids: list[bytes]) -> list[Gate | None]:
+    return [mail.state(event) for event in ids]
 
 
 def test_one_claim_returns_at_most_one_event_of_a_key(mail: Mailbox) -> None:
@@ -24,7 +24,7 @@ def test_one_claim_returns_at_most_one_event_of_a_key(mail: Mailbox) -> None:
     free = mail.publish().event_id
     assert [e.id for e in mail.take()] == [ids[0], other, free]
     assert mail.take() == []
-    assert gates(mail, ids) == [Gate.CLAIMED, Gate.WAITING, Gate.WAITING]
+    assert states(mail, ids) == [Gate.CLAIMED, Gate.WAITING, Gate.WAITING]
 
 
 def test_a_key_goes_in_sequence_order_whatever_the_priority(mail: Mailbox) -> None:
@@ -68,7 +68,7 @@ def test_every_end_of_a_head_hands_the_key_on(mail: Mailbox, end: str) -> None:
             pass_time(mail.database, days=30, seconds=-50)
             with only_changing(mail.database, *changed):
                 assert mail.retain() == 1
-    assert gates(mail, ids)[1:] == [Gate.CLAIMABLE, Gate.WAITING]
+    assert states(mail, ids)[1:] == [Gate.CLAIMABLE, Gate.WAITING]
     head = mail.take_one()
     assert (head.id, head.told["ordering_sequence"]) == (ids[1], 2)
 
@@ -82,7 +82,7 @@ def test_an_end_further_back_leaves_the_head_alone(mail: Mailbox) -> None:
     mail.cancel(ids[2])
     pass_time(mail.database, 6)
     mail.run_due()
-    assert gates(mail, ids) == [Gate.CLAIMED, Gate.EXPIRED, Gate.CANCELLED, Gate.WAITING]
+    assert states(mail, ids) == [Gate.CLAIMED, Gate.EXPIRED, Gate.CANCELLED, Gate.WAITING]
     mail.ack(head)
     assert mail.take_one().id == ids[3]
 
@@ -104,16 +104,16 @@ def test_a_head_that_comes_back_is_still_the_head(mail: Mailbox, back: str) -> N
             pass_time(mail.database, 20)
     again = mail.take_one()
     assert (again.id, again.generation, again.told["fence"]) == (ids[0], 2, 2)
-    assert gates(mail, ids)[1:] == [Gate.WAITING, Gate.WAITING]
+    assert states(mail, ids)[1:] == [Gate.WAITING, Gate.WAITING]
 
 
 def test_a_scheduled_event_joins_when_it_gets_its_sequence(mail: Mailbox) -> None:
     early = mail.publish(ordering_key="k", delay_seconds=10).event_id
     late = mail.publish(ordering_key="k").event_id
-    assert mail.gate(late) is Gate.CLAIMABLE
+    assert mail.state(late) is Gate.CLAIMABLE
     pass_time(mail.database, 10)
     head = mail.take_one()
-    assert (head.id, mail.gate(early)) == (late, Gate.WAITING)
+    assert (head.id, mail.state(early)) == (late, Gate.WAITING)
     mail.ack(head)
     joined = mail.take_one()
     assert (joined.id, joined.told["ordering_sequence"]) == (early, 2)

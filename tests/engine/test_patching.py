@@ -86,7 +86,7 @@ def test_each_is_amended_by_what_it_says_itself_and_the_rest_is_counted(mail: Ma
     job = read(mail, job_id)
     assert (job.action, job.state) == (Action.AMEND, State.COMPLETED)
     assert (job.done, job.skipped, job.unpatched) == (2, 2, 2)
-    assert [mail.gate(e) for e in ids] == [
+    assert [mail.state(e) for e in ids] == [
         Gate.CANCELLED,
         Gate.QUARANTINED,
         Gate.QUARANTINED,
@@ -116,7 +116,7 @@ def test_stopped_nothing_more_is_amended_and_the_patch_is_not_kept(mail: Mailbox
     work_off(mail)
     mail.run(lambda s: jobs.cancel(s, admin_of(mail.tenant), job_id))
     pass_time(mail.database, 61)
-    assert (work_off(mail), mail.gate(ids[1])) == (0, Gate.QUARANTINED)
+    assert (work_off(mail), mail.state(ids[1])) == (0, Gate.QUARANTINED)
     row = mail.run(lambda s: jobs._find(s, mail.tenant.id, job_id))
     assert (row.merge_patch, row.action) == (None, "patch")
 
@@ -126,7 +126,7 @@ def test_the_corrected_one_goes_first_and_decides_on_the_rest(mail: Mailbox, end
     ids = poison(mail, 3)
     job_id = start(mail, patch_of(EVERYTHING, canary=True))
     work_off(mail)
-    assert [mail.gate(e) for e in ids] == [Gate.CANCELLED] + [Gate.QUARANTINED] * 2
+    assert [mail.state(e) for e in ids] == [Gate.CANCELLED] + [Gate.QUARANTINED] * 2
     event = mail.take_one()
     assert read(mail, job_id).canary_id == event.id
     completes = ends == "completes"
@@ -137,8 +137,8 @@ def test_the_corrected_one_goes_first_and_decides_on_the_rest(mail: Mailbox, end
     pass_time(mail.database, 2)
     work_off(mail)
     left = Gate.CANCELLED if completes else Gate.QUARANTINED
-    assert [mail.gate(e) for e in ids[1:]] == [left] * 2
-    assert read(mail, job_id).stopped_because == (None if completes else "canary_failed")
+    assert [mail.state(e) for e in ids[1:]] == [left] * 2
+    assert read(mail, job_id).stop_reason == (None if completes else "canary_failed")
 
 
 @pytest.mark.parametrize("by_ids", [False, True])
@@ -153,7 +153,7 @@ def test_what_belongs_to_an_assignment_is_left_out_and_counted(
     work_off(mail)
     job = read(mail, job_id)
     assert (job.total, job.done, job.skipped) == (1, 1, 0)
-    assert (mail.gate(plain), mail.gate(work)) == (Gate.CANCELLED, Gate.QUARANTINED)
+    assert (mail.state(plain), mail.state(work)) == (Gate.CANCELLED, Gate.QUARANTINED)
     assert mail.run(lambda s: jobs.count(s, admin_of(mail.tenant), order(EVERYTHING))).total == 1
 
 
@@ -179,7 +179,7 @@ def test_amending_late_needs_force(mail: Mailbox, action: Action) -> None:
         job_id = start(mail, wanted)
         work_off(mail)
         assert (read(mail, job_id).total, read(mail, job_id).done) == (force, force)
-        assert mail.gate(first) is (Gate.CANCELLED if force else Gate.QUARANTINED)
+        assert mail.state(first) is (Gate.CANCELLED if force else Gate.QUARANTINED)
 
 
 def test_what_has_become_late_since_is_passed_over(mail: Mailbox) -> None:
@@ -190,7 +190,7 @@ def test_what_has_become_late_since_is_passed_over(mail: Mailbox) -> None:
     mail.ack(mail.take_one())
     work_off(mail)
     assert (read(mail, job_id).done, read(mail, job_id).skipped) == (0, 1)
-    assert mail.gate(first) is Gate.QUARANTINED
+    assert mail.state(first) is Gate.QUARANTINED
 
 
 def test_what_was_corrected_first_makes_no_other_of_its_key_late(mail: Mailbox) -> None:
@@ -200,7 +200,7 @@ def test_what_was_corrected_first_makes_no_other_of_its_key_late(mail: Mailbox) 
     mail.ack(mail.take_one())
     pass_time(mail.database, 2)
     work_off(mail)
-    assert [mail.gate(e) for e in ids] == [Gate.CANCELLED] * 2
+    assert [mail.state(e) for e in ids] == [Gate.CANCELLED] * 2
 
 
 def test_what_its_agent_may_have_forgotten_is_amended_by_force(mail: Mailbox) -> None:

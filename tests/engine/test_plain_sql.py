@@ -97,7 +97,7 @@ def test_it_is_an_event_like_another(connection: Any, mail: Mailbox) -> None:
     with connection.cursor() as cursor:
         cursor.execute("INSERT INTO shop VALUES (103)")
     assert put(connection, told) == [2]
-    assert mail.gate(told["event"]) is None
+    assert mail.state(told["event"]) is None
     connection.commit()
     plain, like = mail.page().events
     plain, like = orjson.loads(plain), orjson.loads(like)
@@ -121,7 +121,12 @@ def test_a_rollback_leaves_neither(connection: Any, mail: Mailbox) -> None:
         cursor.execute("INSERT INTO shop VALUES (103)")
         put(connection, told)
         connection.rollback()
-        for table in ("shop", "wake", "agent_inbox", "event_content"):
+        for table in (
+            "shop",
+            "restante_notification",
+            "restante_agent_inbox",
+            "restante_event_content",
+        ):
             assert cursor.execute(f"SELECT 1 FROM {table}") == 0
     assert mail.publish().sequence_number == 1
 
@@ -173,11 +178,11 @@ def test_a_full_inbox_takes_no_more(connection: Any, mail: Mailbox) -> None:
     told = values(mail)
     look_up(connection, told)
     with connection.cursor() as cursor:
-        cursor.execute("UPDATE inbox SET unsettled_bound = 100000")
+        cursor.execute("UPDATE restante_inbox SET unsettled_bound = 100000")
         connection.commit()
         assert cursor.execute(STATEMENTS["number"], told) == 0
     connection.rollback()
-    assert mail.gate(mail.publish().event_id) is Gate.CLAIMABLE  # it has counted anew
+    assert mail.state(mail.publish().event_id) is Gate.CLAIMABLE  # it has counted anew
     connection.rollback()
     put(connection, told)
     connection.commit()

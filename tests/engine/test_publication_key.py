@@ -26,15 +26,15 @@ def test_the_same_body_again_is_the_same_event(mail: Mailbox) -> None:
 def test_the_repeat_tells_what_has_become_of_it(mail: Mailbox) -> None:
     first = mail.publish(idempotency_key="k")
     mail.ack(mail.take_one())
-    assert mail.publish(idempotency_key="k").gate is Gate.COMPLETED
+    assert mail.publish(idempotency_key="k").state is Gate.COMPLETED
     pass_time(mail.database, days=31)
     assert mail.retain() == 1
     archived = mail.publish(idempotency_key="k")
     assert (archived.event_id, archived.existing) == (first.event_id, True)
-    assert archived.gate is Gate.COMPLETED
+    assert archived.state is Gate.COMPLETED
     later = mail.publish(idempotency_key="l", delay_seconds=9)
     again = mail.publish(idempotency_key="l", delay_seconds=9)
-    assert (again.event_id, again.gate) == (later.event_id, Gate.SCHEDULED)
+    assert (again.event_id, again.state) == (later.event_id, Gate.SCHEDULED)
 
 
 @pytest.mark.parametrize(

@@ -15,7 +15,7 @@ from restante.inbox.publish import publish
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.tables.events import agent_inbox, event_content
-from restante.storage.tables.signals import wake
+from restante.storage.tables.signals import notification
 from tests.engine.snapshot import only_changing, unchanged
 from tests.factories import PAYLOAD, Mailbox, Tenant, make_tenant, pass_time
 
@@ -129,7 +129,7 @@ def test_a_fan_out_writes_every_inbox_and_no_other(
     assert [p.recipient_id for p in published] == [m.id for m in to] * 2
     assert [p.sequence_number for p in published] == [head + 1, 1, 1, 1, head + 2, 2, 2, 2]
     assert bystander.inbox_row().head == 1
-    assert mail.gate(gallery["pending"]) is Gate.CLAIMABLE
+    assert mail.state(gallery["pending"]) is Gate.CLAIMABLE
 
 
 @pytest.mark.parametrize("ahead", [{"delay_seconds": 60}, {"available_at": None}], ids=str)
@@ -139,7 +139,7 @@ def test_a_scheduled_event_has_no_sequence_and_is_not_seen(
     if "available_at" in ahead:
         ahead = {"available_at": mail.run(database_now) + timedelta(seconds=60)}
     published = mail.publish(**ahead)
-    assert (published.sequence_number, published.gate) == (None, Gate.SCHEDULED)
+    assert (published.sequence_number, published.state) == (None, Gate.SCHEDULED)
     assert mail.inbox_row().head == 0
     assert mail.page().events == mail.take() == []
     told = mail.read(published.event_id)
@@ -212,7 +212,11 @@ def test_a_refused_publication_leaves_nothing_of_its_call(
 
 def test_the_bell_rings_with_the_commit_and_never_on_rollback(mail: Mailbox) -> None:
     def count(session: Session) -> int:
-        return session.connection().execute(select(func.count()).select_from(wake)).scalar_one()
+        return (
+            session.connection()
+            .execute(select(func.count()).select_from(notification))
+            .scalar_one()
+        )
 
     heard: list[object] = []
     mail.database.context.on_notify = heard.append

@@ -31,7 +31,7 @@ def test_a_redrive_keeps_id_sequence_and_generation_and_opens_a_new_budget(
     with only_changing(mail.database, event):
         mail.redrive(event, actor="opr_1", reason="the disk is larger now")
     row = mail.row(event)
-    assert (row.gate, row.attempts, row.releases, row.redriven) == (Gate.CLAIMABLE, 0, 0, True)
+    assert (row.state, row.attempts, row.releases, row.redriven) == (Gate.CLAIMABLE, 0, 0, True)
     assert (row.sequence_number, row.claim_generation) == (
         before.sequence_number,
         before.claim_generation,
@@ -90,7 +90,7 @@ def test_a_passed_expiry_is_cleared_and_one_to_come_is_kept(mail: Mailbox) -> No
     assert row.due_at == row.expires_at is not None
     pass_time(mail.database, 500)
     mail.run_due()
-    assert (mail.gate(passed), mail.gate(coming)) == (Gate.CLAIMABLE, Gate.EXPIRED)
+    assert (mail.state(passed), mail.state(coming)) == (Gate.CLAIMABLE, Gate.EXPIRED)
 
 
 def quarantine_head(mail: Mailbox) -> bytes:
@@ -104,9 +104,9 @@ def test_a_redriven_event_of_a_key_joins_the_waiting_ones(mail: Mailbox) -> None
     assert quarantine_head(mail) == ids[0]
     with only_changing(mail.database, ids[0]):
         mail.redrive(ids[0])
-    assert [mail.gate(e) for e in ids] == [2, 1, 2, 2]
+    assert [mail.state(e) for e in ids] == [2, 1, 2, 2]
     mail.ack(mail.take_one())
-    assert [mail.gate(e) for e in ids] == [1, 6, 2, 2]
+    assert [mail.state(e) for e in ids] == [1, 6, 2, 2]
     head = mail.take_one()
     assert (head.id, head.told["redriven"], head.told["ordering_sequence"]) == (ids[0], True, 1)
     assert mail.take() == []
@@ -119,7 +119,7 @@ def test_running_late_needs_force(mail: Mailbox) -> None:
     with unchanged(mail.database), pytest.raises(LaterSettled):
         mail.redrive(ids[0])
     mail.redrive(ids[0], force=True)
-    assert [mail.gate(e) for e in ids] == [2, 6, 1]
+    assert [mail.state(e) for e in ids] == [2, 6, 1]
 
 
 def test_what_lies_in_quarantine_as_well_is_not_settled(mail: Mailbox) -> None:
@@ -129,7 +129,7 @@ def test_what_lies_in_quarantine_as_well_is_not_settled(mail: Mailbox) -> None:
         quarantine_head(mail)
     for event in ids:
         mail.redrive(event)
-    assert [mail.gate(e) for e in ids] == [1, 2, 2]
+    assert [mail.state(e) for e in ids] == [1, 2, 2]
 
 
 def test_the_fence_of_a_redriven_event_lies_above_all_before(mail: Mailbox) -> None:
@@ -161,11 +161,11 @@ def test_a_project_may_hold_the_key_until_the_head_is_redriven(database) -> None
     event = mail.take_one()
     fences.append(event.told["fence"])
     mail.reject(event)
-    assert (mail.take(), mail.gate(ids[1])) == ([], Gate.WAITING)
+    assert (mail.take(), mail.state(ids[1])) == ([], Gate.WAITING)
     mail.redrive(ids[0])
     again = mail.take_one()
     fences.append(again.told["fence"])
-    assert (again.id, mail.gate(ids[1])) == (ids[0], Gate.WAITING)
+    assert (again.id, mail.state(ids[1])) == (ids[0], Gate.WAITING)
     mail.ack(again)
     fences.append(mail.take_one().told["fence"])
     assert fences == [1, 2, 3, 4, 5]
@@ -204,7 +204,7 @@ def test_what_its_agent_may_have_forgotten_needs_force(mail: Mailbox) -> None:
     with unchanged(mail.database), pytest.raises(BeyondDedupHorizon):
         mail.redrive(event)
     mail.redrive(event, force=True)
-    assert mail.gate(event) is Gate.CLAIMABLE
+    assert mail.state(event) is Gate.CLAIMABLE
 
 
 def test_what_is_not_yet_beyond_the_horizon_needs_none(mail: Mailbox) -> None:
@@ -213,7 +213,7 @@ def test_what_is_not_yet_beyond_the_horizon_needs_none(mail: Mailbox) -> None:
     near = inbox.update().where(inbox.c.recipient_id == mail.id)
     mail.run(lambda s: s.connection().execute(near.values(head=DEDUP_HORIZON + 1)))
     mail.redrive(event)
-    assert mail.gate(event) is Gate.CLAIMABLE
+    assert mail.state(event) is Gate.CLAIMABLE
 
 
 def test_what_another_event_has_superseded_is_not_redriven(mail: Mailbox) -> None:

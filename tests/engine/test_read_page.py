@@ -113,7 +113,7 @@ def test_effective_states_whether_or_not_the_row_was_written(
     told = [orjson.loads(e) for e in mail.page().events]
     assert [e["status"] for e in told] == ["claimed", "pending", "pending"]
     assert told[1]["not_before"] is None
-    assert mail.row(bytes.fromhex(told[2]["event_id"][4:])).gate == Gate.CLAIMED
+    assert mail.row(bytes.fromhex(told[2]["event_id"][4:])).state == Gate.CLAIMED
 
 
 def test_a_scheduled_event_past_due_and_expiry_is_shown_expired(

@@ -48,7 +48,7 @@ def test_a_late_reject_changes_nothing(mail: Mailbox) -> None:
     pass_time(mail.database, 5)
     with unchanged(mail.database), pytest.raises(StaleClaim):
         mail.reject(late)
-    assert mail.gate(late.id) is Gate.CLAIMED
+    assert mail.state(late.id) is Gate.CLAIMED
 
 
 def test_an_expired_event_is_quarantined_all_the_same(mail: Mailbox) -> None:

@@ -23,7 +23,7 @@ def test_a_clean_release_gives_the_attempt_back_and_is_immediate(
         told = mail.release(event)
     assert (told["status"], told["not_before"]) == ("pending", None)
     row = mail.row(event.id)
-    assert (row.gate, row.attempts, row.releases, row.claim_generation) == (1, 0, 1, 1)
+    assert (row.state, row.attempts, row.releases, row.claim_generation) == (1, 0, 1, 1)
     assert (row.claim_expires_at, row.consumer, row.due_at) == (None, None, None)
     again = mail.take_one("p")
     assert (again.id, again.told["attempts"], again.generation) == (event.id, 1, 2)
@@ -37,7 +37,7 @@ def test_a_delay_is_kept_to_the_second(mail: Mailbox) -> None:
     assert read["not_before"] == told["not_before"] is not None
     assert read["status"] == told["status"] == "pending"
     row = mail.row(event.id)
-    assert (row.gate, row.attempts) == (Gate.DELAYED, 0)
+    assert (row.state, row.attempts) == (Gate.DELAYED, 0)
     assert row.available_at < row.not_before == row.due_at
     pass_time(mail.database, 29)
     assert mail.take() == []
@@ -51,7 +51,7 @@ def test_an_error_is_a_failed_attempt_and_is_remembered(mail: Mailbox) -> None:
     event = mail.take_one(consumer="laptop")
     mail.release(event, delay=0, error=Failure("E1", "no host 10.0.0.7", Outcome.NONE))
     row = mail.row(event.id)
-    assert (row.gate, row.attempts, row.releases) == (Gate.CLAIMABLE, 1, 0)
+    assert (row.state, row.attempts, row.releases) == (Gate.CLAIMABLE, 1, 0)
     read = mail.read(event.id)
     error = read["last_error"]
     assert (error["code"], error["message"]) == ("E1", "no host 10.0.0.7")
@@ -187,7 +187,7 @@ def test_an_expiry_ends_a_delay(mail: Mailbox) -> None:
     pass_time(mail.database, 5)
     with only_changing(mail.database, event):
         assert mail.run_due() == 1
-    assert mail.gate(event) is Gate.EXPIRED
+    assert mail.state(event) is Gate.EXPIRED
 
 
 def test_a_late_release_changes_nothing(mail: Mailbox) -> None:
@@ -213,7 +213,7 @@ def test_one_consumer_gives_back_all_it_holds(mail: Mailbox, tenant: Tenant) -> 
     with only_changing(mail.database, a[2].id):
         assert mail.run(lambda s: release_consumer(s, mail.agent, "a")) == 1
     assert [mail.row(e.id).attempts for e in a] == [0, 0, 0]
-    assert {mail.gate(e.id) for e in b} == {Gate.CLAIMED}
+    assert {mail.state(e.id) for e in b} == {Gate.CLAIMED}
     with unchanged(mail.database):
         assert mail.run(lambda s: release_consumer(s, mail.agent, "a")) == 0
 
@@ -241,7 +241,7 @@ def test_of_many_each_stands_or_falls_alone(mail: Mailbox) -> None:
     told = mail.settle(Release(one.id, 7), Release(two.id, 1))
     assert isinstance(told[0], StaleClaim)
     assert told[1]["status"] == "pending"
-    assert mail.gate(one.id) is Gate.CLAIMED
+    assert mail.state(one.id) is Gate.CLAIMED
     assert isinstance(mail.settle(Release(one.id, 1))[0], dict)
 
 

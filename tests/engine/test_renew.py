@@ -82,7 +82,7 @@ def test_the_holder_learns_of_a_cancel_and_of_a_passed_deadline(mail: Mailbox) -
     pass_time(mail.database, 31)
     told = mail.renew(event)
     assert (told["deadline_passed"], told["cancel_requested"]) == (True, True)
-    assert mail.gate(event.id) is Gate.CLAIMED
+    assert mail.state(event.id) is Gate.CLAIMED
 
 
 def test_a_late_renew_does_not_bring_a_lease_back(mail: Mailbox) -> None:

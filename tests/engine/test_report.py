@@ -76,7 +76,7 @@ def test_a_removed_producer_is_told_nothing(mail: Mailbox, producer: Mailbox) ->
     producer.set_limits(status="removed")
     mail.cancel(event)
     assert producer.inbox_row().head == 0
-    assert mail.gate(event) is Gate.CANCELLED
+    assert mail.state(event) is Gate.CANCELLED
 
 
 def test_an_agent_may_report_to_itself(mail: Mailbox) -> None:

@@ -21,7 +21,7 @@ from restante.storage import incarnation
 from restante.storage.clock import database_now
 from restante.storage.ids import new_id
 from restante.storage.tables import metadata
-from restante.storage.tables.identity import credential, token_key
+from restante.storage.tables.identity import credential, server_key
 from restante.storage.tables.operators import oidc_transaction
 from restante.storage.tables.signatures import signing_key
 from tests.factories import Mailbox, make_tenant
@@ -30,9 +30,9 @@ from tests.support.databases import TestDatabase
 OLD, NEW, LOST = (letter * 20 + "-secret-of-tests" for letter in "onl")
 BOTH = [NEW, OLD]
 BY_NAME = {str(sealed): sealed for sealed in SEALED}
-TOKEN_KEYS = BY_NAME["token_key.private_sealed"]
-SIGNING_KEYS = BY_NAME["signing_key.secret_sealed"]
-JOURNEYS = BY_NAME["oidc_transaction.verifier_sealed"]
+TOKEN_KEYS = BY_NAME["restante_server_key.private_encrypted"]
+SIGNING_KEYS = BY_NAME["restante_signing_key.secret_encrypted"]
+JOURNEYS = BY_NAME["restante_oidc_transaction.verifier_encrypted"]
 
 
 @pytest.fixture
@@ -71,7 +71,9 @@ def resealed(database: TestDatabase, sealed: SealedColumn, *secret_keys: str) ->
 
 
 def test_every_sealed_column_is_in_the_table() -> None:
-    named = {c for table in metadata.sorted_tables for c in table.c if c.name.endswith("_sealed")}
+    named = {
+        c for table in metadata.sorted_tables for c in table.c if c.name.endswith("_encrypted")
+    }
     assert {sealed.column for sealed in SEALED} == named
     assert all(list(sealed.column.table.primary_key) == [sealed.key] for sealed in SEALED)
 
@@ -120,7 +122,7 @@ def test_what_no_key_opens_is_named_and_stays_as_it_is(
     database: TestDatabase, mail: Mailbox
 ) -> None:
     lost, kept = minted(mail, LOST), minted(mail, OLD)
-    column = select(signing_key.c.secret_sealed).order_by(signing_key.c.key_id)
+    column = select(signing_key.c.secret_encrypted).order_by(signing_key.c.key_id)
     before = database.run(lambda s: s.connection().execute(column).scalars().all())
     assert resealed(database, SIGNING_KEYS) == Batch(None, 1, 0, (lost,))
     after = database.run(lambda s: s.connection().execute(column).scalars().all())
@@ -164,7 +166,7 @@ def test_a_box_that_was_exchanged_meanwhile_is_left_alone(database: TestDatabase
         def slow(sealer: Sealer, box: bytes, context: str) -> bytes | None:
             newer = original(sealer, box, context)
             change = (
-                update(oidc_transaction).values(verifier_sealed=b"other")
+                update(oidc_transaction).values(verifier_encrypted=b"other")
                 if context == kept.hex()
                 else delete(oidc_transaction)
             )
@@ -177,7 +179,7 @@ def test_a_box_that_was_exchanged_meanwhile_is_left_alone(database: TestDatabase
             return reseal_some(session, JOURNEYS, secret_keys=BOTH)
 
     assert database.run(work) == Batch(None, 0, 0, ())
-    column = select(oidc_transaction.c.verifier_sealed)
+    column = select(oidc_transaction.c.verifier_encrypted)
     assert database.run(lambda s: s.connection().execute(column).scalars().all()) == [b"other"]
 
 
@@ -199,7 +201,7 @@ def test_two_at_once_reseal_each_row_once(database: TestDatabase) -> None:
 def test_a_removed_key_is_not_brought_back(database: TestDatabase) -> None:
     database.run(incarnation.current)
     database.run(TokenKeys("https://mail.example", [OLD]).check)
-    database.run(lambda s: s.connection().execute(delete(token_key)))
+    database.run(lambda s: s.connection().execute(delete(server_key)))
     assert resealed(database, TOKEN_KEYS) == Batch(None, 0, 0, ())
-    count = select(func.count()).select_from(token_key)
+    count = select(func.count()).select_from(server_key)
     assert database.run(lambda s: s.connection().execute(count).scalar_one()) == 0

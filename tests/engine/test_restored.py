@@ -48,7 +48,7 @@ def test_old_cursors_claims_and_fences_are_refused(mail: Mailbox, tenant: Tenant
     mail.ack(again)
     head = mail.take_one()
     assert head.told["fence"] > again.told["fence"]
-    assert mail.gate(done) is Gate.COMPLETED
+    assert mail.state(done) is Gate.COMPLETED
 
 
 def test_what_is_pending_is_still_claimed_below_the_floor(mail: Mailbox) -> None:
@@ -68,7 +68,7 @@ def test_retention_leaves_young_mail_below_the_new_floor_alone(mail: Mailbox) ->
     pass_time(mail.database, days=31)
     set_rules(mail.database, retention_keeps_unsettled=True)
     assert mail.retain() == 1
-    assert (mail.gate(pending), mail.row(done)) == (Gate.CLAIMABLE, None)
+    assert (mail.state(pending), mail.row(done)) == (Gate.CLAIMABLE, None)
     set_rules(mail.database, retention_keeps_unsettled=False)
     assert mail.retain() == 1
 

@@ -51,7 +51,7 @@ def test_every_kind_of_old_event(mail: Mailbox) -> None:
     with only_changing(mail.database, done, cancelled, delayed, head, waiting, fresh):
         assert mail.retain() == 5
     rows = archived(mail)
-    assert {e: (rows[e].gate, rows[e].reason) for e in rows} == {
+    assert {e: (rows[e].state, rows[e].reason) for e in rows} == {
         done: (Gate.COMPLETED, None),
         cancelled: (Gate.CANCELLED, None),
         delayed: (Gate.EXPIRED, "retention"),
@@ -65,7 +65,7 @@ def test_every_kind_of_old_event(mail: Mailbox) -> None:
         False,
     ]
     assert (rows[done].result, rows[done].claim_generation) == (b'{"r":1}', 1)
-    assert (floor(mail), mail.gate(kept)) == (6, Gate.QUARANTINED)
+    assert (floor(mail), mail.state(kept)) == (6, Gate.QUARANTINED)
     assert mail.take_one().id == fresh
     numbers = select(event_content.c.sequence_number).order_by(event_content.c.sequence_number)
     assert mail.run(lambda s: s.connection().execute(numbers).scalars().all()) == [1, 7]
@@ -93,7 +93,7 @@ def test_a_live_lease_stops_it_and_a_young_one_too(mail: Mailbox) -> None:
     assert archived(mail).keys() == {first}
     mail.ack(held)
     assert (mail.retain(), floor(mail)) == (1, 2)
-    assert mail.gate(young) is Gate.CLAIMABLE
+    assert mail.state(young) is Gate.CLAIMABLE
 
 
 def test_keep_stops_at_the_first_unsettled(mail: Mailbox) -> None:
@@ -107,7 +107,7 @@ def test_keep_stops_at_the_first_unsettled(mail: Mailbox) -> None:
     mail.cancel(later)
     pass_time(mail.database, days=400)
     assert (mail.retain(), floor(mail)) == (1, 2)
-    assert mail.gate(pending) is Gate.CLAIMABLE
+    assert mail.state(pending) is Gate.CLAIMABLE
     mail.ack(mail.take_one())
     assert (mail.retain(), floor(mail)) == (2, 4)
 
@@ -170,7 +170,7 @@ def test_cancelled_before_they_were_due(mail: Mailbox) -> None:
     with only_changing(mail.database, event):
         assert mail.run(prune_scheduled) == 1
     assert mail.read(event)["status"] == "cancelled"
-    assert mail.gate(waits) is Gate.SCHEDULED
+    assert mail.state(waits) is Gate.SCHEDULED
 
 
 def test_all_inboxes_are_gone_round(mail: Mailbox, tenant: Tenant) -> None:

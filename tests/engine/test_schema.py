@@ -31,7 +31,9 @@ def engine(empty_database_url: str) -> Iterator[Engine]:
 
 def set_revision(engine: Engine, revision: str) -> None:
     with engine.begin() as connection:
-        connection.execute(text("UPDATE alembic_version SET version_num = :r"), {"r": revision})
+        connection.execute(
+            text("UPDATE restante_alembic_version SET version_num = :r"), {"r": revision}
+        )
 
 
 def test_an_empty_database_is_too_old(engine: Engine) -> None:
@@ -55,7 +57,7 @@ def test_of_two_upgrades_at_once_one_does_it(engine: Engine) -> None:
     with ThreadPoolExecutor(3) as pool:
         heads = list(pool.map(lambda _: schema.upgrade(engine, MIGRATIONS), range(3)))
     assert len(set(heads)) == 1
-    assert "agent_inbox" in inspect(engine).get_table_names()
+    assert "restante_agent_inbox" in inspect(engine).get_table_names()
 
 
 def test_the_servers_of_the_tests_would_be_served(engine: Engine, backend: str) -> None:

@@ -30,8 +30,8 @@ def test_each_order_stands_or_falls_alone(mail: Mailbox, gallery: dict[str, byte
     assert isinstance(told[6], StaleClaim)
     statuses = [o["status"] for o in told if isinstance(o, dict)]
     assert statuses == ["claimed", "completed", "pending", "quarantined", "pending", "completed"]
-    gates = [mail.gate(x.id) for x in (a, b, c, d, e, f, g)]
-    assert gates == [
+    states = [mail.state(x.id) for x in (a, b, c, d, e, f, g)]
+    assert states == [
         Gate.COMPLETED,
         Gate.CLAIMABLE,
         Gate.CLAIMABLE,

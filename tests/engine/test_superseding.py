@@ -8,7 +8,7 @@ from restante.errors import InboxFull
 from restante.inbox import superseding
 from restante.inbox.lifecycle import Gate
 from restante.inbox.publication import Published
-from restante.storage.tables.superseding import superseding as noted
+from restante.storage.tables.superseding import supersede_key as noted
 from tests.engine.snapshot import changed_events, snapshot, unchanged
 from tests.factories import Mailbox, Tenant, pass_time
 
@@ -17,8 +17,8 @@ def put(mail: Mailbox, **members: object) -> Published:
     return mail.publish(**({"supersedes_key": "price"} | members))
 
 
-def gates(mail: Mailbox, *events: Published) -> list[Gate | None]:
-    return [mail.gate(event.event_id) for event in events]
+def states(mail: Mailbox, *events: Published) -> list[Gate | None]:
+    return [mail.state(event.event_id) for event in events]
 
 
 def rows(mail: Mailbox) -> int:
@@ -44,9 +44,9 @@ def test_delayed_and_scheduled_ones_too_and_a_scheduled_one_supersedes_at_once(
     delayed = put(mail)
     mail.fail(mail.take_one(), delay=500)
     scheduled = put(mail, delay_seconds=100)
-    assert gates(mail, delayed, scheduled) == [Gate.CANCELLED, Gate.SCHEDULED]
+    assert states(mail, delayed, scheduled) == [Gate.CANCELLED, Gate.SCHEDULED]
     newest = put(mail)
-    assert gates(mail, delayed, scheduled, newest) == [
+    assert states(mail, delayed, scheduled, newest) == [
         Gate.CANCELLED,
         Gate.CANCELLED,
         Gate.CLAIMABLE,
@@ -62,10 +62,10 @@ def test_what_somebody_holds_stays_and_may_be_superseded_once_it_is_given_back(
     first = put(mail)
     held = mail.take_one()
     second = put(mail)
-    assert gates(mail, first, second) == [Gate.CLAIMED, Gate.CLAIMABLE]
+    assert states(mail, first, second) == [Gate.CLAIMED, Gate.CLAIMABLE]
     mail.release(held)
     third = put(mail)
-    assert gates(mail, first, second, third) == [Gate.CANCELLED, Gate.CANCELLED, Gate.CLAIMABLE]
+    assert states(mail, first, second, third) == [Gate.CANCELLED, Gate.CANCELLED, Gate.CLAIMABLE]
 
 
 def test_a_holder_may_finish_and_who_let_his_lease_end_holds_nothing(mail: Mailbox) -> None:
@@ -77,17 +77,17 @@ def test_a_holder_may_finish_and_who_let_his_lease_end_holds_nothing(mail: Mailb
     pass_time(mail.database, 11)
     last = put(mail)
     assert [event.id for event in mail.take()] == [last.event_id]
-    assert mail.gate(first.event_id) is Gate.COMPLETED
+    assert mail.state(first.event_id) is Gate.COMPLETED
 
 
 def test_what_is_in_quarantine_stays_for_the_operators(mail: Mailbox) -> None:
     bad = put(mail)
     mail.reject(mail.take_one())
     put(mail)
-    assert mail.gate(bad.event_id) is Gate.QUARANTINED
+    assert mail.state(bad.event_id) is Gate.QUARANTINED
     mail.redrive(bad.event_id)
     newest = put(mail)
-    assert mail.gate(bad.event_id) is Gate.CANCELLED
+    assert mail.state(bad.event_id) is Gate.CANCELLED
     assert [event.id for event in mail.take()] == [newest.event_id]
 
 
@@ -101,8 +101,8 @@ def test_another_key_project_or_inbox_is_another_matter(
     elsewhere = neighbour.publish(supersedes_key="price")
     mine = put(mail)
     put(mail, **other)
-    assert mail.gate(mine.event_id) is Gate.CLAIMABLE
-    assert neighbour.gate(elsewhere.event_id) is Gate.CLAIMABLE
+    assert mail.state(mine.event_id) is Gate.CLAIMABLE
+    assert neighbour.state(elsewhere.event_id) is Gate.CLAIMABLE
 
 
 def test_what_another_producer_published_is_not_ones_own_to_cancel(
@@ -111,9 +111,9 @@ def test_what_another_producer_published_is_not_ones_own_to_cancel(
     theirs = put(mail)
     neighbour = tenant.agent().agent
     own, newer = put(mail, producer=neighbour), put(mail, producer=neighbour)
-    assert gates(mail, theirs, own, newer) == [Gate.CLAIMABLE, Gate.CANCELLED, Gate.CLAIMABLE]
+    assert states(mail, theirs, own, newer) == [Gate.CLAIMABLE, Gate.CANCELLED, Gate.CLAIMABLE]
     put(mail)
-    assert gates(mail, theirs, newer) == [Gate.CANCELLED, Gate.CLAIMABLE]
+    assert states(mail, theirs, newer) == [Gate.CANCELLED, Gate.CLAIMABLE]
 
 
 def test_a_fan_out_supersedes_in_every_inbox(mail: Mailbox, tenant: Tenant) -> None:
@@ -121,10 +121,10 @@ def test_a_fan_out_supersedes_in_every_inbox(mail: Mailbox, tenant: Tenant) -> N
     both = {"recipients": (mail.id, neighbour.id), "supersedes_key": "k"}
     first = mail.publish_many([mail.publication(**both)])
     second = mail.publish_many([mail.publication(**both)])
-    assert [box.gate(e.event_id) for box, e in zip((mail, neighbour), first, strict=True)] == [
+    assert [box.state(e.event_id) for box, e in zip((mail, neighbour), first, strict=True)] == [
         Gate.CANCELLED
     ] * 2
-    assert [box.gate(e.event_id) for box, e in zip((mail, neighbour), second, strict=True)] == [
+    assert [box.state(e.event_id) for box, e in zip((mail, neighbour), second, strict=True)] == [
         Gate.CLAIMABLE
     ] * 2
 
@@ -133,13 +133,13 @@ def test_of_one_call_the_last_stands(mail: Mailbox) -> None:
     alike = mail.publication(supersedes_key="k", payload=b'{"n":1}', more=(b'{"n":2}',))
     later = mail.publication(supersedes_key="k", payload=b'{"n":3}', ordering_key="o")
     published = mail.publish_many([alike, mail.publication(), later])
-    assert [p.gate for p in published] == [
+    assert [p.state for p in published] == [
         Gate.CANCELLED,
         Gate.CANCELLED,
         Gate.CLAIMABLE,
         Gate.CLAIMABLE,
     ]
-    assert [p.gate for p in published] == gates(mail, *published)
+    assert [p.state for p in published] == states(mail, *published)
     assert [p.sequence_number for p in published] == [1, 2, 3, 4]
 
 
@@ -152,7 +152,7 @@ def test_a_cancelled_head_hands_its_ordering_key_on(mail: Mailbox) -> None:
         mail.publication(supersedes_key="other", ordering_key="o"),
     ]
     new = mail.publish_many(many)
-    assert gates(mail, head, waits, goes_too, *new) == [
+    assert states(mail, head, waits, goes_too, *new) == [
         Gate.CANCELLED,
         Gate.CLAIMABLE,
         Gate.CANCELLED,
@@ -191,7 +191,7 @@ def test_what_goes_makes_room(mail: Mailbox) -> None:
         newest = put(mail)
     with unchanged(mail.database), pytest.raises(InboxFull):
         put(mail, supersedes_key="other")
-    assert mail.gate(newest.event_id) is Gate.CLAIMABLE
+    assert mail.state(newest.event_id) is Gate.CLAIMABLE
 
 
 def test_a_repeat_supersedes_nothing(mail: Mailbox) -> None:
@@ -200,7 +200,7 @@ def test_a_repeat_supersedes_nothing(mail: Mailbox) -> None:
     again = put(mail, idempotency_key="i")
     assert again.existing
     assert again.event_id == first.event_id
-    assert mail.gate(second.event_id) is Gate.CLAIMABLE
+    assert mail.state(second.event_id) is Gate.CLAIMABLE
 
 
 def test_keys_of_events_that_are_gone_are_forgotten(mail: Mailbox) -> None:

@@ -29,13 +29,13 @@ def test_everything_that_is_due_moves(mail: Mailbox, gallery: dict[str, bytes]) 
     assert mail.run(lambda s: due_inboxes(s, limit=9)) == [mail.id]
     with only_changing(mail.database, *(gallery[name] for name in due)):
         mail.run_due()
-    assert {name: mail.gate(gallery[name]) for name in due} == {
+    assert {name: mail.state(gallery[name]) for name in due} == {
         "delayed": Gate.CLAIMABLE,
         "claimed": Gate.CLAIMABLE,
         "asked": Gate.CANCELLED,
         "scheduled": Gate.CLAIMABLE,
     }
-    assert mail.gate(gallery["waiting"]) is Gate.WAITING
+    assert mail.state(gallery["waiting"]) is Gate.WAITING
 
 
 def test_a_lease_end_is_a_failed_attempt(mail: Mailbox) -> None:
@@ -66,7 +66,7 @@ def test_the_backoff_counts_from_the_end_of_the_lease(
     pass_time(mail.database, 15)
     mail.run_due()
     row = mail.row(event.id)
-    assert (row.gate, row.not_before) == (Gate.DELAYED, ended + timedelta(seconds=20))
+    assert (row.state, row.not_before) == (Gate.DELAYED, ended + timedelta(seconds=20))
 
 
 def test_a_lease_end_after_the_expiry_is_expired(mail: Mailbox) -> None:
@@ -76,7 +76,7 @@ def test_a_lease_end_after_the_expiry_is_expired(mail: Mailbox) -> None:
     assert mail.run_due() == 0
     pass_time(mail.database, 30)
     mail.run_due()
-    assert mail.gate(event.id) is Gate.EXPIRED
+    assert mail.state(event.id) is Gate.EXPIRED
 
 
 def test_a_lease_end_with_attempts_used_up_is_quarantine_even_after_the_expiry(
@@ -86,7 +86,7 @@ def test_a_lease_end_with_attempts_used_up_is_quarantine_even_after_the_expiry(
     event = mail.take_one(lease_seconds=60)
     pass_time(mail.database, 61)
     mail.run_due()
-    assert mail.gate(event.id) is Gate.QUARANTINED
+    assert mail.state(event.id) is Gate.QUARANTINED
 
 
 def test_a_claimed_event_does_not_expire_while_it_is_held(mail: Mailbox) -> None:
@@ -105,7 +105,7 @@ def test_whoever_looks_runs_what_is_due(mail: Mailbox, look: str) -> None:
     event = mail.publish(backoff=(0.0, 0.0)).event_id
     mail.publish(expires_in_seconds=90)
     mail.ack(mail.take(limit=9, lease_seconds=5)[-1])
-    assert (mail.gate(expiring), mail.gate(event)) == (Gate.CLAIMED, Gate.CLAIMED)
+    assert (mail.state(expiring), mail.state(event)) == (Gate.CLAIMED, Gate.CLAIMED)
     pass_time(mail.database, 5)
     match look:
         case "claim":
@@ -117,7 +117,7 @@ def test_whoever_looks_runs_what_is_due(mail: Mailbox, look: str) -> None:
             assert (told["claimable"], told["scheduled"], told["claimed"]) == (2, 0, 0)
         case "read_event":
             assert mail.read(scheduled)["sequence_number"] == 4
-    assert mail.gate(expiring) is Gate.EXPIRED
+    assert mail.state(expiring) is Gate.EXPIRED
 
 
 def test_events_due_together_are_numbered_by_their_time_then_their_id(mail: Mailbox) -> None:
@@ -138,7 +138,7 @@ def test_a_scheduled_event_that_expired_unseen_is_never_claimable(mail: Mailbox)
     event = mail.publish(delay_seconds=5, expires_in_seconds=5).event_id
     pass_time(mail.database, 60)
     assert mail.take() == []
-    assert mail.gate(event) is Gate.EXPIRED
+    assert mail.state(event) is Gate.EXPIRED
 
 
 def test_many_timers_run_in_one_look(mail: Mailbox) -> None:
@@ -180,7 +180,7 @@ def test_a_delay_ends_before_the_expiry(mail: Mailbox) -> None:
     pass_time(mail.database, 5)
     mail.run_due()
     row = mail.row(event)
-    assert (row.gate, row.not_before) == (Gate.CLAIMABLE, None)
+    assert (row.state, row.not_before) == (Gate.CLAIMABLE, None)
     assert row.due_at == row.expires_at
 
 

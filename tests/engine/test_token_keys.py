@@ -17,7 +17,7 @@ from restante.identity.tokens import verify
 from restante.storage import incarnation
 from restante.storage.clock import database_now
 from restante.storage.ids import new_id
-from restante.storage.tables.identity import token_key
+from restante.storage.tables.identity import server_key
 from tests.support.databases import TestDatabase
 
 ISSUER = "https://mail.example"
@@ -30,7 +30,7 @@ def test_of_workers_that_start_at_once_one_makes_the_key(database: TestDatabase)
     workers = [TokenKeys(ISSUER, [SECRET]) for _ in range(6)]
     with ThreadPoolExecutor(6) as pool:
         issued = list(pool.map(lambda w: database.run(lambda s: w.issue(s, CLIENT, [])), workers))
-    (row,) = database.run(lambda s: s.connection().execute(select(token_key)).all())
+    (row,) = database.run(lambda s: s.connection().execute(select(server_key)).all())
     keys = database.run(TokenKeys(ISSUER, [SECRET]).verifying)
     assert list(keys) == [row.kid]
     assert len({token.access_token for token in issued}) == 6
@@ -54,7 +54,7 @@ def test_another_secret_key_is_noticed_and_the_previous_one_helps(database: Test
     with pytest.raises(SealBroken, match="RESTANTE_SECRET_KEY_PREVIOUS"):
         database.run(TokenKeys(ISSUER, [OTHER]).check)
     database.run(TokenKeys(ISSUER, [OTHER, SECRET]).check)
-    rows = database.run(lambda s: s.connection().execute(select(token_key)).all())
+    rows = database.run(lambda s: s.connection().execute(select(server_key)).all())
     assert len(rows) == 1
 
 

@@ -31,11 +31,11 @@ class Walk:
         self._priority = 100
 
     def step(self, verb: Verb, event: bytes, act: Callable[[], Any]) -> None:
-        row = self.mail.gate(event)
+        row = self.mail.state(event)
         assert row is not None
         before = STATUS_OF[row]
         act()
-        after = self.mail.gate(event)
+        after = self.mail.state(event)
         self.steps.add((before, verb, Status.EXPIRED if after is None else STATUS_OF[after]))
 
     def pending(self, **members: Any) -> bytes:

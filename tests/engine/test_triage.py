@@ -36,7 +36,7 @@ def test_a_job_redrives_in_sequence_order_and_says_who_and_why(mail: Mailbox) ->
     job = read(mail, job_id)
     assert (job.state, job.done, job.skipped) == (State.COMPLETED, 3, 0)
     assert job.finished_at is not None
-    assert [mail.gate(e) for e in ids] == [Gate.CLAIMABLE] * 3
+    assert [mail.state(e) for e in ids] == [Gate.CLAIMABLE] * 3
     entry = mail.read(ids[0])["timeline"][-1]
     assert (entry["kind"], entry["actor"], entry["reason"]) == (
         "redriven",
@@ -54,14 +54,14 @@ def test_what_comes_into_quarantine_later_is_not_the_jobs_business(mail: Mailbox
     start(mail, order(EVERYTHING))
     late = poison(mail, 1)
     work_off(mail)
-    assert mail.gate(late[0]) is Gate.QUARANTINED
+    assert mail.state(late[0]) is Gate.QUARANTINED
 
 
 def test_staggered_events_go_one_after_another(mail: Mailbox) -> None:
     ids = poison(mail, 3)
     job_id = start(mail, order(EVERYTHING, stagger_seconds=60))
     assert work_off(mail) == 1
-    assert [mail.gate(e) for e in ids] == [Gate.CLAIMABLE, Gate.QUARANTINED, Gate.QUARANTINED]
+    assert [mail.state(e) for e in ids] == [Gate.CLAIMABLE, Gate.QUARANTINED, Gate.QUARANTINED]
     assert work_off(mail) == 0
     pass_time(mail.database, 61)
     assert work_off(mail) == 1
@@ -78,7 +78,7 @@ def test_a_cancelled_job_does_no_more(mail: Mailbox) -> None:
     assert (ended.state, ended.done) == (State.CANCELLED, 1)
     pass_time(mail.database, 3600)
     assert work_off(mail) == 0
-    assert mail.gate(ids[1]) is Gate.QUARANTINED
+    assert mail.state(ids[1]) is Gate.QUARANTINED
     again = mail.run(lambda s: jobs.cancel(s, admin_of(mail.tenant), job_id))
     assert again == ended
 
@@ -91,7 +91,7 @@ def test_a_worker_that_was_killed_leaves_its_job_to_the_next(mail: Mailbox) -> N
     assert mail.run(take) is None  # somebody has it
     pass_time(mail.database, 31)
     assert work_off(mail) == 1
-    assert [mail.gate(e) for e in ids] == [Gate.CLAIMABLE] * 2
+    assert [mail.state(e) for e in ids] == [Gate.CLAIMABLE] * 2
 
 
 def test_a_pass_is_bounded_and_the_job_goes_on(mail: Mailbox) -> None:
@@ -109,7 +109,7 @@ def test_an_event_that_has_left_quarantine_is_passed_over(mail: Mailbox) -> None
     work_off(mail)
     job = read(mail, job_id)
     assert (job.done, job.skipped, job.state) == (2, 1, State.COMPLETED)
-    assert mail.gate(ids[1]) is Gate.CANCELLED
+    assert mail.state(ids[1]) is Gate.CANCELLED
 
 
 def test_what_was_archived_meanwhile_is_passed_over(mail: Mailbox) -> None:
@@ -138,8 +138,8 @@ def test_what_failed_again_since_a_job_was_made_is_passed_over(
     work_off(mail)
     job = read(mail, job_id)
     assert (job.done, job.skipped, job.state) == (1, 1, State.COMPLETED)
-    assert mail.gate(first) is Gate.QUARANTINED
-    assert mail.gate(other) is not Gate.QUARANTINED
+    assert mail.state(first) is Gate.QUARANTINED
+    assert mail.state(other) is not Gate.QUARANTINED
 
 
 def test_two_jobs_over_the_same_events_redrive_each_once(mail: Mailbox) -> None:
@@ -217,7 +217,7 @@ def test_an_amended_event_takes_the_place_of_the_old_one(mail: Mailbox) -> None:
     job_id = start(mail, wanted)
     work_off(mail)
     assert read(mail, job_id).done == 1
-    assert mail.gate(ids[0]) is Gate.CANCELLED
+    assert mail.state(ids[0]) is Gate.CANCELLED
     taken = mail.take_one()
     old = encode_id(Prefix.EVENT, ids[0])
     assert (taken.told["payload"], taken.told["corrects"]) == ({"a": 2}, old)

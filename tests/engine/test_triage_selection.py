@@ -27,10 +27,10 @@ def test_running_late_needs_force(mail: Mailbox) -> None:
     assert (told.matched, told.later_settled, told.total) == (2, 1, 1)
     start(mail, order(EVERYTHING))
     work_off(mail)
-    assert [mail.gate(e) for e in ids] == [Gate.QUARANTINED, Gate.COMPLETED, Gate.CLAIMABLE]
+    assert [mail.state(e) for e in ids] == [Gate.QUARANTINED, Gate.COMPLETED, Gate.CLAIMABLE]
     start(mail, order(EVERYTHING, force=True))
     work_off(mail)
-    assert mail.gate(ids[0]) is Gate.WAITING
+    assert mail.state(ids[0]) is Gate.WAITING
 
 
 def test_what_its_agent_may_have_forgotten_needs_force(mail: Mailbox) -> None:
@@ -43,10 +43,10 @@ def test_what_its_agent_may_have_forgotten_needs_force(mail: Mailbox) -> None:
         assert (told.beyond_dedup_horizon, told.total) == (forgotten, 1 - forgotten)
     job_id = start(mail, order(EVERYTHING))
     assert read(mail, job_id).state is State.COMPLETED
-    assert mail.gate(ids[0]) is Gate.QUARANTINED
+    assert mail.state(ids[0]) is Gate.QUARANTINED
     start(mail, order(EVERYTHING, force=True))
     work_off(mail)
-    assert mail.gate(ids[0]) is Gate.CLAIMABLE
+    assert mail.state(ids[0]) is Gate.CLAIMABLE
 
 
 def test_a_discard_job_needs_no_force(mail: Mailbox) -> None:
@@ -55,7 +55,7 @@ def test_a_discard_job_needs_no_force(mail: Mailbox) -> None:
     mail.ack(mail.take_one())
     start(mail, order(EVERYTHING, Action.DISCARD))
     work_off(mail)
-    assert [mail.gate(e) for e in ids] == [Gate.CANCELLED, Gate.COMPLETED]
+    assert [mail.state(e) for e in ids] == [Gate.CANCELLED, Gate.COMPLETED]
 
 
 def test_what_went_on_in_another_event_is_meant_by_no_redrive(mail: Mailbox) -> None:
@@ -72,7 +72,7 @@ def test_what_went_on_in_another_event_is_meant_by_no_redrive(mail: Mailbox) -> 
     assert "superseded_by" in fault["detail"]
     start(mail, order([gone], Action.DISCARD))
     work_off(mail)
-    assert mail.gate(gone) is Gate.CANCELLED
+    assert mail.state(gone) is Gate.CANCELLED
 
 
 def remove(mail: Mailbox) -> None:
@@ -97,7 +97,7 @@ def test_nothing_goes_back_to_an_agent_that_is_removed(mail: Mailbox) -> None:
         assert [many for _, many in told.inboxes] == [2]
     start(mail, order(EVERYTHING, force=True))
     work_off(mail)
-    assert [mail.gate(one) for one in (left, late[0])] == [Gate.QUARANTINED] * 2
+    assert [mail.state(one) for one in (left, late[0])] == [Gate.QUARANTINED] * 2
     with pytest.raises(ValidationFailed) as refused:
         start(mail, order([left], Action.AMEND, amended_payload=b"{}"))
     assert "discard it" in refused.value.members["errors"][0]["detail"]
@@ -106,7 +106,7 @@ def test_nothing_goes_back_to_an_agent_that_is_removed(mail: Mailbox) -> None:
     assert (told.matched, told.removed, told.total) == (2, None, 2)
     start(mail, discard)
     work_off(mail)
-    assert mail.gate(left) is Gate.CANCELLED
+    assert mail.state(left) is Gate.CANCELLED
 
 
 @pytest.mark.parametrize("action", [Action.REDRIVE, Action.PATCH])
@@ -117,7 +117,7 @@ def test_an_agent_that_is_removed_meanwhile_gets_nothing(mail: Mailbox, action: 
     remove(mail)
     work_off(mail)
     told = read(mail, job_id)
-    assert (told.done, told.skipped, mail.gate(one)) == (0, 1, Gate.QUARANTINED)
+    assert (told.done, told.skipped, mail.state(one)) == (0, 1, Gate.QUARANTINED)
 
 
 def test_each_part_of_a_filter_narrows(mail: Mailbox) -> None:
@@ -152,7 +152,7 @@ def test_a_selection_is_bounded_and_says_so(mail: Mailbox, monkeypatch) -> None:
     assert (told.matched, told.capped) == (2, True)
     start(mail, order(EVERYTHING))
     work_off(mail)
-    assert [mail.gate(e) for e in ids] == [Gate.CLAIMABLE, Gate.CLAIMABLE, Gate.QUARANTINED]
+    assert [mail.state(e) for e in ids] == [Gate.CLAIMABLE, Gate.CLAIMABLE, Gate.QUARANTINED]
 
 
 @pytest.mark.parametrize("name", ["quarantine_reason", "failure_signature"])

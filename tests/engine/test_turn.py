@@ -79,7 +79,7 @@ def test_an_answer_its_follow_up_and_what_was_learnt(mail: Mailbox, tenant: Tena
         (other.id, 1),
         (mail.id, 5),
     ]
-    assert [mail.gate(e.id) for e in (one, two, three)] == [
+    assert [mail.state(e.id) for e in (one, two, three)] == [
         Gate.COMPLETED,
         Gate.DELAYED,
         Gate.QUARANTINED,
@@ -196,7 +196,7 @@ def test_a_full_inbox_is_no_conflict_but_wants_waiting(mail: Mailbox, tenant: Te
     (event,) = held(mail)
     with pytest.raises(InboxFull):
         take(mail, ack=[Ack(event.id, event.generation)], publish=[other.publication()])
-    assert mail.gate(event.id) is Gate.CLAIMED
+    assert mail.state(event.id) is Gate.CLAIMED
 
 
 def test_if_version_0_is_not_there_and_null_is_deleted(mail: Mailbox) -> None:

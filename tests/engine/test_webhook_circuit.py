@@ -79,11 +79,11 @@ def test_it_catches_up_in_order_slowly_at_first(hooks: Hooks, mail: Mailbox) -> 
     suspend(hooks, one)
     assert hooks.receiver.requests == []
     hooks.decide(one, Step.RESUME)
-    assert hooks.row(one).at_once == 1
+    assert hooks.row(one).concurrency == 1
     pass_time(hooks.database, 2)
     assert rounds(hooks) == [1, 2, 4, 8, 6]
     assert numbers(hooks) == list(range(1, 22))
-    assert hooks.row(one).at_once == 8
+    assert hooks.row(one).concurrency == 8
     mail.publish()
     pass_time(hooks.database, 2)
     assert rounds(hooks) == [1]
@@ -118,7 +118,7 @@ def test_a_receiver_that_goes_away_with_eight_on_their_way_has_failed_once(
     pass_time(hooks.database, 2)
     assert rounds(hooks) == [8]
     row = hooks.row(one)
-    assert (row.failures, row.circuit, row.at_once) == (1, "open", 1)
+    assert (row.failures, row.circuit, row.concurrency) == (1, "open", 1)
     assert hooks.now(one).next_try_at == row.due_at
     assert hooks.attempts(one)[-8:] == [("failed", None)] * 8
     pass_time(hooks.database, 5)

@@ -215,7 +215,7 @@ class Inboxes(RuleBasedStateMachine):
             )
             for table in (agent_inbox, scheduled_event)
         )
-        scheduled = {row.event_id: STATUS_OF[Gate(row.gate)] for row in waiting}
+        scheduled = {row.event_id: STATUS_OF[Gate(row.state)] for row in waiting}
         for who, inbox in enumerate(self.model.inboxes):
             mine = {r.sequence_number: r for r in rows if r.recipient_id == ids[who]}
             assert sorted(mine) == list(range(1, inbox.head + 1))
@@ -225,8 +225,8 @@ class Inboxes(RuleBasedStateMachine):
                     continue
                 row = mine[mail.sequence]
                 assert self.ids[who].setdefault(mail.number, row.event_id) == row.event_id
-                seen = (STATUS_OF[Gate(row.gate)], row.attempts, row.claim_generation)
+                seen = (STATUS_OF[Gate(row.state)], row.attempts, row.claim_generation)
                 assert seen == (mail.status, mail.attempts, mail.generation)
                 assert bool(row.claim_only) == (mail.work is not None)
             claimable = {m.sequence for m in inbox.claimable()}
-            assert {n for n, r in mine.items() if r.gate == Gate.CLAIMABLE} == claimable
+            assert {n for n, r in mine.items() if r.state == Gate.CLAIMABLE} == claimable

@@ -204,27 +204,33 @@ def test_what_a_write_costs(world: World, alice: Caller, counted: Any) -> None:
     with counted() as own:
         put(alice, "k", 2)
     assert tables(own) == [
-        "SELECT agent_memory",
-        "SELECT memory_entry",
-        "UPDATE memory_entry",
-        "UPDATE agent_memory",
+        "SELECT restante_agent_memory",
+        "SELECT restante_memory_entry",
+        "UPDATE restante_memory_entry",
+        "UPDATE restante_agent_memory",
     ]
     with counted() as told:
         bob.call("PUT", f"agents/{alice.id}/memory/main/k", json={"value": 3})
     assert tables(told) == [
-        "SELECT inbox",
-        "SELECT agent_memory",
-        "SELECT memory_entry",
-        "UPDATE memory_entry",
-        "UPDATE agent_memory",
-        "SELECT inbox",
-        "INSERT agent_inbox",
-        "INSERT event_content",
-        "UPDATE inbox",
+        "SELECT restante_inbox",
+        "SELECT restante_agent_memory",
+        "SELECT restante_memory_entry",
+        "UPDATE restante_memory_entry",
+        "UPDATE restante_agent_memory",
+        "SELECT restante_inbox",
+        "INSERT restante_agent_inbox",
+        "INSERT restante_event_content",
+        "UPDATE restante_inbox",
     ]
 
 
 def _tables_of(statement: str) -> list[str]:
     words = statement.replace("(", " ").split()
-    known = ("agent_memory", "memory_entry", "agent_inbox", "event_content", "inbox")
+    known = (
+        "restante_agent_memory",
+        "restante_memory_entry",
+        "restante_agent_inbox",
+        "restante_event_content",
+        "inbox",
+    )
     return [word for word in words if word in known][:1]

@@ -230,14 +230,14 @@ def test_signed_calls_cost_one_look_and_one_nonce(
         one._monotonic = lambda: stopped
     with counted() as first:
         assert signed(alice, signer, "GET", "A/inbox/stats").status_code == 200
-    assert sum("FROM signing_key" in statement for statement in first) == 1
+    assert sum("FROM restante_signing_key" in statement for statement in first) == 1
     with counted() as plain:
         assert alice.get("A/inbox/stats").status_code == 200
     with counted() as own:
         assert signed(alice, signer, "GET", "A/inbox/stats").status_code == 200
     assert plain
     assert len(own) == len(plain) + 1
-    assert sum("signature_nonce" in statement for statement in own) == 1
+    assert sum("restante_signature_nonce" in statement for statement in own) == 1
 
 
 def test_after_a_restored_backup_what_was_signed_before_is_used_up(

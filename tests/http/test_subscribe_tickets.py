@@ -12,7 +12,7 @@ import pytest
 from sqlalchemy import Executable, delete, func, insert, select, update
 from werkzeug.test import TestResponse
 
-from restante.storage.tables.identity import credential, granted_scope, principal, token_key
+from restante.storage.tables.identity import credential, granted_scope, principal, server_key
 from restante.storage.tables.logins import revoked_token
 from restante.storage.tables.signals import subscribe_ticket
 from tests.http.world import Caller, World, open_world, verbs
@@ -177,7 +177,7 @@ def test_a_ticket_is_no_better_than_its_token(world: World, alice: Caller, what:
             principal_id=claims.principal_id, token_id=claims.token_id, expires_at=now
         ),
         "grant": delete(granted_scope),
-        "key": delete(token_key),
+        "key": delete(server_key),
     }
     withdraw(world, statement[what])
     answer = open_stream(alice, f"ticket={ticket}")

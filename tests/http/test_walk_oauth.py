@@ -16,7 +16,7 @@ FORMS: dict[str, dict[str, str]] = {
     "/oauth/revoke": {"token": "rubbish"},
     "/oauth/introspect": {"token": "rubbish"},
 }
-COUNTED = frozenset({"failed_attempt"})
+COUNTED = frozenset({"restante_failed_attempt"})
 
 
 @pytest.fixture

@@ -13,7 +13,7 @@ from restante.storage.tables.audit import audit_entry
 from tests.engine.snapshot import Rows, changed_rows, snapshot
 from tests.http.world import World
 
-MAY_CHANGE = {"audit_entry", "audit_chain"}
+MAY_CHANGE = {"restante_audit_entry", "restante_audit_chain"}
 
 
 @dataclass

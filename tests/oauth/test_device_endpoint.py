@@ -88,7 +88,7 @@ def test_a_device_gets_codes_waits_and_is_let_in(login: Login) -> None:
     login.pass_time(16)
     assert error(poll(login, begun["device_code"])) == (400, "authorization_pending")
     found = login.approve(begun["user_code"])
-    assert (found.host, found.asked_scopes) == ("shed", "agent:p1:read")
+    assert (found.host, found.requested_scopes) == ("shed", "agent:p1:read")
     login.pass_time(16)
     let_in = poll(login, begun["device_code"])
     assert let_in.status_code == 200

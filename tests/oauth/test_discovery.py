@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from restante.storage.tables.identity import token_key
+from restante.storage.tables.identity import server_key
 from tests.oauth.conftest import ISSUER, Server, make_app
 
 
@@ -71,8 +71,8 @@ def test_every_worker_signs_with_the_one_key_that_the_first_made(server: Server)
 def test_private_keys_are_sealed_in_the_database(server: Server) -> None:
     public = server.client.get("/oauth/jwks.json").json["keys"][0]
     with server.database.engine.connect() as connection:
-        row = connection.execute(token_key.select()).one()
+        row = connection.execute(server_key.select()).one()
     assert row.kid == public["kid"]
-    assert b'"d"' not in row.private_sealed
-    assert b"OKP" not in row.private_sealed
+    assert b'"d"' not in row.private_encrypted
+    assert b"OKP" not in row.private_encrypted
     assert '"d"' not in row.public_jwk

@@ -85,7 +85,7 @@ def test_tickets_and_sign_ins_at_a_provider_are_gone(login: Login) -> None:
                 state_hash=bytes(32),
                 browser_hash=bytes(32),
                 nonce_hash=bytes(32),
-                verifier_sealed=b"",
+                verifier_encrypted=b"",
                 return_path="/account",
                 created_at=now,
                 expires_at=now,

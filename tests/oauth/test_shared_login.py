@@ -82,7 +82,7 @@ class Shared:
         return [process.stdout.readline().strip() for process in asked if process.stdout]
 
     def spent(self) -> int:
-        query = select(func.count()).where(refresh_token.c.spent_at.is_not(None))
+        query = select(func.count()).where(refresh_token.c.used_at.is_not(None))
         return int(self.login.run(lambda s: s.connection().execute(query).scalar_one()))
 
 

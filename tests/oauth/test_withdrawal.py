@@ -15,7 +15,7 @@ from restante.identity.credentials import add_client_secret
 from restante.identity.key_rotation import remove
 from restante.identity.recent import STATE_SECONDS
 from restante.storage.clock import database_now
-from restante.storage.tables.identity import credential, granted_scope, principal, token_key
+from restante.storage.tables.identity import credential, granted_scope, principal, server_key
 from tests.oauth.conftest import Server
 from tests.oauth.forging import header_of
 from tests.support.serving import SECRET_KEY
@@ -93,7 +93,7 @@ def test_a_token_gains_nothing_from_later_grants(server: Server) -> None:
 def test_a_removed_key(server: Server) -> None:
     """JO-104: removed, its tokens stop at once, known ones too."""
     _, token = prepared(server)
-    change(server, delete(token_key))
+    change(server, delete(server_key))
     assert server.call(token).status_code == 401
 
 
@@ -113,7 +113,7 @@ def test_a_retired_key_verifies_until_its_time(server: Server) -> None:
     now = server.database.run(database_now)
     change(
         server,
-        update(token_key).values(signs_until=now, verifies_until=now + timedelta(seconds=600)),
+        update(server_key).values(signs_until=now, verifies_until=now + timedelta(seconds=600)),
     )
     newer = server.token(bob)
     assert len(server.client.get("/oauth/jwks.json").json["keys"]) == 2

@@ -25,7 +25,7 @@ def test_the_new_claim_was_first(mail: Mailbox) -> None:
         acker.answer()
     assert stale.value.members == {"reason": "reclaimed", "current_generation": 2}
     row = mail.row(old.id)
-    assert (row.gate, row.claim_generation, row.attempts) == (Gate.CLAIMED, 2, 2)
+    assert (row.state, row.claim_generation, row.attempts) == (Gate.CLAIMED, 2, 2)
 
 
 def test_the_ack_was_first(mail: Mailbox) -> None:
@@ -39,7 +39,7 @@ def test_the_ack_was_first(mail: Mailbox) -> None:
     pass_time(mail.database, 20)
     assert mail.take() == []
     row = mail.row(old.id)
-    assert (row.gate, row.claim_generation) == (Gate.COMPLETED, 1)
+    assert (row.state, row.claim_generation) == (Gate.COMPLETED, 1)
 
 
 def test_two_acks_of_one_claim_are_answered_alike(mail: Mailbox) -> None:

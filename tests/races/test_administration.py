@@ -102,7 +102,7 @@ def test_disabling_and_a_claim(mail: Mailbox, who: Administrator, first: str) ->
     answers = [Player(mail.database, second).answer(), holder.commit()]
     claimed = answers[first == "claim"]
     assert ids(claimed) == [event_id]
-    assert (mail.gate(event_id), status(mail)) == (Gate.CLAIMED, MachineStatus.DISABLED)
+    assert (mail.state(event_id), status(mail)) == (Gate.CLAIMED, MachineStatus.DISABLED)
 
 
 def test_a_pause_that_is_committed_gives_nothing_more(mail: Mailbox, who: Administrator) -> None:

@@ -109,7 +109,7 @@ def test_a_cancel_and_an_ack_at_once_leave_one_end(tenant: Tenant) -> None:
         )
         assert not isinstance(outcomes[0], RestanteError)
         assert (row(tenant, made).state, row(tenant, made).result) == (State.COMPLETED, b'{"n":1}')
-        assert one.gate(event.id) is Gate.COMPLETED
+        assert one.state(event.id) is Gate.COMPLETED
 
 
 def reassigning(tenant: Tenant, assignment_id: bytes) -> Callable[[Session], object]:

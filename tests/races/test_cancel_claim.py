@@ -33,7 +33,7 @@ def test_the_claim_was_first(mail: Mailbox) -> None:
     assert ids(claimer.commit()) == [event]
     assert canceller.answer() == "cancel_requested"
     row = mail.row(event)
-    assert (row.gate, row.cancel_requested) == (Gate.CLAIMED, True)
+    assert (row.state, row.cancel_requested) == (Gate.CLAIMED, True)
 
 
 def test_the_claim_was_rolled_back(mail: Mailbox) -> None:
@@ -65,12 +65,12 @@ def test_the_cancel_of_a_held_event_meets_its_settle(mail: Mailbox, key: str | N
             except Exception as error:  # noqa: BLE001 - what it was is asserted
                 told = type(error).__name__
             if cancel_first:
-                gate = Gate.CANCELLED if end is Gate.CLAIMABLE else end
-                assert told["status"] == gate.name.lower()
+                state = Gate.CANCELLED if end is Gate.CLAIMABLE else end
+                assert told["status"] == state.name.lower()
             else:
-                gate = Gate.CANCELLED if end is Gate.CLAIMABLE else end
+                state = Gate.CANCELLED if end is Gate.CLAIMABLE else end
                 assert told == ("cancelled" if end is Gate.CLAIMABLE else "EventFinal")
-            assert mail.gate(event_id) is gate
+            assert mail.state(event_id) is state
 
 
 def test_the_cancel_of_a_scheduled_event_meets_its_hour(mail: Mailbox) -> None:
@@ -91,4 +91,4 @@ def test_the_cancel_of_a_scheduled_event_meets_its_hour(mail: Mailbox) -> None:
             assert scheduler.commit() == 1
             assert canceller.answer() == "cancelled"
             assert mail.inbox_row().head == 1
-        assert mail.gate(event) is Gate.CANCELLED
+        assert mail.state(event) is Gate.CANCELLED

@@ -68,7 +68,7 @@ def test_an_open_claim_of_everything_keeps_nobody_from_settling(mail: Mailbox) -
     canceller = Player(mail.database, cancelling(mail, delayed))
     assert acker.answer()["status"] == "completed"
     assert canceller.answer() == "cancelled"
-    assert mail.gate(keyed[1]) is Gate.CLAIMABLE
+    assert mail.state(keyed[1]) is Gate.CLAIMABLE
     assert len(claimer.commit().events) == 1
 
 

@@ -64,7 +64,7 @@ def test_two_scavengers_move_each_event_once(mail: Mailbox, make_due) -> None:
     assert first.commit() == 1
     assert mail.run_due() == 0
     row = mail.row(event)
-    assert (row.gate, row.sequence_number) == (Gate.CLAIMABLE, 1)
+    assert (row.state, row.sequence_number) == (Gate.CLAIMABLE, 1)
 
 
 @kinds
@@ -110,6 +110,6 @@ def test_a_publisher_at_work_does_not_hold_a_claim_up(mail: Mailbox) -> None:
     publisher = Player(mail.database, publishing(mail), holding=True)
     claimer = Player(mail.database, claiming(mail))
     assert (ids(claimer.answer()), claimer.tries) == ([plain], 1)
-    assert mail.gate(due) is Gate.SCHEDULED
+    assert mail.state(due) is Gate.SCHEDULED
     published = publisher.commit()[0].event_id
     assert [e.id for e in mail.take()] == [published, due]

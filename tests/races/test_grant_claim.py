@@ -110,10 +110,10 @@ def test_the_claim_was_first(mail: Mailbox, bearer: Bearer) -> None:
     narrowed = mail.only("q")
     with pytest.raises(NotFound):
         narrowed.ack(Event(event_id, 1, {}))
-    assert mail.gate(event_id) is Gate.CLAIMED
+    assert mail.state(event_id) is Gate.CLAIMED
     pass_time(mail.database, 10)
     mail.run_due()
-    assert mail.gate(event_id) is Gate.CLAIMABLE
+    assert mail.state(event_id) is Gate.CLAIMABLE
 
 
 @pytest.mark.parametrize("end", ["commits", "rolls back"])

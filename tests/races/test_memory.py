@@ -171,7 +171,7 @@ def test_a_turn_and_the_scavenger_the_turn_first(mail: Mailbox) -> None:
     scavenger = Player(later(mail, 61).database, scavenging(mail, nowait=True))
     scavenger.answer()
     player.commit()
-    assert mail.gate(event.id) is Gate.COMPLETED
+    assert mail.state(event.id) is Gate.COMPLETED
     assert get(mail, "k").value == b"2"
 
 
@@ -189,7 +189,7 @@ def test_a_turn_and_the_scavenger_the_scavenger_first(mail: Mailbox) -> None:
     with pytest.raises(Exception, match="turn cannot be done"):
         player.answer()
     assert since(mail).entries == []
-    assert mail.gate(event.id) is not Gate.COMPLETED
+    assert mail.state(event.id) is not Gate.COMPLETED
 
 
 def test_two_turns_of_one_event_make_its_follow_ups_once(mail: Mailbox) -> None:

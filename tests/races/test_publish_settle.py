@@ -19,7 +19,7 @@ def test_the_publisher_was_first(mail: Mailbox) -> None:
     acker = Player(mail.database, acking(mail, head))
     acker.wait_until_blocked()
     (new,) = publisher.commit()
-    assert new.gate is Gate.WAITING
+    assert new.state is Gate.WAITING
     acker.answer()
     assert mail.take_one().id == new.event_id
 
@@ -32,7 +32,7 @@ def test_the_settle_was_first(mail: Mailbox) -> None:
     publisher.wait_until_blocked()
     acker.commit()
     (new,) = publisher.answer()
-    assert new.gate is Gate.CLAIMABLE
+    assert new.state is Gate.CLAIMABLE
     assert mail.take_one().told["fence"] == 2
 
 
@@ -49,10 +49,10 @@ def test_who_was_first_rolled_back(mail: Mailbox, first: str) -> None:
     one.roll_back()
     two.answer()
     if first == "publish":
-        assert (mail.gate(head.id), mail.take()) == (Gate.COMPLETED, [])
-        assert mail.publish(ordering_key="k").gate is Gate.CLAIMABLE
+        assert (mail.state(head.id), mail.take()) == (Gate.COMPLETED, [])
+        assert mail.publish(ordering_key="k").state is Gate.CLAIMABLE
     else:
-        assert mail.gate(head.id) is Gate.CLAIMED
+        assert mail.state(head.id) is Gate.CLAIMED
         mail.ack(head)
         assert len(mail.take()) == 1
 
@@ -76,7 +76,7 @@ def test_other_keys_and_plain_mail_do_not_wait(mail: Mailbox) -> None:
     second = Player(mail.database, acking(mail, other))
     assert (second.answer()["status"], second.tries) == ("completed", 1)
     third = Player(mail.database, publishing(mail, ordering_key="m"))
-    assert third.answer()[0].gate is Gate.CLAIMABLE
+    assert third.answer()[0].state is Gate.CLAIMABLE
     holder.commit()
 
 

@@ -26,8 +26,8 @@ def test_the_redrive_was_first(mail: Mailbox) -> None:
     claimer = Player(mail.database, claiming(mail))
     assert (ids(claimer.answer()), claimer.tries) == ([head], 1)
     redriver.commit()
-    assert (mail.gate(old), mail.take()) == (Gate.WAITING, [])
-    assert mail.gate(third) is Gate.WAITING
+    assert (mail.state(old), mail.take()) == (Gate.WAITING, [])
+    assert mail.state(third) is Gate.WAITING
 
 
 def test_the_claim_was_first(mail: Mailbox) -> None:
@@ -36,7 +36,7 @@ def test_the_claim_was_first(mail: Mailbox) -> None:
     redriver = Player(mail.database, redriving(mail, old))
     redriver.answer()
     assert ids(claimer.commit()) == [head]
-    assert (mail.gate(old), mail.take()) == (Gate.WAITING, [])
+    assert (mail.state(old), mail.take()) == (Gate.WAITING, [])
 
 
 @pytest.mark.parametrize("first", ["redrive", "ack"])

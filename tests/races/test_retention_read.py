@@ -82,7 +82,7 @@ def test_a_claim_that_was_first_keeps_its_event(old: Mailbox) -> None:
     assert (eater.answer(), eater.tries) == (2, 1)
     (event,) = map(Event.of, claimer.commit().events)
     assert old.run(archiving(old)) == 0
-    assert old.gate(event.id) is Gate.CLAIMED
+    assert old.state(event.id) is Gate.CLAIMED
     old.ack(event)
     assert old.run(archiving(old)) == 1
 

@@ -45,13 +45,13 @@ def claimed(mail: Mailbox, key: str | None) -> Event:
 @keyed
 def test_the_settle_was_first(mail: Mailbox, verb: str, key: str | None) -> None:
     event = claimed(mail, key)
-    settling, gate = SETTLES[verb]
+    settling, state = SETTLES[verb]
     settler = Player(mail.database, settling(mail, event), holding=True)
     after = later(mail, 20)
     scavenger = Player(after.database, scavenging(after))
     assert (scavenger.answer(), scavenger.tries) == (0, 1)
     settler.commit()
-    assert mail.gate(event.id) is gate
+    assert mail.state(event.id) is state
     row = mail.row(event.id)
     assert after.run_due() == 0
     assert mail.row(event.id) == row
@@ -70,21 +70,21 @@ def test_the_end_of_the_lease_was_first(mail: Mailbox, verb: str, key: str | Non
     with pytest.raises(StaleClaim) as stale:
         settler.answer()
     assert stale.value.members == {"reason": "quarantined", "current_generation": 1}
-    assert mail.gate(event.id) is Gate.QUARANTINED
+    assert mail.state(event.id) is Gate.QUARANTINED
     assert len(mail.take()) == 1
 
 
 @each
 def test_the_end_of_the_lease_was_rolled_back(mail: Mailbox, verb: str) -> None:
     event = claimed(mail, "k")
-    settling, gate = SETTLES[verb]
+    settling, state = SETTLES[verb]
     after = later(mail, 20)
     scavenger = Player(after.database, scavenging(after), holding=True)
     settler = Player(mail.database, settling(mail, event))
     settler.wait_until_blocked()
     scavenger.roll_back()
     settler.answer()
-    assert mail.gate(event.id) is gate
+    assert mail.state(event.id) is state
 
 
 @each
@@ -115,7 +115,7 @@ def test_a_renewed_lease_is_not_ended_by_one_who_saw_the_old_end(
         mail.renew(event, lease_seconds=500)
         stop.let_go()
         assert scavenger.answer() == 0
-    assert mail.gate(event.id) is Gate.CLAIMED
+    assert mail.state(event.id) is Gate.CLAIMED
     assert mail.ack(event)["status"] == "completed"
 
 
@@ -130,4 +130,4 @@ def test_an_ack_between_look_and_lock_of_the_timers_stays(
         mail.ack(event)
         stop.let_go()
         assert scavenger.answer() == 0
-    assert mail.gate(event.id) is Gate.COMPLETED
+    assert mail.state(event.id) is Gate.COMPLETED

@@ -21,10 +21,10 @@ def test_the_publication_was_first(mail: Mailbox) -> None:
     claimer = Player(mail.database, claiming(mail))
     assert (ids(claimer.answer()), claimer.tries) == ([], 1)
     publisher.roll_back()
-    assert mail.gate(old.event_id) is Gate.CLAIMABLE
+    assert mail.state(old.event_id) is Gate.CLAIMABLE
     publisher = Player(mail.database, publishing(mail, **KEY), holding=True)
     (new,) = publisher.commit()
-    assert mail.gate(old.event_id) is Gate.CANCELLED
+    assert mail.state(old.event_id) is Gate.CANCELLED
     assert [event.id for event in mail.take()] == [new.event_id]
 
 
@@ -36,8 +36,8 @@ def test_the_claim_was_first(mail: Mailbox, key: str | None) -> None:
     publisher.wait_until_blocked()
     assert ids(claimer.commit()) == [old.event_id]
     (new,) = publisher.answer()
-    assert mail.gate(old.event_id) is Gate.CLAIMED
-    assert mail.gate(new.event_id) is (Gate.CLAIMABLE if key is None else Gate.WAITING)
+    assert mail.state(old.event_id) is Gate.CLAIMED
+    assert mail.state(new.event_id) is (Gate.CLAIMABLE if key is None else Gate.WAITING)
 
 
 def test_the_claim_was_rolled_back(mail: Mailbox) -> None:
@@ -47,7 +47,7 @@ def test_the_claim_was_rolled_back(mail: Mailbox) -> None:
     publisher.wait_until_blocked()
     claimer.roll_back()
     publisher.answer()
-    assert mail.gate(old.event_id) is Gate.CANCELLED
+    assert mail.state(old.event_id) is Gate.CANCELLED
 
 
 @pytest.mark.parametrize("key", [None, "o"])
@@ -67,7 +67,7 @@ def test_it_meets_the_end_of_a_claim(mail: Mailbox, key: str | None, first_is: s
         second.answer()
         # given back before the publication looked, it is held by nobody
         superseded = ends is releasing and first_is == "end"
-        assert mail.gate(old.event_id) is (Gate.CANCELLED if superseded else left)
+        assert mail.state(old.event_id) is (Gate.CANCELLED if superseded else left)
         settle_all(mail)
 
 

@@ -88,8 +88,8 @@ def test_publishes_with_old_and_new_ordering_keys_leave_one_head(mail: Mailbox) 
 def test_last_publish_of_a_shared_transaction_supersedes_the_others(mail: Mailbox) -> None:
     works = (publishing(mail, supersedes_key="state") for _ in range(3))
     outcomes = together(mail.database, *works)
-    gates = [mail.gate(outcome.answer[0].event_id) for outcome in outcomes]
-    assert gates == [Gate.CANCELLED, Gate.CANCELLED, Gate.CLAIMABLE]
+    states = [mail.state(outcome.answer[0].event_id) for outcome in outcomes]
+    assert states == [Gate.CANCELLED, Gate.CANCELLED, Gate.CLAIMABLE]
 
 
 def test_claims_of_one_inbox_in_a_shared_transaction_get_different_events(mail: Mailbox) -> None:

@@ -21,7 +21,7 @@ class Clock:
         return self.now
 
 
-def row(database: TestDatabase, recipient_id: bytes = ME) -> Any:
+def row(database: TestDatabase, recipient_id: bytes) -> Any:
     statement = select(presence).where(presence.c.recipient_id == recipient_id)
     return database.run(lambda session: session.connection().execute(statement).one())
 

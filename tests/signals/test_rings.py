@@ -9,7 +9,7 @@ from sqlalchemy.orm import Session
 from restante.inbox.publish import publish
 from restante.signals.hub import Hub
 from restante.signals.rings import Ring
-from restante.storage.tables.signals import wake
+from restante.storage.tables.signals import notification
 from tests.factories import Mailbox, Tenant, pass_time
 from tests.support.databases import TestDatabase
 
@@ -22,7 +22,7 @@ def hub(database: TestDatabase) -> Hub:
 
 
 def wakes(database: TestDatabase) -> int:
-    count = select(func.count()).select_from(wake)
+    count = select(func.count()).select_from(notification)
     return database.run(lambda session: session.connection().execute(count).scalar_one())
 
 

@@ -64,7 +64,7 @@ def test_many_are_asked_about_at_once(
     statements: list[str] = []
 
     def note(_c: object, _cursor: object, statement: str, *_rest: object) -> None:
-        if "agent_inbox" in statement:
+        if "restante_agent_inbox" in statement:
             statements.append(statement)
 
     event.listen(database.engine, "before_cursor_execute", note)

@@ -8,7 +8,7 @@ from sqlalchemy import delete, insert
 from restante.signals.pruning import KEPT_SECONDS, RingPruner
 from restante.signals.rings import Ring
 from restante.signals.tailer import MISSED_SECONDS, MOST_MISSED, MOST_ROWS, Tailer
-from restante.storage.tables.signals import wake
+from restante.storage.tables.signals import notification
 from tests.support.databases import TestDatabase
 
 ME, P = b"m" * 16, b"p" * 16
@@ -27,9 +27,9 @@ def clock() -> Clock:
 
 
 def put(database: TestDatabase, *ids: int) -> None:
-    """Rows of `wake` with these ids; the head is the id."""
-    rows = [{"wake_id": i, "recipient_id": ME, "project_id": P, "head": i} for i in ids]
-    database.run(lambda session: session.connection().execute(insert(wake), rows))
+    """Rows of `notification` with these ids; the head is the id."""
+    rows = [{"notification_id": i, "recipient_id": ME, "project_id": P, "head": i} for i in ids]
+    database.run(lambda session: session.connection().execute(insert(notification), rows))
 
 
 def read(database: TestDatabase, tailer: Tailer) -> list[int | None]:
@@ -114,7 +114,7 @@ def test_a_table_that_begins_anew_is_followed(database: TestDatabase) -> None:
     tailer = Tailer()
     put(database, 1000)
     read(database, tailer)
-    database.run(lambda session: session.connection().execute(delete(wake)))
+    database.run(lambda session: session.connection().execute(delete(notification)))
     put(database, 3)
     assert read(database, tailer) == []
     database.run(tailer.find_place)
@@ -126,7 +126,7 @@ def test_heads_that_are_not_known_stay_so(database: TestDatabase) -> None:
     tailer = Tailer()
     database.run(tailer.read)
     row = {"recipient_id": ME, "project_id": P, "head": None}
-    database.run(lambda session: session.connection().execute(insert(wake), row))
+    database.run(lambda session: session.connection().execute(insert(notification), row))
     assert tailer.note(database.run(tailer.read)) == [Ring(ME, P, None)]
 
 

@@ -168,7 +168,7 @@ def test_a_stream_that_ends_before_it_is_open_is_no_stream(
 
 
 def test_a_publish_is_timed_by_its_own_commit() -> None:
-    insert = b"INSERT INTO agent_inbox (recipient_id, s"
+    insert = b"INSERT INTO restante_agent_inbox (recipient_id, s"
     logged = [
         (1, "web", insert),
         (2, "tailer", b"COMMIT"),

@@ -207,7 +207,7 @@ def rfc3339(moment: datetime | None) -> str | None:
 
 @given(_ROWS, TEXT, st.none() | OBJECTS, st.sampled_from(Gate), _TIMES)
 def test_event_text_agrees_with_building_a_dict(
-    row: Any, text: str, payload: str | None, gate: Gate, now: datetime
+    row: Any, text: str, payload: str | None, state: Gate, now: datetime
 ) -> None:
     publication = Publication(recipients=(), project="p", type=text, payload=b"", ordering_key=text)
     envelope = publication.envelope(_PRODUCER, now)
@@ -216,17 +216,17 @@ def test_event_text_agrees_with_building_a_dict(
         **json.loads(envelope),
         "event_id": f"evt_{row.event_id.hex()}",
         "sequence_number": row.sequence_number,
-        "status": STATUS_OF[gate],
+        "status": STATUS_OF[state],
         "attempts": row.attempts,
         "max_attempts": row.max_attempts,
         "ordering_sequence": row.ordering_sequence,
         "available_at": rfc3339(row.available_at),
-        "not_before": rfc3339(row.not_before) if gate is Gate.DELAYED else None,
+        "not_before": rfc3339(row.not_before) if state is Gate.DELAYED else None,
         "expires_at": rfc3339(row.expires_at),
         "redriven": bool(row.redriven),
         "payload": json.loads(payload or "null"),
     }
-    assert json.loads(event_json(row, envelope, stored, status=gate)) == plain
+    assert json.loads(event_json(row, envelope, stored, status=state)) == plain
 
     content = SimpleNamespace(envelope=envelope, payload=stored, progress=None)
     claimed = json.loads(claimed_json(row, content, generation=3, attempts=2, ends=now, now=now))

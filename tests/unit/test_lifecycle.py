@@ -52,7 +52,7 @@ def test_only_the_claim_leads_to_claimed_and_only_ack_and_commit_to_completed() 
 
 
 @pytest.mark.parametrize(
-    ("gate", "instants", "shown"),
+    ("state", "instants", "shown"),
     [
         (Gate.CLAIMED, {"claim_expires_at": NOW + TICK}, Gate.CLAIMED),
         (Gate.CLAIMED, {"claim_expires_at": NOW}, Gate.CLAIMABLE),
@@ -75,9 +75,9 @@ def test_only_the_claim_leads_to_claimed_and_only_ack_and_commit_to_completed() 
     ids=str,
 )
 def test_the_gate_as_a_reader_sees_it(
-    gate: Gate, instants: dict[str, datetime], shown: Gate
+    state: Gate, instants: dict[str, datetime], shown: Gate
 ) -> None:
-    assert effective_gate(gate, NOW, **instants) is shown
+    assert effective_gate(state, NOW, **instants) is shown
 
 
 @pytest.mark.parametrize(

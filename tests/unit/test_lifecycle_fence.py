@@ -17,8 +17,8 @@ def claimed(ends: datetime | None) -> Lease:
     return Lease(Gate.CLAIMED, 7, ends, NEVER)
 
 
-def pending(gate: Gate, ended_by: ClaimEnd, generation: int = 7) -> Lease:
-    return Lease(gate, generation, None, ended_by)
+def pending(state: Gate, ended_by: ClaimEnd, generation: int = 7) -> Lease:
+    return Lease(state, generation, None, ended_by)
 
 
 CASES: list[tuple[Lease, int, Stale | None]] = [
@@ -44,8 +44,8 @@ CASES: list[tuple[Lease, int, Stale | None]] = [
     (pending(Gate.CLAIMABLE, NEVER, 0), 1, Stale.NEVER_CLAIMED),
     # the state wins when it is final or quarantined, whatever the generation
     *(
-        (Lease(gate, 7, None, ended), generation, reason)
-        for gate, reason in (
+        (Lease(state, 7, None, ended), generation, reason)
+        for state, reason in (
             (Gate.COMPLETED, Stale.COMPLETED),
             (Gate.CANCELLED, Stale.CANCELLED),
             (Gate.EXPIRED, Stale.EXPIRED),

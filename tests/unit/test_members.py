@@ -172,7 +172,7 @@ def test_an_error_of_connecting_has_no_connection_to_give_up() -> None:
         ("COMMIT", 3100, True, OutcomeUnknown),
         ("COMMIT", 2013, True, OutcomeUnknown),
         (None, 2013, True, OutcomeUnknown),
-        ("UPDATE inbox", 2013, True, DBAPIError),
+        ("UPDATE restante_inbox", 2013, True, DBAPIError),
     ],
 )
 def test_what_became_of_a_commit_is_unknown_only_where_it_is(

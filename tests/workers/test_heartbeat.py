@@ -12,7 +12,7 @@ from restante.errors import Overloaded
 from restante.identity.tokens import Claims
 from restante.signals.presence import Notes
 from restante.signals.streams import End, Stream, Streams
-from restante.storage.tables.identity import credential, granted_scope, principal, token_key
+from restante.storage.tables.identity import credential, granted_scope, principal, server_key
 from restante.storage.tables.logins import revoked_token
 from tests.factories import Mailbox, Tenant
 from tests.support.databases import TestDatabase
@@ -90,7 +90,7 @@ def test_who_may_no_longer_listen_is_told_within_a_heartbeat(
             token_id=stream.standing.token_id,
             expires_at=datetime.fromtimestamp(stream.standing.expires_at, UTC).replace(tzinfo=None),
         ),
-        "key": delete(token_key),
+        "key": delete(server_key),
     }
     change(database, mine[what])
     clock.now += HEARTBEAT_SECONDS

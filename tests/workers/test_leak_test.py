@@ -92,7 +92,7 @@ def _greedy(real: Callable[..., Any]) -> Callable[..., Any]:
 
     def archive(session: Any, recipient_id: bytes) -> int:
         mine = agent_inbox.c.recipient_id == recipient_id
-        rubbish = agent_inbox.c.gate == Gate.QUARANTINED.value
+        rubbish = agent_inbox.c.state == Gate.QUARANTINED.value
         session.connection().execute(delete(agent_inbox).where(mine, rubbish))
         moved: int = real(session, recipient_id)
         return moved
@@ -119,9 +119,10 @@ def test_a_broken_build_is_caught(
 
 
 SPOILT = {
-    "claim_index": "DROP INDEX claim ON agent_inbox",
-    "unique_idempotency": "ALTER TABLE publication_key DROP PRIMARY KEY",
-    "checked_rows": "ALTER TABLE agent_inbox DROP CONSTRAINT ck_agent_inbox_final_has_instant",
+    "claim_index": "DROP INDEX ix_restante_agent_inbox_claim ON restante_agent_inbox",
+    "unique_idempotency": "ALTER TABLE restante_publication_key DROP PRIMARY KEY",
+    "checked_rows": "ALTER TABLE restante_agent_inbox DROP CONSTRAINT"
+    " ck_restante_agent_inbox_finished_has_time",
 }
 
 
@@ -141,7 +142,7 @@ def test_somebodys_database_is_refused_and_left_alone(engine: Engine) -> None:
     house.run(lambda session: create_tenant(session, "acme", require_signatures=False))
     with pytest.raises(NotDisposable, match="acme"):
         prepare(engine, MIGRATIONS, seed=1)
-    count = text("SELECT COUNT(*) FROM tenant")
+    count = text("SELECT COUNT(*) FROM restante_tenant")
     assert house.run(lambda session: session.connection().execute(count).scalar()) == 1
     house.run(lambda session: session.connection().execute(delete(tenant)))
 

@@ -46,10 +46,10 @@ def test_lease_ends_delays_expiries_and_schedules_are_run(
     assert timers.run_once() == {"inboxes": 0, "moved": 0, "failed": 0, "more": 0}
     pass_time(database, 11)
     assert timers.run_once() == {"inboxes": 4, "moved": 4, "failed": 0, "more": 0}
-    assert leased.gate(first.event_id) is Gate.QUARANTINED
-    assert delayed.gate(second.event_id) is Gate.CLAIMABLE
-    assert expiring.gate(third.event_id) is Gate.EXPIRED
-    assert scheduled.gate(fourth.event_id) is Gate.CLAIMABLE
+    assert leased.state(first.event_id) is Gate.QUARANTINED
+    assert delayed.state(second.event_id) is Gate.CLAIMABLE
+    assert expiring.state(third.event_id) is Gate.EXPIRED
+    assert scheduled.state(fourth.event_id) is Gate.CLAIMABLE
     assert timers.run_once()["inboxes"] == 0
 
 
@@ -99,9 +99,9 @@ def test_old_records_are_deleted_in_bounded_batches(database: TestDatabase) -> N
 
     database.run(lambda session: session.connection().execute(insert(claim_record), rows))
     pruner = Pruner(database)
-    assert pruner.run_once()["claim_record"] == 0
+    assert pruner.run_once()["restante_claim_record"] == 0
     pass_time(database, days=2.1)
-    assert pruner.run_once()["claim_record"] >= ROWS
+    assert pruner.run_once()["restante_claim_record"] >= ROWS
     pruner.run_once()
     count = select(func.count()).select_from(claim_record)
     assert database.run(lambda s: s.connection().execute(count).scalar_one()) == 0
@@ -234,7 +234,7 @@ def test_busy_inboxes_do_not_starve_the_timers_of_others(
             mail.publish(delay_seconds=5.0)
         pass_time(database, 6)
         timers.run_once()
-    assert last.gate(event.event_id) is Gate.CLAIMABLE
+    assert last.state(event.event_id) is Gate.CLAIMABLE
 
 
 def test_busy_inboxes_do_not_starve_the_escalations_of_others(

@@ -18,31 +18,35 @@ from tests.support.databases import TestDatabase
 from workers.pruner import KEPT, Pruner
 
 ROWS: dict[str, dict[str, Any]] = {
-    "refresh_token": {"token_hash": bytes(32), "family_id": bytes(16)},
-    "device_authorization": {
+    "restante_refresh_token": {"token_hash": bytes(32), "family_id": bytes(16)},
+    "restante_device_authorization": {
         "device_code_hash": bytes(32),
         "user_code_hash": bytes(32),
         "client": "restante-agent",
         "interval_seconds": 5,
     },
-    "used_assertion": {"principal_id": bytes(16), "jti_hash": bytes(32)},
-    "revoked_token": {"principal_id": bytes(16), "token_id": "j"},
-    "signature_nonce": {"key_id": bytes(16), "nonce_hash": bytes(32)},
-    "sign_in_link": {"link_hash": bytes(32), "purpose": "invite", "operator_id": bytes(16)},
-    "form_draft": {
+    "restante_used_assertion": {"principal_id": bytes(16), "jti_hash": bytes(32)},
+    "restante_revoked_token": {"principal_id": bytes(16), "token_id": "j"},
+    "restante_signature_nonce": {"key_id": bytes(16), "nonce_hash": bytes(32)},
+    "restante_sign_in_link": {
+        "link_hash": bytes(32),
+        "purpose": "invite",
+        "operator_id": bytes(16),
+    },
+    "restante_form_draft": {
         "draft_id": bytes(16),
         "session_id": bytes(16),
         "action": "/scopes/apply",
         "fields": b"[]",
     },
-    "oidc_transaction": {
+    "restante_oidc_transaction": {
         "state_hash": bytes(32),
         "browser_hash": bytes(32),
         "nonce_hash": bytes(32),
-        "verifier_sealed": b"v",
+        "verifier_encrypted": b"v",
         "return_path": "/",
     },
-    "operator_session": {
+    "restante_operator_session": {
         "session_id": bytes(16),
         "token_hash": bytes(32),
         "operator_id": bytes(16),
@@ -76,7 +80,7 @@ def test_what_is_over_goes(database: TestDatabase, name: str) -> None:
     pruner.run_once()
     assert count(database, table) == 1
     pass_time(database, days=8)
-    assert pruner.run_once()[name] == 1
+    assert pruner.run_once()[name.removeprefix("restante_")] == 1
     assert count(database, table) == 0
 
 
@@ -107,6 +111,10 @@ def test_a_family_goes_with_its_credential_and_no_other(database: TestDatabase) 
 
 def test_every_table_that_expires_has_an_end() -> None:
     """A table with `expires_at` that nobody prunes grows for ever; events have timers of their own."""
-    pruned = {column.table.name for column, _ in KEPT} | {"refresh_family"}
+    pruned = {column.table.name for column, _ in KEPT} | {"restante_refresh_family"}
     expiring = {table.name for table in metadata.sorted_tables if "expires_at" in table.c}
-    assert expiring - pruned == {"agent_inbox", "scheduled_event", "archived_event"}
+    assert expiring - pruned == {
+        "restante_agent_inbox",
+        "restante_scheduled_event",
+        "restante_archived_event",
+    }

@@ -50,18 +50,18 @@ def full(database: TestDatabase, tenant: Tenant) -> list[Mailbox]:
                 "sequence_number": 1_000_000 + number,
                 "event_id": new_id(),
                 "project_id": tenant.projects["p"].id,
-                "gate": Gate.COMPLETED,
+                "state": Gate.COMPLETED,
                 "rank": 0,
                 "payload_bytes": 1,
                 "max_attempts": 5,
                 "available_at": now,
-                "final_at": now,
+                "finished_at": now,
             }
             for number in range(COMPLETED // len(agents))
         ]
         database.run(lambda s, rows=rows: s.connection().execute(insert(agent_inbox), rows))
         agent.publish_many([agent.publication(project=slug) for slug in ("p", "q", "p")])
-    database.run(lambda s: s.connection().execute(text("ANALYZE TABLE agent_inbox")).all())
+    database.run(lambda s: s.connection().execute(text("ANALYZE TABLE restante_agent_inbox")).all())
     return agents
 
 

@@ -46,7 +46,7 @@ def statements(database: TestDatabase, one: Sampler) -> list[str]:
     seen: list[str] = []
 
     def note(connection: object, cursor: object, statement: str, *rest: object) -> None:
-        kept = "inbox_history." in statement or "inbox_standing." in statement
+        kept = "inbox_history." in statement or "inbox_depth." in statement
         # what is kept of them is two lookups a batch of their own
         if not kept and ("recipient_id > " in statement or "recipient_id IN (" in statement):
             seen.append(statement)

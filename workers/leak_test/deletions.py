@@ -13,12 +13,12 @@ _DELETE = re.compile(r"\s*DELETE\s+FROM\s+[`\"]?(\w+)[`\"]?\s*(.*)", re.IGNORECA
 _WHOLE = re.compile(r"\s*(TRUNCATE|DROP)\b", re.IGNORECASE)
 # how a row of these belongs to an event in quarantine
 _BELONGS = {
-    "agent_inbox": "agent_inbox.gate = {gate}",
-    "event_content": "EXISTS (SELECT 1 FROM agent_inbox q WHERE q.gate = {gate} AND "
-    "q.recipient_id = event_content.recipient_id AND "
-    "q.sequence_number = event_content.sequence_number)",
-    "event_failure": "EXISTS (SELECT 1 FROM agent_inbox q WHERE q.gate = {gate} AND "
-    "q.event_id = event_failure.event_id)",
+    "restante_agent_inbox": "restante_agent_inbox.state = {state}",
+    "restante_event_content": "EXISTS (SELECT 1 FROM restante_agent_inbox q WHERE q.state = {state} AND "
+    "q.recipient_id = restante_event_content.recipient_id AND "
+    "q.sequence_number = restante_event_content.sequence_number)",
+    "restante_event_failure": "EXISTS (SELECT 1 FROM restante_agent_inbox q WHERE q.state = {state} AND "
+    "q.event_id = restante_event_failure.event_id)",
 }
 
 
@@ -45,7 +45,7 @@ class Deletions:
         if found is None or found[1] not in _BELONGS:
             return
         self.seen += 1
-        belongs = _BELONGS[found[1]].format(gate=Gate.QUARANTINED.value)
+        belongs = _BELONGS[found[1]].format(state=Gate.QUARANTINED.value)
         rest = found[2].strip()
         where = f"WHERE {belongs}"
         if rest[:5].upper() == "WHERE":

@@ -147,12 +147,12 @@ def _drive(run: Run) -> None:
 def _is_drained(run: Run, total: int) -> bool:
     if run.acknowledged() < total:
         return False
-    gates = _gates(run)
-    return gates[Gate.COMPLETED] + gates[Gate.QUARANTINED] == gates.total() > 0
+    states = _gates(run)
+    return states[Gate.COMPLETED] + states[Gate.QUARANTINED] == states.total() > 0
 
 
 def _gates(run: Run) -> Counter[Gate]:
-    return Counter(Gate(row.gate) for box in run.boxes for row in box.rows())
+    return Counter(Gate(row.state) for box in run.boxes for row in box.rows())
 
 
 def _judge(run: Run) -> None:
@@ -180,8 +180,10 @@ def _judge(run: Run) -> None:
 
 
 def _judge_end(row: Any, *, poison: bool) -> None:
-    gate = Gate.QUARANTINED if poison else Gate.COMPLETED
-    expect(row.gate == gate, f"an event is {Gate(row.gate).name.lower()}, not {gate.name.lower()}")
+    state = Gate.QUARANTINED if poison else Gate.COMPLETED
+    expect(
+        row.state == state, f"an event is {Gate(row.state).name.lower()}, not {state.name.lower()}"
+    )
     expect(
         not poison or row.attempts == POISON_ATTEMPTS,
         f"in quarantine after {row.attempts} attempts of {POISON_ATTEMPTS}",
@@ -211,5 +213,5 @@ def _judge_keys(rows: list[Any]) -> None:
     for of_key in keys.values():
         numbers = [row.ordering_sequence for row in of_key]
         expect(numbers == list(range(1, len(of_key) + 1)), f"a key's numbers are {numbers}")
-        ends = [row.final_at for row in of_key]
+        ends = [row.finished_at for row in of_key]
         expect(ends == sorted(ends), "events of a key were completed out of order")

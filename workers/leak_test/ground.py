@@ -37,7 +37,7 @@ from restante.storage.transaction import Database
 T = TypeVar("T")
 NAMES = "leak-test-"
 PROJECT = "p"
-OURS = frozenset(metadata.tables) | {"alembic_version"}
+OURS = frozenset(metadata.tables) | {"restante_alembic_version"}
 AGENT: frozenset[Scope] = frozenset(ProjectScope(PROJECT, v) for v in (Verb.READ, Verb.CLAIM))
 SERVICE: frozenset[Scope] = frozenset({TenantScope.EVENTS_PUBLISH})
 
@@ -156,7 +156,7 @@ def _require_nobody(session: Session) -> None:
     theirs = [name for name in names if not name.startswith(NAMES)]
     if operator.name in have:
         theirs += list(connection.execute(select(operator.c.email).limit(1)).scalars())
-    if theirs or ("node" in have and count_live_nodes(session)):
+    if theirs or ("restante_node" in have and count_live_nodes(session)):
         raise NotDisposable(
             f"The database is somebody's ({', '.join(theirs[:3]) or 'it is being served'}): a leak test is "
             "for one that nobody needs. Make a new one for it."

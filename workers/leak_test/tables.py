@@ -15,7 +15,7 @@ from restante.storage.tables.keys import claim_record, idempotency_key, publicat
 from workers.leak_test.check import expect
 from workers.leak_test.ground import Ground
 
-CLAIM_INDEX = ["recipient_id", "project_id", "gate", "rank", "sequence_number"]
+CLAIM_INDEX = ["recipient_id", "project_id", "state", "rank", "sequence_number"]
 
 
 class _Undo(Exception):
@@ -26,13 +26,18 @@ def unique_idempotency(ground: Ground) -> str:
     """The same key twice, whoever asks, is refused by the database."""
     key = {"key_hash": bytes(32)}
     ids = {"principal_id": bytes(16), "producer_id": bytes(16), "recipient_id": bytes(16)}
-    rest = {"request_hash": bytes(32), "body_hash": bytes(32), "made": b"", "claim_ref": bytes(16)}
+    rest = {
+        "request_hash": bytes(32),
+        "body_hash": bytes(32),
+        "result_ids": b"",
+        "claim_ref": bytes(16),
+    }
     for table in (idempotency_key, publication_key, claim_record):
 
         def twice(session: Session, table: Table = table) -> None:
             now = database_now(session)
             values: dict[str, Any] = key | ids | rest | {"event_id": bytes(16)}
-            values |= {"created_at": now, "keep_until": now}
+            values |= {"created_at": now, "expires_at": now}
             row = {name: value for name, value in values.items() if name in table.c}
             session.connection().execute(insert(table), row)
             session.connection().execute(insert(table), row)
@@ -45,8 +50,8 @@ def claim_index(ground: Ground) -> str:
     """A claim reads what it takes, and locks nothing else."""
     indexes = inspect(ground.database.engine).get_indexes(agent_inbox.name)
     columns = [index["column_names"] for index in indexes]
-    expect(CLAIM_INDEX in columns, f"agent_inbox has no index on {', '.join(CLAIM_INDEX)}")
-    return f"agent_inbox has the index {', '.join(CLAIM_INDEX)}"
+    expect(CLAIM_INDEX in columns, f"restante_agent_inbox has no index on {', '.join(CLAIM_INDEX)}")
+    return f"restante_agent_inbox has the index {', '.join(CLAIM_INDEX)}"
 
 
 def checked_rows(ground: Ground) -> str:
@@ -58,15 +63,15 @@ def checked_rows(ground: Ground) -> str:
     wrong = {
         "the same sequence number twice": insert(agent_inbox).values(row | {"event_id": bytes(16)}),
         "the same event twice": insert(agent_inbox).values(row | {"sequence_number": 2**40}),
-        "a claim without a deadline": _set(row, gate=Gate.CLAIMED, consumer="x"),
-        "a claim without a holder": _set(row, gate=Gate.CLAIMED, claim_expires_at=now),
-        "an end without an instant": _set(row, gate=Gate.COMPLETED, due_at=None),
-        "an end with a timer": _set(row, gate=Gate.COMPLETED, final_at=now, due_at=now),
-        "a gate that there is none of": _set(row, gate=9, final_at=now),
+        "a claim without a deadline": _set(row, state=Gate.CLAIMED, consumer="x"),
+        "a claim without a holder": _set(row, state=Gate.CLAIMED, claim_expires_at=now),
+        "an end without an instant": _set(row, state=Gate.COMPLETED, due_at=None),
+        "an end with a timer": _set(row, state=Gate.COMPLETED, finished_at=now, due_at=now),
+        "a state that there is none of": _set(row, state=9, finished_at=now),
     }
     for what, statement in wrong.items():
         refused = _is_refused(ground, lambda session, s=statement: session.connection().execute(s))
-        expect(refused, f"agent_inbox takes {what}")
+        expect(refused, f"restante_agent_inbox takes {what}")
     expect(len(box.rows()) == 1, "a refused row is there")
     return f"{len(wrong)} kinds of impossible rows are refused"
 

@@ -73,7 +73,7 @@ def begin_journey(
             state_hash=state_hash,
             browser_hash=_hashed(browser),
             nonce_hash=_hashed(ticket.nonce),
-            verifier_sealed=sealer.seal(ticket.verifier.encode(), state_hash.hex()),
+            verifier_encrypted=sealer.seal(ticket.verifier.encode(), state_hash.hex()),
             return_path=return_path,
             session_id=session_id,
             created_at=now,
@@ -105,7 +105,7 @@ def end_journey(
         delete(oidc_transaction).where(oidc_transaction.c.state_hash == state_hash)
     )
     try:
-        verifier = sealer.open(row.verifier_sealed, state_hash.hex()).decode()
+        verifier = sealer.open(row.verifier_encrypted, state_hash.hex()).decode()
     except SealBroken:  # begun before the secret key was changed
         return Lost.OVER
     if not spent.rowcount:

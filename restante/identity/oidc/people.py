@@ -129,7 +129,7 @@ def bind(session: Session, who: Operator, person: Person, by: Origin) -> None:
         raise Repeat
     connection.execute(
         delete(sign_in_link).where(
-            sign_in_link.c.operator_id == who.id, sign_in_link.c.spent_at.is_(None)
+            sign_in_link.c.operator_id == who.id, sign_in_link.c.used_at.is_(None)
         )
     )
     reason = f"{who.email} is {person.subject} of {person.issuer}"

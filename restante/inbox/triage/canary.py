@@ -46,7 +46,7 @@ def look(session: Session, job: Any) -> dict[str, Any]:
         case None:
             return {"canary_until": job.canary_until, "due_at": now + LOOKED_AFTER}
         case Gate.COMPLETED:
-            return {"canary_until": None, "due_at": now, "rest_at": now}
+            return {"canary_until": None, "due_at": now, "resumed_at": now}
         case because:
             # lock order: what is left to do, then the job
             session.connection().execute(
@@ -58,23 +58,23 @@ def look(session: Session, job: Any) -> dict[str, Any]:
                 "due_at": None,
                 "canary_until": None,
                 **CONTENT_DROPPED,
-                "stopped_because": because,
+                "stop_reason": because,
             }
 
 
 def _ended(session: Session, job: Any, now: datetime) -> Gate | Stopped | None:
     try:
-        gate = locate.by_event_id(session, job.canary_id).gate
+        state = locate.by_event_id(session, job.canary_id).state
     except NotFound:
         return Stopped.FAILED
-    if gate is Gate.COMPLETED:
-        return gate
+    if state is Gate.COMPLETED:
+        return state
     failed_at = (
         session.connection()
         .execute(select(event_failure.c.failed_at).where(event_failure.c.event_id == job.canary_id))
         .scalar()
     )
     went_at = job.canary_until - WAITED
-    if gate in FINAL_GATES or gate is Gate.QUARANTINED or (failed_at and failed_at > went_at):
+    if state in FINAL_GATES or state is Gate.QUARANTINED or (failed_at and failed_at > went_at):
         return Stopped.FAILED
     return Stopped.LATE if now >= job.canary_until else None

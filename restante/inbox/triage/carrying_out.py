@@ -72,7 +72,7 @@ def carry_out_next(session: Session, job_id: bytes, *, most: int = TOGETHER) -> 
     if job.canary_until is not None:
         said = canary.look(session, job)
         _save(session, job_id, **said)
-        return carry_out_next(session, job_id, most=most) if "rest_at" in said else 0
+        return carry_out_next(session, job_id, most=most) if "resumed_at" in said else 0
     goes_first = job.canary and not job.done
     items = connection.execute(
         select(triage_item.c.ordinal, triage_item.c.event_id)
@@ -85,7 +85,7 @@ def carry_out_next(session: Session, job_id: bytes, *, most: int = TOGETHER) -> 
         _save(session, job_id, **ended, **CONTENT_DROPPED)
         return 0
     first, last = items[0].ordinal, items[-1].ordinal
-    at = (job.rest_at or job.created_at) + timedelta(milliseconds=job.stagger_ms * first)
+    at = (job.resumed_at or job.created_at) + timedelta(milliseconds=job.stagger_ms * first)
     if at > database_now(session):
         _save(session, job_id, due_at=at)
         return 0

@@ -27,7 +27,7 @@ GROUPS = 100
 LOOKED_AT = 1_000
 """Where a filter narrows kinds, or there are more than GROUPS: those of so many events, the latest."""
 _EVER = (datetime(1970, 1, 1), datetime(9999, 1, 1))
-_BY_KIND = "FORCE INDEX (quarantine_of_signature)"
+_BY_KIND = "FORCE INDEX (ix_restante_event_failure_by_signature)"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -43,7 +43,7 @@ def stopped_by(session: Session, administrator: Administrator, job: Job) -> str 
     Raises what `Administrator.require` does.
     """
     administrator.require(Right.QUARANTINE_READ)
-    if job.state is not State.CANCELLED or job.stopped_because is not None:
+    if job.state is not State.CANCELLED or job.stop_reason is not None:
         return None
     asked = select(func.coalesce(audit_entry.c.actor_id, audit_entry.c.actor_kind)).where(
         audit_entry.c.chain_id == administrator.tenant_id,

@@ -118,7 +118,7 @@ class Job:
     canary: bool = False
     canary_id: bytes | None = None
     canary_until: datetime | None = None
-    stopped_because: str | None = None
+    stop_reason: str | None = None
     inboxes: tuple[tuple[str, int], ...] = ()
     first_event_id: str | None = None
     fit: Fit | None = None

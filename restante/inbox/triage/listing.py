@@ -111,7 +111,7 @@ def list_quarantined(
             found = locate.by_event_id(session, row.event_id)
         except NotFound:
             continue
-        if found.gate is not Gate.QUARANTINED:
+        if found.state is not Gate.QUARANTINED:
             continue  # it has left since
         event = _quarantined_json(session, found, row.quarantined_at)
         size += len(event)

@@ -100,7 +100,7 @@ def republish(
 def _check_eligible(session: Session, tenant_id: bytes, found: locate.Located) -> None:
     row = found.row
     if getattr(row, "reason", None) != retention.REASON:
-        status = STATUS_OF[status_gate(row, found.gate, database_now(session))]
+        status = STATUS_OF[status_gate(row, found.state, database_now(session))]
         raise RepublishRefused(
             f"Only events that expired through retention can be republished. {REMEDIES[status]}",
             reason="not_expired_by_retention",

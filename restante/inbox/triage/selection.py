@@ -23,7 +23,7 @@ from restante.inbox.quarantine import DEDUP_HORIZON
 from restante.storage.tables.events import agent_inbox
 from restante.storage.tables.failures import event_failure
 from restante.storage.tables.identity import principal
-from restante.storage.tables.inboxes import inbox, ordering_key, ordering_waiting
+from restante.storage.tables.inboxes import blocked_event, inbox, ordering_key
 
 MOST = 50_000
 """Events of one job; what is beyond is named `capped`, and for another job."""
@@ -56,15 +56,15 @@ class Filter:
     def by_time(self) -> str:
         """The hint of the index that has what it means in the order in which it came."""
         index = (
-            "quarantine_of_signature"
+            "ix_restante_event_failure_by_signature"
             if self.failure_signature
-            else "quarantine_of_inbox"
+            else "ix_restante_event_failure_by_inbox"
             if self.recipient_id
-            else "quarantine_of_project"
+            else "ix_restante_event_failure_by_project"
             if self.project_id
-            else "quarantine_of_reason"
+            else "ix_restante_event_failure_by_reason"
             if self.quarantine_reason
-            else "quarantine"
+            else "ix_restante_event_failure_by_time"
         )
         return f"FORCE INDEX ({index})"
 
@@ -179,7 +179,7 @@ def _of(tenant_id: bytes) -> Select[Any]:
         .where(
             event_failure.c.tenant_id == tenant_id,
             event_failure.c.quarantined_at.is_not(None),
-            agent_inbox.c.gate == Gate.QUARANTINED,
+            agent_inbox.c.state == Gate.QUARANTINED,
         )
         .order_by(agent_inbox.c.recipient_id, agent_inbox.c.sequence_number)
     )
@@ -222,8 +222,8 @@ def _late(
     connection = session.connection()
     unsettled: defaultdict[bytes, list[int]] = defaultdict(list)
     for table, more in (
-        (agent_inbox, agent_inbox.c.gate == Gate.QUARANTINED.value),
-        (ordering_waiting, None),
+        (agent_inbox, agent_inbox.c.state == Gate.QUARANTINED.value),
+        (blocked_event, None),
     ):
         asked = select(table.c.key_hash, table.c.sequence_number).where(
             table.c.recipient_id == recipient_id,

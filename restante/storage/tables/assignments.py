@@ -15,7 +15,7 @@ from restante.storage.base import (
 )
 
 assignment = Table(
-    "assignment",
+    "restante_assignment",
     metadata,
     Column("assignment_id", Id, primary_key=True),
     Column("tenant_id", Id, nullable=False),
@@ -46,16 +46,16 @@ assignment = Table(
     # when its event will have been unread for too long; its deadline is the event's expiry
     Column("due_at", Instant, nullable=True),
     CheckConstraint("state = 'assigned' OR due_at IS NULL", name="ended_has_no_timer"),
-    Index("assignment_due", "due_at"),
-    Index("assignment_ended", "ended_at"),
-    Index("assignments_of_tenant", "tenant_id", "state", "assignment_id"),
-    Index("assignments_of_agent", "agent_id", "state"),
+    Index(None, "due_at"),
+    Index(None, "ended_at"),
+    Index(None, "tenant_id", "state", "assignment_id"),
+    Index(None, "agent_id", "state"),
     **TABLE_OPTIONS,
 )
 
 # Every event that an assignment has had, so that the end of one is known to be its concern.
 assignment_event = Table(
-    "assignment_event",
+    "restante_assignment_event",
     metadata,
     Column("event_id", Id, primary_key=True),
     Column("assignment_id", Id, nullable=False),
@@ -65,7 +65,7 @@ assignment_event = Table(
 )
 
 assignment_routing = Table(
-    "assignment_routing",
+    "restante_assignment_routing",
     metadata,
     Column("assignment_id", Id, primary_key=True),
     Column("number", Integer, primary_key=True, autoincrement=False),
@@ -79,11 +79,11 @@ assignment_routing = Table(
 
 # Who has had the work of a key last.
 assignment_sticky = Table(
-    "assignment_sticky",
+    "restante_assignment_sticky",
     metadata,
     Column("project_id", Id, primary_key=True),
     Column("sticky_hash", Hash, primary_key=True),
     Column("agent_id", Id, nullable=False),
-    Column("worked_at", Instant, nullable=True, index=True),
+    Column("last_used_at", Instant, nullable=True, index=True),
     **TABLE_OPTIONS,
 )

@@ -8,7 +8,7 @@ from restante.storage.base import TABLE_OPTIONS, Hash, Id, Instant, Number, asci
 
 # The end of a chain, and the lock under which its next entry is written: last in the lock order.
 audit_chain = Table(
-    "audit_chain",
+    "restante_audit_chain",
     metadata,
     Column("chain_id", Id, primary_key=True),  # the tenant's id; zeros: the platform
     Column("last_number", Number, nullable=False),
@@ -17,7 +17,7 @@ audit_chain = Table(
 )
 
 audit_entry = Table(
-    "audit_entry",
+    "restante_audit_entry",
     metadata,
     Column("chain_id", Id, primary_key=True),
     Column("number", Number, primary_key=True, autoincrement=False),  # dense, from 1
@@ -33,9 +33,9 @@ audit_entry = Table(
     Column("request_id", ascii_text(128), nullable=True),
     Column("previous_hash", Hash, nullable=False),
     Column("entry_hash", Hash, nullable=False),
-    Index("audit_of_target", "chain_id", "target", "number"),
-    Index("audit_of_action", "chain_id", "action", "number"),
-    Index("audit_of_actor", "chain_id", "actor_id", "number"),
-    Index("audit_by_time", "chain_id", "at", "number"),
+    Index(None, "chain_id", "target", "number"),
+    Index(None, "chain_id", "action", "number"),
+    Index(None, "chain_id", "actor_id", "number"),
+    Index(None, "chain_id", "at", "number"),
     **TABLE_OPTIONS,
 )

@@ -16,7 +16,7 @@ from restante.storage.base import (
 )
 
 callback = Table(
-    "callback",
+    "restante_callback",
     metadata,
     Column("callback_id", Id, primary_key=True),
     Column("tenant_id", Id, nullable=False),
@@ -40,18 +40,22 @@ callback = Table(
     Column("challenge_failing_since", Instant, nullable=True),
     Column("challenge_due_at", Instant, nullable=True),  # of an active one: the next
     # what the last right answer came from
-    Column("seen_address", ascii_text(16), nullable=True),  # its class, never the address
-    Column("seen_names", Text, nullable=True),  # JSON: those of the certificate
-    Column("seen_expires_at", Instant, nullable=True),
-    Column("seen_latency_ms", Integer, nullable=True),
+    Column(
+        "challenge_address_class", ascii_text(16), nullable=True
+    ),  # its class, never the address
+    Column("challenge_certificate_names", Text, nullable=True),  # JSON: those of the certificate
+    Column("challenge_certificate_expires_at", Instant, nullable=True),
+    Column("challenge_latency_ms", Integer, nullable=True),
     # deliveries: when a relay is to look, and whose turn it is
     Column("due_at", Instant, nullable=True),
-    Column("turn", Number, nullable=False, server_default="0"),
+    Column("lease_generation", Number, nullable=False, server_default="0"),
     Column("failures", Integer, nullable=False, server_default="0"),
     Column("failing_since", Instant, nullable=True),
     Column("circuit", ascii_text(10), nullable=False, server_default="closed"),
-    Column("at_once", Integer, nullable=False, server_default="1"),  # deliveries of its next round
-    Column("took_ms", Integer, nullable=True),  # the last delivery, whatever came of it
+    Column(
+        "concurrency", Integer, nullable=False, server_default="1"
+    ),  # deliveries of its next round
+    Column("last_duration_ms", Integer, nullable=True),  # the last delivery, whatever came of it
     Column("suspended_at", Instant, nullable=True),  # null: it is not
     Column("delivered_at", Instant, nullable=True),
     Column("notified_cursor", Number, nullable=True),
@@ -65,19 +69,19 @@ callback = Table(
     CheckConstraint(
         "(status = 'active') = (challenge_due_at IS NOT NULL)", name="active_is_challenged"
     ),
-    Index("callbacks_of_agent", "agent_id", "callback_id"),
-    Index("callbacks_of_tenant", "tenant_id", "status", "callback_id"),
-    Index("callback_due", "due_at"),
-    Index("callback_challenge_due", "challenge_due_at"),
+    Index(None, "agent_id", "callback_id"),
+    Index(None, "tenant_id", "status", "callback_id"),
+    Index(None, "due_at"),
+    Index(None, "challenge_due_at"),
     **TABLE_OPTIONS,
 )
 
 callback_secret = Table(
-    "callback_secret",
+    "restante_callback_secret",
     metadata,
     Column("secret_id", Id, primary_key=True),
     Column("callback_id", Id, nullable=False),
-    Column("secret_sealed", Blob, nullable=False),
+    Column("secret_encrypted", Blob, nullable=False),
     Column("created_at", Instant, nullable=False),
     Column("signs_until", Instant, nullable=True),  # null: the newest
     Index(None, "callback_id"),
@@ -87,20 +91,20 @@ callback_secret = Table(
 
 # Every challenge that was sent, by the host it went to: the budget is counted from these.
 callback_challenge = Table(
-    "callback_challenge",
+    "restante_callback_challenge",
     metadata,
     Column("challenge_id", Id, primary_key=True),
     Column("callback_id", Id, nullable=False),
     Column("host_hash", Hash, nullable=False),
     Column("sent_at", Instant, nullable=False),
-    Index("challenges_of_host", "host_hash", "sent_at"),
+    Index(None, "host_hash", "sent_at"),
     Index(None, "sent_at"),
     **TABLE_OPTIONS,
 )
 
 # Locked while the challenges of a host are counted.
 callback_host = Table(
-    "callback_host",
+    "restante_callback_host",
     metadata,
     Column("host_hash", Hash, primary_key=True),
     Column("challenged_at", Instant, nullable=False),
@@ -109,7 +113,7 @@ callback_host = Table(
 )
 
 callback_attempt = Table(
-    "callback_attempt",
+    "restante_callback_attempt",
     metadata,
     Column("attempt_id", Id, primary_key=True),
     Column("callback_id", Id, nullable=False),
@@ -120,7 +124,7 @@ callback_attempt = Table(
     Column("duration_ms", Integer, nullable=False),
     Column("attempt", Integer, nullable=False),
     Column("next_at", Instant, nullable=True),
-    Index("attempts_of_callback", "callback_id", "attempt_id"),
+    Index(None, "callback_id", "attempt_id"),
     Index(None, "at"),
     **TABLE_OPTIONS,
 )

@@ -26,13 +26,13 @@ from restante.storage.base import (
 )
 
 agent_inbox = Table(
-    "agent_inbox",
+    "restante_agent_inbox",
     metadata,
     Column("recipient_id", Id, primary_key=True),
     Column("sequence_number", Number, primary_key=True, autoincrement=False),
     Column("event_id", Id, nullable=False, unique=True),
     Column("project_id", Id, nullable=False),
-    Column("gate", SmallInteger, nullable=False),  # lifecycle.Gate
+    Column("state", SmallInteger, nullable=False),  # lifecycle.Gate
     Column("rank", SmallInteger, nullable=False),  # -priority: both order columns ascend
     Column("payload_bytes", Integer, nullable=False),
     Column("max_attempts", SmallInteger, nullable=False),
@@ -54,27 +54,34 @@ agent_inbox = Table(
     Column("expires_at", Instant, nullable=True),
     # the one timer: lease end, end of a delay, expiry
     Column("due_at", Instant, nullable=True),
-    Column("final_at", Instant, nullable=True),
+    Column("finished_at", Instant, nullable=True),
     Column("cancel_requested", Boolean, nullable=False, server_default="0"),
     Column("redriven", Boolean, nullable=False, server_default="0"),
     # a work assignment: only who claimed it completes it, no cursor does
     Column("claim_only", Boolean, nullable=False, server_default="0"),
-    CheckConstraint("gate BETWEEN 1 AND 8", name="gate"),
-    CheckConstraint("(gate = 4) = (claim_expires_at IS NOT NULL)", name="claimed_has_deadline"),
-    CheckConstraint("(gate = 4) = (consumer IS NOT NULL)", name="claimed_has_consumer"),
-    CheckConstraint("gate < 5 OR due_at IS NULL", name="ended_has_no_timer"),
-    CheckConstraint("(gate > 5) = (final_at IS NOT NULL)", name="final_has_instant"),
-    CheckConstraint("gate <> 2 OR key_hash IS NOT NULL", name="waiting_has_key"),
+    CheckConstraint("state BETWEEN 1 AND 8", name="state"),
+    CheckConstraint("(state = 4) = (claim_expires_at IS NOT NULL)", name="claimed_has_deadline"),
+    CheckConstraint("(state = 4) = (consumer IS NOT NULL)", name="claimed_has_consumer"),
+    CheckConstraint("state < 5 OR due_at IS NULL", name="ended_has_no_timer"),
+    CheckConstraint("(state > 5) = (finished_at IS NOT NULL)", name="finished_has_time"),
+    CheckConstraint("state <> 2 OR key_hash IS NOT NULL", name="waiting_has_key"),
     # The claim: equality on three columns, both order columns ascending. A read by the index of
     # the first draft (recipient, status, sequence) would lock what it rejects.
-    Index("claim", "recipient_id", "project_id", "gate", "rank", "sequence_number"),
-    Index("due_of_inbox", "recipient_id", "due_at"),
-    Index("due", "due_at"),
+    Index(
+        "ix_restante_agent_inbox_claim",
+        "recipient_id",
+        "project_id",
+        "state",
+        "rank",
+        "sequence_number",
+    ),
+    Index(None, "recipient_id", "due_at"),
+    Index(None, "due_at"),
     **TABLE_OPTIONS,
 )
 
 event_content = Table(
-    "event_content",
+    "restante_event_content",
     metadata,
     Column("recipient_id", Id, primary_key=True),
     Column("sequence_number", Number, primary_key=True, autoincrement=False),
@@ -89,12 +96,12 @@ event_content = Table(
 )
 
 scheduled_event = Table(
-    "scheduled_event",
+    "restante_scheduled_event",
     metadata,
     Column("event_id", Id, primary_key=True),
     Column("recipient_id", Id, nullable=False),
     Column("project_id", Id, nullable=False),
-    Column("gate", SmallInteger, nullable=False),  # 0, or 7 once cancelled
+    Column("state", SmallInteger, nullable=False),  # 0, or 7 once cancelled
     Column("rank", SmallInteger, nullable=False),
     Column("payload_bytes", Integer, nullable=False),
     Column("max_attempts", SmallInteger, nullable=False),
@@ -102,29 +109,29 @@ scheduled_event = Table(
     Column("available_at", Instant, nullable=False),
     Column("expires_at", Instant, nullable=True),
     Column("due_at", Instant, nullable=True),
-    Column("final_at", Instant, nullable=True),
+    Column("finished_at", Instant, nullable=True),
     Column("envelope", Blob, nullable=False),
     Column("options", Blob, nullable=True),
     Column("payload", Blob, nullable=False),
     # its claim_generation when it is due: before a restore it may have been claimed already
     Column("first_generation", Number, nullable=False, server_default="0"),
-    CheckConstraint("gate IN (0, 7)", name="gate"),
-    CheckConstraint("(gate = 0) = (due_at IS NOT NULL)", name="scheduled_has_timer"),
-    CheckConstraint("(gate = 7) = (final_at IS NOT NULL)", name="final_has_instant"),
-    Index("scheduled_of_inbox", "recipient_id", "due_at", "event_id"),
-    Index("scheduled_due", "due_at"),
-    Index("scheduled_final", "final_at"),
+    CheckConstraint("state IN (0, 7)", name="state"),
+    CheckConstraint("(state = 0) = (due_at IS NOT NULL)", name="scheduled_has_timer"),
+    CheckConstraint("(state = 7) = (finished_at IS NOT NULL)", name="finished_has_time"),
+    Index(None, "recipient_id", "due_at", "event_id"),
+    Index(None, "due_at"),
+    Index(None, "finished_at"),
     **TABLE_OPTIONS,
 )
 
 archived_event = Table(
-    "archived_event",
+    "restante_archived_event",
     metadata,
     Column("event_id", Id, primary_key=True),
     Column("recipient_id", Id, nullable=False),
     Column("sequence_number", Number, nullable=True),
     Column("project_id", Id, nullable=False),
-    Column("gate", SmallInteger, nullable=False),
+    Column("state", SmallInteger, nullable=False),
     Column("attempts", SmallInteger, nullable=False),
     Column("max_attempts", SmallInteger, nullable=False),
     Column("claim_generation", Number, nullable=False),
@@ -132,7 +139,7 @@ archived_event = Table(
     Column("available_at", Instant, nullable=False),
     Column("first_claimed_at", Instant, nullable=True),
     Column("expires_at", Instant, nullable=True),
-    Column("final_at", Instant, nullable=False),
+    Column("finished_at", Instant, nullable=False),
     Column("archived_at", Instant, nullable=False),
     Column("cancel_requested", Boolean, nullable=False, server_default="0"),
     Column("redriven", Boolean, nullable=False, server_default="0"),
@@ -143,13 +150,13 @@ archived_event = Table(
     Column("progress", Blob, nullable=True),
     Column("read_at", Instant, nullable=True),
     Column("republished_as", Id, nullable=True),
-    CheckConstraint("gate BETWEEN 6 AND 8", name="gate"),
-    Index("archived_of_inbox", "recipient_id", "sequence_number"),
+    CheckConstraint("state BETWEEN 6 AND 8", name="state"),
+    Index(None, "recipient_id", "sequence_number"),
     **TABLE_OPTIONS,
 )
 
 event_correlation = Table(
-    "event_correlation",
+    "restante_event_correlation",
     metadata,
     Column("tenant_id", Id, primary_key=True),
     Column("correlation_hash", Hash, primary_key=True),

@@ -7,7 +7,7 @@ from sqlalchemy import Column, Index, SmallInteger, String, Table, Text
 from restante.storage.base import TABLE_OPTIONS, Id, Instant, Number, ascii_text, metadata
 
 event_failure = Table(
-    "event_failure",
+    "restante_event_failure",
     metadata,
     Column("event_id", Id, primary_key=True),
     Column("tenant_id", Id, nullable=False),
@@ -24,11 +24,19 @@ event_failure = Table(
     Column("quarantine_reason", ascii_text(32), nullable=True),
     # the work went on in another event: this one is not redriven any more
     Column("superseded_by", Id, nullable=True),
-    Index("quarantine", "tenant_id", "quarantined_at", "failure_signature"),
-    Index("quarantine_of_signature", "tenant_id", "failure_signature", "quarantined_at"),
+    Index("ix_restante_event_failure_by_time", "tenant_id", "quarantined_at", "failure_signature"),
+    Index(
+        "ix_restante_event_failure_by_signature", "tenant_id", "failure_signature", "quarantined_at"
+    ),
     # what a list of operators is narrowed to, in the order in which it came
     *(
-        Index(f"quarantine_of_{name}", "tenant_id", column, "quarantined_at", "failure_signature")
+        Index(
+            f"ix_restante_event_failure_by_{name}",
+            "tenant_id",
+            column,
+            "quarantined_at",
+            "failure_signature",
+        )
         for name, column in (
             ("inbox", "recipient_id"),
             ("project", "project_id"),
@@ -39,7 +47,7 @@ event_failure = Table(
 )
 
 event_history = Table(
-    "event_history",
+    "restante_event_history",
     metadata,
     Column("event_id", Id, primary_key=True),
     Column("entry_id", Id, primary_key=True),

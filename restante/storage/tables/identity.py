@@ -7,7 +7,7 @@ from sqlalchemy import Boolean, Column, Index, Integer, String, Table, Text, Uni
 from restante.storage.base import TABLE_OPTIONS, Blob, Hash, Id, Instant, ascii_text, metadata
 
 tenant = Table(
-    "tenant",
+    "restante_tenant",
     metadata,
     Column("tenant_id", Id, primary_key=True),
     Column("name", String(190), nullable=False, unique=True),
@@ -23,7 +23,7 @@ tenant = Table(
 )
 
 project = Table(
-    "project",
+    "restante_project",
     metadata,
     Column("project_id", Id, primary_key=True),
     Column("tenant_id", Id, nullable=False),
@@ -38,7 +38,7 @@ project = Table(
 )
 
 principal = Table(
-    "principal",
+    "restante_principal",
     metadata,
     Column("principal_id", Id, primary_key=True),
     Column("tenant_id", Id, nullable=False),
@@ -59,7 +59,7 @@ principal = Table(
 )
 
 granted_scope = Table(
-    "granted_scope",
+    "restante_granted_scope",
     metadata,
     Column("principal_id", Id, primary_key=True),
     Column("scope", ascii_text(96), primary_key=True),
@@ -68,7 +68,7 @@ granted_scope = Table(
 )
 
 scope_template = Table(
-    "scope_template",
+    "restante_scope_template",
     metadata,
     Column("template_id", Id, primary_key=True),
     Column("tenant_id", Id, nullable=False),
@@ -82,7 +82,7 @@ scope_template = Table(
 )
 
 credential = Table(
-    "credential",
+    "restante_credential",
     metadata,
     Column("credential_id", Id, primary_key=True),
     Column("principal_id", Id, nullable=False),
@@ -104,23 +104,23 @@ credential = Table(
 
 # Failed authentications of the last minute, by what they are counted for (failed_attempts.py).
 failed_attempt = Table(
-    "failed_attempt",
+    "restante_failed_attempt",
     metadata,
     Column("subject_hash", Hash, primary_key=True),
     Column("failures", Integer, nullable=False),
-    Column("window_began_at", Instant, nullable=False),
-    Index(None, "window_began_at"),
+    Column("window_started_at", Instant, nullable=False),
+    Index(None, "window_started_at"),
     **TABLE_OPTIONS,
 )
 
 # The server's own keys: those that sign access tokens, and of what else it signs (server_keys.py).
-token_key = Table(
-    "token_key",
+server_key = Table(
+    "restante_server_key",
     metadata,
     Column("kid", ascii_text(64), primary_key=True),
     Column("algorithm", ascii_text(16), nullable=False),
     Column("public_jwk", Text, nullable=False),
-    Column("private_sealed", Blob, nullable=False),
+    Column("private_encrypted", Blob, nullable=False),
     Column("created_at", Instant, nullable=False),
     Column("signs_until", Instant, nullable=True),
     Column("verifies_until", Instant, nullable=True),

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from sqlalchemy import CheckConstraint, Column, Index, Integer, Table
+from sqlalchemy import CheckConstraint, Column, Index, Table
 
 from restante.storage.base import TABLE_OPTIONS, Hash, Id, Instant, Number, metadata
 
 inbox = Table(
-    "inbox",
+    "restante_inbox",
     metadata,
     Column("recipient_id", Id, primary_key=True),
     Column("tenant_id", Id, nullable=False),
@@ -20,14 +20,14 @@ inbox = Table(
     # The number of events that were ever scheduled for this inbox. It only grows.
     Column("scheduled_total", Number, nullable=False, server_default="0"),
     Column("changed_at", Instant, nullable=True),
-    CheckConstraint("oldest_cursor <= head", name="floor"),
+    CheckConstraint("oldest_cursor <= head", name="oldest_cursor_in_range"),
     Index(None, "tenant_id"),
     Index(None, "tenant_id", "changed_at"),
     **TABLE_OPTIONS,
 )
 
 ordering_key = Table(
-    "ordering_key",
+    "restante_ordering_key",
     metadata,
     Column("recipient_id", Id, primary_key=True),
     Column("project_id", Id, primary_key=True),
@@ -39,8 +39,8 @@ ordering_key = Table(
 )
 
 # The events that wait for their key's head, under the lock of the key's row.
-ordering_waiting = Table(
-    "ordering_waiting",
+blocked_event = Table(
+    "restante_blocked_event",
     metadata,
     Column("recipient_id", Id, primary_key=True),
     Column("project_id", Id, primary_key=True),
@@ -51,17 +51,11 @@ ordering_waiting = Table(
 
 # Hints about an agent; written outside the transactions that matter.
 presence = Table(
-    "presence",
+    "restante_presence",
     metadata,
     Column("recipient_id", Id, primary_key=True),
     Column("last_seen_at", Instant, nullable=False),
-    # Unused since read_mark replaced them. Migrations only add, so the next two columns remain.
-    Column("read_cursor", Number, nullable=False, server_default="0"),
-    Column("read_at", Instant, nullable=True),
-    Column("streams", Integer, nullable=False, server_default="0"),
-    Column(
-        "tenant_id", Id, nullable=True
-    ),  # null where only an earlier release has written the row
+    Column("tenant_id", Id, nullable=False),
     Index(None, "tenant_id", "last_seen_at", "recipient_id"),
     **TABLE_OPTIONS,
 )

@@ -9,7 +9,7 @@ from restante.storage.base import TABLE_OPTIONS, Hash, Id, Instant, ascii_text, 
 # A login by device code, and all refresh tokens that follow from it. Its id is that of a credential
 # (kind `device`) too: revoking that one ends the family and every access token got with it.
 refresh_family = Table(
-    "refresh_family",
+    "restante_refresh_family",
     metadata,
     Column("family_id", Id, primary_key=True),  # = credential.credential_id
     Column("principal_id", Id, nullable=False),
@@ -29,18 +29,18 @@ refresh_family = Table(
     **TABLE_OPTIONS,
 )
 
-# Spent by compare-and-swap (spent_at IS NULL). The newest spent one is the one whose child is not.
+# Spent by compare-and-swap (used_at IS NULL). The newest spent one is the one whose child is not.
 refresh_token = Table(
-    "refresh_token",
+    "restante_refresh_token",
     metadata,
     Column("token_hash", Hash, primary_key=True),
     Column("family_id", Id, nullable=False),
     Column("parent_hash", Hash, nullable=True),
     Column("child_hash", Hash, nullable=True),
     Column("created_at", Instant, nullable=False),
-    Column("spent_at", Instant, nullable=True),
+    Column("used_at", Instant, nullable=True),
     Column("expires_at", Instant, nullable=False),
-    CheckConstraint("child_hash IS NULL OR spent_at IS NOT NULL", name="parent_is_spent"),
+    CheckConstraint("child_hash IS NULL OR used_at IS NOT NULL", name="parent_is_used"),
     Index(None, "family_id"),
     Index(None, "expires_at"),
     **TABLE_OPTIONS,
@@ -48,7 +48,7 @@ refresh_token = Table(
 
 # RFC 8628. Spent by compare-and-swap on the status.
 device_authorization = Table(
-    "device_authorization",
+    "restante_device_authorization",
     metadata,
     Column("device_code_hash", Hash, primary_key=True),
     # keyed: a user code is short enough to be found from a plain hash
@@ -57,7 +57,7 @@ device_authorization = Table(
     # the agent asked for, or the one the operator picked
     Column("tenant_id", Id, nullable=True),
     Column("principal_id", Id, nullable=True),
-    Column("asked_scopes", Text, nullable=True),
+    Column("requested_scopes", Text, nullable=True),
     Column("granted_scopes", Text, nullable=True),
     Column("host", String(190), nullable=True),
     Column("user_agent", String(512), nullable=True),
@@ -70,7 +70,7 @@ device_authorization = Table(
     Column("created_at", Instant, nullable=False),
     Column("expires_at", Instant, nullable=False),
     CheckConstraint("status IN ('pending', 'approved', 'denied', 'spent')", name="status"),
-    CheckConstraint("(status = 'pending') = (decided_at IS NULL)", name="decided_has_instant"),
+    CheckConstraint("(status = 'pending') = (decided_at IS NULL)", name="decided_has_time"),
     CheckConstraint(
         "status NOT IN ('approved', 'spent') OR principal_id IS NOT NULL", name="approved_has_agent"
     ),
@@ -80,7 +80,7 @@ device_authorization = Table(
 
 # `jti` of a client assertion (RFC 7523): good once.
 used_assertion = Table(
-    "used_assertion",
+    "restante_used_assertion",
     metadata,
     Column("principal_id", Id, primary_key=True),
     Column("jti_hash", Hash, primary_key=True),
@@ -91,7 +91,7 @@ used_assertion = Table(
 
 # An access token that was revoked alone (RFC 7009), until it would have ended anyway.
 revoked_token = Table(
-    "revoked_token",
+    "restante_revoked_token",
     metadata,
     Column("principal_id", Id, primary_key=True),
     Column("token_id", ascii_text(32), primary_key=True),  # its `jti`

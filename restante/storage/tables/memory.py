@@ -20,19 +20,19 @@ from restante.storage.base import (
 
 # One row an agent that anything was ever written for: the lock under which its revisions are given.
 agent_memory = Table(
-    "agent_memory",
+    "restante_agent_memory",
     metadata,
     Column("agent_id", Id, primary_key=True),
     Column("tenant_id", Id, nullable=False),
     Column("memory_revision", Number, nullable=False),
     # the smallest revision not answered 410; raised and committed before the tombstones below it go
     Column("oldest_revision", Number, nullable=False, server_default="0"),
-    CheckConstraint("oldest_revision <= memory_revision", name="floor"),
+    CheckConstraint("oldest_revision <= memory_revision", name="oldest_revision_in_range"),
     **TABLE_OPTIONS,
 )
 
 memory_entry = Table(
-    "memory_entry",
+    "restante_memory_entry",
     metadata,
     Column("agent_id", Id, primary_key=True),
     Column("project_id", Id, primary_key=True),
@@ -47,8 +47,8 @@ memory_entry = Table(
     Column("deleted_at", Instant, nullable=True),
     Column("writer", ascii_text(64), nullable=False),
     CheckConstraint("(value IS NULL) = (deleted_at IS NOT NULL)", name="tombstone_has_no_value"),
-    Index("memory_since", "agent_id", "revision"),
-    Index("memory_keys", "agent_id", "project_id", "deleted_at"),
-    Index("memory_tombstone", "deleted_at"),
+    Index(None, "agent_id", "revision"),
+    Index(None, "agent_id", "project_id", "deleted_at"),
+    Index(None, "deleted_at"),
     **TABLE_OPTIONS,
 )

@@ -7,7 +7,7 @@ from sqlalchemy import CheckConstraint, Column, Index, String, Table, UniqueCons
 from restante.storage.base import TABLE_OPTIONS, Blob, Hash, Id, Instant, ascii_text, metadata
 
 operator = Table(
-    "operator",
+    "restante_operator",
     metadata,
     Column("operator_id", Id, primary_key=True),
     Column("tenant_id", Id, nullable=True),  # null: of the platform
@@ -32,16 +32,16 @@ operator = Table(
     **TABLE_OPTIONS,
 )
 
-# An invitation or a sign-in link: good once. Spent by compare-and-swap (spent_at IS NULL).
+# An invitation or a sign-in link: good once. Spent by compare-and-swap (used_at IS NULL).
 sign_in_link = Table(
-    "sign_in_link",
+    "restante_sign_in_link",
     metadata,
     Column("link_hash", Hash, primary_key=True),
     Column("purpose", ascii_text(8), nullable=False),
     Column("operator_id", Id, nullable=False),
     Column("created_at", Instant, nullable=False),
     Column("expires_at", Instant, nullable=False),
-    Column("spent_at", Instant, nullable=True),
+    Column("used_at", Instant, nullable=True),
     CheckConstraint("purpose IN ('invite', 'sign_in')", name="purpose"),
     Index(None, "operator_id"),
     Index(None, "expires_at"),
@@ -50,12 +50,12 @@ sign_in_link = Table(
 
 # A sign-in that is at the identity provider: its row goes when it comes back.
 oidc_transaction = Table(
-    "oidc_transaction",
+    "restante_oidc_transaction",
     metadata,
     Column("state_hash", Hash, primary_key=True),
     Column("browser_hash", Hash, nullable=False),  # of a cookie: who comes back is who left
     Column("nonce_hash", Hash, nullable=False),
-    Column("verifier_sealed", Blob, nullable=False),  # PKCE
+    Column("verifier_encrypted", Blob, nullable=False),  # PKCE
     Column("return_path", String(512), nullable=False),
     Column("link_hash", Hash, nullable=True),  # the invitation it takes up
     Column("session_id", Id, nullable=True),  # the session that proves its operator again
@@ -67,7 +67,7 @@ oidc_transaction = Table(
 
 # One that is signed out or revoked has no row any more.
 operator_session = Table(
-    "operator_session",
+    "restante_operator_session",
     metadata,
     Column("session_id", Id, primary_key=True),  # its name in lists
     Column("token_hash", Hash, nullable=False, unique=True),  # of the cookie's value
@@ -87,7 +87,7 @@ operator_session = Table(
 
 # What was typed into a form that is not carried out yet: of the session alone, and for half an hour.
 form_draft = Table(
-    "form_draft",
+    "restante_form_draft",
     metadata,
     Column("draft_id", Id, primary_key=True),
     Column("session_id", Id, nullable=False),  # or its operator's id, where that was over

@@ -7,7 +7,7 @@ from sqlalchemy import Column, Index, String, Table
 from restante.storage.base import TABLE_OPTIONS, Blob, Id, Instant, Number, ascii_text, metadata
 
 room = Table(
-    "room",
+    "restante_room",
     metadata,
     Column("room_id", Id, primary_key=True),
     Column("tenant_id", Id, nullable=False),
@@ -17,24 +17,24 @@ room = Table(
     Column("created_at", Instant, nullable=False),
     # the last number given to a post, under the lock of this row
     Column("last_number", Number, nullable=False, server_default="0"),
-    Index("rooms_of_tenant", "tenant_id", "room_id"),
+    Index(None, "tenant_id", "room_id"),
     **TABLE_OPTIONS,
 )
 
 room_member = Table(
-    "room_member",
+    "restante_room_member",
     metadata,
     Column("room_id", Id, primary_key=True),
     Column("agent_id", Id, primary_key=True),
     Column("joined_at", Instant, nullable=False),
     # the number of the last post it has asked for what comes after
     Column("read_number", Number, nullable=False, server_default="0"),
-    Index("rooms_of_agent", "agent_id", "room_id"),
+    Index(None, "agent_id", "room_id"),
     **TABLE_OPTIONS,
 )
 
 room_post = Table(
-    "room_post",
+    "restante_room_post",
     metadata,
     Column("room_id", Id, primary_key=True),
     Column("number", Number, primary_key=True, autoincrement=False),

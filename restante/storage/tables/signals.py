@@ -17,10 +17,10 @@ from restante.storage.base import (
 
 # One row per ring, in the transaction that made something claimable. Its order is not that of
 # the commits: the tailer reads with an overlap. Pruned by id, so that a ring needs no clock.
-wake = Table(
-    "wake",
+notification = Table(
+    "restante_notification",
     metadata,
-    Column("wake_id", Serial, primary_key=True, autoincrement=True),
+    Column("notification_id", Serial, primary_key=True, autoincrement=True),
     Column("recipient_id", Id, nullable=False),
     Column("project_id", Id, nullable=False),
     Column("head", Number, nullable=True),
@@ -29,7 +29,7 @@ wake = Table(
 )
 
 open_stream = Table(
-    "open_stream",
+    "restante_open_stream",
     metadata,
     Column("stream_id", Id, primary_key=True),
     Column("recipient_id", Id, nullable=False),
@@ -42,7 +42,7 @@ open_stream = Table(
 
 # A process that serves streams; gone when not seen for a while.
 node = Table(
-    "node",
+    "restante_node",
     metadata,
     Column("node_id", Id, primary_key=True),
     Column("seen_at", Instant, nullable=False),
@@ -51,7 +51,7 @@ node = Table(
 
 # Opens one stream for who had a token, whose claims these are. Spent: its row is gone.
 subscribe_ticket = Table(
-    "subscribe_ticket",
+    "restante_subscribe_ticket",
     metadata,
     Column("ticket_hash", Hash, primary_key=True),
     Column("recipient_id", Id, nullable=False),

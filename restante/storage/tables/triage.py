@@ -15,7 +15,7 @@ from restante.storage.base import (
 )
 
 triage_job = Table(
-    "triage_job",
+    "restante_triage_job",
     metadata,
     Column("job_id", Id, primary_key=True),
     Column("tenant_id", Id, nullable=False),
@@ -50,17 +50,17 @@ triage_job = Table(
     Column("canary", Boolean, nullable=False, server_default="0"),
     Column("canary_id", Id, nullable=True),
     Column("canary_until", Instant, nullable=True),
-    Column("rest_at", Instant, nullable=True),
-    Column("stopped_because", ascii_text(16), nullable=True),  # canary.Stopped
-    CheckConstraint("(state = 'running') = (finished_at IS NULL)", name="ended_has_instant"),
+    Column("resumed_at", Instant, nullable=True),
+    Column("stop_reason", ascii_text(16), nullable=True),  # canary.Stopped
+    CheckConstraint("(state = 'running') = (finished_at IS NULL)", name="finished_has_time"),
     CheckConstraint("(state = 'running') = (due_at IS NOT NULL)", name="running_has_timer"),
-    Index("triage_due", "due_at"),
-    Index("triage_of_tenant", "tenant_id", "job_id"),
+    Index(None, "due_at"),
+    Index(None, "tenant_id", "job_id"),
     **TABLE_OPTIONS,
 )
 
 triage_item = Table(
-    "triage_item",
+    "restante_triage_item",
     metadata,
     Column("job_id", Id, primary_key=True),
     Column("ordinal", Integer, primary_key=True, autoincrement=False),

@@ -8,7 +8,7 @@ from restante.storage.base import TABLE_OPTIONS, Id, Instant, Number, metadata
 
 # A range of one project's events that the agent was shown (inbox/read_marks.py).
 read_mark = Table(
-    "read_mark",
+    "restante_read_mark",
     metadata,
     Column("recipient_id", Id, primary_key=True),
     Column("project_id", Id, primary_key=True),
@@ -17,13 +17,13 @@ read_mark = Table(
     Column("after_sequence", Number, nullable=False),
     Column("read_at", Instant, nullable=False),
     Column("prune_at", Instant, nullable=False),
-    Index("read_mark_age", "prune_at"),
+    Index(None, "prune_at"),
     **TABLE_OPTIONS,
 )
 
 # Up to here an inbox was looked through for a project's unread events: none is looked at twice.
 unread_mark = Table(
-    "unread_mark",
+    "restante_unread_mark",
     metadata,
     Column("recipient_id", Id, primary_key=True),
     Column("project_id", Id, primary_key=True),
@@ -33,16 +33,16 @@ unread_mark = Table(
 
 # One row an event, once. Without an agent it is for the operators.
 unread_escalation = Table(
-    "unread_escalation",
+    "restante_unread_escalation",
     metadata,
     Column("event_id", Id, primary_key=True),
     Column("tenant_id", Id, nullable=False),
     Column("project_id", Id, nullable=False),
     Column("recipient_id", Id, nullable=False),
-    Column("noted_at", Instant, nullable=False),
+    Column("created_at", Instant, nullable=False),
     Column("escalated_to", Id, nullable=True),
     Column("escalation_event_id", Id, nullable=True),
-    Index("escalations_of_tenant", "tenant_id", "event_id"),
-    Index("escalation_age", "noted_at"),
+    Index(None, "tenant_id", "event_id"),
+    Index(None, "created_at"),
     **TABLE_OPTIONS,
 )

@@ -39,10 +39,10 @@ def test_every_step_is_in_the_matrix() -> None:
     ids=["twice as many", "to its limit", "one after another", "half as many when it is slow"],
 )
 def test_how_many_at_once(rounds: list[float], most: int, expected: list[int]) -> None:
-    at_once, seen = 1, []
+    concurrency, seen = 1, []
     for slowest in rounds:
-        at_once = widened(at_once, slowest_seconds=slowest, most=most)
-        seen.append(at_once)
+        concurrency = widened(concurrency, slowest_seconds=slowest, most=most)
+        seen.append(concurrency)
     assert seen == expected
 
 
