@@ -238,7 +238,9 @@ def leak_test(
 @refusing
 def serve(host: str, port: int, *, workers: int | None, demo: bool, as_json: bool) -> None:
     """Serve HTTP. Maintenance is inside, unless RESTANTE_MAINTENANCE=off."""
-    logging.basicConfig(level=logging.INFO, format="%(levelname)s %(name)s %(message)s")
+    from workers.log_lines import configure_logging  # noqa: PLC0415 - other commands start faster
+
+    configure_logging("text")
     start(
         host,
         port,

@@ -11,10 +11,12 @@ from gevent import monkey
 monkey.patch_all()
 
 from app import create_app
+from workers.log_lines import configure_logging
 from workers.run_folder import run_folder
 from workers.runtime import Runtime
 
 app = create_app()
 _house = app.extensions["restante"]
+configure_logging(_house.settings.log_format)
 runtime = Runtime(_house, run_folder(_house.settings.database_url))
 runtime.start()

@@ -64,7 +64,12 @@ def _share(answer: Response) -> Response:
         allowed = _is_allowed(asked, origin)
     except Exception as error:  # noqa: BLE001 - the answer is made; without a list no page reads it
         log.warning(
-            "origin_unknown request_id=%s cause=%s", request_id(asked), type(error).__name__
+            "Could not load the allowed origins, so the response has no CORS headers.",
+            extra={
+                "verb": "origin_unknown",
+                "request_id": request_id(asked),
+                "cause": type(error).__name__,
+            },
         )
         return answer
     if allowed:

@@ -225,9 +225,20 @@ def http_problem(error: HTTPException) -> Response:
 def _failed(error: Exception) -> Response:
     """Nothing of the error leaves the house but the id under which the log has it."""
     if is_lost_connection(error):
-        log.warning("request_failed request_id=%s cause=connection_lost", request_id(request))
+        log.warning(
+            "The request failed because the database connection was lost.",
+            extra={
+                "verb": "request_failed",
+                "request_id": request_id(request),
+                "cause": "connection_lost",
+            },
+        )
         return problem(errors.Overloaded("The database did not answer: repeat it."), request)
-    log.error("request_failed request_id=%s", request_id(request), exc_info=error)
+    log.error(
+        "The request failed with an unexpected error.",
+        extra={"verb": "request_failed", "request_id": request_id(request)},
+        exc_info=error,
+    )
     return problem(InternalError(), request)
 
 

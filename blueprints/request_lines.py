@@ -1,4 +1,4 @@
-"""A line of the log for each request that was answered, where RESTANTE_LOG_REQUESTS wants them."""
+"""Log one line per request when RESTANTE_LOG_REQUESTS is on."""
 
 from __future__ import annotations
 
@@ -10,29 +10,30 @@ from flask import Flask, Response, request, request_started
 from blueprints.request_facts import facts, route_of
 
 log = logging.getLogger("restante.requests")
-_CAME = "restante.came"
+_STARTED_AT = "restante.started_at"
 
 
 def install(app: Flask) -> None:
-    """Write them. Streams and held calls have theirs when they are first answered."""
-    # by the signal: a preflight or a refusal is answered before the hooks that follow its own
-    request_started.connect(_begin, app)
-    app.after_request(_end)
+    """Log every request. Streams and long polls are logged when their response starts."""
+    # A before_request hook could be skipped, because an earlier hook can return a response.
+    request_started.connect(_start_timer, app)
+    app.after_request(_log_request)
 
 
-def _begin(_app: Flask) -> None:
-    request.environ[_CAME] = perf_counter()
+def _start_timer(_app: Flask) -> None:
+    request.environ[_STARTED_AT] = perf_counter()
 
 
-def _end(answer: Response) -> Response:
-    took_ms = (perf_counter() - request.environ[_CAME]) * 1_000
-    told = " ".join(f"{name}={text}" for name, text in facts(request).items())
+def _log_request(response: Response) -> Response:
     log.info(
-        "request method=%s route=%s status=%s ms=%.1f %s",
-        request.method,
-        route_of(request) or "-",
-        answer.status_code,
-        took_ms,
-        told,
+        "Handled a request.",
+        extra={
+            "verb": "request",
+            "method": request.method,
+            "route": route_of(request) or "-",
+            "status": response.status_code,
+            "ms": round((perf_counter() - request.environ[_STARTED_AT]) * 1_000, 1),
+            **facts(request),
+        },
     )
-    return answer
+    return response

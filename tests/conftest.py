@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import gc
+import logging
 import os
 import shutil
 import signal
@@ -26,6 +27,7 @@ from tests.support.databases import (
 from tests.support.servers import Server, start
 from tests.support.serving import RestanteCommand, Served
 from tests.support.session import KINDS, ServersOfRun, known_url
+from workers.log_lines import make_formatter
 
 # Folders whose tests touch no database server: asking for these alone starts none.
 SERVERLESS = ("tests/unit", "tests/sdk", "tests/docs")
@@ -275,3 +277,17 @@ def serve(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Callable[.
 def restante_command() -> Callable[[str], RestanteCommand]:
     """Runs commands against a database: `restante_command(url).json("tenant", "create", "acme")`."""
     return RestanteCommand
+
+
+class _CaptureFormatter(logging.Formatter):
+    """Write the server's log line, and then the record without redaction."""
+
+    def format(self, record: logging.LogRecord) -> str:
+        return f"{make_formatter('text').format(record)}\n{super().format(record)}"
+
+
+@pytest.fixture
+def caplog(caplog: pytest.LogCaptureFixture) -> pytest.LogCaptureFixture:
+    """Include the fields of each record in `caplog.text`."""
+    caplog.handler.setFormatter(_CaptureFormatter())
+    return caplog

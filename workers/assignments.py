@@ -34,7 +34,12 @@ class Assignments(Service):
             except (RestanteError, SQLAlchemyError) as error:
                 failed += 1
                 log.warning(
-                    "assignment_failed id=%s error=%s", assignment_id.hex(), type(error).__name__
+                    "Could not run an assignment's timer.",
+                    extra={
+                        "verb": "assignment_failed",
+                        "id": assignment_id.hex(),
+                        "error": type(error).__name__,
+                    },
                 )
         return {
             "routed": routed,

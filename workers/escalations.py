@@ -48,9 +48,12 @@ class Escalations(Service):
             except (RestanteError, SQLAlchemyError) as error:
                 did["failed"] += 1
                 log.warning(
-                    "escalation_failed agent=%s error=%s",
-                    recipient_id.hex(),
-                    type(error).__name__,
+                    "Could not escalate an inbox's events.",
+                    extra={
+                        "verb": "escalation_failed",
+                        "agent": recipient_id.hex(),
+                        "error": type(error).__name__,
+                    },
                 )
                 continue
             did["told"] += told.events

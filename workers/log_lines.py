@@ -1,4 +1,12 @@
-"""Lines of the log: `verb key=value`, or the same as JSON. They hold ids, never payloads or secrets."""
+"""Format log records as text or JSON with structlog, and keep secrets out of them.
+
+Code logs with the standard `logging` module, so the engine does not depend on structlog:
+
+    log.warning("The job failed.", extra={"verb": "service_failed", "times": 3})
+
+`verb` is the stable name to search for. Pass ids as fields, and never pass payloads or secrets.
+If `logging` reserves a field's name, add an underscore: `name_` is written as `name`.
+"""
 
 from __future__ import annotations
 
@@ -6,86 +14,115 @@ import logging
 import re
 import sys
 import traceback
-from types import TracebackType
+from typing import Literal
 
-from orjson import dumps
+import orjson
 from sqlalchemy.exc import SQLAlchemyError
+from structlog.processors import JSONRenderer, LogfmtRenderer
+from structlog.stdlib import ExtraAdder, ProcessorFormatter
+from structlog.typing import EventDict, Processor
 
-from config import Settings
 from restante.errors import RestanteError
 
-TEXT = "%(asctime)s %(levelname)s %(name)s %(message)s"
+LogFormat = Literal["text", "json"]
+
 _QUERY = re.compile(r"\?[^\s'\"]+")
-_UNREADABLE = re.compile(r"^(Invalid request from ip=\S+: [^:'\"]*).*", re.DOTALL)
+# Requiring "=" leaves SQL placeholders such as "VALUES (?)" intact.
+_QUERY_WITH_VALUES = re.compile(r"\?[^\s'\"=?]*=[^\s'\"]*")
+# gunicorn quotes a malformed request after this prefix.
+_MALFORMED_REQUEST = re.compile(r"^(Invalid request from ip=\S+: [^:'\"]*).*", re.DOTALL)
 _QUOTED = re.compile(r"'[^']*'|\"[^\"]*\"")
-_PAIR = re.compile(r"(?:^|\s)([a-z_]+)=(\S+)")
-_SPEAKING = (OSError, AttributeError, TypeError, NameError, ImportError)
-"""Errors whose text is of the program and not of what somebody sent."""
-_Failure = tuple[type[BaseException], BaseException, TracebackType | None] | tuple[None, None, None]
+_ERRORS_WITH_SAFE_TEXT = (OSError, AttributeError, TypeError, NameError, ImportError)
+"""The text of these errors describes the program, not the data that a client sent."""
+_MAX_CHAINED_ERRORS = 10
+
+_add_extra = ExtraAdder()
+_render_pairs = LogfmtRenderer(bool_as_flag=False)
+_render_json = JSONRenderer(lambda entry, **options: orjson.dumps(entry, **options).decode())
+_time_formatter = logging.Formatter()
 
 
-class NothingSent(logging.Filter):
-    """Takes the query out of every address in a line, and of a request that cannot be read all it said."""
-
-    def filter(self, record: logging.LogRecord) -> bool:
-        """True: the line is written, as it is changed here."""
-        text = _QUERY.sub("?[removed]", record.getMessage())
-        record.msg, record.args = _UNREADABLE.sub(r"\1", text), None
-        return True
-
-
-class Lines(logging.Formatter):
-    """As text. Of an error: what it is, where it was raised, and its text where that is the program's own."""
-
-    def __init__(self) -> None:
-        super().__init__(TEXT)
-
-    def formatException(self, ei: _Failure) -> str:  # noqa: N802 - logging's name
-        """Its chain, the cause first; a database's own words without the values in them."""
-        chain: list[str] = []
-        error = ei[1]
-        while error is not None and len(chain) < 10:
-            chain.append("".join([*traceback.format_tb(error.__traceback__), _named(error)]))
-            hidden = error.__suppress_context__
-            error = error.__cause__ or (None if hidden else error.__context__)
-        return "\n-- then --\n".join(reversed(chain))
-
-
-class JsonLines(Lines):
-    """An object a line: `at`, `level`, `logger`, `message`, and each `key=value` of it as a member."""
-
-    def format(self, record: logging.LogRecord) -> str:
-        message = record.getMessage()
-        told: dict[str, object] = {
-            "at": self.formatTime(record, "%Y-%m-%dT%H:%M:%S%z"),
-            "level": record.levelname,
-            "logger": record.name,
-            "message": message,
-            "verb": message.partition(" ")[0].removesuffix(":"),
-        }
-        for name, text in _PAIR.findall(message):
-            told.setdefault(name, text)
-        if record.exc_info:
-            told["error"] = self.formatException(record.exc_info)
-        return dumps(told).decode()
-
-
-def lines(settings: Settings) -> Lines:
-    """How a line is written."""
-    return JsonLines() if settings.log_format == "json" else Lines()
-
-
-def write_lines(settings: Settings) -> None:
-    """Have every line of this process written to its error output."""
+def configure_logging(log_format: LogFormat) -> None:
+    """Write this process's log to standard error, unless logging is already configured."""
     handler = logging.StreamHandler(sys.stderr)
-    handler.setFormatter(lines(settings))
+    handler.setFormatter(make_formatter(log_format))
     logging.basicConfig(level=logging.INFO, handlers=[handler])
 
 
-def _named(error: BaseException) -> str:
+def make_formatter(log_format: LogFormat) -> logging.Formatter:
+    """Create a formatter that redacts each record and renders it as text or as a JSON object."""
+    render: Processor = _to_json if log_format == "json" else _to_text
+    return ProcessorFormatter(processors=[_collect_fields, _redact, render])
+
+
+def _collect_fields(logger: logging.Logger, method: str, entry: EventDict) -> EventDict:
+    """Add the record's fields. Records of other libraries have no `verb`, and their extras are dropped."""
+    record = entry["_record"]
+    extra = _add_extra(logger, method, {"_record": record}) if hasattr(record, "verb") else {}
+    entry["fields"] = {
+        name.removesuffix("_"): value
+        for name, value in extra.items()
+        if name not in ("_record", "message", "asctime")  # Other formatters set the last two.
+    }
+    return entry
+
+
+def _redact(_logger: logging.Logger, _method: str, entry: EventDict) -> EventDict:
+    """Remove query strings, the content of malformed requests, and exception text that can hold data."""
+    entry["event"] = _MALFORMED_REQUEST.sub(r"\1", _QUERY.sub("?[removed]", entry["event"]))
+    entry["fields"] = {
+        name: _remove_queries(value) if isinstance(value, str) else value
+        for name, value in entry["fields"].items()
+    }
+    _, error, _ = entry.pop("exc_info", (None, None, None))
+    entry["traceback"] = _remove_queries(_format_error_chain(error))
+    return entry
+
+
+def _to_text(logger: logging.Logger, method: str, entry: EventDict) -> str:
+    """Render `time LEVEL logger verb key=value - message`, followed by any traceback."""
+    record, fields = entry["_record"], entry["fields"]
+    parts = [_time_formatter.formatTime(record), record.levelname, record.name]
+    if "verb" in fields:
+        parts += [fields.pop("verb"), _render_pairs(logger, method, fields), "-"]
+    line = " ".join(filter(None, [*parts, entry["event"]]))
+    return f"{line}\n{entry['traceback']}" if entry["traceback"] else line
+
+
+def _to_json(logger: logging.Logger, method: str, entry: EventDict) -> str | bytes:
+    """Render one object with `at`, `level`, `logger`, `message`, `verb` and the record's fields."""
+    record = entry["_record"]
+    line = {
+        "at": _time_formatter.formatTime(record, "%Y-%m-%dT%H:%M:%S%z"),
+        "level": record.levelname,
+        "logger": record.name,
+        "message": entry["event"],
+        "verb": None,
+        **entry["fields"],
+    }
+    if entry["traceback"]:
+        line["error"] = entry["traceback"]
+    return _render_json(logger, method, line)
+
+
+def _remove_queries(text: str) -> str:
+    return _QUERY_WITH_VALUES.sub("?[removed]", text)
+
+
+def _format_error_chain(error: BaseException | None) -> str:
+    """Format the tracebacks of an error and its causes, oldest first."""
+    chain: list[str] = []
+    while error is not None and len(chain) < _MAX_CHAINED_ERRORS:
+        chain.append("".join([*traceback.format_tb(error.__traceback__), _describe_error(error)]))
+        error = error.__cause__ or (None if error.__suppress_context__ else error.__context__)
+    return "\n-- then --\n".join(reversed(chain))
+
+
+def _describe_error(error: BaseException) -> str:
+    """Return the error's type, and as much of its text as cannot contain a client's data."""
     kind = f"{type(error).__module__}.{type(error).__qualname__}"
     if isinstance(error, SQLAlchemyError) or kind.startswith(("pymysql.", "sqlite3.")):
         return f"{kind}: {_QUOTED.sub('…', str(error))}"
     if isinstance(error, RestanteError):
-        return f"{kind}: {error.detail}"  # whom and what it is about is what somebody sent
-    return f"{kind}: {error}" if isinstance(error, _SPEAKING) else kind
+        return f"{kind}: {error.detail}"  # Its other attributes can quote the request.
+    return f"{kind}: {error}" if isinstance(error, _ERRORS_WITH_SAFE_TEXT) else kind

@@ -6,7 +6,7 @@ import os
 from collections.abc import Mapping
 
 from config import Settings, SettingsRefused
-from workers.log_lines import write_lines
+from workers.log_lines import configure_logging
 from workers.run_folder import RunFolderRefused, metrics_folder, run_folder
 
 
@@ -16,7 +16,7 @@ def run_maintenance(settings: Settings, *, once: bool) -> Mapping[str, Mapping[s
         folder = run_folder(settings.database_url)
     except RunFolderRefused as error:
         raise SettingsRefused([str(error)]) from None
-    write_lines(settings)
+    configure_logging(settings.log_format)
     # its figures are shown by the web processes of this host; the library looks when it is imported
     os.environ["PROMETHEUS_MULTIPROC_DIR"] = str(metrics_folder(folder))
     from workers.maintainer import maintain  # noqa: PLC0415 - see above

@@ -80,6 +80,9 @@ def _run(services: Services) -> None:
     for number in (signal.SIGTERM, signal.SIGINT):
         signal.signal(number, end)
     services.start()
-    log.info("maintenance_started services=%s", len(services.all))
+    log.info(
+        "Background maintenance started.",
+        extra={"verb": "maintenance_started", "services": len(services.all)},
+    )
     stop.wait()
     services.stop()

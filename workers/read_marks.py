@@ -30,7 +30,10 @@ class ReadMarks(Service):
             while marks := self._buffer.due(throttled=False):
                 self._write(marks)
         except EXPECTED as error:
-            log.warning("read_marks_lost error=%s", type(error).__name__)
+            log.warning(
+                "Could not save buffered read marks.",
+                extra={"verb": "read_marks_lost", "error": type(error).__name__},
+            )
 
     def _write(self, marks: Marks) -> None:
         self._database.run(lambda session: write_marks(session, marks))

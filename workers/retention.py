@@ -52,9 +52,12 @@ class Retention(Service):
             except (RestanteError, SQLAlchemyError) as error:
                 failed += 1
                 log.warning(
-                    "retention_failed recipient=%s error=%s",
-                    recipient_id.hex(),
-                    type(error).__name__,
+                    "Could not apply retention to an inbox.",
+                    extra={
+                        "verb": "retention_failed",
+                        "recipient": recipient_id.hex(),
+                        "error": type(error).__name__,
+                    },
                 )
         is_round_over = len(recipients) < INBOXES
         self._after = b"" if is_round_over else recipients[-1]

@@ -73,10 +73,13 @@ class Service:
                 longest = max(self.pause_seconds, LONGEST_PAUSE_SECONDS)
                 pause = min(self.pause_seconds * 2 ** min(self.failures, 10), longest)
                 log.warning(
-                    "service_failed name=%s error=%s times=%s",
-                    self.name,
-                    type(error).__name__,
-                    self.failures,
+                    "A background job failed and will be retried.",
+                    extra={
+                        "verb": "service_failed",
+                        "name_": self.name,
+                        "error": type(error).__name__,
+                        "times": self.failures,
+                    },
                     exc_info=not isinstance(error, EXPECTED),
                 )
                 continue

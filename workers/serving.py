@@ -30,7 +30,7 @@ os.environ["PROMETHEUS_MULTIPROC_DIR"] = str(metrics_folder(folder))
 # the application's modules once for all workers: what they make is made after the fork
 import app
 from workers import metrics
-from workers.log_lines import NothingSent, lines, write_lines
+from workers.log_lines import configure_logging, make_formatter
 from workers.runtime import Runtime
 from workers.worker import Worker
 
@@ -50,7 +50,7 @@ class OwnLines(Logger):
     def setup(self, cfg: Any) -> None:
         super().setup(cfg)
         for handler in self.error_log.handlers:
-            handler.setFormatter(lines(settings))
+            handler.setFormatter(make_formatter(settings.log_format))
 
 
 class Program(BaseApplication):
@@ -81,7 +81,10 @@ class Program(BaseApplication):
         files, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
         if files != resource.RLIM_INFINITY and files < streams.limit + CALLS:
             streams.limit = max(files - CALLS, files // 2)
-            log.warning("streams_limited to=%s files=%s", streams.limit, files)
+            log.warning(
+                "Lowered the stream limit to fit the limit on open files.",
+                extra={"verb": "streams_limited", "to": streams.limit, "files": files},
+            )
         return Runtime(self._flask.extensions["restante"], folder)
 
 
@@ -145,9 +148,7 @@ def main() -> None:
     parser.add_argument("--workers", type=int, required=True)
     parser.add_argument("--news", type=int, required=True, help="a descriptor to read")
     asked = parser.parse_args()
-    write_lines(settings)
-    # gunicorn writes what it cannot read, and whole addresses of what failed below the application
-    logging.getLogger("gunicorn.error").addFilter(NothingSent())
+    configure_logging(settings.log_format)
     raise_file_limit()
     metrics.forget_the_dead(metrics_folder(folder))
     gc.collect()
@@ -159,7 +160,9 @@ def main() -> None:
     except SystemExit as end:
         code = end.code if isinstance(end.code, int) else int(end.code is not None)
     except BaseException:
-        log.exception("serving_failed")
+        log.exception(
+            "The server stopped with an unexpected error.", extra={"verb": "serving_failed"}
+        )
     finally:
         # master and workers come by here; taking an interpreter apart takes longer than a stop should
         sys.stdout.flush()

@@ -65,10 +65,17 @@ def start(
         server = examine(engine)
         server.require()
         told |= {"database": server.name, "database_url": settings.database_shown}
-        log.info("database url=%s server=%s", settings.database_shown, server.name)
+        log.info(
+            "Connected to the database.",
+            extra={"verb": "database", "url": settings.database_shown, "server": server.name},
+        )
         for finding in server.findings:
             level = logging.WARNING if finding.level is Level.WARNING else logging.INFO
-            log.log(level, "database_setting name=%s: %s", finding.subject, finding.sentence)
+            log.log(
+                level,
+                finding.sentence,
+                extra={"verb": "database_setting", "name_": finding.subject},
+            )
         if demo and settings.embedded:
             schema.upgrade(engine, migrations)
         schema.check(engine, migrations)
@@ -90,7 +97,8 @@ def start(
                 text = what_to_do(made, settings.public_url, program, link=link)
         elif demo:
             log.warning(
-                "demo_skipped: RESTANTE_DATABASE_URL is set, and a demo tenant is for SQLite"
+                "Skipped the demo tenant, which is only for SQLite: RESTANTE_DATABASE_URL is set.",
+                extra={"verb": "demo_skipped"},
             )
     finally:
         engine.dispose()

@@ -39,7 +39,12 @@ class Timers(Service):
                 # one inbox that cannot be served does not keep the others from it
                 failed += 1
                 log.warning(
-                    "timers_failed recipient=%s error=%s", recipient_id.hex(), type(error).__name__
+                    "Could not run an inbox's timers.",
+                    extra={
+                        "verb": "timers_failed",
+                        "recipient": recipient_id.hex(),
+                        "error": type(error).__name__,
+                    },
                 )
         return {
             "inboxes": len(due),

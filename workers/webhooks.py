@@ -97,8 +97,15 @@ class Webhooks(Service):
             return self._relay.carry_out(turn)
         except Exception as error:
             unexpected = not isinstance(error, EXPECTED)
-            told = (turn.callback.public_id, type(error).__name__)
-            log.warning("callback_turn_failed callback=%s error=%s", *told, exc_info=unexpected)
+            log.warning(
+                "Could not deliver to a callback.",
+                extra={
+                    "verb": "callback_turn_failed",
+                    "callback": turn.callback.public_id,
+                    "error": type(error).__name__,
+                },
+                exc_info=unexpected,
+            )
             with suppress(*EXPECTED):  # else it is due again when the turn's time is over
                 self._relay.give_up(turn)
             return 0
@@ -110,8 +117,11 @@ class Webhooks(Service):
             return self._relay.challenge_due(most=CHALLENGES)
         except Exception as error:
             unexpected = not isinstance(error, EXPECTED)
-            told = type(error).__name__
-            log.warning("callback_challenges_failed error=%s", told, exc_info=unexpected)
+            log.warning(
+                "Could not send the due callback challenges.",
+                extra={"verb": "callback_challenges_failed", "error": type(error).__name__},
+                exc_info=unexpected,
+            )
             return 0
         finally:
             self._challenging.release()

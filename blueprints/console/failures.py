@@ -106,7 +106,11 @@ def _page_of(error: Exception) -> Response:
         return away_from_here(there) if "HX-Request" in request.headers else see(there)
     words = _words_of(error)
     if words is _FAILED:
-        log.error("request_failed request_id=%s", request_id(request), exc_info=error)
+        log.error(
+            "The request failed with an unexpected error.",
+            extra={"verb": "request_failed", "request_id": request_id(request)},
+            exc_info=error,
+        )
     text = f"{error} {words.text}" if isinstance(error, RightMissing) else words.text
     home = house().settings.public_url if isinstance(error, WrongHost) else None
     back = error.there if isinstance(error, Unclear) else None

@@ -156,5 +156,8 @@ def _foreseen() -> Iterator[None]:
     except RestanteError:
         raise
     except Exception as error:
-        log.exception("egress_unforeseen error=%s", type(error).__name__)
+        log.exception(
+            "An outbound request failed with an unexpected error.",
+            extra={"verb": "egress_unforeseen", "error": type(error).__name__},
+        )
         raise CallFailed(Cause.PROTOCOL, f"unforeseen: {type(error).__name__}") from error

@@ -64,8 +64,14 @@ class Refusals:
         try:
             self._database.run(lambda session: _record(session, refused))
         except (RestanteError, DBAPIError) as error:
-            told = (refused.by.request_id, type(error).__name__)
-            log.warning("refusal_not_audited request_id=%s cause=%s", *told)
+            log.warning(
+                "Could not write a denied request to the audit log.",
+                extra={
+                    "verb": "refusal_not_audited",
+                    "request_id": refused.by.request_id,
+                    "cause": type(error).__name__,
+                },
+            )
 
     def _is_due(self, refused: RefusedCall) -> bool:
         try:

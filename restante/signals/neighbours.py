@@ -123,6 +123,9 @@ def pack(rings: Sequence[Ring]) -> bytes:
 def unpack(datagram: bytes) -> list[Ring]:
     """The rings of a datagram; none where it is none of ours."""
     if len(datagram) % _RING.size:
-        log.warning("datagram_refused bytes=%s", len(datagram))
+        log.warning(
+            "Ignored a malformed notification datagram.",
+            extra={"verb": "datagram_refused", "bytes": len(datagram)},
+        )
         return []
     return [Ring(r, p, head or None) for r, p, head in _RING.iter_unpack(datagram)]

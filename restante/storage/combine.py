@@ -146,7 +146,14 @@ class Combiner:
             for call, outcome in zip(calls, outcomes, strict=True):
                 call.outcome = outcome
         except Spoilt as spoilt:
-            log.info("spoilt calls=%s cause=%s", len(calls), type(spoilt.__cause__).__name__)
+            log.info(
+                "A group commit failed, so its calls run separately.",
+                extra={
+                    "verb": "spoilt",
+                    "calls": len(calls),
+                    "cause": type(spoilt.__cause__).__name__,
+                },
+            )
         finally:
             self._hand_on(leader)
 

@@ -226,7 +226,10 @@ class Database:
     def count_retry(self, error: DBAPIError, tries: int = 0) -> None:
         """A transaction is rolled back and begun anew because of this."""
         self.retries[" ".join((error.statement or "COMMIT").split()[:3])] += 1
-        log.warning("retry code=%s try=%s", _code(error), tries + 1)
+        log.warning(
+            "Retrying a transaction.",
+            extra={"verb": "retry", "code": _code(error), "try": tries + 1},
+        )
 
     def _run(self, work: Callable[[Session], T]) -> tuple[T, Session]:
         began = time.monotonic()
@@ -261,7 +264,10 @@ class Database:
             self._sleep(random.uniform(0.005, 0.05))  # noqa: S311 - jitter, not a secret
             return tries
         if _no_space(error):
-            log.error("disk_full code=%s", _code(error))
+            log.error(
+                "The database has run out of disk space.",
+                extra={"verb": "disk_full", "code": _code(error)},
+            )
             raise Overloaded from error
         if (code := _code(error)) is None:
             raise error

@@ -194,7 +194,10 @@ class Challenger:
         try:
             self.egress.judge(url)
         except (EgressRefused, CallFailed) as error:
-            log.info("callback_verdict %s", told(error))
+            log.info(
+                "The callback URL is not allowed or could not be resolved.",
+                extra={"verb": "callback_verdict", "detail": told(error)},
+            )
             self.wait_from(began)
             raise ChallengeFailed(reason=Reason.UNREACHABLE.value) from None
 

@@ -104,7 +104,10 @@ class Relay:
             try:
                 batch = self._prepare(turn, concurrency)
             except TurnOver:
-                log.info("callback_turn_over callback=%s", turn.callback.public_id)
+                log.info(
+                    "Stopped delivering because the lease on the callback ended.",
+                    extra={"verb": "callback_turn_over", "callback": turn.callback.public_id},
+                )
                 return sent
             if not batch.parcels:
                 break
@@ -158,7 +161,14 @@ class Relay:
             )
         except (EgressRefused, CallFailed) as error:
             blocked = isinstance(error, EgressRefused)
-            log.info("callback_failed callback=%s %s", turn.callback.public_id, told(error))
+            log.info(
+                "A webhook delivery failed.",
+                extra={
+                    "verb": "callback_failed",
+                    "callback": turn.callback.public_id,
+                    "detail": told(error),
+                },
+            )
             outcome = Outcome.BLOCKED if blocked else Outcome.FAILED
             return Result(outcome, None, self._clock() - began)
         asked = retry_after(answer, parcel.now)

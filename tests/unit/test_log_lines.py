@@ -11,7 +11,9 @@ import pytest
 from sqlalchemy.exc import IntegrityError
 
 from restante.errors import NotFound, RecipientRefused
-from workers.log_lines import JsonLines, Lines, NothingSent
+from workers.log_lines import make_formatter
+
+TEXT, JSON = make_formatter("text"), make_formatter("json")
 
 
 @pytest.mark.parametrize(
@@ -38,8 +40,8 @@ from workers.log_lines import JsonLines, Lines, NothingSent
 )
 def test_a_line(line: str, args: tuple[object, ...], written: str) -> None:
     record = logging.LogRecord("gunicorn.error", logging.ERROR, "", 0, line, args, None)
-    assert NothingSent().filter(record) is True
-    assert record.getMessage() == written
+    assert TEXT.format(record).endswith(f" ERROR gunicorn.error {written}")
+    assert json.loads(JSON.format(record))["message"] == written
 
 
 def raised(error: Exception, *, while_handling: Exception | None = None) -> logging.LogRecord:
@@ -52,8 +54,9 @@ def raised(error: Exception, *, while_handling: Exception | None = None) -> logg
                 raise error from before
             raise
     except Exception:  # noqa: BLE001 - any error has to be written
-        line = "request_failed request_id=%s cause=ours"
-        return logging.LogRecord("x", logging.ERROR, "", 0, line, ("r1",), sys.exc_info())
+        record = logging.LogRecord("x", logging.ERROR, "", 0, "It failed.", (), sys.exc_info())
+        vars(record).update(verb="request_failed", request_id="r1", cause="ours")
+        return record
 
 
 @pytest.mark.parametrize(
@@ -66,6 +69,7 @@ def raised(error: Exception, *, while_handling: Exception | None = None) -> logg
             RecipientRefused(recipients=["sent"]),
             "restante.errors.RecipientRefused: A recipient is unknown, removed or without the project.",
         ),
+        (OSError("GET /a?ticket=planted failed"), "builtins.OSError: GET /a?[removed] failed"),
         (TypeError("unhashable type"), "builtins.TypeError: unhashable type"),
         (
             pymysql.err.IntegrityError(1062, "Duplicate entry 'planted' for key 'x'"),
@@ -76,7 +80,7 @@ def raised(error: Exception, *, while_handling: Exception | None = None) -> logg
 def test_an_error_tells_what_and_where_and_nothing_that_was_sent(
     error: Exception, told: str
 ) -> None:
-    text = Lines().format(raised(error))
+    text = TEXT.format(raised(error))
     assert "request_failed request_id=r1" in text
     assert "in raised\n    raise while_handling or error" in text
     assert text.endswith(told)
@@ -85,7 +89,7 @@ def test_an_error_tells_what_and_where_and_nothing_that_was_sent(
 
 def test_an_error_of_an_error_has_both_and_a_statement_stays_readable() -> None:
     cause = pymysql.err.IntegrityError(1062, "Duplicate entry 'planted' for key 'x'")
-    text = Lines().format(
+    text = TEXT.format(
         raised(IntegrityError("INSERT INTO t VALUES (?)", {}, cause), while_handling=cause)
     )
     assert "planted" not in text
@@ -94,7 +98,7 @@ def test_an_error_of_an_error_has_both_and_a_statement_stays_readable() -> None:
 
 
 def test_a_line_as_json() -> None:
-    line = json.loads(JsonLines().format(raised(KeyError("planted"))))
+    line = json.loads(JSON.format(raised(KeyError("planted"))))
     assert {name: line[name] for name in ("level", "logger", "verb", "request_id", "cause")} == {
         "level": "ERROR",
         "logger": "x",
@@ -102,5 +106,27 @@ def test_a_line_as_json() -> None:
         "request_id": "r1",
         "cause": "ours",
     }
-    assert line["message"] == "request_failed request_id=r1 cause=ours"
+    assert line["message"] == "It failed."
     assert line["error"].endswith("KeyError")
+    assert "planted" not in str(line)
+
+
+def test_fields_keep_their_types_and_cannot_forge_lines_or_other_fields() -> None:
+    fields = {"verb": "job", "name_": "sampler", "times": 3, "detail": "a status=200\nb"}
+    record = logging.makeLogRecord({"msg": "It failed.", **fields})
+    assert TEXT.format(record).endswith(
+        r'job name=sampler times=3 detail="a status=200\nb" - It failed.'
+    )
+    line = json.loads(JSON.format(record))
+    assert (line["name"], line["times"], line["detail"]) == ("sampler", 3, fields["detail"])
+    assert "status" not in line
+
+
+@pytest.mark.parametrize("formatter", [TEXT, JSON], ids=["text", "json"])
+def test_secrets_in_fields_and_cached_tracebacks_are_removed(formatter: logging.Formatter) -> None:
+    record = raised(KeyError("planted"))
+    vars(record).update(detail="https://example.com/?token=planted")
+    assert "planted" in logging.Formatter().format(record)  # This caches the raw traceback.
+    assert "planted" not in formatter.format(record)
+    other_library = logging.makeLogRecord({"msg": "Sent.", "password": "planted"})
+    assert "planted" not in formatter.format(other_library)

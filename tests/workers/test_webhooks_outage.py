@@ -34,5 +34,5 @@ def test_challenges_that_cannot_be(
         service.run_once()
     service.finish()
     (record,) = caplog.records
-    assert record.getMessage() == f"callback_challenges_failed error={type(error).__name__}"
+    assert (record.verb, record.error) == ("callback_challenges_failed", type(error).__name__)
     assert bool(record.exc_info) is whole

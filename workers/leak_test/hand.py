@@ -52,7 +52,7 @@ def lines(file: Path) -> list[dict[str, Any]]:
 def hush_retries() -> None:
     """These processes are meant to meet each other's locks: a repeated transaction is no news."""
     logging.getLogger("restante.storage").addFilter(
-        lambda record: not record.getMessage().startswith("retry ")
+        lambda record: getattr(record, "verb", None) != "retry"
     )
 
 

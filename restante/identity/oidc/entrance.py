@@ -210,7 +210,10 @@ class _Denied(TokenRefused):
 
 
 def _log(error: ProviderFailed) -> None:
-    log.error("oidc_provider_failed cause=%s: %s", error.cause, error.note)
+    log.error(
+        "The request to the identity provider failed.",
+        extra={"verb": "oidc_provider_failed", "cause": error.cause, "detail": error.note},
+    )
 
 
 def _together(claims: Mapping[str, Any], more: Mapping[str, Any]) -> Mapping[str, Any]:

@@ -79,7 +79,10 @@ def _roles(session: Session, person: Person, groups: Groups) -> dict[bytes | Non
             try:
                 tenant_id = None if place.tenant is None else find_tenant(session, place.tenant).id
             except NotFound:
-                log.warning("oidc_group_without_tenant tenant=%r", place.tenant)
+                log.warning(
+                    "An OIDC group is mapped to a tenant that does not exist.",
+                    extra={"verb": "oidc_group_without_tenant", "tenant": place.tenant},
+                )
                 continue
             held = roles.get(tenant_id, place.role)
             roles[tenant_id] = max(held, place.role, key=lambda role: _RANK[role])
