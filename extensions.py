@@ -24,6 +24,7 @@ from restante.identity.logins import RefreshTokens
 from restante.identity.oidc.entrance import Entrance
 from restante.identity.oidc.provider import Provider
 from restante.identity.rates import Rates
+from restante.identity.recent import Recent
 from restante.identity.request_refusals import Refusals
 from restante.identity.sealing import derive
 from restante.identity.signing_keys import SigningKeys
@@ -31,6 +32,7 @@ from restante.identity.token_keys import TokenKeys
 from restante.identity.tokens import Claims
 from restante.identity.user_codes import UserCodes
 from restante.identity.watchers import Watcher
+from restante.inbox.capacity import MAX_CACHED_COUNTS
 from restante.inbox.in_flight import InFlight
 from restante.inbox.known_recipients import Known
 from restante.inbox.reachability import Reachability
@@ -116,7 +118,7 @@ def install(app: Flask, settings: Settings) -> House:
         user_codes=UserCodes(settings.secret_keys),
         key_schedule=key_schedule(settings),
         in_flight=InFlight(),
-        pending_counts={},
+        pending_counts=Recent(MAX_CACHED_COUNTS),
         recipients=Known(),
         on_notify=hub.ring_many,
         on_finished=on_end,

@@ -88,6 +88,16 @@ class RecipientLookups(Protocol):
         """Store the rows of a lookup that started at `queried_at`, a value of `clock`."""
 
 
+class PendingCounts(Protocol):
+    """Recent counts of an inbox's events, which let most publishes skip the count."""
+
+    def get(self, key: tuple[str, bytes]) -> tuple[int, datetime] | None:
+        """Return how many events had left the inbox and when that count expires, or None."""
+
+    def put(self, key: tuple[str, bytes], value: tuple[int, datetime]) -> None:
+        """Store a count and its expiry."""
+
+
 class UserCodeHasher(Protocol):
     """Generates and hashes the user codes of the OAuth device flow."""
 
@@ -127,7 +137,7 @@ class EngineContext:
     user_codes: UserCodeHasher | None = None
     in_flight: InFlightEstimates | None = None
     recipients: RecipientLookups | None = None
-    pending_counts: dict[tuple[str, bytes], tuple[int, datetime]] | None = None
+    pending_counts: PendingCounts | None = None
     on_notify: Callable[[Sequence[Any]], None] | None = None
     on_finished: Callable[[Session, Sequence[Any]], None] | None = None
     on_metrics: Callable[[Sequence[Any]], None] | None = None

@@ -5,8 +5,9 @@ from __future__ import annotations
 import math
 import threading
 import time
-from collections import OrderedDict
 from collections.abc import Callable
+
+from cachetools import LRUCache
 
 from restante.errors import RateLimited
 
@@ -29,7 +30,7 @@ class Rates:
         self._most = max(1.0, per_second * burst_seconds)
         self._clock = clock
         self._lock = threading.Lock()
-        self._buckets: OrderedDict[bytes, tuple[float, float]] = OrderedDict()
+        self._buckets: LRUCache[bytes, tuple[float, float]] = LRUCache(MOST_BUCKETS)
 
     def take(self, principal_id: bytes) -> None:
         """Count a call. Raises RateLimited, with the time until the next one is free."""
@@ -37,11 +38,9 @@ class Rates:
             return
         with self._lock:
             now = self._clock()
-            left, at = self._buckets.pop(principal_id, (self._most, now))
+            left, at = self._buckets.get(principal_id, (self._most, now))
             left = min(self._most, left + (now - at) * self.per_second)
             taken = left >= 1
             self._buckets[principal_id] = (left - 1 if taken else left, now)
-            if len(self._buckets) > MOST_BUCKETS:
-                self._buckets.popitem(last=False)
         if not taken:
             raise RateLimited(retry_after_seconds=math.ceil((1 - left) / self.per_second))

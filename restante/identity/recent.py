@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import threading
-from collections import OrderedDict
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Generic, TypeVar
+
+from cachetools import LRUCache
 
 STATE_SECONDS = 0.5
 """So old may be what a call goes by: what is withdrawn ends within one second."""
@@ -16,40 +17,34 @@ V = TypeVar("V")
 
 
 class Recent(Generic[K, V]):
-    """The most recently used values, at most so many. A lock per call: threads and greenlets share it."""
+    """A least-recently-used cache that threads and greenlets can share.
 
-    def __init__(self, most: int) -> None:
-        self._most = most
-        self._values: OrderedDict[K, V] = OrderedDict()
+    Modules that `import restante.inbox` loads must not import this one, because applications that
+    only publish do not install cachetools. They receive their caches through `EngineContext`.
+    """
+
+    def __init__(self, max_size: int) -> None:
+        self._values: LRUCache[K, V] = LRUCache(max_size)
         self._lock = threading.Lock()
 
     def get(self, key: K) -> V | None:
-        """The value, used just now."""
+        """Return the value of `key` and mark it as used, or return None."""
         with self._lock:
-            value = self._values.get(key)
-            if value is not None:
-                self._values.move_to_end(key)
-            return value
+            return self._values.get(key)
 
     def put(self, key: K, value: V) -> None:
-        """Keep it; the one longest unused goes where there are too many."""
+        """Store a value. If the cache is full, evict the least recently used one."""
         with self._lock:
-            self._store(key, value)
+            self._values[key] = value
 
     def get_or_add(self, key: K, create: Callable[[], V]) -> V:
         """Return the value of `key`, storing the result of `create()` first if there is none."""
         with self._lock:
-            value = self._values.get(key)
-            if value is None:
-                value = create()
-            self._store(key, value)
-            return value
-
-    def _store(self, key: K, value: V) -> None:
-        self._values[key] = value
-        self._values.move_to_end(key)
-        if len(self._values) > self._most:
-            self._values.popitem(last=False)
+            try:
+                return self._values[key]
+            except KeyError:
+                value = self._values[key] = create()
+                return value
 
 
 @dataclass(frozen=True, slots=True)

@@ -39,7 +39,7 @@ from restante.storage.unit import Unit
 COUNT_LIFETIME = timedelta(seconds=60)
 """How long a count is used. A redrive adds a pending event that only a new count finds."""
 
-_MAX_COUNTS = 10_000
+MAX_CACHED_COUNTS = 10_000
 
 
 def check(
@@ -161,17 +161,15 @@ def _fits(
 ) -> bool:
     """Return whether at most `room` of the `total` events that ever arrived are still there."""
     counts = context(session).pending_counts
-    if counts is None:
-        counts = {}
-    departed, valid_until = counts.get(key, (0, now))
+    cached = None if counts is None else counts.get(key)
+    departed, valid_until = cached or (0, now)
     if total - (departed if now < valid_until else 0) <= room:
         return True
     remaining = count()
     if remaining > room:
         return False
-    if len(counts) >= _MAX_COUNTS:
-        counts.clear()
-    counts[key] = (total - remaining, now + COUNT_LIFETIME)
+    if counts is not None:
+        counts.put(key, (total - remaining, now + COUNT_LIFETIME))
     return True
 
 

@@ -11,6 +11,8 @@ import time
 from collections.abc import Callable
 from dataclasses import dataclass
 
+from restante.identity.recent import Recent
+
 FRESH_SECONDS = 1.0
 FAR = 8
 _KEPT = 10_000
@@ -28,7 +30,7 @@ class InFlight:
 
     def __init__(self, *, clock: Callable[[], float] = time.monotonic) -> None:
         self._clock = clock
-        self._counted: dict[bytes, _Counted] = {}
+        self._counted: Recent[bytes, _Counted] = Recent(_KEPT)
 
     def try_reserve(self, recipient_id: bytes, count: int) -> bool:
         """Whether so many more may be taken without a count, the agent being far from its limit."""
@@ -45,6 +47,4 @@ class InFlight:
 
     def record(self, recipient_id: bytes, in_flight: int, *, limit: int) -> None:
         """It was counted, and what is being taken added; the agent may hold `most`."""
-        if len(self._counted) >= _KEPT:
-            self._counted.clear()
-        self._counted[recipient_id] = _Counted(self._clock(), in_flight, limit)
+        self._counted.put(recipient_id, _Counted(self._clock(), in_flight, limit))

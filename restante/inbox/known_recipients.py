@@ -6,6 +6,8 @@ import time
 from collections.abc import Callable, Collection, Sequence
 from typing import Any
 
+from restante.identity.recent import Recent
+
 FRESH_SECONDS = 0.5
 """So old may be what a publish goes by: a grant that is withdrawn holds within a second."""
 
@@ -20,7 +22,9 @@ class Known:
 
     def __init__(self, *, clock: Callable[[], float] = time.monotonic) -> None:
         self.clock = clock
-        self._found: dict[tuple[bytes, bytes, str], tuple[float, int | None, int | None]] = {}
+        self._found: Recent[tuple[bytes, bytes, str], tuple[float, int | None, int | None]] = (
+            Recent(_KEPT)
+        )
 
     def limits(
         self, tenant_id: bytes, wanted: Wanted
@@ -45,11 +49,9 @@ class Known:
         queried_at: float,
     ) -> None:
         """These were found, by a look that began at `queried_at`."""
-        if len(self._found) > _KEPT:
-            self._found.clear()
         by_id = {row.principal_id: row for row in rows}
         for recipient_id, slug in wanted:
             if slug is not None:
                 row = by_id[recipient_id]
                 found = (queried_at, row.max_pending, row.tenant_limit)
-                self._found[tenant_id, recipient_id, slug] = found
+                self._found.put((tenant_id, recipient_id, slug), found)

@@ -11,6 +11,7 @@ from typing import Any
 from sqlalchemy import ColumnElement, bindparam, exists, func, literal, select
 from sqlalchemy.orm import Session
 
+from restante.identity.recent import Recent
 from restante.inbox.envelope import instant
 from restante.inbox.lifecycle import PENDING_GATES
 from restante.inbox.polling import STREAM_ALIVE, STREAM_OPEN_MS
@@ -50,7 +51,7 @@ class Reachability:
 
     def __init__(self, *, clock: Callable[[], float] = time.monotonic) -> None:
         self._clock = clock
-        self._known: dict[bytes, _Known] = {}
+        self._known: Recent[bytes, _Known] = Recent(_KEPT)
 
     def of(self, session: Session, heads: Mapping[bytes, int]) -> dict[bytes, dict[str, Any]]:
         """`heads`: {recipient: highest sequence of the call, or 0} → {recipient: {mode, last_seen_at, …}}.
@@ -58,13 +59,12 @@ class Reachability:
         `mode`: stream, callback, poll or away; `pending`, with `capped`. After the events are written.
         """
         now = self._clock()
-        if len(self._known) > _KEPT:
-            self._known.clear()
         told = {}
         for recipient_id, head in heads.items():
             known, asked = self._known.get(recipient_id), {"recipient": recipient_id}
             if known is None or now - known.at > _FRESH_SECONDS:
-                known = self._known[recipient_id] = _Known(now, 1, _LOOK.first(session, asked))
+                known = _Known(now, 1, _LOOK.first(session, asked))
+                self._known.put(recipient_id, known)
             elif known.looks < _LOOKS and known.row.pending < _FEW:
                 row = _LOOK.first(session, asked)
                 known.looks, known.row, known.arrived = known.looks + 1, row, 0

@@ -19,6 +19,7 @@ from datetime import datetime, timedelta
 from itertools import islice
 from typing import Any
 
+from cachetools import LRUCache
 from sqlalchemy import bindparam, delete, func, insert, select, update
 from sqlalchemy.orm import Session
 
@@ -71,7 +72,7 @@ class ReadBuffer:
         self._lock = threading.Lock()
         self._pending: dict[bytes, dict[tuple[bytes, bool], Mark]] = {}
         self._flushed_at: dict[bytes, float] = {}
-        self._written: dict[tuple[bytes, bytes, bool], int] = {}
+        self._written: LRUCache[tuple[bytes, bytes, bool], int] = LRUCache(_MAX_REMEMBERED)
 
     def add(self, recipient_id: bytes, marks: Iterable[Mark]) -> None:
         """Buffer the marks that reach further than those already written."""
@@ -93,8 +94,6 @@ class ReadBuffer:
     def confirm(self, written: Marks) -> None:
         """Drop marks that were committed, and keep those that were extended in the meantime."""
         with self._lock:
-            if len(self._written) >= _MAX_REMEMBERED:
-                self._written.clear()
             for recipient_id, marks in written.items():
                 self._flushed_at[recipient_id] = self._clock()
                 pending = self._pending.pop(recipient_id, {})

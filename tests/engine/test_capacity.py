@@ -6,6 +6,7 @@ import pytest
 from sqlalchemy import update
 
 from restante.errors import InboxFull
+from restante.identity.recent import Recent
 from restante.inbox.orders import Ack, Reject
 from restante.storage.tables.identity import tenant as tenants
 from tests.architecture.plans import statements_of
@@ -105,7 +106,7 @@ def test_a_tenants_own_limit(mail: Mailbox, tenant: Tenant) -> None:
 
 def limit_to(mail: Mailbox, owner: str, limit: int) -> None:
     """Set the limit of the agent or the tenant, in a process that remembers its counts."""
-    mail.database.context.pending_counts = {}
+    mail.database.context.pending_counts = Recent(100)
     if owner == "agent":
         mail.set_limits(max_pending=limit)
     else:

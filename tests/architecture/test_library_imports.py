@@ -1,0 +1,15 @@
+"""Applications that only publish do not need the server's dependencies."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+
+from tests.architecture.sources import ROOT
+
+
+def test_inbox_imports_without_server_libraries() -> None:
+    # A None entry in sys.modules makes importing that name fail.
+    blocked = ["authlib", "cachetools", "cryptography", "flask", "h11", "joserfc", "structlog"]
+    program = f"import sys; sys.modules.update(dict.fromkeys({blocked})); import restante.inbox"
+    subprocess.run([sys.executable, "-c", program], cwd=ROOT, check=True)
