@@ -1,4 +1,4 @@
-"""Every table, one file per noun. Importing this fills the metadata."""
+"""Table definitions, one module per feature. Importing this package fills the metadata."""
 
 from restante.storage.base import metadata
 from restante.storage.tables import (

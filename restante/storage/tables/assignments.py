@@ -1,4 +1,4 @@
-"""Assignments: work that is routed to one candidate after another, and every decision with its reasons."""
+"""Tables for assignments: work that is offered to one candidate agent after another."""
 
 from __future__ import annotations
 
@@ -14,6 +14,7 @@ from restante.storage.base import (
     metadata,
 )
 
+# One assignment and its current routing state.
 assignment = Table(
     "restante_assignment",
     metadata,
@@ -23,67 +24,78 @@ assignment = Table(
     Column("state", ascii_text(16), nullable=False),
     Column("policy", ascii_text(16), nullable=False),
     Column("capability", ascii_text(128), nullable=True),
-    # JSON: agent ids in the order given; null: whoever fits
+    # A JSON list of agent ids in order of preference. NULL means any suitable agent.
     Column("candidates", Text, nullable=True),
+    # The hash of the key that sends related work to the same agent.
     Column("sticky_hash", Hash, nullable=True),
     Column("max_candidates", Integer, nullable=False),
+    # How long an event may stay unread before the next candidate is tried.
     Column("unread_ms", Integer, nullable=True),
     Column("created_by", ascii_text(64), nullable=False),
-    # of its events: all but when they are made
+    # The envelope of the assignment's events, without their creation time.
     Column("envelope", Blob, nullable=False),
-    # dropped with its end, as that of an event is; kept while nobody has it, since it may be reassigned
+    # Dropped when the assignment ends. It is kept while no agent has the work, for a reassignment.
     Column("payload", Blob, nullable=False),
-    # where it is now, or was last
+    # The current or last agent, and the event that it received.
     Column("agent_id", Id, nullable=True),
     Column("event_id", Id, nullable=True),
-    # candidates whose event went into quarantine
+    # The number of candidates whose event was quarantined.
     Column("failed", Integer, nullable=False, server_default="0"),
     Column("result", Blob, nullable=True),
     Column("reason", Text, nullable=True),
     Column("created_at", Instant, nullable=False),
     Column("deadline_at", Instant, nullable=True),
     Column("ended_at", Instant, nullable=True),
-    # when its event will have been unread for too long; its deadline is the event's expiry
+    # When the current event will have been unread for too long. The event's expiry enforces the
+    # deadline.
     Column("due_at", Instant, nullable=True),
     CheckConstraint("state = 'assigned' OR due_at IS NULL", name="ended_has_no_timer"),
+    # Finds assignments to reroute.
     Index(None, "due_at"),
+    # Finds ended assignments to prune.
     Index(None, "ended_at"),
+    # Lists a tenant's assignments by state.
     Index(None, "tenant_id", "state", "assignment_id"),
+    # Finds an agent's open assignments.
     Index(None, "agent_id", "state"),
     **TABLE_OPTIONS,
 )
 
-# Every event that an assignment has had, so that the end of one is known to be its concern.
+# One event that an assignment has published. It leads from a finished event to its assignment.
 assignment_event = Table(
     "restante_assignment_event",
     metadata,
     Column("event_id", Id, primary_key=True),
     Column("assignment_id", Id, nullable=False),
     Column("agent_id", Id, nullable=False),
+    # Finds the events of an assignment.
     Index(None, "assignment_id"),
     **TABLE_OPTIONS,
 )
 
+# One routing decision, numbered within its assignment.
 assignment_routing = Table(
     "restante_assignment_routing",
     metadata,
     Column("assignment_id", Id, primary_key=True),
     Column("number", Integer, primary_key=True, autoincrement=False),
     Column("at", Instant, nullable=False),
+    # The chosen agent, or NULL if none was suitable.
     Column("chosen", Id, nullable=True),
     Column("reason", String(190), nullable=False),
-    # JSON, as it is shown
+    # The candidates that were considered, as JSON in the format of the API.
     Column("candidates", Text, nullable=False),
     **TABLE_OPTIONS,
 )
 
-# Who has had the work of a key last.
+# The agent that last received the work for a sticky key.
 assignment_sticky = Table(
     "restante_assignment_sticky",
     metadata,
     Column("project_id", Id, primary_key=True),
     Column("sticky_hash", Hash, primary_key=True),
     Column("agent_id", Id, nullable=False),
+    # Indexed for pruning.
     Column("last_used_at", Instant, nullable=True, index=True),
     **TABLE_OPTIONS,
 )

@@ -1,4 +1,4 @@
-"""The audit: entries that are only ever added, one chain of hashes per tenant and one of the platform."""
+"""Tables for the append-only audit log. Each tenant has one hash chain, and so does the platform."""
 
 from __future__ import annotations
 
@@ -6,21 +6,24 @@ from sqlalchemy import Column, Index, String, Table
 
 from restante.storage.base import TABLE_OPTIONS, Hash, Id, Instant, Number, ascii_text, metadata
 
-# The end of a chain, and the lock under which its next entry is written: last in the lock order.
+# The end of one chain. Writers lock this row to append, and it comes last in the lock order.
 audit_chain = Table(
     "restante_audit_chain",
     metadata,
-    Column("chain_id", Id, primary_key=True),  # the tenant's id; zeros: the platform
+    # The tenant's id, or all zeros for the platform.
+    Column("chain_id", Id, primary_key=True),
     Column("last_number", Number, nullable=False),
     Column("last_hash", Hash, nullable=False),
     **TABLE_OPTIONS,
 )
 
+# One audited action.
 audit_entry = Table(
     "restante_audit_entry",
     metadata,
     Column("chain_id", Id, primary_key=True),
-    Column("number", Number, primary_key=True, autoincrement=False),  # dense, from 1
+    # Starts at 1 and has no gaps.
+    Column("number", Number, primary_key=True, autoincrement=False),
     Column("entry_id", Id, nullable=False, unique=True),
     Column("at", Instant, nullable=False),
     Column("actor_kind", ascii_text(16), nullable=False),
@@ -29,10 +32,12 @@ audit_entry = Table(
     Column("target", String(190), nullable=True),
     Column("outcome", ascii_text(8), nullable=False),
     Column("reason", String(500), nullable=True),
+    # The caller's IP address.
     Column("address", ascii_text(45), nullable=True),
     Column("request_id", ascii_text(128), nullable=True),
     Column("previous_hash", Hash, nullable=False),
     Column("entry_hash", Hash, nullable=False),
+    # Each index serves one filter of the audit list: target, action, actor and time.
     Index(None, "chain_id", "target", "number"),
     Index(None, "chain_id", "action", "number"),
     Index(None, "chain_id", "actor_id", "number"),

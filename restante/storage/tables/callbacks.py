@@ -1,4 +1,4 @@
-"""Webhooks: callbacks, the secrets that sign for them, their challenges, and what was tried."""
+"""Tables for outbound webhooks: callbacks, signing secrets, challenges and delivery attempts."""
 
 from __future__ import annotations
 
@@ -15,67 +15,81 @@ from restante.storage.base import (
     metadata,
 )
 
+# One webhook endpoint of an agent, with its verification and delivery state.
 callback = Table(
     "restante_callback",
     metadata,
     Column("callback_id", Id, primary_key=True),
     Column("tenant_id", Id, nullable=False),
     Column("agent_id", Id, nullable=False),
-    Column("url", ascii_text(2048), nullable=False),  # in the one spelling that is called
+    # The normalised URL, exactly as it is called.
+    Column("url", ascii_text(2048), nullable=False),
     Column("mode", ascii_text(8), nullable=False),
-    Column("projects", Text, nullable=True),  # JSON of slugs; null: all that the agent is granted
+    # A JSON list of project slugs. NULL means every project that the agent is granted.
+    Column("projects", Text, nullable=True),
     Column("max_in_flight", Integer, nullable=False),
     Column("status", ascii_text(20), nullable=False),
-    # why, where it is not the plain way: of a person or of the server
+    # Why an operator or the server set this status, if that needs an explanation.
     Column("status_reason", String(500), nullable=True),
     Column("created_at", Instant, nullable=False),
     Column("changed_at", Instant, nullable=False),
     Column("approved_at", Instant, nullable=True),
-    # the challenge that counts; another one that is answered late changes nothing
+    # The current verification challenge. A late response to an older one is ignored.
     Column("challenge_id", Id, nullable=True),
-    Column("challenge_ends_at", Instant, nullable=True),  # null: it has ended
-    Column("challenge_reason", ascii_text(16), nullable=True),  # why the last one failed
-    Column("challenged_at", Instant, nullable=True),  # when one was last answered rightly
+    # The deadline of that challenge, or NULL once it has ended.
+    Column("challenge_ends_at", Instant, nullable=True),
+    # Why the last challenge failed.
+    Column("challenge_reason", ascii_text(16), nullable=True),
+    # When a challenge last succeeded.
+    Column("challenged_at", Instant, nullable=True),
     Column("challenge_failures", Integer, nullable=False, server_default="0"),
     Column("challenge_failing_since", Instant, nullable=True),
-    Column("challenge_due_at", Instant, nullable=True),  # of an active one: the next
-    # what the last right answer came from
-    Column(
-        "challenge_address_class", ascii_text(16), nullable=True
-    ),  # its class, never the address
-    Column("challenge_certificate_names", Text, nullable=True),  # JSON: those of the certificate
+    # When an active callback is challenged again.
+    Column("challenge_due_at", Instant, nullable=True),
+    # The next four columns describe the last successful challenge. The IP address itself is not
+    # stored.
+    Column("challenge_address_class", ascii_text(16), nullable=True),
+    # A JSON list.
+    Column("challenge_certificate_names", Text, nullable=True),
     Column("challenge_certificate_expires_at", Instant, nullable=True),
     Column("challenge_latency_ms", Integer, nullable=True),
-    # deliveries: when a relay is to look, and whose turn it is
+    # When a relay should next check for events to deliver.
     Column("due_at", Instant, nullable=True),
+    # Increases whenever a relay leases the callback, which fences the previous relay.
     Column("lease_generation", Number, nullable=False, server_default="0"),
     Column("failures", Integer, nullable=False, server_default="0"),
     Column("failing_since", Instant, nullable=True),
+    # The state of the circuit breaker.
     Column("circuit", ascii_text(10), nullable=False, server_default="closed"),
-    Column(
-        "concurrency", Integer, nullable=False, server_default="1"
-    ),  # deliveries of its next round
-    Column("last_duration_ms", Integer, nullable=True),  # the last delivery, whatever came of it
-    Column("suspended_at", Instant, nullable=True),  # null: it is not
+    # The number of parallel deliveries in the next batch.
+    Column("concurrency", Integer, nullable=False, server_default="1"),
+    # The duration of the last delivery, successful or not.
+    Column("last_duration_ms", Integer, nullable=True),
+    Column("suspended_at", Instant, nullable=True),
     Column("delivered_at", Instant, nullable=True),
+    # In notify mode, the inbox cursor of the last notification.
     Column("notified_cursor", Number, nullable=True),
     CheckConstraint("mode IN ('notify', 'deliver')", name="mode"),
     CheckConstraint(
-        "status IN ('challenge_failed', 'pending_approval', 'active', 'suspended', 'rejected', "
-        "'removed')",
+        "status IN ('challenge_failed', 'pending_approval', 'active', 'suspended', 'rejected', 'removed')",
         name="status",
     ),
     CheckConstraint("(status = 'active') = (due_at IS NOT NULL)", name="active_has_timer"),
     CheckConstraint(
         "(status = 'active') = (challenge_due_at IS NOT NULL)", name="active_is_challenged"
     ),
+    # Lists an agent's callbacks.
     Index(None, "agent_id", "callback_id"),
+    # Lists a tenant's callbacks by status.
     Index(None, "tenant_id", "status", "callback_id"),
+    # Finds callbacks for a relay to lease.
     Index(None, "due_at"),
+    # Finds callbacks to challenge again.
     Index(None, "challenge_due_at"),
     **TABLE_OPTIONS,
 )
 
+# One secret that signs a callback's requests. A callback has several during a rotation.
 callback_secret = Table(
     "restante_callback_secret",
     metadata,
@@ -83,13 +97,16 @@ callback_secret = Table(
     Column("callback_id", Id, nullable=False),
     Column("secret_encrypted", Blob, nullable=False),
     Column("created_at", Instant, nullable=False),
-    Column("signs_until", Instant, nullable=True),  # null: the newest
+    # NULL for the newest secret.
+    Column("signs_until", Instant, nullable=True),
+    # Loads a callback's secrets.
     Index(None, "callback_id"),
+    # Finds old secrets to prune.
     Index(None, "signs_until"),
     **TABLE_OPTIONS,
 )
 
-# Every challenge that was sent, by the host it went to: the budget is counted from these.
+# One challenge that was sent. The rate limit per host counts these rows.
 callback_challenge = Table(
     "restante_callback_challenge",
     metadata,
@@ -97,34 +114,43 @@ callback_challenge = Table(
     Column("callback_id", Id, nullable=False),
     Column("host_hash", Hash, nullable=False),
     Column("sent_at", Instant, nullable=False),
+    # Counts the recent challenges to a host.
     Index(None, "host_hash", "sent_at"),
+    # Finds rows to prune.
     Index(None, "sent_at"),
     **TABLE_OPTIONS,
 )
 
-# Locked while the challenges of a host are counted.
+# One host that was challenged. The row is locked while its challenges are counted.
 callback_host = Table(
     "restante_callback_host",
     metadata,
     Column("host_hash", Hash, primary_key=True),
     Column("challenged_at", Instant, nullable=False),
+    # Finds rows to prune.
     Index(None, "challenged_at"),
     **TABLE_OPTIONS,
 )
 
+# One delivery attempt.
 callback_attempt = Table(
     "restante_callback_attempt",
     metadata,
     Column("attempt_id", Id, primary_key=True),
     Column("callback_id", Id, nullable=False),
-    Column("event_id", Id, nullable=True),  # null: it said only that something is there
+    # NULL for a notification, which carries no event.
+    Column("event_id", Id, nullable=True),
     Column("at", Instant, nullable=False),
     Column("outcome", ascii_text(24), nullable=False),
-    Column("status", Integer, nullable=True),  # of HTTP; null: there was no answer
+    # The HTTP status, or NULL if there was no response.
+    Column("status", Integer, nullable=True),
     Column("duration_ms", Integer, nullable=False),
     Column("attempt", Integer, nullable=False),
+    # When the next attempt is due.
     Column("next_at", Instant, nullable=True),
+    # Lists a callback's attempts.
     Index(None, "callback_id", "attempt_id"),
+    # Finds rows to prune.
     Index(None, "at"),
     **TABLE_OPTIONS,
 )

@@ -1,4 +1,4 @@
-"""Events: the narrow hot row, its content, those not yet due, and the archive."""
+"""Tables for events: live state, content, scheduled events and the archive."""
 
 from __future__ import annotations
 
@@ -25,6 +25,8 @@ from restante.storage.base import (
     metadata,
 )
 
+# The state of one event in an inbox. The row is updated often, so large values are in
+# event_content.
 agent_inbox = Table(
     "restante_agent_inbox",
     metadata,
@@ -32,32 +34,42 @@ agent_inbox = Table(
     Column("sequence_number", Number, primary_key=True, autoincrement=False),
     Column("event_id", Id, nullable=False, unique=True),
     Column("project_id", Id, nullable=False),
-    Column("state", SmallInteger, nullable=False),  # lifecycle.Gate
-    Column("rank", SmallInteger, nullable=False),  # -priority: both order columns ascend
+    # A number from the state machine in restante/inbox/lifecycle.py.
+    Column("state", SmallInteger, nullable=False),
+    # The negated priority, so that both columns of the claim order are ascending.
+    Column("rank", SmallInteger, nullable=False),
     Column("payload_bytes", Integer, nullable=False),
     Column("max_attempts", SmallInteger, nullable=False),
     Column("attempts", SmallInteger, nullable=False, server_default="0"),
     Column("releases", SmallInteger, nullable=False, server_default="0"),
+    # Increases with every claim. A settlement must name the current value.
     Column("claim_generation", Number, nullable=False, server_default="0"),
+    # Identifies the claim request, so that a repeated request gets the same events.
     Column("claim_ref", Id, nullable=True),
     Column("consumer", String(128), nullable=True),
     Column("claimed_at", Instant, nullable=True),
     Column("first_claimed_at", Instant, nullable=True),
     Column("claim_expires_at", Instant, nullable=True),
+    # Whether the last claim was released or its lease expired (lifecycle.ClaimEnd).
     Column("claim_ended_by", SmallInteger, nullable=False, server_default="0"),
+    # The hash of the ordering key.
     Column("key_hash", Hash, nullable=True),
+    # The event's position among the events of its ordering key.
     Column("ordering_sequence", Number, nullable=True),
-    # fence of a claim = fence_base (set when it became its key's head) + claim_generation
+    # Set when the event becomes the head of its key. A claim's fence is fence_base +
+    # claim_generation.
     Column("fence_base", BigInteger, nullable=True),
     Column("available_at", Instant, nullable=False),
+    # The end of the delay after a release or a failed attempt.
     Column("not_before", Instant, nullable=True),
     Column("expires_at", Instant, nullable=True),
-    # the one timer: lease end, end of a delay, expiry
+    # The event's next timer: the end of its lease, the end of its delay, or its expiry.
     Column("due_at", Instant, nullable=True),
+    # When the event was completed, was cancelled or expired.
     Column("finished_at", Instant, nullable=True),
     Column("cancel_requested", Boolean, nullable=False, server_default="0"),
     Column("redriven", Boolean, nullable=False, server_default="0"),
-    # a work assignment: only who claimed it completes it, no cursor does
+    # Set for assignments, which need an ack. Committing a cursor does not complete them.
     Column("claim_only", Boolean, nullable=False, server_default="0"),
     CheckConstraint("state BETWEEN 1 AND 8", name="state"),
     CheckConstraint("(state = 4) = (claim_expires_at IS NOT NULL)", name="claimed_has_deadline"),
@@ -65,8 +77,8 @@ agent_inbox = Table(
     CheckConstraint("state < 5 OR due_at IS NULL", name="ended_has_no_timer"),
     CheckConstraint("(state > 5) = (finished_at IS NOT NULL)", name="finished_has_time"),
     CheckConstraint("state <> 2 OR key_hash IS NOT NULL", name="waiting_has_key"),
-    # The claim: equality on three columns, both order columns ascending. A read by the index of
-    # the first draft (recipient, status, sequence) would lock what it rejects.
+    # Serves claims and counts by state. Equality on the first three columns ensures that a claim
+    # locks only rows that it can take.
     Index(
         "ix_restante_agent_inbox_claim",
         "recipient_id",
@@ -75,33 +87,40 @@ agent_inbox = Table(
         "rank",
         "sequence_number",
     ),
+    # Finds the due timers of one inbox.
     Index(None, "recipient_id", "due_at"),
+    # Finds due timers across all inboxes, for maintenance.
     Index(None, "due_at"),
     **TABLE_OPTIONS,
 )
 
+# The large values of one row of agent_inbox.
 event_content = Table(
     "restante_event_content",
     metadata,
     Column("recipient_id", Id, primary_key=True),
     Column("sequence_number", Number, primary_key=True, autoincrement=False),
-    # what never changes, as the JSON object it is answered with (envelope.py)
+    # The event's immutable fields, as the JSON object that the API returns.
     Column("envelope", Blob, nullable=False),
-    # what the server keeps to itself (envelope.Options), where it is not the default
+    # Internal options (envelope.Options), or NULL if all have their defaults.
     Column("options", Blob, nullable=True),
+    # NULL once the event is completed.
     Column("payload", Blob, nullable=True),
     Column("result", Blob, nullable=True),
     Column("progress", Blob, nullable=True),
     **TABLE_OPTIONS,
 )
 
+# An event that is not available yet. It moves to agent_inbox, and gets its sequence number, when it
+# is due. The columns mean the same as there.
 scheduled_event = Table(
     "restante_scheduled_event",
     metadata,
     Column("event_id", Id, primary_key=True),
     Column("recipient_id", Id, nullable=False),
     Column("project_id", Id, nullable=False),
-    Column("state", SmallInteger, nullable=False),  # 0, or 7 once cancelled
+    # 0 (scheduled) or 7 (cancelled).
+    Column("state", SmallInteger, nullable=False),
     Column("rank", SmallInteger, nullable=False),
     Column("payload_bytes", Integer, nullable=False),
     Column("max_attempts", SmallInteger, nullable=False),
@@ -113,22 +132,28 @@ scheduled_event = Table(
     Column("envelope", Blob, nullable=False),
     Column("options", Blob, nullable=True),
     Column("payload", Blob, nullable=False),
-    # its claim_generation when it is due: before a restore it may have been claimed already
+    # Its initial claim_generation. A restore raises it, because the event may have been claimed
+    # after the backup.
     Column("first_generation", Number, nullable=False, server_default="0"),
     CheckConstraint("state IN (0, 7)", name="state"),
     CheckConstraint("(state = 0) = (due_at IS NOT NULL)", name="scheduled_has_timer"),
     CheckConstraint("(state = 7) = (finished_at IS NOT NULL)", name="finished_has_time"),
+    # Lists and counts the scheduled events of one inbox.
     Index(None, "recipient_id", "due_at", "event_id"),
+    # Finds due events across all inboxes.
     Index(None, "due_at"),
+    # Finds cancelled events to archive.
     Index(None, "finished_at"),
     **TABLE_OPTIONS,
 )
 
+# A finished event that retention has removed from its inbox.
 archived_event = Table(
     "restante_archived_event",
     metadata,
     Column("event_id", Id, primary_key=True),
     Column("recipient_id", Id, nullable=False),
+    # NULL if the event was cancelled while it was scheduled.
     Column("sequence_number", Number, nullable=True),
     Column("project_id", Id, nullable=False),
     Column("state", SmallInteger, nullable=False),
@@ -143,18 +168,22 @@ archived_event = Table(
     Column("archived_at", Instant, nullable=False),
     Column("cancel_requested", Boolean, nullable=False, server_default="0"),
     Column("redriven", Boolean, nullable=False, server_default="0"),
-    Column("reason", ascii_text(32), nullable=True),  # retention: it expired unsettled
+    # "retention" if retention expired the event before it was settled.
+    Column("reason", ascii_text(32), nullable=True),
     Column("envelope", Blob, nullable=False),
     Column("payload", Blob, nullable=True),
     Column("result", Blob, nullable=True),
     Column("progress", Blob, nullable=True),
     Column("read_at", Instant, nullable=True),
+    # The id of the new event, if this one was published again.
     Column("republished_as", Id, nullable=True),
     CheckConstraint("state BETWEEN 6 AND 8", name="state"),
+    # Lists the archive of one inbox.
     Index(None, "recipient_id", "sequence_number"),
     **TABLE_OPTIONS,
 )
 
+# One event that has a correlation id. It serves the lookup of events by that id.
 event_correlation = Table(
     "restante_event_correlation",
     metadata,

@@ -1,4 +1,4 @@
-"""What departed from the plain path. An event that is claimed once and acked has no row here."""
+"""Tables for failed attempts and event history. An event that is claimed once and acked has no rows here."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ from sqlalchemy import Column, Index, SmallInteger, String, Table, Text
 
 from restante.storage.base import TABLE_OPTIONS, Id, Instant, Number, ascii_text, metadata
 
+# The latest failure of one event.
 event_failure = Table(
     "restante_event_failure",
     metadata,
@@ -15,20 +16,23 @@ event_failure = Table(
     Column("project_id", Id, nullable=False),
     Column("code", String(128), nullable=False),
     Column("message", String(2000), nullable=False),
-    Column("outcome", ascii_text(8), nullable=False),  # none | unknown | failed
+    # The status of the attempt's side effect: none, unknown or failed.
+    Column("outcome", ascii_text(8), nullable=False),
     Column("failed_at", Instant, nullable=False),
     Column("attempt", SmallInteger, nullable=False),
+    # Groups failures that have the same cause.
     Column("failure_signature", ascii_text(64), nullable=False),
-    # set while the event is in quarantine
+    # This column and the next are set only while the event is in quarantine.
     Column("quarantined_at", Instant, nullable=True),
     Column("quarantine_reason", ascii_text(32), nullable=True),
-    # the work went on in another event: this one is not redriven any more
+    # The event that took over the work. A superseded event cannot be redriven.
     Column("superseded_by", Id, nullable=True),
+    # Each index lists the quarantine in order of arrival: unfiltered, by cause, inbox, project or
+    # reason.
     Index("ix_restante_event_failure_by_time", "tenant_id", "quarantined_at", "failure_signature"),
     Index(
         "ix_restante_event_failure_by_signature", "tenant_id", "failure_signature", "quarantined_at"
     ),
-    # what a list of operators is narrowed to, in the order in which it came
     *(
         Index(
             f"ix_restante_event_failure_by_{name}",
@@ -46,6 +50,7 @@ event_failure = Table(
     **TABLE_OPTIONS,
 )
 
+# One entry in an event's timeline, such as a release, an expired lease or a redrive.
 event_history = Table(
     "restante_event_history",
     metadata,
@@ -53,6 +58,7 @@ event_history = Table(
     Column("entry_id", Id, primary_key=True),
     Column("at", Instant, nullable=False),
     Column("kind", ascii_text(24), nullable=False),
+    # The event's claim_generation at that time.
     Column("generation", Number, nullable=False),
     Column("consumer", String(128), nullable=True),
     Column("actor", ascii_text(64), nullable=True),

@@ -1,4 +1,4 @@
-"""Who there is: tenants, their projects, agents and services, what these may do and how they prove it."""
+"""Tables for tenants, projects, agents and services, with their grants and credentials."""
 
 from __future__ import annotations
 
@@ -6,74 +6,86 @@ from sqlalchemy import Boolean, Column, Index, Integer, String, Table, Text, Uni
 
 from restante.storage.base import TABLE_OPTIONS, Blob, Hash, Id, Instant, ascii_text, metadata
 
+# One tenant. Tenants cannot see each other's data.
 tenant = Table(
     "restante_tenant",
     metadata,
     Column("tenant_id", Id, primary_key=True),
     Column("name", String(190), nullable=False, unique=True),
     Column("require_signatures", Boolean, nullable=False),
+    # The browser origins that may call the API (CORS).
     Column("allowed_origins", Text, nullable=True),
+    # Overrides the server's limit of pending events per inbox.
     Column("max_pending", Integer, nullable=True),
     Column("created_at", Instant, nullable=False),
-    # JSON: what operators are not shown of payloads (redaction.py)
+    # JSON: the parts of payloads that are hidden from operators.
     Column("redacted_paths", Text, nullable=True),
-    # A new id whenever one of the tenant's projects is created or changed (project_cache.py).
+    # Gets a new value when a project is created or changed, which invalidates cached projects.
     Column("projects_revision", Id, nullable=True),
     **TABLE_OPTIONS,
 )
 
+# One project of a tenant.
 project = Table(
     "restante_project",
     metadata,
     Column("project_id", Id, primary_key=True),
     Column("tenant_id", Id, nullable=False),
     Column("slug", ascii_text(64), nullable=False),
+    # Whether a quarantined event blocks its ordering key or is skipped.
     Column("on_quarantine", ascii_text(8), nullable=False, server_default="skip"),
     Column("created_at", Instant, nullable=False),
-    # what nobody has read for so long is told to an agent, or without one to the operators
+    # An event that stays unread for this long is escalated. NULL turns escalation off.
     Column("unread_after_seconds", Integer, nullable=True),
+    # The agent that receives escalations. NULL means the operators.
     Column("unread_escalate_to", Id, nullable=True),
     UniqueConstraint("tenant_id", "slug"),
     **TABLE_OPTIONS,
 )
 
+# One API client: an agent or a service.
 principal = Table(
     "restante_principal",
     metadata,
     Column("principal_id", Id, primary_key=True),
     Column("tenant_id", Id, nullable=False),
-    Column("kind", ascii_text(8), nullable=False),  # agent | service
+    # "agent" or "service".
+    Column("kind", ascii_text(8), nullable=False),
     Column("name", String(190), nullable=False),
     Column("status", ascii_text(8), nullable=False, server_default="active"),
     Column("created_at", Instant, nullable=False),
-    # agents only
+    # This column and the following ones apply only to agents.
     Column("capabilities", Text, nullable=True),
     Column("paused", Boolean, nullable=False, server_default="0"),
     Column("max_in_flight", Integer, nullable=True),
     Column("max_pending", Integer, nullable=True),
     UniqueConstraint("tenant_id", "kind", "name"),
-    # the few that operators ask for: those with a limit of their own, those that do not work
+    # Finds the agents that have their own limit.
     Index(None, "tenant_id", "max_pending"),
+    # Finds disabled and paused clients.
     Index(None, "tenant_id", "kind", "status", "paused"),
     **TABLE_OPTIONS,
 )
 
+# One scope that a client may request.
 granted_scope = Table(
     "restante_granted_scope",
     metadata,
     Column("principal_id", Id, primary_key=True),
     Column("scope", ascii_text(96), primary_key=True),
+    # Finds the clients that have a scope.
     Index(None, "scope"),
     **TABLE_OPTIONS,
 )
 
+# A named set of grants that an administrator can apply to agents.
 scope_template = Table(
     "restante_scope_template",
     metadata,
     Column("template_id", Id, primary_key=True),
     Column("tenant_id", Id, nullable=False),
     Column("name", String(190), nullable=False),
-    # JSON: [[project, `*` or a pattern of projects, [verb, …]], …]
+    # JSON: a list of [project, [action, ...]]. The project may be a slug, a pattern or "*".
     Column("rules", Text, nullable=False),
     Column("created_by", String(190), nullable=False),
     Column("created_at", Instant, nullable=False),
@@ -81,49 +93,56 @@ scope_template = Table(
     **TABLE_OPTIONS,
 )
 
+# One way for a client to authenticate.
 credential = Table(
     "restante_credential",
     metadata,
     Column("credential_id", Id, primary_key=True),
     Column("principal_id", Id, nullable=False),
-    Column(
-        "kind", ascii_text(16), nullable=False
-    ),  # client_secret | public_jwk | device | a2a_push
+    # client_secret, public_jwk, device or a2a_push.
+    Column("kind", ascii_text(16), nullable=False),
     Column("secret_hash", Hash, nullable=True),
     Column("public_jwk", Text, nullable=True),
     Column("created_at", Instant, nullable=False),
     Column("revoked_at", Instant, nullable=True),
-    # These three are set for a2a_push only. The credential ends when its parent does.
+    # The next three columns are set only for a2a_push. Such a credential ends when its parent does.
     Column("parent_id", Id, nullable=True),
     Column("expires_at", Instant, nullable=True),
     Column("description", String(190), nullable=True),
+    # Lists a client's credentials.
     Index(None, "principal_id"),
+    # Finds rows to prune.
     Index(None, "expires_at"),
     **TABLE_OPTIONS,
 )
 
-# Failed authentications of the last minute, by what they are counted for (failed_attempts.py).
+# The number of failed authentication attempts of one subject in a one-minute window.
 failed_attempt = Table(
     "restante_failed_attempt",
     metadata,
+    # The hash of what is rate limited, such as an IP address or a session.
     Column("subject_hash", Hash, primary_key=True),
     Column("failures", Integer, nullable=False),
     Column("window_started_at", Instant, nullable=False),
+    # Finds rows to prune.
     Index(None, "window_started_at"),
     **TABLE_OPTIONS,
 )
 
-# The server's own keys: those that sign access tokens, and of what else it signs (server_keys.py).
+# One of the server's own signing keys.
 server_key = Table(
     "restante_server_key",
     metadata,
+    # The key id that appears in the JWKS and in token headers.
     Column("kid", ascii_text(64), primary_key=True),
     Column("algorithm", ascii_text(16), nullable=False),
     Column("public_jwk", Text, nullable=False),
     Column("private_encrypted", Blob, nullable=False),
     Column("created_at", Instant, nullable=False),
+    # This column and the next are NULL until the key is rotated out.
     Column("signs_until", Instant, nullable=True),
     Column("verifies_until", Instant, nullable=True),
+    # What the key signs (server_keys.Purpose).
     Column("purpose", ascii_text(8), nullable=False, server_default="token"),
     **TABLE_OPTIONS,
 )

@@ -1,4 +1,4 @@
-"""What outlives one request of a login: device codes, refresh tokens, spent assertions, revoked tokens."""
+"""Tables for OAuth state: device codes, refresh tokens, used assertions and revoked tokens."""
 
 from __future__ import annotations
 
@@ -6,30 +6,38 @@ from sqlalchemy import CheckConstraint, Column, Index, SmallInteger, String, Tab
 
 from restante.storage.base import TABLE_OPTIONS, Hash, Id, Instant, ascii_text, metadata
 
-# A login by device code, and all refresh tokens that follow from it. Its id is that of a credential
-# (kind `device`) too: revoking that one ends the family and every access token got with it.
+# One device login, which owns a chain of refresh tokens.
 refresh_family = Table(
     "restante_refresh_family",
     metadata,
-    Column("family_id", Id, primary_key=True),  # = credential.credential_id
+    # Also the id of a credential of kind "device". Revoking it ends the login and its access
+    # tokens.
+    Column("family_id", Id, primary_key=True),
     Column("principal_id", Id, nullable=False),
     Column("tenant_id", Id, nullable=False),
-    Column("client", ascii_text(64), nullable=False),  # the client_id that asked
-    Column("scopes", Text, nullable=False),  # granted at first: the cap of every refresh
-    Column("approved_by", Id, nullable=True),  # an operator
+    # The OAuth client_id that started the login.
+    Column("client", ascii_text(64), nullable=False),
+    # The scopes that were approved. A refresh cannot exceed them.
+    Column("scopes", Text, nullable=False),
+    # An operator's id.
+    Column("approved_by", Id, nullable=True),
     Column("host", String(190), nullable=True),
     Column("user_agent", String(512), nullable=True),
     Column("address", ascii_text(45), nullable=True),
     Column("created_at", Instant, nullable=False),
     Column("refreshed_at", Instant, nullable=False),
-    Column("expires_at", Instant, nullable=False),  # however fresh its rotations are
+    # Refreshing does not extend this time.
+    Column("expires_at", Instant, nullable=False),
+    # Lists an agent's logins.
     Index(None, "principal_id"),
+    # Lists the logins that an operator approved.
     Index(None, "approved_by"),
+    # Finds rows to prune.
     Index(None, "expires_at"),
     **TABLE_OPTIONS,
 )
 
-# Spent by compare-and-swap (used_at IS NULL). The newest spent one is the one whose child is not.
+# One single-use refresh token. Using it creates its child.
 refresh_token = Table(
     "restante_refresh_token",
     metadata,
@@ -38,23 +46,26 @@ refresh_token = Table(
     Column("parent_hash", Hash, nullable=True),
     Column("child_hash", Hash, nullable=True),
     Column("created_at", Instant, nullable=False),
+    # Set by an update with the condition "used_at IS NULL", so that only one request wins.
     Column("used_at", Instant, nullable=True),
     Column("expires_at", Instant, nullable=False),
     CheckConstraint("child_hash IS NULL OR used_at IS NOT NULL", name="parent_is_used"),
+    # Finds the tokens of a login.
     Index(None, "family_id"),
+    # Finds rows to prune.
     Index(None, "expires_at"),
     **TABLE_OPTIONS,
 )
 
-# RFC 8628. Spent by compare-and-swap on the status.
+# One device authorization request (RFC 8628). Its status changes by compare-and-swap.
 device_authorization = Table(
     "restante_device_authorization",
     metadata,
     Column("device_code_hash", Hash, primary_key=True),
-    # keyed: a user code is short enough to be found from a plain hash
+    # A keyed hash, because a user code is short enough to be recovered from a plain one.
     Column("user_code_hash", Hash, nullable=False, unique=True),
     Column("client", ascii_text(64), nullable=False),
-    # the agent asked for, or the one the operator picked
+    # The tenant and agent that the device requested, or that the operator chose.
     Column("tenant_id", Id, nullable=True),
     Column("principal_id", Id, nullable=True),
     Column("requested_scopes", Text, nullable=True),
@@ -63,8 +74,10 @@ device_authorization = Table(
     Column("user_agent", String(512), nullable=True),
     Column("address", ascii_text(45), nullable=True),
     Column("status", ascii_text(8), nullable=False, server_default="pending"),
-    Column("decided_by", Id, nullable=True),  # an operator
+    # An operator's id.
+    Column("decided_by", Id, nullable=True),
     Column("decided_at", Instant, nullable=True),
+    # The minimum time between two polls.
     Column("interval_seconds", SmallInteger, nullable=False),
     Column("polled_at", Instant, nullable=True),
     Column("created_at", Instant, nullable=False),
@@ -74,29 +87,34 @@ device_authorization = Table(
     CheckConstraint(
         "status NOT IN ('approved', 'spent') OR principal_id IS NOT NULL", name="approved_has_agent"
     ),
+    # Finds rows to prune.
     Index(None, "expires_at"),
     **TABLE_OPTIONS,
 )
 
-# `jti` of a client assertion (RFC 7523): good once.
+# The jti of a client assertion (RFC 7523) that has been used. It prevents a replay.
 used_assertion = Table(
     "restante_used_assertion",
     metadata,
     Column("principal_id", Id, primary_key=True),
     Column("jti_hash", Hash, primary_key=True),
     Column("expires_at", Instant, nullable=False),
+    # Finds rows to prune.
     Index(None, "expires_at"),
     **TABLE_OPTIONS,
 )
 
-# An access token that was revoked alone (RFC 7009), until it would have ended anyway.
+# One revoked access token (RFC 7009). The row is kept until the token expires.
 revoked_token = Table(
     "restante_revoked_token",
     metadata,
     Column("principal_id", Id, primary_key=True),
-    Column("token_id", ascii_text(32), primary_key=True),  # its `jti`
+    # The token's jti.
+    Column("token_id", ascii_text(32), primary_key=True),
     Column("expires_at", Instant, nullable=False),
+    # Checks many tokens at once.
     Index(None, "token_id"),
+    # Finds rows to prune.
     Index(None, "expires_at"),
     **TABLE_OPTIONS,
 )

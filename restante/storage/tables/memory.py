@@ -1,7 +1,4 @@
-"""What agents remember: one row a key, tombstones among them, and one an agent, which is the lock.
-
-A value stands in its row: unlike an event's payload (decision 0002) it is written whenever the row is.
-"""
+"""Tables for the key-value memory of agents."""
 
 from __future__ import annotations
 
@@ -18,19 +15,22 @@ from restante.storage.base import (
     metadata,
 )
 
-# One row an agent that anything was ever written for: the lock under which its revisions are given.
+# One agent that has memory. Writers lock this row to assign revisions.
 agent_memory = Table(
     "restante_agent_memory",
     metadata,
     Column("agent_id", Id, primary_key=True),
     Column("tenant_id", Id, nullable=False),
+    # The last revision that was assigned.
     Column("memory_revision", Number, nullable=False),
-    # the smallest revision not answered 410; raised and committed before the tombstones below it go
+    # Smaller revisions get a 410 response. Pruning commits a new value before it deletes
+    # tombstones.
     Column("oldest_revision", Number, nullable=False, server_default="0"),
     CheckConstraint("oldest_revision <= memory_revision", name="oldest_revision_in_range"),
     **TABLE_OPTIONS,
 )
 
+# One key and its value, or a tombstone for a deleted key.
 memory_entry = Table(
     "restante_memory_entry",
     metadata,
@@ -38,17 +38,20 @@ memory_entry = Table(
     Column("project_id", Id, primary_key=True),
     Column("key_hash", Hash, primary_key=True),
     Column("entry_key", String(200), nullable=False),
-    # of its last write, and its version: given once an agent, so a version never comes again
+    # The revision of the last write, which is also the entry's version. Revisions are never reused.
     Column("revision", Number, nullable=False),
-    # JSON as it was received; NULL: deleted, and JSON's null is four bytes
+    # The JSON exactly as it was received. SQL NULL marks a tombstone and differs from JSON null.
     Column("value", Blob, nullable=True),
     Column("value_bytes", Integer, nullable=False),
     Column("updated_at", Instant, nullable=False),
     Column("deleted_at", Instant, nullable=True),
     Column("writer", ascii_text(64), nullable=False),
     CheckConstraint("(value IS NULL) = (deleted_at IS NOT NULL)", name="tombstone_has_no_value"),
+    # Lists the changes since a revision.
     Index(None, "agent_id", "revision"),
+    # Finds the live keys of a project.
     Index(None, "agent_id", "project_id", "deleted_at"),
+    # Finds tombstones to prune.
     Index(None, "deleted_at"),
     **TABLE_OPTIONS,
 )

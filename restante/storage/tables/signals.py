@@ -1,4 +1,4 @@
-"""Hints that cross processes: which inboxes changed, which streams are open, which processes live."""
+"""Tables that server processes use to coordinate: notifications, open streams and live nodes."""
 
 from __future__ import annotations
 
@@ -15,19 +15,22 @@ from restante.storage.base import (
     metadata,
 )
 
-# One row per ring, in the transaction that made something claimable. Its order is not that of
-# the commits: the tailer reads with an overlap. Pruned by id, so that a ring needs no clock.
+# A signal that an inbox has claimable events, written by the transaction that made them claimable.
+# Ids are not in commit order, so readers re-read recent gaps. Rows are pruned by id, so a writer
+# does not have to read the clock.
 notification = Table(
     "restante_notification",
     metadata,
     Column("notification_id", Serial, primary_key=True, autoincrement=True),
     Column("recipient_id", Id, nullable=False),
     Column("project_id", Id, nullable=False),
+    # The inbox's last sequence number, if the writer knew it.
     Column("head", Number, nullable=True),
     sqlite_autoincrement=True,
     **TABLE_OPTIONS,
 )
 
+# One open SSE stream.
 open_stream = Table(
     "restante_open_stream",
     metadata,
@@ -35,12 +38,14 @@ open_stream = Table(
     Column("recipient_id", Id, nullable=False),
     Column("node_id", Id, nullable=False),
     Column("opened_at", Instant, nullable=False),
+    # Checks whether an agent is connected.
     Index(None, "recipient_id"),
+    # Finds the streams of a node.
     Index(None, "node_id"),
     **TABLE_OPTIONS,
 )
 
-# A process that serves streams; gone when not seen for a while.
+# One process that serves streams. It counts as dead once its heartbeat (seen_at) is too old.
 node = Table(
     "restante_node",
     metadata,
@@ -49,7 +54,8 @@ node = Table(
     **TABLE_OPTIONS,
 )
 
-# Opens one stream for who had a token, whose claims these are. Spent: its row is gone.
+# A single-use ticket that opens a stream. It copies the claims of the access token that requested
+# it. Using the ticket deletes the row.
 subscribe_ticket = Table(
     "restante_subscribe_ticket",
     metadata,
@@ -59,9 +65,11 @@ subscribe_ticket = Table(
     Column("token_id", ascii_text(32), nullable=False),
     Column("kid", ascii_text(64), nullable=False),
     Column("scopes", Text, nullable=False),
-    Column("issued_at", Number, nullable=False),  # of the token; seconds since 1970, as it says
+    # This column and the next are the token's iat and exp, in Unix seconds.
+    Column("issued_at", Number, nullable=False),
     Column("token_expires_at", Number, nullable=False),
     Column("expires_at", Instant, nullable=False),
+    # Finds rows to prune.
     Index(None, "expires_at"),
     **TABLE_OPTIONS,
 )

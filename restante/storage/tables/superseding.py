@@ -1,4 +1,4 @@
-"""Events published with a supersedes_key, so that a newer one finds those that nobody holds."""
+"""The table that lets a new event find older events with the same supersedes_key."""
 
 from __future__ import annotations
 
@@ -6,7 +6,8 @@ from sqlalchemy import Column, Index, Table
 
 from restante.storage.base import TABLE_OPTIONS, Hash, Id, Instant, metadata
 
-# Read and written under the lock of the inbox's row only; a row may outlive its event.
+# One event that was published with a supersedes_key. Lock the inbox's row to use these rows. A row
+# may outlive its event.
 supersede_key = Table(
     "restante_supersede_key",
     metadata,
@@ -14,9 +15,10 @@ supersede_key = Table(
     Column("project_id", Id, primary_key=True),
     Column("key_hash", Hash, primary_key=True),
     Column("event_id", Id, primary_key=True),
-    # of its ordering key, whose row is locked before the event's
+    # The hash of the event's ordering key, whose row must be locked before the event's.
     Column("ordering_hash", Hash, nullable=True),
     Column("created_at", Instant, nullable=False),
+    # Finds rows to prune.
     Index(None, "created_at"),
     **TABLE_OPTIONS,
 )
