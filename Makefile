@@ -85,7 +85,7 @@ stress: venv ## concurrent random mixes of every write, then the checker; BACKEN
 		$(if $(SEED),--seed $(SEED)) $(if $(BROKEN),--broken $(BROKEN)) $(CHAOS_ARGS)
 
 .PHONY: drill
-drill: venv ## a rolling restart onto a new release under load, and a restored backup; BACKEND=mariadb, mysql SEED=7
+drill: venv ## a schema upgrade and rolling restart under load, and a restored backup; BACKEND=mariadb, mysql SEED=7
 	@$(BIN)/python -m tests.chaos.rolling $(or $(BACKEND),mariadb) $(if $(SEED),--seed $(SEED))
 	@exec $(BIN)/python -m tests.chaos.restoring $(or $(BACKEND),mariadb)
 

@@ -12,6 +12,7 @@ from sqlalchemy.orm import Session
 
 from command_line import (
     MIGRATIONS,
+    PATIENCE_SECONDS,
     as_json,
     by_command,
     database,
@@ -31,9 +32,11 @@ from restante.signals.registry import count_live_nodes
 from restante.storage import copying, incarnation, schema
 from restante.storage.address import check_database_url, parse_address
 from restante.storage.copying import CopyRefused
-from restante.storage.instance import lock_for_serving
+from restante.storage.engine import make_engine
+from restante.storage.instance import lock_for_serving, make_database_file
 from restante.storage.lineage import Lineage
 from restante.storage.transaction import Database
+from workers import migrate
 
 
 @click.group()
@@ -45,13 +48,18 @@ def db() -> None:
 @as_json
 @refusing
 def db_upgrade(*, as_json: bool) -> None:
-    """Bring the database's tables to this release."""
+    """Create or upgrade Restante's tables. If it is interrupted, run it again."""
     settings = load_settings()
     tell_default(settings)
-    engine = open_engine(settings)
+    if settings.embedded:
+        make_database_file(settings.database_file)
+    # Not open_engine(), whose check would time out behind another upgrade on SQLite. The upgrade
+    # checks the server itself once it has the lock.
+    engine = make_engine(
+        settings.database_url, read_timeout_seconds=PATIENCE_SECONDS, busy_seconds=1
+    )
     try:
-        revision = schema.upgrade(engine, MIGRATIONS)
-        Database(engine).run(incarnation.current)
+        revision = migrate.upgrade(engine, MIGRATIONS)
     finally:
         engine.dispose()
     answer = {"revision": revision, "database": settings.database_shown}

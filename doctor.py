@@ -104,7 +104,7 @@ class Examination:
             return
         try:
             schema.check(engine, migrations)
-        except schema.SchemaTooOld as error:
+        except schema.SchemaError as error:
             self.findings.append(_refused("schema", error.detail))
             return
         if missing := schema.find_missing(engine):

@@ -1,56 +1,74 @@
-"""Runs the migrations on the connection it is given (restante/storage/schema.py).
+"""Run Alembic on the engine of the current Flask application.
 
-For `flask db` there is none: it runs on the database of the settings.
+Flask-Migrate loads this file for `restante db upgrade` and for every `flask db` command.
 """
 
 from __future__ import annotations
 
+import logging
+from pathlib import Path
 from typing import Any
 
 import sqlalchemy as sa
 from alembic import context
-from sqlalchemy import Connection
+from flask import current_app
 
-from config import load_settings
-from restante.storage.engine import make_engine
+from restante.storage import schema
+from restante.storage.base import TABLE_PREFIX
+from restante.storage.probe import examine_through
 from restante.storage.tables import metadata
+from restante.storage.upgrade import JOURNAL_TABLE, Journal, exclusive_transaction
+
+MIGRATIONS = Path(context.script.dir)
+# The SDK creates its outbox tables in the application's database, which may be this one.
+UNMANAGED = (JOURNAL_TABLE, "restante_outbox")
+
+log = logging.getLogger("restante.upgrade")
 
 
-def type_differs(
-    _context: Any, _inspected: Any, _column: Any, inspected: Any, wanted: Any
-) -> bool | None:
-    """Say no where a database gives a type back under another name; None lets alembic compare."""
-    if isinstance(wanted, sa.BINARY) and isinstance(inspected, sa.NUMERIC):
-        return bool(inspected.precision != wanted.length)  # SQLite does not know BINARY(16)
-    if isinstance(wanted, sa.Float) and isinstance(inspected, sa.DOUBLE):
-        return False  # the servers call FLOAT(53) so
+def include_name(name: str | None, type_: str, _parents: Any) -> bool:
+    """Hide the tables of other applications from autogenerate."""
+    if type_ != "table" or name is None:
+        return True
+    return name.startswith(TABLE_PREFIX) and not name.startswith(UNMANAGED)
+
+
+def compare_type(_context: Any, _found: Any, _column: Any, found: Any, wanted: Any) -> bool | None:
+    """Return whether two column types differ, or None to let Alembic decide."""
+    if isinstance(wanted, sa.BINARY) and isinstance(found, sa.NUMERIC):
+        return bool(found.precision != wanted.length)  # SQLite reports BINARY(16) as NUMERIC(16).
+    if isinstance(wanted, sa.Float) and isinstance(found, sa.DOUBLE):
+        return False  # MySQL reports FLOAT(53) as DOUBLE.
     return None
 
 
-def run(connection: Connection) -> None:
-    """Run what the command that loaded this file asks for."""
+def number_revision(_context: Any, _revision: Any, scripts: list[Any]) -> None:
+    """Give a new migration the next number instead of a random id."""
+    scripts[0].rev_id = f"{int(schema.newest(MIGRATIONS)) + 1:04}"
+
+
+def run(connection: sa.Connection) -> None:
+    """Run the command that loaded this file."""
+    examine_through(connection).require()
+    found = schema.revision_through(connection)
+    if schema.is_later(found, MIGRATIONS):
+        log.warning("The schema has revision %s of a later release. Nothing was changed.", found)
+        return
+    journal = Journal(connection)
     context.configure(
         connection=connection,
-        version_table="restante_alembic_version",
         target_metadata=metadata,
-        render_as_batch=connection.dialect.name == "sqlite",
-        compare_type=type_differs,
+        version_table=schema.VERSION_TABLE,
+        include_name=include_name,
+        compare_type=compare_type,
         compare_server_default=True,
+        render_as_batch=connection.dialect.name == "sqlite",
+        process_revision_directives=number_revision,
+        on_version_apply=journal.finish_migration,
     )
-    with context.begin_transaction():
+    with journal.recording(), context.begin_transaction():
         context.run_migrations()
 
 
-def run_on_settings() -> None:
-    """Run on the database that the environment names."""
-    engine = make_engine(load_settings().database_url)
-    with engine.begin() as connection:
-        run(connection)
-    engine.dispose()
-
-
-given = context.config.attributes.get("connection")
-if given is None:
-    run_on_settings()
-else:
-    run(given)
+with exclusive_transaction(current_app.extensions["migrate"].db.engine) as locked:
+    run(locked)

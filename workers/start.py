@@ -17,6 +17,7 @@ from restante.storage.finding import Level
 from restante.storage.instance import lock_for_serving, make_database_file
 from restante.storage.probe import examine
 from restante.storage.transaction import Database
+from workers import migrate
 from workers.demo import demo_link, make_demo, what_to_do
 from workers.port import require_free
 
@@ -77,7 +78,7 @@ def start(
                 extra={"verb": "database_setting", "name_": finding.subject},
             )
         if demo and settings.embedded:
-            schema.upgrade(engine, migrations)
+            migrate.upgrade(engine, migrations)
         schema.check(engine, migrations)
         database = Database(engine)
         here = settings.instance, settings.database_url

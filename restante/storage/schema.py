@@ -1,52 +1,75 @@
-"""The schema of a database against the migrations of this release (contract section 8).
+"""Compare a database's schema with the migrations of this release.
 
-Within a minor version changes only add: release N runs on schema N and on what N+1 makes of it.
-Revisions are numbered, and a migration's file is named after its own: `0001_first_tables.py`.
+Revisions are four-digit numbers, and a migration's file name starts with its revision. Within a
+minor version migrations only add, so a release also runs on the schema of the next release.
+
+This module does not import Alembic, which an application that only publishes does not install.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from contextlib import contextmanager
+import re
 from pathlib import Path
 
-from sqlalchemy import Connection, Engine, inspect, text
+from sqlalchemy import Connection, Engine, column, inspect, select, table
 
-from restante.errors import Overloaded, RestanteError
+from restante.errors import RestanteError
 from restante.storage.tables import metadata
+from restante.storage.upgrade import JOURNAL_TABLE, find_lock_holder
 
-LOCK_SECONDS = 25
+VERSION_TABLE = "restante_alembic_version"
+
+TABLE_NAMES = frozenset({*metadata.tables, VERSION_TABLE, JOURNAL_TABLE})
+"""Every table that this release creates. Other tables may belong to another application."""
 
 
-class SchemaTooOld(RestanteError):
-    """The database has an older schema than this release needs: run `restante db upgrade`."""
-
-
-def upgrade(engine: Engine, migrations: Path) -> str:
-    """Bring the schema up to this release and return its revision. Of several at once, one does it."""
-    # alembic takes longer to load than all else that most commands need
-    from alembic import command  # noqa: PLC0415 - see above
-    from alembic.config import Config  # noqa: PLC0415 - see above
-
-    with _alone(engine):
-        found = revision(engine)
-        if found is not None and found > newest(migrations):
-            return found
-        config = Config()
-        config.set_main_option("script_location", str(migrations).replace("%", "%%"))
-        with engine.begin() as connection:
-            config.attributes["connection"] = connection
-            command.upgrade(config, "head")
-    return newest(migrations)
+class SchemaError(RestanteError):
+    """This release cannot use the database's schema."""
 
 
 def check(engine: Engine, migrations: Path) -> None:
-    """Raise SchemaTooOld where `db upgrade` has something to do."""
-    found = revision(engine)
+    """Check that the schema has this release's revision or a later one.
+
+    Raises:
+        SchemaError: The schema is missing, older, partly upgraded or of an unknown revision.
+
+    """
+    with engine.connect() as connection:
+        found, wanted = revision_through(connection), newest(migrations)
+        if found == wanted or is_later(found, migrations):
+            return
+        if find_lock_holder(connection) is not None:
+            raise SchemaError("`restante db upgrade` is still running. Wait until it has finished.")
+        if inspect(connection).has_table(JOURNAL_TABLE):
+            raise SchemaError(
+                "The database is only partly upgraded, because an upgrade was interrupted. "
+                "Run `restante db upgrade` again. It continues where it stopped."
+            )
     if found is None:
-        raise SchemaTooOld("The database has no tables yet: run `restante db upgrade` first.")
-    if found < newest(migrations):
-        raise SchemaTooOld
+        raise SchemaError(
+            "The database has no Restante tables yet. Run `restante db upgrade` first."
+        )
+    raise SchemaError(
+        f"The schema is at revision {found}, but this release needs {wanted}. "
+        "Run `restante db upgrade`."
+    )
+
+
+def is_later(found: str | None, migrations: Path) -> bool:
+    """Return whether a later release wrote this revision.
+
+    Raises:
+        SchemaError: The revision belongs neither to this release nor to a later one.
+
+    """
+    if found is None or found in _list_revisions(migrations):
+        return False
+    if re.fullmatch(r"[0-9]{4}", found) and found > newest(migrations):
+        return True
+    raise SchemaError(
+        f"The table {VERSION_TABLE} holds {found!r}, which is not a Restante revision. "
+        "Check that no other application uses this table for its migrations."
+    )
 
 
 def find_missing(engine: Engine) -> list[str]:
@@ -55,48 +78,33 @@ def find_missing(engine: Engine) -> list[str]:
     with engine.connect() as connection:
         inspector = inspect(connection)
         present = set(inspector.get_table_names())
-        for name, table in sorted(metadata.tables.items()):
+        for name, expected in sorted(metadata.tables.items()):
             if name not in present:
                 missing.append(name)
                 continue
-            columns = {column["name"] for column in inspector.get_columns(name)}
-            missing += [f"{name}.{one.name}" for one in table.columns if one.name not in columns]
+            columns = {one["name"] for one in inspector.get_columns(name)}
+            missing += [f"{name}.{one.name}" for one in expected.columns if one.name not in columns]
     return missing
 
 
 def revision(engine: Engine) -> str | None:
-    """The database's revision; None: it has none of our tables."""
+    """Return the database's revision, or None if no migration has completed."""
     with engine.connect() as connection:
         return revision_through(connection)
 
 
 def revision_through(connection: Connection) -> str | None:
-    """The same, through a connection that is open."""
-    if not inspect(connection).has_table("restante_alembic_version"):
+    """Return the revision through an open connection. Several rows are joined by commas."""
+    if not inspect(connection).has_table(VERSION_TABLE):
         return None
-    found: str | None = connection.execute(
-        text("SELECT version_num FROM restante_alembic_version")
-    ).scalar()
-    return found
+    versions = select(table(VERSION_TABLE, column("version_num")))
+    return ", ".join(sorted(connection.execute(versions).scalars())) or None
 
 
 def newest(migrations: Path) -> str:
-    """The revision that this release's migrations lead to."""
-    return max(file.name.partition("_")[0] for file in (migrations / "versions").glob("[0-9]*.py"))
+    """Return the revision that this release's migrations lead to."""
+    return max(_list_revisions(migrations))
 
 
-@contextmanager
-def _alone(engine: Engine) -> Iterator[None]:
-    """Hold the database's upgrade lock. SQLite needs none: its writers take turns anyway."""
-    if engine.dialect.name == "sqlite":
-        yield
-        return
-    with engine.connect() as connection:
-        # user locks are the server's, so the database is part of the name (64 characters at most)
-        name = text("CONCAT('restante-upgrade-', LEFT(SHA2(DATABASE(), 256), 32))")
-        if not connection.execute(text(f"SELECT GET_LOCK({name}, {LOCK_SECONDS})")).scalar():
-            raise Overloaded("Another `restante db upgrade` is at work: wait for it.")
-        try:
-            yield
-        finally:
-            connection.execute(text(f"SELECT RELEASE_LOCK({name})"))
+def _list_revisions(migrations: Path) -> set[str]:
+    return {file.name.partition("_")[0] for file in (migrations / "versions").glob("[0-9]*.py")}

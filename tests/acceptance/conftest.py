@@ -8,11 +8,11 @@ from pathlib import Path
 import pytest
 
 from command_line import MIGRATIONS
-from restante.storage import schema
 from restante.storage.engine import make_engine
 from restante.storage.transaction import Database
 from tests.acceptance.stage import Stage
 from tests.support.serving import Served
+from workers import migrate
 
 Serve = Callable[..., Served]
 SetUp = Callable[..., Stage]
@@ -20,7 +20,7 @@ SetUp = Callable[..., Stage]
 
 def upgraded(url: str) -> Database:
     engine = make_engine(url)
-    schema.upgrade(engine, MIGRATIONS)
+    migrate.upgrade(engine, MIGRATIONS)
     return Database(engine)
 
 

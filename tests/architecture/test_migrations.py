@@ -3,20 +3,22 @@
 from __future__ import annotations
 
 import re
+import shutil
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
+import flask_migrate
 import pytest
-from alembic import command
-from alembic.config import Config
-from sqlalchemy import Engine, Inspector, inspect, text
+from sqlalchemy import Engine, Inspector, inspect
 
+from restante.storage.base import TABLE_PREFIX
 from restante.storage.engine import make_engine
-from restante.storage.schema import upgrade
 from restante.storage.tables import metadata
 from tests.architecture.sources import ROOT
 from tests.support.databases import create_migrated
+from tests.support.schemas import parts
+from workers.migrate import migration_context, upgrade
 
 MIGRATIONS = ROOT / "migrations"
 
@@ -26,29 +28,6 @@ def migrated(backend: str, worker_folder: Path, worker_name: str) -> Iterator[En
     engine = make_engine(create_migrated(backend, f"restante_{worker_name}_schema", worker_folder))
     yield engine
     engine.dispose()
-
-
-def parts(engine: Engine, table: str) -> list[str]:
-    """What the database itself says a table is made of, in no order: columns, keys, checks, options."""
-    with engine.connect() as connection:
-        if engine.dialect.name == "sqlite":
-            query = text(
-                "SELECT sql FROM sqlite_master WHERE tbl_name = :table AND sql IS NOT NULL"
-            )
-            told = "\n".join(map(one_a_line, connection.execute(query, {"table": table}).scalars()))
-        else:
-            told = connection.exec_driver_sql(f"SHOW CREATE TABLE `{table}`").one()[1]
-    told = re.sub(r" AUTO_INCREMENT=\d+", "", told)
-    return sorted(line.strip().rstrip(",") for line in told.splitlines() if line.strip())
-
-
-def one_a_line(statement: str) -> str:
-    """A CREATE with each column and constraint on a line: SQLite adds a column to the line of another."""
-    depth, told = 0, ""
-    for letter in statement:
-        depth += {"(": 1, ")": -1}.get(letter, 0)
-        told += ",\n" if letter == "," and depth == 1 else letter
-    return told
 
 
 def test_the_tables_are_those_of_the_code(
@@ -65,11 +44,31 @@ def test_the_tables_are_those_of_the_code(
 
 def test_alembic_finds_nothing_to_add(migrated: Engine) -> None:
     """This also finds a table that only the migrations have."""
-    config = Config()
-    config.set_main_option("script_location", str(MIGRATIONS))
-    with migrated.begin() as connection:
-        config.attributes["connection"] = connection
-        command.check(config)
+    with migration_context(migrated, MIGRATIONS):
+        flask_migrate.check()
+
+
+def test_names_are_prefixed_and_fit_the_mysql_limit() -> None:
+    for table in metadata.sorted_tables:
+        assert table.name.startswith(TABLE_PREFIX)
+        names = [one.name for one in table.indexes] + [one.name for one in table.constraints]
+        for name in map(str, names):
+            assert name[3:].startswith(table.name)
+            assert len(name) <= 64
+
+
+def test_autogenerate_ignores_foreign_tables_and_numbers_the_revision(tmp_path: Path) -> None:
+    migrations = shutil.copytree(MIGRATIONS, tmp_path / "migrations")
+    engine = make_engine(f"sqlite:///{tmp_path / 'shared.db'}")
+    head = upgrade(engine, migrations)
+    with engine.begin() as connection:
+        for name in ("project", "alembic_version", "restante_outbox", "restante_obsolete"):
+            connection.exec_driver_sql(f"CREATE TABLE {name} (id INTEGER)")
+    with migration_context(engine, migrations):
+        flask_migrate.migrate(message="next")
+    engine.dispose()
+    script = (migrations / "versions" / f"{int(head or 0) + 1:04}_next.py").read_text()
+    assert re.findall(r"drop_table\('(\w+)'", script) == ["restante_obsolete"]
 
 
 def test_a_second_upgrade_changes_nothing(migrated: Engine) -> None:
@@ -112,12 +111,8 @@ def test_a_schema_that_demands_more_is_seen(tmp_path: Path, wrong: str) -> None:
 
 def schemas(engine: Engine) -> Iterator[str]:
     """Each migration's file, once it is applied."""
-    config = Config()
-    config.set_main_option("script_location", str(MIGRATIONS))
     for file in sorted((MIGRATIONS / "versions").glob("[0-9]*.py")):
-        with engine.begin() as connection:
-            config.attributes["connection"] = connection
-            command.upgrade(config, file.name.partition("_")[0])
+        upgrade(engine, MIGRATIONS, file.name.partition("_")[0])
         yield file.name
 
 

@@ -8,7 +8,6 @@ from pathlib import Path
 import pytest
 
 from command_line import MIGRATIONS
-from restante.storage import schema
 from restante.storage.engine import make_engine
 from restante.storage.transaction import Database
 from tests.attacks.arena import Arena, Attacker, Tenant
@@ -17,6 +16,7 @@ from tests.conftest import wanted_kinds
 from tests.support.databases import create_empty
 from tests.support.serving import Served
 from tests.support.session import known_url
+from workers import migrate
 
 
 def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
@@ -33,7 +33,7 @@ def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
 def served_arena(attacked: str, worker_folder: Path, worker_name: str) -> Iterator[Arena]:
     url = create_empty(attacked, f"restante_{worker_name}_attacks", worker_folder)
     engine = make_engine(url)
-    schema.upgrade(engine, MIGRATIONS)
+    migrate.upgrade(engine, MIGRATIONS)
     log = worker_folder / f"attacks-{attacked}.log"
     folder = worker_folder / f"attacks-{attacked}"
     served = Served(

@@ -212,6 +212,7 @@ def house(
     options: Sequence[str] = (),
     hours_off: Sequence[float] = (),
     small_disk: bool = False,
+    web_nodes: int = 1,
 ) -> Iterator[House]:
     """Start all of it; end all that was started. Raises Unavailable where the database cannot be had.
 
@@ -239,7 +240,7 @@ def house(
         roster = create_clients(Database(engine), crew)
         engine.dispose()
         nodes, streets = [], []
-        ports = [free_port() for _ in range(2 if backend == "cluster" else 1)]
+        ports = [free_port() for _ in range(2 if backend == "cluster" else web_nodes)]
         settings["RESTANTE_PUBLIC_URL"] = f"http://127.0.0.1:{ports[0]}"
         for number, port in enumerate(ports):
             node = Alone(

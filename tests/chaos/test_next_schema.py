@@ -1,13 +1,12 @@
-"""The release before at work on this release's schema: what it says to the database is still understood.
+"""This release works on the schema of the next one, which an extra additive migration stands in for.
 
-`make drill` does it under load, node by node; here each verb is called once, on every database.
+`make drill` tests the same under load. This test calls each operation once, on every database.
 """
 
 from __future__ import annotations
 
 import re
-import subprocess
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
@@ -16,37 +15,23 @@ import pytest
 from restante.storage.engine import make_engine
 from restante.storage.transaction import Database
 from tests.acceptance.stage import Stage, call, token_of
-from tests.chaos.rolling import Node, Release, before
-from tests.support.ports import free_port
-from tests.support.serving import environment
-from tests.support.unavailable import had
+from tests.support.schemas import write_next_release
+from tests.support.serving import RestanteCommand, Served
+from workers import migrate
 
 ERROR = {"code": "e", "message": "m", "outcome": "failed"}
 
 
-@pytest.fixture(scope="module")
-def old(tmp_path_factory: pytest.TempPathFactory) -> Release:
-    return had(lambda: before(tmp_path_factory.mktemp("release")))
-
-
 @pytest.fixture
-def served(old: Release, migrated_database_url: str, tmp_path: Path) -> Iterator[Node]:
-    """A web node of it."""
-    log = tmp_path / "serve.log"
-    node = Node(migrated_database_url, old, free_port(), log, {})
-    node.wait_until_ready()
-    yield node
-    node.kill()
-
-
-@pytest.fixture
-def stage(served: Node) -> Iterator[Stage]:
-    engine = make_engine(served.database_url)
-    yield Stage(Database(engine), served)
+def stage(empty_database_url: str, serve: Callable[..., Served], tmp_path: Path) -> Iterator[Stage]:
+    engine = make_engine(empty_database_url)
+    migrate.upgrade(engine, write_next_release(tmp_path))
+    yield Stage(Database(engine), serve(empty_database_url))
     engine.dispose()
 
 
-def test_the_release_before_works_on_this_schema(stage: Stage, served: Node) -> None:
+def test_server_and_maintenance_work_on_the_next_schema(stage: Stage) -> None:
+    served = stage.served
     grants = [f"agent:p:{verb}" for verb in ("read", "claim", "memory")]
     agent = stage.agent = stage.enrol("worker", grants=grants)
     token, asked = stage.token(agent), stage.address("inbox/")
@@ -79,21 +64,9 @@ def test_the_release_before_works_on_this_schema(stage: Stage, served: Node) -> 
     assert call(stage.address("state"), token)[1]["memory"][0]["value"] == 1
     assert "Traceback" not in served.log.read_text()
     served.stop()
-    assert maintained(served) == []
-
-
-def maintained(served: Node) -> list[str]:
-    """One pass of its maintenance over what there is → what failed in it."""
     settings = {**served.settings, "RESTANTE_RETENTION_DAYS": "0.00000001"}
-    done = subprocess.run(
-        served.release.argv("maintain", "--once"),
-        env=served.release.env(environment(served.database_url, settings)),
-        cwd=served.release.folder,
-        stdout=subprocess.PIPE,
-        stderr=subprocess.STDOUT,
-        text=True,
-        check=False,
-    )
-    assert done.returncode == 0, done.stdout
-    assert "retention: inboxes 1, archived" in done.stdout
-    return re.findall(r".*(?:failed [1-9]|_failed|Traceback).*", done.stdout)
+    done = RestanteCommand(served.database_url, settings=settings).run("maintain", "--once")
+    output = done.stdout + done.stderr
+    assert done.returncode == 0, output
+    assert "retention: inboxes 1, archived" in output
+    assert re.findall(r".*(?:failed [1-9]|_failed|Traceback).*", output) == []

@@ -58,6 +58,12 @@ RUN = [
     ("docs/memory.md", "A key", "*", TRANSCRIPT),
     ("docs/memory.md", "A turn", "python", f"{SNIPPETS}:test_the_turn_of_the_page_on_memory"),
     ("docs/rooms.md", "Two agents and a room", "*", TRANSCRIPT),
+    (
+        "docs/databases.md",
+        "Share a database with your application",
+        "python",
+        "tests/acceptance/test_shared_database.py",
+    ),
     ("docs/publishing.md", "In Python", "python", "tests/engine/test_publishing_page.py"),
     (
         "docs/publishing.md",

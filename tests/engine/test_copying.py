@@ -10,7 +10,7 @@ import pytest
 from sqlalchemy import delete, inspect, select, update
 from sqlalchemy.orm import Session
 
-from restante.storage import copying, incarnation, schema
+from restante.storage import copying, incarnation
 from restante.storage.copying import LEFT_OUT, CopyRefused, copied_tables, copy
 from restante.storage.engine import make_engine
 from restante.storage.incarnation import HalfCopied
@@ -23,6 +23,7 @@ from tests.engine.gallery import hang
 from tests.engine.snapshot import snapshot
 from tests.factories import make_tenant
 from tests.support.databases import TestDatabase, create_empty, create_with_tables, empty_tables
+from workers import migrate
 
 MIGRATIONS = Path(__file__).resolve().parents[2] / "migrations"
 
@@ -95,7 +96,7 @@ def test_a_row_of_every_table_is_as_it_was(old: TestDatabase, database: TestData
 def test_every_table_of_the_migrations_is_copied_or_left_out_by_name(tmp_path: Path) -> None:
     """Whoever adds one is asked."""
     engine = make_engine(create_empty("sqlite", "new", tmp_path))
-    schema.upgrade(engine, MIGRATIONS)
+    migrate.upgrade(engine, MIGRATIONS)
     known = {table.name for table in (*copied_tables(), *LEFT_OUT)}
     assert set(inspect(engine).get_table_names()) - known == {"restante_alembic_version"}
     assert {table.name for table in LEFT_OUT} == {

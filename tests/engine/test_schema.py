@@ -9,15 +9,16 @@ from pathlib import Path
 import pytest
 from alembic.config import Config
 from alembic.script import ScriptDirectory
-from sqlalchemy import Engine, create_engine, inspect, text
+from sqlalchemy import Engine, create_engine, text
 from sqlalchemy.exc import OperationalError
 
 from restante.errors import UnsupportedDatabase
 from restante.storage import schema
 from restante.storage.engine import make_engine
 from restante.storage.probe import examine
-from restante.storage.schema import SchemaTooOld
+from restante.storage.schema import SchemaError
 from tests.architecture.sources import ROOT
+from workers import migrate
 
 MIGRATIONS = ROOT / "migrations"
 
@@ -37,27 +38,28 @@ def set_revision(engine: Engine, revision: str) -> None:
 
 
 def test_an_empty_database_is_too_old(engine: Engine) -> None:
-    with pytest.raises(SchemaTooOld, match="restante db upgrade"):
+    with pytest.raises(SchemaError, match="restante db upgrade"):
         schema.check(engine, MIGRATIONS)
-    head = schema.upgrade(engine, MIGRATIONS)
+    head = migrate.upgrade(engine, MIGRATIONS)
     schema.check(engine, MIGRATIONS)
-    assert schema.upgrade(engine, MIGRATIONS) == head
+    assert migrate.upgrade(engine, MIGRATIONS) == head
 
 
 def test_a_newer_schema_serves_and_is_left_alone(engine: Engine) -> None:
     """Release N runs on schema N+1."""
-    schema.upgrade(engine, MIGRATIONS)
+    migrate.upgrade(engine, MIGRATIONS)
     set_revision(engine, "9999")
     schema.check(engine, MIGRATIONS)
-    assert schema.upgrade(engine, MIGRATIONS) == "9999"
+    assert migrate.upgrade(engine, MIGRATIONS) == "9999"
 
 
-@pytest.mark.servers_only
-def test_of_two_upgrades_at_once_one_does_it(engine: Engine) -> None:
-    with ThreadPoolExecutor(3) as pool:
-        heads = list(pool.map(lambda _: schema.upgrade(engine, MIGRATIONS), range(3)))
-    assert len(set(heads)) == 1
-    assert "restante_agent_inbox" in inspect(engine).get_table_names()
+@pytest.mark.parametrize("revision", ["3f2a9c1d7e44", "0000", "99999", "0001a"])
+def test_unknown_revision_is_rejected_instead_of_compared(engine: Engine, revision: str) -> None:
+    migrate.upgrade(engine, MIGRATIONS)
+    set_revision(engine, revision)
+    for operation in (schema.check, migrate.upgrade):
+        with pytest.raises(SchemaError, match="not a Restante revision"):
+            operation(engine, MIGRATIONS)
 
 
 def test_the_servers_of_the_tests_would_be_served(engine: Engine, backend: str) -> None:
@@ -90,7 +92,7 @@ def test_files_of_migrations_are_named_after_their_revisions() -> None:
 def test_a_command_waits_for_its_turn_behind_a_busy_serve(tmp_path: Path) -> None:
     url = f"sqlite:///{tmp_path / 'mail.db'}"
     busy, patient, hasty = (make_engine(url, busy_seconds=n) for n in (0.05, 10, 0.05))
-    schema.upgrade(busy, MIGRATIONS)
+    migrate.upgrade(busy, MIGRATIONS)
     with ThreadPoolExecutor(1) as pool:
         with busy.begin():  # BEGIN IMMEDIATE: the writers' lock
             with pytest.raises(OperationalError, match="locked"):

@@ -11,11 +11,11 @@ from sqlalchemy import Engine, NullPool, create_engine, event
 from sqlalchemy.engine import make_url
 
 from command_line import MIGRATIONS
-from restante.storage import schema
 from restante.storage.engine import make_engine
 from restante.storage.tables import metadata
 from restante.storage.transaction import Database
 from tests.support.session import known_url
+from workers import migrate
 
 
 class TestDatabase(Database):
@@ -62,7 +62,7 @@ def create_migrated(kind: str, name: str, folder: Path) -> str:
     """Make a database as `restante db upgrade` does, and return its URL."""
     url = create_empty(kind, name, folder)
     engine = make_engine(url)
-    schema.upgrade(engine, MIGRATIONS)
+    migrate.upgrade(engine, MIGRATIONS)
     engine.dispose()
     return url
 

@@ -22,7 +22,7 @@ def nowhere(*args: Any, **kwargs: Any) -> NoReturn:
     ("main", "holder", "name"),
     [
         (run.main, run, "house"),
-        (rolling.main, rolling, "before"),
+        (rolling.main, rolling, "house"),
         (herd.main, herd, "start"),
     ],
 )

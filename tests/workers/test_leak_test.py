@@ -19,6 +19,7 @@ from restante.storage.tables.identity import tenant
 from restante.storage.transaction import Database
 from tests.engine.mutants import in_place_of
 from tests.support.databases import create_empty
+from workers import migrate
 from workers.leak_test import run as leak_run
 from workers.leak_test.check import Leak
 from workers.leak_test.deletions import Deletions
@@ -39,7 +40,7 @@ def engine(empty_database_url: str) -> Iterator[Engine]:
 def embedded(tmp_path: Path) -> Iterator[Engine]:
     """For builds whose Python is broken."""
     made = make_engine(create_empty("sqlite", "disposable", tmp_path))
-    schema.upgrade(made, MIGRATIONS)
+    migrate.upgrade(made, MIGRATIONS)
     yield made
     made.dispose()
 
@@ -128,7 +129,7 @@ SPOILT = {
 
 @pytest.mark.servers_only
 def test_a_spoilt_schema_is_caught(engine: Engine) -> None:
-    schema.upgrade(engine, MIGRATIONS)
+    migrate.upgrade(engine, MIGRATIONS)
     assert not leaks(engine).keys() & SPOILT.keys()
     with engine.begin() as connection:
         for statement in SPOILT.values():
@@ -137,7 +138,7 @@ def test_a_spoilt_schema_is_caught(engine: Engine) -> None:
 
 
 def test_somebodys_database_is_refused_and_left_alone(engine: Engine) -> None:
-    schema.upgrade(engine, MIGRATIONS)
+    migrate.upgrade(engine, MIGRATIONS)
     house = Database(engine)
     house.run(lambda session: create_tenant(session, "acme", require_signatures=False))
     with pytest.raises(NotDisposable, match="acme"):

@@ -26,18 +26,17 @@ from restante.inbox.publication import Publication, Published
 from restante.inbox.publish import publish
 from restante.inbox.settle import settle_one
 from restante.signals.registry import count_live_nodes
-from restante.storage import copying, incarnation, schema
+from restante.storage import copying, schema
 from restante.storage.ids import Prefix, decode_id
-from restante.storage.tables import metadata
 from restante.storage.tables.events import agent_inbox
 from restante.storage.tables.identity import tenant
 from restante.storage.tables.operators import operator
 from restante.storage.transaction import Database
+from workers import migrate
 
 T = TypeVar("T")
 NAMES = "leak-test-"
 PROJECT = "p"
-OURS = frozenset(metadata.tables) | {"restante_alembic_version"}
 AGENT: frozenset[Scope] = frozenset(ProjectScope(PROJECT, v) for v in (Verb.READ, Verb.CLAIM))
 SERVICE: frozenset[Scope] = frozenset({TenantScope.EVENTS_PUBLISH})
 
@@ -136,15 +135,14 @@ def prepare(engine: Engine, migrations: Path, seed: int) -> Ground:
     """Have the tables and a new tenant, where nobody else has anything. Raises NotDisposable."""
     database = Database(engine)
     present = set(inspect(engine).get_table_names())
-    if others := sorted(present - OURS):
+    if others := sorted(present - schema.TABLE_NAMES):
         raise NotDisposable(
             f"The database has tables of something else ({', '.join(others[:3])}): a leak test is for one "
             "that nobody needs. Make a new one for it."
         )
     if present:
         database.run(_require_nobody)
-    schema.upgrade(engine, migrations)
-    database.run(incarnation.current)
+    migrate.upgrade(engine, migrations)
     chance = random.Random(seed)  # noqa: S311 - what is tried, not a secret
     return database.run(lambda session: _make(session, database, chance))
 

@@ -1,0 +1,216 @@
+"""Make schema upgrades exclusive and resumable. `migrations/env.py` applies this to every migration.
+
+SQLite runs a whole upgrade in one write transaction, which gives it both properties. MySQL and
+MariaDB commit each DDL statement separately, so they need a named lock and a journal.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import logging
+import re
+import sqlite3
+from collections import Counter
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Any
+
+from sqlalchemy import (
+    Boolean,
+    Column,
+    Connection,
+    Engine,
+    MetaData,
+    Table,
+    event,
+    inspect,
+    select,
+    text,
+)
+from sqlalchemy.exc import DBAPIError, OperationalError
+
+from restante.storage.base import TABLE_OPTIONS, Hash
+
+JOURNAL_TABLE = "restante_alembic_journal"
+
+log = logging.getLogger("restante.upgrade")
+
+# Named locks are global to the server, so the name includes the database. The limit is 64 characters.
+_LOCK_NAME = "CONCAT('restante-upgrade-', LEFT(SHA2(DATABASE(), 256), 32))"
+
+_journal = Table(
+    JOURNAL_TABLE,
+    MetaData(),
+    Column("statement_hash", Hash, primary_key=True),
+    Column("finished", Boolean, nullable=False),
+    **TABLE_OPTIONS,
+)
+
+_DDL = re.compile(r"\s*(CREATE|ALTER|DROP|RENAME|TRUNCATE)\b", re.IGNORECASE)
+_DML = re.compile(r"\s*(INSERT|UPDATE|DELETE|REPLACE)\b", re.IGNORECASE)
+_BOOKKEEPING = "restante_alembic_"  # The journal and the version table.
+_NO_OP = ("DO 0", ())
+
+# The errors that a DDL statement raises when it runs for the second time.
+_ALREADY_APPLIED = frozenset(
+    {
+        *(1050, 1060, 1061, 1826, 3822),  # The table, column, index or constraint exists.
+        *(1051, 1054, 1091, 1146, 1176, 3821, 3940),  # It was dropped or renamed.
+    }
+)
+
+
+@contextmanager
+def exclusive_transaction(engine: Engine) -> Iterator[Connection]:
+    """Wait until no other upgrade runs, then yield a connection that commits when the block ends.
+
+    The migrations must run on this connection, because it holds the lock. An upgrade that loses the
+    lock has then also lost its ability to write. If the process dies, the server keeps the lock
+    until the last statement has ended.
+    """
+    if engine.dialect.name == "sqlite":
+        with _begin_sqlite(engine) as connection:
+            yield connection
+            connection.commit()
+        return
+    with engine.connect() as connection:
+        if not _try_lock(connection, seconds=0):
+            log.warning(
+                "Another upgrade is running on database connection %s. Waiting for it to finish.",
+                find_lock_holder(connection),
+            )
+            while not _try_lock(connection, seconds=5):
+                pass
+        try:
+            yield connection
+            connection.commit()
+        finally:
+            if not connection.invalidated:
+                connection.rollback()
+                connection.execute(text(f"SELECT RELEASE_LOCK({_LOCK_NAME})"))
+
+
+def find_lock_holder(connection: Connection) -> int | None:
+    """Return the id of the MySQL connection that is running an upgrade, if there is one."""
+    if connection.dialect.name == "sqlite":
+        return None
+    holder: int | None = connection.execute(text(f"SELECT IS_USED_LOCK({_LOCK_NAME})")).scalar()
+    return holder
+
+
+def _try_lock(connection: Connection, *, seconds: int) -> bool:
+    return bool(connection.execute(text(f"SELECT GET_LOCK({_LOCK_NAME}, {seconds})")).scalar())
+
+
+def _begin_sqlite(engine: Engine) -> Connection:
+    """Return a connection that holds the write lock. Each attempt waits for the busy timeout."""
+    reported = False
+    while True:
+        connection = None
+        try:
+            connection = engine.connect()
+            connection.begin()
+        except OperationalError as error:
+            if connection is not None:
+                connection.close()
+            if getattr(error.orig, "sqlite_errorcode", 0) & 0xFF != sqlite3.SQLITE_BUSY:
+                raise
+            if not reported:
+                log.warning("Another upgrade or writer has the database. Waiting for it to finish.")
+                reported = True
+        else:
+            return connection
+
+
+class Journal:
+    """Records the statements of the current migration, so that a second run can skip them.
+
+    A statement is identified by its text and by how often that text has occurred in the migration.
+    Parameters are left out, so a seed row may contain random values.
+
+    The journal row of an INSERT, UPDATE or DELETE commits together with that statement. This is
+    impossible for DDL, so its row is written first and marked as finished afterwards. A second run
+    repeats an unfinished statement, and accepts an error that says that it was already applied.
+
+    The journal table exists only while an upgrade is running or has been interrupted. On SQLite
+    this class does nothing.
+    """
+
+    def __init__(self, connection: Connection) -> None:
+        self._connection = connection
+        self._occurrences: Counter[str] = Counter()
+        self._executing = False
+        self._exists = False
+        self._finished: dict[bytes, bool] = {}
+
+    @contextmanager
+    def recording(self) -> Iterator[None]:
+        """Record the statements that run inside the block, and skip those of an earlier run."""
+        connection = self._connection
+        if connection.dialect.name == "sqlite":
+            yield
+            return
+        self._exists = inspect(connection).has_table(JOURNAL_TABLE)
+        if self._exists:
+            rows = connection.execute(select(_journal))
+            self._finished = {row.statement_hash: row.finished for row in rows}
+        event.listen(connection, "before_cursor_execute", self._intercept, retval=True)
+        try:
+            yield
+        finally:
+            event.remove(connection, "before_cursor_execute", self._intercept)
+        # Remaining rows belong to a migration that this run did not reach.
+        if self._exists and not self._finished:
+            _journal.drop(connection)
+
+    def finish_migration(self, **_details: Any) -> None:
+        """Clear the journal in the transaction that stores the new revision."""
+        if self._exists:
+            self._connection.execute(_journal.delete())
+        self._finished.clear()
+        self._occurrences.clear()
+
+    def _intercept(
+        self, _connection: Any, _cursor: Any, statement: str, parameters: Any, *_rest: Any
+    ) -> tuple[str, Any]:
+        """Return the statement and parameters that SQLAlchemy should send."""
+        is_ddl = _DDL.match(statement)
+        if self._executing or _BOOKKEEPING in statement or not (is_ddl or _DML.match(statement)):
+            return statement, parameters
+        self._occurrences[statement] += 1
+        key = hashlib.sha256(f"{self._occurrences[statement]} {statement}".encode()).digest()
+        if self._finished.get(key):
+            return _NO_OP
+        if is_ddl:
+            self._execute_ddl(key, statement, parameters)
+            return _NO_OP
+        self._record(key, finished=True)
+        return statement, parameters
+
+    def _execute_ddl(self, key: bytes, statement: str, parameters: Any) -> None:
+        connection, this_row = self._connection, _journal.c.statement_hash == key
+        is_repeat = key in self._finished
+        if not is_repeat:
+            self._record(
+                key, finished=False
+            )  # The DDL statement commits this row before it starts.
+        self._executing = True
+        try:
+            connection.exec_driver_sql(statement, parameters)
+        except DBAPIError as error:
+            if error.orig is None or error.orig.args[0] not in _ALREADY_APPLIED:
+                raise
+            if not is_repeat:
+                # This is a real conflict. The next run must not mistake it for its own work.
+                connection.execute(_journal.delete().where(this_row))
+                connection.exec_driver_sql("COMMIT")
+                raise
+        finally:
+            self._executing = False
+        connection.execute(_journal.update().where(this_row).values(finished=True))
+
+    def _record(self, key: bytes, *, finished: bool) -> None:
+        if not self._exists:
+            _journal.create(self._connection)
+            self._exists = True
+        self._connection.execute(_journal.insert().values(statement_hash=key, finished=finished))
