@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import datetime
-from typing import Any
+from typing import Any, NamedTuple
 
 from sqlalchemy import bindparam, delete, func, insert, select
 from sqlalchemy.exc import IntegrityError
@@ -27,6 +27,12 @@ from restante.storage.tables.rooms import room, room_member
 from restante.storage.transaction import Repeat
 
 MOST_MEMBERS = 1_000
+
+
+class RoomMemberRow(NamedTuple):
+    """A member of a room."""
+
+    agent_id: bytes
 
 
 @dataclass(frozen=True, slots=True)
@@ -193,7 +199,8 @@ def _message(project: str, recipients: Sequence[bytes]) -> Publication:
 _MEMBER_IDS = Statement(
     select(room_member.c.agent_id)
     .where(room_member.c.room_id == bindparam("room"))
-    .order_by(room_member.c.agent_id)
+    .order_by(room_member.c.agent_id),
+    RoomMemberRow,
 )
 _OF_ALL = {Verb.READ: TenantScope.EVENTS_READ, Verb.PUBLISH: TenantScope.EVENTS_PUBLISH}
 

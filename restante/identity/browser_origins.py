@@ -5,6 +5,7 @@ from __future__ import annotations
 import time
 from collections import defaultdict
 from collections.abc import Callable, Mapping, Sequence
+from typing import NamedTuple
 
 import orjson
 from sqlalchemy import select
@@ -22,6 +23,13 @@ from restante.storage.transaction import Database
 MOST_ORIGINS = 50
 _FORM = "write it as browsers send it, for instance https://app.example.com"
 _NONE: frozenset[bytes] = frozenset()
+
+
+class AllowedOriginsRow(NamedTuple):
+    """A tenant's allowed browser origins."""
+
+    tenant_id: bytes
+    allowed_origins: str
 
 
 def check_origins(texts: Sequence[str], *, pointer: str) -> list[str]:
@@ -91,5 +99,6 @@ def _load(session: Session) -> dict[str, frozenset[bytes]]:
 _LISTS = Statement(
     select(tenant.c.tenant_id, tenant.c.allowed_origins).where(
         tenant.c.allowed_origins.is_not(None)
-    )
+    ),
+    AllowedOriginsRow,
 )

@@ -11,6 +11,7 @@ import hashlib
 from collections.abc import Iterable
 from datetime import datetime, timedelta
 from ipaddress import IPv4Address, IPv6Network, ip_address
+from typing import NamedTuple
 
 from sqlalchemy import bindparam, case, delete, insert, select, update
 from sqlalchemy.exc import IntegrityError
@@ -24,6 +25,13 @@ from restante.storage.transaction import Repeat
 
 MOST_FAILURES = 20
 WINDOW = timedelta(seconds=60)
+
+
+class FailureWindowRow(NamedTuple):
+    """The start of a window with too many failed attempts."""
+
+    window_started_at: datetime
+    now: datetime
 
 
 def network_of(address: str | None) -> str:
@@ -104,5 +112,6 @@ _OFTEN = Statement(
         failed_attempt.c.subject_hash.in_(bindparam("subjects", expanding=True)),
         failed_attempt.c.failures >= bindparam("most"),
     )
-    .order_by(failed_attempt.c.window_started_at.desc())
+    .order_by(failed_attempt.c.window_started_at.desc()),
+    FailureWindowRow,
 )

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import NamedTuple
+
 from sqlalchemy import bindparam, insert, select, update
 from sqlalchemy.exc import IntegrityError
 from sqlalchemy.orm import Session
@@ -17,6 +19,14 @@ from restante.storage.ids import Prefix, encode_id, new_id
 from restante.storage.statement import Statement
 from restante.storage.tables.identity import project, tenant
 from restante.storage.transaction import Repeat
+
+
+class TenantProjectRow(NamedTuple):
+    """A project of a tenant."""
+
+    project_id: bytes
+    slug: str
+    on_quarantine: str
 
 
 def create_project(
@@ -67,5 +77,6 @@ def projects_revision(session: Session, tenant_id: bytes) -> bytes | None:
 _OF_TENANT = Statement(
     select(project.c.project_id, project.c.slug, project.c.on_quarantine).where(
         project.c.tenant_id == bindparam("tenant")
-    )
+    ),
+    TenantProjectRow,
 )

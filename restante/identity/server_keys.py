@@ -11,7 +11,7 @@ from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 from enum import StrEnum
-from typing import Any
+from typing import Any, NamedTuple
 
 from joserfc.jwk import OKPKey
 from sqlalchemy import ColumnElement, bindparam, insert, or_, select, update
@@ -27,6 +27,13 @@ PUBLISHED_BEFORE = timedelta(seconds=330)
 """So long a key is published before it signs: key sets are cached for 300 s, and travel."""
 VERIFIES_AFTER = timedelta(seconds=LIFETIME_SECONDS + 60)
 """So long it verifies after it has signed for the last time: a token's life, and a little."""
+
+
+class SigningKeyRow(NamedTuple):
+    """The server key that signs new tokens, with its encrypted private key."""
+
+    kid: str
+    private_encrypted: bytes
 
 
 class Purpose(StrEnum):
@@ -115,7 +122,7 @@ class ServerKeys:
             .values(signs_until=signs_until, verifies_until=signs_until + VERIFIES_AFTER)
         )
 
-    def _signer(self, session: Session, now: datetime) -> Any:
+    def _signer(self, session: Session, now: datetime) -> SigningKeyRow | None:
         return _SIGNER.first(session, {"purpose": self.purpose.value, "now": now})
 
 
@@ -156,5 +163,6 @@ _SIGNER = Statement(
         _later(server_key.c.verifies_until, bindparam("now")),
     )
     .order_by(server_key.c.created_at, server_key.c.kid)
-    .limit(1)
+    .limit(1),
+    SigningKeyRow,
 )

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection
+from typing import NamedTuple
 
 from sqlalchemy import bindparam, or_, select
 from sqlalchemy.orm import Session
@@ -14,6 +15,20 @@ from restante.identity.tokens import Claims
 from restante.storage.clock import database_now
 from restante.storage.statement import Statement
 from restante.storage.tables.identity import project, server_key
+
+
+class KeyIdRow(NamedTuple):
+    """The id of a server key."""
+
+    kid: str
+
+
+class ProjectIdRow(NamedTuple):
+    """The id of a project, with its tenant and slug."""
+
+    tenant_id: bytes
+    slug: str
+    project_id: bytes
 
 
 def may_read(session: Session, bearers: Collection[Claims]) -> dict[Claims, frozenset[bytes]]:
@@ -48,11 +63,13 @@ def may_read(session: Session, bearers: Collection[Claims]) -> dict[Claims, froz
 _KEYS = Statement(
     select(server_key.c.kid).where(
         or_(server_key.c.verifies_until.is_(None), server_key.c.verifies_until > bindparam("now"))
-    )
+    ),
+    KeyIdRow,
 )
 _PROJECTS = Statement(
     select(project.c.tenant_id, project.c.slug, project.c.project_id).where(
         project.c.tenant_id.in_(bindparam("tenants", expanding=True)),
         project.c.slug.in_(bindparam("slugs", expanding=True)),
-    )
+    ),
+    ProjectIdRow,
 )

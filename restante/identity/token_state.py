@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Collection
 from dataclasses import dataclass
-from typing import Any
+from typing import NamedTuple
 
 from sqlalchemy import bindparam, null, select, union_all
 from sqlalchemy.orm import Session
@@ -19,9 +19,30 @@ from restante.identity.credentials import IS_UNREVOKED
 from restante.identity.principal import PrincipalKind
 from restante.identity.scopes import ProjectScope, Scope
 from restante.identity.tokens import Claims
-from restante.storage.statement import Statement
+from restante.storage.statement import Statement, not_null
 from restante.storage.tables.identity import credential, granted_scope, principal, tenant
 from restante.storage.tables.logins import revoked_token
+
+
+class TokenPrincipalRow(NamedTuple):
+    """The principal that an access token belongs to."""
+
+    principal_id: bytes
+    tenant_id: bytes
+    kind: str
+    name: str
+    status: str
+    require_signatures: bool
+    projects_revision: bytes | None
+
+
+class TokenRightRow(NamedTuple):
+    """A granted scope, a credential or a revoked token of a principal."""
+
+    principal_id: bytes
+    scope: str | None
+    credential_id: bytes | None
+    token_id: str | None
 
 
 @dataclass(frozen=True, slots=True)
@@ -67,7 +88,7 @@ def load_token_states(session: Session, tokens: Collection[Claims]) -> dict[Clai
         elif token_id is not None:
             revoked.add((principal_id, token_id))
         else:
-            grants[principal_id].add(scope)
+            grants[principal_id].add(not_null(scope))
 
     def state_of(token: Claims) -> TokenState:
         row = principals.get(token.principal_id)
@@ -83,7 +104,7 @@ def load_token_states(session: Session, tokens: Collection[Claims]) -> dict[Clai
     return {token: state_of(token) for token in tokens}
 
 
-def _valid_state(token: Claims, row: Any, grants: Collection[str]) -> TokenState:
+def _valid_state(token: Claims, row: TokenPrincipalRow, grants: Collection[str]) -> TokenState:
     scopes = frozenset(
         scope
         for scope in token.scopes
@@ -111,7 +132,8 @@ _PRINCIPALS = Statement(
         tenant.c.projects_revision,
     )
     .join(tenant, tenant.c.tenant_id == principal.c.tenant_id)
-    .where(principal.c.principal_id.in_(bindparam("principal_ids", expanding=True)))
+    .where(principal.c.principal_id.in_(bindparam("principal_ids", expanding=True))),
+    TokenPrincipalRow,
 )
 # One row for each grant, each live credential and each revoked token among those asked for.
 _RIGHTS = Statement(
@@ -129,5 +151,6 @@ _RIGHTS = Statement(
         select(revoked_token.c.principal_id, null(), null(), revoked_token.c.token_id).where(
             revoked_token.c.token_id.in_(bindparam("token_ids", expanding=True))
         ),
-    )
+    ),
+    TokenRightRow,
 )

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from datetime import datetime, timedelta
 from typing import Any
 
-from sqlalchemy import bindparam, update
+from sqlalchemy import Row, bindparam, update
 from sqlalchemy.orm import Session
 
 from restante.context import context
@@ -16,18 +16,18 @@ from restante.inbox import ending
 from restante.inbox.by_key import update_by_place
 from restante.inbox.ends import tell_end
 from restante.inbox.envelope import instant
-from restante.inbox.fencing import Held, archived
+from restante.inbox.fencing import Held, HeldRow, archived
 from restante.inbox.lifecycle import STATUS_OF, Gate
 from restante.inbox.orders import Ack, Answer
 from restante.observations import What, observe
 from restante.storage.ids import Prefix, encode_id
-from restante.storage.statement import Statement, stretch
+from restante.storage.statement import Statement, not_null, stretch
 from restante.storage.tables.events import agent_inbox, event_content
 
 _COMPLETED = STATUS_OF[Gate.COMPLETED]
 
 
-def answer(row: Any, completed_at: datetime) -> Answer:
+def answer(row: HeldRow | Row[*tuple[Any, ...]], completed_at: datetime) -> Answer:
     """What an ack is answered."""
     told: Answer = {
         "event_id": encode_id(Prefix.EVENT, row.event_id),
@@ -61,11 +61,11 @@ def repeated(session: Session, agent: Principal, held: Held, order: Ack) -> Answ
     # a commit through a cursor completes what was never claimed: no generation did that
     if order.claim_generation < 1 or row.claim_generation != order.claim_generation:
         return None
-    return answer(row, row.finished_at)
+    return answer(row, not_null(row.finished_at))
 
 
 def complete(
-    session: Session, agent: Principal, held: Held, acked: Sequence[tuple[Ack, Any]]
+    session: Session, agent: Principal, held: Held, acked: Sequence[tuple[Ack, HeldRow]]
 ) -> None:
     """Complete rows that passed the fence, all in one statement."""
     numbers = stretch([row.sequence_number for _, row in acked])
@@ -92,9 +92,9 @@ def complete(
         ending.leave_key(session, row, held.keys)
 
 
-def _since(instants: Sequence[datetime], now: datetime, unit: timedelta) -> list[float]:
+def _since(instants: Sequence[datetime | None], now: datetime, unit: timedelta) -> list[float]:
     """How long ago each was; most of a call are the same."""
-    lengths = {instant: (now - instant) / unit for instant in set(instants)}
+    lengths = {instant: (now - not_null(instant)) / unit for instant in set(instants)}
     return [lengths[instant] for instant in instants]
 
 

@@ -20,7 +20,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from datetime import datetime, timedelta
 from functools import partial
-from typing import Any
+from typing import NamedTuple
 
 from sqlalchemy import Select, bindparam, func, literal, select, update
 from sqlalchemy.orm import Session
@@ -29,6 +29,7 @@ from restante.context import context
 from restante.errors import InboxFull
 from restante.inbox.lifecycle import PENDING_GATES, Gate
 from restante.inbox.look import HELD_COUNTED
+from restante.inbox.place import LockedInboxRow
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.statement import Statement
 from restante.storage.tables.events import agent_inbox, scheduled_event
@@ -42,9 +43,16 @@ COUNT_LIFETIME = timedelta(seconds=60)
 MAX_CACHED_COUNTS = 10_000
 
 
+class TenantTotalsRow(NamedTuple):
+    """The numbers of events ever placed and scheduled in a tenant's inboxes."""
+
+    head: int
+    scheduled: int
+
+
 def check(
     session: Session,
-    rows: Mapping[bytes, Any],
+    rows: Mapping[bytes, LockedInboxRow],
     limits: Mapping[bytes, int],
     *,
     due: Mapping[bytes, int],
@@ -135,7 +143,7 @@ def add_scheduled(session: Session, counts: Mapping[bytes, int]) -> None:
     )
 
 
-def _pending_fits(session: Session, row: Any, room: int) -> bool:
+def _pending_fits(session: Session, row: LockedInboxRow, room: int) -> bool:
     """Return whether an inbox has at most `room` pending events. Tighten its bound after a count."""
     if row.unsettled_bound <= room:
         return True
@@ -216,7 +224,8 @@ _TENANT_SCHEDULED = _counted(_SCHEDULED_ROWS.where(inbox.c.tenant_id == bindpara
 _TENANT_TOTALS = Statement(
     select(
         func.sum(inbox.c.head).label("head"), func.sum(inbox.c.scheduled_total).label("scheduled")
-    ).where(inbox.c.tenant_id == bindparam("tenant"))
+    ).where(inbox.c.tenant_id == bindparam("tenant")),
+    TenantTotalsRow,
 )
 _SET_BOUND = (
     update(inbox)

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import datetime, timedelta
-from typing import Any
+from typing import NamedTuple
 
 from sqlalchemy import bindparam, func, select
 from sqlalchemy.orm import Session
@@ -18,7 +18,7 @@ from restante.identity.principal import Principal, Project
 from restante.inbox import history, timers
 from restante.inbox.by_key import update_by_place
 from restante.inbox.claim_id import ClaimId, claimed_json, forget, is_known, keep, live_events
-from restante.inbox.claim_order import lock_next
+from restante.inbox.claim_order import ClaimRow, lock_next
 from restante.inbox.lifecycle import Gate
 from restante.inbox.look import COUNTED, Look, check_cursor, look
 from restante.inbox.page_size import fit_page
@@ -26,6 +26,22 @@ from restante.observations import What, observe
 from restante.storage.clock import offset
 from restante.storage.statement import Statement, stretch
 from restante.storage.tables.events import agent_inbox, event_content
+
+
+class ClaimContentRow(NamedTuple):
+    """The content that a claim returns for an event."""
+
+    sequence_number: int
+    envelope: bytes
+    payload: bytes | None
+    progress: bytes | None
+
+
+class ProgressSizeRow(NamedTuple):
+    """The size of an event's saved progress, in bytes."""
+
+    sequence_number: int
+    size: int
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -131,7 +147,7 @@ def _answer(
 
 def _take(
     session: Session, recipient_id: bytes, seen: Look, room: int
-) -> tuple[list[Any], datetime]:
+) -> tuple[list[ClaimRow], datetime]:
     """Lock the next events, up to `room` of them and one page of payload, and read the clock."""
     rows = lock_next(session, recipient_id, seen.claimable_projects, room)
     now = max(row.now for row in rows) + offset(session) if rows else seen.now
@@ -148,7 +164,7 @@ def _take(
 def _lease(
     session: Session,
     recipient_id: bytes,
-    rows: Sequence[Any],
+    rows: Sequence[ClaimRow],
     now: datetime,
     request: ClaimRequest,
     claim_id: ClaimId,
@@ -218,7 +234,8 @@ _CONTENT = Statement(
     ).where(
         event_content.c.recipient_id == bindparam("recipient"),
         event_content.c.sequence_number.in_(bindparam("numbers", expanding=True)),
-    )
+    ),
+    ClaimContentRow,
 )
 _PROGRESS_SIZES = Statement(
     select(
@@ -227,5 +244,6 @@ _PROGRESS_SIZES = Statement(
     ).where(
         event_content.c.recipient_id == bindparam("recipient"),
         event_content.c.sequence_number.in_(bindparam("numbers", expanding=True)),
-    )
+    ),
+    ProgressSizeRow,
 )

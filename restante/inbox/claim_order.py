@@ -10,8 +10,9 @@ from __future__ import annotations
 
 import heapq
 from collections.abc import Iterator, Sequence
+from datetime import datetime
 from itertools import islice
-from typing import Any
+from typing import Any, NamedTuple
 
 from sqlalchemy import Select, bindparam, select
 from sqlalchemy.orm import Session
@@ -32,9 +33,33 @@ MAX_CANDIDATES = 500
 _QUEUE_START = {"after_rank": -1_000, "after_number": 0}
 
 
+class ClaimCandidateRow(NamedTuple):
+    """A claimable event that is not locked yet. Rows sort in claim order."""
+
+    rank: int
+    sequence_number: int
+
+
+class ClaimRow(NamedTuple):
+    """An event that a claim has locked, with the database's time."""
+
+    sequence_number: int
+    event_id: bytes
+    payload_bytes: int
+    attempts: int
+    max_attempts: int
+    claim_generation: int
+    ordering_sequence: int | None
+    fence_base: int | None
+    available_at: datetime
+    expires_at: datetime | None
+    redriven: bool
+    now: datetime
+
+
 def lock_next(
     session: Session, recipient_id: bytes, projects: Sequence[Project], limit: int
-) -> Sequence[Any]:
+) -> Sequence[ClaimRow]:
     """Lock the next claimable events that no other transaction holds, without waiting.
 
     Args:
@@ -53,8 +78,8 @@ def lock_next(
         values = {"recipient": recipient_id, "project": projects[0].id, "room": limit}
         return _LOCK_RANGE.rows(session, values)
     queue = _merged_queue(session, recipient_id, projects, limit + SPARE_CANDIDATES)
-    locked: list[Any] = []
-    candidates: list[Any] = []
+    locked: list[ClaimRow] = []
+    candidates: list[ClaimCandidateRow] = []
     spare = SPARE_CANDIDATES
     while room := limit - len(locked):
         wanted = min(room + spare, MAX_CANDIDATES)
@@ -92,7 +117,7 @@ def select_claimable(*columns: Any) -> Select[Any]:
 
 def _merged_queue(
     session: Session, recipient_id: bytes, projects: Sequence[Project], expected: int
-) -> Iterator[Any]:
+) -> Iterator[ClaimCandidateRow]:
     """Iterate over (rank, sequence_number) of all claimable events in claim order, without locks.
 
     The first pages of all projects are read in one round trip and hold about `expected` rows.
@@ -108,7 +133,9 @@ def _merged_queue(
     )
 
 
-def _project_queue(session: Session, query: dict[str, Any], page: Sequence[Any]) -> Iterator[Any]:
+def _project_queue(
+    session: Session, query: dict[str, Any], page: Sequence[ClaimCandidateRow]
+) -> Iterator[ClaimCandidateRow]:
     """Yield a project's first page, then read further pages on demand, doubling the total."""
     yield from page
     read = len(page)
@@ -130,7 +157,8 @@ _PEEK = Statement(
         (bindparam("after_rank") < _RANK)
         | ((bindparam("after_rank") == _RANK) & (bindparam("after_number") < _NUMBER))
     )
-    .limit(bindparam("size"))
+    .limit(bindparam("size")),
+    ClaimCandidateRow,
 )
 _COLUMNS = (
     agent_inbox.c.sequence_number,
@@ -148,7 +176,7 @@ _COLUMNS = (
     utc_now().label("now"),
 )
 _LOCK_RANGE = Statement(
-    select_claimable(*_COLUMNS).limit(bindparam("room")).with_for_update(skip_locked=True)
+    select_claimable(*_COLUMNS).limit(bindparam("room")).with_for_update(skip_locked=True), ClaimRow
 )
 _LOCK_LISTED = Statement(
     select_by_place(*_COLUMNS)
@@ -160,5 +188,6 @@ _LOCK_LISTED = Statement(
     )
     .order_by(_NUMBER)
     .limit(bindparam("room"))
-    .with_for_update(skip_locked=True)
+    .with_for_update(skip_locked=True),
+    ClaimRow,
 )

@@ -11,7 +11,7 @@ from sqlalchemy import select
 from sqlalchemy.orm import Session
 
 from restante.inbox import failures, history, ordering, reports
-from restante.inbox.by_key import change, content_of
+from restante.inbox.by_key import EndingEvent, LockedEvent, change, content_of
 from restante.inbox.ends import tell_end
 from restante.inbox.envelope import Options
 from restante.inbox.failures import Failure
@@ -20,6 +20,7 @@ from restante.inbox.lifecycle import ClaimEnd, Gate, backoff_ceiling
 from restante.inbox.ordering import Key, KeyName
 from restante.observations import What, observe
 from restante.signals.rings import ring
+from restante.storage.statement import not_null
 from restante.storage.tables.events import agent_inbox
 from restante.storage.tables.identity import project
 
@@ -62,12 +63,12 @@ LOCKED = (
 """The columns of a row that its end needs."""
 
 
-def key_name(row: Any) -> KeyName:
+def key_name(row: EndingEvent) -> KeyName:
     """The name of the ordering key of a row that has one."""
-    return (row.recipient_id, row.project_id, row.key_hash)
+    return (row.recipient_id, row.project_id, not_null(row.key_hash))
 
 
-def leave_key(session: Session, row: Any, keys: Keys) -> None:
+def leave_key(session: Session, row: EndingEvent, keys: Keys) -> None:
     """The row no longer stands in its ordering key, if it has one."""
     if row.key_hash is None:
         return
@@ -76,7 +77,7 @@ def leave_key(session: Session, row: Any, keys: Keys) -> None:
 
 
 def finish(
-    session: Session, row: Any, state: Gate, now: datetime, keys: Keys, *, reason: str
+    session: Session, row: LockedEvent, state: Gate, now: datetime, keys: Keys, *, reason: str
 ) -> Landed:
     """Cancelled or expired: final, reported where its producer asked for it."""
     _set(session, row, state=state, finished_at=now)
@@ -86,13 +87,13 @@ def finish(
     return Landed(state)
 
 
-def cancel(session: Session, row: Any, now: datetime, keys: Keys) -> Landed:
+def cancel(session: Session, row: LockedEvent, now: datetime, keys: Keys) -> Landed:
     """The claim of an event whose cancel was asked for has ended otherwise than by ack."""
     return finish(session, row, Gate.CANCELLED, now, keys, reason="cancel_requested")
 
 
 def quarantine(
-    session: Session, row: Any, failure: Failure, now: datetime, keys: Keys, *, reason: str
+    session: Session, row: LockedEvent, failure: Failure, now: datetime, keys: Keys, *, reason: str
 ) -> Landed:
     """Set the event aside, with why. Its key goes on, unless its project holds it."""
     observe(session, What.QUARANTINED, reason, recipient_id=row.recipient_id)
@@ -116,7 +117,7 @@ def quarantine(
 
 def fail(
     session: Session,
-    row: Any,
+    row: LockedEvent,
     failure: Failure,
     now: datetime,
     keys: Keys,
@@ -149,7 +150,7 @@ def fail(
 
 
 def wait(
-    session: Session, row: Any, now: datetime, *, until: datetime | None, **columns: Any
+    session: Session, row: LockedEvent, now: datetime, *, until: datetime | None, **columns: Any
 ) -> Landed:
     """Pending again: at once, or delayed `until` then. A delayed head keeps its key."""
     delayed = until is not None and until > now
@@ -172,7 +173,7 @@ def _ended_by(failure: Failure) -> ClaimEnd:
     return ClaimEnd.LEASE_OVER if failure is failures.LEASE_OVER else ClaimEnd.GIVEN_BACK
 
 
-def _set(session: Session, row: Any, **columns: Any) -> None:
+def _set(session: Session, row: LockedEvent, **columns: Any) -> None:
     """Write a row that has left its claim."""
     values = {"claim_expires_at": None, "consumer": None, "due_at": None, **columns}
     change(session, row, values)

@@ -6,11 +6,11 @@ The inbox knows no assignments; who keeps them listens through `EngineContext.on
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import Any
 
 from sqlalchemy.orm import Session
 
 from restante.context import context
+from restante.inbox.by_key import EndingEvent
 from restante.inbox.lifecycle import Gate
 from restante.storage.transaction import TransactionLocal, before_commit
 
@@ -29,7 +29,7 @@ class Ended:
 
 def tell_end(
     session: Session,
-    row: Any,
+    row: EndingEvent,
     state: Gate,
     *,
     result: bytes | None = None,

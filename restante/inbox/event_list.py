@@ -10,7 +10,7 @@ import heapq
 from collections.abc import Iterator
 from dataclasses import dataclass, replace
 from datetime import datetime
-from typing import Any
+from typing import NamedTuple
 
 import orjson
 from sqlalchemy import bindparam, select
@@ -34,6 +34,23 @@ INBOXES = 30
 """So many are merged, those that last received something."""
 FIRST = 20
 CHUNK = 250
+
+
+class ListedEventRow(NamedTuple):
+    """An event in a list, with its envelope."""
+
+    recipient_id: bytes
+    sequence_number: int
+    event_id: bytes
+    project_id: bytes
+    state: int
+    attempts: int
+    max_attempts: int
+    claim_expires_at: datetime | None
+    available_at: datetime
+    expires_at: datetime | None
+    due_at: datetime | None
+    envelope: bytes
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -133,7 +150,7 @@ def _heads(
 
 def _walk(
     session: Session, recipient_id: bytes, below: int, since: datetime | None, chunk: int
-) -> Iterator[Any]:
+) -> Iterator[ListedEventRow]:
     """The inbox's events below a number, backwards, fetched as they are wanted."""
     most = FIRST
     while True:
@@ -148,7 +165,7 @@ def _walk(
         below, most = rows[-1].sequence_number, chunk
 
 
-def _fits(row: Any, wanted: Wanted, now: datetime) -> bool:
+def _fits(row: ListedEventRow, wanted: Wanted, now: datetime) -> bool:
     if wanted.project_id is not None and row.project_id != wanted.project_id:
         return False
     if wanted.status is not None and _status(row, now) is not wanted.status:
@@ -156,11 +173,11 @@ def _fits(row: Any, wanted: Wanted, now: datetime) -> bool:
     return wanted.type is None or orjson.loads(row.envelope)["type"] == wanted.type
 
 
-def _status(row: Any, now: datetime) -> Status:
+def _status(row: ListedEventRow, now: datetime) -> Status:
     return STATUS_OF[status_gate(row, Gate(row.state), now)]
 
 
-def _browsed(row: Any, now: datetime) -> Browsed:
+def _browsed(row: ListedEventRow, now: datetime) -> Browsed:
     envelope = orjson.loads(row.envelope)
     producer = envelope["producer"]
     return Browsed(
@@ -195,5 +212,6 @@ _BACK = Statement(
         agent_inbox.c.sequence_number < bindparam("below"),
     )
     .order_by(agent_inbox.c.sequence_number.desc())
-    .limit(bindparam("most"))
+    .limit(bindparam("most")),
+    ListedEventRow,
 )

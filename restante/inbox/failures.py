@@ -13,7 +13,7 @@ import orjson
 from sqlalchemy import bindparam, insert, select, update
 from sqlalchemy.orm import Session
 
-from restante.inbox.by_key import content_of
+from restante.inbox.by_key import LockedEvent, content_of
 from restante.inbox.envelope import instant
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.tables.failures import event_failure
@@ -63,7 +63,7 @@ def signature(event_type: str, failure: Failure) -> str:
 
 def record(
     session: Session,
-    row: Any,
+    row: LockedEvent,
     failure: Failure,
     now: datetime,
     *,

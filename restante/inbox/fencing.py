@@ -9,16 +9,16 @@ from __future__ import annotations
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 from datetime import datetime
-from typing import Any
+from typing import Any, NamedTuple
 
-from sqlalchemy import ColumnElement, Select, bindparam, select
+from sqlalchemy import ColumnElement, Row, Select, bindparam, select
 from sqlalchemy.orm import Session
 
 from restante.errors import NotFound, RestanteError, StaleClaim
 from restante.identity.principal import Principal
 from restante.identity.scopes import Verb
 from restante.inbox import ending, ordering
-from restante.inbox.by_key import select_by_event_id
+from restante.inbox.by_key import SettleRow, select_by_event_id
 from restante.inbox.lifecycle import ClaimEnd, Gate, Lease, Stale, fence
 from restante.inbox.page_size import CONTENT, without_columns
 from restante.storage.clock import database_now, offset, utc_now
@@ -27,11 +27,35 @@ from restante.storage.tables.events import agent_inbox, archived_event, schedule
 from restante.storage.transaction import attempt
 
 
+class AckRow(NamedTuple):
+    """An event with only the columns that an ack needs, and the database's time."""
+
+    recipient_id: bytes
+    sequence_number: int
+    event_id: bytes
+    project_id: bytes
+    state: int
+    claim_generation: int
+    claim_expires_at: datetime | None
+    claim_ended_by: int
+    key_hash: bytes | None
+    fence_base: int | None
+    finished_at: datetime | None
+    cancel_requested: bool
+    available_at: datetime
+    first_claimed_at: datetime | None
+    claim_only: bool
+    now: datetime
+
+
+HeldRow = SettleRow | AckRow
+
+
 @dataclass(frozen=True, slots=True)
 class Held:
     """Events locked for their holder, by event id; the keys they stand in; the time."""
 
-    rows: dict[bytes, Any]
+    rows: dict[bytes, HeldRow]
     keys: dict[ordering.KeyName, ordering.Key]
     now: datetime
 
@@ -45,6 +69,7 @@ def hold(
     """
     projects = {p.id for p in agent.require_any(Verb.CLAIM)}
     values = {"recipient": agent.id, "events": sorted(event_ids)}
+    rows: Sequence[HeldRow]
     if attempt(session) == 0:
         rows = (_LOCK_TO_ACK if to_ack else _LOCK_NOWAIT).rows(session, values)
         now = rows[0].now + offset(session) if rows else database_now(session)
@@ -56,7 +81,7 @@ def hold(
     return Held({r.event_id: r for r in rows if r.project_id in projects}, keys, now)
 
 
-def lease_of(row: Any) -> Lease:
+def lease_of(row: HeldRow) -> Lease:
     """What the fence looks at."""
     return Lease(
         _GATES[row.state], row.claim_generation, row.claim_expires_at, _ENDS[row.claim_ended_by]
@@ -79,7 +104,7 @@ def refusal(
     return None if stale is None else StaleClaim(stale, row.claim_generation)
 
 
-def archived(session: Session, agent: Principal, event_id: bytes) -> Any | None:
+def archived(session: Session, agent: Principal, event_id: bytes) -> Row[*tuple[Any, ...]] | None:
     """The event's row in the archive, where the agent's claim scope covers it."""
     row = session.connection().execute(_ARCHIVED, {"event": event_id}).first()
     covered = {p.id for p in agent.covered(Verb.CLAIM)}
@@ -117,7 +142,7 @@ def _absent(session: Session, agent: Principal, event_id: bytes) -> RestanteErro
 
 
 def _keys(
-    session: Session, rows: Sequence[Any], *, nowait: bool = False
+    session: Session, rows: Sequence[HeldRow], *, nowait: bool = False
 ) -> dict[ordering.KeyName, ordering.Key]:
     names = {ending.key_name(row) for row in rows if row.key_hash is not None}
     return ordering.lock_keys(session, names, nowait=nowait) if names else {}
@@ -134,8 +159,8 @@ _ARCHIVED = without_columns(select(archived_event), CONTENT).where(
     archived_event.c.event_id == bindparam("event")
 )
 _WHOLE = _of_events(*ending.LOCKED, utc_now().label("now"))
-_FIND = Statement(_WHOLE)
-_LOCK_NOWAIT = Statement(_WHOLE.with_for_update(nowait=True))
+_FIND = Statement(_WHOLE, SettleRow)
+_LOCK_NOWAIT = Statement(_WHOLE.with_for_update(nowait=True), SettleRow)
 _LOCK_TO_ACK = Statement(
     # a column costs 5 µs of a statement, and a microsecond of each row
     _of_events(
@@ -155,8 +180,10 @@ _LOCK_TO_ACK = Statement(
         agent_inbox.c.first_claimed_at,
         agent_inbox.c.claim_only,
         utc_now().label("now"),
-    ).with_for_update(nowait=True)
+    ).with_for_update(nowait=True),
+    AckRow,
 )
 _LOCK = Statement(
-    _WHOLE.order_by(agent_inbox.c.recipient_id, agent_inbox.c.sequence_number).with_for_update()
+    _WHOLE.order_by(agent_inbox.c.recipient_id, agent_inbox.c.sequence_number).with_for_update(),
+    SettleRow,
 )

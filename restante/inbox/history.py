@@ -5,17 +5,24 @@ from __future__ import annotations
 from collections.abc import Iterable
 from datetime import datetime
 from enum import StrEnum
-from typing import Any
+from typing import Any, NamedTuple
 
 from sqlalchemy import bindparam, delete, insert, select
 from sqlalchemy.orm import Session
 
+from restante.inbox.claim_order import ClaimRow
 from restante.inbox.envelope import instant
 from restante.storage.ids import new_id
 from restante.storage.statement import Statement
 from restante.storage.tables.failures import event_history
 
 KEPT = 50
+
+
+class HistoryEntryIdRow(NamedTuple):
+    """The id of an entry in an event's history."""
+
+    entry_id: bytes
 
 
 class Kind(StrEnum):
@@ -71,7 +78,12 @@ def note(
 
 
 def note_claims(
-    session: Session, rows: Iterable[Any], now: datetime, *, consumer: str | None, traceparent: str
+    session: Session,
+    rows: Iterable[ClaimRow],
+    now: datetime,
+    *,
+    consumer: str | None,
+    traceparent: str,
 ) -> None:
     """Add to each timeline of the rows being claimed to which trace their claim belongs."""
     session.connection().execute(
@@ -119,5 +131,6 @@ _TOO_OLD = Statement(
     .where(event_history.c.event_id == bindparam("event"))
     .order_by(event_history.c.entry_id.desc())
     .limit(1)
-    .offset(KEPT)
+    .offset(KEPT),
+    HistoryEntryIdRow,
 )

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Collection, Sequence
-from typing import Any
 
 from restante.identity.recent import Recent
+from restante.inbox.recipients import RecipientRow
 
 FRESH_SECONDS = 0.5
 """So old may be what a publish goes by: a grant that is withdrawn holds within a second."""
@@ -44,7 +44,7 @@ class Known:
         self,
         tenant_id: bytes,
         wanted: Wanted,
-        rows: Sequence[Any],
+        rows: Sequence[RecipientRow],
         *,
         queried_at: float,
     ) -> None:

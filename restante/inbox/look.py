@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 from functools import cache
-from typing import Any
+from typing import Any, NamedTuple, Protocol
 
 from sqlalchemy import BindParameter, Select, bindparam, func, literal, literal_column, select
 from sqlalchemy.orm import Session
@@ -34,6 +34,35 @@ COUNTED = 100
 
 HELD_COUNTED = 10_000
 """Claimed events are counted to here; no agent may hold more."""
+
+
+class InboxStateRow(NamedTuple):
+    """The fixed columns of the inbox query. A varying number of counts follows them."""
+
+    now: datetime
+    epoch: bytes
+    head: int
+    oldest_cursor: int
+    changed_at: datetime | None
+    paused: bool
+    max_in_flight: int | None
+    is_due: int | None
+    is_scheduled_due: int | None
+    stream_seen_at: datetime | None
+
+
+_FIXED_COLUMNS = len(InboxStateRow._fields)
+
+
+class CursorBounds(Protocol):
+    """The values that decide whether a cursor is valid in an inbox."""
+
+    @property
+    def epoch(self) -> bytes: ...
+    @property
+    def head(self) -> int: ...
+    @property
+    def oldest_cursor(self) -> int: ...
 
 
 @dataclass(frozen=True, slots=True)
@@ -88,11 +117,12 @@ def look(
     if counts_held:
         values["tenant"] = agent.tenant_id
     values.update({f"project_{i}": p.id for i, p in enumerate(ordered)})
-    row = _statement(len(ordered), counts_held=counts_held).first(session, values)
-    if row is None:
+    columns = _statement(len(ordered), counts_held=counts_held).first(session, values)
+    if columns is None:
         raise NotFound
+    row = InboxStateRow._make(columns[:_FIXED_COLUMNS])
     now = row.now + offset(session)
-    counts = row[len(row) - len(ordered) :]
+    counts = columns[len(columns) - len(ordered) :]
     return Look(
         now=now,
         epoch=row.epoch,
@@ -105,14 +135,18 @@ def look(
         else row.max_in_flight,
         is_due=row.is_due is not None or row.is_scheduled_due is not None,
         streaming=row.stream_seen_at is not None and now - row.stream_seen_at < STREAM_ALIVE,
-        in_flight=row.in_flight if counts_held else 0,
+        in_flight=columns[_FIXED_COLUMNS] if counts_held else 0,
         counted=sum(counts),
         claimable_projects=tuple(p for p, count in zip(ordered, counts, strict=True) if count),
     )
 
 
 def check_cursor(
-    session: Session, recipient_id: bytes, seen: Any, after_cursor: int | None, epoch: str | None
+    session: Session,
+    recipient_id: bytes,
+    seen: CursorBounds,
+    after_cursor: int | None,
+    epoch: str | None,
 ) -> None:
     """CursorGone where this cursor's history is gone: purged, beyond head, or of another epoch.
 
@@ -160,7 +194,7 @@ def _lost_unsettled(session: Session, recipient_id: bytes, after: int, to: int) 
 
 
 @cache
-def _statement(covered: int, *, counts_held: bool) -> Statement:
+def _statement(covered: int, *, counts_held: bool) -> Statement[tuple[Any, ...]]:
     """The look at an inbox with so many covered projects; made once for each number."""
     return Statement(_build(covered, counts_held=counts_held))
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable
 from dataclasses import asdict, dataclass
+from typing import NamedTuple
 
 from sqlalchemy import ColumnElement, Select, and_, bindparam, delete, insert, select, update
 from sqlalchemy.orm import Session
@@ -18,6 +19,13 @@ from restante.signals.rings import ring
 from restante.storage.statement import Statement
 from restante.storage.tables.events import agent_inbox
 from restante.storage.tables.inboxes import blocked_event, inbox, ordering_key
+
+
+class OldestCursorRow(NamedTuple):
+    """The oldest valid cursor of an inbox."""
+
+    recipient_id: bytes
+    oldest_cursor: int
 
 
 @dataclass(slots=True)
@@ -170,7 +178,8 @@ def _is(key: Key, sequence: int) -> ColumnElement[bool]:
 _FLOORS = Statement(
     select(inbox.c.recipient_id, inbox.c.oldest_cursor).where(
         inbox.c.recipient_id.in_(bindparam("recipients", expanding=True))
-    )
+    ),
+    OldestCursorRow,
 )
 _SAVE = (
     update(ordering_key)

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Collection, Mapping, Sequence
 from datetime import datetime
-from typing import Any
+from typing import Any, NamedTuple
 
 from sqlalchemy import bindparam, func, select, update
 from sqlalchemy.orm import Session
@@ -22,9 +22,18 @@ from restante.storage.tables.events import agent_inbox, event_content
 from restante.storage.tables.inboxes import inbox
 
 
+class LockedInboxRow(NamedTuple):
+    """The counters of a locked inbox."""
+
+    recipient_id: bytes
+    head: int
+    unsettled_bound: int
+    scheduled_total: int
+
+
 def lock_inboxes(
     session: Session, recipient_ids: Collection[bytes], *, skip_locked: bool = False
-) -> dict[bytes, Any]:
+) -> dict[bytes, LockedInboxRow]:
     """Lock inbox rows in ascending order and return them by recipient id.
 
     With `skip_locked`, an inbox that another transaction has locked is left out of the result.
@@ -199,5 +208,5 @@ _ROWS = (
     .where(inbox.c.recipient_id.in_(bindparam("recipients", expanding=True)))
     .order_by(inbox.c.recipient_id)
 )
-_LOCK = Statement(_ROWS.with_for_update())
-_LOCK_OR_SKIP = Statement(_ROWS.with_for_update(skip_locked=True))
+_LOCK = Statement(_ROWS.with_for_update(), LockedInboxRow)
+_LOCK_OR_SKIP = Statement(_ROWS.with_for_update(skip_locked=True), LockedInboxRow)

@@ -23,7 +23,7 @@ from restante.identity.principal import Principal, Project
 from restante.inbox import capacity, provenance, repeats, superseding
 from restante.inbox.delays import checked_times
 from restante.inbox.lifecycle import Gate
-from restante.inbox.place import advance_one, lock_inboxes, place
+from restante.inbox.place import LockedInboxRow, advance_one, lock_inboxes, place
 from restante.inbox.publication import Arrival, Publication, Published, hash_key, numbered
 from restante.inbox.recipients import Recipients, check_recipients, current_limits, project_of
 from restante.storage.application import join_transaction
@@ -180,7 +180,7 @@ def write(session: Session) -> None:
 def _check_capacity(
     session: Session,
     recorded: _Recorded,
-    rows: Mapping[bytes, Any],
+    rows: Mapping[bytes, LockedInboxRow],
     *,
     due: Counter[bytes],
     scheduled: Counter[bytes],

@@ -5,12 +5,19 @@ from __future__ import annotations
 from datetime import datetime
 from typing import Any
 
-from sqlalchemy import bindparam, func, select
+from sqlalchemy import Row, bindparam, func, select
 from sqlalchemy.orm import Session
 
 from restante.errors import RestanteError
 from restante.inbox import capacity, ending, failures, history, locate, ordering
-from restante.inbox.by_key import AT_PLACE, change, place_of, select_by_place
+from restante.inbox.by_key import (
+    AT_PLACE,
+    LockedEvent,
+    LockedEventRow,
+    change,
+    place_of,
+    select_by_place,
+)
 from restante.inbox.history import Kind
 from restante.inbox.lifecycle import Gate
 from restante.inbox.place import lock_inboxes
@@ -105,7 +112,7 @@ def discard(
 
 
 def give_up(
-    session: Session, row: Any, keys: ending.Keys, now: datetime, *, actor: str, reason: str
+    session: Session, row: LockedEvent, keys: ending.Keys, now: datetime, *, actor: str, reason: str
 ) -> None:
     """Cancel a quarantined event whose row is locked."""
     _note(session, row, Kind.DISCARDED, now, reason, actor)
@@ -134,7 +141,7 @@ def check_in_time(
         raise LaterSettled
 
 
-def later_settled(session: Session, row: Any, key: ordering.Key) -> int:
+def later_settled(session: Session, row: Row[*tuple[Any, ...]], key: ordering.Key) -> int:
     """How many later events of its key are final: the event would run after them."""
     connection = session.connection()
     quarantined = connection.execute(
@@ -172,17 +179,19 @@ def find_quarantined(session: Session, tenant_id: bytes, event_id: bytes) -> loc
     return found
 
 
-def lock_quarantined(session: Session, found: locate.Located) -> tuple[Any, ending.Keys]:
+def lock_quarantined(session: Session, found: locate.Located) -> tuple[LockedEventRow, ending.Keys]:
     """The key's row, then the event's, which must be in quarantine."""
     name = (found.recipient_id, found.project_id, found.row.key_hash)
     keys = ordering.lock_keys(session, [name]) if found.row.key_hash is not None else {}
-    row = _LOCK.first(session, place_of(found))
+    row = _LOCK.first(session, place_of(found.row))
     if row is None or Gate(row.state) is not Gate.QUARANTINED:
         raise NotQuarantined
     return row, keys
 
 
-def _note(session: Session, row: Any, kind: Kind, now: Any, reason: str, actor: str) -> None:
+def _note(
+    session: Session, row: LockedEvent, kind: Kind, now: datetime, reason: str, actor: str
+) -> None:
     history.note(
         session,
         row.event_id,
@@ -194,5 +203,7 @@ def _note(session: Session, row: Any, kind: Kind, now: Any, reason: str, actor: 
     )
 
 
-_LOCK = Statement(select_by_place(*ending.LOCKED).where(*AT_PLACE).with_for_update())
+_LOCK = Statement(
+    select_by_place(*ending.LOCKED).where(*AT_PLACE).with_for_update(), LockedEventRow
+)
 _STATUS = select(principal.c.status).where(principal.c.principal_id == bindparam("agent"))

@@ -7,6 +7,7 @@ MySQL chose to read all there was.
 from __future__ import annotations
 
 from collections.abc import Iterator
+from typing import NamedTuple
 
 from sqlalchemy import bindparam, select
 from sqlalchemy.orm import Session
@@ -16,6 +17,13 @@ from restante.storage.statement import Statement
 from restante.storage.tables.events import agent_inbox
 
 _BELOW_ALL = -1_000
+
+
+class NextRankRow(NamedTuple):
+    """The first event of the next rank."""
+
+    rank: int
+    sequence_number: int
 
 
 def ranks(
@@ -39,5 +47,6 @@ _NEXT = Statement(
         agent_inbox.c.rank > bindparam("above"),
     )
     .order_by(agent_inbox.c.rank, agent_inbox.c.sequence_number)
-    .limit(1)
+    .limit(1),
+    NextRankRow,
 )

@@ -6,7 +6,7 @@ import time
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime, timedelta
-from typing import Any
+from typing import Any, NamedTuple
 
 from sqlalchemy import ColumnElement, bindparam, exists, func, literal, select
 from sqlalchemy.orm import Session
@@ -38,11 +38,22 @@ _FEW = 100
 _KEPT = 10_000
 
 
+class ReachabilityRow(NamedTuple):
+    """The signs that an agent is online, and the length of its queue."""
+
+    now: datetime
+    head: int
+    last_seen_at: datetime | None
+    stream_seen_at: datetime | None
+    called: bool
+    pending: int
+
+
 @dataclass(slots=True)
 class _Known:
     at: float
     looks: int
-    row: Any
+    row: ReachabilityRow
     arrived: int = 0
 
 
@@ -63,10 +74,10 @@ class Reachability:
         for recipient_id, head in heads.items():
             known, asked = self._known.get(recipient_id), {"recipient": recipient_id}
             if known is None or now - known.at > _FRESH_SECONDS:
-                known = _Known(now, 1, _LOOK.first(session, asked))
+                known = _Known(now, 1, _LOOK.rows(session, asked)[0])
                 self._known.put(recipient_id, known)
             elif known.looks < _LOOKS and known.row.pending < _FEW:
-                row = _LOOK.first(session, asked)
+                row = _LOOK.rows(session, asked)[0]
                 known.looks, known.row, known.arrived = known.looks + 1, row, 0
             known.arrived = max(known.arrived, head - known.row.head)
             told[recipient_id] = _told(session, known.row, arrived=known.arrived)
@@ -84,7 +95,7 @@ def reach_many(session: Session, recipient_ids: Sequence[bytes]) -> dict[bytes, 
     return {one: _told(session, row) for one, (row,) in zip(recipient_ids, found, strict=True)}
 
 
-def _told(session: Session, row: Any, *, arrived: int = 0) -> dict[str, Any]:
+def _told(session: Session, row: ReachabilityRow, *, arrived: int = 0) -> dict[str, Any]:
     now, pending = row.now + offset(session), row.pending + arrived
     told: dict[str, Any] = {
         "mode": _mode(now, row.stream_seen_at, row.last_seen_at, called=bool(row.called)),
@@ -149,5 +160,6 @@ _LOOK = Statement(
         .label("stream_seen_at"),
         is_called(bindparam("recipient")).label("called"),
         select(func.count()).select_from(_PENDING).scalar_subquery().label("pending"),
-    )
+    ),
+    ReachabilityRow,
 )

@@ -17,7 +17,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import asdict, dataclass, replace
 from datetime import datetime, timedelta
 from itertools import islice
-from typing import Any
+from typing import Any, NamedTuple
 
 from cachetools import LRUCache
 from sqlalchemy import bindparam, delete, func, insert, select, update
@@ -47,6 +47,27 @@ RECHECK_INTERVAL = timedelta(days=1)
 """How long pruning leaves a mark alone after it found an event that still needs it."""
 
 _MAX_REMEMBERED = 100_000
+
+
+class LastReadMarkRow(NamedTuple):
+    """The end of the latest read mark."""
+
+    through_sequence: int
+
+
+class ReadMarkRow(NamedTuple):
+    """A range of sequence numbers that an agent has read."""
+
+    after_sequence: int
+    through_sequence: int
+    open_only: bool
+    read_at: datetime
+
+
+class SequenceNumberRow(NamedTuple):
+    """The sequence number of an event."""
+
+    sequence_number: int
 
 
 @dataclass(frozen=True, slots=True)
@@ -214,7 +235,7 @@ def _merge(old: Mark, new: Mark) -> Mark:
     return high
 
 
-def _covers(mark: Any, event: Any) -> bool:
+def _covers(mark: ReadMarkRow, event: Any) -> bool:
     """Return whether the first mark that ends at or after an event applies to it."""
     if event.sequence_number <= mark.after_sequence:
         return False
@@ -233,12 +254,15 @@ _SERIES = (
     read_mark.c.open_only == bindparam("open"),
 )
 _ONE = (*_SERIES, bindparam("through") == _THROUGH)
-_LAST = Statement(select(_THROUGH).where(*_SERIES).order_by(_THROUGH.desc()).limit(1))
+_LAST = Statement(
+    select(_THROUGH).where(*_SERIES).order_by(_THROUGH.desc()).limit(1), LastReadMarkRow
+)
 _FROM = Statement(
     select(read_mark.c.after_sequence, _THROUGH, read_mark.c.open_only, read_mark.c.read_at)
     .where(*_SERIES, bindparam("first") <= _THROUGH)
     .order_by(_THROUGH)
-    .limit(bindparam("size"))
+    .limit(bindparam("size")),
+    ReadMarkRow,
 )
 _ENDS = (
     select(read_mark.c.project_id, func.max(_THROUGH).label("position"))
@@ -270,5 +294,6 @@ _EVENT_WITHIN = Statement(
         agent_inbox.c.sequence_number > bindparam("after"),
         agent_inbox.c.sequence_number <= bindparam("through"),
     )
-    .limit(1)
+    .limit(1),
+    SequenceNumberRow,
 )

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 from datetime import datetime
+from typing import NamedTuple
 
 from sqlalchemy import bindparam, select
 from sqlalchemy.orm import Session
@@ -18,6 +19,16 @@ from restante.storage.clock import database_now, offset, utc_now
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.statement import Statement
 from restante.storage.tables.identity import granted_scope, principal, tenant
+
+
+class RecipientRow(NamedTuple):
+    """A recipient with its limits and one of its matching scopes, if it has any."""
+
+    principal_id: bytes
+    max_pending: int | None
+    tenant_limit: int | None
+    scope: str | None
+    now: datetime
 
 
 @dataclass(frozen=True, slots=True)
@@ -121,5 +132,6 @@ _LOOK_UP = Statement(
         principal.c.tenant_id == bindparam("tenant"),
         principal.c.kind == "agent",
         principal.c.status != "removed",
-    )
+    ),
+    RecipientRow,
 )

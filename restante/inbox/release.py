@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 from datetime import timedelta
-from typing import Any
 
 from sqlalchemy.orm import Session
 
 from restante.context import context
 from restante.identity.principal import Principal
 from restante.inbox import ending, history
+from restante.inbox.by_key import LockedEvent
 from restante.inbox.ending import Landed
 from restante.inbox.envelope import instant
 from restante.inbox.failures import Failure, Outcome
@@ -21,7 +21,7 @@ from restante.observations import What, observe
 from restante.storage.ids import Prefix, encode_id
 
 
-def release(session: Session, held: Held, order: Release, row: Any) -> Answer:
+def release(session: Session, held: Held, order: Release, row: LockedEvent) -> Answer:
     """Give it back: with an error a failed attempt; without one the attempt is given back too."""
     history.note(
         session,
@@ -38,7 +38,9 @@ def release(session: Session, held: Held, order: Release, row: Any) -> Answer:
     return _told(row, _give_back(session, held, row, delay))
 
 
-def reject(session: Session, agent: Principal, held: Held, order: Reject, row: Any) -> Answer:
+def reject(
+    session: Session, agent: Principal, held: Held, order: Reject, row: LockedEvent
+) -> Answer:
     """Quarantine now, whatever attempts are left; cancelled where that was asked for."""
     history.note(
         session,
@@ -59,7 +61,7 @@ def reject(session: Session, agent: Principal, held: Held, order: Reject, row: A
     )
 
 
-def _give_back(session: Session, held: Held, row: Any, delay: timedelta | None) -> Landed:
+def _give_back(session: Session, held: Held, row: LockedEvent, delay: timedelta | None) -> Landed:
     """More than `max_releases` immediate ones in a row are a loop."""
     now, most = held.now, context(session).limits.max_releases
     if row.cancel_requested:
@@ -83,7 +85,7 @@ def _give_back(session: Session, held: Held, row: Any, delay: timedelta | None) 
     )
 
 
-def _told(row: Any, landed: Landed) -> Answer:
+def _told(row: LockedEvent, landed: Landed) -> Answer:
     return {
         "event_id": encode_id(Prefix.EVENT, row.event_id),
         "status": STATUS_OF[landed.state],

@@ -3,26 +3,26 @@
 from __future__ import annotations
 
 from datetime import timedelta
-from typing import Any
 
 from sqlalchemy import bindparam, update
 from sqlalchemy.orm import Session
 
 from restante.context import MAX_CLAIM_SECONDS, context
-from restante.inbox.by_key import update_by_place
+from restante.inbox.by_key import LockedEvent, update_by_place
 from restante.inbox.envelope import instant
 from restante.inbox.fencing import Held
 from restante.inbox.lifecycle import STATUS_OF, Gate
 from restante.inbox.orders import Answer, Renew
 from restante.storage.ids import Prefix, encode_id
+from restante.storage.statement import not_null
 from restante.storage.tables.events import agent_inbox, event_content
 
 
-def renew(session: Session, held: Held, order: Renew, row: Any) -> Answer:
+def renew(session: Session, held: Held, order: Renew, row: LockedEvent) -> Answer:
     """Set the lease's end anew (it may come nearer); a claim lasts a day at most in all."""
     now = held.now
     length = order.lease_seconds or context(session).limits.lease_seconds
-    last = row.claimed_at + timedelta(seconds=MAX_CLAIM_SECONDS)
+    last = not_null(row.claimed_at) + timedelta(seconds=MAX_CLAIM_SECONDS)
     ends = min(now + timedelta(seconds=length), last)
     connection = session.connection()
     connection.execute(

@@ -13,7 +13,7 @@ from sqlalchemy.orm import Session
 
 from restante.context import context
 from restante.inbox.arriving import arrive_later
-from restante.inbox.by_key import content_of
+from restante.inbox.by_key import EndingEvent, content_of
 from restante.inbox.envelope import Options, instant
 from restante.inbox.lifecycle import STATUS_OF, Gate
 from restante.inbox.publication import Arrival
@@ -24,13 +24,21 @@ BY_SERVER = {"kind": "server", "id": "restante", "name": "restante", "signed": F
 """The producer of what the server itself says."""
 
 
-def report(session: Session, row: Any, state: Gate, now: datetime, *, reason: str | None) -> None:
+def report(
+    session: Session, row: EndingEvent, state: Gate, now: datetime, *, reason: str | None
+) -> None:
     """Tell the producer of `row`'s event of its end, if he asked to be told."""
     report_content(session, row, content_of(session, row), state, now, reason=reason)
 
 
 def report_content(
-    session: Session, row: Any, content: Any, state: Gate, now: datetime, *, reason: str | None
+    session: Session,
+    row: EndingEvent,
+    content: Any,
+    state: Gate,
+    now: datetime,
+    *,
+    reason: str | None,
 ) -> None:
     """The same, for one whose envelope and options are at hand."""
     status = STATUS_OF[state]

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from datetime import datetime, timedelta
-from typing import Any
+from typing import Any, NamedTuple
 
 from sqlalchemy import Column, bindparam, delete, insert, or_, select, update
 from sqlalchemy.orm import Session
@@ -35,6 +35,12 @@ from restante.storage.tables.inboxes import inbox
 
 BATCH = 500
 REASON = "retention"
+
+
+class RetentionDueRow(NamedTuple):
+    """An inbox that retention has work in."""
+
+    recipient_id: bytes
 
 
 def aged_inboxes(session: Session, *, after: bytes, limit: int) -> list[bytes]:
@@ -192,7 +198,8 @@ _RIPE = Statement(
         inbox.c.recipient_id.in_(bindparam("recipients", expanding=True)),
         or_(bindparam("old") > _FIRST, bindparam("old") > _FIRST_BELOW),
     )
-    .order_by(inbox.c.recipient_id)
+    .order_by(inbox.c.recipient_id),
+    RetentionDueRow,
 )
 
 

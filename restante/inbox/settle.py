@@ -7,7 +7,7 @@ changes nothing and says why.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any
+from typing import cast
 
 from sqlalchemy import select
 from sqlalchemy.orm import Session
@@ -16,9 +16,10 @@ from restante.errors import RestanteError, StaleClaim
 from restante.identity.principal import Principal
 from restante.identity.scopes import Verb
 from restante.inbox import ack, release, renew
+from restante.inbox.by_key import SettleRow
 from restante.inbox.claim_id import held_by
 from restante.inbox.delays import delay_error
-from restante.inbox.fencing import hold, refusal
+from restante.inbox.fencing import HeldRow, hold, refusal
 from restante.inbox.lifecycle import Gate
 from restante.inbox.orders import Ack, Answer, Order, Reject, Release, Renew
 from restante.observations import What, observe_refusal
@@ -48,7 +49,7 @@ def settle_many(
         to_ack=all(isinstance(order, Ack) for order in orders),
     )
     outcomes: list[Answer | RestanteError] = []
-    acked: list[tuple[Ack, Any]] = []
+    acked: list[tuple[Ack, HeldRow]] = []
     for order in orders:
         refused = refusal(session, agent, held, order.event_id, order.claim_generation)
         if refused is not None:
@@ -63,6 +64,7 @@ def settle_many(
             outcomes.append(repeated or refused)
             continue
         row = held.rows[order.event_id]
+        # The rows are `AckRow`s only if every order is an ack.
         match order:
             case Ack() if too_large := ack.oversized(session, order):
                 outcomes.append(too_large)
@@ -71,11 +73,13 @@ def settle_many(
                 outcomes.append(ack.answer(row, held.now))
             case Release():
                 too_long = delay_error(session, order.delay_seconds, "/delay_seconds")
-                outcomes.append(too_long or release.release(session, held, order, row))
+                outcomes.append(
+                    too_long or release.release(session, held, order, cast("SettleRow", row))
+                )
             case Reject():
-                outcomes.append(release.reject(session, agent, held, order, row))
+                outcomes.append(release.reject(session, agent, held, order, cast("SettleRow", row)))
             case Renew():
-                outcomes.append(renew.renew(session, held, order, row))
+                outcomes.append(renew.renew(session, held, order, cast("SettleRow", row)))
     if acked:
         ack.complete(session, agent, held, acked)
     return outcomes

@@ -8,13 +8,12 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from datetime import datetime
-from typing import Any
 
 from sqlalchemy import Table, delete, select, union_all
 from sqlalchemy.orm import Session
 
 from restante.inbox import ending, failures, history, ordering
-from restante.inbox.by_key import select_by_place
+from restante.inbox.by_key import LockedEvent, LockedEventRow, select_by_place
 from restante.inbox.history import Kind
 from restante.inbox.lifecycle import Gate
 from restante.inbox.page_size import fit_page
@@ -169,23 +168,22 @@ def _run(session: Session, recipient_id: bytes) -> int:
     return moved
 
 
-def _lock_due(session: Session, recipient_id: bytes, numbers: Sequence[int]) -> Sequence[Any]:
-    return (
-        session.connection()
-        .execute(
-            select_by_place(*ending.LOCKED)
-            .where(
-                agent_inbox.c.recipient_id == recipient_id,
-                agent_inbox.c.sequence_number.in_(numbers),
-            )
-            .order_by(agent_inbox.c.sequence_number)
-            .with_for_update(skip_locked=True)
+def _lock_due(
+    session: Session, recipient_id: bytes, numbers: Sequence[int]
+) -> list[LockedEventRow]:
+    rows = session.connection().execute(
+        select_by_place(*ending.LOCKED)
+        .where(
+            agent_inbox.c.recipient_id == recipient_id,
+            agent_inbox.c.sequence_number.in_(numbers),
         )
-        .all()
+        .order_by(agent_inbox.c.sequence_number)
+        .with_for_update(skip_locked=True)
     )
+    return list(map(LockedEventRow._make, rows))
 
 
-def _end(session: Session, row: Any, now: datetime, keys: ending.Keys) -> None:
+def _end(session: Session, row: LockedEvent, now: datetime, keys: ending.Keys) -> None:
     """What a locked row's timer was for."""
     state = Gate(row.state)
     if state is Gate.CLAIMED:

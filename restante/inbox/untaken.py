@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import datetime, timedelta
+from typing import NamedTuple
 
 from sqlalchemy import bindparam, select
 from sqlalchemy.orm import Session
@@ -28,6 +29,24 @@ SINCE = timedelta(minutes=1)
 """Whoever is there takes up what can be claimed sooner than that."""
 LOOKED_AT = 100
 """Events at the head of a queue."""
+
+
+class ClaimEndRow(NamedTuple):
+    """The time at which a claim ended."""
+
+    ended_at: datetime
+
+
+class FailedEventIdRow(NamedTuple):
+    """The id of an event that has failed."""
+
+    event_id: bytes
+
+
+class FailureTimeRow(NamedTuple):
+    """The time of an event's failure."""
+
+    failed_at: datetime
 
 
 @dataclass(frozen=True, slots=True)
@@ -71,7 +90,8 @@ _ENDED = Statement(
         agent_inbox.c.state == Gate.CLAIMED.value,
     )
     .order_by(agent_inbox.c.due_at)
-    .limit(LOOKED_AT)
+    .limit(LOOKED_AT),
+    ClaimEndRow,
 )
 _HAS_FAILED = Statement(
     select(event_failure.c.event_id)
@@ -81,7 +101,8 @@ _HAS_FAILED = Statement(
         event_failure.c.recipient_id == bindparam("recipient"),
         event_failure.c.quarantined_at.is_(None),
     )
-    .limit(1)
+    .limit(1),
+    FailedEventIdRow,
 )
 _HEADS = (
     select_claimable(agent_inbox.c.event_id, agent_inbox.c.claim_ended_by)
@@ -94,5 +115,6 @@ _GIVEN_BACK = Statement(
     .where(
         _HEADS.c.claim_ended_by == ClaimEnd.LEASE_OVER.value,
         event_failure.c.failed_at <= bindparam("before"),
-    )
+    ),
+    FailureTimeRow,
 )

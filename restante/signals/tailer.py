@@ -10,6 +10,7 @@ from __future__ import annotations
 import time
 from collections.abc import Callable
 from dataclasses import dataclass
+from typing import NamedTuple
 
 from sqlalchemy import bindparam, func, or_, select
 from sqlalchemy.orm import Session
@@ -22,6 +23,15 @@ MISSED_SECONDS = 10.0
 """How long an id that was passed over may still appear: twice the longest lock wait."""
 MOST_MISSED = 500
 MOST_ROWS = 2_000
+
+
+class NotificationRow(NamedTuple):
+    """A notification that an inbox has changed."""
+
+    notification_id: int
+    recipient_id: bytes
+    project_id: bytes
+    head: int | None
 
 
 @dataclass(frozen=True, slots=True)
@@ -98,12 +108,14 @@ _COLUMNS = select(
 )
 _IS_NEWER = notification.c.notification_id > bindparam("last")
 _NEWER = Statement(
-    _COLUMNS.where(_IS_NEWER).order_by(notification.c.notification_id).limit(MOST_ROWS)
+    _COLUMNS.where(_IS_NEWER).order_by(notification.c.notification_id).limit(MOST_ROWS),
+    NotificationRow,
 )
 _NEWER_OR_MISSED = Statement(
     _COLUMNS.where(
         or_(_IS_NEWER, notification.c.notification_id.in_(bindparam("missed", expanding=True)))
     )
     .order_by(notification.c.notification_id)
-    .limit(MOST_ROWS)
+    .limit(MOST_ROWS),
+    NotificationRow,
 )

@@ -7,7 +7,7 @@ statement after the one that took the lock, or in a locking statement that never
 from __future__ import annotations
 
 from datetime import UTC, datetime, timedelta
-from typing import Any
+from typing import Any, NamedTuple
 
 from sqlalchemy import select
 from sqlalchemy.ext.compiler import compiles
@@ -17,6 +17,12 @@ from sqlalchemy.sql.expression import FunctionElement
 from restante.context import context
 from restante.storage.base import Instant
 from restante.storage.statement import Statement
+
+
+class ClockRow(NamedTuple):
+    """The database's current time in UTC."""
+
+    now: datetime
 
 
 class utc_now(FunctionElement[datetime]):  # noqa: N801 - reads as the SQL function it is
@@ -82,4 +88,4 @@ def database_now(session: Session) -> datetime:
     return now + offset(session)
 
 
-_NOW = Statement(select(utc_now().label("now")))
+_NOW = Statement(select(utc_now().label("now")), ClockRow)

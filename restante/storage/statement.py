@@ -7,11 +7,10 @@ SQLite, where nothing of that counts, it is what runs.
 
 from __future__ import annotations
 
-from collections import namedtuple
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from datetime import datetime
 from functools import partial
-from typing import Any
+from typing import Any, Generic, TypeVar, overload
 
 from sqlalchemy import CompoundSelect, Connection, Dialect, Select, Table, Update, insert
 from sqlalchemy.orm import Session
@@ -29,25 +28,56 @@ less would not pay for the two statements that it takes."""
 Values = Mapping[str, Any]
 
 
-class Statement:
-    """A Core statement with named values; a list, or a stretch, stands for the values of an IN."""
+T = TypeVar("T")
+RowT_co = TypeVar("RowT_co", bound=tuple[Any, ...], covariant=True)
+
+
+class Statement(Generic[RowT_co]):
+    """A Core statement with named parameters. A list or a range is the value of an IN.
+
+    Args:
+        core: The SELECT or UPDATE.
+        row_type: The `NamedTuple` for the rows of a SELECT. Without it, rows are plain tuples.
+
+    Raises:
+        TypeError: The fields of `row_type` differ from the selected columns in name or order.
+
+    """
 
     __slots__ = ("_core", "_row", "_texts")
 
-    def __init__(self, core: Select[Any] | CompoundSelect[Any] | Update) -> None:
+    @overload
+    def __init__(self: Statement[tuple[Any, ...]], core: Select[Any] | Update) -> None: ...
+
+    @overload
+    def __init__(
+        self, core: Select[Any] | CompoundSelect[Any], row_type: type[RowT_co]
+    ) -> None: ...
+
+    def __init__(
+        self, core: Select[Any] | CompoundSelect[Any] | Update, row_type: Any = None
+    ) -> None:
         self._core = core
         self._texts: dict[bool, str] = {}  # MariaDB quotes other words than MySQL
-        self._row: Callable[[Iterable[Any]], Any] = tuple
+        if row_type is not None and not isinstance(core, Update):
+            columns = tuple(core.selected_columns.keys())
+            if columns != row_type._fields:
+                raise TypeError(
+                    f"{row_type.__name__} has the fields {row_type._fields}, "
+                    f"but the statement selects {columns}."
+                )
+        # `tuple.__new__` skips the named tuple's constructor, which is written in Python.
+        self._row: Callable[[Iterable[Any]], RowT_co] = partial(tuple.__new__, row_type or tuple)
 
-    def rows(self, session: Session, values: Values) -> Sequence[Any]:
+    def rows(self, session: Session, values: Values) -> Sequence[RowT_co]:
         """What a SELECT finds; its columns are the rows' attributes."""
         connection = _connection(session)
         if connection.dialect.name == "sqlite":
-            return connection.execute(self._core, dict(values)).all()
+            return list(map(self._row, connection.execute(self._core, dict(values)).all()))
         (answer,) = _ask(session, connection, [self._write(connection, values)])
         return list(map(self._row, answer.rows))
 
-    def rows_of_each(self, session: Session, many: Sequence[Values]) -> list[Sequence[Any]]:
+    def rows_of_each(self, session: Session, many: Sequence[Values]) -> list[Sequence[RowT_co]]:
         """What a SELECT finds with each of these values, all of it asked together."""
         connection = _connection(session)
         if connection.dialect.name == "sqlite":
@@ -55,7 +85,7 @@ class Statement:
         answers = _ask(session, connection, [self._write(connection, values) for values in many])
         return [list(map(self._row, answer.rows)) for answer in answers]
 
-    def first(self, session: Session, values: Values) -> Any | None:
+    def first(self, session: Session, values: Values) -> RowT_co | None:
         """The first row, or None."""
         rows = self.rows(session, values)
         return rows[0] if rows else None
@@ -94,10 +124,6 @@ class Statement:
 
     def _compile(self, dialect: Dialect) -> str:
         compiled: Any = self._core.compile(dialect=dialect)
-        if not isinstance(self._core, Update):
-            keys = list(self._core.selected_columns.keys())
-            made: Any = namedtuple  # noqa: PYI024 - the names are data, and no checker knows them
-            self._row = partial(tuple.__new__, made("Row", keys, rename=True))
         text: str = compiled.string
         for name, bind in compiled.binds.items():
             if bind.expanding:
@@ -106,6 +132,18 @@ class Statement:
                 constant = literal(None, bind.effective_value).replace("%", "%%")
                 text = text.replace(f"%({name})s", constant)
         return text
+
+
+def not_null(value: T | None) -> T:
+    """Return the value of a nullable column that the query or a constraint guarantees to be set.
+
+    Raises:
+        ValueError: The value is NULL.
+
+    """
+    if value is None:
+        raise ValueError("A column that must have a value is NULL.")
+    return value
 
 
 def stretch(numbers: Sequence[int]) -> Sequence[int]:
