@@ -57,7 +57,7 @@ collected: venv
 	@said=$$($(BIN)/python -m pytest --collect-only -qq -n 0 --backends sqlite 2>&1) || { echo "$$said"; exit 1; }
 
 .PHONY: bench
-bench: venv ## measure against raw PyMySQL and an empty inbox; BENCH_ARGS=--short takes minutes
+bench: venv ## run the benchmarks (about an hour; BENCH_ARGS=--short takes 15 minutes)
 	@exec $(BIN)/python -m bench $(BENCH_ARGS)
 
 .PHONY: lock

@@ -1,0 +1,1 @@
+"""Performance benchmarks. See README.md in this folder."""

@@ -1,105 +1,114 @@
-"""`python -m bench`: what the product keeps of the database's own speed, on private servers.
+"""Benchmark Restante on private database servers and check its performance targets.
 
-Everything runs on loopback and ends by itself. See README.md beside this file for the method.
+See bench/README.md for what each scenario measures.
 """
 
 from __future__ import annotations
 
 import argparse
-import contextlib
 import json
 import os
 import platform
 import sys
 import tempfile
 import time
+from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 
-from bench import console, furnishing, history
-from bench.peers.opened import OTHERS
-from bench.peers.own import settings
-from bench.report import Promise
-from bench.scenarios import RUNNERS
-from tests.support import servers
-from tests.support.servers import Server
-
-# besides these there is peers, whose servers and libraries the project itself does not need
-SCENARIOS = (
-    *("throughput", "requests", "growth", "fanout", "doorbell", "polls", "herd", "webhooks"),
-    "console",
+from bench import history
+from bench.harness.scenario import Context, Target
+from bench.harness.servers import database_settings
+from bench.peers import PEERS
+from bench.scenarios import (
+    console,
+    console_data,
+    doorbell,
+    fanout,
+    growth,
+    herd,
+    peers,
+    polls,
+    requests,
+    throughput,
+    webhooks,
 )
-RESULTS = Path(__file__).with_name("results")
+from tests.support import servers
+
+DEFAULT_SCENARIOS = {
+    "throughput": throughput.run,
+    "requests": requests.run,
+    "growth": growth.run,
+    "fanout": fanout.run,
+    "doorbell": doorbell.run,
+    "polls": polls.run,
+    "herd": herd.run,
+    "webhooks": webhooks.run,
+    "console": console.run,
+}
+# `peers` runs only on request, because it needs extra servers and libraries.
+SCENARIOS = {**DEFAULT_SCENARIOS, "peers": peers.run}
+RESULTS_FOLDER = Path(__file__).with_name("results")
 
 
 def main() -> None:
-    sys.stdout.reconfigure(line_buffering=True)  # who has redirected it sees how far it is
-    args = _arguments()
-    began = time.monotonic()
+    sys.stdout.reconfigure(line_buffering=True)  # Show progress when the output is redirected.
+    args = _parse_arguments()
+    start = time.monotonic()
     results: dict[str, Any] = {"machine": _machine(), "arguments": vars(args) | {"out": None}}
-    promises: list[Promise] = []
-    with contextlib.ExitStack() as closing:
-        folder = Path(closing.enter_context(tempfile.TemporaryDirectory(dir=args.folder)))
-        running = [_start(kind, folder, closing, args.pool_gib) for kind in args.kinds.split(",")]
-        results["servers"] = {server.kind: settings(server) for server in running}
-        for scenario in args.scenarios.split(","):
-            print(f"\n{scenario}", flush=True)
-            told, kept = RUNNERS[scenario](running, folder, args)
-            results[scenario] = told
-            promises += kept
-            _write(args.out, results)
-    print(f"\npromises ({time.monotonic() - began:.0f} s in all)")
-    for promise in promises:
-        print(promise.line())
-    results["promises"] = [vars(p) | {"kept": p.kept} for p in promises]
-    print(f"\n{_write(args.out, results)}")
+    targets: list[Target] = []
+    with ExitStack() as stack:
+        folder = Path(stack.enter_context(tempfile.TemporaryDirectory(dir=args.folder)))
+        databases = [_start(kind, folder, args.pool_gib, stack) for kind in args.kinds.split(",")]
+        results["servers"] = {server.kind: database_settings(server) for server in databases}
+        for name in args.scenarios.split(","):
+            print(f"\n{name}")
+            outcome = SCENARIOS[name](Context(databases, folder, args))
+            results[name] = outcome.results
+            targets += outcome.targets
+            _save(results, args.out)
+    print(f"\ntargets (the run took {time.monotonic() - start:.0f} s)")
+    for target in targets:
+        print(target)
+    results["promises"] = [target.to_dict() for target in targets]
+    print(f"\n{_save(results, args.out)}")
     if args.keep_history:
-        print(history.keep(args.keep_history, results))
-    if args.strict and not all(promise.kept for promise in promises):
+        print(history.save(args.keep_history, results))
+    if args.strict and not all(target.met for target in targets):
         sys.exit(1)
 
 
-def _arguments() -> argparse.Namespace:
+def _parse_arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="make bench", description=__doc__)
-    parser.add_argument(
-        "--short", action="store_true", help="a quarter of an hour: fewer, smaller, coarser"
-    )
-    parser.add_argument("--scenarios", default=",".join(SCENARIOS))
-    parser.add_argument("--kinds", default="mariadb,mysql", help="database servers")
-    parser.add_argument("--batches", default="1,10,100")
-    parser.add_argument("--peers", default=",".join(OTHERS), help="of the scenario peers")
-    parser.add_argument(
-        "--rows", default="100000,1000000", help="of growth: completed events in an inbox"
-    )
-    parser.add_argument("--console-events", type=int, default=console.MANY)
-    parser.add_argument("--console-agents", type=int, default=furnishing.AGENTS)
-    parser.add_argument("--rounds", type=int, help="of throughput (5; short: 1)")
-    parser.add_argument("--seconds", type=float, help="of each slice of throughput (1.5; short: 1)")
-    parser.add_argument(
-        "--quiet-seconds", type=float, default=2.0, help="wait so long for a calm machine"
-    )
-    parser.add_argument("--pool-gib", type=int, default=2, help="each server's buffer pool")
-    parser.add_argument("--folder", help="where the servers' data lies (not in memory)")
-    parser.add_argument(
-        "--out", type=Path, help="the result file (default: bench/results/DATE.json)"
-    )
-    parser.add_argument(
-        "--keep-history", metavar="VERSION", help="write bench/history/VERSION.json as well"
-    )
-    parser.add_argument("--strict", action="store_true", help="exit 1 where a promise is broken")
+    add = parser.add_argument
+    add("--short", action="store_true", help="use smaller sizes (about 15 minutes)")
+    add("--scenarios", default=",".join(DEFAULT_SCENARIOS), help=f"any of {', '.join(SCENARIOS)}")
+    add("--kinds", default="mariadb,mysql", help="database servers to run on")
+    add("--batches", default="1,10,100", help="throughput, peers: batch sizes")
+    add("--rounds", type=int, help="throughput, peers: number of rounds (5; short: 1)")
+    add("--seconds", type=float, help="throughput, peers: length of a phase (1.5; short: 1)")
+    add("--peers", default=",".join(PEERS), help="peers: queues to compare with")
+    add("--rows", default="100000,1000000", help="growth: completed events per large inbox")
+    add("--console-events", type=int, default=1_000_000, help="console: events in the tenant")
+    add("--console-agents", type=int, default=console_data.AGENTS, help="console: agents in it")
+    add("--quiet-seconds", type=float, default=2.0, help="longest wait for an idle machine")
+    add("--pool-gib", type=int, default=2, help="buffer pool size of each database server")
+    add("--folder", help="parent folder for the servers' data (use a real disk)")
+    add("--out", type=Path, help="result file (default: bench/results/DATE.json)")
+    add("--keep-history", metavar="VERSION", help="also write bench/history/VERSION.json")
+    add("--strict", action="store_true", help="exit with status 1 if a target is missed")
     args = parser.parse_args()
     args.rounds = args.rounds or (1 if args.short else 5)
     args.seconds = args.seconds or (1.0 if args.short else 1.5)
     return args
 
 
-def _start(kind: str, folder: Path, closing: contextlib.ExitStack, pool_gib: int) -> Server:
-    """A server with the settings it comes with, durable, and room for the large inbox in memory."""
-    options = [f"--innodb-buffer-pool-size={pool_gib}G", "--innodb-redo-log-capacity=1G"]
-    if kind == "mariadb":
-        options[1] = "--innodb-log-file-size=1G"
+def _start(kind: str, folder: Path, pool_gib: int, stack: ExitStack) -> servers.Server:
+    """Start a database server with default durability and enough memory for a large inbox."""
+    redo_log = "--innodb-log-file-size" if kind == "mariadb" else "--innodb-redo-log-capacity"
+    options = [f"--innodb-buffer-pool-size={pool_gib}G", f"{redo_log}=1G"]
     server = servers.start(kind, folder / kind, options=options)
-    closing.callback(server.stop)
+    stack.callback(server.stop)
     return server
 
 
@@ -114,13 +123,12 @@ def _machine() -> dict[str, Any]:
     }
 
 
-def _write(out: Path | None, results: dict[str, Any]) -> Path:
-    if out is None:
-        RESULTS.mkdir(exist_ok=True)
-        name = results["machine"]["began"].replace(":", "")
-        out = RESULTS / f"{name}.json"
-    out.write_text(json.dumps(results, indent=1, default=str) + "\n")
-    return out
+def _save(results: dict[str, Any], path: Path | None) -> Path:
+    if path is None:
+        RESULTS_FOLDER.mkdir(exist_ok=True)
+        path = RESULTS_FOLDER / f"{results['machine']['began'].replace(':', '')}.json"
+    path.write_text(json.dumps(results, indent=1, default=str) + "\n")
+    return path
 
 
 if __name__ == "__main__":

@@ -1,7 +1,6 @@
-"""`python -m bench.history`: what became worse from one release to the next.
+"""Compare the benchmark results of two releases, and exit with status 1 on a regression.
 
-A release's file in `history` has what was promised and found, and on what; nothing of where it ran.
-`python -m bench --keep-history VERSION` writes it.
+`python -m bench --keep-history VERSION` saves a release's results in bench/history.
 """
 
 from __future__ import annotations
@@ -13,79 +12,81 @@ from pathlib import Path
 from typing import Any
 
 FOLDER = Path(__file__).with_name("history")
-TOLERATED = 0.1
-"""A figure that is worse by no more than this share of the older one is the day's."""
+TOLERANCE = 0.1
+"""A value may be worse by this fraction before it counts as a regression and not as noise."""
 
 Release = Mapping[str, Any]
 
 
-def keep(version: str, results: Mapping[str, Any], folder: Path = FOLDER) -> Path:
-    """Write what a run has found as that of a release → the file. Raises ValueError for a bad name."""
+def save(version: str, results: Mapping[str, Any], folder: Path = FOLDER) -> Path:
+    """Save a run's results as a release, and return the file. Raises ValueError for a bad name."""
     if not version.replace(".", "").replace("-", "").isalnum():
-        raise ValueError(f"{version!r} is no version")
+        raise ValueError(
+            f"{version!r} is not a valid version. Use letters, digits, dots and hyphens."
+        )
     folder.mkdir(exist_ok=True)
     file = folder / f"{version}.json"
-    file.write_text(json.dumps(release_of(version, results), indent=1) + "\n")
+    file.write_text(json.dumps(summarize(version, results), indent=1) + "\n")
     return file
 
 
-def release_of(version: str, results: Mapping[str, Any]) -> dict[str, Any]:
-    """What is kept of a run."""
+def summarize(version: str, results: Mapping[str, Any]) -> dict[str, Any]:
+    """Reduce a run's results to its targets and a machine description without local paths."""
     machine = results["machine"]
     return {
         "version": version,
         "measured_at": machine["began"],
         "machine": {name: machine[name] for name in ("processors", "memory_gib", "python")},
-        "servers": {kind: told["version"] for kind, told in results["servers"].items()},
+        "servers": {kind: settings["version"] for kind, settings in results["servers"].items()},
         "short": results["arguments"]["short"],
         "promises": {
-            promise["what"]: {
-                "figure": round(promise["figure"], 4),
-                "bound": promise["bound"],
-                "at_least": promise["at_least"],
-                "kept": promise["kept"],
+            target["what"]: {
+                "figure": round(target["figure"], 4),
+                "bound": target["bound"],
+                "at_least": target["at_least"],
+                "kept": target["kept"],
             }
-            for promise in results["promises"]
+            for target in results["promises"]
         },
     }
 
 
-def worse(older: Release, newer: Release) -> Iterator[str]:
-    """Lines on what became worse by more than a tenth, is broken now, or was not measured again."""
-    before, now = older["promises"], newer["promises"]
-    for what, was in before.items():
-        if what not in now:
-            yield f"not measured  {what}"
+def find_regressions(older: Release, newer: Release) -> Iterator[str]:
+    """Yield a line for each target that is newly missed, over 10% worse, or no longer measured."""
+    before, after = older["promises"], newer["promises"]
+    for name, old in before.items():
+        if name not in after:
+            yield f"not measured  {name}"
             continue
-        found = now[what]
-        change = was["figure"] - found["figure"]
-        lost = change if was["at_least"] else -change
-        broken = was["kept"] and not found["kept"]
-        if broken or lost > TOLERATED * abs(was["figure"]):
-            word = "broken" if broken else "worse"
-            yield f"{word:<12}  {what}: {was['figure']:.2f}, now {found['figure']:.2f}"
+        new = after[name]
+        change = old["figure"] - new["figure"]
+        loss = change if old["at_least"] else -change
+        missed = old["kept"] and not new["kept"]
+        if missed or loss > TOLERANCE * abs(old["figure"]):
+            label = "missed" if missed else "worse"
+            yield f"{label:<12}  {name}: {old['figure']:.2f}, now {new['figure']:.2f}"
 
 
-def releases(folder: Path = FOLDER) -> list[Release]:
-    """Those that are there, as they were measured one after another."""
-    found = [json.loads(file.read_text()) for file in folder.glob("*.json")]
-    return sorted(found, key=lambda release: release["measured_at"])
+def load_releases(folder: Path = FOLDER) -> list[Release]:
+    """Return the saved releases, oldest measurement first."""
+    releases = [json.loads(file.read_text()) for file in folder.glob("*.json")]
+    return sorted(releases, key=lambda release: release["measured_at"])
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(prog="python -m bench.history", description=__doc__)
-    parser.add_argument("versions", nargs="*", help="two of them; left out: the newest two")
+    parser.add_argument("versions", nargs="*", help="two versions (default: the newest two)")
     args = parser.parse_args()
-    there = {release["version"]: release for release in releases()}
-    chosen = args.versions or list(there)[-2:]
-    if len(chosen) != 2 or not set(chosen) <= there.keys():
-        parser.error(f"two releases are needed; there are {', '.join(there) or 'none'}")
-    older, newer = (there[version] for version in chosen)
-    print(f"{older['version']} → {newer['version']}")
+    saved = {release["version"]: release for release in load_releases()}
+    chosen = args.versions or list(saved)[-2:]
+    if len(chosen) != 2 or not set(chosen) <= saved.keys():
+        parser.error(f"two releases are needed; available: {', '.join(saved) or 'none'}")
+    older, newer = (saved[version] for version in chosen)
+    print(f"{older['version']} -> {newer['version']}")
     if older["short"] or newer["short"] or older["servers"] != newer["servers"]:
-        print("  not alike: a short run, or other servers")
-    lines = list(worse(older, newer))
-    for line in lines or ["nothing became worse"]:
+        print("  warning: one run was short, or the database versions differ")
+    lines = list(find_regressions(older, newer))
+    for line in lines or ["no regressions"]:
         print(f"  {line}")
     raise SystemExit(bool(lines))
 

@@ -1,0 +1,68 @@
+"""Adapters for the queues that the `peers` scenario compares Restante with.
+
+Their libraries are not project dependencies. They are installed in a separate virtual environment,
+and each adapter is imported only when it is needed.
+"""
+
+from __future__ import annotations
+
+import shutil
+import sys
+import sysconfig
+from collections.abc import Sequence
+from contextlib import ExitStack
+from importlib.metadata import version
+from pathlib import Path
+from pkgutil import resolve_name
+
+from bench.peers.base import Peer, Workspace
+from tests.support.debian import alone, cache
+from tests.support.unavailable import Unavailable, run
+
+PEERS = {
+    "pgqueuer": "bench.peers.postgres:PGQueuer",
+    "procrastinate": "bench.peers.postgres:Procrastinate",
+    "pgmq": "bench.peers.postgres:PGMQ",
+    "celery": "bench.peers.celery_rabbitmq:CeleryRabbitMQ",
+    "nats": "bench.peers.jetstream:JetStream",
+    "redis": "bench.peers.redis_streams:RedisStreams",
+    "beanstalkd": "bench.peers.beanstalk:Beanstalkd",
+    "moto-sqs": "bench.peers.sqs:MotoSQS",
+}
+REQUIREMENTS = Path(__file__).with_name("requirements.txt")
+
+
+def start_peers(
+    names: Sequence[str], folder: Path, stack: ExitStack
+) -> tuple[list[Peer], dict[str, str]]:
+    """Start the named peers. Return those that started, and the reason for each that did not."""
+    try:
+        workspace = Workspace(folder, stack, install_libraries())
+    except Unavailable as error:
+        return [], dict.fromkeys(names, str(error))
+    peers, skipped = [], {}
+    for name in names:
+        class_path = PEERS[name]
+        try:
+            peer = resolve_name(class_path)(workspace)
+            peer.settings += "; " + ", ".join(f"{lib} {version(lib)}" for lib in peer.libraries)
+            peers.append(peer)
+        except Exception as error:  # noqa: BLE001 - one failing peer must not end the run
+            skipped[name] = " ".join(str(error).split()) or type(error).__name__
+    return peers, skipped
+
+
+def install_libraries() -> Path:
+    """Create or update the peers' environment, make it importable, and return its interpreter."""
+    folder = cache() / "peers"
+    python, installed = folder / "bin" / "python", folder / "requirements.txt"
+    with alone("peers"):
+        if not installed.exists() or installed.read_text() != REQUIREMENTS.read_text():
+            shutil.rmtree(folder, ignore_errors=True)
+            run([sys.executable, "-m", "venv", folder], failing="creating the peers' environment")
+            pip = [python, "-m", "pip", "install", "--quiet", "--requirement", REQUIREMENTS]
+            run(pip, failing="installing the peers' libraries")
+            shutil.copy(REQUIREMENTS, installed)  # Last, so an interrupted install is repeated.
+    # Append, so that the project's own version of a shared library takes precedence.
+    sys.path.append(sysconfig.get_path("purelib", "venv", {"base": str(folder)}))
+    return python

@@ -1,55 +1,49 @@
-"""beanstalkd by greenstalk: a tube an inbox. Its protocol has no batches."""
+"""beanstalkd, through greenstalk. Its protocol has no batches."""
 
 from __future__ import annotations
 
 import shutil
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from typing import Any
 
 import greenstalk
 
-from bench.peers.peer import House, Peer, Serial, started
-from bench.sides import Client
+from bench.harness.load import ClientFactory
+from bench.peers.base import Peer, Workspace, new_queue_names
 from tests.support.ports import free_port
-from tests.support.processes import Process
 from tests.support.unavailable import Unavailable
 
 
 class Beanstalkd(Peer):
-    """put, reserve, delete; its log is synced at every write (`-f 0`)."""
+    """Uses one tube per client. `-f 0` syncs the log on every write."""
 
     name = "beanstalkd"
     libraries = ("greenstalk",)
-    publishes = claims = 1
+    max_publish_batch = max_claim_batch = 1
 
-    def __init__(self, house: House) -> None:
-        self.port, self.serial = free_port(), Serial()
-        program, folder = shutil.which("beanstalkd"), house.place("beanstalkd")
+    def __init__(self, workspace: Workspace) -> None:
+        self.port = free_port()
+        program, folder = shutil.which("beanstalkd"), workspace.subfolder("beanstalkd")
         if not program:
             raise Unavailable("beanstalkd is not installed (apt-get install beanstalkd)")
-        where = ("-l", "127.0.0.1", "-p", str(self.port))
-        argv = [program, *where, "-b", folder, "-f", "0"]
-        self.process = Process(argv, log=house.folder / "beanstalkd.log")
-        started(self.process, self.port, stop=self.process.kill, closing=house.closing)
-        with _open(self.port, "bench") as server:
-            server.put(b"asked")
-            told = server.stats()
+        command = [program, "-l", "127.0.0.1", "-p", str(self.port), "-b", folder, "-f", "0"]
+        self.process = workspace.start("beanstalkd", command, self.port)
+        with _connect(self.port, "bench") as server:
+            server.put(b"probe")
+            stats = server.stats()
             server.delete(server.reserve(timeout=1))
-        # of how it syncs it tells nothing, only that it writes
-        self.durable = int(told["binlog-records-written"]) > 0
-        self.said = f"beanstalkd {told['version']} -b -f 0, binlog written: {self.durable}"
+        # The server reports only that it writes the log, not whether it syncs.
+        self.durable = int(stats["binlog-records-written"]) > 0
+        self.settings = f"beanstalkd {stats['version']} -b -f 0, binlog written: {self.durable}"
 
-    def opener(self, clients: int) -> Callable[[int], Client]:
-        names, port = self.serial.names(clients), self.port
+    def prepare(self) -> ClientFactory:
+        names, port = new_queue_names(), self.port
         return lambda number: BeanstalkClient(port, names[number])
-
-    def processes(self) -> list[int]:
-        return [self.process.pid]
 
 
 class BeanstalkClient:
     def __init__(self, port: int, tube: str) -> None:
-        self.server = _open(port, tube)
+        self.server = _connect(port, tube)
 
     def publish(self, bodies: Sequence[bytes]) -> None:
         for body in bodies:
@@ -62,15 +56,15 @@ class BeanstalkClient:
             return []
 
     def ack(self, claimed: Sequence[Any]) -> None:
-        for job in claimed:  # it raises where the job is gone
+        for job in claimed:  # This raises if the job no longer exists.
             self.server.delete(job)
 
-    def payloads(self, claimed: Sequence[Any]) -> list[bytes | dict[str, Any]]:
+    def payloads(self, claimed: Sequence[Any]) -> list[Any]:
         return [job.body for job in claimed]
 
     def close(self) -> None:
         self.server.close()
 
 
-def _open(port: int, tube: str) -> greenstalk.Client:
+def _connect(port: int, tube: str) -> greenstalk.Client:
     return greenstalk.Client(("127.0.0.1", port), encoding=None, use=tube, watch=tube)

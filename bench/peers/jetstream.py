@@ -1,16 +1,15 @@
-"""NATS JetStream by nats-py: one work-queue stream on files, a durable pull consumer an inbox."""
+"""NATS JetStream, through nats-py: one file-backed work queue, and a pull consumer per client."""
 
 from __future__ import annotations
 
 import asyncio
 import json
 import urllib.request
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Sequence
 from typing import Any
 
 import nats
 import uvloop
-from nats.js import JetStreamContext
 from nats.js.api import (
     AckPolicy,
     ConsumerConfig,
@@ -20,55 +19,48 @@ from nats.js.api import (
     StreamConfig,
 )
 
-from bench.peers.peer import AsyncClient, House, Peer, Serial, started
-from bench.sides import Client
+from bench.harness.load import ClientFactory
+from bench.peers.base import Peer, Workspace, blocking, new_queue_names
 from tests.support import debian
 from tests.support.ports import free_port
-from tests.support.processes import Process
 
 STREAM = "bench"
-WAIT_SECONDS = 20.0
+TIMEOUT_SECONDS = 20.0
 
 
 class JetStream(Peer):
-    """A batch is published and its acks awaited; `fetch(n)`; the last ack of a batch waits for its answer."""
+    """Waits for every publish to be confirmed, and for the last ack of each batch."""
 
     name = "nats"
     libraries = ("nats-py",)
 
-    def __init__(self, house: House) -> None:
-        self.port, self.serial = free_port(), Serial()
-        folder, looking = house.place("nats"), free_port()
-        # without the last setting it answers first and syncs within two minutes
+    def __init__(self, workspace: Workspace) -> None:
+        self.port = free_port()
+        folder, monitor_port = workspace.subfolder("nats"), free_port()
+        # Without sync_interval, NATS confirms a publish up to two minutes before it syncs.
         (folder / "nats.conf").write_text(
-            f'listen: "127.0.0.1:{self.port}"\nhttp: "127.0.0.1:{looking}"\n'
+            f'listen: "127.0.0.1:{self.port}"\nhttp: "127.0.0.1:{monitor_port}"\n'
             f'jetstream {{ store_dir: "{folder}/data"\n sync_interval: always }}\n'
         )
-        # the stable release knows no such setting
+        # The version in Debian stable does not support that setting.
         program = debian.command(debian.unpacked("nats", "nats-server", suite="sid"), "nats-server")
-        self.process = Process([*program, "-c", folder / "nats.conf"], log=folder / "nats.log")
-        started(self.process, self.port, stop=self.process.kill, closing=house.closing)
-        with urllib.request.urlopen(f"http://127.0.0.1:{looking}/varz", timeout=10) as answer:
-            told = json.load(answer)
-        self.durable = told["jetstream"]["config"].get("sync_always", False)
-        self.said = f"nats-server {told['version']}, on files, sync_always={self.durable}"
+        self.process = workspace.start("nats", [*program, "-c", folder / "nats.conf"], self.port)
+        with urllib.request.urlopen(
+            f"http://127.0.0.1:{monitor_port}/varz", timeout=10
+        ) as response:
+            status = json.load(response)
+        self.durable = status["jetstream"]["config"].get("sync_always", False)
+        self.settings = f"nats-server {status['version']}, on files, sync_always={self.durable}"
 
-    def opener(self, clients: int) -> Callable[[int], Client]:
-        names, address = self.serial.names(clients), f"nats://127.0.0.1:{self.port}"
-        asyncio.run(_outside(address, lambda stream: _prepare(stream, names)))
-        return lambda number: JetStreamClient(address, names[number])
-
-    def processes(self) -> list[int]:
-        return [self.process.pid]
+    def prepare(self) -> ClientFactory:
+        names, url = new_queue_names(), f"nats://127.0.0.1:{self.port}"
+        asyncio.run(_recreate_stream(url, names))
+        return lambda number: JetStreamClient(url, names[number])
 
 
-async def _outside(address: str, work: Callable[[JetStreamContext], Awaitable[None]]) -> None:
-    connection = await nats.connect(address)
-    await work(connection.jetstream(timeout=WAIT_SECONDS))
-    await connection.close()
-
-
-async def _prepare(stream: JetStreamContext, names: Sequence[str]) -> None:
+async def _recreate_stream(url: str, names: Sequence[str]) -> None:
+    connection = await nats.connect(url)
+    stream = connection.jetstream(timeout=TIMEOUT_SECONDS)
     for old in await stream.streams_info():
         await stream.delete_stream(old.config.name)
     await stream.add_stream(
@@ -92,36 +84,44 @@ async def _prepare(stream: JetStreamContext, names: Sequence[str]) -> None:
                 max_ack_pending=5_000,
             ),
         )
+    await connection.close()
 
 
-class JetStreamClient(AsyncClient):
-    def __init__(self, address: str, name: str) -> None:
-        self.address, self.name = address, name
-        self.start(uvloop.new_event_loop())
+class JetStreamClient:
+    def __init__(self, url: str, name: str) -> None:
+        self.url, self.name = url, name
+        self.loop = uvloop.new_event_loop()
+        asyncio.set_event_loop(self.loop)
+        self._connect()
 
-    async def connect(self) -> None:
-        self.connection = await nats.connect(self.address)
-        self.stream = self.connection.jetstream(timeout=WAIT_SECONDS)
+    @blocking
+    async def _connect(self) -> None:
+        self.connection = await nats.connect(self.url)
+        self.stream = self.connection.jetstream(timeout=TIMEOUT_SECONDS)
         self.consumer = await self.stream.pull_subscribe_bind(self.name, STREAM)
 
-    async def publishing(self, bodies: Sequence[bytes]) -> None:
+    @blocking
+    async def publish(self, bodies: Sequence[bytes]) -> None:
         subject = f"{STREAM}.{self.name}"
         sent = [await self.stream.publish_async(subject, body) for body in bodies]
         await asyncio.gather(*sent)
 
-    async def claiming(self, limit: int) -> Sequence[Any]:
+    @blocking
+    async def claim(self, limit: int) -> Sequence[Any]:
         try:
             return await self.consumer.fetch(limit, timeout=2)
         except nats.errors.TimeoutError:
             return []
 
-    async def acking(self, claimed: Sequence[Any]) -> None:
+    @blocking
+    async def ack(self, claimed: Sequence[Any]) -> None:
         for message in claimed[:-1]:
             await message.ack()
-        await claimed[-1].ack_sync(timeout=WAIT_SECONDS)
+        await claimed[-1].ack_sync(timeout=TIMEOUT_SECONDS)
 
-    def payloads(self, claimed: Sequence[Any]) -> list[bytes | dict[str, Any]]:
+    def payloads(self, claimed: Sequence[Any]) -> list[Any]:
         return [message.data for message in claimed]
 
-    async def closing(self) -> None:
+    @blocking
+    async def close(self) -> None:
         await self.connection.close()

@@ -1,124 +1,318 @@
-"""A private PostgreSQL of the machine's package, durable, and what peers on it share."""
+"""Queues that run on PostgreSQL: PGQueuer, procrastinate and pgmq.
+
+PGQueuer and procrastinate are called below their workers, which favours them.
+"""
 
 from __future__ import annotations
 
+import asyncio
+import hashlib
 import os
 import pwd
-import re
 import signal
 import subprocess
+import urllib.request
+import uuid
 from collections.abc import Sequence
+from datetime import timedelta
+from functools import cache
 from pathlib import Path
+from typing import Any
 
+import asyncpg
+import orjson
+import procrastinate
 import psycopg
+import uvloop
+from pgqueuer.adapters.drivers.asyncpg import AsyncpgDriver
+from pgqueuer.ports.repository import EntrypointExecutionParameter
+from pgqueuer.queries import Queries
+from procrastinate.jobs import Status
 
-from bench.peers.peer import START_SECONDS, House, Peer, Serial, started
+from bench.harness.load import ClientFactory
+from bench.peers.base import START_TIMEOUT_SECONDS, Peer, Workspace, blocking, new_queue_names
+from tests.support import debian
 from tests.support.ports import free_port
 from tests.support.processes import Process
 from tests.support.unavailable import Unavailable, run
 from tests.support.waiting import wait_until
 
-SHARED = "postgres"
-ASKED = ("server_version", "fsync", "synchronous_commit", "full_page_writes", "wal_sync_method")
-# as much room as the other databases have; the rest is as it comes
-ROOM = ("shared_buffers=1GB", "max_wal_size=2GB", "max_connections=200")
-
-
-class Postgres:
-    """A server with its own data folder; no password, from this machine alone."""
-
-    def __init__(self, house: House) -> None:
-        folder, self.port = house.place("postgres"), free_port()
-        as_user: list[str] = []
-        if not os.geteuid():  # it refuses to run as root
-            os.chown(folder, pwd.getpwnam("postgres").pw_uid, -1)
-            house.folder.chmod(0o711)  # on the way to it
-            as_user = ["setpriv", "--reuid=postgres", "--regid=postgres", "--clear-groups"]
-            as_user += ["--pdeathsig=KILL"]  # the change of user takes it away
-        data = folder / "data"
-        run(
-            [
-                *as_user,
-                _program("initdb"),
-                "-D",
-                data,
-                "-A",
-                "trust",
-                "-U",
-                "postgres",
-                "-E",
-                "UTF8",
-            ],
-            failing="making PostgreSQL's data folder",
-        )
-        settings = (*ROOM, "listen_addresses=127.0.0.1", f"unix_socket_directories={data}")
-        argv = [*as_user, _program("postgres"), "-D", data, "-p", str(self.port)]
-        argv += [word for setting in settings for word in ("-c", setting)]
-        self.process = Process(argv, log=house.folder / "postgres.log", cwd=folder)
-        started(self.process, self.port, stop=self._stop, closing=house.closing)
-        wait_until(self._answers, "PostgreSQL", timeout_seconds=START_SECONDS)
-
-    def address(self, database: str = "postgres") -> str:
-        """For a connection."""
-        return f"host=127.0.0.1 port={self.port} user=postgres dbname={database}"
-
-    def execute(self, database: str, *statements: str) -> Sequence[tuple[object, ...]]:
-        """The rows of the last of these statements, each committed."""
-        with psycopg.connect(self.address(database), autocommit=True) as connection:
-            for statement in statements:
-                cursor = connection.execute(statement)
-            return cursor.fetchall() if cursor.description else []
-
-    def asked(self) -> dict[str, str]:
-        """What it says of its settings."""
-        return {name: str(self.execute("postgres", f"SHOW {name}")[0][0]) for name in ASKED}
-
-    def _answers(self) -> bool:
-        try:
-            self.execute("postgres", "SELECT 1")
-        except psycopg.OperationalError:  # it listens before it is there
-            return False
-        return True
-
-    def _stop(self) -> None:
-        self.process.signal(signal.SIGQUIT)  # without waiting for anybody
-        try:
-            self.process.popen.wait(20)
-        except subprocess.TimeoutExpired:
-            self.process.kill()
+REPORTED = ("server_version", "fsync", "synchronous_commit", "full_page_writes", "wal_sync_method")
+TUNING = ("shared_buffers=1GB", "max_wal_size=2GB", "max_connections=200")
+"""Resources comparable to those of the other databases. All other settings are the defaults."""
+PGMQ_VERSION = "1.5.1"
+PGMQ_URL = (
+    f"https://raw.githubusercontent.com/pgmq/pgmq/v{PGMQ_VERSION}/pgmq-extension/sql/pgmq.sql"
+)
+PGMQ_SHA256 = "65b9302faa660539584769a572b57f2df76ccf1b3a2153c37cefc57b8db633e9"
 
 
 class PostgresPeer(Peer):
-    """A peer with a database of its own on the one server. `analysed`: its table of jobs."""
+    """A peer with its own database on a shared PostgreSQL server."""
 
-    libraries: tuple[str, ...] = ()
-    analysed = ""
+    jobs_table = ""
 
-    def __init__(self, house: House) -> None:
-        if SHARED not in house.shared:
-            house.shared[SHARED] = Postgres(house)
-        self.server: Postgres = house.shared[SHARED]
-        self.serial = Serial()
-        self.server.execute("postgres", f"CREATE DATABASE {self.name}")
-        asked = self.server.asked()
-        self.durable = asked["fsync"] == asked["synchronous_commit"] == "on"
-        self.said = " ".join(f"{name}={value}" for name, value in asked.items())
+    def __init__(self, workspace: Workspace) -> None:
+        self.process, server_url = _start_postgres(workspace)
+        _execute(f"{server_url}/postgres", f"CREATE DATABASE {self.name}")
+        self.url = f"{server_url}/{self.name}"
+        settings = {name: _execute(self.url, f"SHOW {name}")[0][0] for name in REPORTED}
+        self.durable = settings["fsync"] == settings["synchronous_commit"] == "on"
+        self.settings = " ".join(f"{name}={value}" for name, value in settings.items())
 
-    def execute(self, *statements: str) -> Sequence[tuple[object, ...]]:
-        return self.server.execute(self.name, *statements)
-
-    def processes(self) -> list[int]:
-        return [self.server.process.pid]
-
-    def settle(self) -> None:
-        """Autovacuum's look at a table that was empty; without it plans are made for an empty one."""
-        self.execute(f"ANALYZE {self.analysed}")
+    def before_consume(self) -> None:
+        """Analyze as autovacuum would. Otherwise the planner assumes that the table is empty."""
+        _execute(self.url, f"ANALYZE {self.jobs_table}")
 
 
-def _program(name: str) -> Path:
-    """The newest release's; they are on nobody's PATH."""
-    found = Path("/usr/lib/postgresql").glob(f"*/bin/{name}")
-    newest = max(found, key=lambda path: int(re.sub(r"\D", "", path.parts[-3])), default=None)
-    if newest is None:
+@cache
+def _start_postgres(workspace: Workspace) -> tuple[Process, str]:
+    """Start the newest installed PostgreSQL once, and return its process and URL."""
+    installed = Path("/usr/lib/postgresql").glob("*/bin/initdb")
+    initdb = max(installed, key=lambda path: float(path.parts[-3]), default=None)
+    if initdb is None:
         raise Unavailable("PostgreSQL is not installed (apt-get install postgresql)")
-    return newest
+    folder, port = workspace.subfolder("postgres"), free_port()
+    data, as_user = folder / "data", []
+    if not os.geteuid():  # PostgreSQL does not run as root.
+        os.chown(folder, pwd.getpwnam("postgres").pw_uid, -1)
+        workspace.folder.chmod(0o711)
+        as_user = ["setpriv", "--reuid=postgres", "--regid=postgres", "--clear-groups"]
+        as_user += ["--pdeathsig=KILL"]  # Changing the user clears the parent-death signal.
+    options = ("-A", "trust", "-U", "postgres", "-E", "UTF8")
+    run([*as_user, initdb, "-D", data, *options], failing="initializing PostgreSQL")
+    settings = (*TUNING, "listen_addresses=127.0.0.1", f"unix_socket_directories={data}")
+    command = [*as_user, initdb.with_name("postgres"), "-D", data, "-p", str(port)]
+    command += [word for setting in settings for word in ("-c", setting)]
+    process = workspace.start("postgres", command, port, _stop_postgres, cwd=folder)
+    url = f"postgresql://postgres@127.0.0.1:{port}"
+    wait_until(lambda: _accepts_queries(url), "PostgreSQL", timeout_seconds=START_TIMEOUT_SECONDS)
+    return process, url
+
+
+def _stop_postgres(process: Process) -> None:
+    process.signal(signal.SIGQUIT)  # Immediate shutdown.
+    try:
+        process.popen.wait(20)
+    except subprocess.TimeoutExpired:
+        process.kill()
+
+
+def _accepts_queries(server_url: str) -> bool:
+    try:
+        return bool(_execute(f"{server_url}/postgres", "SELECT 1"))
+    except psycopg.OperationalError:
+        return False
+
+
+def _execute(url: str, statement: str) -> list[Any]:
+    with psycopg.connect(url, autocommit=True) as connection:
+        cursor = connection.execute(statement)
+        return cursor.fetchall() if cursor.description else []
+
+
+class PGQueuer(PostgresPeer):
+    """Calls PGQueuer's `Queries` through asyncpg, with one entrypoint per client."""
+
+    name = "pgqueuer"
+    libraries = ("pgqueuer", "asyncpg")
+    jobs_table = "pgqueuer"
+
+    def __init__(self, workspace: Workspace) -> None:
+        super().__init__(workspace)
+        asyncio.run(self._install())
+
+    async def _install(self) -> None:
+        connection = await asyncpg.connect(self.url)
+        await Queries(AsyncpgDriver(connection)).install()
+        await connection.close()
+
+    def prepare(self) -> ClientFactory:
+        _execute(self.url, "TRUNCATE pgqueuer, pgqueuer_log")
+        names = new_queue_names()
+        return lambda number: PGQueuerClient(self.url, names[number])
+
+
+class PGQueuerClient:
+    def __init__(self, url: str, entrypoint: str) -> None:
+        self.url, self.entrypoint = url, entrypoint
+        self.worker_id = uuid.uuid4()
+        self.loop = uvloop.new_event_loop()
+        asyncio.set_event_loop(self.loop)
+        self._connect()
+
+    @blocking
+    async def _connect(self) -> None:
+        self.connection = await asyncpg.connect(self.url)
+        self.queries = Queries(AsyncpgDriver(self.connection))
+        self.entrypoints = {self.entrypoint: EntrypointExecutionParameter(concurrency_limit=0)}
+
+    @blocking
+    async def publish(self, bodies: Sequence[bytes]) -> None:
+        count = len(bodies)
+        created = await self.queries.enqueue([self.entrypoint] * count, list(bodies), [0] * count)
+        if len(created) != count:
+            raise RuntimeError("Some jobs were not published.")
+
+    @blocking
+    async def claim(self, limit: int) -> Sequence[Any]:
+        return await self.queries.dequeue(
+            batch_size=limit,
+            entrypoints=self.entrypoints,
+            queue_manager_id=self.worker_id,
+            global_concurrency_limit=None,
+            heartbeat_timeout=timedelta(seconds=60),
+        )
+
+    @blocking
+    async def ack(self, claimed: Sequence[Any]) -> None:
+        await self.queries.log_jobs([(job, "successful", None) for job in claimed])
+
+    def payloads(self, claimed: Sequence[Any]) -> list[Any]:
+        return [job.payload for job in claimed]
+
+    @blocking
+    async def close(self) -> None:
+        await self.connection.close()
+
+
+class Procrastinate(PostgresPeer):
+    """Calls procrastinate's job manager through psycopg. Finished jobs are kept, its default."""
+
+    name = "procrastinate"
+    libraries = ("procrastinate", "psycopg")
+    max_claim_batch = 1
+    jobs_table = "procrastinate_jobs"
+
+    def __init__(self, workspace: Workspace) -> None:
+        super().__init__(workspace)
+        asyncio.run(self._install())
+
+    async def _install(self) -> None:
+        app = _build_app(self.url)
+        async with app.open_async():
+            await app.schema_manager.apply_schema_async()
+
+    def prepare(self) -> ClientFactory:
+        tables = "procrastinate_jobs, procrastinate_events, procrastinate_workers"
+        _execute(self.url, f"TRUNCATE {tables} RESTART IDENTITY CASCADE")
+        names = new_queue_names()
+        return lambda number: ProcrastinateClient(self.url, names[number])
+
+
+class ProcrastinateClient:
+    def __init__(self, url: str, queue: str) -> None:
+        self.app, self.queue = _build_app(url), queue
+        task = self.app.task(name="bench")(_noop)
+        self.deferrer = task.configure(queue=queue)
+        self.loop = uvloop.new_event_loop()
+        asyncio.set_event_loop(self.loop)
+        self._connect()
+
+    @blocking
+    async def _connect(self) -> None:
+        await self.app.open_async()
+        self.jobs = self.app.job_manager
+        self.worker_id = await self.jobs.register_worker()
+
+    @blocking
+    async def publish(self, bodies: Sequence[bytes]) -> None:
+        events = [{"event": orjson.loads(body)} for body in bodies]
+        if len(events) == 1:
+            await self.deferrer.defer_async(**events[0])
+        elif len(await self.deferrer.batch_defer_async(*events)) != len(events):
+            raise RuntimeError("Some jobs were not published.")
+
+    @blocking
+    async def claim(self, limit: int) -> Sequence[Any]:
+        job = await self.jobs.fetch_job(queues=[self.queue], worker_id=self.worker_id)
+        return [job] if job else []
+
+    @blocking
+    async def ack(self, claimed: Sequence[Any]) -> None:
+        for job in claimed:  # This raises if the job is not running.
+            await self.jobs.finish_job(job, status=Status.SUCCEEDED, delete_job=False)
+
+    def payloads(self, claimed: Sequence[Any]) -> list[Any]:
+        return [job.task_kwargs["event"] for job in claimed]
+
+    @blocking
+    async def close(self) -> None:
+        await self.app.close_async()
+
+
+def _build_app(url: str) -> procrastinate.App:
+    connector = procrastinate.PsycopgConnector(conninfo=url, min_size=1, max_size=1)
+    return procrastinate.App(connector=connector)
+
+
+def _noop(**_: object) -> None: ...
+
+
+class PGMQ(PostgresPeer):
+    """Calls pgmq's SQL functions through psycopg, with one queue (table) per client."""
+
+    name = "pgmq"
+    libraries = ("psycopg",)
+
+    def __init__(self, workspace: Workspace) -> None:
+        script = _fetch_pgmq_sql()
+        super().__init__(workspace)
+        _execute(self.url, script)
+        self.settings = f"pgmq {PGMQ_VERSION} {self.settings}"
+        self._queues: list[str] = []
+
+    def prepare(self) -> ClientFactory:
+        for name in self._queues:
+            _execute(self.url, f"SELECT pgmq.drop_queue('{name}')")
+        self._queues = new_queue_names()
+        for name in self._queues:
+            _execute(self.url, f"SELECT pgmq.create('{name}')")
+        return lambda number: PGMQClient(self.url, self._queues[number])
+
+
+def _fetch_pgmq_sql() -> str:
+    """Download pgmq's installation script unless it is cached, and verify its checksum."""
+    path = debian.cache() / f"pgmq-{PGMQ_VERSION}.sql"
+    if not path.exists():
+        try:
+            with urllib.request.urlopen(PGMQ_URL, timeout=20) as response:
+                path.write_bytes(response.read())
+        except OSError as error:
+            raise Unavailable(f"Cannot download {PGMQ_URL}: {error}. Save it as {path}.") from None
+    content = path.read_bytes()
+    if hashlib.sha256(content).hexdigest() != PGMQ_SHA256:
+        raise Unavailable(f"{path} does not match the checksum of pgmq {PGMQ_VERSION}.")
+    return content.decode()
+
+
+class PGMQClient:
+    def __init__(self, url: str, queue: str) -> None:
+        self.connection = psycopg.connect(url, autocommit=True)
+        self.queue = queue
+
+    def publish(self, bodies: Sequence[bytes]) -> None:
+        texts = [body.decode() for body in bodies]
+        if len(texts) == 1:
+            created = self._query("SELECT pgmq.send(%s, %s::jsonb)", texts[0])
+        else:
+            created = self._query("SELECT pgmq.send_batch(%s, %s::jsonb[])", texts)
+        if len(created) != len(bodies):
+            raise RuntimeError("Some messages were not published.")
+
+    def claim(self, limit: int) -> Sequence[Any]:
+        return self._query("SELECT msg_id, message FROM pgmq.read(%s, 60, %s)", limit)
+
+    def ack(self, claimed: Sequence[Any]) -> None:
+        numbers = [number for number, _ in claimed]
+        if len(self._query("SELECT pgmq.delete(%s, %s::bigint[])", numbers)) != len(numbers):
+            raise RuntimeError("An ack did not find its message.")
+
+    def payloads(self, claimed: Sequence[Any]) -> list[Any]:
+        return [message for _, message in claimed]
+
+    def close(self) -> None:
+        self.connection.close()
+
+    def _query(self, statement: str, argument: object) -> list[Any]:
+        return self.connection.execute(statement, (self.queue, argument)).fetchall()

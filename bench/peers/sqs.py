@@ -1,51 +1,45 @@
-"""SQS as moto serves it, by boto3 over HTTP. It keeps everything in memory."""
+"""Amazon SQS as emulated by moto, through boto3. Messages are kept in memory only."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from typing import Any
 
 import boto3
 
-from bench.peers.peer import House, Peer, Serial, started
-from bench.sides import Client
+from bench.harness.load import ClientFactory
+from bench.peers.base import Peer, Workspace, new_queue_names
 from tests.support.ports import free_port
-from tests.support.processes import Process
 
-MOST = 10
-"""Messages that a call of SQS takes."""
+MAX_BATCH = 10
 
 
 class MotoSQS(Peer):
-    """send_message_batch, receive_message, delete_message_batch; moto's own server."""
+    """Uses one queue per client on moto's standalone server."""
 
     name = "moto-sqs"
     libraries = ("boto3", "moto")
-    publishes = claims = MOST
+    max_publish_batch = max_claim_batch = MAX_BATCH
     durable = False
-    said = "in memory, moto's threaded server"
+    settings = "in memory, moto's threaded server"
 
-    def __init__(self, house: House) -> None:
-        self.port, self.serial = free_port(), Serial()
-        argv = [house.python, "-m", "moto.server", "-H", "127.0.0.1", "-p", str(self.port)]
-        self.process = Process(argv, log=house.folder / "moto.log")
-        started(self.process, self.port, stop=self.process.kill, closing=house.closing)
+    def __init__(self, workspace: Workspace) -> None:
+        self.port = free_port()
+        command = [workspace.python, "-m", "moto.server", "-H", "127.0.0.1", "-p", str(self.port)]
+        self.process = workspace.start("moto", command, self.port)
         self._urls: list[str] = []
 
-    def opener(self, clients: int) -> Callable[[int], Client]:
-        outside = self._connect()
+    def prepare(self) -> ClientFactory:
+        admin = self._connect()
         for url in self._urls:
-            outside.delete_queue(QueueUrl=url)
-        kept = {"VisibilityTimeout": "60"}
+            admin.delete_queue(QueueUrl=url)
+        attributes = {"VisibilityTimeout": "60"}
         self._urls = [
-            outside.create_queue(QueueName=name, Attributes=kept)["QueueUrl"]
-            for name in self.serial.names(clients)
+            admin.create_queue(QueueName=name, Attributes=attributes)["QueueUrl"]
+            for name in new_queue_names()
         ]
-        fresh, urls = self._connect(), self._urls  # made once, for it takes long; it opens later
-        return lambda number: SQSClient(fresh, urls[number])
-
-    def processes(self) -> list[int]:
-        return [self.process.pid]
+        sqs = self._connect()  # Slow to create. It connects on first use, after the fork.
+        return lambda number: SQSClient(sqs, self._urls[number])
 
     def _connect(self) -> Any:
         return boto3.session.Session().client(
@@ -53,7 +47,7 @@ class MotoSQS(Peer):
             endpoint_url=f"http://127.0.0.1:{self.port}",
             region_name="us-east-1",
             aws_access_key_id="bench",
-            aws_secret_access_key="bench",  # noqa: S106 - moto asks for one and takes any
+            aws_secret_access_key="bench",  # noqa: S106 - moto accepts any key
         )
 
 
@@ -62,18 +56,18 @@ class SQSClient:
         self.server, self.url = server, url
 
     def publish(self, bodies: Sequence[bytes]) -> None:
-        for first in range(0, len(bodies), MOST):
+        for first in range(0, len(bodies), MAX_BATCH):
             entries = [
                 {"Id": str(number), "MessageBody": body.decode()}
-                for number, body in enumerate(bodies[first : first + MOST])
+                for number, body in enumerate(bodies[first : first + MAX_BATCH])
             ]
-            answer = self.server.send_message_batch(QueueUrl=self.url, Entries=entries)
-            if len(answer["Successful"]) != len(entries):
-                raise RuntimeError("not every message was taken")
+            response = self.server.send_message_batch(QueueUrl=self.url, Entries=entries)
+            if len(response["Successful"]) != len(entries):
+                raise RuntimeError("Some messages were not published.")
 
     def claim(self, limit: int) -> Sequence[Any]:
-        answer = self.server.receive_message(QueueUrl=self.url, MaxNumberOfMessages=limit)
-        messages: Sequence[Any] = answer.get("Messages", ())
+        response = self.server.receive_message(QueueUrl=self.url, MaxNumberOfMessages=limit)
+        messages: Sequence[Any] = response.get("Messages", ())
         return messages
 
     def ack(self, claimed: Sequence[Any]) -> None:
@@ -81,11 +75,11 @@ class SQSClient:
             {"Id": str(number), "ReceiptHandle": message["ReceiptHandle"]}
             for number, message in enumerate(claimed)
         ]
-        answer = self.server.delete_message_batch(QueueUrl=self.url, Entries=entries)
-        if len(answer["Successful"]) != len(entries):
-            raise RuntimeError("an ack was not taken")
+        response = self.server.delete_message_batch(QueueUrl=self.url, Entries=entries)
+        if len(response["Successful"]) != len(entries):
+            raise RuntimeError("An ack was rejected.")
 
-    def payloads(self, claimed: Sequence[Any]) -> list[bytes | dict[str, Any]]:
+    def payloads(self, claimed: Sequence[Any]) -> list[Any]:
         return [message["Body"].encode() for message in claimed]
 
     def close(self) -> None:

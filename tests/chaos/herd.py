@@ -22,7 +22,7 @@ from pathlib import Path
 
 from sqlalchemy import insert, select
 
-from bench.listeners import allow_sockets
+from bench.harness.sse import raise_open_file_limit
 from restante.identity.agents import create_agent
 from restante.identity.credentials import Client
 from restante.identity.principal import PrincipalKind
@@ -219,7 +219,7 @@ def main(argv: Sequence[str] | None = None) -> None:
     args = parser.parse_args(argv)
     seed = drawn_seed() if args.seed is None else args.seed
     say(f"{args.agents} agents on {args.backend}, seed {seed}")
-    allow_sockets(args.agents)
+    raise_open_file_limit(args.agents)
     try:
         with tempfile.TemporaryDirectory(prefix="restante-herd-") as folder, ExitStack() as stack:
             server = start(args.backend, Path(folder) / args.backend, durable=False)

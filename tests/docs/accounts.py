@@ -129,7 +129,7 @@ READ = [
     ("README.md", "Test", "sh", f"{COMMANDS}:test_lines_of_make_are_targets"),
     ("bench/README.md", "*", "sh", f"{COMMANDS}:test_lines_of_make_are_targets"),
     ("docs/reliability.md", "*", "sh", f"{COMMANDS}:test_lines_of_make_are_targets"),
-    ("docs/scale.md", "*", "*", "tests/unit/test_scale.py"),
+    ("docs/scale.md", "*", "*", "tests/bench/test_scale.py"),
     (
         "docs/state-machine.md",
         "*",

@@ -1,7 +1,7 @@
 """The calls that agents and producers make most, each with what has to be there before it.
 
 However they are carried: in this process, or over a connection to a server. A test counts what they
-ask of the database (test_performance_page.py), and `bench/requests.py` measures them.
+ask of the database (test_performance_page.py), and `bench/scenarios/requests.py` measures them.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""What docs/performance.md says that each call asks of the database is what it asks."""
+"""The statement and round-trip counts in docs/performance.md match what each request sends."""
 
 from __future__ import annotations
 
@@ -24,8 +24,8 @@ from tests.support.waiting import PATIENCE_SECONDS, wait_until
 
 pytestmark = pytest.mark.servers_only
 PAGE = ROOT / "docs/performance.md"
-WARM = 6
-"""Calls after which a process knows what it goes by: keys, tokens, recipients, whether they are there."""
+WARMUP_REQUESTS = 6
+"""Requests needed to fill the caches of keys, tokens, recipients and presence."""
 ROW = re.compile(r"^\| ([^|]+?) +\| +(\d+) \| +(\d+) \|", re.MULTILINE)
 CALLS: dict[str, Callable[[Desk], Request]] = {
     "publish": hot_calls.publish,
@@ -44,14 +44,14 @@ CALLS: dict[str, Callable[[Desk], Request]] = {
 
 @dataclass
 class Cost:
-    """What the thread that made this has asked, COMMIT counted as a trip and not as a statement."""
+    """Database work done by one thread. A COMMIT is a round trip but not a statement."""
 
     statements: int = 0
     trips: int = 0
 
 
-class Counting:
-    """Counts what each thread asks of a server."""
+class QueryCounter:
+    """Counts the statements and round trips of each thread."""
 
     def __init__(self) -> None:
         self._costs: dict[int, Cost] = {}
@@ -74,36 +74,36 @@ class Counting:
 
 @pytest.fixture
 def world(database: TestDatabase) -> Iterator[World]:
-    with open_world(database.url, {}) as one:
-        house = one.house
+    with open_world(database.url, {}) as world:
+        house = world.house
 
-        def still() -> float:
-            """What is known of callers, signers and recipients stays known."""
+        def frozen_clock() -> float:
+            """Stop the clock, so that cache entries do not expire."""
             return 1000.0
 
-        house.authority._monotonic = house.signers._monotonic = still
-        house.database.context.recipients.clock = house.reachability._clock = still
-        yield one
+        house.authority._monotonic = house.signers._monotonic = frozen_clock
+        house.database.context.recipients.clock = house.reachability._clock = frozen_clock
+        yield world
 
 
 @pytest.fixture
-def counting(world: World, monkeypatch: pytest.MonkeyPatch) -> Counting:
-    counting = Counting()
-    event.listen(world.house.database.engine, "before_cursor_execute", counting.statement)
+def counter(world: World, monkeypatch: pytest.MonkeyPatch) -> QueryCounter:
+    counter = QueryCounter()
+    event.listen(world.house.database.engine, "before_cursor_execute", counter.statement)
     for owner, name in (
         (driver, "_send"),
         (pymysql.connections.Connection, "_execute_command"),
     ):
-        monkeypatch.setattr(owner, name, _counted(getattr(owner, name), counting))
-    return counting
+        monkeypatch.setattr(owner, name, _counted(getattr(owner, name), counter))
+    return counter
 
 
-def _counted(way: Callable[..., Any], counting: Counting) -> Callable[..., Any]:
-    def sent(*given: Any) -> Any:
-        counting.trip()
-        return way(*given)
+def _counted(original: Callable[..., Any], counter: QueryCounter) -> Callable[..., Any]:
+    def wrapper(*args: Any) -> Any:
+        counter.trip()
+        return original(*args)
 
-    return sent
+    return wrapper
 
 
 @pytest.fixture
@@ -112,43 +112,45 @@ def desk(world: World) -> Desk:
 
 
 def _desk(world: World) -> Desk:
-    (who,) = world.house.database.run(lambda session: hot_calls.enrol(session, 1))
+    (account,) = world.house.database.run(lambda session: hot_calls.enrol(session, 1))
     authority = world.house.settings.public_url.partition("://")[2]
-    return Desk(lambda request: carried(world, request), who, authority=authority)
+    return Desk(lambda request: _send(world, request), account, authority=authority)
 
 
-def carried(world: World, request: Request) -> Answer:
-    answer = world.app.test_client().open(
+def _send(world: World, request: Request) -> Answer:
+    response = world.app.test_client().open(
         request.path,
         method=request.method,
         data=request.body,
         headers=dict(request.headers),
         base_url=world.house.settings.public_url,
     )
-    body = b"" if answer.mimetype == "text/event-stream" else answer.data
-    answer.close()
-    return Answer(answer.status_code, body)
+    body = b"" if response.mimetype == "text/event-stream" else response.data
+    response.close()
+    return Answer(response.status_code, body)
 
 
-def told() -> dict[str, tuple[int, int]]:
-    """{call: statements, round trips} of the page."""
-    return {name: (int(asked), int(trips)) for name, asked, trips in ROW.findall(PAGE.read_text())}
+def _documented_costs() -> dict[str, tuple[int, int]]:
+    """Return the documented (statements, round trips) for each request."""
+    return {name: (int(count), int(trips)) for name, count, trips in ROW.findall(PAGE.read_text())}
 
 
 @pytest.mark.parametrize("name", CALLS)
-def test_a_call_asks_what_the_page_says(desk: Desk, counting: Counting, name: str) -> None:
-    for _ in range(WARM):
+def test_request_cost_matches_the_documentation(
+    desk: Desk, counter: QueryCounter, name: str
+) -> None:
+    for _ in range(WARMUP_REQUESTS):
         desk.done(CALLS[name](desk))
     request = CALLS[name](desk)
-    cost = counting.start()
+    cost = counter.start()
     desk.done(request)
-    assert (cost.statements, cost.trips) == told()[name]
+    assert (cost.statements, cost.trips) == _documented_costs()[name]
 
 
-def test_a_held_poll_asks_what_the_page_says(
-    desk: Desk, counting: Counting, monkeypatch: pytest.MonkeyPatch
+def test_long_poll_cost_matches_the_documentation(
+    desk: Desk, counter: QueryCounter, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """From the ring to the answer: what it asks before it waits is a read that finds nothing."""
+    """Count only the work after the notification, by subtracting the cost of an empty read."""
     waits, wait = threading.Event(), Bell.wait
     desk.claim()
     cursor = desk.done(desk.as_agent("GET", "A/inbox?limit=100")).json["next_cursor"]
@@ -158,22 +160,22 @@ def test_a_held_poll_asks_what_the_page_says(
         waits.set()
         wait(bell, seconds)
 
-    def asked(path: str) -> Cost:
-        cost = counting.start()
+    def measure(path: str) -> Cost:
+        cost = counter.start()
         desk.done(desk.as_agent("GET", path))
-        counting.stop()
+        counter.stop()
         return cost
 
     monkeypatch.setattr(Bell, "wait", waiting)
-    before = asked(path)
+    before = measure(path)
     with ThreadPoolExecutor(1) as pool:
-        call = pool.submit(asked, f"{path}&wait_seconds=20")
-        wait_until(lambda: call.done() or waits.is_set(), "the call is held")
+        poll = pool.submit(measure, f"{path}&wait_seconds=20")
+        wait_until(lambda: poll.done() or waits.is_set(), "the poll to wait")
         desk.publish()
-        held = call.result(timeout=PATIENCE_SECONDS)
-    found = held.statements - before.statements, held.trips - before.trips
-    assert found == told()["poll, from the ring on"]
+        total = poll.result(timeout=PATIENCE_SECONDS)
+    extra = total.statements - before.statements, total.trips - before.trips
+    assert extra == _documented_costs()["poll, from the ring on"]
 
 
-def test_the_page_names_no_call_that_is_not_counted() -> None:
-    assert told().keys() == CALLS.keys() | {"poll, from the ring on"}
+def test_every_documented_request_is_tested() -> None:
+    assert _documented_costs().keys() == CALLS.keys() | {"poll, from the ring on"}

@@ -1,0 +1,1 @@
+"""Minimal implementations that the scenarios compare Restante with."""

@@ -1,0 +1,1 @@
+"""Shared building blocks for scenarios: servers, clients, load generation and metrics."""

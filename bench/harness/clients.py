@@ -1,0 +1,218 @@
+"""Clients that publish, claim and ack: over HTTP, through the engine, or with raw SQL."""
+
+from __future__ import annotations
+
+import http.client
+import itertools
+import time
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from typing import Any, Protocol
+
+import orjson
+
+from bench.baselines import sql
+from bench.baselines.sql import PROJECT
+from restante.errors import RestanteError
+from restante.identity.principal import Principal, PrincipalKind, Project
+from restante.identity.scopes import ProjectScope, TenantScope, Verb
+from restante.inbox.claim import ClaimRequest, claim
+from restante.inbox.orders import Ack
+from restante.inbox.publication import Publication
+from restante.inbox.publish import publish
+from restante.inbox.settle import settle_many
+from restante.storage.ids import Prefix, decode_id, encode_id
+from restante.storage.transaction import Database
+
+PAYLOAD_BYTES = 300
+MAX_IDLE_SECONDS = 1.5
+"""Reconnect after this much idle time, because the server may be about to close the connection."""
+
+
+def generate_payloads(series: int) -> Iterator[bytes]:
+    """Yield JSON objects of PAYLOAD_BYTES bytes. Each has an `id` that is unique across series."""
+    for number in itertools.count(series * 10_000_000):
+        head = b'{"id":%d,"type":"bench","text":"' % number
+        yield head + b"x" * (PAYLOAD_BYTES - len(head) - 2) + b'"}'
+
+
+class Client(Protocol):
+    """One connection to one inbox or queue. Methods raise if an operation succeeds only partly."""
+
+    def publish(self, bodies: Sequence[bytes]) -> None: ...
+
+    def claim(self, limit: int) -> Sequence[Any]:
+        """Claim up to `limit` events, in the form that `ack` and `payloads` accept."""
+
+    def ack(self, claimed: Sequence[Any]) -> None: ...
+
+    def payloads(self, claimed: Sequence[Any]) -> list[Any]:
+        """Return each claimed event's payload, as JSON bytes or as a parsed dict."""
+
+    def close(self) -> None: ...
+
+
+@dataclass(frozen=True)
+class Agent:
+    """An agent, with its own access token and the producer's. The Flask baseline needs neither."""
+
+    raw_id: bytes
+    token: str | None = None
+    producer_token: str | None = None
+
+    @property
+    def id(self) -> str:
+        return encode_id(Prefix.AGENT, self.raw_id)
+
+    @property
+    def headers(self) -> dict[str, str]:
+        return {"Authorization": f"Bearer {self.token}"}
+
+
+class HTTPConnection:
+    """A keep-alive connection to a server on loopback."""
+
+    def __init__(self, port: int) -> None:
+        self._connection = http.client.HTTPConnection("127.0.0.1", port, timeout=60)
+        self._last_used = time.monotonic()
+
+    def send(
+        self, method: str, path: str, body: bytes | None, headers: Mapping[str, str]
+    ) -> tuple[int, bytes]:
+        """Send a request and return the response's status and body."""
+        if time.monotonic() - self._last_used > MAX_IDLE_SECONDS:
+            self._connection.close()
+        self._connection.request(method, path, body, headers)
+        response = self._connection.getresponse()
+        content = response.read()
+        self._last_used = time.monotonic()
+        return response.status, content
+
+    def fetch(
+        self, method: str, path: str, body: bytes | None, headers: Mapping[str, str]
+    ) -> bytes:
+        """Send a request and return the body. Raises RuntimeError unless the status is 200 or 201."""
+        status, content = self.send(method, path, body, headers)
+        if status not in (200, 201):
+            raise RuntimeError(f"{method} {path} returned {status}: {content[:300]!r}")
+        return content
+
+    def close(self) -> None:
+        self._connection.close()
+
+
+class HTTPClient:
+    """Uses the HTTP API of Restante or of the Flask baseline."""
+
+    def __init__(self, port: int, agent: Agent) -> None:
+        self._connection = HTTPConnection(port)
+        self._agent, self._agent_id = agent, agent.id
+
+    def publish(self, bodies: Sequence[bytes]) -> None:
+        events = [
+            {
+                "recipients": [self._agent_id],
+                "project": PROJECT,
+                "type": "bench",
+                "payload": orjson.Fragment(body),
+            }
+            for body in bodies
+        ]
+        created = self._post("/api/v1/events", {"events": events}, self._agent.producer_token)
+        if len(created["events"]) != len(bodies):
+            raise RuntimeError("Some events were not published.")
+
+    def claim(self, limit: int) -> Sequence[Any]:
+        body = {"limit": limit, "lease_seconds": 60, "consumer": "bench"}
+        path = f"/api/v1/agents/{self._agent_id}/inbox/claim"
+        return self._post(path, body, self._agent.token)["events"]
+
+    def ack(self, claimed: Sequence[Any]) -> None:
+        acks = [
+            {"event_id": e["event_id"], "claim_generation": e["claim_generation"]} for e in claimed
+        ]
+        path = f"/api/v1/agents/{self._agent_id}/inbox/settle"
+        results = self._post(path, {"ack": acks}, self._agent.token)["results"]
+        if any(result.get("status") != "completed" for result in results):
+            raise RuntimeError(f"An ack was rejected: {results[:2]}")
+
+    def payloads(self, claimed: Sequence[Any]) -> list[Any]:
+        return [event["payload"] for event in claimed]
+
+    def close(self) -> None:
+        self._connection.close()
+
+    def _post(self, path: str, body: dict[str, Any], token: str | None) -> Any:
+        headers = {"Content-Type": "application/json"}
+        if token:
+            headers["Authorization"] = f"Bearer {token}"
+        return orjson.loads(self._connection.fetch("POST", path, orjson.dumps(body), headers))
+
+
+class EngineClient:
+    """Calls the engine in this process, with one transaction per operation."""
+
+    def __init__(self, database: Database, producer: Principal, agent_id: bytes) -> None:
+        self.database, self.producer = database, producer
+        self.project = producer.projects[PROJECT]
+        scopes = frozenset(ProjectScope(PROJECT, verb) for verb in (Verb.READ, Verb.CLAIM))
+        self.agent = Principal(
+            producer.tenant_id, PrincipalKind.AGENT, agent_id, "agent", scopes, producer.projects
+        )
+
+    def publish(self, bodies: Sequence[bytes], *, priority: int = 0) -> None:
+        to = (self.agent.id,)
+        publications = [
+            Publication(recipients=to, project=PROJECT, type="bench", priority=priority, payload=b)
+            for b in bodies
+        ]
+        self.database.run(lambda session: publish(session, self.producer, publications))
+
+    def claim(self, limit: int) -> Sequence[Any]:
+        request = ClaimRequest(projects=(self.project,), limit=limit, consumer="bench")
+        result = self.database.run(lambda session: claim(session, self.agent, request))
+        return [orjson.loads(event) for event in result.events]
+
+    def ack(self, claimed: Sequence[Any]) -> None:
+        acks = [Ack(decode_id(Prefix.EVENT, e["event_id"]), e["claim_generation"]) for e in claimed]
+        results = self.database.run(lambda session: settle_many(session, self.agent, acks))
+        if any(isinstance(result, RestanteError) for result in results):
+            raise RuntimeError(f"An ack was rejected: {results[:2]}")
+
+    def payloads(self, claimed: Sequence[Any]) -> list[Any]:
+        return [event["payload"] for event in claimed]
+
+    def close(self) -> None:
+        self.database.engine.dispose()
+
+
+def build_producer(
+    tenant_id: bytes, service_id: bytes, projects: Mapping[str, Project]
+) -> Principal:
+    """Build the principal of a service that may publish to every project of a tenant."""
+    scopes = frozenset({TenantScope.EVENTS_PUBLISH})
+    return Principal(tenant_id, PrincipalKind.SERVICE, service_id, "producer", scopes, projects)
+
+
+class RawClient:
+    """Sends the statements of the SQL baseline."""
+
+    def __init__(self, url: str, recipient: bytes) -> None:
+        self._connection, self._recipient = sql.connect(url), recipient
+
+    def publish(self, bodies: Sequence[bytes]) -> None:
+        sql.publish(self._connection, self._recipient, bodies)
+
+    def claim(self, limit: int) -> Sequence[Any]:
+        return sql.claim(self._connection, self._recipient, limit)
+
+    def ack(self, claimed: Sequence[Any]) -> None:
+        leases = [(event_id, generation) for event_id, _, generation, _ in claimed]
+        if sql.ack(self._connection, self._recipient, leases) != len(leases):
+            raise RuntimeError("An ack was rejected because its lease had ended.")
+
+    def payloads(self, claimed: Sequence[Any]) -> list[Any]:
+        return [body for _, _, _, body in claimed]
+
+    def close(self) -> None:
+        self._connection.close()

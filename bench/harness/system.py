@@ -1,0 +1,61 @@
+"""Read CPU and memory usage from Linux's /proc."""
+
+from __future__ import annotations
+
+import os
+import time
+from contextlib import suppress
+from pathlib import Path
+
+IDLE_PERCENT = 15.0
+
+
+class MachineLoad:
+    """Measures how busy the whole machine is, starting when the object is created."""
+
+    def __init__(self) -> None:
+        self._start = _cpu_ticks()
+
+    def to_dict(self) -> dict[str, float]:
+        busy, stolen, total = (b - a for a, b in zip(self._start, _cpu_ticks(), strict=True))
+        return {
+            "busy_percent": round(100 * busy / max(1, total), 1),
+            "stolen_percent": round(100 * stolen / max(1, total), 1),
+            "load_average": round(os.getloadavg()[0], 1),
+        }
+
+
+def wait_for_idle_cpu(timeout_seconds: float) -> None:
+    """Wait until the machine is nearly idle for 100 ms, or until the timeout."""
+    deadline = time.monotonic() + timeout_seconds
+    while time.monotonic() < deadline:
+        load = MachineLoad()
+        time.sleep(0.1)
+        if load.to_dict()["busy_percent"] <= IDLE_PERCENT:
+            return
+
+
+def cpu_seconds(*pids: int) -> float:
+    """Return the CPU time of processes and their children. A process that has exited counts 0."""
+    total = 0.0
+    for pid in pids:
+        with suppress(FileNotFoundError, ProcessLookupError):
+            for task in Path(f"/proc/{pid}/task").iterdir():
+                total += int((task / "schedstat").read_text().split()[0]) / 1e9
+                total += cpu_seconds(*map(int, (task / "children").read_text().split()))
+    return total
+
+
+def rss_kib(*pids: int) -> int:
+    """Return the total resident memory of processes."""
+    lines = (line for pid in pids for line in Path(f"/proc/{pid}/status").read_text().splitlines())
+    return sum(int(line.split()[1]) for line in lines if line.startswith("VmRSS:"))
+
+
+def _cpu_ticks() -> tuple[int, int, int]:
+    """Return the busy, stolen and total ticks of all CPUs since boot."""
+    user, nice, system, idle, wait, irq, soft, stolen = map(
+        int, Path("/proc/stat").read_text().split()[1:9]
+    )
+    busy = user + nice + system + irq + soft
+    return busy, stolen, busy + stolen + idle + wait

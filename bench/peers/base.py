@@ -1,0 +1,97 @@
+"""The interface that each peer implements, and helpers for running its server."""
+
+from __future__ import annotations
+
+import itertools
+from collections.abc import Callable, Coroutine, Sequence
+from contextlib import ExitStack
+from functools import wraps
+from pathlib import Path
+from typing import Any
+
+from bench.harness.load import CLIENTS, ClientFactory
+from bench.harness.servers import is_listening
+from tests.support.processes import Process
+from tests.support.unavailable import Unavailable
+from tests.support.waiting import wait_until
+
+START_TIMEOUT_SECONDS = 120.0
+_trial_numbers = itertools.count(1)
+
+
+class Peer:
+    """A queue system under comparison. Its constructor takes a `Workspace` and starts the server.
+
+    Attributes:
+        libraries: Python distributions whose versions appear in the report.
+        durable: Whether the server's settings put an event on disk before a publish returns.
+        settings: The version and durability settings, as the server reports them.
+        caveat: A note that readers need in order to interpret the results.
+
+    """
+
+    name = ""
+    libraries: tuple[str, ...] = ()
+    max_publish_batch = max_claim_batch = 1_000_000
+    durable = True
+    settings = ""
+    caveat = ""
+    process: Process
+
+    def prepare(self) -> ClientFactory:
+        """Create an empty queue for each client of a trial."""
+        raise NotImplementedError
+
+    def server_pids(self) -> list[int]:
+        """Return the processes whose CPU time, with their children's, counts as the server's."""
+        return [self.process.pid]
+
+    def before_consume(self) -> None:
+        """Run any maintenance that the server would soon run by itself."""
+
+
+class Workspace:
+    """A folder for private servers, the stack that stops them, and the peers' interpreter."""
+
+    def __init__(self, folder: Path, stack: ExitStack, python: Path) -> None:
+        self.folder, self.stack, self.python = folder, stack, python
+
+    def subfolder(self, name: str) -> Path:
+        (self.folder / name).mkdir(exist_ok=True)
+        return self.folder / name
+
+    def start(
+        self,
+        name: str,
+        command: Sequence[Any],
+        port: int,
+        stop: Callable[[Process], object] = Process.kill,
+        **options: Any,
+    ) -> Process:
+        """Start a server and wait until it listens. Raises Unavailable if it exits first."""
+        process = Process(command, log=self.folder / f"{name}.log", **options)
+        self.stack.callback(stop, process)
+
+        def is_ready() -> bool:
+            if not process.is_running():
+                raise Unavailable(f"{name} exited during startup: {process.tail(4)}")
+            return is_listening(port)
+
+        wait_until(is_ready, f"{name} on port {port}", timeout_seconds=START_TIMEOUT_SECONDS)
+        return process
+
+
+def new_queue_names() -> list[str]:
+    """Return one unused queue name per client."""
+    trial = next(_trial_numbers)
+    return [f"bench_{trial}_{index}" for index in range(CLIENTS)]
+
+
+def blocking(method: Callable[..., Coroutine[Any, Any, Any]]) -> Callable[..., Any]:
+    """Make an async method synchronous by running it on the event loop `self.loop`."""
+
+    @wraps(method)
+    def wrapper(self: Any, *args: Any) -> Any:
+        return self.loop.run_until_complete(method(self, *args))
+
+    return wrapper

@@ -1,0 +1,1 @@
+"""One module per scenario. Each has a function `run(context) -> Outcome`."""

@@ -1,0 +1,1 @@
+"""Tests of the benchmark code that need no servers."""

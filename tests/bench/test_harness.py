@@ -1,0 +1,83 @@
+"""Client processes, and the parsing that scenarios base their timings on."""
+
+from __future__ import annotations
+
+import socket
+from collections.abc import Iterator
+from contextlib import closing
+
+import pytest
+
+from bench.harness.load import ClientPool
+from bench.harness.tables import EVENTS
+from bench.scenarios.doorbell import find_publish_commits
+from bench.scenarios.herd import Attempt
+
+Sockets = tuple[socket.socket, socket.socket]
+
+
+def test_client_pool_times_every_task_and_can_be_reused() -> None:
+    with closing(ClientPool(lambda: str, 2)) as pool:
+        timing = pool.run([["a", "b", "c"], ["d"]])
+        assert len(timing.latencies) == 4
+        assert timing.rate > 0
+        assert len(pool.run([["e"], ["f"]]).latencies) == 2
+
+
+def test_client_pool_raises_the_error_of_a_failed_task() -> None:
+    with (
+        closing(ClientPool(lambda: int, 2)) as pool,
+        pytest.raises(RuntimeError, match="invalid literal"),
+    ):
+        pool.run([["1"], ["not a number"]])
+
+
+@pytest.fixture
+def sockets() -> Iterator[Sockets]:
+    client, server = socket.socketpair()
+    with client, server:
+        yield client, server
+
+
+@pytest.mark.parametrize(
+    ("response", "status"),
+    [
+        (b"HTTP/1.1 200 OK\r\n\r\n", None),
+        (b"HTTP/1.1 200 OK\r\n\r\nevent: ready\n", "200"),
+        (b"HTTP/1.1 503 Service Unavailable\r\nRetry-After: 1\r\n\r\n", "503"),
+        (b"HTTP/1.1 503 Ser", None),
+    ],
+)
+def test_stream_status_is_known_only_once_ready_or_rejected(
+    sockets: Sockets, response: bytes, status: str | None
+) -> None:
+    client, server = sockets
+    server.sendall(response)
+    assert Attempt(client).read_status() == status
+
+
+@pytest.mark.parametrize(
+    ("response", "status"), [(b"", "none"), (b"HTTP/1.1 200 OK\r\n\r\n", "broken")]
+)
+def test_stream_closed_before_ready_is_not_a_success(
+    sockets: Sockets, response: bytes, status: str
+) -> None:
+    client, server = sockets
+    server.sendall(response)
+    server.shutdown(socket.SHUT_WR)
+    attempt = Attempt(client)
+    assert (attempt.read_status() or attempt.read_status()) == status
+
+
+def test_only_commits_that_end_a_publish_are_timed() -> None:
+    insert = f"INSERT INTO {EVENTS} (recipient_id, s".encode()
+    log = [
+        (1, "web", insert),
+        (2, "tailer", b"COMMIT"),
+        (3, "web", b"COMMIT"),
+        (4, "web", b"COMMIT"),
+        (5, "web", insert),
+        (6, "web", b"ROLLBACK"),
+        (7, "web", b"COMMIT"),
+    ]
+    assert list(find_publish_commits(log)) == [3]

@@ -1,0 +1,93 @@
+"""The capacity model of `python -m bench.scale`."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+
+from bench.scale import (
+    Costs,
+    Load,
+    Machines,
+    imbalance,
+    limits,
+    main,
+    p99_wait_ms,
+    plan,
+    tenant_shares,
+)
+from tests.docs.pages import ROOT, blocks
+
+LOAD, COSTS, MACHINES = Load(), Costs(), Machines()
+
+
+def test_docs_show_the_default_output(capsys: pytest.CaptureFixture[str]) -> None:
+    main([])
+    printed = capsys.readouterr().out.strip()
+    assert printed in [block.text for block in blocks(ROOT / "docs" / "scale.md")]
+
+
+def test_default_load_is_a_billion_events_per_day() -> None:
+    assert (LOAD.agents, LOAD.streams, LOAD.events_a_day) == (1_000_000, 100_000, 1e9)
+    assert plan(LOAD, COSTS, MACHINES).peak_rate == pytest.approx(1e9 / 86_400 * LOAD.peak)
+
+
+def test_writers_and_disk_scale_linearly_with_events() -> None:
+    no_agents = replace(LOAD, agents=0, streams=0)
+    one = plan(no_agents, COSTS, MACHINES)
+    two = plan(replace(no_agents, events_a_day=2e9), COSTS, MACHINES)
+    assert two.groups_by_writer == pytest.approx(2 * one.groups_by_writer)
+    assert two.groups_by_disk == pytest.approx(2 * one.groups_by_disk)
+    assert two.logged_tb_a_day == pytest.approx(2 * one.logged_tb_a_day)
+
+
+def test_scarcest_resource_decides_the_group_count() -> None:
+    long_retention = plan(replace(LOAD, retention_days=30), COSTS, MACHINES)
+    assert long_retention.groups >= long_retention.groups_by_disk > long_retention.groups_by_writer
+    short_retention = plan(replace(LOAD, retention_days=0.1), COSTS, MACHINES)
+    assert (
+        short_retention.groups >= short_retention.groups_by_writer > short_retention.groups_by_disk
+    )
+
+
+def test_idle_streams_still_need_web_nodes() -> None:
+    idle = replace(LOAD, events_a_day=0, streams=2_000_000, agents=2_000_000)
+    needed = plan(idle, COSTS, MACHINES)
+    assert needed.web_nodes * MACHINES.cores * COSTS.streams_per_process >= 2_000_000
+
+
+def test_lowest_limit_is_a_single_inbox() -> None:
+    result = limits(LOAD, COSTS, MACHINES)
+    assert [events for _, events in result] == sorted(events for _, events in result)
+    assert result[0][0] == "one inbox, batches of 1"
+
+
+@pytest.mark.parametrize(("utilization", "mean_wait"), [(0.5, 0.5), (0.8, 2.0)])
+def test_publisher_wait_matches_queueing_theory(utilization: float, mean_wait: float) -> None:
+    # In an M/D/1 queue the mean wait is u / (2 * (1 - u)) service times. The p99 is a few times that.
+    service_ms = 10.0
+    assert (
+        mean_wait * service_ms
+        < p99_wait_ms(100, utilization, calls=20_000)
+        < 8 * mean_wait * service_ms
+    )
+    assert p99_wait_ms(100, utilization) == p99_wait_ms(100, utilization)
+
+
+def test_placement_by_size_balances_better_than_hashing() -> None:
+    sizes = tenant_shares(replace(LOAD, tenants=1_000))
+    assert sum(sizes) == pytest.approx(1)
+    assert sizes == sorted(sizes, reverse=True)
+    assert 1 <= imbalance(sizes, 5, by_size=True) < 1.01 < imbalance(sizes, 5, by_size=False)
+    assert imbalance([0.5, 0.3, 0.2], 1, by_size=False) == pytest.approx(1)
+
+
+def test_imbalance_grows_as_tenants_change() -> None:
+    sizes = tenant_shares(replace(LOAD, tenants=1_000))
+    assert imbalance(sizes, 5, by_size=True, months=24) > imbalance(sizes, 5, by_size=True)
+
+
+def test_options_override_the_default_load(capsys: pytest.CaptureFixture[str]) -> None:
+    main(["--events-a-day", "86400", "--peak", "1", "--agents", "10", "--streams", "10"])
+    assert "10 agents, 10 streams, 86,400 events/day" in capsys.readouterr().out
