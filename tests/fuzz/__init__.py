@@ -1,1 +1,1 @@
-"""Hostile input over every endpoint, in process and at a served installation."""
+"""A fuzzer that sends malformed and malicious input to every endpoint. See `make fuzz`."""

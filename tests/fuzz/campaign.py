@@ -1,82 +1,72 @@
-"""Everything that is there, shot at: which shots, in which order, and what was found."""
+"""Send mutated requests to every target, and collect the findings."""
 
 from __future__ import annotations
 
 import random
 from collections import Counter
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
+from functools import cache, partial
+from itertools import islice
 
-from tests.fuzz.grounds import Grounds
-from tests.fuzz.judge import Answer, faults
-from tests.fuzz.shots import Few, Good, Shot, shots
+from tests.fuzz.checks import Response, check_response
+from tests.fuzz.mutations import Request, Sampler, Target, mutate
+from tests.fuzz.targets import Targets
 from tests.http.walk import routes
 
-Gun = Callable[[Shot], Answer]
-Target = tuple[Good, frozenset[int] | None]
-SAFE = ("GET", "HEAD", "OPTIONS")
+SAFE_METHODS = ("GET", "HEAD", "OPTIONS")
 
 
 @dataclass
 class Campaign:
-    """Fires at all of the grounds' endpoints; `found` says what was wrong with which answer."""
+    """One pass over the endpoints, with `variants` mutations for each place in a request."""
 
-    grounds: Grounds
-    gun: Gun
+    targets: Targets
+    send: Callable[[Request], Response]
     seed: int
-    most: int
+    variants: int
     statuses: Counter[int] = field(default_factory=Counter)
-    found: list[str] = field(default_factory=list)
+    findings: list[str] = field(default_factory=list)
 
-    def api(self, part: slice = slice(None)) -> None:
-        """Every endpoint that takes a token."""
-        for route in routes(self.grounds.world.app)[part]:
-            self._all_of(str(route), lambda route=route: self.grounds.of_route(route))
+    def fuzz_api(self) -> None:
+        """Fuzz every endpoint that takes an access token."""
+        for route in routes(self.targets.world.app):
+            self._fuzz(str(route), partial(self.targets.api, route))
 
-    def pages(self) -> None:
-        """OAuth, what is there for all, and the console."""
-        self._listed("oauth", lambda: list(self.grounds.oauth()))
-        self._listed("public", lambda: [(good, None) for good in self.grounds.public()])
-        self._listed("console", lambda: [(good, None) for good in self.grounds.console()])
+    def fuzz_pages(self) -> None:
+        """Fuzz the OAuth endpoints, the public pages and the console."""
+        self._fuzz_group("oauth", self.targets.oauth)
+        self._fuzz_group("public", self.targets.public)
+        self._fuzz_group("console", self.targets.console)
 
-    def _listed(self, name: str, make: Callable[[], list[Target]]) -> None:
-        kept: list[tuple[object, list[Target]]] = []
+    def _fuzz_group(self, name: str, discover: Callable[[], Iterable[Target]]) -> None:
+        # Discovery is slow, so repeat it only after the tenant has been replaced.
+        for_tenant = cache(lambda _tenant: list(discover()))
+        for index in range(len(for_tenant(self.targets.tenant))):
+            self._fuzz(f"{name} {index}", lambda i=index: for_tenant(self.targets.tenant)[i])
 
-        def now() -> list[Target]:
-            if not kept or kept[0][0] is not self.grounds.home:
-                kept[:] = [(self.grounds.home, make())]
-            return kept[0][1]
-
-        for number in range(len(now())):
-            self._all_of(f"{name} {number}", lambda number=number: now()[number])
-
-    def _all_of(self, name: str, make: Callable[[], Target]) -> None:
-        """Fire all shots at one target; once the household is shot to pieces, go on with the next."""
-        fired = 0
+    def _fuzz(self, name: str, build_target: Callable[[], Target]) -> None:
+        """Send all mutations of a target. If one breaks the tenant, continue in a new tenant."""
+        sent = 0
         while True:
-            for number, (shot, documented) in enumerate(self._shots(name, make())):
-                if number < fired:
-                    continue
-                fired += 1
-                if self._fire(shot, documented):
-                    self.grounds.settle()
+            target = build_target()
+            sample = Sampler(random.Random(f"{self.seed} {name}"), self.variants)
+            for request in islice(mutate(target, sample), sent, None):
+                sent += 1
+                response = self._send_and_check(request, target)
+                changed_data = request.method not in SAFE_METHODS and response.status < 400
+                if changed_data and not self.targets.is_usable():
+                    self.targets.reset()
                     break
             else:
                 return
 
-    def _shots(self, name: str, target: Target) -> Iterator[tuple[Shot, frozenset[int] | None]]:
-        few = Few(random.Random(f"{self.seed} {name}"), self.most)
-        return ((shot, target[1]) for shot in shots(target[0], few))
-
-    def _fire(self, shot: Shot, documented: frozenset[int] | None) -> bool:
-        """Fire one → whether the household is in pieces."""
-        answer = self.gun(shot)
-        self.statuses[answer.status] += 1
-        # another path is another endpoint; and what never came to the application is no answer of one
-        is_other = shot.what == "path" or "restante-version" not in answer.fields
-        known = None if is_other else documented
-        self.found += [
-            f"{fault}: {shot}\n  {answer.body[:300]!r}" for fault in faults(answer, known)
-        ]
-        changed = shot.method not in SAFE and answer.status < 400
-        return changed and not self.grounds.is_whole
+    def _send_and_check(self, request: Request, target: Target) -> Response:
+        response = self.send(request)
+        self.statuses[response.status] += 1
+        # The documented statuses do not apply if the request went to another path, or if the HTTP
+        # server rejected it before it reached the application.
+        reached_endpoint = request.mutation != "path" and "restante-version" in response.headers
+        for message in check_response(response, target.statuses if reached_endpoint else None):
+            self.findings.append(f"{message}: {request}\n  {response.body[:300]!r}")
+        return response

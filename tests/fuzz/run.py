@@ -1,6 +1,6 @@
-"""A long run: everything that is there is shot at over HTTP, round after round, each round drawn anew.
+"""Fuzz a real server over HTTP for a given time, and exit with status 1 if there are findings.
 
-`python -m tests.fuzz.run sqlite --seconds 60 --seed 7`; ends by itself, with 1 where anything was found.
+Example: `python -m tests.fuzz.run sqlite --seconds 60 --seed 7`.
 """
 
 from __future__ import annotations
@@ -17,92 +17,101 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from tests.acceptance.seeds import drawn_seed, say
-from tests.fuzz import wires
+from tests.fuzz import raw_http
 from tests.fuzz.campaign import Campaign
-from tests.fuzz.grounds import Grounds
-from tests.fuzz.guns import OverHttp
+from tests.fuzz.targets import Targets
+from tests.fuzz.transports import HTTPTransport
 from tests.http.world import open_world
 from tests.support.ports import free_port
 from tests.support.servers import start
 from tests.support.serving import Alone, RestanteCommand, Served
 from tests.support.unavailable import Unavailable
 
-MOST_GROWTH_KIB = 96 * 1024
-"""Of all web workers together, after the first round: what Python keeps of 8 MiB that it has read."""
-SHOWN = 20
+MAX_GROWTH_KIB = 96 * 1024
+"""Allowed memory growth of all workers after the first round. Python keeps memory from large bodies."""
+MAX_PRINTED_FINDINGS = 20
 HOST = "127.0.0.1"
-MEANINGS = {
-    0: "no status, the connection was closed; allowed, as for what cannot be read as HTTP",
-    501: "an unknown transfer coding is refused; allowed to raw bytes alone",
-    503: "busy; allowed with Retry-After",
-    505: "an unknown version of HTTP is refused; allowed to raw bytes alone",
+ALLOWED_FAILURES = {
+    0: "the connection closed without a response; allowed for input that is not valid HTTP",
+    501: "unknown transfer coding; allowed only for raw requests",
+    503: "overloaded; allowed with Retry-After",
+    505: "unknown HTTP version; allowed only for raw requests",
 }
 
 
 @dataclass
-class Fuzz:
-    """A served installation, what was sent to it and what was found."""
+class FuzzRun:
+    """A running server, with the response statuses and the findings so far."""
 
     served: Served
-    grounds: Grounds
+    targets: Targets
     seed: int
     statuses: Counter[int] = field(default_factory=Counter)
-    found: list[str] = field(default_factory=list)
+    findings: list[str] = field(default_factory=list)
 
-    def round(self, number: int, most: int) -> None:
-        """Every endpoint, then bytes past it."""
-        self.grounds.settle()
-        gun = OverHttp(HOST, self.served.port)
-        campaign = Campaign(self.grounds, gun, self.seed + number, most)
-        campaign.api()
-        campaign.pages()
+    def run_round(self, number: int, variants: int) -> None:
+        """Fuzz every endpoint, then send malformed HTTP."""
+        self.targets.reset()
+        transport = HTTPTransport(HOST, self.served.port)
+        campaign = Campaign(self.targets, transport, self.seed + number, variants)
+        campaign.fuzz_api()
+        campaign.fuzz_pages()
         self.statuses += campaign.statuses
-        self.found += campaign.found
-        self._bytes(random.Random(f"{self.seed} {number}"))
+        self.findings += campaign.findings
+        self._send_raw_requests(random.Random(f"{self.seed} {number}"))
 
-    def _bytes(self, draw: random.Random) -> None:
-        line = wires.Line(HOST, self.served.port, self.grounds.home.agent.token)
-        for target in ("/api/v1/events", "/oauth/token", "/device"):
-            for sent in (*wires.chunked(line, target), *wires.heads(line, target)):
-                self._judge(line, sent, wires.REFUSED | {200, 303, 421, 429})
-            for sent in wires.smuggled(line, target):
-                if wires.SMUGGLED.encode() in self._judge(
-                    line, sent, wires.REFUSED | {200, 421, 429}
+    def _send_raw_requests(self, rng: random.Random) -> None:
+        client = raw_http.RawClient(HOST, self.served.port, self.targets.home.agent.token)
+        for path in ("/api/v1/events", "/oauth/token", "/device"):
+            for data in (
+                *raw_http.bad_chunked_requests(client, path),
+                *raw_http.bad_request_heads(client, path),
+            ):
+                self._send_and_check(client, data, raw_http.REJECTED | {200, 303, 421, 429})
+            for data in raw_http.smuggling_requests(client, path):
+                if raw_http.SMUGGLED.encode() in self._send_and_check(
+                    client, data, raw_http.REJECTED | {200, 421, 429}
                 ):
-                    self.found.append(f"smuggled by {sent[:400]!r}")
-        sent, ids = wires.pipelined(line, draw, draw.randrange(2, 60))
-        got = self._judge(line, sent, wires.REFUSED | {200})
-        places = [got.find(one.encode()) for one in ids]
-        if -1 in places or places != sorted(places):
-            self.found.append(f"{len(ids)} pipelined requests were answered out of order: {places}")
-        for body in wires.big_bodies(8 * wires.MIB):
-            head = line.head("/api/v1/events", f"Content-Length: {len(body)}")
-            self._judge(line, head + body, wires.REFUSED)
+                    self.findings.append(f"request smuggling with {data[:400]!r}")
+        data, ids = raw_http.pipelined_requests(client, rng, rng.randrange(2, 60))
+        received = self._send_and_check(client, data, raw_http.REJECTED | {200})
+        offsets = [received.find(item.encode()) for item in ids]
+        if -1 in offsets or offsets != sorted(offsets):
+            self.findings.append(
+                f"{len(ids)} pipelined requests got responses out of order: {offsets}"
+            )
+        for body in raw_http.large_bodies(8 * raw_http.MIB):
+            head = client.head("/api/v1/events", f"Content-Length: {len(body)}")
+            self._send_and_check(client, head + body, raw_http.REJECTED)
 
-    def _judge(self, line: wires.Line, sent: bytes, allowed: frozenset[int]) -> bytes:
+    def _send_and_check(
+        self, client: raw_http.RawClient, data: bytes, allowed: frozenset[int]
+    ) -> bytes:
         try:
-            got = line.raw(sent)
+            received = client.send(data)
         except TimeoutError:
-            self.found.append(f"no end of the answer to {sent[:300]!r}")
+            self.findings.append(f"timeout for {data[:300]!r}")
             return b""
-        told = wires.statuses(got) or [0]
-        self.statuses.update(told)
-        if wrong := set(told) - allowed:
-            self.found.append(f"{sorted(wrong)} to {sent[:300]!r}\n  {got[:300]!r}")
-        return got
+        statuses = raw_http.parse_statuses(received) or [0]
+        self.statuses.update(statuses)
+        if unexpected := set(statuses) - allowed:
+            self.findings.append(
+                f"unexpected status {sorted(unexpected)} for {data[:300]!r}\n  {received[:300]!r}"
+            )
+        return received
 
     def memory_kib(self) -> int:
-        """What the web workers have of their own, in KiB."""
+        """Return the private memory of all web workers."""
         total = 0
         for pid in self.served.worker_pids():
             text = Path(f"/proc/{pid}/smaps_rollup").read_text()
-            total += sum(int(line.split()[1]) for line in text.splitlines() if "Private" in line)
+            total += sum(int(row.split()[1]) for row in text.splitlines() if "Private" in row)
         return total
 
 
 @contextmanager
-def installation(backend: str, folder: Path, seed: int) -> Iterator[Fuzz]:
-    """Start all of it, end all that was started. Raises Unavailable where the database cannot be had."""
+def start_server(backend: str, folder: Path, seed: int) -> Iterator[FuzzRun]:
+    """Start a database and a server. Raises Unavailable if the database is not installed."""
     with ExitStack() as stack:
         url = f"sqlite:///{folder / 'restante.db'}"
         if backend != "sqlite":
@@ -116,20 +125,18 @@ def installation(backend: str, folder: Path, seed: int) -> Iterator[Fuzz]:
         served = Alone(url, log=folder / "serve.log", workers=workers, port=port, settings=settings)
         stack.callback(served.kill)
         served.wait_until_ready()
-        # households are made beside it, on its database and with its name
+        # A second application in this process creates the test tenants in the server's database.
         world = stack.enter_context(open_world(url, {"public_url": served.url}))
-        yield Fuzz(served, Grounds(world), seed)
+        yield FuzzRun(served, Targets(world), seed)
 
 
-def stay_slow(fuzz: Fuzz, stack: ExitStack) -> list[wires.socket.socket]:
-    """Heads and bodies that never come to their end, for the whole of a run."""
-    line = wires.Line(HOST, fuzz.served.port, fuzz.grounds.home.agent.token)
-    slow = wires.slow_bodies(line, "/api/v1/events", 50, stack)
+def open_slow_requests(fuzz: FuzzRun, stack: ExitStack) -> None:
+    """Keep 100 requests with unfinished headers or bodies open during the whole run."""
+    client = raw_http.RawClient(HOST, fuzz.served.port, fuzz.targets.home.agent.token)
+    raw_http.open_slow_bodies(client, "/api/v1/events", 50, stack)
     for _ in range(50):
-        connection = stack.enter_context(line.dial())
+        connection = stack.enter_context(client.connect())
         connection.sendall(b"GET / HTTP/1.1\r\nX-A: ")
-        slow.append(connection)
-    return slow
 
 
 def main() -> None:
@@ -137,47 +144,47 @@ def main() -> None:
     parser.add_argument("backend", choices=["sqlite", "mariadb", "mysql"])
     parser.add_argument("--seconds", type=float, default=60)
     parser.add_argument("--seed", type=int)
-    parser.add_argument("--most", type=int, default=3, help="ways to spoil one place, in a round")
+    parser.add_argument("--variants", type=int, default=3, help="mutations per place and round")
     args = parser.parse_args()
     seed = drawn_seed() if args.seed is None else args.seed
     say(f"fuzz on {args.backend}, seed {seed}, {args.seconds:.0f} s")
     try:
         with (
             tempfile.TemporaryDirectory(prefix="restante-fuzz-") as folder,
-            installation(args.backend, Path(folder), seed) as fuzz,
+            start_server(args.backend, Path(folder), seed) as fuzz,
             ExitStack() as stack,
         ):
-            sys.exit(_run(fuzz, args.seconds, args.most, stack))
+            sys.exit(_run(fuzz, args.seconds, args.variants, stack))
     except Unavailable as error:
-        sys.exit(f"the fuzzer cannot be run here: {error}")
+        sys.exit(f"the fuzzer cannot run here: {error}")
 
 
-def _run(fuzz: Fuzz, seconds: float, most: int, stack: ExitStack) -> int:
+def _run(fuzz: FuzzRun, seconds: float, variants: int, stack: ExitStack) -> int:
     end, number = time.monotonic() + seconds, 0
     pids = fuzz.served.worker_pids()
-    stay_slow(fuzz, stack)
-    fuzz.round(0, 1)
+    open_slow_requests(fuzz, stack)
+    fuzz.run_round(0, 1)
     before = fuzz.memory_kib()
     while time.monotonic() < end:
         number += 1
         say(f"{end - time.monotonic():5.0f} s left: round {number}")
-        fuzz.round(number, most)
-    grown = fuzz.memory_kib() - before
-    if grown > MOST_GROWTH_KIB:
-        fuzz.found.append(f"the web workers have grown by {grown} KiB")
+        fuzz.run_round(number, variants)
+    growth = fuzz.memory_kib() - before
+    if growth > MAX_GROWTH_KIB:
+        fuzz.findings.append(f"the web workers grew by {growth} KiB")
     if fuzz.served.worker_pids() != pids:
-        fuzz.found.append(f"a web worker has ended: {fuzz.served.process.tail()}")
+        fuzz.findings.append(f"a web worker exited: {fuzz.served.process.tail()}")
     log = fuzz.served.log.read_text(errors="replace")
     if "Traceback" in log:
-        fuzz.found.append(f"the log has a traceback: {log[log.index('Traceback') :][:2000]}")
-    say(f"answers {fuzz.statuses.total()}: {dict(sorted(fuzz.statuses.items()))}")
-    for status in sorted(MEANINGS.keys() & fuzz.statuses.keys()):
-        say(f"  {status}: {MEANINGS[status]}")
-    say(f"memory of the web workers: {before} KiB after the first round, {grown:+} KiB since")
-    say(f"found {len(fuzz.found)}")
-    for one in fuzz.found[:SHOWN]:
-        say(f"  {one}")
-    return int(bool(fuzz.found))
+        fuzz.findings.append(f"the log has a traceback: {log[log.index('Traceback') :][:2000]}")
+    say(f"{fuzz.statuses.total()} responses: {dict(sorted(fuzz.statuses.items()))}")
+    for status in sorted(ALLOWED_FAILURES.keys() & fuzz.statuses.keys()):
+        say(f"  {status}: {ALLOWED_FAILURES[status]}")
+    say(f"memory of the web workers: {before} KiB after the first round, {growth:+} KiB since")
+    say(f"{len(fuzz.findings)} findings")
+    for item in fuzz.findings[:MAX_PRINTED_FINDINGS]:
+        say(f"  {item}")
+    return int(bool(fuzz.findings))
 
 
 if __name__ == "__main__":

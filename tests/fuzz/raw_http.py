@@ -1,4 +1,4 @@
-"""What no HTTP library would write: requests as bytes, and what may come back for them."""
+"""Malformed HTTP that no client library would send, built as raw bytes."""
 
 from __future__ import annotations
 
@@ -11,59 +11,59 @@ from dataclasses import dataclass
 
 SMUGGLED = "zq7x-smuggled"
 MIB = 1024 * 1024
-REFUSED = frozenset({0, 400, 401, 403, 404, 405, 411, 413, 414, 415, 417, 422, 431, 501, 505})
-"""0: the server hung up and said nothing."""
+REJECTED = frozenset({0, 400, 401, 403, 404, 405, 411, 413, 414, 415, 417, 422, 431, 501, 505})
+"""Statuses that reject a request. 0 means that the server disconnected without a response."""
 
 
 @dataclass(frozen=True, slots=True)
-class Line:
-    """The way to a server, and the token of somebody who may publish at it."""
+class RawClient:
+    """Sends raw bytes to a server. `token` must allow publishing."""
 
     host: str
     port: int
     token: str
     timeout_seconds: float = 30.0
 
-    def dial(self) -> socket.socket:
-        """A connection to it."""
+    def connect(self) -> socket.socket:
+        """Open a new connection."""
         return socket.create_connection((self.host, self.port), timeout=self.timeout_seconds)
 
-    def raw(self, sent: bytes) -> bytes:
-        """All that comes back for it until the server hangs up; TimeoutError where it does not."""
-        got = b""
-        with self.dial() as connection:
+    def send(self, data: bytes) -> bytes:
+        """Return all bytes received until the server disconnects. Raises TimeoutError otherwise."""
+        received = b""
+        with self.connect() as connection:
             try:
-                connection.sendall(sent)
-                connection.shutdown(socket.SHUT_WR)  # nothing follows that it could wait for
+                connection.sendall(data)
+                connection.shutdown(socket.SHUT_WR)  # Tell the server not to wait for more.
                 while chunk := connection.recv(65_536):
-                    got += chunk
+                    received += chunk
             except TimeoutError:
                 raise
-            except OSError:  # it hung up on the rest
+            except OSError:  # The server disconnected before it had read everything.
                 pass
-        return got
+        return received
 
-    def head(self, target: str, *fields: str, method: str = "POST", close: bool = True) -> bytes:
-        """The head of a request that is right but for what is given."""
+    def head(self, target: str, *headers: str, method: str = "POST", close: bool = True) -> bytes:
+        """Build a valid request line and headers, followed by the given extra headers."""
         lines = [
             f"{method} {target} HTTP/1.1",
             f"Host: {self.host}:{self.port}",
             f"Authorization: Bearer {self.token}",
             *(["Connection: close"] if close else []),
             *(["Content-Type: application/json"] if method == "POST" else []),
-            *fields,
+            *headers,
         ]
         return "\r\n".join([*lines, "", ""]).encode("latin-1")
 
 
-def statuses(got: bytes) -> list[int]:
-    """Those of all answers in what came back."""
-    return [int(status) for status in re.findall(rb"HTTP/1\.[01] (\d{3}) ", got)]
+def parse_statuses(received: bytes) -> list[int]:
+    """Return the status of every response in the received bytes."""
+    return [int(status) for status in re.findall(rb"HTTP/1\.[01] (\d{3}) ", received)]
 
 
-def chunked(line: Line, target: str) -> Iterator[bytes]:
-    """Chunks that are none, or too many; each is to be refused."""
-    head = line.head(target, "Transfer-Encoding: chunked")
+def bad_chunked_requests(client: RawClient, target: str) -> Iterator[bytes]:
+    """Yield requests with malformed or excessive chunked encoding."""
+    head = client.head(target, "Transfer-Encoding: chunked")
     for chunks in (
         b"ZZ\r\n{}\r\n0\r\n\r\n",
         b"-2\r\n{}\r\n0\r\n\r\n",
@@ -84,11 +84,11 @@ def chunked(line: Line, target: str) -> Iterator[bytes]:
         yield head + chunks
 
 
-def heads(line: Line, target: str) -> Iterator[bytes]:
-    """Floods of fields, and lines that are none."""
-    host = f"Host: {line.host}:{line.port}"
+def bad_request_heads(client: RawClient, target: str) -> Iterator[bytes]:
+    """Yield requests with malformed or oversized request lines and headers."""
+    host = f"Host: {client.host}:{client.port}"
     start = f"GET {target} HTTP/1.1\r\n{host}\r\nConnection: close\r\n"
-    for fields in (
+    for headers in (
         "X-A: 1\r\n" * 10_000,
         "X-A: " + "a" * 1_000_000 + "\r\n",
         "A" * 1_000_000,
@@ -112,7 +112,7 @@ def heads(line: Line, target: str) -> Iterator[bytes]:
         "Expect: 200-maybe\r\n",
         "Upgrade: h2c\r\nConnection: Upgrade, HTTP2-Settings\r\nHTTP2-Settings: AAAA\r\n",
     ):
-        yield f"{start}{fields}\r\n".encode("latin-1")
+        yield f"{start}{headers}\r\n".encode("latin-1")
     for lines in (
         f"GET {'/' + 'a' * 100_000} HTTP/1.1\r\n{host}\r\n\r\n",
         f"GET {target} HTTP/9.9\r\n{host}\r\n\r\n",
@@ -133,10 +133,10 @@ def heads(line: Line, target: str) -> Iterator[bytes]:
     yield bytes(range(256)) * 100
 
 
-def smuggled(line: Line, target: str) -> Iterator[bytes]:
-    """Requests with another inside, which must not be answered."""
-    inner = line.head("/health/live", f"X-Request-Id: {SMUGGLED}", method="GET")
-    for fields, body in (
+def smuggling_requests(client: RawClient, target: str) -> Iterator[bytes]:
+    """Yield requests that hide a second request, to which the server must not respond."""
+    inner = client.head("/health/live", f"X-Request-Id: {SMUGGLED}", method="GET")
+    for headers, body in (
         (("Content-Length: 5", "Transfer-Encoding: chunked"), b"0\r\n\r\n"),
         (("Transfer-Encoding: chunked", "Content-Length: 5"), b"0\r\n\r\n"),
         (("Transfer-Encoding: chunked", "Transfer-Encoding: identity"), b"0\r\n\r\n"),
@@ -149,39 +149,43 @@ def smuggled(line: Line, target: str) -> Iterator[bytes]:
         (("Transfer-Encoding: chunked",), b"0\r\nX: y\n\r\n\r\n"),
         (("Content_Length: 0", "Transfer-Encoding: chunked"), b"zz\r\n"),
     ):
-        yield line.head(target, *fields, close=False) + body + inner
+        yield client.head(target, *headers, close=False) + body + inner
 
 
-def pipelined(line: Line, draw: random.Random, many: int) -> tuple[bytes, list[str]]:
-    """So many requests in one piece, and the ids that the answers have, in order."""
-    ids = [f"pipelined-{number}-{draw.getrandbits(32):x}" for number in range(many)]
+def pipelined_requests(
+    client: RawClient, rng: random.Random, count: int
+) -> tuple[bytes, list[str]]:
+    """Return several requests as one byte string, and their request ids in order."""
+    ids = [f"pipelined-{number}-{rng.getrandbits(32):x}" for number in range(count)]
     pieces = []
     for number, name in enumerate(ids):
-        close = number == many - 1
-        field = f"X-Request-Id: {name}"
-        if draw.random() < 0.3:
-            body = b'{"limit":1,"x":' + b"1" * draw.randrange(1, 3_000) + b"}"
+        close = number == count - 1
+        header = f"X-Request-Id: {name}"
+        if rng.random() < 0.3:
+            body = b'{"limit":1,"x":' + b"1" * rng.randrange(1, 3_000) + b"}"
             pieces.append(
-                line.head("/api/v1/events", field, f"Content-Length: {len(body)}", close=close)
+                client.head("/api/v1/events", header, f"Content-Length: {len(body)}", close=close)
             )
             pieces.append(body)
         else:
-            target = draw.choice(("/health/live", "/nowhere", "/api/v1/events/evt_x"))
-            pieces.append(line.head(target, field, method="GET", close=close))
+            target = rng.choice(("/health/live", "/nowhere", "/api/v1/events/evt_x"))
+            pieces.append(client.head(target, header, method="GET", close=close))
     return b"".join(pieces), ids
 
 
-def slow_bodies(line: Line, target: str, many: int, stack: ExitStack) -> list[socket.socket]:
-    """So many bodies of which only the first byte has come; their connections end with the stack."""
-    head = line.head(target, f"Content-Length: {MIB}")
-    connections = [stack.enter_context(line.dial()) for _ in range(many)]
+def open_slow_bodies(
+    client: RawClient, target: str, count: int, stack: ExitStack
+) -> list[socket.socket]:
+    """Start requests that send only the first byte of their body. `stack` closes them."""
+    head = client.head(target, f"Content-Length: {MIB}")
+    connections = [stack.enter_context(client.connect()) for _ in range(count)]
     for connection in connections:
         connection.sendall(head + b"{")
     return connections
 
 
-def big_bodies(limit: int) -> Iterator[bytes]:
-    """Bodies as large as may be, each of another kind."""
+def large_bodies(limit: int) -> Iterator[bytes]:
+    """Yield JSON bodies just under `limit` bytes, each expensive to parse in a different way."""
     yield b'{"payload":{"a":"' + b"x" * (limit - 20) + b'"}}'
     yield b'{"type":"' + b"\\u0000" * ((limit - 20) // 6) + b'"}'
     yield b'{"events":[' + b"{}," * ((limit - 20) // 3) + b"{}]}"

@@ -1,0 +1,28 @@
+"""One short fuzzing pass in process. `make fuzz` runs longer, against a real server."""
+
+from __future__ import annotations
+
+from tests.fuzz.campaign import Campaign
+from tests.fuzz.targets import Targets
+from tests.fuzz.transports import WSGITransport, record_injected_sql
+from tests.http.world import open_world
+from tests.support.databases import TestDatabase
+from tests.support.session import known_url
+
+
+def test_malicious_input_causes_no_error_leak_or_injection(
+    database: TestDatabase, backend: str
+) -> None:
+    with (
+        open_world(database.url, {}) as world,
+        record_injected_sql(world.house.database.engine) as injected_sql,
+    ):
+        send = WSGITransport(world.app, world.house.settings.public_url.removeprefix("http://"))
+        campaign = Campaign(Targets(world), send, seed=7, variants=1)
+        campaign.fuzz_api()
+        # Fuzz the pages on one backend only. MariaDB is preferred, because it is stricter than SQLite.
+        if backend == "mariadb" or known_url("mariadb") is None:
+            campaign.fuzz_pages()
+    assert campaign.findings == []
+    assert injected_sql == []
+    assert campaign.statuses.total() > 1_000
