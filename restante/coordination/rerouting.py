@@ -181,6 +181,7 @@ def send_to(session: Session, row: Any, chosen: Candidate, content: bytes, **val
             envelope=orjson.dumps(envelope),
             options=None,
             payload=content,
+            claim_only=True,
         ),
     )
     keep_event(session, row.assignment_id, event_id, chosen.agent_id)

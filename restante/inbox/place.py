@@ -78,7 +78,6 @@ def place(
     """
     names = {(a.recipient_id, a.project_id, a.key_hash) for a in arrivals if a.key_hash}
     keys = ordering.open_keys(session, names) if names else {}
-    of_work = {envelope for envelope in {a.envelope for a in arrivals} if _CLAIM_ONLY in envelope}
     next_number = dict(heads)
     plain: list[tuple[Any, ...]] = []
     special: list[tuple[Any, ...]] = []
@@ -108,7 +107,7 @@ def place(
             arrival.max_attempts,
             arrival.available_at,
         )
-        claim_only = arrival.envelope in of_work
+        claim_only = arrival.claim_only
         if not (arrival.key_hash or arrival.expires_at or claim_only or arrival.claim_generation):
             plain.append(row)
         else:
@@ -153,8 +152,6 @@ def _advance(
                 session, {"recipients": sorted(recipient_ids), "step": step, "changed": now}
             )
 
-
-_CLAIM_ONLY = b'"type":"work_assignment"'
 
 _COLUMNS = (
     "recipient_id",

@@ -19,12 +19,14 @@ from restante.inbox.json_text import iter_members
 from restante.inbox.publication import Arrival, Publication, numbered
 from restante.storage.ids import Prefix, encode_id
 
+WORK_ASSIGNMENT = "work_assignment"
+
 SERVER_TYPES = frozenset(
     {
         "meeting_room_post",
         "delivery_report",
         "memory_update",
-        "work_assignment",
+        WORK_ASSIGNMENT,
         "callback_suspended",
         "unread_escalation",
         "a2a.request",

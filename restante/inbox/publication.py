@@ -201,4 +201,6 @@ class Arrival:
     published: Published | None = field(default=None, repr=False)
     # the hash of its producer and supersedes_key
     supersedes: bytes | None = None
+    # True for a work assignment: only an ack completes it, and a cursor commit does not.
+    claim_only: bool = False
     claim_generation: int = 0

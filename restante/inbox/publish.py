@@ -107,6 +107,7 @@ def publish(
         supersedes = publication.supersedes_hash(producer)
         project_id = projects[publication.project].id
         attempts = publication.max_attempts or most
+        claim_only = publication.type == provenance.WORK_ASSIGNMENT
         for payload, recipient_id in product(
             (publication.payload, *publication.more), publication.recipients
         ):
@@ -131,6 +132,7 @@ def publish(
                     payload,
                     event,
                     supersedes,
+                    claim_only,
                 )
             )
             if own_key:

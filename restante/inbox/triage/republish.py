@@ -22,6 +22,7 @@ from restante.inbox.browse import status_gate
 from restante.inbox.escalation_policy import holds
 from restante.inbox.lifecycle import STATUS_OF, Status
 from restante.inbox.place import lock_inboxes
+from restante.inbox.provenance import WORK_ASSIGNMENT
 from restante.inbox.triage.amend import publish_correction
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id, new_id
@@ -114,7 +115,7 @@ def _check_eligible(session: Session, tenant_id: bytes, found: locate.Located) -
             republished_as=copy,
         )
     envelope = orjson.loads(row.envelope)
-    if envelope["type"] == "work_assignment":
+    if envelope["type"] == WORK_ASSIGNMENT:
         raise RepublishRefused(
             "The event belongs to an assignment, which no longer follows it. Create a new assignment.",
             reason="assignment",
