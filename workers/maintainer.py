@@ -22,9 +22,9 @@ from restante.storage.engine import make_engine
 from restante.storage.transaction import Database
 from workers.egress import make_egress
 from workers.figures import FigureKeeper
-from workers.history import History
 from workers.maintenance import maintenance_services
 from workers.metrics import Metrics
+from workers.schedule import HISTORY_JOB
 from workers.service import Services
 from workers.spans import make_spans, send_the_last
 from workers.webhooks import make_relay
@@ -53,7 +53,7 @@ def maintain(settings: Settings, folder: Path, *, once: bool) -> Mapping[str, Ma
     )
     spans = make_spans(os.environ)
     relay = make_relay(database, settings, make_egress(settings), spans)
-    services = [*maintenance_services(database, relay), History(database, tally)]
+    services = [*maintenance_services(database, relay), HISTORY_JOB.bind(database, tally)]
     neighbours.start()
     try:
         if once:

@@ -10,16 +10,18 @@ from pathlib import Path
 
 from restante.storage.transaction import Database
 from restante.webhooks.relay import Relay
-from workers.assignments import Assignments
-from workers.escalations import Escalations
-from workers.key_rotation import KeyRotation
 from workers.pruner import Pruner
 from workers.retention import Retention
 from workers.run_folder import HostLock
 from workers.sampler import Sampler
+from workers.schedule import (
+    ASSIGNMENTS_JOB,
+    ESCALATIONS_JOB,
+    KEY_ROTATION_JOB,
+    TIMERS_JOB,
+    TRIAGE_JOB,
+)
 from workers.service import Service, Services
-from workers.timers import Timers
-from workers.triage import Triage
 from workers.webhooks import Webhooks
 
 LOCK_FILE = "maintenance.lock"
@@ -29,14 +31,14 @@ TRY_SECONDS = 1.0
 def maintenance_services(database: Database, relay: Relay | None = None) -> list[Service]:
     """All of it; webhooks where there is a relay for them."""
     services: list[Service] = [
-        Timers(database),
+        TIMERS_JOB.bind(database),
         Retention(database),
         Pruner(database),
         Sampler(database),
-        KeyRotation(database),
-        Triage(database),
-        Assignments(database),
-        Escalations(database),
+        KEY_ROTATION_JOB.bind(database),
+        TRIAGE_JOB.bind(database),
+        ASSIGNMENTS_JOB.bind(database),
+        ESCALATIONS_JOB.bind(database),
     ]
     return services if relay is None else [*services, Webhooks(relay)]
 

@@ -14,17 +14,13 @@ from restante.storage.engine import make_engine
 from restante.storage.transaction import Database
 from workers.figures import FigureKeeper
 from workers.heartbeat import Heartbeat
-from workers.history import History
 from workers.maintenance import Maintenance
-from workers.presence import Presence
-from workers.read_marks import ReadMarks
 from workers.registrar import Registrar
+from workers.schedule import HISTORY_JOB, PRESENCE_JOB, READ_MARKS_JOB, SWEEPER_JOB, WATERMARK_JOB
 from workers.service import Services
 from workers.spans import send_the_last
-from workers.sweeper import Sweeper
 from workers.tailing import Tailing
 from workers.watching import WatchBeats, Watching
-from workers.watermark import Watermark
 from workers.webhooks import make_relay
 
 log = logging.getLogger("restante.workers")
@@ -61,14 +57,16 @@ class Runtime:
             [
                 Registrar(self.database, self.streams),
                 Heartbeat(self.database, self.streams, house.notes),
-                Sweeper(self.database, self.streams),
+                SWEEPER_JOB.bind(self.database, self.streams),
                 self.tailing,
                 WatchBeats(self.database, house.watches),
                 Watching(self.database, house.changes, house.watches),
-                History(self.database, house.tally),
-                Presence(self.database, house.notes),
-                ReadMarks(self.database, house.reads),
-                Watermark(self.database, house.settings.instance, house.settings.database_url),
+                HISTORY_JOB.bind(self.database, house.tally),
+                PRESENCE_JOB.bind(self.database, house.notes),
+                READ_MARKS_JOB.bind(self.database, house.reads),
+                WATERMARK_JOB.bind(
+                    self.database, house.settings.instance, house.settings.database_url
+                ),
                 FigureKeeper(
                     self.database, house.metrics, [house.database, self.database], self.streams
                 ),

@@ -16,8 +16,8 @@ from restante.context import EngineContext
 from restante.storage.engine import make_engine
 from restante.storage.transaction import Database
 from workers.egress import make_egress
+from workers.schedule import TIMERS_JOB
 from workers.service import Services
-from workers.timers import Timers
 from workers.webhooks import Webhooks, make_relay
 
 
@@ -30,7 +30,7 @@ def main() -> None:
         context=EngineContext(limits=limits_from_settings(settings)),
     )
     relay = make_relay(database, settings, make_egress(settings))
-    Services([Timers(database), Webhooks(relay)]).start()
+    Services([TIMERS_JOB.bind(database), Webhooks(relay)]).start()
     signal.pause()
 
 

@@ -9,8 +9,8 @@ from restante.inbox.restored import restore_inboxes
 from tests.console.browsing import actions, signed_in
 from tests.http.test_triage import poison
 from tests.http.world import Caller, World, unknown_id, verbs
-from workers.read_marks import ReadMarks
 from workers.sampler import Sampler
+from workers.schedule import READ_MARKS_JOB
 
 ACTS = ("pause", "resume", "disable", "enable")
 
@@ -202,7 +202,7 @@ def test_what_a_restore_leaps_over_was_not_left_unread(
     for _ in range(3):
         bob.publish(alice)
     alice.get("A/inbox?limit=1")
-    ReadMarks(world.house.database, world.house.reads).run_once()
+    READ_MARKS_JOB.bind(world.house.database, world.house.reads).run_once()
     browser = signed_in(world)
     browser.get(f"/inboxes/{alice.id}")
     assert "Read to 1, 2 behind the head." in browser.page.one("section", id="read").text

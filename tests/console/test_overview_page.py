@@ -16,8 +16,8 @@ from restante.storage.tables.identity import principal
 from tests.console.browsing import Browser, signed_in
 from tests.http.test_triage import poison
 from tests.http.world import Caller, World, verbs
-from workers.history import History
 from workers.sampler import Sampler
+from workers.schedule import HISTORY_JOB
 
 
 def needs(browser: Browser) -> list[str]:
@@ -198,7 +198,7 @@ def test_history_is_shown_as_charts_and_as_tables(
         (event,) = bob.claim(limit=1)
         settled = {"claim_generation": event["claim_generation"]}
         assert bob.post(f"A/inbox/{event['event_id']}/ack", settled).status_code == 200
-        History(database, world.house.tally).run_once()
+        HISTORY_JOB.bind(database, world.house.tally).run_once()
         Sampler(database).run_once()
     browser = signed_in(world)
     browser.get(f"/overview?range={name}")

@@ -15,8 +15,7 @@ from restante.storage.ids import Prefix, encode_id
 from restante.storage.tables.identity import granted_scope, principal, project
 from tests.engine.snapshot import unchanged
 from tests.factories import Mailbox, Tenant, pass_time
-from workers.escalations import Escalations
-from workers.read_marks import ReadMarks
+from workers.schedule import ESCALATIONS_JOB, READ_MARKS_JOB
 
 NOBODY = {"told": 0, "failed": 0, "more": 0}
 
@@ -36,7 +35,7 @@ def ask(tenant: Tenant, boss: Mailbox | None, seconds: int | None = 60, slug: st
 
 
 def look(tenant: Tenant) -> dict[str, int]:
-    return dict(Escalations(tenant.database).run_once())
+    return dict(ESCALATIONS_JOB.bind(tenant.database).run_once())
 
 
 def listed(tenant: Tenant, **members: Any) -> list[Escalation]:
@@ -221,7 +220,7 @@ def test_event_whose_read_mark_is_still_buffered_is_not_escalated(
     def advance_and_flush(by: float) -> None:
         seconds[0] += by
         pass_time(mail.database, by)
-        ReadMarks(mail.database, buffer).run_once()
+        READ_MARKS_JOB.bind(mail.database, buffer).run_once()
 
     ask(tenant, None, seconds=3)
     slug = "q" if first_read == "q" else "p"

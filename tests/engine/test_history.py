@@ -15,9 +15,9 @@ from restante.sampling.tally import Tally
 from restante.storage.clock import database_now
 from tests.factories import Mailbox, Tenant, make_tenant, pass_time
 from tests.support.databases import TestDatabase
-from workers.history import History
 from workers.pruner import Pruner
 from workers.sampler import Sampler
+from workers.schedule import HISTORY_JOB
 
 
 def operator_of(tenant: Tenant) -> Administrator:
@@ -40,7 +40,7 @@ def test_what_happens_is_added_up_by_tenant_and_shown_as_points(database: TestDa
     ours, theirs = make_tenant(database), make_tenant(database)
     tally = Tally()
     database.context.on_metrics = tally.observe
-    service, sampler, who = History(database, tally), Sampler(database), operator_of(ours)
+    service, sampler, who = HISTORY_JOB.bind(database, tally), Sampler(database), operator_of(ours)
     one, two, foreign = ours.agent(), ours.agent(), theirs.agent()
     one.publish()
     sampler.run_once()

@@ -11,7 +11,7 @@ from restante.storage import incarnation
 from restante.storage.incarnation import DatabaseOlderThanSeen, Incarnation
 from tests.factories import pass_time
 from tests.support.databases import TestDatabase
-from workers.watermark import Watermark
+from workers.schedule import WATERMARK_JOB
 
 URL = "mysql://restante:hidden@db.example:3307/mail"
 
@@ -84,7 +84,7 @@ def test_what_is_kept_tells_no_password(database: TestDatabase, tmp_path: Path) 
 def test_a_running_server_marks_time_and_stops_marking_on_an_older_database(
     database: TestDatabase, tmp_path: Path
 ) -> None:
-    watermark = Watermark(database, tmp_path, URL)
+    watermark = WATERMARK_JOB.bind(database, tmp_path, URL)
     marks = [watermark.run_once()["mark"] for _ in range(2)]
     assert marks == [1, 2]
     (file,) = tmp_path.iterdir()

@@ -33,9 +33,9 @@ from restante.storage.tables.audit import audit_entry
 from restante.storage.tables.identity import server_key
 from tests.factories import pass_time
 from tests.support.databases import TestDatabase
-from workers.key_rotation import KeyRotation
 from workers.maintenance import maintenance_services
 from workers.pruner import Pruner
+from workers.schedule import KEY_ROTATION_JOB
 from workers.service import Services
 
 SECRETS = ["s" * 20 + "ecret-of-tests-1"]
@@ -217,7 +217,9 @@ def test_maintenance_rotates_where_there_is_a_schedule(
     database: TestDatabase, keys: TokenKeys
 ) -> None:
     database.context.key_schedule = SCHEDULE
-    services = Services([s for s in maintenance_services(database) if isinstance(s, KeyRotation)])
+    services = Services(
+        [s for s in maintenance_services(database) if s.name == KEY_ROTATION_JOB.name]
+    )
     assert services.run_once() == {"key_rotation": {"made": 0}}
     pass_time(database, days=30)
     assert services.run_once() == {"key_rotation": {"made": 1}}

@@ -14,7 +14,7 @@ from restante.storage.tables.unread import read_mark
 from tests.engine.test_escalation import ask, listed, look
 from tests.factories import Mailbox, Tenant, pass_time
 from tests.races.players import Player
-from workers.read_marks import ReadMarks
+from workers.schedule import READ_MARKS_JOB
 
 
 def read_at(mail: Mailbox, event_id: bytes) -> Any:
@@ -71,9 +71,9 @@ def test_marks_survive_a_failed_write(mail: Mailbox, monkeypatch: pytest.MonkeyP
     event = mail.publish().event_id
     buffer = ReadBuffer()
     buffer.add(mail.id, mail.page().marks)
-    worker = ReadMarks(mail.database, buffer)
+    worker = READ_MARKS_JOB.bind(mail.database, buffer)
     with monkeypatch.context() as patch:
-        patch.setattr("workers.read_marks.write_marks", fail)
+        patch.setattr("workers.schedule.write_marks", fail)
         with pytest.raises(Overloaded):
             worker.run_once()
     worker.run_once()

@@ -18,7 +18,7 @@ from restante.storage.ids import Prefix, encode_id, new_id
 from tests.engine.snapshot import unchanged
 from tests.engine.triage import EVERYTHING, admin_of, order, poison, read, start, work_off
 from tests.factories import Mailbox, make_tenant, pass_time
-from workers.triage import EVENTS, Triage
+from workers.schedule import BATCH_SIZE, TRIAGE_JOB
 
 
 def test_a_dry_run_counts_and_changes_nothing(mail: Mailbox) -> None:
@@ -95,11 +95,11 @@ def test_a_worker_that_was_killed_leaves_its_job_to_the_next(mail: Mailbox) -> N
 
 
 def test_a_pass_is_bounded_and_the_job_goes_on(mail: Mailbox) -> None:
-    poison(mail, EVENTS + 5)
+    poison(mail, BATCH_SIZE + 5)
     job_id = start(mail, order(EVERYTHING))
-    assert Triage(mail.database).run_once() == {"events": EVENTS, "more": 1}
+    assert TRIAGE_JOB.bind(mail.database).run_once() == {"events": BATCH_SIZE, "more": 1}
     work_off(mail)
-    assert (read(mail, job_id).done, read(mail, job_id).state) == (EVENTS + 5, State.COMPLETED)
+    assert (read(mail, job_id).done, read(mail, job_id).state) == (BATCH_SIZE + 5, State.COMPLETED)
 
 
 def test_an_event_that_has_left_quarantine_is_passed_over(mail: Mailbox) -> None:

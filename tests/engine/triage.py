@@ -11,7 +11,7 @@ from restante.inbox.triage import jobs
 from restante.inbox.triage.jobs import Action, Order
 from restante.inbox.triage.selection import Filter
 from tests.factories import Mailbox, Tenant
-from workers.triage import Triage
+from workers.schedule import TRIAGE_JOB
 
 BOTH = frozenset({TenantScope.QUARANTINE_READ, TenantScope.QUARANTINE_WRITE})
 EVERYTHING = Filter()
@@ -45,7 +45,7 @@ def read(mail: Mailbox, job_id: bytes) -> jobs.Job:
 
 def work_off(mail: Mailbox) -> int:
     """What a worker does until there is nothing due."""
-    worker, did = Triage(mail.database), 0
+    worker, did = TRIAGE_JOB.bind(mail.database), 0
     while (done := worker.run_once()).get("more"):
         did += done["events"]
     return did

@@ -8,8 +8,7 @@ import pytest
 
 from tests.http.assigning import assign, read, settle
 from tests.http.world import Caller, World, unknown_id, verbs
-from workers.assignments import Assignments
-from workers.timers import Timers
+from workers.schedule import ASSIGNMENTS_JOB, TIMERS_JOB
 
 
 @pytest.fixture
@@ -112,7 +111,7 @@ def test_who_has_not_read_it_in_time_is_followed_by_the_next(
     world: World, one: Caller, two: Caller, producer: Caller
 ) -> None:
     made = assign(producer, one, two, unread_timeout_seconds=60)
-    worker = Assignments(world.house.database)
+    worker = ASSIGNMENTS_JOB.bind(world.house.database)
     assert worker.run_once()["routed"] == 0
     world.pass_time(61)
     assert worker.run_once()["routed"] == 1
@@ -132,7 +131,7 @@ def test_who_has_not_read_it_in_time_is_followed_by_the_next(
 def test_unread_by_all_is_unroutable(world: World, one: Caller, producer: Caller) -> None:
     made = assign(producer, one, unread_timeout_seconds=60)
     world.pass_time(61)
-    Assignments(world.house.database).run_once()
+    ASSIGNMENTS_JOB.bind(world.house.database).run_once()
     told = read(producer, made)
     assert (told["state"], told["routing"][1]["chosen"]) == ("unroutable", None)
     assert one.claim() == []
@@ -144,7 +143,7 @@ def test_what_was_claimed_is_not_taken_away_as_unread(
     made = assign(producer, one, two, unread_timeout_seconds=60)
     settle(one, "release", delay_seconds=300)
     world.pass_time(61)
-    worker = Assignments(world.house.database)
+    worker = ASSIGNMENTS_JOB.bind(world.house.database)
     worker.run_once()
     worker.run_once()
     assert (read(producer, made)["agent_id"], two.claim()) == (one.id, [])
@@ -153,7 +152,7 @@ def test_what_was_claimed_is_not_taken_away_as_unread(
 def test_past_its_deadline_it_is_expired(world: World, one: Caller, producer: Caller) -> None:
     made = assign(producer, one, deadline_seconds=60)
     world.pass_time(61)
-    Timers(world.house.database).run_once()
+    TIMERS_JOB.bind(world.house.database).run_once()
     assert read(producer, made)["state"] == "expired"
     assert one.claim() == []
 

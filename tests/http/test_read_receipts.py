@@ -11,7 +11,7 @@ from restante.inbox.read_marks import FLUSH_INTERVAL_SECONDS
 from restante.inbox.restored import restore_inboxes
 from tests.console.browsing import signed_in
 from tests.http.world import Caller, World, verbs
-from workers.read_marks import ReadMarks
+from workers.schedule import READ_MARKS_JOB
 
 
 class Receipts:
@@ -21,7 +21,7 @@ class Receipts:
         self.now = 0.0
         self._producer = producer
         world.house.reads._clock = lambda: self.now
-        self.worker = ReadMarks(world.house.database, world.house.reads)
+        self.worker = READ_MARKS_JOB.bind(world.house.database, world.house.reads)
 
     def read_at(self, events: list[str]) -> list[str | None]:
         self.now += FLUSH_INTERVAL_SECONDS

@@ -11,7 +11,7 @@ from tests.console.browsing import audited
 from tests.http.assigning import assign, read, settle
 from tests.http.test_routing import set_agent
 from tests.http.world import Caller, World, unknown_id, verbs
-from workers.assignments import Assignments
+from workers.schedule import ASSIGNMENTS_JOB
 
 
 @pytest.fixture
@@ -158,7 +158,7 @@ def test_unread_for_too_long_it_goes_on_from_the_new_one(
     made = assign(boss, one, unread_timeout_seconds=60)
     world.pass_time(50)
     reassign(boss, made, agent_id=two.id)
-    worker = Assignments(world.house.database)
+    worker = ASSIGNMENTS_JOB.bind(world.house.database)
     world.pass_time(50)
     assert (worker.run_once()["routed"], read(boss, made)["agent_id"]) == (0, two.id)
     world.pass_time(11)

@@ -9,7 +9,7 @@ import pytest
 
 from tests.http.assigning import assign, settle
 from tests.http.world import Caller, World, verbs
-from workers.triage import Triage
+from workers.schedule import TRIAGE_JOB
 
 ADMIN = "/api/v1/admin"
 
@@ -40,7 +40,7 @@ def rejected_work(world: World, agent: Caller) -> str:
 
 
 def work_off(world: World) -> None:
-    while Triage(world.house.database).run_once().get("more"):
+    while TRIAGE_JOB.bind(world.house.database).run_once().get("more"):
         pass
 
 

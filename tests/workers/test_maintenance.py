@@ -21,15 +21,14 @@ from restante.storage.tables.unread import unread_escalation
 from tests.factories import Mailbox, Tenant, pass_time, set_rules
 from tests.support.databases import TestDatabase
 from tests.support.waiting import wait_until
-from workers.escalations import Escalations
 from workers.maintenance import LOCK_FILE, Maintenance, maintenance_services
 from workers.metrics import Metrics
 from workers.pruner import Pruner
 from workers.retention import Retention
 from workers.run_folder import HostLock
 from workers.sampler import DEEPEST, Sampler
+from workers.schedule import ESCALATIONS_JOB, TIMERS_JOB
 from workers.service import Services
-from workers.timers import Timers
 
 
 def test_lease_ends_delays_expiries_and_schedules_are_run(
@@ -42,7 +41,7 @@ def test_lease_ends_delays_expiries_and_schedules_are_run(
     delayed.release(delayed.take_one(), delay=10)
     third = expiring.publish(expires_in_seconds=10.0)
     fourth = scheduled.publish(delay_seconds=10.0)
-    timers = Timers(database)
+    timers = TIMERS_JOB.bind(database)
     assert timers.run_once() == {"inboxes": 0, "moved": 0, "failed": 0, "more": 0}
     pass_time(database, 11)
     assert timers.run_once() == {"inboxes": 4, "moved": 4, "failed": 0, "more": 0}
@@ -61,7 +60,7 @@ def test_two_copies_at_once_move_each_event_once(database: TestDatabase, tenant:
     moved: list[int] = []
 
     def maintain() -> None:
-        copy = Timers(database)
+        copy = TIMERS_JOB.bind(database)
         while (did := copy.run_once())["inboxes"]:
             moved.append(did["moved"])
 
@@ -225,10 +224,10 @@ def test_one_pass_of_everything(database: TestDatabase, mail: Mailbox) -> None:
 def test_busy_inboxes_do_not_starve_the_timers_of_others(
     database: TestDatabase, tenant: Tenant, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("workers.timers.INBOXES", 2)
+    monkeypatch.setattr("workers.schedule.BATCH_SIZE", 2)
     *busy, last = sorted((tenant.agent() for _ in range(3)), key=lambda mail: mail.id)
     event = last.publish(delay_seconds=5.0)
-    timers = Timers(database)
+    timers = TIMERS_JOB.bind(database)
     for _ in range(2):
         for mail in busy:
             mail.publish(delay_seconds=5.0)
@@ -240,11 +239,11 @@ def test_busy_inboxes_do_not_starve_the_timers_of_others(
 def test_busy_inboxes_do_not_starve_the_escalations_of_others(
     database: TestDatabase, tenant: Tenant, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("workers.escalations.INBOXES", 2)
+    monkeypatch.setattr("workers.schedule.BATCH_SIZE", 2)
     database.run(lambda s: s.connection().execute(update(project).values(unread_after_seconds=60)))
     *busy, last = sorted((tenant.agent() for _ in range(3)), key=lambda mail: mail.id)
     event = last.publish()
-    escalations = Escalations(database)
+    escalations = ESCALATIONS_JOB.bind(database)
     for _ in range(2):
         for mail in busy:
             mail.publish()

@@ -14,8 +14,8 @@ from restante.signals.streams import Stream, Streams
 from tests.factories import Mailbox, pass_time
 from tests.support.databases import TestDatabase
 from tests.workers.conftest import Clock
-from workers import sweeper as sweeper_module
-from workers.sweeper import Sweeper
+from workers import schedule
+from workers.schedule import SWEEPER_JOB
 from workers.tailing import PLACE_EVERY, Tailing
 
 Subscribe = Callable[[Mailbox], Stream[Claims]]
@@ -39,7 +39,7 @@ def test_what_was_committed_before_the_tailer_had_its_place_rings(
 ) -> None:
     """A worker listens before its tailer has looked where the table ends. No time passes here."""
     tailing = Tailing(database, streams.hub, Echoes(streams.hub.listens))
-    sweeper = Sweeper(database, streams)
+    sweeper = SWEEPER_JOB.bind(database, streams)
     stream, idle = subscribe(mail), subscribe(mail.tenant.agent())
     held = streams.hub.listen(mail.id, stream.project_ids)  # a call: nothing sweeps it
     mail.publish()  # by another host, after the first look of both
@@ -56,7 +56,7 @@ def test_what_was_committed_before_the_table_began_anew_rings(
     database: TestDatabase, streams: Streams[Claims], subscribe: Subscribe, mail: Mailbox
 ) -> None:
     tailing = Tailing(database, streams.hub, Echoes(streams.hub.listens))
-    sweeper = Sweeper(database, streams)
+    sweeper = SWEEPER_JOB.bind(database, streams)
     mail.publish()
     tailing.run_once()
     tailing._tailer._last = 2**60
@@ -79,7 +79,7 @@ def test_a_doubt_that_comes_while_the_sweep_looks_is_not_lost(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     stream = subscribe(mail)
-    looked = sweeper_module.waiting
+    looked = schedule.waiting
 
     def interrupted(*given: Any) -> Any:
         found = looked(*given)
@@ -87,11 +87,11 @@ def test_a_doubt_that_comes_while_the_sweep_looks_is_not_lost(
         return found
 
     clock.now += 2
-    monkeypatch.setattr(sweeper_module, "waiting", interrupted)
-    assert Sweeper(database, streams).run_once() == {"swept": 1, "rung": 0, "more": 0}
-    monkeypatch.setattr(sweeper_module, "waiting", looked)
+    monkeypatch.setattr(schedule, "waiting", interrupted)
+    assert SWEEPER_JOB.bind(database, streams).run_once() == {"swept": 1, "rung": 0, "more": 0}
+    monkeypatch.setattr(schedule, "waiting", looked)
     mail.publish()
-    assert Sweeper(database, streams).run_once() == {"swept": 1, "rung": 1, "more": 0}
+    assert SWEEPER_JOB.bind(database, streams).run_once() == {"swept": 1, "rung": 1, "more": 0}
     assert stream.take()
 
 
@@ -117,7 +117,7 @@ def test_the_sweep_rings_with_growing_pauses_until_it_is_taken(
     mail: Mailbox,
     clock: Clock,
 ) -> None:
-    sweeper = Sweeper(database, streams)
+    sweeper = SWEEPER_JOB.bind(database, streams)
     stream = subscribe(mail)
     mail.publish()
     streams.hub.ring_many([Ring(mail.id, mail.tenant.projects["p"].id, 1)])
@@ -141,7 +141,7 @@ def test_a_lost_ring_is_made_good_within_a_minute(
     mail: Mailbox,
     clock: Clock,
 ) -> None:
-    sweeper = Sweeper(database, streams)
+    sweeper = SWEEPER_JOB.bind(database, streams)
     stream = subscribe(mail)
     for _ in range(120):
         clock.now += 1
@@ -163,7 +163,7 @@ def test_a_timer_that_nobody_runs_rings(
     mail: Mailbox,
     clock: Clock,
 ) -> None:
-    sweeper = Sweeper(database, streams)
+    sweeper = SWEEPER_JOB.bind(database, streams)
     mail.publish()
     mail.take_one(lease_seconds=30)
     stream = subscribe(mail)
