@@ -98,9 +98,9 @@ def test_old_records_are_deleted_in_bounded_batches(database: TestDatabase) -> N
 
     database.run(lambda session: session.connection().execute(insert(claim_record), rows))
     pruner = Pruner(database)
-    assert pruner.run_once()["restante_claim_record"] == 0
+    assert pruner.run_once()["claim_record"] == 0
     pass_time(database, days=2.1)
-    assert pruner.run_once()["restante_claim_record"] >= ROWS
+    assert pruner.run_once()["claim_record"] >= ROWS
     pruner.run_once()
     count = select(func.count()).select_from(claim_record)
     assert database.run(lambda s: s.connection().execute(count).scalar_one()) == 0
