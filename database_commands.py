@@ -62,6 +62,8 @@ def db_upgrade(*, as_json: bool) -> None:
         revision = migrate.upgrade(engine, MIGRATIONS)
     finally:
         engine.dispose()
+    with database():  # Raises if the database is an unfinished copy.
+        pass
     answer = {"revision": revision, "database": settings.database_shown}
     text = f"The schema is at revision {revision}, in {settings.database_shown}."
     say(answer, text, as_json=as_json)

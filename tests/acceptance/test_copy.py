@@ -94,7 +94,7 @@ def test_what_is_served_or_the_same_is_refused(tmp_path: Path) -> None:
     third = RestanteCommand(f"sqlite:///{tmp_path / 'c.db'}", settings=settings)
     third.upgrade()
     told = json.loads(new.text("db", "copy", "--to", f"sqlite:///{tmp_path / 'c.db'}", "--json"))
-    assert told["tables"]["tenant"] == 0
+    assert told["tables"]["restante_tenant"] == 0
 
 
 @pytest.mark.servers_only
@@ -108,7 +108,7 @@ def test_from_a_server_into_a_file(empty_database_url: str, tmp_path: Path) -> N
     old.create_project("acme", "p")
     old.create_agent("acme", "bob", grants=("agent:p:read",))
     told = old.json("db", "copy", "--to", file)
-    assert {told["tables"][name] for name in ("tenant", "project", "inbox")} == {1}
+    assert {told["tables"][f"restante_{name}"] for name in ("tenant", "project", "inbox")} == {1}
     assert told["audit"]["entries"] == told["tables"]["restante_audit_entry"] > 3
     # and what was copied is an entry of its own
     verified = new.json("audit", "verify")

@@ -26,7 +26,7 @@ from tests.support.serving import RestanteCommand, Served
 from workers.pruner import Pruner
 
 CREATED_ONCE = {"restante_server_key", "restante_incarnation"}
-SERVERS_OWN = {"node", "sample"}
+SERVERS_OWN = {"restante_node", "restante_sample"}
 
 
 @pytest.fixture
