@@ -11,7 +11,7 @@ ANSWERS = {
     "rooms": "Agents that tell each other something, in one order.",
     "webhooks": "How mail is pushed to an address, and who has to approve it.",
     "bridges": "For programs that speak another protocol.",
-    "sdk-parity": "What both packages do, and the test of each promise.",
+    "sdk-parity": "What both SDKs do, and how they differ.",
     "producers": "Who may publish, and how an event is published once.",
     "publishing": "Events in the transaction of your own data.",
     "examples/orders/README": "A shop's orders and their answers, to run and read.",

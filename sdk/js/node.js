@@ -1,29 +1,26 @@
-/** What Node has in the place of a page's: files, signals, an environment. */
+/** The package's entry point for Node. It adds file storage, proxy support, signal handling and trace context. */
 import { AsyncLocalStorage } from "node:async_hooks";
 import { webcrypto } from "node:crypto";
 import { setMaxListeners } from "node:events";
 
-import { fetchFor } from "./lib/node_fetch.js";
-import { platform } from "./lib/platform.js";
-import { hasKey, openFiles } from "./lib/state_file.js";
-import { version } from "./lib/version.js";
+import { createFetch } from "./lib/node_fetch.js";
+import { FileState } from "./lib/node_state.js";
+import { platform, version } from "./lib/platform.js";
 
-const SIGNALS = ["SIGTERM", "SIGINT"];
-const handled = new AsyncLocalStorage();
+const STOP_SIGNALS = ["SIGTERM", "SIGINT"];
 
 Object.assign(platform, {
-  crypto: globalThis.crypto ?? webcrypto, // Node 18 has it in the module alone
+  crypto: globalThis.crypto ?? webcrypto, // Node 18 has no global crypto.
   userAgent: `restante-agent/${version} node/${process.versions.node}`,
-  openState: openFiles,
-  hasKey,
-  fetchFor,
-  manyListeners: (signal) => setMaxListeners(0, signal),
-  sharesStream: () => false,
+  stateBackend: FileState,
+  traceContext: new AsyncLocalStorage(),
   environment: () => process.env,
-  handled: { run: (traceparent, work) => handled.run(traceparent, work), current: () => handled.getStore() ?? null },
-  onStopSignals(stop) {
-    for (const signal of SIGNALS) process.on(signal, stop);
-    return () => SIGNALS.forEach((signal) => process.off(signal, stop));
+  createFetch,
+  canShareStream: () => false,
+  allowManyListeners: (signal) => setMaxListeners(0, signal),
+  onStopSignal(stop) {
+    for (const signal of STOP_SIGNALS) process.on(signal, stop);
+    return () => STOP_SIGNALS.forEach((signal) => process.off(signal, stop));
   },
 });
 

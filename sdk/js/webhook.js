@@ -1,2 +1,2 @@
-/** The receiving side of webhooks, for Node and for workers at an edge. */
-export { NotGenuine, Receiver } from "./lib/receiver.js";
+/** The entry point of restante-agent/webhook for edge runtimes and browsers. */
+export { NotGenuine, Receiver } from "./lib/webhook.js";

@@ -1,4 +1,4 @@
-/** The same with Node's own. */
+/** The entry point of restante-agent/webhook for Node. */
 import "./node.js";
 
 export * from "./webhook.js";

@@ -1,4 +1,4 @@
-"""Runs cases of `node --test`, each once, and tells of each by its name."""
+"""Helpers that run JavaScript tests and programs against the package."""
 
 from __future__ import annotations
 
@@ -17,24 +17,24 @@ PACKAGE = HERE.parents[1] / "sdk" / "js"
 
 
 def with_package(folder: Path) -> Path:
-    """A folder in which programs find `restante-agent` as one that npm installed."""
+    """Link `restante-agent` into `folder/node_modules`, and return the folder."""
     (folder / "node_modules").mkdir(parents=True)
     (folder / "node_modules" / "restante-agent").symlink_to(PACKAGE)
     return folder
 
 
 def package_url(folder: Path) -> str:
-    """Where the package's files are, as programs in the folder load them."""
+    """Return the URL from which programs in the folder load the package's files."""
     return f"file://{folder}/node_modules/restante-agent/"
 
 
 def run_cases(folder: Path, *names: str, env: Mapping[str, str] | None = None) -> None:
-    """Run files of `cases` in one node; its report is in the failure."""
+    """Run files from `cases` with `node --test`. A failure includes the test report."""
     program = had(node)
     for path in CASES.iterdir():
         (folder / path.name).symlink_to(path)
     done = subprocess.run(
-        # without it node would look for packages beside the cases and not beside their links
+        # Preserve symlinks, so that Node finds the package next to the links.
         [program, "--preserve-symlinks", "--preserve-symlinks-main", "--test", *names],
         cwd=folder,
         env=environment({"PACKAGE_URL": package_url(folder), **(env or {})}),
@@ -46,16 +46,16 @@ def run_cases(folder: Path, *names: str, env: Mapping[str, str] | None = None) -
     assert done.returncode == 0, f"{done.stdout}\n{done.stderr}"
 
 
-def environment(more: Mapping[str, str]) -> dict[str, str]:
-    """This process's, without settings of its own."""
+def environment(extra: Mapping[str, str]) -> dict[str, str]:
+    """Return this process's environment without its RESTANTE_ variables, plus `extra`."""
     inherited = {k: v for k, v in os.environ.items() if not k.startswith("RESTANTE_")}
-    return {**inherited, "NODE_NO_WARNINGS": "1", **more}
+    return {**inherited, "NODE_NO_WARNINGS": "1", **extra}
 
 
 def run_program(
     folder: Path, text: str, env: Mapping[str, str]
 ) -> subprocess.CompletedProcess[str]:
-    """A program of its own that imports the package."""
+    """Run JavaScript source that imports the package."""
     path = folder / "program.mjs"
     path.write_text(text)
     return subprocess.run(
@@ -70,6 +70,6 @@ def run_program(
 
 
 def package_version() -> str:
-    """As package.json says it."""
-    said = json.loads((PACKAGE / "package.json").read_text())
-    return str(said["version"])
+    """Return the version in package.json."""
+    manifest = json.loads((PACKAGE / "package.json").read_text())
+    return str(manifest["version"])

@@ -1,4 +1,4 @@
-"""The server of a page: its files, and the tokens that it hands to it. The page has no secret."""
+"""A web page's backend for browser tests. It serves the package and issues tokens."""
 
 from __future__ import annotations
 
@@ -12,11 +12,11 @@ from pathlib import Path
 
 from tests.sdk.real_server import Account
 
-KINDS = {".js": "text/javascript", ".html": "text/html; charset=utf-8"}
+CONTENT_TYPES = {".js": "text/javascript", ".html": "text/html; charset=utf-8"}
 
 
 class PageServer:
-    """On a loopback port: `/` is an empty page, `/sdk/…` the package, `/token` a token of the agent's."""
+    """Serve an empty page at `/`, the package at `/sdk/` and agent tokens at `/token`."""
 
     def __init__(self, package: Path, account: Account) -> None:
         handler = type("Bound", (Handler,), {"package": package, "account": account})
@@ -36,27 +36,27 @@ class Handler(BaseHTTPRequestHandler):
     def do_GET(self) -> None:
         if self.path.startswith("/sdk/"):
             file = self.package / self.path.removeprefix("/sdk/")
-            self._answer(file.read_bytes(), KINDS[file.suffix])
+            self._respond(file.read_bytes(), CONTENT_TYPES[file.suffix])
         else:
-            self._answer(b"<!doctype html><title>page</title>", KINDS[".html"])
+            self._respond(b"<!doctype html><title>page</title>", CONTENT_TYPES[".html"])
 
     def do_POST(self) -> None:
-        asked = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
-        self._answer(token_of(self.account, asked["scope"]), "application/json")
+        body = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
+        self._respond(request_token(self.account, body["scope"]), "application/json")
 
-    def _answer(self, content: bytes, kind: str) -> None:
+    def _respond(self, content: bytes, content_type: str) -> None:
         self.send_response(200)
-        self.send_header("Content-Type", kind)
+        self.send_header("Content-Type", content_type)
         self.send_header("Content-Length", str(len(content)))
         self.end_headers()
         self.wfile.write(content)
 
     def log_message(self, *args: object) -> None:
-        """Not into the test's output."""
+        """Suppress the access log."""
 
 
-def token_of(account: Account, scope: str | None) -> bytes:
-    """The token endpoint's answer, by the secret that stays with the page's server."""
+def request_token(account: Account, scope: str | None) -> bytes:
+    """Request a token with the account's secret, and return the response body."""
     fields = {"grant_type": "client_credentials", **({"scope": scope} if scope else {})}
     pair = base64.b64encode(f"{account.client_id}:{account.client_secret}".encode()).decode()
     request = urllib.request.Request(
@@ -64,6 +64,6 @@ def token_of(account: Account, scope: str | None) -> bytes:
         data=urllib.parse.urlencode(fields).encode(),
         headers={"Authorization": f"Basic {pair}"},
     )
-    with urllib.request.urlopen(request, timeout=20) as answer:
-        content: bytes = answer.read()
+    with urllib.request.urlopen(request, timeout=20) as response:
+        content: bytes = response.read()
         return content

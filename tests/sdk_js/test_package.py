@@ -1,7 +1,8 @@
-"""The npm package: what is in it, its version, its types, and the README's examples, which are run."""
+"""The npm package: its contents, imports, version and types, and the README's examples."""
 
 from __future__ import annotations
 
+import graphlib
 import json
 import re
 import shutil
@@ -20,27 +21,26 @@ from tests.support.unavailable import Unavailable, had
 
 SOURCES = sorted(path for path in PACKAGE.rglob("*") if path.name.endswith((".js", ".ts")))
 README = (PACKAGE / "README.md").read_text()
-OFFERED = """
+LIST_EXPORTS = """
 import * as all from "restante-agent";
 import * as webhook from "restante-agent/webhook";
-const methods = (kind) => Object.getOwnPropertyNames(kind.prototype).filter((name) => name !== "constructor");
+const methods = (type) => Object.getOwnPropertyNames(type.prototype).filter((name) => name !== "constructor");
 console.log(JSON.stringify({
   names: [...Object.keys(all), ...Object.keys(webhook)],
   client: methods(all.Client),
-  errors: Object.keys(all).filter((name) => all[name].prototype instanceof Error),
 }));
 """
 
 
-INSTALLED = """
+PRINT_VERSION = """
 import { Client, version } from "restante-agent";
 import { Receiver } from "restante-agent/webhook";
-if (!Client || !Receiver) throw new Error("something is missing");
+if (!Client || !Receiver) throw new Error("An export is missing.");
 console.log(version);
 """
 
 
-ENDED = """
+SIGTERM_DURING_HANDLER = """
 import { Agent, Client } from "restante-agent";
 const agent = new Agent(Client.fromEnvironment(), ({ signal }) => {
   process.kill(process.pid, "SIGTERM");
@@ -51,10 +51,10 @@ console.log(JSON.stringify(await agent.run()));
 
 
 def npm() -> str:
-    """Where npm is; raises Unavailable."""
+    """Return the path of npm. Raises Unavailable if it is not installed."""
     found = shutil.which("npm")
     if found is None:
-        raise Unavailable("npm is not on this machine")
+        raise Unavailable("npm is not installed")
     return found
 
 
@@ -67,90 +67,94 @@ def settings(url: str, folder: Path) -> dict[str, str]:
     }
 
 
-def test_it_has_the_servers_version() -> None:
-    wanted = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["version"]
-    assert package_version() == wanted
-    assert f'"{wanted}"' in (PACKAGE / "lib" / "version.js").read_text()
+def test_package_version_matches_the_server() -> None:
+    expected = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["version"]
+    assert package_version() == expected
+    assert f'"{expected}"' in (PACKAGE / "lib" / "platform.js").read_text()
 
 
-def test_a_page_can_load_every_file_that_it_imports() -> None:
-    """No import of Node's where a page comes by, and each of a file that is there."""
-    for_pages, look = set(), [PACKAGE / "index.js", PACKAGE / "webhook.js"]
-    while look:
-        path = look.pop()
-        for_pages.add(path)
-        for asked in re.findall(r'(?:from|import) "([^"]+)"', path.read_text()):
-            assert asked.startswith("./"), f"{path.name} imports {asked}"
-            found = (path.parent / asked).resolve()
-            assert found.exists(), f"{path.name} imports {asked}"
-            look += [found] if found not in for_pages else []
-    assert len(for_pages) > 30
+def imports(path: Path) -> list[str]:
+    return re.findall(r'(?:from|^import) "([^"]+)";', path.read_text(), re.MULTILINE)
 
 
-def test_npm_packs_what_is_needed_and_no_more(tmp_path: Path) -> None:
+def test_browser_entry_points_import_only_files_of_the_package() -> None:
+    visited, pending = set(), [PACKAGE / "index.js", PACKAGE / "webhook.js"]
+    while pending:
+        path = pending.pop()
+        visited.add(path)
+        for name in imports(path):
+            assert name.startswith("./"), f"{path.name} imports {name}"
+            if (target := path.parent / name) not in visited:
+                pending.append(target)
+    unused = set(PACKAGE.glob("lib/*.js")) - visited
+    assert unused == set(PACKAGE.glob("lib/node_*.js"))
+
+
+def test_modules_have_no_import_cycle() -> None:
+    graph = {
+        path.name: {Path(name).name for name in imports(path)} for path in PACKAGE.glob("lib/*.js")
+    }
+    assert "leases.js" in graph["agent.js"]
+    graphlib.TopologicalSorter(graph).prepare()  # Raises CycleError, which lists the cycle.
+
+
+def test_npm_package_contains_only_sources_and_installs(tmp_path: Path) -> None:
     argv = [had(npm), "pack", "--silent", "--offline", "--pack-destination", str(tmp_path)]
     subprocess.run(argv, cwd=PACKAGE, check=True, capture_output=True, timeout=60)
     (packed,) = tmp_path.glob("*.tgz")
     with tarfile.open(packed) as archive:
         names = {name.removeprefix("package/") for name in archive.getnames()}
-    here = {path.relative_to(PACKAGE).as_posix() for path in SOURCES}
-    assert names == here | {"README.md", "LICENSE", "package.json"}
+    sources = {path.relative_to(PACKAGE).as_posix() for path in SOURCES}
+    assert names == sources | {"README.md", "LICENSE", "package.json"}
     quiet = ["--silent", "--offline", "--no-audit", "--no-fund"]
     (tmp_path / "package.json").write_text('{"type": "module"}')
     install = [argv[0], "install", *quiet, str(packed)]
     subprocess.run(install, cwd=tmp_path, check=True, capture_output=True, timeout=60)
     assert not (tmp_path / "node_modules" / "restante-agent").is_symlink()
-    done = run_program(tmp_path, INSTALLED, {})
+    done = run_program(tmp_path, PRINT_VERSION, {})
     assert (done.returncode, done.stdout.strip()) == (0, package_version()), done.stderr
-    assert (
-        json.loads((PACKAGE / "package.json").read_text()).keys()
-        & {
-            "dependencies",
-            "devDependencies",
-            "scripts",
-        }
-        == set()
-    )
+    manifest = json.loads((PACKAGE / "package.json").read_text())
+    assert not manifest.keys() & {"dependencies", "devDependencies", "scripts"}
 
 
-def test_types_name_what_is_there_and_nothing_else(tmp_path: Path) -> None:
-    done = run_program(with_package(tmp_path), OFFERED, {})
+def test_type_declarations_match_the_exports(tmp_path: Path) -> None:
+    done = run_program(with_package(tmp_path), LIST_EXPORTS, {})
     assert done.returncode == 0, done.stderr
-    offered = json.loads(done.stdout)
+    exports = json.loads(done.stdout)
     files = [*PACKAGE.glob("types/*.d.ts"), PACKAGE / "index.d.ts", PACKAGE / "webhook.d.ts"]
     types = "\n".join(path.read_text() for path in files)
-    named = set(re.findall(r"^export (?:class|const|function) (\w+)", types, re.MULTILINE))
-    assert named == set(offered["names"])
+    declared = set(re.findall(r"^export (?:class|const|function) (\w+)", types, re.MULTILINE))
+    assert declared == set(exports["names"])
     client = (PACKAGE / "types" / "client.d.ts").read_text().partition("class Client")[2]
     members = re.findall(r"^  (?:readonly )?(\w+)[(:]", client.partition("\n}")[0], re.MULTILINE)
-    assert set(members) - {"constructor"} == set(offered["client"])
+    assert set(members) - {"constructor"} == set(exports["client"])
 
 
-def test_the_examples_of_the_readme_run(tmp_path: Path) -> None:
+def test_readme_examples_run(tmp_path: Path) -> None:
     folder = with_package(tmp_path)
     examples = re.findall(r"^```js\n(.*?)^```", README, re.DOTALL | re.MULTILINE)
     assert len(examples) == 3
     inbox = FakeInbox(time.monotonic)
     with served(inbox) as server:
         env = settings(server.url, tmp_path)
-        told = []
+        outputs = []
         for example in examples:
             done = run_program(folder, example, env)
             assert done.returncode == 0, done.stderr
-            told.append(done.stdout)
-    assert "hello 1 null" in told[0]  # the fake keeps no keys
-    assert "acked: 1" in told[0]
-    assert "1 events, epoch ep_1" in told[1]
-    assert "completed" in told[1]
+            outputs.append(done.stdout)
+    assert "hello 1 null" in outputs[0]  # The fake server has no ordering keys.
+    assert "acked: 1" in outputs[0]
+    assert "1 events, epoch ep_1" in outputs[1]
+    assert "completed" in outputs[1]
     assert inbox.all_completed()
 
 
-def test_a_process_that_is_told_to_end_gives_back_what_it_holds(tmp_path: Path) -> None:
+def test_sigterm_releases_unfinished_events(tmp_path: Path) -> None:
     folder, inbox = with_package(tmp_path), FakeInbox(time.monotonic)
     held = inbox.publish()
     with served(inbox) as server:
         env = settings(server.url, tmp_path)
-        done = run_program(folder, ENDED, env)
+        done = run_program(folder, SIGTERM_DURING_HANDLER, env)
     assert done.returncode == 0, done.stderr
     assert json.loads(done.stdout)["released"] == 1
     assert inbox.statuses() == {held: "pending"}

@@ -1,57 +1,51 @@
-"""docs/sdk-parity.md: every feature has, in each of the two packages, a test that is there, or a reason."""
+"""The Python and JavaScript SDKs export the same client methods and error classes.
+
+docs/sdk-parity.md explains the differences that are listed here.
+"""
 
 from __future__ import annotations
 
-import ast
+import json
 import re
 from pathlib import Path
 
-from tests.architecture.sources import ROOT
+import pytest
 
-CASES = ROOT / "tests" / "sdk_js" / "cases"
-PAGE = (ROOT / "docs" / "sdk-parity.md").read_text()
-ROWS = [
-    [cell.strip() for cell in line.strip("|").split(" | ")]
-    for line in PAGE.splitlines()
-    if line.startswith("| ") and not line.startswith(("| feature", "| **"))
-]
+import restante_agent
+from tests.sdk_js.node_tests import run_program, with_package
 
-
-def is_there(cell: str) -> bool:
-    """Whether the cell names a test that exists; a dash has to be followed by the reason."""
-    if cell.startswith("— "):
-        return len(cell) > len("— why")
-    if found := re.fullmatch(r"`(tests/[\w/]+\.py)(?::(\w+))?`", cell):
-        return has_test(ROOT / found[1], found[2])
-    found = re.fullmatch(r"`cases/([\w.]+\.mjs)` (.+)", cell)
-    return found is not None and found[2] in named(CASES / found[1])
+LIST_API = """
+import * as sdk from "restante-agent";
+const errors = Object.entries(sdk).filter(([, value]) => value.prototype instanceof sdk.RestanteError);
+console.log(JSON.stringify({
+  methods: Object.getOwnPropertyNames(sdk.Client.prototype).filter((name) => name !== "constructor"),
+  errors: errors.map(([name]) => name),
+}));
+"""
 
 
-def has_test(path: Path, name: str | None) -> bool:
-    names = [
-        node.name for node in ast.parse(path.read_text()).body if isinstance(node, ast.FunctionDef)
-    ]
-    return name in names if name else any(one.startswith("test_") for one in names)
+@pytest.fixture(scope="module")
+def javascript_api(tmp_path_factory: pytest.TempPathFactory) -> dict[str, list[str]]:
+    folder: Path = with_package(tmp_path_factory.mktemp("parity"))
+    done = run_program(folder, LIST_API, {})
+    assert done.returncode == 0, done.stderr
+    api: dict[str, list[str]] = json.loads(done.stdout)
+    return api
 
 
-def named(path: Path) -> list[str]:
-    """The names of the file's cases, those made in a loop as they are written."""
-    found = re.findall(r'^ *test\((["`])(.+?)\1, ', path.read_text(), re.MULTILINE)
-    return [name for _, name in found]
+def test_clients_have_the_same_methods(javascript_api: dict[str, list[str]]) -> None:
+    javascript = {re.sub("([A-Z])", r"_\1", name).lower() for name in javascript_api["methods"]}
+    python = {name for name in dir(restante_agent.Client) if not name.startswith("_")}
+    python_only = {"from_environment", "perform", "publish_many", "read_if_changed", "with_options"}
+    assert python - python_only == javascript - {"catch_up", "with"}
 
 
-def test_every_cell_names_a_test_that_is_there() -> None:
-    assert len(ROWS) > 50
-    assert [cell for row in ROWS for cell in row[1:] if not is_there(cell)] == []
-    assert [row for row in ROWS if len(row) != 3] == []
-
-
-def test_every_feature_is_had_by_one_at_least() -> None:
-    assert [row[0] for row in ROWS if all(cell.startswith("—") for cell in row[1:])] == []
-
-
-def test_every_file_of_cases_is_run() -> None:
-    run = (CASES / "unit.mjs").read_text()
-    assert {path.name for path in CASES.glob("*.test.mjs")} == set(
-        re.findall(r'import "\./(.+)";', run)
-    )
+def test_sdks_have_the_same_error_classes(javascript_api: dict[str, list[str]]) -> None:
+    python = {
+        name
+        for name in restante_agent.__all__
+        if isinstance(value := getattr(restante_agent, name), type)
+        and issubclass(value, restante_agent.RestanteError)
+    }
+    python_only = {"RestanteError", "LoginBusy", "LoginEnded", "LoginRefused"}
+    assert python - python_only == set(javascript_api["errors"])

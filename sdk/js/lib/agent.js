@@ -1,101 +1,477 @@
-/** The runner: give it a handler, run it, stop it. */
-import { Board } from "./board.js";
-import { ConfigurationError } from "./errors.js";
-import { Doorbell } from "./doorbell.js";
-import { Inquiry } from "./inquiry.js";
-import { platform } from "./platform.js";
-import { Renewal } from "./renewal.js";
-import { NO_RETRY } from "./retry.js";
-import { Session } from "./session.js";
-import { SharedDoorbell } from "./shared_doorbell.js";
-
-/** After handlers were told to stop, what they get before their leases are given back. */
-const LAST_SECONDS = 5;
-/** For how long a run until the inbox is empty asks a server that does not answer. */
-const GIVE_UP_SECONDS = 60;
-const QUIET = { info() {}, warn: (text) => console.warn(`restante: ${text}`), error: (text) => console.error(`restante: ${text}`) };
-
 /**
- * Works an agent's inbox: rings, claims, renews, hands events to `handler(delivery)`, settles.
+ * The agent's main loop. Start reading here.
  *
- * The handler returns a result (any JSON value; null or undefined for none), or an Ack, Release, Reject or Turn. A
- * result that cannot be stored rejects the event.
- * An exception is a failed attempt. Up to `concurrency` run at once. An event that was finished before is acked without
- * calling it. `leaseSeconds`: renewed in the background, so it need not cover the work, only outages. `recovery(
- * problem, state)` is called after a 410, before work goes on. `consumer`: the name under which events are held.
+ * Worker.run() claims events through the Fetcher and calls Worker.#handle() for each of them. While a handler runs,
+ * leases.js renews its lease. When it returns, settle.js sends the outcome to the server.
  */
+import { Doorbell, SharedDoorbell } from "./doorbell.js";
+import { randomId } from "./encoding.js";
+import * as errors from "./errors.js";
+import { Delivery, LeaseRenewer } from "./leases.js";
+import { platform } from "./platform.js";
+import { Ack, outcomeOfError, outcomeOfResult, outcomeOfStop, Settler } from "./settle.js";
+import { fetchCurrentState, positionAfterGap } from "./sync.js";
+import { NO_RETRY, PollSchedule, uniform } from "./timing.js";
+
+/** How long handlers may take to return after their signal is aborted at shutdown. */
+const ABORT_GRACE_SECONDS = 5;
+const SHUTDOWN_RETRY = { attempts: 3, budgetSeconds: 3, baseSeconds: 0.25, capSeconds: 10 };
+/** How often a worker without a stream requests the head of the inbox. */
+const HEAD_REFRESH_SECONDS = 600;
+/** How long claims leave out a project after the server denied access to it. */
+const DENIED_PROJECT_SECONDS = 60;
+const SUMMARY_KEYS = ["claimed", "acked", "known", "released", "failed", "rejected", "stale", "stopped", "unsettled"];
+const CONSOLE_LOG = {
+  info() {},
+  warn: (text) => console.warn(`restante: ${text}`),
+  error: (text) => console.error(`restante: ${text}`),
+};
+
+/** Runs a handler for each event in an inbox. types/agent.d.ts documents the options. */
 export class Agent {
-  #board = null;
-  #stoppedEarly = false;
+  #options;
+  #worker = null;
+  #stoppedBeforeRun = false;
 
   constructor(client, handler, options = {}) {
+    const { concurrency = 1, leaseSeconds = 60, drainSeconds = 20, stream = true } = options;
+    checkRange("concurrency", concurrency, 1, 1000);
+    checkRange("leaseSeconds", leaseSeconds, 1, 43_200);
+    checkRange("drainSeconds", drainSeconds, 0);
     this.client = client;
     this.handler = handler;
-    this.plan = planOf(options);
-    this.log = options.log ?? QUIET;
+    this.log = options.log ?? CONSOLE_LOG;
+    const { projects, consumer, recovery } = options;
+    this.#options = { concurrency, leaseSeconds, drainSeconds, stream, projects, consumer, recovery };
   }
 
-  /**
-   * Work until stopped; with `untilEmpty` until nothing is claimable and all is settled. Resolves to how many
-   * deliveries ended how. SIGTERM and SIGINT stop it in Node: handlers finish, the rest is given back; a second
-   * one cuts the waiting short. Throws what no retry mends, and a refusal before it was let in or with
-   * `untilEmpty`; later ones are waited out: an operator who took a grant away may give it back. With
-   * `untilEmpty` it throws, too, what kept the server from answering for `giveUpSeconds` (null: it waits for ever).
-   */
-  async run({ untilEmpty = false, giveUpSeconds = GIVE_UP_SECONDS, handleSignals = true } = {}) {
-    if (giveUpSeconds !== null && !(giveUpSeconds >= 0)) {
-      throw new ConfigurationError("giveUpSeconds must not be negative");
+  /** Handle events until stopped, or until the inbox is empty. Resolves to the number of events by outcome. */
+  async run({ untilEmpty = false, giveUpSeconds = 60, handleSignals = true } = {}) {
+    if (giveUpSeconds !== null) checkRange("giveUpSeconds", giveUpSeconds, 0);
+    if (this.#worker !== null) {
+      throw new errors.ConfigurationError("This agent is already running. Wait for run() to finish.");
     }
-    if (this.#board !== null) throw new ConfigurationError("this agent is running already");
-    const { clock, random } = this.client.core;
-    const board = new Board({ clock, random, patient: !untilEmpty, log: this.log });
-    this.#board = board;
-    if (this.#stoppedEarly) board.stop();
-    const undo = handleSignals ? platform.onStopSignals(() => this.stop()) : () => {};
+    const options = { ...this.#options, untilEmpty, giveUpSeconds: untilEmpty ? giveUpSeconds : null };
+    this.#worker = new Worker(this.client, this.handler, options, this.log);
+    if (this.#stoppedBeforeRun) this.#worker.stop();
+    const removeSignalHandlers = handleSignals ? platform.onStopSignal(() => this.stop()) : null;
     try {
-      return await this.#run(board, { ...this.plan, untilEmpty, giveUpSeconds: untilEmpty ? giveUpSeconds : null });
+      return await this.#worker.run();
     } finally {
-      undo();
-      this.#board = null;
-      this.#stoppedEarly = false;
+      removeSignalHandlers?.();
+      this.#worker = null;
+      this.#stoppedBeforeRun = false;
     }
   }
 
-  /** End the run; a second call does not wait for handlers. */
+  /** Stop claiming and let running handlers finish. A second call aborts the handlers. */
   stop() {
-    if (this.#board === null) this.#stoppedEarly = true;
-    else this.#board.stop();
-  }
-
-  async #run(board, plan) {
-    const { client, handler } = this;
-    const state = await client.core.state();
-    const { name: consumer, free } = await state.consumer(plan.consumer);
-    const asking = client.with({ retry: NO_RETRY });
-    try {
-      const position = await state.position();
-      const inquiry = new Inquiry({ client: asking, board, state, consumer, plan, position });
-      const renewal = new Renewal({ client, board, leaseSeconds: plan.leaseSeconds });
-      const doorbell = plan.stream ? this.#doorbell(board) : null;
-      return await new Session({ client, handler, board, state, inquiry, renewal, doorbell, consumer, plan }).run();
-    } finally {
-      await free();
-    }
-  }
-
-  #doorbell(board) {
-    return platform.sharesStream() ? new SharedDoorbell(this.client, board) : new Doorbell(this.client, board);
+    if (this.#worker === null) this.#stoppedBeforeRun = true;
+    else this.#worker.stop();
   }
 }
 
-function planOf({ concurrency = 1, leaseSeconds = 60, drainSeconds = 20, stream = true, ...rest }) {
-  if (!(concurrency >= 1 && concurrency <= 1000)) {
-    throw new ConfigurationError("concurrency must be between 1 and 1000");
+function checkRange(name, value, min, max = Infinity) {
+  if (value >= min && value <= max) return;
+  const range = max === Infinity ? `at least ${min}` : `between ${min} and ${max}`;
+  throw new errors.ConfigurationError(`${name} must be ${range}, but it is ${value}.`);
+}
+
+/**
+ * One run of an Agent. The claim loop, the lease renewer and the doorbell run concurrently and share this object.
+ * A loop that changes shared state calls notify(), which wakes the others from waitForChange().
+ */
+export class Worker {
+  /** The state store and the consumer name. run() sets both. */
+  state = null;
+  consumer = null;
+  /** The newest known position of the inbox: {cursor, epoch}. */
+  head = null;
+  /** Whether the server has accepted the credentials, and whether it has allowed a claim, during this run. */
+  hasAuthenticated = false;
+  hasClaimed = false;
+  /** Set when shutdown is complete. The background loops then exit. */
+  closed = false;
+  #stoppedAt = null;
+  #fatalError = null;
+  #denials = new Map();
+  #changed = createNotifier();
+  #summary = Object.fromEntries(SUMMARY_KEYS.map((key) => [key, 0]));
+
+  constructor(client, handler, options, log) {
+    const { clock, random } = client.core;
+    Object.assign(this, { client, handler, options, log, clock, random });
+    this.schedule = new PollSchedule({ random, now: clock.now() });
+    this.fetcher = new Fetcher(this);
+    this.leases = new LeaseRenewer(this);
+    this.settler = new Settler(this);
   }
-  if (!(leaseSeconds >= 1 && leaseSeconds <= 43_200)) {
-    throw new ConfigurationError("leaseSeconds must be between 1 and 43200");
+
+  async run() {
+    this.state = await this.client.core.state();
+    const { name, free } = await this.state.consumer(this.options.consumer);
+    this.consumer = name;
+    try {
+      await this.fetcher.loadPosition();
+      await this.#runLoops();
+    } finally {
+      await free();
+    }
+    if (this.#fatalError !== null) throw this.#fatalError;
+    return { ...this.#summary };
   }
-  if (!(drainSeconds >= 0)) throw new ConfigurationError("drainSeconds must not be negative");
-  const { projects, consumer, recovery } = rest;
-  return { concurrency, leaseSeconds, drainSeconds, lastSeconds: LAST_SECONDS, stream, projects, consumer, recovery };
+
+  async #runLoops() {
+    const DoorbellClass = platform.canShareStream() ? SharedDoorbell : Doorbell;
+    const doorbell = this.options.stream ? new DoorbellClass(this) : null;
+    const loops = [this.#supervise(this.leases.run()), this.#supervise(doorbell?.run())];
+    await this.#claimLoop().catch((error) => this.fail(error));
+    await this.#drain();
+    this.close();
+    doorbell?.abort();
+    await Promise.all(loops);
+  }
+
+  async #claimLoop() {
+    const { concurrency, untilEmpty } = this.options;
+    for (let limit; (limit = await this.#nextClaimSize());) {
+      const claim = await this.fetcher.claim(limit);
+      if (claim === null) continue;
+      for (const event of claim.events) this.#supervise(this.#process(event, claim.sent_at));
+      this.notify();
+      // An empty claim proves that the inbox is empty only if no handler was running. Settling an event can make the
+      // next event of its ordering key claimable.
+      const isEmpty = limit === concurrency && !(claim.events.length || claim.claimable || claim.spent);
+      if (untilEmpty && isEmpty) return;
+    }
+  }
+
+  /** Wait until a claim is due and a handler is free. Return how many events to claim, or 0 after stop(). */
+  async #nextClaimSize() {
+    while (this.#stoppedAt === null) {
+      const free = this.options.concurrency - this.leases.size;
+      const delay = this.schedule.dueAt() - this.clock.now();
+      if (free > 0 && delay <= 0) return free;
+      await this.waitForChange(free > 0 ? delay : Infinity);
+    }
+    return 0;
+  }
+
+  /** Hold the event's lease while it is handled and settled, and count the result. */
+  async #process(event, claimedAt) {
+    const delivery = new Delivery(event, this.clock);
+    this.leases.add(delivery, claimedAt, event.lease_remaining_ms / 1000);
+    this.#summary.claimed += 1;
+    this.log.info(`claim event_id=${event.event_id} generation=${event.claim_generation}`);
+    let result = "unsettled";
+    try {
+      result = await this.#handle(delivery);
+    } finally {
+      this.log.info(`${result} event_id=${event.event_id}`);
+      this.leases.remove(delivery);
+      this.#summary[result] += 1;
+      if (delivery.stopReason === "lease_expired" && ["stopped", "unsettled"].includes(result)) {
+        this.fetcher.releaseBeforeNextClaim(event);
+      }
+      // The next event of the ordering key may be claimable now.
+      if (event.ordering_key || this.options.untilEmpty) this.schedule.pollNow();
+      this.notify();
+    }
+  }
+
+  /** Call the handler, unless the event was finished earlier, and settle the event. Returns a key of the summary. */
+  async #handle(delivery) {
+    const eventId = delivery.event.event_id;
+    const finished = await this.state.find(eventId);
+    if (finished !== null) {
+      const result = await this.settler.settle(delivery, new Ack(finished.result));
+      return result === "acked" ? "known" : result;
+    }
+    const outcome = await this.#callHandler(delivery);
+    if (outcome === null) return "stopped";
+    // Record the result first, so that a lost ack does not run the handler twice. A turn is not recorded: it is atomic,
+    // so if its event is delivered again, none of the turn has happened.
+    if (outcome instanceof Ack) await this.state.add(eventId, outcome.result);
+    return this.settler.settle(delivery, outcome);
+  }
+
+  async #callHandler(delivery) {
+    if (delivery.stopReason !== null) return outcomeOfStop(delivery);
+    try {
+      const result = await platform.traceContext.run(delivery.traceparent, () => this.handler(delivery));
+      return outcomeOfResult(delivery, result, this.log);
+    } catch (error) {
+      return outcomeOfError(delivery, error, this.log);
+    }
+  }
+
+  /** Wait for the handlers, then abort those that still run, then release whatever is still leased. */
+  async #drain() {
+    if (this.#stoppedAt === null) this.stop();
+    const drainSeconds = this.#fatalError === null ? this.options.drainSeconds : 0;
+    const isIdle = () => this.leases.size === 0;
+    // The deadline is read again after every change, because a second stop() moves it.
+    const remaining = () => this.#stoppedAt + drainSeconds - this.clock.now();
+    while (!isIdle() && remaining() > 0) await this.waitForChange(remaining());
+    this.leases.stopAll("shutdown");
+    await this.sleep(ABORT_GRACE_SECONDS, isIdle);
+    if (isIdle() && !this.fetcher.mayHoldLeases) return;
+    try {
+      await this.client.with({ retry: SHUTDOWN_RETRY, readSeconds: 5 }).releaseAll({ consumer: this.consumer });
+    } catch (error) {
+      if (!(error instanceof errors.RestanteError)) throw error;
+      this.log.warn(`release-all-failed error=${error.message} The remaining leases will expire.`);
+    }
+  }
+
+  /** End the run if a background task throws. Otherwise the worker would look alive and do nothing. */
+  async #supervise(task) {
+    try {
+      await task;
+    } catch (error) {
+      if (!this.closed) this.fail(new errors.ConfigurationError(`The worker failed: ${error}`, { cause: error }));
+    }
+  }
+
+  /** Stop claiming. A second call also ends the wait for running handlers. */
+  stop() {
+    this.#stoppedAt = this.#stoppedAt === null ? this.clock.now() : -Infinity;
+    this.notify();
+  }
+
+  /** Stop because of an error that retrying cannot fix. run() throws the first such error. */
+  fail(error) {
+    if (this.#fatalError === null) this.log.error(`stop error=${error.message}`);
+    this.#fatalError ??= error;
+    this.stop();
+  }
+
+  close() {
+    this.closed = true;
+    this.notify();
+  }
+
+  notify() {
+    this.#changed.abort();
+    this.#changed = createNotifier();
+  }
+
+  /** Resolve at the next notify(), or after `seconds`. */
+  waitForChange(seconds) {
+    return this.clock.sleep(Math.max(0, seconds), this.#changed.signal);
+  }
+
+  /** Resolve after `seconds`, or earlier if the worker closes or `isDone()` is true after a change. */
+  async sleep(seconds, isDone = () => false) {
+    const until = this.clock.now() + seconds;
+    while (!this.closed && !isDone() && this.clock.now() < until) await this.waitForChange(until - this.clock.now());
+  }
+
+  /** Return whether to keep retrying after `error`. An operator may restore access that worked earlier in this run. */
+  shouldWaitForAccess(error) {
+    const workedBefore = error instanceof errors.InsufficientScope ? this.hasClaimed : this.hasAuthenticated;
+    return !this.options.untilEmpty && workedBefore && errors.isAccess(error);
+  }
+
+  /** Log that the server denies `activity`, once per reason instead of once per request. */
+  logAccessDenied(activity, error) {
+    const reason = describeDenial(error);
+    if (this.#denials.get(activity) === reason) return;
+    this.#denials.set(activity, reason);
+    this.log.warn(`access-lost: ${activity} is denied (${reason}). The worker retries until access is restored.`);
+  }
+
+  logAccessRestored(activity) {
+    if (this.#denials.delete(activity)) this.log.warn(`access-back: ${activity} is allowed again.`);
+  }
+}
+
+function createNotifier() {
+  const controller = new AbortController();
+  platform.allowManyListeners(controller.signal); // Every delivery may be waiting on it.
+  return controller;
+}
+
+/** Describe an access error without its request ID, so that repeated errors compare equal. */
+function describeDenial(error) {
+  if (error instanceof errors.InsufficientScope && error.requiredScope) return `no grant for ${error.requiredScope}`;
+  if (error instanceof errors.OAuthError) return `no token: ${error.message}`;
+  return error instanceof errors.ApiError ? error.problem.detail || error.slug : error.message;
+}
+
+/** Sends a worker's claim requests. It does not retry: it reports each result to the schedule, which sets the delay. */
+class Fetcher {
+  #worker;
+  #client;
+  #position = null;
+  /** The ID of a claim that has no response yet. Repeating it returns the same events instead of new ones. */
+  #pendingClaimId = null;
+  #cursorGone = null;
+  #cursorGoneCount = 0;
+  #hasSettledAbandoned = false;
+  /** Events whose lease expired by the local clock. The server may still consider them leased. */
+  #locallyExpired = [];
+  #headRequestedAt;
+  #deniedUntilByProject = new Map();
+
+  constructor(worker) {
+    this.#worker = worker;
+    this.#client = worker.client.with({ retry: NO_RETRY });
+    this.#headRequestedAt = worker.clock.now();
+  }
+
+  async loadPosition() {
+    this.#position = await this.#worker.state.position();
+  }
+
+  /** Whether the server may hold leases for this consumer that no handler is working on. */
+  get mayHoldLeases() {
+    return this.#pendingClaimId !== null || this.#locallyExpired.length > 0;
+  }
+
+  releaseBeforeNextClaim(event) {
+    this.#locallyExpired.push(event);
+    this.#worker.schedule.pollNow();
+  }
+
+  /** Claim up to `limit` events. Returns the response, or null after a temporary failure. Throws fatal errors. */
+  async claim(limit) {
+    this.#worker.schedule.claimStarted();
+    try {
+      if (!this.#hasSettledAbandoned) await this.#settleAbandoned();
+      await this.#releaseLocallyExpired();
+      if (this.#cursorGone !== null) await this.#recover(this.#cursorGone);
+      await this.#refreshHead();
+      return await this.#sendClaim(limit);
+    } catch (error) {
+      this.#handleError(error);
+      return null;
+    }
+  }
+
+  async #sendClaim(limit) {
+    const worker = this.#worker;
+    const { head, options } = worker;
+    const allowed = this.#allowedProjects();
+    this.#pendingClaimId ??= randomId();
+    const claim = await this.#client.claim({
+      limit,
+      lease_seconds: options.leaseSeconds,
+      consumer: worker.consumer,
+      claim_id: this.#pendingClaimId,
+      projects: allowed.length ? allowed : options.projects,
+      after_cursor: this.#position?.cursor,
+      epoch: this.#position?.epoch,
+    });
+    this.#pendingClaimId = null;
+    this.#cursorGoneCount = 0;
+    if (!this.#deniedUntilByProject.size) worker.logAccessRestored("claiming");
+    worker.hasAuthenticated = worker.hasClaimed = true;
+    worker.schedule.claimSucceeded(claim, { limit, now: worker.clock.now() });
+    const isEmpty = !(claim.events.length || claim.claimable || claim.reason || claim.spent);
+    if (isEmpty && head !== null && !options.projects) {
+      // Every event up to the head that was known before the request is now settled or leased.
+      await worker.state.move(head);
+      this.#position = head;
+    }
+    return claim;
+  }
+
+  #handleError(error) {
+    const { log, schedule, clock } = this.#worker;
+    if (error instanceof errors.CursorGone) {
+      log.warn(`cursor-gone reason=${error.reason} lost=${error.lost?.count}`);
+      this.#cursorGone = error;
+      this.#position = this.#pendingClaimId = null;
+      this.#cursorGoneCount += 1;
+      if (this.#cursorGoneCount === 1) schedule.pollNow();
+      else this.#backOff(error); // The cursor from the last recovery is gone too.
+    } else if (errors.isPassing(error)) {
+      log.warn(`claim-failed error=${error.message}`);
+      this.#backOff(error);
+    } else if (this.#worker.shouldWaitForAccess(error)) {
+      this.#worker.logAccessDenied("claiming", error);
+      if (this.#skipDeniedProject(error)) schedule.pollNow();
+      else schedule.claimFailed(error, clock.now());
+    } else {
+      throw error;
+    }
+  }
+
+  /** Delay the next claim. Throws `error` if the delay would exceed giveUpSeconds and no handler is running. */
+  #backOff(error) {
+    const { schedule, clock, leases, log, options } = this.#worker;
+    schedule.claimFailed(error, clock.now());
+    if (options.giveUpSeconds === null || leases.size || !schedule.outageExceeds(options.giveUpSeconds)) return;
+    log.error(`give-up seconds=${options.giveUpSeconds}`);
+    throw error;
+  }
+
+  /** Leave the project that `error` names out of the next claims. Returns false if no other project would remain. */
+  #skipDeniedProject(error) {
+    const { clock, random } = this.#worker;
+    const [, project] = /^agent:([^:]+):/.exec(error.requiredScope ?? "") ?? [];
+    const allowed = this.#allowedProjects();
+    if (!allowed.includes(project) || allowed.length === 1) return false;
+    this.#deniedUntilByProject.set(project, clock.now() + DENIED_PROJECT_SECONDS * uniform(random, 0.8, 1.2));
+    return true;
+  }
+
+  #allowedProjects() {
+    const now = this.#worker.clock.now();
+    const denied = this.#deniedUntilByProject;
+    for (const [project, until] of denied) if (until <= now) denied.delete(project);
+    return (this.#worker.options.projects ?? []).filter((project) => !denied.has(project));
+  }
+
+  /** Settle the events that an earlier process with this consumer name held when it was killed. */
+  async #settleAbandoned() {
+    const { consumer, settler } = this.#worker;
+    const { events } = await this.#client.claims({ consumer });
+    for (const event of events) await settler.settleAbandoned(this.#client, event);
+    this.#hasSettledAbandoned = true;
+  }
+
+  /** Release the leases that expired only by the local clock, so that their attempts do not count. */
+  async #releaseLocallyExpired() {
+    while (this.#locallyExpired.length) {
+      const [event] = this.#locallyExpired;
+      try {
+        await this.#client.release(event.event_id, event.claim_generation);
+      } catch (error) {
+        if (errors.isPassing(error) || !(error instanceof errors.RestanteError)) throw error;
+        // This is usually a 409, because the lease has expired on the server too.
+        this.#worker.log.info(`late-release-rejected event_id=${event.event_id} error=${error.message}`);
+      }
+      this.#locallyExpired.shift();
+    }
+  }
+
+  /** Recover from a 410: fetch the agent's state, call the recovery option, and continue from the new position. */
+  async #recover(gone) {
+    const state = await fetchCurrentState(this.#client, gone).catch((error) => {
+      // If the state is unavailable to this agent, continue from the head. A proxy's response is retried instead.
+      const unavailable = [errors.NotFound, errors.InsufficientScope, errors.UnexpectedAnswer];
+      if (error instanceof errors.IntermediaryError || !unavailable.some((type) => error instanceof type)) throw error;
+      return null;
+    });
+    await this.#worker.options.recovery?.(gone, state);
+    const position = positionAfterGap(gone, state);
+    await this.#worker.state.reset(position);
+    this.#position = position;
+    this.#cursorGone = null;
+  }
+
+  /** Request the head of the inbox periodically while no stream reports it. */
+  async #refreshHead() {
+    const now = this.#worker.clock.now();
+    if (this.#worker.schedule.hasStream || now - this.#headRequestedAt < HEAD_REFRESH_SECONDS) return;
+    this.#headRequestedAt = now;
+    try {
+      const { head, epoch } = await this.#client.stats();
+      this.#worker.head = { cursor: head, epoch };
+    } catch (error) {
+      if (!(error instanceof errors.InsufficientScope)) throw error; // An agent may be allowed to claim but not to read.
+    }
+  }
 }

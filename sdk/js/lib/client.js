@@ -1,152 +1,287 @@
-/** The contract's calls, with tokens, retries, signatures and waits taken care of. */
-import { perform } from "./call.js";
-import { systemClock } from "./clock.js";
-import { Core } from "./core.js";
-import { DoorbellStream } from "./doorbell_stream.js";
-import { ConfigurationError } from "./errors.js";
-import * as inbox from "./inbox_calls.js";
-import { isLoopback } from "./loopback.js";
+/** The API client, with one method per endpoint. types/client.d.ts documents parameters, results and errors. */
+import { ClientCore } from "./core.js";
+import { DoorbellStream } from "./doorbell.js";
+import { isObject, omitNulls, randomId } from "./encoding.js";
+import { ConfigurationError, StaleClaim, UnexpectedAnswer } from "./errors.js";
+import { errorFromProblem, parseBody } from "./http.js";
 import { platform } from "./platform.js";
-import * as publishing from "./publish_calls.js";
-import { DEFAULT_RETRY } from "./retry.js";
-import * as settling from "./settle_calls.js";
-import { catchUp } from "./state_sync.js";
-import { MemoryState } from "./state_memory.js";
-import { ClientCredentials, HandedTokens } from "./token.js";
-import { checkedTraceparent } from "./trace.js";
+import { syncMemory } from "./sync.js";
 
-/**
- * new Client({url, clientId, clientSecret}), or in a page, which keeps no secret, new Client({url, agentId, token})
- * with token = async ({scope, fresh}) => ({access_token, expires_in}).
- *
- * `sign`: true from the first request, false never, a key of signingKey() by it; otherwise as soon as the server
- * asks. `state` ("memory", or an object as in state_memory.js) and `stateDir` say where record, position and
- * signing key are. `traceparent`: the trace that calls belong to (W3C Trace Context), or a function that is asked for
- * it at each call; else, in Node, that of the event whose handler makes the call.
- * `fetch` replaces the transport, including its proxy handling. `clock` and `random` are there for tests.
- */
+const EVENTS_PATH = "/api/v1/events";
+
 export class Client {
   constructor(options) {
-    this.core = coreOf(options);
+    this.core = options instanceof ClientCore ? options : ClientCore.fromOptions(options);
   }
 
-  /** By RESTANTE_URL, RESTANTE_CLIENT_ID and RESTANTE_CLIENT_SECRET. */
   static fromEnvironment(options = {}) {
-    const found = platform.environment();
+    const env = platform.environment();
     const names = ["RESTANTE_URL", "RESTANTE_CLIENT_ID", "RESTANTE_CLIENT_SECRET"];
-    const missing = names.filter((name) => !found[name]);
-    if (missing.length) throw new ConfigurationError(`set ${missing.join(", ")} in the environment`);
-    const [url, clientId, clientSecret] = names.map((name) => found[name]);
+    const missing = names.filter((name) => !env[name]);
+    if (missing.length) throw new ConfigurationError(`Set ${missing.join(", ")} in the environment.`);
+    const [url, clientId, clientSecret] = names.map((name) => env[name]);
     return new Client({ url, clientId, clientSecret, ...options });
   }
 
-  /** A view of this client with other `retry`, `readSeconds` or `traceparent`; tokens and keys are shared. */
   with(options) {
-    if (options.traceparent !== undefined) checkedTraceparent(options.traceparent);
-    const view = Object.create(Client.prototype);
-    view.core = this.core.with(options);
-    return view;
+    return new Client(this.core.with(options));
   }
 
-  /** The agent whose inbox this client is about. */
   get agentId() {
     return this.core.agentId;
   }
 
-  /** `Restante-Version` of the newest answer; null before the first. */
   get serverVersion() {
-    return this.core.shared.serverVersion ?? null;
-  }
-
-  /** The doorbell: for await (const frame of stream). It says that something is there: claim, or read. */
-  async subscribe({ after_cursor, signal, silenceSeconds = 75 } = {}) {
-    const core = this.core.with({ readSeconds: silenceSeconds });
-    const answer = await core.exchange(inbox.subscribe(core, { after_cursor, signal }));
-    return new DoorbellStream(answer, { clock: core.clock, silenceSeconds });
-  }
-
-  /** Keeps a MemoryView equal to the server's memory: the state once, then what has changed. */
-  catchUp(view) {
-    return catchUp(this, view);
+    return this.core.server.version;
   }
 
   forgetTokens() {
-    this.core.forgetTokens();
+    this.core.tokens.clear();
   }
 
-  /** Close what was opened on this machine; the client can be used again. */
-  async close() {
-    await this.core.state.close();
+  close() {
+    return this.core.store.close();
+  }
+
+  // Reading the inbox
+
+  async read({ projects, if_none_match: etag, ...query } = {}) {
+    const response = await this.core.request("GET", `${this.core.agentPath}/inbox`, {
+      query: { ...query, projects },
+      headers: etag === undefined ? {} : { "if-none-match": etag },
+      waitSeconds: query.wait_seconds ?? 0,
+      expects: "events",
+    });
+    return response.status === 304 ? null : { ...parseBody(response), etag: response.headers.get("etag") };
+  }
+
+  async event(eventId) {
+    return this.core.json("GET", `${this.core.agentPath}/inbox/${segment(eventId, "event_id")}`);
+  }
+
+  async stats() {
+    return this.core.json("GET", `${this.core.agentPath}/inbox/stats`, { expects: "head" });
+  }
+
+  async state({ url, limit, page_token } = {}) {
+    const path = url ? sameOriginPath(url, this.core.baseUrl) : `${this.core.agentPath}/state`;
+    return this.core.json("GET", path, { query: { limit, page_token }, expects: page_token ? "memory" : "cursor" });
+  }
+
+  async subscribe({ after_cursor, signal, silenceSeconds = 75 } = {}) {
+    const core = this.core.with({ readSeconds: silenceSeconds });
+    const { stream } = await core.request("GET", `${core.agentPath}/subscribe`, {
+      query: { after_cursor },
+      headers: { accept: "text/event-stream" },
+      stream: true,
+      signal,
+    });
+    return new DoorbellStream(stream, { clock: core.clock, silenceSeconds });
+  }
+
+  // Claiming and settling
+
+  async claim({ claim_id, ...fields } = {}) {
+    const waitSeconds = fields.wait_seconds ?? 0;
+    const body = omitNulls({ limit: 10, ...fields, claim_id: claim_id ?? randomId() });
+    const path = `${this.core.agentPath}/inbox/claim`;
+    const response = await this.core.request("POST", path, { body, waitSeconds, expects: "events" });
+    // A long poll claims just before it responds. The end of the wait bounds that instant, because the response may be
+    // read much later, after a suspend.
+    return { ...parseBody(response), sent_at: Math.min(response.receivedAt, response.sentAt + waitSeconds) };
+  }
+
+  async claims({ consumer } = {}) {
+    let result = { events: [] };
+    do {
+      const query = { consumer, page_token: result.next_page_token };
+      const response = await this.core.request("GET", `${this.core.agentPath}/inbox/claims`, {
+        query,
+        expects: "events",
+      });
+      const page = parseBody(response);
+      result = { ...page, events: [...result.events, ...page.events], sent_at: result.sent_at ?? response.sentAt };
+    } while (result.next_page_token);
+    return result;
+  }
+
+  async renew(eventId, generation, { lease_seconds, progress } = {}) {
+    const { path, body } = leaseRequest(this.core, "renew", eventId, generation, { lease_seconds, progress });
+    const response = await this.core.request("POST", path, { body, expects: "lease_remaining_ms" });
+    return { ...parseBody(response), sent_at: response.sentAt };
+  }
+
+  async ack(eventId, generation, { result } = {}) {
+    const { path, body } = leaseRequest(this.core, "ack", eventId, generation, { result });
+    return this.core.json("POST", path, { body, expects: "event_id", probeOn413: true });
+  }
+
+  async release(eventId, generation, { delay_seconds, error } = {}) {
+    const { path, body } = leaseRequest(this.core, "release", eventId, generation, { delay_seconds, error });
+    return this.core
+      .json("POST", path, { body, expects: "status" })
+      .catch(recoverLostResponse("released", { status: "pending", not_before: null }));
+  }
+
+  async reject(eventId, generation, { reason }) {
+    const { path, body } = leaseRequest(this.core, "reject", eventId, generation, { reason });
+    return this.core
+      .json("POST", path, { body, expects: "status" })
+      .catch(recoverLostResponse("quarantined", { status: "quarantined" }));
+  }
+
+  async settle(settlements) {
+    const { results } = await this.core.json("POST", `${this.core.agentPath}/inbox/settle`, { body: settlements });
+    if (!Array.isArray(results)) throw new UnexpectedAnswer('The settle response has no "results" array.');
+    return results.map((result) => {
+      const { problem } = result;
+      return {
+        ...result,
+        error: isObject(problem) ? errorFromProblem(problem, { status: problem.status ?? 409 }) : null,
+      };
+    });
+  }
+
+  async turn(parts, { projects = [], idempotencyKey } = {}) {
+    const response = await this.core.request("POST", `${this.core.agentPath}/inbox/turn`, {
+      body: parts,
+      headers: { "idempotency-key": idempotencyKey ?? randomId() },
+      scope: turnScope(parts, projects),
+      probeOn413: true,
+    });
+    return { ...parseBody(response), replayed: isReplayed(response) };
+  }
+
+  async releaseAll({ consumer }) {
+    return this.core.json("POST", `${this.core.agentPath}/inbox/release`, { body: { consumer } });
+  }
+
+  async commit({ through_cursor, epoch }) {
+    return this.core.json("POST", `${this.core.agentPath}/inbox/commit`, {
+      body: omitNulls({ through_cursor, epoch }),
+    });
+  }
+
+  // Publishing
+
+  async publish(publications, options) {
+    const body = Array.isArray(publications) ? { events: publications } : publications;
+    return sendPublish(this.core, EVENTS_PATH, body, [publications].flat(), options);
+  }
+
+  async publishTo(agentId, publication, options) {
+    return sendPublish(this.core, `${agentPath(agentId)}/events`, publication, [publication], options);
+  }
+
+  async receipt(eventId) {
+    return this.core.json("GET", `${EVENTS_PATH}/${segment(eventId, "event_id")}`);
+  }
+
+  async receipts(query) {
+    return this.core.json("GET", EVENTS_PATH, { query });
+  }
+
+  async cancel(eventId, { reason, project }) {
+    const scope = project ? `agent:${project}:publish` : null;
+    return this.core.json("POST", `${EVENTS_PATH}/${segment(eventId, "event_id")}/cancel`, { body: { reason }, scope });
+  }
+
+  // Memory
+
+  async memoryGet(project, key) {
+    return this.core.json("GET", memoryPath(this.core, project, key));
+  }
+
+  async memoryPut(project, key, value, options) {
+    return writeMemory(this.core, "PUT", project, key, { value }, options);
+  }
+
+  async memoryPatch(project, key, merge, options) {
+    return writeMemory(this.core, "PATCH", project, key, { merge }, options);
+  }
+
+  async memoryDelete(project, key, options) {
+    return writeMemory(this.core, "DELETE", project, key, undefined, options);
+  }
+
+  async memoryList(query) {
+    return this.core.json("GET", `${this.core.agentPath}/memory`, { query, expects: "entries" });
+  }
+
+  catchUp(view) {
+    return syncMemory(this, view);
   }
 }
 
-const CALLS = { ...inbox, ...settling, ...publishing };
-for (const [name, call] of Object.entries(CALLS)) {
-  if (name === "subscribe") continue;
-  Client.prototype[name] = function (...args) {
-    return perform(this.core, call(this.core, ...args));
-  };
+/** Return the token scope that a turn needs, or null if the default scope is enough. */
+export function turnScope({ memory = [], publish = [] }, projects) {
+  if (!memory.length && !publish.length) return null;
+  return joinScopes([
+    ...projects.map((project) => `agent:${project}:claim`),
+    ...memory.map(({ project }) => `agent:${project}:memory`),
+    ...publish.map(({ project }) => `agent:${project}:publish`),
+  ]);
 }
 
-function coreOf({ url, clientId, clientSecret, token, scope = null, agentId = null, sign = null, ...options }) {
-  if (Boolean(token) === Boolean(clientSecret)) {
-    throw new ConfigurationError("give a client either clientId and clientSecret, or agentId and token");
-  }
-  const origin = checkedUrl(url);
-  const credentials = token
-    ? new HandedTokens(token, agentId ?? clientId ?? "")
-    : new ClientCredentials(clientId, clientSecret, scope);
-  const { principalId } = credentials;
-  const inboxOf = agentId ?? (principalId.startsWith("agt_") ? principalId : null);
-  return Core.of({
-    baseUrl: origin,
-    credentials,
-    agentId: inboxOf,
-    sign,
-    traceparent: checkedTraceparent(options.traceparent ?? null),
-    retry: options.retry ?? DEFAULT_RETRY,
-    readSeconds: options.readSeconds ?? 15,
-    random: options.random ?? Math.random,
-    clock: options.clock ?? systemClock,
-    fetch: options.fetch ?? platform.fetchFor(origin),
-    state: stateOf(options, { origin, agentId: principalId, stateDir: options.stateDir }),
+const joinScopes = (scopes) => [...new Set(scopes)].sort().join(" ");
+
+const leaseRequest = (core, operation, eventId, generation, fields) => ({
+  path: `${core.agentPath}/inbox/${segment(eventId, "event_id")}/${operation}`,
+  body: omitNulls({ claim_generation: generation, ...fields }),
+});
+
+/**
+ * Return an error handler that turns a retry's StaleClaim with `reason` into `response`. Only the lease holder can
+ * settle a generation, so an earlier attempt succeeded and its response was lost.
+ */
+const recoverLostResponse = (reason, response) => (error) => {
+  if (error instanceof StaleClaim && error.retried && error.reason === reason) return response;
+  throw error;
+};
+
+async function sendPublish(core, path, body, publications, { idempotencyKey } = {}) {
+  const key = idempotencyKey ?? randomId();
+  const response = await core.request("POST", path, {
+    body,
+    headers: { "idempotency-key": key },
+    scope: joinScopes(publications.map(({ project }) => `agent:${project}:publish`)), // Not in the default scope.
+    expects: "events",
+  });
+  return { ...parseBody(response), replayed: isReplayed(response), idempotency_key: key };
+}
+
+const isReplayed = (response) => response.headers.get("idempotency-replayed")?.toLowerCase() === "true";
+
+function writeMemory(core, method, project, key, body, { if_version: version, agent_id: agentId, notify } = {}) {
+  const isOwnMemory = (agentId ?? core.agentId) === core.credentials.principalId;
+  const condition = version ? { "if-match": `"${version}"` } : { "if-none-match": "*" };
+  return core.json(method, memoryPath(core, project, key, agentId), {
+    query: notify ? { notify: "true" } : {},
+    body,
+    headers: version === undefined ? {} : condition,
+    expects: "version",
+    // The response includes the value only if the token may read it.
+    scope: isOwnMemory ? `agent:${project}:memory agent:${project}:read?` : `agent:${project}:peer_memory`,
   });
 }
 
-/** Opened when it is first needed. */
-function stateOf({ state }, place) {
-  let opened = null;
-  const get = () => {
-    opened ??= Promise.resolve(state === "memory" ? new MemoryState() : (state ?? platform.openState(place)));
-    return opened;
-  };
-  get.hasKey = async () => (state ? Boolean(await (await get()).key()) : platform.hasKey(place));
-  get.close = async () => {
-    const closing = opened;
-    opened = null;
-    await (await closing)?.close();
-  };
-  return get;
+const agentPath = (agentId) => `/api/v1/agents/${segment(agentId, "agent_id")}`;
+
+const memoryPath = (core, project, key, agentId) =>
+  `${agentId ? agentPath(agentId) : core.agentPath}/memory/${segment(project, "project")}/${segment(key, "key")}`;
+
+/** Encode one path segment. Throws for values that would make the path point to another resource. */
+function segment(value, name) {
+  if (typeof value !== "string" || ["", ".", ".."].includes(value)) {
+    throw new ConfigurationError(`${name} must not be ${JSON.stringify(value)}.`);
+  }
+  return encodeURIComponent(value);
 }
 
-/** The origin without a trailing slash; https, or http on loopback, where secrets stay home. */
-export function checkedUrl(url) {
-  let parts;
-  try {
-    parts = new URL(url);
-  } catch {
-    throw new ConfigurationError(`${JSON.stringify(url)} is no base URL; give one like https://inbox.example`);
-  }
-  if (parts.username || parts.password) {
-    throw new ConfigurationError("the base URL must not carry a user name or a password");
-  }
-  if (!["http:", "https:"].includes(parts.protocol) || parts.pathname !== "/" || parts.search || parts.hash) {
-    throw new ConfigurationError(`${parts.href}: the base URL is an http origin, without a path`);
-  }
-  // Some resolvers send names under localhost to DNS, which may answer with any address.
-  const isLocal = isLoopback(parts.hostname) && !parts.hostname.includes(".localhost");
-  if (parts.protocol === "http:" && !isLocal) {
-    throw new ConfigurationError(`${parts.href}: a secret travels only by https, or http on loopback`);
-  }
-  return parts.origin;
+/** Return the path and query of a link from the server. Throws for another origin, which must never get a token. */
+function sameOriginPath(link, baseUrl) {
+  const url = new URL(link, baseUrl);
+  if (url.origin !== baseUrl)
+    throw new UnexpectedAnswer(`The server linked to another origin: ${JSON.stringify(link)}.`);
+  return url.pathname + url.search;
 }

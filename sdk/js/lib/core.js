@@ -1,246 +1,241 @@
-/** One exchange: authorise, sign, send, interpret, wait, send again. */
-import { utf8 } from "./bytes.js";
+/** The request pipeline behind every Client method: add a token and a signature, send, and retry. */
+import { CallbackCredentials, SecretCredentials, TokenCache } from "./auth.js";
+import { jsonSize, MAX_DEPTH, omitNulls, toJsonValue } from "./encoding.js";
 import * as errors from "./errors.js";
-import { send } from "./http.js";
-import { MAX_DEPTH, toJsonValue } from "./json_value.js";
+import {
+  errorFromResponse,
+  isJsonSuccess,
+  isLoopback,
+  isTraceparent,
+  parseBody,
+  proxyLimitError,
+  send,
+} from "./http.js";
 import { platform } from "./platform.js";
-import { jsonBytes } from "./json_value.js";
-import { errorOf, isJsonSuccess, proxyLimitError } from "./problem.js";
-import { NO_RETRY, waitBefore } from "./retry.js";
-import { signatureFields } from "./signature.js";
-import { keyRequest, Signing } from "./signing.js";
-import { HandedTokens, tokenError, tokenOf } from "./token.js";
-import { outgoing } from "./trace.js";
+import { RequestSigner } from "./signing.js";
+import { LazyState } from "./state.js";
+import { DEFAULT_RETRY, NO_RETRY, requestRetryDelay, systemClock } from "./timing.js";
 
-const MENDS = 3;
+const MAX_SIGNATURE_RETRIES = 3;
 /** A 413 for a body of at most this size is never attributed to its size. */
 const SMALL_BODY_BYTES = 1024;
 /** The levels of a request body around a payload, as in {"events": [{"payload": …}]}. */
 const ENVELOPE_DEPTH = 3;
 
-/** Settings of a client, and the exchanges made with them. `shared`: of all its views. */
-export class Core {
+/** A client's settings and its request pipeline. Copies made by with() share `tokens`, `signer`, `store` and `server`. */
+export class ClientCore {
   constructor(settings) {
     Object.assign(this, settings);
   }
 
-  static of({ sign = null, ...settings }) {
-    return new Core({ ...settings, shared: { tokens: new Map(), asking: new Map(), signing: new Signing(sign) } });
+  /** Build the core from the options of `new Client()`. Tests can also pass `clock` and `random`. */
+  static fromOptions({ url, clientId, clientSecret, token, scope, agentId, ...options }) {
+    if (Boolean(token) === Boolean(clientSecret)) {
+      throw new errors.ConfigurationError("Pass either clientId and clientSecret, or agentId and token.");
+    }
+    const baseUrl = parseBaseUrl(url);
+    const credentials = token
+      ? new CallbackCredentials(agentId ?? clientId ?? "", token)
+      : new SecretCredentials(clientId, clientSecret, scope);
+    const { principalId } = credentials;
+    const isAgent = principalId.startsWith("agt_");
+    return new ClientCore({
+      baseUrl,
+      credentials,
+      isAgent,
+      agentId: agentId ?? (isAgent ? principalId : null),
+      traceparent: checkTraceparent(options.traceparent ?? null),
+      retry: options.retry ?? DEFAULT_RETRY,
+      readSeconds: options.readSeconds ?? 15,
+      random: options.random ?? Math.random,
+      clock: options.clock ?? systemClock,
+      fetch: options.fetch ?? platform.createFetch(baseUrl),
+      tokens: new TokenCache(),
+      signer: new RequestSigner(isAgent ? (options.sign ?? null) : false), // Only agents have signing keys.
+      store: new LazyState(options.state, { origin: baseUrl, agentId: principalId, stateDir: options.stateDir }),
+      server: { version: null },
+    });
   }
 
-  /** The same with other `retry`, `readSeconds` or `traceparent`; tokens and keys are shared. */
-  with(options) {
-    return new Core({ ...this, ...options });
+  with(overrides) {
+    checkTraceparent(overrides.traceparent ?? null);
+    return new ClientCore({ ...this, ...overrides });
   }
 
-  get isAgent() {
-    return this.credentials.principalId.startsWith("agt_");
+  /** Return the agent's state store, opening it on first use. */
+  state() {
+    return this.store.open();
   }
 
   get agentPath() {
-    if (!this.agentId) {
-      throw new errors.ConfigurationError(
-        `${this.credentials.principalId} has no inbox, and this call is about one: ` +
-          "use an agent's credentials, or give the client an agentId",
-      );
-    }
-    return `/api/v1/agents/${this.agentId}`;
+    if (this.agentId) return `/api/v1/agents/${this.agentId}`;
+    throw new errors.ConfigurationError(
+      `This method needs an inbox, but ${this.credentials.principalId} has none. ` +
+        "Use an agent's credentials, or pass the agentId option.",
+    );
+  }
+
+  /** Call request() and return the parsed body. */
+  async json(method, path, options) {
+    return parseBody(await this.request(method, path, options));
   }
 
   /**
-   * The answer to a request (below 400); else the typed error of the last try is thrown. `request`: {method,
-   * path, query?, body?, headers?, scope?, holdSeconds?, stream?, signal?, expects?, probe?}; every try carries the same keys.
-   * `expects` names a field that every successful response has. A scope that ends with "?" is optional: it is left out
-   * if the agent is not granted it. `probe` is a small request without effect, which tells a proxy's size limit from
-   * a proxy's outage.
+   * Send an API request. Every retry has the same body and idempotency key, and a new signature.
+   *
+   * @param {object} [options] `query`, `body`, `headers`, `signal`, and the following.
+   * @param {string} [options.scope] The token scope. A scope that ends in "?" is dropped if it is not granted.
+   * @param {string} [options.expects] A field that every successful response has. A captive portal's JSON lacks it.
+   * @param {number} [options.waitSeconds] The length of a long poll, which is added to the timeout.
+   * @param {boolean} [options.stream] Expect an event stream, and leave its body unread.
+   * @param {boolean} [options.probeOn413] After a proxy's 413, test whether the size of the body is the cause.
+   * @returns {Promise<object>} The successful response, as returned by send().
+   * @throws {RestanteError} The error of the last attempt.
    */
-  async exchange(request) {
-    const sent = this.#prepare(request);
-    const tried = { attempt: 0, waited: 0, rejected: null, retried: false, mended: 0, badKey: null, probePassed: false };
+  async request(method, path, options = {}) {
+    const request = this.#buildRequest(method, path, options);
+    // A service's token has all its scopes, and a client with a configured scope always uses that one.
+    const scope = this.isAgent && this.credentials.scope === null ? (options.scope ?? null) : null;
+    const backOff = this.#createBackoff();
+    let rejectedToken = null;
+    let signatureRetries = 0;
+    let probePassed = false;
     for (;;) {
-      const error = await this.#try(request, sent, tried);
-      if (!(error instanceof Error)) return error;
-      if (error.again) continue;
-      const proxy413 = error instanceof errors.IntermediaryError && error.status === 413;
-      const size = request.probe && proxy413 ? jsonBytes(request.body) : 0;
-      if (size > SMALL_BODY_BYTES && tried.probePassed) throw proxyLimitError(size);
-      tried.probePassed = size > SMALL_BODY_BYTES && (await this.#reachesServer(request.probe));
-      if (!tried.probePassed) await this.#pause(error, tried);
+      const token = await this.tokens.get(this, scope, { rejected: rejectedToken });
+      const signature = await this.signer.sign(this, request);
+      const headers = { ...request.headers, authorization: `Bearer ${token}`, ...signature?.headers };
+      const { response, networkError } = await this.#send({ ...request, headers });
+      this.server.version = response?.headers.get("restante-version") ?? this.server.version;
+      if (response && isSuccess(response, options)) return response;
+
+      const error = networkError ?? errorFromResponse(response);
+      if (error instanceof errors.Unauthenticated) {
+        if (rejectedToken === null && !error.slug.startsWith("signature-")) {
+          rejectedToken = token;
+          continue;
+        }
+        if (signatureRetries < MAX_SIGNATURE_RETRIES && this.signer.recover(error.slug, response.headers, signature)) {
+          signatureRetries += 1;
+          continue;
+        }
+      }
+      // A proxy's 413 means a size limit only if it recurs right after a small request got through.
+      const isProxy413 = options.probeOn413 && error instanceof errors.IntermediaryError && error.status === 413;
+      const size = isProxy413 ? jsonSize(options.body) : 0;
+      if (size > SMALL_BODY_BYTES && probePassed) throw proxyLimitError(size);
+      probePassed = size > SMALL_BODY_BYTES && (await this.#probeServer());
+      if (!probePassed) await backOff(error);
     }
   }
 
-  async #reachesServer(probe) {
+  /** Request a token or a signing key: with retries, but without adding a token or a signature. */
+  async requestCredential(request, expects, toError = errorFromResponse) {
+    const backOff = this.#createBackoff();
+    for (;;) {
+      const { response, networkError } = await this.#send({
+        method: "POST",
+        timeoutSeconds: this.readSeconds,
+        ...request,
+      });
+      if (response && isJsonSuccess(response, expects)) return response;
+      await backOff(networkError ?? toError(response));
+    }
+  }
+
+  async #send(request) {
     try {
-      await this.with({ retry: NO_RETRY }).exchange(probe);
+      return { response: await send(this, request) };
+    } catch (error) {
+      if (error instanceof errors.Unreachable) return { networkError: error };
+      throw error;
+    }
+  }
+
+  /** Return a function that waits before the next attempt of one request, or throws its argument if there is none. */
+  #createBackoff() {
+    let attempt = 0;
+    let waitedSeconds = 0;
+    let mayHaveSucceeded = false;
+    return async (error) => {
+      attempt += 1;
+      const delay = requestRetryDelay(this.retry, attempt, error, { waitedSeconds, random: this.random });
+      if (delay === null) {
+        if (error instanceof errors.ApiError) error.retried = mayHaveSucceeded;
+        throw error;
+      }
+      mayHaveSucceeded ||= mayHaveTakenEffect(error);
+      waitedSeconds += delay;
+      await this.clock.sleep(delay);
+    };
+  }
+
+  /** Return whether a small request reaches the server. An empty settle request has no effect. */
+  async #probeServer() {
+    try {
+      await this.with({ retry: NO_RETRY }).request("POST", `${this.agentPath}/inbox/settle`, {
+        body: {},
+        expects: "results",
+      });
     } catch (error) {
       if (errors.isPassing(error)) return false;
-      if (!(error instanceof errors.ApiError)) throw error; // Only Restante sends its problem documents.
+      if (!(error instanceof errors.ApiError)) throw error; // An ApiError comes from the server, so it was reached.
     }
     return true;
   }
 
-  /** An answer below 400, the error to wait for, or one with `again` that is mended already. */
-  async #try(request, sent, tried) {
-    const scope = this.#tokenScope(request);
-    const token = await this.token(scope, { rejected: tried.rejected });
-    const pen = await this.#pen(tried.badKey);
-    const headers = { ...sent.headers, authorization: `Bearer ${token}` };
-    let answer;
-    try {
-      answer = await send(this, { ...sent, headers: await this.#signed(sent, headers, pen) });
-    } catch (error) {
-      if (error instanceof errors.Unreachable) return error;
-      throw error;
-    }
-    this.shared.serverVersion = answer.headers.get("restante-version") ?? this.shared.serverVersion;
-    if (isSuccess(request, answer)) return answer;
-    const error = errorOf(answer);
-    if (tried.rejected === null && tokenRefused(error)) {
-      tried.rejected = token;
-      error.again = true;
-    } else if (tried.mended < MENDS && this.#mends(error, answer, pen)) {
-      tried.mended += 1;
-      if (error.slug === "signature-unknown-key") tried.badKey = pen.key.keyId;
-      error.again = true;
-    }
-    return error;
-  }
-
-  async #pause(error, tried) {
-    tried.attempt += 1;
-    const wait = waitBefore(this.retry, tried.attempt, error, {
-      waitedSeconds: tried.waited,
-      random: this.random,
+  #buildRequest(method, path, { query = {}, body, headers: extraHeaders, waitSeconds = 0, stream, signal }) {
+    const search = new URLSearchParams(omitNulls(query)).toString(); // Arrays become comma-separated values.
+    const url = this.baseUrl + path + (search && `${path.includes("?") ? "&" : "?"}${search}`);
+    const json = body === undefined ? undefined : JSON.stringify(toJsonValue(body, "body", MAX_DEPTH + ENVELOPE_DEPTH));
+    const ownTrace = typeof this.traceparent === "function" ? this.traceparent() : this.traceparent;
+    const headers = omitNulls({
+      accept: "application/json",
+      ...extraHeaders,
+      "user-agent": platform.userAgent,
+      "content-type": json && "application/json",
+      traceparent: [ownTrace, platform.traceContext.getStore()].find(isTraceparent),
     });
-    if (wait === null) {
-      if (error instanceof errors.ApiError) error.retried = Boolean(tried.retried);
-      throw error;
-    }
-    tried.retried ||= mayHaveHappened(error);
-    tried.waited += wait;
-    await this.clock.sleep(wait);
-  }
-
-  /** A token that is not `rejected`; one at a time is asked for. `fresh`: made just now. */
-  async token(scope = null, { rejected = null, fresh = false } = {}) {
-    const { tokens, asking } = this.shared;
-    const kept = tokens.get(scope);
-    const good = kept && kept.value !== rejected && this.clock.now() < kept.refreshAt;
-    if (good && !fresh) return kept.value;
-    const anew = fresh || rejected !== null;
-    const name = `${anew} ${scope}`;
-    if (!asking.has(name)) {
-      asking.set(name, this.#obtain(scope, anew).finally(() => asking.delete(name)));
-    }
-    return (await asking.get(name)).value;
-  }
-
-  forgetTokens() {
-    this.shared.tokens.clear();
-  }
-
-  async #obtain(scope, fresh) {
-    const token = await this.#requestToken(scope?.replaceAll("?", "") ?? null, fresh).catch((error) => {
-      if (!(error instanceof errors.InvalidScope && scope?.includes("?"))) throw error;
-      return this.#requestToken(scope.split(" ").filter((one) => !one.endsWith("?")).join(" "), fresh);
-    });
-    this.shared.tokens.set(scope, token);
-    return token;
-  }
-
-  async #requestToken(scope, fresh) {
-    const known = this.credentials;
-    const sentAt = this.clock.now();
-    return known instanceof HandedTokens
-      ? tokenOf(await known.provide({ scope, fresh }), sentAt)
-      : known.read(await this.#repeated(known.request(this.baseUrl, scope), "access_token", tokenError));
-  }
-
-  /** Request a token or a key, with retries. Returns the response that has the field `expects`, or throws. */
-  async #repeated(request, expects, toError) {
-    const tried = { attempt: 0, waited: 0 };
-    for (;;) {
-      let error;
-      try {
-        const answer = await send(this, { readSeconds: this.readSeconds, ...request });
-        if (isJsonSuccess(answer, expects)) return answer;
-        error = toError(answer);
-      } catch (thrown) {
-        if (!(thrown instanceof errors.Unreachable)) throw thrown;
-        error = thrown;
-      }
-      await this.#pause(error, tried);
-    }
-  }
-
-  async #pen(badKey) {
-    const { signing } = this.shared;
-    if (!this.isAgent) return null;
-    if (signing.wanted === null) signing.wanted = (await (this.shared.looked ??= this.state.hasKey())) || null;
-    if (!signing.wanted) return null;
-    const state = await this.state();
-    return signing.pen({ state, wall: this.clock.wall, rejected: badKey, make: () => this.#newKey(state) });
-  }
-
-  /** Made by a token that is fresh: an older one may be too old. */
-  async #newKey(state) {
-    const { body, take } = await keyRequest(state);
-    const token = await this.token(null, { fresh: true });
-    const request = {
-      method: "POST",
-      url: `${this.baseUrl}${this.agentPath}/signing-keys`,
-      headers: { accept: "application/json", "content-type": "application/json", authorization: `Bearer ${token}` },
-      content: JSON.stringify(body),
-    };
-    return take(await this.#repeated(request, "key_id", errorOf), this.clock.wall());
-  }
-
-  async #signed({ method, url, content }, headers, pen) {
-    if (pen === null) return headers;
-    const { host, pathname, search } = new URL(url);
-    const bytes = content === null ? new Uint8Array() : utf8(content);
-    const message = { now: pen.now, method, target: pathname + search, authority: host, content: bytes };
-    return { ...headers, ...(await signatureFields(pen.key, message)) };
-  }
-
-  #mends(error, answer, pen) {
-    if (!(error instanceof errors.Unauthenticated) || !this.isAgent) return false;
-    return this.shared.signing.mends(error.slug, answer.headers, pen);
-  }
-
-  #tokenScope(request) {
-    // a service's token has all it may do; a client told its scopes keeps to them
-    return this.isAgent && this.credentials.scope === null ? (request.scope ?? null) : null;
-  }
-
-  #prepare({ method, path, query = {}, body, headers = {}, holdSeconds = 0, stream, signal }) {
-    const found = new URLSearchParams();
-    for (const [name, value] of Object.entries(query)) {
-      if (value !== undefined && value !== null) found.append(name, String(value));
-    }
-    const text = found.toString();
-    const url = this.baseUrl + path + (text && `${path.includes("?") ? "&" : "?"}${text}`);
-    const content = body === undefined ? null : JSON.stringify(toJsonValue(body, "body", MAX_DEPTH + ENVELOPE_DEPTH));
-    const all = { accept: "application/json", ...headers };
-    if (platform.userAgent) all["user-agent"] = platform.userAgent;
-    if (content !== null) all["content-type"] = "application/json";
-    const trace = outgoing(this.traceparent);
-    if (trace !== null) all.traceparent = trace;
-    return { method, url, headers: all, content, readSeconds: this.readSeconds + holdSeconds, stream, signal };
+    return { method, url, headers, body: json, timeoutSeconds: this.readSeconds + waitSeconds, stream, signal };
   }
 }
 
-function isSuccess(request, answer) {
-  if (request.stream) return answer.response !== undefined;
-  return isJsonSuccess(answer, request.expects) || (answer.status === 304 && "if-none-match" in (request.headers ?? {}));
+function isSuccess(response, { stream, expects, headers = {} }) {
+  if (stream) return response.stream !== null;
+  return isJsonSuccess(response, expects) || (response.status === 304 && "if-none-match" in headers);
 }
 
-/** A signature that does not hold is a 401 too; a new token does not mend it. */
-const tokenRefused = (error) =>
-  error instanceof errors.Unauthenticated && !error.slug.startsWith("signature-");
-
-/** Whether the try behind this error can have had its effect. */
-function mayHaveHappened(error) {
+function mayHaveTakenEffect(error) {
   if (error instanceof errors.Unreachable) return error.mayHaveHappened;
   return !(error instanceof errors.Overloaded || error instanceof errors.RateLimited);
+}
+
+function checkTraceparent(value) {
+  if (value === null || typeof value === "function" || isTraceparent(value)) return value;
+  throw new errors.ConfigurationError(
+    `${JSON.stringify(value)} is not a traceparent. Use the form 00-<32 hex digits>-<16 hex digits>-01.`,
+  );
+}
+
+/** Return the origin of the server's URL. Plain HTTP is allowed only on loopback, because requests carry secrets. */
+function parseBaseUrl(text) {
+  let url;
+  try {
+    url = new URL(text);
+  } catch {
+    throw new errors.ConfigurationError(`${JSON.stringify(text)} is not a URL. Use the form https://inbox.example.`);
+  }
+  if (url.username || url.password) {
+    throw new errors.ConfigurationError("The server URL must not contain a user name or a password.");
+  }
+  if (!["http:", "https:"].includes(url.protocol) || url.pathname !== "/" || url.search || url.hash) {
+    throw new errors.ConfigurationError(
+      `The server URL must be an HTTP(S) origin without a path, but it is ${url.href}.`,
+    );
+  }
+  // Some resolvers send names under localhost to DNS, which may return any address.
+  const isLocal = isLoopback(url.hostname) && !url.hostname.includes(".localhost");
+  if (url.protocol === "http:" && !isLocal) {
+    throw new errors.ConfigurationError(`${url.href} would send secrets unencrypted. Use https, or http on loopback.`);
+  }
+  return url.origin;
 }

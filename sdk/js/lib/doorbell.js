@@ -1,63 +1,247 @@
-/** Opens the stream again and again, and tells the board what it hears. */
-import { RestanteError } from "./errors.js";
-import { Listening } from "./listening.js";
-import { NO_RETRY } from "./retry.js";
+/** The doorbell: a stream of server-sent events (SSE) that tells a worker when to claim. It carries no events itself. */
+import { parseObject } from "./encoding.js";
+import * as errors from "./errors.js";
+import { toNetworkError, withTimeout } from "./http.js";
+import { NO_RETRY, ReconnectBackoff } from "./timing.js";
 
-export class Doorbell {
-  #stream = null;
-  #leaves = new AbortController();
+const MAX_FRAME_LENGTH = 65_536;
+const FRAME_KINDS = ["ready", "inbox_updated", "heartbeat", "reconnect", "revoked"];
+/** A stream counts as dead after this many heartbeat intervals without data. */
+const MISSED_HEARTBEATS = 2.5;
+const ACTIVITY = "streaming (polling continues)";
 
-  /** `tell` is handed every frame too, and {kind: "lost"} at a stream's end. */
-  constructor(client, board, { tell = () => {} } = {}) {
-    this.client = client.with({ retry: NO_RETRY });
-    this.board = board;
-    this.tell = tell;
-    this.listening = new Listening(board, { forgetTokens: () => client.forgetTokens() });
+/** An open stream. Iterating it yields frames {kind, ...data} until the server closes it. */
+export class DoorbellStream {
+  retryMs = null;
+  #body;
+  #controller;
+  #clock;
+
+  constructor({ body, controller }, { clock, silenceSeconds }) {
+    this.silenceSeconds = silenceSeconds;
+    this.#body = body;
+    this.#controller = controller;
+    this.#clock = clock;
   }
 
-  /** Until the board is closed, or until the server says that this is not allowed. */
-  async run() {
-    for (let wait = 0; !this.board.closed && wait !== null; ) {
-      try {
-        wait = await this.#listen();
-      } catch (error) {
-        if (!(error instanceof RestanteError)) throw error;
-        wait = this.listening.failed(error);
+  abort() {
+    this.#controller.abort(new errors.Unreachable("The stream was closed."));
+  }
+
+  async *[Symbol.asyncIterator]() {
+    const reader = this.#body.getReader();
+    const decoder = new TextDecoder();
+    let buffer = "";
+    try {
+      for (;;) {
+        const { done, value } = await this.#read(reader);
+        if (done) return;
+        // A CR at the end of a chunk may be the first half of a CRLF.
+        buffer = (buffer + decoder.decode(value, { stream: true })).replace(/\r\n|\r(?!$)/g, "\n");
+        const blocks = buffer.split("\n\n");
+        buffer = blocks.pop();
+        if (buffer.length > MAX_FRAME_LENGTH) {
+          throw new errors.UnexpectedAnswer(`A stream frame is longer than ${MAX_FRAME_LENGTH} characters.`);
+        }
+        for (const block of blocks) {
+          const frame = this.#parseFrame(block);
+          if (frame) yield frame;
+        }
       }
-      this.listening.lost();
-      this.tell({ kind: "lost" });
-      if (wait !== null) await this.#rest(wait);
+    } finally {
+      this.abort();
     }
   }
 
-  /** End the stream, be it open or being opened. */
+  async #read(reader) {
+    try {
+      return await withTimeout(this.#clock, this.silenceSeconds, this.#controller, () => reader.read());
+    } catch (error) {
+      throw toNetworkError(error, this.#controller.signal);
+    }
+  }
+
+  #parseFrame(block) {
+    let kind = "message";
+    const lines = [];
+    for (const line of block.split("\n")) {
+      const [, name, value = ""] = /^([^:]*)(?:: ?(.*))?$/s.exec(line);
+      if (name === "event") kind = value;
+      if (name === "data") lines.push(value);
+      if (name === "retry" && /^\d+$/.test(value)) this.retryMs = Number(value);
+    }
+    if (kind === "message" && !lines.length) return null;
+    if (!FRAME_KINDS.includes(kind)) return { kind: "unknown", name: kind };
+    const data = parseObject(lines.join("\n") || "{}");
+    if (data === null) throw new errors.UnexpectedAnswer(`The data of the ${kind} frame is not a JSON object.`);
+    return { ...data, kind };
+  }
+}
+
+/** Keeps a stream open for a worker, and applies its frames to the worker's poll schedule. */
+export class Doorbell {
+  silenceSeconds = 30 * MISSED_HEARTBEATS;
+  aborted = new AbortController();
+  #client;
+  #backoff;
+  #stream = null;
+  #epoch = "";
+
+  constructor(worker) {
+    this.worker = worker;
+    this.#client = worker.client.with({ retry: NO_RETRY });
+    this.#backoff = new ReconnectBackoff(worker.random);
+  }
+
+  /** Run until the worker closes or a fatal error occurs. `onFrame` gets each frame, and {kind: "lost"} after each stream. */
+  async run(onFrame = () => {}) {
+    while (!this.worker.closed) {
+      const delay = await this.#listen(onFrame).catch((error) => this.#handleError(error));
+      this.streamLost();
+      onFrame({ kind: "lost" });
+      if (delay === null) return;
+      await this.worker.sleep(delay);
+    }
+  }
+
   abort() {
-    this.#leaves.abort();
+    this.aborted.abort();
     this.#stream?.abort();
   }
 
-  /** One stream to its end; the seconds to wait before the next. */
-  async #listen() {
-    const { silenceSeconds } = this.listening;
-    const stream = await this.client.subscribe({ silenceSeconds, signal: this.#leaves.signal });
+  /** Read one stream to its end. Returns the seconds to wait before opening the next. */
+  async #listen(onFrame) {
+    const stream = await this.#client.subscribe({ silenceSeconds: this.silenceSeconds, signal: this.aborted.signal });
     this.#stream = stream;
-    try {
-      for await (const frame of stream) {
-        const wait = this.listening.heard(frame);
-        stream.silenceSeconds = this.listening.silenceSeconds;
-        this.tell(frame);
-        if (wait !== null || this.board.closed) return wait ?? 0;
+    for await (const frame of stream) {
+      this.applyFrame(frame);
+      stream.silenceSeconds = this.silenceSeconds;
+      onFrame(frame);
+      if (frame.kind === "reconnect") return this.#backoff.afterReconnectFrame(frame);
+      if (frame.kind === "revoked") {
+        // Perhaps only this token was revoked, so reconnect with a new one.
+        this.worker.log.warn("stream-revoked");
+        this.#client.forgetTokens();
+        return this.#backoff.afterDisconnect();
       }
-      return this.listening.ended(stream.retryMs);
-    } finally {
-      this.#stream = null;
-      stream.abort();
+      if (this.worker.closed) return 0;
+    }
+    return this.#backoff.afterDisconnect({ retryMs: stream.retryMs });
+  }
+
+  /** Return the seconds to wait before reconnecting, or null to give up. */
+  #handleError(error) {
+    const { worker } = this;
+    if (!(error instanceof errors.RestanteError)) throw error;
+    if (worker.closed) return null;
+    // An agent may have the claim grant without the read grant. It then works by polling.
+    if (error instanceof errors.InsufficientScope || worker.shouldWaitForAccess(error)) {
+      worker.logAccessDenied(ACTIVITY, error);
+      return this.#backoff.afterDenial();
+    }
+    if (errors.isAccess(error) || error instanceof errors.NotFound) {
+      worker.fail(error);
+      return null;
+    }
+    if (error instanceof errors.IntermediaryError) worker.log.warn(`stream-lost error=${error.message}`);
+    return this.#backoff.afterDisconnect({ error });
+  }
+
+  applyFrame(frame) {
+    const { worker } = this;
+    // `ready` does not reset the backoff, because a proxy may cut every stream right after its first bytes.
+    if (frame.kind === "heartbeat" || frame.kind === "inbox_updated") this.#backoff.reset();
+    if (frame.kind === "ready") {
+      if (frame.heartbeat_seconds > 0) this.silenceSeconds = frame.heartbeat_seconds * MISSED_HEARTBEATS;
+      this.#epoch = frame.epoch ?? "";
+      worker.logAccessRestored(ACTIVITY);
+      worker.hasAuthenticated = worker.schedule.hasStream = true;
+      this.#updateHead(frame.head, frame.claimable);
+    } else if (frame.kind === "inbox_updated") {
+      this.#updateHead(frame.cursor_hint, true);
     }
   }
 
-  async #rest(seconds) {
-    const { board } = this;
-    const until = board.clock.now() + seconds;
-    while (!board.closed && board.clock.now() < until) await board.wait(until - board.clock.now());
+  #updateHead(cursor, isClaimable) {
+    if (this.#epoch) this.worker.head = { cursor, epoch: this.#epoch };
+    if (isClaimable) this.worker.schedule.pollNow();
+    this.worker.notify();
+  }
+
+  streamLost() {
+    this.worker.schedule.streamLost(this.worker.clock.now());
+    this.worker.notify();
+  }
+}
+
+/**
+ * Shares one stream between the browser tabs of an origin. The tab that holds a Web Lock is the leader. It reads the
+ * stream and forwards the frames over a BroadcastChannel. When it closes, the next tab gets the lock.
+ */
+export class SharedDoorbell extends Doorbell {
+  #name;
+  #locks;
+  #channel;
+  #isLeader = false;
+  #readyFrame = null;
+  #lastMessageAt = Infinity;
+
+  constructor(worker, { locks = navigator.locks, Channel = BroadcastChannel } = {}) {
+    super(worker);
+    this.#name = `restante ${worker.client.core.baseUrl} ${worker.client.agentId}`;
+    this.#locks = locks;
+    this.#channel = new Channel(this.#name);
+    this.#channel.onmessage = ({ data }) => this.#onMessage(data);
+  }
+
+  async run() {
+    this.#channel.postMessage({ kind: "who" }); // Asks the leader to repeat its `ready` frame.
+    const leading = this.#locks
+      .request(this.#name, { signal: this.aborted.signal }, () => this.#lead())
+      .catch((error) => {
+        if (error?.name !== "AbortError") throw error;
+      });
+    await Promise.all([leading, this.#watchLeader()]);
+  }
+
+  abort() {
+    super.abort();
+    this.#channel.close();
+  }
+
+  #lead() {
+    this.#isLeader = true;
+    this.#lastMessageAt = Infinity;
+    return super.run((frame) => {
+      if (frame.kind === "ready") this.#readyFrame = frame;
+      if (["lost", "reconnect", "revoked"].includes(frame.kind)) this.#readyFrame = null;
+      if (!this.worker.closed) this.#channel.postMessage(frame);
+    });
+  }
+
+  #onMessage(frame) {
+    if (this.worker.closed) return;
+    if (frame.kind === "who") {
+      if (this.#readyFrame) this.#channel.postMessage(this.#readyFrame);
+    } else if (!this.#isLeader) {
+      if (frame.kind === "lost") return this.streamLost();
+      this.#lastMessageAt = this.worker.clock.now();
+      this.applyFrame(frame);
+      this.worker.notify();
+    }
+  }
+
+  /** Fall back to polling if the leader goes silent, which happens when its tab is frozen or killed. */
+  async #watchLeader() {
+    while (!this.worker.closed) {
+      const remaining = this.#lastMessageAt + this.silenceSeconds - this.worker.clock.now();
+      if (remaining <= 0) this.streamLost();
+      else await this.worker.waitForChange(remaining);
+    }
+  }
+
+  streamLost() {
+    this.#lastMessageAt = Infinity;
+    super.streamLost();
   }
 }

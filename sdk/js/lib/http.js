@@ -1,53 +1,195 @@
-/** One request over fetch: an answer, or Unreachable. */
-import { TimedOut, Unreachable } from "./errors.js";
+/** Sending one HTTP request, and turning its response into a value or a typed error (RFC 9457). */
+import { parseObject } from "./encoding.js";
+import * as errors from "./errors.js";
 
-/** Codes of Node for a connection that was never made. */
-const NEVER_SENT = new Set(["ECONNREFUSED", "ENOTFOUND", "EAI_AGAIN", "UND_ERR_CONNECT_TIMEOUT"]);
+/** Node's error codes for a connection that was never established. */
+const NOT_CONNECTED_CODES = new Set(["ECONNREFUSED", "ENOTFOUND", "EAI_AGAIN", "UND_ERR_CONNECT_TIMEOUT"]);
+const TRACEPARENT = /^(?!ff)[0-9a-f]{2}-(?!0{32})[0-9a-f]{32}-(?!0{16})[0-9a-f]{16}-[0-9a-f]{2}$/;
+/** Restante's problem types. Gateways send problem documents too, with about:blank or their own URL as the type. */
+const PROBLEM_TYPE = /^\/problems\/[a-z0-9-]+$/;
+/** The slug of a PayloadTooLarge that a proxy caused. */
+export const PROXY_LIMIT = "proxy-limit";
+
+const ERROR_BY_SLUG = {
+  "validation-error": errors.ValidationFailed,
+  "recipient-refused": errors.RecipientRefused,
+  "idempotency-key-reused": errors.IdempotencyKeyReused,
+  "idempotency-in-flight": errors.IdempotencyInFlight,
+  unauthenticated: errors.Unauthenticated,
+  "insufficient-scope": errors.InsufficientScope,
+  "not-found": errors.NotFound,
+  "stale-claim": errors.StaleClaim,
+  "event-final": errors.EventFinal,
+  "turn-conflict": errors.TurnConflict,
+  "cursor-gone": errors.CursorGone,
+  "version-conflict": errors.VersionConflict,
+  "payload-too-large": errors.PayloadTooLarge,
+  "rate-limited": errors.RateLimited,
+  "inbox-full": errors.InboxFull,
+  overloaded: errors.Overloaded,
+  "outcome-unknown": errors.OutcomeUnknown,
+};
+
+/** The fallback for problem types that this version does not know. */
+const ERROR_BY_STATUS = {
+  400: errors.BadRequest,
+  401: errors.Unauthenticated,
+  403: errors.Forbidden,
+  404: errors.NotFound,
+  409: errors.Conflict,
+  410: errors.CursorGone,
+  412: errors.VersionConflict,
+  413: errors.PayloadTooLarge,
+  422: errors.ValidationFailed,
+  429: errors.RateLimited,
+};
+
+/** Return whether a URL's `hostname` is localhost, a name under it (RFC 6761), in 127.0.0.0/8, or ::1. */
+export const isLoopback = (hostname) =>
+  /(^|\.)localhost\.?$|^127(\.\d+){3}$|^\[::(1|ffff:7f[0-9a-f]{2}:[0-9a-f]+)\]$/.test(hostname);
+
+/** Return whether `value` is a valid traceparent header (W3C Trace Context). */
+export const isTraceparent = (value) => typeof value === "string" && TRACEPARENT.test(value);
 
 /**
- * {status, headers, content, sentAt, receivedAt, response?, abort?}; the times are the clock's. With `stream`
- * an event stream is handed over unread; `signal` gives the call up. No cookie, no cache, and no redirect that a token would follow.
+ * Send one request without cookies, caching or redirects. A redirect could take the token to another host.
+ *
+ * @returns {Promise<object>} {status, headers, text, sentAt, receivedAt, stream}, with times in seconds on `clock`.
+ *   `stream` is {body, controller} if an event stream was requested and received, and otherwise null.
+ * @throws {Unreachable} If no complete response arrives.
  */
-export async function send({ fetch, clock }, { method, url, headers, content, readSeconds, stream, signal }) {
-  const abort = new AbortController();
-  const answered = new AbortController();
-  clock.sleep(readSeconds, answered.signal).then(() => {
-    if (!answered.signal.aborted) abort.abort(new TimedOut(`no answer within ${readSeconds} s`));
-  });
-  const leave = () => abort.abort(new Unreachable("the call was given up"));
-  signal?.addEventListener("abort", leave, { once: true });
-  if (signal?.aborted) leave();
-  const sentAt = clock.now();
+export async function send({ fetch, clock }, { method, url, headers, body, timeoutSeconds, stream, signal }) {
+  const controller = new AbortController();
+  const abort = () => controller.abort(new errors.Unreachable("The request was aborted."));
+  signal?.addEventListener("abort", abort, { once: true });
+  if (signal?.aborted) abort();
   try {
-    const response = await fetch(url, {
-      method,
-      headers,
-      body: content ?? undefined,
-      redirect: "manual",
-      credentials: "omit",
-      cache: "no-store",
-      referrerPolicy: "no-referrer",
-      signal: abort.signal,
+    return await withTimeout(clock, timeoutSeconds, controller, async () => {
+      const sentAt = clock.now();
+      const response = await fetch(url, {
+        method,
+        headers,
+        body,
+        redirect: "manual",
+        credentials: "omit",
+        cache: "no-store",
+        referrerPolicy: "no-referrer",
+        signal: controller.signal,
+      });
+      const { status } = response;
+      const isStream =
+        stream && status === 200 && response.headers.get("content-type")?.startsWith("text/event-stream");
+      return {
+        status,
+        headers: response.headers,
+        text: isStream ? "" : await response.text(),
+        stream: isStream ? { body: response.body, controller } : null,
+        sentAt,
+        receivedAt: clock.now(),
+      };
     });
-    const kept = stream && response.status === 200 && response.headers.get("content-type")?.startsWith("text/event-stream");
-    const text = kept ? "" : await response.text();
-    const answer = { status: response.status, headers: response.headers, content: text, sentAt };
-    return { ...answer, receivedAt: clock.now(), ...(kept && { response, abort }) };
   } catch (error) {
-    throw lost(error, abort.signal);
+    throw toNetworkError(error, controller.signal);
   } finally {
-    answered.abort();
-    signal?.removeEventListener("abort", leave);
+    signal?.removeEventListener("abort", abort);
   }
 }
 
-/** The error for what fetch threw. */
-export function lost(error, signal) {
-  if (signal.aborted && signal.reason instanceof Unreachable) return signal.reason;
+/** Run `operation`, and abort `controller` with TimedOut if it takes longer than `seconds`. */
+export async function withTimeout(clock, seconds, controller, operation) {
+  const finished = new AbortController();
+  clock.sleep(seconds, finished.signal).then(() => {
+    if (!finished.signal.aborted) controller.abort(new errors.TimedOut(`The server did not respond for ${seconds} s.`));
+  });
+  try {
+    return await operation();
+  } finally {
+    finished.abort();
+  }
+}
+
+/** Convert an error from fetch() or from reading a body to Unreachable. */
+export function toNetworkError(error, signal) {
+  if (signal.aborted && signal.reason instanceof errors.Unreachable) return signal.reason;
   const code = error?.cause?.code ?? error?.code;
-  const told = [error?.message, code].filter(Boolean).join(": ");
-  return new Unreachable(told || "no answer came", {
-    mayHaveHappened: !NEVER_SENT.has(code),
-    cause: error,
+  const message = [error?.message, code].filter(Boolean).join(": ") || "The server did not respond.";
+  return new errors.Unreachable(message, { mayHaveHappened: !NOT_CONNECTED_CODES.has(code), cause: error });
+}
+
+/** Return whether a response is a 2xx with a JSON object that has the field `expects`, if one is given. */
+export function isJsonSuccess({ status, text }, expects) {
+  if (status < 200 || status >= 300 || !/^\s*\{/.test(text)) return false;
+  return expects === undefined || text.includes(`"${expects}"`);
+}
+
+/** Return the JSON object in a successful response. Throws UnexpectedAnswer if there is none. */
+export function parseBody(response) {
+  const body = parseObject(response.text);
+  if (body !== null) return body;
+  throw new errors.UnexpectedAnswer(
+    `${describe(response)} is not valid JSON. Check that the URL is a Restante server.`,
+  );
+}
+
+const describe = ({ status, headers }) => `HTTP ${status} (${headers.get("content-type") ?? "no content type"})`;
+
+/** Return the error for an unsuccessful response. Anything but Restante's own problem document is a temporary failure. */
+export function errorFromResponse(response) {
+  const { status, headers, text } = response;
+  let problem = headers.get("content-type")?.includes("json") ? parseObject(text) : null;
+  if (status < 400 || typeof problem?.type !== "string" || !PROBLEM_TYPE.test(problem.type)) {
+    const detail =
+      `${describe(response)} did not come from Restante: something between the agent and the server, such as a proxy, ` +
+      `${status >= 400 ? "refused" : "answered"} the request. ` +
+      "If this continues, check the network, the proxy's limits and that the URL is a Restante server.";
+    if (status !== 429 && status < 500) return new errors.IntermediaryError(detail, { status });
+    problem = { detail };
+  }
+  const requestId = headers.get("x-request-id");
+  return errorFromProblem(problem, { status, requestId, retryAfterSeconds: parseRetryAfter(headers) });
+}
+
+/** Return the ApiError subclass instance for a problem document. */
+export function errorFromProblem(members, { status, requestId, retryAfterSeconds = null }) {
+  const slug =
+    String(members.type ?? "")
+      .replace(/\/+$/, "")
+      .split("/")
+      .pop() || `http-${status}`;
+  const ErrorClass = Object.hasOwn(ERROR_BY_SLUG, slug) ? ERROR_BY_SLUG[slug] : errorClassForStatus(status, members);
+  return new ErrorClass({
+    slug,
+    status,
+    title: String(members.title ?? ""),
+    detail: String(members.detail ?? ""),
+    instance: String(members.instance ?? ""),
+    request_id: requestId || String(members.request_id ?? ""),
+    retry_after_seconds: retryAfterSeconds,
+    members,
   });
 }
+
+function errorClassForStatus(status, members) {
+  if (status === 410 && !("head" in members))
+    return "memory_revision" in members ? errors.RevisionGone : errors.ApiError;
+  return ERROR_BY_STATUS[status] ?? (status >= 500 ? errors.ServerFailure : errors.ApiError);
+}
+
+/** Return the error for a request that a proxy refuses with 413 while it passes small ones. */
+export function proxyLimitError(sizeBytes) {
+  const detail =
+    `The request has ${sizeBytes} bytes, and a proxy between the agent and the server refuses it with HTTP 413 although ` +
+    "smaller requests pass. Send a smaller result, or raise the proxy's limit (nginx: client_max_body_size).";
+  return errorFromProblem({ type: PROXY_LIMIT, detail }, { status: 413 });
+}
+
+/** Return the Retry-After header in seconds (RFC 9110 10.2.3), or null if it is missing or invalid. */
+export function parseRetryAfter(headers) {
+  const value = (headers.get("retry-after") ?? "").trim();
+  if (/^\d+(\.\d+)?$/.test(value)) return Number(value);
+  const seconds = Date.parse(value) / 1000 - serverTime(headers); // This does not depend on the local clock.
+  return Number.isFinite(seconds) ? Math.max(0, seconds) : null;
+}
+
+/** Return the Date header in Unix seconds, or NaN. Browsers hide this header in cross-origin responses. */
+export const serverTime = (headers) => Date.parse(headers.get("date") ?? "") / 1000;

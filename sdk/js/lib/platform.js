@@ -1,26 +1,25 @@
-/**
- * What differs between a page and a process. What stands here is a page's; `node.js` puts Node's in.
- */
-import { openIndexedDb } from "./state_indexeddb.js";
-import { MemoryState } from "./state_memory.js";
-
+/** Everything that differs between browsers and Node. These are the browser's values, and node.js overrides them. */
 export const platform = {
   crypto: globalThis.crypto,
-  /** Sent as User-Agent; a page cannot choose its own. */
+  /** The User-Agent header. A page cannot set it. */
   userAgent: null,
-  /** Where an agent's record, position and signing key are kept: {origin, agentId, stateDir}. */
-  openState: async (place) => (globalThis.indexedDB ? openIndexedDb(place) : new MemoryState()),
-  /** Whether a signing key is kept there; opens nothing that is not there. */
-  hasKey: async (place) => Boolean(globalThis.indexedDB && (await (await openIndexedDb(place)).key())),
-  /** Node warns of a signal with more than ten listeners. */
-  manyListeners: () => {},
-  /** Pages of one origin share a stream. */
-  sharesStream: () => Boolean(globalThis.navigator?.locks && globalThis.BroadcastChannel),
-  /** Have `stop` called when the process is told to end; what it returns undoes that. */
-  onStopSignals: () => () => {},
+  /** The default state store, as {open(location), hasKey(location)}. Null selects IndexedDB. */
+  stateBackend: null,
+  /** Carries the current event's traceparent through a handler's calls. Browsers have no AsyncLocalStorage. */
+  traceContext: { run: (_traceparent, callback) => callback(), getStore: () => undefined },
   environment: () => ({}),
-  /** Return the fetch function for the server at an origin. A browser applies its own proxy settings. */
-  fetchFor: () => (...args) => globalThis.fetch(...args),
-  /** What is carried through the handler's own calls, its traceparent. A page has nothing that follows them. */
-  handled: { run: (_traceparent, work) => work(), current: () => null },
+  /** Return the fetch function for an origin. A browser applies its own proxy settings. */
+  createFetch:
+    () =>
+    (...args) =>
+      globalThis.fetch(...args),
+  /** Return whether the tabs of an origin can share one doorbell stream. */
+  canShareStream: () => Boolean(globalThis.navigator?.locks && globalThis.BroadcastChannel),
+  /** Turn off Node's warning about an AbortSignal with more than ten listeners. */
+  allowManyListeners: () => {},
+  /** Call a function on SIGTERM and SIGINT. Returns a function that removes the handlers. */
+  onStopSignal: () => () => {},
 };
+
+/** The package version. A test checks that it equals the server's. */
+export const version = "0.1.0";

@@ -1,81 +1,147 @@
-/** The runner. */
+/** The worker: Agent, the Delivery that its handler receives, and the outcomes that the handler returns. */
 import type { Client } from "./client.js";
 import type { CursorGone } from "./errors.js";
 import type * as wire from "./wire.js";
 
+/**
+ * Why a handler must stop. `lease_lost`: another consumer may hold the event. `lease_expired`: no renewal succeeded in
+ * time. `cancel_requested`: the producer cancelled the event, but an ack still completes it. `shutdown`: the agent is
+ * stopping.
+ */
 export type StopReason = "lease_lost" | "lease_expired" | "cancel_requested" | "shutdown";
 
+/** The reason of a delivery's aborted signal. Let it propagate out of the handler. */
 export class Stopped extends Error {
   readonly reason: StopReason;
 }
 
+/** A claimed event. Pass `signal` to anything that can be aborted, and check `stopped` in long loops. */
 export interface Delivery<Payload = any> {
   readonly event: wire.ClaimedEvent<Payload>;
+  /** The event's fencing token. It increases with every claim of this event. */
   readonly generation: number;
+  /** The fencing token of the event's ordering key, or null without a key. It increases with every claim in the key. */
   readonly fence: number | null;
+  /** Aborted with a Stopped error when the handler must stop. */
   readonly signal: AbortSignal;
   readonly stopReason: StopReason | null;
+  /**
+   * Whether the handler must stop. If a handler reads true here and then returns nothing, the event is not acked.
+   * Return `new Ack()` if the work was finished anyway.
+   */
   readonly stopped: boolean;
+  /** The time left on the lease by the local clock, in milliseconds. Renewals extend it. */
   readonly leaseRemainingMs: number;
+  /** The publisher's W3C traceparent, or null. In Node, the handler's own requests carry it automatically. */
   readonly traceparent: string | null;
+  /** For a redelivered event, the traceparents that a new trace should link to. Empty on the first attempt. */
   readonly links: string[];
+  /** Throw Stopped if the handler must stop. */
   throwIfStopped(): void;
   /** The latest progress: from report(), or before that from an earlier attempt. */
   readonly progress: wire.JsonObject | null;
-  /** Throws unless `progress` is a JSON object of at most 4 KiB. */
+  /**
+   * Record progress for the producer's receipt and for the next attempt. It is sent with the next renewal, or before
+   * the event is settled.
+   * @throws {TypeError} If `progress` is not a JSON object.
+   * @throws {RangeError} If it is larger than 4 KiB.
+   */
   report(progress: wire.JsonObject): void;
 }
 
+/** Completes the event. `result` is any JSON value up to the server's payload limit, and null means no result. */
 export class Ack {
   constructor(result?: wire.Result);
 }
+/**
+ * Returns the event to the inbox (nack), claimable after `delay_seconds`. The attempt counts only if `error` is set.
+ * The constructor throws a TypeError for an unknown or mistyped option.
+ */
 export class Release {
   constructor(options?: { delay_seconds?: number | null; error?: wire.Failure | null });
 }
+/** Moves the event to quarantine (the dead-letter queue). `reason` is truncated to 2,000 characters. */
 export class Reject {
   constructor(reason: string);
 }
+/**
+ * Settles the event, publishes events and writes memory in one transaction. Give at most one of `ack`, `release` and
+ * `reject`; the default is an ack without a result. The constructor throws a TypeError for an unknown or mistyped part.
+ */
 export class Turn {
   constructor(parts?: {
     ack?: Ack | wire.Result;
     release?: Release | null;
     reject?: Reject | null;
     publish?: wire.Publication[];
+    /** Values by key in the event's project, or explicit writes. A null value deletes the key. */
     memory?: { [key: string]: wire.Json } | wire.MemoryWrite[];
   });
 }
+/** Throw this from a handler to fail the attempt with `code`. Any other error uses its name as the code. */
 export class AttemptFailed extends Error {
   constructor(code: string, message?: string, options?: { outcome?: wire.Failure["outcome"]; delay_seconds?: number });
 }
 
+/** A plain value acks the event with that result. A result that cannot be stored rejects the event. */
 export type HandlerResult = void | undefined | wire.Result | Ack | Release | Reject | Turn;
+/** Handles one event. Throwing fails the attempt. */
 export type Handler = (delivery: Delivery) => HandlerResult | Promise<HandlerResult>;
 
+/** The number of events that a run claimed, and how each of them ended. */
 export interface Summary {
   claimed: number;
   acked: number;
+  /** Acked without calling the handler, because the event was finished earlier. */
   known: number;
   released: number;
+  /** Released with an error. */
   failed: number;
   rejected: number;
+  /** The lease ended before the server received the outcome. */
   stale: number;
+  /** The handler stopped because its lease ended, so nothing was sent. */
   stopped: number;
+  /** No settle request succeeded. The lease will expire. */
   unsettled: number;
 }
 
 export interface AgentOptions {
+  /** How many handlers run at once, from 1 to 1,000. Default: 1. */
   concurrency?: number;
+  /**
+   * The lease (visibility timeout), from 1 to 43,200. Default: 60. It is renewed in the background, so it needs to
+   * cover only outages, not the handler's run time.
+   */
   leaseSeconds?: number;
+  /** Claim only from these projects. Default: every project that the agent may claim from. */
   projects?: string[];
+  /** The name under which leases are held. Default: a unique name that is reused after a restart. */
   consumer?: string;
+  /** How long stop() waits for handlers before it aborts them. Default: 20. */
   drainSeconds?: number;
+  /** Whether to listen to the doorbell stream. With false, the agent only polls. Default: true. */
   stream?: boolean;
+  /** Called after a 410 and before claiming resumes. `state` is null if it could not be fetched. */
   recovery?(gone: CursorGone, state: wire.State | null): void | Promise<void>;
+  /** Default: warnings and errors go to the console. */
   log?: { info(text: string): void; warn(text: string): void; error(text: string): void };
 }
 
+/** Claims events, calls the handler for each, renews their leases and settles them. */
 export class Agent {
+  /** @throws {ConfigurationError} If an option is out of range. */
   constructor(client: Client, handler: Handler, options?: AgentOptions);
+  /**
+   * Handle events until stop() is called. Outages are retried, and so is the loss of access that worked earlier.
+   * @param options.untilEmpty Return once nothing is claimable and every event is settled. Default: false.
+   * @param options.giveUpSeconds With `untilEmpty`, throw if an outage lasts this long. Null waits forever. Default:
+   *   60.
+   * @param options.handleSignals In Node, call stop() on SIGTERM and SIGINT. Default: true.
+   * @throws {RestanteError} For an error that retrying cannot fix, such as wrong credentials. With `untilEmpty`, any
+   *   denied access is thrown.
+   */
   run(options?: { untilEmpty?: boolean; giveUpSeconds?: number | null; handleSignals?: boolean }): Promise<Summary>;
+  /** Stop claiming, let handlers finish within `drainSeconds`, and release the rest. A second call ends the wait. */
   stop(): void;
 }

@@ -1,8 +1,8 @@
-/** What travels, in the contract's words. Instants are RFC 3339 texts; members that are not named here are kept. */
+/** The API's request and response bodies. Timestamps are RFC 3339 strings. Responses may have additional fields. */
 export type Json = null | boolean | number | string | Json[] | { [name: string]: Json };
 export type JsonObject = { [name: string]: Json };
 
-/** Any value that JSON can represent, including class instances and objects with `toJSON`. null means no result. */
+/** Any value that JSON can represent, including class instances and objects with `toJSON`. Null means no result. */
 export type Result = null | boolean | number | string | object;
 
 export type EventStatus =
@@ -27,7 +27,7 @@ export interface Event<Payload = any> {
   ordering_key: string | null;
   ordering_sequence: number | null;
   producer: Producer | null;
-  /** Null once the event is final. */
+  /** Null once the event has a final status. */
   payload: Payload;
   status: EventStatus;
   attempts: number;
@@ -41,7 +41,7 @@ export interface Event<Payload = any> {
   traceparent: string | null;
 }
 
-/** An event under a lease. `claim_generation` fences every settle; `fence` is for the resource behind the key. */
+/** A leased event. Settling it requires `claim_generation`. `fence` is the fencing token of its ordering key. */
 export interface ClaimedEvent<Payload = any> extends Event<Payload> {
   claim_generation: number;
   fence: number | null;
@@ -68,14 +68,15 @@ export interface Page {
   etag: string | null;
 }
 
-/** `sent_at` is the client's monotonic clock in seconds when the request left. */
 export interface Claim {
   events: ClaimedEvent[];
   claim_id: string;
   claimable: number;
   next_poll_ms: number;
   reason?: "paused" | "in_flight";
+  /** The `claim_id` was used before, and none of its leases is still active. */
   spent?: boolean;
+  /** When the leases started at the earliest, in seconds on the client's monotonic clock. */
   sent_at: number;
 }
 
@@ -106,6 +107,7 @@ export interface State {
 export interface Failure {
   code: string;
   message: string;
+  /** The attempt's side effects: it had none, they are unknown, or it ran and failed (the default). */
   outcome?: "none" | "unknown" | "failed";
 }
 
@@ -140,10 +142,10 @@ export interface PublishedEvent {
   existing?: boolean;
 }
 
-/** `replayed`: the call was a repeat. */
 export interface Published {
   events: PublishedEvent[];
   idempotency_key: string;
+  /** Whether the server had already processed a request with this idempotency key. */
   replayed: boolean;
 }
 
@@ -176,7 +178,7 @@ export interface MemoryChanges {
   has_more: boolean;
 }
 
-/** `value` null deletes the key. `if_version`: only if the key is at it; 0: only if it is not there. */
+/** A write in a turn. A null `value` deletes the key. `if_version` is the required version, or 0 for a new key. */
 export interface MemoryWrite {
   project: string;
   key: string;
@@ -189,6 +191,7 @@ export interface Settlement {
   claim_generation: number;
 }
 
+/** The body of a batch settle request. */
 export interface Orders {
   ack?: (Settlement & { result?: Result })[];
   release?: (Settlement & { delay_seconds?: number; error?: Failure })[];
@@ -201,6 +204,7 @@ export interface TurnParts extends Omit<Orders, "renew"> {
   publish?: Publication[];
 }
 
+/** A message on the doorbell stream. */
 export type Frame =
   | { kind: "ready"; epoch: string; head: number; claimable: number; heartbeat_seconds: number }
   | { kind: "inbox_updated"; cursor_hint: number }

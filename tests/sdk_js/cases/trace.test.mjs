@@ -1,102 +1,115 @@
-/** A handler works in its publisher's trace, and what it calls is told; no OpenTelemetry is needed. */
+/** W3C Trace Context: what a handler receives, and which traceparent each request carries. */
 import assert from "node:assert/strict";
 import { test } from "node:test";
 
-import { Agent, AttemptFailed, Client, ConfigurationError, NotFound } from "restante-agent";
+import { AttemptFailed, Client, ConfigurationError, NotFound } from "restante-agent";
 
-import { AGENT, inside, quiet, stage } from "./fake.mjs";
+import { AGENT, createFixture, importLib, runUntilEmpty } from "./support.mjs";
 
-const { platform } = await inside("platform");
+const { platform } = await importLib("platform");
 
-const SENT = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01";
-const OTHER = SENT.replace("4bf9", "aaaa");
-const OWN = SENT.replace("00f0", "1111");
-const NONSENSE = ["nonsense", SENT.toUpperCase(), SENT.replace("00-", "ff-"), `${SENT}\n`, SENT.replace(/-0{2}f.*-/, `-${"0".repeat(16)}-`), 7];
+const PUBLISHER = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01";
+const OTHER = PUBLISHER.replace("4bf9", "aaaa");
+const OWN = PUBLISHER.replace("00f0", "1111");
+const INVALID = [
+  "nonsense",
+  PUBLISHER.toUpperCase(),
+  PUBLISHER.replace("00-", "ff-"),
+  `${PUBLISHER}\n`,
+  PUBLISHER.replace(/-0{2}f.*-/, `-${"0".repeat(16)}-`),
+  7,
+];
 
-const traces = (inbox, ending) =>
-  inbox.requests.filter(({ path }) => path.endsWith(`/${ending}`)).map(({ headers }) => headers.traceparent);
+const traces = (inbox, suffix) =>
+  inbox.requests.filter(({ path }) => path.endsWith(`/${suffix}`)).map(({ headers }) => headers.traceparent);
 
-async function work({ client }, handler, options = {}) {
-  const agent = new Agent(client, handler, { stream: false, log: quiet(), ...options });
-  await agent.run({ untilEmpty: true, handleSignals: false });
-}
-
-/** What the fake was sent is looked at. */
-async function call(client, eventId = "evt_other") {
+/** Send a request whose headers the test inspects. The fake server responds with 404. */
+async function sendRequest(client, eventId = "evt_other") {
   await assert.rejects(client.cancel(eventId, { reason: "not needed" }), NotFound);
 }
 
-test("a handler is given its publisher's trace, its calls name it, and what comes again is to be linked", async () => {
-  const there = stage();
-  there.inbox.publish({ traceparent: SENT });
+test("a handler's requests carry the publisher's trace, and a redelivery links to it", async () => {
+  const fixture = createFixture();
+  fixture.inbox.publish({ traceparent: PUBLISHER });
   const seen = [];
-  await work(there, async ({ traceparent, links }) => {
+  await runUntilEmpty(fixture, async ({ traceparent, links }) => {
     seen.push([traceparent, links]);
-    await call(there.client);
+    await sendRequest(fixture.client);
     if (seen.length === 1) throw new AttemptFailed("later", "", { delay_seconds: 0 });
   });
-  assert.deepEqual(seen, [[SENT, []], [SENT, [SENT]]]);
-  assert.deepEqual(traces(there.inbox, "cancel"), [SENT, SENT]);
-  for (const verb of ["claim", "release", "ack"]) assert.deepEqual(new Set(traces(there.inbox, verb)), new Set([undefined]), verb);
+  assert.deepEqual(seen, [
+    [PUBLISHER, []],
+    [PUBLISHER, [PUBLISHER]],
+  ]);
+  assert.deepEqual(traces(fixture.inbox, "cancel"), [PUBLISHER, PUBLISHER]);
+  for (const operation of ["claim", "release", "ack"])
+    assert.deepEqual(new Set(traces(fixture.inbox, operation)), new Set([undefined]), operation);
 });
 
-test("the calls of handlers that run at once do not mix, and an event of no trace has none", async () => {
-  const there = stage();
-  const sent = [SENT, OTHER, null, "nonsense"];
-  for (const traceparent of sent) there.inbox.publish({ traceparent });
+test("concurrent handlers each use the trace of their own event", async () => {
+  const fixture = createFixture();
+  const sent = [PUBLISHER, OTHER, null, "nonsense"];
+  for (const traceparent of sent) fixture.inbox.publish({ traceparent });
   const seen = [];
-  let all;
-  const together = new Promise((resolve) => (all = resolve));
+  let releaseHandlers;
+  const allStarted = new Promise((resolve) => (releaseHandlers = resolve));
   const handler = async ({ traceparent, links }) => {
     seen.push([traceparent, links]);
-    if (seen.length === sent.length) all();
-    await together;
-    await call(there.client, `evt_${traceparent}`);
+    if (seen.length === sent.length) releaseHandlers();
+    await allStarted;
+    await sendRequest(fixture.client, `evt_${traceparent}`);
   };
-  await work(there, handler, { concurrency: sent.length });
-  assert.deepEqual(seen, [[SENT, []], [OTHER, []], [null, []], [null, []]]);
-  const called = there.inbox.requests.filter(({ path }) => path.endsWith("/cancel"));
+  await runUntilEmpty(fixture, handler, { concurrency: sent.length });
+  assert.deepEqual(seen, [
+    [PUBLISHER, []],
+    [OTHER, []],
+    [null, []],
+    [null, []],
+  ]);
+  const called = fixture.inbox.requests.filter(({ path }) => path.endsWith("/cancel"));
   for (const { path, headers } of called) assert.equal(headers.traceparent ?? "null", /evt_(.+)\/cancel/.exec(path)[1]);
 });
 
-test("a call names the trace that its client was given: a text, or what the program says at each", async () => {
-  const there = stage({ traceparent: () => now });
-  let now = OWN;
+test("the traceparent option overrides the event's trace, as a string or a function", async () => {
+  const fixture = createFixture({ traceparent: () => current });
+  let current = OWN;
   const publish = (client) => client.publish({ recipients: [AGENT], project: "demo", payload: { type: "t" } });
-  await publish(there.client);
-  now = undefined;
-  await publish(there.client);
-  await publish(there.client.with({ traceparent: OTHER }));
-  for (now of NONSENSE) await publish(there.client);
-  assert.deepEqual(traces(there.inbox, "events"), [OWN, undefined, OTHER, ...NONSENSE.map(() => undefined)]);
-  there.inbox.publish({ traceparent: SENT });
-  for (const one of there.inbox.rows.values()) if (one.event.traceparent !== SENT) one.status = "completed";
-  now = OWN;
-  await work(there, () => call(there.client));
-  assert.deepEqual(traces(there.inbox, "cancel"), [OWN], "a span of its own is nearer than the publisher's");
+  await publish(fixture.client);
+  current = undefined;
+  await publish(fixture.client);
+  await publish(fixture.client.with({ traceparent: OTHER }));
+  for (current of INVALID) await publish(fixture.client);
+  assert.deepEqual(traces(fixture.inbox, "events"), [OWN, undefined, OTHER, ...INVALID.map(() => undefined)]);
+  fixture.inbox.publish({ traceparent: PUBLISHER });
+  for (const row of fixture.inbox.rows.values()) if (row.event.traceparent !== PUBLISHER) row.status = "completed";
+  current = OWN;
+  await runUntilEmpty(fixture, () => sendRequest(fixture.client));
+  assert.deepEqual(traces(fixture.inbox, "cancel"), [OWN], "The application's span takes precedence.");
 });
 
-test("what is no traceparent is refused when it is given", () => {
-  const { client } = stage();
-  for (const traceparent of NONSENSE) {
+test("an invalid traceparent option is rejected", () => {
+  const { client } = createFixture();
+  for (const traceparent of INVALID) {
     assert.throws(() => client.with({ traceparent }), ConfigurationError);
-    assert.throws(() => stage({ traceparent }), ConfigurationError);
+    assert.throws(() => createFixture({ traceparent }), ConfigurationError);
   }
-  assert.ok(new Client({ url: "https://inbox.example", agentId: AGENT, token: async () => ({}), traceparent: SENT }));
+  assert.ok(
+    new Client({ url: "https://inbox.example", agentId: AGENT, token: async () => ({}), traceparent: PUBLISHER }),
+  );
 });
 
-test("where nothing follows a handler's calls, as in a page, it hands its trace on itself", async () => {
-  const there = stage();
-  there.inbox.publish({ traceparent: SENT });
-  const { handled } = platform;
-  platform.handled = { run: (_, made) => made(), current: () => null };
+test("without AsyncLocalStorage a handler passes the trace on with client.with", async () => {
+  const fixture = createFixture();
+  fixture.inbox.publish({ traceparent: PUBLISHER });
+  const { traceContext } = platform;
+  platform.traceContext = { run: (_, callback) => callback(), getStore: () => undefined };
   try {
-    await work(there, async ({ traceparent }) => {
-      await call(there.client);
-      await call(there.client.with({ traceparent }));
+    await runUntilEmpty(fixture, async ({ traceparent }) => {
+      await sendRequest(fixture.client);
+      await sendRequest(fixture.client.with({ traceparent }));
     });
   } finally {
-    platform.handled = handled;
+    platform.traceContext = traceContext;
   }
-  assert.deepEqual(traces(there.inbox, "cancel"), [undefined, SENT]);
+  assert.deepEqual(traces(fixture.inbox, "cancel"), [undefined, PUBLISHER]);
 });

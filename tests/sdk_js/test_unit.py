@@ -1,10 +1,11 @@
-"""The JavaScript agent without a server: its cases run in one node, over an inbox in memory."""
+"""Run the JavaScript tests that need no server."""
 
 from __future__ import annotations
 
 import json
 from datetime import UTC, datetime
 from pathlib import Path
+from typing import Any
 
 import pytest
 from joserfc.jwk import OKPKey
@@ -13,22 +14,25 @@ from restante.egress.url import parse_url
 from restante.webhooks.challenge import new_challenge
 from restante.webhooks.secrets import response_to
 from restante.webhooks.signing import Signer, signed_fields
-from tests.sdk_js.node_tests import run_cases, with_package
+from tests.sdk_js.node_tests import CASES, run_cases, with_package
 from tests.vectors import rfc9421
 
-NEW, OLD = "whsec_C2FVsBQIhrscChlQIMV+b5sSYspob7oD", "an earlier secret of thirty-two bytes"
+NEW_SECRET, OLD_SECRET = (
+    "whsec_C2FVsBQIhrscChlQIMV+b5sSYspob7oD",
+    "an earlier secret of thirty-two bytes",
+)
 NOW = datetime(2031, 5, 1, 12)
 URL = "https://hooks.example.com:8443/hook/%7e?from=restante"
 URLS = (URL, "https://hooks.example.com/", "https://hooks.example.com/?")
 BODY = b'{"event_id":"evt_1","payload":{"type":"t"}}'
 
 
-def signed_by_the_server() -> dict[str, object]:
-    """Deliveries and a challenge, as the server's own code makes them."""
+def build_signed_webhooks() -> dict[str, object]:
+    """Return webhook deliveries and a challenge, signed by the server's own code."""
     key = OKPKey.generate_key("Ed25519")
-    signer = Signer("kid-1", key, [NEW, OLD])
-    challenge = new_challenge(bytes(16), url=URL, secret=NEW, now=NOW)
-    deliveries = [
+    signer = Signer("kid-1", key, [NEW_SECRET, OLD_SECRET])
+    challenge = new_challenge(bytes(16), url=URL, secret=NEW_SECRET, now=NOW)
+    deliveries: list[dict[str, Any]] = [
         {
             "url": url,
             "headers": signed_fields(
@@ -40,23 +44,28 @@ def signed_by_the_server() -> dict[str, object]:
     ]
     return {
         "now": NOW.replace(tzinfo=UTC).timestamp(),
-        "secrets": [NEW, OLD],
+        "secrets": [NEW_SECRET, OLD_SECRET],
         "jwks": {"keys": [{**key.as_dict(private=False), "kid": "kid-1"}]},
         "deliveries": [
-            {**one, "headers": {name.lower(): value for name, value in one["headers"].items()}}
-            for one in deliveries
+            {
+                **delivery,
+                "headers": {name.lower(): value for name, value in delivery["headers"].items()},
+            }
+            for delivery in deliveries
         ],
         "challenge": {
             "body": challenge.body.decode(),
-            "response": response_to(NEW, challenge.token),
+            "response": response_to(NEW_SECRET, challenge.token),
         },
     }
 
 
 @pytest.mark.timeout(110)
-def test_all_cases_hold(tmp_path: Path) -> None:
+def test_node_unit_tests_pass(tmp_path: Path) -> None:
     signed = tmp_path / "signed.json"
-    signed.write_text(json.dumps(signed_by_the_server()))
+    signed.write_text(json.dumps(build_signed_webhooks()))
     vectors = Path(rfc9421.__file__).with_suffix(".json")
     env = {"SIGNED": str(signed), "VECTORS": str(vectors)}
-    run_cases(with_package(tmp_path / "node"), "unit.mjs", env=env)
+    files = sorted(path.name for path in CASES.glob("*.test.mjs"))
+    assert files
+    run_cases(with_package(tmp_path / "node"), *files, env=env)

@@ -1,0 +1,132 @@
+/** OAuth access tokens: the two ways to get them, and their cache. */
+import { parseObject } from "./encoding.js";
+import * as errors from "./errors.js";
+import { errorFromProblem, errorFromResponse, parseRetryAfter } from "./http.js";
+
+const ERROR_BY_CODE = { invalid_client: errors.InvalidClient, invalid_scope: errors.InvalidScope };
+/**
+ * OAuth error codes are words joined by underscores and come with 400, except for those listed here. Gateways repeat
+ * the status text instead, as in "Forbidden" or "bad_request".
+ */
+const ERROR_CODE = /^(?!bad_request)[a-z]+(_[a-z]+)+$/;
+const STATUSES_BY_CODE = new Map([
+  ["invalid_request", [400, 405, 413, 415]],
+  ["invalid_client", [400, 401]],
+]);
+const TEMPORARY_CODES = ["temporarily_unavailable", "server_error"];
+
+/** Gets tokens with a client ID and secret (RFC 6749 2.3.1 and 4.4). A null `scope` means the server's default. */
+export class SecretCredentials {
+  #secret;
+
+  constructor(clientId, clientSecret, scope = null) {
+    if (!clientId) throw new errors.ConfigurationError("clientId must not be empty.");
+    this.principalId = clientId;
+    this.scope = scope;
+    this.#secret = clientSecret;
+  }
+
+  async fetchToken(core, { scope }) {
+    const form = new URLSearchParams({ grant_type: "client_credentials" });
+    if (scope ?? this.scope) form.set("scope", scope ?? this.scope);
+    const headers = {
+      accept: "application/json",
+      "content-type": "application/x-www-form-urlencoded",
+      // RFC 6749 requires both parts to be URL-encoded first.
+      authorization: `Basic ${btoa([this.principalId, this.#secret].map(encodeURIComponent).join(":"))}`,
+    };
+    const request = { url: `${core.baseUrl}/oauth/token`, headers, body: form.toString() };
+    const response = await core.requestCredential(request, "access_token", errorFromTokenResponse);
+    return parseToken(parseObject(response.text), response.sentAt);
+  }
+}
+
+/** Gets tokens from the application's `token` function. A web page uses this, because it cannot keep a secret. */
+export class CallbackCredentials {
+  scope = null;
+  #getToken;
+
+  constructor(agentId, getToken) {
+    this.principalId = agentId;
+    this.#getToken = getToken;
+  }
+
+  async fetchToken(core, { scope, fresh }) {
+    const requestedAt = core.clock.now();
+    let body;
+    try {
+      body = await this.#getToken({ scope, fresh });
+    } catch (error) {
+      if (error instanceof errors.RestanteError) throw error;
+      // Treat this as temporary. For example, a captive portal may have returned HTML to the page's own request.
+      throw new errors.Unreachable(`The token function failed: ${error}`, { mayHaveHappened: false, cause: error });
+    }
+    return parseToken(body, requestedAt);
+  }
+}
+
+/** Caches one token per scope. Concurrent callers share one token request. */
+export class TokenCache {
+  #tokens = new Map();
+  #pending = new Map();
+
+  /** Return an access token other than `rejected`. With `fresh`, always get a newly issued token. */
+  async get(core, scope, { rejected = null, fresh = false } = {}) {
+    const cached = this.#tokens.get(scope);
+    if (!fresh && cached && cached.value !== rejected && core.clock.now() < cached.refreshAt) return cached.value;
+    const mustBeNew = fresh || rejected !== null;
+    const key = `${mustBeNew} ${scope}`;
+    if (!this.#pending.has(key)) {
+      this.#pending.set(
+        key,
+        this.#fetch(core, scope, mustBeNew).finally(() => this.#pending.delete(key)),
+      );
+    }
+    return this.#pending.get(key);
+  }
+
+  clear() {
+    this.#tokens.clear();
+  }
+
+  /** Request all scopes. If that is denied, try again without the optional ones, which end in "?". */
+  async #fetch(core, scope, fresh) {
+    const request = (names) => core.credentials.fetchToken(core, { scope: names, fresh });
+    const token = await request(scope?.replaceAll("?", "") ?? null).catch((error) => {
+      if (!(error instanceof errors.InvalidScope && scope?.includes("?"))) throw error;
+      return request(
+        scope
+          .split(" ")
+          .filter((name) => !name.endsWith("?"))
+          .join(" "),
+      );
+    });
+    this.#tokens.set(scope, token);
+    return token.value;
+  }
+}
+
+/** Return {value, refreshAt}. A token is refreshed a minute before it expires, or after 80% of a short lifetime. */
+function parseToken(body, requestedAt) {
+  // A page's backend passes this error on. As an UnexpectedAnswer it would be retried forever.
+  if (body?.error === "invalid_scope") throw new errors.InvalidScope(body.error, body.error_description);
+  const value = body?.access_token;
+  const isBearer = String(body?.token_type ?? "bearer").toLowerCase() === "bearer";
+  if (typeof value !== "string" || !value || !isBearer) {
+    throw new errors.UnexpectedAnswer("The token response does not contain a bearer token.");
+  }
+  const lifetime = Number(body.expires_in ?? 300);
+  return { value, refreshAt: requestedAt + Math.max(lifetime - 60, lifetime * 0.8) };
+}
+
+/** Return the error for an unsuccessful token response (RFC 6749 5.2). A gateway's JSON is not an OAuth error. */
+function errorFromTokenResponse(response) {
+  const { status, headers, text } = response;
+  const { error: code, error_description: description = "" } = parseObject(text) ?? {};
+  if (TEMPORARY_CODES.includes(code) && (status === 429 || status >= 500)) {
+    return errorFromProblem({ detail: description || code }, { status, retryAfterSeconds: parseRetryAfter(headers) });
+  }
+  const statuses = STATUSES_BY_CODE.get(code) ?? [400];
+  if (!ERROR_CODE.test(code) || !statuses.includes(status)) return errorFromResponse(response);
+  return new (ERROR_BY_CODE[code] ?? errors.OAuthError)(code, String(description), status);
+}

@@ -1,0 +1,291 @@
+/**
+ * The state store for Node: a directory that an agent's processes on one machine share.
+ *
+ * record.jsonl has one line per finished event. Processes only append to it, and compact it when no other consumer runs.
+ * Each running consumer has a consumer-<slot>.pid file. A restarted process gets the same slot and so the same consumer
+ * name, which lets it find the leases that it held before.
+ */
+import { createHash, randomBytes } from "node:crypto";
+import { mkdir, open, readdir, readFile, rename, rmdir, stat, unlink, writeFile } from "node:fs/promises";
+import { homedir, hostname } from "node:os";
+import { join } from "node:path";
+import { setTimeout as sleep } from "node:timers/promises";
+
+import { parseObject } from "./encoding.js";
+import { ConfigurationError } from "./errors.js";
+import {
+  consumerSlots,
+  FinishedEvents,
+  isAhead,
+  LARGE_RESULTS_BUDGET,
+  MAX_FINISHED_EVENTS,
+  noFreeConsumerError,
+} from "./state.js";
+
+const RECORD_FILE = "record.jsonl";
+const POSITION_FILE = "position.json";
+const KEY_FILE = "signing-key.json";
+const READ_CHUNK_BYTES = 16 * 1024 * 1024;
+/** A lock that is older than its `staleSeconds` was left by a killed process. */
+const CONSUMER_LOCK = { name: "guard", staleSeconds: 10 };
+const KEY_LOCK = { name: "key-guard", staleSeconds: 120 };
+
+/** The PID files of this process. The PID alone cannot show whether this process or an earlier one wrote a file. */
+const ownPidFiles = new Set();
+
+/** Return an agent's directory under `stateDir`, RESTANTE_STATE_DIR or the user's state directory. */
+export function stateDirectory({ origin, agentId, stateDir }) {
+  const userState = process.env.XDG_STATE_HOME || join(homedir(), ".local", "state");
+  const base = stateDir || process.env.RESTANTE_STATE_DIR || join(userState, "restante-agent-js");
+  const server = createHash("sha256").update(origin).digest("hex").slice(0, 16);
+  return join(base, `${server}-${agentId}`);
+}
+
+export class FileState {
+  lasting = true;
+  extractable = true;
+  #directory;
+  #limit;
+  #record;
+  #finished;
+  #bytesRead;
+  #linesRead;
+  #bytesAfterCompaction = 0;
+  #queue = Promise.resolve();
+
+  constructor(directory, limit) {
+    this.#directory = directory;
+    this.#limit = limit;
+  }
+
+  static async open({ limit = MAX_FINISHED_EVENTS, ...location }) {
+    const directory = stateDirectory(location);
+    const state = new FileState(directory, limit);
+    try {
+      await mkdir(directory, { recursive: true, mode: 0o700 });
+      await state.#openRecord();
+    } catch (error) {
+      throw new ConfigurationError(
+        `Cannot use the state directory ${directory} (${error.message}). Fix it, or pass another stateDir.`,
+        { cause: error },
+      );
+    }
+    return state;
+  }
+
+  /** Return whether a signing key is stored, without creating the directory. */
+  static async hasKey(location) {
+    return (await new FileState(stateDirectory(location)).key()) !== null;
+  }
+
+  find(eventId) {
+    return this.#withRecord(() => this.#finished.find(eventId));
+  }
+
+  add(eventId, result) {
+    return this.#withRecord(async () => {
+      if (this.#finished.find(eventId) === null) await this.#append({ event_id: eventId, result });
+    });
+  }
+
+  forget(eventId) {
+    return this.#withRecord(async () => {
+      if (this.#finished.find(eventId) !== null) await this.#append({ event_id: eventId, forgotten: true });
+    });
+  }
+
+  async position() {
+    const path = this.#path(POSITION_FILE);
+    const text = await readFile(path, "utf8").catch(() => "null");
+    try {
+      return JSON.parse(text);
+    } catch {
+      throw new ConfigurationError(`${path} is not valid JSON. Fix or delete the file.`);
+    }
+  }
+
+  move(position) {
+    return this.#enqueue(async () => {
+      if (isAhead(await this.position(), position))
+        await this.#writeAtomically(POSITION_FILE, JSON.stringify(position));
+    });
+  }
+
+  reset(position) {
+    return this.#enqueue(() => this.#writeAtomically(POSITION_FILE, JSON.stringify(position)));
+  }
+
+  /** Return the stored key. A key file that is damaged, or that other users can access, is ignored. */
+  async key() {
+    const path = this.#path(KEY_FILE);
+    try {
+      if (process.platform !== "win32" && (await stat(path)).mode & 0o077) return null;
+      const key = JSON.parse(await readFile(path, "utf8"));
+      return typeof key?.key_id === "string" ? key : null;
+    } catch {
+      return null;
+    }
+  }
+
+  keepKey(key) {
+    return this.#writeAtomically(KEY_FILE, JSON.stringify(key));
+  }
+
+  makeKey(callback) {
+    return this.#withLock(KEY_LOCK, callback);
+  }
+
+  consumer(name) {
+    return this.#withLock(CONSUMER_LOCK, async () => {
+      for (const slot of consumerSlots(name)) {
+        const path = this.#path(`consumer-${encodeURIComponent(slot)}.pid`);
+        if (ownPidFiles.has(path) || (await isHeldByOtherProcess(path))) continue;
+        await writeFile(path, String(process.pid), { mode: 0o600 });
+        ownPidFiles.add(path);
+        const free = async () => {
+          ownPidFiles.delete(path);
+          await unlink(path).catch(() => {});
+        };
+        const host =
+          hostname()
+            .replace(/[^A-Za-z0-9._-]/g, "")
+            .slice(0, 40) || "host";
+        return { name: name ?? `${host}-${await this.#installationId()}-${slot}`, free };
+      }
+      throw noFreeConsumerError(name);
+    });
+  }
+
+  close() {
+    return this.#enqueue(() => this.#record.close());
+  }
+
+  #path(name) {
+    return join(this.#directory, name);
+  }
+
+  /** Return a random ID that is stored in the directory. Containers often share a host name. */
+  async #installationId() {
+    const path = this.#path("installation");
+    const stored = await readFile(path, "utf8").catch(() => null);
+    if (stored !== null) return stored.trim();
+    const id = randomBytes(3).toString("hex");
+    await writeFile(path, id, { mode: 0o600 });
+    return id;
+  }
+
+  /** Run `task` after all earlier tasks of this object have finished or failed. */
+  #enqueue(task) {
+    const result = this.#queue.then(task);
+    this.#queue = result.catch(() => {});
+    return result;
+  }
+
+  /** Run `task` while holding a lock between processes. The lock is a directory, because mkdir is atomic. */
+  async #withLock({ name, staleSeconds }, task) {
+    const path = this.#path(name);
+    for (;;) {
+      try {
+        await mkdir(path);
+        break;
+      } catch (error) {
+        if (error.code !== "EEXIST") throw error;
+        const ageMs = Date.now() - ((await stat(path).catch(() => null))?.mtimeMs ?? Date.now());
+        if (ageMs > staleSeconds * 1000) await rmdir(path).catch(() => {});
+        else await sleep(20);
+      }
+    }
+    try {
+      return await task();
+    } finally {
+      await rmdir(path).catch(() => {});
+    }
+  }
+
+  #withRecord(task) {
+    return this.#enqueue(() => this.#readNewLines().then(task));
+  }
+
+  async #openRecord() {
+    await this.#record?.close();
+    this.#record = await open(this.#path(RECORD_FILE), "a+", 0o600);
+    this.#finished = new FinishedEvents(this.#limit);
+    this.#bytesRead = this.#linesRead = 0;
+  }
+
+  async #append(entry) {
+    // The leading newline separates this entry from a partial line that a killed process may have left.
+    await this.#record.appendFile(`\n${JSON.stringify(entry)}\n`);
+    await this.#record.datasync();
+    await this.#readNewLines();
+    const maxBytes = this.#bytesAfterCompaction + 2 * LARGE_RESULTS_BUDGET;
+    if (this.#linesRead > 2 * this.#limit || this.#bytesRead > maxBytes) {
+      await this.#withLock(CONSUMER_LOCK, () => this.#compact());
+    }
+  }
+
+  /** Load the lines that any process has appended since the last call. */
+  async #readNewLines() {
+    const onDisk = await stat(this.#path(RECORD_FILE)).catch(() => null);
+    if (onDisk?.ino !== (await this.#record.stat()).ino) await this.#openRecord(); // The file was replaced.
+    const { size } = await this.#record.stat();
+    // Read in chunks, because the whole file can exceed the longest possible string.
+    let partialLine = Buffer.alloc(0);
+    for (let position = this.#bytesRead; position < size;) {
+      const chunk = Buffer.alloc(Math.min(size - position, READ_CHUNK_BYTES));
+      const { bytesRead } = await this.#record.read({ buffer: chunk, position });
+      if (!bytesRead) return;
+      position += bytesRead;
+      const buffer = Buffer.concat([partialLine, chunk.subarray(0, bytesRead)]);
+      const end = buffer.lastIndexOf("\n") + 1;
+      this.#bytesRead += end;
+      partialLine = buffer.subarray(end);
+      for (const line of buffer.subarray(0, end).toString().split("\n")) this.#loadLine(line);
+    }
+  }
+
+  #loadLine(line) {
+    const entry = line && parseObject(line);
+    if (!entry) return; // A partial line is safe to skip: its process was killed before it acked the event.
+    this.#linesRead += 1;
+    if (entry.forgotten) this.#finished.delete(entry.event_id);
+    else this.#finished.add(entry.event_id, entry.result);
+  }
+
+  /** Rewrite the record without its evicted entries, unless another process may be appending to it. */
+  async #compact() {
+    for (const name of await readdir(this.#directory)) {
+      if (/^consumer-.*\.pid$/.test(name) && (await isHeldByOtherProcess(this.#path(name)))) return;
+    }
+    await this.#readNewLines();
+    const lines = [...this.#finished].map(([event_id, { result }]) => JSON.stringify({ event_id, result }));
+    await this.#writeAtomically(RECORD_FILE, `${lines.join("\n")}\n`);
+    await this.#openRecord();
+    await this.#readNewLines();
+    this.#bytesAfterCompaction = this.#bytesRead;
+  }
+
+  /** Write a temporary file and rename it, so that a reader never sees a partial file. */
+  async #writeAtomically(name, text) {
+    const temporary = this.#path(`${name}.${randomBytes(6).toString("hex")}`);
+    const file = await open(temporary, "wx", 0o600);
+    try {
+      await writeFile(file, text);
+      await file.sync();
+    } finally {
+      await file.close();
+    }
+    await rename(temporary, this.#path(name));
+  }
+}
+
+async function isHeldByOtherProcess(pidFile) {
+  const pid = Number(await readFile(pidFile, "utf8").catch(() => ""));
+  if (!pid || pid === process.pid) return false;
+  try {
+    process.kill(pid, 0);
+    return true;
+  } catch (error) {
+    return error.code === "EPERM";
+  }
+}

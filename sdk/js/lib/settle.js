@@ -1,0 +1,357 @@
+/**
+ * Settling an event. An outcome is an Ack, Release, Reject or Turn. outcomeOfResult() and outcomeOfError() derive it
+ * from what a handler returned or threw, and the Settler sends it to the server.
+ */
+import { turnScope } from "./client.js";
+import { isObject, jsonSize, MAX_DEPTH, omitNulls, toJsonValue } from "./encoding.js";
+import * as errors from "./errors.js";
+import { PROXY_LIMIT } from "./http.js";
+import { Stopped } from "./leases.js";
+import { retryDelay } from "./timing.js";
+
+const MAX_RETRY_SECONDS = 5;
+const MAX_REASON_LENGTH = 2_000;
+const MAX_CODE_LENGTH = 100;
+const MAX_MESSAGE_LENGTH = 1_000;
+const TRUNCATED = "[truncated]";
+const UNPRINTABLE = "The value cannot be converted to a string.";
+
+/** Completes the event, with an optional JSON result. */
+export class Ack {
+  constructor(result = null) {
+    this.result = result;
+  }
+}
+
+/** Returns the event to the inbox (nack). The attempt counts only if `error` is set. */
+export class Release {
+  constructor(options = {}) {
+    const { delay_seconds = null, error = null } = checkOptions("Release", options, ["delay_seconds", "error"]);
+    Object.assign(this, { delay_seconds, error });
+  }
+}
+
+/** Moves the event to quarantine (the dead-letter queue) without further attempts. */
+export class Reject {
+  constructor(reason) {
+    this.reason = reason;
+  }
+}
+
+/** Settles the event, publishes events and writes memory in one transaction. */
+export class Turn {
+  constructor(parts = {}) {
+    checkOptions("Turn", parts, ["ack", "release", "reject", "publish", "memory"]);
+    const { ack = null, release = null, reject = null, publish = [], memory = [] } = parts;
+    Object.assign(this, { ack, release, reject, publish, memory });
+  }
+}
+
+/** Thrown by a handler to fail the attempt with a specific error code. */
+export class AttemptFailed extends errors.RestanteError {
+  constructor(code, message = "", options = {}) {
+    const { outcome, delay_seconds = null } = checkOptions("AttemptFailed", options, ["outcome", "delay_seconds"]);
+    super(message ? `${code}: ${message}` : code);
+    this.failure = buildFailure(code, message, outcome);
+    this.delay_seconds = delay_seconds;
+  }
+}
+
+const OUTCOME_CLASSES = { ack: Ack, release: Release, reject: Reject, turn: Turn };
+
+/** Return the API operation for an outcome, or undefined for any other value. */
+const operationOf = (value) => Object.keys(OUTCOME_CLASSES).find((name) => value instanceof OUTCOME_CLASSES[name]);
+
+/** Return the Ack, Release or Reject that ends the lease. A Turn must have been through normalizeTurn(). */
+const leaseOutcome = (outcome) =>
+  outcome instanceof Turn ? (outcome.ack ?? outcome.release ?? outcome.reject) : outcome;
+
+/** The type of each option. The server validates the values. */
+const OPTION_TYPES = {
+  delay_seconds: ["a number", Number.isFinite],
+  error: ["an object", isObject],
+  outcome: ["a string", (value) => typeof value === "string"],
+  ack: ["a result or an Ack", (value) => value instanceof Ack || !operationOf(value)],
+  release: ["a Release", (value) => value instanceof Release],
+  reject: ["a Reject", (value) => value instanceof Reject],
+  publish: ["an array", Array.isArray],
+  memory: ["an object or an array", (value) => typeof value === "object"],
+};
+
+/** Return `options`. Throws a TypeError for an unknown or mistyped option, which would otherwise be ignored. */
+function checkOptions(className, options, names) {
+  const usage = `${className} takes { ${names.join(", ")} }`;
+  if (!isObject(options)) throw new TypeError(`${usage}.`);
+  for (const [name, value] of Object.entries(options)) {
+    if (!names.includes(name)) throw new TypeError(`${usage}, not ${name}.`);
+    const [type, isValid] = OPTION_TYPES[name];
+    if (value !== null && value !== undefined && !isValid(value)) {
+      throw new TypeError(`The ${name} option of ${className} must be ${type}.`);
+    }
+  }
+  return options;
+}
+
+/** Sends outcomes to the server for a worker. */
+export class Settler {
+  #worker;
+
+  constructor(worker) {
+    this.#worker = worker;
+  }
+
+  /**
+   * Send `outcome` and return its key in the run's summary. Outages and lost access are retried for as long as the
+   * lease lasts, because giving up would waste the handler's work.
+   */
+  async settle(delivery, outcome) {
+    // A cancellation does not end the retries, because an ack takes precedence over it.
+    const mustStop = () => ![null, "cancel_requested"].includes(delivery.stopReason);
+    for (let failures = 0; ; failures += 1) {
+      try {
+        return await this.#attempt(delivery, outcome);
+      } catch (error) {
+        if (!isTemporary(error)) return this.#giveUp(delivery, error);
+        if (failures === 0) this.#warn("settle-retrying", delivery, error);
+        const maxDelay = Math.min(MAX_RETRY_SECONDS, 2 ** failures);
+        const delay = retryDelay(this.#worker.random, error.retryAfterSeconds || null, 0.1, maxDelay);
+        await this.#worker.sleep(delay, mustStop);
+        if (mustStop()) return "unsettled";
+      }
+    }
+  }
+
+  /** Send the outcome once. An invalid result rejects the event, and any other invalid content fails the attempt. */
+  async #attempt(delivery, outcome) {
+    const { client, leases } = this.#worker;
+    if (delivery.unsentProgress !== null) await leases.renew(delivery);
+    try {
+      await sendOutcome(client, delivery.event, outcome);
+      return summaryKey(outcome);
+    } catch (error) {
+      if (!isCausedByOutcome(outcome, error)) throw error;
+      if (isCausedByResult(outcome, error)) {
+        await this.#rejectResult(client, delivery.event, outcome, error);
+        return "rejected";
+      }
+      // If a turn failed because the claim scope was withdrawn, this request fails too, and settle() retries the turn.
+      await sendOutcome(client, delivery.event, releaseForInvalidOutcome(outcome, error));
+      this.#warn("settle-invalid", delivery, error);
+      return "failed";
+    }
+  }
+
+  #giveUp(delivery, error) {
+    if (!(error instanceof errors.RestanteError)) throw error;
+    if ([errors.StaleClaim, errors.NotFound, errors.TurnConflict].some((type) => error instanceof type)) {
+      delivery.stop("lease_lost");
+      return "stale";
+    }
+    this.#warn("settle-failed", delivery, error);
+    return "unsettled";
+  }
+
+  /**
+   * Settle an event that a killed process held: ack it if its result was recorded, and otherwise fail the attempt.
+   * The attempt counts, so that an event that crashes its worker ends in quarantine.
+   */
+  async settleAbandoned(client, event) {
+    const { state, consumer } = this.#worker;
+    const finished = await state.find(event.event_id);
+    const outcome = finished
+      ? new Ack(finished.result)
+      : failAttempt("consumer_lost", `The consumer ${consumer} exited while it held the event.`, "unknown");
+    try {
+      await sendOutcome(client, event, outcome).catch((error) => {
+        if (!isCausedByResult(outcome, error)) throw error;
+        return this.#rejectResult(client, event, outcome, error);
+      });
+    } catch (error) {
+      if (!(error instanceof errors.StaleClaim || error instanceof errors.NotFound)) throw error;
+    }
+  }
+
+  /** Reject an event because the server responded to its result with `error`. */
+  async #rejectResult(client, event, outcome, error) {
+    const code = error instanceof errors.PayloadTooLarge ? "result_too_large" : "result_invalid";
+    // Without a pointer, limit_bytes is the limit for the request body, which would mislead the reader.
+    const isBodyLimit = error.member("limit_bytes") && !error.member("pointer");
+    const cause = isBodyLimit
+      ? `The result has ${jsonSize(resultOf(outcome))} bytes, which exceeds the server's payload limit ` +
+        "(256 KiB by default). Send a smaller result, or store it elsewhere and send its URL."
+      : describeError(error);
+    await sendOutcome(client, event, rejectForResult(event, code, cause, this.#worker.log));
+    await this.#worker.state.forget(event.event_id); // A redrive must run the handler again.
+  }
+
+  #warn(label, delivery, error) {
+    this.#worker.log.warn(`${label} event_id=${delivery.event.event_id} error=${describeError(error)}`);
+  }
+}
+
+/** Make the request for an outcome. Every settle request of the worker goes through this function. */
+function sendOutcome(client, { event_id, claim_generation, project }, outcome) {
+  const settlement = leaseOutcome(outcome);
+  const operation = operationOf(settlement);
+  if (!(outcome instanceof Turn)) return client[operation](event_id, claim_generation, settlement);
+  const parts = { [operation]: [{ event_id, claim_generation, ...omitNulls(settlement) }] };
+  if (outcome.memory.length) parts.memory = outcome.memory;
+  if (outcome.publish.length) parts.publish = outcome.publish;
+  // The key identifies the claim, so a retried turn is applied once.
+  return client.turn(parts, { projects: [project], idempotencyKey: `turn-${event_id}-${claim_generation}` });
+}
+
+function summaryKey(outcome) {
+  const settlement = leaseOutcome(outcome);
+  if (settlement instanceof Release) return settlement.error ? "failed" : "released";
+  return settlement instanceof Ack ? "acked" : "rejected";
+}
+
+const resultOf = (outcome) => leaseOutcome(outcome).result ?? null;
+
+const isTemporary = (error) =>
+  errors.isPassing(error) || errors.isAccess(error) || error instanceof errors.IdempotencyInFlight;
+
+/** Return whether the content of `outcome` caused `error`, as opposed to an outage or the end of the lease. */
+function isCausedByOutcome(outcome, error) {
+  if (outcome instanceof Ack) return isCausedByResult(outcome, error);
+  if (!(outcome instanceof Turn)) return errors.isRefused(error) && Object.keys(omitNulls(outcome)).length > 0;
+  if (error instanceof errors.TurnConflict) return !error.isStale;
+  if (error instanceof errors.InsufficientScope || error instanceof errors.InvalidScope) return true;
+  return error instanceof errors.ApiError && !isTemporary(error);
+}
+
+/** Return whether the handler's result caused `error`, as opposed to another part of the request. */
+function isCausedByResult(outcome, error) {
+  if (error.slug === PROXY_LIMIT) return true;
+  const result = resultOf(outcome);
+  if (result === null || !errors.isRefused(error)) return false;
+  const isUnder = (path) => (fieldError) => String(fieldError.pointer).startsWith(path);
+  if (outcome instanceof Ack) return error.errors?.some(isUnder("/result")) ?? true;
+  if ((error.errors ?? [error.problem.members]).some(isUnder("/ack/0/result"))) return true;
+  return jsonSize(result) > (error.member("limit_bytes") ?? Infinity); // The server does not parse an oversized body.
+}
+
+/** Return the failed attempt that replaces an outcome that the server did not accept. */
+function releaseForInvalidOutcome(outcome, error) {
+  // An OAuth error does not name the missing scope.
+  const hint = error instanceof errors.OAuthError ? ` It needs ${turnScope(outcome, [])}.` : "";
+  const message = `The server did not accept the ${operationOf(outcome)}: ${describeError(error)}${hint}`;
+  const code = (error.slug ?? error.error).replaceAll("-", "_");
+  return failAttempt(code, message, outcome instanceof Turn ? "none" : "failed");
+}
+
+/** Return an error's message followed by its field errors. */
+const describeError = (error) =>
+  [error.message, ...(error.errors ?? []).map(({ pointer, detail }) => `${pointer} ${detail}`)].join("; ");
+
+/** Return the outcome for a handler's return value, or null if the lease has ended and there is nothing to send. */
+export function outcomeOfResult(delivery, result, log) {
+  if ((result === undefined || result === null) && delivery.handlerSawStop) return outcomeOfStop(delivery);
+  if (result instanceof Turn) return normalizeTurn(delivery, result, log);
+  if (result instanceof Reject) {
+    return new Reject(truncateEnd(result.reason, MAX_REASON_LENGTH) || "The handler rejected the event.");
+  }
+  if (result instanceof Release) {
+    const { delay_seconds, error } = result;
+    return new Release({ delay_seconds, error: error && buildFailure(error.code, error.message, error.outcome) });
+  }
+  try {
+    return new Ack(toJsonValue(result instanceof Ack ? result.result : result, "result"));
+  } catch (error) {
+    return rejectForResult(delivery.event, "result_invalid", safeString(error?.message ?? error), log);
+  }
+}
+
+/** Return the outcome for a value that a handler threw, or null if there is nothing to send. Never throws. */
+export function outcomeOfError(delivery, error, log) {
+  let outcome = failAttempt("error", UNPRINTABLE);
+  let stack;
+  try {
+    outcome = classifyThrown(delivery, error);
+    stack = error?.stack;
+  } catch {
+    // Inspecting the value threw, as it does for a revoked Proxy. The attempt still fails.
+  }
+  if (outcome?.error) {
+    log.warn(`handler-failed event_id=${delivery.event.event_id} error=${safeString(stack ?? outcome.error.message)}`);
+  }
+  return outcome;
+}
+
+function classifyThrown(delivery, error) {
+  // An aborted fetch() throws either the signal's reason or an AbortError.
+  const isAbort = error instanceof Stopped || error?.name === "AbortError";
+  if (isAbort && delivery.stopReason !== null) return outcomeOfStop(delivery);
+  if (error instanceof AttemptFailed) return new Release({ delay_seconds: error.delay_seconds, error: error.failure });
+  const operation = operationOf(error);
+  if (operation) return failAttempt("handler_result", `An outcome (${operation}) must be returned, not thrown.`);
+  return failAttempt(error?.name ?? "error", error?.message ?? safeString(error));
+}
+
+/** Return the outcome for a handler that stopped on request: a Release if the lease is still held, otherwise null. */
+export function outcomeOfStop(delivery) {
+  return ["cancel_requested", "shutdown"].includes(delivery.stopReason) ? new Release() : null;
+}
+
+/** Return a Turn with exactly one settlement and an array of memory writes, or the outcome for an invalid turn. */
+function normalizeTurn(delivery, turn, log) {
+  const [name, ...others] = Object.keys(omitNulls({ ack: turn.ack, release: turn.release, reject: turn.reject }));
+  if (others.length) return failAttempt("handler_result", "A Turn takes only one of ack, release and reject.");
+  const settlement = outcomeOfResult(delivery, turn[name] ?? new Ack(), log);
+  if (settlement instanceof Reject && name !== "reject") return settlement; // An invalid result cancels the whole turn.
+  const { project } = delivery.event;
+  const publish = turn.publish ?? [];
+  const memory = Array.isArray(turn.memory)
+    ? turn.memory
+    : Object.entries(turn.memory ?? {}).map(([key, value]) => ({ project, key, value: value ?? null }));
+  if (![...memory, ...publish].every((part) => typeof part?.project === "string")) {
+    throw new TypeError("Each publication and each memory write of a Turn must name its project.");
+  }
+  try {
+    toJsonValue(turn.memory, "memory", MAX_DEPTH + 2);
+    toJsonValue(publish, "publish", MAX_DEPTH + 2);
+  } catch (error) {
+    return failAttempt("handler_result", `The turn cannot be serialised as JSON: ${error.message}`);
+  }
+  return new Turn({ [operationOf(settlement)]: settlement, publish, memory });
+}
+
+/** Log why a result cannot be stored, and return a Reject whose reason starts with `code`. */
+function rejectForResult(event, code, cause, log) {
+  const reason = truncateEnd(`${code}: ${cause}`, MAX_REASON_LENGTH);
+  log.warn(`result-rejected event_id=${event.event_id} reason=${reason}`);
+  return new Reject(reason);
+}
+
+const failAttempt = (code, message, outcome) => new Release({ error: buildFailure(code, message, outcome) });
+
+/** Build the `error` of a release within the server's length limits. The end of a message is its most useful part. */
+function buildFailure(code, message, outcome) {
+  return {
+    code: truncateEnd(code, MAX_CODE_LENGTH) || "error",
+    message: truncateStart(message, MAX_MESSAGE_LENGTH),
+    outcome: safeString(outcome ?? "failed"),
+  };
+}
+
+function truncateEnd(value, limit) {
+  const text = safeString(value ?? "");
+  return wellFormed(text.length > limit ? text.slice(0, limit - TRUNCATED.length) + TRUNCATED : text);
+}
+
+function truncateStart(value, limit) {
+  const text = safeString(value ?? "");
+  return wellFormed(text.length > limit ? TRUNCATED + text.slice(TRUNCATED.length - limit) : text);
+}
+
+/** Replace lone surrogates. The server rejects them, and truncation can create them. */
+const wellFormed = (text) => text.replaceAll(/\p{Surrogate}/gu, "\uFFFD");
+
+function safeString(value) {
+  try {
+    return String(value);
+  } catch {
+    return UNPRINTABLE;
+  }
+}

@@ -1,0 +1,295 @@
+/**
+ * State stores, which hold an agent's finished events, inbox position, signing key and consumer names. This file has
+ * the stores for memory and IndexedDB, and node_state.js has the one for files. All implement AgentState, which
+ * types/client.d.ts documents.
+ */
+import { ConfigurationError } from "./errors.js";
+import { platform } from "./platform.js";
+
+export const MAX_FINISHED_EVENTS = 10_000;
+export const MAX_CONSUMERS = 256;
+/** Results with more than LARGE_RESULT_LENGTH characters of JSON share a budget of LARGE_RESULTS_BUDGET characters. */
+const LARGE_RESULT_LENGTH = 8 * 1024;
+export const LARGE_RESULTS_BUDGET = 64 * 1024 * 1024;
+// The names of the IndexedDB object stores. Existing databases depend on them.
+const FINISHED_STORE = "finished";
+const VALUES_STORE = "one";
+
+/** Return whether `next` may replace the position `current`. Within an epoch, a position only moves forward. */
+export const isAhead = (current, next) =>
+  current === null || current.epoch !== next.epoch || current.cursor < next.cursor;
+
+/** Return the slots to try for a consumer: the requested name, or else the numbers below MAX_CONSUMERS. */
+export const consumerSlots = (name) => (name === undefined ? [...Array(MAX_CONSUMERS).keys()] : [name]);
+
+export const noFreeConsumerError = (name) =>
+  new ConfigurationError(
+    name === undefined
+      ? `This agent already runs ${MAX_CONSUMERS} consumers here. Stop one before starting another.`
+      : `The consumer name ${name} is already in use here. Choose another name.`,
+  );
+
+/** Opens a client's state store on first use, because most requests do not need it. */
+export class LazyState {
+  #option;
+  #location;
+  #opened = null;
+
+  /** `option` is the Client's `state` option, and `location` is {origin, agentId, stateDir}. */
+  constructor(option, location) {
+    this.#option = option;
+    this.#location = location;
+  }
+
+  get #backend() {
+    return platform.stateBackend ?? browserBackend;
+  }
+
+  open() {
+    const option = this.#option;
+    this.#opened ??= Promise.resolve(
+      option === "memory" ? new MemoryState() : (option ?? this.#backend.open(this.#location)),
+    );
+    return this.#opened;
+  }
+
+  /** Return whether a signing key is stored. In Node, this creates no files. */
+  async hasKey() {
+    return this.#option ? Boolean(await (await this.open()).key()) : this.#backend.hasKey(this.#location);
+  }
+
+  async close() {
+    const opened = this.#opened;
+    this.#opened = null;
+    await (await opened)?.close();
+  }
+}
+
+const browserBackend = {
+  open: async (location) => (globalThis.indexedDB ? IndexedDbState.open(location) : new MemoryState()),
+  hasKey: async (location) => Boolean(await (await browserBackend.open(location)).key()),
+};
+
+/** The most recently finished events with their results, bounded in number and in size. */
+export class FinishedEvents {
+  #entries = new Map();
+  #largeLengths = new Map();
+  #largeTotal = 0;
+  #limit;
+
+  constructor(limit) {
+    this.#limit = limit;
+  }
+
+  /** Return {result}, or null for an unknown event. */
+  find(eventId) {
+    return this.#entries.get(eventId) ?? null;
+  }
+
+  /** Add an event unless it is present, and evict the oldest events beyond the limits. */
+  add(eventId, result) {
+    if (this.#entries.has(eventId)) return;
+    this.#entries.set(eventId, { result });
+    if (this.#entries.size > this.#limit) this.delete(this.#entries.keys().next().value);
+    const { length } = JSON.stringify(result ?? null);
+    if (length <= LARGE_RESULT_LENGTH) return;
+    this.#largeLengths.set(eventId, length);
+    this.#largeTotal += length;
+    for (const [oldest, oldestLength] of this.#largeLengths) {
+      if (this.#largeTotal - oldestLength < LARGE_RESULTS_BUDGET) break;
+      this.delete(oldest);
+    }
+  }
+
+  delete(eventId) {
+    this.#largeTotal -= this.#largeLengths.get(eventId) ?? 0;
+    this.#largeLengths.delete(eventId);
+    this.#entries.delete(eventId);
+  }
+
+  [Symbol.iterator]() {
+    return this.#entries[Symbol.iterator]();
+  }
+}
+
+/** A state store that is lost when the process exits. */
+export class MemoryState {
+  lasting = false;
+  extractable = false;
+  #finished;
+  #position = null;
+  #key = null;
+
+  constructor({ limit = MAX_FINISHED_EVENTS } = {}) {
+    this.#finished = new FinishedEvents(limit);
+  }
+
+  async find(eventId) {
+    return this.#finished.find(eventId);
+  }
+
+  async add(eventId, result) {
+    this.#finished.add(eventId, result);
+  }
+
+  async forget(eventId) {
+    this.#finished.delete(eventId);
+  }
+
+  async position() {
+    return this.#position;
+  }
+
+  async move(position) {
+    if (isAhead(this.#position, position)) this.#position = position;
+  }
+
+  async reset(position) {
+    this.#position = position;
+  }
+
+  async key() {
+    return this.#key;
+  }
+
+  async keepKey(key) {
+    this.#key = key;
+  }
+
+  makeKey(callback) {
+    return callback();
+  }
+
+  async consumer(name) {
+    return { name: name ?? `js-${platform.crypto.randomUUID()}`, free: () => {} };
+  }
+
+  async close() {}
+}
+
+/** A state store that the tabs of an origin share. Scripts can use its signing key but cannot export it. */
+class IndexedDbState {
+  lasting = true;
+  extractable = false;
+  #db;
+
+  constructor(db) {
+    this.#db = db;
+  }
+
+  static async open({ origin, agentId }) {
+    const request = indexedDB.open(`restante ${origin} ${agentId}`, 1);
+    request.onupgradeneeded = () => {
+      const finished = request.result.createObjectStore(FINISHED_STORE, { keyPath: "number", autoIncrement: true });
+      finished.createIndex("event_id", "event_id", { unique: true });
+      request.result.createObjectStore(VALUES_STORE);
+    };
+    return new IndexedDbState(await requestResult(request));
+  }
+
+  find(eventId) {
+    return this.#read(FINISHED_STORE, (store) => store.index("event_id").get(eventId));
+  }
+
+  add(eventId, result) {
+    return this.#write(FINISHED_STORE, (store) => {
+      onSuccess(store.index("event_id").getKey(eventId), (existing) => {
+        if (existing !== undefined) return;
+        onSuccess(store.add({ event_id: eventId, result }), (number) => {
+          if (number > MAX_FINISHED_EVENTS) store.delete(IDBKeyRange.upperBound(number - MAX_FINISHED_EVENTS));
+        });
+      });
+    });
+  }
+
+  forget(eventId) {
+    return this.#write(FINISHED_STORE, (store) => {
+      onSuccess(store.index("event_id").getKey(eventId), (number) => number !== undefined && store.delete(number));
+    });
+  }
+
+  position() {
+    return this.#read(VALUES_STORE, (store) => store.get("position"));
+  }
+
+  move(position) {
+    return this.#write(VALUES_STORE, (store) => {
+      onSuccess(
+        store.get("position"),
+        (current) => isAhead(current ?? null, position) && store.put(position, "position"),
+      );
+    });
+  }
+
+  reset(position) {
+    return this.#write(VALUES_STORE, (store) => store.put(position, "position"));
+  }
+
+  key() {
+    return this.#read(VALUES_STORE, (store) => store.get("key"));
+  }
+
+  keepKey(key) {
+    return this.#write(VALUES_STORE, (store) => store.put(key, "key"));
+  }
+
+  makeKey(callback) {
+    return globalThis.navigator?.locks ? navigator.locks.request(`${this.#db.name} key`, callback) : callback();
+  }
+
+  /** Reserve the first free slot with a Web Lock. A tab gets the same name after a reload. */
+  async consumer(name) {
+    if (!globalThis.navigator?.locks) return { name: name ?? `page-${platform.crypto.randomUUID()}`, free: () => {} };
+    const installation = await this.#installationId();
+    for (const slot of consumerSlots(name)) {
+      const free = await tryLock(`${this.#db.name} consumer ${slot}`);
+      if (free) return { name: name ?? `page-${installation}-${slot}`, free };
+    }
+    throw noFreeConsumerError(name);
+  }
+
+  async close() {
+    this.#db.close();
+  }
+
+  async #installationId() {
+    await this.#write(VALUES_STORE, (store) => {
+      onSuccess(
+        store.get("installation"),
+        (id) => id ?? store.put(platform.crypto.randomUUID().slice(0, 8), "installation"),
+      );
+    });
+    return this.#read(VALUES_STORE, (store) => store.get("installation"));
+  }
+
+  async #read(storeName, query) {
+    return (await requestResult(query(this.#db.transaction(storeName).objectStore(storeName)))) ?? null;
+  }
+
+  /** Run `update` in a transaction, and resolve when the transaction is on disk. */
+  #write(storeName, update) {
+    return new Promise((resolve, reject) => {
+      const transaction = this.#db.transaction(storeName, "readwrite", { durability: "strict" });
+      transaction.oncomplete = () => resolve();
+      transaction.onabort = transaction.onerror = () => reject(transaction.error);
+      update(transaction.objectStore(storeName));
+    });
+  }
+}
+
+function onSuccess(request, callback) {
+  request.onsuccess = () => callback(request.result);
+}
+
+const requestResult = (request) =>
+  new Promise((resolve, reject) => {
+    onSuccess(request, resolve);
+    request.onerror = () => reject(request.error);
+  });
+
+/** Acquire a Web Lock without waiting. Resolves to a function that releases it, or to null if it is held. */
+const tryLock = (name) =>
+  new Promise((resolve, reject) => {
+    const hold = (lock) => (lock === null ? resolve(null) : new Promise((release) => resolve(() => release())));
+    navigator.locks.request(name, { ifAvailable: true }, hold).catch(reject);
+  });

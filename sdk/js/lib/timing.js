@@ -1,0 +1,218 @@
+/** The clock, and the rules for when to retry, poll and reconnect. All times are in seconds. */
+
+/** The two system clocks must disagree by more than this to count as a step. */
+const STEP_SECONDS = 0.5;
+/** How often the two clocks are compared while a timer is pending. */
+const WATCH_MS = 200;
+
+const monotonic = () => performance.now() / 1000;
+const wall = () => Date.now() / 1000;
+const listeners = new Set();
+let wallMinusMonotonic = wall() - monotonic();
+let skippedSeconds = 0;
+let watchTimer = null;
+
+/** Return seconds since an arbitrary start, including time spent in suspend. */
+function now() {
+  // Read the monotonic clock before and after the wall clock, so that a pause in between does not look like a step.
+  const [before, wallNow, after] = [monotonic(), wall(), monotonic()];
+  const gained = wallNow - after - wallMinusMonotonic;
+  const lost = wallMinusMonotonic - (wallNow - before);
+  if (gained > STEP_SECONDS || lost > STEP_SECONDS) {
+    wallMinusMonotonic += gained > 0 ? gained : -lost;
+    skippedSeconds += Math.max(0, gained);
+    for (const listener of [...listeners]) listener(after + skippedSeconds);
+  }
+  return after + skippedSeconds;
+}
+
+/** Call `listener(now)` after each suspend or wall clock step. Returns a function that unsubscribes. */
+function onStep(listener) {
+  listeners.add(listener);
+  watchTimer ??= setInterval(now, WATCH_MS);
+  return () => {
+    listeners.delete(listener);
+    if (listeners.size) return;
+    clearInterval(watchTimer);
+    watchTimer = null;
+  };
+}
+
+/** Resolve after `seconds`, counting time spent in suspend, or as soon as `signal` aborts. Never rejects. */
+function sleep(seconds, signal) {
+  return new Promise((resolve) => {
+    const start = now(); // Read the clock first, because a step listener may abort the signal.
+    if (signal?.aborted) return resolve();
+    let timer;
+    const end = () => {
+      clearTimeout(timer);
+      unsubscribe();
+      signal?.removeEventListener("abort", end);
+      resolve();
+    };
+    const setTimer = (current) => {
+      clearTimeout(timer);
+      if (signal?.aborted) return;
+      // A timer of more than 2^31 ms would fire at once.
+      timer = setTimeout(end, Math.min(Math.max(0, start + seconds - current) * 1000, 2 ** 31 - 1));
+    };
+    const unsubscribe = onStep(setTimer);
+    setTimer(start);
+    signal?.addEventListener("abort", end, { once: true });
+  });
+}
+
+/**
+ * A monotonic clock that counts the time spent in suspend. Tests replace it; `onStep` is optional in a replacement.
+ *
+ * performance.now() and timers stop while the machine sleeps, but the server's leases and tokens keep expiring. This
+ * clock adds whatever the wall clock gains on them. A forward step of the wall clock looks the same as a suspend, so
+ * deadlines can come early but never late.
+ */
+export const systemClock = { now, wall, sleep, onStep };
+
+export const DEFAULT_RETRY = { attempts: 6, budgetSeconds: 60, baseSeconds: 0.25, capSeconds: 10 };
+export const NO_RETRY = { ...DEFAULT_RETRY, attempts: 1 };
+
+const MIN_POLL_SECONDS = 1;
+const MAX_POLL_SECONDS = 300;
+const MAX_BACKOFF_SECONDS = 60;
+
+/** Return a number between `low` and `high`. `random` works like Math.random. */
+export const uniform = (random, low, high) => low + random() * (high - low);
+
+/** Return the upper bound of the delay after `failures` consecutive failures. */
+export const backoffCap = (failures, base = 1) => Math.min(MAX_BACKOFF_SECONDS, base * 2 ** Math.min(failures, 10));
+
+/** Return the server's `retryAfter` plus up to 25%, or if there is none, a delay between `min` and `max`. */
+export function retryDelay(random, retryAfter, min, max) {
+  return typeof retryAfter === "number" ? retryAfter * uniform(random, 1, 1.25) : uniform(random, min, max);
+}
+
+/** Return the delay after attempt number `attempt` of a request failed, or null if `policy` allows no retry. */
+export function requestRetryDelay(policy, attempt, error, { waitedSeconds, random }) {
+  if (!error.retryable || attempt >= policy.attempts) return null;
+  const max = Math.min(policy.capSeconds, policy.baseSeconds * 2 ** Math.min(attempt, 30));
+  const delay = retryDelay(random, error.retryAfterSeconds, 0, max);
+  return waitedSeconds + delay <= policy.budgetSeconds ? delay : null;
+}
+
+/**
+ * Decides when a worker sends its next claim.
+ *
+ * While the stream is open, notifications trigger claims, and a poll every few minutes covers a lost notification.
+ * Without a stream, the interval starts at 1 second, doubles up to 5 minutes while the inbox is empty, and resets after
+ * an event. A poll never comes before the server's `next_poll_ms`, and no claim comes before its `Retry-After`.
+ */
+export class PollSchedule {
+  hasStream = false;
+  #random;
+  #nextPollAt;
+  #interval = MIN_POLL_SECONDS;
+  #pollNow = false;
+  #backoffUntil = -Infinity;
+  #failures = 0;
+  #failingSince = 0;
+
+  constructor({ random, now }) {
+    this.#random = random;
+    this.#nextPollAt = now;
+  }
+
+  /** Return the time of the next claim, which may be in the past. */
+  dueAt() {
+    return Math.max(this.#backoffUntil, this.#pollNow ? -Infinity : this.#nextPollAt);
+  }
+
+  /** Claim as soon as any backoff ends, because an event may be claimable. */
+  pollNow() {
+    this.#pollNow = true;
+  }
+
+  /** Poll soon, because a notification may have been lost with the stream. */
+  streamLost(now) {
+    if (!this.hasStream) return;
+    this.hasStream = false;
+    this.#interval = MIN_POLL_SECONDS;
+    this.#nextPollAt = Math.min(this.#nextPollAt, now + this.#addJitter(MIN_POLL_SECONDS));
+  }
+
+  /** Record that a claim is being sent. A pollNow() after this point causes another claim. */
+  claimStarted() {
+    this.#pollNow = false;
+  }
+
+  claimSucceeded(claim, { limit, now }) {
+    this.#failures = 0;
+    const count = claim.events.length;
+    const serverDelay = (claim.next_poll_ms ?? 0) / 1000;
+    // Events are claimable, but this claim got none of them.
+    const isContended = !count && !claim.spent && claim.claimable && !claim.reason;
+    if (count || isContended) this.#interval = MIN_POLL_SECONDS;
+    if (count ? claim.claimable || count >= limit : claim.spent) this.#pollNow = true;
+    let delay = Math.max(this.#interval, serverDelay);
+    if (this.hasStream && isContended) delay = MIN_POLL_SECONDS;
+    else if (this.hasStream && !serverDelay) delay = MAX_POLL_SECONDS;
+    this.#nextPollAt = now + this.#addJitter(delay);
+    if (!count && !isContended) this.#interval = Math.min(MAX_POLL_SECONDS, this.#interval * 2);
+  }
+
+  /** Back off for the server's Retry-After, or else exponentially with full jitter. */
+  claimFailed(error, now) {
+    const retryAfter = error.retryAfterSeconds ?? null;
+    const delay =
+      retryAfter === null ? uniform(this.#random, 0.1, backoffCap(this.#failures)) : this.#addJitter(retryAfter);
+    if (!this.#failures) this.#failingSince = now;
+    this.#failures += 1;
+    this.#backoffUntil = now + delay;
+    this.#pollNow = true;
+  }
+
+  /** Return whether the next claim would come more than `seconds` after the first of the current failures. */
+  outageExceeds(seconds) {
+    return this.#failures > 0 && this.dueAt() > this.#failingSince + seconds;
+  }
+
+  /** Jitter only lengthens a delay, because the server's delays are minimums. */
+  #addJitter(seconds) {
+    return seconds * uniform(this.#random, 1, 1.2);
+  }
+}
+
+/** Computes the delay before the doorbell stream is reopened: exponential backoff with full jitter. */
+export class ReconnectBackoff {
+  #failures = 0;
+  #random;
+
+  constructor(random) {
+    this.#random = random;
+  }
+
+  reset() {
+    this.#failures = 0;
+  }
+
+  /** Return the delay after a stream broke, ended or failed to open. `retryMs` is the stream's `retry:` field. */
+  afterDisconnect({ error = null, retryMs = null } = {}) {
+    const retryAfter = error?.retryAfterSeconds ?? null;
+    const base = Math.max(1, (retryMs ?? 0) / 1000);
+    const max = Math.max(base, backoffCap(this.#failures, base));
+    if (retryAfter === null) this.#failures += 1;
+    return retryDelay(this.#random, retryAfter, 0, max);
+  }
+
+  /** Return the delay after the server denied access. It is never close to zero. */
+  afterDenial() {
+    const max = backoffCap(this.#failures);
+    this.#failures += 1;
+    return uniform(this.#random, max / 2, max);
+  }
+
+  /** Return the delay after a `reconnect` frame. */
+  afterReconnectFrame(frame) {
+    const delay = retryDelay(this.#random, (frame.retry_after_ms ?? 0) / 1000);
+    if (frame.reason !== "replaced") return delay;
+    // The agent has too many streams. They would keep evicting each other, so poll for a while instead.
+    return Math.max(delay, uniform(this.#random, MAX_BACKOFF_SECONDS, 2 * MAX_BACKOFF_SECONDS));
+  }
+}

@@ -1,0 +1,96 @@
+/** Error responses: problem documents map to error classes, and responses from proxies are temporary failures. */
+import assert from "node:assert/strict";
+import { test } from "node:test";
+
+import {
+  Agent,
+  Conflict,
+  CursorGone,
+  InboxFull,
+  IntermediaryError,
+  NO_RETRY,
+  Overloaded,
+  TurnConflict,
+  UnexpectedAnswer,
+  VersionConflict,
+} from "restante-agent";
+
+import { createFixture, ok, problem, recordingLog } from "./support.mjs";
+
+const html = (status) => ({ status, headers: { "content-type": "text/html" }, body: "<html>" });
+const RESPONSES = {
+  ...Object.fromEntries(
+    [200, 302, 400, 401, 403, 404, 407, 409, 410, 413, 422].map((status) => [`HTML ${status}`, html(status)]),
+  ),
+  "a JSON message": { status: 403, body: { message: "Forbidden" } },
+  "a JSON error": { status: 401, body: { error: "Forbidden" } },
+  "a gateway's problem document": { status: 404, body: { type: "about:blank", status: 404 } },
+  "a portal's JSON": ok({ captive: true }),
+};
+const PATHS = ["/oauth/token", "/claims", "/claim", "/renew", "/ack"];
+
+test("a known problem type selects the error class, and an unknown one falls back to the status", async () => {
+  const { inbox, client } = createFixture({ retry: NO_RETRY });
+  const cases = {
+    "cursor-gone": [410, CursorGone],
+    "turn-conflict": [409, TurnConflict],
+    "version-conflict": [412, VersionConflict],
+    "inbox-full": [429, InboxFull],
+    overloaded: [503, Overloaded],
+    "not-heard-of": [409, Conflict],
+  };
+  for (const [slug, [status, ErrorClass]] of Object.entries(cases)) {
+    inbox.before = ({ path }) => (path.endsWith("/stats") ? problem(status, slug, { head: 1 }) : null);
+    await assert.rejects(client.stats(), (error) => error.constructor === ErrorClass && error.slug === slug);
+  }
+});
+
+test("an HTML response and a link to another origin throw UnexpectedAnswer", async () => {
+  const { inbox, client } = createFixture({ retry: NO_RETRY });
+  inbox.before = ({ path }) =>
+    path.endsWith("/stats") ? { status: 404, headers: { "content-type": "text/html" }, body: "<p>no" } : null;
+  await assert.rejects(client.stats(), UnexpectedAnswer);
+  await assert.rejects(async () => client.state({ url: "https://elsewhere.example/state" }), UnexpectedAnswer);
+  assert.ok(inbox.count("/state") === 0);
+});
+
+for (const [name, response] of Object.entries(RESPONSES)) {
+  test(`a worker survives ${name} on every path`, async () => {
+    const { client, inbox, clock } = createFixture();
+    const eventId = inbox.publish();
+    const failures = { "/oauth/token": 2, "/claims": 1, "/claim": 2, "/renew": 2, "/ack": 8 };
+    inbox.before = ({ path }) => (failures[PATHS.find((end) => path.endsWith(end))]-- > 0 ? response : null);
+    const log = recordingLog();
+    const handler = async (delivery) => {
+      await clock.sleep(40);
+      return delivery.stopReason ?? "done";
+    };
+    const summary = await new Agent(client, handler, { stream: false, log }).run({
+      untilEmpty: true,
+      handleSignals: false,
+    });
+    assert.deepEqual([summary.claimed, summary.acked, inbox.row(eventId).result], [1, 1, "done"]);
+    assert.ok(PATHS.every((end) => failures[end] <= 0));
+    assert.match(log.warnings[0], /something between the agent and the server/);
+  });
+
+  test(`${name} fails the stream and the signing key request temporarily`, async () => {
+    for (const sign of [false, true]) {
+      const { client, inbox } = createFixture({ sign });
+      inbox.before = ({ path }) => (path === "/oauth/token" ? null : response);
+      await assert.rejects(client.subscribe(), IntermediaryError);
+    }
+  });
+}
+
+test("a proxy that responds 413 to everything does not make a large result too large", async () => {
+  for (let failures = 1; failures <= 6; failures += 1) {
+    const { client, inbox } = createFixture();
+    const eventId = inbox.publish();
+    await client.claim();
+    const responses = Array(failures).fill(html(413));
+    inbox.before = () => responses.pop() ?? null;
+    await client.ack(eventId, 1, { result: "x".repeat(5000) });
+    assert.equal(inbox.row(eventId).status, "completed");
+  }
+});

@@ -1,0 +1,128 @@
+/** Tests against a real server. test_real_server.py starts it and passes its URL and credentials in ACCOUNTS. */
+import assert from "node:assert/strict";
+import { mkdtemp, rm } from "node:fs/promises";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { after, test } from "node:test";
+
+import { Agent, Client, MemoryView, NotFound, StaleClaim, Turn } from "restante-agent";
+
+import { recordingLog, withoutEd25519 } from "./support.mjs";
+
+const ACCOUNTS = JSON.parse(process.env.ACCOUNTS);
+const { project } = ACCOUNTS;
+const UNUSUAL_PAYLOAD = {
+  type: "odd",
+  text: 'Grüße \u2028 "quoted" \\ / 日本 🎈 \u0000\u001b',
+  small: -0.1e-7,
+  nested: [[], {}, null, true],
+};
+const tempDir = await mkdtemp(join(tmpdir(), "restante-js-"));
+after(() => rm(tempDir, { recursive: true }));
+
+const createClient = ({ client_id: clientId, client_secret: clientSecret }, options = {}) =>
+  new Client({ url: ACCOUNTS.url, clientId, clientSecret, stateDir: tempDir, ...options });
+
+test("a published event reaches the handler unchanged, and its turn is committed", async () => {
+  const client = createClient(ACCOUNTS.plain);
+  const seen = [];
+  const agent = new Agent(
+    client,
+    ({ event, generation, fence }) => {
+      if (event.type === "follow") return agent.stop();
+      seen.push([event.payload, generation, fence]);
+      const follow = { recipients: [client.agentId], project, payload: { type: "follow" } };
+      return new Turn({ ack: { fence }, publish: [follow], memory: { last: event.event_id } });
+    },
+    { log: recordingLog() },
+  );
+  const running = agent.run({ handleSignals: false });
+  while ((await client.stats()).streams < 1) await new Promise((resolve) => setTimeout(resolve, 50));
+  const publication = { recipients: [client.agentId], project, payload: UNUSUAL_PAYLOAD, ordering_key: "k" };
+  const published = await client.publish(publication, { idempotencyKey: "once" });
+  const again = await client.publish(publication, { idempotencyKey: "once" });
+  assert.equal(again.replayed, true);
+  const { acked, claimed } = await running;
+  assert.deepEqual([acked, claimed], [2, 2]);
+  assert.deepEqual(seen, [[UNUSUAL_PAYLOAD, 1, 1]]);
+  const [{ event_id: eventId }] = published.events;
+  assert.deepEqual((await client.receipt(eventId)).result, { fence: 1 });
+  const view = new MemoryView();
+  await client.catchUp(view);
+  assert.equal(view.get(project, "last").value, eventId);
+  await assert.rejects(
+    client.release(eventId, 1),
+    (error) => error instanceof StaleClaim && error.reason === "completed",
+  );
+  assert.match(client.serverVersion, /^\d/);
+  await client.close();
+});
+
+test("ten concurrent handlers process each ordering key in order", async () => {
+  const client = createClient(ACCOUNTS.backlog, { state: "memory" });
+  const numbers = Array.from({ length: 40 }, (_, n) => n);
+  const recipients = [client.agentId];
+  await client.publish(
+    numbers.map((n) => ({ recipients, project, payload: { type: "n", n }, ordering_key: `k${n % 7}` })),
+  );
+  const seen = [];
+  const handler = ({ event }) => void seen.push(event.payload.n);
+  const summary = await new Agent(client, handler, { log: recordingLog(), concurrency: 10 }).run({ untilEmpty: true });
+  assert.equal(summary.acked, 40);
+  for (const key of numbers.slice(0, 7)) {
+    const handled = seen.filter((n) => n % 7 === key);
+    assert.deepEqual(
+      handled,
+      [...handled].sort((a, b) => a - b),
+    );
+  }
+  assert.deepEqual(
+    [...seen].sort((a, b) => a - b),
+    numbers,
+  );
+  await client.close();
+});
+
+test("a position from another epoch is replaced with the state's position", async () => {
+  const client = createClient(ACCOUNTS.plain);
+  await client.publish({ recipients: [client.agentId], project, payload: { type: "n" } });
+  await (await client.core.state()).reset({ cursor: 1, epoch: "ep_of_another_history" });
+  const recoveries = [];
+  const recovery = (gone, state) => recoveries.push([gone.reason, state.memory.map(({ key }) => key)]);
+  const summary = await new Agent(client, () => null, { log: recordingLog(), stream: false, recovery }).run({
+    untilEmpty: true,
+  });
+  assert.equal(summary.acked, 1);
+  assert.deepEqual(recoveries, [["epoch", ["last"]]]);
+  assert.notEqual((await (await client.core.state()).position()).epoch, "ep_of_another_history");
+  await client.close();
+});
+
+for (const [name, algorithm] of [
+  ["strict", "ed25519"],
+  ["p256", "ecdsa-p256-sha256"],
+]) {
+  test(`a tenant that requires signatures gets ${algorithm} signatures with one key across processes`, async () => {
+    const runTwice = async () => {
+      for (let run = 0; run < 2; run += 1) {
+        const client = createClient(ACCOUNTS[name]);
+        await client.publish({ recipients: [client.agentId], project, payload: { type: "n", text: "Grüße" } });
+        const { events } = await client.claim({ limit: 5, lease_seconds: 60 });
+        assert.equal(events.at(-1).producer.signed, true);
+        const stream = await client.subscribe();
+        for await (const { kind } of stream) {
+          assert.equal(kind, "ready");
+          break;
+        }
+        await assert.rejects(client.event("evt_" + "0".repeat(32)), NotFound);
+        const { keys } = await client.core.json("GET", `${client.core.agentPath}/signing-keys`);
+        assert.deepEqual(
+          keys.map((key) => key.algorithm),
+          [algorithm],
+        );
+        await client.close();
+      }
+    };
+    await (name === "p256" ? withoutEd25519(runTwice) : runTwice());
+  });
+}

@@ -1,0 +1,307 @@
+/** Test helpers: a fake server behind `fetch`, a fake clock, and fixtures that combine them with a client. */
+import { Agent, Client, MemoryState } from "restante-agent";
+
+export const AGENT = "agt_0190000000007000800000000000000a";
+const BASE = "http://localhost:8000";
+const AGENT_PATH = `/api/v1/agents/${AGENT}`;
+
+export const problem = (status, slug, fields = {}, headers = {}) => ({
+  status,
+  headers: { "content-type": "application/problem+json", ...headers },
+  body: { type: `/problems/${slug}`, title: slug, status, ...fields },
+});
+
+/** Throw what fetch throws when the connection breaks. */
+export const networkFailure = () => {
+  throw new TypeError("fetch failed");
+};
+
+/** A clock that jumps to the next timer whenever the event loop is idle. */
+export class FakeClock {
+  seconds = 1000;
+  slept = [];
+  #timers = new Set();
+
+  now = () => this.seconds;
+  wall = () => 1_800_000_000 + this.seconds;
+
+  sleep(seconds, signal) {
+    if (signal === undefined) this.slept.push(seconds);
+    return new Promise((resolve) => {
+      if (signal?.aborted) return resolve();
+      const end = () => {
+        signal?.removeEventListener("abort", end);
+        if (this.#timers.delete(timer)) resolve();
+      };
+      const timer = { at: this.seconds + seconds, end };
+      this.#timers.add(timer);
+      signal?.addEventListener("abort", timer.end, { once: true });
+      setImmediate(() => this.#advance());
+    });
+  }
+
+  #advance() {
+    const next = [...this.#timers].sort((a, b) => a.at - b.at)[0];
+    if (!next || next.at === Infinity) return;
+    this.seconds = Math.max(this.seconds, next.at);
+    next.end();
+    setImmediate(() => this.#advance());
+  }
+}
+
+export class FakeInbox {
+  rows = new Map();
+  requests = [];
+  claims = new Map();
+  tokens = 0;
+  head = 0;
+  oldest = 0;
+  epoch = "ep_1";
+  nextPollMs = 1000;
+  /** Hooks for tests: `before` may respond instead of the server, and `after` may replace its response. */
+  before = () => null;
+  after = (_request, reply) => reply;
+
+  constructor(clock) {
+    this.clock = clock;
+  }
+
+  publish(fields = {}) {
+    this.head += 1;
+    const event_id = `evt_${String(this.head).padStart(32, "0")}`;
+    const event = { event_id, sequence_number: this.head, project: "demo", type: "note", payload: { n: this.head } };
+    const counts = { attempts: 0, max_attempts: 5, ordering_key: null };
+    this.rows.set(event_id, {
+      event: { ...event, ...counts, ...fields },
+      status: "pending",
+      generation: 0,
+      due: 0,
+      effects: [],
+    });
+    return event_id;
+  }
+
+  row(eventId) {
+    return this.rows.get(eventId);
+  }
+
+  count(suffix) {
+    return this.requests.filter(({ path }) => path.endsWith(suffix)).length;
+  }
+
+  fetch = async (url, { method, headers, body, signal }) => {
+    const { pathname: path, searchParams: query } = new URL(url);
+    const form = path === "/oauth/token";
+    const request = {
+      method,
+      path,
+      query,
+      headers,
+      body: form ? body : body && JSON.parse(body),
+      at: this.clock.now(),
+      signal,
+    };
+    this.requests.push(request);
+    const reply = this.after(request, this.before(request) ?? this.#respond(request));
+    if (reply instanceof Response) return reply;
+    const { status, headers: replyHeaders = {}, body: replyBody } = reply;
+    const text = replyBody === null || typeof replyBody === "string" ? replyBody : JSON.stringify(replyBody);
+    return new Response(status === 304 ? null : text, {
+      status,
+      headers: { "content-type": "application/json", ...replyHeaders },
+    });
+  };
+
+  #respond({ method, path, query, headers, body }) {
+    if (path === "/oauth/token") {
+      this.tokens += 1;
+      return ok({ access_token: `token-${this.tokens}`, token_type: "Bearer", expires_in: 600 });
+    }
+    if (!headers.authorization?.startsWith("Bearer token-")) return problem(401, "unauthenticated");
+    const rest = path.slice(AGENT_PATH.length);
+    if (rest === "/subscribe") return problem(403, "insufficient-scope", { required_scope: "agent:demo:read" });
+    if (rest === "/inbox/claim") return this.#claim(body);
+    if (rest === "/inbox/claims") return ok({ events: this.#live(query.get("consumer")) });
+    if (rest === "/inbox/release") return this.#releaseAll(body);
+    if (rest === "/inbox/settle") return ok({ results: body.renew.map((item) => this.#renewResult(item)) });
+    if (rest === "/inbox/stats") return ok({ head: this.head, epoch: this.epoch });
+    const [, eventId, operation] = /^\/inbox\/(evt_\w+)\/(\w+)$/.exec(rest) ?? [];
+    if (eventId) return this.#settle(eventId, operation, body);
+    if (method === "POST" && path === "/api/v1/events")
+      return { status: 201, body: { events: [{ event_id: this.publish() }] } };
+    return problem(404, "not-found");
+  }
+
+  gone() {
+    const lost = { from: 1, to: this.oldest, count: this.oldest, unsettled: 1 };
+    const details = { reason: "retention", oldest_cursor: this.oldest, head: this.head, epoch: this.epoch, lost };
+    return problem(410, "cursor-gone", { ...details, state_url: `${AGENT_PATH}/state` });
+  }
+
+  #claim(body) {
+    if (body.epoch && (body.epoch !== this.epoch || body.after_cursor < this.oldest)) return this.gone();
+    const response = { claim_id: body.claim_id, next_poll_ms: this.nextPollMs };
+    if (this.claims.has(body.claim_id)) {
+      const live = this.#live(body.consumer).filter(({ event_id }) =>
+        this.claims.get(body.claim_id).includes(event_id),
+      );
+      return ok({ ...response, claimable: 0, events: live, ...(!live.length && { spent: true }) });
+    }
+    const claimed = this.#claimable().slice(0, body.limit);
+    for (const row of claimed) {
+      row.generation += 1;
+      row.event.attempts += 1;
+      Object.assign(row, {
+        status: "claimed",
+        consumer: body.consumer,
+        deadline: this.clock.now() + body.lease_seconds,
+      });
+    }
+    if (claimed.length)
+      this.claims.set(
+        body.claim_id,
+        claimed.map(({ event }) => event.event_id),
+      );
+    return ok({ ...response, claimable: this.#claimable().length, events: claimed.map((row) => this.#serialize(row)) });
+  }
+
+  #claimable() {
+    this.#runTimers();
+    return [...this.rows.values()].filter(({ status, due }) => status === "pending" && due <= this.clock.now());
+  }
+
+  #runTimers() {
+    for (const row of this.rows.values()) {
+      if (row.status === "claimed" && row.deadline <= this.clock.now())
+        Object.assign(row, { status: "pending", endedAs: "lease_expired" });
+    }
+  }
+
+  #live(consumer) {
+    this.#runTimers();
+    const held = [...this.rows.values()].filter((row) => row.status === "claimed" && row.consumer === consumer);
+    return held.map((row) => this.#serialize(row));
+  }
+
+  #releaseAll({ consumer }) {
+    const held = [...this.rows.values()].filter((row) => row.status === "claimed" && row.consumer === consumer);
+    for (const row of held) Object.assign(row, { status: "pending", endedAs: "released" });
+    return ok({ released: held.length });
+  }
+
+  #renewResult(item) {
+    const { status, body } = this.#settle(item.event_id, "renew", item);
+    return status === 200
+      ? { event_id: item.event_id, status: "claimed", ...body }
+      : { event_id: item.event_id, problem: body };
+  }
+
+  #settle(eventId, operation, body) {
+    const row = this.rows.get(eventId);
+    this.#runTimers();
+    const isCurrent = body.claim_generation === row.generation;
+    if (row.status === "completed" && operation === "ack" && isCurrent)
+      return ok({ event_id: eventId, status: "completed" });
+    if (row.status !== "claimed" || !isCurrent) {
+      const reason = { pending: row.endedAs, claimed: "reclaimed" }[row.status] ?? row.status;
+      return problem(409, "stale-claim", { reason, current_generation: row.generation });
+    }
+    row.effects.push(operation);
+    if (operation === "renew") {
+      row.deadline = this.clock.now() + body.lease_seconds;
+      row.progress = body.progress ?? row.progress;
+      return ok({ lease_remaining_ms: body.lease_seconds * 1000, cancel_requested: Boolean(row.cancel) });
+    }
+    const status = { ack: "completed", reject: "quarantined", release: "pending" }[operation];
+    Object.assign(row, { status, result: body.result, error: body.error, reason: body.reason, endedAs: "released" });
+    row.due = this.clock.now() + (body.delay_seconds ?? 0);
+    return ok({ event_id: eventId, status });
+  }
+
+  #serialize({ event, status, generation, deadline }) {
+    const left = Math.max(0, Math.round((deadline - this.clock.now()) * 1000));
+    return {
+      ...event,
+      status,
+      claim_generation: generation,
+      lease_remaining_ms: left,
+      fence: null,
+      future_field: true,
+    };
+  }
+}
+
+export const ok = (body) => ({ status: 200, body });
+
+/** Return {clock, inbox, client, state}. `options` are passed to the client. */
+export function createFixture(options = {}) {
+  const clock = new FakeClock();
+  const inbox = new FakeInbox(clock);
+  const state = options.state ?? new MemoryState();
+  const client = new Client({
+    url: BASE,
+    clientId: AGENT,
+    clientSecret: "s3cret-of-tests",
+    fetch: inbox.fetch,
+    clock,
+    random: () => 0.5,
+    ...options,
+    state,
+  });
+  return { clock, inbox, client, state };
+}
+
+/** Import an internal module of the package. */
+export const importLib = (name) => import(new URL(`lib/${name}.js`, process.env.PACKAGE_URL));
+
+/** Return a log that collects warnings and errors. */
+export function recordingLog() {
+  const warnings = [];
+  return { warnings, info() {}, warn: (text) => warnings.push(text), error: (text) => warnings.push(text) };
+}
+
+/** Run an agent until the inbox is empty. Returns {summary, log}. */
+export async function runUntilEmpty({ client }, handler, options = {}) {
+  const log = recordingLog();
+  const agent = new Agent(client, handler, { stream: false, log, ...options });
+  return { summary: await agent.run({ untilEmpty: true, handleSignals: false }), log };
+}
+
+/** Return the bodies of the requests whose last path segment is `operation`. */
+export const requestBodies = (inbox, operation) =>
+  inbox.requests.filter(({ path }) => path.endsWith(`/${operation}`)).map(({ body }) => body);
+
+/** Run `callback` with a WebCrypto that cannot generate Ed25519 keys. */
+export async function withoutEd25519(callback) {
+  const { platform } = await importLib("platform");
+  const { subtle } = platform.crypto;
+  const generateKey = subtle.generateKey.bind(subtle);
+  subtle.generateKey = async (algorithm, ...rest) => {
+    if (algorithm.name === "Ed25519") throw new DOMException("Unrecognized name.", "NotSupportedError");
+    return generateKey(algorithm, ...rest);
+  };
+  try {
+    return await callback();
+  } finally {
+    delete subtle.generateKey;
+  }
+}
+
+/** Return a client on the system clock. `machine` moves Date.now and the server's clock, but never performance.now. */
+export function createSuspendFixture(t) {
+  const realNow = Date.now;
+  const machine = { wall: 0, server: 0, hangs: false };
+  machine.suspend = (seconds) => Object.assign(machine, { wall: seconds, server: seconds });
+  t.mock.method(Date, "now", () => realNow() + machine.wall * 1000);
+  const inbox = new FakeInbox({ now: () => performance.now() / 1000 + machine.server });
+  const hang = (signal) => new Promise((_, reject) => machine.hangs.then(() => reject(signal.reason)));
+  const fetch = (url, init) => (machine.hangs ? hang(init.signal) : inbox.fetch(url, init));
+  const client = new Client({
+    url: "http://localhost:8000",
+    clientId: AGENT,
+    clientSecret: "s",
+    state: "memory",
+    fetch,
+  });
+  return { machine, inbox, client };
+}

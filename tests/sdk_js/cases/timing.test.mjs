@@ -1,0 +1,98 @@
+/** The clock, and the delays for polling, reconnecting and retrying. */
+import assert from "node:assert/strict";
+import { test } from "node:test";
+
+import { DEFAULT_RETRY, RateLimited, Unreachable } from "restante-agent";
+
+import { createSuspendFixture, importLib } from "./support.mjs";
+
+const { PollSchedule, ReconnectBackoff, requestRetryDelay, systemClock } = await importLib("timing");
+
+const HOUR = 3600;
+
+const claim = (fields = {}) => ({ events: [], claimable: 0, ...fields });
+const rateLimited = (seconds) =>
+  new RateLimited({ slug: "rate-rateLimited", status: 429, retry_after_seconds: seconds, fields: {} });
+const [lowest, highest] = [() => 0, () => 1];
+
+test("the poll interval doubles from 1 s to 5 min and resets after an event", () => {
+  const schedule = new PollSchedule({ random: lowest, now: 0 });
+  const delays = [];
+  for (let now = 0; delays.length < 11;) {
+    schedule.claimStarted();
+    schedule.claimSucceeded(claim(), { limit: 1, now });
+    delays.push(schedule.dueAt() - now);
+    now = schedule.dueAt();
+  }
+  assert.deepEqual(delays, [1, 2, 4, 8, 16, 32, 64, 128, 256, 300, 300]);
+  schedule.claimStarted();
+  schedule.claimSucceeded(claim({ events: [{}] }), { limit: 2, now: 5000 });
+  assert.equal(schedule.dueAt(), 5001);
+});
+
+test("next_poll_ms and Retry-After are minimum delays", () => {
+  for (const random of [lowest, highest]) {
+    const schedule = new PollSchedule({ random, now: 0 });
+    schedule.claimSucceeded(claim({ next_poll_ms: 20_000 }), { limit: 1, now: 0 });
+    assert.ok(schedule.dueAt() >= 20 && schedule.dueAt() <= 24);
+    schedule.claimFailed(rateLimited(30), 100);
+    schedule.pollNow();
+    assert.ok(schedule.dueAt() >= 130 && schedule.dueAt() <= 136, "A notification does not override Retry-After.");
+  }
+});
+
+test("a notification makes a claim due now, and a lost stream makes it due soon", () => {
+  const schedule = new PollSchedule({ random: lowest, now: 0 });
+  schedule.hasStream = true;
+  schedule.claimStarted();
+  schedule.claimSucceeded(claim(), { limit: 1, now: 0 });
+  assert.equal(schedule.dueAt(), 300);
+  schedule.pollNow();
+  assert.equal(schedule.dueAt(), -Infinity);
+  schedule.claimStarted();
+  assert.equal(schedule.dueAt(), 300);
+  schedule.streamLost(10);
+  assert.equal(schedule.dueAt(), 11);
+});
+
+test("failed claims back off for up to a minute", () => {
+  const schedule = new PollSchedule({ random: highest, now: 0 });
+  const delays = Array.from({ length: 9 }, () => {
+    schedule.claimFailed(new Unreachable("away"), 0);
+    return schedule.dueAt();
+  });
+  assert.deepEqual(delays, [1, 2, 4, 8, 16, 32, 60, 60, 60]);
+});
+
+test("reconnects back off until reset, and follow the delays from the server", () => {
+  const backoff = new ReconnectBackoff(highest);
+  const delays = Array.from({ length: 8 }, () => backoff.afterDisconnect());
+  assert.deepEqual(delays, [1, 2, 4, 8, 16, 32, 60, 60]);
+  backoff.reset();
+  assert.equal(backoff.afterDisconnect({ retryMs: 3000 }), 3);
+  assert.equal(new ReconnectBackoff(lowest).afterDisconnect(), 0);
+  assert.equal(backoff.afterDisconnect({ error: rateLimited(40) }), 50);
+  assert.equal(backoff.afterReconnectFrame({ reason: "shutdown", retry_after_ms: 4000 }), 5);
+  assert.equal(backoff.afterReconnectFrame({ reason: "replaced", retry_after_ms: 0 }), 120);
+});
+
+test("only retryable errors are retried, within the attempt limit and the time budget", () => {
+  const delayAfter = (error, attempt, waitedSeconds = 0) =>
+    requestRetryDelay(DEFAULT_RETRY, attempt, error, { waitedSeconds, random: highest });
+  assert.deepEqual(
+    [1, 2, 3, 4, 5, 6].map((attempt) => delayAfter(new Unreachable("away"), attempt)),
+    [0.5, 1, 2, 4, 8, null],
+  );
+  assert.equal(delayAfter(rateLimited(50), 1), null, "62.5 s exceeds the budget of a minute.");
+  assert.equal(delayAfter(rateLimited(10), 1, 55), null);
+  assert.equal(delayAfter(Object.assign(rateLimited(1), { retryable: false }), 1), null);
+});
+
+test("sleep counts the time spent in suspend", async (t) => {
+  const { machine } = createSuspendFixture(t);
+  const until = systemClock.now() + HOUR;
+  const pause = systemClock.sleep(HOUR);
+  machine.suspend(2 * HOUR);
+  await pause;
+  assert.ok(systemClock.now() > until);
+});
