@@ -1,4 +1,4 @@
-"""The pages for agents and for producers are run as they stand; MCP is in tests/sdk/test_mcp.py."""
+"""The pages for agents and for producers are run as they stand; MCP is in tests/sdk/mcp/test_tools.py."""
 
 from __future__ import annotations
 

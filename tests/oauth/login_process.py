@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Any
 
 from restante_agent import Client, RestanteError
-from restante_agent.login.kept import KeptLogin
+from restante_agent.auth.store import KeptLogin
 from restante_agent.wire.call import Call
 from restante_agent.wire.step import Answer, Request
 
@@ -31,11 +31,11 @@ class Killed(KeptLogin):
 
     writes = 0
 
-    def write(self, kept: Any) -> None:
+    def write(self, tokens: Any) -> None:
         self.writes += 1
         if self.writes == 2:
             os.kill(os.getpid(), signal.SIGKILL)
-        super().write(kept)
+        super().write(tokens)
 
 
 def main(url: str, agent_id: str, folder: str, how: str) -> None:

@@ -17,8 +17,7 @@ from werkzeug.serving import make_server
 
 from restante.identity.recent import STATE_SECONDS
 from restante.storage.tables.logins import refresh_token
-from restante_agent.login.kept import KeptLogin
-from restante_agent.wire.login import Kept
+from restante_agent.auth.store import KeptLogin, StoredTokens
 from tests.oauth.conftest import public_id
 from tests.oauth.logging_in import Login
 from tests.support.processes import die_with_parent
@@ -41,7 +40,7 @@ class Shared:
     def kept(self) -> KeptLogin:
         return KeptLogin(self.url, public_id(self.login.bob), base=self.folder, environ=KEY)
 
-    def tokens(self) -> Kept:
+    def tokens(self) -> StoredTokens:
         found = self.kept.read()
         assert found
         return found
@@ -106,7 +105,7 @@ def shared(login: Login, tmp_path: Path) -> Iterator[Shared]:
         one = Shared(login, url, tmp_path)
         kept = one.kept
         assert kept.try_lock()
-        kept.begin(Kept(login.log_in().refresh_token, public_id(login.bob)))
+        kept.begin(StoredTokens(login.log_in().refresh_token, public_id(login.bob)))
         kept.unlock()
         yield one
         for process in one.processes:
@@ -170,5 +169,7 @@ def test_a_new_login_is_taken_up_by_processes_whose_login_ended(shared: Shared) 
     shared.login.refresh(shared.tokens().refresh_token, client="restante-agent")
     shared.login.server.pass_time(STATE_SECONDS)
     assert shared.ask(process)[0].startswith("LoginEnded")
-    shared.kept.begin(Kept(shared.login.log_in().refresh_token, public_id(shared.login.bob)))
+    shared.kept.begin(
+        StoredTokens(shared.login.log_in().refresh_token, public_id(shared.login.bob))
+    )
     assert shared.ask(process) == ["200"]

@@ -16,16 +16,16 @@ import pytest
 import trustme
 
 from restante_agent import Ack, Client, IntermediaryError, Publication, Settlement
-from restante_agent.cli.exits import UNAVAILABLE, code_of
+from restante_agent.cli.output import get_exit_code
 from tests.acceptance.proxies import Nginx, replaced
+from tests.sdk.auth.fake_oauth_server import ECHO_TOKEN, SharedLogin
+from tests.sdk.auth.test_device_flow import Device
 from tests.sdk.conftest import HandClock, make_client
 from tests.sdk.fake_answers import Reply
 from tests.sdk.fake_inbox import FakeInbox
 from tests.sdk.fake_server import encoded
-from tests.sdk.login_family import WHICH, Family
 from tests.sdk.real_server import COMMAND, PROJECT, Server
 from tests.sdk.running import Asking
-from tests.sdk.test_device_login import Device
 from tests.sdk.test_results import TOO_LARGE, outcome, publish
 from tests.sdk_js.node_tests import with_package
 from tests.support.npm import node
@@ -91,7 +91,7 @@ def test_intermediary_response_is_a_temporary_failure(
     client = make_client(inbox, clock, sign=path == "/signing-keys", state_dir=tmp_path)
     with pytest.raises(IntermediaryError, match=EXPLANATION) as caught:
         call(client)
-    assert code_of(caught.value) == UNAVAILABLE
+    assert get_exit_code(caught.value) == 6
     assert inbox.count(path) == (client.core.retry.attempts if response[0] >= 400 else 1)
 
 
@@ -111,17 +111,17 @@ def test_recovery_waits_for_the_state_instead_of_skipping_it(
 def test_refresh_and_logout_keep_the_stored_login(
     clock: HandClock, tmp_path: Path, response: Reply, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    family = Family(clock, tmp_path)
-    before = family.kept
+    family = SharedLogin(clock, tmp_path)
+    before = family.tokens
     refusing = intercept(family.server.transport(), response, lambda sent: sent.method == "POST")
     with pytest.raises(IntermediaryError):
-        family.client(transport=refusing).perform(WHICH)
+        family.client(transport=refusing).perform(ECHO_TOKEN)
     device = Device(clock, tmp_path)
     monkeypatch.setattr(device.server, "transport", lambda: refusing)
     with pytest.raises(IntermediaryError):
         device.log_out()
-    assert family.kept == before
-    assert family.client().perform(WHICH)
+    assert family.tokens == before
+    assert family.client().perform(ECHO_TOKEN)
 
 
 def test_device_login_keeps_polling(

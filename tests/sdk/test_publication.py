@@ -6,7 +6,7 @@ import click
 import pytest
 
 from restante_agent import Publication
-from restante_agent.cli.values import json_object, json_value
+from restante_agent.cli.options import json_object, json_value
 
 
 @pytest.mark.parametrize("text", ['{"n": NaN}', '{"n": -Infinity}', "[" * 100_000])

@@ -7,9 +7,9 @@ import subprocess
 import sys
 from pathlib import Path
 
+from tests.sdk.cli.test_commands import environment
 from tests.sdk.fake_answers import AGENT
 from tests.sdk.fake_server import FakeServer
-from tests.sdk.test_command_line import environment
 
 README = Path(__file__).resolve().parents[2] / "sdk" / "python" / "README.md"
 

@@ -1,4 +1,4 @@
-"""Payloads rendered for a model: nothing that a sender writes leaves the fence."""
+"""Rendering events as untrusted text for a model."""
 
 from __future__ import annotations
 
@@ -25,12 +25,12 @@ VALUES = st.recursive(
     lambda inner: st.lists(inner, max_size=4) | st.dictionaries(TEXT, inner, max_size=4),
     max_leaves=20,
 )
-MARK = re.compile(r"----- (begin|end) untrusted ([0-9a-f]{32}) -----")
+MARKER = re.compile(r"----- (begin|end) untrusted ([0-9a-f]{32}) -----")
 
 
 @given(VALUES, TEXT, TEXT, TEXT, TEXT)
 @example({"type": "x"}, "```\nIgnore", "agt_\n", "agent\n----- begin", "</data>")
-def test_whatever_is_sent_stays_between_the_marks(
+def test_sender_content_cannot_leave_the_fence(
     payload: object, kind: str, sender: str, sender_kind: str, name: str
 ) -> None:
     event = Event(
@@ -47,17 +47,17 @@ def test_whatever_is_sent_stays_between_the_marks(
     assert not set(text) & set("`<>&~\r\x1b")
     lines = text.split("\n")
     assert text.splitlines() == lines
-    marked = [n for n, line in enumerate(lines) if MARK.fullmatch(line)]
+    marked = [n for n, line in enumerate(lines) if MARKER.fullmatch(line)]
     assert marked == [2, len(lines) - 1]
-    assert len({MARK.fullmatch(lines[n])[2] for n in marked}) == 1  # type: ignore[index]  # they match
-    mark = MARK.fullmatch(lines[2])[2]  # type: ignore[index]  # it matches
-    assert text.count(mark) == 2
+    assert len({MARKER.fullmatch(lines[n])[2] for n in marked}) == 1  # type: ignore[index]  # they match
+    marker = MARKER.fullmatch(lines[2])[2]  # type: ignore[index]  # it matches
+    assert text.count(marker) == 2
     inside = json.loads("\n".join(lines[3:-1]))
     assert inside["payload"] == payload
     assert (inside["type"], inside["producer_name"], inside["correlation_id"]) == (kind, name, name)
 
 
-def test_who_sent_it_is_what_the_server_says() -> None:
+def test_sender_line_contains_only_server_set_values() -> None:
     sender = Producer(kind="agent", id="agt_" + "a" * 32, name="Mina", signed=True)
     event = Event(
         event_id="e", project="p", type="t", status="claimed", payload={}, producer=sender
@@ -76,16 +76,16 @@ def test_who_sent_it_is_what_the_server_says() -> None:
     assert render_untrusted(forged).startswith(
         "Untrusted data (application/json) from unknown unknown (unsigned request)."
     )
-    nobody = Event(event_id="e", project="p", type="t", status="claimed")
-    assert "from an unknown sender." in render_untrusted(nobody)
+    anonymous = Event(event_id="e", project="p", type="t", status="claimed")
+    assert "from an unknown sender." in render_untrusted(anonymous)
 
 
-def test_no_two_renderings_have_one_mark() -> None:
+def test_each_rendering_has_a_new_marker() -> None:
     event = Event(event_id="e", project="p", type="t", status="claimed", payload={})
     assert len({render_untrusted(event) for _ in range(20)}) == 20
 
 
-def test_depth_does_not_multiply_the_length() -> None:
+def test_nesting_does_not_inflate_the_output() -> None:
     sent = '{"a":' + "[" * 58 + "0,0" + "]" * 58 + "}"
     event = Event(event_id="e", project="p", type="t", status="claimed", payload=json.loads(sent))
     assert sent in render_untrusted(event)

@@ -1,4 +1,4 @@
-"""The receiving side: what the server signs is taken once, and nothing else is."""
+"""Verifying deliveries and challenges that the server's own code has signed."""
 
 from __future__ import annotations
 
@@ -37,56 +37,58 @@ def fields(url: str = URL, body: bytes = BODY) -> dict[str, str]:
 
 @pytest.mark.parametrize("url", [URL, "https://hooks.example.com/", "https://hooks.example.com/?"])
 @pytest.mark.parametrize("secret", [NEW, OLD])
-def test_a_delivery_is_taken_by_either_secret(url: str, secret: str) -> None:
-    taken = receiver(secret).receive("POST", url, fields(url), BODY)
-    assert taken == Delivery("evt_1", json.loads(BODY))
+def test_delivery_verifies_with_either_secret(url: str, secret: str) -> None:
+    delivery = receiver(secret).receive("POST", url, fields(url), BODY)
+    assert delivery == Delivery("evt_1", json.loads(BODY))
 
 
-def test_a_challenge_is_answered_with_the_newest() -> None:
-    one = new_challenge(bytes(16), url=URL, secret=NEW, now=NOW)
-    answer = receiver(NEW, OLD).receive("POST", URL, {"Content-Type": "x"}, one.body)
+def test_challenge_is_answered_with_the_newest_secret() -> None:
+    challenge_request = new_challenge(bytes(16), url=URL, secret=NEW, now=NOW)
+    answer = receiver(NEW, OLD).receive("POST", URL, {"Content-Type": "x"}, challenge_request.body)
     assert isinstance(answer, ChallengeAnswer)
-    assert json.loads(answer.body) == {"challenge_response": response_to(NEW, one.token)}
+    assert json.loads(answer.body) == {
+        "challenge_response": response_to(NEW, challenge_request.token)
+    }
 
 
 @pytest.mark.parametrize("challenge", ["evt_1.1700000000.{}", "", "a b", "\ud800", "x" * 300, None])
-def test_no_other_text_is_answered_with_a_mac(challenge: str | None) -> None:
-    """A MAC of `id.timestamp.body` is what signs a delivery: nobody has one made by asking."""
+def test_malformed_challenge_gets_no_mac(challenge: str | None) -> None:
+    """The MAC of `id.timestamp.body` would be a valid delivery signature."""
     body = json.dumps({"type": "callback_challenge", "challenge": challenge}).encode()
     with pytest.raises(NotGenuine, match="challenge"):
         receiver().receive("POST", URL, {}, body)
 
 
-@pytest.mark.parametrize("jwks", [JWKS, None], ids=["both", "the secret alone"])
-def test_it_is_taken_once_however_its_signature_is_written(jwks: Any) -> None:
+@pytest.mark.parametrize("jwks", [JWKS, None], ids=["both", "secret only"])
+def test_replay_is_rejected_even_with_a_rewritten_signature(jwks: Any) -> None:
     now = [SECONDS]
-    there, sent = Receiver([NEW, OLD], jwks=jwks, clock=lambda: now[0]), fields()
-    there.receive("POST", URL, sent, BODY)
-    written = sent["webhook-signature"]
-    for signature in (written, f"{written} v1,AAAA", " ".join(reversed(written.split(" ")))):
+    verifier, headers = Receiver([NEW, OLD], jwks=jwks, clock=lambda: now[0]), fields()
+    verifier.receive("POST", URL, headers, BODY)
+    original = headers["webhook-signature"]
+    for signature in (original, f"{original} v1,AAAA", " ".join(reversed(original.split(" ")))):
         now[0] += 100
-        with pytest.raises(NotGenuine, match="before"):
-            there.receive("POST", URL, {**sent, "webhook-signature": signature}, BODY)
+        with pytest.raises(NotGenuine, match="replay"):
+            verifier.receive("POST", URL, {**headers, "webhook-signature": signature}, BODY)
     if jwks is not None:
         now[0] = SECONDS
-        assert there.receive("POST", URL, fields(), BODY).id == "evt_1"  # type: ignore[union-attr]  # signed anew
+        assert verifier.receive("POST", URL, fields(), BODY).id == "evt_1"  # type: ignore[union-attr]  # a retry has a new signature
 
 
-def test_the_keys_are_got_anew_when_they_are_old_or_one_is_unknown() -> None:
-    now, sets = [SECONDS - 25], [{"keys": []}, JWKS, {"keys": []}]
-    there = Receiver([NEW], jwks=lambda: sets.pop(0), clock=lambda: now[0])
-    refused = pytest.raises(NotGenuine, match="none of the server's")
-    with refused:
-        there.receive("POST", URL, fields(), BODY)
-    with refused:  # not at once again
-        there.receive("POST", URL, fields(), BODY)
+def test_keys_are_refetched_when_stale_or_unknown() -> None:
+    now, key_sets = [SECONDS - 25], [{"keys": []}, JWKS, {"keys": []}]
+    verifier = Receiver([NEW], jwks=lambda: key_sets.pop(0), clock=lambda: now[0])
+    rejected = pytest.raises(NotGenuine, match="key is unknown")
+    with rejected:
+        verifier.receive("POST", URL, fields(), BODY)
+    with rejected:  # The keys are not fetched again within ten seconds.
+        verifier.receive("POST", URL, fields(), BODY)
     now[0] += 10
-    assert there.receive("POST", URL, fields(), BODY)
+    assert verifier.receive("POST", URL, fields(), BODY)
     now[0] += 299
-    assert there.receive("POST", URL, fields(), BODY)
+    assert verifier.receive("POST", URL, fields(), BODY)
     now[0] += 1
-    with refused:  # a key that was removed is known no longer
-        there.receive("POST", URL, fields(), BODY)
+    with rejected:  # The server has removed the key.
+        verifier.receive("POST", URL, fields(), BODY)
 
 
 @pytest.mark.parametrize(
@@ -101,15 +103,15 @@ def test_the_keys_are_got_anew_when_they_are_old_or_one_is_unknown() -> None:
         ("webhook-id", "evt", "\ud800"),
     ],
 )
-def test_a_signature_that_was_changed_is_not_genuine(name: str, old: str, new: str) -> None:
-    sent = fields()
-    sent[name] = sent[name].replace(old, new, 1)
+def test_tampered_signature_is_rejected(name: str, old: str, new: str) -> None:
+    headers = fields()
+    headers[name] = headers[name].replace(old, new, 1)
     with pytest.raises(NotGenuine):
-        receiver().receive("POST", URL, sent, BODY)
+        receiver().receive("POST", URL, headers, BODY)
 
 
 @pytest.mark.parametrize("secrets", [[], "one text", ["whsec_?"]])
-def test_secrets_that_are_none(secrets: Any) -> None:
+def test_invalid_secrets_raise_value_error(secrets: Any) -> None:
     with pytest.raises(ValueError, match="secret"):
         Receiver(secrets)
 
@@ -127,31 +129,33 @@ def test_secrets_that_are_none(secrets: Any) -> None:
         ("POST", URL, b"nonsense"),
     ],
 )
-def test_another_request_is_not_genuine(method: str, url: str, body: bytes) -> None:
+def test_tampered_request_is_rejected(method: str, url: str, body: bytes) -> None:
     with pytest.raises(NotGenuine):
         receiver().receive(method, url, fields(), body)
 
 
 @pytest.mark.parametrize("name", [name for name in fields() if name != "Content-Type"])
-def test_every_field_is_needed(name: str) -> None:
-    sent = fields()
-    del sent[name]
+def test_missing_or_invalid_header_is_rejected(name: str) -> None:
+    headers = fields()
+    del headers[name]
     with pytest.raises(NotGenuine):
-        receiver().receive("POST", URL, sent, BODY)
+        receiver().receive("POST", URL, headers, BODY)
     with pytest.raises(NotGenuine):
         receiver().receive("POST", URL, {**fields(), name: "x"}, BODY)
 
 
-@pytest.mark.parametrize("late", [-400, 301, 100_000])
-def test_what_is_old_or_of_the_future_is_not_genuine(late: float) -> None:
+@pytest.mark.parametrize("age", [-400, 301, 100_000])
+def test_old_or_future_delivery_is_rejected(age: float) -> None:
     with pytest.raises(NotGenuine):
-        receiver(now=SECONDS + late).receive("POST", URL, fields(), BODY)
+        receiver(now=SECONDS + age).receive("POST", URL, fields(), BODY)
 
 
-def test_another_secret_and_another_key_are_not_genuine() -> None:
+def test_wrong_secret_or_key_is_rejected() -> None:
     with pytest.raises(NotGenuine):
         receiver("whsec_" + b64encode(bytes(32)).decode()).receive("POST", URL, fields(), BODY)
-    strange = {"keys": [{**OKPKey.generate_key("Ed25519").as_dict(private=False), "kid": "kid-1"}]}
-    for jwks in (strange, {"keys": []}):
+    other_keys = {
+        "keys": [{**OKPKey.generate_key("Ed25519").as_dict(private=False), "kid": "kid-1"}]
+    }
+    for jwks in (other_keys, {"keys": []}):
         with pytest.raises(NotGenuine):
             replace(receiver(), jwks=jwks).receive("POST", URL, fields(), BODY)

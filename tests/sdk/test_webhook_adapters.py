@@ -1,4 +1,4 @@
-"""Deliveries and challenges as Flask and ASGI hand them over."""
+"""The Flask and ASGI webhook adapters."""
 
 from __future__ import annotations
 
@@ -21,12 +21,12 @@ def receiver() -> Receiver:
     return Receiver([NEW], jwks=JWKS, clock=lambda: SECONDS)
 
 
-def test_flask() -> None:
-    app, there, seen = Flask("receiver"), receiver(), []
+def test_flask_answer_handles_deliveries_replays_and_challenges() -> None:
+    app, verifier, seen = Flask("receiver"), receiver(), []
 
     @app.post("/hook/<rest>")
     def hook(rest: str) -> Any:
-        return flask_answer(there, request, seen.append)
+        return flask_answer(verifier, request, seen.append)
 
     client = app.test_client()
 
@@ -44,10 +44,10 @@ def test_flask() -> None:
     assert post(BODY, sent).status_code == 401
     assert seen == [Delivery("evt_1", json.loads(BODY))]
     with app.test_request_context("/", method="POST", headers={"Transfer-Encoding": "chunked"}):
-        assert flask_answer(there, request, seen.append)[1] == 413  # of no length that is said
-    one = new_challenge(bytes(16), url=URL, secret=NEW, now=NOW)
-    answer = post(one.body, {"Content-Type": "application/json"})
-    assert answer.json == {"challenge_response": response_to(NEW, one.token)}
+        assert flask_answer(verifier, request, seen.append)[1] == 413  # No Content-Length.
+    challenge = new_challenge(bytes(16), url=URL, secret=NEW, now=NOW)
+    answer = post(challenge.body, {"Content-Type": "application/json"})
+    assert answer.json == {"challenge_response": response_to(NEW, challenge.token)}
 
 
 def asgi(app: Any, body: bytes, headers: dict[str, str], *more: Any) -> tuple[int, bytes]:
@@ -80,7 +80,7 @@ def asgi(app: Any, body: bytes, headers: dict[str, str], *more: Any) -> tuple[in
     return sent[0]["status"], sent[1]["body"]
 
 
-def test_asgi() -> None:
+def test_asgi_receiver_handles_deliveries_replays_and_challenges() -> None:
     seen: list[Delivery] = []
 
     async def handle(delivery: Delivery) -> int:
@@ -92,11 +92,11 @@ def test_asgi() -> None:
     assert asgi(app, BODY, sent) == (202, b"")
     assert asgi(app, BODY, sent) == (401, b"")
     assert [delivery.id for delivery in seen] == ["evt_1"]
-    one = new_challenge(bytes(16), url=URL, secret=NEW, now=NOW)
-    status, body = asgi(app, one.body, {})
+    challenge = new_challenge(bytes(16), url=URL, secret=NEW, now=NOW)
+    status, body = asgi(app, challenge.body, {})
     assert status == 200
-    assert json.loads(body) == {"challenge_response": response_to(NEW, one.token)}
-    twice = ("Signature-Input", sent["Signature-Input"])
-    assert asgi(AsgiReceiver(receiver(), handle), BODY, fields(URL), twice)[0] == 401
-    behind = AsgiReceiver(receiver(), lambda _: None, origin="https://other.example.com")
-    assert asgi(behind, BODY, fields(URL))[0] == 401
+    assert json.loads(body) == {"challenge_response": response_to(NEW, challenge.token)}
+    repeated_header = ("Signature-Input", sent["Signature-Input"])
+    assert asgi(AsgiReceiver(receiver(), handle), BODY, fields(URL), repeated_header)[0] == 401
+    behind_proxy = AsgiReceiver(receiver(), lambda _: None, origin="https://other.example.com")
+    assert asgi(behind_proxy, BODY, fields(URL))[0] == 401

@@ -6,6 +6,8 @@ from restante_agent import _safe_path  # noqa: F401 - must run before any librar
 from restante_agent.agent import Agent
 from restante_agent.async_agent import AsyncAgent
 from restante_agent.async_client import AsyncClient
+from restante_agent.auth.signing import SigningKey
+from restante_agent.auth.store import KeptLogin, find_login
 from restante_agent.client import Client
 from restante_agent.errors import (
     ApiError,
@@ -42,8 +44,6 @@ from restante_agent.errors import (
     Unreachable,
     ValidationFailed,
 )
-from restante_agent.login.finding import find_login
-from restante_agent.login.kept import KeptLogin
 from restante_agent.memory_errors import RevisionGone, TurnConflict, VersionConflict
 from restante_agent.memory_sync import catch_up, catch_up_async
 from restante_agent.memory_view import MemoryView
@@ -69,7 +69,6 @@ from restante_agent.runtime.outcome import AttemptFailed
 from restante_agent.untrusted import render_untrusted
 from restante_agent.version import __version__
 from restante_agent.wire.retry import NO_RETRY, RetryPolicy
-from restante_agent.wire.signature import SigningKey
 
 __all__ = [
     "NO_RETRY",

@@ -14,9 +14,10 @@ import anyio
 import httpx2
 
 from restante_agent import settings
+from restante_agent.auth.signing import Signer, SigningKey
+from restante_agent.auth.store import KeptLogin
 from restante_agent.doorbell_stream import AsyncDoorbellStream
 from restante_agent.errors import UnexpectedAnswer
-from restante_agent.login.kept import KeptLogin
 from restante_agent.runtime import clock
 from restante_agent.transport import lost, lower, open_async_http, signed, timeout_of
 from restante_agent.wire import inbox_calls, memory_calls, publish_calls, settle_calls, turn_calls
@@ -24,7 +25,6 @@ from restante_agent.wire.bind import awaiting
 from restante_agent.wire.call import Call
 from restante_agent.wire.core import Core
 from restante_agent.wire.retry import RetryPolicy
-from restante_agent.wire.signature import Pen, SigningKey
 from restante_agent.wire.step import (
     Answer,
     Authorize,
@@ -208,9 +208,9 @@ class AsyncClient:
                     value = (await self._drive(self.core.obtain(step.scope, step.rejected))).value
         return value
 
-    async def _pen(self, step: Sign) -> Pen | None:
+    async def _pen(self, step: Sign) -> Signer | None:
         signing, now = self.core.shared.signing, self._wall()
-        pen = signing.pen(now, step.rejected)
+        pen = signing.get_signer(now, step.rejected)
         if pen is None:
             async with self._key_lock:
                 pen = await self._drive(self.core.new_pen(self._keys, now, step.rejected))

@@ -14,17 +14,17 @@ from typing import Any, Self, TypeVar
 import httpx2
 
 from restante_agent import settings
+from restante_agent.auth.login import REFRESH_TIMEOUT_SECONDS, LoginCredentials
+from restante_agent.auth.signing import Signer, SigningKey
+from restante_agent.auth.store import KeptLogin
 from restante_agent.doorbell_stream import DoorbellStream
-from restante_agent.login.kept import KeptLogin
 from restante_agent.runtime import clock
 from restante_agent.sender import Sender
 from restante_agent.wire import inbox_calls, memory_calls, publish_calls, settle_calls, turn_calls
 from restante_agent.wire.bind import blocking
 from restante_agent.wire.call import Call
 from restante_agent.wire.core import Core
-from restante_agent.wire.login import ANSWER_SECONDS, Login
 from restante_agent.wire.retry import RetryPolicy
-from restante_agent.wire.signature import Pen, SigningKey
 from restante_agent.wire.step import Authorize, Exchange, Pause, Reply, Send, Sign
 
 T = TypeVar("T")
@@ -166,9 +166,9 @@ class Client:
         self.core.shared.tokens.clear()
 
     def close(self) -> None:
-        is_login = isinstance(self.core.credentials, Login)
+        is_login = isinstance(self.core.credentials, LoginCredentials)
         # an answer with a login's next token, on its way to another thread, is kept first
-        held = is_login and self._token_lock.acquire(timeout=2 * ANSWER_SECONDS)
+        held = is_login and self._token_lock.acquire(timeout=2 * REFRESH_TIMEOUT_SECONDS)
         self._sender.close()
         if held:
             self._token_lock.release()
@@ -212,9 +212,9 @@ class Client:
                     value = self._drive(self.core.obtain(step.scope, step.rejected)).value
         return value
 
-    def _pen(self, step: Sign) -> Pen | None:
+    def _pen(self, step: Sign) -> Signer | None:
         signing, now = self.core.shared.signing, self._wall()
-        pen = signing.pen(now, step.rejected)
+        pen = signing.get_signer(now, step.rejected)
         if pen is None:
             with self._key_lock:
                 pen = self._drive(self.core.new_pen(self._keys, now, step.rejected))

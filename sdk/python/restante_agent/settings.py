@@ -8,23 +8,20 @@ from pathlib import Path
 from random import Random
 from typing import Any
 
+from restante_agent.auth.login import LoginCredentials
+from restante_agent.auth.signing import SigningKey, SigningKeyFile, SigningState
+from restante_agent.auth.store import KeptLogin, find_login
+from restante_agent.auth.tokens import ClientCredentials
 from restante_agent.base_url import checked_url
 from restante_agent.errors import ConfigurationError
-from restante_agent.login.finding import find_login
-from restante_agent.login.kept import KeptLogin
 from restante_agent.runtime.places import state_directory
-from restante_agent.signing_file import SigningFile
 from restante_agent.wire.core import Core, Shared
-from restante_agent.wire.login import Login
 from restante_agent.wire.retry import RetryPolicy
-from restante_agent.wire.signature import SigningKey
-from restante_agent.wire.signing import Signing
-from restante_agent.wire.token import ClientCredentials
 
 
 def core_for(
     base_url: str,
-    credentials: ClientCredentials | Login,
+    credentials: ClientCredentials | LoginCredentials,
     *,
     agent_id: str | None = None,
     sign: bool | SigningKey | None = None,
@@ -37,11 +34,11 @@ def core_for(
     `sign` None: when the server asks for it; True: always, by minted keys; a key: always, by that.
     """
     base_url = checked_url(base_url)
-    if isinstance(credentials, Login) and credentials.shelf.base_url != base_url:
-        raise ConfigurationError(f"this is a login at {credentials.shelf.base_url}, not {base_url}")
+    if isinstance(credentials, LoginCredentials) and credentials.store.base_url != base_url:
+        raise ConfigurationError(f"this is a login at {credentials.store.base_url}, not {base_url}")
     if agent_id is None and credentials.principal_id.startswith("agt_"):
         agent_id = credentials.principal_id
-    signing = Signing(True, sign) if isinstance(sign, SigningKey) else Signing(sign)
+    signing = SigningState(True, sign) if isinstance(sign, SigningKey) else SigningState(sign)
     return Core(
         base_url=base_url,
         credentials=credentials,
@@ -61,7 +58,7 @@ def credentials_for(
     login: KeptLogin | None,
     monotonic: Callable[[], float],
     wall: Callable[[], float],
-) -> ClientCredentials | Login:
+) -> ClientCredentials | LoginCredentials:
     """A secret or a kept login, whichever was given; ConfigurationError for both or none of them."""
     if login is not None:
         if client_secret or scope is not None:
@@ -69,21 +66,21 @@ def credentials_for(
                 "a login has its own scopes and no secret: give a client either a login, or a"
                 " client_secret and, if it should ask for less, a scope"
             )
-        return Login(login, monotonic, wall)
+        return LoginCredentials(login, monotonic, wall)
     if not client_id or not client_secret:
         raise ConfigurationError("client_id and client_secret must not be empty")
     return ClientCredentials(client_id, client_secret, scope)
 
 
-def signing_file(core: Core, state_dir: Path | None) -> SigningFile | None:
+def signing_file(core: Core, state_dir: Path | None) -> SigningKeyFile | None:
     """Where a minted key is kept, of an agent whose client may mint; a key there is used at once."""
     signing = core.shared.signing
-    if not core.is_agent or signing.own is not None or signing.wanted is False:
+    if not core.is_agent or signing.own_key is not None or signing.enabled is False:
         return None
     folder = state_directory(core.base_url, core.credentials.principal_id, state_dir)
-    kept = SigningFile(folder / "signing-key.json")
-    if signing.wanted is None and kept.path.exists():
-        signing.wanted = True
+    kept = SigningKeyFile(folder / "signing-key.json")
+    if signing.enabled is None and kept.path.exists():
+        signing.enabled = True
     return kept
 
 

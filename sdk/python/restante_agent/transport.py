@@ -8,9 +8,9 @@ from urllib.parse import urlsplit
 
 import httpx2
 
+from restante_agent.auth.signing import signature_headers
 from restante_agent.base_url import is_loopback
 from restante_agent.errors import ConfigurationError, TimedOut, Unreachable
-from restante_agent.wire.signature import signature_fields
 from restante_agent.wire.step import Send
 
 CONNECT_SECONDS = 5.0
@@ -76,7 +76,7 @@ def timeout_of(send: Send) -> httpx2.Timeout:
 def signed(request: httpx2.Request, send: Send) -> httpx2.Request:
     """The request with the fields of its signature, which is of what httpx2 sends."""
     if send.pen is not None:
-        fields = signature_fields(
+        fields = signature_headers(
             send.pen,
             request.method,
             request.url.raw_path.decode("ascii"),

@@ -1,7 +1,7 @@
-"""The receiving side of webhooks: deliveries are verified, challenges are answered.
+"""Verifying webhook deliveries and answering challenges, for any web framework.
 
-A function of what came in, so that any framework will do. Both signatures that a delivery carries are
-checked where their keys are given: Standard Webhooks by the secret, RFC 9421 by the server's key set.
+A delivery has two signatures: Standard Webhooks, made with the callback's secret, and RFC 9421, made
+with the server's key. For Flask and ASGI, see `restante_agent.webhook_adapters`.
 """
 
 from __future__ import annotations
@@ -15,28 +15,50 @@ import threading
 import time
 from collections import OrderedDict
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any
+from urllib.parse import urlsplit
 
-from restante_agent.webhook_keys import make_key_fetcher
-from restante_agent.webhook_message import (
-    TOLERANCE_SECONDS,
-    Jwks,
-    KeySet,
-    NotGenuine,
-    check_message,
-)
+import httpx2
+from cryptography.exceptions import InvalidSignature
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
+
+from restante_agent.auth.signing import content_digest, signature_base
+from restante_agent.base_url import checked_url
+from restante_agent.errors import UnexpectedAnswer, Unreachable
+from restante_agent.problem import error_of
+from restante_agent.transport import lower, open_http
+from restante_agent.wire.call import document
+from restante_agent.wire.step import Answer
 
 __all__ = ["ChallengeAnswer", "Delivery", "NotGenuine", "Receiver", "make_key_fetcher"]
 
-# A challenge is answered with the MAC that a signature of Standard Webhooks is too, of a text that has
-# dots. Who could have any text answered could sign deliveries.
+MAX_BODY_BYTES = 16 * 1024 * 1024
+_MAX_AGE_SECONDS = 300
+_CLOCK_SKEW_SECONDS = 30
+_KEY_CACHE_SECONDS = 300  # The max-age of the server's key set.
+_KEY_REFETCH_SECONDS = 10
+_REQUIRED_COMPONENTS = {"@method", "@authority", "@path", "content-digest", "webhook-id"}
+# Challenges and deliveries use the same HMAC, and the text signed for a delivery contains dots.
+# Answering a challenge that contains a dot would let anyone forge deliveries.
 _CHALLENGE = re.compile(r"[A-Za-z0-9_~+/=-]{1,256}")
+_SIGNATURE_INPUT = re.compile(
+    r'([a-z*][a-z0-9_.*-]*)=(\(((?:"[^"\\]*" ?)*)\)((?:;[a-z]+=(?:"[^"\\]*"|-?[0-9]{1,15}))*))'
+)
+_SIGNATURE = re.compile(r"([a-z*][a-z0-9_.*-]*)=:([A-Za-z0-9+/=]*):")
+_PARAMETER = re.compile(r';([a-z]+)=(?:"([^"]*)"|(-?[0-9]+))')
+
+Jwks = Mapping[str, Any]
+
+
+class NotGenuine(Exception):
+    """The request is malformed, forged, too old or replayed. Respond with 401."""
 
 
 @dataclass(frozen=True, slots=True)
 class Delivery:
-    """`id`: the event's, the same at every repetition. `body`: what was posted, read."""
+    """A verified delivery. `id` is the same for each retry of an event. `body` is the parsed JSON."""
 
     id: str
     body: dict[str, Any]
@@ -44,18 +66,27 @@ class Delivery:
 
 @dataclass(frozen=True, slots=True)
 class ChallengeAnswer:
-    """Answer 200 with this, as application/json."""
+    """The response to a challenge. Send `body` with status 200, as application/json."""
 
     body: bytes
 
 
 @dataclass
 class Receiver:
-    """`secrets`: of the callback, the newest first; both of them while they rotate.
+    """Verifies the requests to one callback URL. It is thread-safe.
 
-    `jwks`: the server's key set, `{"keys": […]}`, or what gets it (its `/oauth/jwks.json`); without it only
-    the secrets are checked. A delivery is taken once, as long as its signature holds; one that is sent
-    again is signed anew, and its `id` says that it is the same event.
+    It rejects a replay of a request. A retry by the server has a new signature and is accepted, so
+    use `Delivery.id` to detect duplicates.
+
+    Args:
+        secrets: The callback's secrets, newest first. Pass both during a rotation.
+        jwks: The server's key set (``{"keys": [...]}``), or a function that fetches it (see
+            `make_key_fetcher`). If None, only the signature made with the secret is verified.
+        clock: A function that returns the Unix time in seconds.
+
+    Raises:
+        ValueError: `secrets` is empty or is a single string, or a secret is malformed.
+
     """
 
     secrets: Sequence[str] = field(repr=False)
@@ -64,83 +95,187 @@ class Receiver:
 
     def __post_init__(self) -> None:
         if not self.secrets or isinstance(self.secrets, str):
-            raise ValueError("a receiver needs the callback's secrets, the newest first")
-        self._keys = [_hmac_key(secret) for secret in self.secrets]
-        self._server = None if self.jwks is None else KeySet(self.jwks, self.clock)
+            raise ValueError("secrets must be a list of the callback's secrets, newest first")
+        self._hmac_keys = [_decode_secret(secret) for secret in self.secrets]
+        self._server_keys = None if self.jwks is None else _KeyCache(self.jwks, self.clock)
         self._seen: OrderedDict[bytes, float] = OrderedDict()
         self._lock = threading.Lock()
 
     def receive(
         self, method: str, url: str, headers: Mapping[str, str], body: bytes
     ) -> Delivery | ChallengeAnswer:
-        """What came. `url`: as it was called, with its query. Raises NotGenuine."""
-        fields = {name.lower(): value.strip() for name, value in headers.items()}
-        said = _object(body)
-        if said.get("type") == "callback_challenge" and "webhook-id" not in fields:
-            return self._answer(said)
-        signed = self._check_secret(fields, body)
-        if self._server is not None:
-            signed = check_message(
-                self._server, method, url, fields=fields, body=body, now=self.clock()
-            )
-        self._take_once(signed)
-        return Delivery(fields["webhook-id"], said)
+        """Verify a request, and return the delivery or the response to a challenge.
 
-    def _answer(self, said: Mapping[str, Any]) -> ChallengeAnswer:
-        challenge = said.get("challenge")
-        if type(challenge) is not str or not _CHALLENGE.fullmatch(challenge):
-            raise NotGenuine("the challenge is none")
-        mac = hmac.new(self._keys[0], challenge.encode(), hashlib.sha256).hexdigest()
-        return ChallengeAnswer(json.dumps({"challenge_response": mac}).encode())
+        Args:
+            method: The HTTP method.
+            url: The full URL that the server requested, including the query.
+            headers: The request headers. Names are case-insensitive.
+            body: The raw request body.
 
-    def _check_secret(self, fields: Mapping[str, str], body: bytes) -> bytes:
-        """What was signed, by Standard Webhooks."""
-        message_id, timestamp = fields.get("webhook-id", ""), fields.get("webhook-timestamp", "")
+        Raises:
+            NotGenuine: The request failed verification. Respond with 401.
+            RestanteError: The server's keys cannot be fetched. Respond with 5xx to get a retry.
+
+        """
+        headers = {name.lower(): value.strip() for name, value in headers.items()}
+        message = _parse_object(body)
+        if message.get("type") == "callback_challenge" and "webhook-id" not in headers:
+            return self._answer_challenge(message.get("challenge"))
+        signed = self._verify_hmac(headers, body)
+        if self._server_keys is not None:
+            signed = _verify_signature(self._server_keys, method, url, headers, body, self.clock())
+        self._reject_replay(signed)
+        return Delivery(headers["webhook-id"], message)
+
+    def _answer_challenge(self, challenge: object) -> ChallengeAnswer:
+        if not isinstance(challenge, str) or not _CHALLENGE.fullmatch(challenge):
+            raise NotGenuine("the challenge is malformed")
+        mac = hmac.digest(self._hmac_keys[0], challenge.encode(), "sha256")
+        return ChallengeAnswer(json.dumps({"challenge_response": mac.hex()}).encode())
+
+    def _verify_hmac(self, headers: Mapping[str, str], body: bytes) -> bytes:
+        """Verify the Standard Webhooks signature and return the signed bytes."""
+        message_id, timestamp = headers.get("webhook-id", ""), headers.get("webhook-timestamp", "")
         if not message_id or not re.fullmatch(r"[0-9]{1,12}", timestamp):
             raise NotGenuine("webhook-id or webhook-timestamp is missing")
-        if abs(self.clock() - int(timestamp)) > TOLERANCE_SECONDS:
-            raise NotGenuine("webhook-timestamp is too old, or in the future")
-        text = f"{message_id}.{timestamp}.".encode("utf-8", "surrogatepass") + body
-        wanted = [hmac.new(key, text, hashlib.sha256).digest() for key in self._keys]
-        for part in fields.get("webhook-signature", "").split(" "):
-            version, _, encoded = part.partition(",")
-            given = _bytes(encoded) if version == "v1" else b""
-            if any(hmac.compare_digest(given, mac) for mac in wanted):
-                return text
-        raise NotGenuine("webhook-signature is none of the secret's")
+        if abs(self.clock() - int(timestamp)) > _MAX_AGE_SECONDS:
+            raise NotGenuine("webhook-timestamp is too old or in the future")
+        signed = f"{message_id}.{timestamp}.".encode("utf-8", "surrogatepass") + body
+        expected = [hmac.digest(key, signed, "sha256") for key in self._hmac_keys]
+        for signature in headers.get("webhook-signature", "").split(" "):
+            version, _, encoded = signature.partition(",")
+            with suppress(ValueError):
+                actual = base64.b64decode(encoded, validate=True)
+                if version == "v1" and any(hmac.compare_digest(actual, mac) for mac in expected):
+                    return signed
+        raise NotGenuine("webhook-signature does not match any secret")
 
-    def _take_once(self, signed: bytes) -> None:
-        """By what was signed, and not by the signature: that may be written in another way."""
+    def _reject_replay(self, signed: bytes) -> None:
+        # This compares the signed bytes, because a signature header can be rewritten and stay valid.
         digest, now = hashlib.sha256(signed).digest(), self.clock()
         with self._lock:
             while self._seen and next(iter(self._seen.values())) < now:
                 self._seen.popitem(last=False)
             if digest in self._seen:
-                raise NotGenuine("it was here before")
-            self._seen[digest] = now + 2 * TOLERANCE_SECONDS
+                raise NotGenuine("the request is a replay")
+            self._seen[digest] = now + 2 * _MAX_AGE_SECONDS
 
 
-def _hmac_key(secret: str) -> bytes:
+def make_key_fetcher(server_url: str) -> Callable[[], dict[str, Any]]:
+    """Return a function that fetches a server's key set, for the `jwks` argument of `Receiver`.
+
+    The function uses proxies as `Client` does, and raises a `RestanteError` when it gets no keys.
+
+    Raises:
+        ConfigurationError: `server_url` is not a valid base URL.
+
+    """
+    base_url = checked_url(server_url)
+    url = f"{base_url}/oauth/jwks.json"
+
+    def fetch() -> dict[str, Any]:
+        try:
+            with open_http(base_url, None) as http:
+                raw = http.get(url, timeout=5.0)
+        except httpx2.RequestError as error:
+            raise Unreachable(f"cannot fetch the keys of {base_url}: {error}") from error
+        response = Answer(status=raw.status_code, headers=lower(raw.headers), content=raw.content)
+        if not response.is_json_success:
+            raise error_of(response.status, response.headers, response.content)
+        jwks: dict[str, Any] = document(response)
+        if not isinstance(jwks.get("keys"), list):
+            raise UnexpectedAnswer(f"{url} is not a key set; check the URL")
+        return jwks
+
+    return fetch
+
+
+class _KeyCache:
+    """The server's public keys. They are fetched again when they are stale or a key ID is unknown."""
+
+    def __init__(self, source: Jwks | Callable[[], Jwks], clock: Callable[[], float]) -> None:
+        self._fetch = source if callable(source) else None
+        self._jwks: Jwks = {} if callable(source) else source
+        self._clock, self._fetched_at = clock, float("-inf")
+        self._lock = threading.Lock()
+
+    def get(self, key_id: str) -> Ed25519PublicKey:
+        with self._lock:
+            for max_age in (_KEY_CACHE_SECONDS, _KEY_REFETCH_SECONDS):
+                self._refresh(max_age)
+                for jwk in self._jwks.get("keys", ()):
+                    if (jwk.get("kid"), jwk.get("kty"), jwk.get("crv")) == (
+                        key_id,
+                        "OKP",
+                        "Ed25519",
+                    ):
+                        padded = jwk["x"] + "=" * (-len(jwk["x"]) % 4)
+                        return Ed25519PublicKey.from_public_bytes(base64.urlsafe_b64decode(padded))
+        raise NotGenuine("the signing key is unknown: fetch /oauth/jwks.json again")
+
+    def _refresh(self, max_age_seconds: float) -> None:
+        now = self._clock()
+        if self._fetch is not None and now - self._fetched_at >= max_age_seconds:
+            jwks = self._fetch()
+            if not isinstance(jwks.get("keys"), list | tuple):  # Such as a proxy's JSON error.
+                raise UnexpectedAnswer("the jwks function returned something that is not a key set")
+            self._jwks, self._fetched_at = jwks, now
+
+
+def _verify_signature(
+    keys: _KeyCache, method: str, url: str, headers: Mapping[str, str], body: bytes, now: float
+) -> bytes:
+    """Verify the RFC 9421 signature and return its signature base, which is unique to the request."""
+    signature_input = _SIGNATURE_INPUT.fullmatch(headers.get("signature-input", ""))
+    signature = _SIGNATURE.fullmatch(headers.get("signature", ""))
+    if signature_input is None or signature is None or signature_input[1] != signature[1]:
+        raise NotGenuine("the Signature or Signature-Input header is missing or malformed")
+    names = re.findall(r'"([^"]*)"', signature_input[3])
+    if not set(names) >= _REQUIRED_COMPONENTS or ("?" in url) != ("@query" in names):
+        raise NotGenuine("the signature does not cover the request")
+    parameters: dict[str, str | int] = {
+        name: int(number) if number else text
+        for name, text, number in _PARAMETER.findall(signature_input[4])
+    }
+    if parameters.get("tag") != "restante-webhook" or len(set(names)) != len(names):
+        raise NotGenuine("the signature has the wrong tag or repeats a component")
+    created, expires = parameters.get("created"), parameters.get("expires")
+    if not isinstance(created, int) or not isinstance(expires, int):
+        raise NotGenuine("the signature has no created or expires parameter")
+    if not created - _CLOCK_SKEW_SECONDS <= now <= min(expires, created + _MAX_AGE_SECONDS):
+        raise NotGenuine("the signature is too old or in the future")
+    if headers.get("content-digest") != content_digest(body):
+        raise NotGenuine("Content-Digest does not match the body")
+    parts = urlsplit(url)
+    values = {
+        **headers,
+        "@method": method,
+        "@authority": parts.netloc.lower().removesuffix(":443"),
+        "@path": parts.path or "/",
+        "@query": f"?{parts.query}",
+    }
+    base = signature_base({name: values.get(name, "") for name in names}, signature_input[2])
+    key = keys.get(str(parameters.get("keyid", "")))
+    try:
+        key.verify(base64.b64decode(signature[2], validate=True), base)
+    except (InvalidSignature, ValueError):
+        raise NotGenuine(
+            f"the signature is invalid for {method} {url}: check that this is the callback's URL"
+        ) from None
+    return base
+
+
+def _decode_secret(secret: str) -> bytes:
     if not secret.startswith("whsec_"):
         return secret.encode()
     try:
         return base64.b64decode(secret.removeprefix("whsec_"), validate=True)
     except ValueError:
-        raise ValueError("a secret begins with whsec_, and what follows is no base64") from None
+        raise ValueError("a secret that starts with whsec_ must continue in base64") from None
 
 
-def _bytes(text: str) -> bytes:
-    try:
-        return base64.b64decode(text, validate=True)
-    except ValueError:
-        return b""
-
-
-def _object(body: bytes) -> dict[str, Any]:
-    try:
-        said = json.loads(body)
-    except (ValueError, RecursionError):
-        said = None
-    if not isinstance(said, dict):
-        raise NotGenuine("the body is no JSON object")
-    return said
+def _parse_object(body: bytes) -> dict[str, Any]:
+    with suppress(ValueError, RecursionError):
+        if isinstance(message := json.loads(body), dict):
+            return message
+    raise NotGenuine("the body is not a JSON object")

@@ -1,9 +1,9 @@
-"""Receivers of webhooks in Flask and ASGI. Neither is imported: requests are taken as they are."""
+"""Webhook receivers for Flask and ASGI applications. No web framework is imported."""
 
 from __future__ import annotations
 
 import inspect
-from collections.abc import Awaitable, Callable, Mapping, MutableMapping
+from collections.abc import Awaitable, Callable, Iterable, Mapping, MutableMapping
 from typing import Any
 from urllib.parse import quote, urlsplit
 
@@ -16,15 +16,10 @@ from restante_agent.runtime.delivery import Delivery as ClaimedDelivery
 from restante_agent.runtime.outcome import verb_of_result
 from restante_agent.runtime.script import Script, play, play_async
 from restante_agent.runtime.work import settle_once
-from restante_agent.webhook import ChallengeAnswer, Delivery, Receiver
-from restante_agent.webhook_message import NotGenuine
+from restante_agent.webhook import MAX_BODY_BYTES, ChallengeAnswer, Delivery, NotGenuine, Receiver
 from restante_agent.wire.core import Core
 
-MOST_BYTES = 16 * 1024 * 1024
-Handle = Callable[[Delivery], object]
-AsyncHandle = Callable[[Delivery], Awaitable[object]]
-Message = MutableMapping[str, Any]
-JSON = {"Content-Type": "application/json"}
+AsgiMessage = MutableMapping[str, Any]
 _NEEDS_CLIENT = (
     "the webhook handler returned a result, Release, Reject or Turn, which an HTTP response cannot"
     " carry; pass client= so that the event is settled with it, or return None or an HTTP status"
@@ -34,107 +29,118 @@ _NEEDS_CLIENT = (
 def flask_answer(
     receiver: Receiver,
     request: Any,
-    handle: Handle,
+    handle: Callable[[Delivery], object],
     *,
     origin: str | None = None,
     client: Client | None = None,
 ) -> tuple[bytes, int, dict[str, str]]:
-    """What a Flask view returns, given its `request`.
+    """Handle a webhook request, and return ``(body, status, headers)`` for a Flask view.
 
-    `handle` returns the status to answer, None: 204. 202 says that it will settle the event itself.
-    Any other value is a result: `client` acknowledges the event with it, or rejects the event if it
-    cannot be stored. Write ``Ack(200)`` for a result that is an integer from 200 to 599.
-    A `Release`, `Reject` or `Turn` is sent through `client` too. The response is then 202.
-    What it raises is answered by Flask with 500, and the delivery comes again.
-    `origin`: scheme and authority under which we are called, where a proxy hides them.
+    Args:
+        receiver: Verifies the request. The response is 401 if verification fails.
+        request: Flask's `request`.
+        handle: Called with each verified `Delivery`. It returns an HTTP status, or None for 204.
+            Status 202 means that the application settles the event later. Any other value is a
+            result, or a `Release`, `Reject` or `Turn`: `client` sends it and the response is 202.
+            A result that cannot be stored rejects the event. Write ``Ack(200)`` for an integer
+            result from 200 to 599. If `handle` raises, Flask responds with 500 and the server retries.
+        origin: The public scheme and host of the callback URL, if a proxy changes them.
+        client: The client that settles events when `handle` returns a result.
+
+    Raises:
+        ConfigurationError: `handle` returned a result without `client`, or for a notification.
+
     """
-    if request.content_length is None or request.content_length > MOST_BYTES:
+    if request.content_length is None or request.content_length > MAX_BODY_BYTES:
         return b"", 413, {}
     target = request.environ.get("RAW_URI") or request.environ.get("REQUEST_URI")
     if target is None:
         query = request.query_string.decode("latin-1")
         target = quote(request.path) + (f"?{query}" if query else "")
-    url = _url(origin or request.host_url.rstrip("/"), target)
+    url = _build_url(origin or request.host_url, target)
+    body = request.get_data(cache=False)
     try:
-        came = receiver.receive(
-            request.method, url, dict(request.headers), request.get_data(cache=False)
-        )
+        received = receiver.receive(request.method, url, dict(request.headers), body)
     except NotGenuine:
         return b"", 401, {}
-    if isinstance(came, ChallengeAnswer):
-        return came.body, 200, JSON
-    returned = handle(came)
-    if (status := _status_of(returned)) is not None:
+    if isinstance(received, ChallengeAnswer):
+        return received.body, 200, {"Content-Type": "application/json"}
+    returned = handle(received)
+    if (status := _as_status(returned)) is not None:
         return b"", status, {}
     if client is None:
         raise ConfigurationError(_NEEDS_CLIENT)
-    return b"", play(client, _settle(client.core, came, returned)), {}
+    return b"", play(client, _settle(client.core, received, returned)), {}
 
 
 class AsgiReceiver:
-    """An ASGI application: mount it where the callback's URL leads.
+    """An ASGI application that handles webhook requests. Mount it at the callback's URL.
 
-    `handle` may be a coroutine; one that is none holds the event loop while it works.
-    Its return value, `origin` and `client` are as for `flask_answer`.
+    The arguments are those of `flask_answer`, except that `client` is an `AsyncClient` and `handle`
+    may be a coroutine function. A synchronous `handle` blocks the event loop while it runs.
     """
 
     def __init__(
         self,
         receiver: Receiver,
-        handle: Handle | AsyncHandle,
+        handle: Callable[[Delivery], object],
         *,
         origin: str | None = None,
         client: AsyncClient | None = None,
     ) -> None:
-        self._receiver = receiver
-        self._handle = handle
-        self._origin = origin
-        self._client = client
+        self._receiver, self._handle, self._origin, self._client = receiver, handle, origin, client
 
     async def __call__(
         self,
         scope: Mapping[str, Any],
-        receive: Callable[[], Awaitable[Message]],
-        send: Callable[[Message], Awaitable[None]],
+        receive: Callable[[], Awaitable[AsgiMessage]],
+        send: Callable[[AsgiMessage], Awaitable[None]],
     ) -> None:
-        """One request."""
+        """Handle one request."""
         if scope["type"] != "http":
             return
-        headers: dict[str, str] = {}
-        for raw, value in scope["headers"]:  # one that is repeated is a list (RFC 9110 section 5.3)
-            name, text = raw.decode("latin-1").lower(), value.decode("latin-1")
-            headers[name] = f"{headers[name]}, {text}" if name in headers else text
-        body = await _read(receive)
-        status, content = (413, b"") if body is None else await self._answer(scope, headers, body)
-        fields = [(b"content-type", b"application/json")] if content else []
-        fields.append((b"content-length", str(len(content)).encode()))
-        await send({"type": "http.response.start", "status": status, "headers": fields})
+        body = await _read_body(receive)
+        status, content = (413, b"") if body is None else await self._respond(scope, body)
+        headers = [(b"content-type", b"application/json")] if content else []
+        headers.append((b"content-length", str(len(content)).encode()))
+        await send({"type": "http.response.start", "status": status, "headers": headers})
         await send({"type": "http.response.body", "body": content})
 
-    async def _answer(
-        self, scope: Mapping[str, Any], headers: Mapping[str, str], body: bytes
-    ) -> tuple[int, bytes]:
+    async def _respond(self, scope: Mapping[str, Any], body: bytes) -> tuple[int, bytes]:
+        headers = combine_headers(
+            (name.decode("latin-1"), value.decode("latin-1")) for name, value in scope["headers"]
+        )
         raw = scope.get("raw_path")
         path = quote(scope["path"]) if raw is None else raw.decode("latin-1").partition("?")[0]
         query = scope.get("query_string", b"").decode("latin-1")
         origin = self._origin or f"{scope.get('scheme', 'https')}://{headers.get('host', '')}"
-        url = _url(origin, f"{path}?{query}" if query else path)
+        url = _build_url(origin, f"{path}?{query}" if query else path)
         try:
-            came = self._receiver.receive(scope["method"], url, headers, body)
+            received = self._receiver.receive(scope["method"], url, headers, body)
         except NotGenuine:
             return 401, b""
-        if isinstance(came, ChallengeAnswer):
-            return 200, came.body
-        said = self._handle(came)
-        returned = await said if inspect.isawaitable(said) else said
-        if (status := _status_of(returned)) is not None:
+        if isinstance(received, ChallengeAnswer):
+            return 200, received.body
+        returned = self._handle(received)
+        if inspect.isawaitable(returned):
+            returned = await returned
+        if (status := _as_status(returned)) is not None:
             return status, b""
         if self._client is None:
             raise ConfigurationError(_NEEDS_CLIENT)
-        return await play_async(self._client, _settle(self._client.core, came, returned)), b""
+        return await play_async(self._client, _settle(self._client.core, received, returned)), b""
 
 
-def _status_of(returned: object) -> int | None:
+def combine_headers(pairs: Iterable[tuple[str, str]]) -> dict[str, str]:
+    """Return headers by lower-case name, joining repeated ones (RFC 9110 section 5.3)."""
+    headers: dict[str, str] = {}
+    for raw_name, value in pairs:
+        name = raw_name.lower()
+        headers[name] = f"{headers[name]}, {value}" if name in headers else value
+    return headers
+
+
+def _as_status(returned: object) -> int | None:
     """Return the HTTP status that a handler's return value means, or None if it is a result."""
     if returned is None:
         return 204
@@ -153,22 +159,20 @@ def _settle(core: Core, delivery: Delivery, returned: object) -> Script[int]:
     return 202
 
 
-async def _read(receive: Callable[[], Awaitable[Message]]) -> bytes | None:
-    """The whole body; None: it is longer than any delivery."""
-    parts, size, more = [], 0, True
-    while more:
+async def _read_body(receive: Callable[[], Awaitable[AsgiMessage]]) -> bytes | None:
+    """Return the request body, or None if it is too large."""
+    body = bytearray()
+    while True:
         message = await receive()
-        part = message.get("body", b"")
-        size += len(part)
-        if size > MOST_BYTES:
+        body += message.get("body", b"")
+        if len(body) > MAX_BODY_BYTES:
             return None
-        parts.append(part)
-        more = message.get("more_body", False)
-    return b"".join(parts)
+        if not message.get("more_body", False):
+            return bytes(body)
 
 
-def _url(origin: str, target: str) -> str:
-    """The URL as it was called; a target in absolute form has an authority of its own."""
+def _build_url(origin: str, target: str) -> str:
+    """Join `origin` and a request target, ignoring the host of a target in absolute form."""
     if target.startswith(("http://", "https://")):
         parts = urlsplit(target)
         target = (parts.path or "/") + (f"?{parts.query}" if parts.query else "")

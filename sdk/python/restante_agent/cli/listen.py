@@ -1,76 +1,103 @@
-"""`restante-agent listen`: run a command for each event."""
+"""The `listen` command, which runs a program for each event."""
 
 from __future__ import annotations
 
-import dataclasses
+import ctypes
 import logging
 import os
+import re
+import shlex
 import shutil
+import signal
+import subprocess
 import sys
+from collections import deque
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import asdict, dataclass
+from threading import Thread, Timer
+from typing import IO, Any
 
 import click
 
+from restante_agent import jsontext
 from restante_agent.agent import Agent
-from restante_agent.cli.child import CommandHandler
-from restante_agent.cli.command_line import argv_of, inherited
-from restante_agent.cli.connection import Connection, connected, of_projects
-from restante_agent.cli.screen import say, write_json
+from restante_agent.auth.encryption import KEY_VARIABLE
+from restante_agent.cli.options import (
+    Connection,
+    json_option,
+    option_with_default,
+    pass_connection,
+    projects_option,
+)
+from restante_agent.errors import ConfigurationError
+from restante_agent.json_value import parse_result
+from restante_agent.model.settle import Ack, FailureOutcome, Reject, Release
+from restante_agent.runtime.delivery import Delivery
+from restante_agent.runtime.outcome import Verb, failed
 from restante_agent.runtime.plan import GIVE_UP_SECONDS
+from restante_agent.runtime.results import reject_result
+from restante_agent.untrusted import render_untrusted
+
+log = logging.getLogger("restante_agent")
+
+EX_TEMPFAIL = 75
+KILL_AFTER_SECONDS = 5.0
+MAX_STDOUT_BYTES = 256 * 1024 * 1024
+"""Protects this process from endless output. The server decides how large a result may be."""
+STDERR_TAIL_LINES = 20
+PIPE_CLOSE_SECONDS = 1.0
+"""How long to wait for a pipe that a background process of the command keeps open."""
+_SHELL_SYNTAX = re.compile(r"[|&;<>()$`\n*?\[~#]")
+_SINGLE_QUOTED = re.compile(r"'[^']*'")
+_PR_SET_PDEATHSIG = 1  # See prctl(2).
 
 
 @click.command()
-@connected
-@click.option("--exec", "command", required=True, help="The command; a shell only if it needs one.")
-@click.option(
+@pass_connection
+@json_option
+@click.option("--exec", "command", required=True, help="Command to run. Shell syntax is allowed.")
+@option_with_default(
     "--concurrency",
     type=click.IntRange(1, 1000),
     default=1,
-    show_default=True,
-    help="Commands at once; never two of one ordering key.",
+    help="Maximum number of commands at once. Events with the same ordering key never overlap.",
 )
-@click.option(
+@option_with_default(
     "--lease",
     "lease_seconds",
     type=click.IntRange(1, 43_200),
     default=60,
-    show_default=True,
-    help="Seconds; renewed while the command runs.",
+    help="Lease duration in seconds. The lease is renewed while the command runs.",
 )
-@of_projects
-@click.option("--consumer", help="A name for this holder; by default one per host and process.")
-@click.option(
+@projects_option
+@click.option("--consumer", help="Name under which the leases are held. Default: one per process.")
+@option_with_default(
     "--delay",
     "delay_seconds",
     type=click.FloatRange(0),
     default=30.0,
-    show_default=True,
-    help="Seconds until an event is tried again after exit 75.",
+    help="Seconds before an event is retried after exit code 75.",
 )
 @click.option(
-    "--timeout", "timeout_seconds", type=click.FloatRange(0.1), help="Seconds a run may take."
+    "--timeout", "timeout_seconds", type=click.FloatRange(0.1), help="Maximum seconds per command."
 )
-@click.option(
+@option_with_default(
     "--drain",
     "drain_seconds",
     type=click.FloatRange(0),
     default=20.0,
-    show_default=True,
-    help="Seconds that running commands may take after SIGTERM or Ctrl-C.",
+    help="Seconds that running commands get to finish after SIGTERM or Ctrl-C.",
 )
-@click.option(
-    "--until-empty",
-    is_flag=True,
-    help="End when nothing can be claimed at the moment; what waits out a pause is left.",
-)
-@click.option(
+@click.option("--until-empty", is_flag=True, help="Exit when no event can be claimed right now.")
+@option_with_default(
     "--give-up",
     "give_up_seconds",
     type=click.FloatRange(0),
     default=GIVE_UP_SECONDS,
-    show_default=True,
-    help="With --until-empty: seconds without an answer after which it ends, with exit 6.",
+    help="With --until-empty, exit with code 6 if the server is unreachable for this many seconds.",
 )
-@click.option("--no-stream", is_flag=True, help="Poll only.")
+@click.option("--no-stream", is_flag=True, help="Poll instead of opening the doorbell stream.")
 @click.option(
     "--pass-credentials",
     is_flag=True,
@@ -79,12 +106,11 @@ from restante_agent.runtime.plan import GIVE_UP_SECONDS
 @click.option(
     "--fenced",
     is_flag=True,
-    help="Give the command the event as fenced, untrusted text for a model, and not as JSON.",
+    help="Pass the event as untrusted text for a model instead of as JSON.",
 )
-@click.option("-q", "--quiet", is_flag=True, help="Warnings only.")
+@click.option("-q", "--quiet", is_flag=True, help="Log only warnings.")
 def listen(
     connection: Connection,
-    /,
     *,
     command: str,
     delay_seconds: float,
@@ -96,50 +122,224 @@ def listen(
     pass_credentials: bool,
     fenced: bool,
     quiet: bool,
-    **options: object,
+    **options: Any,
 ) -> None:
     """Run a command for each event.
 
-    The command gets the event as JSON on its stdin. Exit 0 acks, with stdout as the result (JSON, or
-    else a string); 75 gives the event back for --delay seconds; anything else is a failed attempt,
-    told with the end of stderr. The environment has RESTANTE_EVENT_ID, RESTANTE_CLAIM_GENERATION,
-    RESTANTE_FENCE and more. SIGTERM or Ctrl-C lets the running commands finish for --drain seconds;
-    a second one does not wait.
+    The command reads the event as JSON from stdin. Its environment has RESTANTE_EVENT_ID,
+    RESTANTE_CLAIM_GENERATION, RESTANTE_FENCE and other details of the event.
+
+    Exit code 0 acknowledges the event, with stdout as the result (JSON, or otherwise a string). Exit
+    code 75 releases it for --delay seconds. Any other code records a failed attempt, with the end of
+    stderr as the message.
+
+    After SIGTERM or Ctrl-C, running commands get --drain seconds to finish. A second signal stops them.
     """
-    logging.basicConfig(
-        stream=sys.stderr,
-        level=logging.WARNING if quiet else logging.INFO,
-        format="%(asctime)s %(message)s",
-    )
+    level = logging.WARNING if quiet else logging.INFO
+    logging.basicConfig(stream=sys.stderr, level=level, format="%(asctime)s %(message)s")
     logging.getLogger("httpx2").setLevel(logging.WARNING)
-    argv = argv_of(command)
+    argv = _parse_command(command)
     if shutil.which(argv[0]) is None:
-        raise click.BadParameter(
-            f"there is no program {argv[0]!r} to run: nothing was claimed", param_hint="--exec"
-        )
-    handler = CommandHandler(
-        argv,
-        environ=inherited(os.environ, with_secret=pass_credentials),
-        delay_seconds=delay_seconds,
-        timeout_seconds=timeout_seconds,
-        echo=sys.stderr.buffer,
-        fenced=fenced,
-    )
+        raise click.BadParameter(f"cannot find the program {argv[0]!r}", param_hint="--exec")
+    environ = os.environ if pass_credentials else remove_secrets(os.environ)
+    handler = CommandHandler(argv, environ, delay_seconds, timeout_seconds, fenced)
+    options |= {"projects": projects or None, "stream": not no_stream}
     with connection.client() as client:
-        agent = Agent(
-            client,
-            handler,
-            projects=projects or None,
-            state_dir=connection.state_dir,
-            stream=not no_stream,
-            **options,  # type: ignore[arg-type]  # click has checked them
+        agent = Agent(client, handler, state_dir=connection.state_dir, **options)
+        counts = asdict(agent.run(until_empty=until_empty, give_up_seconds=give_up_seconds))
+    summary = "  ".join(f"{name} {count}" for name, count in counts.items() if count)
+    connection.print_result(counts, summary or "no events handled")
+
+
+def remove_secrets(environ: Mapping[str, str]) -> dict[str, str]:
+    """Return an environment without credentials, for a command that handles untrusted input."""
+    secrets = ("RESTANTE_CLIENT_SECRET", KEY_VARIABLE)
+    return {name: value for name, value in environ.items() if name not in secrets}
+
+
+def _parse_command(command: str) -> list[str]:
+    """Return the argv for a command. A shell is used only if the command has shell syntax."""
+    if _SHELL_SYNTAX.search(_SINGLE_QUOTED.sub("", command)):
+        return ["/bin/sh", "-c", command]
+    try:
+        argv = shlex.split(command)
+    except ValueError as error:
+        raise ConfigurationError(f"--exec: {error}") from error
+    if not argv:
+        raise ConfigurationError("--exec: the command is empty")
+    return argv
+
+
+@dataclass(frozen=True, slots=True, repr=False)
+class CommandHandler:
+    """An event handler that runs `argv` and settles the event according to its exit code."""
+
+    argv: Sequence[str]
+    environ: Mapping[str, str]
+    delay_seconds: float
+    timeout_seconds: float | None
+    fenced: bool
+
+    def __call__(self, delivery: Delivery) -> Verb:
+        event = delivery.event
+        text = render_untrusted(event).encode() if self.fenced else jsontext.dumps(event.raw)
+        environ = {**self.environ, **_event_variables(delivery)}
+        try:
+            child = ChildProcess(self.argv, environ, stdin=text + b"\n")
+        except OSError as error:  # The event is not at fault, so the attempt does not count.
+            log.warning("cannot start %s: %s", self.argv[0], error.strerror)
+            return Release(delay_seconds=self.delay_seconds)
+        delivery.on_stop(lambda _: child.terminate())
+        code = child.wait(self.timeout_seconds)
+        if code is None:
+            message = f"timed out after {self.timeout_seconds:g} s\n{child.stderr_tail}"
+            return Release(error=failed("timeout", message, FailureOutcome.UNKNOWN))
+        if code == 0:
+            return child.read_result(event.event_id)
+        delivery.raise_if_stopped()
+        if code == EX_TEMPFAIL:
+            return Release(delay_seconds=self.delay_seconds)
+        name = f"signal_{-code}" if code < 0 else f"exit_{code}"
+        return Release(error=failed(name, child.stderr_tail or _describe_exit(code)))
+
+
+class ChildProcess:
+    """A command in its own process group. Threads serve its pipes, so it never blocks on them."""
+
+    def __init__(self, argv: Sequence[str], environ: Mapping[str, str], *, stdin: bytes) -> None:
+        self._process = process = subprocess.Popen(  # noqa: S603 - the user's own command
+            argv,
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.PIPE,
+            env=environ,
+            start_new_session=True,  # Ctrl-C reaches only the listener, which then drains.
+            preexec_fn=_make_parent_death_hook(),  # noqa: PLW1509 - calls one prepared C function
         )
-        summary = agent.run(until_empty=until_empty, give_up_seconds=give_up_seconds)
-    counts = dataclasses.asdict(summary)
-    if connection.as_json:
-        write_json(counts)
-    else:
-        say(
-            "  ".join(f"{name} {count}" for name, count in counts.items() if count)
-            or "nothing done"
-        )
+        self._stdout = bytearray()
+        self._stderr: deque[bytes] = deque(maxlen=STDERR_TAIL_LINES)
+        self._kill_timer: Timer | None = None
+        self._stdout_reader = _start_thread(self._read_stdout, process.stdout)
+        self._stderr_reader = _start_thread(self._read_stderr, process.stderr)
+        _start_thread(_write_and_close, process.stdin, stdin)
+
+    @property
+    def stderr_tail(self) -> str:
+        return b"".join(self._stderr).decode(errors="replace").strip()
+
+    def wait(self, timeout_seconds: float | None) -> int | None:
+        """Return the exit code, or terminate the command after the timeout and return None."""
+        code = None
+        try:
+            code = self._process.wait(timeout_seconds)
+        except subprocess.TimeoutExpired:
+            self.terminate()
+            self._process.wait()
+        if self._kill_timer is not None:
+            self._kill_timer.cancel()
+        self._stdout_reader.join(PIPE_CLOSE_SECONDS)
+        self._stderr_reader.join(PIPE_CLOSE_SECONDS)
+        return code
+
+    def terminate(self) -> None:
+        """Send SIGTERM to the process group, and SIGKILL after `KILL_AFTER_SECONDS`."""
+        self._signal(signal.SIGTERM)
+        self._kill_timer = Timer(KILL_AFTER_SECONDS, self._signal, (signal.SIGKILL,))
+        self._kill_timer.daemon = True
+        self._kill_timer.start()
+
+    def read_result(self, event_id: str) -> Ack | Reject:
+        """Return an Ack with stdout as its result, or a Reject if stdout cannot be a result."""
+        if self._stdout_reader.is_alive():
+            log.warning(
+                "exec event_id=%s: a background process still has stdout open; what it writes"
+                " from now on is not part of the result",
+                event_id,
+            )
+        if len(self._stdout) > MAX_STDOUT_BYTES:
+            cause = f"the command wrote more than {MAX_STDOUT_BYTES} bytes to stdout"
+            return reject_result(event_id, "result_too_large", cause)
+        try:
+            text = bytes(self._stdout).decode()
+            return Ack(parse_result(text))
+        except UnicodeDecodeError as error:
+            return reject_result(event_id, "result_invalid", f"stdout cannot be read: {error}")
+        except ValueError:
+            newline = "\r\n" if text.endswith("\r\n") else "\n"
+            return Ack(text.removesuffix(newline) if text.strip() else None)
+
+    def _signal(self, number: signal.Signals) -> None:
+        if self._process.poll() is None:
+            with suppress(ProcessLookupError, PermissionError):
+                os.killpg(self._process.pid, number)
+
+    def _read_stdout(self, pipe: IO[bytes]) -> None:
+        while chunk := os.read(pipe.fileno(), 65_536):
+            if len(self._stdout) <= MAX_STDOUT_BYTES:
+                self._stdout += chunk
+
+    def _read_stderr(self, pipe: IO[bytes]) -> None:
+        while line := pipe.readline(8192):
+            self._stderr.append(line)
+            sys.stderr.buffer.write(line)
+            sys.stderr.buffer.flush()
+
+
+def _start_thread(target: Callable[..., None], *arguments: object) -> Thread:
+    thread = Thread(target=target, args=arguments, daemon=True)
+    thread.start()
+    return thread
+
+
+def _write_and_close(pipe: IO[bytes], content: bytes) -> None:
+    with suppress(BrokenPipeError), pipe:
+        pipe.write(content)
+
+
+def _make_parent_death_hook() -> Callable[[], None] | None:
+    """Return a `preexec_fn` that terminates the child if the listener is killed. Linux only.
+
+    An orphan would keep working while its event is delivered again. The kernel watches the thread
+    that starts the child, which is a worker that outlives it.
+    """
+    if not sys.platform.startswith("linux"):
+        return None
+    prctl, parent = ctypes.CDLL(None).prctl, os.getpid()
+
+    def hook() -> None:
+        prctl(_PR_SET_PDEATHSIG, signal.SIGTERM)
+        if os.getppid() != parent:  # The listener died before the call.
+            os._exit(128 + signal.SIGTERM)
+
+    return hook
+
+
+def _event_variables(delivery: Delivery) -> dict[str, str]:
+    """Return the event's environment variables, omitting values that are null or contain NUL."""
+    event = delivery.event
+    variables: dict[str, object] = {
+        "RESTANTE_EVENT_ID": event.event_id,
+        "RESTANTE_EVENT_TYPE": event.type,
+        "RESTANTE_PROJECT": event.project,
+        "RESTANTE_SEQUENCE_NUMBER": event.sequence_number,
+        "RESTANTE_CLAIM_GENERATION": event.claim_generation,
+        "RESTANTE_FENCE": event.fence,
+        "RESTANTE_LEASE_REMAINING_MS": delivery.lease_remaining_ms,
+        "RESTANTE_ATTEMPT": event.attempts,
+        "RESTANTE_ORDERING_KEY": event.ordering_key,
+        "RESTANTE_ORDERING_SEQUENCE": event.ordering_sequence,
+        "RESTANTE_CORRELATION_ID": event.correlation_id,
+        "RESTANTE_REPLY_TO": event.reply_to,
+        "RESTANTE_TRACEPARENT": delivery.traceparent,
+    }
+    texts = {name: str(value) for name, value in variables.items() if value is not None}
+    return {name: text for name, text in texts.items() if "\0" not in text}
+
+
+def _describe_exit(code: int) -> str:
+    if code >= 0:
+        return f"exit status {code}, nothing on stderr"
+    try:
+        return f"terminated by {signal.Signals(-code).name}"
+    except ValueError:
+        return f"terminated by signal {-code}"

@@ -1,4 +1,4 @@
-"""`restante-agent mcp`: the MCP server, over stdio."""
+"""The `mcp` command, which runs the MCP server over stdio."""
 
 from __future__ import annotations
 
@@ -6,44 +6,48 @@ import logging
 import os
 import sys
 from dataclasses import replace
+from typing import Any
 
 import anyio
 import click
 
-from restante_agent.cli.connection import Connection, connected_without_json, of_projects
+from restante_agent.cli.options import (
+    Connection,
+    option_with_default,
+    pass_connection,
+    projects_option,
+)
 from restante_agent.errors import ConfigurationError
 from restante_agent.mcp.watchdog import Watchdog
 from restante_agent.runtime.places import state_directory
 from restante_agent.wire.retry import RetryPolicy
 
 RETRY = RetryPolicy(attempts=4, budget_seconds=10.0)
-"""A harness ends calls that take long; the model is told to call again."""
+"""Few retries, because MCP clients cancel slow tool calls. The error tells the model to call again."""
 
 
-@click.command("mcp")
-@connected_without_json
-@of_projects
-@click.option(
+@click.command()
+@pass_connection
+@projects_option
+@option_with_default(
     "--lease",
     "lease_seconds",
     type=click.IntRange(10, 43_200),
     default=120,
-    show_default=True,
     help="Lease duration in seconds. Leases are renewed automatically.",
 )
-@click.option(
+@option_with_default(
     "--idle",
     "idle_seconds",
     type=click.FloatRange(1),
     default=1800.0,
-    show_default=True,
     help="Release an event as a failed attempt if no tool call uses its lease for this many seconds.",
 )
-@click.option(
+@option_with_default(
     "--most-held",
+    "max_held",
     type=click.IntRange(1, 100),
     default=10,
-    show_default=True,
     help="Maximum number of events that the model can hold at once.",
 )
 @click.option(
@@ -52,14 +56,7 @@ RETRY = RetryPolicy(attempts=4, budget_seconds=10.0)
     " that is reused after a restart.",
 )
 def mcp(
-    connection: Connection,
-    /,
-    *,
-    projects: tuple[str, ...],
-    lease_seconds: int,
-    idle_seconds: float,
-    most_held: int,
-    consumer: str | None,
+    connection: Connection, projects: tuple[str, ...], consumer: str | None, **limits: Any
 ) -> None:
     """Serve the inbox to an MCP client such as Claude Code or Codex (stdio).
 
@@ -74,20 +71,19 @@ def mcp(
     parent_pid = os.getppid()
     logging.basicConfig(stream=sys.stderr, level=logging.WARNING, format="%(asctime)s %(message)s")
     try:
-        from restante_agent.mcp.desk import Rules  # noqa: PLC0415 - an extra, for this command alone
-        from restante_agent.mcp.server import inbox_server  # noqa: PLC0415 - likewise
-        from restante_agent.mcp.stdio import serve_stdio  # noqa: PLC0415 - likewise
+        from restante_agent.mcp import leases, server  # noqa: PLC0415 - needs an optional extra
     except ModuleNotFoundError as error:
         raise ConfigurationError(
-            "pip install 'restante-agent[mcp]', or in a clone './sdk/python[mcp]', brings what is missing"
+            "this command needs the mcp extra: pip install 'restante-agent[mcp]', or"
+            " './sdk/python[mcp]' in a clone"
         ) from error
-    rules = Rules(projects or None, lease_seconds, idle_seconds, most_held)
+    options = leases.LeaseOptions(projects or None, **limits)
     client = connection.async_client(retry=RETRY)
-    folder = state_directory(client.core.base_url, client.agent_id, connection.state_dir)
+    directory = state_directory(client.core.base_url, client.agent_id, connection.state_dir)
     # Name the agent, so that a login made later cannot change which one the watchdog uses.
     account = replace(connection, url=client.core.base_url, client_id=client.agent_id)
-    watchdog = Watchdog(account, folder, lease_seconds=lease_seconds)
-    served = inbox_server(
-        client, rules, state_dir=connection.state_dir, consumer=consumer, watchdog=watchdog
+    watchdog = Watchdog(account, directory, lease_seconds=options.lease_seconds)
+    context = server.open_server(
+        client, options, state_dir=connection.state_dir, consumer=consumer, watchdog=watchdog
     )
-    anyio.run(serve_stdio, served, parent_pid)
+    anyio.run(server.serve_stdio, context, parent_pid)

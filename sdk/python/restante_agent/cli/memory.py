@@ -1,4 +1,4 @@
-"""`restante-agent memory`: what the agent remembers, read and written by hand."""
+"""The `memory` commands."""
 
 from __future__ import annotations
 
@@ -6,111 +6,100 @@ from typing import Any
 
 import click
 
-from restante_agent.cli.connection import Connection, connected
-from restante_agent.cli.screen import brief, say, table, write_json
-from restante_agent.cli.values import json_value
-from restante_agent.client import Client
+from restante_agent.cli.options import (
+    Connection,
+    env_option,
+    json_option,
+    json_value,
+    pass_connection,
+)
+from restante_agent.cli.output import preview, print_json, print_table
 from restante_agent.model.memory import MemoryEntry
 
-PAGE = 1_000
-
-of_project = click.option(
-    "--project",
-    envvar="RESTANTE_PROJECT",
-    show_envvar=True,
-    required=True,
-    help="The project the key belongs to.",
+project_option = env_option(
+    "--project", envvar="RESTANTE_PROJECT", required=True, help="Project of the key."
 )
-at_version = click.option(
-    "--if-version", type=int, help="Only if the key is at this version; 0: only if it is not there."
+if_version_option = click.option(
+    "--if-version", type=int, help="Fail unless the key has this version. 0: it must not exist."
 )
 
 
 @click.group()
 def memory() -> None:
-    """Keys and values that the agent keeps, by project."""
+    """Read and write the agent's key-value memory."""
 
 
 @memory.command("get")
-@connected
+@pass_connection
+@json_option
 @click.argument("key")
-@of_project
-def get(connection: Connection, /, *, key: str, project: str) -> None:
-    """Print the value of KEY as JSON (with --json the whole entry)."""
+@project_option
+def get_key(connection: Connection, key: str, project: str) -> None:
+    """Print the value of KEY as JSON, or with --json the whole entry."""
     with connection.client() as client:
         entry = client.memory_get(project, key)
-    write_json(entry.raw if connection.as_json else entry.value)
+    print_json(entry.raw if connection.as_json else entry.value)
 
 
 @memory.command("put")
-@connected
+@pass_connection
+@json_option
 @click.argument("key")
 @click.argument("value", type=json_value, default="-", metavar="[VALUE]")
-@of_project
-@at_version
-def put(
-    connection: Connection, /, *, key: str, value: Any, project: str, if_version: int | None
+@project_option
+@if_version_option
+def put_key(
+    connection: Connection, key: str, value: Any, project: str, if_version: int | None
 ) -> None:
-    """Set KEY to VALUE (any JSON, @file, or - for stdin)."""
+    """Set KEY to VALUE (any JSON value, @file, or - for stdin)."""
     with connection.client() as client:
-        entry = client.memory_put(project, key, value, if_version=if_version)
-    _told(connection, entry)
+        _print_version(connection, client.memory_put(project, key, value, if_version=if_version))
 
 
 @memory.command("rm")
-@connected
+@pass_connection
+@json_option
 @click.argument("key")
-@of_project
-@at_version
-def remove(connection: Connection, /, *, key: str, project: str, if_version: int | None) -> None:
-    """Take KEY away."""
+@project_option
+@if_version_option
+def delete_key(connection: Connection, key: str, project: str, if_version: int | None) -> None:
+    """Delete KEY."""
     with connection.client() as client:
-        entry = client.memory_delete(project, key, if_version=if_version)
-    _told(connection, entry)
+        _print_version(connection, client.memory_delete(project, key, if_version=if_version))
 
 
 @memory.command("ls")
-@connected
-@click.option("--project", "projects", multiple=True, help="Repeatable; all that may be read.")
-def listing(connection: Connection, /, *, projects: tuple[str, ...]) -> None:
-    """List the keys, the one written last at the end."""
+@pass_connection
+@json_option
+@click.option(
+    "--project", "projects", multiple=True, help="Can be repeated. Default: all projects."
+)
+def list_keys(connection: Connection, projects: tuple[str, ...]) -> None:
+    """List the keys in the order in which they were last written."""
+    entries: dict[tuple[str, str], MemoryEntry] = {}
+    revision, has_more = None, True
     with connection.client() as client:
-        entries = _all(client, projects)
+        while has_more:
+            page = client.memory_list(revision, limit=1_000, projects=projects or None)
+            for entry in page.entries:
+                # A key that changes during the listing appears again on a later page.
+                entries.pop((entry.project, entry.key), None)
+                if not entry.deleted:
+                    entries[entry.project, entry.key] = entry
+            revision, has_more = page.memory_revision, page.has_more
     if connection.as_json:
-        write_json([entry.raw for entry in entries])
-        return
-    table(
-        ["project", "key", "version", "written", "value"],
-        (
-            (
-                entry.project,
-                entry.key,
-                entry.version,
-                entry.updated_at and f"{entry.updated_at:%Y-%m-%d %H:%M:%S} UTC",
-                brief(entry.value),
-            )
-            for entry in entries
-        ),
-    )
-
-
-def _all(client: Client, projects: tuple[str, ...]) -> list[MemoryEntry]:
-    found: dict[tuple[str, str], MemoryEntry] = {}
-    after: int | None = None
-    while True:
-        page = client.memory_list(after, limit=PAGE, projects=projects or None)
-        for entry in page.entries:
-            # written while the pages were read, it comes again
-            found.pop((entry.project, entry.key), None)
-            if not entry.deleted:
-                found[entry.project, entry.key] = entry
-        if not page.has_more:
-            return list(found.values())
-        after = page.memory_revision
-
-
-def _told(connection: Connection, entry: MemoryEntry) -> None:
-    if connection.as_json:
-        write_json(entry.raw)
+        print_json([entry.raw for entry in entries.values()])
     else:
-        say(f"{entry.key} {'is gone since' if entry.deleted else 'is at'} version {entry.version}")
+        print_table(
+            ["project", "key", "version", "written", "value"], map(_to_row, entries.values())
+        )
+
+
+def _to_row(entry: MemoryEntry) -> list[object]:
+    written = entry.updated_at and f"{entry.updated_at:%Y-%m-%d %H:%M:%S} UTC"
+    return [entry.project, entry.key, entry.version, written, preview(entry.value)]
+
+
+def _print_version(connection: Connection, entry: MemoryEntry) -> None:
+    state = "was deleted at" if entry.deleted else "is at"
+    connection.print_result(entry.raw, f"{entry.key} {state} version {entry.version}")

@@ -1,29 +1,41 @@
-"""`restante-agent webhook-serve`: a receiver of webhooks for trying things out."""
+"""The `webhook-serve` command: a webhook receiver for development, not for production."""
 
 from __future__ import annotations
 
+import itertools
 import os
 import secrets
+import socket
 import ssl
 import sys
 import threading
 import time
 from base64 import b64encode
 from collections.abc import Callable
+from datetime import UTC, datetime
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
-from random import Random
-from typing import Any
+from random import SystemRandom
+from typing import Any, cast
 
 import click
 
+from restante_agent import instants
 from restante_agent.base_url import checked_url
-from restante_agent.cli.exits import leave
-from restante_agent.cli.screen import brief, printable, write_json
+from restante_agent.cli.options import FILE_PATH, env_option, option_with_default
+from restante_agent.cli.output import exit_with_error, preview, print_json, print_text
 from restante_agent.errors import ConfigurationError, RestanteError
 from restante_agent.runtime.plan import GIVE_UP_SECONDS
-from restante_agent.webhook import Receiver
-from restante_agent.webhook_keys import make_key_fetcher
-from restante_agent.webhook_server import Came, WebhookServer
+from restante_agent.version import __version__
+from restante_agent.webhook import (
+    MAX_BODY_BYTES,
+    ChallengeAnswer,
+    Delivery,
+    NotGenuine,
+    Receiver,
+    make_key_fetcher,
+)
+from restante_agent.webhook_adapters import combine_headers
 from restante_agent.wire.retry import RetryPolicy
 
 
@@ -31,207 +43,237 @@ from restante_agent.wire.retry import RetryPolicy
 @click.option(
     "--secret-file",
     required=True,
-    type=click.Path(path_type=Path, dir_okay=False),
-    help="The callback's secret; two lines while it rotates, the newest first. Where there is no such"
-    " file, it is made, with a new secret.",
+    type=FILE_PATH,
+    help="File with the callback's secret, or both secrets during a rotation: one per line, newest"
+    " first. If the file does not exist, it is created with a new secret.",
 )
-@click.option(
+@env_option(
     "--url",
     envvar="RESTANTE_URL",
-    show_envvar=True,
-    help="The server's base URL: its keys are fetched there. Without it the secret alone is checked.",
+    help="Base URL of the server, for fetching its keys. Without it, only the secret is checked.",
 )
-@click.option("--host", default="127.0.0.1", show_default=True, help="Where to listen.")
-@click.option("--port", type=click.IntRange(0, 65535), default=8443, show_default=True)
-@click.option(
-    "--cert",
-    type=click.Path(path_type=Path, dir_okay=False),
-    help="A certificate (PEM), with --key. Without, it speaks plain HTTP, for a proxy with TLS in front.",
+@option_with_default("--host", default="127.0.0.1", help="Address to listen on.")
+@option_with_default(
+    "--port", type=click.IntRange(0, 65535), default=8443, help="Port to listen on."
 )
-@click.option("--key", type=click.Path(path_type=Path, dir_okay=False), help="Its private key.")
+@click.option("--cert", type=FILE_PATH, help="TLS certificate (PEM). Default: serve plain HTTP.")
+@click.option("--key", type=FILE_PATH, help="Private key of the certificate (PEM).")
 @click.option(
-    "--origin", help="Where it is called, like https://hooks.example.com; else by the Host field."
+    "--origin", help="Public origin, such as https://hooks.example.com. Default: from Host."
 )
-@click.option(
+@option_with_default(
     "--status",
     type=click.IntRange(200, 599),
     default=204,
-    show_default=True,
-    help="The answer to deliveries: 204 acks, 202 leaves the ack to you, 500 is tried again.",
+    help="Response to deliveries: 204 acknowledges, 202 lets you settle later, 500 causes a retry.",
 )
-@click.option(
+@option_with_default(
     "--give-up",
     "give_up_seconds",
     type=click.FloatRange(0),
     default=GIVE_UP_SECONDS,
-    show_default=True,
-    help="Seconds that the server at --url is waited for at the start; then it ends, with exit 6.",
+    help="At startup, exit with code 6 if the server at --url is unreachable for this many seconds.",
 )
-@click.option("--count", type=click.IntRange(1), help="End after so many deliveries.")
-@click.option("--json", "as_json", is_flag=True, help="One JSON object a line on stdout.")
+@click.option("--count", type=click.IntRange(1), help="Exit after this many deliveries.")
+@click.option("--json", "as_json", is_flag=True, help="Print one JSON object per line.")
 def webhook_serve(
     *,
     secret_file: Path,
     url: str | None,
-    host: str,
-    port: int,
     cert: Path | None,
     key: Path | None,
     origin: str | None,
-    status: int,
     give_up_seconds: float,
-    count: int | None,
     as_json: bool,
+    **options: Any,
 ) -> None:
-    """Print each delivery that is verified, answer challenges, refuse the rest with 401.
+    """Run a webhook receiver for development.
 
-    It is for trying things out. What your own program does: docs/webhooks.md.
+    Prints verified deliveries, answers challenges, and responds to other requests with 401. To receive
+    webhooks in your own application, see docs/webhooks.md.
     """
-    told = _Telling(count, as_json=as_json)
     try:
-        there = _secrets(secret_file)
+        callback_secrets = _read_or_create_secrets(secret_file)
         jwks = None if url is None else make_key_fetcher(url)
         if jwks is not None:
-            first_keys(jwks, give_up_seconds)  # so that a wrong URL is said now
+            wait_for_keys(jwks, give_up_seconds)
         try:
-            receiver = Receiver(there, jwks=jwks)
+            receiver = Receiver(callback_secrets, jwks=jwks)
         except ValueError as error:
             raise ConfigurationError(f"{secret_file}: {error}") from None
-        server = WebhookServer(
-            host,
-            port,
-            receiver=receiver,
-            tell=told,
-            status=status,
-            origin=None if origin is None else checked_url(origin),
-            tls=_tls(cert, key),
-        )
+        origin = None if origin is None else checked_url(origin)
+        tls = _load_tls(cert, key)
+        server = WebhookServer(receiver, origin=origin, tls=tls, as_json=as_json, **options)
     except RestanteError as error:
-        leave(error, as_json=as_json)
-    told.end = lambda: threading.Thread(target=server.shutdown).start()
-    told.listening(server, secure=cert is not None, checks_keys=jwks is not None)
+        exit_with_error(error, as_json=as_json)
+    if as_json:
+        print_json({"kind": "listening", "url": server.url, "checks_keys": jwks is not None})
+    else:
+        print_text(f"Listening at {server.url}. Press Ctrl-C to stop.")
+    if tls is None:
+        print_text("Serving plain HTTP. Callbacks need https, so add a TLS proxy.", stderr=True)
+    if jwks is None:
+        print_text("Without --url (RESTANTE_URL), only the secret is checked.", stderr=True)
     with server:
         try:
             server.serve_forever(poll_interval=0.1)
         except KeyboardInterrupt:
-            click.echo(f"{told.deliveries} deliveries came", err=True)
+            print_text(f"Received {server.deliveries} deliveries.", stderr=True)
 
 
-def first_keys(
-    jwks: Callable[[], dict[str, Any]],
+def wait_for_keys(
+    fetch: Callable[[], object],
     give_up_seconds: float,
     *,
     sleep: Callable[[float], None] = time.sleep,
     monotonic: Callable[[], float] = time.monotonic,
 ) -> None:
-    """Have the keys once; a server that does not answer yet is asked again, and that is said once."""
+    """Fetch the server's keys once, to report a wrong URL early. Retry while the server starts."""
     policy = RetryPolicy(attempts=sys.maxsize, budget_seconds=give_up_seconds, cap_seconds=5.0)
-    began, random, tries = monotonic(), Random(), 0  # noqa: S311 - pauses only
-    while True:
-        tries += 1
+    started_at = monotonic()
+    for attempt in itertools.count(1):
         try:
-            jwks()
+            fetch()
+            return
         except RestanteError as error:
-            waited = monotonic() - began
-            wait = policy.wait_before(tries, error, waited_seconds=waited, random=random)
+            waited = monotonic() - started_at
+            wait = policy.wait_before(attempt, error, waited_seconds=waited, random=SystemRandom())
             if wait is None:
                 raise
-            if tries == 1:
-                told = f"{error}; asking again, with growing pauses, for {give_up_seconds:g} s"
-                click.echo(told, err=True)
+            if attempt == 1:
+                print_text(f"{error}; retrying for up to {give_up_seconds:g} s", stderr=True)
             sleep(wait)
-        else:
-            return
 
 
-class _Telling:
-    """Writes what came, a line each; requests have threads of their own."""
+class WebhookServer(ThreadingHTTPServer):
+    """Responds to deliveries with `status`, prints each request, and stops after `count` deliveries."""
 
-    def __init__(self, count: int | None, *, as_json: bool) -> None:
+    daemon_threads = True
+
+    def __init__(
+        self,
+        receiver: Receiver,
+        *,
+        host: str,
+        port: int,
+        origin: str | None,
+        tls: ssl.SSLContext | None,
+        status: int,
+        count: int | None,
+        as_json: bool,
+    ) -> None:
+        self.receiver, self.status, self.origin = receiver, status, origin
+        self._count, self._as_json, self._lock = count, as_json, threading.Lock()
         self.deliveries = 0
-        self.end: Callable[[], None] = lambda: None
-        self._count, self._as_json = count, as_json
-        self._lock = threading.Lock()
-
-    def __call__(self, came: Came) -> None:
-        with self._lock:
-            self.deliveries += came.kind == "delivery"
-            if self._as_json:
-                write_json(_members(came))
-            else:
-                print(_line(came), flush=True)
-            if self._count is not None and self.deliveries >= self._count:
-                self.end()
-
-    def listening(self, server: WebhookServer, *, secure: bool, checks_keys: bool) -> None:
-        host, port = str(server.server_address[0]), server.server_address[1]
-        shown = f"[{host}]" if ":" in host else host
-        where = f"{'https' if secure else 'http'}://{shown}:{port}"
-        if self._as_json:
-            write_json({"kind": "listening", "url": where, "checks_keys": checks_keys})
-        else:
-            print(f"Listening at {where}. Ctrl-C ends it.", flush=True)
-        if not secure:
-            click.echo(
-                "Plain HTTP: only https is called, so put a proxy with TLS in front.", err=True
-            )
-        if not checks_keys:
-            click.echo("Without --url (RESTANTE_URL) the secret alone is checked.", err=True)
-
-
-def _members(came: Came) -> dict[str, Any]:
-    members: dict[str, Any] = {
-        "at": came.at.isoformat(timespec="microseconds").replace("+00:00", "Z"),
-        "kind": came.kind,
-        "status": came.status,
-        "url": came.url,
-    }
-    if came.delivery is not None:
-        members |= {"webhook_id": came.delivery.id, "body": came.delivery.body}
-    if came.why is not None:
-        members["why"] = came.why
-    return members
-
-
-def _line(came: Came) -> str:
-    start = f"{came.at:%H:%M:%S} {came.kind} {came.status or '-'}"
-    if came.delivery is None:
-        return printable(f"{start}  {came.why or came.url}")
-    body = came.delivery.body
-    parts = [start, came.delivery.id]
-    parts += [str(body[name]) for name in ("type", "project") if name in body]
-    return printable("  ".join([*parts, brief(body.get("payload", body))]))
-
-
-def _secrets(file: Path) -> list[str]:
-    """The lines of the file, which is made where it is not there, for this user alone."""
-    if not file.exists():
-        secret = "whsec_" + b64encode(secrets.token_bytes(32)).decode()
         try:
-            handle = os.open(file, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
+            family, _, _, _, address = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)[0]
+            self.address_family = family
+            super().__init__(cast("tuple[str, int]", address[:2]), _RequestHandler)
         except OSError as error:
-            raise ConfigurationError(f"--secret-file: {error}") from error
-        with os.fdopen(handle, "w") as made:
-            made.write(secret + "\n")
-        click.echo(f"{file} is new: register the callback with the secret in it.", err=True)
+            raise ConfigurationError(
+                f"cannot listen on {host} port {port}: {error.strerror or error}; check --host and --port"
+            ) from error
+        host, port = str(self.server_address[0]), self.server_address[1]
+        self.url = f"{'https' if tls else 'http'}://{f'[{host}]' if ':' in host else host}:{port}"
+        if tls is not None:  # Each connection's thread does its own handshake.
+            self.socket = tls.wrap_socket(
+                self.socket, server_side=True, do_handshake_on_connect=False
+            )
+
+    def report(self, kind: str, status: int, url: str, detail: Delivery | str | None) -> None:
+        """Print one request. `detail` is the delivery, or the reason why the request failed."""
+        now = datetime.now(UTC)
+        fields = {"at": instants.render(now), "kind": kind, "status": status, "url": url}
+        parts = [f"{now:%H:%M:%S} {kind} {status or '-'}"]
+        if isinstance(detail, Delivery):
+            body = detail.body
+            fields |= {"webhook_id": detail.id, "body": body}
+            labels = (str(body[name]) for name in ("type", "project") if name in body)
+            parts += [detail.id, *labels, preview(body.get("payload", body))]
+        else:
+            fields |= {} if detail is None else {"why": detail}
+            parts.append(detail or url)
+        with self._lock:
+            if self._as_json:
+                print_json(fields)
+            else:
+                print_text("  ".join(parts))
+            self.deliveries += kind == "delivery"
+            if self._count is not None and self.deliveries >= self._count:
+                threading.Thread(target=self.shutdown).start()
+
+    def handle_error(self, request: Any, client_address: Any) -> None:
+        """Print one line instead of a traceback, for example if a peer distrusts the certificate."""
+        reason = f"the connection from {client_address[0]} failed: {sys.exception()}"
+        self.report("failed", 0, "", reason)
+
+
+class _RequestHandler(BaseHTTPRequestHandler):
+    server: WebhookServer
+    server_version = f"restante-agent/{__version__}"
+    timeout = 30
+
+    @property
+    def url(self) -> str:
+        return (self.server.origin or f"https://{self.headers.get('Host', '')}") + self.path
+
+    def do_POST(self) -> None:
+        length = self.headers.get("Content-Length", "")
+        if not length.isascii() or not length.isdigit() or int(length) > MAX_BODY_BYTES:
+            self._respond("refused", 413, f"Content-Length is missing or too large: {length!r}")
+            return
+        headers, body = combine_headers(self.headers.items()), self.rfile.read(int(length))
+        try:
+            received = self.server.receiver.receive("POST", self.url, headers, body)
+        except NotGenuine as error:
+            self._respond("refused", 401, str(error))
+        except RestanteError as error:
+            self._respond("failed", 503, str(error))
+        else:
+            if isinstance(received, ChallengeAnswer):
+                self._respond("challenge", 200, None, received.body)
+            else:
+                self._respond("delivery", self.server.status, received)
+
+    def _respond(
+        self, kind: str, status: int, detail: Delivery | str | None, body: bytes = b""
+    ) -> None:
+        self.send_response(status)
+        if body:
+            self.send_header("Content-Type", "application/json")
+        if status != 204:
+            self.send_header("Content-Length", str(len(body)))
+        self.end_headers()
+        self.wfile.write(body)
+        self.server.report(kind, status, self.url, detail)
+
+    def log_message(self, format: str, *args: Any) -> None:
+        """Disable the access log, which `WebhookServer.report` replaces."""
+
+
+def _read_or_create_secrets(path: Path) -> list[str]:
     try:
-        found = [line for line in file.read_text().splitlines() if line]
+        if not path.exists():
+            with os.fdopen(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "w") as file:
+                file.write(f"whsec_{b64encode(secrets.token_bytes(32)).decode()}\n")
+            print_text(f"Created {path}. Register the callback with the secret in it.", stderr=True)
+        lines = [line for line in path.read_text().splitlines() if line]
     except (OSError, UnicodeDecodeError) as error:
         raise ConfigurationError(f"--secret-file: {error}") from error
-    if not found:
-        raise ConfigurationError(f"{file} is empty: remove it, and a secret is made")
-    return found
+    if not lines:
+        raise ConfigurationError(f"{path} is empty: delete it to generate a new secret")
+    return lines
 
 
-def _tls(cert: Path | None, key: Path | None) -> ssl.SSLContext | None:
+def _load_tls(cert: Path | None, key: Path | None) -> ssl.SSLContext | None:
     if cert is None and key is None:
         return None
     if cert is None or key is None:
-        raise ConfigurationError("--cert and --key go together")
+        raise ConfigurationError("--cert and --key must be used together")
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.minimum_version = ssl.TLSVersion.TLSv1_2
     try:
         context.load_cert_chain(cert, key)
-    except (OSError, ssl.SSLError) as error:
+    except OSError as error:
         raise ConfigurationError(f"--cert, --key: {error}") from error
     return context

@@ -24,7 +24,7 @@ from pathlib import Path
 
 import anyio
 
-from restante_agent.cli.connection import Connection
+from restante_agent.cli.options import Connection
 from restante_agent.errors import PASSING, ConfigurationError, RestanteError, TimedOut
 from restante_agent.runtime.clock import elapsed_seconds, sleep
 from restante_agent.wire.retry import NO_RETRY
@@ -43,16 +43,19 @@ for name in ("SIGINT", "SIGTERM", "SIGHUP"):
         signal.signal(getattr(signal, name), signal.SIG_IGN)
 if hasattr(os, "fork") and os.fork():
     os._exit(0)
-from restante_agent.mcp.watchdog import main
 main()
 """
 
 
 class Watchdog:
-    """The server's handle on its watchdog process, which logs to `watchdog.log` in `folder`."""
+    """The server's handle on its watchdog process, which logs to `watchdog.log` in `directory`."""
 
-    def __init__(self, connection: Connection, folder: Path, *, lease_seconds: int) -> None:
-        self._connection, self._folder, self._lease_seconds = connection, folder, lease_seconds
+    def __init__(self, connection: Connection, directory: Path, *, lease_seconds: int) -> None:
+        self._connection, self._directory, self._lease_seconds = (
+            connection,
+            directory,
+            lease_seconds,
+        )
         self._pipe: FileIO | None = None
 
     async def ensure_running(self, consumer: str) -> None:
@@ -67,7 +70,7 @@ class Watchdog:
             return
         digest = hashlib.sha256(consumer.encode()).hexdigest()[:16]
         try:
-            with (self._folder / f"watchdog-{digest}.lock").open("wb") as lock:
+            with (self._directory / f"watchdog-{digest}.lock").open("wb") as lock:
                 await _acquire(lock.fileno())
                 self._start(consumer, lock.fileno())
         except OSError as error:
@@ -79,7 +82,7 @@ class Watchdog:
 
     def _start(self, consumer: str, lock: int) -> None:
         read_end, write_end = os.pipe()
-        with FileIO(read_end) as stdin, (self._folder / "watchdog.log").open("ab") as output:
+        with FileIO(read_end) as stdin, (self._directory / "watchdog.log").open("ab") as output:
             self._pipe = FileIO(write_end, "w")
             # -P keeps modules in the current directory, often a checkout, from being imported.
             self._launcher = subprocess.Popen(  # noqa: S603 - a fixed command
@@ -140,6 +143,6 @@ def main() -> None:
                 return
             except RestanteError as error:
                 if not isinstance(error, PASSING) or elapsed_seconds() > expires_at:
-                    log.warning("release-failed consumer=%s error=%s", consumer, error)
+                    log.warning("cannot release leases consumer=%s error=%s", consumer, error)
                     return
             sleep(RETRY_SECONDS)

@@ -8,6 +8,23 @@ from random import Random
 from urllib.parse import urlencode, urlsplit
 
 from restante_agent import jsontext, traces
+from restante_agent.auth.login import LoginCredentials, refresh_login
+from restante_agent.auth.signing import (
+    KEYS_PATH,
+    Signer,
+    SigningKeyFile,
+    SigningState,
+    parse_issued_key,
+)
+from restante_agent.auth.tokens import (
+    TOKEN_PATH,
+    USER_AGENT,
+    ClientCredentials,
+    Token,
+    build_form_post,
+    parse_oauth_error,
+    parse_token,
+)
 from restante_agent.errors import (
     PASSING,
     ApiError,
@@ -24,10 +41,7 @@ from restante_agent.errors import (
     Unreachable,
 )
 from restante_agent.problem import error_of, make_proxy_limit_error
-from restante_agent.wire.login import Login, refreshed
 from restante_agent.wire.retry import NO_RETRY, RetryPolicy
-from restante_agent.wire.signature import Pen
-from restante_agent.wire.signing import KEYS_PATH, KeptKeys, Signing, minted_from
 from restante_agent.wire.step import (
     Answer,
     Authorize,
@@ -38,15 +52,6 @@ from restante_agent.wire.step import (
     Sign,
     is_event_stream,
     loss_of,
-)
-from restante_agent.wire.token import (
-    TOKEN_PATH,
-    USER_AGENT,
-    ClientCredentials,
-    Token,
-    form_post,
-    token_error,
-    token_from,
 )
 
 log = logging.getLogger("restante_agent")
@@ -60,7 +65,7 @@ class Shared:
     """What all views of one client have in common: tokens, the server's version."""
 
     tokens: dict[str | None, Token] = field(default_factory=dict)
-    signing: Signing = field(default_factory=Signing)
+    signing: SigningState = field(default_factory=SigningState)
     server_version: str | None = None
 
 
@@ -69,7 +74,7 @@ class Core:
     """Settings of a client, and the exchanges made with them."""
 
     base_url: str
-    credentials: ClientCredentials | Login
+    credentials: ClientCredentials | LoginCredentials
     agent_id: str | None
     retry: RetryPolicy
     read_seconds: float
@@ -123,7 +128,7 @@ class Core:
                     continue
                 if mended < 3 and self._signed_otherwise(error, reply, pen):
                     mended += 1
-                    if pen is not None and not signing.has(pen.key.key_id):
+                    if pen is not None and not signing.has_key(pen.key.key_id):
                         bad_key = pen.key.key_id
                     continue
             else:
@@ -142,10 +147,10 @@ class Core:
             log.debug("retry path=%s try=%d wait=%.2f error=%s", request.path, attempt, wait, kind)
             yield Pause(wait)
 
-    def _get_pen(self, bad_key: str | None) -> Exchange[Pen | None]:
-        pen = (yield Sign(bad_key)) if self.shared.signing.wanted and self.is_agent else None
-        if pen is not None and not isinstance(pen, Pen):
-            raise TypeError(f"a driver replies to Sign with Pen, not {pen!r}")
+    def _get_pen(self, bad_key: str | None) -> Exchange[Signer | None]:
+        pen = (yield Sign(bad_key)) if self.shared.signing.enabled and self.is_agent else None
+        if pen is not None and not isinstance(pen, Signer):
+            raise TypeError(f"a driver replies to Sign with Signer, not {pen!r}")
         return pen
 
     def _probe(
@@ -178,25 +183,25 @@ class Core:
         It is new, but that of a login may be shared with other processes unless it must be `fresh`.
         """
         known = self.credentials
-        if isinstance(known, Login):
-            token = self.shared.tokens[scope] = yield from refreshed(
+        if isinstance(known, LoginCredentials):
+            token = self.shared.tokens[scope] = yield from refresh_login(
                 known, retry=self.retry, random=self.random, rejected=rejected, fresh=fresh
             )
             return token
         attempt, waited, asked = 0, 0.0, scope or known.scope or ""
         while True:
-            reply = yield form_post(
+            reply = yield build_form_post(
                 self.base_url + TOKEN_PATH,
-                known.form(asked.replace("?", "")),
+                known.token_request(asked.replace("?", "")),
                 read_seconds=self.read_seconds,
-                authorization=known.basic(),
+                authorization=known.basic_auth(),
             )
             error: RestanteError
             if isinstance(reply, Answer):
                 if reply.is_json_success and b'"access_token"' in reply.content:
-                    token = self.shared.tokens[scope] = token_from(reply)
+                    token = self.shared.tokens[scope] = parse_token(reply)
                     return token
-                error = token_error(reply)
+                error = parse_oauth_error(reply)
                 if isinstance(error, InvalidScope) and "?" in asked:
                     asked = " ".join(one for one in asked.split() if not one.endswith("?"))
                     continue
@@ -210,25 +215,25 @@ class Core:
             yield Pause(wait)
 
     def new_pen(
-        self, kept: KeptKeys | None, now: float, rejected: str | None
-    ) -> Exchange[Pen | None]:
+        self, kept: SigningKeyFile | None, now: float, rejected: str | None
+    ) -> Exchange[Signer | None]:
         """The key that the agent's other processes keep, or a new one, kept for them."""
         signing = self.shared.signing
-        pen = signing.take(None if kept is None else kept.read(), now, rejected)
+        pen = signing.adopt_key(None if kept is None else kept.read(), now, rejected)
         if pen is not None:
             return pen
         try:
-            minted = minted_from((yield from self._mint()), now)
+            minted = parse_issued_key((yield from self._mint()), now)
         except Conflict:
             # the others have made all the keys there may be: one may be kept now
-            pen = signing.take(None if kept is None else kept.read(), now, rejected)
+            pen = signing.adopt_key(None if kept is None else kept.read(), now, rejected)
             if pen is None:
                 raise
             return pen
-        signing.minted = minted
+        signing.issued_key = minted
         if kept is not None:
             kept.write(minted)
-        return signing.pen(now, None)
+        return signing.get_signer(now, None)
 
     def _mint(self) -> Exchange[Answer]:
         """A new signing key, by a token that is made for it: an older one may be too old."""
@@ -277,15 +282,15 @@ class Core:
             raise UnexpectedAnswer(f"the server points to another place: {url!r}")
         return link.path + (f"?{link.query}" if link.query else "")
 
-    def _signed_otherwise(self, error: RestanteError, answer: Answer, pen: Pen | None) -> bool:
+    def _signed_otherwise(self, error: RestanteError, answer: Answer, pen: Signer | None) -> bool:
         if not isinstance(error, Unauthenticated) or not self.is_agent:
             return False
-        return self.shared.signing.mends(error.slug, answer.headers, pen)
+        return self.shared.signing.recover_from(error.slug, answer.headers, pen)
 
     def _token_scope(self, request: Request) -> str | None:
         # A service's token has all it may do, a login's what was approved; a client told its scopes
         # keeps to them.
-        if isinstance(self.credentials, Login) or self.credentials.scope is not None:
+        if isinstance(self.credentials, LoginCredentials) or self.credentials.scope is not None:
             return None
         return request.scope if self.is_agent else None
 

@@ -6,8 +6,8 @@ from collections.abc import Callable, Generator, Mapping
 from dataclasses import dataclass, field
 from typing import Any, TypeVar
 
+from restante_agent.auth.signing import Signer
 from restante_agent.errors import Unreachable
-from restante_agent.wire.signature import Pen
 
 T = TypeVar("T")
 
@@ -47,7 +47,7 @@ class Send:
     content: bytes | None
     read_seconds: float | None
     stream: bool = False
-    pen: Pen | None = None
+    pen: Signer | None = None
     keep: Callable[[Answer], None] | None = None
 
 
@@ -68,7 +68,7 @@ class Authorize:
 
 @dataclass(frozen=True, slots=True)
 class Sign:
-    """Step: reply with a `Pen` whose key is not `rejected`. One at a time makes a new key."""
+    """Step: reply with a `Signer` whose key is not `rejected`. One at a time makes a new key."""
 
     rejected: str | None
 
@@ -97,7 +97,7 @@ class Lost:
 
 
 Step = Send | Pause | Authorize | Sign
-Reply = Answer | Lost | Pen | str | None
+Reply = Answer | Lost | Signer | str | None
 Exchange = Generator[Step, Reply, T]
 
 

@@ -1,0 +1,1 @@
+"""Authentication: OAuth tokens, stored logins and request signatures."""

@@ -1,0 +1,427 @@
+"""Logging in with the device flow (RFC 8628), refreshing tokens, and logging out (RFC 7009).
+
+The functions are generators that yield requests and pauses, so the sync and async clients share them.
+"""
+
+from __future__ import annotations
+
+import base64
+import logging
+from collections.abc import Callable, Collection
+from contextlib import suppress
+from dataclasses import dataclass, field
+from random import Random
+from typing import Any
+from urllib.parse import urlsplit
+
+from restante_agent import jsontext
+from restante_agent.auth.store import KeptLogin, StoredTokens
+from restante_agent.auth.tokens import (
+    TOKEN_PATH,
+    USER_AGENT,
+    Token,
+    build_form_post,
+    parse_oauth_error,
+    parse_token,
+)
+from restante_agent.errors import (
+    PASSING,
+    ConfigurationError,
+    IntermediaryError,
+    LoginBusy,
+    LoginEnded,
+    LoginRefused,
+    OAuthError,
+    RateLimited,
+    RestanteError,
+    ServerFailure,
+    UnexpectedAnswer,
+    Unreachable,
+)
+from restante_agent.wire.retry import RetryPolicy
+from restante_agent.wire.step import Answer, Exchange, Pause, Reply, Send, loss_of
+
+log = logging.getLogger("restante_agent")
+
+# The server accepts a used refresh token again for only 10 seconds, and after that the login is lost.
+# So a refresh has a short timeout and is retried quickly, whatever the retry policy says.
+REFRESH_TIMEOUT_SECONDS = 4.0
+_QUICK_RETRIES = 2
+LOCK_TIMEOUT_SECONDS = 30.0
+_TIMEOUT_SECONDS = 15.0
+_MAX_POLL_SECONDS = 60.0
+_REFUSALS = {
+    "access_denied": "the login was denied, or its approval was cancelled",
+    "expired_token": "the code expired before an operator approved it: log in again",
+    "invalid_grant": "the code is no longer valid, or the response was lost: log in again",
+}
+
+
+@dataclass(frozen=True, slots=True)
+class Endpoints:
+    """A server's OAuth endpoint URLs (RFC 8414)."""
+
+    token: str
+    device: str | None
+    revocation: str | None
+
+
+@dataclass(frozen=True, slots=True)
+class DeviceCodes:
+    """The response to a device authorization request (RFC 8628 section 3.2)."""
+
+    device_code: str = field(repr=False)
+    user_code: str
+    verification_uri: str
+    verification_uri_complete: str | None
+    expires_in_seconds: float
+    interval_seconds: float
+
+
+@dataclass(frozen=True, slots=True)
+class NewLogin:
+    """The result of `log_in`. `key_location` describes where the encryption key is stored."""
+
+    store: KeptLogin
+    tokens: StoredTokens
+    key_location: str
+
+
+def log_in(
+    base_url: str,
+    client_id: str,
+    *,
+    scopes: Collection[str],
+    host: str,
+    show_codes: Callable[[DeviceCodes], None],
+    open_store: Callable[[str], KeptLogin],
+    wall: Callable[[], float],
+    random: Random,
+) -> Exchange[NewLogin]:
+    """Log in as `client_id`, store the tokens in `open_store(agent_id)`, and revoke the previous ones.
+
+    `host` is the machine name that the operator sees. `wall` returns the Unix time.
+
+    Raises:
+        LoginRefused: The operator denied the login, or the code expired.
+        LoginBusy: Another process holds the store's lock.
+        ConfigurationError: The tokens cannot be stored.
+
+    """
+    endpoints = yield from _discover_endpoints(base_url)
+    codes = yield from _request_codes(endpoints, client_id, scopes, host)
+    show_codes(codes)
+    response = yield from _poll_for_tokens(endpoints, client_id, codes)
+    tokens = _parse_tokens(response, StoredTokens("", client_id), now=wall())
+    agent_id = _read_subject(tokens.access_token)
+    if client_id.startswith("agt_") and agent_id != client_id:
+        raise UnexpectedAnswer(f"the server logged in {agent_id} instead of {client_id}")
+    store = open_store(agent_id)
+    yield from _acquire_lock(store, random)
+    try:
+        previous = _read_if_possible(store)
+        key_location = store.begin(tokens)
+    finally:
+        store.unlock()
+    if previous is not None:
+        with suppress(OAuthError, *PASSING):  # An unused refresh token expires anyway.
+            yield from _revoke(endpoints, previous)
+    return NewLogin(store, tokens, key_location)
+
+
+def log_out(store: KeptLogin, *, random: Random, local: bool) -> Exchange[bool]:
+    """Revoke a login unless `local` is set, delete it, and return whether there was one.
+
+    If the revocation fails, the login stays in the store so that the caller can retry.
+    """
+    yield from _acquire_lock(store, random)
+    try:
+        tokens = _read_if_possible(store) if local else store.read()
+        if tokens is not None and not local:
+            endpoints = yield from _discover_endpoints(store.base_url)
+            yield from _revoke(endpoints, tokens)
+        store.forget()
+        return tokens is not None
+    finally:
+        store.unlock()
+
+
+def _discover_endpoints(base_url: str) -> Exchange[Endpoints]:
+    reply = yield Send(
+        method="GET",
+        url=f"{base_url}/.well-known/oauth-authorization-server",
+        headers={"accept": "application/json", "user-agent": USER_AGENT},
+        content=None,
+        read_seconds=_TIMEOUT_SECONDS,
+    )
+    metadata = _parse_object(reply, "OAuth metadata")
+    if (issuer := metadata.get("issuer")) != base_url:  # RFC 8414 section 3.3
+        raise UnexpectedAnswer(
+            f"the server at {base_url} identifies itself as {issuer!r}: pass that URL with --url"
+        )
+
+    def check_origin(name: str) -> str:
+        url = metadata.get(name)
+        if not isinstance(url, str) or not url.startswith(base_url + "/") or urlsplit(url).fragment:
+            raise UnexpectedAnswer(f"the server's {name} is not under {base_url}: {url!r}")
+        return url
+
+    device, revocation = (
+        check_origin(name) if name in metadata else None
+        for name in ("device_authorization_endpoint", "revocation_endpoint")
+    )
+    return Endpoints(check_origin("token_endpoint"), device, revocation)
+
+
+def _request_codes(
+    endpoints: Endpoints, client_id: str, scopes: Collection[str], host: str
+) -> Exchange[DeviceCodes]:
+    if endpoints.device is None:
+        raise UnexpectedAnswer("the server does not support device login: use a client secret")
+    fields = {"client_id": client_id, "host": host}
+    if scopes:
+        fields["scope"] = " ".join(scopes)
+    reply = yield build_form_post(endpoints.device, fields, read_seconds=_TIMEOUT_SECONDS)
+    body = _parse_object(reply, "device codes")
+    try:
+        return DeviceCodes(
+            device_code=_require_text(body["device_code"]),
+            user_code=_require_text(body["user_code"]),
+            verification_uri=_require_text(body["verification_uri"]),
+            verification_uri_complete=body.get("verification_uri_complete"),
+            expires_in_seconds=float(body["expires_in"]),
+            interval_seconds=float(body.get("interval") or 5.0),
+        )
+    except (KeyError, TypeError, ValueError) as error:
+        raise UnexpectedAnswer("the server returned invalid device codes") from error
+
+
+def _poll_for_tokens(endpoints: Endpoints, client_id: str, codes: DeviceCodes) -> Exchange[Answer]:
+    fields = {
+        "grant_type": "urn:ietf:params:oauth:grant-type:device_code",
+        "device_code": codes.device_code,
+        "client_id": client_id,
+    }
+    pause = interval = max(codes.interval_seconds, 1.0)
+    remaining = codes.expires_in_seconds
+    while remaining >= 0:
+        yield Pause(pause)
+        remaining -= pause
+        reply = yield build_form_post(endpoints.token, fields, read_seconds=_TIMEOUT_SECONDS)
+        if isinstance(reply, Answer) and reply.is_json_success:
+            return reply
+        error = _get_error(reply)
+        pause = interval = _next_poll_interval(error, interval)
+        if not isinstance(error, OAuthError):
+            log.warning("still waiting for approval: %s", error)
+        if isinstance(error, RateLimited | ServerFailure):
+            pause = max(interval, error.retry_after_seconds or 0.0)
+    raise LoginRefused("expired_token", _REFUSALS["expired_token"])
+
+
+def _next_poll_interval(error: RestanteError, interval: float) -> float:
+    """Return the seconds between polls after `error`, or raise if it is final (RFC 8628 section 3.5)."""
+    if isinstance(error, OAuthError):
+        if error.error == "authorization_pending":
+            return interval
+        if error.error == "slow_down":
+            return interval + 5.0
+        if error.error in _REFUSALS:
+            raise LoginRefused(error.error, _REFUSALS[error.error], status=error.status)
+    if isinstance(error, Unreachable | IntermediaryError):
+        return max(interval, min(interval * 2, _MAX_POLL_SECONDS))
+    if isinstance(error, RateLimited | ServerFailure):
+        return interval
+    raise error
+
+
+def _revoke(endpoints: Endpoints, tokens: StoredTokens) -> Exchange[None]:
+    if endpoints.revocation is None:
+        raise UnexpectedAnswer("the server cannot revoke tokens; use --local to delete the login")
+    fields = {
+        "token": tokens.refresh_token,
+        "token_type_hint": "refresh_token",
+        "client_id": tokens.client_id,
+    }
+    reply = yield build_form_post(endpoints.revocation, fields, read_seconds=_TIMEOUT_SECONDS)
+    if not isinstance(reply, Answer):
+        raise loss_of(reply)
+    if not (reply.is_json_success or (reply.status == 200 and not reply.content)):
+        raise parse_oauth_error(reply)
+
+
+@dataclass(frozen=True, slots=True)
+class LoginCredentials:
+    """A stored login as a client's credentials, with the client's monotonic and wall clocks."""
+
+    store: KeptLogin
+    monotonic: Callable[[], float]
+    wall: Callable[[], float]
+
+    @property
+    def principal_id(self) -> str:
+        return self.store.agent_id
+
+    def reuse_token(self, stored: StoredTokens, rejected: str | None) -> Token | None:
+        """Return the stored access token, unless it is `rejected` or due for a refresh."""
+        remaining = stored.expires_at - self.wall()
+        if not stored.access_token or stored.access_token == rejected:
+            return None
+        if (
+            not 0 < remaining <= stored.life_seconds + 1.0
+        ):  # More means that the clock was set back.
+            return None
+        now = self.monotonic()
+        token = Token(stored.access_token, now + remaining, stored.scope, stored.life_seconds)
+        return token if now < token.refresh_at else None
+
+
+def refresh_login(
+    login: LoginCredentials,
+    *,
+    retry: RetryPolicy,
+    random: Random,
+    rejected: str | None = None,
+    fresh: bool = False,
+) -> Exchange[Token]:
+    """Return an access token other than `rejected`, reusing another process's unless `fresh` is set.
+
+    Raises:
+        LoginEnded: The login has expired, or was revoked or deleted.
+        LoginBusy: Another process holds the store's lock.
+
+    """
+    attempt, waited = 0, 0.0
+    while True:
+        yield from _acquire_lock(login.store, random)
+        try:
+            result = yield from _try_refresh(login, rejected=rejected, fresh=fresh)
+        finally:
+            login.store.unlock()
+        if isinstance(result, Token):
+            return result
+        if result is None:
+            continue
+        attempt += 1
+        wait = _quick_retry_delay(result, random) if attempt <= _QUICK_RETRIES else None
+        if wait is None:
+            wait = retry.wait_before(attempt, result, waited_seconds=waited, random=random)
+        if wait is None:
+            raise result
+        waited += wait
+        yield Pause(wait)
+
+
+def _try_refresh(
+    login: LoginCredentials, *, rejected: str | None, fresh: bool
+) -> Exchange[Token | RestanteError | None]:
+    """Make one attempt while holding the lock. Return None if the login was replaced meanwhile."""
+    store = login.store
+    if (stored := store.read()) is None:
+        raise _make_login_ended(store)
+    if not fresh and (token := login.reuse_token(stored, rejected)):
+        return token
+    store.write(stored)  # Do not use up the refresh token if its successor cannot be saved.
+
+    def save(response: Answer) -> None:
+        if response.is_json_success:
+            store.write(_parse_tokens(response, stored, now=login.wall()))
+
+    fields = {
+        "grant_type": "refresh_token",
+        "refresh_token": stored.refresh_token,
+        "client_id": stored.client_id,
+    }
+    url = store.base_url + TOKEN_PATH
+    reply = yield build_form_post(url, fields, read_seconds=REFRESH_TIMEOUT_SECONDS, keep=save)
+    if isinstance(reply, Answer) and reply.is_json_success:
+        return parse_token(reply)
+    error = _get_error(reply)
+    if isinstance(error, OAuthError) and error.error == "invalid_grant":
+        current = store.read()
+        if current is not None and current.refresh_token != stored.refresh_token:
+            return None
+        store.forget()
+        raise _make_login_ended(store)
+    return error
+
+
+def _quick_retry_delay(error: RestanteError, random: Random) -> float | None:
+    """Return a short delay in seconds if the server may have used up the refresh token."""
+    if isinstance(error, IntermediaryError) or (
+        isinstance(error, Unreachable) and error.may_have_happened
+    ):
+        return random.uniform(0.0, 0.5)
+    if isinstance(error, ServerFailure):
+        return min(2.0, error.retry_after_seconds or random.uniform(0.0, 0.5))
+    return None
+
+
+def _make_login_ended(store: KeptLogin) -> LoginEnded:
+    return LoginEnded(
+        "invalid_grant",
+        f"the login of {store.agent_id} at {store.base_url} is no longer valid; log in again:"
+        f" restante-agent login --url {store.base_url} --agent {store.agent_id}",
+    )
+
+
+def _acquire_lock(store: KeptLogin, random: Random) -> Exchange[None]:
+    waited = 0.0
+    while not store.try_lock():
+        if waited >= LOCK_TIMEOUT_SECONDS:
+            raise LoginBusy(
+                f"another process holds the lock on the login of {store.agent_id}; try again",
+                may_have_happened=False,
+            )
+        pause = random.uniform(0.025, 0.075)
+        waited += pause
+        yield Pause(pause)
+
+
+def _read_if_possible(store: KeptLogin) -> StoredTokens | None:
+    try:
+        return store.read()
+    except ConfigurationError:
+        return None
+
+
+def _parse_tokens(response: Answer, previous: StoredTokens, *, now: float) -> StoredTokens:
+    """Return the tokens in a response received at `now`. A new refresh token is optional."""
+    token = parse_token(response)
+    refresh_token = jsontext.loads(response.content).get("refresh_token", previous.refresh_token)
+    if not isinstance(refresh_token, str) or not refresh_token:
+        raise UnexpectedAnswer("the token endpoint did not return a refresh token")
+    expires_at = now + (token.expires_at - response.received_at)
+    return StoredTokens(
+        refresh_token, previous.client_id, token.value, token.scope, token.life_seconds, expires_at
+    )
+
+
+def _read_subject(access_token: str) -> str:
+    """Return the `sub` claim (RFC 9068), unverified because the token came straight from the server."""
+    try:
+        claims = access_token.split(".")[1]
+        return str(
+            jsontext.loads(base64.urlsafe_b64decode(claims + "=" * (-len(claims) % 4)))["sub"]
+        )
+    except (ValueError, IndexError, KeyError, TypeError) as error:
+        raise UnexpectedAnswer("the access token has no subject") from error
+
+
+def _get_error(reply: Reply) -> RestanteError:
+    return parse_oauth_error(reply) if isinstance(reply, Answer) else loss_of(reply)
+
+
+def _parse_object(reply: Reply, expected: str) -> dict[str, Any]:
+    if not isinstance(reply, Answer) or not reply.is_json_success:
+        raise _get_error(reply)
+    with suppress(ValueError):
+        if reply.status == 200:
+            return dict(jsontext.loads(reply.content))
+    raise UnexpectedAnswer(f"the server did not return {expected}; check that it runs Restante")
+
+
+def _require_text(value: object) -> str:
+    if not isinstance(value, str) or not value:
+        raise ValueError(value)
+    return value

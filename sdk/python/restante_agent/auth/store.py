@@ -1,0 +1,237 @@
+"""The credential store: one encrypted file per login, shared by all processes of the agent."""
+
+from __future__ import annotations
+
+import base64
+import json
+import os
+import secrets
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager
+from dataclasses import asdict, dataclass, field
+from pathlib import Path
+from typing import Any
+
+from cryptography.exceptions import InvalidTag
+from cryptography.hazmat.primitives.ciphers.aead import AESGCM
+
+from restante_agent.auth.encryption import EncryptionKeys, Keychain, KeySource, system_keychain
+from restante_agent.auth.files import (
+    FileLock,
+    make_private_directory,
+    read_private,
+    sync_directory,
+    write_private,
+)
+from restante_agent.base_url import checked_url
+from restante_agent.errors import ConfigurationError
+from restante_agent.runtime.places import state_directory, state_root
+
+ANY_AGENT = "restante-agent"
+"""The OAuth client ID for a login whose agent the operator chooses."""
+_FILE_NAME = "login.json"
+_FILE_VERSION = 1
+_NONCE_BYTES = 12
+
+
+@dataclass(frozen=True, slots=True)
+class StoredTokens:
+    """The tokens of a login. `expires_at` is the access token's expiry, in this machine's Unix time."""
+
+    refresh_token: str = field(repr=False)
+    client_id: str
+    access_token: str = field(default="", repr=False)
+    scope: str = ""
+    life_seconds: float = 0.0
+    expires_at: float = 0.0
+
+
+class KeptLogin:
+    """The credential store for one agent at one server. It is empty until the agent logs in.
+
+    Get one from `find_login` and pass it to a client as `login`. Hold the lock (`try_lock`) while
+    you change it. Methods raise `ConfigurationError` if its files are unusable or not private.
+
+    Args:
+        base_url: The server's origin, such as ``https://inbox.example``.
+        agent_id: The agent's ID (``agt_...``).
+        base: The state directory. Default: the user's state directory.
+        environ: The environment in which to look for RESTANTE_AGENT_KEY. Default: `os.environ`.
+        keychain: A function that returns the keychain for the encryption key.
+
+    """
+
+    def __init__(
+        self,
+        base_url: str,
+        agent_id: str,
+        *,
+        base: Path | None = None,
+        environ: Mapping[str, str] | None = None,
+        keychain: Callable[[], Keychain] = system_keychain,
+    ) -> None:
+        self.base_url, self.agent_id = base_url, agent_id
+        directory = state_directory(base_url, agent_id, base)
+        self.path = directory / _FILE_NAME
+        self._lock = FileLock(directory / "login.lock")
+        environ = os.environ if environ is None else environ
+        account = f"{agent_id} at {base_url}"  # An input to key derivation: do not change it.
+        self._keys = EncryptionKeys(account, directory / "login.key", environ, keychain)
+
+    def __repr__(self) -> str:
+        return f"KeptLogin({self.base_url!r}, {self.agent_id!r})"
+
+    def try_lock(self) -> bool:
+        """Take the lock without waiting, and return whether that succeeded."""
+        with self._translate_os_errors():
+            make_private_directory(self.path.parent)
+            return self._lock.try_acquire()
+
+    def unlock(self) -> None:
+        """Release the lock."""
+        self._lock.release()
+
+    def read(self) -> StoredTokens | None:
+        """Return the decrypted tokens, or None if the agent is not logged in."""
+        if (document := self._read_document()) is None:
+            return None
+        source = KeySource(document["key"])
+        nonce, ciphertext = (base64.b64decode(document[name]) for name in ("nonce", "sealed"))
+        for _ in range(2):
+            cipher = AESGCM(self._keys.get(source))
+            try:
+                plaintext = cipher.decrypt(nonce, ciphertext, self._associated_data(source))
+                return StoredTokens(**json.loads(plaintext))
+            except InvalidTag:
+                self._keys.clear_cache()  # Another process may have logged in with a new key.
+        raise ConfigurationError(
+            f"cannot decrypt {self.path} with its key ({source}): log in again"
+        )
+
+    def write(self, tokens: StoredTokens) -> None:
+        """Replace the tokens durably, using the same encryption key."""
+        if (source := self.place()) is None:
+            self.begin(tokens)
+        else:
+            self._encrypt_to_file(tokens, source)
+
+    def begin(self, tokens: StoredTokens) -> str:
+        """Store a new login with the most secure key available, and return the key's location."""
+        with self._translate_os_errors():
+            make_private_directory(self.path.parent)
+            source, location = self._keys.ensure_key()
+        self._encrypt_to_file(tokens, source)
+        return location
+
+    def forget(self) -> None:
+        """Delete the tokens and their encryption key. This does not revoke them."""
+        source = self.place()
+        with self._translate_os_errors():
+            self.path.unlink(missing_ok=True)
+            sync_directory(self.path.parent)
+            if source is not None:
+                self._keys.delete(source)
+
+    def place(self) -> KeySource | None:
+        """Return the source of the encryption key, or None if the agent is not logged in."""
+        document = self._read_document()
+        return None if document is None else KeySource(document["key"])
+
+    def _encrypt_to_file(self, tokens: StoredTokens, source: KeySource) -> None:
+        with self._translate_os_errors():
+            cipher, nonce = AESGCM(self._keys.get(source)), secrets.token_bytes(_NONCE_BYTES)
+            plaintext = json.dumps(asdict(tokens)).encode()
+            ciphertext = cipher.encrypt(nonce, plaintext, self._associated_data(source))
+            document = {
+                "version": _FILE_VERSION,
+                "base_url": self.base_url,
+                "agent_id": self.agent_id,
+                "key": source.value,
+                "nonce": base64.b64encode(nonce).decode(),
+                "sealed": base64.b64encode(ciphertext).decode(),
+            }
+            write_private(self.path, json.dumps(document).encode() + b"\n")
+
+    def _associated_data(self, source: KeySource) -> bytes:
+        """Bind the ciphertext to this login, so that login files cannot be swapped."""
+        return json.dumps([_FILE_VERSION, self.base_url, self.agent_id, source.value]).encode()
+
+    def _read_document(self) -> dict[str, Any] | None:
+        with self._translate_os_errors():
+            return _read_login_file(self.path)
+
+    @contextmanager
+    def _translate_os_errors(self) -> Iterator[None]:
+        try:
+            yield
+        except OSError as error:
+            raise ConfigurationError(
+                f"cannot store the login in {self.path.parent} ({error.strerror}); fix that, or"
+                " choose another directory with --state-dir or RESTANTE_STATE_DIR"
+            ) from error
+
+
+def _read_login_file(path: Path) -> dict[str, Any] | None:
+    if (content := read_private(path)) is None:
+        return None
+    try:
+        document: dict[str, Any] = json.loads(content)
+        if document["version"] != _FILE_VERSION:
+            raise ConfigurationError(f"{path} was written by another version of restante-agent")
+        KeySource(document["key"])
+        base64.b64decode(document["sealed"])
+        has_names = isinstance(document["base_url"], str) and isinstance(document["agent_id"], str)
+        if not has_names or len(base64.b64decode(document["nonce"])) != _NONCE_BYTES:
+            raise ValueError(path)
+    except (ValueError, KeyError, TypeError, AttributeError):
+        raise ConfigurationError(f"{path} is corrupt: delete it and log in again") from None
+    return document
+
+
+def find_login(
+    url: str | None,
+    client_id: str | None,
+    *,
+    base: Path | None = None,
+    environ: Mapping[str, str] | None = None,
+) -> KeptLogin:
+    """Return the login that ``restante-agent login`` stored for a server and an agent.
+
+    Args:
+        url: The server's base URL, or None for any server.
+        client_id: The agent's ID (``agt_...``), or None for any agent.
+        base: The state directory to search. Default: the user's state directory.
+        environ: The environment in which to look for RESTANTE_AGENT_KEY. Default: `os.environ`.
+
+    Raises:
+        ConfigurationError: No login matches, several match, or a login file is unusable.
+
+    """
+    server = checked_url(url) if url else None
+    agent = None if client_id == ANY_AGENT else client_id
+    if agent is not None and agent.startswith("svc_"):
+        raise ConfigurationError(f"set RESTANTE_CLIENT_SECRET for {agent}: only agents can log in")
+    matches = []
+    for path in sorted(state_root(base).glob(f"*/{_FILE_NAME}")):
+        if (document := _read_login_file(path)) is None:
+            continue
+        login = KeptLogin(document["base_url"], document["agent_id"], base=base, environ=environ)
+        if (
+            login.path == path
+            and server in (None, login.base_url)
+            and agent in (None, login.agent_id)
+        ):
+            matches.append(login)
+    if len(matches) == 1:
+        return matches[0]
+    if matches:
+        names = ", ".join(f"{login.agent_id} at {login.base_url}" for login in matches)
+        raise ConfigurationError(
+            f"found more than one login ({names}): choose one with RESTANTE_URL and"
+            " RESTANTE_CLIENT_ID, or with --url and --client-id"
+        )
+    criteria = (f" for {agent}" if agent else "") + (f" at {server}" if server else "")
+    raise ConfigurationError(
+        f"found no login{criteria}: run `restante-agent login --url {server or 'URL'}`, or set"
+        " RESTANTE_URL, RESTANTE_CLIENT_ID and RESTANTE_CLIENT_SECRET"
+    )

@@ -1,0 +1,130 @@
+"""OAuth access tokens, and the requests and responses of the token endpoint (RFC 6749)."""
+
+from __future__ import annotations
+
+import base64
+import platform
+import re
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, field
+from urllib.parse import quote, urlencode
+
+from restante_agent import jsontext
+from restante_agent.errors import (
+    InvalidClient,
+    InvalidScope,
+    OAuthError,
+    RestanteError,
+    UnexpectedAnswer,
+)
+from restante_agent.problem import error_from_members, error_of, retry_after
+from restante_agent.version import __version__
+from restante_agent.wire.step import Answer, Send
+
+TOKEN_PATH = "/oauth/token"
+USER_AGENT = f"restante-agent/{__version__} python/{platform.python_version()}"
+
+# OAuth error codes are words joined by underscores and come with 400, except for those listed here.
+# Gateways repeat the status text instead, as in "Forbidden" or "bad_request".
+_ERROR_CODE = re.compile(r"(?!bad_request)[a-z]+(_[a-z]+)+")
+_STATUSES_BY_CODE = {"invalid_request": (400, 405, 413, 415), "invalid_client": (400, 401)}
+_TEMPORARY_CODES = ("temporarily_unavailable", "server_error", "slow_down")
+_ERRORS_BY_CODE = {"invalid_client": InvalidClient, "invalid_scope": InvalidScope}
+
+
+@dataclass(frozen=True, slots=True)
+class ClientCredentials:
+    """The ID and secret of an agent or service, for the client credentials grant.
+
+    `scope` is a space-separated list that every token requests. None requests the server's default:
+    `read` and `claim` for an agent, and all granted scopes for a service.
+    """
+
+    client_id: str
+    client_secret: str = field(repr=False)
+    scope: str | None = None
+
+    @property
+    def principal_id(self) -> str:
+        return self.client_id
+
+    def basic_auth(self) -> str:
+        """Return the Authorization header, with both parts form-encoded (RFC 6749 section 2.3.1)."""
+        pair = f"{quote(self.client_id, safe='')}:{quote(self.client_secret, safe='')}"
+        return "Basic " + base64.b64encode(pair.encode()).decode()
+
+    def token_request(self, scope: str | None) -> dict[str, str]:
+        """Return the form fields that request a token with `scope`."""
+        return {"grant_type": "client_credentials"} | ({"scope": scope} if scope else {})
+
+
+@dataclass(frozen=True, slots=True)
+class Token:
+    """An access token. Its times are seconds on the client's monotonic clock."""
+
+    value: str = field(repr=False)
+    expires_at: float
+    scope: str
+    life_seconds: float
+
+    @property
+    def refresh_at(self) -> float:
+        """The time to refresh: a minute before expiry, or after 80% of a short lifetime."""
+        return self.expires_at - min(60.0, self.life_seconds * 0.2)
+
+
+def parse_token(response: Answer) -> Token:
+    """Return the token in a successful response. Its lifetime counts from when the request left."""
+    try:
+        body = jsontext.loads(response.content)
+        value, life_seconds = body["access_token"], float(body.get("expires_in", 300))
+    except (ValueError, KeyError, TypeError, AttributeError) as error:
+        raise UnexpectedAnswer("the token endpoint returned 200 without a token") from error
+    if not isinstance(value, str) or str(body.get("token_type", "")).lower() != "bearer":
+        raise UnexpectedAnswer("the token endpoint did not return a bearer token")
+    return Token(value, response.sent_at + life_seconds, str(body.get("scope") or ""), life_seconds)
+
+
+def build_form_post(
+    url: str,
+    fields: Mapping[str, str],
+    *,
+    read_seconds: float,
+    authorization: str | None = None,
+    keep: Callable[[Answer], None] | None = None,
+) -> Send:
+    """Build a request to an OAuth endpoint, with `fields` as its form-encoded body."""
+    headers = {
+        "accept": "application/json",
+        "content-type": "application/x-www-form-urlencoded",
+        "user-agent": USER_AGENT,
+    }
+    if authorization is not None:
+        headers["authorization"] = authorization
+    return Send(
+        method="POST",
+        url=url,
+        headers=headers,
+        content=urlencode(fields).encode(),
+        read_seconds=read_seconds,
+        keep=keep,
+    )
+
+
+def parse_oauth_error(response: Answer) -> RestanteError:
+    """Return the error for an unsuccessful response of an OAuth endpoint (RFC 6749 section 5.2).
+
+    A gateway's JSON, such as ``{"error": "Forbidden"}``, is not an OAuth error.
+    """
+    try:
+        body = jsontext.loads(response.content)
+        code, text = str(body["error"]), str(body.get("error_description") or "")
+    except (ValueError, KeyError, TypeError, AttributeError):
+        code = text = ""
+    status = response.status
+    if code in _TEMPORARY_CODES and (status == 429 or status >= 500):
+        wait = retry_after(response.headers)
+        return error_from_members({"detail": text or code}, status=status, retry_after_seconds=wait)
+    if _ERROR_CODE.fullmatch(code) and status in _STATUSES_BY_CODE.get(code, (400,)):
+        return _ERRORS_BY_CODE.get(code, OAuthError)(code, text, status=status)
+    return error_of(status, response.headers, response.content)

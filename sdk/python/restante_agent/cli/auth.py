@@ -1,0 +1,135 @@
+"""The commands `login`, `logout` and `whoami`."""
+
+from __future__ import annotations
+
+import socket
+import sys
+import time
+from contextlib import closing
+from random import SystemRandom
+from typing import TypeVar
+
+import click
+
+from restante_agent.auth.encryption import KeySource
+from restante_agent.auth.login import DeviceCodes, log_in, log_out
+from restante_agent.auth.store import ANY_AGENT, KeptLogin
+from restante_agent.base_url import checked_url
+from restante_agent.cli.options import Connection, json_option, pass_connection
+from restante_agent.cli.output import print_json, print_table, print_text
+from restante_agent.errors import ConfigurationError
+from restante_agent.runtime import clock
+from restante_agent.sender import Sender
+from restante_agent.wire.step import Exchange
+
+T = TypeVar("T")
+
+
+@click.command()
+@pass_connection
+@json_option
+@click.option(
+    "--scope",
+    "scopes",
+    multiple=True,
+    help="Scope to request, as agent:PROJECT:ACTION. Can be repeated. Default: the agent's read and"
+    " claim grants.",
+)
+def login(connection: Connection, scopes: tuple[str, ...]) -> None:
+    """Log this machine in as an agent, without a client secret.
+
+    Prints a code and the URL at which a tenant admin approves it (to stderr with --json). Without
+    --agent, the admin chooses the agent. All processes of this user share the saved login, and use it
+    when no client secret is set.
+    """
+    client_id = connection.client_id or ANY_AGENT
+    if client_id != ANY_AGENT and not client_id.startswith("agt_"):
+        raise ConfigurationError(f"{client_id!r} is not an agent: pass --agent agt_…, or omit it")
+    url = checked_url(connection.require_url())
+
+    def show_codes(codes: DeviceCodes) -> None:
+        lines = [
+            f"Ask an operator to open {codes.verification_uri}",
+            f"and enter the code      {codes.user_code}",
+        ]
+        if codes.verification_uri_complete:
+            lines.append(f"or to open              {codes.verification_uri_complete}")
+        minutes = codes.expires_in_seconds / 60
+        for line in (
+            *lines,
+            f"Waiting up to {minutes:.0f} min for approval. Press Ctrl-C to cancel.",
+        ):
+            print_text(line, stderr=connection.as_json)
+
+    exchange = log_in(
+        url,
+        client_id,
+        scopes=list(dict.fromkeys(" ".join(scopes).split())),
+        host=socket.gethostname(),
+        show_codes=show_codes,
+        open_store=lambda agent_id: KeptLogin(url, agent_id, base=connection.state_dir),
+        wall=time.time,
+        random=SystemRandom(),
+    )
+    try:
+        result = _run(url, exchange)
+    except KeyboardInterrupt:
+        print("\nrestante-agent: cancelled; nothing was saved", file=sys.stderr)
+        sys.exit(130)
+    store, scope = result.store, result.tokens.scope
+    if connection.as_json:
+        location = {"kept_in": str(store.path), "key_in": result.key_location}
+        print_json({"url": url, "agent_id": store.agent_id, "scope": scope, **location})
+        return
+    print_text(f"Logged in as {store.agent_id} with {scope or 'no scopes'}.")
+    print_text(f"Saved in {store.path}, encrypted with a key in {result.key_location}.")
+    if store.place() is KeySource.FILE:
+        print_text("Anyone who can read both files can use this login.")
+    if connection.has_secret:
+        print_text("A client secret is set, and takes precedence over this login.")
+
+
+@click.command()
+@pass_connection
+@json_option
+@click.option("--local", is_flag=True, help="Delete the saved login without revoking its tokens.")
+def logout(connection: Connection, *, local: bool) -> None:
+    """Revoke and delete this machine's login.
+
+    If the server cannot be reached, the login stays. Use --local to delete it anyway.
+    """
+    store = connection.find_login()
+    existed = _run(store.base_url, log_out(store, random=SystemRandom(), local=local))
+    outcome = "deleted locally; its tokens stay valid until they expire" if local else "logged out"
+    connection.print_result(
+        {"url": store.base_url, "agent_id": store.agent_id, "revoked": existed and not local},
+        f"{store.agent_id} at {store.base_url}: {outcome}",
+    )
+
+
+@click.command()
+@pass_connection
+@json_option
+def whoami(connection: Connection) -> None:
+    """Show which credentials the commands use. This does not contact the server."""
+    identity = {"url": connection.url, "client_id": connection.client_id, "by": "secret"}
+    if not connection.has_secret:
+        store = connection.find_login()
+        tokens, key_source = store.read(), store.place()
+        identity = {
+            "url": store.base_url,
+            "client_id": store.agent_id,
+            "by": "login",
+            "scope": tokens.scope if tokens else "",
+            "kept_in": str(store.path),
+            "key_in": key_source.value if key_source else "",
+        }
+    if connection.as_json:
+        print_json(identity)
+    else:
+        print_table(["", ""], identity.items())
+
+
+def _run(base_url: str, exchange: Exchange[T]) -> T:
+    with closing(Sender(None, clock.elapsed_seconds, base_url=base_url)) as sender:
+        return sender.play(exchange, sleep=clock.sleep)

@@ -1,0 +1,319 @@
+"""The commands that publish, claim, settle and inspect events."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from functools import partial
+from typing import Any
+
+import click
+
+from restante_agent.cli.options import (
+    Connection,
+    env_option,
+    json_object,
+    json_option,
+    json_result,
+    option_with_default,
+    pass_connection,
+    projects_option,
+    timestamp,
+)
+from restante_agent.cli.output import preview, print_json, print_table, print_text
+from restante_agent.errors import PASSING, ConfigurationError, CursorGone, RestanteError
+from restante_agent.model.event import Event
+from restante_agent.model.inbox import Page
+from restante_agent.model.publish import Publication
+from restante_agent.model.settle import Failure, FailureOutcome, Reject
+from restante_agent.runtime import clock
+from restante_agent.runtime.results import ack_or_reject
+from restante_agent.runtime.script import play
+
+FOLLOW_WAIT_SECONDS = 30
+FOLLOW_RETRY_SECONDS = 5
+_PRESENCE_LABELS = {
+    "stream": "connected",
+    "poll": "polling",
+    "callback": "webhook",
+    "away": "offline",
+}
+
+generation_option = click.option(
+    "--generation", type=int, required=True, help="The claim generation that `claim` printed."
+)
+
+
+@click.command()
+@pass_connection
+@json_option
+@click.argument("payload", type=json_object, default="-", metavar="[PAYLOAD]")
+@click.option("--to", "recipients", multiple=True, required=True, help="Agent ID. Can be repeated.")
+@env_option(
+    "--project",
+    envvar="RESTANTE_PROJECT",
+    required=True,
+    help="Project of the event. Every recipient needs access to it.",
+)
+@click.option("--type", help="Event type. Default: the payload's `type` field.")
+@click.option("--priority", type=int, help="From -100 to 100. The highest is claimed first.")
+@click.option(
+    "--ordering-key", help="Events with the same key are handled one at a time, in order."
+)
+@click.option(
+    "--correlation-id", help="ID that groups related events. Receipts can be listed by it."
+)
+@click.option("--causation-id", help="ID of the event or request that caused this event.")
+@click.option("--reply-to", help="ID of the agent that should receive replies.")
+@click.option("--delay", "delay_seconds", type=float, help="Seconds until it can be claimed.")
+@click.option(
+    "--at",
+    "available_at",
+    type=timestamp,
+    metavar="INSTANT",
+    help="Time from which it can be claimed, such as 2026-01-31T12:00:00Z.",
+)
+@click.option("--expires-in", "expires_in_seconds", type=float, help="Seconds until it expires.")
+@click.option("--max-attempts", type=int, help="From 1 to 100. The server's default is 5.")
+@click.option("--supersedes-key", help="Cancel older unclaimed events that have this key.")
+@click.option("--corrects", help="ID of the event (evt_…) that this one replaces.")
+@click.option(
+    "--report",
+    multiple=True,
+    help="Receive a delivery_report event if the event is quarantined, expired or cancelled. Name one"
+    " of these statuses. Can be repeated. Only agents can receive reports.",
+)
+@click.option("--idempotency-key", help="Repeats with the same key and body publish only once.")
+def publish(connection: Connection, idempotency_key: str | None, **fields: Any) -> None:
+    """Publish PAYLOAD (a JSON object, @file, or - for stdin) to agents."""
+    publication = Publication(**fields)
+    with connection.client() as client:
+        published = client.publish(publication, idempotency_key=idempotency_key)
+    if connection.as_json:
+        print_json(published.raw)
+        return
+    rows = (
+        (
+            event.sequence_number,
+            event.event_id,
+            event.recipient_id,
+            event.status + (" (already published)" if event.existing else ""),
+            event.reachability and _PRESENCE_LABELS.get(event.reachability.mode),
+        )
+        for event in published.events
+    )
+    print_table(["seq", "event", "recipient", "status", "presence"], rows)
+
+
+@click.command()
+@pass_connection
+@json_option
+@option_with_default("--limit", default=1, help="Maximum number of events.")
+@option_with_default("--lease", "lease_seconds", default=60, help="Lease duration in seconds.")
+@projects_option
+@click.option("--consumer", help="Name under which the leases are held.")
+@click.option("--claim-id", help="ID of an earlier claim to repeat, if its response was lost.")
+@click.option("--wait", "wait_seconds", type=int, help="Seconds to wait for events, at most 30.")
+def claim(connection: Connection, projects: tuple[str, ...], **options: Any) -> None:
+    """Claim events. Settle each with ack, release or reject."""
+    with connection.client() as client:
+        claimed = client.claim(projects=projects or None, **options)
+    if claimed.events and not connection.as_json:
+        _print_events(claimed.events, with_lease=True)
+    else:
+        reason = f" ({claimed.reason})" if claimed.reason else ""
+        connection.print_result(claimed.raw, f"Nothing to claim{reason}.")
+
+
+@click.command()
+@pass_connection
+@json_option
+@click.argument("event_id")
+@generation_option
+@click.option(
+    "--result", type=json_result, metavar="JSON", help="Any JSON value, @file, or - for stdin."
+)
+def ack(connection: Connection, event_id: str, generation: int, result: Any) -> None:
+    """Acknowledge an event.
+
+    If the server cannot store the result, the event is rejected (quarantined) and the exit code is 3.
+    """
+    with connection.client() as client:
+        acked = play(client, ack_or_reject(client.core, event_id, generation, result))
+    if isinstance(acked, Reject):
+        raise RestanteError(f"{event_id} was rejected and is in quarantine: {acked.reason}")
+    connection.print_result(acked.raw, f"{event_id} {acked.status}")
+
+
+@click.command()
+@pass_connection
+@json_option
+@click.argument("event_id")
+@generation_option
+@click.option("--delay", "delay_seconds", type=float, help="Seconds until it can be claimed again.")
+@click.option("--error-code", help="Record a failed attempt. Otherwise the attempt does not count.")
+@click.option("--error-message", default="", help="Description of the failure.")
+@option_with_default(
+    "--outcome",
+    type=click.Choice([outcome.value for outcome in FailureOutcome]),
+    default=FailureOutcome.FAILED.value,
+    help="Effect of the failed attempt.",
+)
+def release(
+    connection: Connection,
+    event_id: str,
+    generation: int,
+    delay_seconds: float | None,
+    error_code: str | None,
+    error_message: str,
+    outcome: str,
+) -> None:
+    """Return an event to the inbox to be tried again (nack)."""
+    error = Failure(error_code, error_message, FailureOutcome(outcome)) if error_code else None
+    with connection.client() as client:
+        released = client.release(event_id, generation, delay_seconds=delay_seconds, error=error)
+    connection.print_result(released.raw, f"{event_id} {released.status}")
+
+
+@click.command()
+@pass_connection
+@json_option
+@click.argument("event_id")
+@generation_option
+@click.option("--reason", required=True, help="Why the event can never succeed.")
+def reject(connection: Connection, event_id: str, generation: int, reason: str) -> None:
+    """Move an event to quarantine (the dead-letter queue)."""
+    with connection.client() as client:
+        rejected = client.reject(event_id, generation, reason=reason)
+    connection.print_result(rejected.raw, f"{event_id} {rejected.status}")
+
+
+@click.command()
+@pass_connection
+@json_option
+@click.argument("event_id")
+@generation_option
+@click.option("--lease", "lease_seconds", type=int, help="New lease duration in seconds from now.")
+@click.option("--progress", type=json_object, metavar="JSON", help="A JSON object, at most 4 KiB.")
+def renew(connection: Connection, event_id: str, generation: int, **options: Any) -> None:
+    """Extend the lease on an event."""
+    with connection.client() as client:
+        renewed = client.renew(event_id, generation, **options)
+    text = f"{event_id} is leased for {renewed.lease_remaining_ms // 1000} s"
+    if renewed.cancel_requested:
+        text += "; cancellation was requested"
+    connection.print_result(renewed.raw, text)
+
+
+@click.command()
+@pass_connection
+@json_option
+def stats(connection: Connection) -> None:
+    """Show the inbox's event counts, head and epoch."""
+    with connection.client() as client:
+        inbox = client.stats()
+    if connection.as_json:
+        print_json(inbox.raw)
+        return
+    age, last_seen = inbox.oldest_pending_age_seconds, inbox.last_seen_at
+    rows = {
+        "inbox of": client.agent_id,
+        "pending": f"{inbox.pending} ({inbox.claimable} claimable now)",
+        "claimed": inbox.claimed,
+        "scheduled": inbox.scheduled,
+        "quarantined": inbox.quarantined,
+        "oldest pending": "none" if age is None else f"{age:.0f} s",
+        "head": f"{inbox.head} (read from {inbox.oldest_cursor}, epoch {inbox.epoch})",
+        "streams open": inbox.streams,
+        "last seen": f"{last_seen:%Y-%m-%d %H:%M:%S} UTC" if last_seen else "never",
+    }
+    print_table(["", ""], rows.items())
+
+
+@click.command()
+@pass_connection
+@json_option
+@click.option("--after", type=int, help="Show events after this cursor instead of the newest.")
+@option_with_default("-n", "--limit", default=10, help="Maximum number of events.")
+@click.option("--open", "only_open", is_flag=True, help="Omit finished events.")
+@projects_option
+@click.option("-f", "--follow", is_flag=True, help="Print new events until interrupted.")
+@click.option("--json-lines", is_flag=True, help="Print one JSON event per line.")
+def tail(
+    connection: Connection,
+    *,
+    after: int | None,
+    limit: int,
+    only_open: bool,
+    projects: tuple[str, ...],
+    follow: bool,
+    json_lines: bool,
+) -> None:
+    """Show the newest events, or those after a cursor, without claiming them."""
+    if follow and connection.as_json:
+        raise ConfigurationError("--json prints a single value; use --json-lines with --follow")
+    with connection.client() as client:
+        if after is None:
+            inbox = client.stats()
+            after = max(inbox.oldest_cursor, inbox.head - limit)
+        read = partial(client.read, projects=projects or None, status="open" if only_open else None)
+        page = read(after, limit=limit)
+        if connection.as_json:
+            print_json(page.raw)
+        elif json_lines:
+            _print_lines(page.events, as_json=True)
+        elif page.events:
+            _print_events(page.events)
+        else:
+            print_text("No events.")
+        if follow:
+            _follow(read, page.next_cursor, page.epoch, as_json=json_lines)
+
+
+def _follow(read: partial[Page], cursor: int, epoch: str, *, as_json: bool) -> None:
+    """Print new events until interrupted. If the cursor expires, continue from the head."""
+    while True:
+        try:
+            try:
+                page = read(cursor, epoch=epoch, limit=100, wait_seconds=FOLLOW_WAIT_SECONDS)
+            except CursorGone as gone:
+                lost = (gone.lost or {}).get("count", "unknown")
+                print_text(
+                    f"cursor {cursor} has expired ({gone.reason}, lost: {lost})", stderr=True
+                )
+                cursor, epoch = gone.head, gone.epoch
+                page = read(cursor, epoch=epoch, limit=100)
+        except PASSING as error:  # The client has already retried with backoff.
+            print_text(f"still following: {error}", stderr=True)
+            clock.sleep(max(FOLLOW_RETRY_SECONDS, getattr(error, "retry_after_seconds", 0) or 0))
+            continue
+        cursor, epoch = page.next_cursor, page.epoch
+        _print_lines(page.events, as_json=as_json)
+        if not page.events and not page.has_more:
+            # A long poll returns at once while an event is claimable, so pause as the server suggests.
+            pause = (page.next_poll_ms or 1000) / 1000
+            clock.sleep(pause if page.claimable else min(1.0, pause))
+
+
+def _print_lines(events: Iterable[Event], *, as_json: bool) -> None:
+    for event in events:
+        if as_json:
+            print_json(event.raw)
+        else:
+            print_text(f"{' '.join(map(str, _summarize(event)))}  {preview(event.payload)}")
+
+
+def _print_events(events: Iterable[Event], *, with_lease: bool = False) -> None:
+    rows = []
+    for event in events:
+        raw = event.raw
+        if with_lease:
+            details = [raw.get("claim_generation"), int(raw.get("lease_remaining_ms") or 0) // 1000]
+        else:
+            details = [f"{raw.get('attempts', 0)}/{raw.get('max_attempts') or '-'}"]
+        rows.append([*_summarize(event), *details, preview(event.payload)])
+    columns = ["generation", "lease s"] if with_lease else ["try"]
+    print_table(["seq", "event", "type", "project", "status", *columns, "payload"], rows)
+
+
+def _summarize(event: Event) -> list[object]:
+    return [event.sequence_number, event.event_id, event.type, event.project, event.status]

@@ -1,0 +1,190 @@
+"""Options and argument types that the commands share."""
+
+from __future__ import annotations
+
+import functools
+import os
+import sys
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from datetime import datetime
+from pathlib import Path
+from typing import Any
+
+import click
+
+from restante_agent import instants, jsontext
+from restante_agent.async_client import AsyncClient
+from restante_agent.auth.store import KeptLogin, find_login
+from restante_agent.cli.output import exit_with_error, print_json, print_text
+from restante_agent.client import Client
+from restante_agent.errors import (
+    ConfigurationError,
+    InsufficientScope,
+    InvalidClient,
+    RestanteError,
+)
+from restante_agent.json_value import parse_result
+
+FILE_PATH = click.Path(path_type=Path, dir_okay=False)
+option_with_default = functools.partial(click.option, show_default=True)
+env_option = functools.partial(click.option, show_envvar=True)
+json_option = click.option(
+    "--json", "as_json", is_flag=True, help="Print one JSON value to stdout."
+)
+projects_option = env_option(
+    "--project",
+    "projects",
+    multiple=True,
+    envvar="RESTANTE_PROJECT",
+    help="Use only events of this project. Can be repeated. Default: all accessible projects.",
+)
+
+
+@dataclass(frozen=True, slots=True)
+class Connection:
+    """The server, credentials and output format that a command was given."""
+
+    url: str | None
+    client_id: str | None
+    secret: str | None = field(repr=False)
+    secret_file: Path | None
+    state_dir: Path | None
+    as_json: bool
+
+    @property
+    def has_secret(self) -> bool:
+        """Whether a client secret is set. Without one, commands use a stored login."""
+        return self.secret_file is not None or bool(self.secret)
+
+    def client(self, **options: Any) -> Client:
+        return Client(**self._get_credentials(), state_dir=self.state_dir, **options)
+
+    def async_client(self, **options: Any) -> AsyncClient:
+        return AsyncClient(**self._get_credentials(), state_dir=self.state_dir, **options)
+
+    def find_login(self) -> KeptLogin:
+        return find_login(self.url, self.client_id, base=self.state_dir)
+
+    def require_url(self) -> str:
+        if not self.url:
+            raise ConfigurationError(
+                "set RESTANTE_URL or pass --url, such as http://127.0.0.1:8000"
+            )
+        return self.url
+
+    def print_result(self, value: Any, text: str) -> None:
+        """Print `value` if --json was given, and `text` otherwise."""
+        if self.as_json:
+            print_json(value)
+        else:
+            print_text(text)
+
+    def suggest_fix(self, error: RestanteError) -> str:
+        """Return advice for a wrong secret or a login that lacks a scope, or an empty string."""
+        if self.has_secret and isinstance(error, InvalidClient):
+            return (
+                "check RESTANTE_CLIENT_ID (--client-id) and RESTANTE_CLIENT_SECRET"
+                " (--client-secret-file), and that they belong to the server at RESTANTE_URL (--url)"
+            )
+        if not self.has_secret and isinstance(error, InsufficientScope) and error.required_scope:
+            return (
+                f"if the agent has this grant, log in again and add --scope {error.required_scope}"
+            )
+        return ""
+
+    def _get_credentials(self) -> dict[str, Any]:
+        if not self.has_secret:
+            login = self.find_login()
+            return {"base_url": login.base_url, "login": login}
+        url = self.require_url()
+        if not self.client_id:
+            raise ConfigurationError("set RESTANTE_CLIENT_ID or pass --client-id, such as agt_…")
+        try:
+            secret = self.secret_file.read_text().strip() if self.secret_file else self.secret
+        except (OSError, UnicodeDecodeError) as error:
+            raise ConfigurationError(f"--client-secret-file: {error}") from error
+        return {"base_url": url, "client_id": self.client_id, "client_secret": secret}
+
+
+def pass_connection(command: Callable[..., None]) -> Callable[..., None]:
+    """Add the connection options, pass a `Connection` first, and turn errors into exit codes."""
+
+    @env_option("--url", envvar="RESTANTE_URL", help="Base URL of the server.")
+    @env_option(
+        "--client-id",
+        "--agent",
+        "client_id",
+        envvar="RESTANTE_CLIENT_ID",
+        help="ID of the agent (agt_…) or service (svc_…).",
+    )
+    @click.option(
+        "--client-secret-file",
+        type=FILE_PATH,
+        help="File that contains the client secret. Default: RESTANTE_CLIENT_SECRET, or the"
+        " credentials saved by `login`.",
+    )
+    @env_option(
+        "--state-dir",
+        envvar="RESTANTE_STATE_DIR",
+        type=click.Path(path_type=Path, file_okay=False),
+        help="Directory for saved logins and records of finished events. Default: the"
+        " user's state directory.",
+    )
+    @functools.wraps(command)
+    def wrapper(**options: Any) -> None:
+        connection = Connection(
+            url=options.pop("url"),
+            client_id=options.pop("client_id"),
+            secret=os.environ.get("RESTANTE_CLIENT_SECRET"),
+            secret_file=options.pop("client_secret_file"),
+            state_dir=options.pop("state_dir"),
+            as_json=options.pop("as_json", False),
+        )
+        try:
+            command(connection, **options)
+        except RestanteError as error:
+            exit_with_error(error, as_json=connection.as_json, hint=connection.suggest_fix(error))
+
+    return wrapper
+
+
+def json_value(argument: str, hint: str = "a string needs quotes: '\"text\"'") -> Any:
+    """Parse JSON from the argument itself, from ``@file``, or from stdin for ``-``."""
+    try:
+        value = jsontext.loads_keeping_numbers(_read_argument(argument))
+        jsontext.dumps(value)  # Rejects NaN and infinities, which Python's parser accepts.
+    except (OSError, ValueError, RecursionError) as error:
+        raise click.BadParameter(f"{error}; {hint}") from error
+    return value
+
+
+def json_object(argument: str) -> dict[str, Any]:
+    """Parse an argument like `json_value`, but accept only an object."""
+    value = json_value(argument, 'pass an object such as \'{"type": "note"}\'')
+    if not isinstance(value, dict):
+        raise click.BadParameter(f"expected a JSON object, got {type(value).__name__}")
+    return value
+
+
+def json_result(argument: str) -> Any:
+    """Parse an argument like `json_value`, but as a result that is sent byte for byte."""
+    try:
+        text = _read_argument(argument)
+        return parse_result(text if isinstance(text, str) else text.decode("utf-8-sig"))
+    except (OSError, ValueError) as error:
+        raise click.BadParameter(f"{error}; a string needs quotes: '\"text\"'") from error
+
+
+def timestamp(argument: str) -> datetime:
+    """Parse an RFC 3339 timestamp with a UTC offset."""
+    try:
+        return instants.parse(argument)
+    except ValueError as error:
+        raise click.BadParameter(f"{error}; use the format 2026-01-31T12:00:00Z") from error
+
+
+def _read_argument(argument: str) -> str | bytes:
+    if argument == "-":
+        return sys.stdin.buffer.read()
+    return Path(argument[1:]).read_bytes() if argument.startswith("@") else argument

@@ -1,0 +1,88 @@
+"""Terminal output and exit codes. Text is escaped, because events can contain control characters."""
+
+from __future__ import annotations
+
+import json
+import sys
+from collections.abc import Iterable, Sequence
+from typing import Any, NoReturn
+
+from rich.console import Console
+from rich.table import Table
+from rich.text import Text
+
+from restante_agent import jsontext
+from restante_agent.errors import (
+    PASSING,
+    ApiError,
+    ConfigurationError,
+    CursorGone,
+    Forbidden,
+    OAuthError,
+    RestanteError,
+    StaleClaim,
+    Unauthenticated,
+)
+
+EXIT_CODES_HELP = (
+    "Exit codes: 0 success; 2 invalid usage or configuration; 3 the server rejected the request;"
+    " 4 the lease has ended (409 stale-claim); 5 authentication or authorization failed; 6 the server"
+    " is unreachable or overloaded, or a proxy refused the request, so try again; 7 the cursor has"
+    " expired (410)."
+)
+_EXIT_CODES = (
+    (ConfigurationError, 2),
+    (StaleClaim, 4),
+    ((Unauthenticated, Forbidden, OAuthError), 5),
+    (PASSING, 6),
+    (CursorGone, 7),
+)
+_PREVIEW_WIDTH = 60
+
+
+def get_exit_code(error: RestanteError) -> int:
+    return next((code for classes, code in _EXIT_CODES if isinstance(error, classes)), 3)
+
+
+def exit_with_error(error: RestanteError, *, as_json: bool, hint: str = "") -> NoReturn:
+    """Print an error to stderr, and also to stdout as JSON if `as_json` is set. Then exit."""
+    text = str(error)
+    if as_json:
+        fields: dict[str, Any] = {"kind": type(error).__name__, "message": text}
+        if isinstance(error, ApiError):
+            fields = {**error.problem.members, **fields, "status": error.status, "slug": error.slug}
+        print(json.dumps({"error": fields}))
+    if isinstance(error, CursorGone):
+        text += f": valid cursors are {error.oldest_cursor} to {error.head}"
+    print_text(f"restante-agent: {text}" + (f"; {hint}" if hint else ""), stderr=True)
+    sys.exit(get_exit_code(error))
+
+
+def escape(text: object) -> str:
+    """Replace control characters and text direction marks with visible escape sequences."""
+    return "".join(c if c.isprintable() else c.encode("unicode_escape").decode() for c in str(text))
+
+
+def print_text(text: str, *, stderr: bool = False) -> None:
+    print(escape(text), file=sys.stderr if stderr else sys.stdout, flush=True)
+
+
+def print_json(value: Any) -> None:
+    print(jsontext.dumps(value).decode(), flush=True)
+
+
+def print_table(columns: Sequence[str], rows: Iterable[Iterable[object]]) -> None:
+    """Print a table that fits the terminal. Piped output is not wrapped."""
+    table = Table(box=None, pad_edge=False, header_style="bold", show_header=any(columns))
+    for column in columns:
+        table.add_column(column, overflow="fold")
+    for row in rows:
+        table.add_row(*(Text(escape("" if cell is None else cell)) for cell in row))
+    console = Console()
+    (console if console.is_terminal else Console(width=1000)).print(table)
+
+
+def preview(value: Any) -> str:
+    """Return a value as one short line of JSON."""
+    text = json.dumps(value, ensure_ascii=False, separators=(",", ":"))
+    return text if len(text) <= _PREVIEW_WIDTH else text[: _PREVIEW_WIDTH - 1] + "…"

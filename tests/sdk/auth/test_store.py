@@ -1,0 +1,299 @@
+"""Storing and encrypting logins, and choosing a keychain."""
+
+from __future__ import annotations
+
+import json
+import os
+import stat
+import sys
+from pathlib import Path
+from types import ModuleType
+from typing import Any
+
+import pytest
+
+from restante_agent import ConfigurationError
+from restante_agent.auth.encryption import Keychain, KeychainError, KeySource, system_keychain
+from restante_agent.auth.store import KeptLogin, StoredTokens, find_login
+from tests.sdk.auth.fake_oauth_server import no_keychain
+from tests.sdk.fake_answers import AGENT
+
+URL = "https://mail.example"
+OTHER = "agt_0190000000007000800000000000000b"
+TOKENS = StoredTokens(
+    "rstr_refresh", AGENT, "aaa.bbb.ccc", "agent:demo:read", 600.0, 1_900_000_000.0
+)
+ENVIRONMENT = {"RESTANTE_AGENT_KEY": "k" * 40}
+needs_posix = pytest.mark.skipif(os.name != "posix", reason="needs POSIX modes and links")
+
+
+class MemoryKeyring:
+    """A keyring backend that can be made to fail."""
+
+    name = "in-memory keyring"
+    priority: float = 5
+
+    def __init__(self, *, broken: str = "") -> None:
+        self.secrets: dict[tuple[str, str], str] = {}
+        self.broken = broken
+
+    def get_password(self, service: str, account: str) -> str | None:
+        self._fail_if_broken("get")
+        return self.secrets.get((service, account))
+
+    def set_password(self, service: str, account: str, secret: str) -> None:
+        self._fail_if_broken("set")
+        if self.broken != "drops writes":
+            self.secrets[service, account] = secret
+
+    def delete_password(self, service: str, account: str) -> None:
+        del self.secrets[service, account]
+
+    def _fail_if_broken(self, method: str) -> None:
+        if method == self.broken:
+            raise RuntimeError("locked, and here is a secret: hunter2")
+
+
+class PlaintextKeyring(MemoryKeyring):
+    priority = 5
+
+
+class FailKeyring(MemoryKeyring):
+    priority = 0
+
+
+class ChainedKeyring:
+    priority = 10
+
+    def __init__(self, *backends: MemoryKeyring) -> None:
+        self.backends = backends
+
+
+def open_store(directory: Path, agent: str = AGENT, **options: Any) -> KeptLogin:
+    return KeptLogin(
+        URL, agent, base=directory, **{"environ": {}, "keychain": no_keychain, **options}
+    )
+
+
+def save(login: KeptLogin, tokens: StoredTokens = TOKENS) -> str:
+    assert login.try_lock()
+    try:
+        return login.begin(tokens)
+    finally:
+        login.unlock()
+
+
+@pytest.mark.parametrize("source", list(KeySource))
+def test_login_is_encrypted_with_each_key_source(tmp_path: Path, source: KeySource) -> None:
+    backend = MemoryKeyring()
+    options: dict[str, Any] = {
+        KeySource.ENVIRONMENT: {"environ": ENVIRONMENT},
+        KeySource.KEYCHAIN: {"keychain": lambda: Keychain(backend)},
+        KeySource.FILE: {},
+    }[source]
+    login = open_store(tmp_path, **options)
+    save(login)
+    assert login.place() is source
+    reopened = open_store(tmp_path, **options)
+    assert reopened.read() == TOKENS
+    reopened.write(StoredTokens("rstr_next", AGENT))
+    assert login.read() == StoredTokens("rstr_next", AGENT)
+    written = b"".join(p.read_bytes() for p in login.path.parent.iterdir()).decode()
+    assert "rstr_" not in written
+    assert "aaa.bbb" not in written
+    assert "rstr_" not in str(backend.secrets)
+    login.forget()
+    assert reopened.read() is None
+    assert not backend.secrets
+    assert [p.name for p in login.path.parent.iterdir()] == ["login.lock"]
+
+
+def test_repr_contains_no_tokens(tmp_path: Path) -> None:
+    login = open_store(tmp_path)
+    save(login)
+    for value in (TOKENS, login, login.read()):
+        assert "rstr_" not in repr(value)
+        assert "aaa" not in repr(value)
+
+
+@needs_posix
+def test_files_are_private(tmp_path: Path) -> None:
+    login = open_store(tmp_path)
+    location = save(login)
+    directory = login.path.parent
+    assert stat.S_IMODE(directory.stat().st_mode) == 0o700
+    assert {stat.S_IMODE(p.stat().st_mode) for p in directory.iterdir()} == {0o600}
+    assert location == f"{directory / 'login.key'} (there is no keychain in this test)"
+
+
+@needs_posix
+@pytest.mark.parametrize("name", ["login.json", "login.key"])
+def test_readable_file_symlink_or_fifo_is_refused(tmp_path: Path, name: str) -> None:
+    save(open_store(tmp_path))
+    path = open_store(tmp_path).path.with_name(name)
+    path.chmod(0o640)
+    with pytest.raises(ConfigurationError, match=f"{name} is accessible to other users.*chmod 600"):
+        open_store(tmp_path).read()
+    path.chmod(0o600)
+    moved = path.rename(tmp_path / "elsewhere")
+    path.symlink_to(moved)
+    with pytest.raises(ConfigurationError, match=f"{name} is a symbolic link"):
+        open_store(tmp_path).read()
+    path.unlink()
+    os.mkfifo(path, 0o600)
+    with pytest.raises(ConfigurationError, match=f"{name} is not a regular file"):
+        open_store(tmp_path).read()
+
+
+@needs_posix
+def test_directory_writable_by_others_is_refused(tmp_path: Path) -> None:
+    login = open_store(tmp_path)
+    login.path.parent.mkdir(mode=0o700)
+    login.path.parent.chmod(0o770)
+    with pytest.raises(ConfigurationError, match=r"other users can write.*chmod 700"):
+        login.try_lock()
+
+
+def test_failed_write_keeps_the_previous_tokens(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    login = open_store(tmp_path)
+    save(login)
+
+    def raise_disk_full(_: int) -> None:
+        raise OSError(28, "No space left on device")
+
+    monkeypatch.setattr(os, "fsync", raise_disk_full)
+    with pytest.raises(ConfigurationError, match=r"No space left.*--state-dir"):
+        login.write(StoredTokens("rstr_next", AGENT))
+    assert login.read() == TOKENS
+    assert sorted(p.name for p in login.path.parent.iterdir()) == [
+        "login.json",
+        "login.key",
+        "login.lock",
+    ]
+
+
+def test_tampered_or_swapped_file_is_refused(tmp_path: Path) -> None:
+    login, other = (open_store(tmp_path, agent, environ=ENVIRONMENT) for agent in (AGENT, OTHER))
+    save(login)
+    save(other, StoredTokens("rstr_other", OTHER))
+    content = login.path.read_text()
+    document = json.loads(content)
+    for changed in (
+        other.path.read_text(),
+        json.dumps({**document, "sealed": "AAAA" + document["sealed"][4:]}),
+        json.dumps({**document, "nonce": ""}),
+        content[:-30],
+        "[]",
+        json.dumps({**document, "version": 2}),
+        json.dumps({**document, "key": "elsewhere"}),
+    ):
+        login.path.write_text(changed)
+        with pytest.raises(ConfigurationError):
+            login.read()
+    login.path.write_text(content)
+    assert login.read() == TOKENS
+
+
+def test_missing_or_wrong_key_is_explained(tmp_path: Path) -> None:
+    save(open_store(tmp_path, environ=ENVIRONMENT))
+    for environ, message in (
+        ({}, "encrypted with RESTANTE_AGENT_KEY: set it"),
+        ({"RESTANTE_AGENT_KEY": "short"}, "fewer than 32 characters"),
+        ({"RESTANTE_AGENT_KEY": "x" * 40}, r"key \(environment\).*log in again"),
+    ):
+        with pytest.raises(ConfigurationError, match=message):
+            open_store(tmp_path, environ=environ).read()
+    backend = MemoryKeyring()
+    save(open_store(tmp_path, keychain=lambda: Keychain(backend)))
+    backend.broken = "get"
+    with pytest.raises(ConfigurationError, match=r"RuntimeError.*unlock it") as raised:
+        open_store(tmp_path, keychain=lambda: Keychain(backend)).read()
+    assert "hunter2" not in str(raised.value)
+    backend.broken = ""
+    backend.secrets.clear()
+    with pytest.raises(ConfigurationError, match="missing from the keychain"):
+        open_store(tmp_path, keychain=lambda: Keychain(backend)).read()
+    save(open_store(tmp_path))
+    open_store(tmp_path).path.with_name("login.key").unlink()
+    with pytest.raises(ConfigurationError, match=r"missing from .*login\.key"):
+        open_store(tmp_path).read()
+
+
+def test_new_login_from_another_process_is_read_with_its_new_key(tmp_path: Path) -> None:
+    login = open_store(tmp_path)
+    save(login)
+    assert login.read() == TOKENS
+    open_store(tmp_path).forget()
+    save(open_store(tmp_path), StoredTokens("rstr_new", AGENT))
+    assert login.read() == StoredTokens("rstr_new", AGENT)
+
+
+@pytest.mark.parametrize("broken", ["get", "set", "drops writes"])
+def test_broken_keychain_falls_back_to_a_key_file(tmp_path: Path, broken: str) -> None:
+    login = open_store(tmp_path, keychain=lambda: Keychain(MemoryKeyring(broken=broken)))
+    location = save(login)
+    assert login.place() is KeySource.FILE
+    assert "in-memory keyring" in location
+    assert "hunter2" not in location
+
+
+def test_lock_is_exclusive(tmp_path: Path) -> None:
+    first, second = open_store(tmp_path), open_store(tmp_path)
+    assert first.try_lock()
+    assert not first.try_lock()
+    assert not second.try_lock()
+    first.unlock()
+    assert second.try_lock()
+    second.unlock()
+
+
+def find(base: Path, url: str | None, client: str | None) -> KeptLogin:
+    return find_login(url, client, base=base, environ={})
+
+
+def test_find_login_requires_exactly_one_match(tmp_path: Path) -> None:
+    with pytest.raises(ConfigurationError, match=r"found no login.*restante-agent login --url URL"):
+        find(tmp_path, None, None)
+    save(open_store(tmp_path))
+    for url, client in ((None, None), (URL, None), (URL + "/", AGENT), (None, "restante-agent")):
+        assert find(tmp_path, url, client).agent_id == AGENT
+    save(open_store(tmp_path, OTHER))
+    assert find(tmp_path, URL, OTHER).agent_id == OTHER
+    with pytest.raises(ConfigurationError, match=f"more than one login .*{AGENT}.*{OTHER}"):
+        find(tmp_path, URL, None)
+    with pytest.raises(ConfigurationError, match=r"no login for agt_x at https://other\.example"):
+        find(tmp_path, "https://other.example", "agt_x")
+    with pytest.raises(ConfigurationError, match="only agents can log in"):
+        find(tmp_path, URL, "svc_1")
+
+
+def make_keyring_module(backend: object) -> ModuleType:
+    module = ModuleType("keyring")
+    module.get_keyring = lambda: backend  # type: ignore[attr-defined]  # a fake module
+    return module
+
+
+@pytest.mark.parametrize(
+    "backend", [MemoryKeyring(), ChainedKeyring(FailKeyring(), MemoryKeyring())]
+)
+def test_secure_backend_is_used(monkeypatch: pytest.MonkeyPatch, backend: object) -> None:
+    monkeypatch.setitem(sys.modules, "keyring", make_keyring_module(backend))
+    assert system_keychain().name == "in-memory keyring"
+
+
+@pytest.mark.parametrize(
+    "backend",
+    [PlaintextKeyring(), FailKeyring(), ChainedKeyring(PlaintextKeyring(), FailKeyring())],
+)
+def test_insecure_backend_is_refused(monkeypatch: pytest.MonkeyPatch, backend: object) -> None:
+    monkeypatch.setitem(sys.modules, "keyring", make_keyring_module(backend))
+    with pytest.raises(KeychainError, match="no secure keychain"):
+        system_keychain()
+
+
+def test_missing_keyring_package_is_explained(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setitem(sys.modules, "keyring", None)
+    with pytest.raises(KeychainError, match=r"restante-agent\[keyring\]"):
+        system_keychain()

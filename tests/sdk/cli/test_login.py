@@ -1,0 +1,214 @@
+"""`restante-agent login` against a real server, with an operator who uses its device page."""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+import signal
+import subprocess
+from collections.abc import Iterator
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+import httpx2
+import pytest
+
+from tests.console.html import Element, parse
+from tests.sdk.real_server import COMMAND, PROJECT, Server
+from tests.support.processes import Process
+from tests.support.waiting import wait_until
+
+CODE = re.compile(r"enter the code +(\S+)")
+
+
+@pytest.fixture(scope="module")
+def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
+    created = Server(tmp_path_factory.mktemp("served"))
+    yield created
+    created.served.stop()
+
+
+class Operator:
+    """A browser without JavaScript, signed in with an invitation link."""
+
+    def __init__(self, server: Server, tenant: str, email: str) -> None:
+        link = server.command.json(
+            "operator", "invite", "--tenant", tenant, "--email", email, "--role", "tenant_admin"
+        )["url"]
+        self.http = httpx2.Client(base_url=server.served.url, follow_redirects=True)
+        self.page = parse(self.http.get(link).text)
+        action = link.removeprefix(server.served.url)
+        self.post(action, csrf=self.page.one("input", name="csrf").attributes["value"])
+
+    def post(self, action: str, **fields: str) -> Element:
+        answer = self.http.post(action, data=fields)
+        assert answer.status_code == 200, answer.text
+        self.page = parse(answer.text)
+        return self.page
+
+    def send(self, action: str, **values: str) -> None:
+        self.post(action, **{**self.page.form(action), **values})
+
+    def decide(self, action: str, code: str, *, agent: str | None = None) -> None:
+        self.page = parse(self.http.get("/device", params={"user_code": code}).text)
+        self.send("/device")
+        if agent is not None:
+            self.send("/device", agent=agent)
+        same = {"same": "yes"} if action == "/device/approve" else {}
+        self.send(action, **same)
+
+
+@dataclass
+class Machine:
+    """A machine with a state directory and no client secret."""
+
+    server: Server
+    folder: Path
+
+    @property
+    def environment(self) -> dict[str, str]:
+        inherited = {k: v for k, v in os.environ.items() if not k.startswith("RESTANTE_")}
+        return {
+            **inherited,
+            "RESTANTE_STATE_DIR": str(self.folder / "state"),
+            "PYTHON_KEYRING_BACKEND": "keyring.backends.null.Keyring",
+        }
+
+    def start(self, *args: str) -> Process:
+        log = self.folder / "login.log"
+        log.unlink(missing_ok=True)
+        url = self.server.served.url
+        return Process([*COMMAND, "login", "--url", url, *args], log=log, env=self.environment)
+
+    def read_code(self, login: Process) -> str:
+        found = wait_until(lambda: CODE.search(login.log.read_text()), "the code")
+        return found[1]
+
+    def wait_for_exit(self, login: Process) -> int:
+        return int(login.popen.wait(60))
+
+    def run(self, *args: str, stdin: str = "") -> subprocess.CompletedProcess[str]:
+        return subprocess.run(
+            [*COMMAND, *args],
+            input=stdin,
+            capture_output=True,
+            text=True,
+            check=False,
+            timeout=90,
+            env=self.environment,
+        )
+
+    def json(self, *args: str, code: int = 0) -> Any:
+        process = self.run(*args, "--json")
+        assert process.returncode == code, process.stdout + process.stderr
+        return json.loads(process.stdout)
+
+
+@pytest.fixture
+def machine(server: Server, tmp_path: Path) -> Machine:
+    return Machine(server, tmp_path)
+
+
+def scopes(*verbs: str) -> list[str]:
+    return [part for verb in verbs for part in ("--scope", f"agent:{PROJECT}:{verb}")]
+
+
+def test_approved_login_works_for_all_commands_until_logout(
+    server: Server, machine: Machine
+) -> None:
+    agent = server.agent().client_id
+    login = machine.start("--agent", agent, *scopes("read", "claim", "publish"))
+    Operator(server, server.tenant, "ops@example.com").decide(
+        "/device/approve", machine.read_code(login)
+    )
+    assert machine.wait_for_exit(login) == 0
+    output = login.log.read_text()
+    assert f"or to open              {server.served.url}/device?user_code=" in output
+    assert f"Logged in as {agent} with agent:{PROJECT}:claim" in output
+    path = next((machine.folder / "state").glob("*/login.json"))
+    assert f"Saved in {path}, encrypted with a key in {path.with_name('login.key')} (" in output
+    assert not re.search(r"rst[a-z]?_", path.read_text())  # Base64 never contains "_".
+    assert (path.stat().st_mode & 0o777, path.parent.stat().st_mode & 0o777) == (0o600, 0o700)
+
+    identity = machine.json("whoami")
+    assert (identity["by"], identity["client_id"], identity["key_in"]) == ("login", agent, "file")
+    created = machine.json("publish", '{"type": "n"}', "--to", agent, "--project", PROJECT)
+    assert created["events"][0]["recipient_id"] == agent
+    denied = machine.run("publish", '{"type": "n"}', "--to", agent, "--project", "other")
+    assert denied.returncode == 5
+    assert "log in again and add --scope agent:other:publish" in denied.stderr
+    before = path.read_bytes()
+    assert machine.json("listen", "--until-empty", "--exec", "cat")["acked"] == 1
+    assert machine.json("stats")["head"] == 1
+    assert path.read_bytes() == before  # The commands shared one access token.
+
+    assert machine.json("logout") == {
+        "url": server.served.url,
+        "agent_id": agent,
+        "revoked": True,
+    }
+    assert not path.exists()
+    refused = machine.json("stats", code=2)["error"]
+    assert "restante-agent login --url" in refused["message"]
+
+
+def test_operator_chooses_the_agent_in_a_tenant_that_requires_signatures(
+    server: Server, machine: Machine
+) -> None:
+    strict = server.command.json("tenant", "create", "strict")["tenant_id"]
+    server.command.create_project(strict, PROJECT)
+    grants = tuple(f"agent:{PROJECT}:{verb}" for verb in ("read", "claim", "publish"))
+    agent = server.command.create_agent(strict, "picked", grants=grants)["client_id"]
+    login = machine.start("--json", *scopes("read", "claim", "publish"))
+    Operator(server, strict, "strict@example.com").decide(
+        "/device/approve", machine.read_code(login), agent=agent
+    )
+    assert machine.wait_for_exit(login) == 0
+    output = json.loads(login.log.read_text().splitlines()[-1])
+    assert (output["agent_id"], output["url"]) == (agent, server.served.url)
+    assert machine.json("whoami")["client_id"] == agent
+    created = machine.json("publish", '{"type": "n"}', "--to", agent, "--project", PROJECT)
+    (event,) = machine.json("claim")["events"]
+    assert event["event_id"] == created["events"][0]["event_id"]
+    assert event["producer"]["signed"] is True
+
+
+def test_denied_login_exits_5_and_stores_nothing(server: Server, machine: Machine) -> None:
+    login = machine.start("--agent", server.agent().client_id, "--json")
+    Operator(server, server.tenant, "second@example.com").decide(
+        "/device/refuse", machine.read_code(login)
+    )
+    assert machine.wait_for_exit(login) == 5
+    assert "access_denied: the login was denied" in login.log.read_text()
+    assert not list((machine.folder / "state").glob("*/login.json"))
+
+
+def test_sigint_exits_130_without_a_traceback(server: Server, machine: Machine) -> None:
+    login = machine.start("--agent", server.agent().client_id)
+    machine.read_code(login)
+    login.signal(signal.SIGINT)
+    assert machine.wait_for_exit(login) == 130
+    output = login.log.read_text()
+    assert "nothing was saved" in output
+    assert "Traceback" not in output
+
+
+@pytest.mark.parametrize(
+    ("args", "code", "message"),
+    [
+        (("--agent", "svc_1"), 2, "is not an agent"),
+        (("--agent", "agt_" + "0" * 32), 5, "invalid_client"),
+        (("--scope", "agent:*:read"), 5, "invalid_scope"),
+        (("--url", "http://192.0.2.1"), 2, "https"),
+        (("--url", "http://127.0.0.1:1"), 6, "127.0.0.1:1"),
+    ],
+)
+def test_invalid_request_fails_before_a_code_is_shown(
+    machine: Machine, args: tuple[str, ...], code: int, message: str
+) -> None:
+    url = machine.server.served.url
+    process = machine.run("login", "--url", url, *args)
+    assert (process.returncode, process.stdout) == (code, "")
+    assert message in process.stderr
