@@ -73,7 +73,7 @@ class Away:
 
     def is_back(self) -> bool:
         """Tell whether the present process has its stream."""
-        return b"stream-ready" in self.log.read_bytes()[self.log_began :]
+        return b"Stream is ready" in self.log.read_bytes()[self.log_began :]
 
     def is_at_work(self) -> bool:
         """Tell whether a run of its handler has begun and its effect is not there yet."""

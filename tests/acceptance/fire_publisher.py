@@ -10,8 +10,8 @@ import random
 import sys
 from itertools import count
 
+from restante_agent.api_types import Publication
 from restante_agent.client import Client
-from restante_agent.model.publish import Publication
 from tests.acceptance.fire_consumer import PATIENT, line_writer
 
 PROJECT = "fire"

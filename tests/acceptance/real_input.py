@@ -8,11 +8,11 @@ import zlib
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 
+from restante_agent.api_types import Publication
 from restante_agent.client import Client
 from restante_agent.errors import RestanteError, StaleClaim
-from restante_agent.model.publish import Publication
-from restante_agent.wire.call import Call
-from restante_agent.wire.step import Request
+from restante_agent.protocol.calls import Call
+from restante_agent.protocol.messages import Request
 from tests.acceptance.arena import Arena
 from tests.acceptance.away import Away
 from tests.acceptance.fire_consumer import PATIENT

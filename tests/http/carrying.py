@@ -3,17 +3,19 @@
 from __future__ import annotations
 
 import sqlite3
-from collections.abc import Generator
+import types
+from collections.abc import Coroutine, Generator
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-from restante_agent.errors import RestanteError
-from restante_agent.memory_view import MemoryView
-from restante_agent.problem import error_of
-from restante_agent.runtime.record import Position
-from restante_agent.wire.call import Call
-from restante_agent.wire.step import Answer
+from restante_agent.client import AsyncApi
+from restante_agent.errors import RestanteError, parse_error
+from restante_agent.memory import MemoryView
+from restante_agent.protocol.calls import Call
+from restante_agent.protocol.messages import Response
+from restante_agent.protocol.session import ApiSession
+from restante_agent.storage import Position
 from tests.http.world import Caller
 
 
@@ -24,8 +26,22 @@ class Process:
     view: MemoryView = field(default_factory=MemoryView)
     position: Position | None = None
     # a sync that is under way, and what it asks next
-    syncing: Generator[Call[Any], Any, Any] | None = None
+    syncing: Coroutine[Call[Any], Any, Any] | None = None
     asks: Call[Any] | None = None
+
+
+class SteppingClient(AsyncApi):
+    """Suspends at every call and yields it, so that a test decides when and how it is sent."""
+
+    def __init__(self, session: ApiSession) -> None:
+        self.session = session
+
+    @types.coroutine
+    def perform(self, call: Call[Any]) -> Generator[Call[Any], Any, Any]:
+        return (yield call)
+
+    def subscribe(self, **_: Any) -> Any:
+        raise NotImplementedError
 
 
 def carry(call: Call[Any], caller: Caller, *, limit: int | None = None) -> Any:
@@ -43,16 +59,16 @@ def carry(call: Call[Any], caller: Caller, *, limit: int | None = None) -> Any:
     )
     headers = {name.lower(): value for name, value in found.headers.items()}
     if found.status_code >= 400:
-        raise error_of(found.status_code, headers, found.data)
-    return call.read(Answer(status=found.status_code, headers=headers, content=found.data))
+        raise parse_error(found.status_code, headers, found.data)
+    return call.parse(Response(status=found.status_code, headers=headers, content=found.data))
 
 
 def play(
-    script: Generator[Call[Any], Any, Any], caller: Caller, *, limit: int | None = None
+    script: Coroutine[Call[Any], Any, Any], caller: Caller, *, limit: int | None = None
 ) -> Any:
     """Carry the calls of a script; its value."""
     try:
-        call = next(script)
+        call = script.send(None)
         while True:
             try:
                 answer = carry(call, caller, limit=limit)

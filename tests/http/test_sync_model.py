@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import gzip
 import time
-from collections.abc import Callable, Generator
+from collections.abc import Callable, Coroutine
 from pathlib import Path
 from typing import Any
 
@@ -24,15 +24,13 @@ from restante.coordination.restored import restore_memory
 from restante.inbox.restored import restore_inboxes
 from restante.storage.ids import Prefix, decode_id
 from restante.storage.tables.memory import memory_entry
+from restante_agent.api_types import MemoryEntry, MemoryWrite
 from restante_agent.client import Client
 from restante_agent.errors import ApiError, CursorGone, RestanteError
-from restante_agent.model.memory import MemoryEntry, MemoryWrite
-from restante_agent.runtime.record import Position
-from restante_agent.runtime.state_sync import catching_up, whole_state
-from restante_agent.wire import inbox_calls, memory_calls, turn_calls
-from restante_agent.wire.call import Call
-from restante_agent.wire.core import Core
-from tests.http.carrying import Process, carry, copy, play
+from restante_agent.memory import fetch_state, sync_view
+from restante_agent.protocol.calls import Call, Calls
+from restante_agent.storage import Position
+from tests.http.carrying import Process, SteppingClient, carry, copy, play
 from tests.http.world import Caller, World, open_world, verbs
 from tests.support.databases import empty_tables
 from workers.retention import Retention
@@ -61,7 +59,8 @@ class Agent(RuleBasedStateMachine):
         )
         self.scopes = {self.agent.id: scopes, self.scribe.id: list(_SCRIBES)}
         # whoever calls: the token comes with the caller here
-        self.core: Core = Client("http://127.0.0.1:1", self.agent.id, self.agent.secret).core
+        session = Client("http://127.0.0.1:1", self.agent.id, self.agent.secret).session
+        self.calls, self.client = Calls(session), SteppingClient(session)
         self.processes = [Process() for _ in range(3)]
         self.retention = Retention(self.world.house.database)
         self.versions: set[int] = set()
@@ -74,7 +73,7 @@ class Agent(RuleBasedStateMachine):
     ) -> Any:
         return carry(call, caller or self.agent, limit=limit)
 
-    def play(self, script: Generator[Call[Any], Any, Any], *, limit: int | None = None) -> Any:
+    def play(self, script: Coroutine[Call[Any], Any, Any], *, limit: int | None = None) -> Any:
         return play(script, self.agent, limit=limit)
 
     def written(self, entry: MemoryEntry) -> None:
@@ -90,7 +89,7 @@ class Agent(RuleBasedStateMachine):
         project=st.sampled_from(["main", "other"]),
     )
     def put(self, *, key: str, value: Any, who: int, keeps: bool, project: str) -> None:
-        entry = self.ask(memory_calls.memory_put(self.core, project, key, value))
+        entry = self.ask(self.calls.memory_put(project, key, value))
         self.written(entry)
         if keeps:
             self.processes[who].view.take([entry])
@@ -99,15 +98,15 @@ class Agent(RuleBasedStateMachine):
     def another_writes(self, *, key: str, value: Any, delete: bool) -> None:
         told: dict[str, Any] = {"agent_id": self.agent.id}
         call = (
-            memory_calls.memory_delete(self.core, "main", key, **told)
+            self.calls.memory_delete("main", key, **told)
             if delete
-            else memory_calls.memory_put(self.core, "main", key, value, **told)
+            else self.calls.memory_put("main", key, value, **told)
         )
         self.maybe(lambda: self.written(self.ask(call, self.scribe)))
 
     @rule(key=KEYS, who=WHO)
     def delete(self, key: str, who: int) -> None:
-        call = memory_calls.memory_delete(self.core, "main", key)
+        call = self.calls.memory_delete("main", key)
         self.maybe(lambda: self.processes[who].view.take([self.ask(call)]))
 
     @rule(key=KEYS, value=VALUES, who=WHO)
@@ -115,12 +114,12 @@ class Agent(RuleBasedStateMachine):
         """A write at the version that the process has seen, which may be an old one."""
         known = self.processes[who].view.get("main", key)
         version = 0 if known is None else known.version
-        call = memory_calls.memory_put(self.core, "main", key, value, if_version=version)
+        call = self.calls.memory_put("main", key, value, if_version=version)
         self.maybe(lambda: self.written(self.ask(call)))
 
     @rule(key=KEYS, value=VALUES)
     def turn(self, key: str, value: Any) -> None:
-        done = self.ask(turn_calls.turn(self.core, memory=[MemoryWrite("main", key, value)]))
+        done = self.ask(self.calls.turn(memory=[MemoryWrite("main", key, value)]))
         for entry in done.memory:
             self.written(entry)
 
@@ -141,17 +140,15 @@ class Agent(RuleBasedStateMachine):
         at = process.position
         try:
             page = self.ask(
-                inbox_calls.read(
-                    self.core, at and at.cursor, epoch=(at and at.epoch) or None, limit=3
-                )
+                self.calls.read(at and at.cursor, epoch=(at and at.epoch) or None, limit=3)
             )
             process.position = Position(page.next_cursor, page.epoch)
         except CursorGone as gone:
-            state = self.play(whole_state(self.core, gone.state_url), limit=2)
+            state = self.play(fetch_state(self.client, gone.state_url), limit=2)
             process.view.replace(state)
             process.position = Position(state.cursor, state.epoch)
             # never the old cursor again: the new one is good
-            self.ask(inbox_calls.read(self.core, state.cursor, epoch=state.epoch))
+            self.ask(self.calls.read(state.cursor, epoch=state.epoch))
 
     @rule(who=WHO)
     def sync_a_step(self, who: int) -> None:
@@ -159,8 +156,8 @@ class Agent(RuleBasedStateMachine):
         process = self.processes[who]
         try:
             if process.syncing is None or process.asks is None:
-                process.syncing = catching_up(self.core, process.view)
-                process.asks = next(process.syncing)
+                process.syncing = sync_view(self.client, process.view)
+                process.asks = process.syncing.send(None)
             try:
                 answer = self.ask(process.asks, limit=2)
             except RestanteError as error:
@@ -207,7 +204,7 @@ class Agent(RuleBasedStateMachine):
     @rule(who=WHO)
     def converge(self, who: int) -> None:
         process = self.processes[who]
-        self.play(catching_up(self.core, process.view))
+        self.play(sync_view(self.client, process.view))
         assert process.view.values("main") == self.server("main")
         assert process.view.values("other") == self.server("other")
 
@@ -233,7 +230,7 @@ class Agent(RuleBasedStateMachine):
         found = {}
         for key in set(keys):
             try:
-                found[key] = self.ask(memory_calls.memory_get(self.core, project, key)).value
+                found[key] = self.ask(self.calls.memory_get(project, key)).value
             except ApiError as error:
                 if error.status != 404:
                     raise

@@ -15,11 +15,11 @@ from typing import Any
 
 from restante_agent import Client, RestanteError
 from restante_agent.auth.store import KeptLogin
-from restante_agent.wire.call import Call
-from restante_agent.wire.step import Answer, Request
+from restante_agent.protocol.calls import Call
+from restante_agent.protocol.messages import Request, Response
 
 
-def status(answer: Answer) -> int:
+def status(answer: Response) -> int:
     return answer.status
 
 
@@ -48,7 +48,7 @@ def main(url: str, agent_id: str, folder: str, how: str) -> None:
             now[0] = float(line)
             try:
                 if how == "fresh":
-                    client._drive(client.core.obtain(None, fresh=True))
+                    client._run(client.session.fetch_token(None, fresh=True))
                 answer = str(client.perform(WHOAMI))
             except RestanteError as error:
                 answer = f"{type(error).__name__}: {error}"

@@ -1,4 +1,4 @@
-"""Fixtures of the SDK's tests: a fake inbox, clients for it, and a clock moved by hand."""
+"""Fixtures for the SDK's tests: a fake inbox, its clients, and a manual clock."""
 
 from __future__ import annotations
 
@@ -11,19 +11,19 @@ from typing import Any
 import pytest
 
 from restante_agent import Client
-from restante_agent.runtime import leases
-from restante_agent.wire.retry import NO_RETRY
-from tests.sdk.fake_answers import AGENT, SECRET, Reply, problem
+from restante_agent.protocol.messages import NO_RETRY
+from restante_agent.worker import leases
+from tests.sdk.agents import ManualFetcher
 from tests.sdk.fake_inbox import FakeInbox
+from tests.sdk.fake_responses import AGENT, SECRET, Reply, problem
 from tests.sdk.fake_server import FakeServer, served, transport_for
 from tests.sdk.real_server import Server
-from tests.sdk.running import Asking
 
 BASE = "http://localhost:8000"
 
 
-class HandClock:
-    """Monotonic time that only `sleep` and `advance` move; it notes every wait asked for."""
+class ManualClock:
+    """A monotonic clock that only `sleep` advances. It records every sleep."""
 
     def __init__(self) -> None:
         self.now = 1000.0
@@ -41,21 +41,21 @@ class HandClock:
 
 
 @pytest.fixture
-def clock() -> HandClock:
-    return HandClock()
+def clock() -> ManualClock:
+    return ManualClock()
 
 
 @pytest.fixture
-def inbox(clock: HandClock) -> FakeInbox:
+def inbox(clock: ManualClock) -> FakeInbox:
     return FakeInbox(clock.monotonic)
 
 
 @pytest.fixture
-def client(inbox: FakeInbox, clock: HandClock) -> Client:
+def client(inbox: FakeInbox, clock: ManualClock) -> Client:
     return make_client(inbox, clock)
 
 
-def make_client(inbox: FakeInbox, clock: HandClock, **options: Any) -> Client:
+def make_client(inbox: FakeInbox, clock: ManualClock, **options: Any) -> Client:
     settings = {
         "transport": transport_for(inbox),
         "random": Random(7),
@@ -68,7 +68,7 @@ def make_client(inbox: FakeInbox, clock: HandClock, **options: Any) -> Client:
 
 @pytest.fixture
 def live_inbox() -> FakeInbox:
-    """An inbox on the real clock, for tests that run threads and processes."""
+    """Return an inbox on the real clock, for tests that run threads and processes."""
     return FakeInbox(time.monotonic)
 
 
@@ -80,13 +80,13 @@ def server(live_inbox: FakeInbox) -> Iterator[FakeServer]:
 
 @pytest.fixture
 def renewals_start_early(monkeypatch: pytest.MonkeyPatch) -> None:
-    """At a hundredth of a lease, not at a third: a long one is renewed soon, and outlives any pause."""
+    """Renew after 1% of a lease, so that a test can use a long lease without waiting."""
     monkeypatch.setattr(leases, "RENEW_FROM", 0.01)
     monkeypatch.setattr(leases, "RENEW_TO", 0.01)
 
 
-Refusal = Callable[[str, str, Any], Reply | None]
-REFUSALS: dict[str, tuple[str, Reply]] = {
+AccessDenial = Callable[[str, str, Any], Reply | None]
+ACCESS_DENIALS: dict[str, tuple[str, Reply]] = {
     "disabled": ("/oauth/token", (401, {}, {"error": "invalid_client"})),
     "no grant left": ("/oauth/token", (400, {}, {"error": "invalid_scope"})),
     "every token is refused": ("/", problem(401, "unauthenticated")),
@@ -97,43 +97,45 @@ REFUSALS: dict[str, tuple[str, Reply]] = {
 }
 
 
-@pytest.fixture(params=REFUSALS)
-def refusal(request: pytest.FixtureRequest) -> Refusal:
-    """What the server answers to everything while access is withdrawn."""
-    path, reply = REFUSALS[request.param]
+@pytest.fixture(params=ACCESS_DENIALS)
+def deny_access(request: pytest.FixtureRequest) -> AccessDenial:
+    """Return a request hook that denies access to everything."""
+    path, reply = ACCESS_DENIALS[request.param]
 
-    def answer(_method: str, asked: str, _body: Any) -> Reply | None:
-        if asked == "/oauth/token":
-            return reply if path == asked else None
+    def respond(_method: str, request_path: str, _body: Any) -> Reply | None:
+        if request_path == "/oauth/token":
+            return reply if path == request_path else None
         return reply if path == "/" else problem(401, "unauthenticated")
 
-    return answer
+    return respond
 
 
-def nobody(*_: object) -> None:
+def pass_through(*_: object) -> None:
     return None
 
 
 @pytest.fixture(scope="session")
 def real_server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
-    """One for all modules that need no settings of their own."""
-    made = Server(tmp_path_factory.mktemp("served"))
-    yield made
-    made.served.stop()
+    """Start one server for all modules that use the default settings."""
+    created = Server(tmp_path_factory.mktemp("served"))
+    yield created
+    created.served.stop()
 
 
 @pytest.fixture
-def asking(inbox: FakeInbox, clock: HandClock, tmp_path: Path) -> Iterator[Callable[..., Asking]]:
-    made: list[Asking] = []
+def make_fetcher(
+    inbox: FakeInbox, clock: ManualClock, tmp_path: Path
+) -> Iterator[Callable[..., ManualFetcher]]:
+    created: list[ManualFetcher] = []
     client = make_client(inbox, clock, retry=NO_RETRY)
 
-    def make_one(**options: Any) -> Asking:
-        made.append(Asking(client, clock, tmp_path, **options))
-        return made[-1]
+    def create(**options: Any) -> ManualFetcher:
+        created.append(ManualFetcher(client, clock, tmp_path, **options))
+        return created[-1]
 
-    yield make_one
-    for one in made:
-        one.inquiry._record.close()
+    yield create
+    for one in created:
+        one.journal.close()
 
 
 @pytest.fixture

@@ -1,8 +1,4 @@
-"""An inbox that keeps the contract's fences in memory, for tests of the agent's side.
-
-It answers as a server does (status, headers, body), so the same object stands behind
-`httpx2.MockTransport` and behind a real socket. It has no priorities and no scopes beyond names.
-"""
+"""An in-memory inbox with the real server's leases and fencing, for the SDK's tests."""
 
 from __future__ import annotations
 
@@ -14,11 +10,11 @@ from threading import RLock
 from typing import Any
 from urllib.parse import parse_qs
 
-from tests.sdk.fake_answers import AGENT, SECRET, STATS, Reply, Row, problem
+from tests.sdk.fake_responses import AGENT, SECRET, STATS, Reply, Row, problem
 
 
 class FakeInbox:
-    """`now` is the server's clock. `before` is called with each request and may answer instead."""
+    """`now` is the server's clock. `before` sees each request and may respond instead."""
 
     def __init__(self, now: Callable[[], float]) -> None:
         self.now = now
@@ -37,22 +33,22 @@ class FakeInbox:
         self.keys: dict[str, tuple[str, dict[str, Any]]] = {}
         self.rung: Callable[[], None] = lambda: None
 
-    def publish(self, payload: Any = None, **members: Any) -> str:
+    def publish(self, payload: Any = None, **fields: Any) -> str:
         with self.lock:
             self.head += 1
             event_id = f"evt_{self.head:032x}"
             event = {
                 "event_id": event_id,
                 "sequence_number": self.head,
-                "project": members.pop("project", "demo"),
-                "type": members.pop("type", "note"),
+                "project": fields.pop("project", "demo"),
+                "type": fields.pop("type", "note"),
                 "payload": {"n": self.head} if payload is None else payload,
                 "priority": 0,
                 "attempts": 0,
                 "max_attempts": 5,
-                "ordering_key": members.pop("ordering_key", None),
+                "ordering_key": fields.pop("ordering_key", None),
                 "created_at": "2026-01-01T00:00:00.000000Z",
-                **members,
+                **fields,
             }
             self.rows[event_id] = Row(event)
         self.rung()
@@ -65,9 +61,9 @@ class FakeInbox:
     def all_completed(self) -> bool:
         return set(self.statuses().values()) <= {"completed"}
 
-    def count(self, ending: str) -> int:
-        """Requests whose path ends so."""
-        return sum(1 for _, path, _, _ in list(self.requests) if path.endswith(ending))
+    def count(self, suffix: str) -> int:
+        """Return the number of requests whose path has this suffix."""
+        return sum(1 for _, path, _, _ in list(self.requests) if path.endswith(suffix))
 
     def handle(
         self, method: str, path: str, query: str, headers: dict[str, str], content: bytes
@@ -80,10 +76,10 @@ class FakeInbox:
             self.requests.append((method, path, headers, body))
             reply = self.before(method, path, body)
             if reply is None:
-                reply = self._answer(method, path, query, headers, body)
+                reply = self._route(method, path, query, headers, body)
             return self.after(method, path, reply) or reply
 
-    def _answer(
+    def _route(
         self, method: str, path: str, query: str, headers: dict[str, str], body: Any
     ) -> Reply:
         if path == "/oauth/token":
@@ -109,7 +105,7 @@ class FakeInbox:
         if match := re.fullmatch(r"/inbox/(evt_\w+)/(ack|release|reject|renew)", rest):
             return self._settle(match[1], match[2], body)
         if (match := re.fullmatch(r"/inbox/(evt_\w+)", rest)) and match[1] in self.rows:
-            return 200, {}, self._shown(self.rows[match[1]])
+            return 200, {}, self._serialize(self.rows[match[1]])
         return problem(404, "not-found")
 
     def _state(self) -> Reply:
@@ -174,7 +170,7 @@ class FakeInbox:
             return gone
         limit = int(query.get("limit", 10))
         rows = [r for r in self.rows.values() if r.event["sequence_number"] > after]
-        page = [self._shown(row) for row in rows[:limit]]
+        page = [self._serialize(row) for row in rows[:limit]]
         body = {
             "events": page,
             "next_cursor": page[-1]["sequence_number"] if page else after,
@@ -229,12 +225,12 @@ class FakeInbox:
         if taken:
             self.claims[claim_id] = [(r.event["event_id"], r.generation) for r in taken]
         answer["claimable"] = len(self._claimable())
-        return 200, {}, {**answer, "events": [self._shown(row) for row in taken]}
+        return 200, {}, {**answer, "events": [self._serialize(row) for row in taken]}
 
     def _live(self, consumer: str | None) -> list[dict[str, Any]]:
         self._run_timers()
         held = [r for r in self.rows.values() if r.status == "claimed"]
-        return [self._shown(r) for r in held if consumer in (None, r.consumer)]
+        return [self._serialize(r) for r in held if consumer in (None, r.consumer)]
 
     def _release_all(self, body: dict[str, Any]) -> Reply:
         held = [r for r in self.rows.values() if r.status == "claimed"]
@@ -246,34 +242,34 @@ class FakeInbox:
 
     def _settle_all(self, body: dict[str, Any]) -> Reply:
         results = []
-        for verb, orders in body.items():
+        for action, orders in body.items():
             for order in orders:
-                status, _, said = self._settle(order["event_id"], verb, order)
+                status, _, said = self._settle(order["event_id"], action, order)
                 settled = said if status == 200 else {"problem": said}
                 results.append({"event_id": order["event_id"], **settled})
         return 200, {}, {"results": results}
 
-    def _settle(self, event_id: str, verb: str, body: dict[str, Any]) -> Reply:
+    def _settle(self, event_id: str, action: str, body: dict[str, Any]) -> Reply:
         row = self.rows.get(event_id)
         if row is None:
             return problem(404, "not-found")
         self._run_timers()
         generation = body["claim_generation"]
-        if row.status == "completed" and verb == "ack" and generation == row.generation:
+        if row.status == "completed" and action == "ack" and generation == row.generation:
             return 200, {}, {"event_id": event_id, "status": "completed"}
         if row.status != "claimed" or generation != row.generation:
             reason = {"pending": row.ended_as, "claimed": "reclaimed"}.get(row.status, row.status)
             return problem(409, "stale-claim", reason=reason, current_generation=row.generation)
-        row.effects.append(verb)
-        if verb == "ack":
+        row.effects.append(action)
+        if action == "ack":
             row.status, row.result = "completed", body.get("result")
             return 200, {}, {"event_id": event_id, "status": "completed"}
-        if verb == "renew":
+        if action == "renew":
             seconds = body.get("lease_seconds", 60)
             row.deadline = self.now() + seconds
             cancel = bool(row.event.get("cancel_requested"))
             return 200, {}, {"lease_remaining_ms": seconds * 1000, "cancel_requested": cancel}
-        if verb == "reject":
+        if action == "reject":
             row.status = "quarantined"
             return 200, {}, {"status": "quarantined"}
         error = body.get("error")
@@ -289,7 +285,7 @@ class FakeInbox:
         place = {"head": self.head, "oldest_cursor": self.oldest, "epoch": self.epoch}
         return {**STATS, **lie, **place, "claimable": len(self._claimable())}
 
-    def _shown(self, row: Row) -> dict[str, Any]:
+    def _serialize(self, row: Row) -> dict[str, Any]:
         shown = {**row.event, "status": row.status, "claim_generation": row.generation}
         shown["lease_remaining_ms"] = max(0, round((row.deadline - self.now()) * 1000))
         shown["fence"] = row.generation if row.event["ordering_key"] else None

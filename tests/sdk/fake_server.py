@@ -1,4 +1,4 @@
-"""The fake inbox behind a transport for clients in this process, and behind a real socket."""
+"""Serves the fake inbox through an in-process transport or a real socket."""
 
 from __future__ import annotations
 
@@ -12,16 +12,16 @@ from typing import Any
 
 import httpx2
 
-from tests.sdk.fake_answers import AGENT, Reply
 from tests.sdk.fake_inbox import FakeInbox
+from tests.sdk.fake_responses import AGENT, Reply
 
 
-class Broken(Exception):
-    """Raised by a hook of the inbox: the connection breaks without an answer."""
+class ConnectionBroken(Exception):
+    """Raise this in an inbox hook to close the connection without a response."""
 
 
 def transport_for(inbox: FakeInbox) -> httpx2.MockTransport:
-    """Answers in this process. A hook that raises `Broken` is a connection that breaks."""
+    """Return a transport that calls the inbox directly."""
 
     def handle(request: httpx2.Request) -> httpx2.Response:
         try:
@@ -32,7 +32,7 @@ def transport_for(inbox: FakeInbox) -> httpx2.MockTransport:
                 {k.lower(): v for k, v in request.headers.items()},
                 request.content,
             )
-        except Broken as error:
+        except ConnectionBroken as error:
             raise httpx2.ReadError(str(error), request=request) from error
         status, headers, content = encoded(reply)
         return httpx2.Response(status, headers=headers, content=content)
@@ -53,13 +53,15 @@ def encoded(reply: Reply) -> tuple[int, dict[str, str], bytes]:
 
 
 class FakeServer:
-    """The inbox on a loopback port, with a doorbell that rings at every publish."""
+    """The inbox on a loopback port, with a stream that announces every publish."""
 
     def __init__(self, inbox: FakeInbox, *, heartbeat_seconds: float = 30.0) -> None:
         self.inbox, self.heartbeat_seconds = inbox, heartbeat_seconds
         self.changed = Condition()
-        self.frames = 0  # grows with every ring
-        self.said: list[tuple[str, dict[str, Any]]] = []  # frames to send to every open stream
+        self.frames = 0  # The number of publishes announced.
+        self.extra_frames: list[
+            tuple[str, dict[str, Any]]
+        ] = []  # frames to send to every open stream
         self.streams_opened = 0
         self.streams_open = 0
         self.silent = False
@@ -78,7 +80,7 @@ class FakeServer:
     def say(self, event: str, **data: Any) -> None:
         """Send one frame to the streams that are open."""
         with self.changed:
-            self.said.append((event, data))
+            self.extra_frames.append((event, data))
             self.changed.notify_all()
 
 
@@ -106,12 +108,12 @@ class Handler(BaseHTTPRequestHandler):
         pass
 
     def do_GET(self) -> None:
-        self._answer()
+        self._respond()
 
     def do_POST(self) -> None:
-        self._answer()
+        self._respond()
 
-    def _answer(self) -> None:
+    def _respond(self) -> None:
         path, _, query = self.path.partition("?")
         content = self.rfile.read(int(self.headers.get("content-length") or 0))
         headers = {k.lower(): v for k, v in self.headers.items()}
@@ -120,7 +122,7 @@ class Handler(BaseHTTPRequestHandler):
             return
         try:
             reply = self.fake.inbox.handle(self.command, path, query, headers, content)
-        except Broken:
+        except ConnectionBroken:
             self.close_connection = True
             return
         if path.endswith("/subscribe") and self.fake.refuse_streams is not None:
@@ -141,7 +143,7 @@ class Handler(BaseHTTPRequestHandler):
         with self.fake.changed:
             self.fake.streams_opened += 1
             self.fake.streams_open += 1
-            seen, said = self.fake.frames, len(self.fake.said)
+            seen, extra_frames = self.fake.frames, len(self.fake.extra_frames)
         with inbox.lock:
             ready = {
                 "epoch": inbox.epoch,
@@ -151,34 +153,37 @@ class Handler(BaseHTTPRequestHandler):
             }
         try:
             self._frame("ready", ready)
-            self._frames(seen, said)
+            self._frames(seen, extra_frames)
         except OSError:
             pass
         finally:
             with self.fake.changed:
                 self.fake.streams_open -= 1
 
-    def _frames(self, seen: int, said: int) -> None:
+    def _frames(self, seen: int, extra_frames: int) -> None:
         while True:
             with self.fake.changed:
                 end = time.monotonic() + self.fake.heartbeat_seconds
                 while not self.fake.closing and self.fake.frames == seen:
-                    if len(self.fake.said) > said or not self._wait_until(end):
+                    if len(self.fake.extra_frames) > extra_frames or not self._wait_until(end):
                         break
                 if self.fake.closing:
                     return
                 rung, seen = self.fake.frames != seen, self.fake.frames
-                news, said = self.fake.said[said:], len(self.fake.said)
+                pending, extra_frames = (
+                    self.fake.extra_frames[extra_frames:],
+                    len(self.fake.extra_frames),
+                )
             if self.fake.silent:
                 continue
-            for event, data in news:
+            for event, data in pending:
                 self._frame(event, data)
                 if event in ("reconnect", "revoked"):
                     return
                 rung = True
-            if rung and not news:
+            if rung and not pending:
                 self._frame("inbox_updated", {"cursor_hint": self.fake.inbox.head})
-            elif not news:
+            elif not pending:
                 self._frame("heartbeat", {})
 
     def _wait_until(self, end: float) -> bool:

@@ -1,4 +1,4 @@
-"""A real `restante serve` on SQLite with one tenant, and agents made in it by its command line."""
+"""A real `restante serve` on SQLite with one tenant, and helpers that create its clients."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ PROJECT = "demo"
 
 @dataclass(frozen=True, slots=True)
 class Account:
-    """A principal of the server."""
+    """The credentials of an agent or a service."""
 
     url: str
     client_id: str
@@ -41,12 +41,14 @@ class Account:
             "RESTANTE_STATE_DIR": str(state),
         }
 
-    def start(self, *words: str, state: Path, log: Path) -> Process:
-        return Process([*COMMAND, *words], log=log, env=self.environment(state))
+    def start(self, *arguments: str, state: Path, log: Path) -> Process:
+        return Process([*COMMAND, *arguments], log=log, env=self.environment(state))
 
-    def run(self, *words: str, state: Path, stdin: str = "") -> subprocess.CompletedProcess[str]:
+    def run(
+        self, *arguments: str, state: Path, stdin: str = ""
+    ) -> subprocess.CompletedProcess[str]:
         return subprocess.run(
-            [*COMMAND, *words],
+            [*COMMAND, *arguments],
             input=stdin,
             capture_output=True,
             text=True,
@@ -57,7 +59,7 @@ class Account:
 
 
 class Server:
-    """Served for a module's tests."""
+    """A running server with one tenant and one project."""
 
     def __init__(self, folder: Path, **settings: str) -> None:
         database = f"sqlite:///{folder}/restante.sqlite3"
@@ -67,16 +69,16 @@ class Server:
         self.command = self.served.command
         self.tenant = self.command.create_tenant("sdk")
         self.command.create_project(self.tenant, PROJECT)
-        self._made = 0
+        self._count = 0
 
-    def agent(self, *verbs: str) -> Account:
-        """A new agent with these verbs (default: read, claim, publish) for the project."""
-        self._made += 1
-        grants = tuple(f"agent:{PROJECT}:{v}" for v in verbs or ("read", "claim", "publish"))
-        made = self.command.create_agent(self.tenant, f"agent-{self._made}", grants=grants)
-        return Account(self.served.url, made["client_id"], made["client_secret"])
+    def agent(self, *actions: str) -> Account:
+        """Create an agent with these grants in the project (default: read, claim, publish)."""
+        self._count += 1
+        grants = tuple(f"agent:{PROJECT}:{v}" for v in actions or ("read", "claim", "publish"))
+        created = self.command.create_agent(self.tenant, f"agent-{self._count}", grants=grants)
+        return Account(self.served.url, created["client_id"], created["client_secret"])
 
     def service(self, *scopes: str) -> Account:
-        self._made += 1
-        made = self.command.create_service(self.tenant, f"service-{self._made}", scopes=scopes)
-        return Account(self.served.url, made["client_id"], made["client_secret"])
+        self._count += 1
+        created = self.command.create_service(self.tenant, f"service-{self._count}", scopes=scopes)
+        return Account(self.served.url, created["client_id"], created["client_secret"])

@@ -1,4 +1,4 @@
-"""Reading by cursor: nothing missed, nothing persisted before it is safe, 410 left behind."""
+"""`Reader`: paging, the saved position and recovery."""
 
 from __future__ import annotations
 
@@ -8,13 +8,13 @@ from typing import Any
 import pytest
 
 from restante_agent import Overloaded, Reader, Unreachable
-from tests.sdk.conftest import HandClock, make_client
-from tests.sdk.fake_answers import Reply, problem
+from tests.sdk.conftest import ManualClock, make_client
 from tests.sdk.fake_inbox import FakeInbox
-from tests.sdk.fake_server import Broken
+from tests.sdk.fake_responses import Reply, problem
+from tests.sdk.fake_server import ConnectionBroken
 
 
-def make(inbox: FakeInbox, clock: HandClock, path: Path, **options: Any) -> Reader:
+def make_reader(inbox: FakeInbox, clock: ManualClock, path: Path, **options: Any) -> Reader:
     client = make_client(inbox, clock)
     return Reader(client, state_dir=path, limit=3, sleep=clock.sleep, **options)
 
@@ -23,50 +23,50 @@ def numbers(reader: Reader) -> list[int]:
     return [e.payload["n"] for page in reader.pages(follow=False) for e in page.events]
 
 
-def test_every_page_once_across_runs(inbox: FakeInbox, clock: HandClock, tmp_path: Path) -> None:
+def test_each_page_is_read_once_across_runs(
+    inbox: FakeInbox, clock: ManualClock, tmp_path: Path
+) -> None:
     for _ in range(7):
         inbox.publish()
-    assert numbers(make(inbox, clock, tmp_path)) == [1, 2, 3, 4, 5, 6, 7]
-    assert numbers(make(inbox, clock, tmp_path)) == []
+    assert numbers(make_reader(inbox, clock, tmp_path)) == [1, 2, 3, 4, 5, 6, 7]
+    assert numbers(make_reader(inbox, clock, tmp_path)) == []
     inbox.publish()
-    assert numbers(make(inbox, clock, tmp_path)) == [8]
-    assert numbers(make(inbox, clock, tmp_path, name="another")) == list(range(1, 9))
+    assert numbers(make_reader(inbox, clock, tmp_path)) == [8]
+    assert numbers(make_reader(inbox, clock, tmp_path, name="another")) == list(range(1, 9))
 
 
-def test_a_page_that_was_not_made_safe_comes_again(
-    inbox: FakeInbox, clock: HandClock, tmp_path: Path
+def test_unfinished_page_is_read_again(
+    inbox: FakeInbox, clock: ManualClock, tmp_path: Path
 ) -> None:
     for _ in range(5):
         inbox.publish()
-    pages = make(inbox, clock, tmp_path).pages(follow=False)
+    pages = make_reader(inbox, clock, tmp_path).pages(follow=False)
     assert [e.payload["n"] for e in next(pages).events] == [1, 2, 3]
     assert [e.payload["n"] for e in next(pages).events] == [4, 5]
-    pages.close()  # the process dies while it works on the second page
-    assert numbers(make(inbox, clock, tmp_path)) == [4, 5]
+    pages.close()  # Simulate a crash during the second page.
+    assert numbers(make_reader(inbox, clock, tmp_path)) == [4, 5]
 
 
 @pytest.mark.parametrize("has_state", [True, False])
-def test_a_gone_cursor_is_left_behind_for_good(
-    inbox: FakeInbox, clock: HandClock, tmp_path: Path, *, has_state: bool
+def test_cursor_gone_moves_the_saved_position(
+    inbox: FakeInbox, clock: ManualClock, tmp_path: Path, *, has_state: bool
 ) -> None:
     recovered = []
     inbox.publish()
-    numbers(make(inbox, clock, tmp_path))
+    numbers(make_reader(inbox, clock, tmp_path))
     inbox.has_state, inbox.epoch = has_state, "ep_2"
-    reader = make(
+    reader = make_reader(
         inbox, clock, tmp_path, recovery=lambda gone, state: recovered.append((gone, state))
     )
     assert numbers(reader) == []
     ((gone, state),) = recovered
     assert (gone.epoch, state is not None) == ("ep_2", has_state)
     inbox.publish()
-    assert numbers(make(inbox, clock, tmp_path)) == [2]
+    assert numbers(make_reader(inbox, clock, tmp_path)) == [2]
     assert inbox.count("/state") == 1
 
 
-def test_a_follower_outlasts_a_server_that_is_away(
-    inbox: FakeInbox, clock: HandClock, tmp_path: Path
-) -> None:
+def test_follow_outlasts_an_outage(inbox: FakeInbox, clock: ManualClock, tmp_path: Path) -> None:
     inbox.publish()
     left = [20]
 
@@ -74,14 +74,14 @@ def test_a_follower_outlasts_a_server_that_is_away(
         if path.endswith("/inbox") and left[0]:
             left[0] -= 1
             if left[0] % 2:
-                raise Broken
+                raise ConnectionBroken
             return problem(503, "overloaded", retry_after=4)
         return None
 
     inbox.before = before
-    page = next(make(inbox, clock, tmp_path).pages())
+    page = next(make_reader(inbox, clock, tmp_path).pages())
     assert [e.payload["n"] for e in page.events] == [1]
     assert all(0 <= seconds <= 60 for seconds in clock.slept)
     left[0] = 20
     with pytest.raises((Unreachable, Overloaded)):
-        numbers(make(inbox, clock, tmp_path / "other"))
+        numbers(make_reader(inbox, clock, tmp_path / "other"))

@@ -1,4 +1,4 @@
-"""The README's quickstart and client examples run as they stand, in the order they stand."""
+"""The README's examples run unchanged and in order."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ import sys
 from pathlib import Path
 
 from tests.sdk.cli.test_commands import environment
-from tests.sdk.fake_answers import AGENT
+from tests.sdk.fake_responses import AGENT
 from tests.sdk.fake_server import FakeServer
 
 README = Path(__file__).resolve().parents[2] / "sdk" / "python" / "README.md"

@@ -13,8 +13,8 @@ import tomllib
 from pathlib import Path
 
 from tests.architecture.sources import ROOT
-from tests.sdk.fake_answers import AGENT, SECRET
 from tests.sdk.fake_inbox import FakeInbox
+from tests.sdk.fake_responses import AGENT, SECRET
 from tests.sdk.fake_server import served
 from tests.sdk_js.node_tests import PACKAGE, package_version, run_program, with_package
 from tests.support.unavailable import Unavailable, had

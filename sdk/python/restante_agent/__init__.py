@@ -1,14 +1,47 @@
-"""The agent's side of Restante: a typed client and a durable inbox runner."""
+"""The Python SDK for Restante: an API client and a worker for an agent's inbox."""
 
 from __future__ import annotations
 
 from restante_agent import _safe_path  # noqa: F401 - must run before any library is imported
-from restante_agent.agent import Agent
-from restante_agent.async_agent import AsyncAgent
-from restante_agent.async_client import AsyncClient
+from restante_agent.api_types import (
+    Ack,
+    Claim,
+    ClaimedEvent,
+    Committed,
+    Event,
+    EventDetail,
+    EventStatus,
+    Failure,
+    FailureOutcome,
+    Frame,
+    Heartbeat,
+    Held,
+    MemoryChanges,
+    MemoryEntry,
+    MemoryWrite,
+    Page,
+    Publication,
+    Published,
+    PublishedEvent,
+    Ready,
+    Receipt,
+    Reconnect,
+    Reject,
+    Release,
+    Renew,
+    Revoked,
+    Ring,
+    Settled,
+    Settlement,
+    State,
+    Stats,
+    Turn,
+    Turned,
+    Unknown,
+)
 from restante_agent.auth.signing import SigningKey
 from restante_agent.auth.store import KeptLogin, find_login
-from restante_agent.client import Client
+from restante_agent.client import AsyncClient, Client
 from restante_agent.errors import (
     ApiError,
     BadRequest,
@@ -36,39 +69,25 @@ from restante_agent.errors import (
     RateLimited,
     RecipientRefused,
     RestanteError,
+    RevisionGone,
     ServerFailure,
     StaleClaim,
     TimedOut,
+    TurnConflict,
     Unauthenticated,
     UnexpectedAnswer,
     Unreachable,
     ValidationFailed,
+    VersionConflict,
 )
-from restante_agent.memory_errors import RevisionGone, TurnConflict, VersionConflict
-from restante_agent.memory_sync import catch_up, catch_up_async
-from restante_agent.memory_view import MemoryView
-from restante_agent.model.event import ClaimedEvent, Event, EventDetail, EventStatus
-from restante_agent.model.frame import Frame, Heartbeat, Ready, Reconnect, Revoked, Ring, Unknown
-from restante_agent.model.inbox import Claim, Committed, Held, Page, State, Stats
-from restante_agent.model.memory import MemoryChanges, MemoryEntry, MemoryWrite, Turn, Turned
-from restante_agent.model.publish import Publication, Published, PublishedEvent, Receipt
-from restante_agent.model.settle import (
-    Ack,
-    Failure,
-    FailureOutcome,
-    Reject,
-    Release,
-    Renew,
-    Settled,
-    Settlement,
-)
+from restante_agent.memory import MemoryView, catch_up, catch_up_async
+from restante_agent.protocol.messages import NO_RETRY, RetryPolicy
 from restante_agent.reader import Reader
-from restante_agent.runtime.board import Summary
-from restante_agent.runtime.delivery import Delivery, Stopped, StopReason
-from restante_agent.runtime.outcome import AttemptFailed
 from restante_agent.untrusted import render_untrusted
 from restante_agent.version import __version__
-from restante_agent.wire.retry import NO_RETRY, RetryPolicy
+from restante_agent.worker.agent import Agent, AsyncAgent
+from restante_agent.worker.delivery import AttemptFailed, Delivery, Stopped, StopReason
+from restante_agent.worker.state import Summary
 
 __all__ = [
     "NO_RETRY",

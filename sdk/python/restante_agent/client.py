@@ -1,42 +1,146 @@
-"""The blocking client. Safe to share between threads."""
+"""The blocking and the async API client.
+
+Both take their methods from `Calls` and run the exchanges of `ApiSession`, so they differ only in
+how they wait. Code that must work with both is written as coroutines against `AsyncApi`. For a
+blocking client, wrap it in `BlockingAdapter` and run the coroutine with `run_blocking`.
+"""
 
 from __future__ import annotations
 
+import copy
+import os
 import time
-from collections.abc import Callable, Iterator
-from contextlib import closing, contextmanager
+from abc import ABC, abstractmethod
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterator, Mapping
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, closing, contextmanager
 from dataclasses import replace
+from functools import wraps
 from pathlib import Path
 from random import Random
 from threading import Lock
-from typing import Any, Self, TypeVar
+from typing import Any, Concatenate, ParamSpec, Protocol, Self, TypeVar
 
+import anyio
 import httpx2
 
-from restante_agent import settings
+from restante_agent import clock
+from restante_agent.api_types import Frame
 from restante_agent.auth.login import REFRESH_TIMEOUT_SECONDS, LoginCredentials
-from restante_agent.auth.signing import Signer, SigningKey
-from restante_agent.auth.store import KeptLogin
-from restante_agent.doorbell_stream import DoorbellStream
-from restante_agent.runtime import clock
-from restante_agent.sender import Sender
-from restante_agent.wire import inbox_calls, memory_calls, publish_calls, settle_calls, turn_calls
-from restante_agent.wire.bind import blocking
-from restante_agent.wire.call import Call
-from restante_agent.wire.core import Core
-from restante_agent.wire.retry import RetryPolicy
-from restante_agent.wire.step import Authorize, Exchange, Pause, Reply, Send, Sign
+from restante_agent.auth.signing import Signer, SigningKey, SigningKeyFile, SigningState
+from restante_agent.auth.store import KeptLogin, find_login
+from restante_agent.auth.tokens import ClientCredentials
+from restante_agent.errors import ConfigurationError
+from restante_agent.protocol.calls import Call, Calls
+from restante_agent.protocol.messages import (
+    Authorize,
+    Exchange,
+    Pause,
+    Reply,
+    RetryPolicy,
+    Send,
+    Sign,
+)
+from restante_agent.protocol.session import ApiSession, SharedState
+from restante_agent.protocol.transport import (
+    AsyncDoorbellStream,
+    AsyncTransport,
+    DoorbellStream,
+    Transport,
+)
+from restante_agent.storage import state_directory
+from restante_agent.urls import validate_base_url
 
+P = ParamSpec("P")
 T = TypeVar("T")
 
 
-class Client:
-    """The contract's calls, typed, with tokens, retries and waits taken care of.
+def _blocking(build: Callable[Concatenate[Calls, P], Call[T]]) -> Callable[Concatenate[Any, P], T]:
+    @wraps(build)
+    def method(self: Client, /, *args: P.args, **kwargs: P.kwargs) -> T:
+        return self.perform(build(Calls(self.session), *args, **kwargs))
+
+    return method
+
+
+def _async(
+    build: Callable[Concatenate[Calls, P], Call[T]],
+) -> Callable[Concatenate[Any, P], Awaitable[T]]:
+    @wraps(build)
+    async def method(self: AsyncApi, /, *args: P.args, **kwargs: P.kwargs) -> T:
+        return await self.perform(build(Calls(self.session), *args, **kwargs))
+
+    return method
+
+
+class _BaseClient:
+    session: ApiSession
+
+    @classmethod
+    def from_environment(cls, **options: Any) -> Self:
+        """Create a client from RESTANTE_URL, RESTANTE_CLIENT_ID and RESTANTE_CLIENT_SECRET.
+
+        Without a secret, it uses the login that `restante-agent login` saved. `options` are passed
+        to the constructor.
+
+        Raises:
+            ConfigurationError: A variable is missing, or not exactly one saved login matches.
+
+        """
+        return cls(**{**read_environment(state_dir=options.get("state_dir")), **options})
+
+    def with_options(
+        self, *, retry: RetryPolicy | None = None, read_seconds: float | None = None
+    ) -> Self:
+        """Return a copy with another retry policy or read timeout. It shares connections and tokens."""
+        client, session = copy.copy(self), self.session
+        read_seconds = session.read_seconds if read_seconds is None else read_seconds
+        client.session = replace(session, retry=retry or session.retry, read_seconds=read_seconds)
+        return client
+
+    @property
+    def agent_id(self) -> str:
+        """The agent whose inbox this client uses. Raises ConfigurationError if there is none."""
+        return self.session.require_agent_id()
+
+    @property
+    def server_version(self) -> str | None:
+        """The `Restante-Version` header of the latest response, or None before the first."""
+        return self.session.shared.server_version
+
+    def forget_tokens(self) -> None:
+        """Clear the cached access tokens, so that the next call fetches a new one."""
+        self.session.shared.tokens.clear()
+
+
+class Client(_BaseClient):
+    """A thread-safe API client that fetches tokens, signs requests and retries automatically.
 
     >>> client = Client("https://inbox.example", "agt_...", "secret")
     >>> claim = client.claim(limit=1)
 
-    `transport`, `random`, `monotonic` and `sleep` are there for tests.
+    Every call raises a subclass of `RestanteError` if it still fails after its retries.
+
+    Args:
+        base_url: The server's origin. It must use https, except on loopback.
+        client_id: The ID of an agent or a service.
+        client_secret: Its secret.
+        login: A saved login from `find_login`, instead of an ID and a secret.
+        scope: Space-separated scopes for every token. By default, each call gets what it needs.
+        agent_id: The inbox to use. It defaults to `client_id` for an agent.
+        sign: Whether to sign requests (RFC 9421), or a key to sign them with. None starts signing
+            when the server requires it.
+        state_dir: Where to save issued signing keys. The default is the user's state directory.
+        retry: The retry policy for each call.
+        read_seconds: The read timeout, in addition to the wait of a long poll.
+        transport: Replaces the network in tests.
+        random: Replaces the source of jitter in tests.
+        monotonic: Replaces the monotonic clock in tests.
+        wall: Replaces the wall clock in tests.
+        sleep: Replaces the wait between retries in tests.
+
+    Raises:
+        ConfigurationError: The URL, the credentials or a proxy variable is invalid.
+
     """
 
     def __init__(
@@ -58,119 +162,72 @@ class Client:
         wall: Callable[[], float] = time.time,
         sleep: Callable[[float], None] = clock.sleep,
     ) -> None:
-        self.core: Core = settings.core_for(
-            base_url,
-            settings.credentials_for(
-                client_id,
-                client_secret,
-                scope=scope,
-                login=login,
-                monotonic=monotonic,
-                wall=wall,
-            ),
-            agent_id=agent_id,
-            sign=sign,
-            retry=retry,
-            read_seconds=read_seconds,
-            random=random,
+        credentials = _build_credentials(client_id, client_secret, scope, login, monotonic, wall)
+        self.session = _build_session(
+            base_url, credentials, agent_id, sign, retry, read_seconds, random
         )
-        self._sender = Sender(transport, monotonic, base_url=self.core.base_url)
-        self._monotonic, self._sleep, self._wall = monotonic, sleep, wall
-        self._keys = settings.signing_file(self.core, state_dir)
+        self._transport = Transport(transport, monotonic, base_url=self.session.base_url)
+        self._key_file = _open_key_file(self.session, state_dir)
+        self._monotonic, self._wall, self._sleep = monotonic, wall, sleep
         self._token_lock, self._key_lock = Lock(), Lock()
 
-    @classmethod
-    def from_environment(cls, **options: Any) -> Client:
-        """A client from RESTANTE_URL, RESTANTE_CLIENT_ID and RESTANTE_CLIENT_SECRET.
-
-        Without a secret, from what `restante-agent login` has kept (`settings.from_environment`).
-        """
-        found = settings.from_environment(state_dir=options.get("state_dir"))
-        return cls(**{**found, **options})
-
-    def with_options(
-        self, *, retry: RetryPolicy | None = None, read_seconds: float | None = None
-    ) -> Client:
-        """A view of this client with other settings; connections and tokens are shared."""
-        view = object.__new__(type(self))
-        view.__dict__.update(self.__dict__)
-        view.core = replace(
-            self.core,
-            retry=retry or self.core.retry,
-            read_seconds=self.core.read_seconds if read_seconds is None else read_seconds,
-        )
-        return view
-
-    # 5.1 to 5.3, 5.5, 5.6, 5.9
-    read = blocking(inbox_calls.read)
-    read_if_changed = blocking(inbox_calls.read_if_changed)
-    claim = blocking(inbox_calls.claim)
-    claims = blocking(inbox_calls.claims)
-    release_all = blocking(inbox_calls.release_all)
-    commit = blocking(inbox_calls.commit)
-    event = blocking(inbox_calls.event)
-    stats = blocking(inbox_calls.stats)
-    state = blocking(inbox_calls.state)
-    # 5.4, 5.5
-    ack = blocking(settle_calls.ack)
-    release = blocking(settle_calls.release)
-    reject = blocking(settle_calls.reject)
-    renew = blocking(settle_calls.renew)
-    settle = blocking(settle_calls.settle)
-    # 5.7, 5.8
-    turn = blocking(turn_calls.turn)
-    memory_get = blocking(memory_calls.memory_get)
-    memory_put = blocking(memory_calls.memory_put)
-    memory_patch = blocking(memory_calls.memory_patch)
-    memory_delete = blocking(memory_calls.memory_delete)
-    memory_list = blocking(memory_calls.memory_list)
-    # 6.1
-    publish = blocking(publish_calls.publish)
-    publish_many = blocking(publish_calls.publish_many)
-    publish_to = blocking(publish_calls.publish_to)
-    receipt = blocking(publish_calls.receipt)
-    receipts = blocking(publish_calls.receipts)
-    cancel = blocking(publish_calls.cancel)
+    read = _blocking(Calls.read)
+    read_if_changed = _blocking(Calls.read_if_changed)
+    claim = _blocking(Calls.claim)
+    claims = _blocking(Calls.claims)
+    release_all = _blocking(Calls.release_all)
+    commit = _blocking(Calls.commit)
+    event = _blocking(Calls.event)
+    stats = _blocking(Calls.stats)
+    state = _blocking(Calls.state)
+    ack = _blocking(Calls.ack)
+    release = _blocking(Calls.release)
+    reject = _blocking(Calls.reject)
+    renew = _blocking(Calls.renew)
+    settle = _blocking(Calls.settle)
+    turn = _blocking(Calls.turn)
+    memory_get = _blocking(Calls.memory_get)
+    memory_put = _blocking(Calls.memory_put)
+    memory_patch = _blocking(Calls.memory_patch)
+    memory_delete = _blocking(Calls.memory_delete)
+    memory_list = _blocking(Calls.memory_list)
+    publish = _blocking(Calls.publish)
+    publish_many = _blocking(Calls.publish_many)
+    publish_to = _blocking(Calls.publish_to)
+    receipt = _blocking(Calls.receipt)
+    receipts = _blocking(Calls.receipts)
+    cancel = _blocking(Calls.cancel)
 
     @contextmanager
     def subscribe(
         self, *, after_cursor: int | None = None, silence_seconds: float = 75.0
     ) -> Iterator[DoorbellStream]:
-        """The doorbell: iterate it for frames. TimedOut after `silence_seconds` without a byte.
+        """Open the doorbell, a stream of frames that announce new events. Claim or read to get them.
 
-        A frame only says that something is there; claim or read to get it. The stream's `abort`
-        may be called from another thread.
+        Iteration raises `TimedOut` after `silence_seconds` without data.
         """
-        core = replace(self.core, read_seconds=silence_seconds)
-        opened: list[httpx2.Response] = []
-        request = inbox_calls.subscribe(core, after_cursor=after_cursor)
+        session = replace(self.session, read_seconds=silence_seconds)
+        streams: list[httpx2.Response] = []
         try:
-            self._drive(core.exchange(request), opened)
-            yield DoorbellStream(opened[-1])
+            self._run(
+                session.exchange(Calls(session).subscribe(after_cursor=after_cursor)), streams
+            )
+            yield DoorbellStream(streams[-1])
         finally:
-            for response in opened:
+            for response in streams:
                 response.close()
 
-    @property
-    def agent_id(self) -> str:
-        """The agent whose inbox this client is about."""
-        return self.core.agent
-
-    @property
-    def server_version(self) -> str | None:
-        """`Restante-Version` of the newest answer; None before the first."""
-        return self.core.shared.server_version
-
-    def forget_tokens(self) -> None:
-        """Drop the kept tokens, so that the next call asks for a new one."""
-        self.core.shared.tokens.clear()
+    def perform(self, call: Call[T]) -> T:
+        """Send a `Call` and return its result."""
+        return self._run(call.exchange(self.session))
 
     def close(self) -> None:
-        is_login = isinstance(self.core.credentials, LoginCredentials)
-        # an answer with a login's next token, on its way to another thread, is kept first
-        held = is_login and self._token_lock.acquire(timeout=2 * REFRESH_TIMEOUT_SECONDS)
-        self._sender.close()
-        if held:
+        """Close the connections."""
+        # Let another thread save a login's new refresh token first, or the login would be lost.
+        is_login = isinstance(self.session.credentials, LoginCredentials)
+        locked = is_login and self._token_lock.acquire(timeout=2 * REFRESH_TIMEOUT_SECONDS)
+        self._transport.close()
+        if locked:
             self._token_lock.release()
 
     def __enter__(self) -> Self:
@@ -179,43 +236,315 @@ class Client:
     def __exit__(self, *_: object) -> None:
         self.close()
 
-    def perform(self, call: Call[T]) -> T:
-        """Run a call built by hand; what the methods do."""
-        return self._drive(call.exchange(self.core))
-
-    def _drive(self, exchange: Exchange[T], opened: list[httpx2.Response] | None = None) -> T:
+    def _run(self, exchange: Exchange[T], streams: list[httpx2.Response] | None = None) -> T:
         reply: Reply = None
         with closing(exchange):
             while True:
                 try:
                     step = exchange.send(reply)
-                except StopIteration as end:
-                    value: T = end.value
-                    return value
+                except StopIteration as stop:
+                    result: T = stop.value
+                    return result
                 match step:
                     case Send():
-                        reply = self._sender.send(step, opened)
+                        reply = self._transport.send(step, streams)
                     case Pause():
                         self._sleep(step.seconds)
                         reply = None
                     case Authorize():
-                        reply = self._token(step)
+                        reply = self._get_token(step)
                     case Sign():
-                        reply = self._pen(step)
+                        reply = self._get_signer(step)
 
-    def _token(self, step: Authorize) -> str:
-        value = self.core.current(step, self._monotonic())
-        if value is None:
-            with self._token_lock:
-                value = self.core.current(step, self._monotonic())
-                if value is None:
-                    value = self._drive(self.core.obtain(step.scope, step.rejected)).value
-        return value
+    def _get_token(self, step: Authorize) -> str:
+        if token := self.session.get_cached_token(step, self._monotonic()):
+            return token
+        with self._token_lock:
+            if token := self.session.get_cached_token(step, self._monotonic()):
+                return token
+            return self._run(self.session.fetch_token(step.scope, step.rejected)).value
 
-    def _pen(self, step: Sign) -> Signer | None:
-        signing, now = self.core.shared.signing, self._wall()
-        pen = signing.get_signer(now, step.rejected)
-        if pen is None:
-            with self._key_lock:
-                pen = self._drive(self.core.new_pen(self._keys, now, step.rejected))
-        return pen
+    def _get_signer(self, step: Sign) -> Signer | None:
+        now = self._wall()
+        if signer := self.session.shared.signing.get_signer(now, step.rejected):
+            return signer
+        with self._key_lock:
+            return self._run(self.session.fetch_signer(self._key_file, now, step.rejected))
+
+
+class FrameStream(Protocol):
+    """An open doorbell stream, as `AsyncApi.subscribe` yields it."""
+
+    @property
+    def retry_ms(self) -> int | None: ...
+    def __aiter__(self) -> AsyncIterator[Frame]: ...
+    def abort(self) -> None: ...
+
+
+class AsyncApi(_BaseClient, ABC):
+    """The API's methods as coroutines."""
+
+    read = _async(Calls.read)
+    read_if_changed = _async(Calls.read_if_changed)
+    claim = _async(Calls.claim)
+    claims = _async(Calls.claims)
+    release_all = _async(Calls.release_all)
+    commit = _async(Calls.commit)
+    event = _async(Calls.event)
+    stats = _async(Calls.stats)
+    state = _async(Calls.state)
+    ack = _async(Calls.ack)
+    release = _async(Calls.release)
+    reject = _async(Calls.reject)
+    renew = _async(Calls.renew)
+    settle = _async(Calls.settle)
+    turn = _async(Calls.turn)
+    memory_get = _async(Calls.memory_get)
+    memory_put = _async(Calls.memory_put)
+    memory_patch = _async(Calls.memory_patch)
+    memory_delete = _async(Calls.memory_delete)
+    memory_list = _async(Calls.memory_list)
+    publish = _async(Calls.publish)
+    publish_many = _async(Calls.publish_many)
+    publish_to = _async(Calls.publish_to)
+    receipt = _async(Calls.receipt)
+    receipts = _async(Calls.receipts)
+    cancel = _async(Calls.cancel)
+
+    @abstractmethod
+    async def perform(self, call: Call[T]) -> T:
+        """Send a `Call` and return its result."""
+
+    @abstractmethod
+    def subscribe(
+        self, *, after_cursor: int | None = None, silence_seconds: float = 75.0
+    ) -> AbstractAsyncContextManager[FrameStream]:
+        """Open the doorbell stream."""
+
+
+class AsyncClient(AsyncApi):
+    """An async API client with the same arguments and methods as `Client`."""
+
+    def __init__(
+        self,
+        base_url: str,
+        client_id: str = "",
+        client_secret: str = "",
+        *,
+        login: KeptLogin | None = None,
+        scope: str | None = None,
+        agent_id: str | None = None,
+        sign: bool | SigningKey | None = None,
+        state_dir: Path | None = None,
+        retry: RetryPolicy | None = None,
+        read_seconds: float = 15.0,
+        transport: httpx2.AsyncBaseTransport | None = None,
+        random: Random | None = None,
+        monotonic: Callable[[], float] = clock.elapsed_seconds,
+        wall: Callable[[], float] = time.time,
+        sleep: Callable[[float], Awaitable[None]] = clock.sleep_async,
+    ) -> None:
+        credentials = _build_credentials(client_id, client_secret, scope, login, monotonic, wall)
+        self.session = _build_session(
+            base_url, credentials, agent_id, sign, retry, read_seconds, random
+        )
+        self._transport = AsyncTransport(transport, monotonic, base_url=self.session.base_url)
+        self._key_file = _open_key_file(self.session, state_dir)
+        self._monotonic, self._wall, self._sleep = monotonic, wall, sleep
+        self._token_lock, self._key_lock = anyio.Lock(), anyio.Lock()
+
+    @asynccontextmanager
+    async def subscribe(
+        self, *, after_cursor: int | None = None, silence_seconds: float = 75.0
+    ) -> AsyncIterator[AsyncDoorbellStream]:
+        """Open the doorbell like `Client.subscribe`. Iterate over it with ``async for``."""
+        session = replace(self.session, read_seconds=silence_seconds)
+        streams: list[httpx2.Response] = []
+        try:
+            request = Calls(session).subscribe(after_cursor=after_cursor)
+            await self._run(session.exchange(request), streams)
+            yield AsyncDoorbellStream(streams[-1])
+        finally:
+            with anyio.CancelScope(shield=True):
+                for response in streams:
+                    await response.aclose()
+
+    async def perform(self, call: Call[T]) -> T:
+        """Send a `Call` and return its result."""
+        return await self._run(call.exchange(self.session))
+
+    async def aclose(self) -> None:
+        """Close the connections."""
+        await self._transport.aclose()
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.aclose()
+
+    async def _run(self, exchange: Exchange[T], streams: list[httpx2.Response] | None = None) -> T:
+        reply: Reply = None
+        with closing(exchange):
+            while True:
+                try:
+                    step = exchange.send(reply)
+                except StopIteration as stop:
+                    result: T = stop.value
+                    return result
+                match step:
+                    case Send():
+                        reply = await self._transport.send(step, streams)
+                    case Pause():
+                        await self._sleep(step.seconds)
+                        reply = None
+                    case Authorize():
+                        reply = await self._get_token(step)
+                    case Sign():
+                        reply = await self._get_signer(step)
+
+    async def _get_token(self, step: Authorize) -> str:
+        if token := self.session.get_cached_token(step, self._monotonic()):
+            return token
+        async with self._token_lock:
+            if token := self.session.get_cached_token(step, self._monotonic()):
+                return token
+            return (await self._run(self.session.fetch_token(step.scope, step.rejected))).value
+
+    async def _get_signer(self, step: Sign) -> Signer | None:
+        now = self._wall()
+        if signer := self.session.shared.signing.get_signer(now, step.rejected):
+            return signer
+        async with self._key_lock:
+            return await self._run(self.session.fetch_signer(self._key_file, now, step.rejected))
+
+
+class BlockingAdapter(AsyncApi):
+    """Gives a `Client` the async interface. Its coroutines block and never suspend."""
+
+    def __init__(self, client: Client) -> None:
+        self._client, self.session = client, client.session
+
+    def with_options(
+        self, *, retry: RetryPolicy | None = None, read_seconds: float | None = None
+    ) -> Self:
+        return type(self)(self._client.with_options(retry=retry, read_seconds=read_seconds))
+
+    async def perform(self, call: Call[T]) -> T:
+        return self._client.perform(call)
+
+    @asynccontextmanager
+    async def subscribe(
+        self, *, after_cursor: int | None = None, silence_seconds: float = 75.0
+    ) -> AsyncIterator[FrameStream]:
+        with self._client.subscribe(
+            after_cursor=after_cursor, silence_seconds=silence_seconds
+        ) as stream:
+            yield _BlockingFrameStream(stream)
+
+
+class _BlockingFrameStream:
+    def __init__(self, stream: DoorbellStream) -> None:
+        self._stream = stream
+
+    @property
+    def retry_ms(self) -> int | None:
+        return self._stream.retry_ms
+
+    async def __aiter__(self) -> AsyncIterator[Frame]:
+        for frame in self._stream:
+            yield frame
+
+    def abort(self) -> None:
+        self._stream.abort()
+
+
+def run_blocking(coroutine: Coroutine[Any, Any, T]) -> T:
+    """Run a coroutine that never suspends in the calling thread, without an event loop."""
+    with closing(coroutine):
+        try:
+            coroutine.send(None)
+        except StopIteration as stop:
+            result: T = stop.value
+            return result
+    raise RuntimeError("The coroutine suspended, so it needs an event loop.")
+
+
+def read_environment(
+    environ: Mapping[str, str] | None = None, *, state_dir: Path | None = None
+) -> dict[str, Any]:
+    """Return a client's constructor arguments from the environment, or from a saved login.
+
+    Logins are looked up in `state_dir`, RESTANTE_STATE_DIR or the user's state directory.
+    """
+    environ = os.environ if environ is None else environ
+    url, client_id = environ.get("RESTANTE_URL", ""), environ.get("RESTANTE_CLIENT_ID", "")
+    if secret := environ.get("RESTANTE_CLIENT_SECRET"):
+        missing = [name for name in ("RESTANTE_URL", "RESTANTE_CLIENT_ID") if not environ.get(name)]
+        if missing:
+            raise ConfigurationError(f"Set {', '.join(missing)} in the environment.")
+        return {"base_url": url, "client_id": client_id, "client_secret": secret}
+    if state_dir is None and environ.get("RESTANTE_STATE_DIR"):
+        state_dir = Path(environ["RESTANTE_STATE_DIR"])
+    login = find_login(url or None, client_id or None, base=state_dir, environ=environ)
+    return {"base_url": login.base_url, "login": login, "state_dir": state_dir}
+
+
+def _build_credentials(
+    client_id: str,
+    client_secret: str,
+    scope: str | None,
+    login: KeptLogin | None,
+    monotonic: Callable[[], float],
+    wall: Callable[[], float],
+) -> ClientCredentials | LoginCredentials:
+    if login is None:
+        if not client_id or not client_secret:
+            raise ConfigurationError("client_id and client_secret must not be empty.")
+        return ClientCredentials(client_id, client_secret, scope)
+    if client_secret or scope is not None:
+        raise ConfigurationError(
+            "Pass either a login, or a client_secret with an optional scope. A login has its own scopes."
+        )
+    return LoginCredentials(login, monotonic, wall)
+
+
+def _build_session(
+    base_url: str,
+    credentials: ClientCredentials | LoginCredentials,
+    agent_id: str | None,
+    sign: bool | SigningKey | None,  # noqa: FBT001 - the constructor's keyword argument
+    retry: RetryPolicy | None,
+    read_seconds: float,
+    random: Random | None,
+) -> ApiSession:
+    base_url = validate_base_url(base_url)
+    if isinstance(credentials, LoginCredentials) and credentials.store.base_url != base_url:
+        raise ConfigurationError(f"The login is for {credentials.store.base_url}, not {base_url}.")
+    if agent_id is None and credentials.principal_id.startswith("agt_"):
+        agent_id = credentials.principal_id
+    if isinstance(sign, SigningKey):
+        signing = SigningState(enabled=True, own_key=sign)
+    else:
+        signing = SigningState(enabled=sign)
+    return ApiSession(
+        base_url=base_url,
+        credentials=credentials,
+        agent_id=agent_id,
+        retry=retry or RetryPolicy(),
+        read_seconds=read_seconds,
+        random=random or Random(),  # noqa: S311 - only used for jitter
+        shared=SharedState(signing),
+    )
+
+
+def _open_key_file(session: ApiSession, state_dir: Path | None) -> SigningKeyFile | None:
+    """Return the file for server-issued signing keys, and enable signing if it already exists."""
+    signing = session.shared.signing
+    if not session.is_agent or signing.own_key is not None or signing.enabled is False:
+        return None
+    directory = state_directory(session.base_url, session.credentials.principal_id, state_dir)
+    key_file = SigningKeyFile(directory / "signing-key.json")
+    if signing.enabled is None and key_file.path.exists():
+        signing.enabled = True
+    return key_file

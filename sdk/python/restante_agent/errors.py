@@ -1,36 +1,38 @@
-"""Every error this library raises, one tree under `RestanteError`.
-
-`ApiError` is an answer of the server that refused the call (problem+json, RFC 9457);
-`Unreachable` is no answer at all; `OAuthError` is the token endpoint's answer (RFC 6749 5.2).
-`retryable` says whether the same call, with the same keys, may be sent again as it is.
-"""
+"""The SDK's exceptions, and the mapping from HTTP error responses to them (RFC 9457)."""
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping
 from dataclasses import dataclass, field
+from email.utils import parsedate_to_datetime
 from typing import Any
+
+from restante_agent import jsontext
+
+PROXY_LIMIT = "proxy-limit"
+"""The slug of a `PayloadTooLarge` that a proxy caused."""
 
 
 class RestanteError(Exception):
-    """Base of everything raised here."""
+    """The base class of all SDK errors. If `retryable` is true, the same request may be resent."""
 
     retryable = False
 
 
 class ConfigurationError(RestanteError):
-    """A setting is missing or contradicts another; the message names it and the remedy."""
+    """A setting is missing or invalid. The message names the setting and the fix."""
 
 
 class UnexpectedAnswer(RestanteError):
-    """The server answered something this version cannot read (a proxy's page, a missing member)."""
+    """The SDK cannot parse the response, for example because a required field is missing."""
 
 
 class IntermediaryError(UnexpectedAnswer):
-    """A proxy, gateway or captive portal answered instead of the server. This is temporary.
+    """A proxy, gateway or captive portal responded instead of the server. This is temporary.
 
     `status` is its HTTP status, which says nothing about the event, the cursor or the credentials.
-    An intermediary's 429 and 5xx are `RateLimited` and `ServerFailure`.
+    An intermediary's 429 and 5xx are raised as `RateLimited` and `ServerFailure` instead.
     """
 
     def __init__(self, message: str, *, status: int) -> None:
@@ -40,9 +42,9 @@ class IntermediaryError(UnexpectedAnswer):
 
 
 class Unreachable(RestanteError):
-    """No answer came: refused, reset, broken off, or timed out.
+    """No response arrived, because the connection was refused, reset or timed out.
 
-    `may_have_happened` is False only when the request surely never reached the server.
+    `may_have_happened` is false only if the request certainly did not reach the server.
     """
 
     retryable = True
@@ -53,11 +55,15 @@ class Unreachable(RestanteError):
 
 
 class TimedOut(Unreachable):
-    """The server did not answer within the read timeout."""
+    """The server did not respond within the timeout."""
+
+
+class LoginBusy(Unreachable):
+    """Another process has held the lock on the saved login for too long."""
 
 
 class OAuthError(RestanteError):
-    """The token endpoint refused. `error` is the code of RFC 6749, `description` its text."""
+    """The token endpoint rejected the request. `error` is the code from RFC 6749, section 5.2."""
 
     def __init__(self, error: str, description: str, *, status: int = 400) -> None:
         super().__init__(f"{error}: {description}" if description else error)
@@ -65,28 +71,24 @@ class OAuthError(RestanteError):
 
 
 class InvalidClient(OAuthError):
-    """The client id or secret is wrong, or the agent is disabled."""
+    """The client ID or secret is wrong, or the agent is disabled."""
 
 
 class InvalidScope(OAuthError):
-    """More was asked than is granted."""
+    """The client requested a scope that it has not been granted."""
 
 
 class LoginRefused(OAuthError):
-    """A device's login came to nothing: an operator refused it, or its time is over."""
+    """An operator denied the device login, or its code expired."""
 
 
 class LoginEnded(OAuthError):
-    """The kept login is worth nothing any more, or gone; `restante-agent login` makes a new one."""
-
-
-class LoginBusy(Unreachable):
-    """Another process of the agent is refreshing the login, and has been for too long."""
+    """The saved login has expired, was revoked or is missing. Run `restante-agent login`."""
 
 
 @dataclass(frozen=True, slots=True)
 class Problem:
-    """A problem document. `slug` is the last part of `type`; `members` is the whole document."""
+    """A problem document. `slug` is the last segment of `type`; `members` is the whole document."""
 
     slug: str
     status: int
@@ -99,9 +101,12 @@ class Problem:
 
 
 class ApiError(RestanteError):
-    """The server refused the call. `problem` holds what it said.
+    """The server rejected the request.
 
-    `retried`: an earlier try of the same call got no answer and may be what this one met.
+    Attributes:
+        problem: The server's problem document.
+        retried: An earlier attempt of this call may have taken effect and caused this error.
+
     """
 
     def __init__(self, problem: Problem) -> None:
@@ -110,193 +115,355 @@ class ApiError(RestanteError):
         self.retried = False
 
     def __str__(self) -> str:
-        text = super().__str__()
-        slug, request = self.problem.slug, self.problem.request_id
-        return f"{text} [{slug}{', request ' + request if request else ''}]"
+        request = f", request {self.problem.request_id}" if self.problem.request_id else ""
+        text, details = f"{super().__str__()} [{self.slug}{request}]", self._format_details()
+        return f"{text}: {details}" if details else text
 
     @property
     def status(self) -> int:
+        """The HTTP status."""
         return self.problem.status
 
     @property
     def slug(self) -> str:
+        """The problem type, such as ``stale-claim``."""
         return self.problem.slug
 
     @property
     def retry_after_seconds(self) -> float | None:
-        """What the server asked to wait, seconds; None when it did not say."""
+        """The `Retry-After` header in seconds, or None if the response had none."""
         return self.problem.retry_after_seconds
 
     def member(self, name: str) -> Any:
+        """Return a field of the problem document, or None if it is absent."""
         return self.problem.members.get(name)
+
+    def _format_details(self) -> str:
+        return ""
+
+    def _get(self, name: str, kind: type) -> Any:
+        value = self.member(name)
+        return value if isinstance(value, kind) else None
+
+    def _get_objects(self, name: str) -> tuple[Mapping[str, Any], ...]:
+        return tuple(item for item in self._get(name, list) or () if isinstance(item, Mapping))
 
 
 class BadRequest(ApiError):
-    """400: not a JSON object, ambiguous credentials, a page token that is not ours, a digest."""
+    """400: The request is malformed, for example its body, credentials or page token."""
 
 
 class ValidationFailed(ApiError):
-    """422: a member is wrong. `errors` are ``{pointer, detail}`` objects."""
+    """422: A field of the request is invalid."""
 
     @property
     def errors(self) -> tuple[Mapping[str, Any], ...]:
-        found = self.member("errors")
-        return tuple(e for e in found if isinstance(e, Mapping)) if isinstance(found, list) else ()
+        """One ``{pointer, detail}`` object for each invalid field."""
+        return self._get_objects("errors")
 
-    def __str__(self) -> str:
-        named = "; ".join(
-            f"{e.get('pointer', '')} {e.get('detail', '')}".strip() for e in self.errors
-        )
-        return f"{super().__str__()}: {named}" if named else super().__str__()
+    def _format_details(self) -> str:
+        parts = (f"{item.get('pointer', '')} {item.get('detail', '')}" for item in self.errors)
+        return "; ".join(part.strip() for part in parts)
 
 
 class RecipientRefused(ValidationFailed):
-    """422: a recipient is unknown, removed, or without the project; nothing was written."""
+    """422: A recipient is unknown, deleted or not in the project. Nothing was published."""
 
     @property
     def recipients(self) -> tuple[str, ...]:
-        """Those that were refused."""
-        named = self.member("recipients")
-        return tuple(str(r) for r in named) if isinstance(named, list) else ()
+        """The IDs of the rejected recipients."""
+        return tuple(map(str, self._get("recipients", list) or ()))
 
-    def __str__(self) -> str:
-        return f"{super().__str__()}: {', '.join(self.recipients)}".removesuffix(": ")
+    def _format_details(self) -> str:
+        return ": ".join(filter(None, (super()._format_details(), ", ".join(self.recipients))))
 
 
 class IdempotencyKeyReused(ValidationFailed):
-    """422: this idempotency key already belongs to another body."""
+    """422: The idempotency key was already used with a different body."""
 
 
 class Unauthenticated(ApiError):
-    """401, also with a token just issued: revoked, disabled, or a signature that does not hold."""
+    """401: The server rejected even a new access token, or the request's signature."""
 
 
 class Forbidden(ApiError):
-    """403."""
+    """403: The caller may not do this."""
 
 
 class InsufficientScope(Forbidden):
-    """403: the token lacks `required_scope`."""
+    """403: The access token lacks a scope."""
 
     @property
     def required_scope(self) -> str | None:
-        scope = self.member("required_scope")
-        return scope if isinstance(scope, str) else None
+        """The missing scope, such as ``agent:demo:claim``."""
+        return self._get("required_scope", str) or None
 
 
 class NotFound(ApiError):
-    """404: absent, or nothing that this principal may see; the two look alike."""
+    """404: The resource does not exist, or the caller may not see it."""
 
 
 class Conflict(ApiError):
-    """409."""
+    """409: The request conflicts with the current state."""
 
 
 class StaleClaim(Conflict):
-    """409: this claim is over; nothing was changed. Stop the work: somebody else may hold it.
-
-    `reason`: lease_expired, released, reclaimed, completed, cancelled, quarantined, expired,
-    never_claimed. `current_generation`: the event's present one (0: never claimed).
-    """
+    """409: The lease has ended and nothing was changed. Another worker may hold the event."""
 
     @property
     def reason(self) -> str:
+        """Why the lease ended.
+
+        One of lease_expired, released, reclaimed, completed, cancelled, quarantined, expired and
+        never_claimed.
+        """
         return str(self.member("reason") or "")
 
     @property
     def current_generation(self) -> int | None:
-        number = self.member("current_generation")
-        return number if isinstance(number, int) else None
+        """The event's current claim generation. It is 0 if the event was never claimed."""
+        generation: int | None = self._get("current_generation", int)
+        return generation
 
-    def __str__(self) -> str:
-        known = {"reason": self.reason, "current_generation": self.current_generation}
-        named = " ".join(f"{name}={value}" for name, value in known.items() if value)
-        return f"{super().__str__()}: {named}" if named else super().__str__()
+    def _format_details(self) -> str:
+        fields = {"reason": self.reason, "current_generation": self.current_generation}
+        return " ".join(f"{name}={value}" for name, value in fields.items() if value)
 
 
 class EventFinal(Conflict):
-    """409: too late to cancel, the event is final."""
+    """409: The event is in a final state, so it cannot be cancelled."""
 
 
 class IdempotencyInFlight(Conflict):
-    """409: the first call with this key is still running."""
+    """409: The first request with this idempotency key is still running."""
 
     retryable = True
 
 
-class CursorGone(ApiError):
-    """410: this cursor or epoch can no longer be read from. Never repeat it.
+class TurnConflict(Conflict):
+    """409: The server rejected a part of the turn, so it applied none of it."""
 
-    Fetch `state_url` once and go on from the cursor it says. `lost` says which part is gone
-    (None when the epoch changed); `reason` is ``retention`` or ``epoch``.
-    """
+    @property
+    def failures(self) -> tuple[Mapping[str, Any], ...]:
+        """One ``{part, index, problem}`` object for each rejected part."""
+        return self._get_objects("failures")
+
+    @property
+    def is_stale(self) -> bool:
+        """Whether a lease that the turn settles has already ended."""
+        return any(item.get("part") in ("ack", "release", "reject") for item in self.failures)
+
+    def _format_details(self) -> str:
+        parts = []
+        for item in self.failures:
+            problem = item.get("problem")
+            detail = problem.get("detail") if isinstance(problem, Mapping) else None
+            parts.append(f"{item.get('part')}[{item.get('index')}] {detail or ''}")
+        return "; ".join(parts)
+
+
+class CursorGone(ApiError):
+    """410: The cursor or epoch is no longer valid. Fetch `state_url` and use the cursor in it."""
 
     @property
     def reason(self) -> str:
+        """``retention`` if events were deleted, or ``epoch`` if the server was restored."""
         return str(self.member("reason") or "")
 
     @property
     def lost(self) -> Mapping[str, Any] | None:
-        lost = self.member("lost")
-        return lost if isinstance(lost, Mapping) else None
+        """The range and count of the deleted events, or None if the epoch changed."""
+        lost: Mapping[str, Any] | None = self._get("lost", Mapping)
+        return lost
 
     @property
     def oldest_cursor(self) -> int:
+        """The lowest cursor that is still valid."""
         return int(self.member("oldest_cursor") or 0)
 
     @property
     def head(self) -> int:
+        """The inbox's highest sequence number."""
         return int(self.member("head") or 0)
 
     @property
     def epoch(self) -> str:
+        """The inbox's current epoch."""
         return str(self.member("epoch") or "")
 
     @property
     def state_url(self) -> str | None:
-        url = self.member("state_url")
-        return url if isinstance(url, str) and url else None
+        """The URL to pass to `Client.state`."""
+        return self._get("state_url", str) or None
+
+
+class RevisionGone(ApiError):
+    """410: The memory changes after this revision are no longer stored. Fetch the state again."""
+
+    @property
+    def state_url(self) -> str | None:
+        """The URL to pass to `Client.state`."""
+        return self._get("state_url", str) or None
+
+
+class VersionConflict(ApiError):
+    """412: The memory key is not at the version given as `if_version`."""
+
+    @property
+    def current_version(self) -> int | None:
+        """The key's version, or None if the key does not exist."""
+        version: int | None = self._get("current_version", int)
+        return version
 
 
 class PayloadTooLarge(ApiError):
-    """413."""
+    """413: The request exceeds the size limit of the server or a proxy."""
 
 
 class RateLimited(ApiError):
-    """429: slow down for `retry_after_seconds`."""
+    """429: Too many requests. Wait for `retry_after_seconds`."""
 
     retryable = True
 
 
 class InboxFull(ApiError):
-    """429: a recipient's inbox is at its limit; nothing was written. `recipients` are named.
-
-    Not retried by the client: it is for the producer to slow down or to give up.
-    """
+    """429: A recipient's inbox is full and nothing was published. The client does not retry."""
 
     @property
     def recipients(self) -> tuple[str, ...]:
-        named = self.member("recipients")
-        return tuple(str(r) for r in named) if isinstance(named, list) else ()
+        """The IDs of the recipients whose inboxes are full."""
+        return tuple(map(str, self._get("recipients", list) or ()))
 
 
 class ServerFailure(ApiError):
-    """5xx: the server, or a proxy before it, failed. `problem.request_id` finds it in the log."""
+    """5xx: The server or a proxy failed. Search the server's log for `problem.request_id`."""
 
     retryable = True
 
 
 class Overloaded(ServerFailure):
-    """503: no database slot was free; nothing was changed."""
+    """503: No database connection was free. Nothing was changed."""
 
 
 class OutcomeUnknown(ServerFailure):
-    """503: the server lost its database during COMMIT. Repeat with the same key to learn."""
+    """503: The server lost its database during COMMIT. Retry with the same idempotency key."""
 
 
-# What passes by itself: the same call may be made again later. Anything else needs somebody.
-PASSING = (Unreachable, ServerFailure, RateLimited, UnexpectedAnswer)
-# Refused for what it says: said again it would be again.
-REFUSED = (BadRequest, ValidationFailed, PayloadTooLarge)
-# What an operator can give back: a grant, a credential, the agent itself.
-ACCESS = (Unauthenticated, InsufficientScope, OAuthError)
+TRANSIENT_ERRORS = (Unreachable, ServerFailure, RateLimited, UnexpectedAnswer)
+"""Errors that go away without intervention, so the request can be repeated later."""
+CONTENT_ERRORS = (BadRequest, ValidationFailed, PayloadTooLarge)
+"""Errors that the request's content causes, so a repeat would fail too."""
+ACCESS_ERRORS = (Unauthenticated, InsufficientScope, OAuthError)
+"""Errors that last until an operator restores a grant, a credential or the agent."""
+
+_BY_SLUG: dict[str, type[ApiError]] = {
+    "validation-error": ValidationFailed,
+    "recipient-refused": RecipientRefused,
+    "idempotency-key-reused": IdempotencyKeyReused,
+    "idempotency-in-flight": IdempotencyInFlight,
+    "unauthenticated": Unauthenticated,
+    "insufficient-scope": InsufficientScope,
+    "not-found": NotFound,
+    "stale-claim": StaleClaim,
+    "event-final": EventFinal,
+    "turn-conflict": TurnConflict,
+    "cursor-gone": CursorGone,
+    "version-conflict": VersionConflict,
+    "payload-too-large": PayloadTooLarge,
+    "rate-limited": RateLimited,
+    "inbox-full": InboxFull,
+    "overloaded": Overloaded,
+    "outcome-unknown": OutcomeUnknown,
+}
+# The fallback for slugs that this version does not know.
+_BY_STATUS: dict[int, type[ApiError]] = {
+    400: BadRequest,
+    401: Unauthenticated,
+    403: Forbidden,
+    404: NotFound,
+    409: Conflict,
+    410: CursorGone,
+    412: VersionConflict,
+    413: PayloadTooLarge,
+    422: ValidationFailed,
+    429: RateLimited,
+}
+# Gateways send problem documents too, with ``about:blank`` or their own URL as the type.
+_PROBLEM_TYPE = re.compile(r"/problems/[a-z0-9-]+")
+
+
+def parse_error(status: int, headers: Mapping[str, str], content: bytes) -> RestanteError:
+    """Return the error for an unsuccessful response. Header names must be lower case.
+
+    Only Restante's own problem documents are trusted. Any other response is a temporary failure.
+    """
+    content_type = headers.get("content-type", "no content type")
+    try:
+        document = jsontext.loads(content) if "json" in content_type else None
+    except ValueError:
+        document = None
+    is_problem = isinstance(document, dict) and _PROBLEM_TYPE.fullmatch(str(document.get("type")))
+    if status < 400 or not is_problem:
+        detail = (
+            f"HTTP {status} ({content_type}) did not come from Restante: something between the agent"
+            f" and the server, such as a proxy, {'refused' if status >= 400 else 'answered'} the"
+            " request. If this lasts, check the network, the proxy's limits and that the URL is a"
+            " Restante server"
+        )
+        if status != 429 and status < 500:
+            return IntermediaryError(detail, status=status)
+        document = {"detail": detail}
+    return build_api_error(
+        document or {},
+        status=status,
+        request_id=headers.get("x-request-id", ""),
+        retry_after_seconds=parse_retry_after(headers),
+    )
+
+
+def build_api_error(
+    document: Mapping[str, Any],
+    *,
+    status: int,
+    request_id: str = "",
+    retry_after_seconds: float | None = None,
+) -> ApiError:
+    """Return the exception for a problem document."""
+    slug = str(document.get("type") or "").rstrip("/").rpartition("/")[2] or f"http-{status}"
+    problem = Problem(
+        slug=slug,
+        status=status,
+        title=str(document.get("title") or ""),
+        detail=str(document.get("detail") or ""),
+        instance=str(document.get("instance") or ""),
+        request_id=request_id or str(document.get("request_id") or ""),
+        retry_after_seconds=retry_after_seconds,
+        members=document,
+    )
+    default = ServerFailure if status >= 500 else ApiError
+    kind = _BY_SLUG.get(slug) or _BY_STATUS.get(status, default)
+    if kind is CursorGone and "head" not in document:  # The 410 is not about the inbox.
+        kind = RevisionGone if "memory_revision" in document else ApiError
+    return kind(problem)
+
+
+def parse_retry_after(headers: Mapping[str, str]) -> float | None:
+    """Return `Retry-After` in seconds, or None if it is absent or invalid (RFC 9110, 10.2.3).
+
+    A date is compared with the response's `Date` header, so the local clock does not matter.
+    """
+    text = headers.get("retry-after", "").strip()
+    try:
+        return max(0.0, float(text))
+    except ValueError:
+        pass
+    try:
+        delay = parsedate_to_datetime(text) - parsedate_to_datetime(headers["date"])
+        return max(0.0, delay.total_seconds())
+    except (KeyError, TypeError, ValueError):
+        return None
+
+
+def get_retry_after(error: RestanteError | None) -> float | None:
+    """Return the seconds that the server asked the client to wait, or None."""
+    return error.retry_after_seconds if isinstance(error, ApiError) else None

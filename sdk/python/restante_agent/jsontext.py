@@ -1,19 +1,27 @@
-"""JSON as it travels: compact UTF-8 out, nothing rounded in.
+"""JSON encoding that never changes a value, and RFC 3339 timestamps.
 
-The standard library is used on purpose. orjson turns integers past 64 bits into floats; a payload
-that a handler compares or hashes must come through as it was published.
+This module uses the standard library because orjson turns integers above 64 bits into floats.
 """
 
 from __future__ import annotations
 
+import dataclasses
 import json
 import math
 import re
 import secrets
+from collections.abc import Mapping
 from dataclasses import dataclass
+from datetime import UTC, date, datetime, time
+from decimal import Decimal
+from enum import Enum
 from functools import partial
+from itertools import chain
 from typing import Any
+from uuid import UUID
 
+MAX_DEPTH = 64
+"""The levels of nesting that the server accepts."""
 _PLACEHOLDER = re.compile(rb'"([0-9a-f]{32})"')
 
 
@@ -25,7 +33,7 @@ class RawJson:
 
 
 def dumps(value: Any) -> bytes:
-    """Compact UTF-8 JSON. NaN and infinities are refused (ValueError): they are not JSON."""
+    """Return compact UTF-8 JSON. Raises ValueError for NaN and infinity."""
     raw: dict[str, bytes] = {}
 
     def make_placeholder(item: object) -> str:
@@ -37,17 +45,17 @@ def dumps(value: Any) -> bytes:
     write = partial(json.dumps, separators=(",", ":"), allow_nan=False, default=make_placeholder)
     try:
         text = write(value, ensure_ascii=False).encode()
-    except UnicodeEncodeError:  # a lone surrogate, legal in JSON only as an escape
+    except UnicodeEncodeError:  # JSON allows a lone surrogate only as an escape.
         text = write(value).encode()
     if raw:
-        text = _PLACEHOLDER.sub(lambda found: raw.get(found[1].decode(), found[0]), text)
+        text = _PLACEHOLDER.sub(lambda match: raw.get(match[1].decode(), match[0]), text)
     return text
 
 
 def loads(text: bytes | str) -> Any:
-    """Parse JSON; a ValueError says why not.
+    """Parse JSON. Raises ValueError if the text is invalid.
 
-    Integers longer than the interpreter's digit limit become floats, so one absurd payload
+    Integers longer than the interpreter's digit limit become floats, so that one such payload
     does not make a whole page unreadable.
     """
     try:
@@ -76,3 +84,128 @@ def loads_keeping_numbers(text: bytes | str) -> Any:
 
 def _bounded_int(digits: str) -> int | float:
     return int(digits) if len(digits) <= 4000 else float(digits)
+
+
+def parse_timestamp(text: str) -> datetime:
+    """Return an RFC 3339 timestamp as a UTC datetime. Raises ValueError if it has no offset."""
+    moment = datetime.fromisoformat(text)
+    if moment.tzinfo is None:
+        raise ValueError(f"{text!r} has no UTC offset")
+    return moment.astimezone(UTC)
+
+
+def format_timestamp(moment: datetime) -> str:
+    """Return a datetime as RFC 3339 in UTC. Raises ValueError if it has no time zone."""
+    if moment.tzinfo is None:
+        raise ValueError("The datetime has no time zone. Use datetime.now(timezone.utc).")
+    return moment.astimezone(UTC).isoformat(timespec="microseconds").replace("+00:00", "Z")
+
+
+def to_json_value(value: Any, name: str) -> Any:
+    """Return a copy of `value` that consists of dicts, lists, strings, numbers, booleans and None.
+
+    Dataclasses and Pydantic models become dicts, tuples become lists, enums become their values,
+    and dates, times, UUIDs and decimals become strings, at any depth.
+
+    Args:
+        value: The value to convert.
+        name: The name to use in error messages, such as ``result``.
+
+    Raises:
+        ValueError: JSON cannot represent a part of the value. The message names that part.
+
+    """
+    try:
+        plain = _convert(value, name, 0)
+        dumps(plain)  # Rejects integers with too many digits.
+    except RecursionError:
+        raise ValueError(
+            f"{name} contains itself or is nested more than {MAX_DEPTH} levels deep"
+        ) from None
+    except ValueError:
+        raise
+    except Exception as error:  # Properties and model serialisers are the caller's code.
+        raise ValueError(f"{name} cannot be serialised: {error!r}") from error
+    return plain
+
+
+def parse_result(text: str) -> Any:
+    """Return a result that is sent as `text`, byte for byte apart from surrounding white space.
+
+    Raises:
+        ValueError: The text is not JSON that the server accepts. For example, a number is out of
+            range, a string has a lone surrogate, or it is nested too deeply.
+
+    """
+    try:
+        # Objects become lists, so that the values of repeated keys are checked too.
+        parts = json.loads(text, parse_int=float, object_pairs_hook=lambda pairs: [*chain(*pairs)])
+    except RecursionError:
+        raise ValueError(f"result is nested more than {MAX_DEPTH} levels deep") from None
+    to_json_value(parts, "result")
+    return loads_exact(text.strip().encode())
+
+
+def _convert(value: Any, path: str, depth: int) -> Any:
+    if isinstance(value, Enum):
+        return _convert(value.value, path, depth)
+    if value is None or isinstance(value, str | int | float | RawJson):
+        return _check_scalar(value, path)
+    if isinstance(value, date | time):
+        return value.isoformat()
+    if isinstance(value, UUID | Decimal):
+        return str(value)
+    if not isinstance(value, Mapping | list | tuple):
+        return _convert(_dump_object(value, path), path, depth)
+    if depth >= MAX_DEPTH:
+        raise RecursionError
+    if not isinstance(value, Mapping):
+        return [_convert(item, f"{path}[{index}]", depth + 1) for index, item in enumerate(value)]
+    fields: dict[str, Any] = {}
+    for key, item in value.items():
+        name = _convert_key(key, path)
+        if name in fields:
+            raise ValueError(f"{path} has two keys that both become {name!r}")
+        fields[name] = _convert(item, f"{path}.{name}", depth + 1)
+    return fields
+
+
+def _check_scalar(value: Any, path: str) -> Any:
+    if isinstance(value, float) and not math.isfinite(value):
+        raise ValueError(f"{path} is {value}, which JSON cannot represent")
+    if isinstance(value, str):
+        try:
+            value.encode()
+        except UnicodeEncodeError:
+            raise ValueError(f"{path} contains a lone surrogate, which is not valid text") from None
+    return value
+
+
+def _convert_key(key: Any, path: str) -> str:
+    plain = _convert(key, f"a key of {path}", 0)
+    if isinstance(plain, dict | list):
+        raise ValueError(f"{path} has a key of type {type(key).__name__}; use a string")  # noqa: TRY004 - one error type for callers
+    return plain if isinstance(plain, str) else json.dumps(plain)
+
+
+def _dump_object(value: Any, path: str) -> Any:
+    kind = type(value)
+    if hasattr(kind, "model_dump"):  # Pydantic 2
+        _check_floats(value.model_dump(), path)  # Its JSON mode can turn NaN into null.
+        return value.model_dump(mode="json")
+    if hasattr(kind, "__fields__") and hasattr(kind, "json"):  # Pydantic 1
+        return json.loads(value.json())
+    if dataclasses.is_dataclass(kind):
+        return {field.name: getattr(value, field.name) for field in dataclasses.fields(value)}
+    raise ValueError(
+        f"{path} has type {kind.__name__}, which JSON cannot represent; convert it to a dict, a list"
+        " or a string"
+    )
+
+
+def _check_floats(value: Any, path: str) -> None:
+    if isinstance(value, float):
+        _check_scalar(value, path)
+    elif isinstance(value, dict | list | tuple):
+        for key, item in value.items() if isinstance(value, dict) else enumerate(value):
+            _check_floats(item, f"{path}.{key}")

@@ -1,7 +1,4 @@
-"""Reading an inbox by cursor, without claiming: for agents that keep their own books.
-
-Acknowledge with `Client.commit`, or not at all; the position is kept in a file of its own.
-"""
+"""Reading an inbox by cursor, without claiming events."""
 
 from __future__ import annotations
 
@@ -10,39 +7,48 @@ from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from random import Random
 
+from restante_agent import clock
+from restante_agent.api_types import Page, State
 from restante_agent.client import Client
 from restante_agent.errors import (
-    ACCESS,
-    PASSING,
+    ACCESS_ERRORS,
+    TRANSIENT_ERRORS,
     CursorGone,
     IntermediaryError,
     NotFound,
     RestanteError,
     UnexpectedAnswer,
+    get_retry_after,
 )
-from restante_agent.model.inbox import Page, State
-from restante_agent.runtime import clock
-from restante_agent.runtime.access import Access
-from restante_agent.runtime.places import state_directory
-from restante_agent.runtime.plan import Recovery
-from restante_agent.runtime.record import Position, Record
+from restante_agent.storage import Journal, Position, state_directory
+from restante_agent.worker.backoff import AccessLog, get_backoff_ceiling
+from restante_agent.worker.loop import Recovery, get_resume_position
 
 log = logging.getLogger("restante_agent")
 
-WAIT_SECONDS = 30
-FAILURE_CEILING_SECONDS = 60.0
+LONG_POLL_SECONDS = 30
 
 
 class Reader:
-    """Pages of an inbox, from where the last run's safe page ended.
+    """Reads an inbox page by page, and saves its position between runs.
 
-    A page counts as safe, and the position behind it is written, when the next one is asked for:
+    The position moves past a page when you request the next one. The reader does not complete
+    events; use `Client.commit` for that.
 
     >>> for page in Reader(client).pages():
     ...     store(page.events)
 
-    `name` tells readers of one agent apart. `recovery(problem, state)` is called after a 410,
-    before reading goes on from where the server says.
+    Args:
+        client: A client with the agent's credentials.
+        name: Identifies the saved position, so that one agent can have several readers.
+        state_dir: Where to save the position. The default is the user's state directory.
+        projects: Read only events of these projects.
+        status: Read only events in this state.
+        limit: The maximum number of events in a page.
+        recovery: Called as ``recovery(error, state)`` after `CursorGone`, before reading continues.
+        random: Replaces the source of jitter in tests.
+        sleep: Replaces waiting in tests.
+
     """
 
     def __init__(
@@ -60,47 +66,55 @@ class Reader:
     ) -> None:
         self._client, self._projects, self._status = client, projects, status
         self._limit, self._recovery, self._sleep = limit, recovery, sleep
-        self._random = random or Random()  # noqa: S311 - spreads waits, guards nothing
-        folder = state_directory(client.core.base_url, client.agent_id, state_dir)
-        self._record = Record(folder / f"{name}.sqlite3")
-        self._position = self._record.position()
-        self._access, self._admitted = Access("reading"), False
+        self._random = random or Random()  # noqa: S311 - only used for jitter
+        directory = state_directory(client.session.base_url, client.agent_id, state_dir)
+        self._journal = Journal(directory / f"{name}.sqlite3")
+        self._position = self._journal.position()
+        self._access, self._had_access = AccessLog("reading"), False
 
     def pages(self, *, follow: bool = True) -> Iterator[Page]:
-        """Pages with events; with `follow` it waits for more, for ever, through outages.
+        """Yield non-empty pages.
 
-        Also while its access is taken away, once it has had it: before, a refusal is raised.
+        Args:
+            follow: Wait for new events forever, through outages and lost access. If false, stop at
+                the end of the inbox and raise every error.
+
+        Raises:
+            RestanteError: Retrying cannot help, or the reader never had access.
+
         """
         failures = 0
         while True:
             try:
-                page = self._next(wait_seconds=WAIT_SECONDS if follow else None)
-            except (*PASSING, *ACCESS) as error:
-                if not (follow and self._waits_out(error)):
+                page = self._read_page(wait_seconds=LONG_POLL_SECONDS if follow else None)
+            except (*TRANSIENT_ERRORS, *ACCESS_ERRORS) as error:
+                if not follow or (isinstance(error, ACCESS_ERRORS) and not self._had_access):
                     raise
                 failures += 1
-                self._sleep(self._wait_after(error, failures))
+                self._back_off(error, failures)
                 continue
-            failures = 0
-            self._allowed()
-            if page is None:  # recovered: read from the new position
+            failures, self._had_access = 0, True
+            self._access.granted()
+            if page is None:
                 continue
             if page.events:
                 yield page
             self._position = Position(page.next_cursor, page.epoch)
-            self._record.move(self._position)
+            self._journal.advance(self._position)
             if not page.events and not page.has_more:
                 if not follow:
                     return
-                if page.claimable:
-                    # What others may claim ends the server's wait at once; its pace is kept to.
-                    named = (page.next_poll_ms or 1000) / 1000
-                    self._sleep(named * self._random.uniform(1.0, 1.2))
+                if (
+                    page.claimable
+                ):  # The server does not hold a long poll while events are claimable.
+                    self._sleep((page.next_poll_ms or 1000) / 1000 * self._random.uniform(1.0, 1.2))
 
     def close(self) -> None:
-        self._record.close()
+        """Close the file that holds the position."""
+        self._journal.close()
 
-    def _next(self, *, wait_seconds: int | None) -> Page | None:
+    def _read_page(self, *, wait_seconds: int | None) -> Page | None:
+        """Return the next page, or None after recovering from `CursorGone`."""
         position = self._position
         try:
             return self._client.read(
@@ -111,39 +125,31 @@ class Reader:
                 wait_seconds=wait_seconds,
                 epoch=position.epoch if position else None,
             )
-        except CursorGone as gone:
-            self._recover(gone)
+        except CursorGone as error:
+            self._recover_position(error)
             return None
 
-    def _recover(self, gone: CursorGone) -> None:
-        state: State | None = None
-        if gone.state_url is not None:
+    def _recover_position(self, error: CursorGone) -> None:
+        snapshot: State | None = None
+        if error.state_url is not None:
             try:
-                state = self._client.state(gone.state_url)
+                snapshot = self._client.state(error.state_url)
             except IntermediaryError:
                 raise
             except (NotFound, UnexpectedAnswer):
-                state = None
+                log.info("The state at %s is not available", error.state_url)
         if self._recovery is not None:
-            self._recovery(gone, state)
-        found = Position(state.cursor, state.epoch) if state else Position(gone.head, gone.epoch)
-        self._record.reset(found)
-        self._position = found
+            self._recovery(error, snapshot)
+        position = get_resume_position(error, snapshot)
+        self._journal.reset(position)
+        self._position = position
 
-    def _waits_out(self, error: RestanteError) -> bool:
-        if not isinstance(error, ACCESS):
-            log.warning("read-failed error=%s", error)
-            return True
-        if self._admitted:
-            self._access.refused(error)
-        return self._admitted
-
-    def _allowed(self) -> None:
-        self._admitted = True
-        self._access.granted()
-
-    def _wait_after(self, error: RestanteError, failures: int) -> float:
-        named = getattr(error, "retry_after_seconds", None)
-        if named is not None:
-            return float(named) * self._random.uniform(1.0, 1.25)
-        return self._random.uniform(0.1, min(FAILURE_CEILING_SECONDS, 2.0 ** min(failures, 10)))
+    def _back_off(self, error: RestanteError, failures: int) -> None:
+        if isinstance(error, ACCESS_ERRORS):
+            self._access.denied(error)
+        else:
+            log.warning("Read failed: %s", error)
+        if (retry_after := get_retry_after(error)) is not None:
+            self._sleep(retry_after * self._random.uniform(1.0, 1.25))
+        else:
+            self._sleep(self._random.uniform(0.1, get_backoff_ceiling(failures)))

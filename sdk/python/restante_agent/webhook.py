@@ -25,12 +25,10 @@ from cryptography.exceptions import InvalidSignature
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
 
 from restante_agent.auth.signing import content_digest, signature_base
-from restante_agent.base_url import checked_url
-from restante_agent.errors import UnexpectedAnswer, Unreachable
-from restante_agent.problem import error_of
-from restante_agent.transport import lower, open_http
-from restante_agent.wire.call import document
-from restante_agent.wire.step import Answer
+from restante_agent.errors import UnexpectedAnswer, Unreachable, parse_error
+from restante_agent.protocol.messages import Response, parse_json_body
+from restante_agent.protocol.transport import lowercase_headers, open_http
+from restante_agent.urls import validate_base_url
 
 __all__ = ["ChallengeAnswer", "Delivery", "NotGenuine", "Receiver", "make_key_fetcher"]
 
@@ -170,7 +168,7 @@ def make_key_fetcher(server_url: str) -> Callable[[], dict[str, Any]]:
         ConfigurationError: `server_url` is not a valid base URL.
 
     """
-    base_url = checked_url(server_url)
+    base_url = validate_base_url(server_url)
     url = f"{base_url}/oauth/jwks.json"
 
     def fetch() -> dict[str, Any]:
@@ -179,10 +177,12 @@ def make_key_fetcher(server_url: str) -> Callable[[], dict[str, Any]]:
                 raw = http.get(url, timeout=5.0)
         except httpx2.RequestError as error:
             raise Unreachable(f"cannot fetch the keys of {base_url}: {error}") from error
-        response = Answer(status=raw.status_code, headers=lower(raw.headers), content=raw.content)
+        response = Response(
+            status=raw.status_code, headers=lowercase_headers(raw.headers), content=raw.content
+        )
         if not response.is_json_success:
-            raise error_of(response.status, response.headers, response.content)
-        jwks: dict[str, Any] = document(response)
+            raise parse_error(response.status, response.headers, response.content)
+        jwks: dict[str, Any] = parse_json_body(response)
         if not isinstance(jwks.get("keys"), list):
             raise UnexpectedAnswer(f"{url} is not a key set; check the URL")
         return jwks

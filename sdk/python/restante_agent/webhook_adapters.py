@@ -7,17 +7,12 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping, MutableMappi
 from typing import Any
 from urllib.parse import quote, urlsplit
 
-from restante_agent.async_client import AsyncClient
-from restante_agent.client import Client
+from restante_agent.api_types import ClaimedEvent, decode
+from restante_agent.client import AsyncApi, AsyncClient, BlockingAdapter, Client, run_blocking
 from restante_agent.errors import ConfigurationError
-from restante_agent.model.decode import decode
-from restante_agent.model.event import ClaimedEvent
-from restante_agent.runtime.delivery import Delivery as ClaimedDelivery
-from restante_agent.runtime.outcome import verb_of_result
-from restante_agent.runtime.script import Script, play, play_async
-from restante_agent.runtime.work import settle_once
 from restante_agent.webhook import MAX_BODY_BYTES, ChallengeAnswer, Delivery, NotGenuine, Receiver
-from restante_agent.wire.core import Core
+from restante_agent.worker.delivery import Delivery as ClaimedDelivery
+from restante_agent.worker.settle import action_for_result, settle_once
 
 AsgiMessage = MutableMapping[str, Any]
 _NEEDS_CLIENT = (
@@ -70,7 +65,7 @@ def flask_answer(
         return b"", status, {}
     if client is None:
         raise ConfigurationError(_NEEDS_CLIENT)
-    return b"", play(client, _settle(client.core, received, returned)), {}
+    return b"", run_blocking(_settle(BlockingAdapter(client), received, returned)), {}
 
 
 class AsgiReceiver:
@@ -128,7 +123,7 @@ class AsgiReceiver:
             return status, b""
         if self._client is None:
             raise ConfigurationError(_NEEDS_CLIENT)
-        return await play_async(self._client, _settle(self._client.core, received, returned)), b""
+        return await _settle(self._client, received, returned), b""
 
 
 def combine_headers(pairs: Iterable[tuple[str, str]]) -> dict[str, str]:
@@ -147,15 +142,15 @@ def _as_status(returned: object) -> int | None:
     return returned if isinstance(returned, int) and 200 <= returned <= 599 else None
 
 
-def _settle(core: Core, delivery: Delivery, returned: object) -> Script[int]:
+async def _settle(client: AsyncApi, delivery: Delivery, returned: object) -> int:
     if delivery.body.get("claim_generation") is None:
         raise ConfigurationError(
             "the webhook handler returned a result, but a notification has no event to store it"
             " with; return None, or register the callback with mode deliver"
         )
     claimed = ClaimedDelivery(decode(ClaimedEvent, delivery.body))
-    if (verb := verb_of_result(claimed, returned)) is not None:
-        yield from settle_once(core, claimed, verb)
+    if (action := action_for_result(claimed, returned)) is not None:
+        await settle_once(client, claimed, action)
     return 202
 
 

@@ -16,10 +16,10 @@ import httpx2
 from restante_agent import Client
 from restante_agent.auth.encryption import Keychain, KeychainError
 from restante_agent.auth.store import KeptLogin, StoredTokens
-from restante_agent.wire.call import Call
-from restante_agent.wire.step import Answer, Request
-from tests.sdk.conftest import HandClock
-from tests.sdk.fake_answers import AGENT
+from restante_agent.protocol.calls import Call
+from restante_agent.protocol.messages import Request, Response
+from tests.sdk.conftest import ManualClock
+from tests.sdk.fake_responses import AGENT
 
 BASE = "http://localhost:8000"
 DEVICE = "urn:ietf:params:oauth:grant-type:device_code"
@@ -151,7 +151,7 @@ def no_keychain() -> Keychain:
     raise KeychainError("there is no keychain in this test")
 
 
-def bearer(answer: Answer) -> str:
+def bearer(answer: Response) -> str:
     return str(json.loads(answer.content)["authorization"]).removeprefix("Bearer ")
 
 
@@ -161,7 +161,7 @@ ECHO_TOKEN = Call(Request(method="GET", path="/echo"), bearer)
 class SharedLogin:
     """One stored login and the clients that share it, each with its own store object."""
 
-    def __init__(self, clock: HandClock, directory: Path) -> None:
+    def __init__(self, clock: ManualClock, directory: Path) -> None:
         self.clock, self.directory = clock, directory
         self.server = FakeOAuthServer(clock.monotonic)
         self.log_in()

@@ -20,7 +20,7 @@ from restante_agent import (
 from restante_agent.auth.login import DeviceCodes, NewLogin, log_in, log_out
 from restante_agent.auth.store import KeptLogin
 from restante_agent.errors import LoginBusy, LoginRefused
-from restante_agent.sender import Sender
+from restante_agent.protocol.transport import Transport
 from tests.sdk.auth.fake_oauth_server import (
     BASE,
     FakeOAuthServer,
@@ -28,12 +28,12 @@ from tests.sdk.auth.fake_oauth_server import (
     oauth_error,
     reset_connection,
 )
-from tests.sdk.conftest import HandClock
-from tests.sdk.fake_answers import AGENT
+from tests.sdk.conftest import ManualClock
+from tests.sdk.fake_responses import AGENT
 
 
 class Device:
-    def __init__(self, clock: HandClock, directory: Path) -> None:
+    def __init__(self, clock: ManualClock, directory: Path) -> None:
         self.clock, self.directory = clock, directory
         self.server = FakeOAuthServer(clock.monotonic)
         self.shown_codes: list[DeviceCodes] = []
@@ -59,13 +59,13 @@ class Device:
         return bool(self.play(log_out(self.open_store(), random=Random(1), local=local)))
 
     def play(self, exchange: Any) -> Any:
-        sender = Sender(self.server.transport(), self.clock.monotonic)
+        sender = Transport(self.server.transport(), self.clock.monotonic)
 
         def sleep(seconds: float) -> None:
             self.clock.sleep(seconds)
             self.decide()
 
-        return sender.play(exchange, sleep=sleep)
+        return sender.run(exchange, sleep=sleep)
 
     def approve_after(self, seconds: float) -> None:
         end = self.clock.now + seconds
@@ -78,7 +78,7 @@ class Device:
 
 
 @pytest.fixture
-def device(clock: HandClock, tmp_path: Path) -> Device:
+def device(clock: ManualClock, tmp_path: Path) -> Device:
     return Device(clock, tmp_path)
 
 

@@ -33,12 +33,12 @@ from tests.sdk.auth.fake_oauth_server import (
     oauth_error,
     reset_connection,
 )
-from tests.sdk.conftest import HandClock
-from tests.sdk.fake_answers import AGENT
+from tests.sdk.conftest import ManualClock
+from tests.sdk.fake_responses import AGENT
 
 
 @pytest.fixture
-def shared(clock: HandClock, tmp_path: Path) -> SharedLogin:
+def shared(clock: ManualClock, tmp_path: Path) -> SharedLogin:
     return SharedLogin(clock, tmp_path)
 
 
@@ -192,7 +192,7 @@ def test_refresh_raises_login_busy_while_the_store_is_locked(shared: SharedLogin
 def test_fresh_token_bypasses_the_stored_one(shared: SharedLogin) -> None:
     client = shared.client()
     client.perform(ECHO_TOKEN)
-    client._drive(client.core.obtain(None, fresh=True))
+    client._run(client.session.fetch_token(None, fresh=True))
     assert shared.refreshes == 2
 
 
@@ -210,7 +210,7 @@ def test_errors_and_logs_contain_no_tokens(
     with pytest.raises(LoginEnded) as ended:
         client.perform(ECHO_TOKEN)
     for secret in ("rstr_", token):
-        for text in (caplog.text, repr(lost.value), str(ended.value), repr(client.core)):
+        for text in (caplog.text, repr(lost.value), str(ended.value), repr(client.session)):
             assert secret not in text
 
 
@@ -229,16 +229,16 @@ def test_from_environment_prefers_a_secret_to_a_login(
     monkeypatch.setenv("RESTANTE_STATE_DIR", str(shared.directory))
     for client_class in (Client, AsyncClient):
         client = client_class.from_environment()
-        assert (client.agent_id, client.core.base_url) == (AGENT, BASE)
-        assert isinstance(client.core.credentials, LoginCredentials)
+        assert (client.agent_id, client.session.base_url) == (AGENT, BASE)
+        assert isinstance(client.session.credentials, LoginCredentials)
     monkeypatch.setenv("RESTANTE_CLIENT_ID", "agt_other")
     with pytest.raises(ConfigurationError, match="no login for agt_other"):
         Client.from_environment()
     monkeypatch.setenv("RESTANTE_CLIENT_SECRET", "s")
-    with pytest.raises(ConfigurationError, match="set RESTANTE_URL in"):
+    with pytest.raises(ConfigurationError, match="Set RESTANTE_URL in"):
         Client.from_environment()
     monkeypatch.setenv("RESTANTE_URL", BASE)
-    assert isinstance(Client.from_environment().core.credentials, ClientCredentials)
+    assert isinstance(Client.from_environment().session.credentials, ClientCredentials)
 
 
 def test_async_client_shares_the_login(shared: SharedLogin) -> None:

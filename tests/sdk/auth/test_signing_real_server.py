@@ -11,8 +11,8 @@ import pytest
 from cryptography.hazmat.primitives.asymmetric import ed25519
 
 from restante_agent import AsyncClient, Client, Publication, SigningKey
-from restante_agent.wire.call import Call, document
-from restante_agent.wire.step import Request
+from restante_agent.protocol.calls import Call
+from restante_agent.protocol.messages import Request, parse_json_body
 from tests.http.signing import public_jwk
 from tests.sdk.real_server import PROJECT, Account, Server
 
@@ -34,7 +34,7 @@ def make_note(account: Account) -> Publication:
 
 def list_key_ids(client: Client) -> list[str]:
     path = f"/api/v1/agents/{client.agent_id}/signing-keys"
-    listed = client.perform(Call(Request(method="GET", path=path), document))
+    listed = client.perform(Call(Request(method="GET", path=path), parse_json_body))
     return [key["key_id"] for key in listed["keys"]]
 
 
@@ -95,7 +95,9 @@ def test_client_signs_with_a_registered_key(server: Server, tmp_path: Path) -> N
     path = f"/api/v1/agents/{agent.client_id}/signing-keys"
     with agent.client(sign=False) as client:
         body = {"public_jwk": public_jwk(private)}
-        created = client.perform(Call(Request(method="POST", path=path, body=body), document))
+        created = client.perform(
+            Call(Request(method="POST", path=path, body=body), parse_json_body)
+        )
     own_key = SigningKey(created["key_id"], private.sign)
     with agent.client(sign=own_key, state_dir=tmp_path) as client:
         assert client.publish(make_note(agent)).events

@@ -16,7 +16,7 @@ from restante_agent import ConfigurationError
 from restante_agent.auth.encryption import Keychain, KeychainError, KeySource, system_keychain
 from restante_agent.auth.store import KeptLogin, StoredTokens, find_login
 from tests.sdk.auth.fake_oauth_server import no_keychain
-from tests.sdk.fake_answers import AGENT
+from tests.sdk.fake_responses import AGENT
 
 URL = "https://mail.example"
 OTHER = "agt_0190000000007000800000000000000b"
@@ -269,26 +269,26 @@ def test_find_login_requires_exactly_one_match(tmp_path: Path) -> None:
         find(tmp_path, URL, "svc_1")
 
 
-def make_keyring_module(backend: object) -> ModuleType:
+def make_keyring_module(default: object) -> ModuleType:
     module = ModuleType("keyring")
-    module.get_keyring = lambda: backend  # type: ignore[attr-defined]  # a fake module
+    module.get_keyring = lambda: default  # type: ignore[attr-defined]  # a fake module
     return module
 
 
 @pytest.mark.parametrize(
-    "backend", [MemoryKeyring(), ChainedKeyring(FailKeyring(), MemoryKeyring())]
+    "default", [MemoryKeyring(), ChainedKeyring(FailKeyring(), MemoryKeyring())]
 )
-def test_secure_backend_is_used(monkeypatch: pytest.MonkeyPatch, backend: object) -> None:
-    monkeypatch.setitem(sys.modules, "keyring", make_keyring_module(backend))
+def test_secure_backend_is_used(monkeypatch: pytest.MonkeyPatch, default: object) -> None:
+    monkeypatch.setitem(sys.modules, "keyring", make_keyring_module(default))
     assert system_keychain().name == "in-memory keyring"
 
 
 @pytest.mark.parametrize(
-    "backend",
+    "default",
     [PlaintextKeyring(), FailKeyring(), ChainedKeyring(PlaintextKeyring(), FailKeyring())],
 )
-def test_insecure_backend_is_refused(monkeypatch: pytest.MonkeyPatch, backend: object) -> None:
-    monkeypatch.setitem(sys.modules, "keyring", make_keyring_module(backend))
+def test_insecure_backend_is_refused(monkeypatch: pytest.MonkeyPatch, default: object) -> None:
+    monkeypatch.setitem(sys.modules, "keyring", make_keyring_module(default))
     with pytest.raises(KeychainError, match="no secure keychain"):
         system_keychain()
 

@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 from restante_agent.cli.listen import remove_secrets
-from tests.sdk.fake_answers import AGENT, SECRET, problem
+from tests.sdk.fake_responses import AGENT, SECRET, problem
 from tests.sdk.fake_server import FakeServer
 from tests.support.processes import Process
 from tests.support.waiting import wait_until
@@ -133,7 +133,7 @@ def test_errors_have_documented_exit_codes(
 
 def test_errors_name_the_server_settings_or_cursors(cli: Cli) -> None:
     unreachable = cli.run("stats", "--url", "http://127.0.0.1:1")
-    assert "no answer from http://127.0.0.1:1: " in unreachable.stderr
+    assert "No response from http://127.0.0.1:1: " in unreachable.stderr
     denied = cli.run("listen", "--exec", "true", RESTANTE_CLIENT_SECRET="wrong-secret").stderr
     assert "RESTANTE_CLIENT_ID (--client-id) and RESTANTE_CLIENT_SECRET (--client" in denied
     assert "wrong-secret" not in denied

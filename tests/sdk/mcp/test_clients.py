@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from tests.sdk.mcp.helpers import ALL_GRANTS, HOSTILE, fence_body, publish_note
+from tests.sdk.mcp.mcp_client import ALL_GRANTS, HOSTILE, fence_body, publish_note
 from tests.sdk.real_server import PROJECT, Account, Server
 from tests.support.mcp_clients import launch
 from tests.support.processes import Process

@@ -10,7 +10,7 @@ import pytest
 
 from restante_agent import NO_RETRY, AsyncClient
 from restante_agent.mcp.server import PENDING_URI
-from tests.sdk.mcp.helpers import ALL_GRANTS, HOSTILE, connect, parse_fenced, publish_note, text
+from tests.sdk.mcp.mcp_client import ALL_GRANTS, HOSTILE, connect, parse_fenced, publish_note, text
 from tests.sdk.real_server import PROJECT, Account, Server
 from tests.support.waiting import wait_until
 
@@ -237,8 +237,8 @@ def test_call_repeated_after_a_lost_response_takes_effect_once(
                 ("claim", {}),
                 ("publish", {**message, "project": PROJECT}),
             ):
-                message = await model.call_error(call[0], **call[1])
-                assert "the same call, unchanged" in message
+                error = await model.call_error(call[0], **call[1])
+                assert "the same call, unchanged" in error
                 sent.append(await model.call_ok(call[0], **call[1]))
             lease = sent[0]["leases"][0]["lease"]
             turn = {"lease": lease, "result": {"n": 1}, "publish": [message]}

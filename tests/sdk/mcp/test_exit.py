@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 
 from tests.sdk.cli.test_login import Machine, Operator, scopes
-from tests.sdk.mcp.helpers import publish_note
+from tests.sdk.mcp.mcp_client import publish_note
 from tests.sdk.real_server import COMMAND, PROJECT, Account, Server
 from tests.support.waiting import wait_until
 

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from tests.sdk.mcp.helpers import ALL_GRANTS, connect, publish_note
+from tests.sdk.mcp.mcp_client import ALL_GRANTS, connect, publish_note
 from tests.sdk.real_server import PROJECT, Server
 
 pytestmark = pytest.mark.anyio

@@ -16,7 +16,7 @@ from hypothesis import strategies as st
 from restante_agent import AsyncClient, Publication
 from restante_agent.mcp.results import SMALL_RESULT_BYTES, Pager, Untrusted, render_text
 from restante_agent.mcp.server import PENDING_URI
-from tests.sdk.mcp.helpers import (
+from tests.sdk.mcp.mcp_client import (
     ALL_GRANTS,
     HOSTILE,
     McpClient,

@@ -12,7 +12,7 @@ from mcp.types import ResourceUpdatedNotification
 
 from restante_agent.mcp.leases import LeaseOptions
 from restante_agent.mcp.server import PENDING_URI, open_server
-from tests.sdk.mcp.helpers import ALL_GRANTS, publish_note
+from tests.sdk.mcp.mcp_client import ALL_GRANTS, publish_note
 from tests.sdk.real_server import PROJECT, Server
 from tests.support.waiting import wait_until
 

@@ -10,11 +10,11 @@ import anyio
 import pytest
 
 from restante_agent.mcp.server import PENDING_URI
-from tests.sdk.fake_answers import AGENT, SECRET
+from tests.sdk.fake_responses import AGENT, SECRET
 from tests.sdk.fake_server import FakeServer
-from tests.sdk.mcp.helpers import McpClient, connect
+from tests.sdk.mcp.mcp_client import McpClient, connect
 from tests.sdk.real_server import Account
-from tests.sdk.test_suspend import HOUR, Machine, machine, server
+from tests.sdk.worker.test_suspend import HOUR, Machine, machine, server
 from tests.support.waiting import wait_until
 
 __all__ = ["machine", "server"]  # fixtures
@@ -45,7 +45,7 @@ async def test_lease_that_expired_during_suspend_is_not_reported_as_held(
 async def test_wall_clock_step_renews_the_lease_and_is_not_idle_time(
     machine: Machine, model: McpClient, step: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("restante_agent.runtime.leases.CONFIRM_SECONDS", 30.0)
+    monkeypatch.setattr("restante_agent.worker.leases.CONFIRM_SECONDS", 30.0)
     machine.inbox.publish()
     lease = (await model.claim_one())["lease"]
     machine.wall_offset += step

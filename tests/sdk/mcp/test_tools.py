@@ -12,8 +12,8 @@ import pytest
 from mcp import Client, StdioServerParameters
 
 from tests.docs.pages import ROOT, blocks, prose
-from tests.sdk.fake_answers import AGENT, SECRET
-from tests.sdk.mcp.helpers import (
+from tests.sdk.fake_responses import AGENT, SECRET
+from tests.sdk.mcp.mcp_client import (
     ALL_GRANTS,
     HOSTILE,
     McpClient,

@@ -25,7 +25,7 @@ from restante_agent.auth.tokens import (
     parse_token,
 )
 from restante_agent.errors import (
-    PASSING,
+    TRANSIENT_ERRORS,
     ConfigurationError,
     IntermediaryError,
     LoginBusy,
@@ -38,8 +38,15 @@ from restante_agent.errors import (
     UnexpectedAnswer,
     Unreachable,
 )
-from restante_agent.wire.retry import RetryPolicy
-from restante_agent.wire.step import Answer, Exchange, Pause, Reply, Send, loss_of
+from restante_agent.protocol.messages import (
+    Exchange,
+    Pause,
+    Reply,
+    Response,
+    RetryPolicy,
+    Send,
+    get_connection_error,
+)
 
 log = logging.getLogger("restante_agent")
 
@@ -124,7 +131,7 @@ def log_in(
     finally:
         store.unlock()
     if previous is not None:
-        with suppress(OAuthError, *PASSING):  # An unused refresh token expires anyway.
+        with suppress(OAuthError, *TRANSIENT_ERRORS):  # An unused refresh token expires anyway.
             yield from _revoke(endpoints, previous)
     return NewLogin(store, tokens, key_location)
 
@@ -196,7 +203,9 @@ def _request_codes(
         raise UnexpectedAnswer("the server returned invalid device codes") from error
 
 
-def _poll_for_tokens(endpoints: Endpoints, client_id: str, codes: DeviceCodes) -> Exchange[Answer]:
+def _poll_for_tokens(
+    endpoints: Endpoints, client_id: str, codes: DeviceCodes
+) -> Exchange[Response]:
     fields = {
         "grant_type": "urn:ietf:params:oauth:grant-type:device_code",
         "device_code": codes.device_code,
@@ -208,7 +217,7 @@ def _poll_for_tokens(endpoints: Endpoints, client_id: str, codes: DeviceCodes) -
         yield Pause(pause)
         remaining -= pause
         reply = yield build_form_post(endpoints.token, fields, read_seconds=_TIMEOUT_SECONDS)
-        if isinstance(reply, Answer) and reply.is_json_success:
+        if isinstance(reply, Response) and reply.is_json_success:
             return reply
         error = _get_error(reply)
         pause = interval = _next_poll_interval(error, interval)
@@ -244,8 +253,8 @@ def _revoke(endpoints: Endpoints, tokens: StoredTokens) -> Exchange[None]:
         "client_id": tokens.client_id,
     }
     reply = yield build_form_post(endpoints.revocation, fields, read_seconds=_TIMEOUT_SECONDS)
-    if not isinstance(reply, Answer):
-        raise loss_of(reply)
+    if not isinstance(reply, Response):
+        raise get_connection_error(reply)
     if not (reply.is_json_success or (reply.status == 200 and not reply.content)):
         raise parse_oauth_error(reply)
 
@@ -323,7 +332,7 @@ def _try_refresh(
         return token
     store.write(stored)  # Do not use up the refresh token if its successor cannot be saved.
 
-    def save(response: Answer) -> None:
+    def save(response: Response) -> None:
         if response.is_json_success:
             store.write(_parse_tokens(response, stored, now=login.wall()))
 
@@ -333,8 +342,10 @@ def _try_refresh(
         "client_id": stored.client_id,
     }
     url = store.base_url + TOKEN_PATH
-    reply = yield build_form_post(url, fields, read_seconds=REFRESH_TIMEOUT_SECONDS, keep=save)
-    if isinstance(reply, Answer) and reply.is_json_success:
+    reply = yield build_form_post(
+        url, fields, read_seconds=REFRESH_TIMEOUT_SECONDS, on_response=save
+    )
+    if isinstance(reply, Response) and reply.is_json_success:
         return parse_token(reply)
     error = _get_error(reply)
     if isinstance(error, OAuthError) and error.error == "invalid_grant":
@@ -385,7 +396,7 @@ def _read_if_possible(store: KeptLogin) -> StoredTokens | None:
         return None
 
 
-def _parse_tokens(response: Answer, previous: StoredTokens, *, now: float) -> StoredTokens:
+def _parse_tokens(response: Response, previous: StoredTokens, *, now: float) -> StoredTokens:
     """Return the tokens in a response received at `now`. A new refresh token is optional."""
     token = parse_token(response)
     refresh_token = jsontext.loads(response.content).get("refresh_token", previous.refresh_token)
@@ -409,11 +420,11 @@ def _read_subject(access_token: str) -> str:
 
 
 def _get_error(reply: Reply) -> RestanteError:
-    return parse_oauth_error(reply) if isinstance(reply, Answer) else loss_of(reply)
+    return parse_oauth_error(reply) if isinstance(reply, Response) else get_connection_error(reply)
 
 
 def _parse_object(reply: Reply, expected: str) -> dict[str, Any]:
-    if not isinstance(reply, Answer) or not reply.is_json_success:
+    if not isinstance(reply, Response) or not reply.is_json_success:
         raise _get_error(reply)
     with suppress(ValueError):
         if reply.status == 200:

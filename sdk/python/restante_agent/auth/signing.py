@@ -16,11 +16,11 @@ from email.utils import parsedate_to_datetime
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from restante_agent import instants, jsontext
+from restante_agent import jsontext
 from restante_agent.errors import UnexpectedAnswer
 
 if TYPE_CHECKING:
-    from restante_agent.wire.step import Answer
+    from restante_agent.protocol.messages import Response
 
 log = logging.getLogger("restante_agent")
 
@@ -117,11 +117,11 @@ class IssuedKey:
         return hmac.digest(self.secret.encode(), base, "sha256")
 
 
-def parse_issued_key(response: Answer, now: float) -> IssuedKey:
+def parse_issued_key(response: Response, now: float) -> IssuedKey:
     """Return the key in a response received at `now`. Its lifetime uses only the server's clock."""
     try:
         body = jsontext.loads(response.content)
-        expires_at = instants.parse(body["expires_at"]).timestamp()
+        expires_at = jsontext.parse_timestamp(body["expires_at"]).timestamp()
         key_id, secret = str(body["key_id"]), str(body["secret"])
     except (ValueError, KeyError, TypeError) as error:
         raise UnexpectedAnswer("the server's response does not contain a signing key") from error

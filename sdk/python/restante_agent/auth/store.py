@@ -23,9 +23,9 @@ from restante_agent.auth.files import (
     sync_directory,
     write_private,
 )
-from restante_agent.base_url import checked_url
 from restante_agent.errors import ConfigurationError
-from restante_agent.runtime.places import state_directory, state_root
+from restante_agent.storage import state_directory, state_root
+from restante_agent.urls import validate_base_url
 
 ANY_AGENT = "restante-agent"
 """The OAuth client ID for a login whose agent the operator chooses."""
@@ -207,7 +207,7 @@ def find_login(
         ConfigurationError: No login matches, several match, or a login file is unusable.
 
     """
-    server = checked_url(url) if url else None
+    server = validate_base_url(url) if url else None
     agent = None if client_id == ANY_AGENT else client_id
     if agent is not None and agent.startswith("svc_"):
         raise ConfigurationError(f"set RESTANTE_CLIENT_SECRET for {agent}: only agents can log in")

@@ -16,10 +16,12 @@ from restante_agent.errors import (
     OAuthError,
     RestanteError,
     UnexpectedAnswer,
+    build_api_error,
+    parse_error,
+    parse_retry_after,
 )
-from restante_agent.problem import error_from_members, error_of, retry_after
+from restante_agent.protocol.messages import Response, Send
 from restante_agent.version import __version__
-from restante_agent.wire.step import Answer, Send
 
 TOKEN_PATH = "/oauth/token"
 USER_AGENT = f"restante-agent/{__version__} python/{platform.python_version()}"
@@ -73,7 +75,7 @@ class Token:
         return self.expires_at - min(60.0, self.life_seconds * 0.2)
 
 
-def parse_token(response: Answer) -> Token:
+def parse_token(response: Response) -> Token:
     """Return the token in a successful response. Its lifetime counts from when the request left."""
     try:
         body = jsontext.loads(response.content)
@@ -91,7 +93,7 @@ def build_form_post(
     *,
     read_seconds: float,
     authorization: str | None = None,
-    keep: Callable[[Answer], None] | None = None,
+    on_response: Callable[[Response], None] | None = None,
 ) -> Send:
     """Build a request to an OAuth endpoint, with `fields` as its form-encoded body."""
     headers = {
@@ -107,11 +109,11 @@ def build_form_post(
         headers=headers,
         content=urlencode(fields).encode(),
         read_seconds=read_seconds,
-        keep=keep,
+        on_response=on_response,
     )
 
 
-def parse_oauth_error(response: Answer) -> RestanteError:
+def parse_oauth_error(response: Response) -> RestanteError:
     """Return the error for an unsuccessful response of an OAuth endpoint (RFC 6749 section 5.2).
 
     A gateway's JSON, such as ``{"error": "Forbidden"}``, is not an OAuth error.
@@ -123,8 +125,8 @@ def parse_oauth_error(response: Answer) -> RestanteError:
         code = text = ""
     status = response.status
     if code in _TEMPORARY_CODES and (status == 429 or status >= 500):
-        wait = retry_after(response.headers)
-        return error_from_members({"detail": text or code}, status=status, retry_after_seconds=wait)
+        wait = parse_retry_after(response.headers)
+        return build_api_error({"detail": text or code}, status=status, retry_after_seconds=wait)
     if _ERROR_CODE.fullmatch(code) and status in _STATUSES_BY_CODE.get(code, (400,)):
         return _ERRORS_BY_CODE.get(code, OAuthError)(code, text, status=status)
-    return error_of(status, response.headers, response.content)
+    return parse_error(status, response.headers, response.content)

@@ -11,16 +11,16 @@ from typing import TypeVar
 
 import click
 
+from restante_agent import clock
 from restante_agent.auth.encryption import KeySource
 from restante_agent.auth.login import DeviceCodes, log_in, log_out
 from restante_agent.auth.store import ANY_AGENT, KeptLogin
-from restante_agent.base_url import checked_url
 from restante_agent.cli.options import Connection, json_option, pass_connection
 from restante_agent.cli.output import print_json, print_table, print_text
 from restante_agent.errors import ConfigurationError
-from restante_agent.runtime import clock
-from restante_agent.sender import Sender
-from restante_agent.wire.step import Exchange
+from restante_agent.protocol.messages import Exchange
+from restante_agent.protocol.transport import Transport
+from restante_agent.urls import validate_base_url
 
 T = TypeVar("T")
 
@@ -45,7 +45,7 @@ def login(connection: Connection, scopes: tuple[str, ...]) -> None:
     client_id = connection.client_id or ANY_AGENT
     if client_id != ANY_AGENT and not client_id.startswith("agt_"):
         raise ConfigurationError(f"{client_id!r} is not an agent: pass --agent agt_…, or omit it")
-    url = checked_url(connection.require_url())
+    url = validate_base_url(connection.require_url())
 
     def show_codes(codes: DeviceCodes) -> None:
         lines = [
@@ -131,5 +131,5 @@ def whoami(connection: Connection) -> None:
 
 
 def _run(base_url: str, exchange: Exchange[T]) -> T:
-    with closing(Sender(None, clock.elapsed_seconds, base_url=base_url)) as sender:
-        return sender.play(exchange, sleep=clock.sleep)
+    with closing(Transport(None, clock.elapsed_seconds, base_url=base_url)) as sender:
+        return sender.run(exchange, sleep=clock.sleep)

@@ -8,6 +8,8 @@ from typing import Any
 
 import click
 
+from restante_agent import clock
+from restante_agent.api_types import Event, Failure, FailureOutcome, Page, Publication, Reject
 from restante_agent.cli.options import (
     Connection,
     env_option,
@@ -20,14 +22,9 @@ from restante_agent.cli.options import (
     timestamp,
 )
 from restante_agent.cli.output import preview, print_json, print_table, print_text
-from restante_agent.errors import PASSING, ConfigurationError, CursorGone, RestanteError
-from restante_agent.model.event import Event
-from restante_agent.model.inbox import Page
-from restante_agent.model.publish import Publication
-from restante_agent.model.settle import Failure, FailureOutcome, Reject
-from restante_agent.runtime import clock
-from restante_agent.runtime.results import ack_or_reject
-from restante_agent.runtime.script import play
+from restante_agent.client import BlockingAdapter, run_blocking
+from restante_agent.errors import TRANSIENT_ERRORS, ConfigurationError, CursorGone, RestanteError
+from restante_agent.worker.settle import ack_or_reject
 
 FOLLOW_WAIT_SECONDS = 30
 FOLLOW_RETRY_SECONDS = 5
@@ -138,7 +135,7 @@ def ack(connection: Connection, event_id: str, generation: int, result: Any) -> 
     If the server cannot store the result, the event is rejected (quarantined) and the exit code is 3.
     """
     with connection.client() as client:
-        acked = play(client, ack_or_reject(client.core, event_id, generation, result))
+        acked = run_blocking(ack_or_reject(BlockingAdapter(client), event_id, generation, result))
     if isinstance(acked, Reject):
         raise RestanteError(f"{event_id} was rejected and is in quarantine: {acked.reason}")
     connection.print_result(acked.raw, f"{event_id} {acked.status}")
@@ -282,7 +279,7 @@ def _follow(read: partial[Page], cursor: int, epoch: str, *, as_json: bool) -> N
                 )
                 cursor, epoch = gone.head, gone.epoch
                 page = read(cursor, epoch=epoch, limit=100)
-        except PASSING as error:  # The client has already retried with backoff.
+        except TRANSIENT_ERRORS as error:  # The client has already retried with backoff.
             print_text(f"still following: {error}", stderr=True)
             clock.sleep(max(FOLLOW_RETRY_SECONDS, getattr(error, "retry_after_seconds", 0) or 0))
             continue

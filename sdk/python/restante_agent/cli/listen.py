@@ -21,7 +21,7 @@ from typing import IO, Any
 import click
 
 from restante_agent import jsontext
-from restante_agent.agent import Agent
+from restante_agent.api_types import Ack, FailureOutcome, Reject, Release
 from restante_agent.auth.encryption import KEY_VARIABLE
 from restante_agent.cli.options import (
     Connection,
@@ -31,13 +31,12 @@ from restante_agent.cli.options import (
     projects_option,
 )
 from restante_agent.errors import ConfigurationError
-from restante_agent.json_value import parse_result
-from restante_agent.model.settle import Ack, FailureOutcome, Reject, Release
-from restante_agent.runtime.delivery import Delivery
-from restante_agent.runtime.outcome import Verb, failed
-from restante_agent.runtime.plan import GIVE_UP_SECONDS
-from restante_agent.runtime.results import reject_result
+from restante_agent.jsontext import parse_result
 from restante_agent.untrusted import render_untrusted
+from restante_agent.worker.agent import Agent
+from restante_agent.worker.delivery import Delivery
+from restante_agent.worker.loop import GIVE_UP_SECONDS
+from restante_agent.worker.settle import Action, make_failure, reject_result
 
 log = logging.getLogger("restante_agent")
 
@@ -180,7 +179,7 @@ class CommandHandler:
     timeout_seconds: float | None
     fenced: bool
 
-    def __call__(self, delivery: Delivery) -> Verb:
+    def __call__(self, delivery: Delivery) -> Action:
         event = delivery.event
         text = render_untrusted(event).encode() if self.fenced else jsontext.dumps(event.raw)
         environ = {**self.environ, **_event_variables(delivery)}
@@ -193,14 +192,14 @@ class CommandHandler:
         code = child.wait(self.timeout_seconds)
         if code is None:
             message = f"timed out after {self.timeout_seconds:g} s\n{child.stderr_tail}"
-            return Release(error=failed("timeout", message, FailureOutcome.UNKNOWN))
+            return Release(error=make_failure("timeout", message, FailureOutcome.UNKNOWN))
         if code == 0:
             return child.read_result(event.event_id)
         delivery.raise_if_stopped()
         if code == EX_TEMPFAIL:
             return Release(delay_seconds=self.delay_seconds)
         name = f"signal_{-code}" if code < 0 else f"exit_{code}"
-        return Release(error=failed(name, child.stderr_tail or _describe_exit(code)))
+        return Release(error=make_failure(name, child.stderr_tail or _describe_exit(code)))
 
 
 class ChildProcess:

@@ -19,8 +19,8 @@ from restante_agent.cli.options import (
 )
 from restante_agent.errors import ConfigurationError
 from restante_agent.mcp.watchdog import Watchdog
-from restante_agent.runtime.places import state_directory
-from restante_agent.wire.retry import RetryPolicy
+from restante_agent.protocol.messages import RetryPolicy
+from restante_agent.storage import state_directory
 
 RETRY = RetryPolicy(attempts=4, budget_seconds=10.0)
 """Few retries, because MCP clients cancel slow tool calls. The error tells the model to call again."""
@@ -79,9 +79,9 @@ def mcp(
         ) from error
     options = leases.LeaseOptions(projects or None, **limits)
     client = connection.async_client(retry=RETRY)
-    directory = state_directory(client.core.base_url, client.agent_id, connection.state_dir)
+    directory = state_directory(client.session.base_url, client.agent_id, connection.state_dir)
     # Name the agent, so that a login made later cannot change which one the watchdog uses.
-    account = replace(connection, url=client.core.base_url, client_id=client.agent_id)
+    account = replace(connection, url=client.session.base_url, client_id=client.agent_id)
     watchdog = Watchdog(account, directory, lease_seconds=options.lease_seconds)
     context = server.open_server(
         client, options, state_dir=connection.state_dir, consumer=consumer, watchdog=watchdog

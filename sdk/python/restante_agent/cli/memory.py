@@ -6,6 +6,7 @@ from typing import Any
 
 import click
 
+from restante_agent.api_types import MemoryEntry
 from restante_agent.cli.options import (
     Connection,
     env_option,
@@ -14,7 +15,6 @@ from restante_agent.cli.options import (
     pass_connection,
 )
 from restante_agent.cli.output import preview, print_json, print_table
-from restante_agent.model.memory import MemoryEntry
 
 project_option = env_option(
     "--project", envvar="RESTANTE_PROJECT", required=True, help="Project of the key."

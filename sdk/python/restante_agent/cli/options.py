@@ -13,18 +13,17 @@ from typing import Any
 
 import click
 
-from restante_agent import instants, jsontext
-from restante_agent.async_client import AsyncClient
+from restante_agent import jsontext
 from restante_agent.auth.store import KeptLogin, find_login
 from restante_agent.cli.output import exit_with_error, print_json, print_text
-from restante_agent.client import Client
+from restante_agent.client import AsyncClient, Client
 from restante_agent.errors import (
     ConfigurationError,
     InsufficientScope,
     InvalidClient,
     RestanteError,
 )
-from restante_agent.json_value import parse_result
+from restante_agent.jsontext import parse_result
 
 FILE_PATH = click.Path(path_type=Path, dir_okay=False)
 option_with_default = functools.partial(click.option, show_default=True)
@@ -179,7 +178,7 @@ def json_result(argument: str) -> Any:
 def timestamp(argument: str) -> datetime:
     """Parse an RFC 3339 timestamp with a UTC offset."""
     try:
-        return instants.parse(argument)
+        return jsontext.parse_timestamp(argument)
     except ValueError as error:
         raise click.BadParameter(f"{error}; use the format 2026-01-31T12:00:00Z") from error
 

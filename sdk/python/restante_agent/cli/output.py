@@ -13,7 +13,7 @@ from rich.text import Text
 
 from restante_agent import jsontext
 from restante_agent.errors import (
-    PASSING,
+    TRANSIENT_ERRORS,
     ApiError,
     ConfigurationError,
     CursorGone,
@@ -34,7 +34,7 @@ _EXIT_CODES = (
     (ConfigurationError, 2),
     (StaleClaim, 4),
     ((Unauthenticated, Forbidden, OAuthError), 5),
-    (PASSING, 6),
+    (TRANSIENT_ERRORS, 6),
     (CursorGone, 7),
 )
 _PREVIEW_WIDTH = 60

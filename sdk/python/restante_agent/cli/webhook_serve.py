@@ -20,12 +20,12 @@ from typing import Any, cast
 
 import click
 
-from restante_agent import instants
-from restante_agent.base_url import checked_url
+from restante_agent import jsontext
 from restante_agent.cli.options import FILE_PATH, env_option, option_with_default
 from restante_agent.cli.output import exit_with_error, preview, print_json, print_text
 from restante_agent.errors import ConfigurationError, RestanteError
-from restante_agent.runtime.plan import GIVE_UP_SECONDS
+from restante_agent.protocol.messages import RetryPolicy
+from restante_agent.urls import validate_base_url
 from restante_agent.version import __version__
 from restante_agent.webhook import (
     MAX_BODY_BYTES,
@@ -36,7 +36,7 @@ from restante_agent.webhook import (
     make_key_fetcher,
 )
 from restante_agent.webhook_adapters import combine_headers
-from restante_agent.wire.retry import RetryPolicy
+from restante_agent.worker.loop import GIVE_UP_SECONDS
 
 
 @click.command("webhook-serve")
@@ -101,7 +101,7 @@ def webhook_serve(
             receiver = Receiver(callback_secrets, jwks=jwks)
         except ValueError as error:
             raise ConfigurationError(f"{secret_file}: {error}") from None
-        origin = None if origin is None else checked_url(origin)
+        origin = None if origin is None else validate_base_url(origin)
         tls = _load_tls(cert, key)
         server = WebhookServer(receiver, origin=origin, tls=tls, as_json=as_json, **options)
     except RestanteError as error:
@@ -183,7 +183,7 @@ class WebhookServer(ThreadingHTTPServer):
     def report(self, kind: str, status: int, url: str, detail: Delivery | str | None) -> None:
         """Print one request. `detail` is the delivery, or the reason why the request failed."""
         now = datetime.now(UTC)
-        fields = {"at": instants.render(now), "kind": kind, "status": status, "url": url}
+        fields = {"at": jsontext.format_timestamp(now), "kind": kind, "status": status, "url": url}
         parts = [f"{now:%H:%M:%S} {kind} {status or '-'}"]
         if isinstance(detail, Delivery):
             body = detail.body

@@ -6,9 +6,10 @@ from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from typing import Any
 
+from restante_agent.api_types import MemoryWrite
 from restante_agent.errors import (
-    ACCESS,
-    PASSING,
+    ACCESS_ERRORS,
+    TRANSIENT_ERRORS,
     ApiError,
     BadRequest,
     ConfigurationError,
@@ -21,11 +22,12 @@ from restante_agent.errors import (
     PayloadTooLarge,
     RecipientRefused,
     RestanteError,
+    RevisionGone,
     StaleClaim,
+    TurnConflict,
     ValidationFailed,
+    VersionConflict,
 )
-from restante_agent.memory_errors import RevisionGone, TurnConflict, VersionConflict
-from restante_agent.model.memory import MemoryWrite
 
 LEASE_LOST_STEP = (
     "Stop working on this event, because you no longer hold it. Call claim for the next one."
@@ -85,8 +87,8 @@ _NEXT_STEPS: tuple[tuple[type[RestanteError] | tuple[type[RestanteError], ...], 
     ),
     (NotFound, "It does not exist, or this agent may not see it. Check the name or id."),
     (RevisionGone, "That revision is too old. Call memory_list with after_revision=0."),
-    ((IdempotencyInFlight, *PASSING), RETRY_STEP),
-    (ACCESS, "Only an operator can restore access. Stop and tell your user."),
+    ((IdempotencyInFlight, *TRANSIENT_ERRORS), RETRY_STEP),
+    (ACCESS_ERRORS, "Only an operator can restore access. Stop and tell your user."),
     (ConfigurationError, "Stop and tell your user."),
 )
 

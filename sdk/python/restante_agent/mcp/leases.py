@@ -20,35 +20,28 @@ from typing import Any, TypeVar
 
 import anyio
 
-from restante_agent.async_client import AsyncClient
+from restante_agent.api_types import Ack, Claim, ClaimedEvent, FailureOutcome, Release, Renewed
+from restante_agent.client import AsyncClient
+from restante_agent.clock import Clock
 from restante_agent.errors import (
-    REFUSED,
+    CONTENT_ERRORS,
     ConfigurationError,
     InsufficientScope,
     InvalidScope,
     NotFound,
     RestanteError,
     StaleClaim,
+    TurnConflict,
 )
 from restante_agent.mcp.errors import LEASE_LOST_STEP, RETRY_STEP, ToolFailure, sanitize
 from restante_agent.mcp.watchdog import Watchdog
-from restante_agent.memory_errors import TurnConflict
-from restante_agent.model.event import ClaimedEvent
-from restante_agent.model.inbox import Claim
-from restante_agent.model.settle import Ack, FailureOutcome, Release, Renewed
-from restante_agent.runtime.bell import Bell
-from restante_agent.runtime.board import Board
-from restante_agent.runtime.clock import Clock
-from restante_agent.runtime.delivery import Delivery, StopReason
-from restante_agent.runtime.outcome import Verb, failed
-from restante_agent.runtime.record import Finished, Record
-from restante_agent.runtime.renewal import WATCH_SECONDS, Renewal
-from restante_agent.runtime.script import play_async
-from restante_agent.runtime.session import FAREWELL
-from restante_agent.runtime.work import settle_call
-from restante_agent.wire import settle_calls
-from restante_agent.wire.call import new_key
-from restante_agent.wire.retry import NO_RETRY
+from restante_agent.protocol.calls import generate_key
+from restante_agent.storage import CompletedEvent, Journal
+from restante_agent.worker.delivery import Delivery, StopReason
+from restante_agent.worker.leases import WATCH_SECONDS, LeaseRenewer
+from restante_agent.worker.loop import SHUTDOWN_RETRY
+from restante_agent.worker.settle import Action, make_failure, send_action
+from restante_agent.worker.state import WorkerState
 
 log = logging.getLogger("restante_agent")
 
@@ -96,17 +89,17 @@ class LeaseRegistry:
     def __init__(
         self,
         client: AsyncClient,
-        board: Board,
+        state: WorkerState,
         *,
-        record: Record,
+        journal: Journal,
         consumer: str,
         options: LeaseOptions,
         watchdog: Watchdog | None = None,
     ) -> None:
         self.client, self.options = client, options
-        self._board, self._record, self._consumer = board, record, consumer
+        self._state, self._journal, self._consumer = state, journal, consumer
         self._watchdog = watchdog
-        self._renewal = Renewal(client.core, board, lease_seconds=options.lease_seconds)
+        self._renewer = LeaseRenewer(client, state, lease_seconds=options.lease_seconds)
         self._held: dict[str, Lease] = {}
         self._end_reasons: dict[str, str] = {}
         self._results: dict[bytes, Any] = {}
@@ -116,7 +109,7 @@ class LeaseRegistry:
 
     @property
     def clock(self) -> Clock:
-        return self._board.clock
+        return self._state.clock
 
     @property
     def held(self) -> list[Lease]:
@@ -125,10 +118,10 @@ class LeaseRegistry:
 
     async def confirm_leases(self) -> None:
         """After a suspend, wait until each overdue lease has been either renewed or given up."""
-        self._renewal.give_up_what_is_over()
+        self._renewer.stop_expired()
         while any(not lease.delivery.lease_remaining_ms for lease in self.held):
             await anyio.sleep(WATCH_SECONDS)
-            self._renewal.give_up_what_is_over()
+            self._renewer.stop_expired()
 
     async def recover(self) -> None:
         """Make the events of a killed predecessor claimable, unless that has been done."""
@@ -168,7 +161,7 @@ class LeaseRegistry:
     async def _send_claim(self, limit: int) -> Claim:
         if self._closed:
             raise ToolFailure("The MCP server is shutting down.", "Stop.")
-        self._claim_id = self._claim_id or new_key()
+        self._claim_id = self._claim_id or generate_key()
         return await self.client.claim(
             limit=limit,
             lease_seconds=self.options.lease_seconds,
@@ -178,28 +171,22 @@ class LeaseRegistry:
         )
 
     def _register(self, event: ClaimedEvent, since: float) -> Lease:
-        clock = self._board.clock
-        lease = Lease(Delivery(event, monotonic=clock.monotonic), time.monotonic())
+        lease = Lease(self._state.add_lease(event, since=since), time.monotonic())
         self._held[lease.name] = lease
-        self._board.leases.take(
-            lease.delivery, since=since, remaining_seconds=event.lease_remaining_ms / 1000
-        )
-        self._board.changed.notify_all()
-        log.info("claim event_id=%s generation=%d", event.event_id, event.claim_generation)
         return lease
 
     async def _ack_if_finished(self, event: ClaimedEvent) -> bool:
         """Repeat the ack of an event that was finished here before, and return whether it was."""
-        finished: Finished | None = self._record.find(event.event_id)
+        finished: CompletedEvent | None = self._journal.find(event.event_id)
         if finished is None:
             return False
         try:
             await self.client.ack(event.event_id, event.claim_generation, result=finished.result)
         except (StaleClaim, NotFound):
             log.info("lease ended before the ack was repeated event_id=%s", event.event_id)
-        except REFUSED:
+        except CONTENT_ERRORS:
             # The model never learned that its result was refused, so it gets the event again.
-            await self._write_record(self._record.forget, event.event_id)
+            await self._write_journal(self._journal.forget, event.event_id)
             return False
         return True
 
@@ -243,19 +230,17 @@ class LeaseRegistry:
         result: R = self._results[digest]
         return result
 
-    async def settle(self, lease: Lease, verb: Verb) -> Any:
+    async def settle(self, lease: Lease, action: Action) -> Any:
         """End the lease and return the server's response. If the request is refused, it stays held."""
-        event_id, action = lease.event.event_id, type(verb).__name__.lower()
+        event_id, name = lease.event.event_id, type(action).__name__.lower()
         replaces_ack = lease.last_settlement == "ack"
-        lease.settling, lease.last_settlement = True, action
+        lease.settling, lease.last_settlement = True, name
         try:
             if replaces_ack:
-                await self._write_record(self._record.forget, event_id)
-            if isinstance(verb, Ack):
-                await self._write_record(self._record.add, event_id, verb.result)
-            response = await self.client.perform(
-                settle_call(self.client.core, lease.delivery, verb)
-            )
+                await self._write_journal(self._journal.forget, event_id)
+            if isinstance(action, Ack):
+                await self._write_journal(self._journal.add, event_id, action.result)
+            response = await send_action(self.client, lease.delivery, action)
         except (StaleClaim, NotFound):
             lease.delivery.stop(StopReason.LEASE_LOST)
             raise
@@ -263,32 +248,29 @@ class LeaseRegistry:
             if error.is_stale:
                 lease.delivery.stop(StopReason.LEASE_LOST)
             raise
-        except REFUSED:
-            await self._write_record(self._record.forget, event_id)
+        except CONTENT_ERRORS:
+            await self._write_journal(self._journal.forget, event_id)
             raise
         finally:
             lease.settling = False
-        self._end(lease, f"{lease.name} was ended by your {action}.")
-        log.info("%s event_id=%s", action, event_id)
+        self._end(lease, f"{lease.name} was ended by your {name}.")
+        log.info("%s event_id=%s", name, event_id)
         return response
 
     async def renew(self, lease: Lease, progress: Mapping[str, Any] | None) -> Renewed:
         """Renew a lease now and report its progress."""
         event = lease.event
         try:
-            renewed: Renewed = await self.client.perform(
-                settle_calls.renew(
-                    self.client.core,
-                    event.event_id,
-                    event.claim_generation,
-                    lease_seconds=self.options.lease_seconds,
-                    progress=progress,
-                )
+            renewed = await self.client.renew(
+                event.event_id,
+                event.claim_generation,
+                lease_seconds=self.options.lease_seconds,
+                progress=progress,
             )
         except (StaleClaim, NotFound):
             lease.delivery.stop(StopReason.LEASE_LOST)
             raise
-        self._board.leases.renewed(
+        self._state.leases.extend(
             lease.delivery,
             since=renewed.sent_at,
             remaining_seconds=renewed.lease_remaining_ms / 1000,
@@ -300,38 +282,34 @@ class LeaseRegistry:
     async def run(self) -> None:
         """Renew leases and release idle ones until cancelled."""
         async with anyio.create_task_group() as group:
-            group.start_soon(self._renewal.watch)
+            group.start_soon(self._renewer.watch_expiry)
             await self._renew_forever()
 
     async def _renew_forever(self) -> None:
-        board = self._board
-        client = self.client.with_options(retry=NO_RETRY, read_seconds=self._renewal.read_seconds)
+        state = self._state
         while True:
             wait_seconds = min(
-                self._renewal.next_at() - board.clock.monotonic(),
+                state.leases.next_deadline() - state.clock.monotonic(),
                 self._next_idle_at() - time.monotonic(),
             )
             if wait_seconds > 0:
-                assert isinstance(board.changed, Bell)  # noqa: S101 - open_server passes a Bell
-                await board.changed.wait(None if math.isinf(wait_seconds) else wait_seconds)
+                await state.wait(wait_seconds)
                 continue
             for lease in self._find_idle():
-                await self._release_idle(lease, client)
-            await play_async(client, self._renewal.renew_all(self._renewal.due()))
-            self._renewal.give_up_what_is_over()
+                await self._release_idle(lease)
+            await self._renewer.renew_due()
 
-    async def _release_idle(self, lease: Lease, client: AsyncClient) -> None:
+    async def _release_idle(self, lease: Lease) -> None:
         """Release a lease that the model has abandoned, as a failed attempt."""
-        idle = f"{self.rules.idle_seconds:g} seconds"
+        idle = f"{self.options.idle_seconds:g} seconds"
         self._end(lease, f"{lease.name} was released because no tool call used it for {idle}.")
-        error = failed(
+        error = make_failure(
             "harness_silent",
             f"The MCP server released the event because no tool call used its lease for {idle}.",
             FailureOutcome.UNKNOWN,
         )
-        call = settle_call(client.core, lease.delivery, Release(error=error))
         try:
-            await client.perform(call)
+            await send_action(self._renewer.client, lease.delivery, Release(error=error))
         except RestanteError as failure:
             log.warning(
                 "cannot release idle lease event_id=%s error=%s", lease.event.event_id, failure
@@ -342,7 +320,7 @@ class LeaseRegistry:
         self._closed = True
         claim_unanswered = self._claim_id is not None
         if self._held or claim_unanswered:
-            client = self.client.with_options(retry=FAREWELL, read_seconds=5.0)
+            client = self.client.with_options(retry=SHUTDOWN_RETRY, read_seconds=5.0)
             try:
                 await client.release_all(consumer=self._consumer)
             except RestanteError as error:
@@ -363,7 +341,9 @@ class LeaseRegistry:
     def _drop_lost(self) -> None:
         for lease in [lease for lease in self._held.values() if lease.delivery.must_stop]:
             hint = (
-                f" Your earlier {lease.tried} may have succeeded." if lease.last_settlement else ""
+                f" Your earlier {lease.last_settlement} may have succeeded."
+                if lease.last_settlement
+                else ""
             )
             self._end(
                 lease,
@@ -375,13 +355,13 @@ class LeaseRegistry:
     def _end(self, lease: Lease, reason: str) -> None:
         if self._held.pop(lease.name, None) is None:
             return
-        self._board.leases.drop(lease.delivery)
+        self._state.leases.remove(lease.delivery)
         self._end_reasons[lease.name] = reason
         if len(self._end_reasons) > MAX_REMEMBERED:
             del self._end_reasons[next(iter(self._end_reasons))]
-        self._board.changed.notify_all()
+        self._state.changed.notify_all()
 
-    async def _write_record(self, write: Callable[..., None], *arguments: Any) -> None:
+    async def _write_journal(self, write: Callable[..., None], *arguments: Any) -> None:
         try:
             await anyio.to_thread.run_sync(write, *arguments)
         except sqlite3.Error as error:

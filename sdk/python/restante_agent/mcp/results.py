@@ -22,11 +22,10 @@ from typing import Annotated, Any, NotRequired
 from pydantic import Field, InstanceOf, WithJsonSchema
 from typing_extensions import TypedDict  # Pydantic needs this one before Python 3.12.
 
-from restante_agent import instants, untrusted
+from restante_agent import jsontext, untrusted
+from restante_agent.api_types import Event, Page
 from restante_agent.mcp.errors import ToolFailure, sanitize
 from restante_agent.mcp.leases import Lease
-from restante_agent.model.event import Event
-from restante_agent.model.inbox import Page
 
 # The types are spelled out because clients pass an untyped argument as a string.
 JsonValue = Annotated[
@@ -145,7 +144,7 @@ def describe_lease(lease: Lease) -> LeaseInfo:
     if lease.cancel_requested:
         notes.append("The sender has cancelled this event. Stop and release it.")
     if event.expires_at is not None:
-        info["expires_at"] = instants.render(event.expires_at)
+        info["expires_at"] = jsontext.format_timestamp(event.expires_at)
     if event.redriven is not None:
         info["redriven"] = event.redriven
     if notes:

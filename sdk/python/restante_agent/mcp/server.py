@@ -30,7 +30,8 @@ from mcp.types import (
 from pydantic import BaseModel, ConfigDict, TypeAdapter, ValidationError, create_model
 
 from restante_agent import jsontext
-from restante_agent.async_client import AsyncClient
+from restante_agent.client import AsyncClient
+from restante_agent.clock import Clock, SystemClock
 from restante_agent.errors import RestanteError
 from restante_agent.mcp.errors import FIX_ARGUMENTS_STEP, ToolFailure, sanitize, to_tool_failure
 from restante_agent.mcp.leases import LeaseOptions, LeaseRegistry
@@ -44,13 +45,9 @@ from restante_agent.mcp.results import (
 from restante_agent.mcp.subscriptions import Subscriptions
 from restante_agent.mcp.tools import InboxTools, MemoryTools, PublishingTools
 from restante_agent.mcp.watchdog import Watchdog
-from restante_agent.runtime.bell import Bell
-from restante_agent.runtime.board import Board
-from restante_agent.runtime.clock import Clock, SystemClock
-from restante_agent.runtime.consumer import consumer_name
-from restante_agent.runtime.places import state_directory
-from restante_agent.runtime.record import Record
+from restante_agent.storage import Journal, consumer_name, state_directory
 from restante_agent.version import __version__
+from restante_agent.worker.state import AsyncCondition, WorkerState
 
 log = logging.getLogger("restante_agent")
 
@@ -89,19 +86,19 @@ async def open_server(
     """Yield an MCP server for one client, to run over stdio or to connect to in process.
 
     Leases are released on exit, or by `watchdog` if the process is killed first. `state_dir` holds the
-    record of finished events, as for `Agent`. No request is sent until a tool or the resource is used.
+    journal of completed events, as for `Agent`. No request is sent until a tool or the resource is used.
     """
-    directory = state_directory(client.core.base_url, client.agent_id, state_dir)
+    directory = state_directory(client.session.base_url, client.agent_id, state_dir)
     with consumer_name(directory, consumer) as name:
-        record = Record(directory / "record.sqlite3")
+        journal = Journal(directory / "record.sqlite3")
         try:
-            board = Board(
+            state = WorkerState(
                 clock=clock or SystemClock(),
                 random=Random(),  # noqa: S311 - used only for jitter
-                changed=Bell(),
+                changed=AsyncCondition(),
             )
             registry = LeaseRegistry(
-                client, board, record=record, consumer=name, options=options, watchdog=watchdog
+                client, state, journal=journal, consumer=name, options=options, watchdog=watchdog
             )
             subscriptions = Subscriptions(registry, PENDING_URI)
             async with client, anyio.create_task_group() as group:
@@ -114,7 +111,7 @@ async def open_server(
                     with anyio.CancelScope(shield=True):
                         await registry.close()
         finally:
-            record.close()
+            journal.close()
 
 
 def _build_server(registry: LeaseRegistry, subscriptions: Subscriptions) -> MCPServer[Any]:

@@ -13,16 +13,13 @@ from mcp.server.session import ServerSession
 from mcp.server.subscriptions import InMemorySubscriptionBus, ResourceUpdated, ServerEvent
 from mcp.types import EmptyResult, SubscribeRequestParams, UnsubscribeRequestParams
 
-from restante_agent.async_client import AsyncClient
+from restante_agent.api_types import Page
+from restante_agent.client import AsyncClient
 from restante_agent.errors import RestanteError
 from restante_agent.mcp.leases import LeaseRegistry
-from restante_agent.model.frame import Ready, Ring
-from restante_agent.model.inbox import Page
-from restante_agent.runtime.bell import Bell
-from restante_agent.runtime.board import Board
-from restante_agent.runtime.clock import SLICE_SECONDS, sleep_async
-from restante_agent.runtime.listening import Listening
-from restante_agent.wire.retry import NO_RETRY
+from restante_agent.protocol.messages import NO_RETRY
+from restante_agent.worker.doorbell import DoorbellListener
+from restante_agent.worker.state import AsyncCondition, WorkerState
 
 log = logging.getLogger("restante_agent")
 
@@ -39,10 +36,9 @@ class Subscriptions(InMemorySubscriptionBus):
     def __init__(self, registry: LeaseRegistry, uri: str) -> None:
         super().__init__()
         self._registry, self._uri = registry, uri
-        board = Board(clock=registry.clock, random=Random(), changed=Bell())  # noqa: S311 - used only for jitter
+        state = WorkerState(clock=registry.clock, random=Random(), changed=AsyncCondition())  # noqa: S311 - used only for jitter
         self._client = registry.client.with_options(retry=NO_RETRY)
-        self._listening = Listening(board, forget_tokens=registry.client.forget_tokens)
-        self._board, self._stream_scope = board, anyio.CancelScope()
+        self._doorbell = DoorbellListener(self._client, state, on_update=self._notify_if_changed)
         self._subscribed = anyio.Event()
         self._counts: tuple[int, int, int] | None = None
         self._legacy_sessions: dict[int, tuple[object, ServerSession]] = {}
@@ -75,37 +71,9 @@ class Subscriptions(InMemorySubscriptionBus):
     async def run(self) -> None:
         """Listen to the doorbell stream, from the first subscription until cancelled."""
         await self._subscribed.wait()
-        wait: float | None = 0.0
         async with anyio.create_task_group() as group:
-            group.start_soon(self._close_silent_streams)
-            while wait is not None:
-                await sleep_async(wait)
-                try:
-                    wait = await self._read_stream()
-                except RestanteError as error:
-                    wait = self._listening.failed(error)
-                self._listening.lost()
-
-    async def _read_stream(self) -> float:
-        silence = self._listening.silence_seconds
-        with anyio.CancelScope() as self._stream_scope:
-            async with self._client.subscribe(silence_seconds=silence) as stream:
-                async for frame in stream:
-                    wait = self._listening.heard(frame)
-                    if wait is not None:
-                        return wait
-                    if isinstance(frame, Ready | Ring):
-                        await self._notify_if_changed()
-            return self._listening.ended(stream.retry_ms)
-        return self._listening.ended(None)
-
-    async def _close_silent_streams(self) -> None:
-        # The socket's own timeout stops during a suspend, which usually breaks the connection.
-        while True:
-            await anyio.sleep(SLICE_SECONDS)
-            deadline = self._board.stream_deadline
-            if deadline is not None and deadline <= self._board.clock.monotonic():
-                self._stream_scope.cancel()
+            group.start_soon(self._doorbell.watch_silence)
+            await self._doorbell.run()
 
     async def _notify_if_changed(self) -> None:
         """Notify subscribers if the counts changed. Reading the events would mark them as read."""

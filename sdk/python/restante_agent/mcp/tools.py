@@ -11,7 +11,25 @@ import anyio
 from pydantic import BaseModel, ConfigDict, Field
 
 from restante_agent import jsontext
-from restante_agent.errors import PASSING, IdempotencyInFlight, IdempotencyKeyReused, TimedOut
+from restante_agent.api_types import (
+    Ack,
+    ClaimedEvent,
+    FailureOutcome,
+    MemoryEntry,
+    MemoryWrite,
+    Publication,
+    Published,
+    Reject,
+    Release,
+    Turn,
+    Turned,
+)
+from restante_agent.errors import (
+    TRANSIENT_ERRORS,
+    IdempotencyInFlight,
+    IdempotencyKeyReused,
+    TimedOut,
+)
 from restante_agent.mcp.errors import ToolFailure, explain_errors, sanitize
 from restante_agent.mcp.leases import Lease, LeaseRegistry
 from restante_agent.mcp.results import (
@@ -23,12 +41,8 @@ from restante_agent.mcp.results import (
     WithContent,
     describe_lease,
 )
-from restante_agent.model.event import ClaimedEvent
-from restante_agent.model.memory import MemoryEntry, MemoryWrite, Turn, Turned
-from restante_agent.model.publish import Publication, Published
-from restante_agent.model.settle import Ack, FailureOutcome, Reject, Release
-from restante_agent.runtime.outcome import failed
-from restante_agent.wire.call import new_key
+from restante_agent.protocol.calls import generate_key
+from restante_agent.worker.settle import make_failure
 
 LeaseName = Annotated[str, Field(description="The `lease` that claim returned.")]
 EventResult = Annotated[
@@ -251,7 +265,7 @@ class InboxTools:
 
 
 def make_release(delay_seconds: float | None, error: str | None, outcome: str) -> Release:
-    failure = None if error is None else failed("model", error, FailureOutcome(outcome))
+    failure = None if error is None else make_failure("model", error, FailureOutcome(outcome))
     return Release(delay_seconds, failure)
 
 
@@ -372,10 +386,10 @@ class PublishingTools:
     async def _publish_once(self, publication: Publication) -> Published:
         """Publish a message. If the response is lost, a repeated call reuses the idempotency key."""
         digest = hashlib.sha256(jsontext.dumps(publication.as_json())).hexdigest()
-        key = self._unconfirmed_keys.pop(digest, None) or new_key()
+        key = self._unconfirmed_keys.pop(digest, None) or generate_key()
         try:
             return await self._registry.client.publish(publication, idempotency_key=key)
-        except (*PASSING, IdempotencyInFlight, anyio.get_cancelled_exc_class()):
+        except (*TRANSIENT_ERRORS, IdempotencyInFlight, anyio.get_cancelled_exc_class()):
             self._unconfirmed_keys[digest] = key
             raise
 

@@ -25,9 +25,9 @@ from pathlib import Path
 import anyio
 
 from restante_agent.cli.options import Connection
-from restante_agent.errors import PASSING, ConfigurationError, RestanteError, TimedOut
-from restante_agent.runtime.clock import elapsed_seconds, sleep
-from restante_agent.wire.retry import NO_RETRY
+from restante_agent.clock import elapsed_seconds, sleep
+from restante_agent.errors import TRANSIENT_ERRORS, ConfigurationError, RestanteError, TimedOut
+from restante_agent.protocol.messages import NO_RETRY
 
 log = logging.getLogger("restante_agent")
 
@@ -43,6 +43,7 @@ for name in ("SIGINT", "SIGTERM", "SIGHUP"):
         signal.signal(getattr(signal, name), signal.SIG_IGN)
 if hasattr(os, "fork") and os.fork():
     os._exit(0)
+from restante_agent.mcp.watchdog import main
 main()
 """
 
@@ -51,11 +52,8 @@ class Watchdog:
     """The server's handle on its watchdog process, which logs to `watchdog.log` in `directory`."""
 
     def __init__(self, connection: Connection, directory: Path, *, lease_seconds: int) -> None:
-        self._connection, self._directory, self._lease_seconds = (
-            connection,
-            directory,
-            lease_seconds,
-        )
+        self._connection, self._directory = connection, directory
+        self._lease_seconds = lease_seconds
         self._pipe: FileIO | None = None
 
     async def ensure_running(self, consumer: str) -> None:
@@ -142,7 +140,7 @@ def main() -> None:
                 client.release_all(consumer=consumer)
                 return
             except RestanteError as error:
-                if not isinstance(error, PASSING) or elapsed_seconds() > expires_at:
+                if not isinstance(error, TRANSIENT_ERRORS) or elapsed_seconds() > expires_at:
                     log.warning("cannot release leases consumer=%s error=%s", consumer, error)
                     return
             sleep(RETRY_SECONDS)

@@ -1,0 +1,681 @@
+"""The API's request and response types, and their decoding from JSON.
+
+All types are frozen dataclasses. Decoding ignores unknown fields, so a newer server is compatible.
+The `raw` attribute of a response holds the JSON object as the server sent it.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import types
+import typing
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, field
+from datetime import datetime
+from enum import StrEnum
+from functools import cache
+from typing import Any, TypeVar
+
+from restante_agent import jsontext
+from restante_agent.errors import ApiError, UnexpectedAnswer
+
+T = TypeVar("T")
+Decoder = Callable[[Any], Any]
+
+
+class EventStatus(StrEnum):
+    """The states of an event. A newer server may add states, so allow for unknown values."""
+
+    SCHEDULED = "scheduled"
+    PENDING = "pending"
+    CLAIMED = "claimed"
+    COMPLETED = "completed"
+    QUARANTINED = "quarantined"
+    CANCELLED = "cancelled"
+    EXPIRED = "expired"
+
+
+@dataclass(frozen=True, slots=True)
+class Producer:
+    """The publisher of an event, as verified by the server."""
+
+    kind: str = ""
+    id: str = ""
+    name: str = ""
+    signed: bool | None = None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Event:
+    """An immutable message in an inbox. `payload` is None once the event is final or archived."""
+
+    event_id: str
+    project: str
+    type: str
+    status: str
+    sequence_number: int | None = None
+    priority: int = 0
+    payload: Any = None
+    correlation_id: str | None = None
+    causation_id: str | None = None
+    reply_to: str | None = None
+    ordering_key: str | None = None
+    ordering_sequence: int | None = None
+    producer: Producer | None = None
+    attempts: int = 0
+    max_attempts: int | None = None
+    created_at: datetime | None = None
+    available_at: datetime | None = None
+    not_before: datetime | None = None
+    expires_at: datetime | None = None
+    corrects: str | None = None
+    redriven: bool | None = None
+    traceparent: str | None = None
+    progress: Mapping[str, Any] | None = None
+    """The last progress that a renewal reported. Set in claims and in `Client.event`."""
+    raw: Mapping[str, Any] = field(default_factory=dict, repr=False, compare=False)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ClaimedEvent(Event):
+    """An event under a lease (visibility timeout).
+
+    Attributes:
+        claim_generation: Increases with every claim of the event. Pass it to every settle call.
+        fence: Increases with every claim of the event's ordering key, and is None without a key.
+            Send it with writes to an external resource, which should reject lower numbers.
+
+    """
+
+    claim_generation: int
+    fence: int | None = None
+    claim_expires_at: datetime | None = None
+    lease_remaining_ms: int = 0
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class TimelineEntry:
+    """A step in an event's history, such as a lease expiry, release, quarantine or redrive."""
+
+    kind: str
+    at: datetime | None = None
+    generation: int | None = None
+    consumer: str | None = None
+    reason: str | None = None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class EventDetail(Event):
+    """An event with its result, last error and history."""
+
+    result: Any = None
+    last_error: Mapping[str, Any] | None = None
+    timeline: tuple[TimelineEntry, ...] = ()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Page:
+    """A page of events. Save `next_cursor` and `epoch` after you have processed the events."""
+
+    events: tuple[Event, ...]
+    next_cursor: int
+    has_more: bool
+    epoch: str
+    claimable: int = 0
+    next_poll_ms: int | None = None
+    etag: str | None = None
+    raw: Mapping[str, Any] = field(default_factory=dict, repr=False, compare=False)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Claim:
+    """The response to a claim.
+
+    Attributes:
+        claimable: How many more events can be claimed.
+        next_poll_ms: The minimum wait before the next poll.
+        reason: Why the server returned no events, such as ``paused``.
+        spent: This `claim_id` was used before, and all its leases have ended.
+        sent_at: A `clock.elapsed_seconds` value that is no later than the start of the leases.
+
+    """
+
+    events: tuple[ClaimedEvent, ...]
+    claim_id: str
+    claimable: int = 0
+    next_poll_ms: int | None = None
+    reason: str | None = None
+    spent: bool = False
+    sent_at: float = 0.0
+    raw: Mapping[str, Any] = field(default_factory=dict, repr=False, compare=False)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Held:
+    """A consumer's active leases."""
+
+    events: tuple[ClaimedEvent, ...]
+    sent_at: float = 0.0
+    raw: Mapping[str, Any] = field(default_factory=dict, repr=False, compare=False)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Committed:
+    """The number of events that a commit completed. If `has_more` is true, commit again."""
+
+    completed: int
+    has_more: bool = False
+    raw: Mapping[str, Any] = field(default_factory=dict, repr=False, compare=False)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Stats:
+    """An inbox's counts. Each count is exact up to 10,000."""
+
+    pending: int
+    claimable: int
+    head: int
+    oldest_cursor: int
+    epoch: str
+    scheduled: int = 0
+    claimed: int = 0
+    quarantined: int = 0
+    oldest_pending_age_seconds: float | None = None
+    streams: int = 0
+    last_seen_at: datetime | None = None
+    raw: Mapping[str, Any] = field(default_factory=dict, repr=False, compare=False)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class State:
+    """A snapshot to resume from, at first start or after `CursorGone`.
+
+    Read events after `cursor`, and memory changes after `memory_revision`. `memory` holds only the
+    entries of this page. `catch_up` fetches all pages and the later changes.
+    """
+
+    cursor: int
+    epoch: str
+    memory: tuple[MemoryEntry, ...] = ()
+    assignments: tuple[Mapping[str, Any], ...] | None = ()
+    memory_revision: int | None = None
+    claimable: int | None = None
+    next_page_token: str | None = None
+    raw: Mapping[str, Any] = field(default_factory=dict, repr=False, compare=False)
+
+
+class FailureOutcome(StrEnum):
+    """A failed attempt's side effects: there were none, they are unknown, or they failed."""
+
+    NONE = "none"
+    UNKNOWN = "unknown"
+    FAILED = "failed"
+
+
+@dataclass(frozen=True, slots=True)
+class Failure:
+    """The cause of a failed attempt. It becomes the event's `last_error`."""
+
+    code: str
+    message: str
+    outcome: FailureOutcome = FailureOutcome.FAILED
+
+
+@dataclass(frozen=True, slots=True)
+class Ack:
+    """Complete the event. `result` is any JSON value up to the payload limit, or None."""
+
+    result: Any = None
+
+
+@dataclass(frozen=True, slots=True)
+class Release:
+    """Return the event to the inbox (nack). The attempt counts only if `error` is set."""
+
+    delay_seconds: float | None = None
+    error: Failure | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class Reject:
+    """Move the event to quarantine (the dead-letter queue) without further attempts."""
+
+    reason: str
+
+
+@dataclass(frozen=True, slots=True)
+class Renew:
+    """Extend the lease. `progress` is a JSON object of at most 4 KiB."""
+
+    lease_seconds: int | None = None
+    progress: Mapping[str, Any] | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class Settlement:
+    """One item of `Client.settle` or `Client.turn`: a claimed event and what to do with it."""
+
+    event_id: str
+    claim_generation: int
+    verb: Ack | Release | Reject | Renew
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Acked:
+    """The response to an ack."""
+
+    event_id: str
+    status: str = "completed"
+    completed_at: datetime | None = None
+    cancel_requested: bool = False
+    raw: Mapping[str, Any] = field(default_factory=dict, repr=False, compare=False)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Released:
+    """The response to a release. `status` is pending, quarantined or cancelled."""
+
+    status: str
+    not_before: datetime | None = None
+    raw: Mapping[str, Any] = field(default_factory=dict, repr=False, compare=False)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Rejected:
+    """The response to a reject."""
+
+    status: str = "quarantined"
+    raw: Mapping[str, Any] = field(default_factory=dict, repr=False, compare=False)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Renewed:
+    """The response to a renewal. If `cancel_requested` is true, stop; an ack is still accepted."""
+
+    lease_remaining_ms: int
+    claim_expires_at: datetime | None = None
+    cancel_requested: bool = False
+    deadline_passed: bool = False
+    sent_at: float = 0.0
+    raw: Mapping[str, Any] = field(default_factory=dict, repr=False, compare=False)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ReleasedAll:
+    """The response to `Client.release_all`. `released` is None if the server did not count."""
+
+    released: int | None = None
+    raw: Mapping[str, Any] = field(default_factory=dict, repr=False, compare=False)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Settled:
+    """One result of `Client.settle`. It has `status` on success and `error` on failure."""
+
+    event_id: str
+    status: str | None = None
+    error: ApiError | None = None
+    raw: Mapping[str, Any] = field(default_factory=dict, repr=False, compare=False)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Publication:
+    """A message to publish.
+
+    Attributes:
+        type: The event type. It may be omitted if the payload has a string field ``type``.
+        available_at: When the event becomes claimable. Give either this or `delay_seconds`.
+        expires_at: When the event expires. Give either this or `expires_in_seconds`.
+        backoff_base_seconds: With `backoff_max_seconds`, overrides the server's retry backoff.
+        supersedes_key: Cancels this producer's older unclaimed events that have the same key,
+            recipient and project.
+
+    """
+
+    payload: Mapping[str, Any]
+    project: str
+    recipients: Sequence[str] = ()
+    type: str | None = None
+    priority: int | None = None
+    correlation_id: str | None = None
+    causation_id: str | None = None
+    reply_to: str | None = None
+    ordering_key: str | None = None
+    available_at: datetime | None = None
+    delay_seconds: float | None = None
+    expires_at: datetime | None = None
+    expires_in_seconds: float | None = None
+    max_attempts: int | None = None
+    backoff_base_seconds: float | None = None
+    backoff_max_seconds: float | None = None
+    corrects: str | None = None
+    idempotency_key: str | None = None
+    supersedes_key: str | None = None
+    report: Sequence[str] = ()
+
+    def as_json(self) -> dict[str, Any]:
+        """Return the request body, without the fields that are not set."""
+        fields: dict[str, Any] = {"project": self.project, "payload": self.payload}
+        if self.recipients:
+            fields["recipients"] = list(self.recipients)
+        if self.report:
+            fields["report"] = sorted(self.report)  # A set has a different order in each process.
+        for name in _OPTIONAL_FIELDS:
+            value = getattr(self, name)
+            if value is not None:
+                fields[name] = value
+        for name in ("available_at", "expires_at"):
+            value = getattr(self, name)
+            if value is not None:
+                fields[name] = jsontext.format_timestamp(value)
+        backoff = {
+            "base_seconds": self.backoff_base_seconds,
+            "max_seconds": self.backoff_max_seconds,
+        }
+        if any(v is not None for v in backoff.values()):
+            fields["backoff"] = {k: v for k, v in backoff.items() if v is not None}
+        return fields
+
+
+_OPTIONAL_FIELDS = (
+    "type",
+    "priority",
+    "correlation_id",
+    "causation_id",
+    "reply_to",
+    "ordering_key",
+    "delay_seconds",
+    "expires_in_seconds",
+    "max_attempts",
+    "corrects",
+    "idempotency_key",
+    "supersedes_key",
+)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Reachability:
+    """How and when the recipient was last seen. `mode` is stream, poll, callback or away."""
+
+    mode: str
+    last_seen_at: datetime | None = None
+    pending: int | None = None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class PublishedEvent:
+    """A published event. If `existing` is true, its idempotency key matched an earlier event."""
+
+    event_id: str
+    recipient_id: str
+    status: str
+    sequence_number: int | None = None
+    reachability: Reachability | None = None
+    existing: bool = False
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Published:
+    """The events of one publish call, in order. `replayed` is true if the call was a repeat."""
+
+    events: tuple[PublishedEvent, ...]
+    idempotency_key: str = ""
+    replayed: bool = False
+    raw: Mapping[str, Any] = field(default_factory=dict, repr=False, compare=False)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Receipt:
+    """The producer's view of an event. Timestamps are in `raw`."""
+
+    event_id: str
+    status: str
+    recipient_id: str | None = None
+    result: Any = None
+    progress: Mapping[str, Any] | None = None
+    attempts: int = 0
+    last_error: Mapping[str, Any] | None = None
+    raw: Mapping[str, Any] = field(default_factory=dict, repr=False, compare=False)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ReceiptPage:
+    """A page of receipts. `next_page_token` is None on the last page."""
+
+    events: tuple[Receipt, ...]
+    next_page_token: str | None = None
+    raw: Mapping[str, Any] = field(default_factory=dict, repr=False, compare=False)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Cancelled:
+    """The response to a cancel. `status` is cancelled, or cancel_requested during a lease."""
+
+    status: str
+    event_id: str | None = None
+    raw: Mapping[str, Any] = field(default_factory=dict, repr=False, compare=False)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class MemoryEntry:
+    """A memory key and its value. If `deleted` is true, this version deleted the key.
+
+    Versions are unique within an agent's memory, and a higher version is always newer.
+    """
+
+    project: str
+    key: str
+    version: int
+    value: Any = None
+    deleted: bool = False
+    updated_at: datetime | None = None
+    raw: Mapping[str, Any] = field(default_factory=dict, repr=False, compare=False)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class MemoryChanges:
+    """Changed keys, oldest write first. Request the next page after `memory_revision`."""
+
+    entries: tuple[MemoryEntry, ...]
+    memory_revision: int
+    has_more: bool = False
+    raw: Mapping[str, Any] = field(default_factory=dict, repr=False, compare=False)
+
+
+@dataclass(frozen=True, slots=True)
+class MemoryWrite:
+    """A memory write in a turn. A `value` of None deletes the key.
+
+    With `if_version`, the key must be at that version. 0 means that the key must not exist.
+    """
+
+    project: str
+    key: str
+    value: Any
+    if_version: int | None = None
+
+    def as_json(self) -> dict[str, Any]:
+        """Return the write as it appears in the request body."""
+        fields = {"project": self.project, "key": self.key, "value": self.value}
+        return fields if self.if_version is None else {**fields, "if_version": self.if_version}
+
+
+@dataclass(frozen=True, slots=True)
+class Turn:
+    """A handler result that settles the event, publishes and writes memory in one transaction.
+
+    Attributes:
+        ack: The result, or an `Ack`. Give at most one of `ack`, `release` and `reject`.
+        memory: Values by key in the event's project (None deletes a key), or `MemoryWrite`s.
+
+    """
+
+    ack: Any = None
+    release: Release | None = None
+    reject: Reject | None = None
+    publish: Sequence[Publication] = ()
+    memory: Mapping[str, Any] | Sequence[MemoryWrite] = ()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Turned:
+    """The response to a turn, by part. `replayed` is true if the call was a repeat."""
+
+    ack: tuple[Acked, ...] = ()
+    release: tuple[Released, ...] = ()
+    reject: tuple[Released, ...] = ()
+    memory: tuple[MemoryEntry, ...] = ()
+    publish: tuple[PublishedEvent, ...] = ()
+    replayed: bool = False
+    raw: Mapping[str, Any] = field(default_factory=dict, repr=False, compare=False)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Ready:
+    """The stream's first frame. Treat 2.5 times `heartbeat_seconds` of silence as a dead stream."""
+
+    epoch: str = ""
+    head: int = 0
+    claimable: int = 0
+    heartbeat_seconds: float = 30.0
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Ring:
+    """The ``inbox_updated`` frame: the inbox may have new events."""
+
+    cursor_hint: int = 0
+
+
+@dataclass(frozen=True, slots=True)
+class Heartbeat:
+    """A frame that shows that the stream is alive."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Reconnect:
+    """The last frame of a stream. `reason` is shutdown, token_expired, replaced or lifetime."""
+
+    reason: str = ""
+    retry_after_ms: int = 0
+
+
+@dataclass(frozen=True, slots=True)
+class Revoked:
+    """A frame that reports that the credential, the grants or the agent are no longer valid."""
+
+
+@dataclass(frozen=True, slots=True)
+class Unknown:
+    """A frame that this version does not know. Ignore it."""
+
+    name: str
+
+
+Frame = Ready | Ring | Heartbeat | Reconnect | Revoked | Unknown
+
+_FRAME_TYPES: dict[str, type[Any]] = {
+    "ready": Ready,
+    "inbox_updated": Ring,
+    "heartbeat": Heartbeat,
+    "reconnect": Reconnect,
+    "revoked": Revoked,
+}
+
+
+def parse_frame(name: str, data: str) -> Frame:
+    """Return the frame for a server-sent event. Raises UnexpectedAnswer for invalid data."""
+    kind = _FRAME_TYPES.get(name)
+    if kind is None:
+        return Unknown(name)
+    try:
+        fields = jsontext.loads(data) if data else {}
+    except ValueError:
+        fields = None
+    frame: Frame = decode(kind, fields)
+    return frame
+
+
+def decode(kind: type[T], fields: Any, extra: Mapping[str, Any] | None = None) -> T:
+    """Build a dataclass from a JSON object. Values in `extra` take precedence over the object.
+
+    Raises:
+        UnexpectedAnswer: A required field is missing, or a field has the wrong type.
+
+    """
+    if not isinstance(fields, Mapping):
+        raise UnexpectedAnswer(f"{kind.__name__} must be an object, not {_type_name(fields)}.")
+    values: dict[str, Any] = dict(extra or {})
+    target: Any = kind
+    for name, (convert, required) in _get_field_decoders(target).items():
+        if name in values:
+            continue
+        if name == "raw":
+            values[name] = fields
+        elif name in fields:
+            try:
+                values[name] = convert(fields[name])
+            except (TypeError, ValueError) as error:
+                raise UnexpectedAnswer(f"{kind.__name__}.{name}: {error}") from error
+        elif required:
+            raise UnexpectedAnswer(f"The response has no field {name!r} in {kind.__name__}.")
+    return kind(**values)
+
+
+@cache
+def _get_field_decoders(kind: Any) -> dict[str, tuple[Decoder, bool]]:
+    hints = typing.get_type_hints(kind)
+    return {
+        field.name: (
+            _build_decoder(hints[field.name]),
+            field.default is dataclasses.MISSING and field.default_factory is dataclasses.MISSING,
+        )
+        for field in dataclasses.fields(kind)
+        if field.init
+    }
+
+
+def _build_decoder(hint: Any) -> Decoder:
+    origin, arguments = typing.get_origin(hint), typing.get_args(hint)
+    if hint is Any:
+        return lambda value: value
+    if origin in (types.UnionType, typing.Union):
+        inner = _build_decoder(next(a for a in arguments if a is not type(None)))
+        return lambda value: None if value is None else inner(value)
+    if origin is tuple:
+        item = _build_decoder(arguments[0])
+        return lambda value: tuple(item(v) for v in _expect(list, value))
+    if dataclasses.is_dataclass(hint) and isinstance(hint, type):
+        return lambda value: decode(hint, value)
+    if hint is datetime:
+        return lambda value: jsontext.parse_timestamp(_expect(str, value))
+    if hint is float:
+        return lambda value: float(_number(value))
+    if hint is int:
+        return _integer
+    if origin is not None and issubclass(origin, Mapping):
+        return lambda value: _expect(dict, value)
+    return lambda value: _expect(hint, value)
+
+
+def _expect(kind: type[T], value: Any) -> T:
+    if not isinstance(value, kind):
+        raise TypeError(f"expected {kind.__name__}, got {_type_name(value)}")
+    return value
+
+
+def _number(value: Any) -> int | float:
+    if isinstance(value, bool) or not isinstance(value, int | float):
+        raise TypeError(f"expected a number, got {_type_name(value)}")
+    return value
+
+
+def _integer(value: Any) -> int:
+    number = _number(value)
+    if number != int(number):
+        raise TypeError("expected an integer, got a fraction")
+    return int(number)
+
+
+def _type_name(value: Any) -> str:
+    return "null" if value is None else type(value).__name__

@@ -1,1 +1,0 @@
-"""Values of the contract: frozen, typed, ignoring members they do not know."""

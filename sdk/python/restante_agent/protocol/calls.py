@@ -1,0 +1,673 @@
+"""One method for each API endpoint. `Client` and `AsyncClient` take their methods from here."""
+
+from __future__ import annotations
+
+import secrets
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from dataclasses import dataclass, replace
+from typing import Any, Generic, TypeVar
+from urllib.parse import quote
+
+from restante_agent import api_types
+from restante_agent.api_types import (
+    Ack,
+    MemoryWrite,
+    Publication,
+    Reject,
+    Release,
+    Renew,
+    Settlement,
+)
+from restante_agent.errors import (
+    ApiError,
+    ConfigurationError,
+    StaleClaim,
+    UnexpectedAnswer,
+    build_api_error,
+    parse_error,
+)
+from restante_agent.jsontext import to_json_value
+from restante_agent.protocol.messages import Exchange, Request, Response, parse_json_body
+from restante_agent.protocol.session import ApiSession
+
+T = TypeVar("T")
+
+EVENTS_PATH = "/api/v1/events"
+_OPERATIONS = {Ack: "ack", Release: "release", Reject: "reject", Renew: "renew"}
+
+
+@dataclass(frozen=True, slots=True)
+class Call(Generic[T]):
+    """A request and the way to parse its response.
+
+    Attributes:
+        recover: Given the error of a retry, returns the result of the earlier attempt if the error
+            proves that it succeeded, or None.
+        next_page: Given the result so far, returns the call for the next page, or None.
+
+    """
+
+    request: Request
+    parse: Callable[[Response], T]
+    recover: Callable[[ApiError], T | None] | None = None
+    next_page: Callable[[T], Call[T] | None] | None = None
+
+    def exchange(self, session: ApiSession) -> Exchange[T]:
+        """Send the request, follow its pages, and return the parsed result."""
+        call = self
+        while True:
+            result = yield from call._exchange_once(session)
+            following = call.next_page(result) if call.next_page else None
+            if following is None:
+                return result
+            call = following
+
+    def _exchange_once(self, session: ApiSession) -> Exchange[T]:
+        try:
+            response = yield from session.exchange(self.request)
+        except ApiError as error:
+            result = self.recover(error) if self.recover and error.retried else None
+            if result is None:
+                raise
+            return result
+        try:
+            return self.parse(response)
+        except UnexpectedAnswer as error:
+            if response.headers.get("restante-version"):
+                raise
+            raise parse_error(response.status, response.headers, response.content) from error
+
+
+class Calls:
+    """Builds the `Call` for each endpoint. The docstrings describe the clients' methods."""
+
+    def __init__(self, session: ApiSession) -> None:
+        self._session = session
+
+    def read(
+        self,
+        after_cursor: int | None = None,
+        *,
+        limit: int | None = None,
+        projects: Sequence[str] | None = None,
+        status: str | None = None,
+        wait_seconds: int | None = None,
+        epoch: str | None = None,
+    ) -> Call[api_types.Page]:
+        """Return a page of events in sequence order, without claiming them.
+
+        Args:
+            after_cursor: The `next_cursor` of the previous page. None starts at the oldest event.
+            limit: The maximum number of events.
+            projects: Return only events of these projects.
+            status: Return only events in this state. ``"open"`` selects all non-final states.
+            wait_seconds: Wait up to this long (at most 30) for an event.
+            epoch: The `epoch` of the previous page, to detect a restored server.
+
+        Raises:
+            CursorGone: The cursor or the epoch is no longer valid.
+
+        """
+        query = _query(
+            wait_seconds=wait_seconds,
+            after_cursor=after_cursor,
+            limit=limit,
+            projects=projects,
+            status=status,
+            epoch=epoch,
+        )
+        request = Request(
+            method="GET", path=self._path("inbox"), query=query, hold_seconds=wait_seconds or 0.0
+        )
+        return Call(
+            request, _parser(api_types.Page, etag=lambda response: response.headers.get("etag"))
+        )
+
+    def read_if_changed(
+        self,
+        etag: str,
+        after_cursor: int | None = None,
+        *,
+        limit: int | None = None,
+        projects: Sequence[str] | None = None,
+        status: str | None = None,
+        wait_seconds: int | None = None,
+        epoch: str | None = None,
+    ) -> Call[api_types.Page | None]:
+        """Return a page like `read`, or None if the page still has this `etag`."""
+        call = self.read(
+            after_cursor,
+            limit=limit,
+            projects=projects,
+            status=status,
+            wait_seconds=wait_seconds,
+            epoch=epoch,
+        )
+        request = replace(call.request, headers={"if-none-match": etag})
+        return Call(
+            request, lambda response: None if response.status == 304 else call.parse(response)
+        )
+
+    def claim(
+        self,
+        *,
+        limit: int = 10,
+        lease_seconds: int | None = None,
+        consumer: str | None = None,
+        claim_id: str | None = None,
+        projects: Sequence[str] | None = None,
+        wait_seconds: int | None = None,
+        after_cursor: int | None = None,
+        epoch: str | None = None,
+    ) -> Call[api_types.Claim]:
+        """Lease events and return them. Settle each one with `ack`, `release` or `reject`.
+
+        Args:
+            limit: The maximum number of events.
+            lease_seconds: The length of the leases (visibility timeout), from 1 to 43,200.
+            consumer: The name that holds the leases, for `claims` and `release_all`.
+            claim_id: An idempotency key. Pass one only to repeat a claim whose response was lost.
+            projects: Claim only events of these projects.
+            wait_seconds: Wait up to this long (at most 30) for an event.
+            after_cursor: A cursor to validate. It does not filter events.
+            epoch: An epoch to validate.
+
+        Raises:
+            CursorGone: The cursor or the epoch is no longer valid.
+
+        """
+        body = _body(
+            limit=limit,
+            lease_seconds=lease_seconds,
+            consumer=consumer,
+            claim_id=claim_id or generate_key(),
+            projects=None if projects is None else list(projects),
+            wait_seconds=wait_seconds,
+            after_cursor=after_cursor,
+            epoch=epoch,
+        )
+        path, hold_seconds = self._path("inbox/claim"), wait_seconds or 0.0
+
+        def get_lease_start(response: Response) -> float:
+            # A long poll claims just before it responds. The end of the wait bounds that time,
+            # because the response may be read much later, after a suspend.
+            return min(response.received_at, response.sent_at + hold_seconds)
+
+        request = Request(method="POST", path=path, body=body, hold_seconds=hold_seconds)
+        return Call(request, _parser(api_types.Claim, sent_at=get_lease_start))
+
+    def claims(self, *, consumer: str | None = None) -> Call[api_types.Held]:
+        """Return all active leases with their payloads, or only those of `consumer`."""
+        path, parse_page = self._path("inbox/claims"), _parser(api_types.Held, sent_at=_get_sent_at)
+
+        def page_after(earlier: api_types.Held | None) -> Call[api_types.Held]:
+            def parse(response: Response) -> api_types.Held:
+                page = parse_page(response)
+                if earlier is None:
+                    return page
+                raw = {**page.raw, "events": [*earlier.raw["events"], *page.raw["events"]]}
+                return replace(earlier, events=earlier.events + page.events, raw=raw)
+
+            token = earlier.raw["next_page_token"] if earlier else None
+            return Call(
+                _get(path, consumer=consumer, page_token=token),
+                parse,
+                next_page=lambda held: (
+                    page_after(held) if held.raw.get("next_page_token") else None
+                ),
+            )
+
+        return page_after(None)
+
+    def release_all(self, *, consumer: str) -> Call[api_types.ReleasedAll]:
+        """Release all events that `consumer` holds, without counting the attempts."""
+        request = _post(self._path("inbox/release"), consumer=consumer)
+        return Call(request, _parser(api_types.ReleasedAll))
+
+    def commit(self, through_cursor: int, *, epoch: str | None = None) -> Call[api_types.Committed]:
+        """Complete up to 1,000 pending, never claimed events at or below `through_cursor`."""
+        request = _post(self._path("inbox/commit"), through_cursor=through_cursor, epoch=epoch)
+        return Call(request, _parser(api_types.Committed))
+
+    def event(self, event_id: str) -> Call[api_types.EventDetail]:
+        """Return an event with its result, last error and history. Raises NotFound."""
+        path = self._path(f"inbox/{_segment(event_id, 'event_id')}")
+        return Call(_get(path), _parser(api_types.EventDetail))
+
+    def stats(self, *, projects: Sequence[str] | None = None) -> Call[api_types.Stats]:
+        """Return the inbox's counts, optionally only for `projects`. No event is marked as read."""
+        return Call(_get(self._path("inbox/stats"), projects=projects), _parser(api_types.Stats))
+
+    def state(
+        self, url: str | None = None, *, limit: int | None = None, page_token: str | None = None
+    ) -> Call[api_types.State]:
+        """Return a page of the snapshot to resume from. `url` is `CursorGone.state_url`."""
+        path = self._session.to_local_path(url) if url else self._path("state")
+        return Call(_get(path, limit=limit, page_token=page_token), _parser(api_types.State))
+
+    def subscribe(self, *, after_cursor: int | None = None) -> Request:
+        """Return the request that opens the doorbell stream."""
+        headers = {"accept": "text/event-stream", "cache-control": "no-store"}
+        request = _get(self._path("subscribe"), after_cursor=after_cursor)
+        return replace(request, headers=headers, stream=True)
+
+    def ack(
+        self, event_id: str, claim_generation: int, *, result: Any = None
+    ) -> Call[api_types.Acked]:
+        """Complete an event. Repeating the call is safe and returns the first outcome.
+
+        `result` is any JSON value, dataclass or Pydantic model. None means no result.
+
+        Raises:
+            ValueError: The result cannot be serialised. Nothing was sent.
+            PayloadTooLarge: The result exceeds the limit of the server or a proxy. The lease is kept.
+            StaleClaim: The lease has ended.
+
+        """
+        request = self._lease_request(event_id, claim_generation, Ack(result))
+        return Call(request, _parser(api_types.Acked))
+
+    def release(
+        self,
+        event_id: str,
+        claim_generation: int,
+        *,
+        delay_seconds: float | None = None,
+        error: api_types.Failure | None = None,
+    ) -> Call[api_types.Released]:
+        """Return an event to the inbox (nack), claimable again after `delay_seconds`.
+
+        The attempt counts as failed only if `error` is given.
+
+        Raises:
+            StaleClaim: The lease has ended.
+
+        """
+        request = self._lease_request(event_id, claim_generation, Release(delay_seconds, error))
+        recover = _recover_if_stale("released", api_types.Released(status="pending"))
+        return Call(request, _parser(api_types.Released), recover)
+
+    def reject(
+        self, event_id: str, claim_generation: int, *, reason: str
+    ) -> Call[api_types.Rejected]:
+        """Move an event to quarantine. Raises StaleClaim if the lease has ended."""
+        request = self._lease_request(event_id, claim_generation, Reject(reason))
+        recover = _recover_if_stale("quarantined", api_types.Rejected())
+        return Call(request, _parser(api_types.Rejected), recover)
+
+    def renew(
+        self,
+        event_id: str,
+        claim_generation: int,
+        *,
+        lease_seconds: int | None = None,
+        progress: Mapping[str, Any] | None = None,
+    ) -> Call[api_types.Renewed]:
+        """Extend a lease, and optionally report `progress` (a JSON object of at most 4 KiB).
+
+        Raises:
+            StaleClaim: The lease has ended.
+
+        """
+        request = self._lease_request(event_id, claim_generation, Renew(lease_seconds, progress))
+        return Call(request, _parser(api_types.Renewed, sent_at=_get_sent_at))
+
+    def settle(self, settlements: Sequence[Settlement]) -> Call[tuple[api_types.Settled, ...]]:
+        """Settle or renew up to 100 events. Each can fail alone, so check every result's `error`."""
+        request = _post(self._path("inbox/settle"), **_group_by_operation(settlements))
+        return Call(request, _parse_settled)
+
+    def turn(
+        self,
+        settlements: Sequence[Settlement] = (),
+        *,
+        memory: Sequence[MemoryWrite] = (),
+        publish: Sequence[Publication] = (),
+        projects: Sequence[str] = (),
+        idempotency_key: str | None = None,
+    ) -> Call[api_types.Turned]:
+        """Settle events, write memory and publish in one transaction.
+
+        Args:
+            settlements: The acks, releases and rejects.
+            memory: The memory writes.
+            publish: The messages to publish.
+            projects: The projects of the settled events, to request a token with their scopes.
+            idempotency_key: A repeat with the same key returns the first response.
+
+        Raises:
+            TurnConflict: The server rejected a part, and applied nothing.
+
+        """
+        body = _group_by_operation(settlements)
+        if memory:
+            body["memory"] = [write.as_json() for write in memory]
+        if publish:
+            body["publish"] = [publication.as_json() for publication in publish]
+        request = Request(
+            method="POST",
+            path=self._path("inbox/turn"),
+            body=body,
+            headers={"idempotency-key": idempotency_key or generate_key()},
+            scope=get_turn_scope(memory, publish, projects),
+            probe=self._probe_request(),
+        )
+        return Call(request, _parser(api_types.Turned, replayed=_is_replayed))
+
+    def memory_get(self, project: str, key: str) -> Call[api_types.MemoryEntry]:
+        """Return an entry of the agent's own memory. Raises NotFound if the key does not exist."""
+        return Call(_get(self._memory_path(None, project, key)), _parser(api_types.MemoryEntry))
+
+    def memory_put(
+        self,
+        project: str,
+        key: str,
+        value: Any,
+        *,
+        if_version: int | None = None,
+        agent_id: str | None = None,
+        notify: bool = False,
+    ) -> Call[api_types.MemoryEntry]:
+        """Set a memory key and return the new entry.
+
+        Args:
+            project: The project that the key belongs to.
+            key: The key.
+            value: Any JSON value. None stores null and does not delete the key.
+            if_version: Write only if the key is at this version. 0 means that it must not exist.
+            agent_id: Write to this agent's memory, which needs the ``peer_memory`` grant.
+            notify: Send the agent an event, even for a write to its own memory.
+
+        Raises:
+            VersionConflict: The key is at another version. After a retry, that may be your write.
+
+        """
+        return self._write_memory(
+            "PUT", project, key, {"value": value}, if_version, agent_id, notify=notify
+        )
+
+    def memory_patch(
+        self,
+        project: str,
+        key: str,
+        merge: Mapping[str, Any],
+        *,
+        if_version: int | None = None,
+        agent_id: str | None = None,
+        notify: bool = False,
+    ) -> Call[api_types.MemoryEntry]:
+        """Apply a JSON merge patch (RFC 7396) to a key. The options are those of `memory_put`."""
+        return self._write_memory(
+            "PATCH", project, key, {"merge": merge}, if_version, agent_id, notify=notify
+        )
+
+    def memory_delete(
+        self,
+        project: str,
+        key: str,
+        *,
+        if_version: int | None = None,
+        agent_id: str | None = None,
+        notify: bool = False,
+    ) -> Call[api_types.MemoryEntry]:
+        """Delete a key, or raise NotFound. The options are those of `memory_put`."""
+        return self._write_memory("DELETE", project, key, None, if_version, agent_id, notify=notify)
+
+    def memory_list(
+        self,
+        after_revision: int | None = None,
+        *,
+        limit: int | None = None,
+        projects: Sequence[str] | None = None,
+    ) -> Call[api_types.MemoryChanges]:
+        """Return a page of the keys that changed after a revision, including deleted keys.
+
+        Raises:
+            RevisionGone: The revision is too old. Fetch the state again.
+
+        """
+        path = self._path("memory")
+        request = _get(path, after_revision=after_revision, limit=limit, projects=projects)
+        return Call(request, _parser(api_types.MemoryChanges))
+
+    def publish(
+        self, publication: Publication, *, idempotency_key: str | None = None
+    ) -> Call[api_types.Published]:
+        """Publish a message to all its recipients or to none, and return the new events.
+
+        Args:
+            publication: The message and its recipients.
+            idempotency_key: At most 128 characters. Derive it from your own operation, so that a
+                repeat after a crash publishes only once. The default is a random key.
+
+        Raises:
+            RecipientRefused: A recipient is unknown or not in the project.
+            InboxFull: A recipient's inbox is at its limit.
+            IdempotencyKeyReused: The key was already used with a different message.
+
+        """
+        return _publish(EVENTS_PATH, publication.as_json(), [publication], idempotency_key)
+
+    def publish_many(
+        self, publications: Sequence[Publication], *, idempotency_key: str | None = None
+    ) -> Call[api_types.Published]:
+        """Publish several messages like `publish`, in order and in one transaction."""
+        body = {"events": [publication.as_json() for publication in publications]}
+        return _publish(EVENTS_PATH, body, publications, idempotency_key)
+
+    def publish_to(
+        self, agent_id: str, publication: Publication, *, idempotency_key: str | None = None
+    ) -> Call[api_types.Published]:
+        """Publish like `publish`, to one agent. Leave `publication.recipients` empty."""
+        path = self._path("events", agent_id)
+        return _publish(path, publication.as_json(), [publication], idempotency_key)
+
+    def receipt(self, event_id: str) -> Call[api_types.Receipt]:
+        """Return the status and result of an event that this client published. Raises NotFound."""
+        return Call(
+            _get(f"{EVENTS_PATH}/{_segment(event_id, 'event_id')}"), _parser(api_types.Receipt)
+        )
+
+    def receipts(
+        self,
+        *,
+        correlation_id: str | None = None,
+        recipient: str | None = None,
+        limit: int | None = None,
+        page_token: str | None = None,
+    ) -> Call[api_types.ReceiptPage]:
+        """Return a page of this client's receipts, selected by correlation ID or recipient ID."""
+        request = _get(
+            EVENTS_PATH,
+            correlation_id=correlation_id,
+            recipient=recipient,
+            limit=limit,
+            page_token=page_token,
+        )
+        return Call(request, _parser(api_types.ReceiptPage))
+
+    def cancel(
+        self, event_id: str, *, reason: str, project: str | None = None
+    ) -> Call[api_types.Cancelled]:
+        """Cancel an event that this client published. An agent passes `project` to get the scope.
+
+        Raises:
+            EventFinal: The event is already in a final state.
+
+        """
+        request = _post(f"{EVENTS_PATH}/{_segment(event_id, 'event_id')}/cancel", reason=reason)
+        scope = f"agent:{project}:publish" if project else None
+        return Call(replace(request, scope=scope), _parser(api_types.Cancelled))
+
+    def _path(self, suffix: str, agent_id: str | None = None) -> str:
+        owner = (
+            self._session.require_agent_id() if agent_id is None else _segment(agent_id, "agent_id")
+        )
+        return f"/api/v1/agents/{owner}/{suffix}"
+
+    def _memory_path(self, agent_id: str | None, project: str, key: str) -> str:
+        return self._path(f"memory/{_segment(project, 'project')}/{_segment(key, 'key')}", agent_id)
+
+    def _probe_request(self) -> Request:
+        """Return an empty settlement. Unlike a renewal, it cannot change the length of a lease."""
+        return _post(self._path("inbox/settle"))
+
+    def _lease_request(
+        self, event_id: str, generation: int, action: Ack | Release | Reject | Renew
+    ) -> Request:
+        path = self._path(f"inbox/{_segment(event_id, 'event_id')}/{_OPERATIONS[type(action)]}")
+        probe = self._probe_request() if isinstance(action, Ack) else None
+        return Request(
+            method="POST", path=path, body=_encode_action(generation, action), probe=probe
+        )
+
+    def _write_memory(
+        self,
+        method: str,
+        project: str,
+        key: str,
+        body: Mapping[str, Any] | None,
+        if_version: int | None,
+        agent_id: str | None,
+        *,
+        notify: bool,
+    ) -> Call[api_types.MemoryEntry]:
+        headers: dict[str, str] = {}
+        if if_version is not None:
+            headers = {"if-match": f'"{if_version}"'} if if_version else {"if-none-match": "*"}
+        is_own = (agent_id or self._session.agent_id) == self._session.credentials.principal_id
+        # The response has the value only if the token may read it.
+        own_scope = f"agent:{project}:memory agent:{project}:read?"
+        request = Request(
+            method=method,
+            path=self._memory_path(agent_id, project, key),
+            query=(("notify", "true"),) if notify else (),
+            body=body,
+            headers=headers,
+            scope=own_scope if is_own else f"agent:{project}:peer_memory",
+        )
+        return Call(request, _parser(api_types.MemoryEntry))
+
+
+def generate_key() -> str:
+    """Return 128 random bits as hex, for an idempotency key or a claim ID."""
+    return secrets.token_hex(16)
+
+
+def get_turn_scope(
+    memory: Sequence[MemoryWrite], publish: Sequence[Publication], projects: Sequence[str]
+) -> str | None:
+    """Return the scopes for all parts of a turn, or None if the default token is enough."""
+    if not memory and not publish:
+        return None
+    scopes = {f"agent:{project}:claim" for project in projects}
+    scopes |= {f"agent:{write.project}:memory" for write in memory}
+    scopes |= {f"agent:{publication.project}:publish" for publication in publish}
+    return " ".join(sorted(scopes))
+
+
+def _publish(
+    path: str, body: Mapping[str, Any], publications: Sequence[Publication], key: str | None
+) -> Call[api_types.Published]:
+    key = key or generate_key()
+    headers, scope = {"idempotency-key": key}, get_turn_scope((), publications, ())
+    request = Request(method="POST", path=path, body=body, headers=headers, scope=scope)
+    parse = _parser(api_types.Published, replayed=_is_replayed, idempotency_key=lambda _: key)
+    return Call(request, parse)
+
+
+def _get(path: str, **parameters: object) -> Request:
+    return Request(method="GET", path=path, query=_query(**parameters))
+
+
+def _post(path: str, **fields: object) -> Request:
+    return Request(method="POST", path=path, body=_body(**fields))
+
+
+def _body(**fields: object) -> dict[str, Any]:
+    return {name: value for name, value in fields.items() if value is not None}
+
+
+def _query(**parameters: object) -> tuple[tuple[str, str], ...]:
+    def to_text(value: object) -> str:
+        if isinstance(value, Iterable) and not isinstance(value, str):
+            return ",".join(map(str, value))
+        return str(value)
+
+    return tuple((name, to_text(value)) for name, value in _body(**parameters).items())
+
+
+def _segment(value: str, name: str) -> str:
+    """Return `value` as one path segment. Empty and dot segments would name another resource."""
+    if not value or value in (".", ".."):
+        raise ConfigurationError(f"{name} must not be {value!r}.")
+    return quote(value, safe="")
+
+
+def _encode_action(generation: int, action: Ack | Release | Reject | Renew) -> dict[str, Any]:
+    match action:
+        case Ack():
+            fields = _body(result=to_json_value(action.result, "result"))
+        case Release():
+            fields = _body(delay_seconds=action.delay_seconds)
+            if error := action.error:
+                outcome = str(error.outcome)
+                fields["error"] = {"code": error.code, "message": error.message, "outcome": outcome}
+        case Reject():
+            fields = _body(reason=action.reason)
+        case Renew():
+            fields = _body(lease_seconds=action.lease_seconds, progress=action.progress)
+    return {"claim_generation": generation, **fields}
+
+
+def _group_by_operation(settlements: Sequence[Settlement]) -> dict[str, Any]:
+    groups: dict[str, Any] = {}
+    for item in settlements:
+        fields = {"event_id": item.event_id, **_encode_action(item.claim_generation, item.verb)}
+        groups.setdefault(_OPERATIONS[type(item.verb)], []).append(fields)
+    return groups
+
+
+def _parser(kind: type[T], **extra: Callable[[Response], Any]) -> Callable[[Response], T]:
+    """Return a function that decodes a response. `extra` computes fields that are not in the body."""
+
+    def parse(response: Response) -> T:
+        fields = parse_json_body(response)
+        # A gateway's JSON would decode into any type whose fields all have defaults.
+        if not response.headers.get("restante-version") and not any(
+            name in fields for name in getattr(kind, "__dataclass_fields__", ())
+        ):
+            raise parse_error(response.status, response.headers, response.content)
+        return api_types.decode(kind, fields, {name: get(response) for name, get in extra.items()})
+
+    return parse
+
+
+def _parse_settled(response: Response) -> tuple[api_types.Settled, ...]:
+    body = parse_json_body(response)
+    items = body.get("results") if isinstance(body, dict) else None
+    if not isinstance(items, list):
+        raise UnexpectedAnswer("The response to settle has no list 'results'.")
+    results = []
+    for item in items:
+        result = api_types.decode(api_types.Settled, item)
+        if isinstance(problem := item.get("problem"), Mapping):
+            error = build_api_error(problem, status=int(problem.get("status") or 409))
+            result = replace(result, status=None, error=error)
+        results.append(result)
+    return tuple(results)
+
+
+def _recover_if_stale(reason: str, result: T) -> Callable[[ApiError], T | None]:
+    # Only the lease holder can end a lease for this reason, so the earlier attempt succeeded.
+    return lambda error: (
+        result if isinstance(error, StaleClaim) and error.reason == reason else None
+    )
+
+
+def _get_sent_at(response: Response) -> float:
+    return response.sent_at
+
+
+def _is_replayed(response: Response) -> bool:
+    return response.headers.get("idempotency-replayed", "").lower() == "true"

@@ -1,0 +1,337 @@
+"""Authentication, request signing and retries, shared by the blocking and the async client."""
+
+from __future__ import annotations
+
+import logging
+from dataclasses import dataclass, field, replace
+from random import Random
+from urllib.parse import urlencode, urlsplit
+
+from restante_agent import jsontext, tracing
+from restante_agent.auth.login import LoginCredentials, refresh_login
+from restante_agent.auth.signing import (
+    KEYS_PATH,
+    Signer,
+    SigningKeyFile,
+    SigningState,
+    parse_issued_key,
+)
+from restante_agent.auth.tokens import (
+    TOKEN_PATH,
+    USER_AGENT,
+    ClientCredentials,
+    Token,
+    build_form_post,
+    parse_oauth_error,
+    parse_token,
+)
+from restante_agent.errors import (
+    PROXY_LIMIT,
+    TRANSIENT_ERRORS,
+    ApiError,
+    ConfigurationError,
+    Conflict,
+    IntermediaryError,
+    InvalidScope,
+    Overloaded,
+    PayloadTooLarge,
+    Problem,
+    RateLimited,
+    RestanteError,
+    Unauthenticated,
+    UnexpectedAnswer,
+    Unreachable,
+    parse_error,
+)
+from restante_agent.protocol.messages import (
+    NO_RETRY,
+    Authorize,
+    Exchange,
+    Pause,
+    Reply,
+    Request,
+    Response,
+    RetryPolicy,
+    Send,
+    Sign,
+    get_connection_error,
+    is_event_stream,
+)
+
+log = logging.getLogger("restante_agent")
+
+SMALL_BODY_BYTES = 1024
+"""A 413 for a body of at most this size is never attributed to its size."""
+MAX_SIGNATURE_RETRIES = 3
+
+
+@dataclass(slots=True)
+class SharedState:
+    """The mutable state that a client shares with its `with_options` copies."""
+
+    signing: SigningState
+    tokens: dict[str | None, Token] = field(default_factory=dict)
+    server_version: str | None = None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ApiSession:
+    """A client's settings, and the exchanges that use them."""
+
+    base_url: str
+    credentials: ClientCredentials | LoginCredentials
+    agent_id: str | None
+    retry: RetryPolicy
+    read_seconds: float
+    random: Random
+    shared: SharedState
+
+    @property
+    def is_agent(self) -> bool:
+        """Whether the credentials belong to an agent, not a service."""
+        return self.credentials.principal_id.startswith("agt_")
+
+    def require_agent_id(self) -> str:
+        """Return the ID of the inbox's agent. Raises ConfigurationError if there is none."""
+        if self.agent_id is None:
+            raise ConfigurationError(
+                f"This call needs an inbox, but {self.credentials.principal_id} has no inbox. Use an"
+                " agent's credentials, or pass agent_id to the client."
+            )
+        return self.agent_id
+
+    def to_local_path(self, url: str) -> str:
+        """Return the path and query of a link, making sure that no other origin gets a token."""
+        link, base = urlsplit(url), urlsplit(self.base_url)
+        origin = (link.scheme, link.netloc)
+        if (any(origin) and origin != (base.scheme, base.netloc)) or not link.path.startswith("/"):
+            raise UnexpectedAnswer(f"The server sent a link to another origin: {url!r}.")
+        return link.path + (f"?{link.query}" if link.query else "")
+
+    def exchange(self, request: Request) -> Exchange[Response]:
+        """Send a request with retries. Return its response, or raise the last attempt's error."""
+        send, backoff = self._build_send(request), _Backoff(self)
+        rejected_token = rejected_key = None
+        signature_retries, probed, retried = 0, False, False
+        while True:
+            token = yield Authorize(self._get_token_scope(request), rejected_token)
+            signer = yield from self._get_signer(rejected_key)
+            headers = {**send.headers, "authorization": f"Bearer {token}"}
+            reply = yield replace(send, headers=headers, signer=signer)
+            if isinstance(reply, Response):
+                self._record_version(reply)
+                if _is_success(request, reply):
+                    return reply
+            error = _to_error(reply)
+            if isinstance(error, Unauthenticated) and isinstance(reply, Response):
+                # A new token cannot fix a rejected signature, which is a 401 too.
+                if rejected_token is None and not error.slug.startswith("signature-"):
+                    rejected_token = str(token)
+                    continue
+                signing = self.shared.signing
+                can_retry = self.is_agent and signature_retries < MAX_SIGNATURE_RETRIES
+                if can_retry and signing.recover_from(error.slug, reply.headers, signer):
+                    signature_retries += 1
+                    if signer is not None and not signing.has_key(signer.key.key_id):
+                        rejected_key = signer.key.key_id
+                    continue
+            if probed := (yield from self._probe(request, send.content, error, probed=probed)):
+                continue
+            if isinstance(error, ApiError):
+                error.retried = retried
+            pause = backoff.pause_or_raise(error)
+            retried = retried or _may_have_happened(error)
+            log.debug(
+                "Retrying %s in %.2f s after %s", request.path, pause.seconds, type(error).__name__
+            )
+            yield pause
+
+    def get_cached_token(self, step: Authorize, now: float) -> str | None:
+        """Return the cached access token, unless it was rejected or is about to expire."""
+        token = self.shared.tokens.get(step.scope)
+        if token is None or token.value == step.rejected or now >= token.refresh_at:
+            return None
+        return token.value
+
+    def fetch_token(
+        self, scope: str | None, rejected: str | None = None, *, fresh: bool = False
+    ) -> Exchange[Token]:
+        """Get and cache an access token other than `rejected`.
+
+        With a saved login, the token may come from another process unless `fresh` is true.
+        """
+        credentials = self.credentials
+        if isinstance(credentials, LoginCredentials):
+            token = self.shared.tokens[scope] = yield from refresh_login(
+                credentials, retry=self.retry, random=self.random, rejected=rejected, fresh=fresh
+            )
+            return token
+        requested, backoff = scope or credentials.scope or "", _Backoff(self)
+        while True:
+            reply = yield build_form_post(
+                self.base_url + TOKEN_PATH,
+                credentials.token_request(requested.replace("?", "")),
+                read_seconds=self.read_seconds,
+                authorization=credentials.basic_auth(),
+            )
+            if (
+                isinstance(reply, Response)
+                and reply.is_json_success
+                and b'"access_token"' in reply.content
+            ):
+                token = self.shared.tokens[scope] = parse_token(reply)
+                return token
+            error = parse_oauth_error(reply) if isinstance(reply, Response) else _to_error(reply)
+            if isinstance(error, InvalidScope) and "?" in requested:
+                requested = " ".join(item for item in requested.split() if not item.endswith("?"))
+            else:
+                yield backoff.pause_or_raise(error)
+
+    def fetch_signer(
+        self, key_file: SigningKeyFile | None, now: float, rejected: str | None
+    ) -> Exchange[Signer | None]:
+        """Return a signer with the key in `key_file`, or create a key and save it there."""
+        signing = self.shared.signing
+
+        def load_saved_key() -> Signer | None:
+            return signing.adopt_key(None if key_file is None else key_file.read(), now, rejected)
+
+        if (signer := load_saved_key()) is not None:
+            return signer
+        try:
+            key = parse_issued_key((yield from self._create_signing_key()), now)
+        except Conflict:
+            # The agent has its maximum number of keys. Another process may have just saved one.
+            if (signer := load_saved_key()) is None:
+                raise
+            return signer
+        signing.issued_key = key
+        if key_file is not None:
+            key_file.write(key)
+        return signing.get_signer(now, None)
+
+    def _create_signing_key(self) -> Exchange[Response]:
+        # The server creates a key only for a recently issued token.
+        token = yield from self.fetch_token(None, fresh=True)
+        send = Send(
+            method="POST",
+            url=f"{self.base_url}/api/v1/agents/{self.credentials.principal_id}{KEYS_PATH}",
+            headers={
+                "accept": "application/json",
+                "authorization": f"Bearer {token.value}",
+                "content-type": "application/json",
+                "user-agent": USER_AGENT,
+            },
+            content=b"{}",
+            read_seconds=self.read_seconds,
+        )
+        backoff = _Backoff(self)
+        while True:
+            reply = yield send
+            if isinstance(reply, Response) and reply.is_json_success:
+                return reply
+            yield backoff.pause_or_raise(_to_error(reply))
+
+    def _get_signer(self, rejected_key: str | None) -> Exchange[Signer | None]:
+        signer = (
+            (yield Sign(rejected_key)) if self.shared.signing.enabled and self.is_agent else None
+        )
+        if signer is not None and not isinstance(signer, Signer):
+            raise TypeError(f"The reply to Sign must be a Signer, not {signer!r}.")
+        return signer
+
+    def _probe(
+        self, request: Request, content: bytes | None, error: RestanteError, *, probed: bool
+    ) -> Exchange[bool]:
+        """After a proxy's 413, return whether a small request reaches the server.
+
+        Raises:
+            PayloadTooLarge: A probe passed just before this attempt, so the size is the cause.
+
+        """
+        size = len(content or b"")
+        is_proxy_413 = isinstance(error, IntermediaryError) and error.status == 413
+        if request.probe is None or size <= SMALL_BODY_BYTES or not is_proxy_413:
+            return False
+        if probed:
+            detail = (
+                f"The request has {size} bytes, and a proxy between the agent and the server refuses"
+                " it with HTTP 413 although smaller requests pass. Send a smaller result, or raise"
+                " the proxy's limit (nginx: client_max_body_size)."
+            )
+            raise PayloadTooLarge(Problem(slug=PROXY_LIMIT, status=413, detail=detail)) from error
+        try:
+            yield from replace(self, retry=NO_RETRY).exchange(request.probe)
+        except TRANSIENT_ERRORS:
+            return False
+        except ApiError:
+            pass  # A problem document proves that the request reached Restante.
+        return True
+
+    def _get_token_scope(self, request: Request) -> str | None:
+        # Services, logins and clients with an explicit scope use one token for all requests.
+        if isinstance(self.credentials, LoginCredentials) or self.credentials.scope is not None:
+            return None
+        return request.scope if self.is_agent else None
+
+    def _build_send(self, request: Request) -> Send:
+        headers = {"accept": "application/json", "user-agent": USER_AGENT, **request.headers}
+        if (traceparent := tracing.get_traceparent()) is not None:
+            headers[tracing.TRACEPARENT] = traceparent
+        if request.body is not None:
+            headers["content-type"] = "application/json"
+        query = f"?{urlencode(request.query)}" if request.query else ""
+        return Send(
+            method=request.method,
+            url=self.base_url + request.path + query,
+            headers=headers,
+            content=None if request.body is None else jsontext.dumps(request.body),
+            read_seconds=self.read_seconds + request.hold_seconds,
+            stream=request.stream,
+        )
+
+    def _record_version(self, response: Response) -> None:
+        version = response.headers.get("restante-version")
+        if version and version != self.shared.server_version:
+            self.shared.server_version = version
+            log.info("Connected to server version %s", version)
+
+
+class _Backoff:
+    """The attempts and waits that one call has used."""
+
+    def __init__(self, session: ApiSession) -> None:
+        self._policy, self._random = session.retry, session.random
+        self._attempts, self._waited = 0, 0.0
+
+    def pause_or_raise(self, error: RestanteError) -> Pause:
+        """Return the pause before the next attempt, or raise `error` if there is to be none."""
+        self._attempts += 1
+        wait = self._policy.wait_before(
+            self._attempts, error, waited_seconds=self._waited, random=self._random
+        )
+        if wait is None:
+            raise error
+        self._waited += wait
+        return Pause(wait)
+
+
+def _is_success(request: Request, response: Response) -> bool:
+    if request.stream:
+        return is_event_stream(response.status, response.headers)
+    return response.is_json_success or (
+        response.status == 304 and "if-none-match" in request.headers
+    )
+
+
+def _to_error(reply: Reply) -> RestanteError:
+    if isinstance(reply, Response):
+        return parse_error(reply.status, reply.headers, reply.content)
+    return get_connection_error(reply)
+
+
+def _may_have_happened(error: RestanteError) -> bool:
+    """Return whether the failed attempt may have taken effect."""
+    if isinstance(error, Unreachable):
+        return error.may_have_happened
+    return not isinstance(error, Overloaded | RateLimited)

@@ -1,0 +1,309 @@
+"""HTTP connections and the doorbell (server-sent events) stream, on top of httpx2."""
+
+from __future__ import annotations
+
+import socket
+from collections.abc import AsyncIterator, Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing, contextmanager, suppress
+from typing import TypeVar
+from urllib.parse import urlsplit
+
+import anyio
+import httpx2
+
+from restante_agent.api_types import Frame, parse_frame
+from restante_agent.auth.signing import signature_headers
+from restante_agent.errors import ConfigurationError, TimedOut, UnexpectedAnswer, Unreachable
+from restante_agent.protocol.messages import (
+    Exchange,
+    NoResponse,
+    Pause,
+    Reply,
+    Response,
+    Send,
+    is_event_stream,
+)
+from restante_agent.urls import is_loopback
+
+T = TypeVar("T")
+
+CONNECT_SECONDS = 5.0
+WRITE_SECONDS = 15.0
+POOL_SECONDS = 30.0  # A worker may have more concurrent handlers than connections.
+LIMITS = httpx2.Limits(max_connections=100, max_keepalive_connections=20, keepalive_expiry=30.0)
+MAX_FRAME_BYTES = 65_536
+# These errors occur before the first byte of the request is sent.
+_NEVER_SENT = (
+    httpx2.ConnectError,
+    httpx2.ConnectTimeout,
+    httpx2.PoolTimeout,
+    httpx2.ProxyError,
+    httpx2.UnsupportedProtocol,
+)
+
+
+class Transport:
+    """A thread-safe connection pool that performs `Send` steps. Without `base_url`, it uses no proxy."""
+
+    def __init__(
+        self,
+        transport: httpx2.BaseTransport | None,
+        monotonic: Callable[[], float],
+        *,
+        base_url: str = "",
+    ) -> None:
+        self._http = open_http(base_url, transport)
+        self._monotonic = monotonic
+
+    def send(
+        self, step: Send, streams: list[httpx2.Response] | None = None
+    ) -> Response | NoResponse:
+        """Send a request. If it opens an event stream, append the unread response to `streams`."""
+        if step.on_response is None:
+            return self._send(step, streams)
+        # Ctrl-C interrupts only the main thread, and leaving the block waits for this one.
+        with ThreadPoolExecutor(1, thread_name_prefix="restante-send") as pool:
+            return pool.submit(self._send, step, None).result()
+
+    def run(self, exchange: Exchange[T], *, sleep: Callable[[float], None]) -> T:
+        """Run an exchange that needs no access token, and return its result."""
+        reply: Reply = None
+        with closing(exchange):
+            while True:
+                try:
+                    step = exchange.send(reply)
+                except StopIteration as stop:
+                    result: T = stop.value
+                    return result
+                if isinstance(step, Send):
+                    reply = self.send(step)
+                elif isinstance(step, Pause):
+                    sleep(step.seconds)
+                    reply = None
+                else:
+                    raise TypeError(f"{step!r} needs a client with credentials.")
+
+    def close(self) -> None:
+        self._http.close()
+
+    def _send(self, step: Send, streams: list[httpx2.Response] | None) -> Response | NoResponse:
+        request, sent_at, content = _build_request(self._http, step), self._monotonic(), b""
+        try:
+            with _translate_errors():
+                response = self._http.send(request, stream=step.stream)
+                if streams is not None and _opens_stream(step, response):
+                    streams.append(response)
+                else:
+                    content = response.read()
+                    response.close()
+        except Unreachable as error:
+            return NoResponse(error)
+        return _finish(step, response, content, sent_at, self._monotonic())
+
+
+class AsyncTransport:
+    """The async counterpart of `Transport`."""
+
+    def __init__(
+        self,
+        transport: httpx2.AsyncBaseTransport | None,
+        monotonic: Callable[[], float],
+        *,
+        base_url: str,
+    ) -> None:
+        if transport is None and _bypasses_proxy(base_url):
+            transport = httpx2.AsyncHTTPTransport(limits=LIMITS)
+        with _check_proxy_variables():
+            self._http = httpx2.AsyncClient(
+                transport=transport, limits=LIMITS, follow_redirects=False
+            )
+        self._monotonic = monotonic
+
+    async def send(
+        self, step: Send, streams: list[httpx2.Response] | None
+    ) -> Response | NoResponse:
+        """Send a request. If it opens an event stream, append the unread response to `streams`."""
+        if step.on_response is None:
+            return await self._send(step, streams)
+        with anyio.CancelScope(shield=True):
+            reply = await self._send(step, streams)
+        return reply  # noqa: RET504 - type checkers assume that a cancel scope may swallow errors
+
+    async def aclose(self) -> None:
+        await self._http.aclose()
+
+    async def _send(
+        self, step: Send, streams: list[httpx2.Response] | None
+    ) -> Response | NoResponse:
+        request, sent_at, content = _build_request(self._http, step), self._monotonic(), b""
+        try:
+            with _translate_errors():
+                response = await self._http.send(request, stream=step.stream)
+                if streams is not None and _opens_stream(step, response):
+                    streams.append(response)
+                else:
+                    content = await response.aread()
+                    await response.aclose()
+        except Unreachable as error:
+            return NoResponse(error)
+        return _finish(step, response, content, sent_at, self._monotonic())
+
+
+class _Stream:
+    def __init__(self, response: httpx2.Response) -> None:
+        self._response = response
+        self.retry_ms: int | None = None
+
+    def _parse(self, event: httpx2.ServerSentEvent) -> Frame | None:
+        if event.retry is not None:
+            self.retry_ms = event.retry
+        return (
+            parse_frame(event.event, event.data) if event.data or event.event != "message" else None
+        )
+
+
+class DoorbellStream(_Stream):
+    """An iterable of frames that ends when the server closes the stream.
+
+    `retry_ms` is the reconnection delay that the server last sent, or None.
+    """
+
+    def __iter__(self) -> Iterator[Frame]:
+        try:
+            with _translate_errors():
+                for event in httpx2.EventSource(self._response, max_event_size=MAX_FRAME_BYTES):
+                    if (frame := self._parse(event)) is not None:
+                        yield frame
+        except httpx2.StreamError as error:  # Another thread closed the response.
+            raise Unreachable("The stream was closed.") from error
+
+    def abort(self) -> None:
+        """End the iteration from another thread."""
+        stream = self._response.extensions.get("network_stream")
+        raw = stream.get_extra_info("socket") if stream is not None else None
+        if isinstance(raw, socket.socket):
+            with suppress(OSError):
+                # SSLSocket.shutdown would also discard TLS state that the reading thread uses.
+                socket.socket.shutdown(raw, socket.SHUT_RDWR)
+
+
+class AsyncDoorbellStream(_Stream):
+    """The async counterpart of `DoorbellStream`."""
+
+    _read_scope: anyio.CancelScope | None = None
+    _aborted = False
+
+    async def __aiter__(self) -> AsyncIterator[Frame]:
+        with _translate_errors():
+            events = aiter(httpx2.EventSource(self._response, max_event_size=MAX_FRAME_BYTES))
+            while not self._aborted:
+                event = None
+                with anyio.CancelScope() as self._read_scope:
+                    event = await anext(events, None)
+                if event is None:
+                    return
+                if (frame := self._parse(event)) is not None:
+                    yield frame
+
+    def abort(self) -> None:
+        """End the iteration from another task."""
+        self._aborted = True
+        if self._read_scope is not None:
+            self._read_scope.cancel()
+
+
+def open_http(base_url: str, transport: httpx2.BaseTransport | None) -> httpx2.Client:
+    """Return the HTTP client for a server. It uses the environment's proxy, except for loopback.
+
+    Raises:
+        ConfigurationError: A proxy variable cannot be used.
+
+    """
+    if transport is None and _bypasses_proxy(base_url):
+        transport = httpx2.HTTPTransport(limits=LIMITS)  # An explicit transport turns proxies off.
+    with _check_proxy_variables():
+        return httpx2.Client(transport=transport, limits=LIMITS, follow_redirects=False)
+
+
+def lowercase_headers(headers: httpx2.Headers) -> dict[str, str]:
+    """Return the headers as a dict with lower-case names."""
+    return {name.lower(): value for name, value in headers.items()}
+
+
+def _bypasses_proxy(base_url: str) -> bool:
+    # A proxy is used only for https, which it tunnels, so it never sees a secret.
+    parts = urlsplit(base_url)
+    return parts.scheme != "https" or is_loopback(parts.hostname or "")
+
+
+@contextmanager
+def _check_proxy_variables() -> Iterator[None]:
+    try:
+        yield
+    except (ImportError, ValueError, httpx2.InvalidURL):
+        # The cause is dropped because it may quote the proxy's password.
+        raise ConfigurationError(
+            "HTTPS_PROXY, HTTP_PROXY, ALL_PROXY or NO_PROXY is invalid. Give a proxy as"
+            " http://host:port, or install httpx2[socks] for a SOCKS proxy."
+        ) from None
+
+
+def _build_request(http: httpx2.Client | httpx2.AsyncClient, step: Send) -> httpx2.Request:
+    timeout = httpx2.Timeout(
+        connect=CONNECT_SECONDS, read=step.read_seconds, write=WRITE_SECONDS, pool=POOL_SECONDS
+    )
+    request = http.build_request(
+        step.method, step.url, headers=step.headers, content=step.content, timeout=timeout
+    )
+    if step.signer is not None:
+        # Sign the path and host exactly as httpx2 sends them.
+        signature = signature_headers(
+            step.signer,
+            request.method,
+            request.url.raw_path.decode("ascii"),
+            authority=request.headers["host"].lower(),
+            content=step.content or b"",
+        )
+        request.headers.update(signature)
+    return request
+
+
+def _opens_stream(step: Send, response: httpx2.Response) -> bool:
+    return step.stream and is_event_stream(response.status_code, response.headers)
+
+
+def _finish(
+    step: Send, raw: httpx2.Response, content: bytes, sent_at: float, received_at: float
+) -> Response:
+    response = Response(
+        status=raw.status_code,
+        headers=lowercase_headers(raw.headers),
+        content=content,
+        sent_at=sent_at,
+        received_at=received_at,
+    )
+    if step.on_response is not None:
+        step.on_response(response)
+    return response
+
+
+@contextmanager
+def _translate_errors() -> Iterator[None]:
+    """Raise httpx2's errors as the SDK's. Their messages contain no headers or bodies."""
+    try:
+        yield
+    except (httpx2.SSEError, httpx2.DecodingError) as error:
+        raise UnexpectedAnswer(f"The response cannot be decoded: {error}") from error
+    except httpx2.TransportError as error:
+        cause, origin = str(error) or type(error).__name__, "the server"
+        if isinstance(error, httpx2.ProxyError):
+            cause = f"the proxy between the agent and the server refused the request ({cause})"
+        with suppress(RuntimeError):  # httpx2 raises this if the error has no request.
+            origin = f"{error.request.url.scheme}://{error.request.url.netloc.decode('ascii')}"
+        kind = TimedOut if isinstance(error, httpx2.TimeoutException) else Unreachable
+        # The cause is dropped because it refers to the request, which holds the credentials.
+        raise kind(
+            f"No response from {origin}: {cause}",
+            may_have_happened=not isinstance(error, _NEVER_SENT),
+        ) from None

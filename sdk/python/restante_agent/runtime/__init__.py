@@ -1,1 +1,0 @@
-"""The runner: doorbell, claim, renewal, handler, settle. Decisions are pure, drivers are thin."""

@@ -1,0 +1,260 @@
+"""The agent's local state directory: consumer names and the journal of completed events."""
+
+from __future__ import annotations
+
+import hashlib
+import os
+import secrets
+import socket
+import sqlite3
+import time
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass
+from pathlib import Path
+from threading import Lock
+from typing import Any
+
+import platformdirs
+
+from restante_agent import jsontext
+from restante_agent.errors import ConfigurationError
+
+try:
+    import fcntl
+except ImportError:  # Without file locks, every process gets a new consumer name.
+    fcntl = None  # type: ignore[assignment]  # not available on Windows
+
+MAX_CONSUMERS = 256
+LARGE_BYTES = 8 * 1024
+LARGE_TOTAL_BYTES = 64 * 1024 * 1024
+"""Events with a result above `LARGE_BYTES` are kept up to this total, newest first."""
+
+_PRUNE_LARGE = """
+DELETE FROM finished WHERE number IN (
+    SELECT number FROM (
+        SELECT number, sum(length(result)) OVER (ORDER BY number DESC) - length(result) AS newer
+        FROM finished WHERE length(result) > ?
+    ) WHERE newer >= ?
+)
+"""
+_SCHEMA = """
+CREATE TABLE IF NOT EXISTS finished (
+    number INTEGER PRIMARY KEY AUTOINCREMENT,
+    event_id TEXT NOT NULL UNIQUE,
+    result BLOB
+);
+CREATE TABLE IF NOT EXISTS position (
+    only_row INTEGER PRIMARY KEY CHECK (only_row = 1),
+    cursor INTEGER NOT NULL,
+    epoch TEXT NOT NULL
+);
+"""
+
+
+def state_directory(base_url: str, agent_id: str, base: Path | None = None) -> Path:
+    """Return the directory for one agent on one server, below `state_root(base)`.
+
+    The name includes the server because a restored copy of a server has the same agent IDs.
+    """
+    server = hashlib.sha256(base_url.encode()).hexdigest()[:12]
+    return state_root(base) / f"{agent_id}-{server}"
+
+
+def state_root(base: Path | None = None) -> Path:
+    """Return `base`, or the user's state directory if it is None."""
+    return base if base is not None else Path(platformdirs.user_state_dir("restante-agent"))
+
+
+@contextmanager
+def consumer_name(directory: Path, requested: str | None = None) -> Iterator[str]:
+    """Reserve a consumer name for this process while the block runs.
+
+    The default name consists of the host, the directory's ID and the first free slot. A restarted
+    worker therefore gets the same name and can find the leases of its predecessor.
+
+    Raises:
+        ConfigurationError: Another local process uses the requested name, or no slot is free.
+
+    """
+    directory.mkdir(parents=True, exist_ok=True, mode=0o700)
+    if fcntl is None:
+        yield requested or f"{_get_host_name()}-{secrets.token_hex(6)}"
+        return
+    if requested is not None:
+        digest = hashlib.sha256(requested.encode()).hexdigest()[:16]
+        handle = _try_lock(directory / f"consumer-{digest}.lock")
+        if handle is None:
+            raise ConfigurationError(
+                f"Another process already uses the consumer name {requested!r}. Choose another."
+            )
+        name = requested
+    else:
+        installation = _get_installation_id(directory)
+        for slot in range(MAX_CONSUMERS):
+            handle = _try_lock(directory / f"slot-{slot}.lock")
+            if handle is not None:
+                break
+        else:
+            raise ConfigurationError(f"This agent already has {MAX_CONSUMERS} local consumers.")
+        name = f"{_get_host_name()}-{installation}-{slot}"
+    try:
+        yield name
+    finally:
+        os.close(handle)
+
+
+def _try_lock(path: Path) -> int | None:
+    # O_CLOEXEC: a handler's child process must not keep the name locked after the worker exits.
+    handle = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
+    try:
+        fcntl.flock(handle, fcntl.LOCK_EX | fcntl.LOCK_NB)
+    except OSError:
+        os.close(handle)
+        return None
+    return handle
+
+
+def _get_installation_id(directory: Path) -> str:
+    """Return the directory's random ID. It is needed because containers often share a host name."""
+    path = directory / "installation"
+    if not path.exists():
+        # The link is atomic, so that another process cannot read a partly written file.
+        temporary = directory / f"installation.{secrets.token_hex(6)}"
+        temporary.write_text(secrets.token_hex(3))
+        with suppress(FileExistsError):
+            os.link(temporary, path)
+        temporary.unlink()
+    return path.read_text().strip()
+
+
+def _get_host_name() -> str:
+    name = "".join(c for c in socket.gethostname() if c.isalnum() or c in "-_.")
+    return name[:40] or "host"
+
+
+@dataclass(frozen=True, slots=True)
+class CompletedEvent:
+    """A journal entry, with the handler's result."""
+
+    result: Any
+
+
+@dataclass(frozen=True, slots=True)
+class Position:
+    """A read position: all events up to `cursor` in `epoch` have been seen."""
+
+    cursor: int
+    epoch: str
+
+
+class Journal:
+    """A SQLite file with an agent's last `limit` completed events and its read position.
+
+    The worker adds an event after the handler succeeds and before it sends the ack. If the ack is
+    lost, the redelivered event is acknowledged without running the handler again. Threads and
+    processes may share the file.
+    """
+
+    def __init__(
+        self,
+        path: Path,
+        *,
+        limit: int = 10_000,
+        sleep: Callable[[float], None] = time.sleep,
+    ) -> None:
+        self._limit, self._lock = limit, Lock()
+        try:
+            path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
+            self._db = sqlite3.connect(
+                path, timeout=15.0, isolation_level=None, check_same_thread=False
+            )
+            _create_schema(self._db, sleep)
+        except (OSError, sqlite3.DatabaseError) as error:
+            raise ConfigurationError(
+                f"The journal {path} cannot be opened ({error}). Repair it, move it away, or choose"
+                " another state directory."
+            ) from error
+
+    def find(self, event_id: str) -> CompletedEvent | None:
+        """Return the entry for an event, or None if it has none."""
+        with self._lock:
+            row = self._db.execute(
+                "SELECT result FROM finished WHERE event_id = ?", (event_id,)
+            ).fetchone()
+        if row is None:
+            return None
+        return CompletedEvent(None if row[0] is None else jsontext.loads_exact(row[0]))
+
+    def add(self, event_id: str, result: Any) -> None:
+        """Store an event durably, and delete the oldest entries beyond the limits."""
+        text = None if result is None else jsontext.dumps(result)
+        with self._transaction() as db:
+            db.execute(
+                "INSERT OR IGNORE INTO finished (event_id, result) VALUES (?, ?)", (event_id, text)
+            )
+            db.execute(
+                "DELETE FROM finished WHERE number <= (SELECT max(number) FROM finished) - ?",
+                (self._limit,),
+            )
+            if text is not None and len(text) > LARGE_BYTES:
+                db.execute(_PRUNE_LARGE, (LARGE_BYTES, LARGE_TOTAL_BYTES))
+
+    def forget(self, event_id: str) -> None:
+        """Remove an event, so that its next delivery runs the handler."""
+        with self._transaction() as db:
+            db.execute("DELETE FROM finished WHERE event_id = ?", (event_id,))
+
+    def position(self) -> Position | None:
+        """Return the saved position, or None if there is none."""
+        with self._lock:
+            row = self._db.execute("SELECT cursor, epoch FROM position").fetchone()
+        return None if row is None else Position(*row)
+
+    def advance(self, position: Position) -> None:
+        """Save a position, unless a later one in the same epoch is already saved."""
+        with self._transaction() as db:
+            db.execute(
+                "INSERT INTO position (only_row, cursor, epoch) VALUES (1, ?, ?)"
+                " ON CONFLICT (only_row) DO UPDATE SET cursor = excluded.cursor,"
+                " epoch = excluded.epoch"
+                " WHERE epoch <> excluded.epoch OR cursor < excluded.cursor",
+                (position.cursor, position.epoch),
+            )
+
+    def reset(self, position: Position) -> None:
+        """Save a position unconditionally, to recover from `CursorGone`."""
+        with self._transaction() as db:
+            db.execute(
+                "INSERT OR REPLACE INTO position (only_row, cursor, epoch) VALUES (1, ?, ?)",
+                (position.cursor, position.epoch),
+            )
+
+    def close(self) -> None:
+        with self._lock:
+            self._db.close()
+
+    @contextmanager
+    def _transaction(self) -> Iterator[sqlite3.Connection]:
+        with self._lock:
+            self._db.execute("BEGIN IMMEDIATE")
+            try:
+                yield self._db
+            except BaseException:
+                self._db.execute("ROLLBACK")
+                raise
+            self._db.execute("COMMIT")
+
+
+def _create_schema(db: sqlite3.Connection, sleep: Callable[[float], None]) -> None:
+    # The switch to WAL ignores the busy timeout, so retry if another process is creating the file.
+    for attempt in range(100):
+        try:
+            db.execute("PRAGMA journal_mode = WAL")
+            break
+        except sqlite3.OperationalError:
+            if attempt == 99:
+                raise
+            sleep(0.05)
+    db.execute("PRAGMA synchronous = FULL")
+    db.executescript(_SCHEMA)

@@ -1,0 +1,69 @@
+"""W3C Trace Context propagation, with spans if OpenTelemetry is installed.
+
+An event's first attempt continues the publisher's trace. A later attempt may run hours afterwards,
+so it starts a new trace that links to the publisher's.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import AbstractContextManager, contextmanager
+from contextvars import ContextVar
+
+from restante_agent.api_types import Event
+
+try:
+    from opentelemetry import trace
+    from opentelemetry.context import Context
+    from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator
+except ImportError:  # It is installed with restante-agent[otel].
+    trace = None  # type: ignore[assignment]  # optional dependency
+
+TRACEPARENT = "traceparent"
+_current: ContextVar[str | None] = ContextVar("restante_traceparent", default=None)
+
+
+@contextmanager
+def trace_handler(event: Event) -> Iterator[str | None]:
+    """Run the block in the event's trace, and yield the traceparent that its requests will send."""
+    token = _current.set(event.traceparent)
+    try:
+        if trace is None:
+            yield event.traceparent
+            return
+        with _start_span(event):
+            yield get_traceparent()
+    finally:
+        _current.reset(token)
+
+
+def get_traceparent() -> str | None:
+    """Return the `traceparent` header for an outgoing request, or None outside a trace."""
+    carrier: dict[str, str] = {}
+    if trace is not None:
+        TraceContextTextMapPropagator().inject(carrier)
+    return carrier.get(TRACEPARENT) or _current.get()
+
+
+def _start_span(event: Event) -> AbstractContextManager[object]:
+    publisher = TraceContextTextMapPropagator().extract(
+        {TRACEPARENT: event.traceparent or ""}, Context()
+    )
+    is_retry = event.attempts > 1 or bool(event.redriven)
+    parent = trace.get_current_span(publisher).get_span_context()
+    return trace.get_tracer("restante_agent").start_as_current_span(
+        f"handle {event.type}",
+        context=Context() if is_retry else publisher,
+        links=[trace.Link(parent)] if is_retry and parent.is_valid else None,
+        kind=trace.SpanKind.CONSUMER,
+        # An exception's message may quote the payload, so it goes only to the log.
+        record_exception=False,
+        attributes={
+            "messaging.system": "restante",
+            "messaging.operation.type": "process",
+            "messaging.destination.name": event.project,
+            "messaging.message.id": event.event_id,
+            "restante.attempt": event.attempts,
+            **({"messaging.message.conversation_id": c} if (c := event.correlation_id) else {}),
+        },
+    )

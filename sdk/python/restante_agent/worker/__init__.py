@@ -1,0 +1,4 @@
+"""The worker behind `Agent` and `AsyncAgent`.
+
+Start with `loop` (claim and handle), then read `leases` (renew) and `settle` (ack, release, reject).
+"""

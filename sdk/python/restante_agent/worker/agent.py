@@ -1,0 +1,353 @@
+"""`Agent` and `AsyncAgent`, which run the worker with threads and with async tasks."""
+
+from __future__ import annotations
+
+import signal
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from contextlib import AbstractContextManager, closing, contextmanager, nullcontext
+from dataclasses import replace
+from pathlib import Path
+from queue import SimpleQueue
+from random import Random
+from threading import Condition, Thread, current_thread, main_thread
+from typing import Any
+
+import anyio
+from anyio.abc import TaskGroup
+
+from restante_agent.client import AsyncApi, AsyncClient, BlockingAdapter, Client, run_blocking
+from restante_agent.clock import Clock, SystemClock
+from restante_agent.errors import ConfigurationError
+from restante_agent.storage import Journal, consumer_name, state_directory
+from restante_agent.worker.delivery import Delivery
+from restante_agent.worker.loop import GIVE_UP_SECONDS, Job, Recovery, Runtime, Worker, WorkerConfig
+from restante_agent.worker.state import AsyncCondition, Summary, WorkerState
+
+_STOP_SIGNALS = (signal.SIGTERM, signal.SIGINT)
+
+
+class _BaseAgent:
+    def __init__(
+        self,
+        client: AsyncApi,
+        handler: Callable[[Delivery], Any],
+        config: WorkerConfig,
+        consumer: str | None,
+        state_dir: Path | None,
+        clock: Clock | None,
+        *,
+        random: Random | None,
+    ) -> None:
+        self._client, self._handler, self._config, self._consumer = (
+            client,
+            handler,
+            config,
+            consumer,
+        )
+        self._clock = clock or SystemClock()
+        self._random = random or Random()  # noqa: S311 - only used for jitter
+        self._state: WorkerState | None = None
+        self.state_dir = state_directory(client.session.base_url, client.agent_id, state_dir)
+
+    @contextmanager
+    def _open_worker(
+        self, runtime: Runtime, *, until_empty: bool, give_up_seconds: float | None
+    ) -> Iterator[Worker]:
+        if self._state is not None:
+            raise ConfigurationError("This agent is already running.")
+        timeout = give_up_seconds if until_empty else None
+        config = replace(self._config, until_empty=until_empty, give_up_seconds=timeout)
+        with (
+            consumer_name(self.state_dir, self._consumer) as consumer,
+            closing(Journal(self.state_dir / "record.sqlite3")) as journal,
+        ):
+            self._state = WorkerState(
+                clock=self._clock,
+                random=self._random,
+                changed=AsyncCondition() if runtime.is_async else Condition(),
+                waits_for_access=not until_empty,
+            )
+            try:
+                yield Worker(
+                    self._client,
+                    self._handler,
+                    runtime=runtime,
+                    state=self._state,
+                    journal=journal,
+                    consumer=consumer,
+                    config=config,
+                )
+            finally:
+                self._state = None
+
+
+class Agent(_BaseAgent):
+    """A worker that claims events, renews their leases, calls a handler and settles them.
+
+    >>> def handle(delivery):
+    ...     return {"length": len(delivery.event.payload)}
+    >>> Agent(Client.from_environment(), handle).run()
+
+    Args:
+        client: A client with the agent's credentials.
+        handler: Receives a `Delivery`. It returns a result (any JSON value, dataclass or Pydantic
+            model, or None) to acknowledge the event, or an `Ack`, `Release`, `Reject` or `Turn`.
+            An exception fails the attempt, and a result that cannot be stored rejects the event.
+        concurrency: The number of handler threads, from 1 to 1,000.
+        lease_seconds: The lease length, from 1 to 43,200. Leases are renewed in the background,
+            so it has to cover outages, not the handler's running time.
+        projects: Claim only events of these projects.
+        consumer: The name that holds the leases. The default is unique to this host and process.
+        state_dir: Where to keep the journal of completed events. The default is the user's state
+            directory.
+        drain_seconds: How long running handlers may continue after a stop.
+        recovery: Called as ``recovery(error, state)`` after `CursorGone`, before work continues.
+            `state` is None if the agent cannot fetch it.
+        stream: Listen to the doorbell stream. If false, the agent only polls.
+        clock: Replaces the clock in tests.
+        random: Replaces the source of jitter in tests.
+
+    Raises:
+        ConfigurationError: An option is out of range, or the client has no inbox.
+
+    """
+
+    def __init__(
+        self,
+        client: Client,
+        handler: Callable[[Delivery], object],
+        *,
+        concurrency: int = 1,
+        lease_seconds: int = 60,
+        projects: Sequence[str] | None = None,
+        consumer: str | None = None,
+        state_dir: Path | None = None,
+        drain_seconds: float = 20.0,
+        recovery: Recovery | None = None,
+        stream: bool = True,
+        clock: Clock | None = None,
+        random: Random | None = None,
+    ) -> None:
+        config = WorkerConfig(
+            concurrency=concurrency,
+            lease_seconds=lease_seconds,
+            projects=projects,
+            drain_seconds=drain_seconds,
+            recovery=recovery,
+            stream=stream,
+        )
+        super().__init__(
+            BlockingAdapter(client), handler, config, consumer, state_dir, clock, random=random
+        )
+        self._stop_before_run = False
+
+    def run(
+        self,
+        *,
+        until_empty: bool = False,
+        give_up_seconds: float | None = GIVE_UP_SECONDS,
+        handle_signals: bool = True,
+    ) -> Summary:
+        """Handle events until the agent is stopped, and return the number of each outcome.
+
+        Args:
+            until_empty: Return when no event is claimable and all events are settled.
+            give_up_seconds: With `until_empty`, how long to retry an unavailable server before its
+                error is raised. None retries forever.
+            handle_signals: Call `stop` on SIGTERM and SIGINT. This works only in the main thread.
+
+        Raises:
+            RestanteError: Retrying cannot help, as with `NotFound` or `ConfigurationError`. Access
+                errors are raised only if the agent never had access, or with `until_empty`.
+                Otherwise the agent waits until an operator restores its access.
+
+        """
+        runtime = ThreadRuntime(self._config.concurrency)
+        with (
+            self._open_worker(
+                runtime, until_empty=until_empty, give_up_seconds=give_up_seconds
+            ) as worker,
+            _stop_on_signals(self.stop) if handle_signals else nullcontext(),
+            runtime.running(),
+        ):
+            try:
+                if self._stop_before_run:
+                    self.stop()
+                return run_blocking(worker.run())
+            finally:
+                self._stop_before_run = False
+
+    def stop(self) -> None:
+        """Stop claiming and let running handlers finish. A second call does not wait for them.
+
+        This is safe to call from another thread, also before `run`.
+        """
+        if (state := self._state) is None:
+            self._stop_before_run = True
+        else:
+            state.stop()
+
+
+class AsyncAgent(_BaseAgent):
+    """An `Agent` with an async handler, which is cancelled when its delivery is stopped.
+
+    >>> async def handle(delivery):
+    ...     return {"ok": True}
+    >>> await AsyncAgent(client, handle, concurrency=20).run(handle_signals=True)
+    """
+
+    def __init__(
+        self,
+        client: AsyncClient,
+        handler: Callable[[Delivery], Awaitable[object]],
+        *,
+        concurrency: int = 1,
+        lease_seconds: int = 60,
+        projects: Sequence[str] | None = None,
+        consumer: str | None = None,
+        state_dir: Path | None = None,
+        drain_seconds: float = 20.0,
+        recovery: Recovery | None = None,
+        stream: bool = True,
+        random: Random | None = None,
+    ) -> None:
+        config = WorkerConfig(
+            concurrency=concurrency,
+            lease_seconds=lease_seconds,
+            projects=projects,
+            drain_seconds=drain_seconds,
+            recovery=recovery,
+            stream=stream,
+        )
+        super().__init__(client, handler, config, consumer, state_dir, None, random=random)
+
+    async def run(
+        self,
+        *,
+        until_empty: bool = False,
+        give_up_seconds: float | None = GIVE_UP_SECONDS,
+        handle_signals: bool = False,
+    ) -> Summary:
+        """Handle events like `Agent.run`, but leave signals to the application by default.
+
+        Pass ``handle_signals=True`` in a standalone worker, so that SIGTERM and SIGINT let running
+        handlers finish. An application that handles signals itself calls `stop` instead.
+        """
+        result: Summary | Exception = Summary()
+        group = anyio.create_task_group()
+        runtime = TaskRuntime(group)
+        with self._open_worker(
+            runtime, until_empty=until_empty, give_up_seconds=give_up_seconds
+        ) as worker:
+            async with group:
+                if handle_signals:
+                    group.start_soon(self._stop_on_signals)
+                try:
+                    result = await worker.run()
+                except Exception as error:  # noqa: BLE001 - raised below, not as an ExceptionGroup
+                    result = error
+                group.cancel_scope.cancel()
+        if isinstance(result, Exception):
+            raise result
+        return result
+
+    def stop(self) -> None:
+        """Stop a running agent like `Agent.stop`. Call this from the agent's event loop."""
+        if self._state is not None:
+            self._state.stop()
+
+    async def _stop_on_signals(self) -> None:
+        with anyio.open_signal_receiver(*_STOP_SIGNALS) as signals:
+            async for _ in signals:
+                self.stop()
+
+
+class ThreadRuntime:
+    """Runs each background loop in its own thread, and handlers in a pool of threads.
+
+    The threads are daemons, so that a handler that ignores a stop cannot keep the process alive.
+    """
+
+    is_async = False
+
+    def __init__(self, pool_size: int) -> None:
+        self._pool_size = pool_size
+        self._queue: SimpleQueue[Job | None] = SimpleQueue()
+        self._threads: list[Thread] = []
+
+    @contextmanager
+    def running(self) -> Iterator[None]:
+        """Start the pool, and wait briefly for all threads when the block ends."""
+        try:
+            for _ in range(self._pool_size):
+                self.start(self._run_submitted_jobs)
+            yield
+        finally:
+            for _ in range(self._pool_size):
+                self._queue.put(None)
+            for thread in self._threads:
+                thread.join(timeout=1.0)
+
+    def start(self, job: Job) -> None:
+        thread = Thread(target=lambda: run_blocking(job()), daemon=True, name="restante")
+        thread.start()
+        self._threads.append(thread)
+
+    def submit(self, job: Job) -> None:
+        self._queue.put(job)
+
+    async def run_io(self, function: Callable[[], None]) -> None:
+        function()
+
+    def cancel_on_stop(self, delivery: Delivery) -> AbstractContextManager[None]:
+        return nullcontext()  # A thread cannot be cancelled. The handler checks `delivery.stopped`.
+
+    def shield(self) -> AbstractContextManager[None]:
+        return nullcontext()
+
+    async def _run_submitted_jobs(self) -> None:
+        while (job := self._queue.get()) is not None:
+            await job()
+
+
+class TaskRuntime:
+    """Runs background loops and handlers as tasks of one task group."""
+
+    is_async = True
+
+    def __init__(self, group: TaskGroup) -> None:
+        self._group = group
+
+    def start(self, job: Job) -> None:
+        self._group.start_soon(job)
+
+    submit = start
+
+    async def run_io(self, function: Callable[[], None]) -> None:
+        await anyio.to_thread.run_sync(function)
+
+    def cancel_on_stop(self, delivery: Delivery) -> anyio.CancelScope:
+        scope = anyio.CancelScope()
+        delivery.on_stop(lambda _: scope.cancel())
+        return scope
+
+    def shield(self) -> anyio.CancelScope:
+        return anyio.CancelScope(shield=True)
+
+
+@contextmanager
+def _stop_on_signals(stop: Callable[[], None]) -> Iterator[None]:
+    if current_thread() is not main_thread():  # Python allows signal handlers only there.
+        yield
+        return
+
+    def on_signal(*_: object) -> None:
+        # Use a new thread, because the interrupted thread may hold the lock that `stop` needs.
+        Thread(target=stop, daemon=True).start()
+
+    previous = {number: signal.signal(number, on_signal) for number in _STOP_SIGNALS}
+    try:
+        yield
+    finally:
+        for number, handler in previous.items():
+            signal.signal(number, handler)

@@ -1,0 +1,169 @@
+"""When to poll and when to reconnect, and the log of denied access. This module does no I/O."""
+
+from __future__ import annotations
+
+import logging
+import math
+from random import Random
+
+from restante_agent.api_types import Claim, Reconnect
+from restante_agent.errors import (
+    ApiError,
+    InsufficientScope,
+    OAuthError,
+    RestanteError,
+    get_retry_after,
+)
+
+log = logging.getLogger("restante_agent")
+
+MIN_POLL_SECONDS = 1.0
+MAX_POLL_SECONDS = 300.0
+MAX_BACKOFF_SECONDS = 60.0
+
+
+def get_backoff_ceiling(failures: int, base_seconds: float = 1.0) -> float:
+    """Return the longest wait after this many failures. It doubles each time, up to a minute."""
+    return min(MAX_BACKOFF_SECONDS, base_seconds * 2.0 ** min(failures, 10))
+
+
+class PollSchedule:
+    """Decides when the next claim is due. Times are monotonic seconds.
+
+    With a stream, the doorbell triggers claims, and a poll every five minutes covers a lost frame.
+    Without one, the interval doubles from one second to five minutes while the inbox is empty.
+    The server's `next_poll_ms` and `Retry-After` are minimum waits.
+    """
+
+    def __init__(self, *, random: Random, now: float) -> None:
+        self.is_streaming = False
+        self._random = random
+        self._poll_at, self._interval = now, MIN_POLL_SECONDS
+        self._woken = False
+        self._retry_at = -math.inf
+        self._failures, self._failing_since = 0, now
+
+    def due_at(self) -> float:
+        """Return the time of the next claim. It may be in the past."""
+        return max(self._retry_at, -math.inf if self._woken else self._poll_at)
+
+    def wake(self) -> None:
+        """Make a claim due now, or at the end of the backoff after a failure."""
+        self._woken = True
+
+    def stream_lost(self, now: float) -> None:
+        """Poll soon, because frames may have been lost with the stream."""
+        if self.is_streaming:
+            self.is_streaming = False
+            self._interval = MIN_POLL_SECONDS
+            self._poll_at = min(self._poll_at, now + self._add_jitter(MIN_POLL_SECONDS))
+
+    def claim_started(self) -> None:
+        """Consume earlier wake-ups. A wake-up during the claim triggers another claim."""
+        self._woken = False
+
+    def claim_succeeded(self, claim: Claim, *, limit: int, now: float) -> None:
+        """Schedule the next claim after one that asked for `limit` events."""
+        self._failures = 0
+        requested = (claim.next_poll_ms or 0) / 1000
+        if claim.events:
+            self._interval = MIN_POLL_SECONDS
+            if claim.claimable or len(claim.events) >= limit:
+                self._woken = True
+        elif claim.spent:
+            self._woken = True
+        elif claim.claimable and claim.reason is None:  # The claim lost a race. Retry soon.
+            self._interval = MIN_POLL_SECONDS
+            delay = MIN_POLL_SECONDS if self.is_streaming else max(MIN_POLL_SECONDS, requested)
+            self._poll_at = now + self._add_jitter(delay)
+            return
+        delay = max(self._interval, requested)
+        if self.is_streaming and not requested:
+            delay = MAX_POLL_SECONDS
+        self._poll_at = now + self._add_jitter(delay)
+        if not claim.events:
+            self._interval = min(MAX_POLL_SECONDS, self._interval * 2)
+
+    def claim_failed(self, error: RestanteError, *, now: float) -> None:
+        """Schedule a retry after `Retry-After`, or with exponential backoff."""
+        if (retry_after := get_retry_after(error)) is not None:
+            delay = self._add_jitter(retry_after)
+        else:
+            delay = self._random.uniform(0.1, get_backoff_ceiling(self._failures))
+        if not self._failures:
+            self._failing_since = now
+        self._failures += 1
+        self._retry_at, self._woken = now + delay, True
+
+    def exceeds(self, timeout_seconds: float) -> bool:
+        """Return whether the next retry would come more than this long after the first failure."""
+        return self._failures > 0 and self.due_at() > self._failing_since + timeout_seconds
+
+    def _add_jitter(self, seconds: float) -> float:
+        return seconds * self._random.uniform(1.0, 1.2)  # Never less than the server asked for.
+
+
+class ReconnectBackoff:
+    """Computes the seconds to wait before the doorbell stream is opened again."""
+
+    def __init__(self, *, random: Random) -> None:
+        self._random, self._failures = random, 0
+
+    def reset(self) -> None:
+        self._failures = 0
+
+    def after_loss(
+        self, error: RestanteError | None = None, *, retry_ms: int | None = None
+    ) -> float:
+        """Return the wait after a stream broke, ended without notice, or could not be opened."""
+        if (retry_after := get_retry_after(error)) is not None:
+            return retry_after * self._random.uniform(1.0, 1.25)
+        base = max(1.0, (retry_ms or 0) / 1000)
+        ceiling = max(base, get_backoff_ceiling(self._failures, base))
+        self._failures += 1
+        return self._random.uniform(0.0, ceiling)
+
+    def after_denial(self) -> float:
+        """Return the wait after the server denied access. It is never close to zero."""
+        ceiling = get_backoff_ceiling(self._failures)
+        self._failures += 1
+        return self._random.uniform(ceiling / 2, ceiling)
+
+    def after_reconnect_frame(self, frame: Reconnect) -> float:
+        """Return the wait after the server closed the stream with a `reconnect` frame."""
+        delay = frame.retry_after_ms / 1000 * self._random.uniform(1.0, 1.25)
+        if frame.reason == "replaced":
+            # The agent has too many streams. Poll for a while, or they would keep evicting each other.
+            return max(delay, self._random.uniform(MAX_BACKOFF_SECONDS, 2 * MAX_BACKOFF_SECONDS))
+        return delay
+
+
+class AccessLog:
+    """Logs when an activity loses or regains access, once for each change and not at every retry."""
+
+    def __init__(self, activity: str) -> None:
+        self._activity = activity
+        self._reason: str | None = None
+
+    def denied(self, error: RestanteError) -> None:
+        reason = _describe_denial(error)
+        if reason != self._reason:
+            self._reason = reason
+            message = (
+                "Access denied for %s (%s). Retrying at least once a minute until it is restored."
+            )
+            log.warning(message, self._activity, reason)
+
+    def granted(self) -> None:
+        if self._reason is not None:
+            self._reason = None
+            log.warning("Access restored for %s", self._activity)
+
+
+def _describe_denial(error: RestanteError) -> str:
+    """Return the reason without the request ID, which changes with every attempt."""
+    if isinstance(error, InsufficientScope):
+        return f"no grant for {error.required_scope}" if error.required_scope else error.slug
+    if isinstance(error, OAuthError):
+        return f"no token: {error}"
+    return (error.problem.detail or error.slug) if isinstance(error, ApiError) else str(error)

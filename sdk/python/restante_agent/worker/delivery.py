@@ -1,0 +1,166 @@
+"""The `Delivery` that a handler receives, and the exceptions that a handler may raise."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from enum import StrEnum
+from threading import Event, Lock
+from typing import Any
+
+from restante_agent import jsontext
+from restante_agent.api_types import ClaimedEvent, FailureOutcome
+from restante_agent.clock import elapsed_seconds
+from restante_agent.errors import RestanteError
+
+PROGRESS_LIMIT_BYTES = 4 * 1024
+
+
+class StopReason(StrEnum):
+    """Why a handler should stop."""
+
+    LEASE_LOST = "lease_lost"  # The server rejected a renewal or settlement.
+    LEASE_EXPIRED = "lease_expired"  # No renewal succeeded in time.
+    CANCEL_REQUESTED = "cancel_requested"  # The producer cancelled. An ack still succeeds.
+    SHUTDOWN = "shutdown"  # The worker is stopping.
+
+
+class Stopped(RestanteError):
+    """Raised by `Delivery.raise_if_stopped`. Handlers should let it propagate."""
+
+
+class AttemptFailed(RestanteError):
+    """Raise this from a handler to describe a failed attempt.
+
+    Any other exception also fails the attempt, with its class name as the code.
+
+    Args:
+        code: A short identifier of at most 100 characters.
+        message: A description. Only the last 1,000 characters are kept.
+        outcome: Whether the attempt had side effects.
+        delay_seconds: The wait before the next attempt. It overrides the server's backoff.
+
+    """
+
+    def __init__(
+        self,
+        code: str,
+        message: str = "",
+        *,
+        outcome: FailureOutcome = FailureOutcome.FAILED,
+        delay_seconds: float | None = None,
+    ) -> None:
+        super().__init__(f"{code}: {message}" if message else code)
+        self.code, self.message = code, message
+        self.outcome, self.delay_seconds = outcome, delay_seconds
+
+
+class Delivery:
+    """A claimed event, as passed to a handler.
+
+    A long-running handler should check `stopped` or call `raise_if_stopped`. If it has seen
+    `stopped` and returns None, the event is not acknowledged. Return ``Ack()`` if the work is done.
+
+    Attributes:
+        event: The event, with its payload.
+        traceparent: The W3C Trace Context header to send to other services.
+        progress: The last value passed to `report`, in this attempt or an earlier one.
+        stop_reason: Why the handler should stop, or None.
+
+    """
+
+    def __init__(
+        self, event: ClaimedEvent, *, monotonic: Callable[[], float] = elapsed_seconds
+    ) -> None:
+        self.event = event
+        self.traceparent = event.traceparent
+        self.progress: Mapping[str, Any] | None = event.progress
+        self.unsent_progress: Mapping[str, Any] | None = None
+        self.stop_reason: StopReason | None = None
+        self.stop_seen = False
+        self._monotonic = monotonic
+        self._deadline = monotonic() + event.lease_remaining_ms / 1000
+        self._stop_event, self._lock = Event(), Lock()
+        self._listeners: list[Callable[[StopReason], None]] = []
+
+    @property
+    def generation(self) -> int:
+        """The fencing number of the event. It increases with every claim of the event."""
+        return self.event.claim_generation
+
+    @property
+    def fence(self) -> int | None:
+        """The fencing number of the ordering key, or None if the event has no key."""
+        return self.event.fence
+
+    @property
+    def lease_remaining_ms(self) -> int:
+        """The time left on the lease by the local clock, including renewals."""
+        return max(0, round((self._deadline - self._monotonic()) * 1000))
+
+    @property
+    def stopped(self) -> bool:
+        """Whether the handler should stop."""
+        self.stop_seen = self.stop_seen or self.stop_reason is not None
+        return self.stop_reason is not None
+
+    @property
+    def must_stop(self) -> bool:
+        """Whether the worker should stop retrying the settlement. A cancel request does not count."""
+        return self.stop_reason not in (None, StopReason.CANCEL_REQUESTED)
+
+    def wait_stopped(self, timeout_seconds: float | None = None) -> bool:
+        """Block until the handler should stop. Return False if the timeout passes first."""
+        self._stop_event.wait(timeout_seconds)
+        return self.stopped
+
+    def raise_if_stopped(self) -> None:
+        """Raise `Stopped` if the handler should stop."""
+        if self.stopped:
+            raise Stopped(str(self.stop_reason))
+
+    def report(self, progress: object) -> None:
+        """Record progress for the producer's receipt and for the next attempt of the event.
+
+        It is sent with the next renewal, or before the event is settled.
+
+        Args:
+            progress: A mapping, dataclass or Pydantic model of at most 4 KiB as JSON.
+
+        Raises:
+            ValueError: It is not a JSON object, or it is too large.
+
+        """
+        plain = jsontext.to_json_value(progress, "progress")
+        if not isinstance(plain, dict):
+            raise ValueError(f"progress must be a JSON object, not {type(progress).__name__}")  # noqa: TRY004 - one error type for callers
+        if (size := len(jsontext.dumps(plain))) > PROGRESS_LIMIT_BYTES:
+            raise ValueError(
+                f"progress has {size} bytes, and the limit is {PROGRESS_LIMIT_BYTES};"
+                " store large state in the agent's memory"
+            )
+        self.progress = self.unsent_progress = plain
+
+    def on_stop(self, listener: Callable[[StopReason], None]) -> None:
+        """Call `listener` once when the handler should stop, or now if it already should."""
+        with self._lock:
+            if self.stop_reason is None:
+                self._listeners.append(listener)
+                return
+            reason = self.stop_reason
+        listener(reason)
+
+    def stop(self, reason: StopReason) -> None:
+        """Tell the handler to stop. Only a lost or expired lease replaces an earlier reason."""
+        with self._lock:
+            first = self.stop_reason is None
+            if not first and reason not in (StopReason.LEASE_LOST, StopReason.LEASE_EXPIRED):
+                return
+            self.stop_reason = reason
+            listeners, self._listeners = self._listeners, []
+        self._stop_event.set()
+        for listener in listeners:
+            listener(reason)
+
+    def extend(self, deadline: float) -> None:
+        """Set the end of the lease, in seconds on the monotonic clock. The worker calls this."""
+        self._deadline = deadline

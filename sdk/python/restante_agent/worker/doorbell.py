@@ -1,0 +1,137 @@
+"""The doorbell listener, which keeps the event stream open and wakes the worker for new events."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Awaitable, Callable
+
+from restante_agent.api_types import Frame, Heartbeat, Ready, Reconnect, Revoked, Ring
+from restante_agent.client import AsyncApi, FrameStream
+from restante_agent.errors import (
+    ACCESS_ERRORS,
+    InsufficientScope,
+    IntermediaryError,
+    NotFound,
+    RestanteError,
+)
+from restante_agent.protocol.messages import NO_RETRY
+from restante_agent.storage import Position
+from restante_agent.worker.backoff import AccessLog, ReconnectBackoff
+from restante_agent.worker.leases import WATCH_SECONDS
+from restante_agent.worker.state import WorkerState
+
+log = logging.getLogger("restante_agent")
+
+SILENT_HEARTBEATS = 2.5
+"""A stream is dead after this many heartbeat intervals without a frame."""
+
+
+class DoorbellListener:
+    """Reads the stream and reconnects. `on_update` is awaited when the inbox may have changed."""
+
+    def __init__(
+        self,
+        client: AsyncApi,
+        state: WorkerState,
+        *,
+        on_update: Callable[[], Awaitable[None]] | None = None,
+    ) -> None:
+        self._client = client.with_options(retry=NO_RETRY)
+        self._state, self._on_update = state, on_update
+        self._backoff = ReconnectBackoff(random=state.random)
+        self._access = AccessLog("the doorbell stream (polling continues)")
+        self._stream: FrameStream | None = None
+        self._epoch = ""
+        self._silence_seconds = 30.0 * SILENT_HEARTBEATS
+        self._silent_at: float | None = None
+
+    async def run(self) -> None:
+        """Keep a stream open until the worker is closed or the error is permanent."""
+        state = self._state
+        while not state.closed:
+            delay: float | None
+            try:
+                delay = await self._read_stream()
+            except RestanteError as error:
+                delay = self._on_error(error)
+            with state.changed:
+                self._stream = self._silent_at = None
+                state.schedule.stream_lost(state.clock.monotonic())
+                state.changed.notify_all()
+            if delay is None:
+                return
+            await state.sleep(delay)
+
+    async def watch_silence(self) -> None:
+        """Close a silent stream. The socket's own timeout does not count time spent in suspend."""
+        state = self._state
+        with state.changed:
+            while not state.closed:
+                if self._silent_at is not None and self._silent_at <= state.clock.monotonic():
+                    log.info("Closing the stream because it is silent")
+                    self._silent_at = None
+                    self.abort()
+                await state.wait(WATCH_SECONDS)
+
+    def abort(self) -> None:
+        """Close the current stream from another thread or task."""
+        if (stream := self._stream) is not None:
+            stream.abort()
+
+    async def _read_stream(self) -> float:
+        """Read one stream to its end, and return the seconds to wait before the next."""
+        async with self._client.subscribe(silence_seconds=self._silence_seconds) as stream:
+            self._stream = stream
+            async for frame in stream:
+                if isinstance(frame, Reconnect):
+                    delay = self._backoff.after_reconnect_frame(frame)
+                    log.info("Reconnecting the stream in %.1f s reason=%s", delay, frame.reason)
+                    return delay
+                if isinstance(frame, Revoked):
+                    log.warning("The server revoked the stream. Reconnecting with a new token.")
+                    self._client.forget_tokens()
+                    return self._backoff.after_loss()
+                self._on_frame(frame)
+                if self._state.closed:
+                    break
+                if self._on_update is not None and isinstance(frame, Ready | Ring):
+                    await self._on_update()
+            return self._backoff.after_loss(retry_ms=stream.retry_ms)
+
+    def _on_frame(self, frame: Frame) -> None:
+        state, head = self._state, None
+        with state.changed:
+            if isinstance(frame, Ready):
+                log.info("Stream is ready head=%d claimable=%d", frame.head, frame.claimable)
+                self._access.granted()
+                self._epoch, head = frame.epoch, frame.head
+                if frame.heartbeat_seconds > 0:
+                    self._silence_seconds = frame.heartbeat_seconds * SILENT_HEARTBEATS
+                state.has_authenticated = state.schedule.is_streaming = True
+                if frame.claimable:
+                    state.schedule.wake()
+            elif isinstance(frame, Ring):
+                head = frame.cursor_hint
+                state.schedule.wake()
+            # `Ready` does not reset the backoff, because a proxy may cut every stream right after it.
+            if isinstance(frame, Ring | Heartbeat):
+                self._backoff.reset()
+            if head is not None and self._epoch:
+                state.head = Position(head, self._epoch)
+            self._silent_at = state.clock.monotonic() + self._silence_seconds
+            state.changed.notify_all()
+
+    def _on_error(self, error: RestanteError) -> float | None:
+        """Return the seconds to wait before reconnecting, or None to stop listening."""
+        if self._state.closed:
+            return None
+        # An agent that may claim but not read has no stream, and relies on polling.
+        if isinstance(error, InsufficientScope) or self._state.should_wait_for_access(error):
+            self._access.denied(error)
+            return self._backoff.after_denial()
+        if isinstance(error, (*ACCESS_ERRORS, NotFound)):
+            self._state.fail(error)
+            return None
+        level = logging.WARNING if isinstance(error, IntermediaryError) else logging.INFO
+        log.log(level, "Stream lost: %s", error)
+        return self._backoff.after_loss(error)

@@ -1,0 +1,485 @@
+"""The worker's main loop: claim events, run the handler for each, and settle them.
+
+The loop is written once, as coroutines. `AsyncAgent` runs them as tasks. `Agent` runs each in a
+thread, where every ``await`` simply blocks. `Runtime` is the only part that differs.
+"""
+
+from __future__ import annotations
+
+import logging
+import sqlite3
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
+from contextlib import AbstractContextManager
+from dataclasses import dataclass
+from functools import partial
+from typing import Any, Protocol
+
+from restante_agent.api_types import Ack, Claim, FailureOutcome, Reject, State
+from restante_agent.client import AsyncApi
+from restante_agent.errors import (
+    ACCESS_ERRORS,
+    TRANSIENT_ERRORS,
+    ConfigurationError,
+    CursorGone,
+    InsufficientScope,
+    IntermediaryError,
+    NotFound,
+    RestanteError,
+    StaleClaim,
+    UnexpectedAnswer,
+)
+from restante_agent.memory import fetch_consistent_state
+from restante_agent.protocol.calls import generate_key
+from restante_agent.protocol.messages import NO_RETRY, RetryPolicy
+from restante_agent.storage import Journal, Position
+from restante_agent.tracing import trace_handler
+from restante_agent.worker.backoff import AccessLog
+from restante_agent.worker.delivery import Delivery, Stopped, StopReason
+from restante_agent.worker.doorbell import DoorbellListener
+from restante_agent.worker.leases import LeaseRenewer
+from restante_agent.worker.settle import (
+    Action,
+    Outcome,
+    Settler,
+    ack_or_reject,
+    action_for_error,
+    action_for_result,
+    action_for_stop,
+    make_failure,
+)
+from restante_agent.worker.state import Summary, WorkerState
+
+log = logging.getLogger("restante_agent")
+
+Recovery = Callable[[CursorGone, State | None], None]
+Job = Callable[[], Coroutine[Any, Any, None]]
+
+GIVE_UP_SECONDS = 60.0
+"""How long a run with `until_empty` retries an unavailable server by default."""
+STOP_GRACE_SECONDS = 5.0
+"""How long handlers get to return after they are told to stop."""
+HEAD_REFRESH_SECONDS = 600.0
+PROJECT_RETRY_SECONDS = 60.0
+"""How long claims leave out a project after the server denied access to it."""
+SHUTDOWN_RETRY = RetryPolicy(attempts=3, budget_seconds=3.0)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class WorkerConfig:
+    """The validated options of one run. `Agent` and `Agent.run` describe them."""
+
+    concurrency: int = 1
+    lease_seconds: int = 60
+    projects: Sequence[str] | None = None
+    drain_seconds: float = 20.0
+    recovery: Recovery | None = None
+    stream: bool = True
+    until_empty: bool = False
+    give_up_seconds: float | None = None
+
+    def __post_init__(self) -> None:
+        if not 1 <= self.concurrency <= 1000:
+            raise ConfigurationError("concurrency must be between 1 and 1000.")
+        if not 1 <= self.lease_seconds <= 43_200:
+            raise ConfigurationError("lease_seconds must be between 1 and 43200.")
+        if self.drain_seconds < 0:
+            raise ConfigurationError("drain_seconds must not be negative.")
+        if self.give_up_seconds is not None and self.give_up_seconds < 0:
+            raise ConfigurationError("give_up_seconds must not be negative.")
+
+
+class Runtime(Protocol):
+    """The concurrency model of a worker: threads or async tasks."""
+
+    is_async: bool
+
+    def start(self, job: Job) -> None:
+        """Run a background loop."""
+
+    def submit(self, job: Job) -> None:
+        """Run the job that processes one event."""
+
+    def run_io(self, function: Callable[[], None]) -> Awaitable[None]:
+        """Call a function that blocks on disk I/O."""
+
+    def cancel_on_stop(self, delivery: Delivery) -> AbstractContextManager[object, bool | None]:
+        """Leave the block early when the delivery is stopped, if the runtime can do that."""
+
+    def shield(self) -> AbstractContextManager[object, bool | None]:
+        """Protect the block from cancellation."""
+
+
+class Worker:
+    """One run of an agent."""
+
+    def __init__(
+        self,
+        client: AsyncApi,
+        handler: Callable[[Delivery], Any],
+        *,
+        runtime: Runtime,
+        state: WorkerState,
+        journal: Journal,
+        consumer: str,
+        config: WorkerConfig,
+    ) -> None:
+        self._client, self._handler, self._runtime = client, handler, runtime
+        self._state, self._journal, self._consumer, self._config = state, journal, consumer, config
+        self._fetcher = Fetcher(client, state, journal, consumer=consumer, config=config)
+        self._renewer = LeaseRenewer(client, state, lease_seconds=config.lease_seconds)
+        self._settler = Settler(client, state, self._renewer)
+        self._doorbell = DoorbellListener(client, state)
+
+    async def run(self) -> Summary:
+        """Process events until the worker stops. Return the counts, or raise the fatal error."""
+        loops: list[Job] = [self._renewer.run, self._renewer.watch_expiry]
+        if self._config.stream:
+            loops += [self._doorbell.run, self._doorbell.watch_silence]
+        for loop in loops:
+            self._runtime.start(partial(self._guard, loop))
+        try:
+            await self._claim_events()
+        except RestanteError as error:
+            self._state.fail(error)
+        finally:
+            with self._runtime.shield():
+                await self._shut_down()
+        if self._state.fatal_error is not None:
+            raise self._state.fatal_error
+        with self._state.changed:
+            return Summary(**self._state.counts)
+
+    async def process(self, delivery: Delivery) -> Outcome:
+        """Handle and settle one event.
+
+        A successful result is journaled before the ack, so a lost ack does not repeat the work.
+        A turn is not journaled: if its event comes again, none of the turn was applied.
+        """
+        event_id = delivery.event.event_id
+        completed = self._journal.find(event_id)
+        action = await self._run_handler(delivery) if completed is None else Ack(completed.result)
+        if action is None:
+            return Outcome.STOPPED
+        if isinstance(action, Ack) and completed is None:
+            await self._write_journal(partial(self._journal.add, event_id, action.result))
+        outcome = await self._settler.settle(delivery, action)
+        if isinstance(action, Ack) and outcome is Outcome.REJECTED:
+            # The server refused the result, so a redrive must run the handler again.
+            await self._write_journal(partial(self._journal.forget, event_id))
+        return Outcome.KNOWN if completed is not None and outcome is Outcome.ACKED else outcome
+
+    async def _claim_events(self) -> None:
+        while limit := await self._wait_for_capacity():
+            claim = await self._fetcher.fetch(limit)
+            if claim is None:
+                continue
+            for event in claim.events:
+                delivery = self._state.add_lease(event, since=claim.sent_at)
+                self._runtime.submit(
+                    partial(self._guard, partial(self._process_and_count, delivery))
+                )
+            # Only a claim made while no event was held proves that the inbox is empty, because
+            # settling an event can make the next event of its ordering key claimable.
+            was_idle = limit == self._config.concurrency
+            is_empty = not (claim.events or claim.claimable or claim.spent)
+            if self._config.until_empty and was_idle and is_empty:
+                return
+
+    async def _wait_for_capacity(self) -> int:
+        """Wait until a claim is due, and return how many events to claim. 0 means stop."""
+        state = self._state
+        with state.changed:
+            while not state.stopping:
+                free = self._config.concurrency - len(state.leases)
+                delay = state.schedule.due_at() - state.clock.monotonic()
+                if free > 0 and delay <= 0:
+                    return free
+                await state.wait(delay if free > 0 else None)
+        return 0
+
+    async def _process_and_count(self, delivery: Delivery) -> None:
+        state, outcome = self._state, Outcome.UNSETTLED
+        try:
+            outcome = await self.process(delivery)
+        finally:
+            log.info("Finished event_id=%s outcome=%s", delivery.event.event_id, outcome.value)
+            with state.changed:
+                state.leases.remove(delivery)
+                state.counts[outcome.value] += 1
+                expired = delivery.stop_reason is StopReason.LEASE_EXPIRED
+                if expired and outcome in (Outcome.STOPPED, Outcome.UNSETTLED):
+                    state.presumed_lost.append(delivery)
+                    state.schedule.wake()  # The next fetch releases it.
+                if delivery.event.ordering_key is not None or self._config.until_empty:
+                    state.schedule.wake()  # The key's next event may have become claimable.
+                state.changed.notify_all()
+
+    async def _run_handler(self, delivery: Delivery) -> Action | None:
+        """Call the handler and return what to send to the server, or None if the lease is gone."""
+        if delivery.stop_reason is None:
+            with self._runtime.cancel_on_stop(delivery):
+                try:
+                    with trace_handler(delivery.event) as delivery.traceparent:
+                        result = self._handler(delivery)
+                        if self._runtime.is_async:
+                            result = await result
+                    return action_for_result(delivery, result)
+                except (Exception, SystemExit) as error:
+                    if not isinstance(error, Stopped):
+                        event_id = delivery.event.event_id
+                        log.warning(
+                            "Handler failed event_id=%s error=%r", event_id, error, exc_info=error
+                        )
+                    return action_for_error(delivery, error)
+        return action_for_stop(delivery)
+
+    async def _write_journal(self, write: Callable[[], None]) -> None:
+        try:
+            await self._runtime.run_io(write)
+        except sqlite3.Error as error:
+            # The work is done, so the event is still settled. Then the worker stops.
+            self._state.fail(ConfigurationError(f"The journal cannot be written: {error}"))
+
+    async def _guard(self, job: Job) -> None:
+        """Run a background job, and stop the worker if the job crashes."""
+        try:
+            await job()
+        except Exception as error:
+            if not self._state.closed:  # After the run, a late handler may find the client closed.
+                log.exception("A background job crashed")
+                self._state.fail(ConfigurationError(f"The worker failed: {error!r}"))
+
+    async def _shut_down(self) -> None:
+        """Wait for running handlers, tell the remaining ones to stop, and release their events."""
+        state = self._state
+        if not state.stopping:
+            state.stop()
+        drain_seconds = self._config.drain_seconds if state.fatal_error is None else 0.0
+        if not await self._wait_until_idle(lambda: state.stopped_at + drain_seconds):
+            with state.changed:
+                running = state.leases.deliveries()
+            for delivery in running:
+                delivery.stop(StopReason.SHUTDOWN)
+            deadline = state.clock.monotonic() + STOP_GRACE_SECONDS
+            await self._wait_until_idle(lambda: deadline)
+        if len(state.leases) or self._fetcher.may_hold_leases:
+            client = self._client.with_options(retry=SHUTDOWN_RETRY, read_seconds=5.0)
+            try:
+                await client.release_all(consumer=self._consumer)
+                log.info("Released all leases consumer=%s", self._consumer)
+            except RestanteError as error:
+                log.warning("Could not release the leases, so they will expire: %s", error)
+        with state.changed:
+            state.closed = True
+            state.changed.notify_all()
+        self._doorbell.abort()
+
+    async def _wait_until_idle(self, get_deadline: Callable[[], float]) -> bool:
+        """Wait until no lease is held. Return False at the deadline, which a second stop moves."""
+        state = self._state
+        with state.changed:
+            while len(state.leases):
+                remaining = get_deadline() - state.clock.monotonic()
+                if remaining <= 0:
+                    return False
+                await state.wait(remaining)
+        return True
+
+
+class Fetcher:
+    """Claims events for one worker, and recovers from outages, lost access and `CursorGone`.
+
+    Requests are sent without the client's retries, because `PollSchedule` decides when to retry.
+    """
+
+    def __init__(
+        self,
+        client: AsyncApi,
+        state: WorkerState,
+        journal: Journal,
+        *,
+        consumer: str,
+        config: WorkerConfig,
+    ) -> None:
+        self._client = client.with_options(retry=NO_RETRY)
+        self._state, self._journal, self._consumer, self._config = state, journal, consumer, config
+        self._position = journal.position()
+        self._cursor_error: CursorGone | None = None
+        self._cursor_errors_in_a_row = 0
+        self._pending_claim_id: str | None = None  # Set until the claim's response arrives.
+        self._inherited_leases_settled = False
+        self._head_fetched_at = state.clock.monotonic()
+        self._denied_until: dict[str, float] = {}  # by project
+        self._access = AccessLog("claiming")
+
+    @property
+    def may_hold_leases(self) -> bool:
+        """Whether the server may have leases for this consumer that no handler is working on."""
+        return self._pending_claim_id is not None or bool(self._state.presumed_lost)
+
+    async def fetch(self, limit: int) -> Claim | None:
+        """Claim up to `limit` events. After a recoverable error, schedule a retry and return None."""
+        with self._state.changed:
+            self._state.schedule.claim_started()
+        try:
+            if not self._inherited_leases_settled:
+                await self._settle_inherited_leases()
+                self._inherited_leases_settled = True
+            await self._release_presumed_lost()
+            if self._cursor_error is not None:
+                await self._recover_position(self._cursor_error)
+            await self._refresh_head()
+            return await self._claim(limit)
+        except CursorGone as error:
+            self._on_cursor_gone(error)
+        except TRANSIENT_ERRORS as error:
+            log.warning("Claim failed: %s", error)
+            self._back_off(error)
+        except ACCESS_ERRORS as error:
+            self._on_access_denied(error)
+        return None
+
+    async def _claim(self, limit: int) -> Claim:
+        state = self._state
+        self._pending_claim_id = self._pending_claim_id or generate_key()
+        head, position = state.head, self._position
+        claim = await self._client.claim(
+            limit=limit,
+            lease_seconds=self._config.lease_seconds,
+            consumer=self._consumer,
+            claim_id=self._pending_claim_id,
+            projects=self._get_allowed_projects() or self._config.projects,
+            after_cursor=position.cursor if position else None,
+            epoch=position.epoch if position else None,
+        )
+        self._pending_claim_id, self._cursor_errors_in_a_row = None, 0
+        if not self._denied_until:
+            self._access.granted()
+        with state.changed:
+            state.has_authenticated = state.has_claimed = True
+            state.schedule.claim_succeeded(claim, limit=limit, now=state.clock.monotonic())
+        is_empty = not (claim.events or claim.claimable or claim.reason or claim.spent)
+        if is_empty and head is not None and head != position and self._config.projects is None:
+            # Every event up to the head that was known before the claim is settled or leased.
+            self._journal.advance(head)
+            self._position = head
+        return claim
+
+    async def _settle_inherited_leases(self) -> None:
+        """Settle the leases of a killed process that had this consumer name.
+
+        An event that is not in the journal counts as a failed attempt, so that an event that
+        crashes its worker ends up in quarantine.
+        """
+        for event in (await self._client.claims(consumer=self._consumer)).events:
+            event_id, generation = event.event_id, event.claim_generation
+            completed = self._journal.find(event_id)
+            try:
+                if completed is None:
+                    message = f"The consumer {self._consumer} exited while it held the event."
+                    failure = make_failure("consumer_lost", message, FailureOutcome.UNKNOWN)
+                    await self._client.release(event_id, generation, error=failure)
+                else:
+                    sent = await ack_or_reject(self._client, event_id, generation, completed.result)
+                    if isinstance(sent, Reject):
+                        self._journal.forget(event_id)
+            except (StaleClaim, NotFound):
+                continue
+            log.info("Settled inherited lease event_id=%s completed=%s", event_id, bool(completed))
+
+    async def _release_presumed_lost(self) -> None:
+        """Release the leases that expired only by the local clock, without counting an attempt."""
+        with self._state.changed:
+            deliveries = list(self._state.presumed_lost)
+        for delivery in deliveries:
+            event_id = delivery.event.event_id
+            try:
+                await self._client.release(event_id, delivery.generation)
+            except TRANSIENT_ERRORS:
+                raise
+            except RestanteError as error:  # Usually 409, because the lease did expire.
+                log.info("Late release was rejected event_id=%s error=%s", event_id, error)
+            with self._state.changed:
+                self._state.presumed_lost.remove(delivery)
+
+    async def _recover_position(self, error: CursorGone) -> None:
+        """Fetch the state, call the recovery hook, and continue from the server's position."""
+        snapshot: State | None = None
+        if error.state_url is not None:
+            try:
+                snapshot = await fetch_consistent_state(self._client, error.state_url)
+            except IntermediaryError:
+                raise
+            except (NotFound, InsufficientScope, UnexpectedAnswer):
+                log.info("The state at %s is not available", error.state_url)
+        if self._config.recovery is not None:
+            self._config.recovery(error, snapshot)
+        position = get_resume_position(error, snapshot)
+        self._journal.reset(position)
+        self._position, self._cursor_error = position, None
+
+    async def _refresh_head(self) -> None:
+        """Fetch the inbox's head now and then while no stream reports it."""
+        now = self._state.clock.monotonic()
+        if self._state.schedule.is_streaming or now - self._head_fetched_at < HEAD_REFRESH_SECONDS:
+            return
+        self._head_fetched_at = now
+        try:
+            stats = await self._client.stats()
+        except InsufficientScope:  # The agent may claim but not read.
+            return
+        with self._state.changed:
+            self._state.head = Position(stats.head, stats.epoch)
+
+    def _on_cursor_gone(self, error: CursorGone) -> None:
+        lost = error.lost or {}
+        count, unsettled = lost.get("count"), lost.get("unsettled")
+        log.warning("Cursor is gone reason=%s lost=%s unsettled=%s", error.reason, count, unsettled)
+        self._cursor_error, self._position, self._pending_claim_id = error, None, None
+        self._cursor_errors_in_a_row += 1
+        if self._cursor_errors_in_a_row > 1:
+            self._back_off(error)
+        else:
+            with self._state.changed:
+                self._state.schedule.wake()
+
+    def _back_off(self, error: RestanteError) -> None:
+        """Schedule a retry, or raise `error` if `give_up_seconds` has passed and no lease is held."""
+        state, timeout = self._state, self._config.give_up_seconds
+        with state.changed:
+            state.schedule.claim_failed(error, now=state.clock.monotonic())
+            if timeout is not None and state.schedule.exceeds(timeout) and not len(state.leases):
+                log.error(
+                    "Giving up because the server is not available within %g seconds", timeout
+                )
+                raise error
+
+    def _on_access_denied(self, error: RestanteError) -> None:
+        """Wait for access to return. If only one project is denied, continue with the others."""
+        state = self._state
+        if not state.should_wait_for_access(error):
+            raise error
+        self._access.denied(error)
+        scope = error.required_scope if isinstance(error, InsufficientScope) else None
+        parts = (scope or "").split(":")  # agent:<project>:<action>
+        allowed, now = self._get_allowed_projects(), state.clock.monotonic()
+        with state.changed:
+            if len(parts) == 3 and parts[1] in allowed and len(allowed) > 1:
+                delay = PROJECT_RETRY_SECONDS * state.random.uniform(0.8, 1.2)
+                self._denied_until[parts[1]] = now + delay
+                state.schedule.wake()
+            else:
+                state.schedule.claim_failed(error, now=now)
+
+    def _get_allowed_projects(self) -> list[str]:
+        """Return the configured projects, except those that were denied recently."""
+        now = self._state.clock.monotonic()
+        self._denied_until = {name: end for name, end in self._denied_until.items() if end > now}
+        return [name for name in self._config.projects or () if name not in self._denied_until]
+
+
+def get_resume_position(error: CursorGone, snapshot: State | None) -> Position:
+    """Return the position to continue from after `CursorGone`."""
+    if snapshot is None:
+        return Position(error.head, error.epoch)
+    return Position(snapshot.cursor, snapshot.epoch)

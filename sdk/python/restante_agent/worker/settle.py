@@ -1,0 +1,356 @@
+"""Settling: convert a handler's result to an ack, release, reject or turn, and send it."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Mapping
+from contextlib import suppress
+from dataclasses import replace
+from enum import StrEnum
+from typing import Any
+
+from restante_agent import jsontext
+from restante_agent.api_types import (
+    Ack,
+    Acked,
+    Failure,
+    FailureOutcome,
+    MemoryWrite,
+    Reject,
+    Release,
+    Settlement,
+    Turn,
+    Turned,
+)
+from restante_agent.client import AsyncApi
+from restante_agent.errors import (
+    ACCESS_ERRORS,
+    CONTENT_ERRORS,
+    PROXY_LIMIT,
+    TRANSIENT_ERRORS,
+    ApiError,
+    IdempotencyInFlight,
+    InsufficientScope,
+    InvalidScope,
+    NotFound,
+    PayloadTooLarge,
+    RestanteError,
+    StaleClaim,
+    TurnConflict,
+    ValidationFailed,
+    get_retry_after,
+)
+from restante_agent.jsontext import to_json_value
+from restante_agent.protocol.calls import get_turn_scope
+from restante_agent.protocol.messages import NO_RETRY
+from restante_agent.worker.delivery import AttemptFailed, Delivery, Stopped, StopReason
+from restante_agent.worker.leases import LeaseRenewer
+from restante_agent.worker.state import WorkerState
+
+log = logging.getLogger("restante_agent")
+
+Action = Ack | Release | Reject | Turn
+
+MAX_RETRY_SECONDS = 5.0
+MAX_CODE_LENGTH, MAX_MESSAGE_LENGTH, MAX_REASON_LENGTH = 100, 1_000, 2_000
+TRUNCATED = "[truncated]"
+_RETRIED_ERRORS = (*TRANSIENT_ERRORS, *ACCESS_ERRORS, IdempotencyInFlight)
+
+
+class Outcome(StrEnum):
+    """How a delivery ended. Each value is a field of `Summary`, which describes it."""
+
+    ACKED = "acked"
+    KNOWN = "known"
+    RELEASED = "released"
+    FAILED = "failed"
+    REJECTED = "rejected"
+    STALE = "stale"
+    STOPPED = "stopped"
+    UNSETTLED = "unsettled"
+
+
+class Settler:
+    """Settles a worker's events, and retries through outages for as long as the lease lasts."""
+
+    def __init__(self, client: AsyncApi, state: WorkerState, renewer: LeaseRenewer) -> None:
+        self._client, self._state, self._renewer = client, state, renewer
+
+    async def settle(self, delivery: Delivery, action: Action) -> Outcome:
+        """Send the delivery's unsent progress and then `action`. API errors are not raised."""
+        event_id, failures = delivery.event.event_id, 0
+        while True:
+            if delivery.unsent_progress is not None:
+                await self._renewer.renew(delivery, self._client.with_options(retry=NO_RETRY))
+            try:
+                return await settle_once(self._client, delivery, action)
+            except (StaleClaim, NotFound, TurnConflict):
+                delivery.stop(StopReason.LEASE_LOST)
+                return Outcome.STALE
+            except _RETRIED_ERRORS as error:
+                if not failures:
+                    log.warning(
+                        "Settling failed and will be retried event_id=%s error=%s", event_id, error
+                    )
+                delay = self._get_retry_delay(error, failures)
+            except RestanteError as error:
+                log.warning("Settling failed event_id=%s error=%s", event_id, error)
+                return Outcome.UNSETTLED
+            failures += 1
+            await self._state.sleep(delay, unless=lambda: delivery.must_stop)
+            if delivery.must_stop or self._state.closed:
+                return Outcome.UNSETTLED
+
+    def _get_retry_delay(self, error: RestanteError, failures: int) -> float:
+        if retry_after := get_retry_after(error):
+            return retry_after * self._state.random.uniform(1.0, 1.25)
+        return self._state.random.uniform(0.1, min(MAX_RETRY_SECONDS, 2.0 ** min(failures, 10)))
+
+
+async def settle_once(client: AsyncApi, delivery: Delivery, action: Action) -> Outcome:
+    """Send `action`, with a fallback if the server refuses its content. Other errors are raised.
+
+    A refused result rejects the event. Any other refused content counts as a failed attempt.
+    If a turn lacks the claim scope itself, the fallback raises too, and the turn can be retried.
+    """
+    event_id, ending = delivery.event.event_id, _get_ending(action)
+    try:
+        await send_action(client, delivery, action)
+    except (ApiError, InvalidScope) as error:
+        if not _is_caused_by_content(action, error):
+            raise
+        if isinstance(error, ApiError) and _is_caused_by_result(action, error):
+            result = ending.result if isinstance(ending, Ack) else None
+            await send_action(client, delivery, _reject_refused_result(event_id, result, error))
+            return Outcome.REJECTED
+        await send_action(client, delivery, _release_refused_action(action, error))
+        log.warning("The server refused the settlement event_id=%s error=%s", event_id, error)
+        return Outcome.FAILED
+    if isinstance(ending, Release):
+        return Outcome.FAILED if ending.error else Outcome.RELEASED
+    return Outcome.ACKED if isinstance(ending, Ack) else Outcome.REJECTED
+
+
+async def send_action(client: AsyncApi, delivery: Delivery, action: Action) -> Any:
+    """Send the request for `action` and return its response."""
+    event, generation = delivery.event, delivery.generation
+    response: object
+    match action:
+        case Ack():
+            response = await client.ack(event.event_id, generation, result=action.result)
+        case Release():
+            response = await client.release(
+                event.event_id, generation, delay_seconds=action.delay_seconds, error=action.error
+            )
+        case Reject():
+            response = await client.reject(event.event_id, generation, reason=action.reason)
+        case Turn():
+            response = await client.turn(
+                [Settlement(event.event_id, generation, _get_ending(action))],
+                memory=_get_writes(action),
+                publish=action.publish,
+                projects=[event.project],
+                idempotency_key=f"turn-{event.event_id}-{generation}",  # One turn for each claim.
+            )
+    parts = [*response.release, *response.reject] if isinstance(response, Turned) else [response]
+    if any(getattr(part, "status", None) == "quarantined" for part in parts):
+        message = (
+            "Quarantined event_id=%s attempts=%d. It runs again only if an operator redrives it."
+        )
+        log.warning(message, event.event_id, event.attempts)
+    return response
+
+
+async def ack_or_reject(
+    client: AsyncApi, event_id: str, generation: int, result: Any
+) -> Acked | Reject:
+    """Acknowledge an event with `result`, or reject the event if the result cannot be stored.
+
+    Returns:
+        The response to the ack, or the Reject that was sent instead.
+
+    """
+    action = _make_ack(event_id, result)
+    if isinstance(action, Ack):
+        try:
+            return await client.ack(event_id, generation, result=action.result)
+        except CONTENT_ERRORS as error:
+            if not _is_caused_by_content(action, error):
+                raise
+            action = _reject_refused_result(event_id, action.result, error)
+    await client.reject(event_id, generation, reason=action.reason)
+    return action
+
+
+def action_for_result(delivery: Delivery, result: object) -> Action | None:
+    """Return the action for a handler's return value, or None if there is no lease to settle."""
+    if result is None and delivery.stop_seen:
+        return action_for_stop(delivery)
+    if isinstance(result, Turn):
+        return _normalize_turn(delivery, result)
+    if isinstance(result, Reject):
+        return _make_reject(_to_text(result.reason) or "rejected by its handler")
+    if isinstance(result, Release):
+        return _make_release(result.delay_seconds, result.error)
+    return _make_ack(delivery.event.event_id, result.result if isinstance(result, Ack) else result)
+
+
+def action_for_error(delivery: Delivery, error: BaseException) -> Action | None:
+    """Return the action for an exception that a handler raised."""
+    if isinstance(error, Stopped):
+        return action_for_stop(delivery)
+    if isinstance(error, AttemptFailed):
+        return _make_release(error.delay_seconds, error)
+    return Release(error=make_failure(type(error).__name__, _to_text(error)))
+
+
+def action_for_stop(delivery: Delivery) -> Action | None:
+    """Return the action for a handler that stopped when told: release the event if it is held."""
+    is_held = delivery.stop_reason in (StopReason.CANCEL_REQUESTED, StopReason.SHUTDOWN)
+    return Release() if is_held else None
+
+
+def make_failure(
+    code: str, message: str, outcome: FailureOutcome = FailureOutcome.FAILED
+) -> Failure:
+    """Return a Failure within the server's length limits. A long message keeps its end."""
+    code, message = _truncate(_to_text(code), MAX_CODE_LENGTH), _to_text(message)
+    if len(message) > MAX_MESSAGE_LENGTH:
+        message = TRUNCATED + message[len(TRUNCATED) - MAX_MESSAGE_LENGTH :]
+    return Failure(code or "error", message, outcome)
+
+
+def reject_result(event_id: str, code: str, cause: object) -> Reject:
+    """Log why a result cannot be stored, and return a Reject whose reason starts with `code`."""
+    reject = _make_reject(f"{code}: {cause}")
+    log.warning("The result cannot be stored event_id=%s reason=%s", event_id, reject.reason)
+    return reject
+
+
+def _make_ack(event_id: str, result: Any) -> Ack | Reject:
+    try:
+        return Ack(to_json_value(result, "result"))
+    except ValueError as error:
+        return reject_result(event_id, "result_invalid", error)
+
+
+def _make_reject(reason: str) -> Reject:
+    return Reject(_truncate(_to_text(reason), MAX_REASON_LENGTH))
+
+
+def _make_release(delay_seconds: float | None, error: Failure | AttemptFailed | None) -> Release:
+    try:
+        jsontext.dumps(delay_seconds)  # The server validates the range.
+    except (TypeError, ValueError):
+        return _fail_invalid_action("delay_seconds must be a number")
+    failure = None if error is None else make_failure(error.code, error.message, error.outcome)
+    return Release(delay_seconds, failure)
+
+
+def _fail_invalid_action(message: str) -> Release:
+    return Release(error=make_failure("handler_result", message))
+
+
+def _normalize_turn(delivery: Delivery, turn: Turn) -> Action:
+    """Return the turn with exactly one ending, JSON values, and its memory as `MemoryWrite`s."""
+    endings = [ending for ending in (turn.release, turn.reject) if ending is not None]
+    if len(endings) + (turn.ack is not None) > 1:
+        return _fail_invalid_action("A turn must have only one of ack, release and reject.")
+    has_wrong_type = not all(isinstance(ending, Release | Reject) for ending in endings)
+    if has_wrong_type or isinstance(turn.ack, Release | Reject | Turn):
+        return _fail_invalid_action("A turn must end with a result, an Ack, a Release or a Reject.")
+    ending = endings[0] if endings else Ack() if turn.ack is None else turn.ack
+    action = action_for_result(delivery, ending)
+    if isinstance(action, Reject) and turn.reject is None:  # The result is invalid. Apply nothing.
+        return action
+    memory = turn.memory
+    if isinstance(memory, Mapping):
+        project = delivery.event.project
+        memory = [MemoryWrite(project, str(key), value) for key, value in memory.items()]
+    try:
+        writes = [replace(item, value=to_json_value(item.value, "value")) for item in memory]
+        publish = [
+            replace(item, payload=to_json_value(item.payload, "payload")) for item in turn.publish
+        ]
+        jsontext.dumps([item.as_json() for item in writes] + [item.as_json() for item in publish])
+    except (AttributeError, TypeError, ValueError) as error:
+        return _fail_invalid_action(f"The turn cannot be serialised as JSON: {error}")
+    return Turn(
+        ack=action if isinstance(action, Ack) else None,
+        release=action if isinstance(action, Release) else None,
+        reject=action if isinstance(action, Reject) else None,
+        publish=tuple(publish),
+        memory=tuple(writes),
+    )
+
+
+def _get_ending(action: Action) -> Ack | Release | Reject:
+    """Return the part of an action that ends the lease."""
+    if not isinstance(action, Turn):
+        return action
+    return action.release or action.reject or (action.ack if isinstance(action.ack, Ack) else Ack())
+
+
+def _get_writes(turn: Turn) -> list[MemoryWrite]:
+    return [write for write in turn.memory if isinstance(write, MemoryWrite)]
+
+
+def _is_caused_by_content(action: Action, error: ApiError | InvalidScope) -> bool:
+    """Return whether the server refused `action` because of what the handler put into it."""
+    if isinstance(action, Ack):
+        if isinstance(error, ValidationFailed):
+            return any(str(item.get("pointer")).startswith("/result") for item in error.errors)
+        return action.result is not None and isinstance(error, CONTENT_ERRORS)
+    if not isinstance(action, Turn):
+        return isinstance(error, CONTENT_ERRORS) and action != Release()
+    if isinstance(error, TurnConflict):
+        return not error.is_stale
+    return isinstance(error, InsufficientScope | InvalidScope) or not isinstance(
+        error, _RETRIED_ERRORS
+    )
+
+
+def _is_caused_by_result(action: Action, error: ApiError) -> bool:
+    """Return whether the refused content is the result, not another part of the action."""
+    if error.slug == PROXY_LIMIT or isinstance(action, Ack):
+        return True
+    ending = _get_ending(action)
+    if not isinstance(ending, Ack) or ending.result is None:
+        return False
+    details = error.errors if isinstance(error, ValidationFailed) else [error.problem.members]
+    if any(str(item.get("pointer")).startswith("/ack/0/result") for item in details):
+        return True
+    limit = error.member("limit_bytes")  # The server refuses an oversized body without parsing it.
+    return isinstance(limit, int) and len(jsontext.dumps(ending.result)) > limit
+
+
+def _reject_refused_result(event_id: str, result: Any, error: ApiError) -> Reject:
+    code = "result_too_large" if isinstance(error, PayloadTooLarge) else "result_invalid"
+    if error.member("limit_bytes") is None or error.member("pointer") is not None:
+        return reject_result(event_id, code, error)
+    # The server's message names the limit for the whole body, not the limit for a result.
+    cause = (
+        f"The result has {len(jsontext.dumps(result))} bytes, which exceeds the server's payload"
+        " limit (256 KiB by default). Send a smaller result, or store it elsewhere and send its URL."
+    )
+    return reject_result(event_id, code, cause)
+
+
+def _release_refused_action(action: Action, error: ApiError | InvalidScope) -> Release:
+    code = error.slug.replace("-", "_") if isinstance(error, ApiError) else error.error
+    message = f"The server refused the {type(action).__name__.lower()}: {error}"
+    if isinstance(action, Turn) and isinstance(error, InvalidScope):  # The error names no scope.
+        message += f" It needs {get_turn_scope(_get_writes(action), action.publish, ())}."
+    outcome = FailureOutcome.NONE if isinstance(action, Turn) else FailureOutcome.FAILED
+    return Release(error=make_failure(code, message, outcome))
+
+
+def _truncate(text: str, limit: int) -> str:
+    return text if len(text) <= limit else text[: limit - len(TRUNCATED)] + TRUNCATED
+
+
+def _to_text(value: object) -> str:
+    """Return `value` as a string without lone surrogates, which the server rejects."""
+    with suppress(Exception):  # Its `__str__` is the handler's code.
+        return str(value).encode(errors="replace").decode()
+    return "a value that cannot be converted to text"

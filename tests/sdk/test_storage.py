@@ -1,0 +1,100 @@
+"""The journal of completed events, and consumer names."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from restante_agent import ConfigurationError
+from restante_agent.storage import CompletedEvent, Journal, Position, consumer_name
+
+WRITER = """
+import sys
+from pathlib import Path
+from restante_agent.storage import Journal
+journal = Journal(Path(sys.argv[1]))
+for n in range(50):
+    journal.add(f"evt_{sys.argv[2]}_{n}", {"by": sys.argv[2]})
+"""
+
+
+def test_journal_keeps_results_after_reopening(tmp_path: Path) -> None:
+    path = tmp_path / "deep" / "record.sqlite3"
+    journal = Journal(path)
+    assert journal.find("evt_1") is None
+    journal.add("evt_1", {"n": 12345678901234567890123})
+    journal.add("evt_2", None)
+    journal.add("evt_1", {"n": 2})  # the first stays
+    journal.close()
+    again = Journal(path)
+    assert again.find("evt_1") == CompletedEvent({"n": 12345678901234567890123})
+    assert again.find("evt_2") == CompletedEvent(None)
+    again.close()
+
+
+def test_journal_drops_the_oldest_entries_beyond_its_limit(tmp_path: Path) -> None:
+    journal = Journal(tmp_path / "r", limit=5)
+    for number in range(12):
+        journal.add(f"evt_{number}", None)
+    known = [n for n in range(12) if journal.find(f"evt_{n}") is not None]
+    assert known == [7, 8, 9, 10, 11]
+    journal.close()
+
+
+def test_processes_write_one_journal_concurrently(tmp_path: Path) -> None:
+    path = tmp_path / "r"
+    writers = [subprocess.Popen([sys.executable, "-c", WRITER, str(path), name]) for name in "abc"]
+    assert [w.wait(60) for w in writers] == [0, 0, 0]
+    journal = Journal(path)
+    assert all(journal.find(f"evt_{w}_{n}") for w in "abc" for n in range(50))
+    journal.close()
+
+
+@given(st.lists(st.tuples(st.integers(0, 50), st.sampled_from("ab")), max_size=20))
+def test_position_only_advances_within_an_epoch(moves: list[tuple[int, str]]) -> None:
+    journal = Journal(Path(":memory:"))
+    expected: Position | None = None
+    for cursor, epoch in moves:
+        journal.advance(Position(cursor, epoch))
+        if expected is None or expected.epoch != epoch or expected.cursor < cursor:
+            expected = Position(cursor, epoch)
+    assert journal.position() == expected
+    journal.reset(Position(0, "a"))
+    assert journal.position() == Position(0, "a")
+    journal.close()
+
+
+def test_corrupt_journal_raises_configuration_error(tmp_path: Path) -> None:
+    path = tmp_path / "r"
+    path.write_bytes(b"not a database, surely not" * 100)
+    with pytest.raises(ConfigurationError, match="move it away"):
+        Journal(path)
+
+
+def test_consumer_name_is_exclusive_and_reused(tmp_path: Path) -> None:
+    with consumer_name(tmp_path) as first:
+        with consumer_name(tmp_path) as second:
+            assert first != second
+        with consumer_name(tmp_path) as third:
+            assert third == second
+    with consumer_name(tmp_path) as again:
+        assert again == first
+    with consumer_name(tmp_path / "other") as elsewhere:
+        assert elsewhere != first
+
+
+def test_explicit_consumer_name_is_rejected_while_in_use(tmp_path: Path) -> None:
+    with consumer_name(tmp_path, "laptop-a") as name:
+        assert name == "laptop-a"
+        with (
+            pytest.raises(ConfigurationError, match="laptop-a"),
+            consumer_name(tmp_path, "laptop-a"),
+        ):
+            pass
+    with consumer_name(tmp_path, "laptop-a"):
+        pass

@@ -1,0 +1,181 @@
+"""Leases, tokens and pauses across a suspend of the machine and across steps of the wall clock."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from threading import Event, Thread
+from typing import Any
+
+import anyio
+import pytest
+
+from restante_agent import AsyncAgent, AsyncClient, Client, Delivery, StopReason, clock
+from tests.sdk.agents import make_agent, noop_handler, running
+from tests.sdk.fake_inbox import FakeInbox
+from tests.sdk.fake_responses import AGENT, SECRET
+from tests.sdk.fake_server import FakeServer, served
+from tests.support.waiting import wait_until
+
+HOUR = 3600
+"""The lease length: no planned renewal is due while a test runs."""
+
+
+class Machine:
+    """Moves this process's wall clock and the server's clock, but never `time.monotonic`."""
+
+    def __init__(self) -> None:
+        self.wall_offset = self.server_offset = 0.0
+        self.inbox = FakeInbox(lambda: time.monotonic() + self.server_offset)
+
+    def suspend(self, seconds: float) -> None:
+        self.server_offset += seconds
+        self.wall_offset += seconds
+
+
+@pytest.fixture
+def machine(monkeypatch: pytest.MonkeyPatch) -> Machine:
+    machine, real_time = Machine(), time.time
+    monkeypatch.setattr(time, "time", lambda: real_time() + machine.wall_offset)
+    # Restored afterwards, so that other tests do not see the wall clock step back.
+    monkeypatch.setattr(clock, "_drift", clock._drift)
+    return machine
+
+
+@pytest.fixture
+def server(machine: Machine) -> Iterator[FakeServer]:
+    with served(machine.inbox) as fake:
+        yield fake
+
+
+@contextmanager
+def blocking_handler(server: FakeServer, path: Path) -> Iterator[list[Delivery]]:
+    held: list[Delivery] = []
+
+    def handle(delivery: Delivery) -> None:
+        held.append(delivery)
+        delivery.wait_stopped()
+
+    with running(make_agent(server, handle, path, lease_seconds=HOUR)):
+        yield held
+
+
+@contextmanager
+def async_handler(server: FakeServer, path: Path) -> Iterator[list[Delivery]]:
+    held: list[Delivery] = []
+    finished = Event()
+
+    async def handle(delivery: Delivery) -> None:
+        held.append(delivery)
+        await anyio.sleep_forever()
+
+    async def run() -> None:
+        async with (
+            AsyncClient(server.url, AGENT, SECRET) as client,
+            anyio.create_task_group() as group,
+        ):
+            agent = AsyncAgent(client, handle, state_dir=path, lease_seconds=HOUR, drain_seconds=0)
+            group.start_soon(agent.run)
+            await anyio.to_thread.run_sync(finished.wait)
+            agent.stop()
+
+    thread = Thread(target=anyio.run, args=(run,))
+    thread.start()
+    try:
+        yield held
+    finally:
+        finished.set()
+        thread.join(30)
+
+
+@pytest.fixture(params=[blocking_handler, async_handler])
+def delivery(
+    request: pytest.FixtureRequest, server: FakeServer, tmp_path: Path
+) -> Iterator[Delivery]:
+    """A delivery whose handler runs until it is told to stop."""
+    start: Callable[..., Any] = request.param
+    server.inbox.publish()
+    with start(server, tmp_path) as held:
+        yield wait_until(lambda: held, "the handler starts")[0]
+
+
+def test_lease_that_expired_during_suspend_stops_the_handler(
+    machine: Machine, delivery: Delivery
+) -> None:
+    machine.suspend(2 * HOUR)
+    assert delivery.lease_remaining_ms == 0
+    wait_until(lambda: delivery.stop_reason, "the handler is told to stop")
+
+
+def test_handler_stops_after_suspend_while_the_renewal_hangs(
+    machine: Machine, delivery: Delivery
+) -> None:
+    with machine.inbox.lock:  # The server accepts requests and answers none.
+        machine.suspend(2 * HOUR)
+        wait_until(lambda: delivery.stop_reason, "the handler is told to stop")
+    assert delivery.stop_reason in (StopReason.LEASE_EXPIRED, StopReason.LEASE_LOST)
+
+
+@pytest.mark.parametrize("step", [2 * HOUR, -2 * HOUR, 60])
+def test_wall_clock_step_renews_the_lease_and_keeps_it(
+    machine: Machine, delivery: Delivery, step: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("restante_agent.worker.leases.CONFIRM_SECONDS", 30.0)
+    machine.wall_offset += step
+    wait_until(lambda: machine.inbox.count("/renew"), "a renewal is sent")
+    wait_until(lambda: delivery.lease_remaining_ms > (HOUR - 50) * 1000, "the lease is extended")
+    assert delivery.stop_reason is None
+
+
+def test_lease_that_was_only_presumed_lost_is_released(
+    machine: Machine, delivery: Delivery
+) -> None:
+    inbox = machine.inbox
+    inbox.before = lambda _, path, __: None if path == "/oauth/token" else (502, {}, b"<html>")
+    machine.wall_offset += 2 * HOUR
+    wait_until(lambda: inbox.count("/release"), "a release is tried during the outage")
+    assert delivery.stop_reason is StopReason.LEASE_EXPIRED
+    inbox.before = lambda *_: None
+    (row,) = inbox.rows.values()
+    wait_until(lambda: inbox.count("/release") > 1 and row.generation == 2, "it is claimed again")
+    assert row.event["attempts"] == 1
+
+
+def test_token_that_expired_during_suspend_is_not_sent(
+    machine: Machine, server: FakeServer
+) -> None:
+    with Client(server.url, AGENT, SECRET) as client:
+        client.stats()
+        machine.suspend(HOUR)
+        client.stats()
+    assert machine.inbox.tokens_issued == 2
+
+
+def test_poll_pause_counts_the_suspend(
+    machine: Machine, server: FakeServer, tmp_path: Path
+) -> None:
+    machine.inbox.next_poll_ms = 300_000
+    with running(make_agent(server, noop_handler, tmp_path, stream=False)) as run:
+        wait_until(lambda: getattr(run.agent._state, "has_claimed", False), "the first claim ends")
+        machine.inbox.publish()
+        machine.suspend(HOUR)
+        wait_until(machine.inbox.all_completed, "the event is handled")
+
+
+def test_stream_is_reopened_after_suspend(
+    machine: Machine, server: FakeServer, tmp_path: Path
+) -> None:
+    with running(make_agent(server, noop_handler, tmp_path)) as run:
+        wait_until(
+            lambda: run.agent._state and run.agent._state.schedule.is_streaming, "the stream opens"
+        )
+        machine.suspend(HOUR)
+        wait_until(lambda: server.streams_opened == 2, "the stream opens again")
+
+
+def test_sleep_counts_the_suspend(machine: Machine, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(time, "sleep", lambda _: machine.suspend(HOUR))
+    clock.sleep(2.5 * HOUR)
+    assert machine.wall_offset == 3 * HOUR
