@@ -5,8 +5,7 @@ from __future__ import annotations
 from flask import Blueprint, Response, render_template, request
 
 from blueprints.access import public, states
-from blueprints.console import cookies
-from blueprints.console.pages import see
+from blueprints.console.responses import SESSION_COOKIE, read_cookie, redirect
 from blueprints.problem_pages import page
 from extensions import house
 
@@ -17,6 +16,6 @@ blueprint = Blueprint("home", __name__)
 @states(public("says what this is"))
 def home() -> Response:
     """The front page. It names nobody and nothing that is kept here."""
-    if cookies.read(request, cookies.SESSION) is not None:
-        return see("/overview")
+    if read_cookie(request, SESSION_COOKIE) is not None:
+        return redirect("/overview")
     return page(render_template("home.html", url=house().settings.public_url))

@@ -8,7 +8,7 @@ from flask import Blueprint, Response, make_response, render_template
 from markupsafe import Markup, escape
 
 from blueprints.access import public, states
-from blueprints.console.pages import protect
+from blueprints.console.responses import add_hsts
 from blueprints.problem_texts import TEXTS, Text
 from blueprints.problems import KINDS, Kind, problem_example
 from restante.errors import NotFound
@@ -67,4 +67,4 @@ def page(text: str) -> Response:
 def guarded(answer: Response) -> Response:
     """An answer of which nothing is run, framed, or fetched from elsewhere."""
     answer.headers.extend(_GUARDS)
-    return protect(answer)
+    return add_hsts(answer)

@@ -1,116 +1,52 @@
-"""The console: pages for operators. A session instead of a token, forms that work without scripts."""
+"""The web console for operators.
+
+Pages use a session cookie instead of an access token, and every form works without JavaScript.
+Endpoints are named `console.<blueprint>.<view>`, for example `console.inboxes.show`.
+"""
 
 from __future__ import annotations
 
-from flask import Flask
+from flask import Blueprint, Flask
 
-from blueprints.console import (
-    account,
-    again,
-    agent,
-    agent_credentials,
-    agent_memory,
-    agent_removal,
-    amend,
-    assignments,
-    audit,
-    audit_export,
-    callback_decisions,
-    callbacks,
-    device,
-    event,
-    events,
-    failures,
-    inboxes,
-    jobs,
-    live,
-    members,
-    oidc,
-    overview,
-    patching,
-    platform,
-    projects,
-    quarantine,
-    reassigning,
-    rooms,
-    scope_changes,
-    scopes,
-    search,
-    services,
-    settings,
-    sign_in,
-    stored_templates,
-    theme,
-    triage,
-    which,
-)
-from blueprints.console.callback_words import in_words
-from blueprints.console.command_lines import for_shell
-from blueprints.console.foreign_text import foreign, foreign_block, visible
-from blueprints.console.lengths import instant, length, milliseconds
-from blueprints.console.user_agents import browser
+from blueprints.console import errors, filters, layout, live, overview, search
+from blueprints.console.access import callbacks, members, scopes, services, templates
+from blueprints.console.access.callback_status import callback_status_label
+from blueprints.console.inboxes import agent, assignments, credentials, events, rooms
+from blueprints.console.inboxes import listing as inboxes
+from blueprints.console.login import account, device, oidc, sign_in, sudo
+from blueprints.console.quarantine import amend, jobs, redrive
+from blueprints.console.quarantine import listing as quarantine
+from blueprints.console.tenant import audit, platform, projects, settings
 from restante.inbox.failures import alike
 
 __all__ = ["install"]
 
-
-BLUEPRINTS = (
-    sign_in.blueprint,
-    oidc.blueprint,
-    which.blueprint,
-    again.blueprint,
-    account.blueprint,
-    device.blueprint,
-    theme.blueprint,
-    quarantine.blueprint,
-    triage.blueprint,
-    patching.blueprint,
-    jobs.blueprint,
-    overview.blueprint,
-    inboxes.blueprint,
-    event.blueprint,
-    amend.blueprint,
-    search.blueprint,
-    events.blueprint,
-    assignments.blueprint,
-    reassigning.blueprint,
-    rooms.blueprint,
-    platform.blueprint,
-    agent.blueprint,
-    agent_credentials.blueprint,
-    agent_memory.blueprint,
-    agent_removal.blueprint,
-    callbacks.blueprint,
-    callback_decisions.blueprint,
-    scopes.blueprint,
-    scope_changes.blueprint,
-    stored_templates.blueprint,
-    live.blueprint,
-    projects.blueprint,
-    services.blueprint,
-    members.blueprint,
-    settings.blueprint,
-    audit.blueprint,
-    audit_export.blueprint,
-)
-for _blueprint in BLUEPRINTS:
-    failures.show_as_pages(_blueprint)
+blueprint = Blueprint("console", __name__)
+errors.register_error_pages(blueprint)
+for _module in (
+    *(overview, search, live, layout),
+    *(sign_in, oidc, sudo, account, device),
+    *(inboxes, agent, credentials, events, assignments, rooms),
+    *(quarantine, redrive, amend, jobs),
+    *(scopes, templates, members, services, callbacks),
+    *(settings, projects, audit, platform),
+):
+    blueprint.register_blueprint(_module.blueprint)
 
 
 def install(app: Flask) -> None:
-    """Give the application its console."""
+    """Register the console's pages, template filters and error pages."""
     app.jinja_env.filters.update(
         alike=alike,
-        browser=browser,
-        for_shell=for_shell,
-        in_words=in_words,
-        foreign=foreign,
-        foreign_block=foreign_block,
-        visible=visible,
-        instant=instant,
-        length=length,
-        milliseconds=milliseconds,
+        browser=filters.browser,
+        for_shell=filters.shell_quote,
+        in_words=callback_status_label,
+        foreign=filters.untrusted,
+        foreign_block=filters.untrusted_block,
+        visible=filters.escape_invisible,
+        instant=filters.timestamp,
+        length=filters.duration,
+        milliseconds=filters.milliseconds,
     )
-    for blueprint in BLUEPRINTS:
-        app.register_blueprint(blueprint)
-    failures.show_unknown_addresses(app)
+    app.register_blueprint(blueprint)
+    errors.register_routing_errors(app)

@@ -6,20 +6,20 @@ import math
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
-WIDE = 1000
+WIDTH = 1000
 """Width of what is drawn, stretched to the page; heights are pixels."""
-HIGH = 150
-LANE = 26
-TOP = 8
+HEIGHT = 150
+LANE_HEIGHT = 26
+TOP_MARGIN = 8
 Values = Sequence[float | None]
 
 
 @dataclass(frozen=True, slots=True)
-class Line:
+class ChartLine:
     """`path` of an SVG, with a gap where nothing is known; `last`: the newest value that is."""
 
     name: str
-    path: str
+    line_path: str
     last: float | None
 
 
@@ -35,7 +35,7 @@ class Tick:
 class Chart:
     """`lane`: bars below with a maximum of their own."""
 
-    lines: Sequence[Line]
+    lines: Sequence[ChartLine]
     ticks: Sequence[Tick]
     lane: str = ""
     lane_most: float = 0
@@ -46,7 +46,7 @@ class Chart:
         return all(line.last is None for line in self.lines)
 
 
-def chart(
+def build_chart(
     named: Sequence[tuple[str, Values]], *, lane: Values = (), logarithmic: bool = False
 ) -> Chart:
     """Lines on one scale from 0, or on a logarithmic one over whole decades."""
@@ -61,37 +61,39 @@ def chart(
             return (math.log10(max(value, 10.0**low)) - low) / (high - low)
 
     else:
-        step, most = _round_up(max(known, default=0))
+        step, most = _choose_scale(max(known, default=0))
         ticks = [step * number for number in range(round(most / step) + 1)]
 
         def place(value: float) -> float:
             return value / most
 
     def height(value: float) -> float:
-        return TOP + (HIGH - TOP) * (1 - place(value))
+        return TOP_MARGIN + (HEIGHT - TOP_MARGIN) * (1 - place(value))
 
-    lines = [Line(name, path(values, height), _last(values)) for name, values in named]
+    lines = [
+        ChartLine(name, line_path(values, height), _last_value(values)) for name, values in named
+    ]
     marks = [Tick(value, round(height(value), 1)) for value in ticks]
     most_in_lane = max((value or 0 for value in lane), default=0)
-    bars = _bars(lane, most_in_lane, LANE, HIGH + 6) if most_in_lane else ""
+    bars = _bar_path(lane, most_in_lane, LANE_HEIGHT, HEIGHT + 6) if most_in_lane else ""
     return Chart(lines=lines, ticks=marks, lane=bars, lane_most=most_in_lane)
 
 
-def spark(values: Values, *, bars: bool = False) -> str:
+def sparkline(values: Values, *, bars: bool = False) -> str:
     """The path of a small line of 20 pixels' height, or of bars."""
     known = [value for value in values if value is not None]
     low, most = min(known, default=0), max(known, default=0)
     if bars:
-        return _bars(values, most, 18, 1) if most else ""
+        return _bar_path(values, most, 18, 1) if most else ""
     low = 0 if low < most / 2 else low * 0.9
     if most <= low:
-        return path(values, lambda _: 17)
-    return path(values, lambda value: 2 + 16 * (1 - (value - low) / (most - low)))
+        return line_path(values, lambda _: 17)
+    return line_path(values, lambda value: 2 + 16 * (1 - (value - low) / (most - low)))
 
 
-def path(values: Values, height: Callable[[float], float]) -> str:
+def line_path(values: Values, height: Callable[[float], float]) -> str:
     """A line through the values, evenly apart; what is not known is left out."""
-    across = WIDE / max(len(values) - 1, 1)
+    across = WIDTH / max(len(values) - 1, 1)
     parts, pen_down = [], False
     for number, value in enumerate(values):
         if value is None:
@@ -104,13 +106,13 @@ def path(values: Values, height: Callable[[float], float]) -> str:
     return "".join(parts)
 
 
-def across_at(share: float) -> int:
+def x_position(share: float) -> int:
     """Where a share of the range lies."""
-    return round(WIDE * min(max(share, 0.0), 1.0))
+    return round(WIDTH * min(max(share, 0.0), 1.0))
 
 
-def _bars(values: Values, most: float, high: int, top: int) -> str:
-    wide = WIDE / max(len(values), 1)
+def _bar_path(values: Values, most: float, high: int, top: int) -> str:
+    wide = WIDTH / max(len(values), 1)
     parts = []
     for number, value in enumerate(values):
         if value:
@@ -120,11 +122,11 @@ def _bars(values: Values, most: float, high: int, top: int) -> str:
     return "".join(parts)
 
 
-def _last(values: Values) -> float | None:
+def _last_value(values: Values) -> float | None:
     return next((value for value in reversed(values) if value is not None), None)
 
 
-def _round_up(most: float) -> tuple[float, float]:
+def _choose_scale(most: float) -> tuple[float, float]:
     """A step of 1, 2 or 5 times a power of ten, and so many of it that all fits: at most five."""
     if most <= 0:
         return 1.0, 1.0

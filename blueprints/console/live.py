@@ -1,6 +1,6 @@
 """The stream of an operator's browser: that something of these topics has changed, never what.
 
-One a browser (static/live.js); pages then ask for their parts anew, as whoever they are signed in as.
+One a browser (static/js/live.js); pages then ask for their parts anew, as whoever they are signed in as.
 """
 
 from __future__ import annotations
@@ -11,8 +11,8 @@ from flask import Blueprint, Response, request
 from orjson import dumps
 
 from blueprints.agents.stream import HEADERS, MEDIA_TYPE, RETRY_MS, Frames, Line, ending_frame
-from blueprints.console import pages
-from blueprints.console.sessions import ForeignForm, is_same_origin, refuse, with_session
+from blueprints.console.guard import CsrfFailed, deny, is_same_origin, permission_required
+from blueprints.console.responses import SECURITY_HEADERS, add_hsts
 from extensions import house
 from restante.errors import Overloaded, RestanteError
 from restante.identity.sessions import SignedIn
@@ -21,10 +21,10 @@ from restante.signals.changes import ALL, PLATFORM, Watch
 from restante.signals.streams import STAY_AWAY, End, Ending, Stream
 from restante.storage.transaction import Session
 
-blueprint = Blueprint("console_live", __name__)
+blueprint = Blueprint("live", __name__)
 
 
-class Changed(Frames[Watcher]):
+class TopicFrames(Frames[Watcher]):
     """Topics, at most once a second."""
 
     __slots__ = ()
@@ -48,13 +48,13 @@ class Changed(Frames[Watcher]):
 
 
 @blueprint.get("/live")
-@with_session(polled=True)
-def live(session: Session, who: SignedIn) -> Response | RestanteError:
+@permission_required(polled=True)
+def stream(session: Session, who: SignedIn) -> Response | RestanteError:
     """Open it; it ends with the session it was opened in, or when its operator gets another role."""
     if not is_same_origin(request):
-        return refuse(session, who, ForeignForm("Another origin tried to open the live stream."))
+        return deny(session, who, CsrfFailed("Another origin tried to open the live stream."))
     if request.method == "HEAD":
-        return pages.protect(Response(content_type=MEDIA_TYPE, headers=_headers()))
+        return add_hsts(Response(content_type=MEDIA_TYPE, headers=_headers()))
     here = house()
     place = who.operator.tenant_id or PLATFORM
     stream = here.watches.open(place, ALL, standing=Watcher.of(who))
@@ -66,10 +66,10 @@ def live(session: Session, who: SignedIn) -> Response | RestanteError:
         random.randint(*RETRY_MS),  # noqa: S311 - jitter
         dumps({"heartbeat_seconds": here.settings.heartbeat_seconds}),
     )
-    frames = Changed(here.watches, stream, first)
+    frames = TopicFrames(here.watches, stream, first)
     answer = Response(frames, content_type=MEDIA_TYPE, headers=_headers(), direct_passthrough=True)
-    return pages.protect(answer)
+    return add_hsts(answer)
 
 
 def _headers() -> dict[str, str]:
-    return {**pages.HEADERS, **HEADERS, "Cache-Control": "no-store, no-transform"}
+    return {**SECURITY_HEADERS, **HEADERS, "Cache-Control": "no-store, no-transform"}

@@ -6,9 +6,9 @@ from collections.abc import Callable, Mapping
 
 from flask import Blueprint, Response, request
 
-from blueprints.console.pages import see
-from blueprints.console.sessions import with_session
-from blueprints.console.shell import administrator, shell
+from blueprints.console.guard import permission_required
+from blueprints.console.layout import administrator, render_page
+from blueprints.console.responses import redirect
 from restante.coordination.assignment_list import read_assignment
 from restante.coordination.room_list import read_room
 from restante.errors import NotFound
@@ -21,21 +21,31 @@ from restante.inbox.triage import jobs
 from restante.storage.ids import Prefix, decode_id, encode_id
 from restante.storage.transaction import Session
 
-blueprint = Blueprint("console_search", __name__)
-THREAD = 200
-MOST = 200
+blueprint = Blueprint("search", __name__)
+
+MAX_RESULTS = 200
+MAX_QUERY_LENGTH = 200
+_URL_BY_PREFIX: Mapping[Prefix, Callable[[Session, Administrator, bytes], str]] = {
+    Prefix.EVENT: lambda s, who, raw: f"/events/{inspect(s, who, raw).event_id}",
+    Prefix.JOB: lambda s, who, raw: f"/quarantine/jobs/{jobs.read(s, who, raw).public_id}",
+    Prefix.ASSIGNMENT: lambda s, who, raw: (
+        f"/assignments/{read_assignment(s, who, raw).assignment.assignment_id}"
+    ),
+    Prefix.ROOM: lambda s, who, raw: f"/rooms/{read_room(s, who, raw).public_id}",
+}
+"""Where an id leads; NotFound for another tenant's as for none."""
 
 
 @blueprint.get("/search")
-@with_session(Right.EVENTS_READ)
-def search(session: Session, who: SignedIn) -> Response:
+@permission_required(Right.EVENTS_READ)
+def index(session: Session, who: SignedIn) -> Response:
     """Where what was typed leads; a page that says what can be found where it leads nowhere."""
-    q = request.args.get("q", "").strip()[:MOST]
-    if path := _exact(session, who, q):
-        return see(path)
+    q = request.args.get("q", "").strip()[:MAX_QUERY_LENGTH]
+    if path := _find_exact_match(session, who, q):
+        return redirect(path)
     admin = administrator(who)
-    found, more = thread(session, admin, q, limit=THREAD) if q else ([], False)
-    return shell(
+    found, more = thread(session, admin, q, limit=MAX_RESULTS) if q else ([], False)
+    return render_page(
         "search.html",
         session,
         who,
@@ -48,9 +58,9 @@ def search(session: Session, who: SignedIn) -> Response:
     )
 
 
-def _exact(session: Session, who: SignedIn, q: str) -> str | None:
+def _find_exact_match(session: Session, who: SignedIn, q: str) -> str | None:
     admin = administrator(who)
-    for prefix, lead in _LEADS.items():
+    for prefix, lead in _URL_BY_PREFIX.items():
         if (raw := decode_id(prefix, q)) is not None:
             try:
                 return lead(session, admin, raw)
@@ -62,14 +72,3 @@ def _exact(session: Session, who: SignedIn, q: str) -> str | None:
     if q and (named := agent_called(session, admin.tenant_id, q)) is not None:
         return f"/inboxes/{encode_id(Prefix.AGENT, named)}"
     return None
-
-
-_LEADS: Mapping[Prefix, Callable[[Session, Administrator, bytes], str]] = {
-    Prefix.EVENT: lambda s, who, raw: f"/events/{inspect(s, who, raw).event_id}",
-    Prefix.JOB: lambda s, who, raw: f"/quarantine/jobs/{jobs.read(s, who, raw).public_id}",
-    Prefix.ASSIGNMENT: lambda s, who, raw: (
-        f"/assignments/{read_assignment(s, who, raw).assignment.assignment_id}"
-    ),
-    Prefix.ROOM: lambda s, who, raw: f"/rooms/{read_room(s, who, raw).public_id}",
-}
-"""Where an id leads; NotFound for another tenant's as for none."""

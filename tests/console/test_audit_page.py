@@ -10,8 +10,8 @@ from typing import Any
 import pytest
 from sqlalchemy import update
 
-from blueprints.console import audit, audit_export
-from blueprints.console.audit_export import COLUMNS, cell
+from blueprints.console.tenant import audit
+from blueprints.console.tenant.audit import EXPORT_COLUMNS, escape_csv_cell
 from restante.audit.actions import Action, ActorKind, Outcome
 from restante.audit.chain import record
 from restante.audit.entries import Actor, Entry, Origin
@@ -79,7 +79,7 @@ def test_entries_are_found_by_what_who_and_when(world: World) -> None:
 
 
 def test_entries_are_paged(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(audit, "ENTRIES", 3)
+    monkeypatch.setattr(audit, "PAGE_SIZE", 3)
     add(world, *"abcdefgh")
     browser = signed_in(world)
     browser.get("/audit?action=agent.pause")
@@ -118,7 +118,7 @@ def test_one_entry_tells_all_of_it_and_whether_it_is_what_was_written(world: Wor
 def test_the_chain_is_verified_piece_by_piece(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(audit, "PIECE", 4)
+    monkeypatch.setattr(audit, "VERIFY_BATCH_SIZE", 4)
     add(world, *"abcdefgh")
     browser = signed_in(world)
     before = len(audited(world))
@@ -153,14 +153,14 @@ def test_the_chain_is_verified_piece_by_piece(
     ["=1+1", "+1", "-1", "@SUM(A1)", "\t=1", "\r=1", " =1", "\uff1d1", "=cmd|' /C calc'!A0"],
 )
 def test_wu_033_no_cell_is_a_formula(text: str) -> None:
-    assert cell(text) == f"'{text}"
-    assert cell(f"a{text}") == f"a{text}"
+    assert escape_csv_cell(text) == f"'{text}"
+    assert escape_csv_cell(f"a{text}") == f"a{text}"
 
 
 def test_wu_033_a_file_is_safe_for_a_spreadsheet_and_says_so(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(audit_export, "PIECE", 3)
+    monkeypatch.setattr(audit, "EXPORT_BATCH_SIZE", 3)
     hostile = '=HYPERLINK("//evil.example";"x"), a'
     add(world, *"abcdefg", hostile)
     world.agent("acme", "=1+1", verbs("main"))
@@ -172,8 +172,8 @@ def test_wu_033_a_file_is_safe_for_a_spreadsheet_and_says_so(
     assert answer.headers["Content-Disposition"] == 'attachment; filename="audit.csv"'
     assert answer.headers["Cache-Control"] == "no-store"
     head, *rows = list(csv.reader(io.StringIO(answer.text)))
-    assert tuple(head) == COLUMNS
-    told = [row[COLUMNS.index("reason")] for row in rows]
+    assert tuple(head) == EXPORT_COLUMNS
+    told = [row[EXPORT_COLUMNS.index("reason")] for row in rows]
     assert f"'{hostile}" in told
     assert "'=1+1" in told
     assert told[-1:] == ["main"] or len(rows) > 10
@@ -188,7 +188,7 @@ def test_wu_033_a_file_is_safe_for_a_spreadsheet_and_says_so(
 def test_wu_034_a_file_is_of_ones_own_tenant_bounded_and_ends_with_the_session(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(audit_export, "PIECE", 2)
+    monkeypatch.setattr(audit, "EXPORT_BATCH_SIZE", 2)
     add(world, *"abcdef")
     world.tenant("rival", "main")
     add(world, "theirs", tenant="rival")
@@ -206,7 +206,7 @@ def test_wu_034_a_file_is_of_ones_own_tenant_bounded_and_ends_with_the_session(
         answer = browser.post("/audit/export", {"csrf": browser.token(), **wrong})
         assert (answer.status_code, said in browser.page.text) == (422, True), wrong
     with monkeypatch.context() as bounded:
-        bounded.setattr(audit_export, "MOST", 3)
+        bounded.setattr(audit, "MAX_EXPORT_ENTRIES", 3)
         assert len(export(browser, "jsonl").text.splitlines()) == 3
     answer = browser.client.post(
         "/audit/export",

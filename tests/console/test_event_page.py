@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from blueprints.console.amend import wrong_with
-from blueprints.console.laid_out import MOST, laid_out
+from blueprints.console.json_format import MAX_DISPLAY_BYTES, format_json
+from blueprints.console.quarantine.amend import validate_json
 from restante.identity.roles import Role
 from tests.console.browsing import actions, audited, signed_in
 from tests.console.html import parse
@@ -23,7 +23,7 @@ def test_what_happened_is_told_and_the_payload_only_when_asked(
     browser = signed_in(world)
     browser.get(f"/events/{event}")
     page = browser.page
-    told = [li.one("strong").text for li in page.one("ol", **{"class": "story"}).all("li")]
+    told = [li.one("strong").text for li in page.one("ol", **{"class": "timeline"}).all("li")]
     assert told == [
         "Published",
         "Claimed for the first time",
@@ -51,16 +51,16 @@ def test_who_holds_an_event_is_told_and_for_how_long(
     alice.claim(limit=1, lease_seconds=600)
     browser = signed_in(world)
     browser.get(f"/events/{ids[0]}")
-    last = browser.page.one("ol", **{"class": "story"}).all("li")[-1]
+    last = browser.page.one("ol", **{"class": "timeline"}).all("li")[-1]
     assert last.one("strong").text.startswith("alice works on it, for another ")
     assert "Held by alice, for another" in browser.page.one("section", id="facts").text
-    assert "open" not in browser.page.one("details", **{"class": "ask"}).attributes
+    assert "open" not in browser.page.one("details", **{"class": "confirm"}).attributes
     browser.get(f"/events/{ids[0]}/cancel")
-    asked = browser.page.one("details", **{"class": "ask"})
+    asked = browser.page.one("details", **{"class": "confirm"})
     assert "open" in asked.attributes
     assert "alice works on it: it is asked to stop" in asked.text
     browser.get(f"/events/{ids[1]}/cancel")
-    assert "Nobody will work on it" in browser.page.one("details", **{"class": "ask"}).text
+    assert "Nobody will work on it" in browser.page.one("details", **{"class": "confirm"}).text
     assert "Held by" not in browser.page.text
 
 
@@ -141,13 +141,13 @@ def test_an_event_is_amended_in_steps(world: World, alice: Caller, bob: Caller) 
     ],
 )
 def test_what_is_no_payload_is_said_with_its_place(text: str, said: str) -> None:
-    assert said in str(wrong_with(text, most_bytes=262_144))
+    assert said in str(validate_json(text, most_bytes=262_144))
 
 
 def test_numbers_are_shown_as_they_were_received() -> None:
-    shown = laid_out(rb'{"a":[1.50,{},[]],"b":"x\"{,"}')
+    shown = format_json(rb'{"a":[1.50,{},[]],"b":"x\"{,"}')
     assert shown == '{\n  "a": [\n    1.50,\n    {},\n    []\n  ],\n  "b": "x\\"{,"\n}'
-    assert laid_out(b"\xff") == "\\xff"
+    assert format_json(b"\xff") == "\\xff"
 
 
 def test_wu_030_a_large_payload_is_cut_on_the_page(
@@ -159,8 +159,8 @@ def test_wu_030_a_large_payload_is_cut_on_the_page(
     browser.send(f"/events/{event['event_id']}/payload#payload")
     assert browser.answer.status_code == 200
     assert len(browser.answer.data) < 1_000_000
-    assert len(browser.page.one("pre").raw) == MOST
-    assert f"The first {MOST:,} bytes" in browser.page.text
+    assert len(browser.page.one("pre").raw) == MAX_DISPLAY_BYTES
+    assert f"The first {MAX_DISPLAY_BYTES:,} bytes" in browser.page.text
 
 
 @pytest.mark.parametrize("attack", ATTACKS)

@@ -8,7 +8,7 @@ import pytest
 from sqlalchemy import select
 
 from blueprints.access import stated_by
-from blueprints.console.kept import WHAT
+from blueprints.console.guard import WHAT
 from restante.identity.operators import Operator
 from restante.identity.roles import RULES, Role
 from restante.identity.sign_in_links import Purpose, make_link

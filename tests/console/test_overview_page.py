@@ -21,14 +21,14 @@ from workers.schedule import HISTORY_JOB
 
 
 def needs(browser: Browser) -> list[str]:
-    found = browser.page.all("ol", **{"class": "needs"})
+    found = browser.page.all("ol", **{"class": "alerts"})
     return [one.one("strong").text for one in found[0].all("li")] if found else []
 
 
 def figures(browser: Browser) -> dict[str, str]:
-    found = browser.page.one("dl", **{"class": "figures"})
+    found = browser.page.one("dl", **{"class": "stats"})
     names = found.all("dt")
-    values = [one for one in found.all("dd") if "data-figure" in one.attributes]
+    values = [one for one in found.all("dd") if "data-stat" in one.attributes]
     return {name.text: value.text for name, value in zip(names, values, strict=True)}
 
 
@@ -38,7 +38,7 @@ def test_a_quiet_tenant_is_told_so(world: World) -> None:
     assert "Nothing needs you" in browser.page.text
     assert needs(browser) == []
     assert figures(browser)["Pending"] == "0"
-    marks = [one.one("span") for one in browser.page.one("dl", **{"class": "figures"}).all("dt")]
+    marks = [one.one("span") for one in browser.page.one("dl", **{"class": "stats"}).all("dt")]
     assert {one.attributes["class"] for one in marks} == {""}, "no colour where nothing is"
     assert "as table" not in browser.page.text
     assert "(!)" not in browser.page.one("title").text
@@ -82,7 +82,7 @@ def leads(browser: Browser, begins: str) -> str:
     """Where the next step of that need leads."""
     (one,) = [
         line
-        for line in browser.page.one("ol", **{"class": "needs"}).all("li")
+        for line in browser.page.one("ol", **{"class": "alerts"}).all("li")
         if line.one("strong").text.startswith(begins)
     ]
     return one.all("a")[-1].attributes["href"]
@@ -113,7 +113,7 @@ def test_a_full_a_growing_and_an_abandoned_inbox_are_told_of(
         "1 lease ended and nobody has taken the work up",
         "bob is away with mail waiting",
     ]
-    assert "102 of 120" in browser.page.one("ol", **{"class": "needs"}).text
+    assert "102 of 120" in browser.page.one("ol", **{"class": "alerts"}).text
     assert (
         leads(browser, "bob is about") == leads(browser, "bob is falling") == f"/inboxes/{bob.id}"
     )
@@ -168,13 +168,13 @@ def test_a_fire_is_told_on_other_pages_until_it_is_out(
     def told(path: str) -> tuple[bool, str]:
         browser.get(path)
         title = browser.page.one("title").text
-        return title.startswith("(!)"), browser.page.one("aside", id="fire").text
+        return title.startswith("(!)"), browser.page.one("aside", id="incident").text
 
     burns, line = told("/inboxes")
     assert burns
     assert line.startswith(f"{MANY} events quarantined by one cause since ")
     assert "still rising. Triage it" in line
-    link = browser.page.one("aside", id="fire").one("a").attributes["href"]
+    link = browser.page.one("aside", id="incident").one("a").attributes["href"]
     for path in ("/overview", "/quarantine", link):
         assert told(path) == (True, ""), path  # about that very fire
     world.pass_time(90)
@@ -184,7 +184,7 @@ def test_a_fire_is_told_on_other_pages_until_it_is_out(
     world.tenant("rival", "main")
     rival = signed_in(world, tenant="rival", email="r@example.com")
     rival.get("/inboxes")
-    assert rival.page.one("aside", id="fire").text == ""
+    assert rival.page.one("aside", id="incident").text == ""
 
 
 @pytest.mark.parametrize("name", RANGES)
@@ -221,7 +221,7 @@ def test_history_is_shown_as_charts_and_as_tables(
 def test_all_that_needs_somebody_is_one_press_away_from_the_worst(
     world: World, alice: Caller, bob: Caller, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("blueprints.console.overview.MOST_NEEDS", 2)
+    monkeypatch.setattr("blueprints.console.overview.MAX_ALERTS", 2)
     poison(alice, bob, "x", "y")
     bob.publish(alice)
     browser = signed_in(world)

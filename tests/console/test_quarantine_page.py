@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from blueprints.console import triage
+from blueprints.console.quarantine import redrive
 from restante.identity.roles import Role
 from tests.console.browsing import Browser, audited, signed_in
 from tests.http.test_triage import poison, work_off
@@ -21,7 +21,7 @@ def links(browser: Browser, start: str) -> list[str]:
 
 def sums(browser: Browser) -> dict[str, str]:
     """The figures of a dry run or a job."""
-    lists = browser.page.all("dl", **{"class": "sums"})
+    lists = browser.page.all("dl", **{"class": "totals"})
     names, values = ([e for one in lists for e in one.all(tag)] for tag in ("dt", "dd"))
     return {name.text: value.text for name, value in zip(names, values, strict=True)}
 
@@ -41,14 +41,14 @@ def test_a_wave_is_counted_put_back_and_watched(world: World, alice: Caller, bob
     ids = poison(alice, bob, "no field 'a' in 17", "no field 'b' in 23", "else")
     browser = signed_in(world)
     browser.get("/quarantine")
-    assert [one.text for one in browser.page.all("span", **{"class": "many most"})] == ["2 events"]
-    assert [one.text for one in browser.page.all("span", **{"class": "many"})] == ["1 event"]
+    assert [one.text for one in browser.page.all("span", **{"class": "count highest"})] == ["2 events"]
+    assert [one.text for one in browser.page.all("span", **{"class": "count"})] == ["1 event"]
     trend = browser.page.all("svg", **{"class": "trend"})[0].attributes["aria-label"]
     assert trend.startswith("By hour of the last 24: 2 in all, at most 2")
     browser.get(links(browser, REDRIVE)[0])
     assert browser.heading == "Redrive 2 events"
     assert sums(browser) == {"would be redriven": "2"}
-    assert browser.page.one("p", **{"class": "split"}).text == "alice"
+    assert browser.page.one("p", **{"class": "breakdown"}).text == "alice"
     assert f"/events/{ids[0]}" in links(browser, "/events/")
     assert browser.page.one("main").buttons()[-1] == "Redrive 1, then 1Redrive 2 events"
     assert browser.send(REDRIVE, why="  ").status_code == 303
@@ -192,7 +192,9 @@ def test_a_discard_takes_the_number(world: World, alice: Caller, bob: Caller) ->
 def test_a_job_is_stopped(
     world: World, alice: Caller, bob: Caller, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setitem(triage.WAYS, "slow", 60.0)  # a second may pass meanwhile, and one more go
+    monkeypatch.setitem(
+        redrive.PACE_SECONDS, "slow", 60.0
+    )  # a second may pass meanwhile, and one more go
     poison(alice, bob, "x", "x", "x")
     browser = signed_in(world)
     browser.get(f"{REDRIVE}?all=yes")

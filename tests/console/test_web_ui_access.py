@@ -8,7 +8,6 @@ import pytest
 from flask import request
 
 from blueprints.access import stated_by
-from blueprints.console import BLUEPRINTS
 from blueprints.problems import problem
 from restante.identity.operators import disable_operator
 from restante.identity.roles import RightMissing, Role, may
@@ -26,7 +25,7 @@ from tests.console.browsing import (
 from tests.console.test_web_ui_forms import filled, routes
 from tests.http.world import World, verbs
 
-CONSOLE = tuple(f"{blueprint.name}." for blueprint in BLUEPRINTS)
+CONSOLE = "console."
 HTML = {"Accept": "text/html"}
 
 
@@ -179,7 +178,7 @@ def test_wu_042_a_page_has_one_address(world: World, path: str) -> None:
         "/static/.git/config",
         "/.git/config",
         "/.env",
-        "/static/console.css.map",
+        "/static/css/base.css.map",
         "/static/",
     ],
 )

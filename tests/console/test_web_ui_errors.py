@@ -38,7 +38,7 @@ def test_wu_044_what_fails_here_tells_its_request_id_alone(
 
     browser = signed_in(world, role=Role.TENANT_ADMIN)
     browser.get("/device")
-    monkeypatch.setattr("blueprints.console.device.look_up", fail)
+    monkeypatch.setattr("blueprints.console.login.device.look_up", fail)
     browser.send("/device", user_code="BCDFG")
     shows_nothing(browser, 500)
     assert "swordfish" in caplog.text

@@ -10,7 +10,6 @@ from sqlalchemy import select
 from werkzeug.routing import Rule
 
 from blueprints.access import stated_by
-from blueprints.console import BLUEPRINTS
 from restante.identity.roles import Role, may
 from restante.identity.sign_in_links import Purpose, make_link
 from restante.storage.tables import metadata
@@ -18,7 +17,7 @@ from tests.console.browsing import Browser, actions, audited, device, operator_o
 from tests.http.world import World, verbs
 
 UNSAFE = ("POST", "PUT", "PATCH", "DELETE")
-CONSOLE = tuple(f"{blueprint.name}." for blueprint in BLUEPRINTS)
+CONSOLE = "console."
 
 
 def routes(world: World, *methods: str) -> list[tuple[Rule, str]]:
@@ -174,7 +173,7 @@ def test_wu_005_reading_changes_nothing(world: World) -> None:
         "/account/../../evil",
         "/account//evil.example",
         "/nowhere",
-        "/static/console.css",
+        "/static/css/base.css",
         "/sign-out",
         "/device?user_code=" + "x" * 300,
         "/device?a=\\\\evil",

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from blueprints.console.foreign_text import foreign
+from blueprints.console.filters import untrusted
 from restante.identity.agents import create_agent
 from restante.identity.operators import find_operator, invite
 from restante.identity.roles import Role
@@ -107,7 +107,7 @@ def test_wu_027_markup_of_others_is_text(world: World, attack: str) -> None:
     ],
 )
 def test_wu_029_what_cannot_be_seen_is_written_out(text: str, shown: str) -> None:
-    page = parse(str(foreign(text)))
+    page = parse(str(untrusted(text)))
     assert page.one("bdi").children == [shown]
 
 

@@ -6,7 +6,7 @@ from datetime import datetime
 
 import pytest
 
-from blueprints.console.audit_words import about
+from blueprints.console.tenant.audit import describe_entry
 from restante.audit.listing import Recorded
 
 
@@ -24,4 +24,4 @@ from restante.audit.listing import Recorded
 def test_an_entry_in_words(action: str, reason: str | None, words: str | None) -> None:
     at = datetime(2031, 5, 1)
     entry = Recorded("aud_1", at, "operator", None, action, "opr_1", "done", reason, None, None)
-    assert about(entry, {"opr_1": "a@example.com"}) == words
+    assert describe_entry(entry, {"opr_1": "a@example.com"}) == words

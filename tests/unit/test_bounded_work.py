@@ -12,7 +12,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from blueprints import bodies
-from blueprints.console.laid_out import MAX_INDENTED, indent_start, laid_out
+from blueprints.console.json_format import MAX_INDENTED, format_json, indent_start
 from restante.identity.scope_templates import Rule
 from restante.identity.signatures.message import field_value
 from restante.inbox.redaction import MARK, TOKEN, parts_of, redact
@@ -79,8 +79,8 @@ def test_redaction_equals_matching_every_rule_against_every_path(
 
 def test_indentation_does_not_multiply_the_size_of_deep_json() -> None:
     payload = nested_numbers(30_000)
-    assert laid_out(payload) == laid_out(payload, most=None) == payload.decode()
-    assert count_calls(lambda: laid_out(nested_numbers(HUGE), most=None)) < MAX_INDENTED
+    assert format_json(payload) == format_json(payload, most=None) == payload.decode()
+    assert count_calls(lambda: format_json(nested_numbers(HUGE), most=None)) < MAX_INDENTED
     assert count_calls(lambda: indent_start(nested_numbers(HUGE), 100)) < 1_000
     assert indent_start(b'{"a":[1]}', 10) == '{\n  "a": ['
 

@@ -5,12 +5,17 @@ from __future__ import annotations
 from hypothesis import given
 from hypothesis import strategies as st
 
-from blueprints.console.laid_out import laid_out
-from blueprints.console.line_diff import MAX_COMPARISONS, MAX_LINES, diff_lines, find_changes
+from blueprints.console.json_format import format_json
+from blueprints.console.quarantine.line_diff import (
+    MAX_COMPARISONS,
+    MAX_LINES,
+    diff_lines,
+    find_changes,
+)
 
 
 def test_a_comma_alone_is_no_change() -> None:
-    before, after = laid_out(b'{"a":[1,2]}'), laid_out(b'{"a":[1,2],"b":3}')
+    before, after = format_json(b'{"a":[1,2]}'), format_json(b'{"a":[1,2],"b":3}')
     changed = [
         (kind, line[0] + line[1:].strip()) for kind, line in diff_lines(before, after).lines if kind
     ]
@@ -23,8 +28,8 @@ def test_a_comma_alone_is_no_change() -> None:
 
 
 def test_lines_that_change_stand_among_those_around_them() -> None:
-    before = laid_out(b'{"a":1,"b":2,"c":3,"d":4,"e":"x,"}')
-    after = laid_out(b'{"a":1,"b":2,"c":3,"d":5,"e":"x"}')
+    before = format_json(b'{"a":1,"b":2,"c":3,"d":4,"e":"x,"}')
+    after = format_json(b'{"a":1,"b":2,"c":3,"d":5,"e":"x"}')
     assert [
         (kind, line[0] + line[1:].strip()) for kind, line in diff_lines(before, after).lines
     ] == [

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from blueprints.console.user_agents import browser, browser_words
+from blueprints.console.filters import browser, describe_browser
 
 MAC = "Mozilla/5.0 (Macintosh; Intel Mac OS X 10_15_7)"
 LINUX = "Mozilla/5.0 (X11; Linux x86_64)"
@@ -43,7 +43,7 @@ KIT = "AppleWebKit/537.36 (KHTML, like Gecko)"
     ],
 )
 def test_a_browser_is_told_in_words(said: str | None, words: str) -> None:
-    assert browser_words(said) == words
+    assert describe_browser(said) == words
 
 
 def test_all_that_it_says_is_in_the_title_and_is_no_markup() -> None:

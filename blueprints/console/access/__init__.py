@@ -1,0 +1,1 @@
+"""Pages for scopes, members, services and callbacks."""

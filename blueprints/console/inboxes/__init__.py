@@ -1,0 +1,1 @@
+"""Pages for inboxes, agents, events, assignments and rooms."""

@@ -1,0 +1,1 @@
+"""Sign-in, re-authentication (sudo mode) and device approval pages."""

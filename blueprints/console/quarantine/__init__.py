@@ -1,0 +1,1 @@
+"""Pages for triaging the quarantine (dead-letter queue)."""

@@ -1,0 +1,1 @@
+"""Pages for tenant settings, projects, the audit log and the platform."""
