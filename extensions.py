@@ -3,15 +3,17 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from datetime import timedelta
-from typing import TYPE_CHECKING, Any
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from flask import Flask, current_app
+from flask_htmx import HTMX
+from flask_login import LoginManager
 from flask_migrate import Migrate
 from flask_sqlalchemy import SQLAlchemy
-from sqlalchemy import Engine
 
 from config import Settings
 from restante.context import EngineContext, KeySchedule, Limits
@@ -43,11 +45,10 @@ from restante.signals.changes import Changes, Watch
 from restante.signals.hub import Hub
 from restante.signals.presence import Notes
 from restante.signals.streams import Streams
-from restante.storage.address import parse_address
 from restante.storage.combine import Combiner, Kind
-from restante.storage.engine import make_engine
+from restante.storage.engine import configure_engine, engine_options
 from restante.storage.tables import metadata
-from restante.storage.transaction import Database
+from restante.storage.transaction import Database, Session
 from restante.webhooks.challenger import Challenger
 from restante.webhooks.sealed import Secrets
 from workers.egress import make_egress
@@ -57,21 +58,16 @@ from workers.spans import make_spans
 if TYPE_CHECKING:
     from opentelemetry.sdk.trace import TracerProvider
 
-_URL = "RESTANTE_DATABASE_URL"
-_SLOTS = "RESTANTE_DATABASE_SLOTS"
+T = TypeVar("T")
+
 MOST_WATCHES = 500
 """Streams of operators in one process: one a browser."""
 
 
-class _SQLAlchemy(SQLAlchemy):
-    """Flask-SQLAlchemy on the engine's metadata, with the engine's own connections."""
-
-    def _make_engine(self, bind_key: str | None, options: dict[str, Any], app: Flask) -> Engine:
-        return make_engine(app.config[_URL], slots=app.config[_SLOTS])
-
-
-db = _SQLAlchemy(metadata=metadata)
+db = SQLAlchemy(metadata=metadata)
 migrate = Migrate()
+login_manager = LoginManager()
+htmx = HTMX()
 
 
 @dataclass(frozen=True, slots=True)
@@ -105,11 +101,8 @@ class House:
 
 def install(app: Flask, settings: Settings) -> House:
     """Give the application its database, its doorbell and its identity."""
-    app.config[_URL] = settings.database_url
-    # what it looks at itself names one host
-    app.config["SQLALCHEMY_DATABASE_URI"] = parse_address(settings.database_url).url
-    app.config[_SLOTS] = settings.database_slots
-    db.init_app(app)
+    _install_database(app, settings)
+    _install_console_extensions(app)
     migrate.init_app(app, db, directory=f"{app.root_path}/migrations")
     hub, metrics, tally = Hub(), Metrics(), Tally()
     engine_context = EngineContext(
@@ -164,6 +157,34 @@ def install(app: Flask, settings: Settings) -> House:
     )
     app.extensions["restante"] = house
     return house
+
+
+def _install_database(app: Flask, settings: Settings) -> None:
+    url = settings.database_url
+    app.config["SQLALCHEMY_ENGINE_OPTIONS"] = engine_options(url, slots=settings.database_slots)
+    # Flask-SQLAlchemy resolves a relative SQLite path against this. The CLI uses the same directory.
+    app.instance_path = str(Path.cwd())
+    db.init_app(app)
+    with app.app_context():
+        configure_engine(db.engine, url)
+
+
+def _install_console_extensions(app: Flask) -> None:
+    # Console sessions are database rows. Without a cookie name, Flask-Login ignores a
+    # `remember_token` cookie that another application on the same host may have set.
+    app.config.update(REMEMBER_COOKIE_NAME=None, SESSION_PROTECTION=None)
+    login_manager.init_app(app)
+    htmx.init_app(app)
+
+
+def run_in_db_session(work: Callable[[Session], T]) -> T:
+    """Run `work` in one transaction on `db.session`, with the retries and hooks of `Database.run`."""
+
+    def open_session(info: dict[Any, Any]) -> Session:
+        db.session.remove()
+        return db.session(info=info)
+
+    return house().database.run(work, open_session=open_session)
 
 
 def key_schedule(settings: Settings) -> KeySchedule:

@@ -1,38 +1,23 @@
-"""Which topics a request may have changed, by the words of its route: for operators who watch."""
+"""Groups of live-update topics that a route can declare with `changes=`.
+
+After a successful request, open console pages that show one of these topics refresh themselves.
+"""
 
 from __future__ import annotations
 
-from functools import cache
-
 from restante.signals.changes import Topic
 
-SAFE = frozenset({"GET", "HEAD", "OPTIONS"})
-WORDS = {
-    "inbox": (Topic.EVENTS,),
-    "events": (Topic.EVENTS,),
-    "release": (Topic.EVENTS, Topic.QUARANTINE),
-    "reject": (Topic.EVENTS, Topic.QUARANTINE),
-    "turn": (Topic.EVENTS, Topic.QUARANTINE, Topic.MEMORY),
-    "quarantine": (Topic.EVENTS, Topic.QUARANTINE),
-    "jobs": (Topic.EVENTS, Topic.QUARANTINE),
-    "agents": (Topic.AGENTS,),
-    "inboxes": (Topic.AGENTS,),
-    "credentials": (Topic.AGENTS,),
-    "callbacks": (Topic.CALLBACKS,),
-    "grants": (Topic.SCOPES, Topic.AGENTS),
-    "scopes": (Topic.SCOPES, Topic.AGENTS),
-    "assignments": (Topic.ASSIGNMENTS, Topic.EVENTS),
-    "rooms": (Topic.ROOMS, Topic.EVENTS),
-    "memory": (Topic.MEMORY, Topic.EVENTS),
-}
 
+class Affects:
+    """The topics that each kind of write changes. A route that declares none uses `TENANT`."""
 
-@cache
-def changed_by(method: str, rule: str) -> tuple[Topic, ...]:
-    """The topics of the last word that has any; the tenant itself where none has; none of a safe method."""
-    if method in SAFE:
-        return ()
-    for word in reversed(rule.split("/")):
-        if word in WORDS:
-            return WORDS[word]
-    return (Topic.TENANT,)
+    AGENTS = (Topic.AGENTS,)
+    ASSIGNMENTS = (Topic.ASSIGNMENTS, Topic.EVENTS)
+    CALLBACKS = (Topic.CALLBACKS,)
+    EVENTS = (Topic.EVENTS,)
+    MEMORY = (Topic.MEMORY, Topic.EVENTS)
+    QUARANTINE = (Topic.EVENTS, Topic.QUARANTINE)
+    ROOMS = (Topic.ROOMS, Topic.EVENTS)
+    SCOPES = (Topic.SCOPES, Topic.AGENTS)
+    TENANT = (Topic.TENANT,)
+    TURN = (Topic.EVENTS, Topic.QUARANTINE, Topic.MEMORY)

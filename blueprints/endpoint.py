@@ -26,13 +26,13 @@ from blueprints.bodies import (
 )
 from blueprints.body_limits import BodyLimit
 from blueprints.calls import Call, Reply
-from blueprints.changed import changed_by
+from blueprints.changed import Affects
 from blueprints.cloud_events import Reading, negotiated
 from blueprints.fields import Query
 from blueprints.principal import authenticate, bearer
 from blueprints.signatures import SAFE, check_signature, check_unsigned, is_signed
 from blueprints.waiting import hold
-from extensions import house
+from extensions import house, run_in_db_session
 from restante.coordination.memory import VALUE_BYTES
 from restante.errors import RestanteError, ValidationFailed
 from restante.identity.principal import PrincipalKind
@@ -45,6 +45,10 @@ Look = Callable[[], Reply]
 _ENDPOINT = "restante_endpoint"
 BEGAN = "restante.began"
 """Key of a request's environ: when it began (time.perf_counter), where its length is to be measured."""
+
+
+class DbSessionBlueprint(Blueprint):
+    """A blueprint whose endpoints run on Flask-SQLAlchemy's `db.session` instead of a `Unit`."""
 
 
 class NoQuery(Query):
@@ -98,17 +102,29 @@ class Endpoint:
     # how a call may share a transaction with others that wait; None: not at all
     shares: Callable[[Call], Sharing | None] = _alone
 
-    def route(self, blueprint: Blueprint, rule: str) -> Callable[[Handler], Handler]:
-        """Decorate the handler; a blueprint's prefix comes before `rule`."""
+    def route(
+        self, blueprint: Blueprint, rule: str, *, changes: Sequence[Topic] = Affects.TENANT
+    ) -> Callable[[Handler], Handler]:
+        """Register the decorated handler under the blueprint's prefix and `rule`.
+
+        `changes` names the live-update topics that the request changes. It is ignored for GET.
+        """
+        prepare = _look_in_db_session if isinstance(blueprint, DbSessionBlueprint) else _look
 
         def decorated(handler: Handler) -> Handler:
-            self._add(blueprint, rule, handler.__name__, lambda call: _look(self, handler, call))
+            self._add(
+                blueprint,
+                rule,
+                handler.__name__,
+                lambda call: prepare(self, handler, call),
+                changes,
+            )
             return handler
 
         return decorated
 
     def route_calling_out(
-        self, blueprint: Blueprint, rule: str
+        self, blueprint: Blueprint, rule: str, *, changes: Sequence[Topic] = Affects.TENANT
     ) -> Callable[[Callable[[Call], Reply]], Callable[[Call], Reply]]:
         """The same for a handler that has somebody called, which no transaction may wait for.
 
@@ -116,15 +132,22 @@ class Endpoint:
         """
 
         def decorated(handler: Callable[[Call], Reply]) -> Callable[[Call], Reply]:
-            self._add(blueprint, rule, handler.__name__, lambda call: lambda: handler(call))
+            self._add(
+                blueprint, rule, handler.__name__, lambda call: lambda: handler(call), changes
+            )
             return handler
 
         return decorated
 
     def _add(
-        self, blueprint: Blueprint, rule: str, name: str, look_of: Callable[[Call], Look]
+        self,
+        blueprint: Blueprint,
+        rule: str,
+        name: str,
+        look_of: Callable[[Call], Look],
+        changes: Sequence[Topic],
     ) -> None:
-        topics = changed_by(self.method, f"{blueprint.url_prefix or ''}{rule}")
+        topics = () if self.method in SAFE else changes
         view = states(self.access)(_view(self, look_of, topics))
         setattr(view, _ENDPOINT, self)
         blueprint.add_url_rule(rule, name, view, methods=[self.method])
@@ -226,6 +249,11 @@ def _look(endpoint: Endpoint, handler: Handler, call: Call) -> Look:
         return lambda: here.database.run(work)
     combiner = here.combiners[sharing.kind]
     return lambda: combiner.run(work, sharing)
+
+
+def _look_in_db_session(endpoint: Endpoint, handler: Handler, call: Call) -> Look:
+    """Return a function that runs the handler in a transaction of its own on `db.session`."""
+    return lambda: run_in_db_session(lambda session: handler(session, call))
 
 
 def _defaults(query: type[BaseModel]) -> BaseModel | None:

@@ -11,6 +11,7 @@ from blueprints import examples, publishing
 from blueprints.access import any_of
 from blueprints.body_limits import BodyLimit
 from blueprints.calls import Call, Reply
+from blueprints.changed import Affects
 from blueprints.cloud_events import AddressedCloudEvent, taking
 from blueprints.endpoint import Endpoint
 from blueprints.fields import Answer, Body, IdText, PageToken, Query, QueryLimit, Reason
@@ -158,7 +159,7 @@ READERS = any_of(Verb.READ, Verb.PUBLISH, TenantScope.EVENTS_READ, TenantScope.E
     projects=publishing.named_projects,
     shares=publishing.shares,
     body_limit=BodyLimit.BATCH,
-).route(blueprint, "")
+).route(blueprint, "", changes=Affects.EVENTS)
 def publish_events(session: Session, call: Call) -> Reply:
     """Publish."""
     return publishing.publish_call(session, call)
@@ -228,7 +229,7 @@ def read_receipt(session: Session, call: Call) -> Reply:
     },
     other_statuses={202: ("Its holder is asked to stop.", "requested")},
     problems=(EventFinal,),
-).route(blueprint, "/<event_id>/cancel")
+).route(blueprint, "/<event_id>/cancel", changes=Affects.EVENTS)
 def cancel_event(session: Session, call: Call) -> Reply:
     """Cancel."""
     status = cancel(session, call.principal, call.event_id(), call.body.reason)

@@ -5,7 +5,8 @@ from __future__ import annotations
 from flask import Blueprint, Response, render_template, request
 
 from blueprints.access import public, states
-from blueprints.console.responses import SESSION_COOKIE, read_cookie, redirect
+from blueprints.console.cookies import SESSION_COOKIE, read_cookie
+from blueprints.console.responses import home_url, redirect
 from blueprints.problem_pages import page
 from extensions import house
 
@@ -17,5 +18,5 @@ blueprint = Blueprint("home", __name__)
 def home() -> Response:
     """The front page. It names nobody and nothing that is kept here."""
     if read_cookie(request, SESSION_COOKIE) is not None:
-        return redirect("/overview")
+        return redirect(home_url())
     return page(render_template("home.html", url=house().settings.public_url))

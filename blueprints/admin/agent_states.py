@@ -7,6 +7,7 @@ from typing import Any
 from blueprints.admin.blueprint import admin, administrator
 from blueprints.admin.machines import AGENT_DETAIL, AgentDetail, detailed_agent, state_endpoint
 from blueprints.calls import Call, Reply
+from blueprints.changed import Affects
 from blueprints.endpoint import Endpoint
 from restante.identity.agent_settings import pause_agent
 from restante.identity.machine_list import MachineStatus
@@ -25,7 +26,7 @@ def _endpoint(summary: str, description: str, **state: Any) -> Endpoint:
     "Its tokens stop, it gets no new ones, and its streams end by their next heartbeat. Its mail is kept, "
     "and more can be published to it; what it holds comes back when the leases end.",
     status="disabled",
-).route(admin, "/agents/<agent_id>/disable")
+).route(admin, "/agents/<agent_id>/disable", changes=Affects.AGENTS)
 def disable_agent(session: Session, call: Call) -> Reply:
     """Until it is enabled."""
     return _set(session, call, MachineStatus.DISABLED)
@@ -33,7 +34,7 @@ def disable_agent(session: Session, call: Call) -> Reply:
 
 @_endpoint(
     "Enable an agent", "It gets tokens again, with the credentials and grants it had."
-).route(admin, "/agents/<agent_id>/enable")
+).route(admin, "/agents/<agent_id>/enable", changes=Affects.AGENTS)
 def enable_agent(session: Session, call: Call) -> Reply:
     """Again."""
     return _set(session, call, MachineStatus.ACTIVE)
@@ -45,7 +46,7 @@ def enable_agent(session: Session, call: Call) -> Reply:
     "remain until retention takes them, and its name stays taken, since events name it.",
     status="removed",
     grants=[],
-).route(admin, "/agents/<agent_id>/remove")
+).route(admin, "/agents/<agent_id>/remove", changes=Affects.AGENTS)
 def remove_agent(session: Session, call: Call) -> Reply:
     """For good."""
     return _set(session, call, MachineStatus.REMOVED)
@@ -56,7 +57,7 @@ def remove_agent(session: Session, call: Call) -> Reply:
     'Its claims answer no events and `"reason": "paused"`. It reads, and settles what it holds; its mail is '
     "kept, and more can be published to it.",
     paused=True,
-).route(admin, "/agents/<agent_id>/pause")
+).route(admin, "/agents/<agent_id>/pause", changes=Affects.AGENTS)
 def pause_one_agent(session: Session, call: Call) -> Reply:
     """Until it goes on."""
     return _pause(session, call, paused=True)
@@ -64,7 +65,7 @@ def pause_one_agent(session: Session, call: Call) -> Reply:
 
 @_endpoint(
     "Have an agent go on", "It is given work again; its bell rings where something waits."
-).route(admin, "/agents/<agent_id>/resume")
+).route(admin, "/agents/<agent_id>/resume", changes=Affects.AGENTS)
 def resume_agent(session: Session, call: Call) -> Reply:
     """Again."""
     return _pause(session, call, paused=False)

@@ -24,6 +24,7 @@ from blueprints.admin.machines import (
     shown_agent,
 )
 from blueprints.calls import Call, Reply
+from blueprints.changed import Affects
 from blueprints.endpoint import Endpoint
 from blueprints.fields import Answer, Body, integral
 from blueprints.idempotency import refuse_key
@@ -103,7 +104,7 @@ class Agents(Answer):
         }
     },
     status=201,
-).route(admin, "/agents")
+).route(admin, "/agents", changes=Affects.AGENTS)
 def create_one_agent(session: Session, call: Call) -> Reply:
     """A new one."""
     refuse_key(call)
@@ -166,7 +167,7 @@ def read_agent(session: Session, call: Call) -> Reply:
     },
     answer=AgentDetail,
     answer_examples={"changed": AGENT_DETAIL},
-).route(admin, "/agents/<agent_id>")
+).route(admin, "/agents/<agent_id>", changes=Affects.AGENTS)
 def change_one_agent(session: Session, call: Call) -> Reply:
     """Set it."""
     body: AgentChange = call.body

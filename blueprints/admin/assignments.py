@@ -9,6 +9,7 @@ from pydantic import Field
 from blueprints import examples
 from blueprints.admin.blueprint import admin, administrator, having
 from blueprints.calls import Call, Reply
+from blueprints.changed import Affects
 from blueprints.coordination.shown_assignments import ASSIGNMENT, Assignment, shown_assignment
 from blueprints.endpoint import Endpoint
 from blueprints.fields import Body, IdText, Reason
@@ -72,7 +73,7 @@ REASSIGNED = {
     answer_examples={"reassigned": REASSIGNED},
     problems=(EventFinal, IdempotencyKeyReused, IdempotencyInFlight),
     creates=True,
-).route(admin, "/assignments/<assignment_id>/reassign")
+).route(admin, "/assignments/<assignment_id>/reassign", changes=Affects.ASSIGNMENTS)
 def reassign_one(session: Session, call: Call) -> Reply:
     """To somebody else."""
     asked: ReassignBody = call.body

@@ -2,15 +2,14 @@
 
 from __future__ import annotations
 
-from flask import Blueprint
-
 from blueprints.access import Access, any_of
 from blueprints.calls import Call
+from blueprints.endpoint import DbSessionBlueprint
 from blueprints.origins import origin_of
 from restante.identity.administrators import Administrator
 from restante.identity.roles import Right, scopes_of
 
-admin = Blueprint("admin", __name__, url_prefix="/api/v1/admin")
+admin = DbSessionBlueprint("admin", __name__, url_prefix="/api/v1/admin")
 
 
 def having(*rights: Right) -> Access:

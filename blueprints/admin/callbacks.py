@@ -15,6 +15,7 @@ from blueprints.callbacks import (
     administered,
 )
 from blueprints.calls import Call, Reply
+from blueprints.changed import Affects
 from blueprints.endpoint import Endpoint
 from blueprints.fields import Answer, Body, ListQuery, SaysWhy
 from extensions import house
@@ -125,7 +126,7 @@ def _endpoint(
     CallbackRefused,
     ChallengeFailed,
     status="active",
-).route_calling_out(admin, "/callbacks/<callback_id>/approve")
+).route_calling_out(admin, "/callbacks/<callback_id>/approve", changes=Affects.CALLBACKS)
 def approve_callback(call: Call) -> Reply:
     """It may be told and given things from now on."""
     return _activate(call, Step.APPROVE)
@@ -138,7 +139,7 @@ def approve_callback(call: Call) -> Reply:
     CallbackRefused,
     ChallengeFailed,
     status="active",
-).route_calling_out(admin, "/callbacks/<callback_id>/resume")
+).route_calling_out(admin, "/callbacks/<callback_id>/resume", changes=Affects.CALLBACKS)
 def resume_callback(call: Call) -> Reply:
     """Again."""
     return _activate(call, Step.RESUME)
@@ -148,7 +149,7 @@ def resume_callback(call: Call) -> Reply:
     "Reject a callback",
     "Nothing goes out to it. Its agent may change it, which starts over, or remove it.",
     status="rejected",
-).route(admin, "/callbacks/<callback_id>/reject")
+).route(admin, "/callbacks/<callback_id>/reject", changes=Affects.CALLBACKS)
 def reject_callback(session: Session, call: Call) -> Reply:
     """No."""
     return _decide(session, call, Step.REJECT)
@@ -158,7 +159,7 @@ def reject_callback(session: Session, call: Call) -> Reply:
     "Suspend a callback",
     "No delivery begins until it is resumed. Its agent's events wait to be pulled.",
     status="suspended",
-).route(admin, "/callbacks/<callback_id>/suspend")
+).route(admin, "/callbacks/<callback_id>/suspend", changes=Affects.CALLBACKS)
 def suspend_callback(session: Session, call: Call) -> Reply:
     """Not now."""
     return _decide(session, call, Step.SUSPEND)

@@ -10,6 +10,7 @@ from blueprints import examples
 from blueprints.admin.blueprint import admin, administrator, having
 from blueprints.admin.machines import TAG
 from blueprints.calls import Call, Reply
+from blueprints.changed import Affects
 from blueprints.endpoint import Endpoint, Handler
 from blueprints.fields import Answer, Body, ListQuery
 from blueprints.idempotency import once, refuse_key
@@ -95,7 +96,7 @@ _KEY: dict[str, Any] = {**_SECRET, "type": "public_jwk", "public_jwk": _JWK}
 def _route(endpoint: Endpoint, rule: str, name: str, handler: Handler) -> None:
     """Under a name of its own, which is the operation's in the document."""
     handler.__name__ = name
-    endpoint.route(admin, rule)(handler)
+    endpoint.route(admin, rule, changes=Affects.AGENTS)(handler)
 
 
 def _routes(kind: PrincipalKind, below: str, an: str, client_id: str) -> None:

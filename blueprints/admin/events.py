@@ -10,6 +10,7 @@ from blueprints import examples
 from blueprints.admin.blueprint import admin, administrator, having
 from blueprints.admin.jobs import TAG
 from blueprints.calls import Call, Reply
+from blueprints.changed import Affects
 from blueprints.endpoint import Endpoint
 from blueprints.fields import Answer, Body, Reason
 from blueprints.idempotency import once
@@ -55,7 +56,7 @@ class RepublishedEvent(Answer):
     status=201,
     problems=(RepublishRefused, IdempotencyKeyReused, IdempotencyInFlight),
     creates=True,
-).route(admin, "/events/<event_id>/republish")
+).route(admin, "/events/<event_id>/republish", changes=Affects.EVENTS)
 def republish_event(session: Session, call: Call) -> Reply:
     """Republish an event."""
     event_id = decode_id(Prefix.EVENT, call.path["event_id"])

@@ -8,6 +8,7 @@ from blueprints import examples
 from blueprints.admin.blueprint import admin, administrator, having
 from blueprints.admin.machines import TAG, Grants
 from blueprints.calls import Call, Reply
+from blueprints.changed import Affects
 from blueprints.endpoint import Endpoint
 from blueprints.fields import Answer, Body
 from restante.identity.grant_replacement import read_grants, replace_grants
@@ -65,7 +66,7 @@ def read_agent_grants(session: Session, call: Call) -> Reply:
     },
     answer=HeldGrants,
     answer_examples={"now": _HELD},
-).route(admin, "/agents/<agent_id>/grants")
+).route(admin, "/agents/<agent_id>/grants", changes=Affects.SCOPES)
 def replace_agent_grants(session: Session, call: Call) -> Reply:
     """Say them anew."""
     agent_id = call.path["agent_id"]

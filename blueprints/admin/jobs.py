@@ -10,6 +10,7 @@ from pydantic import Field
 from blueprints import examples
 from blueprints.admin.blueprint import admin, administrator, having
 from blueprints.calls import Call, Reply
+from blueprints.changed import Affects
 from blueprints.endpoint import Endpoint
 from blueprints.fields import Answer, NoBody
 from blueprints.shapes import WireInstant
@@ -197,7 +198,7 @@ def read_job(session: Session, call: Call) -> Reply:
     answer_examples={
         "cancelled": {**JOB, "state": "cancelled", "finished_at": examples.LATER},
     },
-).route(admin, "/jobs/<job_id>/cancel")
+).route(admin, "/jobs/<job_id>/cancel", changes=Affects.QUARANTINE)
 def cancel_job(session: Session, call: Call) -> Reply:
     """No more of it."""
     return Reply(shown_job(jobs.cancel(session, administrator(call), _id(call))))

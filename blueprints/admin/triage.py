@@ -14,6 +14,7 @@ from blueprints.admin.quarantine import GROUP, Narrowing
 from blueprints.bodies import RAW
 from blueprints.body_limits import BodyLimit
 from blueprints.calls import Call, Reply
+from blueprints.changed import Affects
 from blueprints.endpoint import Endpoint
 from blueprints.fields import Body, IdText, Payload, Reason, widened
 from blueprints.idempotency import once
@@ -154,7 +155,7 @@ PROBLEMS = (IdempotencyKeyReused, IdempotencyInFlight, PayloadTooLarge)
     problems=PROBLEMS,
     creates=True,
     body_limit=BodyLimit.BATCH,
-).route(admin, "/quarantine/redrive")
+).route(admin, "/quarantine/redrive", changes=Affects.QUARANTINE)
 def redrive_many(session: Session, call: Call) -> Reply:
     """Put back, or corrected."""
     asked: RedriveBody = call.body
@@ -185,7 +186,7 @@ def redrive_many(session: Session, call: Call) -> Reply:
     problems=PROBLEMS,
     creates=True,
     body_limit=BodyLimit.BATCH,
-).route(admin, "/quarantine/discard")
+).route(admin, "/quarantine/discard", changes=Affects.QUARANTINE)
 def discard_many(session: Session, call: Call) -> Reply:
     """Given up."""
     return _carry_out(session, call, call.body.order(Action.DISCARD, call.principal))

@@ -17,6 +17,7 @@ from blueprints.agents.callbacks import (
 )
 from blueprints.callbacks import CALLBACK, TAG, OneCallback, shown
 from blueprints.calls import Call, Reply
+from blueprints.changed import Affects
 from blueprints.endpoint import Endpoint
 from blueprints.fields import Answer, Body
 from blueprints.idempotency import refuse_key
@@ -70,7 +71,7 @@ class RemovedCallback(Answer):
     answer=OneCallback,
     answer_examples={"challenged": CALLBACK},
     problems=CHALLENGING,
-).route_calling_out(agents, "/callbacks/<callback_id>/challenge")
+).route_calling_out(agents, "/callbacks/<callback_id>/challenge", changes=Affects.CALLBACKS)
 def challenge_callback(call: Call) -> Reply:
     """Again."""
     found = house().challenger.again(
@@ -97,7 +98,7 @@ def challenge_callback(call: Call) -> Reply:
     answer=OneCallback,
     answer_examples={"changed": CALLBACK},
     problems=CHALLENGING,
-).route_calling_out(agents, "/callbacks/<callback_id>")
+).route_calling_out(agents, "/callbacks/<callback_id>", changes=Affects.CALLBACKS)
 def change_callback(call: Call) -> Reply:
     """Another one under the same id."""
     body: CallbackChange = call.body
@@ -139,7 +140,7 @@ def change_callback(call: Call) -> Reply:
     answer_examples={
         "changed": {"callback_id": examples.CALLBACK_ID, "changed_at": examples.LATER}
     },
-).route(agents, "/callbacks/<callback_id>/secret")
+).route(agents, "/callbacks/<callback_id>/secret", changes=Affects.CALLBACKS)
 def change_callback_secret(session: Session, call: Call) -> Reply:
     """Another one."""
     refuse_key(call)
@@ -163,7 +164,7 @@ def change_callback_secret(session: Session, call: Call) -> Reply:
     "delivered waits to be pulled.",
     answer=RemovedCallback,
     answer_examples={"removed": {"callback_id": examples.CALLBACK_ID, "status": "removed"}},
-).route(agents, "/callbacks/<callback_id>")
+).route(agents, "/callbacks/<callback_id>", changes=Affects.CALLBACKS)
 def remove_callback(session: Session, call: Call) -> Reply:
     """For good."""
     raw, by = raw_id(call.path["callback_id"]), origin_of(call.request, call.principal)

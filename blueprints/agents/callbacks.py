@@ -12,6 +12,7 @@ from blueprints.bodies import idempotency_key
 from blueprints.callback_attempts import attempts_endpoint, shown_page
 from blueprints.callbacks import CALLBACK, TAG, OneCallback, shown
 from blueprints.calls import NO_STORE, Call, Reply
+from blueprints.changed import Affects
 from blueprints.endpoint import Endpoint
 from blueprints.fields import Answer, Body, ListQuery, Slug, integral
 from blueprints.idempotency import REPLAYED
@@ -89,7 +90,7 @@ class OwnCallbacks(Answer):
     answer=AllowedUrl,
     answer_examples={"allowed": {"allowed": True}},
     problems=(CallbackRefused,),
-).route(agents, "/callbacks/check")
+).route(agents, "/callbacks/check", changes=Affects.CALLBACKS)
 def check_callback(session: Session, call: Call) -> Reply:
     """By its text."""
     judged(call.body.url, house().challenger.policy)
@@ -126,7 +127,7 @@ def check_callback(session: Session, call: Call) -> Reply:
     status=201,
     problems=CHALLENGING,
     creates=True,
-).route_calling_out(agents, "/callbacks")
+).route_calling_out(agents, "/callbacks", changes=Affects.CALLBACKS)
 def register_callback(call: Call) -> Reply:
     """A new one."""
     body: CallbackBody = call.body

@@ -12,6 +12,7 @@ from blueprints.access import own
 from blueprints.agents.blueprint import agents, asked_projects
 from blueprints.bodies import traceparent
 from blueprints.calls import Call, Reply
+from blueprints.changed import Affects
 from blueprints.endpoint import Endpoint
 from blueprints.fields import (
     Answer,
@@ -154,7 +155,7 @@ def _shares(call: Call) -> Sharing:
     traced=True,
     shares=_shares,
     cloud_events=True,
-).route(agents, "/inbox/claim")
+).route(agents, "/inbox/claim", changes=Affects.EVENTS)
 def claim_events(session: Session, call: Call) -> Reply:
     """Claim."""
     asked: ClaimBody = call.body
@@ -217,7 +218,7 @@ def list_claims(session: Session, call: Call) -> Reply:
     examples={"consumer": {"consumer": "laptop-a"}},
     answer=ReleasedClaims,
     answer_examples={"three": {"released": 3}},
-).route(agents, "/inbox/release")
+).route(agents, "/inbox/release", changes=Affects.QUARANTINE)
 def release_claims(session: Session, call: Call) -> Reply:
     """Release all of a consumer."""
     return Reply({"released": release_consumer(session, call.principal, call.body.consumer)})

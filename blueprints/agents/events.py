@@ -7,6 +7,7 @@ from blueprints.access import any_of
 from blueprints.agents.blueprint import agents
 from blueprints.body_limits import BodyLimit
 from blueprints.calls import Call, Reply
+from blueprints.changed import Affects
 from blueprints.cloud_events import PublishedCloudEvent, taking
 from blueprints.endpoint import Endpoint
 from blueprints.publications import Message, PublishHereBody
@@ -32,7 +33,7 @@ from restante.storage.transaction import Session
     projects=publishing.named_projects,
     shares=publishing.shares,
     body_limit=BodyLimit.BATCH,
-).route(agents, "/events")
+).route(agents, "/events", changes=Affects.EVENTS)
 def publish_here(session: Session, call: Call) -> Reply:
     """Publish."""
     return publishing.publish_call(session, call, here=call.path["agent_id"])

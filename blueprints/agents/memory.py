@@ -13,6 +13,7 @@ from blueprints.agents.read import QueryProjects
 from blueprints.bodies import RAW
 from blueprints.body_limits import BodyLimit
 from blueprints.calls import NO_STORE, Call, Reply
+from blueprints.changed import Affects
 from blueprints.conditions import expected
 from blueprints.endpoint import Endpoint
 from blueprints.fields import BIGGEST, Answer, Body, Query, QueryLimit, RawObject, RawValue, digits
@@ -218,7 +219,7 @@ def _told(entry: Entry, headers: dict[str, str], *, with_value: bool = True) -> 
     conditional=True,
     body_limit=BodyLimit.PAYLOAD,
     projects=_named_project,
-).route(agents, _KEY)
+).route(agents, _KEY, changes=Affects.MEMORY)
 def put_memory(session: Session, call: Call) -> Reply:
     """Put."""
     return _write(session, call, Put(call.body.value.text))
@@ -240,7 +241,7 @@ def put_memory(session: Session, call: Call) -> Reply:
     conditional=True,
     body_limit=BodyLimit.PAYLOAD,
     projects=_named_project,
-).route(agents, _KEY)
+).route(agents, _KEY, changes=Affects.MEMORY)
 def patch_memory(session: Session, call: Call) -> Reply:
     """Merge."""
     return _write(session, call, Merge(call.body.merge.text))
@@ -258,7 +259,7 @@ def patch_memory(session: Session, call: Call) -> Reply:
     problems=_REFUSALS,
     conditional=True,
     projects=_named_project,
-).route(agents, _KEY)
+).route(agents, _KEY, changes=Affects.MEMORY)
 def delete_memory(session: Session, call: Call) -> Reply:
     """Delete."""
     return _write(session, call, Delete())

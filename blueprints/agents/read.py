@@ -13,6 +13,7 @@ from blueprints import examples
 from blueprints.access import own
 from blueprints.agents.blueprint import agents, asked_projects
 from blueprints.calls import Call, Reply
+from blueprints.changed import Affects
 from blueprints.endpoint import Endpoint
 from blueprints.fields import Answer, Body, Cursor, Epoch, Query, QueryCursor, QueryLimit, QueryWait
 from blueprints.shapes import Event, LastError, LastProgress, StoredResult, WireInstant
@@ -215,7 +216,7 @@ def _tag(events: list[bytes], *, has_more: bool, claimable: int) -> str:
     answer=Committed,
     answer_examples={"all": {"completed": 12, "has_more": False}},
     problems=(CursorGone,),
-).route(agents, "/inbox/commit")
+).route(agents, "/inbox/commit", changes=Affects.EVENTS)
 def commit_inbox(session: Session, call: Call) -> Reply:
     """Commit."""
     completed, has_more = commit_through(

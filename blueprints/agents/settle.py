@@ -23,6 +23,7 @@ from blueprints.agents.orders import (
 )
 from blueprints.body_limits import BodyLimit
 from blueprints.calls import Call, Reply
+from blueprints.changed import Affects
 from blueprints.endpoint import Endpoint
 from blueprints.fields import Answer, Body
 from blueprints.problems import members_of
@@ -142,7 +143,7 @@ def _settle(session: Session, call: Call) -> Reply:
     problems=(StaleClaim, PayloadTooLarge),
     shares=_shares,
     body_limit=BodyLimit.PAYLOAD,
-).route(agents, "/inbox/<event_id>/ack")
+).route(agents, "/inbox/<event_id>/ack", changes=Affects.EVENTS)
 def ack_event(session: Session, call: Call) -> Reply:
     """Ack."""
     return _settle(session, call)
@@ -177,7 +178,7 @@ def ack_event(session: Session, call: Call) -> Reply:
         }
     },
     problems=(StaleClaim,),
-).route(agents, "/inbox/<event_id>/release")
+).route(agents, "/inbox/<event_id>/release", changes=Affects.QUARANTINE)
 def release_event(session: Session, call: Call) -> Reply:
     """Release."""
     return _settle(session, call)
@@ -196,7 +197,7 @@ def release_event(session: Session, call: Call) -> Reply:
         "quarantined": {"event_id": examples.EVENT_ID, "status": "quarantined", "not_before": None}
     },
     problems=(StaleClaim,),
-).route(agents, "/inbox/<event_id>/reject")
+).route(agents, "/inbox/<event_id>/reject", changes=Affects.QUARANTINE)
 def reject_event(session: Session, call: Call) -> Reply:
     """Reject."""
     return _settle(session, call)
@@ -227,7 +228,7 @@ def reject_event(session: Session, call: Call) -> Reply:
         }
     },
     problems=(StaleClaim,),
-).route(agents, "/inbox/<event_id>/renew")
+).route(agents, "/inbox/<event_id>/renew", changes=Affects.EVENTS)
 def renew_event(session: Session, call: Call) -> Reply:
     """Renew."""
     return _settle(session, call)
@@ -264,7 +265,7 @@ def renew_event(session: Session, call: Call) -> Reply:
     },
     shares=_shares,
     body_limit=BodyLimit.BATCH,
-).route(agents, "/inbox/settle")
+).route(agents, "/inbox/settle", changes=Affects.EVENTS)
 def settle_events(session: Session, call: Call) -> Reply:
     """Settle many."""
     named = call.body.orders()

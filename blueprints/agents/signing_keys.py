@@ -9,6 +9,7 @@ from blueprints import examples
 from blueprints.access import Access
 from blueprints.agents.blueprint import agents
 from blueprints.calls import Call, Reply
+from blueprints.changed import Affects
 from blueprints.endpoint import Endpoint
 from blueprints.fields import Answer, Body
 from blueprints.idempotency import refuse_key
@@ -93,7 +94,7 @@ _REGISTERED = {"key_id": examples.KEY_ID, "algorithm": "ed25519", "expires_at": 
     status=201,
     problems=(TokenTooOld, TooManyKeys),
     unsigned=True,
-).route(agents, "/signing-keys")
+).route(agents, "/signing-keys", changes=Affects.AGENTS)
 def make_signing_key(session: Session, call: Call) -> Reply:
     """Mint or register."""
     refuse_key(call)
@@ -163,7 +164,7 @@ def list_signing_keys(session: Session, call: Call) -> Reply:
     "the same.",
     answer=EndedSigningKey,
     answer_examples={"ended": {"key_id": examples.KEY_ID, "revoked_at": examples.LATER}},
-).route(agents, "/signing-keys/<key_id>")
+).route(agents, "/signing-keys/<key_id>", changes=Affects.AGENTS)
 def end_signing_key(session: Session, call: Call) -> Reply:
     """End one."""
     key_id = decode_id(Prefix.KEY, call.path["key_id"])

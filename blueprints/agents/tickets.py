@@ -7,6 +7,7 @@ from flask import Request
 from blueprints.access import own
 from blueprints.agents.blueprint import agents
 from blueprints.calls import Call, Reply
+from blueprints.changed import Affects
 from blueprints.endpoint import Endpoint
 from blueprints.fields import Answer, NoBody
 from blueprints.idempotency import refuse_key
@@ -51,7 +52,7 @@ class Ticket(Answer):
         }
     },
     status=201,
-).route(agents, "/subscribe-tickets")
+).route(agents, "/subscribe-tickets", changes=Affects.AGENTS)
 def make_subscribe_ticket(session: Session, call: Call) -> Reply:
     """A ticket."""
     refuse_key(call)

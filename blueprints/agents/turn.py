@@ -14,6 +14,7 @@ from blueprints.agents.turn_body import TurnBody, of_this_body, publications_in,
 from blueprints.bodies import idempotency_key
 from blueprints.body_limits import BodyLimit
 from blueprints.calls import Call, Reply
+from blueprints.changed import Affects
 from blueprints.endpoint import Endpoint
 from blueprints.fields import Answer
 from blueprints.idempotency import once
@@ -110,7 +111,7 @@ _MADE = {
     creates=True,
     traced=True,
     body_limit=BodyLimit.BATCH,
-).route(agents, "/inbox/turn")
+).route(agents, "/inbox/turn", changes=Affects.TURN)
 def turn_inbox(session: Session, call: Call) -> Reply:
     """Turn."""
     body: TurnBody = call.body

@@ -39,13 +39,13 @@ def install(app: Flask) -> None:
     app.jinja_env.filters.update(
         alike=alike,
         browser=filters.browser,
-        for_shell=filters.shell_quote,
-        in_words=callback_status_label,
-        foreign=filters.untrusted,
-        foreign_block=filters.untrusted_block,
-        visible=filters.escape_invisible,
-        instant=filters.timestamp,
-        length=filters.duration,
+        shell_quote=filters.shell_quote,
+        callback_status_label=callback_status_label,
+        untrusted=filters.untrusted,
+        untrusted_block=filters.untrusted_block,
+        escape_invisible=filters.escape_invisible,
+        format_time=filters.format_time,
+        duration=filters.duration,
         milliseconds=filters.milliseconds,
     )
     app.register_blueprint(blueprint)

@@ -1,64 +1,75 @@
-"""What was typed into a form that is not carried out yet: kept for its session, out of every address."""
+"""Form input that is saved on the server between requests, so that it never appears in a URL."""
 
 from __future__ import annotations
 
-from collections.abc import Container
-
-from flask import request
+from flask import request, url_for
 from werkzeug.datastructures import MultiDict
 
 from blueprints.console.quarantine.filter import SELECTION_FIELDS
 from blueprints.console.responses import referring_page
+from blueprints.console.user import current_user
 from restante.identity.drafts import Draft, keep_draft, read_draft
 from restante.identity.operators import Operator
 from restante.identity.sessions import SignedIn
 from restante.storage.transaction import Session
 
 DRAFT_FIELD = "draft"
-_UNSAVED_FIELDS = frozenset({"csrf"})
-TRIAGE_ACTIONS = frozenset({"redrive", "amend", "discard"})
+TRIAGE_FORMS = {
+    "redrive": "console.redrive.confirm",
+    "amend": "console.amend.confirm_bulk",
+    "discard": "console.redrive.confirm_discard",
+}
+"""The endpoint of each triage action's form. The forms share their input."""
+_SAVABLE_FIELDS = frozenset(
+    {
+        *("why", "name", "email", "role", "scope", "more", "unsigned", "step", "form_key"),
+        *("change", "agent", "grant", "shown", "alone", "agents", "from", "project", "template"),
+        "revoke_logins",
+        *(f"{column}-{row}" for column in ("pattern", "verb") for row in range(100)),
+    }
+)
+"""Fields that hold no secret. A form with any other field is not saved and must be typed again."""
 _TRIAGE_DRAFT = "/quarantine"
+"""The `action` that marks a draft as triage input."""
 _TRIAGE_FIELDS = frozenset({"patch", "why", "way", "force"})
 
 
-def save_form(session: Session, who: SignedIn | Operator, kept: Container[str]) -> str | None:
-    """Keep the form that was sent, for `form_before`; its id. None: it has a field that is not `kept`."""
+def save_form(session: Session, owner: SignedIn | Operator) -> str | None:
+    """Save the submitted form, and return the draft's id. Return None if it may hold a secret."""
     fields = [
-        (name, text)
-        for name, texts in request.form.lists()
-        if name not in _UNSAVED_FIELDS
-        for text in texts
+        (name, value) for name, values in request.form.lists() if name != "csrf" for value in values
     ]
-    if any(name not in kept for name, _ in fields):
+    if any(name not in _SAVABLE_FIELDS for name, _ in fields):
         return None
-    draft = Draft(request.path, referring_page(request), tuple(fields))
-    return keep_draft(session, who, draft)
+    return keep_draft(session, owner, Draft(request.path, referring_page(), tuple(fields)))
 
 
-def save_triage_form(session: Session, who: SignedIn, **more: str) -> str:
-    """Keep what is the same for redriving, amending and discarding, for `typed_before`; its id."""
-    fields = [(name, text) for name, text in request.form.items() if name in _TRIAGE_FIELDS]
-    draft = Draft(_TRIAGE_DRAFT, None, (*fields, *more.items()))
-    return keep_draft(session, who, draft)
+def save_triage_form(session: Session, **extra: str) -> str:
+    """Save the input that the triage forms share, plus `extra`, and return the draft's id."""
+    fields = [(name, value) for name, value in request.form.items() if name in _TRIAGE_FIELDS]
+    return keep_draft(session, current_user, Draft(_TRIAGE_DRAFT, None, (*fields, *extra.items())))
 
 
-def save_interrupted_triage(session: Session, who: Operator) -> str | None:
-    """Where an order of quarantine goes on once he is signed in: what was typed, for which events."""
-    verb = request.path.removeprefix(f"{_TRIAGE_DRAFT}/")
-    if verb not in TRIAGE_ACTIONS:
+def save_interrupted_triage(session: Session, operator: Operator) -> str | None:
+    """Save a triage form's input and selection after the session has expired.
+
+    Returns:
+        The URL that resumes the form after sign-in, or None if the request is not a triage form.
+
+    """
+    if request.path not in map(url_for, TRIAGE_FORMS.values()):
         return None
     fields = [
-        (name, text)
-        for name, texts in request.values.lists()
+        (name, value)
+        for name, values in request.values.lists()
         if name in _TRIAGE_FIELDS or name in SELECTION_FIELDS
-        for text in texts
+        for value in values
     ]
-    draft = keep_draft(session, who, Draft(_TRIAGE_DRAFT, None, tuple(fields)))
-    return f"{request.path}?{DRAFT_FIELD}={draft}"
+    draft_id = keep_draft(session, operator, Draft(_TRIAGE_DRAFT, None, tuple(fields)))
+    return f"{request.path}?{DRAFT_FIELD}={draft_id}"
 
 
-def load_triage_form(session: Session, who: SignedIn) -> MultiDict[str, str]:
-    """What was kept of a form of quarantine that was sent: what was typed, and for which events."""
-    draft = read_draft(session, who, request.args.get(DRAFT_FIELD, ""))
-    kept = draft is not None and draft.action == _TRIAGE_DRAFT
-    return MultiDict(draft.fields if draft is not None and kept else ())
+def load_triage_form(session: Session) -> MultiDict[str, str]:
+    """Return the fields of the triage draft that the URL names, or no fields."""
+    draft = read_draft(session, current_user, request.args.get(DRAFT_FIELD, ""))
+    return MultiDict(draft.fields if draft is not None and draft.action == _TRIAGE_DRAFT else ())

@@ -1,4 +1,4 @@
-"""What goes wrong in the console, as pages: what was not done, and what to do."""
+"""Error pages, which say what was not done and what to do next."""
 
 from __future__ import annotations
 
@@ -10,22 +10,21 @@ from flask import Blueprint, Flask, Response, request
 from werkzeug.exceptions import HTTPException, MethodNotAllowed
 
 from blueprints import problems
+from blueprints.console.cookies import SESSION_COOKIE, read_cookie
 from blueprints.console.forms import InvalidInput
 from blueprints.console.guard import CsrfFailed, SignedOut, WrongHost, is_background_request
 from blueprints.console.layout import NAV_ITEMS
 from blueprints.console.login.sudo import sudo_url
 from blueprints.console.responses import (
-    SESSION_COOKIE,
     htmx_redirect,
     nearest_page,
     no_content,
-    read_cookie,
     redirect,
     render,
     sign_in_url,
 )
 from blueprints.request_ids import request_id
-from extensions import house
+from extensions import house, htmx
 from restante import errors
 from restante.identity.roles import ProofTooOld, RightMissing
 
@@ -35,7 +34,7 @@ API_PREFIXES = ("/api/", "/oauth/", "/.well-known/", "/health/", "/metrics")
 
 @dataclass(frozen=True, slots=True)
 class _ErrorPage:
-    """A page of its own: status, headline, what to do."""
+    """The status code, heading and text of an error page."""
 
     status: int
     title: str
@@ -57,7 +56,7 @@ _BY_EXCEPTION: dict[type[Exception], _ErrorPage] = {
     ),
     RightMissing: _ErrorPage(403, "Your role does not include this", "Nothing was changed."),
     errors.NotFound: _NOT_FOUND,
-    # part of an address, and one that was not given out
+    # A page token is part of the URL, so an invalid one is a URL that does not exist.
     errors.PageTokenInvalid: _NOT_FOUND,
     WrongHost: _ErrorPage(
         421, "This server goes by another name", "Open it under its own address."
@@ -92,14 +91,14 @@ _BY_STATUS = {400: _BAD_REQUEST, 404: _NOT_FOUND, 405: _METHOD_NOT_ALLOWED, 413:
 
 
 def register_error_pages(blueprint: Blueprint) -> None:
-    """Show what its views raise as pages."""
+    """Render the exceptions of the blueprint's views as HTML pages."""
     blueprint.register_error_handler(Exception, _render_error)
 
 
 def register_routing_errors(app: Flask) -> None:
-    """A browser that is nowhere, or knocks the wrong way, sees a page; a program a problem."""
+    """Handle 404 and 405 with a page for browsers, and with problem details for API clients."""
 
-    def unknown(error: HTTPException) -> Response:
+    def handle(error: HTTPException) -> Response:
         accepted = request.accept_mimetypes
         html, json = accepted.quality("text/html"), accepted.quality("application/json")
         signed_in = read_cookie(request, SESSION_COOKIE) is not None and html == json
@@ -107,43 +106,47 @@ def register_routing_errors(app: Flask) -> None:
             return problems.http_problem(error)
         return _render_error(error)
 
-    app.register_error_handler(404, unknown)
-    app.register_error_handler(405, unknown)
+    app.register_error_handler(404, handle)
+    app.register_error_handler(405, handle)
 
 
 def _render_error(error: Exception) -> Response:
     if isinstance(error, ProofTooOld):
         if is_background_request():
             return no_content()
-        there = sudo_url(request, error.members.get("draft"))
-        return htmx_redirect(there) if "HX-Request" in request.headers else redirect(there)
-    words = _choose_error_page(error)
-    if words is _SERVER_ERROR:
-        log.error("request_failed request_id=%s", request_id(request), exc_info=error)
-    text = f"{error} {words.text}" if isinstance(error, RightMissing) else words.text
+        url = sudo_url(error.members.get("draft"))
+        return htmx_redirect(url) if htmx else redirect(url)
+    page = _choose_error_page(error)
+    if page is _SERVER_ERROR:
+        log.error(
+            "The request failed with an unexpected error.",
+            extra={"verb": "request_failed", "request_id": request_id(request)},
+            exc_info=error,
+        )
+    text = f"{error} {page.text}" if isinstance(error, RightMissing) else page.text
     home = house().settings.public_url if isinstance(error, WrongHost) else None
-    back = error.there if isinstance(error, InvalidInput) else None
-    again = sign_in_url(request) if isinstance(error, SignedOut) else None
-    known = words is _NOT_FOUND and read_cookie(request, SESSION_COOKIE) is not None
-    near = [one for one in NAV_ITEMS if known and request.path.startswith(f"{one.path}/")]
-    answer = render(
+    back = error.back_url if isinstance(error, InvalidInput) else None
+    sign_in = sign_in_url() if isinstance(error, SignedOut) else None
+    suggest = page is _NOT_FOUND and read_cookie(request, SESSION_COOKIE) is not None
+    sections = [item for item in NAV_ITEMS if suggest and request.path.startswith(f"{item.path}/")]
+    response = render(
         "error.html",
-        words.status,
-        title=words.title,
+        page.status,
+        title=page.title,
         text=text,
-        home=home,
-        back=back,
-        again=again,
-        near=near[0] if near else None,
-        belongs_to=nearest_page(request) if words is _METHOD_NOT_ALLOWED else None,
+        public_url=home,
+        back_url=back,
+        sign_in_url=sign_in,
+        section=sections[0] if sections else None,
+        page_url=nearest_page() if page is _METHOD_NOT_ALLOWED else None,
     )
     if isinstance(error, errors.RateLimited):
-        answer.headers["Retry-After"] = str(error.retry_after_seconds)
-    elif words.status == 503:
-        answer.headers["Retry-After"] = str(random.randint(1, 4))  # noqa: S311 - jitter
+        response.headers["Retry-After"] = str(error.retry_after_seconds)
+    elif page.status == 503:
+        response.headers["Retry-After"] = str(random.randint(1, 4))  # noqa: S311 - jitter
     if isinstance(error, MethodNotAllowed):
-        answer.headers["Allow"] = ", ".join(sorted(error.valid_methods or ()))
-    return answer
+        response.headers["Allow"] = ", ".join(sorted(error.valid_methods or ()))
+    return response
 
 
 def _choose_error_page(error: Exception) -> _ErrorPage:
@@ -153,5 +156,5 @@ def _choose_error_page(error: Exception) -> _ErrorPage:
         return _BY_STATUS.get(error.code or 500, _SERVER_ERROR)
     if problems.is_lost_connection(error):
         return _BY_EXCEPTION[errors.Overloaded]
-    known = (_BY_EXCEPTION[base] for base in type(error).__mro__ if base in _BY_EXCEPTION)
-    return next(known, _SERVER_ERROR)
+    pages = (_BY_EXCEPTION[base] for base in type(error).__mro__ if base in _BY_EXCEPTION)
+    return next(pages, _SERVER_ERROR)

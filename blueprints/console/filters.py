@@ -1,7 +1,4 @@
-"""Text that others chose, as it may be shown: what cannot be seen is made visible, and it turns nothing.
-
-Unicode TR 36 and TR 9: a name with U+202E must not look like another, nor turn its neighbours.
-"""
+"""Jinja filters for untrusted text, durations, user agents and shell arguments."""
 
 from __future__ import annotations
 
@@ -26,7 +23,7 @@ _BROWSERS = (
     ("Chrome", r"(?:Chrome|Chromium|CriOS)/(\d+)"),
     ("Safari", r"Version/(\d+)\S* (?:Mobile/\S+ )?Safari/"),
 )
-"""The first that matches: most say that they are Chrome and Safari too."""
+"""The first match wins, because most browsers also claim to be Chrome and Safari."""
 _SYSTEMS = (
     ("Android", "Android"),
     ("iPhone", "iPhone"),
@@ -39,83 +36,87 @@ _SYSTEMS = (
 _MAX_USER_AGENT_LENGTH = 120
 
 
-def untrusted(text: str | None, most: int = _MAX_TEXT_LENGTH) -> Markup:
-    """The text as an isolated element, cut at so many characters; a dash where there is none."""
+def untrusted(text: str | None, max_length: int = _MAX_TEXT_LENGTH) -> Markup:
+    """Return escaped text in a `<bdi>` element, truncated, or a dash if the text is empty.
+
+    Invisible characters are made visible. A name that contains U+202E can then neither imitate
+    another name nor reverse the text around it (Unicode TR 36 and TR 9).
+    """
     if not text:
         return Markup('<span class="meta">{}</span>').format(_PLACEHOLDER)
-    cut = f"{text[:most]}…" if len(text) > most else text
-    return Markup("<bdi>{}</bdi>").format(escape(escape_invisible(cut)))
+    truncated = f"{text[:max_length]}…" if len(text) > max_length else text
+    return Markup("<bdi>{}</bdi>").format(escape(escape_invisible(truncated)))
 
 
 def untrusted_block(text: str) -> Markup:
-    """Lines of text: as they are broken, and otherwise as above."""
+    """Escape multi-line text as `untrusted` does, keeping its line breaks and its full length."""
     return Markup("\n").join(escape(escape_invisible(line)) for line in text.split("\n"))
 
 
 def escape_invisible(text: str) -> str:
-    """The text alone, whole: for a title, which names what a table cuts."""
-    shown, marks = [], 0
-    for letter in text:
-        kind = unicodedata.category(letter)
+    """Replace control characters and excess combining marks with Unicode escapes."""
+    parts, marks = [], 0
+    for character in text:
+        kind = unicodedata.category(character)
         marks = marks + 1 if kind in ("Mn", "Me") else 0
         if marks > _MAX_COMBINING_MARKS or kind.startswith("C") or kind in ("Zl", "Zp"):
-            shown.append(_escape_character(letter))
+            parts.append(_escape_character(character))
         else:
-            shown.append(letter)
-    return "".join(shown)
+            parts.append(character)
+    return "".join(parts)
 
 
-def _escape_character(letter: str) -> str:
-    number = ord(letter)
+def _escape_character(character: str) -> str:
+    number = ord(character)
     return f"\\u{number:04x}" if number < 0x10000 else f"\\U{number:08x}"
 
 
 def duration(span: timedelta) -> str:
-    """`8 min 41 s`; `0 s` for less than a second."""
+    """Format a duration with at most two units, such as `8 min 41 s`."""
     left = max(0, int(span.total_seconds()))
     for index, (seconds, unit) in enumerate(_UNITS):
         if left < seconds and unit != "s":
             continue
-        words = f"{left // seconds}{_NBSP}{unit}"
+        text = f"{left // seconds}{_NBSP}{unit}"
         if index + 1 < len(_UNITS):
             smaller, name = _UNITS[index + 1]
             rest = left % seconds // smaller
             if rest:
-                words += f"{_NBSP}{rest}{_NBSP}{name}"
-        return words
+                text += f"{_NBSP}{rest}{_NBSP}{name}"
+        return text
     raise AssertionError
 
 
 def milliseconds(number: int) -> timedelta:
-    """So many as a length."""
+    """Convert milliseconds to a timedelta."""
     return timedelta(milliseconds=number)
 
 
-def timestamp(at: datetime) -> str:
-    """`30 Nov, 08:14 UTC`."""
+def format_time(at: datetime) -> str:
+    """Format a time in UTC, such as `30 Nov, 08:14 UTC`."""
     return f"{at.day}{_NBSP}{at:%b}, {at:%H:%M}{_NBSP}UTC"
 
 
 def describe_browser(text: str | None) -> str:
-    """Browser and system, where they are among the common ones; else the beginning of what it says."""
+    """Summarise a User-Agent as `Firefox 143 on Linux`, or return its start if it is unknown."""
     if not text:
         return _UNKNOWN_BROWSER
-    system = next((name for name, mark in _SYSTEMS if mark in text), None)
+    system = next((name for name, marker in _SYSTEMS if marker in text), None)
     for name, pattern in _BROWSERS:
-        if found := re.search(pattern, text):
-            return f"{name} {found[1]}" + (f" on {system}" if system else "")
+        if match := re.search(pattern, text):
+            return f"{name} {match[1]}" + (f" on {system}" if system else "")
     return escape_invisible(
         f"{text[:_MAX_USER_AGENT_LENGTH]}…" if len(text) > _MAX_USER_AGENT_LENGTH else text
     )
 
 
 def browser(text: str | None) -> Markup:
-    """Those words as an element, with all that it says in the title."""
+    """Return an element with the browser's name, and the full User-Agent as its title."""
     return Markup('<bdi title="{}">{}</bdi>').format(
         escape_invisible(text or ""), describe_browser(text)
     )
 
 
 def shell_quote(text: str) -> str:
-    """One word of a POSIX shell, whatever is in it; what cannot be seen is shown, and so is not run."""
+    """Quote text as one POSIX shell word, so that a copied command does only what it shows."""
     return shlex.quote(escape_invisible(text))

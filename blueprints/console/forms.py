@@ -1,4 +1,4 @@
-"""What is wrong with a form or an address: by the field it is wrong in, or as a page that says so."""
+"""Form helpers: field errors, double submissions, concurrent edits and dates."""
 
 from __future__ import annotations
 
@@ -12,8 +12,8 @@ from typing import Any
 import orjson
 from flask import request
 
+from blueprints.console.user import current_user
 from restante.errors import IdempotencyKeyReused, RestanteError, ValidationFailed
-from restante.identity.sessions import SignedIn
 from restante.inbox.idempotency import keep, replay, request_hash
 from restante.storage.transaction import Session
 
@@ -28,83 +28,87 @@ INVALID_DATETIME = "write a day, 2031-05-01, or an instant, 2031-05-01T09:30"
 
 
 class InvalidInput(RestanteError):
-    """What is asked for is not understood. `there`: where it can be said better."""
+    """The request's parameters are invalid. The error page links to `back_url`."""
 
-    def __init__(self, detail: str, *, title: str = "Not understood", there: str = "") -> None:
+    def __init__(self, detail: str, *, title: str = "Not understood", back_url: str = "") -> None:
         super().__init__(detail)
         self.title = title
-        self.there = there
+        self.back_url = back_url
 
 
-def join_errors(faults: Mapping[str, str]) -> str:
-    """All of them as one text, each after what it is a fault of."""
-    told = (f"{name[:1].upper()}{name[1:]}: {said}." for name, said in faults.items())
-    return " ".join(told)
+def join_errors(errors: Mapping[str, str]) -> str:
+    """Join field errors into one text, each prefixed with its field's name."""
+    sentences = (f"{name[:1].upper()}{name[1:]}: {message}." for name, message in errors.items())
+    return " ".join(sentences)
 
 
 def field_errors(error: ValidationFailed) -> dict[str, str]:
-    """{the field: the sentence}; of several in one field (`/scopes/3`) the first."""
-    found: dict[str, str] = {}
-    for fault in error.members.get("errors", ()):
-        field = str(fault["pointer"]).strip("/").partition("/")[0]
-        found.setdefault(field, str(fault["detail"]))
-    return found
+    """Return the first error message for each top-level field."""
+    errors: dict[str, str] = {}
+    for item in error.members.get("errors", ()):
+        field = str(item["pointer"]).strip("/").partition("/")[0]
+        errors.setdefault(field, str(item["detail"]))
+    return errors
 
 
 def new_form_key() -> str:
-    """For a form that is shown now."""
+    """Return an idempotency key for a form, so that submitting it twice has no second effect."""
     return secrets.token_urlsafe(16)
 
 
-def create_once(session: Session, who: SignedIn, create: Callable[[], bytes]) -> bytes:
-    """The id that `create` makes, or that it made when this form was sent for the first time.
+def create_once(session: Session, create: Callable[[], bytes]) -> bytes:
+    """Call `create` unless this form was submitted before, and return the created id.
 
-    A form without a key is carried out as often as it is sent. Raises IdempotencyInFlight, and
-    IdempotencyKeyReused where it said something else then.
+    A form without a key is not deduplicated.
+
+    Raises:
+        IdempotencyInFlight: The first submission is still running.
+        IdempotencyKeyReused: The first submission had different fields.
+
     """
-    made = previous_result(session, who)
-    if made is None:
-        made = create()
-        save_result(session, who, made)
-    return made
+    created_id = previous_result(session)
+    if created_id is None:
+        created_id = create()
+        save_result(session, created_id)
+    return created_id
 
 
-def save_result(session: Session, who: SignedIn, made: bytes) -> None:
-    """That this form, as it was sent, made that, for `made_before`."""
+def save_result(session: Session, created_id: bytes) -> None:
+    """Record the id that this form created, for `previous_result`."""
     if key := _form_key():
-        keep(session, who.operator, key, [made.hex(), _hash_form()])
+        keep(session, current_user.operator, key, [created_id.hex(), _hash_form()])
 
 
-def previous_result(session: Session, who: SignedIn) -> bytes | None:
-    """What it made when this form was sent for the first time; None: this is that time.
+def previous_result(session: Session) -> bytes | None:
+    """Return the id that an earlier submission of this form created, or None.
 
-    Raises IdempotencyKeyReused where what it made was made of something else.
+    Raises:
+        IdempotencyKeyReused: The earlier submission had different fields.
+
     """
     key = _form_key()
     if not key:
         return None
-    # the key alone: what was refused made nothing, and may be mended and sent again
-    made = replay(session, who.operator, key, request_hash("POST", request.path, b""))
-    if made is None:
+    # Hash only the path, so that a rejected form can be corrected and sent with the same key.
+    stored = replay(session, current_user.operator, key, request_hash("POST", request.path, b""))
+    if stored is None:
         return None
-    if isinstance(made, str):  # kept by a release that did not ask what it was made of
-        return bytes.fromhex(made)
-    known, sent = made
-    if sent != _hash_form():
+    created_id, form_hash = stored
+    if form_hash != _hash_form():
         raise IdempotencyKeyReused
-    return bytes.fromhex(known)
+    return bytes.fromhex(created_id)
 
 
 def _hash_form() -> str:
-    """Of all that the form says; not of its token, which is another one in every session."""
+    """Hash the form's fields, except the key and the CSRF token, which differs between sessions."""
     fields = sorted(
         (name, text)
         for name, texts in request.form.lists()
         if name not in (FORM_KEY_FIELD, "csrf")
         for text in texts
     )
-    said = repr(fields).encode("utf-8", "surrogatepass")
-    return hashlib.sha256(said).hexdigest()
+    encoded = repr(fields).encode("utf-8", "surrogatepass")
+    return hashlib.sha256(encoded).hexdigest()
 
 
 def _form_key() -> str:
@@ -113,52 +117,66 @@ def _form_key() -> str:
 
 @dataclass(frozen=True, slots=True)
 class FormChanges:
-    """{setting: what is wanted} of those that this form changes; of these `crossed`: another did too."""
+    """The settings that a form changes.
+
+    Attributes:
+        changed: The new value of each setting that the operator edited.
+        conflicts: The edited settings that someone else has changed since the form was shown.
+
+    """
 
     changed: Mapping[str, Any]
-    crossed: frozenset[str]
+    conflicts: frozenset[str]
 
 
-def fingerprints(shown: Mapping[str, Any]) -> dict[str, str]:
-    """{field: its mark}, for a form that shows these; values are as JSON has them."""
-    return {f"{FINGERPRINT_PREFIX}{name}": _fingerprint(value) for name, value in shown.items()}
+def fingerprints(values: Mapping[str, Any]) -> dict[str, str]:
+    """Return hidden fields, such as `was-max_pending`, with a hash of each displayed value.
+
+    They show later which settings the operator edited. The values must be JSON-serialisable.
+    """
+    return {f"{FINGERPRINT_PREFIX}{name}": _fingerprint(value) for name, value in values.items()}
 
 
 def submitted_fingerprints(form: Mapping[str, str]) -> dict[str, str]:
-    """Those that a form came with, for the same form once more."""
+    """Return the fingerprints that came with a form, to show the same form again."""
     return {name: text for name, text in form.items() if name.startswith(FINGERPRINT_PREFIX)}
 
 
 def find_form_changes(
-    form: Mapping[str, str], wanted: Mapping[str, Any], now: Mapping[str, Any]
+    form: Mapping[str, str], submitted: Mapping[str, Any], current: Mapping[str, Any]
 ) -> FormChanges:
-    """What a form changes of what is set `now`. Where it carries no mark, it showed something else."""
+    """Compare submitted and current values. A missing fingerprint counts as a conflict."""
     changed = {
         name: value
-        for name, value in wanted.items()
-        if value != now[name] and _fingerprint(value) != form.get(FINGERPRINT_PREFIX + name)
+        for name, value in submitted.items()
+        if value != current[name] and _fingerprint(value) != form.get(FINGERPRINT_PREFIX + name)
     }
-    crossed = {
-        name for name in changed if _fingerprint(now[name]) != form.get(FINGERPRINT_PREFIX + name)
+    conflicts = {
+        name
+        for name in changed
+        if _fingerprint(current[name]) != form.get(FINGERPRINT_PREFIX + name)
     }
-    return FormChanges(changed, frozenset(crossed))
+    return FormChanges(changed, frozenset(conflicts))
 
 
-def conflict_errors(crossed: Iterable[str], told: Mapping[str, str]) -> dict[str, str]:
-    """{setting: what is said beside it} of those that another did too; `told`: what is set now, in words."""
-    return {name: f"Another has set this meanwhile: {told[name]}" for name in crossed}
+def conflict_errors(conflicts: Iterable[str], current: Mapping[str, str]) -> dict[str, str]:
+    """Return an error for each conflicting setting, with its current value as text."""
+    return {name: f"Another has set this meanwhile: {current[name]}" for name in conflicts}
 
 
 def _fingerprint(value: Any) -> str:
     return hashlib.sha256(orjson.dumps(value)).hexdigest()[:16]
 
 
-def parse_datetime(text: str, whole_day: timedelta = timedelta(0)) -> datetime | None:
-    """A day begins at its midnight, or goes on `whole_day` longer. None: it is neither."""
+def parse_datetime(text: str, date_offset: timedelta = timedelta(0)) -> datetime | None:
+    """Parse an ISO 8601 date or time in UTC. Return None if it is invalid.
+
+    A date without a time means midnight plus `date_offset`.
+    """
     try:
         at = datetime.fromisoformat(text.removesuffix("Z"))
     except ValueError:
         return None
     if at.tzinfo is not None or not 1970 <= at.year < 9000:
         return None
-    return at + whole_day if len(text) <= len("2031-05-01") else at
+    return at + date_offset if len(text) <= len("2031-05-01") else at

@@ -1,275 +1,288 @@
-"""Views of the console: the address, the form's origin and token, the session, the right; then the view."""
+"""Access control for console views: host, CSRF token, session, permission and sudo mode."""
 
 from __future__ import annotations
 
 import functools
 import hmac
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from typing import Any
 from urllib.parse import urlsplit
 
-from flask import Request, Response, current_app, request
-from werkzeug.exceptions import HTTPException
-from werkzeug.routing import RequestRedirect
+import flask_login
+from flask import Response, current_app, request, url_for
 
 from blueprints.access import signed_in, states
 from blueprints.body_limits import BodyLimit
-from blueprints.changed import changed_by
+from blueprints.changed import Affects
+from blueprints.console.cookies import SESSION_COOKIE, csrf_token, read_cookie
 from blueprints.console.drafts import save_form, save_interrupted_triage
 from blueprints.console.responses import (
-    SESSION_COOKIE,
-    SIGN_IN,
-    csrf_token,
     htmx_redirect,
-    read_cookie,
+    match_rule,
     redirect,
     safe_next_url,
     sign_in_url,
 )
-from blueprints.request_ids import request_id
+from blueprints.console.user import current_user, forget_user, reload_user
 from blueprints.sent_form import read_form
-from extensions import house
-from restante.audit.actions import ActorKind
-from restante.audit.entries import Actor, Origin
+from extensions import db, house, htmx, login_manager, run_in_db_session
 from restante.errors import NotFound, RestanteError
-from restante.identity.drafts import Draft
 from restante.identity.operators import Operator
-from restante.identity.roles import RULES, ProofTooOld, Right, RightMissing, may, missing
-from restante.identity.sessions import SignedIn, refuse_request, resume_session, whose_ran_out
+from restante.identity.roles import RULES, ProofTooOld, Right, missing
+from restante.identity.sessions import refuse_request, whose_ran_out
+from restante.signals.changes import Topic
 from restante.storage.transaction import Session, after_commit
 
 View = Callable[..., Response | RestanteError]
-Served = Callable[..., Response]
+GuardedView = Callable[..., Response]
+
 CSRF_FIELD = "csrf"
 LIVE_HEADER = "Restante-Live"
-"""Header of a request that a page makes by itself."""
+"""Marks a request that a page sends by itself to stay up to date."""
 MAX_FORM_BYTES = 16 * 1024
+_SAFE_METHODS = ("GET", "HEAD")
 _DEFAULT_PORTS = {"http": ":80", "https": ":443"}
 _PUBLIC_ID = re.compile(r"/([a-z]{2,4}_[0-9a-f]{32})(?=/|$)")
-DRAFT_FIELDS = frozenset(
-    {
-        *("why", "name", "email", "role", "scope", "more", "unsigned", "step", "form_key"),
-        *("change", "agent", "grant", "shown", "alone", "agents", "from", "project", "template"),
-        "revoke_logins",
-        *(f"{what}-{row}" for what in ("pattern", "verb") for row in range(100)),
-    }
-)
-"""Their fields. None is a secret; a form with any other field is typed again after the proof."""
-EDITABLE_DRAFT_FIELDS = {
-    "why": "Why",
-    "name": "Name",
-    "email": "E-mail",
-    "more": "Scopes in single projects",
-}
-"""What is shown as text that may still be changed."""
-WHAT = {
-    "/account/sessions/revoke-others": "End the other sessions",
-    "/callbacks/<callback_id>/approve": "Approve the callback",
-    "/callbacks/<callback_id>/challenge": "Challenge the callback again",
-    "/callbacks/<callback_id>/reject": "Reject the callback",
-    "/callbacks/<callback_id>/resume": "Resume the callback",
-    "/callbacks/<callback_id>/secret": "Make another secret of the callback",
-    "/callbacks/<callback_id>/suspend": "Suspend the callback",
-    "/device": "Look up the device",
-    "/device/approve": "Approve the device",
-    "/device/refuse": "Refuse the device",
-    "/inboxes/<agent_id>/credentials/<credential_id>/revoke": "Revoke the credential",
-    "/inboxes/<agent_id>/credentials/key": "Register the key",
-    "/inboxes/<agent_id>/credentials/secret": "Make a client secret",
-    "/members/<operator_id>/disable": "Disable the member",
-    "/members/<operator_id>/enable": "Enable the member",
-    "/members/<operator_id>/invitation": "Make another link for the member",
-    "/members/<operator_id>/logins/revoke": "Revoke the device logins that the member approved",
-    "/members/<operator_id>/role": "Change the role of the member",
-    "/members/<operator_id>/sessions/<session_id>/end": "End the session",
-    "/members/<operator_id>/sessions/end": "End all sessions of the member",
-    "/members/invite": "Invite the member",
-    "/platform/tenants": "Create the tenant",
-    "/scopes/apply": "See what the changes would do",
-    "/scopes/preview": "See what the changes would do",
-    "/scopes/templates/<template_id>/apply": "See what the template would do",
-    "/scopes/templates/<template_id>/remove": "Remove the template",
-    "/scopes/templates/new": "Keep the template",
-    "/services/<service_id>/credentials/<credential_id>/revoke": "Revoke the credential",
-    "/services/<service_id>/credentials": "Make another secret of the service",
-    "/services/new": "Make the service",
-}
-"""By the rule of its address, what the button says that sends it at last."""
-FIRST = {"/scopes/apply": "/scopes/preview"}
-"""What shows anew what would happen, in the place of what does it."""
+_SUDO_FORM = "restante_sudo_form"
 
 
 class WrongHost(RestanteError):
-    """This server is asked under another name than its own."""
+    """The Host header does not match the server's public URL."""
 
 
 class CsrfFailed(RestanteError):
-    """The form does not come from a page that this browser was shown: nothing was changed."""
+    """The form failed the CSRF check, so nothing was changed."""
 
 
 class SignedOut(CsrfFailed):
-    """The form was on a page of ours, and nobody is signed in here any more: nothing was changed."""
+    """The form came from a console page, but the browser is no longer signed in."""
+
+
+@dataclass(frozen=True, slots=True)
+class SudoForm:
+    """A form that is saved while the operator re-authenticates.
+
+    Attributes:
+        label: The text of the button that finally submits the form.
+        resume: The endpoint that receives the saved form, if it is not the original one.
+
+    """
+
+    label: str
+    resume: str | None = None
 
 
 def permission_required(
-    right: Right | None = None,
+    permission: Right | None,
     *,
-    anew: bool = False,
+    sudo_label: str | None = None,
+    sudo_resume: str | None = None,
+    changes: Sequence[Topic] = Affects.TENANT,
     polled: bool = False,
-    calls_out: bool = False,
-    most_bytes: int | BodyLimit = MAX_FORM_BYTES,
-) -> Callable[[View], Served]:
-    """A view that is handed (session of the database, SignedIn) within the one unit of work.
+    outbound: bool = False,
+    max_bytes: int | BodyLimit = MAX_FORM_BYTES,
+) -> Callable[[View], GuardedView]:
+    """Require a signed-in operator, and run the view in one transaction on `db.session`.
 
-    A right that takes it, or `anew`: who has not proved just now who he is does that first (again.py).
-    What is refused to somebody who is signed in is in the audit: that commits before it is raised. So
-    does a refusal that a view returns (`refuse`). `polled`: a part that a page asks for by itself; that
-    keeps no session alive. `most_bytes`: of a form. `calls_out`: the view has somebody called, which no
-    transaction may wait for: it is handed SignedIn alone, after the unit of work that let it in.
+    The view receives the database session, then the URL's variables. `current_user` is loaded in the
+    same transaction, and again if the transaction is retried. A denied request is written to the
+    audit log and committed before the error is raised. A view gets the same by returning `deny()`.
+
+    Args:
+        permission: The permission that the operator's role must include. Some permissions also
+            require sudo mode, which is a recent re-authentication.
+        sudo_label: Require sudo mode, and save the form while the operator re-authenticates. The
+            label is the text of the button that then submits the form.
+        sudo_resume: The endpoint that receives the saved form instead of this view.
+        changes: The live-update topics that a POST changes.
+        polled: The page sends this request by itself, so it does not extend the session.
+        outbound: The view makes an outbound HTTP request, which no transaction may wait for. It
+            runs after the transaction, and receives no database session.
+        max_bytes: The size limit of the form.
+
     """
-    takes_proof = anew or (right is not None and RULES[right].anew)
+    needs_sudo = sudo_label is not None or (permission is not None and RULES[permission].anew)
 
-    def decorate(view: View) -> Served:
+    def decorate(view: View) -> GuardedView:
+        def authorize(session: Session, path: dict[str, str]) -> Response | RestanteError | None:
+            if (error := _check_access(session, permission, needs_sudo=needs_sudo)) is not None:
+                return error
+            _notify_watchers(session, changes)
+            return None if outbound else view(session, **path)
+
+        protected = flask_login.login_required(authorize)
+
         @functools.wraps(view)
-        def run(**path: str) -> Response:
-            check_host(request)
-            token = read_cookie(request, SESSION_COOKIE)
-            refused = None if _passes_csrf_check(request, token, most_bytes) else CsrfFailed()
-            if token is None:
-                return _nobody(SignedOut() if refused and is_same_origin(request) else refused)
+        def guarded(**path: str) -> Response:
+            try:
+                result = _run_request(protected, path, polled=polled, max_bytes=max_bytes)
+                if result is None:
+                    result = view(**path)
+            finally:
+                forget_user()
+            if isinstance(result, RestanteError):
+                raise result
+            return result
 
-            def work(session: Session) -> Response | SignedIn | RestanteError:
-                found = resume_session(session, token, used=not (polled or is_background_request()))
-                if found is None:
-                    was = None if refused else whose_ran_out(session, token)
-                    return _nobody(
-                        refused, None if was is None else _save_interrupted_form(session, was)
-                    )
-                why = refused or _missing(found, right)
-                if why is None:
-                    if takes_proof and not found.recent:
-                        return _require_sudo(session, found)
-                    _notify_watchers(session, found)
-                    return found if calls_out else view(session, found, **path)
-                return deny(session, found, why)
-
-            answer = house().database.run(work)
-            if isinstance(answer, SignedIn):
-                answer = view(answer, **path)
-            if isinstance(answer, RestanteError):
-                raise answer
-            return answer
-
-        return states(signed_in(right))(run)
+        if sudo_label is not None:
+            setattr(guarded, _SUDO_FORM, SudoForm(sudo_label, sudo_resume))
+        return states(signed_in(permission))(guarded)
 
     return decorate
 
 
-def deny(session: Session, who: SignedIn, why: RestanteError) -> RestanteError:
-    """Put a refusal into the audit; whoever returns it has it raised once that has committed."""
-    by, path = audit_origin(request, who), request.path
-    named = _PUBLIC_ID.search(path)
-    target, said = (named[1], f"{why.detail} ({path})") if named else (path, why.detail)
-    refuse_request(session, who, target=target, why=said, by=by)
-    return why
+def login_required(**options: Any) -> Callable[[View], GuardedView]:
+    """Require a signed-in operator of any role. The options are those of `permission_required`."""
+    return permission_required(None, **options)
+
+
+def deny(session: Session, error: RestanteError) -> RestanteError:
+    """Write a denied request to the audit log, and return the error.
+
+    The view must return the error, not raise it. The guard raises it after the commit.
+    """
+    path = request.path
+    public_id = _PUBLIC_ID.search(path)
+    target, reason = (
+        (public_id[1], f"{error.detail} ({path})") if public_id else (path, error.detail)
+    )
+    refuse_request(session, current_user, target=target, why=reason, by=current_user.origin)
+    return error
+
+
+def find_sudo_form(path: str) -> SudoForm | None:
+    """Return the sudo settings of the form that posts to `path`, or None if it has none."""
+    rule = match_rule(path, "POST")
+    view = None if rule is None else current_app.view_functions[rule.endpoint]
+    return getattr(view, _SUDO_FORM, None)
 
 
 def is_background_request() -> bool:
-    """A page that is kept up to date (static/js/live.js) uses its session no more than a polled part does."""
+    """Return whether a page sent this request by itself to stay up to date."""
     return request.method == "GET" and LIVE_HEADER in request.headers
 
 
-def _notify_watchers(session: Session, who: SignedIn) -> None:
-    """Once it has committed, whoever watches the tenant hears of what a form may have changed."""
-    topics = changed_by(request.method, str(request.url_rule))
-    if topics and who.operator.tenant_id is not None:
-        place, changes = who.operator.tenant_id, house().changes
-        after_commit(session, lambda: changes.note(place, topics))
+def check_public_request(cookie: str | None) -> None:
+    """Check the host and the CSRF token in a view that does not use `permission_required`.
 
+    Args:
+        cookie: The value of the cookie from which the form's CSRF token was derived.
 
-def check_public_request(asked: Request, cookie: str | None) -> None:
-    """WrongHost or ForeignForm where the request is not one of our own pages' own."""
-    check_host(asked)
-    if not _passes_csrf_check(asked, cookie):
+    Raises:
+        WrongHost: The Host header does not match the public URL.
+        CsrfFailed: The request is a form with a wrong origin or token.
+
+    """
+    check_host()
+    if not _passes_csrf_check(cookie):
         raise CsrfFailed
 
 
-def check_host(asked: Request) -> None:
-    """WrongHost where this server is not called by its name, NotFound where a page is not by its own."""
-    if asked.environ.get("PATH_INFO", "").startswith("//"):  # werkzeug takes all slashes for one
+def check_host() -> None:
+    """Raise WrongHost for a wrong Host header, and NotFound for a path that starts with `//`."""
+    if request.environ.get("PATH_INFO", "").startswith("//"):  # Werkzeug merges leading slashes.
         raise NotFound
-    if _host(asked) != urlsplit(house().settings.public_url).netloc:
+    public_url = urlsplit(house().settings.public_url)
+    if request.host.lower().removesuffix(_DEFAULT_PORTS[public_url.scheme]) != public_url.netloc:
         raise WrongHost
 
 
-def audit_origin(asked: Request, who: SignedIn | None = None) -> Origin:
-    """Who does something on a page, for the audit."""
-    actor = Actor(ActorKind.CLIENT) if who is None else who.operator.actor
-    return Origin(actor, asked.remote_addr, request_id(asked))
-
-
-def _missing(who: SignedIn, right: Right | None) -> RightMissing | None:
-    if right is None or may(who.operator.role, right):
-        return None
-    return missing(right)
-
-
-def _nobody(refused: RestanteError | None, wanted: str | None = None) -> Response:
-    """Nobody is signed in: he is sent where one signs in, and back here afterwards, or to `wanted`."""
-    if refused is not None:
-        raise refused
-    if "HX-Request" in request.headers and "HX-History-Restore-Request" not in request.headers:
-        return htmx_redirect(SIGN_IN)
-    return redirect(sign_in_url(request, wanted))
-
-
-def _passes_csrf_check(
-    asked: Request, cookie: str | None, most_bytes: int | BodyLimit = MAX_FORM_BYTES
-) -> bool:
-    if asked.method in ("GET", "HEAD"):
-        return True
-    limit = most_bytes if isinstance(most_bytes, int) else most_bytes.size(house().settings)
-    sent = read_form(asked, limit).get(CSRF_FIELD, "")
-    wanted = csrf_token(cookie) if cookie else ""
-    return (
-        is_same_origin(asked)
-        and bool(wanted)
-        and hmac.compare_digest(sent.encode("utf-8", "surrogatepass"), wanted.encode())
-    )
-
-
-def is_same_origin(asked: Request) -> bool:
+def is_same_origin() -> bool:
     """Return False if `Origin` or `Sec-Fetch-Site` shows that another origin sent the request."""
-    origin, site = asked.headers.get("Origin"), asked.headers.get("Sec-Fetch-Site")
+    origin, site = request.headers.get("Origin"), request.headers.get("Sec-Fetch-Site")
     return origin in (None, house().settings.public_url) and site in (None, "same-origin")
 
 
-def _host(asked: Request) -> str:
-    scheme = urlsplit(house().settings.public_url).scheme
-    return asked.host.lower().removesuffix(_DEFAULT_PORTS[scheme])
+def _run_request(
+    view: Callable[[Session, dict[str, str]], Response | RestanteError | None],
+    path: dict[str, str],
+    *,
+    polled: bool,
+    max_bytes: int | BodyLimit,
+) -> Response | RestanteError | None:
+    """Check the host and the CSRF token, then load the user and run the view in one transaction."""
+    check_host()
+    token = read_cookie(request, SESSION_COOKIE)
+    csrf_ok = _passes_csrf_check(token, max_bytes)
+    if token is None:
+        if csrf_ok:
+            return _redirect_to_sign_in()
+        raise SignedOut if is_same_origin() else CsrfFailed
+
+    def work(session: Session) -> Response | RestanteError | None:
+        reload_user(extend_session=not (polled or is_background_request()))
+        if csrf_ok:
+            return view(session, path)
+        if current_user.is_authenticated:
+            return deny(session, CsrfFailed())
+        raise CsrfFailed
+
+    return run_in_db_session(work)
 
 
-def get_sudo_label(draft: Draft) -> str | None:
-    """What sending it does; None: it is no form that takes a proof."""
-    try:
-        found = current_app.url_map.bind("").match(draft.action, method="POST", return_rule=True)
-    except (HTTPException, RequestRedirect):
-        return None
-    return WHAT.get(str(found[0]))
-
-
-def _require_sudo(session: Session, who: SignedIn) -> ProofTooOld:
-    """To be returned by a unit of work: the form is kept with the session, where it may be."""
-    if request.method != "POST" or str(request.url_rule) not in WHAT:
-        return ProofTooOld()
-    return ProofTooOld(draft=save_form(session, who, DRAFT_FIELDS))
-
-
-def _save_interrupted_form(session: Session, who: Operator) -> str | None:
-    """Where it goes on with what was sent, whose session had run out; None: on the page it belongs to."""
-    if request.method == "POST" and str(request.url_rule) in WHAT:
-        draft = save_form(session, who, DRAFT_FIELDS)
-        return None if draft is None else f"/sign-in/again/kept/{draft}"
-    if request.method == "POST" or safe_next_url(request.full_path) is None:
-        return save_interrupted_triage(session, who)
+def _check_access(
+    session: Session, permission: Right | None, *, needs_sudo: bool
+) -> RestanteError | None:
+    if permission is not None and not current_user.can(permission):
+        return deny(session, missing(permission))
+    if needs_sudo and not current_user.recent:
+        return _require_sudo(session)
     return None
+
+
+def _passes_csrf_check(cookie: str | None, max_bytes: int | BodyLimit = MAX_FORM_BYTES) -> bool:
+    if request.method in _SAFE_METHODS:
+        return True
+    limit = max_bytes if isinstance(max_bytes, int) else max_bytes.size(house().settings)
+    submitted = read_form(request, limit).get(CSRF_FIELD, "")
+    expected = csrf_token(cookie) if cookie else ""
+    return (
+        is_same_origin()
+        and bool(expected)
+        and hmac.compare_digest(submitted.encode("utf-8", "surrogatepass"), expected.encode())
+    )
+
+
+def _notify_watchers(session: Session, topics: Sequence[Topic]) -> None:
+    """Tell the tenant's open pages, after the commit, which topics a form may have changed."""
+    tenant_id, feed = current_user.operator.tenant_id, house().changes
+    if request.method not in _SAFE_METHODS and tenant_id is not None:
+        after_commit(session, lambda: feed.note(tenant_id, topics))
+
+
+def _is_sudo_form() -> bool:
+    return request.method == "POST" and find_sudo_form(request.path) is not None
+
+
+def _require_sudo(session: Session) -> ProofTooOld:
+    """Save the form if possible, and return the error that leads to re-authentication."""
+    return ProofTooOld(draft=save_form(session, current_user)) if _is_sudo_form() else ProofTooOld()
+
+
+def _handle_invalid_session() -> Response:
+    """Redirect to the sign-in page. If the session has just expired, save the submitted form."""
+    session = db.session()
+    operator = whose_ran_out(session, read_cookie(request, SESSION_COOKIE) or "")
+    next_url = None if operator is None else _save_interrupted_form(session, operator)
+    return _redirect_to_sign_in(next_url)
+
+
+def _save_interrupted_form(session: Session, operator: Operator) -> str | None:
+    """Save the form, and return the URL that resumes it. Return None if nothing was saved."""
+    if _is_sudo_form():
+        draft_id = save_form(session, operator)
+        return None if draft_id is None else url_for("console.sudo.show_draft", draft_id=draft_id)
+    if request.method == "POST" or safe_next_url(request.full_path) is None:
+        return save_interrupted_triage(session, operator)
+    return None
+
+
+def _redirect_to_sign_in(next_url: str | None = None) -> Response:
+    if htmx and not htmx.history_restore_request:
+        return htmx_redirect(url_for("console.sign_in.index"))
+    return redirect(sign_in_url(next_url))
+
+
+login_manager.unauthorized_handler(_handle_invalid_session)

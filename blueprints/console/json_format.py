@@ -1,4 +1,4 @@
-"""JSON as a person reads it: set in lines, every name, text and number as it was received. Pure."""
+"""Indent JSON for display, keeping every key, string and number exactly as it was received."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from restante.inbox.redaction import MARK, TOKEN, parts_of, places
 
 MAX_DISPLAY_BYTES = 64 * 1024
-"""Bytes that a page shows; what is longer is cut, and had as a file."""
+"""Longer payloads are truncated on the page, and can be downloaded in full."""
 MAX_INDENTED = 512 * 1024
 """Characters of indented text. Indentation can make deeply nested JSON 60 times as long."""
 _POINTER = re.compile(r"(?<![\w/~.-])(?:/[\w~.-]+)+")
@@ -17,20 +17,26 @@ _POINTER = re.compile(r"(?<![\w/~.-])(?:/[\w~.-]+)+")
 
 @dataclass(frozen=True, slots=True)
 class JsonLine:
-    """A line as (text, whether it is the rule that stands for a value); `points`: the error names it."""
+    """One line of formatted JSON.
+
+    Attributes:
+        parts: Pairs of a text and whether that text is a redaction rule that replaces a value.
+        has_error: The error message points to this line.
+
+    """
 
     parts: tuple[tuple[str, bool], ...]
-    points: bool = False
+    has_error: bool = False
 
 
-def format_json(payload: bytes, most: int | None = MAX_DISPLAY_BYTES) -> str:
-    """Indented by two spaces; longer than `most`: the beginning, as it stands.
+def format_json(payload: bytes, max_bytes: int | None = MAX_DISPLAY_BYTES) -> str:
+    """Indent JSON by two spaces. A payload over `max_bytes` is truncated and not indented.
 
-    What is no UTF-8 is shown as hexadecimal escapes. JSON that would grow beyond MAX_INDENTED is
+    Invalid UTF-8 is shown as hexadecimal escapes. JSON that would grow beyond MAX_INDENTED is
     returned without indentation.
     """
-    if most is not None and len(payload) > most:
-        return payload[:most].decode("utf-8", "backslashreplace")
+    if max_bytes is not None and len(payload) > max_bytes:
+        return payload[:max_bytes].decode("utf-8", "backslashreplace")
     text = indent_start(payload, MAX_INDENTED + 1)
     return text if len(text) <= MAX_INDENTED else payload.decode("utf-8", "backslashreplace")
 
@@ -38,18 +44,18 @@ def format_json(payload: bytes, most: int | None = MAX_DISPLAY_BYTES) -> str:
 def indent_start(payload: bytes, characters: int) -> str:
     """Return the first `characters` of the indented JSON, without indenting the rest."""
     parts: list[str] = []
-    depth, length, before = 0, 0, ""
-    for found in TOKEN.finditer(payload.decode("utf-8", "backslashreplace")):
-        token = found[0]
+    depth, length, previous = 0, 0, ""
+    for match in TOKEN.finditer(payload.decode("utf-8", "backslashreplace")):
+        token = match[0]
         if token in "]}":
             depth -= 1
-            parts.append(token if before in ("[", "{") else _newline(depth) + token)
+            parts.append(token if previous in ("[", "{") else _newline(depth) + token)
         elif token in (",", ":"):
             parts.append(token + (" " if token == ":" else ""))
         else:
-            parts.append(_newline(depth) + token if before in ("[", "{", ",") else token)
+            parts.append(_newline(depth) + token if previous in ("[", "{", ",") else token)
             depth += token in "[{"
-        length, before = length + len(parts[-1]), token
+        length, previous = length + len(parts[-1]), token
         if length >= characters:
             break
     return "".join(parts)[:characters]
@@ -58,10 +64,10 @@ def indent_start(payload: bytes, characters: int) -> str:
 def split_lines(
     text: str, *, rules: Collection[str] = (), error: str | None = None
 ) -> list[JsonLine]:
-    """The lines of what `laid_out` gave; `error`: a message that may name a place in it."""
-    at = None if error is None else _find_error_line(text, error)
+    """Split formatted JSON into lines, marking redacted values and the line that `error` names."""
+    error_line = None if error is None else _find_error_line(text, error)
     return [
-        JsonLine(tuple(_split_redactions(line, rules)), points=number == at)
+        JsonLine(tuple(_split_redactions(line, rules)), has_error=number == error_line)
         for number, line in enumerate(text.split("\n"))
     ]
 
@@ -82,13 +88,13 @@ def _split_redactions(line: str, rules: Collection[str]) -> Iterator[tuple[str, 
 
 
 def _find_error_line(text: str, error: str) -> int | None:
-    """Where the first JSON Pointer of a message that leads somewhere leads to."""
-    wanted = [parts_of(found[0]) for found in _POINTER.finditer(error[:2000])][:8]
-    if not wanted:
+    """Return the number of the first line that a JSON Pointer in the error message refers to."""
+    pointers = [parts_of(match[0]) for match in _POINTER.finditer(error[:2000])][:8]
+    if not pointers:
         return None
-    for found, path in places(text):
-        if path in wanted:
-            return text.count("\n", 0, found.start())
+    for match, path in places(text):
+        if path in pointers:
+            return text.count("\n", 0, match.start())
     return None
 
 

@@ -1,4 +1,4 @@
-"""What stands around every page of a tenant: where one is, where one may go, what someone must act on."""
+"""The layout around console pages: navigation, badges and the colour theme."""
 
 from __future__ import annotations
 
@@ -7,30 +7,30 @@ from dataclasses import dataclass
 from datetime import timedelta
 from typing import Any
 
-from flask import Blueprint, Response, request
+from flask import Blueprint, Response, request, url_for
 
-from blueprints.console.guard import LIVE_HEADER, audit_origin, permission_required
-from blueprints.console.responses import (
-    HOME,
-    MAX_URL_LENGTH,
-    NEXT_FIELD,
-    SESSION_COOKIE,
+from blueprints.console.cookies import (
     THEME_COOKIE,
     THEMES,
     delete_cookie,
-    nearest_page,
-    no_content,
-    read_cookie,
-    redirect,
-    render,
-    safe_next_url,
     set_cookie,
 )
+from blueprints.console.guard import LIVE_HEADER, login_required
+from blueprints.console.responses import (
+    MAX_URL_LENGTH,
+    NEXT_FIELD,
+    home_url,
+    nearest_page,
+    no_content,
+    redirect,
+    render,
+    requested_url,
+    safe_next_url,
+)
+from blueprints.console.user import current_user
 from restante.coordination.assignment_list import COUNTED as UNROUTABLE_COUNT_CAP
 from restante.coordination.assignment_list import count_unroutable
-from restante.identity.administrators import Administrator
-from restante.identity.roles import Right, may
-from restante.identity.sessions import SignedIn
+from restante.identity.roles import Right
 from restante.inbox.fire import fire
 from restante.inbox.triage.listing import count_quarantined
 from restante.storage.clock import database_now
@@ -41,55 +41,112 @@ from restante.webhooks.reviewing import count_callbacks
 blueprint = Blueprint("layout", __name__)
 
 BADGE_COUNT_CAP = 1_000
-"""The frame of a page counts what lies in quarantine to here; the overview counts on."""
+"""The navigation stops counting quarantined events here. The overview counts further."""
 _THEME_COOKIE_LIFETIME = timedelta(days=365)
 
 
 @dataclass(frozen=True, slots=True)
 class NavItem:
-    """An entry of the rail, for who has the right."""
+    """A navigation link, shown to operators who have the permission."""
 
     name: str
     title: str
-    path: str
+    endpoint: str
     icon: str
-    right: Right
+    permission: Right
     key: str = ""
-    """What goes there after `g`."""
+    """The keyboard shortcut that follows `g`."""
     group: str = ""
-    """Under which heading of the rail."""
+    """The heading under which the item appears."""
+
+    @property
+    def path(self) -> str:
+        """The URL of the page."""
+        return url_for(self.endpoint)
 
 
 @dataclass(frozen=True, slots=True)
 class Badge:
-    """What stands beside an entry of the rail: so many that someone must act on, of `what`."""
+    """The number of things that need attention, shown next to a navigation link."""
 
     count: int
-    most: int
-    what: str
+    cap: int
+    noun: str
 
 
 NAV_ITEMS = (
-    NavItem("overview", "Overview", "/overview", "overview", Right.EVENTS_READ, key="o"),
-    NavItem("inboxes", "Inboxes", "/inboxes", "inboxes", Right.EVENTS_READ, key="i"),
-    NavItem("events", "Events", "/events", "events", Right.EVENTS_READ, key="e"),
     NavItem(
-        "quarantine", "Quarantine", "/quarantine", "quarantine", Right.QUARANTINE_READ, key="q"
+        "overview", "Overview", "console.overview.index", "overview", Right.EVENTS_READ, key="o"
     ),
-    NavItem("callbacks", "Callbacks", "/callbacks", "callbacks", Right.CALLBACKS_READ, key="c"),
-    NavItem("scopes", "Scopes", "/scopes", "scopes", Right.AGENTS_READ, key="s"),
+    NavItem("inboxes", "Inboxes", "console.inboxes.index", "inboxes", Right.EVENTS_READ, key="i"),
+    NavItem("events", "Events", "console.events.index", "events", Right.EVENTS_READ, key="e"),
     NavItem(
-        "assignments", "Assignments", "/assignments", "assignments", Right.EVENTS_READ, key="a"
+        "quarantine",
+        "Quarantine",
+        "console.quarantine.index",
+        "quarantine",
+        Right.QUARANTINE_READ,
+        key="q",
     ),
-    NavItem("rooms", "Rooms", "/rooms", "rooms", Right.EVENTS_READ, key="r"),
-    NavItem("device", "Device login", "/device", "device", Right.DEVICES_APPROVE),
-    NavItem("projects", "Projects", "/projects", "projects", Right.AGENTS_READ, group="Tenant"),
-    NavItem("services", "Services", "/services", "services", Right.AGENTS_READ, group="Tenant"),
-    NavItem("members", "Members", "/members", "members", Right.OPERATORS_READ, group="Tenant"),
-    NavItem("settings", "Settings", "/settings", "settings", Right.SETTINGS_WRITE, group="Tenant"),
-    NavItem("audit", "Audit", "/audit", "audit", Right.AUDIT_READ, group="Tenant"),
     NavItem(
-        "platform", "Platform", "/platform", "platform", Right.TENANTS_READ, group="This server"
+        "callbacks",
+        "Callbacks",
+        "console.callbacks.index",
+        "callbacks",
+        Right.CALLBACKS_READ,
+        key="c",
+    ),
+    NavItem("scopes", "Scopes", "console.scopes.index", "scopes", Right.AGENTS_READ, key="s"),
+    NavItem(
+        "assignments",
+        "Assignments",
+        "console.assignments.index",
+        "assignments",
+        Right.EVENTS_READ,
+        key="a",
+    ),
+    NavItem("rooms", "Rooms", "console.rooms.index", "rooms", Right.EVENTS_READ, key="r"),
+    NavItem("device", "Device login", "console.device.new", "device", Right.DEVICES_APPROVE),
+    NavItem(
+        "projects",
+        "Projects",
+        "console.projects.index",
+        "projects",
+        Right.AGENTS_READ,
+        group="Tenant",
+    ),
+    NavItem(
+        "services",
+        "Services",
+        "console.services.index",
+        "services",
+        Right.AGENTS_READ,
+        group="Tenant",
+    ),
+    NavItem(
+        "members",
+        "Members",
+        "console.members.index",
+        "members",
+        Right.OPERATORS_READ,
+        group="Tenant",
+    ),
+    NavItem(
+        "settings",
+        "Settings",
+        "console.settings.show",
+        "settings",
+        Right.SETTINGS_WRITE,
+        group="Tenant",
+    ),
+    NavItem("audit", "Audit", "console.audit.index", "audit", Right.AUDIT_READ, group="Tenant"),
+    NavItem(
+        "platform",
+        "Platform",
+        "console.platform.index",
+        "platform",
+        Right.TENANTS_READ,
+        group="This server",
     ),
 )
 
@@ -97,85 +154,87 @@ NAV_ITEMS = (
 def render_page(
     template: str,
     session: Session,
-    who: SignedIn,
     *,
-    here: str,
+    section: str,
     status: int = 200,
-    acting: Mapping[str, Any] | None = None,
-    **shown: Any,
+    badges: Mapping[str, Any] | None = None,
+    **context: Any,
 ) -> Response:
-    """The answer with a page in its shell; `here`: which entry of the rail it belongs to.
+    """Render a template inside the layout.
 
-    `acting`: what `to_act_on` has told a page that wanted to know it itself.
+    Args:
+        template: The template's path under `templates/console/`.
+        session: The request's database session.
+        section: The name of the navigation item to highlight.
+        status: The HTTP status code.
+        badges: The result of `load_badges`, if the view has already called it.
+        context: Variables for the template.
+
     """
     return render(
         template,
         status,
-        signed_in=who,
-        cookie=read_cookie(request, SESSION_COOKIE),
-        here=here,
-        places=[place for place in NAV_ITEMS if may(who.operator.role, place.right)],
-        **(load_badges(session, who, BADGE_COUNT_CAP) if acting is None else acting),
-        asked_anew=request.method == "GET",
+        section=section,
+        nav_items=[item for item in NAV_ITEMS if current_user.can(item.permission)],
+        **(load_badges(session, BADGE_COUNT_CAP) if badges is None else badges),
+        is_get=request.method == "GET",
         now=database_now(session),
-        address=_current_url(),
-        **shown,
+        current_url=_current_url(),
+        **context,
     )
 
 
 def _current_url() -> str:
-    """Of this page, or, where a form was answered, of one that belongs to it and can be got."""
+    """Return the page's URL. After a POST, return the URL of the page that held the form."""
     if request.method == "GET":
-        return request.full_path.removesuffix("?")
-    return nearest_page(request, most=MAX_URL_LENGTH)
+        return requested_url()
+    return nearest_page(max_length=MAX_URL_LENGTH)
 
 
-def load_badges(session: Session, who: SignedIn, most: int) -> dict[str, Any]:
-    """What somebody of the tenant should see to, counted to `most`; who is the platform's sees to nothing."""
-    if not may(who.operator.role, Right.EVENTS_READ):
+def load_badges(session: Session, cap: int) -> dict[str, Any]:
+    """Return the layout's template variables, counting up to `cap` quarantined events.
+
+    Platform administrators belong to no tenant, so they get no badges.
+    """
+    if not current_user.can(Right.EVENTS_READ):
         return {
-            "numbers": {},
-            "waiting": 0,
-            "waiting_capped": False,
-            "fire": None,
+            "badges": {},
+            "quarantined_count": 0,
+            "quarantined_capped": False,
+            "spike": None,
             "may_search": False,
         }
-    admin = administrator(who)
-    burning = fire(session, admin, most=most)
-    # what one cause has too many of, all have
-    whole = burning is None or burning.count <= most
-    held = count_quarantined(session, admin, most=most) if whole else most + 1
-    decides = may(who.operator.role, Right.CALLBACKS_WRITE)
-    to_approve = count_callbacks(session, admin) if decides else 0
+    admin = current_user.admin
+    spike = fire(session, admin, most=cap)
+    # If one cause already exceeds the cap, so does the total.
+    needs_count = spike is None or spike.count <= cap
+    quarantined = count_quarantined(session, admin, most=cap) if needs_count else cap + 1
+    can_approve = current_user.can(Right.CALLBACKS_WRITE)
+    to_approve = count_callbacks(session, admin) if can_approve else 0
     return {
-        "numbers": {
-            "quarantine": Badge(held, most, "events"),
+        "badges": {
+            "quarantine": Badge(quarantined, cap, "events"),
             "callbacks": Badge(to_approve, APPROVAL_COUNT_CAP, "to approve"),
             "assignments": Badge(
                 count_unroutable(session, admin), UNROUTABLE_COUNT_CAP, "that nobody has"
             ),
         },
-        "waiting": min(held, most),
-        "waiting_capped": held > most,
-        "fire": burning,
+        "quarantined_count": min(quarantined, cap),
+        "quarantined_capped": quarantined > cap,
+        "spike": spike,
         "may_search": True,
     }
 
 
-def administrator(who: SignedIn) -> Administrator:
-    """Who is signed in, as the verbs want him."""
-    return Administrator.of_operator(who.operator, audit_origin(request, who), anew=who.recent)
-
-
 @blueprint.post("/theme")
-@permission_required()
-def set_theme(session: Session, who: SignedIn) -> Response:
-    """Set it, or give it up, and go back to where one was; a page that set its own colours stays (204)."""
-    there = safe_next_url(request.form.get(NEXT_FIELD), most=MAX_URL_LENGTH)
-    answer = no_content() if LIVE_HEADER in request.headers else redirect(there or HOME)
-    wanted = request.form.get("theme", "")
-    if wanted in THEMES:
-        set_cookie(answer, THEME_COOKIE, wanted, life=_THEME_COOKIE_LIFETIME)
+@login_required()
+def set_theme(session: Session) -> Response:
+    """Set or clear the theme cookie. Return 204 if the page has already changed its colours."""
+    next_url = safe_next_url(request.form.get(NEXT_FIELD), max_length=MAX_URL_LENGTH)
+    response = no_content() if LIVE_HEADER in request.headers else redirect(next_url or home_url())
+    theme = request.form.get("theme", "")
+    if theme in THEMES:
+        set_cookie(response, THEME_COOKIE, theme, max_age=_THEME_COOKIE_LIFETIME)
     else:
-        delete_cookie(answer, THEME_COOKIE)
-    return answer
+        delete_cookie(response, THEME_COOKIE)
+    return response

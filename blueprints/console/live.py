@@ -1,6 +1,7 @@
-"""The stream of an operator's browser: that something of these topics has changed, never what.
+"""The server-sent event stream that tells open pages which topics have changed.
 
-One a browser (static/js/live.js); pages then ask for their parts anew, as whoever they are signed in as.
+The stream carries no data. Each browser opens one stream, and its pages then reload their fragments
+with the operator's own permissions.
 """
 
 from __future__ import annotations
@@ -11,11 +12,16 @@ from flask import Blueprint, Response, request
 from orjson import dumps
 
 from blueprints.agents.stream import HEADERS, MEDIA_TYPE, RETRY_MS, Frames, Line, ending_frame
-from blueprints.console.guard import CsrfFailed, deny, is_same_origin, permission_required
+from blueprints.console.guard import (
+    CsrfFailed,
+    deny,
+    is_same_origin,
+    login_required,
+)
 from blueprints.console.responses import SECURITY_HEADERS, add_hsts
+from blueprints.console.user import current_user
 from extensions import house
 from restante.errors import Overloaded, RestanteError
-from restante.identity.sessions import SignedIn
 from restante.identity.watchers import Watcher
 from restante.signals.changes import ALL, PLATFORM, Watch
 from restante.signals.streams import STAY_AWAY, End, Ending, Stream
@@ -25,18 +31,18 @@ blueprint = Blueprint("live", __name__)
 
 
 class TopicFrames(Frames[Watcher]):
-    """Topics, at most once a second."""
+    """Sends the changed topics at most once a second."""
 
     __slots__ = ()
     gap_seconds = 1.0
 
     def rung(self, stream: Stream[Watcher]) -> bytes:
-        """What has changed since it was last said."""
+        """Return a frame with the topics that have changed since the last frame."""
         topics = stream.take_topics() if isinstance(stream, Watch) else []
         return b'event: changed\ndata: {"topics":%b}\n\n' % dumps(topics)
 
     def wait(self) -> bytes | None:
-        """The next frame. A server that is going to stop says so at once: operators are few."""
+        """Return the next frame. On shutdown, end the stream at once, because there are few of them."""
         stream = self._stream
         if stream is not None and self._streams.hub.draining:
             self._first = None
@@ -48,27 +54,29 @@ class TopicFrames(Frames[Watcher]):
 
 
 @blueprint.get("/live")
-@permission_required(polled=True)
-def stream(session: Session, who: SignedIn) -> Response | RestanteError:
-    """Open it; it ends with the session it was opened in, or when its operator gets another role."""
-    if not is_same_origin(request):
-        return deny(session, who, CsrfFailed("Another origin tried to open the live stream."))
+@login_required(polled=True)
+def stream(session: Session) -> Response | RestanteError:
+    """Open the stream. It ends when the session ends or the operator's role changes."""
+    if not is_same_origin():
+        return deny(session, CsrfFailed("Another origin tried to open the live stream."))
     if request.method == "HEAD":
         return add_hsts(Response(content_type=MEDIA_TYPE, headers=_headers()))
-    here = house()
-    place = who.operator.tenant_id or PLATFORM
-    stream = here.watches.open(place, ALL, standing=Watcher.of(who))
+    state = house()
+    channel = current_user.operator.tenant_id or PLATFORM
+    stream = state.watches.open(channel, ALL, standing=Watcher.of(current_user))
     if stream is None:
         raise Overloaded("This server has as many streams open as it may: the page asks by itself.")
     if (connection := request.environ.get("gunicorn.socket")) is not None:
         stream.line = Line(connection)
-    first = b"retry: %d\nevent: ready\ndata: %b\n\n" % (
+    first_frame = b"retry: %d\nevent: ready\ndata: %b\n\n" % (
         random.randint(*RETRY_MS),  # noqa: S311 - jitter
-        dumps({"heartbeat_seconds": here.settings.heartbeat_seconds}),
+        dumps({"heartbeat_seconds": state.settings.heartbeat_seconds}),
     )
-    frames = TopicFrames(here.watches, stream, first)
-    answer = Response(frames, content_type=MEDIA_TYPE, headers=_headers(), direct_passthrough=True)
-    return add_hsts(answer)
+    frames = TopicFrames(state.watches, stream, first_frame)
+    response = Response(
+        frames, content_type=MEDIA_TYPE, headers=_headers(), direct_passthrough=True
+    )
+    return add_hsts(response)
 
 
 def _headers() -> dict[str, str]:

@@ -1,4 +1,4 @@
-"""The overview: what needs somebody first, each with its next step, how much there is, and since when."""
+"""The overview page: alerts, current totals and history charts."""
 
 from __future__ import annotations
 
@@ -7,17 +7,17 @@ from dataclasses import dataclass
 from datetime import datetime, timedelta
 from typing import Any, NamedTuple
 
-from flask import Blueprint, Response, request
+from flask import Blueprint, Response, request, url_for
 
 from blueprints.console.access.callbacks import callback_host
 from blueprints.console.charts import Chart, build_chart, sparkline, x_position
-from blueprints.console.guard import permission_required
-from blueprints.console.layout import administrator, load_badges, render_page
+from blueprints.console.guard import login_required
+from blueprints.console.layout import load_badges, render_page
 from blueprints.console.responses import redirect
+from blueprints.console.user import current_user
 from restante.coordination.assignment_list import COUNTED as UNROUTABLE_COUNT_CAP
 from restante.identity.administrators import Administrator
-from restante.identity.roles import Right, may
-from restante.identity.sessions import SignedIn
+from restante.identity.roles import Right
 from restante.inbox.attention import INBOXES, Attention, attention
 from restante.inbox.filling import COUNTED as NEARLY_FULL_COUNT_CAP
 from restante.inbox.growth import growing
@@ -37,155 +37,165 @@ blueprint = Blueprint("overview", __name__)
 
 DEFAULT_RANGE = "24h"
 MAX_CALLBACKS_NAMED = 3
-"""Of the callbacks that wait for approval, the oldest."""
+"""The number of callbacks awaiting approval that are listed, oldest first."""
 MAX_ALERTS = 7
 UNKNOWN = "\N{EN DASH}"
 TIME_LABELS = 5
-"""Times below a chart."""
+"""The number of labels on a chart's time axis."""
 
 
 @blueprint.get("/overview")
-@permission_required()
-def index(session: Session, who: SignedIn) -> Response:
-    """Of the operator's tenant. Here everybody comes first: who is the platform's goes on to what is his."""
-    if not may(who.operator.role, Right.EVENTS_READ):
-        return redirect("/platform")
-    admin = administrator(who)
-    found = attention(session, admin)
-    chosen = request.args.get("range", "")
-    chosen = chosen if chosen in RANGES else DEFAULT_RANGE
-    risen = growing(session, found.inboxes)
-    acting, every = load_badges(session, who, COUNTED), request.args.get("needs") == "all"
-    numbers = {name: one.count for name, one in acting["numbers"].items()}
-    lines, left_out = build_alerts(
-        found,
-        growing=risen,
-        unroutable=numbers["assignments"],
+@login_required()
+def index(session: Session) -> Response:
+    """Show the tenant's overview. Redirect platform administrators to the platform page."""
+    if not current_user.can(Right.EVENTS_READ):
+        return redirect(url_for("console.platform.index"))
+    admin = current_user.admin
+    summary = attention(session, admin)
+    range_name = request.args.get("range", "")
+    range_name = range_name if range_name in RANGES else DEFAULT_RANGE
+    growth = growing(session, summary.inboxes)
+    layout_context, show_all = load_badges(session, COUNTED), request.args.get("needs") == "all"
+    counts = {name: badge.count for name, badge in layout_context["badges"].items()}
+    alerts, left_out = build_alerts(
+        summary,
+        growing=growth,
+        unroutable=counts["assignments"],
         suspended=count_callbacks(session, admin, CallbackStatus.SUSPENDED),
-        to_approve=numbers["callbacks"],
-        most=None if every else MAX_ALERTS,
+        to_approve=counts["callbacks"],
+        limit=None if show_all else MAX_ALERTS,
     )
-    burning = acting["fire"]
-    points = series(session, admin, RANGES[chosen])
+    spike = layout_context["spike"]
+    points = series(session, admin, RANGES[range_name])
     hour = last_hour(session, admin)
-    shares = [percentile_ms(hour.delivered, share) for share in (0.5, 0.95)]
+    latencies_ms = [percentile_ms(hour.delivered, share) for share in (0.5, 0.95)]
     return render_page(
         "overview.html",
         session,
-        who,
-        here="overview",
-        acting=acting,
-        every=every,
-        attention=found,
-        needs=lines,
+        section="overview",
+        badges=layout_context,
+        show_all=show_all,
+        summary=summary,
+        alerts=alerts,
         left_out=left_out,
-        growing=risen,
-        asking=_callbacks_awaiting_approval(session, admin) if numbers["callbacks"] else (),
+        growing=growth,
+        pending_callbacks=_callbacks_awaiting_approval(session, admin)
+        if counts["callbacks"]
+        else (),
         host_of=callback_host,
-        most_of={
+        count_caps={
             "unroutable": UNROUTABLE_COUNT_CAP,
             "callbacks": CALLBACK_COUNT_CAP,
             "filling": NEARLY_FULL_COUNT_CAP,
         },
-        pending=_format_total(found, Status.PENDING),
-        claimed=_format_total(found, Status.CLAIMED),
-        scheduled=_format_total(found, Status.SCHEDULED),
-        looked_at=INBOXES,
-        counted=COUNTED,
-        most=MOST,
-        polls=POLLS,
+        pending=_format_total(summary, Status.PENDING),
+        claimed=_format_total(summary, Status.CLAIMED),
+        scheduled=_format_total(summary, Status.SCHEDULED),
+        scan_limit=INBOXES,
+        count_cap=COUNTED,
+        inbox_count_cap=MOST,
+        polling_window=POLLS,
         ranges=RANGES,
-        chosen=chosen,
-        usual=DEFAULT_RANGE,
+        range_name=range_name,
+        default_range=DEFAULT_RANGE,
         day=timedelta(days=1),
         history=build_history_charts(
-            points, RANGES[chosen], since=None if burning is None else burning.since
+            points, RANGES[range_name], spike_since=None if spike is None else spike.since
         ),
         rows=points[::-1],
         as_table=request.args.get("view") == "table",
         leases_ended=hour.lease_expirations,
-        delivery=[format_bucket(None if share is None else share / 1000) for share in shares],
-        within=format_bucket,
-        short=format_seconds,
-        rate=format_rate,
+        delivery=[format_bucket(None if share is None else share / 1000) for share in latencies_ms],
+        format_bucket=format_bucket,
+        format_seconds=format_seconds,
+        format_rate=format_rate,
     )
 
 
 def _callbacks_awaiting_approval(session: Session, admin: Administrator) -> Sequence[Callback]:
-    waits = CallbackStatus.PENDING_APPROVAL
-    return list_for_review(session, admin, limit=MAX_CALLBACKS_NAMED, status=waits).callbacks
+    status = CallbackStatus.PENDING_APPROVAL
+    return list_for_review(session, admin, limit=MAX_CALLBACKS_NAMED, status=status).callbacks
 
 
-def _format_total(found: Attention, status: Status) -> str:
-    """`10,095+`, where one of the inboxes has more than is counted of one."""
-    number, capped = found.total(status)
+def _format_total(summary: Attention, status: Status) -> str:
+    """Format the number of events in a state, such as `10,095+` if a count hit its cap."""
+    number, capped = summary.total(status)
     return f"{number:,}{'+' if capped else ''}"
 
 
 class Alert(NamedTuple):
-    """A line: which kind, by which its words are chosen (templates/console/_alerts.html), and of what."""
+    """One alert. The template chooses the wording by `kind`."""
 
     kind: str
-    what: Any
+    subject: Any
 
 
 def build_alerts(
-    found: Attention,
+    summary: Attention,
     *,
     growing: Mapping[str, int],
     unroutable: int,
     suspended: int,
     to_approve: int,
-    most: int | None = MAX_ALERTS,
+    limit: int | None = MAX_ALERTS,
 ) -> tuple[list[Alert], int]:
-    """The lines, at most so many, and how many more there would be."""
-    risen = [line for line in found.inboxes if line.agent.public_id in growing]
-    risen.sort(key=lambda line: -growing[line.agent.public_id])
-    lines = [Alert("cause", cause) for cause in found.causes]
+    """Return up to `limit` alerts, most severe first, and the number of alerts left out."""
+    growing_inboxes = [inbox for inbox in summary.inboxes if inbox.agent.public_id in growing]
+    growing_inboxes.sort(key=lambda inbox: -growing[inbox.agent.public_id])
+    alerts = [Alert("cause", cause) for cause in summary.causes]
     others = {
-        "causes": found.more_causes,
-        "filling": found.filling,
-        "growing": risen,
-        "untaken": found.untaken,
+        "causes": summary.more_causes,
+        "filling": summary.filling,
+        "growing": growing_inboxes,
+        "untaken": summary.untaken,
         "unroutable": unroutable,
-        "unread": found.unread,
-        "away": found.away,
+        "unread": summary.unread,
+        "away": summary.away,
         "suspended": suspended,
         "to_approve": to_approve,
-        "paused": found.paused,
-        "disabled": found.disabled,
+        "paused": summary.paused,
+        "disabled": summary.disabled,
     }
-    lines += [Alert(kind, what) for kind, what in others.items() if what]
-    shown = lines[:most]
-    return shown, len(lines) - len(shown)
+    alerts += [Alert(kind, subject) for kind, subject in others.items() if subject]
+    visible = alerts[:limit]
+    return visible, len(alerts) - len(visible)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class HistoryCharts:
-    """`sparks`: by figure; `burns`: where the fire began, of 1000; `hours`: instants below, evenly apart."""
+    """The charts of a tenant's history.
 
-    mail: Chart
+    Attributes:
+        sparklines: An SVG path for each figure.
+        spike_x: Where the current quarantine spike began, from 0 to 1000.
+        time_labels: Evenly spaced times for the axis.
+
+    """
+
+    throughput: Chart
     latency: Chart
-    sparks: dict[str, str]
-    burns: int | None
-    hours: Sequence[datetime]
+    sparklines: dict[str, str]
+    spike_x: int | None
+    time_labels: Sequence[datetime]
     points: Sequence[Point]
 
 
 def build_history_charts(
-    points: Sequence[Point], wanted: Range, *, since: datetime | None
+    points: Sequence[Point], time_range: Range, *, spike_since: datetime | None
 ) -> HistoryCharts:
-    """`since`: when the present fire began, if there is one."""
-    first = points[0].at
-    within = since is not None and since >= first
-    share = (since - first) / wanted.length if since is not None and within else 0.0
+    """Build the charts for a time range. `spike_since` is the start of the quarantine spike."""
+    start = points[0].at
+    in_range = spike_since is not None and spike_since >= start
+    share = (
+        (spike_since - start) / time_range.length if spike_since is not None and in_range else 0.0
+    )
     return HistoryCharts(
-        mail=build_chart(
+        throughput=build_chart(
             (
                 ("Arrivals", [point.arrivals for point in points]),
                 ("Completions", [point.completions for point in points]),
             ),
-            lane=[point.quarantinings for point in points],
+            lane=[point.newly_quarantined for point in points],
         ),
         latency=build_chart(
             (
@@ -195,7 +205,7 @@ def build_history_charts(
             ),
             logarithmic=True,
         ),
-        sparks={
+        sparklines={
             "pending": sparkline([point.pending for point in points]),
             "oldest": sparkline([point.oldest_pending_seconds for point in points]),
             "claimed": sparkline([point.claimed for point in points]),
@@ -203,14 +213,16 @@ def build_history_charts(
             "leases": sparkline([point.lease_expirations for point in points], bars=True),
             "delivery": sparkline([_to_seconds(point.p50_ms) for point in points]),
         },
-        burns=x_position(share) if within else None,
-        hours=[first + wanted.length * number / (TIME_LABELS - 1) for number in range(TIME_LABELS)],
+        spike_x=x_position(share) if in_range else None,
+        time_labels=[
+            start + time_range.length * number / (TIME_LABELS - 1) for number in range(TIME_LABELS)
+        ],
         points=points,
     )
 
 
 def format_seconds(seconds: float | None) -> str:
-    """`1.8 s`, `41 s`, `3.2 min`: two digits that count."""
+    """Format seconds with two significant digits, such as `1.8 s` or `3.2 min`."""
     if seconds is None:
         return UNKNOWN
     for size, unit in ((86_400, "d"), (3_600, "h"), (60, "min")):
@@ -222,7 +234,7 @@ def format_seconds(seconds: float | None) -> str:
 
 
 def format_bucket(seconds: float | None) -> str:
-    """What lengths of a class are not above, all that a histogram knows of them; or what they are above."""
+    """Format a histogram bucket as its upper bound, or as the lower bound of the last bucket."""
     if seconds is None:
         return UNKNOWN
     longest = CLASSES_MS[-1] / 1000
@@ -232,7 +244,7 @@ def format_bucket(seconds: float | None) -> str:
 
 
 def format_rate(number: float | None) -> str:
-    """A number a minute."""
+    """Format a rate per minute."""
     if number is None:
         return UNKNOWN
     return f"{number:,.0f}" if number >= 10 else _two_digits(number)

@@ -1,23 +1,33 @@
-"""What every page of the console is sent with: nothing inline, nothing kept, in nobody's frame."""
+"""Console responses with their security headers, and safe redirect targets.
+
+A redirect target that comes from the request must be a console page. This prevents open redirects
+(RFC 9700, section 4.11).
+"""
 
 from __future__ import annotations
 
-import hashlib
-import hmac
 import re
-import secrets
 from datetime import timedelta
 from typing import Any
 from urllib.parse import quote
 
-from flask import Request, Response, current_app, make_response, render_template, request
+import flask_htmx
+from flask import Response, current_app, make_response, render_template, request, url_for
 from werkzeug.exceptions import HTTPException
 from werkzeug.routing import RequestRedirect, Rule
 
 from blueprints.access import stated_by
+from blueprints.console.cookies import (
+    NEXT_COOKIE,
+    SESSION_COOKIE,
+    csrf_token,
+    get_theme,
+    is_https,
+    read_cookie,
+)
+from blueprints.console.user import current_user
 from blueprints.request_ids import request_id
 from extensions import house
-from restante.identity.sessions import SignedIn
 
 SECURITY_HEADERS = {
     "Cache-Control": "no-store",
@@ -25,147 +35,94 @@ SECURITY_HEADERS = {
     "script-src 'self'; connect-src 'self'; "
     "form-action 'self'; base-uri 'none'; frame-ancestors 'none'",
     "Cross-Origin-Opener-Policy": "same-origin",
-    # with no-referrer browsers send `Origin: null` with our own forms (Fetch, section 3.2)
+    # With `no-referrer`, browsers would send `Origin: null` with our own forms (Fetch, section 3.2).
     "Referrer-Policy": "same-origin",
-    # a part of a page is never taken for the page (htmx), nor one operator's for another's
+    # A cache must not confuse an htmx fragment with a page, or one operator's page with another's.
     "Vary": "HX-Request, Cookie",
     "X-Frame-Options": "DENY",
 }
-SESSION_COOKIE = "restante-session"
-VISITOR_COOKIE = "restante-visitor"
-NEXT_COOKIE = "restante-next"
-THEME_COOKIE = "restante-theme"
-THEMES = ("light", "dark")
-_MAX_COOKIE_LENGTH = 200
-SIGN_IN = "/sign-in"
-HOME = "/overview"
 NEXT_FIELD = "next"
 NEXT_COOKIE_LIFETIME = timedelta(minutes=15)
-"""How long it is remembered: as long as a link to sign in is good."""
-_MAX_STORED_URL_LENGTH = 180
+"""The same as the lifetime of a sign-in link."""
 MAX_URL_LENGTH = 8_192
-"""Of an address that is gone to at once, and kept nowhere."""
+"""The limit for a URL that is followed at once. URLs that are stored have a lower limit."""
+_MAX_STORED_URL_LENGTH = 180
 _PATH = re.compile(r"/[A-Za-z0-9_.~-][A-Za-z0-9_.~/-]*")
 _QUERY = re.compile(r"[A-Za-z0-9_.~!$&'()*+,;=:@/?%-]*")
 
 
 def render(
-    template: str,
-    status: int = 200,
-    *,
-    signed_in: SignedIn | None = None,
-    cookie: str | None = None,
-    **shown: Any,
+    template: str, status: int = 200, *, visitor: str | None = None, **context: Any
 ) -> Response:
-    """The answer with a page; `cookie` is what the forms on it are tied to."""
-    text = render_template(
+    """Render a template from `templates/console/`, without the navigation.
+
+    Args:
+        template: The template's path.
+        status: The HTTP status code.
+        visitor: The visitor cookie, from which the CSRF token is derived before sign-in.
+        context: Variables for the template.
+
+    """
+    cookie = read_cookie(request, SESSION_COOKIE) if current_user.is_authenticated else visitor
+    html = render_template(
         f"console/{template}",
-        signed_in=signed_in,
         csrf=None if cookie is None else csrf_token(cookie),
         request_id=request_id(request),
         theme=get_theme(request),
-        **shown,
+        **context,
     )
-    answer = make_response(text, status)
-    answer.headers.update(SECURITY_HEADERS)
-    return add_hsts(answer)
+    return add_security_headers(make_response(html, status))
 
 
-def redirect(path: str) -> Response:
-    """Go on to another page of ours; what a caller sent went through `return_path.ours`."""
-    answer = make_response("", 303)
-    answer.headers.update(SECURITY_HEADERS)
-    answer.headers["Location"] = path
-    return add_hsts(answer)
+def redirect(url: str) -> Response:
+    """Return a 303 redirect. A URL from the request must pass `safe_next_url` first."""
+    return add_security_headers(make_response("", 303, {"Location": url}))
 
 
-def htmx_redirect(path: str) -> Response:
-    """The page is over, not the part of it that was asked for (htmx): it goes on to `path`."""
-    answer = make_response("", 401)
-    answer.headers.update(SECURITY_HEADERS)
-    answer.headers["HX-Redirect"] = path
-    return add_hsts(answer)
+def htmx_redirect(url: str) -> Response:
+    """Return a 401 that makes htmx load `url` as a whole page instead of swapping a fragment."""
+    return add_security_headers(flask_htmx.make_response("", 401, redirect=url))
 
 
 def no_content() -> Response:
-    """The page that asked by itself stays what it is (204), with all that is typed in it."""
-    answer = make_response("", 204)
-    answer.headers.update(SECURITY_HEADERS)
-    return add_hsts(answer)
+    """Return a 204, which leaves the page and its unsent input as they are."""
+    return add_security_headers(make_response("", 204))
 
 
-def add_hsts(answer: Response) -> Response:
-    """HSTS, where the console is on https."""
-    if house().settings.public_url.startswith("https:"):
-        answer.headers["Strict-Transport-Security"] = "max-age=31536000"
-    return answer
+def add_security_headers(response: Response) -> Response:
+    """Add `SECURITY_HEADERS` and HSTS to the response, and return it."""
+    response.headers.update(SECURITY_HEADERS)
+    return add_hsts(response)
 
 
-def read_cookie(asked: Request, name: str) -> str | None:
-    """The cookie's value; None where there is none that could be ours."""
-    text = asked.cookies.get(_cookie_name(name), "")
-    return text if text and len(text) <= _MAX_COOKIE_LENGTH else None
+def add_hsts(response: Response) -> Response:
+    """Add `Strict-Transport-Security` if the public URL uses HTTPS, and return the response."""
+    if is_https():
+        response.headers["Strict-Transport-Security"] = "max-age=31536000"
+    return response
 
 
-def set_cookie(answer: Response, name: str, value: str, *, life: timedelta | None = None) -> None:
-    """Set a cookie that ends with the browser: how long a session is good, the database says."""
-    answer.set_cookie(
-        _cookie_name(name),
-        value,
-        max_age=life,
-        path="/",
-        secure=_is_https(),
-        httponly=True,
-        samesite="Lax",
-    )
+def home_url() -> str:
+    """Return the URL of the page that operators see first."""
+    return url_for("console.overview.index")
 
 
-def delete_cookie(answer: Response, name: str) -> None:
-    """Have the browser forget it."""
-    answer.delete_cookie(
-        _cookie_name(name), path="/", secure=_is_https(), httponly=True, samesite="Lax"
-    )
-
-
-def new_visitor_token() -> str:
-    """The value of a visitor's cookie: it opens nothing, it ties a form to a browser."""
-    return secrets.token_urlsafe(24)
-
-
-def csrf_token(cookie: str) -> str:
-    """What forms carry: it follows from the cookie, which no other site can read."""
-    return hmac.new(cookie.encode(), b"csrf", hashlib.sha256).hexdigest()
-
-
-def get_theme(asked: Request) -> str | None:
-    """`light` or `dark`; None: as the reader's system has it."""
-    chosen = read_cookie(asked, THEME_COOKIE)
-    return chosen if chosen in THEMES else None
-
-
-def _cookie_name(name: str) -> str:
-    return f"__Host-{name}" if _is_https() else name
-
-
-def _is_https() -> bool:
-    return house().settings.public_url.startswith("https:")
-
-
-def safe_next_url(text: str | None, *, most: int = _MAX_STORED_URL_LENGTH) -> str | None:
-    """That address where it is a page for somebody who is signed in; None for any other text."""
-    if not text or len(text) > most:
+def safe_next_url(url: str | None, *, max_length: int = _MAX_STORED_URL_LENGTH) -> str | None:
+    """Return the URL if it is a console page for signed-in operators, and None otherwise."""
+    if not url or len(url) > max_length:
         return None
-    path, _, query = text.partition("?")
+    path, _, query = url.partition("?")
     if not _PATH.fullmatch(path) or not _QUERY.fullmatch(query):
         return None
-    got, sent = match_rule(path, "GET"), match_rule(path, "POST")
-    if got is None or (sent is not None and sent.rule != got.rule):
-        return None  # as /scopes/preview, which is no agent's page
-    access = stated_by(current_app.view_functions[got.endpoint])
-    return text if access is not None and access.session else None
+    get_rule, post_rule = match_rule(path, "GET"), match_rule(path, "POST")
+    if get_rule is None or (post_rule is not None and post_rule.rule != get_rule.rule):
+        return None  # For example, a GET of /scopes/preview would match /scopes/<agent_id>.
+    access = stated_by(current_app.view_functions[get_rule.endpoint])
+    return url if access is not None and access.session else None
 
 
 def match_rule(path: str, method: str) -> Rule | None:
+    """Return the URL rule that handles a path and method, or None."""
     try:
         rule, _ = current_app.url_map.bind("").match(path, method=method, return_rule=True)
     except (HTTPException, RequestRedirect):
@@ -173,37 +130,47 @@ def match_rule(path: str, method: str) -> Rule | None:
     return rule
 
 
-def referring_page(asked: Request, *, most: int = _MAX_STORED_URL_LENGTH) -> str | None:
-    """The page of ours that its form was on."""
-    return safe_next_url(
-        (asked.referrer or "").removeprefix(house().settings.public_url), most=most
-    )
+def requested_url() -> str:
+    """Return the request's path, with its query string if it has one."""
+    return request.full_path if request.query_string else request.path
 
 
-def nearest_page(asked: Request, *, most: int = _MAX_STORED_URL_LENGTH) -> str:
-    """The page that a request belongs to, which can be got.
+def referring_page(*, max_length: int = _MAX_STORED_URL_LENGTH) -> str | None:
+    """Return the console page in the request's `Referer` header, or None."""
+    path = (request.referrer or "").removeprefix(house().settings.public_url)
+    return safe_next_url(path, max_length=max_length)
 
-    That is its own address; of a form, the page that it was on, or else the nearest above where it went.
+
+def nearest_page(*, max_length: int = _MAX_STORED_URL_LENGTH) -> str:
+    """Return the URL of the page that the request belongs to.
+
+    For a GET this is the request's own URL, and for a form it is the page that held the form. If
+    that is not a console page, the nearest parent path is used, and finally the overview.
     """
-    if asked.method == "GET":
-        query = asked.query_string.decode("ascii", "replace")
-        whole = safe_next_url(f"{asked.path}?{query}" if query else asked.path, most=most)
+    if request.method == "GET":
+        query = request.query_string.decode("ascii", "replace")
+        url = f"{request.path}?{query}" if query else request.path
+        page = safe_next_url(url, max_length=max_length)
     else:
-        whole = referring_page(asked, most=most)
-    path, found = asked.path, whole
-    while found is None and path:
-        found, path = safe_next_url(path), path.rpartition("/")[0]
-    return found or HOME
+        page = referring_page(max_length=max_length)
+    path = request.path
+    while page is None and path:
+        page, path = safe_next_url(path), path.rpartition("/")[0]
+    return page or home_url()
 
 
-def sign_in_url(asked: Request, wanted: str | None = None) -> str:
-    """The page to sign in, which remembers what was asked for, or where else it goes on."""
-    wanted = wanted or nearest_page(asked)
-    if wanted == HOME:
-        return SIGN_IN
-    return f"{SIGN_IN}?{NEXT_FIELD}={quote(wanted, safe='/')}"
+def url_with_next(endpoint: str, next_url: str | None) -> str:
+    """Return an endpoint's URL with a `next` parameter, if there is a next URL."""
+    url = url_for(endpoint)
+    return url if next_url is None else f"{url}?{NEXT_FIELD}={quote(next_url, safe='/')}"
 
 
-def url_after_sign_in(asked: Request) -> str:
-    """Where a browser that has just signed in goes on."""
-    return safe_next_url(read_cookie(asked, NEXT_COOKIE)) or HOME
+def sign_in_url(next_url: str | None = None) -> str:
+    """Return the URL of the sign-in page, which then leads to `next_url` or the current page."""
+    next_url = next_url or nearest_page()
+    return url_with_next("console.sign_in.index", None if next_url == home_url() else next_url)
+
+
+def url_after_sign_in() -> str:
+    """Return the URL that the browser asked for before it had to sign in."""
+    return safe_next_url(read_cookie(request, NEXT_COOKIE)) or home_url()

@@ -1,21 +1,18 @@
-"""Search: an exact id or name leads straight there, a correlation to its thread. No scan over events."""
+"""Search by exact id, agent name or correlation id. It never scans events."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
-
-from flask import Blueprint, Response, request
+from flask import Blueprint, Response, request, url_for
 
 from blueprints.console.guard import permission_required
-from blueprints.console.layout import administrator, render_page
+from blueprints.console.layout import render_page
 from blueprints.console.responses import redirect
+from blueprints.console.user import current_user
 from restante.coordination.assignment_list import read_assignment
 from restante.coordination.room_list import read_room
 from restante.errors import NotFound
-from restante.identity.administrators import Administrator
 from restante.identity.called import agent_called, called
 from restante.identity.roles import Right
-from restante.identity.sessions import SignedIn
 from restante.inbox.inspection import inspect, thread
 from restante.inbox.triage import jobs
 from restante.storage.ids import Prefix, decode_id, encode_id
@@ -25,50 +22,52 @@ blueprint = Blueprint("search", __name__)
 
 MAX_RESULTS = 200
 MAX_QUERY_LENGTH = 200
-_URL_BY_PREFIX: Mapping[Prefix, Callable[[Session, Administrator, bytes], str]] = {
-    Prefix.EVENT: lambda s, who, raw: f"/events/{inspect(s, who, raw).event_id}",
-    Prefix.JOB: lambda s, who, raw: f"/quarantine/jobs/{jobs.read(s, who, raw).public_id}",
-    Prefix.ASSIGNMENT: lambda s, who, raw: (
-        f"/assignments/{read_assignment(s, who, raw).assignment.assignment_id}"
-    ),
-    Prefix.ROOM: lambda s, who, raw: f"/rooms/{read_room(s, who, raw).public_id}",
-}
-"""Where an id leads; NotFound for another tenant's as for none."""
 
 
 @blueprint.get("/search")
 @permission_required(Right.EVENTS_READ)
-def index(session: Session, who: SignedIn) -> Response:
-    """Where what was typed leads; a page that says what can be found where it leads nowhere."""
-    q = request.args.get("q", "").strip()[:MAX_QUERY_LENGTH]
-    if path := _find_exact_match(session, who, q):
+def index(session: Session) -> Response:
+    """Redirect to an exact match, or list the events that have the query as their correlation id."""
+    query = request.args.get("q", "").strip()[:MAX_QUERY_LENGTH]
+    if path := _find_exact_match(session, query):
         return redirect(path)
-    admin = administrator(who)
-    found, more = thread(session, admin, q, limit=MAX_RESULTS) if q else ([], False)
+    admin = current_user.admin
+    events, has_more = thread(session, admin, query, limit=MAX_RESULTS) if query else ([], False)
     return render_page(
         "search.html",
         session,
-        who,
-        here="search",
-        status=200 if found or not q else 404,
-        q=q,
-        found=found,
-        more=more,
-        names=called(session, admin.tenant_id, [one.recipient_id for one in found]),
+        section="search",
+        status=200 if events or not query else 404,
+        q=query,
+        events=events,
+        has_more=has_more,
+        names=called(session, admin.tenant_id, [event.recipient_id for event in events]),
     )
 
 
-def _find_exact_match(session: Session, who: SignedIn, q: str) -> str | None:
-    admin = administrator(who)
-    for prefix, lead in _URL_BY_PREFIX.items():
-        if (raw := decode_id(prefix, q)) is not None:
-            try:
-                return lead(session, admin, raw)
-            except NotFound:
-                return None
-    agent_id = decode_id(Prefix.AGENT, q)
-    if agent_id is not None and called(session, admin.tenant_id, [q]):
-        return f"/inboxes/{q}"
-    if q and (named := agent_called(session, admin.tenant_id, q)) is not None:
-        return f"/inboxes/{encode_id(Prefix.AGENT, named)}"
+def _find_exact_match(session: Session, query: str) -> str | None:
+    """Return the URL of the resource with this id, or of the agent with this name."""
+    try:
+        url = _find_by_id(session, query)
+    except NotFound:  # Another tenant's id gives the same result as an unknown id.
+        return None
+    tenant_id = current_user.admin.tenant_id
+    if url is None and query and (agent_id := agent_called(session, tenant_id, query)) is not None:
+        return url_for("console.inboxes.show", agent_id=encode_id(Prefix.AGENT, agent_id))
+    return url
+
+
+def _find_by_id(session: Session, query: str) -> str | None:
+    admin = current_user.admin
+    if (raw_id := decode_id(Prefix.EVENT, query)) is not None:
+        return url_for("console.events.show", event_id=inspect(session, admin, raw_id).event_id)
+    if (raw_id := decode_id(Prefix.JOB, query)) is not None:
+        return url_for("console.jobs.show", job_id=jobs.read(session, admin, raw_id).public_id)
+    if (raw_id := decode_id(Prefix.ASSIGNMENT, query)) is not None:
+        assignment = read_assignment(session, admin, raw_id).assignment
+        return url_for("console.assignments.show", assignment_id=assignment.assignment_id)
+    if (raw_id := decode_id(Prefix.ROOM, query)) is not None:
+        return url_for("console.rooms.show", room_id=read_room(session, admin, raw_id).public_id)
+    if decode_id(Prefix.AGENT, query) is not None and called(session, admin.tenant_id, [query]):
+        return url_for("console.inboxes.show", agent_id=query)
     return None

@@ -10,6 +10,7 @@ from blueprints import examples
 from blueprints.access import any_of
 from blueprints.body_limits import BodyLimit
 from blueprints.calls import Call, Reply
+from blueprints.changed import Affects
 from blueprints.coordination.blueprint import coordination
 from blueprints.coordination.rooms import WRITERS, agent_named
 from blueprints.coordination.shown_assignments import ASSIGNMENT, Assignment, shown_assignment
@@ -137,7 +138,7 @@ class EndBody(Body):
     ),
     creates=True,
     body_limit=BodyLimit.PAYLOAD,
-).route(coordination, "/assignments")
+).route(coordination, "/assignments", changes=Affects.ASSIGNMENTS)
 def assign(session: Session, call: Call) -> Reply:
     """Choose somebody."""
     asked: AssignmentBody = call.body
@@ -196,7 +197,7 @@ def read_assignment(session: Session, call: Call) -> Reply:
     },
     other_statuses={202: ("Its holder is asked to stop.", "requested")},
     problems=(EventFinal,),
-).route(coordination, "/assignments/<assignment_id>/cancel")
+).route(coordination, "/assignments/<assignment_id>/cancel", changes=Affects.ASSIGNMENTS)
 def cancel_assignment(session: Session, call: Call) -> Reply:
     """No more of it."""
     over = assignments.cancel(session, call.principal, _id(call), call.body.reason)

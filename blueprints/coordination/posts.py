@@ -12,6 +12,7 @@ from blueprints import examples
 from blueprints.bodies import RAW
 from blueprints.body_limits import BodyLimit
 from blueprints.calls import Call, Reply
+from blueprints.changed import Affects
 from blueprints.coordination.blueprint import coordination
 from blueprints.coordination.rooms import READERS, TAG, WRITERS, room_of
 from blueprints.endpoint import Endpoint
@@ -124,7 +125,7 @@ POST: dict[str, Any] = {
     problems=(IdempotencyKeyReused, IdempotencyInFlight, InboxFull, PayloadTooLarge),
     creates=True,
     body_limit=BodyLimit.PAYLOAD,
-).route(coordination, "/rooms/<room_id>/posts")
+).route(coordination, "/rooms/<room_id>/posts", changes=Affects.ROOMS)
 def add_post(session: Session, call: Call) -> Reply:
     """Say it."""
     room_id, most = room_of(call), house().settings.payload_limit_bytes

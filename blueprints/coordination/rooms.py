@@ -9,6 +9,7 @@ from pydantic import Field
 from blueprints import examples
 from blueprints.access import any_of
 from blueprints.calls import Call, Reply
+from blueprints.changed import Affects
 from blueprints.coordination.blueprint import coordination
 from blueprints.endpoint import Endpoint
 from blueprints.fields import Answer, Body, IdText, ListQuery, Slug, Tidy
@@ -117,7 +118,7 @@ ROOM: dict[str, Any] = {
     status=201,
     problems=(RecipientRefused, IdempotencyKeyReused, IdempotencyInFlight),
     creates=True,
-).route(coordination, "/rooms")
+).route(coordination, "/rooms", changes=Affects.ROOMS)
 def create_room(session: Session, call: Call) -> Reply:
     """Make one."""
     asked: RoomBody = call.body
@@ -182,7 +183,7 @@ def read_room(session: Session, call: Call) -> Reply:
     answer=Room,
     answer_examples={"one": ROOM},
     problems=(RecipientRefused,),
-).route(coordination, "/rooms/<room_id>/members/<agent_id>")
+).route(coordination, "/rooms/<room_id>/members/<agent_id>", changes=Affects.ROOMS)
 def add_member(session: Session, call: Call) -> Reply:
     """In."""
     # whether there is such a room comes first: who does not see it learns nothing of agents
@@ -200,7 +201,7 @@ def add_member(session: Session, call: Call) -> Reply:
     description="Any member may, and may leave. Posts from then on do not reach it; what it has stays.",
     answer=Room,
     answer_examples={"one": {**ROOM, "members": [], "read": []}},
-).route(coordination, "/rooms/<room_id>/members/<agent_id>")
+).route(coordination, "/rooms/<room_id>/members/<agent_id>", changes=Affects.ROOMS)
 def remove_member(session: Session, call: Call) -> Reply:
     """Out."""
     agent_id = decode_id(Prefix.AGENT, call.path["agent_id"]) or b""

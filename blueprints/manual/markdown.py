@@ -17,7 +17,7 @@ from blueprints.manual.shelf import ROOT, file_of, names
 _PARSER = MarkdownIt("commonmark", {"html": False}).enable("table")
 _REACHABLE = {
     "<pre>": '<pre tabindex="0">',
-    "<table>": '<div class="across" tabindex="0"><table>',
+    "<table>": '<div class="table-scroll" tabindex="0"><table>',
     "</table>": "</table></div>",
     "<th></th>": "<td></td>",
 }

@@ -33,22 +33,33 @@ def make_engine(
     hosts, they are a MySQL group's, and connections go to its primary. `busy_seconds`: how long SQLite
     waits for its turn; a wait in there stops the whole process, so it is short in a server.
     """
+    options = engine_options(
+        url, slots=slots, read_timeout_seconds=read_timeout_seconds, busy_seconds=busy_seconds
+    )
+    return configure_engine(create_engine(**options), url)
+
+
+def engine_options(
+    url: str, *, slots: int = 10, read_timeout_seconds: int = 30, busy_seconds: float = 0.05
+) -> dict[str, Any]:
+    """Return the arguments for `create_engine`. Pass the new engine to `configure_engine`."""
     address = parse_address(url)
-    parsed = address.url
-    if parsed.get_backend_name() == "sqlite":
-        return _sqlite(url, busy_seconds)
-    parsed = parsed.set(drivername="mysql+pymysql").update_query_dict({"charset": "utf8mb4"})
-    engine = create_engine(
-        parsed,
-        hide_parameters=True,  # an error is logged, and payloads are not
-        isolation_level="READ COMMITTED",
-        pool_size=slots,
-        max_overflow=0,
-        pool_timeout=SLOT_WAIT_SECONDS,
-        pool_recycle=600,
+    common = {"hide_parameters": True}  # Errors are logged, and payloads must not be.
+    if address.url.get_backend_name() == "sqlite":
+        connect_args = {"timeout": busy_seconds, "check_same_thread": False}
+        return {**common, "url": url, "connect_args": connect_args}
+    mysql_url = address.url.set(drivername="mysql+pymysql")
+    return {
+        **common,
+        "url": mysql_url.update_query_dict({"charset": "utf8mb4"}),
+        "isolation_level": "READ COMMITTED",
+        "pool_size": slots,
+        "max_overflow": 0,
+        "pool_timeout": SLOT_WAIT_SECONDS,
+        "pool_recycle": 600,
         # a unit of work ends its transaction itself: no second rollback when a connection comes back
-        pool_reset_on_return=None,
-        connect_args={
+        "pool_reset_on_return": None,
+        "connect_args": {
             "connect_timeout": 5,
             "conv": _CONVERSIONS,
             # PyMySQL would encrypt wherever the server can: on loopback it only costs
@@ -60,10 +71,16 @@ def make_engine(
                 f"innodb_lock_wait_timeout={LOCK_WAIT_SECONDS}"
             ),
         },
-    )
+    }
+
+
+def configure_engine(engine: Engine, url: str) -> Engine:
+    """Add the connection and failover hooks to an engine that has not connected yet, and return it."""
     # MariaDB would let RETURNING pass, real MySQL would not
     engine.dialect.insert_returning = False
     engine.dialect.delete_returning = False
+    if engine.dialect.name == "sqlite":
+        return _configure_sqlite(engine)
 
     @event.listens_for(engine, "connect")
     def _shorten(connection: Any, record: Any) -> None:
@@ -76,8 +93,9 @@ def make_engine(
             context.is_disconnect = True
 
     event.listen(engine, "handle_error", leave_if_led_elsewhere)
-    if len(address.hosts) > 1:
-        follow(engine, address.hosts)
+    hosts = parse_address(url).hosts
+    if len(hosts) > 1:
+        follow(engine, hosts)
     return engine
 
 
@@ -87,15 +105,7 @@ def _on_loopback(address: Address) -> bool:
     return not told and all(host in _LOOPBACK for host, _ in address.hosts)
 
 
-def _sqlite(url: str, busy_seconds: float) -> Engine:
-    engine = create_engine(
-        url,
-        hide_parameters=True,
-        connect_args={"timeout": busy_seconds, "check_same_thread": False},
-    )
-    engine.dialect.insert_returning = False
-    engine.dialect.delete_returning = False
-
+def _configure_sqlite(engine: Engine) -> Engine:
     @event.listens_for(engine, "connect")
     def _on_connect(connection: sqlite3.Connection, record: Any) -> None:
         connection.isolation_level = None

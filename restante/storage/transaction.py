@@ -195,18 +195,22 @@ class Database:
         # SQLite has one writer: they queue here, cooperatively, and not inside its library
         self._gate = threading.Lock() if engine.dialect.name == "sqlite" else None
 
-    def run(self, work: Callable[[Session], T]) -> T:
+    def run(
+        self, work: Callable[[Session], T], *, open_session: Callable[..., Session] | None = None
+    ) -> T:
         """Run `work` in one transaction and return its answer, committed.
+
+        `open_session(info=...)` returns a new session for each attempt. The default is a `Unit`.
 
         Deadlocks and lock waits repeat the whole of it (at most 4 tries, jittered, counted).
         Raises Overloaded (no slot or, on SQLite, no turn within a second; lock waits without
         end; a disk that is full) and OutcomeUnknown (the connection broke during COMMIT).
         """
         if self._gate is None:
-            answer, session = self._run(work)
+            answer, session = self._run(work, open_session)
         elif self._gate.acquire(timeout=SQLITE_WAIT_SECONDS):
             try:
-                answer, session = self._run(work)
+                answer, session = self._run(work, open_session)
             finally:
                 self._gate.release()
         else:
@@ -231,11 +235,15 @@ class Database:
             extra={"verb": "retry", "code": _code(error), "try": tries + 1},
         )
 
-    def _run(self, work: Callable[[Session], T]) -> tuple[T, Session]:
+    def _run(
+        self, work: Callable[[Session], T], open_session: Callable[..., Session] | None
+    ) -> tuple[T, Session]:
         began = time.monotonic()
         tries = 0
         while True:
-            session = self.unit(tries)
+            session: Session = self.unit(tries)
+            if open_session is not None:
+                session = open_session(info=session.info)
             try:
                 answer = work(session)
                 run_before_commit(session)

@@ -141,7 +141,7 @@ def test_an_event_is_amended_in_steps(world: World, alice: Caller, bob: Caller) 
     ],
 )
 def test_what_is_no_payload_is_said_with_its_place(text: str, said: str) -> None:
-    assert said in str(validate_json(text, most_bytes=262_144))
+    assert said in str(validate_json(text, max_bytes=262_144))
 
 
 def test_numbers_are_shown_as_they_were_received() -> None:

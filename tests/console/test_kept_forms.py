@@ -8,14 +8,14 @@ import pytest
 from sqlalchemy import select
 
 from blueprints.access import stated_by
-from blueprints.console.guard import WHAT
+from blueprints.console.guard import find_sudo_form
 from restante.identity.operators import Operator
 from restante.identity.roles import RULES, Role
 from restante.identity.sign_in_links import Purpose, make_link
 from restante.storage.tables.operators import form_draft
 from tests.console.browsing import Browser, actions, operator_of, signed_in
 from tests.console.oidc_fixtures import provider, settings, visitor  # noqa: F401 - fixtures
-from tests.console.test_web_ui_forms import CONSOLE
+from tests.console.test_web_ui_forms import CONSOLE, filled, routes
 from tests.console.visitor import Visitor, invited
 from tests.http.world import World, verbs
 
@@ -150,4 +150,6 @@ def test_every_form_that_takes_a_proof_is_said_in_words(world: World) -> None:
         and access.right is not None
         and RULES[access.right].anew
     }
-    assert taking | {"/account/sessions/revoke-others"} == WHAT.keys()
+    with world.app.app_context():
+        labelled = {rule.rule for rule, _ in routes(world, "POST") if find_sudo_form(filled(rule))}
+    assert taking | {"/account/sessions/revoke-others"} == labelled

@@ -62,7 +62,7 @@ def test_wu_044_pages_of_what_is_refused(world: World) -> None:
 def test_wu_044_a_database_that_is_down_is_a_page(
     world: World, monkeypatch: pytest.MonkeyPatch, *, lost: bool
 ) -> None:
-    def fail(*_: object) -> None:
+    def fail(*_: object, **__: object) -> None:
         if not lost:
             raise Overloaded
         raise OperationalError(

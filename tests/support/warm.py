@@ -14,11 +14,11 @@ from typing import Any
 import pytest
 from flask import Flask
 from jinja2.bccache import Bucket, BytecodeCache
-from sqlalchemy import Engine, event
+from sqlalchemy import Engine, engine_from_config, event
 from werkzeug.routing.rules import Rule
 
 from restante.egress.dial import tls_context
-from restante.storage.engine import make_engine
+from restante.storage.engine import configure_engine
 from tests.support.databases import do_not_flush
 
 
@@ -40,12 +40,24 @@ def share_what_is_compiled() -> None:
     patch = pytest.MonkeyPatch()
     patch.setattr(Flask, "jinja_options", {**Flask.jinja_options, "bytecode_cache": _Templates()})
     patch.setattr(Rule, "compile", _compiled_once(Rule.compile))
-    patch.setattr("extensions.make_engine", cache(_unflushed_engine))
+    patch.setattr("extensions.db._make_engine", _shared_engine)
+    patch.setattr("extensions.configure_engine", cache(_configure_unflushed))
     patch.setattr("workers.egress.tls_context", cache(tls_context))
 
 
-def _unflushed_engine(url: str, *, slots: int) -> Engine:
-    engine = make_engine(url, slots=slots)
+_engines: dict[tuple[object, object], Engine] = {}
+
+
+def _shared_engine(bind_key: str | None, options: dict[str, Any], app: Flask) -> Engine:
+    """Return one engine per database and pool size, so that its compiled statements are reused."""
+    key = (options["url"], options.get("pool_size"))
+    if key not in _engines:
+        _engines[key] = engine_from_config(options, prefix="")
+    return _engines[key]
+
+
+def _configure_unflushed(engine: Engine, url: str) -> Engine:
+    configure_engine(engine, url)
     if engine.dialect.name == "sqlite":
         event.listen(engine, "connect", do_not_flush)
     return engine

@@ -79,8 +79,8 @@ def test_redaction_equals_matching_every_rule_against_every_path(
 
 def test_indentation_does_not_multiply_the_size_of_deep_json() -> None:
     payload = nested_numbers(30_000)
-    assert format_json(payload) == format_json(payload, most=None) == payload.decode()
-    assert count_calls(lambda: format_json(nested_numbers(HUGE), most=None)) < MAX_INDENTED
+    assert format_json(payload) == format_json(payload, max_bytes=None) == payload.decode()
+    assert count_calls(lambda: format_json(nested_numbers(HUGE), max_bytes=None)) < MAX_INDENTED
     assert count_calls(lambda: indent_start(nested_numbers(HUGE), 100)) < 1_000
     assert indent_start(b'{"a":[1]}', 10) == '{\n  "a": ['
 

@@ -46,7 +46,7 @@ def test_what_is_not_known_is_a_gap() -> None:
 
 def test_rare_things_have_a_lane_of_their_own() -> None:
     made = build_chart((("one", [1, 1]),), lane=[0, 55])
-    assert made.lane_most == 55
+    assert made.lane_max == 55
     assert made.lane.count("z") == 1
     assert build_chart((("one", [1]),), lane=[0]).lane == ""
     assert sparkline([0, 0], bars=True) == ""

@@ -1,4 +1,7 @@
-"""States of a callback, in words."""
+"""Describe a callback's status, its lifecycle and its last challenge.
+
+The description never includes the receiver's IP address or response body.
+"""
 
 from __future__ import annotations
 
@@ -17,7 +20,7 @@ STATUS_LABELS = {
     Status.PENDING_APPROVAL: "waits for approval",
     Status.CHALLENGE_FAILED: "challenge failed",
 }
-"""Of those whose name is none."""
+"""Labels for the statuses whose value is not readable as it is."""
 HOUR = timedelta(hours=1)
 _STEP_INDEX = {
     Status.CHALLENGE_FAILED: 1,
@@ -43,23 +46,23 @@ _ADDRESS_LABELS = {
 
 
 def callback_status_label(status: str) -> str:
-    """As a page says it."""
+    """Return the label of a callback status."""
     return STATUS_LABELS.get(Status(status), status)
 
 
 class StepMark(StrEnum):
-    """What a station's sign looks like. EXIT: the callback stands in a side exit that leaves from here."""
+    """The marker of a lifecycle step. EXIT means that the callback left the normal path here."""
 
     DONE = "done"
     NOW = "now"
-    WELL = "well"  # now, and nobody has to do anything
+    HEALTHY = "well"  # The current step, which needs no action.
     EXIT = "exit"
-    TO_COME = "later"
+    UPCOMING = "later"
 
 
 @dataclass(frozen=True, slots=True)
 class StepNote:
-    """When, by whom: `at` stands between the words, as the reader's clock has it."""
+    """A note with a time in its middle, which the browser can show in local time."""
 
     before: str = ""
     at: datetime | None = None
@@ -68,7 +71,7 @@ class StepNote:
 
 @dataclass(frozen=True, slots=True)
 class LifecycleStep:
-    """`title`: the state, or in a side exit that one; `exits`: where else it leads."""
+    """One step of the lifecycle. `exits` names the states that branch off from it."""
 
     title: str
     mark: StepMark
@@ -77,28 +80,28 @@ class LifecycleStep:
 
     @property
     def current(self) -> bool:
-        """Whether the callback stands here."""
-        return self.mark in (StepMark.NOW, StepMark.WELL, StepMark.EXIT)
+        """Whether the callback is at this step."""
+        return self.mark in (StepMark.NOW, StepMark.HEALTHY, StepMark.EXIT)
 
 
-def build_lifecycle(found: Callback, now: datetime) -> list[LifecycleStep]:
-    """The five, with what is known of each."""
-    here = _STEP_INDEX[found.status]
-    passed = found.challenged_at
+def build_lifecycle(callback: Callback, now: datetime) -> list[LifecycleStep]:
+    """Return the five steps from registration to removal."""
+    position = _STEP_INDEX[callback.status]
+    passed = callback.challenged_at
     notes = [
-        StepNote(at=found.created_at, after=", by its agent"),
+        StepNote(at=callback.created_at, after=", by its agent"),
         StepNote(at=passed) if passed else StepNote("not yet"),
-        _approval_note(found, now),
+        _approval_note(callback, now),
         StepNote(),
         StepNote("its mail waits for pull"),
     ]
-    again = f"challenged again every {AGAIN_AFTER // HOUR}\N{NO-BREAK SPACE}h"
-    if found.status is Status.ACTIVE and found.approved_at:
-        notes[3] = StepNote("since ", found.approved_at, f", {again}")
-    elif found.status is Status.SUSPENDED:
+    recheck = f"challenged again every {AGAIN_AFTER // HOUR}\N{NO-BREAK SPACE}h"
+    if callback.status is Status.ACTIVE and callback.approved_at:
+        notes[3] = StepNote("since ", callback.approved_at, f", {recheck}")
+    elif callback.status is Status.SUSPENDED:
         notes[3] = StepNote("resuming it leads back to active")
     else:
-        notes[3] = StepNote(again)
+        notes[3] = StepNote(recheck)
     titles = ["registered", "challenge passed", "approval", "active", "removed"]
     exits = [
         "",
@@ -107,30 +110,37 @@ def build_lifecycle(found: Callback, now: datetime) -> list[LifecycleStep]:
         "suspended, and back",
         "",
     ]
-    marks = [StepMark.DONE] * here + [StepMark.TO_COME] * (5 - here)
-    marks[here] = StepMark.WELL if found.status is Status.ACTIVE else StepMark.NOW
-    if found.status is not Status.ACTIVE:
-        titles[here] = callback_status_label(found.status)
-    if found.status in _EXITS:
-        marks[here], exits[here] = StepMark.EXIT, ""
-    return [LifecycleStep(*of) for of in zip(titles, marks, notes, exits, strict=True)]
+    marks = [StepMark.DONE] * position + [StepMark.UPCOMING] * (5 - position)
+    marks[position] = StepMark.HEALTHY if callback.status is Status.ACTIVE else StepMark.NOW
+    if callback.status is not Status.ACTIVE:
+        titles[position] = callback_status_label(callback.status)
+    if callback.status in _EXITS:
+        marks[position], exits[position] = StepMark.EXIT, ""
+    return [LifecycleStep(*step) for step in zip(titles, marks, notes, exits, strict=True)]
 
 
-def _approval_note(found: Callback, now: datetime) -> StepNote:
-    match found.status:
+def _approval_note(callback: Callback, now: datetime) -> StepNote:
+    match callback.status:
         case Status.PENDING_APPROVAL:
-            since = now - (found.challenged_at or found.created_at)
+            since = now - (callback.challenged_at or callback.created_at)
             return StepNote(f"for {duration(max(since, timedelta(0)))}, by a tenant admin")
         case Status.REJECTED:
             return StepNote("its agent may change it, which starts over")
         case Status.CHALLENGE_FAILED:
             return StepNote("by a tenant admin")
-    return StepNote("approved ", found.approved_at) if found.approved_at else StepNote()
+    return StepNote("approved ", callback.approved_at) if callback.approved_at else StepNote()
 
 
 @dataclass(frozen=True, slots=True)
 class ChallengeCheck:
-    """`icon`: check, warning, info or close; `strong`: said first, in bold; `names`: text of others."""
+    """One finding of a challenge.
+
+    Attributes:
+        icon: `check`, `warning`, `info` or `close`.
+        strong: Bold text that comes before `text`.
+        names: The certificate's names, which are untrusted.
+
+    """
 
     icon: str
     title: str
@@ -139,30 +149,30 @@ class ChallengeCheck:
     names: tuple[str, ...] = ()
 
 
-def list_challenge_checks(found: Callback, now: datetime) -> list[ChallengeCheck]:
-    """What the last right answer came from; first, why the last challenge failed, if it did."""
-    return list(_challenge_checks(found, now))
+def list_challenge_checks(callback: Callback, now: datetime) -> list[ChallengeCheck]:
+    """Return why the last challenge failed, if it did, and the findings of the last successful one."""
+    return list(_challenge_checks(callback, now))
 
 
-def _challenge_checks(found: Callback, now: datetime) -> Iterator[ChallengeCheck]:
-    if found.challenge_reason is not None:
-        reason = CHALLENGE_FAILURES.get(found.challenge_reason, "")
+def _challenge_checks(callback: Callback, now: datetime) -> Iterator[ChallengeCheck]:
+    if callback.challenge_reason is not None:
+        reason = CHALLENGE_FAILURES.get(callback.challenge_reason, "")
         yield ChallengeCheck(
-            "close", "Last challenge", reason, strong=f"{found.challenge_reason}: "
+            "close", "Last challenge", reason, strong=f"{callback.challenge_reason}: "
         )
-    seen = found.seen
-    if seen is None:
+    result = callback.seen
+    if result is None:
         return
-    took = f"right HMAC of our random challenge, after {seen.latency_ms:,}\N{NO-BREAK SPACE}ms"
+    proof = f"right HMAC of our random challenge, after {result.latency_ms:,}\N{NO-BREAK SPACE}ms"
     yield ChallengeCheck(
-        "check", "Proof of secret", f"{took} of {CALL_SECONDS:g}\N{NO-BREAK SPACE}s"
+        "check", "Proof of secret", f"{proof} of {CALL_SECONDS:g}\N{NO-BREAK SPACE}s"
     )
-    allowed = seen.address is AddressClass.ALLOWED
-    yield ChallengeCheck("info" if allowed else "check", "Address", _ADDRESS_LABELS[seen.address])
-    if seen.certificate_names:
-        yield ChallengeCheck("check", "Certificate", names=seen.certificate_names[:6])
-    if seen.certificate_expires_at is not None:
-        yield _check_expiry(seen.certificate_expires_at, now)
+    allowed = result.address is AddressClass.ALLOWED
+    yield ChallengeCheck("info" if allowed else "check", "Address", _ADDRESS_LABELS[result.address])
+    if result.certificate_names:
+        yield ChallengeCheck("check", "Certificate", names=result.certificate_names[:6])
+    if result.certificate_expires_at is not None:
+        yield _check_expiry(result.certificate_expires_at, now)
     yield ChallengeCheck("check", "Answer", "200, no redirect asked for")
 
 

@@ -1,12 +1,16 @@
-"""Callbacks: what waits for approval first, and one of them with all that is known and may be done."""
+"""Callbacks (webhooks): review, approval, suspension and secret rotation.
+
+Every change requires sudo mode. A view that sends a challenge holds no transaction while it waits.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Callable
 from urllib.parse import urlsplit
 
-from flask import Blueprint, Response, request
+from flask import Blueprint, Response, request, url_for
 
+from blueprints.changed import Affects
 from blueprints.console.access.callback_status import (
     CHALLENGE_FAILURES,
     build_lifecycle,
@@ -21,10 +25,11 @@ from blueprints.console.forms import (
     save_result,
 )
 from blueprints.console.guard import permission_required
-from blueprints.console.layout import administrator, render_page
+from blueprints.console.layout import render_page
 from blueprints.console.quarantine.filter import INVALID_CHOICE
 from blueprints.console.responses import redirect
-from extensions import house
+from blueprints.console.user import current_user
+from extensions import house, run_in_db_session
 from restante.audit.listing import list_entries
 from restante.errors import (
     CallbackConflict,
@@ -35,8 +40,7 @@ from restante.errors import (
     ValidationFailed,
 )
 from restante.identity.called import called
-from restante.identity.roles import Right, may
-from restante.identity.sessions import SignedIn
+from restante.identity.roles import Right
 from restante.inbox.inbox_list import MOST, read_inbox
 from restante.inbox.lifecycle import Status as EventStatus
 from restante.storage.clock import database_now
@@ -62,197 +66,217 @@ ALREADY_ROTATED = (
     "No other was made. Where it was not seen, make another one."
 )
 _MAX_ECHOED_LENGTH = 2_000
-"""Characters of what was typed that are shown again."""
+"""The number of characters of the reason that are shown again after an error."""
 
 
-def callback_host(found: Callback) -> str:
-    """The host that a callback calls, as it stands in its URL."""
-    return urlsplit(found.url).hostname or found.url
+def callback_host(callback: Callback) -> str:
+    """Return the host of the callback's URL."""
+    return urlsplit(callback.url).hostname or callback.url
 
 
 @blueprint.get("/callbacks")
 @permission_required(Right.CALLBACKS_READ)
-def index(session: Session, who: SignedIn) -> Response:
-    """Those that wait for approval, then a page of the others; or those of one state."""
-    admin, asked = administrator(who), request.args
-    wanted = next((one for one in STATUSES if one == asked.get("state", "")), None)
-    if asked.get("state") and wanted is None:
-        raise InvalidInput(join_errors({"state": INVALID_CHOICE}), there="/callbacks")
-    first = "page" not in asked
-    waiting = None
-    if wanted is None and first:
-        waiting = list_for_review(session, admin, limit=CALLBACKS_PER_PAGE, status=PENDING)
+def index(session: Session) -> Response:
+    """List the callbacks that await approval and then the others, or only those in one state."""
+    admin, args = current_user.admin, request.args
+    selected = next((status for status in STATUSES if status == args.get("state", "")), None)
+    if args.get("state") and selected is None:
+        raise InvalidInput(
+            join_errors({"state": INVALID_CHOICE}), back_url=url_for("console.callbacks.index")
+        )
+    is_first_page = "page" not in args
+    pending = None
+    if selected is None and is_first_page:
+        pending = list_for_review(session, admin, limit=CALLBACKS_PER_PAGE, status=PENDING)
     page = list_for_review(
         session,
         admin,
         limit=CALLBACKS_PER_PAGE,
-        token=asked.get("page"),
-        status=wanted,
-        waiting=wanted is not None,
+        token=args.get("page"),
+        status=selected,
+        waiting=selected is not None,
     )
     return render_page(
         "access/callbacks.html",
         session,
-        who,
-        here="callbacks",
-        waits=[] if waiting is None else waiting.callbacks,
-        more_wait=waiting is not None and waiting.next_page_token is not None,
-        found=page.callbacks,
+        section="callbacks",
+        pending_callbacks=[] if pending is None else pending.callbacks,
+        more_pending=pending is not None and pending.next_page_token is not None,
+        listed_callbacks=page.callbacks,
         page_token=page.next_page_token,
-        first=first,
-        wanted=wanted,
+        is_first_page=is_first_page,
+        selected_status=selected,
         statuses=STATUSES,
         host_of=callback_host,
-        may_decide=may(who.operator.role, Right.CALLBACKS_WRITE),
+        may_decide=current_user.can(Right.CALLBACKS_WRITE),
         reasons=CHALLENGE_FAILURES,
     )
 
 
 @blueprint.get("/callbacks/<callback_id>")
 @permission_required(Right.CALLBACKS_READ)
-def show(session: Session, who: SignedIn, callback_id: str) -> Response:
-    """One: its way, what its challenge saw, what to decide, what was tried."""
-    return _render_callback(session, who, callback_id)
+def show(session: Session, callback_id: str) -> Response:
+    """Show a callback's lifecycle, last challenge, delivery attempts and history."""
+    return _render_callback(session, callback_id)
 
 
 def _render_callback(
     session: Session,
-    who: SignedIn,
     callback_id: str,
     *,
     status: int = 200,
-    fault: str | None = None,
+    error: str | None = None,
     secret: str | None = None,
-    typed: str = "",
+    reason: str = "",
 ) -> Response:
-    """Its page. `fault`: what was not done and why; `secret`: a new one, told this once."""
-    admin, now = administrator(who), database_now(session)
-    found = read_one(session, admin, callback_id)
-    agent_id = encode_id(Prefix.AGENT, found.agent_id)
-    line = read_inbox(session, admin, agent_id)
+    """Render a callback's page, with an error or a newly created secret if given."""
+    admin, now = current_user.admin, database_now(session)
+    callback = read_one(session, admin, callback_id)
+    agent_id = encode_id(Prefix.AGENT, callback.agent_id)
+    inbox = read_inbox(session, admin, agent_id)
     attempts, token = list_attempts(
         session, admin, callback_id, limit=ATTEMPTS_PER_PAGE, token=request.args.get("page")
     )
     history = list_entries(session, admin.tenant_id, limit=MAX_AUDIT_ENTRIES, target=callback_id)
-    standing = standings(session, [found.agent_id]).get(found.agent_id)
-    reached = () if standing is None else standing.projects(found.mode, found.projects)
+    permissions = standings(session, [callback.agent_id]).get(callback.agent_id)
+    projects = () if permissions is None else permissions.projects(callback.mode, callback.projects)
     return render_page(
         "access/callback.html",
         session,
-        who,
-        here="callbacks",
+        section="callbacks",
         status=status,
-        one=found,
-        host=callback_host(found),
+        callback=callback,
+        host=callback_host(callback),
         agent_id=agent_id,
-        line=line,
-        pending=line.counts[EventStatus.PENDING],
-        most=MOST,
-        strip=build_lifecycle(found, now),
+        inbox=inbox,
+        pending=inbox.counts[EventStatus.PENDING],
+        count_cap=MOST,
+        lifecycle=build_lifecycle(callback, now),
         form_key=new_form_key(),
-        lines=list_challenge_checks(found, now),
-        deliver=found.mode is Mode.DELIVER,
-        reached=[project.slug for project in reached],
-        path=urlsplit(found.url).path or "/",
+        checks=list_challenge_checks(callback, now),
+        delivers_events=callback.mode is Mode.DELIVER,
+        projects=[project.slug for project in projects],
+        path=urlsplit(callback.url).path or "/",
         attempts=attempts,
         page_token=token,
-        first="page" not in request.args,
+        is_first_page="page" not in request.args,
         history=history.entries,
         more_history=history.next_page_token is not None,
         names=called(session, admin.tenant_id, [entry.actor_id for entry in history.entries]),
-        may_decide=may(who.operator.role, Right.CALLBACKS_WRITE),
-        waiting_next=_next_pending_id(session, who, found),
-        most_reason=REASON_CHARACTERS,
-        fault=fault,
+        may_decide=current_user.can(Right.CALLBACKS_WRITE),
+        next_pending_id=_next_pending_id(session, callback),
+        max_reason_length=REASON_CHARACTERS,
+        error=error,
         secret=secret,
-        typed=typed,
+        reason=reason,
     )
 
 
-def _next_pending_id(session: Session, who: SignedIn, found: Callback) -> str | None:
-    """Another one that waits for approval, where this one does."""
-    if found.status is not PENDING:
+def _next_pending_id(session: Session, callback: Callback) -> str | None:
+    """Return the id of the next callback that awaits approval, if this one awaits it too."""
+    if callback.status is not PENDING:
         return None
-    page = list_for_review(session, administrator(who), limit=CALLBACKS_PER_PAGE, status=PENDING)
-    ids = [one.public_id for one in page.callbacks]
-    if found.public_id not in ids:
+    page = list_for_review(session, current_user.admin, limit=CALLBACKS_PER_PAGE, status=PENDING)
+    ids = [other.public_id for other in page.callbacks]
+    if callback.public_id not in ids:
         return ids[0] if ids else None
-    at = ids.index(found.public_id)
-    around = [*ids[at + 1 :], *ids[:at]]
-    return around[0] if around else None
+    position = ids.index(callback.public_id)
+    others = [*ids[position + 1 :], *ids[:position]]
+    return others[0] if others else None
 
 
 @blueprint.post("/callbacks/<callback_id>/approve")
-@permission_required(Right.CALLBACKS_WRITE, calls_out=True)
-def approve(who: SignedIn, callback_id: str) -> Response:
-    """It may be told and given things from now on; its URL is judged anew before."""
-    return _activate(who, callback_id, Step.APPROVE)
+@permission_required(
+    Right.CALLBACKS_WRITE,
+    outbound=True,
+    sudo_label="Approve the callback",
+    changes=Affects.CALLBACKS,
+)
+def approve(callback_id: str) -> Response:
+    """Check the callback's URL again, and approve it."""
+    return _activate(callback_id, Step.APPROVE)
 
 
 @blueprint.post("/callbacks/<callback_id>/resume")
-@permission_required(Right.CALLBACKS_WRITE, calls_out=True)
-def resume(who: SignedIn, callback_id: str) -> Response:
-    """It goes on, and is challenged at once if it has not just been."""
-    return _activate(who, callback_id, Step.RESUME)
+@permission_required(
+    Right.CALLBACKS_WRITE,
+    outbound=True,
+    sudo_label="Resume the callback",
+    changes=Affects.CALLBACKS,
+)
+def resume(callback_id: str) -> Response:
+    """Resume a suspended callback. It is challenged first unless it has just passed a challenge."""
+    return _activate(callback_id, Step.RESUME)
 
 
 @blueprint.post("/callbacks/<callback_id>/challenge")
-@permission_required(Right.CALLBACKS_WRITE, calls_out=True)
-def challenge(who: SignedIn, callback_id: str) -> Response:
-    """It is asked again to prove that it has the secret."""
+@permission_required(
+    Right.CALLBACKS_WRITE,
+    outbound=True,
+    sudo_label="Challenge the callback again",
+    changes=Affects.CALLBACKS,
+)
+def challenge(callback_id: str) -> Response:
+    """Ask the receiver to prove again that it has the secret."""
     return _run_outbound(
-        who,
         callback_id,
-        lambda: house().challenger.again_for(administrator(who), callback_id),
+        lambda: house().challenger.again_for(current_user.admin, callback_id),
     )
 
 
 @blueprint.post("/callbacks/<callback_id>/reject")
-@permission_required(Right.CALLBACKS_WRITE)
-def reject(session: Session, who: SignedIn, callback_id: str) -> Response:
-    """Nothing goes out to it."""
-    return _decide(session, who, callback_id, Step.REJECT)
+@permission_required(
+    Right.CALLBACKS_WRITE, sudo_label="Reject the callback", changes=Affects.CALLBACKS
+)
+def reject(session: Session, callback_id: str) -> Response:
+    """Reject the callback, so that nothing is sent to it."""
+    return _decide(session, callback_id, Step.REJECT)
 
 
 @blueprint.post("/callbacks/<callback_id>/suspend")
-@permission_required(Right.CALLBACKS_WRITE)
-def suspend(session: Session, who: SignedIn, callback_id: str) -> Response:
-    """No delivery begins until it is resumed."""
-    return _decide(session, who, callback_id, Step.SUSPEND)
+@permission_required(
+    Right.CALLBACKS_WRITE, sudo_label="Suspend the callback", changes=Affects.CALLBACKS
+)
+def suspend(session: Session, callback_id: str) -> Response:
+    """Suspend the callback. No delivery starts until it is resumed."""
+    return _decide(session, callback_id, Step.SUSPEND)
 
 
 @blueprint.post("/callbacks/<callback_id>/secret")
-@permission_required(Right.CALLBACKS_WRITE)
-def create_secret(session: Session, who: SignedIn, callback_id: str) -> Response:
-    """Another secret, on the page that answers and nowhere else."""
-    if previous_result(session, who) is not None:
-        return _render_callback(session, who, callback_id, status=409, fault=ALREADY_ROTATED)
-    told, _ = rotate_secret(session, administrator(who), callback_id, house().challenger.secrets)
-    save_result(session, who, callback_id.encode())
-    return _render_callback(session, who, callback_id, secret=told)
+@permission_required(
+    Right.CALLBACKS_WRITE,
+    sudo_label="Make another secret of the callback",
+    changes=Affects.CALLBACKS,
+)
+def create_secret(session: Session, callback_id: str) -> Response:
+    """Rotate the secret, and show the new one only in this response."""
+    if previous_result(session) is not None:
+        return _render_callback(session, callback_id, status=409, error=ALREADY_ROTATED)
+    secret, _ = rotate_secret(session, current_user.admin, callback_id, house().challenger.secrets)
+    save_result(session, callback_id.encode())
+    return _render_callback(session, callback_id, secret=secret)
 
 
-def _decide(session: Session, who: SignedIn, callback_id: str, step: Step) -> Response:
-    admin, reason = administrator(who), _reason()
+def _decide(session: Session, callback_id: str, step: Step) -> Response:
+    admin, reason = current_user.admin, _reason()
     try:
         decide(session, admin, callback_id, step, reason=reason)
     except (ValidationFailed, CallbackConflict) as error:
-        return _render_failure(session, who, callback_id, error)
-    return redirect(f"/callbacks/{callback_id}")
+        return _render_failure(session, callback_id, error)
+    return redirect(url_for("console.callbacks.show", callback_id=callback_id))
 
 
-def _activate(who: SignedIn, callback_id: str, step: Step) -> Response:
-    admin, reason = administrator(who), _reason()
+def _activate(callback_id: str, step: Step) -> Response:
+    admin, reason = current_user.admin, _reason()
     return _run_outbound(
-        who,
         callback_id,
         lambda: house().challenger.activate(admin, callback_id, step, reason=reason),
     )
 
 
-def _run_outbound(who: SignedIn, callback_id: str, verb: Callable[[], Callback]) -> Response:
+def _run_outbound(callback_id: str, operation: Callable[[], Callback]) -> Response:
     try:
-        verb()
+        operation()
     except (
         ValidationFailed,
         CallbackConflict,
@@ -260,40 +284,40 @@ def _run_outbound(who: SignedIn, callback_id: str, verb: Callable[[], Callback])
         ChallengeFailed,
         RateLimited,
     ) as error:
-        why = error
-        return house().database.run(lambda s: _render_failure(s, who, callback_id, why))
-    return redirect(f"/callbacks/{callback_id}")
+        failure = error
+        return run_in_db_session(lambda s: _render_failure(s, callback_id, failure))
+    return redirect(url_for("console.callbacks.show", callback_id=callback_id))
 
 
-def _render_failure(
-    session: Session, who: SignedIn, callback_id: str, why: RestanteError
-) -> Response:
-    status = 422 if isinstance(why, ValidationFailed) else 409
+def _render_failure(session: Session, callback_id: str, error: RestanteError) -> Response:
+    status = 422 if isinstance(error, ValidationFailed) else 409
     return _render_callback(
         session,
-        who,
         callback_id,
         status=status,
-        fault=_describe_failure(why),
-        typed=_reason()[:_MAX_ECHOED_LENGTH],
+        error=_describe_failure(error),
+        reason=_reason()[:_MAX_ECHOED_LENGTH],
     )
 
 
-def _describe_failure(why: RestanteError) -> str:
-    match why:
+def _describe_failure(error: RestanteError) -> str:
+    match error:
         case ValidationFailed():
-            said = field_errors(why)["reason"]
-            return f"Say why: it {said}. It is kept in the audit, and its agent reads it. Nothing was done."
+            problem = field_errors(error)["reason"]
+            return (
+                f"Say why: it {problem}. It is kept in the audit, and its agent reads it. "
+                "Nothing was done."
+            )
         case ChallengeFailed():
-            reason = str(why.members.get("reason", ""))
+            reason = str(error.members.get("reason", ""))
             return f"It did not pass: {CHALLENGE_FAILURES.get(reason, reason)}"
         case CallbackRefused():
             return "Its URL is no longer one that this server calls. Nothing was done."
         case RateLimited():
-            seconds = why.retry_after_seconds
+            seconds = error.retry_after_seconds
             minutes = max(1, round(seconds / 60))
-            return f"{why.detail} The next may go in {minutes} min. Nothing was sent."
-    return f"{why.detail} Nothing was done."
+            return f"{error.detail} The next may go in {minutes} min. Nothing was sent."
+    return f"{error.detail} Nothing was done."
 
 
 def _reason() -> str:

@@ -1,4 +1,4 @@
-"""The matrix of agents by projects: what a cell shows, as signs and as words. Pure."""
+"""Labels for scopes, cells of the scope matrix, and the built-in scope templates."""
 
 from __future__ import annotations
 
@@ -35,73 +35,73 @@ _ACTION_LABELS = {
 
 @dataclass(frozen=True, slots=True)
 class MatrixCell:
-    """An agent in a project. `granted`: there by name; `through`: by `*` alone."""
+    """An agent's actions in a project: `granted` by name, or `inherited` from the project `*`."""
 
     project: str
     granted: tuple[Verb, ...]
-    through: tuple[Verb, ...]
+    inherited: tuple[Verb, ...]
 
     @property
     def slots(self) -> list[tuple[str, str]]:
-        """(sign, kind) of each action, in order; kind: on, through or empty."""
+        """Pairs of an abbreviation and a state (`on`, `through` or empty) for each action."""
         return [
             (ABBREVIATIONS[verb], "on")
             if verb in self.granted
             else (ABBREVIATIONS[verb], "through")
-            if verb in self.through
+            if verb in self.inherited
             else ("", "")
             for verb in Verb
         ]
 
     @property
-    def words(self) -> str:
-        """The same in words."""
-        said = [*self.granted, *(f"{verb} through *" for verb in self.through)]
-        return ", ".join(said) or "none"
+    def label(self) -> str:
+        """The cell's content as text."""
+        parts = [*self.granted, *(f"{verb} through *" for verb in self.inherited)]
+        return ", ".join(parts) or "none"
 
 
 def build_cell(agent: Granted, project: str) -> MatrixCell:
-    """What the agent has in the project; `*` is one."""
+    """Return the agent's actions in a project, which may be `*`."""
     granted = agent.verbs(project)
-    through = frozenset() if project == EVERY else agent.verbs(EVERY) - granted
+    inherited = frozenset() if project == EVERY else agent.verbs(EVERY) - granted
     return MatrixCell(
         project,
         tuple(verb for verb in Verb if verb in granted),
-        tuple(verb for verb in Verb if verb in through),
+        tuple(verb for verb in Verb if verb in inherited),
     )
 
 
 @dataclass(frozen=True, slots=True)
 class ScopeLabel:
-    """`does` and `to`: "Read" and "its mail in". `scope`: as it is written."""
+    """A scope in words, such as `action` "Read", `target` "its mail in" and a project."""
 
-    short: str
-    does: str
-    to: str
+    abbreviation: str
+    action: str
+    target: str
     project: str
     scope: str
 
 
 def describe_scope(scope: Scope) -> ScopeLabel:
-    """Those of a scope."""
+    """Return the label of a scope."""
     if not isinstance(scope, ProjectScope):
         return ScopeLabel("te", "Use", str(scope), "", str(scope))
-    short, does, to = _ACTION_LABELS[scope.verb]
-    return ScopeLabel(short, does, to, scope.project, str(scope))
+    abbreviation, action, target = _ACTION_LABELS[scope.verb]
+    return ScopeLabel(abbreviation, action, target, scope.project, str(scope))
 
 
 @dataclass(frozen=True, slots=True)
 class BuiltinTemplate:
-    """`name`: as an address and a form have it; `verbs`: all that one who does this needs, and no more."""
+    """The smallest set of actions for a typical kind of agent. `name` identifies it in URLs."""
 
     name: str
     title: str
-    does: str
+    description: str
     verbs: tuple[Verb, ...]
 
     @property
     def value(self) -> str:
-        """The verbs as one text."""
+        """The actions, separated by spaces."""
         return " ".join(self.verbs)
 
 

@@ -1,4 +1,4 @@
-"""Scopes: who may do what, by agent and project; one agent's as a form; what was assigned, and why."""
+"""Agents' scopes: the matrix, one agent's form, the preview of changes, and their history."""
 
 from __future__ import annotations
 
@@ -7,8 +7,9 @@ from dataclasses import dataclass, field
 from datetime import datetime
 from typing import Any
 
-from flask import Blueprint, Response, request
+from flask import Blueprint, Response, request, url_for
 
+from blueprints.changed import Affects
 from blueprints.console.access.scope_labels import (
     ABBREVIATIONS,
     BUILTIN_TEMPLATES,
@@ -17,8 +18,10 @@ from blueprints.console.access.scope_labels import (
     build_cell,
 )
 from blueprints.console.guard import permission_required
-from blueprints.console.layout import administrator, render_page
+from blueprints.console.layout import render_page
 from blueprints.console.responses import redirect
+from blueprints.console.user import current_user
+from extensions import htmx
 from restante.audit.actions import Action
 from restante.audit.listing import Recorded, list_entries
 from restante.errors import NotFound, ValidationFailed
@@ -36,9 +39,8 @@ from restante.identity.grants import grants_of
 from restante.identity.machine_list import MachineStatus, find_machine, read_machine
 from restante.identity.principal import PrincipalKind
 from restante.identity.projects import projects_of
-from restante.identity.roles import Right, may
+from restante.identity.roles import Right
 from restante.identity.scopes import ProjectScope, Verb, parse_scope
-from restante.identity.sessions import SignedIn
 from restante.inbox.grant_effects import AGENTS, COUNTED, effects_of
 from restante.storage.transaction import Session
 
@@ -47,7 +49,7 @@ blueprint = Blueprint("scopes", __name__)
 AGENTS_PER_PAGE = 15
 MAX_PROJECT_COLUMNS = 8
 MAX_PROJECT_ROWS = 40
-"""Projects in an agent's form."""
+"""The number of projects in one agent's form."""
 ENTRIES_PER_PAGE = 50
 MAX_FORM_BYTES = 64 * 1024
 MAX_ECHOED_LENGTH = 2_000
@@ -64,53 +66,52 @@ _WITHDRAWN, _GIVEN, _WHY = "withdrawn: ", "given: ", "why: "
 
 @blueprint.get("/scopes")
 @permission_required(Right.AGENTS_READ)
-def index(session: Session, who: SignedIn) -> Response:
-    """A page of agents, and as many projects as fit beside each other."""
-    admin, asked = administrator(who), request.args
+def index(session: Session) -> Response:
+    """Show the matrix for one page of agents and as many projects as fit."""
+    admin, args = current_user.admin, request.args
     slugs = sorted(projects_of(session, admin.tenant_id))
-    begins = asked.get("name", "").strip()[:190]
-    project = asked["project"] if asked.get("project") in slugs else None
-    verb = asked.get("verb", type=Verb)
+    name_prefix = args.get("name", "").strip()[:190]
+    project = args["project"] if args.get("project") in slugs else None
+    verb = args.get("verb", type=Verb)
     agents, token = list_granted(
         session,
         admin,
         limit=AGENTS_PER_PAGE,
-        token=asked.get("page"),
-        begins=begins,
+        token=args.get("page"),
+        begins=name_prefix,
         project=project,
         verb=verb,
     )
-    begin = asked.get("from", "")
-    rest = [project] if project else [slug for slug in slugs if slug >= begin]
-    columns = [EVERY, *rest[:MAX_PROJECT_COLUMNS]]
-    applied = asked.get("applied", "")
+    start_slug = args.get("from", "")
+    remaining = [project] if project else [slug for slug in slugs if slug >= start_slug]
+    columns = [EVERY, *remaining[:MAX_PROJECT_COLUMNS]]
+    applied = args.get("applied", "")
     return render_page(
         "access/scopes.html",
         session,
-        who,
-        here="scopes",
-        agents=[(one, [build_cell(one, slug) for slug in columns]) for one in agents],
+        section="scopes",
+        agents=[(agent, [build_cell(agent, slug) for slug in columns]) for agent in agents],
         columns=columns,
-        next_column=rest[MAX_PROJECT_COLUMNS] if rest[MAX_PROJECT_COLUMNS:] else None,
-        first_column=not begin or project is not None,
-        begin=begin,
+        next_column=remaining[MAX_PROJECT_COLUMNS] if remaining[MAX_PROJECT_COLUMNS:] else None,
+        first_column=not start_slug or project is not None,
+        start_slug=start_slug,
         slugs=slugs,
-        begins=begins,
+        name_prefix=name_prefix,
         project=project,
         verb=verb,
         verbs=list(Verb),
         page_token=token,
-        first="page" not in asked,
+        is_first_page="page" not in args,
         applied=int(applied) if applied.isascii() and applied.isdigit() else None,
-        **_common_context(who),
+        **_common_context(),
     )
 
 
 @blueprint.get("/scopes/history")
 @permission_required(Right.AUDIT_READ)
-def history(session: Session, who: SignedIn) -> Response:
-    """What was assigned and withdrawn, newest first."""
-    admin, agent = administrator(who), request.args.get("agent") or None
+def history(session: Session) -> Response:
+    """List granted and withdrawn scopes, newest first."""
+    admin, agent = current_user.admin, request.args.get("agent") or None
     page = list_entries(
         session,
         admin.tenant_id,
@@ -119,16 +120,15 @@ def history(session: Session, who: SignedIn) -> Response:
         action=Action.GRANT_ASSIGN,
         target=agent,
     )
-    found = group_grant_changes(page.entries)
-    ids = [text for one in found for text in (one.agent, one.actor)]
+    changes = group_grant_changes(page.entries)
+    ids = [text for change in changes for text in (change.agent, change.actor)]
     return render_page(
         "access/scope_history.html",
         session,
-        who,
-        here="scopes",
-        entries=found,
+        section="scopes",
+        entries=changes,
         page_token=page.next_page_token,
-        first="page" not in request.args,
+        is_first_page="page" not in request.args,
         agent=agent,
         names=called(session, admin.tenant_id, [*ids, agent]),
     )
@@ -136,145 +136,153 @@ def history(session: Session, who: SignedIn) -> Response:
 
 @blueprint.get("/scopes/<agent_id>")
 @permission_required(Right.AGENTS_READ)
-def show(session: Session, who: SignedIn, agent_id: str) -> Response:
-    """One agent's, as a form; a template of the address is ticked there, and nothing is saved by that."""
-    admin, asked = administrator(who), request.args
-    machine = read_machine(session, admin, PrincipalKind.AGENT, agent_id)
-    if machine.status is MachineStatus.REMOVED:
+def show(session: Session, agent_id: str) -> Response:
+    """Show one agent's scopes as a form. The parameter `template` preselects actions."""
+    admin, args = current_user.admin, request.args
+    client = read_machine(session, admin, PrincipalKind.AGENT, agent_id)
+    if client.status is MachineStatus.REMOVED:
         raise NotFound
-    one = Granted(machine.id, machine.name, machine.status, grants_of(session, machine.id))
+    agent = Granted(client.id, client.name, client.status, grants_of(session, client.id))
     slugs = sorted(projects_of(session, admin.tenant_id))
-    begin = asked.get("from", "")
-    rest = [slug for slug in slugs if slug >= begin]
-    template = BUILTIN_TEMPLATES_BY_NAME.get(asked.get("template", ""))
-    project = asked.get("project", "")
-    cells = [build_cell(one, slug) for slug in [EVERY, *rest[:MAX_PROJECT_ROWS]]]
+    start_slug = args.get("from", "")
+    remaining = [slug for slug in slugs if slug >= start_slug]
+    template = BUILTIN_TEMPLATES_BY_NAME.get(args.get("template", ""))
+    project = args.get("project", "")
+    cells = [build_cell(agent, slug) for slug in [EVERY, *remaining[:MAX_PROJECT_ROWS]]]
     return render_page(
         "access/agent_scopes.html",
         session,
-        who,
-        here="scopes",
-        agent=one,
+        section="scopes",
+        agent=agent,
         cells=cells,
-        ticked={
+        checked_actions={
             cell.project: template.verbs
             if template is not None and cell.project == project
             else cell.granted
             for cell in cells
         },
-        chosen=template,
+        selected_template=template,
         project=project,
         slugs=slugs,
-        next_row=rest[MAX_PROJECT_ROWS] if rest[MAX_PROJECT_ROWS:] else None,
-        begin=begin,
-        **_common_context(who),
+        next_row=remaining[MAX_PROJECT_ROWS] if remaining[MAX_PROJECT_ROWS:] else None,
+        start_slug=start_slug,
+        **_common_context(),
     )
 
 
-def _common_context(who: SignedIn) -> dict[str, Any]:
-    may_change = may(who.operator.role, Right.GRANTS_WRITE)
+def _common_context() -> dict[str, Any]:
+    may_change = current_user.can(Right.GRANTS_WRITE)
     return {
         "templates": BUILTIN_TEMPLATES,
-        "short": ABBREVIATIONS,
-        "keys": SHORTCUT_KEYS,
+        "abbreviations": ABBREVIATIONS,
+        "shortcut_keys": SHORTCUT_KEYS,
         "may_change": may_change,
-        "editable": may_change and who.recent,
+        "editable": may_change and current_user.recent,
     }
 
 
 @blueprint.post("/scopes/preview")
-@permission_required(Right.GRANTS_WRITE, most_bytes=MAX_FORM_BYTES)
-def preview(session: Session, who: SignedIn) -> Response:
-    """Who would lose and gain what: a page, or for the matrix the part of it (htmx)."""
-    changes = _parse_changes(session, administrator(who))
-    return render_preview(session, who, changes)
+@permission_required(
+    Right.GRANTS_WRITE,
+    max_bytes=MAX_FORM_BYTES,
+    sudo_label="See what the changes would do",
+    changes=Affects.SCOPES,
+)
+def preview(session: Session) -> Response:
+    """Show what the changes would do, as a page or as an htmx fragment for the matrix."""
+    changes = _parse_changes(session, current_user.admin)
+    return render_preview(session, changes)
 
 
 @blueprint.post("/scopes/apply")
-@permission_required(Right.GRANTS_WRITE, most_bytes=MAX_FORM_BYTES)
-def apply(session: Session, who: SignedIn) -> Response:
-    """Carry them out."""
-    admin, reason = administrator(who), request.form.get("why", "").strip()
+@permission_required(
+    Right.GRANTS_WRITE,
+    max_bytes=MAX_FORM_BYTES,
+    sudo_label="See what the changes would do",
+    sudo_resume="console.scopes.preview",
+    changes=Affects.SCOPES,
+)
+def apply(session: Session) -> Response:
+    """Apply all the changes, or none of them."""
+    admin, reason = current_user.admin, request.form.get("why", "").strip()
     changes = _parse_changes(session, admin)
     if not changes:
-        return render_preview(session, who, changes, status=422)
+        return render_preview(session, changes, status=422)
     if len(changes) > MOST_CHANGES:
-        return render_preview(session, who, changes)
+        return render_preview(session, changes)
     if not reason or len(reason) > REASON_CHARACTERS:
-        return render_preview(session, who, changes, status=422, fault=REASON_REQUIRED)
+        return render_preview(session, changes, status=422, error=REASON_REQUIRED)
     try:
-        unfit = change_grants(session, admin, changes, reason=reason)
-    except ValidationFailed as error:
-        faults = error.members.get("errors") or [{}]
-        fault = f"{faults[0].get('detail', error.detail)}. Nothing was changed."
-        return render_preview(session, who, changes, status=422, fault=fault.capitalize())
-    if unfit:
-        left = [one for one in changes if one not in unfit]
-        return render_preview(session, who, left, status=409, fault=GRANTS_CHANGED)
-    return redirect(f"/scopes?applied={len(changes)}")
+        stale = change_grants(session, admin, changes, reason=reason)
+    except ValidationFailed as exc:
+        errors = exc.members.get("errors") or [{}]
+        error = f"{errors[0].get('detail', exc.detail)}. Nothing was changed."
+        return render_preview(session, changes, status=422, error=error.capitalize())
+    if stale:
+        remaining = [change for change in changes if change not in stale]
+        return render_preview(session, remaining, status=409, error=GRANTS_CHANGED)
+    return redirect(url_for("console.scopes.index", applied=len(changes)))
 
 
 def render_preview(
     session: Session,
-    who: SignedIn,
     changes: Sequence[Change],
     *,
     status: int = 200,
-    fault: str | None = None,
-    why: str = "",
+    error: str | None = None,
+    default_reason: str = "",
 ) -> Response:
-    """The page of what these would do. `why`: what stands there as the reason before one is given."""
+    """Render the effects of the changes. `default_reason` fills the reason field at first."""
     if len(changes) > MOST_CHANGES:
-        changes, status, fault = changes[:MOST_CHANGES], 422, TOO_MANY_CHANGES
-    part = "HX-Request" in request.headers
+        changes, status, error = changes[:MOST_CHANGES], 422, TOO_MANY_CHANGES
+    is_fragment = bool(htmx)
     return render_page(
-        "access/_scope_effects.html" if part else "access/scope_preview.html",
+        "access/_scope_effects.html" if is_fragment else "access/scope_preview.html",
         session,
-        who,
-        here="scopes",
+        section="scopes",
         status=status,
-        effects=effects_of(session, administrator(who), changes),
+        effects=effects_of(session, current_user.admin, changes),
         changes=changes,
-        part=part,
-        fault=fault,
-        reason=request.form.get("why", why)[:MAX_ECHOED_LENGTH],
-        most=COUNTED,
-        most_agents=AGENTS,
-        most_reason=REASON_CHARACTERS,
-        short=ABBREVIATIONS,
+        is_fragment=is_fragment,
+        error=error,
+        reason=request.form.get("why", default_reason)[:MAX_ECHOED_LENGTH],
+        count_cap=COUNTED,
+        max_agents=AGENTS,
+        max_reason_length=REASON_CHARACTERS,
+        abbreviations=ABBREVIATIONS,
     )
 
 
 def _parse_changes(session: Session, admin: Administrator) -> list[Change]:
-    """Those named one by one, or what was changed in an agent's form and is otherwise now."""
+    """Return the changes that the matrix lists, or that were made in one agent's form."""
     form = request.form
-    named = [change for text in form.getlist("change") if (change := read_change(text))]
+    listed = [change for text in form.getlist("change") if (change := read_change(text))]
     agent = form.get("agent", "")
     if agent:
-        named += _parse_agent_form(session, admin, agent)
-    changes = sorted(set(named))
+        listed += _parse_agent_form(session, admin, agent)
+    changes = sorted(set(listed))
     known = {EVERY, *projects_of(session, admin.tenant_id)}
     return [change for change in changes if change.project in known]
 
 
 def _parse_agent_form(session: Session, admin: Administrator, agent: str) -> list[Change]:
-    found = find_machine(session, admin.tenant_id, PrincipalKind.AGENT, agent)
-    held = grants_of(session, found.id)
-    ticked = {parse_scope(text) for text in request.form.getlist("grant")}
-    had = {parse_scope(text) for text in request.form.getlist("had")}
+    client = find_machine(session, admin.tenant_id, PrincipalKind.AGENT, agent)
+    current = grants_of(session, client.id)
+    selected = {parse_scope(text) for text in request.form.getlist("grant")}
+    displayed = {parse_scope(text) for text in request.form.getlist("had")}
     changes = []
     for project in request.form.getlist("shown"):
         for verb in Verb:
             scope = ProjectScope(project, verb)
-            wanted = scope in ticked
-            if wanted is not (scope in held) and wanted is not (scope in had):
-                changes.append(Change(agent, project, verb.value, scope in ticked))
+            wanted = scope in selected
+            if wanted is not (scope in current) and wanted is not (scope in displayed):
+                changes.append(Change(agent, project, verb.value, scope in selected))
     return changes
 
 
 @dataclass(slots=True)
 class GrantChange:
-    """One decision about one agent."""
+    """One change to one agent's scopes, combined from its audit entries."""
 
     at: datetime
     agent: str
@@ -287,21 +295,25 @@ class GrantChange:
 
     @property
     def lines(self) -> list[tuple[str, str, str]]:
-        """(what was done, the project or nothing, the verbs or the scope), withdrawn before given."""
-        told = [("withdrawn", *_split_scope(scope)) for scope in self.withdrawn]
-        told += [("given", *_split_scope(scope)) for scope in self.given]
-        places = dict.fromkeys((done, project) for done, project, _ in told)
+        """Triples of the kind of change, the project and the actions, withdrawn before given."""
+        items = [("withdrawn", *_split_scope(scope)) for scope in self.withdrawn]
+        items += [("given", *_split_scope(scope)) for scope in self.given]
+        groups = dict.fromkeys((change, project) for change, project, _ in items)
         return [
-            (done, project, ", ".join(verb for *place, verb in told if place == [done, project]))
-            for done, project in places
+            (
+                change,
+                project,
+                ", ".join(verb for *group, verb in items if group == [change, project]),
+            )
+            for change, project in groups
         ]
 
 
 def group_grant_changes(entries: Iterable[Recorded]) -> list[GrantChange]:
-    """Newest first, as the entries come."""
-    found: list[GrantChange] = []
+    """Combine consecutive audit entries about the same agent and request, keeping their order."""
+    changes: list[GrantChange] = []
     for entry in entries:
-        last = found[-1] if found else None
+        last = changes[-1] if changes else None
         same = (
             last is not None
             and entry.request_id is not None
@@ -310,7 +322,7 @@ def group_grant_changes(entries: Iterable[Recorded]) -> list[GrantChange]:
         if last is None or not same:
             actor = entry.actor_id or f"the {entry.actor_kind}"
             last = GrantChange(entry.at, entry.target or "", actor, entry.request_id)
-            found.append(last)
+            changes.append(last)
         reason = entry.reason or ""
         if reason.startswith(_WITHDRAWN):
             last.withdrawn = [*_parse_scopes(reason, _WITHDRAWN), *last.withdrawn]
@@ -318,11 +330,11 @@ def group_grant_changes(entries: Iterable[Recorded]) -> list[GrantChange]:
             last.given = [*_parse_scopes(reason, _GIVEN), *last.given]
         elif reason.startswith(_WHY):
             last.why = reason.removeprefix(_WHY)
-        elif reason.startswith(("agent:", "tenant:")):  # it was made with them
+        elif reason.startswith(("agent:", "tenant:")):  # The agent was created with these.
             last.given = [*_parse_scopes(reason, ""), *last.given]
         elif reason:
             last.other = reason
-    return found
+    return changes
 
 
 def _parse_scopes(reason: str, label: str) -> list[str]:

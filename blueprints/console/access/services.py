@@ -1,12 +1,13 @@
-"""Services: producers and administrators without an inbox; what they may do, and by what they come in."""
+"""Services, which are API clients without an inbox, with their scopes and credentials."""
 
 from __future__ import annotations
 
 from collections.abc import Mapping
 
-from flask import Blueprint, Response, request
+from flask import Blueprint, Response, request, url_for
 from werkzeug.datastructures import MultiDict
 
+from blueprints.changed import Affects
 from blueprints.console.forms import (
     ALREADY_SUBMITTED,
     field_errors,
@@ -15,8 +16,9 @@ from blueprints.console.forms import (
     save_result,
 )
 from blueprints.console.guard import permission_required
-from blueprints.console.layout import administrator, render_page
+from blueprints.console.layout import render_page
 from blueprints.console.responses import redirect
+from blueprints.console.user import current_user
 from extensions import house
 from restante.bridges.push_credentials import MAX_LIVE
 from restante.errors import TooManyKeys, ValidationFailed
@@ -31,10 +33,9 @@ from restante.identity.machine_credentials import (
 from restante.identity.machine_list import MachineStatus, list_machines, read_machine
 from restante.identity.machine_status import set_status
 from restante.identity.principal import PrincipalKind
-from restante.identity.roles import Right, may
+from restante.identity.roles import Right
 from restante.identity.scopes import TenantScope
 from restante.identity.service_enrolment import enrol_service
-from restante.identity.sessions import SignedIn
 from restante.storage.transaction import Session
 
 blueprint = Blueprint("services", __name__)
@@ -57,7 +58,7 @@ SCOPE_DESCRIPTIONS: Mapping[TenantScope, str] = {
     TenantScope.QUARANTINE_WRITE: "redrive, amend and discard quarantined events",
     TenantScope.AUDIT_READ: "read the audit",
 }
-"""What producers need first."""
+"""The scopes that producers need come first."""
 SCOPE_GROUPS = {
     "Events and memory": ("events", "memory"),
     "Agents and scopes": ("agents", "grants"),
@@ -65,187 +66,183 @@ SCOPE_GROUPS = {
     "Quarantine and audit": ("quarantine", "audit"),
 }
 PRIVILEGED_SCOPES = (TenantScope.AGENTS_WRITE, TenantScope.GRANTS_WRITE)
-"""Whoever has one of these changes what others are and may do."""
+"""These scopes allow changing other clients and their grants."""
 
 
 @blueprint.get("/services")
 @permission_required(Right.AGENTS_READ)
-def index(session: Session, who: SignedIn) -> Response:
-    """A page of them, by name."""
-    asked = request.args
-    begins, status = asked.get("name", "").strip()[:190], asked.get("state", type=MachineStatus)
-    found = list_machines(
+def index(session: Session) -> Response:
+    """List one page of services, sorted by name."""
+    args = request.args
+    name_prefix, status = args.get("name", "").strip()[:190], args.get("state", type=MachineStatus)
+    page = list_machines(
         session,
-        administrator(who),
+        current_user.admin,
         SERVICE,
         limit=PAGE_SIZE,
-        token=asked.get("page"),
+        token=args.get("page"),
         status=status,
-        begins=begins,
+        begins=name_prefix,
     )
     return render_page(
         "access/services.html",
         session,
-        who,
-        here="services",
-        services=found.machines,
-        page_token=found.next_page_token,
-        first="page" not in asked,
-        begins=begins,
-        wanted=status,
+        section="services",
+        services=page.machines,
+        page_token=page.next_page_token,
+        is_first_page="page" not in args,
+        name_prefix=name_prefix,
+        selected_status=status,
         statuses=list(MachineStatus),
-        may_create=may(who.operator.role, Right.GRANTS_WRITE),
+        may_create=current_user.can(Right.GRANTS_WRITE),
     )
 
 
 @blueprint.get("/services/new")
 @permission_required(Right.GRANTS_WRITE)
-def new(session: Session, who: SignedIn) -> Response:
-    """What a new one is called and may do."""
-    return _render_form(session, who)
+def new(session: Session) -> Response:
+    """Show the form for a new service."""
+    return _render_form(session)
 
 
 @blueprint.post("/services/new")
-@permission_required(Right.GRANTS_WRITE)
-def create(session: Session, who: SignedIn) -> Response:
-    """A new one, and its secret, this once."""
+@permission_required(Right.GRANTS_WRITE, sudo_label="Make the service")
+def create(session: Session) -> Response:
+    """Create a service, and show its secret only in this response."""
     name, scopes = request.form.get("name", "").strip(), _parse_scopes(request.form)
     try:
-        made = enrol_service(session, administrator(who), name=name, scopes=scopes)
+        service = enrol_service(session, current_user.admin, name=name, scopes=scopes)
     except ValidationFailed as error:
-        return _render_form(session, who, status=422, faults=field_errors(error))
-    return _render_secret(session, who, made.public_id, made.client_secret, new=True)
+        return _render_form(session, status=422, errors=field_errors(error))
+    return _render_secret(session, service.public_id, service.client_secret, is_new=True)
 
 
 @blueprint.get("/services/<service_id>")
 @permission_required(Right.AGENTS_READ)
-def show(session: Session, who: SignedIn, service_id: str) -> Response:
-    """What one may do, and what it proves itself by."""
-    return _render_service(session, who, service_id)
+def show(session: Session, service_id: str) -> Response:
+    """Show a service's scopes and credentials."""
+    return _render_service(session, service_id)
 
 
 @blueprint.post("/services/<service_id>/credentials")
-@permission_required(Right.CREDENTIALS_WRITE)
-def create_secret(session: Session, who: SignedIn, service_id: str) -> Response:
-    """Another secret, this once; the one before it stays good until it is revoked."""
-    if previous_result(session, who) is not None:
-        return _render_service(session, who, service_id, status=409, fault=ALREADY_SUBMITTED)
+@permission_required(
+    Right.CREDENTIALS_WRITE, sudo_label="Make another secret of the service", changes=Affects.AGENTS
+)
+def create_secret(session: Session, service_id: str) -> Response:
+    """Create another secret and show it once. Earlier secrets stay valid until they are revoked."""
+    if previous_result(session) is not None:
+        return _render_service(session, service_id, status=409, error=ALREADY_SUBMITTED)
     try:
-        made = add_secret(session, administrator(who), SERVICE, service_id)
+        credential = add_secret(session, current_user.admin, SERVICE, service_id)
     except TooManyKeys as error:
-        return _render_service(session, who, service_id, status=409, fault=error.detail)
-    save_result(session, who, made.public_id.encode())
-    return _render_secret(session, who, service_id, made.secret or "", new=False)
+        return _render_service(session, service_id, status=409, error=error.detail)
+    save_result(session, credential.public_id.encode())
+    return _render_secret(session, service_id, credential.secret or "", is_new=False)
 
 
 @blueprint.post("/services/<service_id>/credentials/<credential_id>/revoke")
-@permission_required(Right.CREDENTIALS_WRITE)
-def revoke(session: Session, who: SignedIn, service_id: str, credential_id: str) -> Response:
-    """It proves nothing any more."""
-    revoke_credential(session, administrator(who), SERVICE, service_id, credential_id)
-    return redirect(f"/services/{service_id}#credentials")
+@permission_required(
+    Right.CREDENTIALS_WRITE, sudo_label="Revoke the credential", changes=Affects.AGENTS
+)
+def revoke(session: Session, service_id: str, credential_id: str) -> Response:
+    """Revoke a credential."""
+    revoke_credential(session, current_user.admin, SERVICE, service_id, credential_id)
+    return redirect(url_for("console.services.show", service_id=service_id, _anchor="credentials"))
 
 
 @blueprint.post("/services/<service_id>/disable")
 @permission_required(Right.AGENTS_WRITE)
-def disable(session: Session, who: SignedIn, service_id: str) -> Response:
-    """Its tokens end within a second."""
-    return _change_status(session, who, service_id, MachineStatus.DISABLED)
+def disable(session: Session, service_id: str) -> Response:
+    """Disable the service. Its tokens end within a second."""
+    return _change_status(session, service_id, MachineStatus.DISABLED)
 
 
 @blueprint.post("/services/<service_id>/enable")
 @permission_required(Right.AGENTS_WRITE)
-def enable(session: Session, who: SignedIn, service_id: str) -> Response:
-    """It gets tokens again."""
-    return _change_status(session, who, service_id, MachineStatus.ACTIVE)
+def enable(session: Session, service_id: str) -> Response:
+    """Enable a disabled service."""
+    return _change_status(session, service_id, MachineStatus.ACTIVE)
 
 
 @blueprint.post("/services/<service_id>/remove")
 @permission_required(Right.AGENTS_WRITE)
-def remove(session: Session, who: SignedIn, service_id: str) -> Response:
-    """For good."""
-    return _change_status(session, who, service_id, MachineStatus.REMOVED)
+def remove(session: Session, service_id: str) -> Response:
+    """Remove the service permanently."""
+    return _change_status(session, service_id, MachineStatus.REMOVED)
 
 
-def _change_status(
-    session: Session, who: SignedIn, service_id: str, status: MachineStatus
-) -> Response:
-    changed = set_status(session, administrator(who), SERVICE, service_id, status)
-    return redirect(f"/services/{changed.public_id}")
+def _change_status(session: Session, service_id: str, status: MachineStatus) -> Response:
+    changed = set_status(session, current_user.admin, SERVICE, service_id, status)
+    return redirect(url_for("console.services.show", service_id=changed.public_id))
 
 
 def _render_form(
-    session: Session, who: SignedIn, *, status: int = 200, faults: dict[str, str] | None = None
+    session: Session, *, status: int = 200, errors: dict[str, str] | None = None
 ) -> Response:
     form = request.form
     return render_page(
         "access/service_new.html",
         session,
-        who,
-        here="services",
+        section="services",
         status=status,
         groups=_group_scopes(),
-        far=PRIVILEGED_SCOPES,
+        privileged_scopes=PRIVILEGED_SCOPES,
         name=form.get("name", "")[:190],
-        ticked=form.getlist("scope"),
-        more=form.get("more", "")[:4_000],
-        faults=faults or {},
+        checked_scopes=form.getlist("scope"),
+        extra_scopes=form.get("more", "")[:4_000],
+        errors=errors or {},
     )
 
 
 def _render_service(
     session: Session,
-    who: SignedIn,
     service_id: str,
     *,
     status: int = 200,
-    fault: str | None = None,
+    error: str | None = None,
 ) -> Response:
-    admin, role = administrator(who), who.operator.role
-    found = read_machine(session, admin, SERVICE, service_id)
-    held = list_credentials(session, admin, SERVICE, service_id, limit=MAX_CREDENTIALS)
-    secrets = [one for one in held.credentials if one.kind == "client_secret"]
+    admin = current_user.admin
+    service = read_machine(session, admin, SERVICE, service_id)
+    page = list_credentials(session, admin, SERVICE, service_id, limit=MAX_CREDENTIALS)
+    secrets = [credential for credential in page.credentials if credential.kind == "client_secret"]
     return render_page(
         "access/service.html",
         session,
-        who,
-        here="services",
+        section="services",
         status=status,
-        service=found,
+        service=service,
         scopes=[
-            (text, _describe_scope(text)) for text in sorted(map(str, grants_of(session, found.id)))
+            (text, _describe_scope(text))
+            for text in sorted(map(str, grants_of(session, service.id)))
         ],
-        credentials=held.credentials,
-        fault=fault,
+        credentials=page.credentials,
+        error=error,
         form_key=new_form_key(),
-        room=len(secrets) < MOST_SECRETS,
-        may_change=may(role, Right.AGENTS_WRITE),
-        may_credentials=may(role, Right.CREDENTIALS_WRITE),
+        can_add_secret=len(secrets) < MOST_SECRETS,
+        may_change=current_user.can(Right.AGENTS_WRITE),
+        may_credentials=current_user.can(Right.CREDENTIALS_WRITE),
     )
 
 
-def _render_secret(
-    session: Session, who: SignedIn, service_id: str, secret: str, *, new: bool
-) -> Response:
-    found = read_machine(session, administrator(who), SERVICE, service_id)
+def _render_secret(session: Session, service_id: str, secret: str, *, is_new: bool) -> Response:
+    service = read_machine(session, current_user.admin, SERVICE, service_id)
     return render_page(
         "access/service_secret.html",
         session,
-        who,
-        here="services",
-        service=found,
+        section="services",
+        service=service,
         secret=secret,
-        new=new,
+        new=is_new,
         url=house().settings.public_url,
     )
 
 
 def _group_scopes() -> dict[str, list[tuple[TenantScope, str]]]:
-    """By what they are about → (scope, words), as a form shows them."""
+    """Return (scope, description) pairs under each heading of the form."""
     return {
         title: [
-            (scope, words)
-            for scope, words in SCOPE_DESCRIPTIONS.items()
+            (scope, description)
+            for scope, description in SCOPE_DESCRIPTIONS.items()
             if scope.split(":")[1] in parts
         ]
         for title, parts in SCOPE_GROUPS.items()
@@ -253,11 +250,14 @@ def _group_scopes() -> dict[str, list[tuple[TenantScope, str]]]:
 
 
 def _describe_scope(scope: str) -> str:
-    """Of a scope as it is written; nothing where it explains itself."""
-    return next((words for known, words in SCOPE_DESCRIPTIONS.items() if known.value == scope), "")
+    """Return a tenant scope's description, or an empty string for any other scope."""
+    return next(
+        (description for known, description in SCOPE_DESCRIPTIONS.items() if known.value == scope),
+        "",
+    )
 
 
 def _parse_scopes(form: MultiDict[str, str]) -> list[str]:
-    """Those ticked, then those typed one a line, as they are written."""
+    """Return the selected scopes, then the typed ones, without duplicates."""
     typed = form.get("more", "").split()
     return list(dict.fromkeys([*form.getlist("scope"), *typed]))

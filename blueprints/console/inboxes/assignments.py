@@ -1,11 +1,12 @@
-"""Assignments: who has which work and why, what nobody has; and calling one off."""
+"""Assignments: which agent has which work and why, with cancelling and reassigning."""
 
 from __future__ import annotations
 
 from urllib.parse import urlencode
 
-from flask import Blueprint, Response, request
+from flask import Blueprint, Response, request, url_for
 
+from blueprints.changed import Affects
 from blueprints.console.forms import (
     InvalidInput,
     create_once,
@@ -14,10 +15,11 @@ from blueprints.console.forms import (
     previous_result,
 )
 from blueprints.console.guard import permission_required
-from blueprints.console.layout import administrator, render_page
+from blueprints.console.layout import render_page
 from blueprints.console.quarantine.filter import INVALID_CHOICE, UNKNOWN_ID
 from blueprints.console.quarantine.redrive import MAX_REASON_LENGTH
 from blueprints.console.responses import redirect
+from blueprints.console.user import current_user
 from restante.coordination.assignment_list import (
     ORDER,
     cancel_assignment,
@@ -29,8 +31,7 @@ from restante.coordination.reassigning import OPEN, look
 from restante.coordination.reassigning import reassign as reassign_assignment
 from restante.errors import EventFinal, ValidationFailed
 from restante.identity.called import agent_called, called
-from restante.identity.roles import Right, may
-from restante.identity.sessions import SignedIn
+from restante.identity.roles import Right
 from restante.inbox.lifecycle import Status
 from restante.inbox.reachability import reach
 from restante.storage.ids import Prefix, decode_id, encode_id
@@ -48,217 +49,215 @@ POLICY_CHOICE_CHANGED = (
 
 @blueprint.get("/assignments")
 @permission_required(Right.EVENTS_READ)
-def index(session: Session, who: SignedIn) -> Response:
-    """Those that nobody has come first."""
-    admin, asked = administrator(who), request.args
-    state = asked.get("state", type=State)
-    if asked.get("state") and state is None:
-        raise InvalidInput(join_errors({"state": INVALID_CHOICE}), there="/assignments")
-    agent = asked.get("agent", "").strip()[:190]
+def index(session: Session) -> Response:
+    """List assignments, the unroutable ones first."""
+    admin, args = current_user.admin, request.args
+    state = args.get("state", type=State)
+    if args.get("state") and state is None:
+        raise InvalidInput(
+            join_errors({"state": INVALID_CHOICE}), back_url=url_for("console.assignments.index")
+        )
+    agent = args.get("agent", "").strip()[:190]
     agent_id = (agent_called(session, admin.tenant_id, agent) or UNKNOWN_ID) if agent else None
-    found, token = list_assignments(
+    assignments, token = list_assignments(
         session,
         admin,
         limit=PAGE_SIZE,
-        token=asked.get("page"),
+        token=args.get("page"),
         state=state,
         agent_id=agent_id,
     )
-    parties = [name for one in found for name in (one.agent_id, one.created_by)]
+    parties = [name for item in assignments for name in (item.agent_id, item.created_by)]
     return render_page(
         "inboxes/assignments.html",
         session,
-        who,
-        here="assignments",
-        assignments=found,
+        section="assignments",
+        assignments=assignments,
         page_token=token,
-        first="page" not in asked,
-        wanted=state,
+        is_first_page="page" not in args,
+        selected_state=state,
         agent=agent,
-        of_agent=urlencode({"agent": agent}) if agent else "",
+        agent_query=urlencode({"agent": agent}) if agent else "",
         states=ORDER,
-        may_reassign=may(who.operator.role, Right.ASSIGNMENTS_REASSIGN),
+        may_reassign=current_user.can(Right.ASSIGNMENTS_REASSIGN),
         names=called(session, admin.tenant_id, parties),
     )
 
 
 @blueprint.get("/assignments/<assignment_id>")
 @permission_required(Right.EVENTS_READ)
-def show(session: Session, who: SignedIn, assignment_id: str) -> Response:
-    """One, with every decision about it."""
-    return _render_assignment(session, who, assignment_id)
+def show(session: Session, assignment_id: str) -> Response:
+    """Show an assignment with all its routing decisions."""
+    return _render_assignment(session, assignment_id)
 
 
 @blueprint.post("/assignments/<assignment_id>/cancel")
-@permission_required(Right.EVENTS_CANCEL)
-def cancel(session: Session, who: SignedIn, assignment_id: str) -> Response:
-    """Call it off. Whoever holds its event is asked to stop."""
-    raw = decode_id(Prefix.ASSIGNMENT, assignment_id)
-    admin, reason = administrator(who), request.form.get("why", "").strip()
+@permission_required(Right.EVENTS_CANCEL, changes=Affects.ASSIGNMENTS)
+def cancel(session: Session, assignment_id: str) -> Response:
+    """Cancel an assignment. An agent that has claimed its event is asked to stop."""
+    raw_id = decode_id(Prefix.ASSIGNMENT, assignment_id)
+    admin, reason = current_user.admin, request.form.get("why", "").strip()
     if not 0 < len(reason) <= MAX_REASON_LENGTH:
-        fault = f"Say why, in at most {MAX_REASON_LENGTH:,} characters. Nothing was done."
-        return _render_assignment(session, who, assignment_id, status=422, fault=fault)
+        error = f"Say why, in at most {MAX_REASON_LENGTH:,} characters. Nothing was done."
+        return _render_assignment(session, assignment_id, status=422, error=error)
     try:
-        cancel_assignment(session, admin, raw, reason)
+        cancel_assignment(session, admin, raw_id, reason)
     except EventFinal:
-        fault = "It has ended meanwhile. Nothing was done."
-        return _render_assignment(session, who, assignment_id, status=409, fault=fault)
-    return redirect(f"/assignments/{assignment_id}")
+        error = "It has ended meanwhile. Nothing was done."
+        return _render_assignment(session, assignment_id, status=409, error=error)
+    return redirect(url_for("console.assignments.show", assignment_id=assignment_id))
 
 
 def _render_assignment(
     session: Session,
-    who: SignedIn,
     assignment_id: str,
     *,
     status: int = 200,
-    fault: str | None = None,
+    error: str | None = None,
 ) -> Response:
-    admin = administrator(who)
-    found = read_assignment(session, admin, decode_id(Prefix.ASSIGNMENT, assignment_id))
-    one = found.assignment
-    considered = [c["agent_id"] for decision in found.decisions for c in decision["candidates"]]
-    parties = [one.agent_id, one.created_by, *considered, *(e.agent_id for e in found.events)]
-    unread = bool(found.events) and found.events[-1].status is Status.PENDING
+    admin = current_user.admin
+    details = read_assignment(session, admin, decode_id(Prefix.ASSIGNMENT, assignment_id))
+    assignment = details.assignment
+    considered = [c["agent_id"] for decision in details.decisions for c in decision["candidates"]]
+    parties = [
+        assignment.agent_id,
+        assignment.created_by,
+        *considered,
+        *(e.agent_id for e in details.events),
+    ]
+    unread = bool(details.events) and details.events[-1].status is Status.PENDING
     return render_page(
         "inboxes/assignment.html",
         session,
-        who,
-        here="assignments",
+        section="assignments",
         status=status,
-        assignment=one,
-        decisions=found.decisions,
-        events=found.events,
-        fault=fault,
+        assignment=assignment,
+        decisions=details.decisions,
+        events=details.events,
+        error=error,
         names=called(session, admin.tenant_id, parties),
-        stuck=unread and one.unread_ms is None and _is_offline(session, one.agent_id),
-        may_reassign=may(who.operator.role, Right.ASSIGNMENTS_REASSIGN) and one.state in OPEN,
-        may_cancel=may(who.operator.role, Right.EVENTS_CANCEL) and one.state in OPEN,
+        stuck=unread and assignment.unread_ms is None and _is_offline(session, assignment.agent_id),
+        may_reassign=current_user.can(Right.ASSIGNMENTS_REASSIGN) and assignment.state in OPEN,
+        may_cancel=current_user.can(Right.EVENTS_CANCEL) and assignment.state in OPEN,
     )
 
 
 def _is_offline(session: Session, agent_id: str | None) -> bool:
-    raw = decode_id(Prefix.AGENT, agent_id or "")
-    return raw is not None and reach(session, raw)["mode"] == "away"
+    raw_id = decode_id(Prefix.AGENT, agent_id or "")
+    return raw_id is not None and reach(session, raw_id)["mode"] == "away"
 
 
 @blueprint.get("/assignments/<assignment_id>/reassign")
 @permission_required(Right.ASSIGNMENTS_REASSIGN)
-def confirm_reassign(session: Session, who: SignedIn, assignment_id: str) -> Response:
-    """What it would do now; `also`: another agent that is considered."""
-    return _render_reassign_form(session, who, assignment_id)
+def confirm_reassign(session: Session, assignment_id: str) -> Response:
+    """Preview a reassignment. The parameter `also` adds an agent to the candidates."""
+    return _render_reassign_form(session, assignment_id)
 
 
 @blueprint.post("/assignments/<assignment_id>/reassign")
-@permission_required(Right.ASSIGNMENTS_REASSIGN)
-def reassign(session: Session, who: SignedIn, assignment_id: str) -> Response:
-    """Do what the form says; or only look at another agent, with what was typed so far."""
-    form, admin = request.form, administrator(who)
+@permission_required(Right.ASSIGNMENTS_REASSIGN, changes=Affects.ASSIGNMENTS)
+def reassign(session: Session, assignment_id: str) -> Response:
+    """Reassign the assignment, or show the form again with another candidate."""
+    form, admin = request.form, current_user.admin
     if "consider" in form:
-        return _render_reassign_form(session, who, assignment_id)
-    raw, to = decode_id(Prefix.ASSIGNMENT, assignment_id), form.get("to", "")
-    if previous_result(session, who) is not None:
-        return redirect(f"/assignments/{assignment_id}")
+        return _render_reassign_form(session, assignment_id)
+    raw_id, to = decode_id(Prefix.ASSIGNMENT, assignment_id), form.get("to", "")
+    if previous_result(session) is not None:
+        return redirect(url_for("console.assignments.show", assignment_id=assignment_id))
     reason = form.get("why", "").strip()
     if not 0 < len(reason) <= MAX_REASON_LENGTH:
-        fault = f"Say why, in at most {MAX_REASON_LENGTH:,} characters. Nothing was done."
-        return _render_reassign_form(
-            session, who, assignment_id, status=422, fault=fault, field="why"
-        )
+        error = f"Say why, in at most {MAX_REASON_LENGTH:,} characters. Nothing was done."
+        return _render_reassign_form(session, assignment_id, status=422, error=error, field="why")
     agent_id = None
     if to != BY_POLICY and (agent_id := decode_id(Prefix.AGENT, to)) is None:
-        fault = "Choose who gets it. Nothing was done."
-        return _render_reassign_form(
-            session, who, assignment_id, status=422, fault=fault, field="to"
-        )
+        error = "Choose who gets it. Nothing was done."
+        return _render_reassign_form(session, assignment_id, status=422, error=error, field="to")
     try:
         if agent_id is None:
-            chosen = look(session, admin, raw).to
-            if chosen and encode_id(Prefix.AGENT, chosen.agent_id) != form.get("policy"):
+            policy_choice = look(session, admin, raw_id).to
+            if policy_choice and encode_id(Prefix.AGENT, policy_choice.agent_id) != form.get(
+                "policy"
+            ):
                 return _render_reassign_form(
-                    session, who, assignment_id, status=409, fault=POLICY_CHOICE_CHANGED
+                    session, assignment_id, status=409, error=POLICY_CHOICE_CHANGED
                 )
         create_once(
             session,
-            who,
             lambda: reassign_assignment(
                 session,
                 admin,
-                raw,
+                raw_id,
                 reason=reason,
                 agent_id=agent_id,
                 force=form.get("force") == "yes",
             ),
         )
     except EventFinal:
-        return _render_reassign_form(session, who, assignment_id, status=409, fault=ALREADY_ENDED)
-    except ValidationFailed as error:
-        (told,) = error.members["errors"]
-        detail = told["detail"]
+        return _render_reassign_form(session, assignment_id, status=409, error=ALREADY_ENDED)
+    except ValidationFailed as exc:
+        (first_error,) = exc.members["errors"]
+        detail = first_error["detail"]
         return _render_reassign_form(
             session,
-            who,
             assignment_id,
             status=422,
-            fault=f"{detail[:1].upper()}{detail[1:]}. Nothing was done.",
-            field=told["pointer"].removeprefix("/"),
+            error=f"{detail[:1].upper()}{detail[1:]}. Nothing was done.",
+            field=first_error["pointer"].removeprefix("/"),
         )
-    return redirect(f"/assignments/{assignment_id}")
+    return redirect(url_for("console.assignments.show", assignment_id=assignment_id))
 
 
 def _render_reassign_form(
     session: Session,
-    who: SignedIn,
     assignment_id: str,
     *,
     status: int = 200,
-    fault: str | None = None,
+    error: str | None = None,
     field: str | None = None,
 ) -> Response:
-    admin, asked = administrator(who), request.values
-    raw = decode_id(Prefix.ASSIGNMENT, assignment_id)
-    one = read_assignment(session, admin, raw).assignment
-    also, to = asked.get("also", "").strip()[:190], asked.get("to", "")
-    move = named = None
+    admin, args = current_user.admin, request.values
+    raw_id = decode_id(Prefix.ASSIGNMENT, assignment_id)
+    assignment = read_assignment(session, admin, raw_id).assignment
+    also, to = args.get("also", "").strip()[:190], args.get("to", "")
+    move = extra_id = None
     try:
-        move = look(session, admin, raw)
+        move = look(session, admin, raw_id)
         if also:
-            named = decode_id(Prefix.AGENT, also) or agent_called(session, admin.tenant_id, also)
-            named_move = look(session, admin, raw, agent_id=named or UNKNOWN_ID)
-            others = [c for c in named_move.candidates if c not in move.candidates]
+            extra_id = decode_id(Prefix.AGENT, also) or agent_called(session, admin.tenant_id, also)
+            extra_move = look(session, admin, raw_id, agent_id=extra_id or UNKNOWN_ID)
+            others = [c for c in extra_move.candidates if c not in move.candidates]
         else:
             others = []
     except EventFinal:
-        status, fault, others = 409, fault or ALREADY_ENDED, []
-    except ValidationFailed as error:
-        detail = error.members["errors"][0]["detail"]
-        status, fault, others = 409, f"{detail[:1].upper()}{detail[1:]}.", []
+        status, error, others = 409, error or ALREADY_ENDED, []
+    except ValidationFailed as exc:
+        detail = exc.members["errors"][0]["detail"]
+        status, error, others = 409, f"{detail[:1].upper()}{detail[1:]}.", []
     candidates = [*move.candidates, *others] if move else []
-    has = move.loser if move and move.loses else None
+    holder_id = move.loser if move and move.loses else None
     ids = {c.agent_id: encode_id(Prefix.AGENT, c.agent_id) for c in candidates}
-    free = [ids[c.agent_id] for c in candidates if c.able and c.agent_id != has]
+    eligible = [ids[c.agent_id] for c in candidates if c.able and c.agent_id != holder_id]
     unknown = bool(also) and (
-        named is None or any(c.agent_id == named and not c.able for c in others)
+        extra_id is None or any(c.agent_id == extra_id and not c.able for c in others)
     )
     return render_page(
         "inboxes/reassign.html",
         session,
-        who,
-        here="assignments",
+        section="assignments",
         status=status,
-        assignment=one,
+        assignment=assignment,
         move=move,
         candidates=candidates,
         ids=ids,
-        free=free,
-        choosable=bool(free or (move and move.to)),
+        eligible_ids=eligible,
+        choosable=bool(eligible or (move and move.to)),
         also=also,
         unknown=unknown,
-        to=to or (BY_POLICY if move and move.to else ids.get(named or b"", "")),
-        why=request.form.get("why", "")[:MAX_REASON_LENGTH],
+        to=to or (BY_POLICY if move and move.to else ids.get(extra_id or b"", "")),
+        reason=request.form.get("why", "")[:MAX_REASON_LENGTH],
         force="force" in request.form,
         form_key=new_form_key(),
-        fault=fault,
+        error=error,
         field=field,
-        names=called(session, admin.tenant_id, [one.agent_id, *ids.values()]),
+        names=called(session, admin.tenant_id, [assignment.agent_id, *ids.values()]),
     )

@@ -1,17 +1,18 @@
-"""What an agent proves itself by: listed, revoked, and new ones, a secret on the answering page alone."""
+"""An agent's client secrets and public keys."""
 
 from __future__ import annotations
 
 import json
 from typing import Any
 
-from flask import Blueprint, Response, request
+from flask import Blueprint, Response, request, url_for
 
+from blueprints.changed import Affects
 from blueprints.console.forms import ALREADY_SUBMITTED, new_form_key, previous_result, save_result
 from blueprints.console.guard import permission_required
 from blueprints.console.inboxes.agent import load_inbox, render_agent_page
-from blueprints.console.layout import administrator
 from blueprints.console.responses import redirect
+from blueprints.console.user import current_user
 from restante.errors import TooManyKeys, ValidationFailed
 from restante.identity.machine_credentials import (
     MOST_SECRETS,
@@ -21,8 +22,7 @@ from restante.identity.machine_credentials import (
     revoke_credential,
 )
 from restante.identity.principal import PrincipalKind
-from restante.identity.roles import Right, may
-from restante.identity.sessions import SignedIn
+from restante.identity.roles import Right
 from restante.storage.transaction import Session
 
 blueprint = Blueprint("credentials", __name__)
@@ -38,78 +38,83 @@ INVALID_JWK = (
 
 @blueprint.get("/inboxes/<agent_id>/credentials")
 @permission_required(Right.AGENTS_READ)
-def index(session: Session, who: SignedIn, agent_id: str) -> Response:
-    """Those that are good now."""
-    return _render_list(session, who, agent_id)
+def index(session: Session, agent_id: str) -> Response:
+    """List the agent's valid credentials."""
+    return _render_list(session, agent_id)
 
 
 @blueprint.post("/inboxes/<agent_id>/credentials/secret")
-@permission_required(Right.CREDENTIALS_WRITE)
-def create_secret(session: Session, who: SignedIn, agent_id: str) -> Response:
-    """Another client secret, shown this once."""
-    if previous_result(session, who) is not None:
-        return _render_list(session, who, agent_id, status=409, fault=ALREADY_SUBMITTED)
+@permission_required(
+    Right.CREDENTIALS_WRITE, sudo_label="Make a client secret", changes=Affects.AGENTS
+)
+def create_secret(session: Session, agent_id: str) -> Response:
+    """Create a client secret, and show it only in this response."""
+    if previous_result(session) is not None:
+        return _render_list(session, agent_id, status=409, error=ALREADY_SUBMITTED)
     try:
-        made = add_secret(session, administrator(who), AGENT, agent_id)
-    except TooManyKeys as error:
-        return _render_list(
-            session, who, agent_id, status=409, fault=f"{error.detail} Nothing was made."
-        )
-    save_result(session, who, made.public_id.encode())
-    return _render_list(session, who, agent_id, secret=made.secret, made=made.public_id)
+        credential = add_secret(session, current_user.admin, AGENT, agent_id)
+    except TooManyKeys as exc:
+        return _render_list(session, agent_id, status=409, error=f"{exc.detail} Nothing was made.")
+    save_result(session, credential.public_id.encode())
+    return _render_list(
+        session, agent_id, secret=credential.secret, created_id=credential.public_id
+    )
 
 
 @blueprint.post("/inboxes/<agent_id>/credentials/key")
-@permission_required(Right.CREDENTIALS_WRITE)
-def create_key(session: Session, who: SignedIn, agent_id: str) -> Response:
-    """A public key as a JWK; its private half never comes here."""
-    load_inbox(session, who, agent_id)
+@permission_required(Right.CREDENTIALS_WRITE, sudo_label="Register the key", changes=Affects.AGENTS)
+def create_key(session: Session, agent_id: str) -> Response:
+    """Register a public key, given as a JWK."""
+    load_inbox(session, agent_id)
     jwk = _parse_json_object(request.form.get("public_jwk", "")[:MAX_JWK_LENGTH])
     if jwk is None:
-        return _render_list(session, who, agent_id, status=422, fault=INVALID_JWK)
+        return _render_list(session, agent_id, status=422, error=INVALID_JWK)
     try:
-        made = add_key(session, administrator(who), AGENT, agent_id, public_jwk=jwk)
-    except ValidationFailed as error:
-        first = (error.members.get("errors") or [{}])[0]
-        fault = f"The key {first.get('detail', 'cannot be used')}. Nothing was registered."
-        return _render_list(session, who, agent_id, status=422, fault=fault)
-    except TooManyKeys as error:
-        fault = f"{error.detail} Nothing was registered."
-        return _render_list(session, who, agent_id, status=409, fault=fault)
-    return redirect(f"/inboxes/{agent_id}/credentials?made={made.public_id}")
+        credential = add_key(session, current_user.admin, AGENT, agent_id, public_jwk=jwk)
+    except ValidationFailed as exc:
+        first = (exc.members.get("errors") or [{}])[0]
+        error = f"The key {first.get('detail', 'cannot be used')}. Nothing was registered."
+        return _render_list(session, agent_id, status=422, error=error)
+    except TooManyKeys as exc:
+        error = f"{exc.detail} Nothing was registered."
+        return _render_list(session, agent_id, status=409, error=error)
+    return redirect(
+        url_for("console.credentials.index", agent_id=agent_id, made=credential.public_id)
+    )
 
 
 @blueprint.post("/inboxes/<agent_id>/credentials/<credential_id>/revoke")
-@permission_required(Right.CREDENTIALS_WRITE)
-def revoke(session: Session, who: SignedIn, agent_id: str, credential_id: str) -> Response:
-    """It ends within a second on every node, with its tokens, signing keys and login."""
-    revoke_credential(session, administrator(who), AGENT, agent_id, credential_id)
-    return redirect(f"/inboxes/{agent_id}/credentials")
+@permission_required(
+    Right.CREDENTIALS_WRITE, sudo_label="Revoke the credential", changes=Affects.AGENTS
+)
+def revoke(session: Session, agent_id: str, credential_id: str) -> Response:
+    """Revoke a credential with its tokens, signing keys and login, within a second on all nodes."""
+    revoke_credential(session, current_user.admin, AGENT, agent_id, credential_id)
+    return redirect(url_for("console.credentials.index", agent_id=agent_id))
 
 
 def _parse_json_object(text: str) -> dict[str, Any] | None:
-    """What was typed, where it is a JSON object. It is never shown again: it might be a private key."""
+    """Parse a JSON object, or return None. Never echo the input, which might be a private key."""
     try:
-        found = json.loads(text)
+        value = json.loads(text)
     except (ValueError, RecursionError):
         return None
-    return found if isinstance(found, dict) else None
+    return value if isinstance(value, dict) else None
 
 
 def _render_list(
     session: Session,
-    who: SignedIn,
     agent_id: str,
     *,
     status: int = 200,
-    fault: str | None = None,
+    error: str | None = None,
     secret: str | None = None,
-    made: str | None = None,
+    created_id: str | None = None,
 ) -> Response:
-    line = load_inbox(session, who, agent_id)
+    inbox = load_inbox(session, agent_id)
     page = list_credentials(
         session,
-        administrator(who),
+        current_user.admin,
         AGENT,
         agent_id,
         limit=PAGE_SIZE,
@@ -118,17 +123,16 @@ def _render_list(
     return render_agent_page(
         "inboxes/agent_credentials.html",
         session,
-        who,
-        line,
+        inbox,
         tab="credentials",
         status=status,
         credentials=page.credentials,
         page_token=page.next_page_token,
-        first="page" not in request.args,
-        most_secrets=MOST_SECRETS,
-        may_make=may(who.operator.role, Right.CREDENTIALS_WRITE),
-        fault=fault,
+        is_first_page="page" not in request.args,
+        max_secrets=MOST_SECRETS,
+        may_create=current_user.can(Right.CREDENTIALS_WRITE),
+        error=error,
         form_key=new_form_key(),
         secret=secret,
-        made=made or request.args.get("made"),
+        created_id=created_id or request.args.get("made"),
     )

@@ -1,4 +1,4 @@
-"""Inboxes: all of a tenant's as a table, and one agent's with what is in it, what it holds and may do."""
+"""The list of inboxes, the page of one inbox, and pausing or disabling its agent."""
 
 from __future__ import annotations
 
@@ -7,17 +7,19 @@ from dataclasses import dataclass, field
 from typing import NamedTuple
 from urllib.parse import urlencode
 
-from flask import Blueprint, Response, request
+from flask import Blueprint, Response, request, url_for
 from werkzeug.datastructures import MultiDict
 
+from blueprints.changed import Affects
 from blueprints.console.access.scope_labels import build_cell
 from blueprints.console.charts import sparkline
 from blueprints.console.forms import InvalidInput, join_errors
 from blueprints.console.guard import permission_required
 from blueprints.console.inboxes.agent import load_grants, render_agent_page
-from blueprints.console.layout import administrator, render_page
+from blueprints.console.layout import render_page
 from blueprints.console.quarantine.filter import INVALID_CHOICE
 from blueprints.console.responses import redirect
+from blueprints.console.user import current_user
 from restante.identity.agent_settings import pause_agent
 from restante.identity.grant_list import EVERY
 from restante.identity.machine_list import MachineStatus
@@ -25,7 +27,6 @@ from restante.identity.machine_status import set_status
 from restante.identity.principal import PrincipalKind
 from restante.identity.projects import projects_of
 from restante.identity.roles import Right
-from restante.identity.sessions import SignedIn
 from restante.inbox.inbox_events import list_events
 from restante.inbox.inbox_list import LIVE, MOST, read_inbox
 from restante.inbox.inbox_narrowing import FULL, Which
@@ -42,13 +43,13 @@ INBOXES_PER_PAGE = 25
 EVENTS_PER_PAGE = 25
 MAX_IN_FLIGHT_SHOWN = 10
 MAX_GRANTS_SHOWN = 12
-"""Projects beside the inbox; the rest is in its tab."""
+"""The number of projects listed next to the inbox. The Grants tab lists all of them."""
 AGENT = PrincipalKind.AGENT
 STATES = (
     *(Status.SCHEDULED, Status.PENDING, Status.CLAIMED, Status.QUARANTINED),
     *(Status.COMPLETED, Status.CANCELLED, Status.EXPIRED),
 )
-"""Those that wait, then those that have ended."""
+"""The unsettled states, then the final ones."""
 STATE_LABELS = {
     Which.ACTIVE: "active",
     Which.AWAY: "away",
@@ -59,198 +60,201 @@ STATE_LABELS = {
     Which.REMOVED: "removed",
 }
 DEFAULT_SORT = By.PENDING
-"""The fullest come first where nobody asks for anything else."""
+"""The fullest inboxes come first by default."""
 
 
 @blueprint.get("/inboxes")
 @permission_required(Right.EVENTS_READ)
-def index(session: Session, who: SignedIn) -> Response:
-    """A page of them, narrowed and ordered as the address says."""
-    admin, asked = administrator(who), parse_inbox_query(request.args)
+def index(session: Session) -> Response:
+    """List one page of inboxes, filtered and sorted by the query string."""
+    admin, query = current_user.admin, parse_inbox_query(request.args)
     page = InboxPage([], None, None)
-    if not asked.faults:
+    if not query.errors:
         page = list_inboxes(
             session,
             admin,
             limit=INBOXES_PER_PAGE,
             token=request.args.get("page"),
-            which=asked.which,
-            begins=asked.begins,
-            by=asked.by,
-            backwards=asked.backwards,
+            which=query.state,
+            begins=query.name_prefix,
+            by=query.sort,
+            backwards=query.reverse,
         )
-    ids = [line.agent.id for line in page.lines]
+    ids = [inbox.agent.id for inbox in page.lines]
     return render_page(
         "inboxes/list.html",
         session,
-        who,
-        here="inboxes",
-        lines=page.lines,
+        section="inboxes",
+        inboxes=page.lines,
         page_token=page.next_page_token,
         sampled_until=None if page.slot_at is None else page.slot_at + SLOT,
-        first="page" not in request.args,
-        asked=asked,
-        heads=COLUMNS,
-        whiches=STATE_LABELS,
-        trails={
-            id_: pending_sparkline(some)
-            for id_, some in trails(session, admin.tenant_id, ids).items()
+        is_first_page="page" not in request.args,
+        query=query,
+        columns=COLUMNS,
+        state_labels=STATE_LABELS,
+        sparklines={
+            agent_id: pending_sparkline(counts)
+            for agent_id, counts in trails(session, admin.tenant_id, ids).items()
         },
-        most=MOST,
-        polls=POLLS,
+        count_cap=MOST,
+        polling_window=POLLS,
     )
 
 
 @blueprint.get("/inboxes/<agent_id>")
 @permission_required(Right.EVENTS_READ)
-def show(session: Session, who: SignedIn, agent_id: str) -> Response:
-    """One agent's inbox by state, what is in flight and what it may do."""
-    admin, state = administrator(who), request.args.get("state", type=Status)
+def show(session: Session, agent_id: str) -> Response:
+    """Show an inbox's events by state, its events in flight and its agent's grants."""
+    admin, state = current_user.admin, request.args.get("state", type=Status)
     if request.args.get("state") and state is None:
-        raise InvalidInput(join_errors({"state": INVALID_CHOICE}), there=f"/inboxes/{agent_id}")
-    line = read_inbox(session, admin, agent_id)
+        raise InvalidInput(
+            join_errors({"state": INVALID_CHOICE}),
+            back_url=url_for("console.inboxes.show", agent_id=agent_id),
+        )
+    inbox = read_inbox(session, admin, agent_id)
     rows, token = list_events(
-        session, admin, line.agent, state, limit=EVENTS_PER_PAGE, token=request.args.get("page")
+        session, admin, inbox.agent, state, limit=EVENTS_PER_PAGE, token=request.args.get("page")
     )
-    held, more_held = list_events(
-        session, admin, line.agent, Status.CLAIMED, limit=MAX_IN_FLIGHT_SHOWN
+    in_flight, more_in_flight = list_events(
+        session, admin, inbox.agent, Status.CLAIMED, limit=MAX_IN_FLIGHT_SHOWN
     )
-    one = load_grants(session, line.agent)
+    grants = load_grants(session, inbox.agent)
     slugs = [EVERY, *sorted(projects_of(session, admin.tenant_id))]
-    cells = [build_cell(one, slug) for slug in slugs]
+    cells = [build_cell(grants, slug) for slug in slugs]
     return render_agent_page(
         "inboxes/agent_inbox.html",
         session,
-        who,
-        line,
+        inbox,
         tab="inbox",
         state=state,
         states=STATES,
         rows=rows,
         page_token=token,
-        first="page" not in request.args,
-        held=held,
-        read_positions=read_positions(session, line.agent.id),
-        more_held=more_held is not None,
+        is_first_page="page" not in request.args,
+        in_flight=in_flight,
+        read_positions=read_positions(session, inbox.agent.id),
+        more_in_flight=more_in_flight is not None,
         cells=[cell for cell in cells if cell.granted][:MAX_GRANTS_SHOWN],
-        number=len(one.grants),
+        grant_count=len(grants.grants),
         live=LIVE,
     )
 
 
 @blueprint.post("/inboxes/<agent_id>/pause")
-@permission_required(Right.AGENTS_WRITE)
-def pause(session: Session, who: SignedIn, agent_id: str) -> Response:
-    """Its claims answer nothing; it keeps receiving."""
-    return _redirect_to_inbox(pause_agent(session, administrator(who), agent_id).public_id)
+@permission_required(Right.AGENTS_WRITE, changes=Affects.AGENTS)
+def pause(session: Session, agent_id: str) -> Response:
+    """Pause the agent. Its claims return nothing, but its inbox still receives events."""
+    return _redirect_to_inbox(pause_agent(session, current_user.admin, agent_id).public_id)
 
 
 @blueprint.post("/inboxes/<agent_id>/resume")
-@permission_required(Right.AGENTS_WRITE)
-def resume(session: Session, who: SignedIn, agent_id: str) -> Response:
-    """It goes on."""
+@permission_required(Right.AGENTS_WRITE, changes=Affects.AGENTS)
+def resume(session: Session, agent_id: str) -> Response:
+    """Resume a paused agent."""
     return _redirect_to_inbox(
-        pause_agent(session, administrator(who), agent_id, paused=False).public_id
+        pause_agent(session, current_user.admin, agent_id, paused=False).public_id
     )
 
 
 @blueprint.post("/inboxes/<agent_id>/disable")
-@permission_required(Right.AGENTS_WRITE)
-def disable(session: Session, who: SignedIn, agent_id: str) -> Response:
-    """Its tokens and streams end within a second; its mail is kept."""
-    machine = set_status(session, administrator(who), AGENT, agent_id, MachineStatus.DISABLED)
-    return _redirect_to_inbox(machine.public_id)
+@permission_required(Right.AGENTS_WRITE, changes=Affects.AGENTS)
+def disable(session: Session, agent_id: str) -> Response:
+    """Disable the agent. Its tokens and streams end within a second, and its events are kept."""
+    agent = set_status(session, current_user.admin, AGENT, agent_id, MachineStatus.DISABLED)
+    return _redirect_to_inbox(agent.public_id)
 
 
 @blueprint.post("/inboxes/<agent_id>/enable")
-@permission_required(Right.AGENTS_WRITE)
-def enable(session: Session, who: SignedIn, agent_id: str) -> Response:
-    """It may sign in again."""
-    machine = set_status(session, administrator(who), AGENT, agent_id, MachineStatus.ACTIVE)
-    return _redirect_to_inbox(machine.public_id)
+@permission_required(Right.AGENTS_WRITE, changes=Affects.AGENTS)
+def enable(session: Session, agent_id: str) -> Response:
+    """Enable a disabled agent."""
+    agent = set_status(session, current_user.admin, AGENT, agent_id, MachineStatus.ACTIVE)
+    return _redirect_to_inbox(agent.public_id)
 
 
 def _redirect_to_inbox(public_id: str) -> Response:
-    return redirect(f"/inboxes/{public_id}#acts")
+    return redirect(url_for("console.inboxes.show", agent_id=public_id, _anchor="acts"))
 
 
 class Column(NamedTuple):
-    """A column: by what it orders (None: it does not), and whether its figures fall then."""
+    """A table column. `sort` is None if it is not sortable, and `descending` is its first order."""
 
     title: str
-    by: By | None = None
-    falls: bool = False
+    sort: By | None = None
+    descending: bool = False
     is_number: bool = True
 
 
 COLUMNS = (
     Column("Agent", By.NAME, is_number=False),
     Column("Presence", is_number=False),
-    Column("Pending", By.PENDING, falls=True),
+    Column("Pending", By.PENDING, descending=True),
     Column("Last 24\N{NO-BREAK SPACE}h", is_number=False),
-    Column("Oldest", By.OLDEST, falls=True),
-    Column("In flight", By.CLAIMED, falls=True),
-    Column("Quarantined", By.QUARANTINED, falls=True),
+    Column("Oldest", By.OLDEST, descending=True),
+    Column("In flight", By.CLAIMED, descending=True),
+    Column("Quarantined", By.QUARANTINED, descending=True),
     Column("Last seen", By.SEEN),
 )
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class InboxQuery:
-    """What an address of the table asks for."""
+    """The filter and sort order of the inbox table."""
 
-    which: Which | None = None
-    begins: str = ""
-    by: By = DEFAULT_SORT
-    backwards: bool = False
-    faults: Mapping[str, str] = field(default_factory=dict)
-    """Of the fields that mean nothing, which narrow to nothing at all."""
+    state: Which | None = None
+    name_prefix: str = ""
+    sort: By = DEFAULT_SORT
+    reverse: bool = False
+    errors: Mapping[str, str] = field(default_factory=dict)
+    """Errors by field. An invalid filter matches no inbox."""
 
     @property
-    def narrows(self) -> bool:
-        """Whether some are left out."""
-        return bool(self.which or self.begins or self.faults)
+    def is_filtered(self) -> bool:
+        """Whether a filter is set."""
+        return bool(self.state or self.name_prefix or self.errors)
 
-    def address(self, page: str | None = None) -> str:
-        """The table's as it is now, or a page of it."""
-        return self._address(self.by, self.backwards, page)
+    def url(self, page: str | None = None) -> str:
+        """Return the table's URL with the current filter and order, for a page token if given."""
+        return self._build_url(self.sort, reverse=self.reverse, page=page)
 
-    def by_head(self, head: Column) -> str:
-        """The table's by that column; the other way round where it is by it already."""
-        return self._address(head.by or DEFAULT_SORT, head.by is self.by and not self.backwards)
+    def sort_url(self, column: Column) -> str:
+        """Return the URL that sorts by a column, or reverses the order if it is already sorted by it."""
+        return self._build_url(
+            column.sort or DEFAULT_SORT, reverse=column.sort is self.sort and not self.reverse
+        )
 
-    def sorts(self, head: Column) -> str | None:
-        """`ascending` or `descending`, as its figures are read; None: the table is by another."""
-        if head.by is not self.by:
+    def aria_sort(self, column: Column) -> str | None:
+        """Return `ascending` or `descending`, or None if the table is sorted by another column."""
+        if column.sort is not self.sort:
             return None
-        return "descending" if head.falls is not self.backwards else "ascending"
+        return "descending" if column.descending is not self.reverse else "ascending"
 
-    def _address(self, by: By, backwards: bool, page: str | None = None) -> str:  # noqa: FBT001 - a field
+    def _build_url(self, sort: By, *, reverse: bool, page: str | None = None) -> str:
         fields = {
-            "name": self.begins,
-            "state": self.which,
-            "sort": "" if by is DEFAULT_SORT else by,
-            "order": "back" if backwards else "",
+            "name": self.name_prefix,
+            "state": self.state,
+            "sort": "" if sort is DEFAULT_SORT else sort,
+            "order": "back" if reverse else "",
             "page": page,
         }
-        said = urlencode({name: text for name, text in fields.items() if text})
-        return f"/inboxes?{said}" if said else "/inboxes"
+        query = urlencode({name: text for name, text in fields.items() if text})
+        return f"/inboxes?{query}" if query else url_for("console.inboxes.index")
 
 
-def parse_inbox_query(asked: MultiDict[str, str]) -> InboxQuery:
-    """What stands in an address; an order that is none of ours is the usual one."""
-    which = asked.get("state", type=Which)
+def parse_inbox_query(args: MultiDict[str, str]) -> InboxQuery:
+    """Parse the query string. An unknown sort order falls back to the default."""
+    state = args.get("state", type=Which)
     return InboxQuery(
-        which=which,
-        begins=asked.get("name", "").strip()[:190],
-        by=asked.get("sort", DEFAULT_SORT, type=By),
-        backwards=asked.get("order") == "back",
-        faults={"state": INVALID_CHOICE} if asked.get("state") and which is None else {},
+        state=state,
+        name_prefix=args.get("name", "").strip()[:190],
+        sort=args.get("sort", DEFAULT_SORT, type=By),
+        reverse=args.get("order") == "back",
+        errors={"state": INVALID_CHOICE} if args.get("state") and state is None else {},
     )
 
 
 def pending_sparkline(pending: Sequence[int | None]) -> tuple[str, str]:
-    """A small line of what was pending each half hour of a day, and what it says."""
+    """Return the sparkline and text alternative for one day of half-hourly pending counts."""
     known = [number for number in pending if number is not None]
     if not known:
         return "", ""

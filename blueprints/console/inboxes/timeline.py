@@ -1,4 +1,4 @@
-"""The timeline of an event in sentences: what happened, the gap before it, and what it waits for now."""
+"""An event's timeline: what happened, the time between the steps, and what it waits for now."""
 
 from __future__ import annotations
 
@@ -36,9 +36,14 @@ QUARANTINE_REASONS = {
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TimelineEntry:
-    """`at` is None for the present; `gap`: since the entry before. `quoted`: the text of others.
+    """One step in an event's timeline.
 
-    `each`: where several like it follow one another and are told as one, all of them.
+    Attributes:
+        at: The time of the step, or None for the current state.
+        gap: The time since the previous entry.
+        quoted: Untrusted text, such as a reason or an error message.
+        repeats: All the steps, if this entry stands for several identical ones in a row.
+
     """
 
     icon: str
@@ -46,65 +51,65 @@ class TimelineEntry:
     at: datetime | None
     gap: timedelta | None = None
     generation: int | None = None
-    who: str | None = None
+    actor: str | None = None
     quoted: str | None = None
     link: str | None = None
-    each: tuple[TimelineEntry, ...] = ()
+    repeats: tuple[TimelineEntry, ...] = ()
 
     @property
     def generations(self) -> str:
-        """The first one's, and the last one's of several."""
+        """The lease generation, or the range of generations of repeated steps."""
         first = self.generation
-        last = self.each[-1].generation if self.each else first
+        last = self.repeats[-1].generation if self.repeats else first
         return f"{first}\N{EN DASH}{last}" if last != first else str(first or "")
 
 
 def build_timeline(event: Inspected, now: datetime) -> list[TimelineEntry]:
-    """Oldest first, the present last where the event still waits for something."""
-    told = sorted(_build_entries(event), key=lambda entry: entry.at or now)
-    if waits := _describe_current_state(event):
-        told.append(TimelineEntry(icon="now", title=waits, at=None))
-    gaps = [None, *((b.at or now) - (a.at or now) for a, b in pairwise(told))]
-    timed = [replace(entry, gap=gap) for entry, gap in zip(told, gaps, strict=True)]
-    folded = [_collapse(list(alike)) for _, alike in groupby(timed, key=_grouping_key)]
-    return _with_last_error(folded, event.last_error)
+    """Return the event's timeline, oldest first. An unsettled event ends with its current state."""
+    entries = sorted(_build_entries(event), key=lambda entry: entry.at or now)
+    if state := _describe_current_state(event):
+        entries.append(TimelineEntry(icon="now", title=state, at=None))
+    gaps = [None, *((b.at or now) - (a.at or now) for a, b in pairwise(entries))]
+    timed = [replace(entry, gap=gap) for entry, gap in zip(entries, gaps, strict=True)]
+    collapsed = [_collapse(list(group)) for _, group in groupby(timed, key=_grouping_key)]
+    return _with_last_error(collapsed, event.last_error)
 
 
 def _with_last_error(
-    told: list[TimelineEntry], error: Mapping[str, Any] | None
+    entries: list[TimelineEntry], error: Mapping[str, Any] | None
 ) -> list[TimelineEntry]:
-    """The message of the last failure is kept: it stands with the last that failed like that."""
-    for place in range(len(told) - 1, -1, -1):
-        if error is not None and told[place].title.lower().endswith(
+    """Attach the last error's message to the latest failure that has the same code."""
+    for index in range(len(entries) - 1, -1, -1):
+        if error is not None and entries[index].title.lower().endswith(
             f"attempt failed: {error['code']}".lower()
         ):
-            told[place] = replace(told[place], quoted=error["message"])
+            entries[index] = replace(entries[index], quoted=error["message"])
             break
-    return told
+    return entries
 
 
 def _grouping_key(entry: TimelineEntry) -> object:
-    """Failures that say the same are told as one; anything else is like nothing else."""
+    """Return a key that is equal for identical failures, and unique for any other entry."""
     if entry.icon not in ("failed", "lease"):
         return id(entry)
     return entry.title, entry.quoted
 
 
-def _collapse(alike: list[TimelineEntry]) -> TimelineEntry:
-    first, several = alike[0], len(alike)
-    if several == 1:
+def _collapse(group: list[TimelineEntry]) -> TimelineEntry:
+    first, count = group[0], len(group)
+    if count == 1:
         return first
-    title = f"{several} times: {first.title[0].lower()}{first.title[1:]}"
-    who = first.who if len({entry.who for entry in alike}) == 1 else None
-    return replace(first, title=title, who=who, each=tuple(alike))
+    title = f"{count} times: {first.title[0].lower()}{first.title[1:]}"
+    actor = first.actor if len({entry.actor for entry in group}) == 1 else None
+    return replace(first, title=title, actor=actor, repeats=tuple(group))
 
 
 def find_replacement(event: Inspected) -> str | None:
-    """The event that took the place of one that was amended."""
+    """Return the id of the event that replaced an amended event, or None."""
     for entry in event.timeline:
-        found = _CORRECTED.match(entry["reason"] or "")
-        if entry["kind"] == "discarded" and found:
-            return found[1]
+        match = _CORRECTED.match(entry["reason"] or "")
+        if entry["kind"] == "discarded" and match:
+            return match[1]
     return None
 
 
@@ -114,7 +119,7 @@ def _build_entries(event: Inspected) -> Iterator[TimelineEntry]:
         icon="publish",
         title="Published",
         at=event.created_at,
-        who=producer.get("name") or producer.get("id"),
+        actor=producer.get("name") or producer.get("id"),
     )
     if event.available_at - event.created_at > timedelta(seconds=1):
         yield TimelineEntry(icon="scheduled", title="Due", at=event.available_at)
@@ -122,29 +127,29 @@ def _build_entries(event: Inspected) -> Iterator[TimelineEntry]:
         yield TimelineEntry(
             icon="claimed", title="Claimed for the first time", at=event.first_claimed_at
         )
-    for one in event.timeline:
-        icon, title = _ICON_AND_TITLE.get(one["kind"], ("now", one["kind"]))
-        reason = one["reason"]
-        if one["kind"] == "quarantined" and reason in QUARANTINE_REASONS:
+    for step in event.timeline:
+        icon, title = _ICON_AND_TITLE.get(step["kind"], ("now", step["kind"]))
+        reason = step["reason"]
+        if step["kind"] == "quarantined" and reason in QUARANTINE_REASONS:
             title, reason = f"{title}: {QUARANTINE_REASONS[reason]}", None
-        if one["kind"] == "released" and reason:
+        if step["kind"] == "released" and reason:
             icon, title, reason = "failed", f"Attempt failed: {reason}", None
-        elif one["kind"] == "released":
+        elif step["kind"] == "released":
             icon = "back"
         corrected = _CORRECTED.match(reason or "")
         yield TimelineEntry(
             icon=icon,
             title=title,
-            at=datetime.fromisoformat(one["at"].removesuffix("Z")),
-            generation=one["generation"] or None,
-            who=one.get("actor") or one["consumer"],
+            at=datetime.fromisoformat(step["at"].removesuffix("Z")),
+            generation=step["generation"] or None,
+            actor=step.get("actor") or step["consumer"],
             quoted=reason,
-            link=corrected[1] if corrected and one["kind"] == "discarded" else None,
+            link=corrected[1] if corrected and step["kind"] == "discarded" else None,
         )
     if event.status is Status.COMPLETED and event.finished_at is not None:
         yield TimelineEntry(icon="completed", title="Completed", at=event.finished_at)
-    ends = {entry["kind"] for entry in event.timeline}
-    if event.status is Status.EXPIRED and "expired" not in ends:
+    kinds = {entry["kind"] for entry in event.timeline}
+    if event.status is Status.EXPIRED and "expired" not in kinds:
         at = event.finished_at or event.expires_at
         cause = "through retention" if event.expired_by_retention else "before it was started"
         yield TimelineEntry(icon="expired", title=f"Expired {cause}", at=at)

@@ -1,13 +1,14 @@
-"""One's own sessions: where one is signed in, and how to end it there."""
+"""The operator's own sessions."""
 
 from __future__ import annotations
 
-from flask import Blueprint, Response, request
+from flask import Blueprint, Response, url_for
 
-from blueprints.console.guard import audit_origin, permission_required
-from blueprints.console.responses import SESSION_COOKIE, read_cookie, redirect, render
-from restante.identity.roles import Right, may
-from restante.identity.sessions import SignedIn, list_sessions, revoke_others, revoke_session
+from blueprints.console.guard import login_required
+from blueprints.console.responses import redirect, render
+from blueprints.console.user import current_user
+from restante.identity.roles import Right
+from restante.identity.sessions import list_sessions, revoke_others, revoke_session
 from restante.storage.clock import database_now
 from restante.storage.transaction import Session
 
@@ -15,32 +16,30 @@ blueprint = Blueprint("account", __name__)
 
 
 @blueprint.get("/account")
-@permission_required()
-def index(session: Session, who: SignedIn) -> Response:
-    """Who one is, and one's sessions, this one first."""
-    found = list_sessions(session, who.operator.id)
+@login_required()
+def index(session: Session) -> Response:
+    """List the operator's sessions, the current one first."""
+    sessions = list_sessions(session, current_user.operator.id)
     return render(
         "login/account.html",
-        signed_in=who,
-        cookie=read_cookie(request, SESSION_COOKIE),
-        # a sort keeps the order of the others
-        sessions=sorted(found, key=lambda one: one.session_id != who.session_id),
+        # The sort is stable, so the other sessions keep their order.
+        sessions=sorted(sessions, key=lambda login: login.session_id != current_user.session_id),
         now=database_now(session),
-        may_approve=may(who.operator.role, Right.DEVICES_APPROVE),
+        may_approve=current_user.can(Right.DEVICES_APPROVE),
     )
 
 
 @blueprint.post("/account/sessions/<session_id>/revoke")
-@permission_required()
-def revoke(session: Session, who: SignedIn, session_id: str) -> Response:
-    """End one of one's own sessions."""
-    revoke_session(session, who.operator, session_id, by=audit_origin(request, who))
-    return redirect("/account")
+@login_required()
+def revoke(session: Session, session_id: str) -> Response:
+    """End one of the operator's own sessions."""
+    revoke_session(session, current_user.operator, session_id, by=current_user.origin)
+    return redirect(url_for("console.account.index"))
 
 
 @blueprint.post("/account/sessions/revoke-others")
-@permission_required(anew=True)
-def revoke_other_sessions(session: Session, who: SignedIn) -> Response:
-    """End all of one's own sessions but the one in which one asks for it."""
-    revoke_others(session, who, by=audit_origin(request, who))
-    return redirect("/account")
+@login_required(sudo_label="End the other sessions")
+def revoke_other_sessions(session: Session) -> Response:
+    """End all of the operator's sessions except the current one."""
+    revoke_others(session, current_user, by=current_user.origin)
+    return redirect(url_for("console.account.index"))

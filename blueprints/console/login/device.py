@@ -1,7 +1,7 @@
-"""The page on which an operator lets an agent's device log in (RFC 8628), or refuses it.
+"""Approval of device logins (RFC 8628).
 
-Opening a link decides nothing and looks nothing up (sections 3.3.1 and 5.4): the code is sent by its
-form, and whoever approves says that the device shows it. All forms work without scripts.
+Opening a link neither looks up nor approves a code (sections 3.3.1 and 5.4). The operator must submit
+the code, and confirm that the device shows it.
 """
 
 from __future__ import annotations
@@ -9,8 +9,9 @@ from __future__ import annotations
 from flask import Blueprint, Response, request
 
 from blueprints.console.access.scope_labels import describe_scope
-from blueprints.console.guard import audit_origin, permission_required
-from blueprints.console.responses import SESSION_COOKIE, read_cookie, render
+from blueprints.console.guard import permission_required
+from blueprints.console.responses import render
+from blueprints.console.user import current_user
 from restante.errors import NotFound
 from restante.identity.device_review import choices, review
 from restante.identity.devices import Device, look_up
@@ -20,7 +21,6 @@ from restante.identity.logins import FAMILY_LIFETIME
 from restante.identity.requested_scopes import InvalidScope
 from restante.identity.roles import Right
 from restante.identity.scopes import parse_scope
-from restante.identity.sessions import SignedIn
 from restante.identity.user_codes import as_shown
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, decode_id
@@ -36,122 +36,117 @@ _NOT_CONFIRMED = "Nothing was approved: say that the device shows exactly this c
 
 @blueprint.get("/device")
 @permission_required(Right.DEVICES_APPROVE)
-def new(session: Session, who: SignedIn) -> Response:
-    """Which code the device shows; one that came with a link stands there already."""
-    return _shown(
-        "login/device_code.html", who, typed=request.args.get("user_code", "")[:_MAX_CODE_LENGTH]
+def new(session: Session) -> Response:
+    """Ask for the user code, filled in from the link if there is one."""
+    return render(
+        "login/device_code.html", user_code=request.args.get("user_code", "")[:_MAX_CODE_LENGTH]
     )
 
 
 @blueprint.post("/device")
-@permission_required(Right.DEVICES_APPROVE)
-def confirm(session: Session, who: SignedIn) -> Response:
-    """Which device that is, and what approving it would do."""
-    return _render_review(session, who)
+@permission_required(Right.DEVICES_APPROVE, sudo_label="Look up the device")
+def confirm(session: Session) -> Response:
+    """Show the device and the scopes that approving it would grant."""
+    return _render_review(session)
 
 
 @blueprint.post("/device/approve")
-@permission_required(Right.DEVICES_APPROVE)
-def approve(session: Session, who: SignedIn) -> Response:
-    """Let it log in."""
+@permission_required(Right.DEVICES_APPROVE, sudo_label="Approve the device")
+def approve(session: Session) -> Response:
+    """Approve the device login."""
     if request.form.get("same") != "yes":
-        return _render_review(session, who, fault=_NOT_CONFIRMED)
+        return _render_review(session, error=_NOT_CONFIRMED)
     try:
-        found = approve_device(
+        device = approve_device(
             session,
-            who.operator,
+            current_user.operator,
             user_code=_user_code(),
             principal_id=_chosen_agent_id(),
-            by=audit_origin(request, who),
+            by=current_user.origin,
         )
     except (InvalidScope, NotFound):
-        # nothing was changed; the page says why it cannot be
-        return _render_review(session, who, status=409)
-    return _render_unknown_code(who) if found is None else _render_decision(who, found)
+        # Nothing was changed. The review page shows why the approval is not possible.
+        return _render_review(session, status=409)
+    return _render_unknown_code() if device is None else _render_decision(device)
 
 
 @blueprint.post("/device/refuse")
-@permission_required(Right.DEVICES_APPROVE)
-def deny(session: Session, who: SignedIn) -> Response:
-    """Tell it that it may not."""
-    found = deny_device(
-        session, who.operator, user_code=_user_code(), by=audit_origin(request, who)
+@permission_required(Right.DEVICES_APPROVE, sudo_label="Refuse the device")
+def deny(session: Session) -> Response:
+    """Deny the device login."""
+    device = deny_device(
+        session, current_user.operator, user_code=_user_code(), by=current_user.origin
     )
-    return _render_unknown_code(who) if found is None else _render_decision(who, found)
+    return _render_unknown_code() if device is None else _render_decision(device)
 
 
 def _render_review(
-    session: Session, who: SignedIn, *, fault: str | None = None, status: int | None = None
+    session: Session, *, error: str | None = None, status: int | None = None
 ) -> Response:
-    found = look_up(session, _user_code(), operator=who.operator, by=audit_origin(request, who))
-    tenant_id = who.operator.tenant_id
-    if found is None or tenant_id is None:
-        return _render_unknown_code(who)
-    if found.decided:
-        return _render_decision(who, found)
-    status = status or (422 if fault else 200)
-    agent = found.principal_id or _chosen_agent_id()
+    device = look_up(session, _user_code(), operator=current_user.operator, by=current_user.origin)
+    tenant_id = current_user.operator.tenant_id
+    if device is None or tenant_id is None:
+        return _render_unknown_code()
+    if device.decided:
+        return _render_decision(device)
+    status = status or (422 if error else 200)
+    agent = device.principal_id or _chosen_agent_id()
     if agent is None and not request.form.get("agent"):
-        return _render_agent_picker(session, who, tenant_id, found, status=status, fault=fault)
+        return _render_agent_picker(session, tenant_id, device, status=status, error=error)
     try:
-        seen = review(session, tenant_id, found, principal_id=agent or _UNKNOWN_AGENT_ID)
+        details = review(session, tenant_id, device, principal_id=agent or _UNKNOWN_AGENT_ID)
     except NotFound:
-        return _render_agent_picker(session, who, tenant_id, found, status=422, fault=_NO_AGENT)
-    return _shown(
+        return _render_agent_picker(session, tenant_id, device, status=422, error=_NO_AGENT)
+    return render(
         "login/device_review.html",
-        who,
         status,
         code=as_shown(_user_code()),
-        device=found,
-        review=seen,
-        picked=found.principal_id is None,
-        gets=[describe_scope(scope) for scope in seen.gets],
-        left_out=[describe_scope(scope) for scope in seen.left_out],
-        keeps=FAMILY_LIFETIME,
-        address=request.remote_addr,
-        fault=fault,
+        device=device,
+        review=details,
+        agent_chosen=device.principal_id is None,
+        granted_scopes=[describe_scope(scope) for scope in details.gets],
+        omitted_scopes=[describe_scope(scope) for scope in details.left_out],
+        login_lifetime=FAMILY_LIFETIME,
+        ip_address=request.remote_addr,
+        error=error,
     )
 
 
 def _render_agent_picker(
     session: Session,
-    who: SignedIn,
     tenant_id: bytes,
-    found: Device,
+    device: Device,
     *,
     status: int,
-    fault: str | None,
+    error: str | None,
 ) -> Response:
-    """The device says of no agent that it is it: somebody has to say which it shall be."""
-    named, after = request.form.get("named", "")[:190].strip(), request.form.get("after", "")[:190]
-    return _shown(
+    """Ask the operator to choose an agent, because the device did not name one."""
+    name_prefix, after = (
+        request.form.get("named", "")[:190].strip(),
+        request.form.get("after", "")[:190],
+    )
+    return render(
         "login/device_agent.html",
-        who,
         status,
         code=as_shown(_user_code()),
-        device=found,
-        named=named,
+        device=device,
+        name_prefix=name_prefix,
         after=after,
-        choices=choices(session, tenant_id, named=named, after=after),
+        choices=choices(session, tenant_id, named=name_prefix, after=after),
         now=database_now(session),
-        address=request.remote_addr,
-        fault=fault,
+        ip_address=request.remote_addr,
+        error=error,
     )
 
 
-def _render_unknown_code(who: SignedIn) -> Response:
-    return _shown("login/device_code.html", who, 404, typed=_user_code(), unknown=True)
+def _render_unknown_code() -> Response:
+    return render("login/device_code.html", 404, user_code=_user_code(), unknown=True)
 
 
-def _render_decision(who: SignedIn, found: Device) -> Response:
-    scopes = [parse_scope(text) for text in (found.granted_scopes or "").split()]
-    gets = [describe_scope(scope) for scope in scopes if scope is not None]
-    return _shown("login/device_result.html", who, device=found, gets=gets)
-
-
-def _shown(template: str, who: SignedIn, status: int = 200, **shown: object) -> Response:
-    cookie = read_cookie(request, SESSION_COOKIE)
-    return render(template, status, signed_in=who, cookie=cookie, **shown)
+def _render_decision(device: Device) -> Response:
+    scopes = [parse_scope(text) for text in (device.granted_scopes or "").split()]
+    labels = [describe_scope(scope) for scope in scopes if scope is not None]
+    return render("login/device_result.html", device=device, granted_scopes=labels)
 
 
 def _user_code() -> str:

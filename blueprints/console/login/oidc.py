@@ -1,30 +1,30 @@
-"""Signing in through the identity provider: leaving for it, and what comes back.
+"""Sign-in through an OpenID Connect provider.
 
-One leaves by a form, so that no other site makes a browser leave, and over a page that goes on by
-itself: browsers hold a form's redirects to `form-action`, and an identity provider has many hosts.
+Sign-in starts with a form, so that another site cannot trigger it. The form leads to a page that
+redirects by itself, because browsers apply the CSP's `form-action` to a form's redirects and a
+provider may use many hosts.
 """
 
 from __future__ import annotations
 
 from dataclasses import dataclass
 
-from flask import Blueprint, Response, request
+from flask import Blueprint, Response, request, url_for
 from werkzeug.exceptions import MethodNotAllowed, NotFound
 
 from blueprints.access import public, states
-from blueprints.console.guard import audit_origin, check_host, check_public_request
-from blueprints.console.responses import (
+from blueprints.console.cookies import (
     NEXT_COOKIE,
     SESSION_COOKIE,
     VISITOR_COOKIE,
     delete_cookie,
     new_visitor_token,
     read_cookie,
-    redirect,
-    render,
     set_cookie,
-    url_after_sign_in,
 )
+from blueprints.console.guard import check_host, check_public_request
+from blueprints.console.responses import redirect, render, url_after_sign_in
+from blueprints.console.user import anonymous_origin
 from extensions import house
 from restante.identity.oidc.arrivals import Fault, TurnedAway, Why
 from restante.identity.oidc.entrance import Entrance, Returned, Visit
@@ -33,7 +33,6 @@ from restante.identity.oidc.people import Stranger
 
 blueprint = Blueprint("oidc", __name__)
 
-WHICH = "/sign-in/which"
 _ASK_ADMIN = "Ask whoever runs this server, or a tenant admin,"
 _UNKNOWN_USER = "You are nobody here yet"
 _START_AGAIN = "Nobody was signed in. Begin again from here, in one browser."
@@ -42,83 +41,85 @@ _START_AGAIN = "Nobody was signed in. Begin again from here, in one browser."
 @blueprint.post("/sign-in/oidc")
 @states(public("begins a sign-in at the identity provider"))
 def start() -> Response:
-    """Go to the provider; `another`: as somebody else than it knows the browser as."""
-    entrance = _require_provider()
+    """Redirect to the provider. With the field `another`, ask it to offer a different account."""
+    flow = _require_provider()
     visitor = read_cookie(request, VISITOR_COOKIE)
-    check_public_request(request, visitor)
+    check_public_request(visitor)
     another = bool(request.form.get("another"))
-    return redirect_to_provider(
-        entrance, visitor, wanted=url_after_sign_in(request), another=another
-    )
+    return redirect_to_provider(flow, visitor, next_url=url_after_sign_in(), another=another)
 
 
 @blueprint.get("/sign-in/oidc/return")
 @states(public("the provider sends the browser back here"))
 def callback() -> Response:
-    """In under a new cookie, whatever cookie came; or why not."""
-    entrance = _require_provider()
-    check_host(request)
-    if request.method == "HEAD":  # who only looks spends nothing
+    """Complete the sign-in with a new session cookie, or show why it failed."""
+    flow = _require_provider()
+    check_host()
+    if request.method == "HEAD":  # A HEAD request must not use up the authorization code.
         raise MethodNotAllowed(["GET"])
     visit = _build_visit(read_cookie(request, VISITOR_COOKIE))
-    told = {name: request.args.getlist(name) for name in ("state", "code", "error", "iss")}
-    if any(len(values) > 1 for values in told.values()):  # RFC 6749, section 3.1
-        told = {}
+    params = {name: request.args.getlist(name) for name in ("state", "code", "error", "iss")}
+    if any(len(values) > 1 for values in params.values()):  # RFC 6749, section 3.1
+        params = {}
     state, code, error, issuer = (
-        next(iter(told.get(name, ())), None) for name in ("state", "code", "error", "iss")
+        next(iter(params.get(name, ())), None) for name in ("state", "code", "error", "iss")
     )
-    arrived = entrance.arrive(visit, Returned(state or "", code, error, issuer))
-    if isinstance(arrived, TurnedAway):
-        return _render_failure(arrived, entrance)
-    answer = redirect(WHICH if arrived.several else arrived.return_path)
-    set_cookie(answer, SESSION_COOKIE, arrived.token)
-    delete_cookie(answer, VISITOR_COOKIE)
-    if not arrived.several:
-        delete_cookie(answer, NEXT_COOKIE)
-    return answer
+    result = flow.arrive(visit, Returned(state or "", code, error, issuer))
+    if isinstance(result, TurnedAway):
+        return _render_failure(result, flow)
+    response = redirect(
+        url_for("console.sign_in.choose_tenant") if result.several else result.return_path
+    )
+    set_cookie(response, SESSION_COOKIE, result.token)
+    delete_cookie(response, VISITOR_COOKIE)
+    if not result.several:
+        delete_cookie(response, NEXT_COOKIE)
+    return response
 
 
 def redirect_to_provider(
-    entrance: Entrance,
+    flow: Entrance,
     visitor: str | None,
     *,
-    wanted: str,
+    next_url: str,
     another: bool = False,
-    anew: bool = False,
+    reauthenticate: bool = False,
 ) -> Response:
-    """The page that goes on to the provider, or why there is none to go to."""
+    """Return a page that redirects to the provider, or an error page if that is not possible."""
     visitor = visitor or new_visitor_token()
-    url = entrance.leave(_build_visit(visitor), return_path=wanted, another=another, anew=anew)
-    if isinstance(url, TurnedAway):
-        return _render_failure(url, entrance)
-    answer = render("login/oidc_redirect.html", provider=entrance.name, url=url)
-    set_cookie(answer, VISITOR_COOKIE, visitor)
-    return answer
-
-
-def _render_failure(turned: TurnedAway, entrance: Entrance) -> Response:
-    """Why nobody was let in, and what to do."""
-    words = words_of(turned)
-    visitor = read_cookie(request, VISITOR_COOKIE) or new_visitor_token()
-    answer = render(
-        "login/oidc_error.html",
-        words.status,
-        title=words.title,
-        text=words.text,
-        email=turned.email if words.shows_email else None,
-        provider=entrance.name,
-        another=words.shows_email,
-        cookie=visitor,
+    url = flow.leave(
+        _build_visit(visitor), return_path=next_url, another=another, anew=reauthenticate
     )
-    set_cookie(answer, VISITOR_COOKIE, visitor)
-    if turned.why is Fault.PROVIDER:
-        answer.headers["Retry-After"] = "10"
-    return answer
+    if isinstance(url, TurnedAway):
+        return _render_failure(url, flow)
+    response = render("login/oidc_redirect.html", provider=flow.name, url=url)
+    set_cookie(response, VISITOR_COOKIE, visitor)
+    return response
+
+
+def _render_failure(failure: TurnedAway, flow: Entrance) -> Response:
+    """Show why the sign-in failed, without revealing anything about tenants or other operators."""
+    page = _FAILURE_PAGES[failure.why]
+    visitor = read_cookie(request, VISITOR_COOKIE) or new_visitor_token()
+    response = render(
+        "login/oidc_error.html",
+        page.status,
+        title=page.title,
+        text=page.text,
+        email=failure.email if page.shows_email else None,
+        provider=flow.name,
+        another=page.shows_email,
+        visitor=visitor,
+    )
+    set_cookie(response, VISITOR_COOKIE, visitor)
+    if failure.why is Fault.PROVIDER:
+        response.headers["Retry-After"] = "10"
+    return response
 
 
 def _build_visit(visitor: str | None) -> Visit:
     return Visit(
-        by=audit_origin(request),
+        by=anonymous_origin(),
         browser=visitor,
         current=read_cookie(request, SESSION_COOKIE),
         user_agent=request.headers.get("User-Agent"),
@@ -126,15 +127,15 @@ def _build_visit(visitor: str | None) -> Visit:
 
 
 def _require_provider() -> Entrance:
-    found = house().entrance
-    if found is None:
+    flow = house().entrance
+    if flow is None:
         raise NotFound
-    return found
+    return flow
 
 
 @dataclass(frozen=True, slots=True)
 class FailurePage:
-    """A page. `shows_email`: with the address that was seen, and a way to come as somebody else."""
+    """An error page. With `shows_email` it names the email address and offers another account."""
 
     status: int
     title: str
@@ -210,8 +211,3 @@ _FAILURE_PAGES: dict[Why, FailurePage] = {
         "Sign out there, then try it again.",
     ),
 }
-
-
-def words_of(turned: TurnedAway) -> FailurePage:
-    """Those for him."""
-    return _FAILURE_PAGES[turned.why]

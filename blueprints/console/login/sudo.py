@@ -1,136 +1,120 @@
-"""Proving again who one is, for what takes a fresh proof (roles.Rule.anew); then back to it."""
+"""Sudo mode: the operator re-authenticates before a sensitive action, and then resumes it."""
 
 from __future__ import annotations
 
-from urllib.parse import quote
-
-from flask import Blueprint, Request, Response, request
+from flask import Blueprint, Response, request, url_for
 
 from blueprints.access import signed_in, states
-from blueprints.console.guard import (
-    EDITABLE_DRAFT_FIELDS,
-    FIRST,
-    audit_origin,
-    check_public_request,
-    get_sudo_label,
-    permission_required,
-)
+from blueprints.console.cookies import SESSION_COOKIE, VISITOR_COOKIE, read_cookie, set_cookie
+from blueprints.console.guard import check_public_request, find_sudo_form, login_required
 from blueprints.console.login.oidc import redirect_to_provider
 from blueprints.console.responses import (
-    HOME,
     NEXT_FIELD,
-    SESSION_COOKIE,
-    VISITOR_COOKIE,
-    read_cookie,
+    home_url,
     redirect,
     referring_page,
     render,
+    requested_url,
     safe_next_url,
-    set_cookie,
+    url_with_next,
 )
+from blueprints.console.user import current_user
 from extensions import house
 from restante.errors import NotFound
 from restante.identity.drafts import read_draft
-from restante.identity.sessions import Method, SignedIn
+from restante.identity.sessions import Method
 from restante.identity.sign_in import prove_by_link
 from restante.identity.sign_in_links import Refused
 from restante.storage.transaction import Session
 
 blueprint = Blueprint("sudo", __name__)
 
-AGAIN = "/sign-in/again"
-_KEPT = f"{AGAIN}/kept/"
+EDITABLE_FIELDS = {
+    "why": "Why",
+    "name": "Name",
+    "email": "E-mail",
+    "more": "Scopes in single projects",
+}
+"""The labels of the saved fields that can still be edited before the form is submitted."""
 
 
-@blueprint.get(AGAIN)
-@permission_required()
-def new(session: Session, who: SignedIn) -> Response:
-    """How: at the provider, for who came from there; else by a fresh link."""
-    return _render_form(session, who)
+@blueprint.get("/sign-in/again")
+@login_required()
+def new(session: Session) -> Response:
+    """Ask the operator to re-authenticate, with the identity provider or a new sign-in link."""
+    return _render_form(session)
 
 
-@blueprint.post(AGAIN)
-@permission_required()
-def create(session: Session, who: SignedIn) -> Response:
-    """Spend a link of the session's own operator: the same session, under a new cookie."""
+@blueprint.post("/sign-in/again")
+@login_required()
+def create(session: Session) -> Response:
+    """Enter sudo mode with one of the operator's own sign-in links, and rotate the session cookie."""
     secret = request.form.get("link", "").strip().rpartition("/")[2]
-    proved = prove_by_link(session, who, secret, by=audit_origin(request, who))
-    if isinstance(proved, Refused):
-        return _render_form(session, who, refused=proved, status=403)
-    answer = redirect(_next_url())
-    set_cookie(answer, SESSION_COOKIE, proved)
-    return answer
+    token = prove_by_link(session, current_user, secret, by=current_user.origin)
+    if isinstance(token, Refused):
+        return _render_form(session, link_rejected=True)
+    response = redirect(_next_url())
+    set_cookie(response, SESSION_COOKIE, token)
+    return response
 
 
-@blueprint.post(f"{AGAIN}/oidc")
+@blueprint.post("/sign-in/again/oidc")
 @states(signed_in())
 def start_oidc() -> Response:
-    """Go to the provider, which is told to ask anew."""
-    entrance, token = house().entrance, read_cookie(request, SESSION_COOKIE)
-    check_public_request(request, token)
-    if entrance is None or token is None:
-        return redirect(AGAIN)
+    """Send the browser to the identity provider, and ask the provider to authenticate it again."""
+    flow, token = house().entrance, read_cookie(request, SESSION_COOKIE)
+    check_public_request(token)
+    if flow is None or token is None:
+        return redirect(url_for("console.sudo.new"))
     visitor = read_cookie(request, VISITOR_COOKIE)
-    return redirect_to_provider(entrance, visitor, wanted=_next_url(), anew=True)
+    return redirect_to_provider(flow, visitor, next_url=_next_url(), reauthenticate=True)
 
 
-@blueprint.get(f"{AGAIN}/kept/<draft_id>")
-@permission_required()
-def show_draft(session: Session, who: SignedIn, draft_id: str) -> Response:
-    """What was typed before the proof, to be sent now: nothing of it was done."""
-    draft = read_draft(session, who, draft_id)
-    what = None if draft is None else get_sudo_label(draft)
-    if draft is None or what is None:
+@blueprint.get("/sign-in/again/kept/<draft_id>")
+@login_required()
+def show_draft(session: Session, draft_id: str) -> Response:
+    """Show the form that was saved before re-authentication, ready to be submitted."""
+    draft = read_draft(session, current_user, draft_id)
+    form = None if draft is None else find_sudo_form(draft.action)
+    if draft is None or form is None:
         raise NotFound
     return render(
         "login/resume_form.html",
-        signed_in=who,
-        cookie=read_cookie(request, SESSION_COOKIE),
-        what=what,
-        action=FIRST.get(draft.action, draft.action),
+        action_label=form.label,
+        action=draft.action if form.resume is None else url_for(form.resume),
         fields=draft.fields,
-        typed=EDITABLE_DRAFT_FIELDS,
-        back=draft.return_path or HOME,
+        editable_fields=EDITABLE_FIELDS,
+        back_url=draft.return_path or home_url(),
     )
 
 
-def sudo_url(asked: Request, draft_id: str | None = None) -> str:
-    """The page above, which leads back to the form that was kept, or to the page that was asked for."""
+def sudo_url(draft_id: str | None = None) -> str:
+    """Return the URL for re-authentication, which then leads to the draft or the current page."""
     if draft_id is not None:
-        wanted = safe_next_url(f"{AGAIN}/kept/{draft_id}")
-    elif asked.method == "GET":
-        wanted = safe_next_url(asked.full_path.removesuffix("?"))
+        next_url = safe_next_url(url_for("console.sudo.show_draft", draft_id=draft_id))
+    elif request.method == "GET":
+        next_url = safe_next_url(requested_url())
     else:
-        wanted = referring_page(asked)
-    return AGAIN if wanted is None else f"{AGAIN}?{NEXT_FIELD}={quote(wanted, safe='/')}"
+        next_url = referring_page()
+    return url_with_next("console.sudo.new", next_url)
 
 
-def _render_form(
-    session: Session, who: SignedIn, *, refused: Refused | None = None, status: int = 200
-) -> Response:
-    entrance = house().entrance
-    through = entrance is not None and who.method is Method.OIDC
+def _render_form(session: Session, *, link_rejected: bool = False) -> Response:
+    flow, next_url = house().entrance, _next_url()
+    draft_id = next_url.rpartition("/")[2]
+    has_draft = next_url == url_for("console.sudo.show_draft", draft_id=draft_id)
+    draft = read_draft(session, current_user, draft_id) if has_draft else None
+    form = None if draft is None else find_sudo_form(draft.action)
     return render(
         "login/sudo.html",
-        status,
-        signed_in=who,
-        cookie=read_cookie(request, SESSION_COOKIE),
-        provider=entrance.name if through and entrance else None,
-        wanted=_next_url(),
-        kept=_next_url().startswith(_KEPT),
-        what=_pending_label(session, who),
-        refused=refused is not None,
+        403 if link_rejected else 200,
+        provider=flow.name if flow is not None and current_user.method is Method.OIDC else None,
+        next_url=next_url,
+        has_draft=has_draft,
+        action_label=None if form is None else form.label,
+        link_rejected=link_rejected,
     )
-
-
-def _pending_label(session: Session, who: SignedIn) -> str | None:
-    """What the form that was kept does; None: none was."""
-    if not _next_url().startswith(_KEPT):
-        return None
-    draft = read_draft(session, who, _next_url().removeprefix(_KEPT))
-    return None if draft is None else get_sudo_label(draft)
 
 
 def _next_url() -> str:
-    asked = request.values.get(NEXT_FIELD)
-    return safe_next_url(asked) or HOME
+    return safe_next_url(request.values.get(NEXT_FIELD)) or home_url()

@@ -1,15 +1,16 @@
-"""Triage jobs: how far one is, its end, and who did what."""
+"""Triage jobs: their history, progress and cancellation."""
 
 from __future__ import annotations
 
-from flask import Blueprint, Response, request
+from flask import Blueprint, Response, request, url_for
 
+from blueprints.changed import Affects
 from blueprints.console.guard import permission_required
-from blueprints.console.layout import administrator, render_page
+from blueprints.console.layout import render_page
 from blueprints.console.responses import redirect
+from blueprints.console.user import current_user
 from restante.identity.called import called
-from restante.identity.roles import Right, may
-from restante.identity.sessions import SignedIn
+from restante.identity.roles import Right
 from restante.inbox.triage import jobs
 from restante.inbox.triage.job_list import list_jobs, stopped_by
 from restante.inbox.triage.under_way import under_way
@@ -23,60 +24,58 @@ PAGE_SIZE = 25
 
 @blueprint.get("/quarantine/jobs")
 @permission_required(Right.QUARANTINE_READ)
-def index(session: Session, who: SignedIn) -> Response:
-    """What was done to many events, newest first."""
-    admin = administrator(who)
-    found, token = list_jobs(session, admin, limit=PAGE_SIZE, token=request.args.get("page"))
+def index(session: Session) -> Response:
+    """List triage jobs, newest first."""
+    admin = current_user.admin
+    page, token = list_jobs(session, admin, limit=PAGE_SIZE, token=request.args.get("page"))
     return render_page(
         "quarantine/jobs.html",
         session,
-        who,
-        here="quarantine",
-        jobs=found,
+        section="quarantine",
+        jobs=page,
         page_token=token,
-        first="page" not in request.args,
-        names=called(session, admin.tenant_id, [job.actor_id for job in found]),
+        is_first_page="page" not in request.args,
+        names=called(session, admin.tenant_id, [job.actor_id for job in page]),
     )
 
 
 @blueprint.get("/quarantine/jobs/<job_id>")
 @permission_required(Right.QUARANTINE_READ)
-def show(session: Session, who: SignedIn, job_id: str) -> Response:
-    """One of them."""
-    return _render_job(session, who, job_id, "quarantine/job.html")
+def show(session: Session, job_id: str) -> Response:
+    """Show a job."""
+    return _render_job(session, job_id, "quarantine/job.html")
 
 
 @blueprint.get("/quarantine/jobs/<job_id>/progress")
 @permission_required(Right.QUARANTINE_READ, polled=True)
-def progress(session: Session, who: SignedIn, job_id: str) -> Response:
-    """The part of its page that moves."""
-    return _render_job(session, who, job_id, "quarantine/_job_progress.html", moved=True)
+def progress(session: Session, job_id: str) -> Response:
+    """Return the progress fragment that the job's page polls."""
+    return _render_job(session, job_id, "quarantine/_job_progress.html", is_fragment=True)
 
 
 @blueprint.post("/quarantine/jobs/<job_id>/cancel")
-@permission_required(Right.EVENTS_REDRIVE)
-def cancel(session: Session, who: SignedIn, job_id: str) -> Response:
-    """No further event of it goes; what has gone stays."""
-    found = jobs.cancel(session, administrator(who), decode_id(Prefix.JOB, job_id))
-    return redirect(f"/quarantine/jobs/{found.public_id}")
+@permission_required(Right.EVENTS_REDRIVE, changes=Affects.QUARANTINE)
+def cancel(session: Session, job_id: str) -> Response:
+    """Stop a job. Events that it has already processed stay as they are."""
+    job = jobs.cancel(session, current_user.admin, decode_id(Prefix.JOB, job_id))
+    return redirect(url_for("console.jobs.show", job_id=job.public_id))
 
 
 def _render_job(
-    session: Session, who: SignedIn, job_id: str, template: str, *, moved: bool = False
+    session: Session, job_id: str, template: str, *, is_fragment: bool = False
 ) -> Response:
-    admin = administrator(who)
-    found = jobs.read(session, admin, decode_id(Prefix.JOB, job_id))
-    by = stopped_by(session, admin, found)
-    going = under_way(session, admin, job_id=found.job_id)
+    admin = current_user.admin
+    job = jobs.read(session, admin, decode_id(Prefix.JOB, job_id))
+    stopper_id = stopped_by(session, admin, job)
+    running = under_way(session, admin, job_id=job.job_id)
     return render_page(
         template,
         session,
-        who,
-        here="quarantine",
-        job=found,
-        going=going[0] if going else None,
-        moved=moved,
-        stopped_by=by,
-        names=called(session, admin.tenant_id, [found.actor_id, by]),
-        may_cancel=may(who.operator.role, jobs.NEEDED[found.action]),
+        section="quarantine",
+        job=job,
+        progress=running[0] if running else None,
+        is_fragment=is_fragment,
+        stopped_by=stopper_id,
+        names=called(session, admin.tenant_id, [job.actor_id, stopper_id]),
+        may_cancel=current_user.can(jobs.NEEDED[job.action]),
     )

@@ -1,4 +1,4 @@
-"""Quarantine: by cause, and event by event. Reading changes nothing."""
+"""The quarantine, listed by cause or by event."""
 
 from __future__ import annotations
 
@@ -6,16 +6,16 @@ from datetime import datetime
 from typing import Any
 
 import orjson
-from flask import Blueprint, Response, request
+from flask import Blueprint, Response, request, url_for
 
 from blueprints.console.forms import InvalidInput, join_errors
 from blueprints.console.guard import permission_required
-from blueprints.console.layout import administrator, render_page
+from blueprints.console.layout import render_page
 from blueprints.console.quarantine.filter import REASON_LABELS, TIME_RANGES, parse_filter
+from blueprints.console.user import current_user
 from restante.identity.called import called
 from restante.identity.projects import projects_of
-from restante.identity.roles import Right, may
-from restante.identity.sessions import SignedIn
+from restante.identity.roles import Right
 from restante.inbox.triage.causes import GROUPS, list_groups
 from restante.inbox.triage.causes import LOOKED_AT as SCAN_LIMIT
 from restante.inbox.triage.job_list import list_jobs
@@ -28,103 +28,113 @@ blueprint = Blueprint("quarantine", __name__)
 
 PAGE_SIZE = 20
 CAUSE_COUNT_CAP = 2_000
-"""Where causes stand in a list each is counted to here; its own page and a dry run count on."""
+"""A list of causes stops counting here. A cause's own page and a dry run count further."""
 
 
 @blueprint.get("/quarantine")
 @permission_required(Right.QUARANTINE_READ)
-def index(session: Session, who: SignedIn) -> Response:
-    """The kinds of failure, the most frequent first, and what is being done about them."""
-    admin = administrator(who)
-    chosen = parse_filter(session, admin, request.args)
+def index(session: Session) -> Response:
+    """List the causes of failure, most frequent first, with the jobs that are running."""
+    admin = current_user.admin
+    selection = parse_filter(session, admin, request.args)
     jobs, _ = list_jobs(session, admin, limit=1)
-    running = under_way(session, admin, chosen.filter)
-    groups = list_groups(session, admin, chosen.filter, most=CAUSE_COUNT_CAP)
-    acted = [one.job.actor_id for one in running] + [job.actor_id for job in jobs]
+    running = under_way(session, admin, selection.filter)
+    groups = list_groups(session, admin, selection.filter, most=CAUSE_COUNT_CAP)
+    actor_ids = [progress.job.actor_id for progress in running] + [job.actor_id for job in jobs]
     return render_page(
         "quarantine/causes.html",
         session,
-        who,
-        here="quarantine",
-        chosen=chosen,
+        section="quarantine",
+        selection=selection,
         groups=groups,
-        trends=trends(session, admin, chosen.filter, [group.failure_signature for group in groups]),
-        counted=CAUSE_COUNT_CAP,
-        looked_at=SCAN_LIMIT,
-        most_causes=GROUPS,
+        trends=trends(
+            session, admin, selection.filter, [group.failure_signature for group in groups]
+        ),
+        count_cap=CAUSE_COUNT_CAP,
+        scan_limit=SCAN_LIMIT,
+        max_causes=GROUPS,
         running=running,
         last_job=jobs[0] if jobs else None,
-        names=called(session, admin.tenant_id, [*acted, *(group.recipient_id for group in groups)]),
-        **_filter_choices(session, who),
+        names=called(
+            session, admin.tenant_id, [*actor_ids, *(group.recipient_id for group in groups)]
+        ),
+        **_filter_choices(session),
     )
 
 
 @blueprint.get("/quarantine/events")
 @permission_required(Right.QUARANTINE_READ)
-def events(session: Session, who: SignedIn) -> Response:
-    """Event by event, the latest first."""
-    return _render_events(session, who, cause=None)
+def events(session: Session) -> Response:
+    """List quarantined events, newest first."""
+    return _render_events(session, cause=None)
 
 
 @blueprint.get("/quarantine/causes/<signature>")
 @permission_required(Right.QUARANTINE_READ)
-def show_cause(session: Session, who: SignedIn, signature: str) -> Response:
-    """One cause: how many, since when, and its events."""
-    return _render_events(session, who, cause=signature)
+def show_cause(session: Session, signature: str) -> Response:
+    """Show one cause with its events."""
+    return _render_events(session, cause=signature)
 
 
-def _render_events(session: Session, who: SignedIn, *, cause: str | None) -> Response:
-    admin, asked = administrator(who), request.args.copy()
+def _render_events(session: Session, *, cause: str | None) -> Response:
+    admin, args = current_user.admin, request.args.copy()
     group, running = None, []
     if cause is not None:
-        asked["cause"] = cause
-    chosen = parse_filter(session, admin, asked)
+        args["cause"] = cause
+    selection = parse_filter(session, admin, args)
     if cause is not None:
-        if chosen.faults:
-            raise InvalidInput(join_errors(chosen.faults), there=f"/quarantine/causes/{cause}")
-        groups = list_groups(session, admin, chosen.filter)
+        if selection.errors:
+            raise InvalidInput(
+                join_errors(selection.errors),
+                back_url=url_for("console.quarantine.show_cause", signature=cause),
+            )
+        groups = list_groups(session, admin, selection.filter)
         if not groups:
-            return _render_not_found(session, who)
+            return _render_not_found(session)
         group = groups[0]
-        running = [one for one in under_way(session, admin, chosen.filter) if one.many]
-    told, token = list_quarantined(
-        session, admin, chosen.filter, limit=PAGE_SIZE, token=request.args.get("page")
+        running = [
+            progress for progress in under_way(session, admin, selection.filter) if progress.many
+        ]
+    documents, token = list_quarantined(
+        session, admin, selection.filter, limit=PAGE_SIZE, token=request.args.get("page")
     )
-    rows = [_parse_row(text) for text in told]
+    rows = [_parse_row(text) for text in documents]
     return render_page(
         "quarantine/events.html",
         session,
-        who,
-        here="quarantine",
-        chosen=chosen,
+        section="quarantine",
+        selection=selection,
         group=group,
-        counted=COUNTED,
+        count_cap=COUNTED,
         rows=rows,
         page_token=token,
-        first=request.args.get("page") is None,
+        is_first_page=request.args.get("page") is None,
         running=running,
         names=called(
             session,
             admin.tenant_id,
-            [*(row["recipient_id"] for row in rows), *(one.job.actor_id for one in running)],
+            [
+                *(row["recipient_id"] for row in rows),
+                *(progress.job.actor_id for progress in running),
+            ],
         ),
-        **_filter_choices(session, who),
+        **_filter_choices(session),
     )
 
 
-def _render_not_found(session: Session, who: SignedIn) -> Response:
-    """Nothing lies there with that cause: it was, or it never was; that is the same from here."""
-    return render_page("quarantine/no_matches.html", session, who, here="quarantine", status=404)
+def _render_not_found(session: Session) -> Response:
+    """Show that no event has this cause. A resolved cause looks the same as an unknown one."""
+    return render_page("quarantine/no_matches.html", session, section="quarantine", status=404)
 
 
-def _filter_choices(session: Session, who: SignedIn) -> dict[str, Any]:
-    role, tenant_id = who.operator.role, who.operator.tenant_id
+def _filter_choices(session: Session) -> dict[str, Any]:
+    tenant_id = current_user.operator.tenant_id
     return {
         "projects": sorted(projects_of(session, tenant_id)) if tenant_id else [],
         "reasons": REASON_LABELS,
         "hours": TIME_RANGES,
-        "may_redrive": may(role, Right.EVENTS_REDRIVE),
-        "may_discard": may(role, Right.EVENTS_DISCARD),
+        "may_redrive": current_user.can(Right.EVENTS_REDRIVE),
+        "may_discard": current_user.can(Right.EVENTS_DISCARD),
     }
 
 

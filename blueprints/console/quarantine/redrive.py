@@ -1,22 +1,23 @@
-"""Redrive and discard of many: a dry run, how, why, then a job. Nothing goes that was not counted."""
+"""Bulk redrive and discard: a dry run, then a job that covers exactly the counted events."""
 
 from __future__ import annotations
 
 from typing import Any
 
-from flask import Blueprint, Response, request
+from flask import Blueprint, Response, request, url_for
 from werkzeug.datastructures import MultiDict
 
 from blueprints.body_limits import BodyLimit
+from blueprints.changed import Affects
 from blueprints.console.drafts import (
     DRAFT_FIELD,
-    TRIAGE_ACTIONS,
+    TRIAGE_FORMS,
     load_triage_form,
     save_triage_form,
 )
 from blueprints.console.forms import create_once, new_form_key
 from blueprints.console.guard import permission_required
-from blueprints.console.layout import administrator, render_page
+from blueprints.console.layout import render_page
 from blueprints.console.quarantine.filter import (
     ALL_FIELD,
     COUNTED_AT_FIELD,
@@ -26,11 +27,11 @@ from blueprints.console.quarantine.filter import (
 )
 from blueprints.console.quarantine.listing import CAUSE_COUNT_CAP
 from blueprints.console.responses import redirect
+from blueprints.console.user import current_user
 from restante.errors import ValidationFailed
 from restante.identity.administrators import Administrator
 from restante.identity.called import called
-from restante.identity.roles import Right, may
-from restante.identity.sessions import SignedIn
+from restante.identity.roles import Right
 from restante.inbox.inspection import inspect
 from restante.inbox.triage import jobs
 from restante.inbox.triage.causes import list_groups
@@ -45,194 +46,209 @@ blueprint = Blueprint("redrive", __name__)
 
 MAX_REASON_LENGTH = 2_000
 MAX_INBOXES_SHOWN = 6
-"""So many are named of those that a job concerns."""
+"""The number of affected inboxes that a dry run names."""
 SELECTION_CHANGED = (
     "The events are no longer those that were counted, so nothing was done. "
     "This is what it would be now."
 )
 PACE_SECONDS = {"first": 0.05, "spread": 0.05, "slow": 1.0, "now": 0.0}
-"""Seconds between two events; `first`: one goes alone, the rest once it is completed."""
+"""Seconds between events. `first` sends one event as a canary, and the rest once it completes."""
 
 
 @blueprint.get("/quarantine/redrive")
 @permission_required(Right.EVENTS_REDRIVE)
-def confirm(session: Session, who: SignedIn) -> Response:
-    """What putting these back would do now."""
-    return _render_dry_run(session, who, Action.REDRIVE)
+def confirm(session: Session) -> Response:
+    """Show a dry run of redriving the selected events."""
+    return _render_dry_run(session, Action.REDRIVE)
 
 
 @blueprint.post("/quarantine/redrive")
-@permission_required(Right.EVENTS_REDRIVE, most_bytes=BodyLimit.PAYLOAD_FORM)
-def create(session: Session, who: SignedIn) -> Response:
-    """Put back those that were counted."""
-    return _start_job(session, who, Action.REDRIVE)
+@permission_required(
+    Right.EVENTS_REDRIVE, max_bytes=BodyLimit.PAYLOAD_FORM, changes=Affects.QUARANTINE
+)
+def create(session: Session) -> Response:
+    """Start a job that redrives the counted events."""
+    return _start_job(session, Action.REDRIVE)
 
 
 @blueprint.get("/quarantine/discard")
 @permission_required(Right.EVENTS_DISCARD)
-def confirm_discard(session: Session, who: SignedIn) -> Response:
-    """What giving these up would do now."""
-    return _render_dry_run(session, who, Action.DISCARD)
+def confirm_discard(session: Session) -> Response:
+    """Show a dry run of discarding the selected events."""
+    return _render_dry_run(session, Action.DISCARD)
 
 
 @blueprint.post("/quarantine/discard")
-@permission_required(Right.EVENTS_DISCARD, most_bytes=BodyLimit.PAYLOAD_FORM)
-def discard(session: Session, who: SignedIn) -> Response:
-    """Give up those that were counted."""
-    return _start_job(session, who, Action.DISCARD)
+@permission_required(
+    Right.EVENTS_DISCARD, max_bytes=BodyLimit.PAYLOAD_FORM, changes=Affects.QUARANTINE
+)
+def discard(session: Session) -> Response:
+    """Start a job that discards the counted events."""
+    return _start_job(session, Action.DISCARD)
 
 
-def _render_dry_run(session: Session, who: SignedIn, action: Action) -> Response:
-    admin, typed = administrator(who), load_triage_form(session, who)
-    chosen = load_selection(session, who, typed)
+def _render_dry_run(session: Session, action: Action) -> Response:
+    admin, draft = current_user.admin, load_triage_form(session)
+    selection = load_selection(session, draft)
     try:
-        dry = jobs.count(session, admin, _build_order(action, chosen))
+        dry_run = jobs.count(session, admin, _build_order(action, selection))
     except ValidationFailed:
-        return render_no_matches(session, who, action, status=404)
-    if not dry.matched:  # no form for nothing; of a cause it is as if there never was one
-        status = 404 if "cause" in chosen.fields else 200
+        return render_no_matches(session, action, status=404)
+    if not dry_run.matched:  # A cause without events is treated as unknown.
+        status = 404 if "cause" in selection.fields else 200
         return render_no_matches(
-            session, who, action, status=status, everything=ALL_FIELD in chosen.fields
+            session, action, status=status, everything=ALL_FIELD in selection.fields
         )
-    role = who.operator.role
     return render_page(
         "quarantine/redrive_or_discard.html",
         session,
-        who,
-        here="quarantine",
+        section="quarantine",
         action=action,
-        chosen=chosen,
-        dry=dry,
-        **describe_dry_run(session, admin, chosen, dry),
-        most_inboxes=MAX_INBOXES_SHOWN,
-        reason=typed.get("why", "")[:MAX_REASON_LENGTH],
-        way=way if (way := typed.get("way")) in PACE_SECONDS else "first",
-        patch=typed.get("patch", ""),
+        selection=selection,
+        dry_run=dry_run,
+        **describe_dry_run(session, admin, selection, dry_run),
+        max_inboxes=MAX_INBOXES_SHOWN,
+        reason=draft.get("why", "")[:MAX_REASON_LENGTH],
+        pace=pace if (pace := draft.get("way")) in PACE_SECONDS else "first",
+        patch=draft.get("patch", ""),
         form_key=new_form_key(),
-        force="force" in typed,
-        fault=typed.get("fault"),
-        field=typed.get("field"),
-        may_redrive=may(role, Right.EVENTS_REDRIVE),
-        may_discard=may(role, Right.EVENTS_DISCARD),
+        force="force" in draft,
+        error=draft.get("fault"),
+        field=draft.get("field"),
+        may_redrive=current_user.can(Right.EVENTS_REDRIVE),
+        may_discard=current_user.can(Right.EVENTS_DISCARD),
     )
 
 
 def render_no_matches(
-    session: Session, who: SignedIn, action: str, *, status: int, everything: bool = False
+    session: Session, action: str, *, status: int, everything: bool = False
 ) -> Response:
-    """That of what was chosen nothing lies there; `everything`: all that does was."""
+    """Show that no selected event is in quarantine. `everything` means that all were selected."""
     return render_page(
         "quarantine/no_matches.html",
         session,
-        who,
-        here="quarantine",
+        section="quarantine",
         status=status,
         action=action,
         everything=everything,
     )
 
 
-def load_selection(session: Session, who: SignedIn, typed: MultiDict[str, str]) -> QuarantineFilter:
-    """Which events an address means, or what was kept for it; counted up to now where they were not yet.
+def load_selection(session: Session, draft: MultiDict[str, str]) -> QuarantineFilter:
+    """Return the selection from the URL or else from the draft, fixed to the time of its dry run.
 
-    Raises Unclear where neither says which.
+    Raises:
+        InvalidInput: Neither of them selects any events.
+
     """
-    asked = request.args
-    check_query(asked)
-    admin = administrator(who)
-    chosen = parse_selection(
-        session, admin, asked if any(name != DRAFT_FIELD for name in asked) else typed
+    args = request.args
+    check_query(args)
+    admin = current_user.admin
+    selection = parse_selection(
+        session, admin, args if any(name != DRAFT_FIELD for name in args) else draft
     )
-    return chosen if chosen.counted else chosen.counted_at(database_now(session))
+    return selection if selection.counted_at else selection.as_of(database_now(session))
 
 
 def redirect_with_error(
-    session: Session, who: SignedIn, verb: str, fault: str, field: str = "", **more: str
+    session: Session, action: str, error: str, field: str = "", **extra: str
 ) -> Response:
-    """Back to the form, at an address of the same events, with all that was typed and what is wrong."""
-    chosen = parse_selection(session, administrator(who), request.form)
-    draft = save_triage_form(session, who, fault=fault, field=field, **more)
-    counted = {COUNTED_AT_FIELD: ""} if fault == SELECTION_CHANGED else {}
-    return redirect(f"/quarantine/{verb}{chosen.query(**counted, **{DRAFT_FIELD: draft})}")
+    """Save the input and the error as a draft, and redirect to the form for the same events."""
+    selection = parse_selection(session, current_user.admin, request.form)
+    draft = save_triage_form(session, fault=error, field=field, **extra)
+    reset = {COUNTED_AT_FIELD: ""} if error == SELECTION_CHANGED else {}
+    return redirect(
+        url_for(TRIAGE_FORMS[action]) + selection.query(**reset, **{DRAFT_FIELD: draft})
+    )
 
 
 def describe_dry_run(
-    session: Session, admin: Administrator, chosen: QuarantineFilter, dry: Job
+    session: Session, admin: Administrator, selection: QuarantineFilter, dry_run: Job
 ) -> dict[str, Any]:
-    """The causes as people know them, what would go first, whose inboxes these are, what runs over them."""
-    most = EVENT_COUNT_CAP if "cause" in chosen.fields else CAUSE_COUNT_CAP
-    causes = [] if chosen.events else list_groups(session, admin, chosen.filter, most=most)
-    running = [one for one in under_way(session, admin, chosen.chosen) if one.many]
+    """Return the template variables for a dry run: causes, first event, names and running jobs."""
+    cap = EVENT_COUNT_CAP if "cause" in selection.fields else CAUSE_COUNT_CAP
+    causes = [] if selection.events else list_groups(session, admin, selection.filter, most=cap)
+    running = [
+        progress for progress in under_way(session, admin, selection.target) if progress.many
+    ]
     first = None
-    if dry.first_event_id is not None:
-        first = inspect(session, admin, decode_id(Prefix.EVENT, dry.first_event_id))
-    ids = [agent_id for agent_id, _ in dry.inboxes[:MAX_INBOXES_SHOWN]]
+    if dry_run.first_event_id is not None:
+        first = inspect(session, admin, decode_id(Prefix.EVENT, dry_run.first_event_id))
+    ids = [agent_id for agent_id, _ in dry_run.inboxes[:MAX_INBOXES_SHOWN]]
     if first is not None:
         ids.append(first.recipient_id)
-    names = called(session, admin.tenant_id, [*ids, *(one.job.actor_id for one in running)])
+    names = called(
+        session, admin.tenant_id, [*ids, *(progress.job.actor_id for progress in running)]
+    )
     return {
-        "cause": causes[0] if causes and "cause" in chosen.fields else None,
+        "cause": causes[0] if causes and "cause" in selection.fields else None,
         "causes": causes,
-        "first": first,
+        "first_event": first,
         "names": names,
         "running": running,
     }
 
 
-def switch_action(session: Session, who: SignedIn, **more: str) -> Response | None:
-    """On to what `to` says, counted anew, with all that was typed; None: the form is to be carried out."""
-    to = request.form.get("to")
-    if to not in TRIAGE_ACTIONS:
+def switch_action(session: Session, **extra: str) -> Response | None:
+    """Redirect to the triage form that the field `to` names, keeping the input.
+
+    Return None if the form was submitted to be executed.
+    """
+    action = request.form.get("to")
+    if action not in TRIAGE_FORMS:
         return None
-    chosen = parse_selection(session, administrator(who), request.form)
-    draft = save_triage_form(session, who, **more)
-    return redirect(f"/quarantine/{to}{chosen.query(**{COUNTED_AT_FIELD: '', DRAFT_FIELD: draft})}")
+    selection = parse_selection(session, current_user.admin, request.form)
+    draft = save_triage_form(session, **extra)
+    return redirect(
+        url_for(TRIAGE_FORMS[action])
+        + selection.query(**{COUNTED_AT_FIELD: "", DRAFT_FIELD: draft})
+    )
 
 
-def _start_job(session: Session, who: SignedIn, action: Action) -> Response:
-    admin, form = administrator(who), request.form
-    if (turned := switch_action(session, who)) is not None:
-        return turned
+def _start_job(session: Session, action: Action) -> Response:
+    admin, form = current_user.admin, request.form
+    if (response := switch_action(session)) is not None:
+        return response
     reason = form.get("why", "").strip()
     if not reason or len(reason) > MAX_REASON_LENGTH:
-        said = "Say why" if not reason else f"At most {MAX_REASON_LENGTH:,} characters"
-        fault = f"{said}: it is kept with each event and in the audit. Nothing was done."
-        return redirect_with_error(session, who, action, fault, "why")
+        problem = "Say why" if not reason else f"At most {MAX_REASON_LENGTH:,} characters"
+        error = f"{problem}: it is kept with each event and in the audit. Nothing was done."
+        return redirect_with_error(session, action, error, "why")
     force = action is Action.REDRIVE and form.get("force") == "yes"
     expected = parse_count(form.get("matched" if force else "total", ""))
     if not force and expected == 0:
-        fault = "None would go: all would run late or twice. Tick that, or leave them. Nothing was done."
-        return redirect_with_error(session, who, action, fault, "force")
+        error = "None would go: all would run late or twice. Tick that, or leave them. Nothing was done."
+        return redirect_with_error(session, action, error, "force")
     if action is Action.DISCARD and parse_count(form.get("typed", "")) != expected:
-        fault = "That is not the number of events. Nothing was done."
-        return redirect_with_error(session, who, action, fault, "typed")
-    way = form.get("way", "first") if action is Action.REDRIVE else "now"
-    if way not in PACE_SECONDS:
-        fault = "Choose how they go. Nothing was done."
-        return redirect_with_error(session, who, action, fault, "way")
+        error = "That is not the number of events. Nothing was done."
+        return redirect_with_error(session, action, error, "typed")
+    pace = form.get("way", "first") if action is Action.REDRIVE else "now"
+    if pace not in PACE_SECONDS:
+        error = "Choose how they go. Nothing was done."
+        return redirect_with_error(session, action, error, "way")
     order = _build_order(
         action,
         parse_selection(session, admin, form),
         reason=reason,
         force=force,
-        stagger_seconds=PACE_SECONDS[way],
-        canary=way == "first",
+        stagger_seconds=PACE_SECONDS[pace],
+        canary=pace == "first",
         expected=-1 if expected is None else expected,
     )
     try:
-        job_id = create_once(session, who, lambda: jobs.start(session, admin, order))
+        job_id = create_once(session, lambda: jobs.start(session, admin, order))
     except SelectionChanged:
-        return redirect_with_error(session, who, action, SELECTION_CHANGED)
+        return redirect_with_error(session, action, SELECTION_CHANGED)
     except ValidationFailed:
-        return render_no_matches(session, who, action, status=404)
-    return redirect(f"/quarantine/jobs/{encode_id(Prefix.JOB, job_id)}")
+        return render_no_matches(session, action, status=404)
+    return redirect(url_for("console.jobs.show", job_id=encode_id(Prefix.JOB, job_id)))
 
 
-def _build_order(action: Action, chosen: QuarantineFilter, **more: Any) -> Order:
-    return Order(action=action, chosen=chosen.chosen, **{"reason": "", **more})
+def _build_order(action: Action, selection: QuarantineFilter, **options: Any) -> Order:
+    return Order(action=action, chosen=selection.target, **{"reason": "", **options})
 
 
 def parse_count(text: str) -> int | None:
-    """The number that was sent or typed; None: it is none."""
+    """Parse a count that may have thousands separators. Return None if it is invalid."""
     plain = text.replace(",", "").replace("\N{NO-BREAK SPACE}", "").strip()
     return int(plain) if plain.isascii() and plain.isdigit() and len(plain) < 10 else None

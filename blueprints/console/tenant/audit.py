@@ -1,4 +1,4 @@
-"""The audit: who did what to what, one entry, and whether all of it is what was written."""
+"""The audit log: browsing, verifying the hash chain, and exporting."""
 
 from __future__ import annotations
 
@@ -15,16 +15,15 @@ import orjson
 from flask import Blueprint, Response, request
 from werkzeug.datastructures import MultiDict
 
+from blueprints.console.cookies import SESSION_COOKIE, read_cookie
 from blueprints.console.forms import INVALID_DATETIME, InvalidInput, join_errors, parse_datetime
 from blueprints.console.guard import is_background_request, permission_required
-from blueprints.console.layout import administrator, render_page
+from blueprints.console.layout import render_page
 from blueprints.console.responses import (
-    SECURITY_HEADERS,
-    SESSION_COOKIE,
-    add_hsts,
+    add_security_headers,
     no_content,
-    read_cookie,
 )
+from blueprints.console.user import current_user
 from extensions import house
 from restante.audit.actions import Action
 from restante.audit.chain import record
@@ -34,7 +33,7 @@ from restante.audit.verification import Progress, begin_chain, verify_on
 from restante.identity.administrators import Administrator
 from restante.identity.called import called, id_called
 from restante.identity.roles import Right, may
-from restante.identity.sessions import SignedIn, resume_session
+from restante.identity.sessions import resume_session
 from restante.inbox.envelope import instant
 from restante.storage import page_token
 from restante.storage.transaction import Session
@@ -43,7 +42,7 @@ blueprint = Blueprint("audit", __name__)
 
 PAGE_SIZE = 50
 VERIFY_BATCH_SIZE = 2_000
-"""Entries that one request verifies: a fraction of a second, so that nobody waits for it."""
+"""The number of entries that one request verifies, which takes a fraction of a second."""
 FILTER_LABELS = {
     "action": "did",
     "actor": "by",
@@ -58,7 +57,7 @@ ACTOR_LABELS = {
     "command": "a command",
     "server": "the server",
 }
-"""By the kind of who did it; the others are somebody."""
+"""Labels for the kinds of actor that have no name."""
 _REASON_LABELS = {
     ("session.begin", "link"): "by a sign-in link",
     ("session.begin", "oidc"): "by the identity provider",
@@ -69,79 +68,77 @@ _REASON_LABELS = {
 _ROLE_ACTIONS = ("operator.invite", "operator.update")
 EXPORT_BATCH_SIZE = 500
 MAX_EXPORT_ENTRIES = 100_000
-"""Entries of one file; the page says so."""
+"""The limit for one file. The page states it."""
 EXPORT_COLUMNS = (
     *("entry_id", "at", "actor_kind", "actor_id", "action"),
     *("target", "outcome", "reason", "address", "request_id"),
 )
-# what spreadsheets begin a formula with, in narrow and in wide letters, behind spaces too
+# The characters that start a spreadsheet formula, also in full width and after spaces.
 _FORMULA = re.compile(r"\s*[=+\-@\uff1d\uff0b\uff0d\uff20]|[\t\r\n]")
 
 
 @blueprint.get("/audit")
 @permission_required(Right.AUDIT_READ)
-def index(session: Session, who: SignedIn) -> Response:
-    """A page of entries, the newest first."""
-    admin = administrator(who)
+def index(session: Session) -> Response:
+    """List one page of entries, newest first."""
+    admin = current_user.admin
     admin.require(Right.AUDIT_READ)
-    chosen = parse_audit_filter(session, admin, request.args)
-    found = EntryPage([], None)
-    if not chosen.faults:
+    audit_filter = parse_audit_filter(session, admin, request.args)
+    page = EntryPage([], None)
+    if not audit_filter.errors:
         token = request.args.get("page")
-        found = list_entries(
-            session, admin.tenant_id, limit=PAGE_SIZE, token=token, **chosen.filters
+        page = list_entries(
+            session, admin.tenant_id, limit=PAGE_SIZE, token=token, **audit_filter.filters
         )
-    ids = [one for entry in found.entries for one in (entry.actor_id, entry.target)]
+    ids = [id_ for entry in page.entries for id_ in (entry.actor_id, entry.target)]
     return render_page(
         "tenant/audit.html",
         session,
-        who,
-        here="audit",
-        chosen=chosen,
-        titles=FILTER_LABELS,
-        entries=found.entries,
-        page_token=found.next_page_token,
-        first="page" not in request.args,
+        section="audit",
+        audit_filter=audit_filter,
+        filter_labels=FILTER_LABELS,
+        entries=page.entries,
+        page_token=page.next_page_token,
+        is_first_page="page" not in request.args,
         actions=list(Action),
         names=called(session, admin.tenant_id, ids),
-        about=describe_entry,
-        kinds=ACTOR_LABELS,
+        describe_entry=describe_entry,
+        actor_labels=ACTOR_LABELS,
     )
 
 
 @blueprint.get("/audit/entries/<entry_id>")
 @permission_required(Right.AUDIT_READ)
-def show(session: Session, who: SignedIn, entry_id: str) -> Response:
-    """One, whole, and its place in the chain."""
-    admin = administrator(who)
+def show(session: Session, entry_id: str) -> Response:
+    """Show an entry and its position in the hash chain."""
+    admin = current_user.admin
     admin.require(Right.AUDIT_READ)
-    found = read_entry(session, admin.tenant_id, entry_id)
+    details = read_entry(session, admin.tenant_id, entry_id)
     return render_page(
         "tenant/audit_entry.html",
         session,
-        who,
-        here="audit",
-        found=found,
-        entry=found.entry,
-        names=called(session, admin.tenant_id, [found.entry.actor_id, found.entry.target]),
-        about=describe_entry,
-        kinds=ACTOR_LABELS,
+        section="audit",
+        details=details,
+        entry=details.entry,
+        names=called(session, admin.tenant_id, [details.entry.actor_id, details.entry.target]),
+        describe_entry=describe_entry,
+        actor_labels=ACTOR_LABELS,
     )
 
 
 @blueprint.get("/audit/verification")
 @permission_required(Right.AUDIT_READ)
-def verify(session: Session, who: SignedIn) -> Response:
-    """The next piece of the chain; the page goes on by itself, and ends with what was found."""
-    if is_background_request():  # to look again is for whoever reads it to say
+def verify(session: Session) -> Response:
+    """Verify the next batch of the chain. The page requests further batches until it is done."""
+    if is_background_request():  # Only the operator may start another verification.
         return no_content()
-    admin = administrator(who)
+    admin = current_user.admin
     admin.require(Right.AUDIT_READ)
-    of = ("audit verification", admin.tenant_id.hex())
+    token_scope = ("audit verification", admin.tenant_id.hex())
     progress = begin_chain(admin.tenant_id)
-    reached = page_token.take(session, of, request.args.get("from"))
-    if reached is not None:
-        number, last_hash, entries = reached
+    position = page_token.take(session, token_scope, request.args.get("from"))
+    if position is not None:
+        number, last_hash, entries = position
         progress = Progress(
             progress.chain_id,
             in_chain=True,
@@ -151,16 +148,15 @@ def verify(session: Session, who: SignedIn) -> Response:
             entries=entries,
         )
     progress = verify_on(session, progress, batch=VERIFY_BATCH_SIZE)
-    goes_on = progress.in_chain and not progress.finished
+    has_more = progress.in_chain and not progress.finished
     token = None
-    if goes_on:
-        reached = [progress.number, progress.last_hash.hex(), progress.entries]
-        token = page_token.give(session, of, reached)
+    if has_more:
+        position = [progress.number, progress.last_hash.hex(), progress.entries]
+        token = page_token.give(session, token_scope, position)
     return render_page(
         "tenant/audit_verification.html",
         session,
-        who,
-        here="audit",
+        section="audit",
         progress=progress,
         token=token,
     )
@@ -168,53 +164,57 @@ def verify(session: Session, who: SignedIn) -> Response:
 
 @dataclass(frozen=True, slots=True)
 class AuditFilter:
-    """`fields`: what is set, as an address has it. `filters`: the same, as `list_entries` takes it.
+    """A filter for audit entries.
 
-    `faults`: of the fields that mean nothing, which narrow to nothing at all.
+    Attributes:
+        fields: The fields that are set, as they appear in a URL.
+        filters: The same as keyword arguments for `list_entries`.
+        errors: Errors by field. An invalid filter matches no entry.
+
     """
 
     fields: Mapping[str, str]
     filters: Mapping[str, Any]
-    faults: Mapping[str, str]
+    errors: Mapping[str, str]
 
-    def query(self, **changed: str) -> str:
-        """As a query; a field changed to nothing is left out."""
-        fields = {name: text for name, text in {**self.fields, **changed}.items() if text}
+    def query(self, **overrides: str) -> str:
+        """Return the filter as a query string. An empty override removes its field."""
+        fields = {name: text for name, text in {**self.fields, **overrides}.items() if text}
         return f"?{urlencode(fields)}" if fields else ""
 
 
 def parse_audit_filter(
-    session: Session, administrator: Administrator, asked: MultiDict[str, str]
+    session: Session, admin: Administrator, args: MultiDict[str, str]
 ) -> AuditFilter:
-    """Who and what may be named by id, by e-mail or by name; days and instants are UTC."""
+    """Parse a filter. The actor and target may be an id, an email address or a name. Times are UTC."""
     fields = {
         name: text
         for name in FILTER_LABELS
-        if (text := asked.get(name, "").strip()[:_MAX_FILTER_LENGTH])
+        if (text := args.get(name, "").strip()[:_MAX_FILTER_LENGTH])
     }
     filters: dict[str, Any] = {}
-    faults: dict[str, str] = {}
+    errors: dict[str, str] = {}
     if (action := fields.get("action")) is not None:
         if action in list(Action):
             filters["action"] = Action(action)
         else:
-            faults["action"] = "there is no such action"
+            errors["action"] = "there is no such action"
     for name in ("actor", "target"):
         if name in fields:
             text = fields[name]
-            filters[name] = id_called(session, administrator.tenant_id, text) or text
-    for name, whole_day in (("since", timedelta(0)), ("until", timedelta(days=1))):
+            filters[name] = id_called(session, admin.tenant_id, text) or text
+    for name, date_offset in (("since", timedelta(0)), ("until", timedelta(days=1))):
         if name in fields:
-            at = parse_datetime(fields[name], whole_day)
+            at = parse_datetime(fields[name], date_offset)
             if at is None:
-                faults[name] = INVALID_DATETIME
+                errors[name] = INVALID_DATETIME
             else:
                 filters[name] = at
-    return AuditFilter(fields, filters, faults)
+    return AuditFilter(fields, filters, errors)
 
 
 def describe_entry(entry: Recorded, names: Mapping[str, str]) -> str | None:
-    """What the entry adds to whom it names; None: nothing."""
+    """Return the entry's reason as text, or None if it only repeats the target's name."""
     reason, name = entry.reason, names.get(entry.target or "")
     if reason is None or reason == name:
         return None
@@ -225,73 +225,81 @@ def describe_entry(entry: Recorded, names: Mapping[str, str]) -> str | None:
 
 @blueprint.post("/audit/export")
 @permission_required(Right.AUDIT_READ)
-def export(session: Session, who: SignedIn) -> Response:
-    """Those that the filters of the form name, the newest first. That it was taken is in the audit."""
+def export(session: Session) -> Response:
+    """Stream the matching entries as CSV or JSON Lines, newest first, and audit the export."""
     format_ = request.form.get("format", "")
     if format_ not in _FORMATS:
         raise InvalidInput(join_errors({"format": f"it is one of {', '.join(_FORMATS)}"}))
-    admin = administrator(who)
+    admin = current_user.admin
     admin.require(Right.AUDIT_READ)
-    chosen = parse_audit_filter(session, admin, request.form)
-    if chosen.faults:
+    audit_filter = parse_audit_filter(session, admin, request.form)
+    if audit_filter.errors:
         raise InvalidInput(
-            join_errors({FILTER_LABELS[name]: said for name, said in chosen.faults.items()})
+            join_errors(
+                {FILTER_LABELS[name]: message for name, message in audit_filter.errors.items()}
+            )
         )
-    first = list_entries(session, admin.tenant_id, limit=EXPORT_BATCH_SIZE, **chosen.filters)
-    told = ", ".join(f"{name} {text}" for name, text in chosen.fields.items())
-    reason = f"as {format_}: {told or 'all'}"
+    first_page = list_entries(
+        session, admin.tenant_id, limit=EXPORT_BATCH_SIZE, **audit_filter.filters
+    )
+    summary = ", ".join(f"{name} {text}" for name, text in audit_filter.fields.items())
+    reason = f"as {format_}: {summary or 'all'}"
     record(session, Entry(admin.tenant_id, admin.by, Action.AUDIT_EXPORT, reason=reason))
-    lines, media_type = _FORMATS[format_]
-    entries = _stream_entries(first, admin.tenant_id, chosen.filters)
-    answer = Response(lines(entries), content_type=media_type)
-    answer.headers.update(SECURITY_HEADERS)
-    answer.headers["Content-Disposition"] = f'attachment; filename="audit.{format_}"'
-    return add_hsts(answer)
+    serialize, media_type = _FORMATS[format_]
+    entries = _stream_entries(first_page, admin.tenant_id, audit_filter.filters)
+    response = Response(serialize(entries), content_type=media_type)
+    response.headers["Content-Disposition"] = f'attachment; filename="audit.{format_}"'
+    return add_security_headers(response)
 
 
 def escape_csv_cell(text: str | None) -> str:
-    """The text as a cell: what a spreadsheet would take for a formula begins with an apostrophe."""
-    told = text or ""
-    return f"'{told}" if _FORMULA.match(told) else told
+    """Prefix text with an apostrophe if a spreadsheet would run it as a formula."""
+    value = text or ""
+    return f"'{value}" if _FORMULA.match(value) else value
 
 
 def _stream_entries(
-    first: EntryPage, tenant_id: bytes, filters: Mapping[str, Any]
+    first_page: EntryPage, tenant_id: bytes, filters: Mapping[str, Any]
 ) -> Iterator[list[Recorded]]:
-    """Page by page, as long as the session is there; handed out before the first, which is read already."""
-    here, token = house().database, read_cookie(request, SESSION_COOKIE) or ""
+    """Return an iterator over pages of entries, which stops if the operator loses access.
 
-    def more() -> Iterator[list[Recorded]]:
-        found, sent = first, 0
+    Each page after the first is read in its own transaction, so that memory use and transaction
+    length stay constant. The iterator runs after the request has ended, so it cannot use `db.session`
+    or `current_user`.
+    """
+    database, token = house().database, read_cookie(request, SESSION_COOKIE) or ""
+
+    def pages() -> Iterator[list[Recorded]]:
+        current, sent = first_page, 0
         while True:
-            yield list(found.entries[: MAX_EXPORT_ENTRIES - sent])
-            sent += len(found.entries)
-            after = found.next_page_token
+            yield list(current.entries[: MAX_EXPORT_ENTRIES - sent])
+            sent += len(current.entries)
+            after = current.next_page_token
             if after is None or sent >= MAX_EXPORT_ENTRIES:
                 return
 
             def read(session: Session, after: str = after) -> EntryPage | None:
-                signed_in = resume_session(session, token, used=False)
-                if signed_in is None or not may(signed_in.operator.role, Right.AUDIT_READ):
+                login = resume_session(session, token, used=False)
+                if login is None or not may(login.operator.role, Right.AUDIT_READ):
                     return None
                 return list_entries(
                     session, tenant_id, limit=EXPORT_BATCH_SIZE, token=after, **filters
                 )
 
-            page = here.run(read)
+            page = database.run(read)
             if page is None:
                 return
-            found = page
+            current = page
 
-    return more()
+    return pages()
 
 
 def _to_csv(pages: Iterator[list[Recorded]]) -> Iterator[str]:
     yield _csv_row(EXPORT_COLUMNS)
     for entries in pages:
         yield "".join(
-            _csv_row([escape_csv_cell(told[name]) for name in EXPORT_COLUMNS])
-            for told in map(_serialize_entry, entries)
+            _csv_row([escape_csv_cell(row[name]) for name in EXPORT_COLUMNS])
+            for row in map(_serialize_entry, entries)
         )
 
 

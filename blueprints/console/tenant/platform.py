@@ -1,4 +1,4 @@
-"""The platform: its tenants, its processes and how far they lag, its database and its keys."""
+"""Pages for platform administrators: server status, tenants and the platform's audit log."""
 
 from __future__ import annotations
 
@@ -6,12 +6,13 @@ import sys
 from collections.abc import Sequence
 from datetime import datetime
 
-from flask import Blueprint, Response, request
+from flask import Blueprint, Response, request, url_for
 
-from blueprints.console.guard import audit_origin, permission_required
+from blueprints.console.guard import permission_required
 from blueprints.console.layout import render_page
 from blueprints.console.responses import redirect
 from blueprints.console.tenant.audit import ACTOR_LABELS, describe_entry
+from blueprints.console.user import current_user
 from extensions import house
 from restante import __version__
 from restante.audit.listing import list_entries
@@ -19,7 +20,6 @@ from restante.errors import ValidationFailed
 from restante.identity.called import called
 from restante.identity.roles import Right
 from restante.identity.server_keys import ServerKey, live_keys
-from restante.identity.sessions import SignedIn
 from restante.identity.tenant_list import MOST, list_tenants, open_tenant
 from restante.sampling.upkeep import database_report, upkeep
 from restante.storage.clock import database_now
@@ -33,22 +33,21 @@ ENTRIES_PER_PAGE = 15
 
 @blueprint.get("/platform")
 @permission_required(Right.TENANTS_READ)
-def index(session: Session, who: SignedIn) -> Response:
-    """What the server is made of, and how it is."""
+def index(session: Session) -> Response:
+    """Show the server's version, database, processes and keys."""
     now = database_now(session)
     keys = live_keys(session, now)
-    server, revision = database_report(session, who.operator)
+    server, revision = database_report(session, current_user.operator)
     return render_page(
         "tenant/platform.html",
         session,
-        who,
-        here="platform",
+        section="platform",
         version=__version__,
         python=".".join(map(str, sys.version_info[:3])),
         public_url=house().settings.public_url,
         server=server,
         revision=revision,
-        upkeep=upkeep(session, who.operator),
+        upkeep=upkeep(session, current_user.operator),
         keys=_describe_keys(keys, now),
         rotated_days=house().settings.key_rotation_days,
     )
@@ -56,75 +55,73 @@ def index(session: Session, who: SignedIn) -> Response:
 
 @blueprint.get("/platform/tenants")
 @permission_required(Right.TENANTS_READ)
-def tenants(session: Session, who: SignedIn) -> Response:
-    """Which there are."""
-    return _render_tenants(session, who)
+def tenants(session: Session) -> Response:
+    """List tenants."""
+    return _render_tenants(session)
 
 
 @blueprint.post("/platform/tenants")
-@permission_required(Right.TENANTS_WRITE)
-def create_tenant(session: Session, who: SignedIn) -> Response:
-    """One more."""
+@permission_required(Right.TENANTS_WRITE, sudo_label="Create the tenant")
+def create_tenant(session: Session) -> Response:
+    """Create a tenant."""
     name = request.form.get("name", "").strip()
     signed = request.form.get("unsigned") != "ok"
-    by = audit_origin(request, who)
+    origin = current_user.origin
     try:
-        open_tenant(session, who.operator, name, require_signatures=signed, by=by)
+        open_tenant(session, current_user.operator, name, require_signatures=signed, by=origin)
     except ValidationFailed as error:
-        return _render_tenants(session, who, fault=error.members["errors"][0]["detail"], typed=name)
-    return redirect("/platform/tenants")
+        return _render_tenants(session, error=error.members["errors"][0]["detail"], name=name)
+    return redirect(url_for("console.platform.tenants"))
 
 
 @blueprint.get("/platform/audit")
 @permission_required(Right.PLATFORM_AUDIT_READ)
-def audit(session: Session, who: SignedIn) -> Response:
-    """What concerns no tenant."""
+def audit(session: Session) -> Response:
+    """List the audit entries that belong to no tenant."""
     page = list_entries(session, None, limit=ENTRIES_PER_PAGE, token=request.args.get("page"))
     return render_page(
         "tenant/platform_audit.html",
         session,
-        who,
-        here="platform",
+        section="platform",
         page=page,
-        about=describe_entry,
-        kinds=ACTOR_LABELS,
+        describe_entry=describe_entry,
+        actor_labels=ACTOR_LABELS,
         names=called(
-            session, None, [name for one in page.entries for name in (one.actor_id, one.target)]
+            session,
+            None,
+            [name for entry in page.entries for name in (entry.actor_id, entry.target)],
         ),
-        first="page" not in request.args,
+        is_first_page="page" not in request.args,
     )
 
 
 def _describe_keys(keys: Sequence[ServerKey], now: datetime) -> list[tuple[ServerKey, str]]:
-    """Each key with what it does: of those of a purpose that may sign, the oldest signs."""
-    told, signing = [], set[str]()
+    """Pair each key with its role. For each purpose, the oldest key that may sign does so."""
+    described, signing = [], set[str]()
     for key in keys:
         if not key.may_sign(now):
-            told.append((key, "verifies"))
+            described.append((key, "verifies"))
         elif key.purpose in signing:
-            told.append((key, "is published, signs next"))
+            described.append((key, "is published, signs next"))
         else:
             signing.add(key.purpose)
-            told.append((key, "signs"))
-    return told
+            described.append((key, "signs"))
+    return described
 
 
-def _render_tenants(
-    session: Session, who: SignedIn, *, fault: str | None = None, typed: str = ""
-) -> Response:
-    found, token = list_tenants(
-        session, who.operator, limit=TENANTS_PER_PAGE, token=request.args.get("page")
+def _render_tenants(session: Session, *, error: str | None = None, name: str = "") -> Response:
+    rows, token = list_tenants(
+        session, current_user.operator, limit=TENANTS_PER_PAGE, token=request.args.get("page")
     )
     return render_page(
         "tenant/platform_tenants.html",
         session,
-        who,
-        here="platform",
-        status=422 if fault else 200,
-        tenants=found,
-        most=MOST,
+        section="platform",
+        status=422 if error else 200,
+        tenants=rows,
+        count_cap=MOST,
         page_token=token,
-        first="page" not in request.args,
-        fault=fault,
-        typed=typed,
+        is_first_page="page" not in request.args,
+        error=error,
+        tenant_name=name,
     )

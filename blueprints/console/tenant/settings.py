@@ -1,11 +1,11 @@
-"""What the tenant has set for itself; and beside it what the server, and each project, have set."""
+"""The tenant's settings, shown next to those of the server and the projects."""
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 from typing import Any
 
-from flask import Blueprint, Response, request
+from flask import Blueprint, Response, request, url_for
 from werkzeug.datastructures import MultiDict
 
 from blueprints.console.forms import (
@@ -16,13 +16,13 @@ from blueprints.console.forms import (
     submitted_fingerprints,
 )
 from blueprints.console.guard import permission_required
-from blueprints.console.layout import administrator, render_page
+from blueprints.console.layout import render_page
 from blueprints.console.responses import redirect
+from blueprints.console.user import current_user
 from extensions import house
 from restante.errors import ValidationFailed
 from restante.identity.project_settings import list_projects
 from restante.identity.roles import Right
-from restante.identity.sessions import SignedIn
 from restante.identity.tenant_settings import (
     MOST_PENDING,
     TenantSettings,
@@ -34,85 +34,83 @@ from restante.storage.transaction import Session
 blueprint = Blueprint("settings", __name__)
 
 MAX_PROJECTS_SHOWN = 20
-"""Whose quarantine policy is shown."""
+"""The number of projects whose quarantine policy is listed."""
 MAX_TEXT_LENGTH = 16_000
 
 
 @blueprint.get("/settings")
 @permission_required(Right.SETTINGS_WRITE)
-def show(session: Session, who: SignedIn) -> Response:
-    """As they are."""
-    return _render_settings(session, who)
+def show(session: Session) -> Response:
+    """Show the settings form."""
+    return _render_settings(session)
 
 
 @blueprint.post("/settings")
-@permission_required(Right.SETTINGS_WRITE, most_bytes=4 * MAX_TEXT_LENGTH)
-def update(session: Session, who: SignedIn) -> Response:
-    """Set what was changed in the form; nothing where another has set the same otherwise meanwhile."""
-    admin, form = administrator(who), request.form
-    now = read_settings(session, admin, locked=True)
+@permission_required(Right.SETTINGS_WRITE, max_bytes=4 * MAX_TEXT_LENGTH)
+def update(session: Session) -> Response:
+    """Save the edited settings, unless someone else has changed one of them in the meantime."""
+    admin, form = current_user.admin, request.form
+    current = read_settings(session, admin, locked=True)
     try:
-        wanted = find_form_changes(form, _parse_form(form), _current_values(now))
-        if wanted.crossed:
-            return _render_conflict(session, who, now, wanted.changed, wanted.crossed)
-        if wanted.changed:
-            change_settings(session, admin, wanted.changed)
+        changes = find_form_changes(form, _parse_form(form), _current_values(current))
+        if changes.conflicts:
+            return _render_conflict(session, current, changes.changed, changes.conflicts)
+        if changes.changed:
+            change_settings(session, admin, changes.changed)
     except ValidationFailed as error:
         return _render_settings(
             session,
-            who,
             status=422,
-            faults=field_errors(error),
+            errors=field_errors(error),
             fields=_submitted_values(form),
-            was=submitted_fingerprints(form),
+            hashes=submitted_fingerprints(form),
         )
-    return redirect("/settings?set=yes")
+    return redirect(url_for("console.settings.show", set="yes"))
 
 
 def _render_conflict(
     session: Session,
-    who: SignedIn,
-    now: TenantSettings,
+    current: TenantSettings,
     changed: Mapping[str, Any],
-    crossed: Iterable[str],
+    conflicts: Iterable[str],
 ) -> Response:
-    """What he wants in the fields, what is set now beside those that another has set too."""
-    fields = _form_values(now)
-    told = {name: _describe_value(value) for name, value in fields.items()}
-    typed = _submitted_values(request.form)
-    fields |= {name: typed[name] for name in changed}
+    """Show the operator's edits, with the current value next to each conflicting field."""
+    fields = _form_values(current)
+    descriptions = {name: _describe_value(value) for name, value in fields.items()}
+    submitted = _submitted_values(request.form)
+    fields |= {name: submitted[name] for name in changed}
     return _render_settings(
-        session, who, status=409, faults=conflict_errors(crossed, told), fields=fields
+        session, status=409, errors=conflict_errors(conflicts, descriptions), fields=fields
     )
 
 
-def _describe_value(shown: Any) -> str:
-    """A setting in a sentence."""
-    if isinstance(shown, bool):
-        return "yes" if shown else "no"
-    return ", ".join(str(shown).splitlines()) or "nothing"
+def _describe_value(value: Any) -> str:
+    """Format a field's value for an error message."""
+    if isinstance(value, bool):
+        return "yes" if value else "no"
+    return ", ".join(str(value).splitlines()) or "nothing"
 
 
 def _parse_form(form: MultiDict[str, str]) -> dict[str, Any]:
-    """What the form says; ValidationFailed where a number is none."""
-    most = form.get("max_pending", "").replace(",", "").strip()
-    if most and not (most.isascii() and most.isdigit() and len(most) < 12):
+    """Return the submitted settings. Raise ValidationFailed if the limit is not a number."""
+    limit = form.get("max_pending", "").replace(",", "").strip()
+    if limit and not (limit.isascii() and limit.isdigit() and len(limit) < 12):
         raise ValidationFailed.at("/max_pending", "must be a whole number, or nothing")
     return {
         "require_signatures": form.get("require_signatures") == "yes",
         "allowed_origins": _parse_lines(form, "allowed_origins"),
-        "max_pending": int(most) if most else None,
+        "max_pending": int(limit) if limit else None,
         "redacted_paths": _parse_lines(form, "redacted_paths"),
     }
 
 
-def _current_values(now: TenantSettings) -> dict[str, Any]:
-    """As `_wanted` has them."""
+def _current_values(settings: TenantSettings) -> dict[str, Any]:
+    """Return the current settings in the form that `_parse_form` returns."""
     return {
-        "require_signatures": now.require_signatures,
-        "allowed_origins": sorted(now.allowed_origins),
-        "max_pending": now.max_pending,
-        "redacted_paths": sorted(now.redacted_paths),
+        "require_signatures": settings.require_signatures,
+        "allowed_origins": sorted(settings.allowed_origins),
+        "max_pending": settings.max_pending,
+        "redacted_paths": sorted(settings.redacted_paths),
     }
 
 
@@ -122,41 +120,39 @@ def _parse_lines(form: MultiDict[str, str], name: str) -> list[str]:
 
 def _render_settings(
     session: Session,
-    who: SignedIn,
     *,
     status: int = 200,
-    faults: dict[str, str] | None = None,
+    errors: dict[str, str] | None = None,
     fields: dict[str, Any] | None = None,
-    was: dict[str, str] | None = None,
+    hashes: dict[str, str] | None = None,
 ) -> Response:
-    """`fields`, `was`: what stands in the form and its marks; None: what is set."""
-    admin = administrator(who)
+    """Render the page. The form's fields and fingerprints default to the current settings."""
+    admin = current_user.admin
     projects = list_projects(session, admin, limit=MAX_PROJECTS_SHOWN)
-    now = read_settings(session, admin)
+    current = read_settings(session, admin)
     return render_page(
         "tenant/settings.html",
         session,
-        who,
-        here="settings",
+        section="settings",
         status=status,
-        settings=now,
-        fields=_form_values(now) if fields is None else fields,
-        was=fingerprints(_current_values(now)) if was is None else was,
-        faults=faults or {},
-        set_now="set" in request.args,
-        most=MOST_PENDING,
+        settings=current,
+        fields=_form_values(current) if fields is None else fields,
+        fingerprints=fingerprints(_current_values(current)) if hashes is None else hashes,
+        errors=errors or {},
+        saved="set" in request.args,
+        max_pending_limit=MOST_PENDING,
         server=house().settings,
         projects=projects.projects,
         more_projects=projects.next_page_token is not None,
     )
 
 
-def _form_values(now: TenantSettings) -> dict[str, Any]:
+def _form_values(settings: TenantSettings) -> dict[str, Any]:
     return {
-        "require_signatures": now.require_signatures,
-        "allowed_origins": "\n".join(now.allowed_origins),
-        "max_pending": now.max_pending or "",
-        "redacted_paths": "\n".join(now.redacted_paths),
+        "require_signatures": settings.require_signatures,
+        "allowed_origins": "\n".join(settings.allowed_origins),
+        "max_pending": settings.max_pending or "",
+        "redacted_paths": "\n".join(settings.redacted_paths),
     }
 
 

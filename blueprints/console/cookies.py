@@ -1,0 +1,76 @@
+"""The console's cookies, and the CSRF token that is derived from them.
+
+If the public URL uses HTTPS, cookies are `Secure` and have the `__Host-` prefix (RFC 6265bis,
+section 4.1.3). Browsers reject both over plain HTTP, which is allowed on loopback.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import hmac
+import secrets
+from datetime import timedelta
+
+from flask import Request, Response
+
+from extensions import house
+
+SESSION_COOKIE = "restante-session"
+VISITOR_COOKIE = "restante-visitor"
+NEXT_COOKIE = "restante-next"
+THEME_COOKIE = "restante-theme"
+THEMES = ("light", "dark")
+_MAX_COOKIE_LENGTH = 200
+
+
+def read_cookie(request: Request, name: str) -> str | None:
+    """Return the cookie's value, or None if it is missing, empty or too long to be ours."""
+    value = request.cookies.get(_cookie_name(name), "")
+    return value if value and len(value) <= _MAX_COOKIE_LENGTH else None
+
+
+def set_cookie(
+    response: Response, name: str, value: str, *, max_age: timedelta | None = None
+) -> None:
+    """Set a cookie. Without `max_age` it lasts until the browser closes."""
+    response.set_cookie(
+        _cookie_name(name),
+        value,
+        max_age=max_age,
+        path="/",
+        secure=is_https(),
+        httponly=True,
+        samesite="Lax",
+    )
+
+
+def delete_cookie(response: Response, name: str) -> None:
+    """Tell the browser to delete a cookie."""
+    response.delete_cookie(
+        _cookie_name(name), path="/", secure=is_https(), httponly=True, samesite="Lax"
+    )
+
+
+def new_visitor_token() -> str:
+    """Return a value for the visitor cookie, which ties a sign-in form to one browser."""
+    return secrets.token_urlsafe(24)
+
+
+def csrf_token(cookie: str) -> str:
+    """Derive the CSRF token from a cookie's value, which other sites cannot read."""
+    return hmac.new(cookie.encode(), b"csrf", hashlib.sha256).hexdigest()
+
+
+def get_theme(request: Request) -> str | None:
+    """Return `light` or `dark`, or None to follow the operating system."""
+    theme = read_cookie(request, THEME_COOKIE)
+    return theme if theme in THEMES else None
+
+
+def is_https() -> bool:
+    """Return whether the public URL uses HTTPS."""
+    return house().settings.public_url.startswith("https:")
+
+
+def _cookie_name(name: str) -> str:
+    return f"__Host-{name}" if is_https() else name

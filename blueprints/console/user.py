@@ -1,0 +1,90 @@
+"""The signed-in operator, as Flask-Login's `current_user`.
+
+The user comes from the session row that the session cookie names. Flask's own cookie session and
+Flask-Login's "remember me" cookie are not used, so deleting the row signs the operator out at once.
+"""
+
+from __future__ import annotations
+
+from dataclasses import fields
+
+import flask_login
+from flask import Request, g, request
+
+from blueprints.console.cookies import SESSION_COOKIE, read_cookie
+from blueprints.request_ids import request_id
+from extensions import db, login_manager
+from restante.audit.actions import ActorKind
+from restante.audit.entries import Actor, Origin
+from restante.identity.administrators import Administrator
+from restante.identity.roles import Right, may
+from restante.identity.sessions import SignedIn, resume_session
+
+
+class ConsoleUser(SignedIn):
+    """An operator's session, with the attributes that Flask-Login expects of a user."""
+
+    __slots__ = ()
+
+    is_authenticated = True
+    is_active = True
+    is_anonymous = False
+
+    def get_id(self) -> str:
+        """Return the operator's id, as Flask-Login's user protocol requires."""
+        return self.operator.id.hex()
+
+    def can(self, permission: Right) -> bool:
+        """Return whether the operator's role includes the permission."""
+        return may(self.operator.role, permission)
+
+    @property
+    def origin(self) -> Origin:
+        """The operator, IP address and request id, for the audit log."""
+        return Origin(self.operator.actor, request.remote_addr, request_id(request))
+
+    @property
+    def admin(self) -> Administrator:
+        """The operator in the form that the engine's administrative functions take."""
+        return Administrator.of_operator(self.operator, self.origin, anew=self.recent)
+
+
+current_user: ConsoleUser = flask_login.current_user
+"""Flask-Login's proxy. Outside a view that requires a login, only `is_authenticated` may be read."""
+
+
+def anonymous_origin() -> Origin:
+    """Return the audit context of a request from a visitor who is not signed in."""
+    return Origin(Actor(ActorKind.CLIENT), request.remote_addr, request_id(request))
+
+
+def reload_user(*, extend_session: bool) -> None:
+    """Make the next use of `current_user` read the session row in the current transaction.
+
+    Args:
+        extend_session: Count the request as activity, which postpones the idle timeout.
+
+    """
+    forget_user()
+    g.extend_session = extend_session
+
+
+def forget_user() -> None:
+    """Drop the cached user, so that `current_user` is anonymous until `reload_user` is called."""
+    g.pop("_login_user", None)  # Flask-Login has no public function that clears this cache.
+    g.pop("extend_session", None)
+
+
+def _load_user(http_request: Request) -> ConsoleUser | None:
+    # Flask-Login calls this for every rendered template. Public pages and error pages have no
+    # transaction, so they must not query the database.
+    token = read_cookie(http_request, SESSION_COOKIE)
+    if token is None or "extend_session" not in g:
+        return None
+    login = resume_session(db.session(), token, used=g.extend_session)
+    if login is None:
+        return None
+    return ConsoleUser(**{field.name: getattr(login, field.name) for field in fields(login)})
+
+
+login_manager.request_loader(_load_user)
