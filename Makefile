@@ -35,16 +35,18 @@ venv-runtime:
 	@sh deploy/bootstrap.sh runtime
 
 .PHONY: lint
-lint: venv ## ruff (rules and format), mypy, import rules
+lint: venv ## ruff, djlint, mypy, import rules
 	$(BIN)/ruff check .
 	$(BIN)/ruff format --check .
+	$(BIN)/djlint templates --check --lint
 	$(BIN)/mypy
 	$(BIN)/lint-imports --no-logo
 
 .PHONY: format
-format: venv ## let ruff format the code and mend what it can
+format: venv ## format the code and templates, and apply safe lint fixes
 	$(BIN)/ruff check --fix .
 	$(BIN)/ruff format .
+	$(BIN)/djlint templates --reformat --quiet --warn
 
 .PHONY: ci
 ci: venv ## what CI runs: lint, types, import rules, then the tests

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import re
 from pathlib import Path
 from time import perf_counter
 
 from flask import Flask, Response, request, send_from_directory
+from jinja2.ext import Extension
 from werkzeug.middleware.proxy_fix import ProxyFix
 
 import extensions
@@ -54,6 +56,19 @@ BLUEPRINTS = (
 )
 
 
+class StripIndentation(Extension):
+    """Remove indentation from template source, which would add up to 20 KB to a page.
+
+    Line breaks stay, and so does the content of `pre` and `textarea` elements.
+    """
+
+    _INDENTATION = re.compile(r"(<(pre|textarea)\b.*?</\2>)|^ +", re.DOTALL | re.MULTILINE)
+
+    def preprocess(self, source: str, name: str | None, filename: str | None = None) -> str:
+        """Return the source without leading spaces. Jinja calls this once per template."""
+        return self._INDENTATION.sub(r"\1", source)
+
+
 def create_app(settings: Settings | None = None) -> Flask:
     """The application on these settings, or on those of the environment."""
     settings = settings or load_settings()
@@ -69,6 +84,7 @@ def create_app(settings: Settings | None = None) -> Flask:
     app.url_map.converters["key"] = KeyConverter
     # examples are shown in the order in which they are answered
     app.jinja_env.policies["json.dumps_kwargs"] = {"sort_keys": False, "ensure_ascii": False}
+    app.jinja_env.add_extension(StripIndentation)
     house = extensions.install(app, settings)
     problems.install(app)
     unread.install(app)

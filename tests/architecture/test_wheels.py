@@ -54,7 +54,7 @@ here = Path(sys.prefix)
 for module in (app, restante, restante_agent):
     assert here in Path(module.__file__).parents, module.__file__
 client = app.create_app().test_client()
-paths = ["/", "/api/docs", "/problems", "/api/v1/openapi.json", "/static/manual.css", "/docs/agents"]
+paths = ["/", "/api/docs", "/problems", "/api/v1/openapi.json", "/static/css/manual.css", "/docs/agents"]
 for path in (*paths, "/docs/sdk/python/README", "/docs/sdk/js/README"):
     assert client.get(path).status_code == 200, path
 """

@@ -70,10 +70,10 @@ def status(house: Furnished, path: str) -> Any:
 def test_a_wave_of_failures_is_put_back(house: Furnished, page: Page, wave: int) -> None:
     page.goto("/overview")
     expect(page).to_have_title(re.compile(r"^\(!\) Overview"))
-    page.locator("#needs").get_by_role("link", name="Triage").first.click()
+    page.locator("#alerts").get_by_role("link", name="Triage").first.click()
     expect(page.get_by_role("heading", level=1)).to_contain_text("E_SCHEMA")
     page.get_by_role("link", name="Redrive all").click()
-    expect(page.locator(".sums")).to_contain_text(f"{wave:,}")
+    expect(page.locator(".totals")).to_contain_text(f"{wave:,}")
     page.get_by_label("All at once").check()
     page.get_by_label("Why").fill("the field is there now")
     page.get_by_role("button", name=f"Redrive {wave:,} events").click()
@@ -97,7 +97,7 @@ def test_callbacks_are_approved_and_refused(house: Furnished, page: Page) -> Non
             page.get_by_text("Reject…", exact=True).click()
             expect(page.get_by_text("no operator can undo that")).to_be_visible()
         page.get_by_role("button", name=button, exact=True).click()
-        expect(page.locator("#way [aria-current=step]")).to_contain_text(after)
+        expect(page.locator("#steps [aria-current=step]")).to_contain_text(after)
         found = status(house, f"admin/callbacks?status={after}")["callbacks"]
         assert callback_id in [one["callback_id"] for one in found]
 
@@ -205,21 +205,21 @@ def test_keys_lead_somewhere_and_times_are_local_if_one_likes(house: Furnished, 
     page.keyboard.press("Enter")
     expect(page).to_have_url(re.compile("/inboxes/agt_"))
     page.goto(f"/events/{house.ids['event_id']}")
-    expect(page.locator("#story [data-zone]")).to_have_text("UTC")
+    expect(page.locator("#timeline [data-zone]")).to_have_text("UTC")
     page.keyboard.press("t")
     expect(page.locator("#clock [value=local]")).to_have_attribute("aria-pressed", "true")
     page.reload()
     expect(page.locator("#clock [value=local]")).to_have_attribute("aria-pressed", "true")
     for path in (f"/events/{house.ids['event_id']}", "/audit", f"/callbacks/{house.ids['wanted']}"):
         page.goto(path)
-        times = page.locator("main time[data-at]:not([data-at=date])").all()
+        times = page.locator("main time[data-format]:not([data-format=date])").all()
         assert times, path
         for one in times:
             at = datetime.fromisoformat(one.get_attribute("datetime") or "")
             expect(one).to_contain_text(at.astimezone(INDIA).strftime("%H:%M"))
     page.keyboard.press("t")
     page.goto(f"/events/{house.ids['event_id']}")
-    expect(page.locator("#story [data-zone]")).to_have_text("UTC")
+    expect(page.locator("#timeline [data-zone]")).to_have_text("UTC")
 
 
 def test_what_is_left_of_a_lease_steps_down_where_it_stands(house: Furnished, page: Page) -> None:
@@ -256,7 +256,7 @@ def test_one_of_two_tabs_has_the_stream_and_both_hear(house: Furnished, page: Pa
     other = page.context.new_page()
     other.on("request", lambda request: asked.append(request.url))
     other.goto("/overview")
-    pending = other.locator("[data-figure=pending]")
+    pending = other.locator("[data-stat=pending]")
     before = pending.inner_text()
     send(house.boss, publications(house.agents["report-writer"], "research", "late", 3))
     expect(pending).not_to_have_text(before)
@@ -269,10 +269,10 @@ def test_a_stream_that_never_answers_is_told_of(house: Furnished, page: Page) ->
     page.route(re.compile("/live$"), lambda _: None)
     page.clock.install()
     page.goto("/overview")
-    for hidden in (page.locator("#live"), page.locator("#lost")):
+    for hidden in (page.locator("#live"), page.locator("#disconnected")):
         expect(hidden).to_be_hidden()
     page.clock.fast_forward(10_000)
-    expect(page.locator("#lost")).to_be_visible()
+    expect(page.locator("#disconnected")).to_be_visible()
     expect(page.locator("#live")).to_be_hidden()
 
 

@@ -107,7 +107,7 @@ def test_the_rail_has_icons_alone_where_it_is_narrow_and_the_sheet_ends(
     ):
         page.set_viewport_size({"width": width, "height": 900})
         found = page.evaluate(
-            "[...document.querySelectorAll('.rail, .over')].map(one => one.getBoundingClientRect().width)"
+            "[...document.querySelectorAll('.sidebar, .main')].map(one => one.getBoundingClientRect().width)"
         )
         assert found == [rail, sheet], width
         assert wide(page) == 0
@@ -147,7 +147,7 @@ def test_back_after_a_checked_patch_shows_it_and_enter_carries_out(
     page.get_by_label("to go on").fill("0")
     page.get_by_label("to go on").press("Enter")
     page.wait_for_load_state()
-    assert "Nothing was done" in page.locator("#fault").inner_text()
+    assert "Nothing was done" in page.locator("#error").inner_text()
     context.close()
 
 
@@ -166,12 +166,12 @@ def test_other_colours_leave_what_is_typed_with_and_without_a_refusal(
     page.get_by_title("System colours").click()
     page.locator("html:not([data-theme])").wait_for()
     page.get_by_label("Why").fill(" ")
-    page.locator("#order footer button").click()
-    page.locator("#fault").wait_for()
+    page.locator("#bulk-form footer button").click()
+    page.locator("#error").wait_for()
     there = page.url
     assert "all=yes" in there
     page.go_back()
     assert page.url.endswith("/quarantine/redrive?all=yes")
     page.go_forward()
-    assert (page.url, page.locator("#fault").count()) == (there, 1)
+    assert (page.url, page.locator("#error").count()) == (there, 1)
     context.close()

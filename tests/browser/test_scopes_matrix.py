@@ -51,7 +51,7 @@ def check_a_long_name_leaves_room(page: Page) -> None:
     assert box["width"] <= 180
     page.set_viewport_size({"width": 1440, "height": 900})
     hidden: int = page.evaluate(
-        "(one => one.scrollWidth - one.clientWidth)(document.querySelector('.sheet'))"
+        "(one => one.scrollWidth - one.clientWidth)(document.querySelector('.scroll'))"
     )
     assert hidden == 0
     expect(page.get_by_title(LONG)).to_be_visible()

@@ -36,7 +36,7 @@ class AtNpm:
         page.get_by_placeholder("and password").fill("x")
         page.get_by_role("button", name="Sign-in").click()
         consent = page.get_by_role("button", name="Continue")
-        expect(consent.or_(page.locator("main.letter"))).to_be_visible(timeout=STEP_MILLISECONDS)
+        expect(consent.or_(page.locator("main.card"))).to_be_visible(timeout=STEP_MILLISECONDS)
         if consent.is_visible():
             consent.click()
 

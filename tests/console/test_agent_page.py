@@ -67,17 +67,17 @@ def test_what_it_holds_is_shown_with_what_is_left_of_each_lease(
     assert "no name given" in text
     assert "its lease is over" not in text
     leases = {
-        int(one.attributes["data-whole"]): (
-            int(one.attributes["data-left"]),
+        int(one.attributes["data-duration"]): (
+            int(one.attributes["data-remaining"]),
             one.attributes.get("class"),
         )
         for one in admin.page.all("time")
-        if "data-left" in one.attributes
+        if "data-remaining" in one.attributes
     }
     assert set(leases) == {600, 30}
     assert 565 <= leases[600][0] <= 573
     assert leases[600][1] is None
-    assert leases[30][1] == "late"
+    assert leases[30][1] == "expiring"
     rings = [one.attributes for one in admin.page.all("animate")]
     assert {one["dur"] for one in rings} == {f"{left}s" for left, _ in leases.values()}
     steps = {one["dur"]: one["values"].split(";") for one in rings}
@@ -241,7 +241,7 @@ def test_what_was_refused_says_so_on_a_small_screen_too(
     world.house.database.run(lambda s: record(s, refused))
     tab(admin, alice, "history")
     rows = [row.all("td") for row in admin.page.one("tbody").all("tr")]
-    told = [(row[2].text, "wide" in row[2].attributes.get("class", "")) for row in rows]
+    told = [(row[2].text, "desktop" in row[2].attributes.get("class", "")) for row in rows]
     assert told[:2] == [("refused", False), ("done", True)], "what is wide is not on a small one"
 
 

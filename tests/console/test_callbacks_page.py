@@ -31,7 +31,7 @@ def stations(browser: Browser) -> list[tuple[str, str]]:
     way = browser.page.one("ol", **{"aria-label": "State"})
     current = [one for one in way.all("li") if one.attributes.get("aria-current") == "step"]
     assert len(current) == 1
-    follow_the_switch = [one for one in way.all("time") if "data-at" in one.attributes]
+    follow_the_switch = [one for one in way.all("time") if "data-format" in one.attributes]
     assert 0 < len(follow_the_switch) == way.text.count("UTC")
     return [(one.all("b")[0].text, one.attributes["class"]) for one in way.all("li")]
 
@@ -63,8 +63,8 @@ def test_its_page_tells_what_the_challenge_saw_and_what_approving_does(hooked: H
         ("registered", "done"),
         ("challenge passed", "done"),
         ("waits for approval", "now"),
-        ("active", "later"),
-        ("removed", "later"),
+        ("active", "todo"),
+        ("removed", "todo"),
     ]
     for said in (
         "every answer of its name is public unicast; the vetted one was dialled, IPv4",
@@ -84,9 +84,9 @@ def test_its_page_tells_what_the_challenge_saw_and_what_approving_does(hooked: H
 def test_an_admin_approves_suspends_resumes_and_rejects(hooked: Hooked) -> None:
     one = registered(hooked.agent)
     for step, action, status, mark in (
-        ("approve", "callback.approve", "active", "well"),
+        ("approve", "callback.approve", "active", "ok"),
         ("suspend", "callback.suspend", "suspended", "exit"),
-        ("resume", "callback.resume", "active", "well"),
+        ("resume", "callback.resume", "active", "ok"),
         ("reject", "callback.reject", "rejected", "exit"),
     ):
         hooked.page(one)
@@ -109,14 +109,14 @@ def test_the_overview_tells_of_those_that_wait_and_of_suspended_ones(hooked: Hoo
 
     def told() -> dict[str, str]:
         browser.get("/overview")
-        needs = browser.page.all("ol", **{"class": "needs"})
+        needs = browser.page.all("ol", **{"class": "alerts"})
         lines = [line for found in needs for line in found.all("li")]
         steps = {line.one("strong").text: line.all("a")[-1].attributes["href"] for line in lines}
         return {words: leads for words, leads in steps.items() if "callback" in words}
 
     suspended = "/callbacks?state=suspended"
     assert told() == {"1 callback waits for approval": "/callbacks?state=pending_approval"}
-    asks = browser.page.one("ol", **{"class": "needs"}).text
+    asks = browser.page.one("ol", **{"class": "alerts"}).text
     assert "hooks.example.com for " in asks, "who asks, and for what host"
     assert "oldest " in asks
     for step, then in (("approve", {}), ("suspend", {"1 callback is suspended": suspended})):
@@ -237,7 +237,7 @@ def test_attempts_are_told_by_outcome_and_paged(hooked: Hooked) -> None:
     hooked.page(one)
     seen = []
     while True:
-        rows = hooked.admin.page.one("table", **{"class": "tries"}).one("tbody").all("tr")
+        rows = hooked.admin.page.one("table", **{"class": "attempts"}).one("tbody").all("tr")
         seen += [int(row.all("td")[2].text) for row in rows]
         more = hooked.admin.page.all("a", rel="next")
         if not more:

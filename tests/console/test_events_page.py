@@ -60,7 +60,7 @@ def test_a_long_value_is_cut_and_stands_whole_in_its_title(
     for path in ("/events", f"/inboxes/{alice.id}"):
         browser.get(path)
         cell = browser.page.one("th", scope="row")
-        assert (cell.attributes["class"], cell.attributes["title"]) == ("cut", type_), path
+        assert (cell.attributes["class"], cell.attributes["title"]) == ("truncate", type_), path
 
 
 def test_it_goes_on_where_it_ended_whatever_arrives(

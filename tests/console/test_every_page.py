@@ -71,7 +71,7 @@ def test_every_page_of_a_tenant(world: World, what: str) -> None:
         answer = browser.get(path)
         if answer.status_code != 200 or answer.mimetype != "text/html" or path.startswith(BARE):
             continue
-        if not browser.page.all("nav", id="places"):
+        if not browser.page.all("nav", id="main-nav"):
             continue  # a part of a page
         check(browser, path)
         looked_at += 1

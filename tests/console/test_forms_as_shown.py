@@ -44,7 +44,7 @@ def test_what_both_have_changed_is_told_and_nothing_is_written(
     before, kept = len(audited(world)), set_now(other, "/settings")
     answer = old.send("/settings", redacted_paths="/card", max_pending="500")
     assert answer.status_code == 409
-    said = old.page.one("p", id="fault-redacted_paths").text
+    said = old.page.one("p", id="error-redacted_paths").text
     assert "Another has set this meanwhile: /iban, /name. Nothing was changed." in said
     assert "checked" in old.page.one("input", name="require_signatures").attributes
     typed = old.page.form("/settings")
@@ -103,8 +103,8 @@ def test_a_projects_settings_in_two_tabs(
     changed = {"unread_after_seconds": "3", "unit": "d", "on_quarantine": "hold"}
     answer = old.send(path, unread_escalate_to="", **changed)
     assert answer.status_code == 409
-    assert "meanwhile: 2 h" in old.page.one("p", id="fault-unread_after_seconds").text
-    assert not old.page.all("p", id="fault-on_quarantine")
+    assert "meanwhile: 2 h" in old.page.one("p", id="error-unread_after_seconds").text
+    assert not old.page.all("p", id="error-on_quarantine")
     typed = old.page.form(path)
     assert (typed["unread_after_seconds"], typed["unread_escalate_to"]) == ("3", "")
     assert typed["on_quarantine"] == "skip"  # which he did not change

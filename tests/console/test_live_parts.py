@@ -14,7 +14,13 @@ from tests.console.html import Element
 from tests.http.world import Caller, World
 
 TEMPLATES = Path(__file__).parents[2] / "templates" / "console"
-OF_THE_ADDRESS = {"first", "payload is none", "not told", "not told and not before", "group"}
+OF_THE_ADDRESS = {
+    "is_first_page",
+    "payload is none",
+    "not with_content",
+    "not with_content and not before",
+    "group",
+}
 """Conditions that stay what they are as long as the page's address answers (of a cause that is gone: 404)."""
 _STEPS = re.compile(
     r"\{%-? *(if|for|macro|elif|else|endif|endfor|endmacro)\b ?(.*?) *-?%\}|data-live="
@@ -40,7 +46,7 @@ def conditional(text: str) -> list[str]:
 
 def test_no_part_is_live_only_while_it_has_something_to_show() -> None:
     """An answer without it leaves the old one where it is, under a green "Live"."""
-    found = {path.name: conditional(path.read_text()) for path in TEMPLATES.glob("*.html")}
+    found = {path: conditional(path.read_text()) for path in TEMPLATES.rglob("*.html")}
     assert {name: under for name, under in found.items() if under} == {}
 
 
@@ -60,7 +66,7 @@ def test_an_inbox_that_gets_mail_and_is_emptied_is_asked_for_by_the_same_parts(
     browser.get(f"/inboxes/{bob.id}{tab}")
     full = live(browser)
     assert empty.keys() == full.keys()
-    part = "held" if tab else "events"
+    part = "leases" if tab else "events"
     assert event["event_id"] in str(full[part])
     assert event["event_id"] not in str(empty[part])
     if not tab:
@@ -88,5 +94,5 @@ def test_a_head_that_somebody_else_changes_is_asked_for_by_the_same_parts(
     after = live(browser)
     assert before.keys() == after.keys()
     changed = {name for name, part in before.items() if part.text != after[name].text}
-    assert {"who", "acts", "standing"} <= changed
-    assert "disabled" in after["who"].text + after["standing"].text
+    assert {"summary", "actions", "notices"} <= changed
+    assert "disabled" in after["summary"].text + after["notices"].text

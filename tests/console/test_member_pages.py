@@ -57,7 +57,7 @@ def test_who_is_invited_comes_in_by_the_link_that_is_shown_once(
     count = len(audited(world))
     form = {"csrf": admin.token(), "email": "new@example.com", "role": "tenant_admin"}
     assert admin.post("/members/invite", form).status_code == 422
-    assert "already" in admin.page.one("p", id="fault-email").text
+    assert "already" in admin.page.one("p", id="error-email").text
     for typed in ({"email": "no address"}, {"email": "p@example.com", "role": "platform_admin"}):
         assert admin.post("/members/invite", {**form, **typed}).status_code == 422
     assert len(audited(world)) == count

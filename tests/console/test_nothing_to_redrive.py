@@ -27,7 +27,7 @@ def test_what_needs_force_goes_with_it_or_is_refused(
     count(browser)
     assert sums(browser)["would be redriven"] == "0"
     assert "Redrive 0" not in browser.page.one("main").text
-    (tick,) = [one.text for one in browser.page.all("label", **{"class": "tick"})][:1]
+    (tick,) = [one.text for one in browser.page.all("label", **{"class": "checkbox"})][:1]
     assert tick == "Redrive 1, though it would run late or twice"
     before = len(audited(world))
     browser.send(REDRIVE, why="again", way="now")

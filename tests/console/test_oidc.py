@@ -187,7 +187,7 @@ def test_where_no_provider_is_configured_there_is_no_way_to_it(
 def test_who_has_one_place_only_is_not_told_of_more(visitor: Visitor, world: World) -> None:
     invited(world)
     visitor.sign_in("/account")
-    shown = visitor.get("/sign-in/which").text
+    shown = " ".join(visitor.get("/sign-in/which").text.split())
     assert "more than one place" not in shown
     assert "only, by this sign-in" in shown
 

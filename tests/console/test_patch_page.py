@@ -160,7 +160,7 @@ def test_what_would_go_is_counted_without_what_is_left_out(
     assert told["would be amended"] == "2"
     left = "left out: it belongs to an assignment: redrive it or reassign the assignment"
     assert told[left] == "1"
-    assert "alice 2" in browser.page.all("p", **{"class": "split"})[0].text
+    assert "alice 2" in browser.page.all("p", **{"class": "breakdown"})[0].text
     (go,) = [one for one in browser.page.buttons() if one.startswith("Amend 1")]
     assert go == "Amend 1, then 1Amend 2 events"
     check_made(browser.page)

@@ -41,7 +41,9 @@ def test_a_wave_is_counted_put_back_and_watched(world: World, alice: Caller, bob
     ids = poison(alice, bob, "no field 'a' in 17", "no field 'b' in 23", "else")
     browser = signed_in(world)
     browser.get("/quarantine")
-    assert [one.text for one in browser.page.all("span", **{"class": "count highest"})] == ["2 events"]
+    assert [one.text for one in browser.page.all("span", **{"class": "count highest"})] == [
+        "2 events"
+    ]
     assert [one.text for one in browser.page.all("span", **{"class": "count"})] == ["1 event"]
     trend = browser.page.all("svg", **{"class": "trend"})[0].attributes["aria-label"]
     assert trend.startswith("By hour of the last 24: 2 in all, at most 2")

@@ -58,7 +58,7 @@ def test_lists_cut_an_error_and_have_no_red_buttons(
         tags = [one for tag in ("a", "button") for one in browser.page.one("main").all(tag)]
         assert sum("danger" in one.attributes.get("class", "") for one in tags) == red, path
         if path == "/quarantine/events":
-            cells = browser.page.all("td", **{"class": "cut error"})
+            cells = browser.page.all("td", **{"class": "truncate error"})
             assert any(one.attributes["title"].endswith("end") for one in cells)
 
 
@@ -78,11 +78,11 @@ def test_what_a_running_job_will_take_is_said_wherever_more_could_be_done_to_it(
     work_off(world)
     for address in (*orders, cause):
         browser.get(address)
-        note = browser.page.one("div", **{"class": "note amber"})
+        note = browser.page.one("div", **{"class": "alert amber"})
         assert "A running redrive of 3 has 2 of these still to do." in note.text
         assert links(browser, "/quarantine/jobs/") == [job]
     browser.get(rest)
-    assert browser.page.all("div", **{"class": "note amber"}) == []
+    assert browser.page.all("div", **{"class": "alert amber"}) == []
     browser.get("/quarantine")
     assert "Redrive of 3 events: E_SCHEMA" in browser.page.one("div", id="running").text
     assert "2 in the redrive started" in browser.page.one("div", id="causes").text

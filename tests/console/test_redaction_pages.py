@@ -80,7 +80,7 @@ def test_posts_are_redacted_as_their_events_are(world: World, alice: Caller, bob
     browser = signed_in(world)
     browser.get(room)
     browser.send(f"{room}/posts#posts")
-    said = [one.raw for one in browser.page.all("pre", **{"class": "said"})]
+    said = [one.raw for one in browser.page.all("pre", **{"class": "post-content"})]
     assert said == [f'"{IBAN}"', '{\n  "iban": redacted,\n  "n": 1\n}']
 
 
@@ -90,7 +90,7 @@ def test_the_line_that_the_error_names_is_marked(world: World, alice: Caller, bo
     refusal = {"claim_generation": held["claim_generation"], "reason": "no currency at /lines/1"}
     alice.post(f"A/inbox/{event['event_id']}/reject", refusal)
     browser = opened(signed_in(world), event["event_id"])
-    (line,) = browser.page.all("span", **{"class": "text points"})
+    (line,) = browser.page.all("span", **{"class": "code-line error-line"})
     assert line.raw == "    {"
 
 
@@ -129,7 +129,7 @@ def test_failures_alike_are_told_as_one_and_causes_come_before_what_they_caused(
         alice.post(f"A/inbox/{first['event_id']}/release", said)
     browser = signed_in(world)
     browser.get(f"/events/{first['event_id']}")
-    story = browser.page.one("ol", **{"class": "story"})
+    story = browser.page.one("ol", **{"class": "timeline"})
     told = [one.text for one in story.all("strong")]
     assert told[2] == "3 times: attempt failed: E_X"
     assert story.all("span", **{"class": "chip"})[0].text == "gen 1\N{EN DASH}3"

@@ -51,12 +51,14 @@ def test_what_was_posted_is_shown_when_it_is_asked_for_and_audited(
     assert ("payload.read", "done") not in actions(world)
     form = f"/rooms/{room}/posts#posts"
     browser.send(form)
-    said = [one.raw for one in browser.page.all("pre", **{"class": "said"})]
+    said = [one.raw for one in browser.page.all("pre", **{"class": "post-content"})]
     assert said == [f'"secret {n}"' for n in range(24, 4, -1)]
     entry = audited(world)[-1]
     assert (entry.action, entry.target, entry.reason) == ("payload.read", room, "posts 6 to 25")
     browser.send(form)
-    assert [one.raw for one in browser.page.all("pre", **{"class": "said"})][-1] == '"secret 0"'
+    assert [one.raw for one in browser.page.all("pre", **{"class": "post-content"})][
+        -1
+    ] == '"secret 0"'
     browser.get(f"/rooms/{room}?before=3")
     assert len(browser.page.one("ol", **{"class": "posts"}).all("li")) == 2
     assert browser.get(f"/rooms/{room}?before=x").status_code == 200
@@ -71,7 +73,7 @@ def test_wu_027_what_others_wrote_is_text(world: World, alice: Caller, bob: Call
     before = {one.tag for one in browser.page}
     browser.send(f"/rooms/{room}/posts#posts")
     assert {one.tag for one in browser.page} - before <= {"pre", "bdi"}
-    assert len(browser.page.all("pre", **{"class": "said"})) == len(ATTACKS)
+    assert len(browser.page.all("pre", **{"class": "post-content"})) == len(ATTACKS)
 
 
 def test_wu_039_rooms_of_others_are_as_those_that_never_were(

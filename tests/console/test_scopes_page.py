@@ -23,7 +23,7 @@ def cells(browser: Browser, agent: str) -> list[str]:
     links = [
         a for a in browser.page.all("a", **{"class": "cell"}) if a.attributes["data-name"] == agent
     ]
-    return [a.all("span", **{"class": "unseen"})[0].text.partition(": ")[2] for a in links]
+    return [a.all("span", **{"class": "sr-only"})[0].text.partition(": ")[2] for a in links]
 
 
 def test_the_matrix_shows_what_is_granted_and_what_comes_through_the_star(desk: Desk) -> None:

@@ -69,7 +69,7 @@ def test_wu_052_what_is_vendored_is_what_was_published(world: World) -> None:
 
 
 def test_every_icon_that_a_page_shows_is_drawn(world: World) -> None:
-    drawn = set(re.findall(r'<symbol id="([a-z]+)"', (STATIC / "icons.svg").read_text()))
+    drawn = set(re.findall(r'<symbol id="([a-z]+)"', (STATIC / "img/icons.svg").read_text()))
     browser = signed_in(world)
     for path in PAGES:
         browser.get(path)
@@ -113,8 +113,8 @@ def test_wu_018_scripts_are_ours_and_nothing_is_evaluated(world: World) -> None:
 
 def test_wu_053_switches_of_htmx(world: World) -> None:
     """No eval, no scripts of a part, no style of its own, no history kept."""
-    text = (STATIC.parent / "templates/console/shell.html").read_text()
-    found = re.search(r"name=\"htmx-config\" content='([^']+)'", text)
+    text = (STATIC.parent / "templates/console/layout/base.html").read_text()
+    found = re.search(r"name=\"htmx-config\"\s+content='([^']+)'", text)
     assert found
     assert json.loads(found[1]) == {
         "allowEval": False,

@@ -49,7 +49,7 @@ def test_what_is_wrong_with_a_project_is_said_and_nothing_changes(
     admin.get("/projects")
     for slug, said in (("main", "already"), ("with space", "letters, digits"), ("", "letters")):
         assert admin.post("/projects", {"csrf": admin.token(), "slug": slug}).status_code == 422
-        assert said in admin.page.one("p", id="fault-slug").text
+        assert said in admin.page.one("p", id="error-slug").text
     admin.get("/projects/main")
     good = admin.page.form("/projects/main")
     for field, typed in (
@@ -60,7 +60,7 @@ def test_what_is_wrong_with_a_project_is_said_and_nothing_changes(
     ):
         answer = admin.post("/projects/main", {**good, "unit": "d", field: typed})
         assert answer.status_code == 422, field
-        assert admin.page.one("p", id=f"fault-{field}").text, field
+        assert admin.page.one("p", id=f"error-{field}").text, field
     assert len(audited(world)) == before
 
 
@@ -126,7 +126,7 @@ def test_what_is_wrong_with_a_service_is_said(world: World, admin: Browser, ci: 
     ):
         answer = admin.post("/services/new", {**form, **changed})
         assert answer.status_code == 422, changed
-        assert admin.page.one("p", id=f"fault-{field}").text
+        assert admin.page.one("p", id=f"error-{field}").text
     assert len(audited(world)) == before
 
 
@@ -159,7 +159,7 @@ def test_settings_are_read_and_set(world: World, admin: Browser) -> None:
     ):
         wrong = {**now, "require_signatures": "yes", field: typed}
         assert admin.post("/settings", wrong).status_code == 422
-        assert admin.page.one("p", id=f"fault-{field}").text
+        assert admin.page.one("p", id=f"error-{field}").text
         assert "checked" in admin.page.one("input", name="require_signatures").attributes
     assert audited(world)[-1] == entry
 

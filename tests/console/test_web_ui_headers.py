@@ -39,7 +39,7 @@ def answers(world: World) -> Iterator[tuple[str, TestResponse]]:
     yield "htmx", Browser(world).get("/device", headers={"HX-Request": "true"})
 
 
-PUBLIC = ("/", "/api/docs", "/problems", "/problems/not-found", "/static/console.css")
+PUBLIC = ("/", "/api/docs", "/problems", "/problems/not-found", "/static/css/base.css")
 
 
 def policy(answer: TestResponse) -> dict[str, str]:
@@ -76,7 +76,7 @@ def test_wu_018_pages_need_nothing_that_the_policy_forbids(world: World) -> None
                 if attribute in ("href", "src", "action", "formaction"):
                     assert re.match(r"/(?!/)|http://127\.0\.0\.1:8000$", value), (name, value)
         sheets = [link.attributes["href"] for link in page.all("link", rel="stylesheet")]
-        assert sheets == ["/static/console.css", "/static/bare.css"], name
+        assert sheets == ["/static/css/base.css", "/static/css/standalone.css"], name
         assert [html.attributes["lang"] for html in page.all("html")] == ["en"]
         assert len(page.all("h1")) == 1, name
         named = {label.attributes.get("for") for label in page.all("label")}
@@ -135,7 +135,7 @@ class TestOnHttps:
 def test_wu_022_no_other_origin_reads_a_page(world: World) -> None:
     browser = signed_in(world, role=Role.TENANT_ADMIN)
     for origin in ("https://evil.example", "null"):
-        for path in ("/account", "/device", "/sign-in", "/static/console.css"):
+        for path in ("/account", "/device", "/sign-in", "/static/css/base.css"):
             asked = {"Origin": origin, "Access-Control-Request-Method": "POST"}
             for answer in (
                 browser.get(path, headers={"Origin": origin}),

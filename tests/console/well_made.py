@@ -31,7 +31,7 @@ def check_made(page: Element) -> None:
             if name in ("href", "src", "action", "formaction"):
                 assert re.match(r"[/?#](?!/)", value), value
     for script in page.all("script"):
-        assert re.fullmatch(r"/static/(vendor/)?[a-z0-9.-]+\.js", script.attributes["src"])
+        assert re.fullmatch(r"/static/(js|vendor)/[a-z0-9.-]+\.js", script.attributes["src"])
         assert script.text == ""
 
 

@@ -112,7 +112,7 @@ class Targets:
             access = stated_by(self.world.app.view_functions[rule.endpoint])
             if access is None or not access.public or "GET" not in (rule.methods or ()):
                 continue
-            names = {"slug": "overloaded", "filename": "console.css", "secret": "x" * 43}
+            names = {"slug": "overloaded", "filename": "css/base.css", "secret": "x" * 43}
             names["name"] = "agents"
             path = _build_path(rule, names)
             segments = tuple(names[name] for name in rule.arguments)

@@ -217,7 +217,7 @@ class Links(HTMLParser):
         assert not any(name.startswith("on") for name in values)
 
 
-LOOK = [f"/static/{name}.css" for name in ("console", "bare", "manual")]
+LOOK = [f"/static/css/{name}.css" for name in ("base", "standalone", "manual")]
 """What all pages to read load, and no more than some of them."""
 
 
@@ -235,7 +235,7 @@ def test_the_page_shows_every_operation_and_loads_style_sheets_alone(
     app: Flask, document: dict[str, Any]
 ) -> None:
     page = links(app, "/api/docs")
-    assert page.loads == [*LOOK, "/static/reference.css"]
+    assert page.loads == [*LOOK, "/static/css/reference.css"]
     assert not page.tags & {"script", "img", "iframe", "object", "style"}
     assert {operation["operationId"] for _, operation in operations(document)} <= page.ids
     assert {lead[1:] for lead in page.leads if lead.startswith("#")} <= page.ids

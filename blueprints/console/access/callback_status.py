@@ -55,9 +55,9 @@ class StepMark(StrEnum):
 
     DONE = "done"
     NOW = "now"
-    HEALTHY = "well"  # The current step, which needs no action.
+    HEALTHY = "ok"  # The current step, which needs no action.
     EXIT = "exit"
-    UPCOMING = "later"
+    UPCOMING = "todo"
 
 
 @dataclass(frozen=True, slots=True)

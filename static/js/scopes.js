@@ -1,0 +1,124 @@
+/* The scope matrix. Clicking a cell opens an editor, and the side panel collects the changes.
+   Nothing is saved until the form is submitted. */
+"use strict";
+(() => {
+  const form = document.getElementById("changes");
+  const editor = document.getElementById("editor");
+  if (!form || !editor || !editor.showPopover) return; // Cells then link to a plain form.
+  const ABBREVIATIONS = { read: "rd", claim: "cl", publish: "pu", memory: "me", callback: "cb", peer_memory: "pm" };
+  const VERBS = Object.keys(ABBREVIATIONS);
+  const checkboxes = [...editor.querySelectorAll("input")];
+  const templateSelect = document.getElementById("set");
+  const changes = new Map(); // "agt_….agent:p:verb" → {sign, cell, verb}
+  let openCell = null;
+
+  const hasVerb = (cell, verb, source) => cell.dataset[source].split(" ").includes(verb);
+  const changeKey = (cell, verb) => `${cell.dataset.agent}.agent:${cell.dataset.project}:${verb}`;
+  const willBeGranted = (cell, verb) => hasVerb(cell, verb, "granted") !== changes.has(changeKey(cell, verb));
+
+  const renderCell = (cell) => {
+    const labels = [];
+    [...cell.lastElementChild.children].forEach((badge, index) => {
+      const verb = VERBS[index];
+      const change = changes.get(changeKey(cell, verb));
+      const kind = change ? (change.sign === "+" ? "added" : "removed")
+        : hasVerb(cell, verb, "granted") ? "on" : hasVerb(cell, verb, "inherited") ? "through" : "";
+      badge.textContent = kind ? ABBREVIATIONS[verb] : "";
+      if (kind) badge.className = kind; else badge.removeAttribute("class");
+      if (kind) labels.push({ added: `${verb} will be added`, removed: `${verb} will be removed`, through: `${verb} through *` }[kind] || verb);
+    });
+    const where = cell.dataset.project === "*" ? "all projects" : cell.dataset.project;
+    cell.firstElementChild.textContent = `${cell.dataset.name} in ${where}: ${labels.join(", ") || "none"}`;
+  };
+
+  const renderSummary = () => {
+    const count = changes.size;
+    const inputs = document.getElementById("change-inputs");
+    inputs.replaceChildren(...[...changes].map(([name, { sign }]) => {
+      const field = document.createElement("input");
+      Object.assign(field, { type: "hidden", name: "change", value: sign + name });
+      return field;
+    }));
+    for (const element of form.querySelectorAll("#drop, #reason-field, footer")) element.hidden = !count;
+    document.getElementById("none").hidden = count > 0;
+    const label = `${count} change${count === 1 ? "" : "s"}`;
+    document.getElementById("count").textContent = count ? `${label}, not applied yet` : "No changes yet";
+    document.getElementById("apply").textContent = `Apply ${label}`;
+    if (count) htmx.trigger(form, "changes-updated"); else document.getElementById("effects").replaceChildren();
+  };
+
+  const setVerb = (cell, verb, granted) => {
+    if (willBeGranted(cell, verb) === granted) return;
+    const name = changeKey(cell, verb);
+    if (changes.has(name)) changes.delete(name);
+    else changes.set(name, { sign: granted ? "+" : "-", cell, verb });
+  };
+
+  const renderEditor = () => {
+    for (const checkbox of checkboxes) {
+      const change = changes.get(changeKey(openCell, checkbox.value));
+      checkbox.checked = willBeGranted(openCell, checkbox.value);
+      const hint = checkbox.parentElement.querySelector("b");
+      hint.className = change ? (change.sign === "+" ? "completed" : "quarantined") : "";
+      hint.textContent = change ? (change.sign === "+" ? "added" : "removed")
+        : hasVerb(openCell, checkbox.value, "inherited") ? "through *" : "";
+    }
+    const verbs = VERBS.filter((verb) => willBeGranted(openCell, verb)).join(" ");
+    templateSelect.value = [...templateSelect.options].some((option) => option.value === verbs) ? verbs : "-";
+  };
+  const render = () => { renderCell(openCell); renderEditor(); renderSummary(); };
+
+  form.hidden = false;
+  form.parentElement.classList.add("on");
+  document.querySelector(".matrix").addEventListener("click", (event) => {
+    const cell = event.target.closest("a.cell");
+    if (!cell || event.ctrlKey || event.metaKey || event.shiftKey) return;
+    event.preventDefault();
+    openCell = cell;
+    document.getElementById("editor-title").textContent = `${cell.dataset.name} in ${cell.dataset.project === "*" ? "all projects" : cell.dataset.project}`;
+    renderEditor();
+    editor.showPopover();
+    const rect = cell.getBoundingClientRect();
+    const below = rect.bottom + editor.offsetHeight + 8 < innerHeight;
+    editor.style.top = `${below ? rect.bottom + 4 : Math.max(8, rect.top - editor.offsetHeight - 4)}px`;
+    editor.style.left = `${Math.max(8, Math.min(rect.left, innerWidth - editor.offsetWidth - 8))}px`;
+    checkboxes[0].focus();
+  });
+  editor.addEventListener("change", (event) => {
+    if (event.target === templateSelect) {
+      if (templateSelect.value === "-") return;
+      for (const verb of VERBS) setVerb(openCell, verb, templateSelect.value.split(" ").includes(verb));
+    } else setVerb(openCell, event.target.value, event.target.checked);
+    render();
+  });
+  editor.addEventListener("keydown", (event) => {
+    if (event.ctrlKey || event.metaKey || event.altKey) return;
+    const checkbox = event.target !== templateSelect && checkboxes.find((input) => input.dataset.key === event.key);
+    if (checkbox) { event.preventDefault(); checkbox.click(); checkbox.focus(); }
+    if (event.key === "Enter" && event.target !== templateSelect) { event.preventDefault(); editor.hidePopover(); }
+    if (event.key !== "Escape") event.stopPropagation();
+  });
+  editor.addEventListener("toggle", (event) => {
+    if (event.newState === "closed") openCell?.focus({ preventScroll: true });
+  });
+
+  const discardChanges = (names) => {
+    for (const name of names) {
+      const { cell } = changes.get(name);
+      changes.delete(name);
+      renderCell(cell);
+    }
+    renderSummary();
+  };
+  form.addEventListener("click", (event) => {
+    const undo = event.target.closest("[data-undo]");
+    if (undo) {
+      discardChanges([undo.dataset.undo.slice(1)].filter((name) => changes.has(name)));
+      document.getElementById("count").focus();
+    }
+  });
+  document.getElementById("drop").addEventListener("click", () => discardChanges([...changes.keys()]));
+  let submitting = false;
+  form.addEventListener("submit", () => { submitting = true; });
+  addEventListener("beforeunload", (event) => { if (changes.size && !submitting) event.preventDefault(); });
+})();

@@ -1,0 +1,48 @@
+/* Renders timestamps in UTC or in the browser's time zone. */
+"use strict";
+(() => {
+  const STORAGE_KEY = "restante-times";
+  const switches = document.querySelectorAll(".times");
+  const useLocalTime = () => localStorage.getItem(STORAGE_KEY) === "local";
+  const pad = (number) => String(number).padStart(2, "0");
+  const formatOffset = (instant) => {
+    const minutes = -instant.getTimezoneOffset();
+    const size = Math.abs(minutes);
+    return `UTC${minutes < 0 ? "−" : "+"}${Math.floor(size / 60)}${size % 60 ? `:${pad(size % 60)}` : ""}`;
+  };
+  const monthName = (instant, timeZone) => new Intl.DateTimeFormat("en", { month: "short", timeZone }).format(instant);
+  const dateParts = (instant, utc) => utc
+    ? [instant.getUTCFullYear(), instant.getUTCDate(), monthName(instant, "UTC"), instant.getUTCHours(), instant.getUTCMinutes(), instant.getUTCSeconds()]
+    : [instant.getFullYear(), instant.getDate(), monthName(instant), instant.getHours(), instant.getMinutes(), instant.getSeconds()];
+  const formatTime = (instant, format, utc) => {
+    const [year, day, name, hours, minutes, second] = dateParts(instant, utc);
+    const short = `${pad(hours)}:${pad(minutes)}`;
+    const seconds = `${short}:${pad(second)}`;
+    const precise = `${seconds}.${String(instant.getMilliseconds()).padStart(3, "0")}`;
+    const date = `${day} ${name} ${year}`;
+    const formats = { clock: short, seconds, precise, date, day: `${day} ${name}`, full: `${date} ${seconds}`, exact: `${date} ${precise}` };
+    return formats[format] ?? `${day}\u00a0${name}, ${short}\u00a0${utc ? "UTC" : formatOffset(instant)}`;
+  };
+  const render = () => {
+    const utc = !useLocalTime();
+    for (const time of document.querySelectorAll("[data-format]")) {
+      const instant = new Date(time.getAttribute("datetime"));
+      if (!Number.isNaN(instant.getTime())) time.textContent = formatTime(instant, time.dataset.format, utc);
+    }
+    for (const element of document.querySelectorAll("[data-zone]")) element.textContent = utc ? "UTC" : "local";
+    for (const button of document.querySelectorAll(".times button")) {
+      button.setAttribute("aria-pressed", String((button.value === "local") === !utc));
+    }
+  };
+  const setZone = (value) => { localStorage.setItem(STORAGE_KEY, value); render(); };
+  for (const element of switches) {
+    element.addEventListener("click", (event) => {
+      const button = event.target.closest("button");
+      if (button) setZone(button.value);
+    });
+    element.hidden = false;
+  }
+  document.addEventListener("restante:render-times", render);
+  document.addEventListener("restante:toggle-time-zone", () => setZone(useLocalTime() ? "utc" : "local"));
+  if (useLocalTime()) render();
+})();
