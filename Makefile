@@ -23,8 +23,16 @@ serve: venv-runtime ## serve on 127.0.0.1:8000 (PORT=8001) with a demo tenant (S
 	@exec $(BIN)/restante serve --demo --port $(PORT)
 
 .PHONY: test
-test: venv ## the whole suite on SQLite, MariaDB and MySQL; PYTEST_ARGS="-k claim" narrows it
-	@exec $(BIN)/python -m pytest $(PYTEST_ARGS)
+test: venv ## the fast tests, under 5 minutes; PYTEST_ARGS="-k claim" selects some
+	@exec $(BIN)/python -m pytest --tier fast $(PYTEST_ARGS)
+
+.PHONY: test-all
+test-all: test-tools ## the remaining tests: all databases, browsers, proxies, harnesses, faults
+	@exec $(BIN)/python -m pytest --tier rest $(PYTEST_ARGS)
+
+.PHONY: test-tools
+test-tools: venv ## download the programs that test-all needs; as root, also install MariaDB and Chromium
+	@$(BIN)/python -m tests.fetch_tools
 
 .PHONY: venv
 venv: ## the environment for development, in .venv
@@ -52,6 +60,7 @@ format: venv ## format the code and templates, and apply safe lint fixes
 ci: venv ## what CI runs: lint, types, import rules, then the tests
 	@$(MAKE) --no-print-directory --jobs 2 --output-sync lint collected
 	@$(MAKE) --no-print-directory test
+	@$(MAKE) --no-print-directory test-all
 
 # What pytest compiles of the tests is there for all its workers then, made beside mypy.
 .PHONY: collected

@@ -3,54 +3,39 @@
 from __future__ import annotations
 
 import re
-from pathlib import Path
 from time import perf_counter
 
 from flask import Flask, Response, request, send_from_directory
 from jinja2.ext import Extension
 from werkzeug.middleware.proxy_fix import ProxyFix
 
-import extensions
-from blueprints import (
-    a2a,
-    console,
-    cors,
-    docs,
-    events,
-    home,
-    manual,
-    oauth,
-    openapi,
-    problem_pages,
-    problems,
-    request_lines,
-    tracing,
-    unread,
-)
-from blueprints.access import public, states
+from blueprints import console, oauth
 from blueprints.admin import admin
 from blueprints.agents import EventConverter, KeyConverter, agents
-from blueprints.body_limits import SMALL_BODY_BYTES
-from blueprints.coordination import coordination
-from blueprints.endpoint import BEGAN
-from blueprints.health import metrics, probes
-from blueprints.problem_pages import guarded
-from blueprints.request_ids import HEADER, request_id
-from config import Settings, load_settings
+from blueprints.api import middleware, problems
+from blueprints.api.auth import public, states
+from blueprints.api.body_limits import SMALL_BODY_BYTES
+from blueprints.api.call import HEADER, request_id
+from blueprints.api.endpoint import BEGAN
+from blueprints.producers import a2a, coordination, publish
+from blueprints.public import health, home, manual, openapi, reference
+from blueprints.public import problems as problem_pages
+from blueprints.public.problems import guarded
 from restante import __version__
+from restante_server import extensions
+from restante_server.app_root import APP_ROOT
+from restante_server.config import Settings, load_settings
 
-HOME = Path(__file__).resolve().parent
 BLUEPRINTS = (
     agents,
-    events.blueprint,
+    publish.blueprint,
     a2a.blueprint,
     coordination,
     admin,
-    probes.blueprint,
-    metrics.blueprint,
+    health.blueprint,
     openapi.blueprint,
     home.blueprint,
-    docs.blueprint,
+    reference.blueprint,
     manual.blueprint,
     problem_pages.blueprint,
 )
@@ -72,7 +57,7 @@ class StripIndentation(Extension):
 def create_app(settings: Settings | None = None) -> Flask:
     """The application on these settings, or on those of the environment."""
     settings = settings or load_settings()
-    app = Flask("restante", root_path=str(HOME), static_folder=None)
+    app = Flask("restante", root_path=str(APP_ROOT), static_folder=None)
     # whatever FLASK_DEBUG says: this is the production server, and it shows nobody its insides
     app.debug = False
     # for a route that declares no limit of its own
@@ -87,16 +72,16 @@ def create_app(settings: Settings | None = None) -> Flask:
     app.jinja_env.add_extension(StripIndentation)
     house = extensions.install(app, settings)
     problems.install(app)
-    unread.install(app)
+    problems.install__unread(app)
     for blueprint in BLUEPRINTS:
         app.register_blueprint(blueprint)
     oauth.install(app)
     console.install(app)
-    cors.install(app)
+    middleware.install(app)
     app.after_request(_sign)
-    tracing.install(app, house.spans)
+    middleware.install__tracing(app, house.spans)
     if settings.log_requests == "on":
-        request_lines.install(app)
+        middleware.install__request_lines(app)
     app.add_url_rule("/static/<path:filename>", "static", _static)
     if hops := settings.trusted_proxies:
         app.wsgi_app = ProxyFix(app.wsgi_app, x_for=hops, x_proto=hops, x_host=hops)  # type: ignore[method-assign]  # WSGI's own way
@@ -105,7 +90,7 @@ def create_app(settings: Settings | None = None) -> Flask:
 
 @states(public("style sheets of public pages"))
 def _static(filename: str) -> Response:
-    return guarded(send_from_directory(HOME / "static", filename, max_age=300))
+    return guarded(send_from_directory(APP_ROOT / "static", filename, max_age=300))
 
 
 def _sign(answer: Response) -> Response:

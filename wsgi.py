@@ -11,9 +11,9 @@ from gevent import monkey
 monkey.patch_all()
 
 from app import create_app
-from workers.log_lines import configure_logging
-from workers.run_folder import run_folder
-from workers.runtime import Runtime
+from restante_server.jobs.runtime import Runtime
+from restante_server.logs import configure_logging
+from restante_server.run_dir import run_folder
 
 app = create_app()
 _house = app.extensions["restante"]

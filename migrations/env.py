@@ -13,10 +13,10 @@ import sqlalchemy as sa
 from alembic import context
 from flask import current_app
 
-from restante.storage import schema
-from restante.storage.base import TABLE_PREFIX
-from restante.storage.probe import examine_through
+from restante.storage import migrate
+from restante.storage.diagnostics import examine_through
 from restante.storage.tables import metadata
+from restante.storage.types import TABLE_PREFIX
 from restante.storage.upgrade import JOURNAL_TABLE, Journal, exclusive_transaction
 
 MIGRATIONS = Path(context.script.dir)
@@ -44,21 +44,21 @@ def compare_type(_context: Any, _found: Any, _column: Any, found: Any, wanted: A
 
 def number_revision(_context: Any, _revision: Any, scripts: list[Any]) -> None:
     """Give a new migration the next number instead of a random id."""
-    scripts[0].rev_id = f"{int(schema.newest(MIGRATIONS)) + 1:04}"
+    scripts[0].rev_id = f"{int(migrate.newest(MIGRATIONS)) + 1:04}"
 
 
 def run(connection: sa.Connection) -> None:
     """Run the command that loaded this file."""
     examine_through(connection).require()
-    found = schema.revision_through(connection)
-    if schema.is_later(found, MIGRATIONS):
+    found = migrate.revision_through(connection)
+    if migrate.is_later(found, MIGRATIONS):
         log.warning("The schema has revision %s of a later release. Nothing was changed.", found)
         return
     journal = Journal(connection)
     context.configure(
         connection=connection,
         target_metadata=metadata,
-        version_table=schema.VERSION_TABLE,
+        version_table=migrate.VERSION_TABLE,
         include_name=include_name,
         compare_type=compare_type,
         compare_server_default=True,

@@ -1,6 +1,6 @@
 """Everything Restante refuses, as one tree. A class's docstring is its message.
 
-No status codes here: `blueprints/problems.py` has the table that maps a class to its problem.
+No status codes here: `blueprints/api/problems.py` has the table that maps a class to its problem.
 """
 
 from __future__ import annotations

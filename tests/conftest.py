@@ -1,4 +1,4 @@
-"""One run of the suite: its servers, and the fixtures that tests stand on."""
+"""Shared fixtures, and the hooks that start database servers and select the tier of tests."""
 
 from __future__ import annotations
 
@@ -17,6 +17,8 @@ from xdist.remote import Producer
 from xdist.scheduler import LoadFileScheduling
 
 from restante.storage.engine import make_engine
+from restante_server.logs import make_formatter
+from tests.support import tiers
 from tests.support.databases import (
     TestDatabase,
     create_empty,
@@ -27,14 +29,12 @@ from tests.support.databases import (
 from tests.support.servers import Server, start
 from tests.support.serving import RestanteCommand, Served
 from tests.support.session import KINDS, ServersOfRun, known_url
-from workers.log_lines import make_formatter
 
-# Folders whose tests touch no database server: asking for these alone starts none.
-SERVERLESS = ("tests/unit", "tests/sdk", "tests/docs")
-# Attacks share one served installation. Races watch InnoDB's table of transactions, which is brought up
-# to date only when nobody has read it for a tenth of a second.
-TOGETHER = ("tests/attacks", "tests/races")
-LONG = (*TOGETHER, "tests/acceptance", "tests/browser", "tests/chaos", "tests/sdk")
+# Each of these folders runs on one worker. Attack tests share one server. Race tests poll InnoDB's
+# table of transactions, which is refreshed only when nobody has read it for 100 ms.
+SINGLE_WORKER = ("tests/attacks", "tests/races")
+# These start first, so that no worker is left alone with a long file at the end.
+LONG = (*SINGLE_WORKER, "tests/acceptance", "tests/browser", "tests/chaos", "tests/sdk")
 
 _servers = pytest.StashKey[ServersOfRun]()
 _served = pytest.StashKey[list[Served]]()
@@ -61,6 +61,12 @@ def pytest_addoption(parser: pytest.Parser) -> None:
         help="databases to test on, comma-separated (default: %(default)s)",
     )
     parser.addoption(
+        "--tier",
+        choices=("fast", "rest", "all"),
+        default="all",
+        help="`fast` is `make test` and `rest` is `make test-all` (default: %(default)s)",
+    )
+    parser.addoption(
         "--full", action="store_true", help="the console at full size, as `make acceptance` has it"
     )
 
@@ -75,27 +81,20 @@ def wanted_kinds(config: pytest.Config) -> list[str]:
     return kinds
 
 
-def needs_servers(config: pytest.Config) -> bool:
-    """Tell whether the paths asked for can hold a test that uses a server."""
-    if config.option.collectonly or config.option.help:
-        return False
-    root = config.rootpath
-    paths = [
-        Path(config.invocation_params.dir, arg.split("::")[0]).resolve() for arg in config.args
-    ]
-    return not all(
-        any(path.is_relative_to(root / folder) for folder in SERVERLESS) for path in paths
-    )
+def wanted_servers(config: pytest.Config) -> list[str]:
+    """Return the database servers to start. The fast tier uses only one."""
+    kinds = [kind for kind in wanted_kinds(config) if kind != "sqlite"]
+    return tiers.choose_server(kinds) if config.getoption("--tier") == "fast" else kinds
 
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_configure(config: pytest.Config) -> None:
     """Start the servers in the process that controls the run; workers find them in their environment."""
-    if hasattr(config, "workerinput") or not needs_servers(config):
+    if hasattr(config, "workerinput") or config.option.collectonly or config.option.help:
         return
     servers = config.stash[_servers] = ServersOfRun()
     try:
-        servers.start(wanted_kinds(config))
+        servers.start(wanted_servers(config))
         if servers.left_out and os.environ.get("CI"):
             raise pytest.UsageError(
                 "; ".join(f"{kind}: {why}" for kind, why in servers.left_out.items())
@@ -116,10 +115,10 @@ def pytest_collection_finish() -> None:
 
 
 class ByFile(LoadFileScheduling):
-    """A file's tests stay on one worker, so what they share is made once; so do those of TOGETHER."""
+    """A file's tests stay on one worker, so what they share is made once; so do those of SINGLE_WORKER."""
 
     def _split_scope(self, nodeid: str) -> str:
-        return next(filter(nodeid.startswith, TOGETHER), nodeid.partition("::")[0])
+        return next(filter(nodeid.startswith, SINGLE_WORKER), nodeid.partition("::")[0])
 
 
 def pytest_xdist_make_scheduler(config: pytest.Config, log: Producer) -> ByFile:
@@ -127,8 +126,13 @@ def pytest_xdist_make_scheduler(config: pytest.Config, log: Producer) -> ByFile:
 
 
 @pytest.hookimpl(trylast=True)
-def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """The long ones first, so that no worker is left alone with one of them in the end."""
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
+    """Keep the tests of the selected tier, and put the long ones first."""
+    tier = config.getoption("--tier")
+    if tier != "all":
+        belongs = tiers.is_fast if tier == "fast" else tiers.is_rest
+        config.hook.pytest_deselected(items=[item for item in items if not belongs(item)])
+        items[:] = filter(belongs, items)
     items.sort(key=lambda item: not item.nodeid.startswith(LONG))
 
 
@@ -149,6 +153,15 @@ def pytest_terminal_summary(
 ) -> None:
     for line in left_out_lines(config):
         terminalreporter.write_line(line, yellow=True)
+    if config.getoption("--tier") == "fast":
+        terminalreporter.write_line(tiers.LEFT_OUT)
+
+
+def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
+    """Do not even import the folders that the fast tier leaves out."""
+    if config.getoption("--tier") == "fast" and tiers.in_slow_folder(collection_path):
+        return True
+    return None
 
 
 def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:

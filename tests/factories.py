@@ -14,23 +14,30 @@ import orjson
 from sqlalchemy import insert, select, update
 from sqlalchemy.orm import Session
 
-from restante.identity.principal import Principal, PrincipalKind, Project
-from restante.identity.scopes import ProjectScope, Scope, TenantScope, Verb
-from restante.inbox import cancel, quarantine, retention, timers
-from restante.inbox.browse import Page, ReadRequest, read_event, read_page
-from restante.inbox.claim import Claimed, ClaimRequest, claim
+from restante.inbox import cancel, retention, timers
 from restante.inbox.failures import Failure
-from restante.inbox.lifecycle import Gate
-from restante.inbox.orders import Ack, Order, Reject, Release, Renew
-from restante.inbox.publication import Publication, Published
-from restante.inbox.publish import publish
+from restante.inbox.leasing.claim import Claimed, ClaimRequest, claim
+from restante.inbox.leasing.settle import (
+    Ack,
+    Order,
+    Reject,
+    Release,
+    Renew,
+    settle_many,
+    settle_one,
+)
+from restante.inbox.publishing.publication import Publication, Published
+from restante.inbox.publishing.publish import publish
+from restante.inbox.read import Page, ReadRequest, read_event, read_page
 from restante.inbox.read_marks import write_marks
-from restante.inbox.settle import settle_many, settle_one
+from restante.lifecycle import Gate
+from restante.permissions.principal import Principal, PrincipalKind, Project
+from restante.permissions.scopes import ProjectScope, Scope, TenantScope, Verb
+from restante.quarantine import redrive
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, decode_id, new_id
-from restante.storage.tables.events import agent_inbox, scheduled_event
-from restante.storage.tables.identity import granted_scope, principal, project, tenant
-from restante.storage.tables.inboxes import inbox
+from restante.storage.tables.accounts import granted_scope, principal, project, tenant
+from restante.storage.tables.inbox import agent_inbox, inbox, scheduled_event
 from restante.storage.transaction import Database
 
 T = TypeVar("T")
@@ -232,11 +239,11 @@ class Mailbox:
 
     def redrive(self, event_id: bytes, **members: Any) -> None:
         told = {"actor": "opr_x", "reason": "mended"} | members
-        self.run(lambda s: quarantine.redrive(s, self.tenant.id, event_id, **told))
+        self.run(lambda s: redrive.redrive(s, self.tenant.id, event_id, **told))
 
     def discard(self, event_id: bytes, reason: str = "useless") -> None:
         told = {"actor": "opr_x", "reason": reason}
-        self.run(lambda s: quarantine.discard(s, self.tenant.id, event_id, **told))
+        self.run(lambda s: redrive.discard(s, self.tenant.id, event_id, **told))
 
     def run_due(self) -> int:
         return self.run(lambda session: timers.run_due(session, self.id))

@@ -21,7 +21,7 @@ from joserfc.jwk import OKPKey
 from prometheus_client import CollectorRegistry, generate_latest
 from prometheus_client.multiprocess import MultiProcessCollector
 
-from workers.run_folder import metrics_folder, run_folder
+from restante_server.run_dir import metrics_folder, run_folder
 
 HEARTBEAT_SECONDS = 30.0
 _REGISTRY = jws.JWSRegistry(algorithms=["EdDSA"])

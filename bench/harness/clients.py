@@ -14,13 +14,12 @@ import orjson
 from bench.baselines import sql
 from bench.baselines.sql import PROJECT
 from restante.errors import RestanteError
-from restante.identity.principal import Principal, PrincipalKind, Project
-from restante.identity.scopes import ProjectScope, TenantScope, Verb
-from restante.inbox.claim import ClaimRequest, claim
-from restante.inbox.orders import Ack
-from restante.inbox.publication import Publication
-from restante.inbox.publish import publish
-from restante.inbox.settle import settle_many
+from restante.inbox.leasing.claim import ClaimRequest, claim
+from restante.inbox.leasing.settle import Ack, settle_many
+from restante.inbox.publishing.publication import Publication
+from restante.inbox.publishing.publish import publish
+from restante.permissions.principal import Principal, PrincipalKind, Project
+from restante.permissions.scopes import ProjectScope, TenantScope, Verb
 from restante.storage.ids import Prefix, decode_id, encode_id
 from restante.storage.transaction import Database
 

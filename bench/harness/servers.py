@@ -17,11 +17,11 @@ from urllib.parse import urlencode
 from bench.baselines.sql import PROJECT
 from bench.harness.clients import Agent, HTTPConnection
 from bench.harness.system import cpu_seconds
-from restante.identity.agents import create_agent
-from restante.identity.machines import Enrolled
-from restante.identity.projects import create_project
-from restante.identity.services import create_service
-from restante.identity.tenants import create_tenant
+from restante.accounts.agents import create_agent
+from restante.accounts.enrollment import Enrolled
+from restante.accounts.projects import create_project
+from restante.accounts.services import create_service
+from restante.accounts.tenants import create_tenant
 from restante.storage.engine import make_engine
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.transaction import Database, Session

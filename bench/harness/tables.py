@@ -1,18 +1,18 @@
 """The names of Restante's tables, for hand-written SQL."""
 
-from restante.storage.tables import events, failures, identity, inboxes, signals
+from restante.storage.tables import accounts, inbox, notifications, quarantine
 
-TENANT = identity.tenant.name
-PROJECTS = identity.project.name
-PRINCIPAL = identity.principal.name
-GRANTS = identity.granted_scope.name
-INBOX = inboxes.inbox.name
-PRESENCE = inboxes.presence.name
-EVENTS = events.agent_inbox.name
-CONTENT = events.event_content.name
-SCHEDULED = events.scheduled_event.name
-ARCHIVE = events.archived_event.name
-FAILURES = failures.event_failure.name
-NOTIFICATIONS = signals.notification.name
-STREAMS = signals.open_stream.name
-NODE = signals.node.name
+TENANT = accounts.tenant.name
+PROJECTS = accounts.project.name
+PRINCIPAL = accounts.principal.name
+GRANTS = accounts.granted_scope.name
+INBOX = inbox.inbox.name
+PRESENCE = inbox.presence.name
+EVENTS = inbox.agent_inbox.name
+CONTENT = inbox.event_content.name
+SCHEDULED = inbox.scheduled_event.name
+ARCHIVE = inbox.archived_event.name
+FAILURES = quarantine.event_failure.name
+NOTIFICATIONS = notifications.notification.name
+STREAMS = notifications.open_stream.name
+NODE = notifications.node.name

@@ -18,17 +18,17 @@ from urllib.parse import parse_qsl, urlencode, urljoin, urlsplit
 from bench.harness.scenario import Context, Outcome, Result, Target
 from bench.harness.seed import without_fsync
 from bench.scenarios.console_data import AGENTS, SPIKE_SIGNATURE, seed_tenant
-from blueprints.access import stated_by
-from restante.identity.roles import Role
-from restante.sampling.samples import latest_samples
+from blueprints.api.auth import stated_by
+from restante.permissions.roles import Role
+from restante.stats.samples import latest_samples
+from restante_server.jobs.stats import Sampler
+from tests.blueprints.console.support.browser import Browser, operator_of, signed_in
+from tests.blueprints.console.support.html import Element
+from tests.blueprints.console.support.resources import things_of
+from tests.blueprints.support.world import open_world
 from tests.browser.pages import NO_PAGES, pages_of
-from tests.console.browsing import Browser, operator_of, signed_in
-from tests.console.html import Element
-from tests.console.things import things_of
-from tests.http.world import open_world
 from tests.support.servers import Server
 from tests.support.serving import RestanteCommand
-from workers.sampler import Sampler
 
 MAX_SLOWDOWN = 1.5
 SMALL_EVENTS = 1_000

@@ -15,22 +15,20 @@ from sqlalchemy import Connection, Table, insert, select, text, update
 
 from bench.harness.seed import EVENTS_PER_CLONE, clone_agent
 from bench.harness.tables import CONTENT, EVENTS, FAILURES, INBOX, PROJECTS, SCHEDULED
+from restante.accounts.agents import create_agent
 from restante.audit.chain import entry_hash
 from restante.coordination.assignments import State
-from restante.identity.agents import create_agent
 from restante.storage.clock import database_now
 from restante.storage.engine import make_engine
 from restante.storage.ids import Prefix, decode_id, encode_id, new_ids
-from restante.storage.tables.assignments import assignment
 from restante.storage.tables.audit import audit_chain, audit_entry
-from restante.storage.tables.callbacks import callback_attempt
-from restante.storage.tables.events import event_content
-from restante.storage.tables.inboxes import inbox
-from restante.storage.tables.rooms import room, room_post
+from restante.storage.tables.coordination import assignment, room, room_post
+from restante.storage.tables.inbox import event_content, inbox
+from restante.storage.tables.webhooks import callback_attempt
 from restante.storage.transaction import Session
-from tests.http.household import Household
-from tests.http.walk import ALL_VERBS
-from tests.http.world import World, verbs
+from tests.blueprints.support.resources import Household
+from tests.blueprints.support.route_requests import ALL_VERBS
+from tests.blueprints.support.world import World, verbs
 
 AGENTS = 300
 INSERT_BATCH = 5_000

@@ -21,21 +21,21 @@ from bench.harness.clients import build_producer
 from bench.harness.scenario import Context, Outcome, Result, Target
 from bench.harness.servers import AGENT_SCOPES
 from bench.harness.tables import CONTENT, EVENTS
+from restante.accounts.projects import create_project, projects_of
+from restante.accounts.tenants import create_tenant
 from restante.context import EngineContext
 from restante.coordination.posts import add_post
 from restante.coordination.rooms import MOST_MEMBERS, create_room
-from restante.identity.principal import Principal
-from restante.identity.projects import create_project, projects_of
-from restante.identity.tenants import create_tenant
-from restante.inbox.known_recipients import Known
+from restante.inbox.publishing.recipients import Known
+from restante.permissions.principal import Principal
 from restante.storage.clock import database_now
 from restante.storage.engine import make_engine
 from restante.storage.ids import new_id
-from restante.storage.tables.identity import granted_scope, principal
-from restante.storage.tables.inboxes import inbox
+from restante.storage.tables.accounts import granted_scope, principal
+from restante.storage.tables.inbox import inbox
 from restante.storage.transaction import Database, Session
+from restante_server.serving.worker import COLLECT_AFTER
 from tests.support.servers import Server
-from workers.worker import COLLECT_AFTER
 
 MIN_RATIO = 0.5
 WARMUP_POSTS = 2

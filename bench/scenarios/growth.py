@@ -23,19 +23,19 @@ from bench.harness.scenario import Context, Outcome, Result, Target
 from bench.harness.seed import clone_agent, without_fsync
 from bench.harness.servers import AGENT_SCOPES
 from bench.harness.tables import EVENTS
+from restante.accounts.agents import create_agent
+from restante.accounts.projects import create_project, projects_of
+from restante.accounts.tenants import create_tenant
 from restante.context import EngineContext, Limits
-from restante.identity.agents import create_agent
-from restante.identity.projects import create_project, projects_of
-from restante.identity.tenants import create_tenant
-from restante.inbox.browse import ReadRequest, read_page
+from restante.inbox.read import ReadRequest, read_page
 from restante.storage.engine import make_engine
 from restante.storage.ids import new_id
-from restante.storage.tables import inboxes
+from restante.storage.tables import inbox as inbox_tables
 from restante.storage.transaction import Database, Session
-from tests.architecture.guards import GUARDS
-from tests.architecture.large_inbox import Amounts, Large, fill
-from tests.architecture.plans import cost_of, faults
 from tests.factories import Mailbox, Tenant
+from tests.query_plans.large_inbox import Amounts, Large, fill
+from tests.query_plans.plans import cost_of, faults
+from tests.query_plans.row_budgets import GUARDS
 from tests.support.servers import Server
 
 MAX_SLOWDOWN = 1.3
@@ -118,7 +118,7 @@ class Inbox:
             self.client.ack(self.client.claim(100))
 
     def _time_random_read(self) -> float:
-        agent, table = self.client.agent, inboxes.inbox
+        agent, table = self.client.agent, inbox_tables.inbox
         with self.database.engine.connect() as connection:
             head = connection.scalar(select(table.c.head).where(table.c.recipient_id == agent.id))
         cursor = int(random.random() * 0.8 * max(0, head - 2 * BATCH))

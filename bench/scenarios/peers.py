@@ -17,10 +17,10 @@ from bench.harness.system import MachineLoad
 from bench.peers import start_peers
 from bench.peers.base import Peer
 from bench.scenarios.throughput import Testbed
+from restante.accounts.projects import projects_of
 from restante.context import EngineContext
-from restante.identity.projects import projects_of
-from restante.inbox.in_flight import InFlight
-from restante.inbox.known_recipients import Known
+from restante.inbox.leasing.claim import InFlight
+from restante.inbox.publishing.recipients import Known
 from restante.storage.engine import make_engine
 from restante.storage.transaction import Database
 

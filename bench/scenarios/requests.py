@@ -18,9 +18,9 @@ from bench.harness.load import ClientPool, Timing
 from bench.harness.scenario import Context, Outcome, Result, Target
 from bench.harness.servers import FlaskServer, RestanteServer
 from bench.harness.system import wait_for_idle_cpu
-from tests.http import hot_calls
-from tests.http.hot_calls import Answer, Desk, Prepare, Request
-from tests.http.world import open_world
+from tests.blueprints.support import hot_requests
+from tests.blueprints.support.hot_requests import Answer, Desk, Prepare, Request
+from tests.blueprints.support.world import open_world
 from tests.support.servers import Server
 from tests.support.serving import scratch
 
@@ -46,13 +46,13 @@ class Case(NamedTuple):
 
 
 CASES = (
-    Case("ack", hot_calls.ack, Baseline.SQL, 0.3),
-    Case("turn", hot_calls.turn, Baseline.SQL, 0.2),
-    Case("read", hot_calls.read, Baseline.SQL, 0.15),
-    Case("state", hot_calls.state, Baseline.SQL, 0.15),
-    Case("token", hot_calls.token, Baseline.FLASK, 0.2),
+    Case("ack", hot_requests.ack, Baseline.SQL, 0.3),
+    Case("turn", hot_requests.turn, Baseline.SQL, 0.2),
+    Case("read", hot_requests.read, Baseline.SQL, 0.15),
+    Case("state", hot_requests.state, Baseline.SQL, 0.15),
+    Case("token", hot_requests.token, Baseline.FLASK, 0.2),
     Case("scrape", lambda _: Request("GET", "/metrics"), Baseline.FLASK, 0.7),
-    Case("claim, signed", hot_calls.signed_claim, Baseline.UNSIGNED, 0.7),
+    Case("claim, signed", hot_requests.signed_claim, Baseline.UNSIGNED, 0.7),
 )
 
 
@@ -106,7 +106,7 @@ class Testbed:
         connection, host = HTTPConnection(app.port), f"127.0.0.1:{app.port}"
         self._callers = [
             Desk(lambda r: Answer(*connection.send(*_unpack(r))), account, authority=host)
-            for account in app.database.run(lambda s: hot_calls.enrol(s, CLIENTS))
+            for account in app.database.run(lambda s: hot_requests.enrol(s, CLIENTS))
         ]
         self._recorder = SQLRecorder(server, stack)
         env = {"BENCH_DATABASE_URL": app.url, "XDG_RUNTIME_DIR": str(scratch())}
@@ -125,7 +125,7 @@ class Testbed:
 
     def time_baseline(self, case: Case, count: int) -> Timing:
         if case.baseline is Baseline.UNSIGNED:
-            return self.time_restante(hot_calls.claim, count)
+            return self.time_restante(hot_requests.claim, count)
         if case.baseline is Baseline.FLASK:
             return self._flask_pool.run([[case.prepare(c)] * count for c in self._callers])
         return self._sql_pool.run(self._recorder.record(case.prepare, count))
@@ -151,7 +151,7 @@ class SQLRecorder:
         event.listen(database.engine, "before_cursor_execute", self._on_execute, named=True)
         event.listen(database.engine, "commit", lambda _: self._statements.append("COMMIT"))
         event.listen(database.engine, "rollback", lambda _: self._statements.append("ROLLBACK"))
-        accounts = database.run(lambda session: hot_calls.enrol(session, CLIENTS))
+        accounts = database.run(lambda session: hot_requests.enrol(session, CLIENTS))
         self._callers = [Desk(self._send, account, authority=RECORDER_HOST) for account in accounts]
         _replay(self._replica, self._drain())
 

@@ -14,16 +14,14 @@ import trustme
 from sqlalchemy import delete
 
 from bench.harness.scenario import Context, Outcome, Result, Target, percentile
-from restante.egress.allowance import parse_allowance
-from restante.egress.policy import Policy
+from restante.egress.policy import Policy, parse_allowance
 from restante.storage.engine import make_engine
 from restante.storage.ids import Prefix, encode_id
-from restante.storage.tables.callbacks import callback_challenge
+from restante.storage.tables.webhooks import callback_challenge
 from restante.storage.transaction import Database
-from restante.webhooks.callbacks import Callback
-from restante.webhooks.states import Step
-from tests.engine.hooks import VERBS, Hooks
+from restante.webhooks.callbacks import Callback, Step
 from tests.factories import Mailbox, make_tenant
+from tests.restante.webhooks.fakes import VERBS, Hooks
 from tests.support.ports import free_port
 from tests.support.processes import Process
 from tests.support.servers import Server

@@ -2,40 +2,160 @@
 
 from __future__ import annotations
 
-from typing import Annotated
+from collections.abc import Callable
+from typing import Annotated, Any, Literal
 
 from pydantic import BeforeValidator, Field
 
-from blueprints import examples
 from blueprints.admin.blueprint import admin, administrator, having
-from blueprints.admin.machines import (
-    AGENT,
-    AGENT_DETAIL,
-    SECRET,
-    TAG,
-    Agent,
-    AgentDetail,
-    Grants,
-    MachinesQuery,
-    Name,
-    detailed_agent,
-    listed,
-    made_of,
-    shown_agent,
+from blueprints.api import schemas
+from blueprints.api.call import Affects, Call, Reply
+from blueprints.api.endpoint import Endpoint, refuse_key
+from blueprints.api.fields import Answer, Body, ListQuery, NoBody, integral
+from blueprints.api.schemas import WireInstant
+from restante.accounts.agents import (
+    MOST_CAPABILITIES,
+    MOST_IN_FLIGHT,
+    add_agent,
+    change_agent,
+    pause_agent,
 )
-from blueprints.calls import Call, Reply
-from blueprints.changed import Affects
-from blueprints.endpoint import Endpoint
-from blueprints.fields import Answer, Body, integral
-from blueprints.idempotency import refuse_key
+from restante.accounts.clients import (
+    Machine,
+    MachineStatus,
+    list_machines,
+    read_machine,
+    set_status,
+)
+from restante.accounts.enrollment import Enrolled
+from restante.accounts.grants import MOST_GRANTS, grants_of, read_grants, replace_grants
+from restante.accounts.names import NAME_LENGTH
+from restante.accounts.tenants import MOST_PENDING
 from restante.errors import PageTokenInvalid
-from restante.identity.agent_settings import MOST_IN_FLIGHT, add_agent, change_agent
-from restante.identity.agents import MOST_CAPABILITIES
-from restante.identity.machine_list import read_machine
-from restante.identity.principal import PrincipalKind
-from restante.identity.roles import Right
-from restante.identity.tenant_settings import MOST_PENDING
+from restante.inbox.envelope import instant
+from restante.permissions.principal import PrincipalKind
+from restante.permissions.roles import Right
 from restante.storage.transaction import Session
+
+# MERGED blueprints/admin/machines
+# What agents and services have in common here, and agents as administrators are shown them.
+
+TAG = "Administration"
+SECRET = "rst_h3Zk8Wm1Qx5vT9bN2cR7yLp4Ds6Ff0Gj-aEiOuKqVMs"
+
+Status = Literal["active", "disabled", "removed"]
+Name = Annotated[str, Field(min_length=1, max_length=NAME_LENGTH)]
+Grants = Annotated[list[Annotated[str, Field(max_length=96)]], Field(max_length=MOST_GRANTS)]
+
+
+class MachinesQuery(ListQuery):
+    """Which of them."""
+
+    status: Status | None = Field(default=None, description="Left out: all that are not removed.")
+    name: Annotated[str, Field(max_length=NAME_LENGTH)] | None = Field(
+        default=None, description="The one of exactly this name."
+    )
+
+
+class Agent(Answer):
+    """An agent of the tenant."""
+
+    agent_id: str
+    name: str
+    status: Status
+    paused: bool = Field(description="Its claims answer nothing; its mail is kept.")
+    capabilities: list[str]
+    max_in_flight: int | None = Field(description="null: the server's.")
+    max_pending: int | None = Field(description="null: the server's.")
+    created_at: WireInstant
+    last_seen_at: WireInstant | None
+
+
+class AgentDetail(Agent):
+    """An agent of the tenant, with what it may do."""
+
+    grants: list[str] = Field(description="`agent:<project or *>:<verb>`, sorted.")
+
+
+AGENT: dict[str, Any] = {
+    "agent_id": schemas.AGENT_ID,
+    "name": "builder",
+    "status": "active",
+    "paused": False,
+    "capabilities": ["build", "test:linux"],
+    "max_in_flight": None,
+    "max_pending": 5000,
+    "created_at": schemas.CREATED_AT,
+    "last_seen_at": schemas.LATER,
+}
+
+
+AGENT_DETAIL: dict[str, Any] = {**AGENT, "grants": ["agent:main:claim", "agent:main:read"]}
+
+
+def shown_agent(agent: Machine) -> dict[str, Any]:
+    """As it is answered."""
+    return {
+        "agent_id": agent.public_id,
+        "name": agent.name,
+        "status": agent.status,
+        "paused": agent.paused,
+        "capabilities": agent.capabilities,
+        "max_in_flight": agent.max_in_flight,
+        "max_pending": agent.max_pending,
+        "created_at": instant(agent.created_at),
+        "last_seen_at": instant(agent.last_seen_at),
+    }
+
+
+def made_of(kind: PrincipalKind, made: Enrolled) -> Reply:
+    """A new one with its secret, this once."""
+    told = {f"{kind}_id": made.public_id, "client_id": made.public_id}
+    return Reply({**told, "client_secret": made.client_secret}, 201)
+
+
+def listed(
+    session: Session, call: Call, kind: PrincipalKind, shown: Callable[[Machine], dict[str, Any]]
+) -> Reply:
+    """The page that a MachinesQuery asks for."""
+    asked: MachinesQuery = call.query
+    page = list_machines(
+        session,
+        administrator(call),
+        kind,
+        limit=asked.limit,
+        token=asked.page_token,
+        status=None if asked.status is None else MachineStatus(asked.status),
+        name=asked.name,
+    )
+    rows = list(map(shown, page.machines))
+    return Reply({f"{kind}s": rows, "next_page_token": page.next_page_token})
+
+
+def state_endpoint(
+    summary: str, description: str, *, answer: type[Answer], example: dict[str, Any]
+) -> Endpoint:
+    """One that puts an agent or a service into a state."""
+    return Endpoint(
+        method="POST",
+        access=having(Right.AGENTS_WRITE),
+        tag=TAG,
+        summary=summary,
+        description=f"{description} Every server goes by it within a second. Repeating it changes nothing.",
+        body=NoBody,
+        body_optional=True,
+        examples={"plain": {}},
+        answer=answer,
+        answer_examples={"done": example},
+    )
+
+
+def detailed_agent(session: Session, agent: Machine) -> dict[str, Any]:
+    """With its grants."""
+    return {**shown_agent(agent), "grants": sorted(map(str, grants_of(session, agent.id)))}
+
+
+# MERGED blueprints/admin/agents
 
 Capabilities = Annotated[
     list[Annotated[str, Field(max_length=128)]], Field(max_length=MOST_CAPABILITIES)
@@ -98,8 +218,8 @@ class Agents(Answer):
     answer=NewAgent,
     answer_examples={
         "made": {
-            "agent_id": examples.AGENT_ID,
-            "client_id": examples.AGENT_ID,
+            "agent_id": schemas.AGENT_ID,
+            "client_id": schemas.AGENT_ID,
             "client_secret": SECRET,
         }
     },
@@ -179,3 +299,136 @@ def change_one_agent(session: Session, call: Call) -> Reply:
     }
     changed = change_agent(session, administrator(call), call.path["agent_id"], changes)
     return Reply(detailed_agent(session, changed))
+
+
+# MERGED blueprints/admin/agent_states
+# Whether an agent may come in, and whether it is given work.
+
+
+def _endpoint(summary: str, description: str, **state: Any) -> Endpoint:
+    example = {**AGENT_DETAIL, **state}
+    return state_endpoint(summary, description, answer=AgentDetail, example=example)
+
+
+@_endpoint(
+    "Disable an agent",
+    "Its tokens stop, it gets no new ones, and its streams end by their next heartbeat. Its mail is kept, "
+    "and more can be published to it; what it holds comes back when the leases end.",
+    status="disabled",
+).route(admin, "/agents/<agent_id>/disable", changes=Affects.AGENTS)
+def disable_agent(session: Session, call: Call) -> Reply:
+    """Until it is enabled."""
+    return _set(session, call, MachineStatus.DISABLED)
+
+
+@_endpoint(
+    "Enable an agent", "It gets tokens again, with the credentials and grants it had."
+).route(admin, "/agents/<agent_id>/enable", changes=Affects.AGENTS)
+def enable_agent(session: Session, call: Call) -> Reply:
+    """Again."""
+    return _set(session, call, MachineStatus.ACTIVE)
+
+
+@_endpoint(
+    "Remove an agent",
+    "For good: its credentials and grants end, and publishing to it is `recipient-refused`. Its events "
+    "remain until retention takes them, and its name stays taken, since events name it.",
+    status="removed",
+    grants=[],
+).route(admin, "/agents/<agent_id>/remove", changes=Affects.AGENTS)
+def remove_agent(session: Session, call: Call) -> Reply:
+    """For good."""
+    return _set(session, call, MachineStatus.REMOVED)
+
+
+@_endpoint(
+    "Pause an agent",
+    'Its claims answer no events and `"reason": "paused"`. It reads, and settles what it holds; its mail is '
+    "kept, and more can be published to it.",
+    paused=True,
+).route(admin, "/agents/<agent_id>/pause", changes=Affects.AGENTS)
+def pause_one_agent(session: Session, call: Call) -> Reply:
+    """Until it goes on."""
+    return _pause(session, call, paused=True)
+
+
+@_endpoint(
+    "Have an agent go on", "It is given work again; its bell rings where something waits."
+).route(admin, "/agents/<agent_id>/resume", changes=Affects.AGENTS)
+def resume_agent(session: Session, call: Call) -> Reply:
+    """Again."""
+    return _pause(session, call, paused=False)
+
+
+def _set(session: Session, call: Call, status: MachineStatus) -> Reply:
+    changed = set_status(
+        session, administrator(call), PrincipalKind.AGENT, call.path["agent_id"], status
+    )
+    return Reply(detailed_agent(session, changed))
+
+
+def _pause(session: Session, call: Call, *, paused: bool) -> Reply:
+    changed = pause_agent(session, administrator(call), call.path["agent_id"], paused=paused)
+    return Reply(detailed_agent(session, changed))
+
+
+# MERGED blueprints/admin/grants
+# What an agent may do.
+
+_HELD: dict[str, Any] = {
+    "agent_id": schemas.AGENT_ID,
+    "grants": ["agent:*:publish", "agent:main:claim", "agent:main:read"],
+}
+
+
+class GrantsBody(Body):
+    """All that it may do from now on."""
+
+    grants: Grants
+
+
+class HeldGrants(Answer):
+    """All that it may do, sorted, each once."""
+
+    agent_id: str
+    grants: list[str]
+
+
+@Endpoint(
+    method="GET",
+    access=having(Right.GRANTS_READ, Right.AGENTS_READ),
+    tag=TAG,
+    summary="Read an agent's grants",
+    description="What it may do now.",
+    answer=HeldGrants,
+    answer_examples={"some": _HELD},
+).route(admin, "/agents/<agent_id>/grants")
+def read_agent_grants(session: Session, call: Call) -> Reply:
+    """What it may do."""
+    agent_id = call.path["agent_id"]
+    held = read_grants(session, administrator(call), agent_id)
+    return Reply({"agent_id": agent_id, "grants": held})
+
+
+@Endpoint(
+    method="PUT",
+    access=having(Right.GRANTS_WRITE),
+    tag=TAG,
+    summary="Replace an agent's grants",
+    description="`agent:<project or *>:<verb>`, verbs `read`, `claim`, `publish`, `memory`, `callback`, "
+    "`peer_memory`. What "
+    "is not named is taken away, within a second on every server and from tokens that are out too; what is "
+    "new is in tokens got from now on. `tenant:` scopes are for services, and are what these were made with.",
+    body=GrantsBody,
+    examples={
+        "one project": {"grants": ["agent:main:read", "agent:main:claim", "agent:*:publish"]},
+        "none": {"grants": []},
+    },
+    answer=HeldGrants,
+    answer_examples={"now": _HELD},
+).route(admin, "/agents/<agent_id>/grants", changes=Affects.SCOPES)
+def replace_agent_grants(session: Session, call: Call) -> Reply:
+    """Say them anew."""
+    agent_id = call.path["agent_id"]
+    held = replace_grants(session, administrator(call), agent_id, call.body.grants)
+    return Reply({"agent_id": agent_id, "grants": held})

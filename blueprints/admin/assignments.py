@@ -6,17 +6,15 @@ from typing import Any
 
 from pydantic import Field
 
-from blueprints import examples
 from blueprints.admin.blueprint import admin, administrator, having
-from blueprints.calls import Call, Reply
-from blueprints.changed import Affects
-from blueprints.coordination.shown_assignments import ASSIGNMENT, Assignment, shown_assignment
-from blueprints.endpoint import Endpoint
-from blueprints.fields import Body, IdText, Reason
-from blueprints.idempotency import once
-from restante.coordination.reassigning import reassign
+from blueprints.api import schemas
+from blueprints.api.call import Affects, Call, Reply
+from blueprints.api.endpoint import Endpoint, once
+from blueprints.api.fields import Body, IdText, Reason
+from blueprints.producers.assignments import ASSIGNMENT, Assignment, shown_assignment
+from restante.coordination.reassign import reassign
 from restante.errors import EventFinal, IdempotencyInFlight, IdempotencyKeyReused
-from restante.identity.roles import Right
+from restante.permissions.roles import Right
 from restante.storage.ids import Prefix, decode_id
 from restante.storage.transaction import Session
 
@@ -42,13 +40,13 @@ class ReassignBody(Body):
 _FIRST: dict[str, Any] = ASSIGNMENT["routing"][0]
 REASSIGNED = {
     **ASSIGNMENT,
-    "agent_id": examples.AGENT_ID,
+    "agent_id": schemas.AGENT_ID,
     "routing": [
         _FIRST,
         {
             **_FIRST,
-            "at": examples.LATER,
-            "chosen": examples.AGENT_ID,
+            "at": schemas.LATER,
+            "chosen": schemas.AGENT_ID,
             "reason": "reassigned: chosen by hand",
         },
     ],
@@ -67,7 +65,7 @@ REASSIGNED = {
     body=ReassignBody,
     examples={
         "by its policy": {"reason": "The builder is gone for the week."},
-        "by hand": {"agent_id": examples.AGENT_ID, "reason": "He asked for it."},
+        "by hand": {"agent_id": schemas.AGENT_ID, "reason": "He asked for it."},
     },
     answer=Assignment,
     answer_examples={"reassigned": REASSIGNED},

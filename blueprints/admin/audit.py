@@ -7,17 +7,17 @@ from typing import Annotated, Any, Literal
 from pydantic import AfterValidator, Field, WithJsonSchema
 from pydantic_core import PydanticCustomError
 
-from blueprints import examples
 from blueprints.admin.blueprint import admin, administrator, having
-from blueprints.calls import Call, Reply
-from blueprints.endpoint import Endpoint
-from blueprints.fields import Answer, Instant, ListQuery
-from blueprints.shapes import WireInstant
-from restante.audit.actions import Action
+from blueprints.api import schemas
+from blueprints.api.call import Call, Reply
+from blueprints.api.endpoint import Endpoint
+from blueprints.api.fields import Answer, Instant, ListQuery
+from blueprints.api.schemas import WireInstant
+from restante.audit.entries import Action
 from restante.audit.listing import Recorded, list_entries
 from restante.errors import PageTokenInvalid
-from restante.identity.roles import Right
 from restante.inbox.envelope import instant
+from restante.permissions.roles import Right
 from restante.storage.transaction import Session
 
 _ACTIONS = [action.value for action in Action]
@@ -78,8 +78,8 @@ class AuditEntries(Answer):
 
 _ENTRY: dict[str, Any] = {
     "entry_id": "aud_0198c5a1f3f07d1aa7b9cbddef03f56a",
-    "at": examples.CREATED_AT,
-    "actor": {"kind": "service", "id": examples.SERVICE_ID},
+    "at": schemas.CREATED_AT,
+    "actor": {"kind": "service", "id": schemas.SERVICE_ID},
     "action": "project.create",
     "target": "prj_0198c5a1f3dc7a19a1b3c5d7e9f01235",
     "outcome": "done",

@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-from blueprints.access import Access, any_of
-from blueprints.calls import Call
-from blueprints.endpoint import DbSessionBlueprint
-from blueprints.origins import origin_of
-from restante.identity.administrators import Administrator
-from restante.identity.roles import Right, scopes_of
+from blueprints.api.auth import Access, any_of
+from blueprints.api.call import Call, origin_of
+from blueprints.api.endpoint import DbSessionBlueprint
+from restante.accounts.operators import Administrator
+from restante.permissions.roles import Right, scopes_of
 
 admin = DbSessionBlueprint("admin", __name__, url_prefix="/api/v1/admin")
 

@@ -7,25 +7,24 @@ from typing import Annotated, Any
 from pydantic import Field
 
 from blueprints.admin.blueprint import admin, administrator, having
-from blueprints.callback_attempts import attempts_endpoint, shown_page
-from blueprints.callbacks import (
+from blueprints.api.call import Affects, Call, Reply
+from blueprints.api.callback_schemas import (
     ADMINISTERED,
     AdministeredCallback,
     CallbackStatus,
     administered,
+    attempts_endpoint,
+    shown_page,
 )
-from blueprints.calls import Call, Reply
-from blueprints.changed import Affects
-from blueprints.endpoint import Endpoint
-from blueprints.fields import Answer, Body, ListQuery, SaysWhy
-from extensions import house
+from blueprints.api.endpoint import Endpoint
+from blueprints.api.fields import Answer, Body, ListQuery, SaysWhy
 from restante.errors import CallbackConflict, CallbackRefused, ChallengeFailed, PageTokenInvalid
-from restante.identity.roles import Right
+from restante.permissions.roles import Right
 from restante.storage.transaction import Session
 from restante.webhooks.approval import REASON_CHARACTERS, decide
-from restante.webhooks.attempts_list import list_attempts
-from restante.webhooks.callbacks import list_all, read_one
-from restante.webhooks.states import Status, Step
+from restante.webhooks.attempts import list_attempts
+from restante.webhooks.callbacks import Status, Step, list_all, read_one
+from restante_server.extensions import house
 
 TAG = "Administration"
 

@@ -6,23 +6,14 @@ from typing import Any, Literal
 
 from pydantic import Field
 
-from blueprints import examples
+from blueprints.admin.agents import TAG
 from blueprints.admin.blueprint import admin, administrator, having
-from blueprints.admin.machines import TAG
-from blueprints.calls import Call, Reply
-from blueprints.changed import Affects
-from blueprints.endpoint import Endpoint, Handler
-from blueprints.fields import Answer, Body, ListQuery
-from blueprints.idempotency import once, refuse_key
-from blueprints.shapes import WireInstant
-from restante.errors import (
-    IdempotencyInFlight,
-    IdempotencyKeyReused,
-    PageTokenInvalid,
-    TooManyKeys,
-    ValidationFailed,
-)
-from restante.identity.machine_credentials import (
+from blueprints.api import schemas
+from blueprints.api.call import Affects, Call, Reply
+from blueprints.api.endpoint import Endpoint, Handler, once, refuse_key
+from blueprints.api.fields import Answer, Body, ListQuery
+from blueprints.api.schemas import WireInstant
+from restante.auth.credentials import (
     MOST_PUBLIC_KEYS,
     Credential,
     add_key,
@@ -31,9 +22,16 @@ from restante.identity.machine_credentials import (
     read_credential,
     revoke_credential,
 )
-from restante.identity.principal import PrincipalKind
-from restante.identity.roles import Right
+from restante.errors import (
+    IdempotencyInFlight,
+    IdempotencyKeyReused,
+    PageTokenInvalid,
+    TooManyKeys,
+    ValidationFailed,
+)
 from restante.inbox.envelope import instant
+from restante.permissions.principal import PrincipalKind
+from restante.permissions.roles import Right
 from restante.storage.transaction import Session
 
 _JWK = {"kty": "OKP", "crv": "Ed25519", "x": "oVr7WXWFMGYqOGAIQsD4XbBIp3nNtbCRY3LzLcBYY9Q"}
@@ -83,9 +81,9 @@ class RevokedCredential(Answer):
 
 
 _SECRET: dict[str, Any] = {
-    "credential_id": examples.KEY_ID,
+    "credential_id": schemas.KEY_ID,
     "type": "client_secret",
-    "created_at": examples.CREATED_AT,
+    "created_at": schemas.CREATED_AT,
     "expires_at": None,
     "host": None,
     "public_jwk": None,
@@ -188,7 +186,7 @@ def _routes(kind: PrincipalKind, below: str, an: str, client_id: str) -> None:
             "within a second on every server. Revoking it again answers the same.",
             answer=RevokedCredential,
             answer_examples={
-                "revoked": {"credential_id": examples.KEY_ID, "revoked_at": examples.LATER}
+                "revoked": {"credential_id": schemas.KEY_ID, "revoked_at": schemas.LATER}
             },
         ),
         f"{below}/credentials/<credential_id>",
@@ -233,5 +231,5 @@ def _shown(credential: Credential) -> dict[str, Any]:
     }
 
 
-_routes(PrincipalKind.AGENT, "/agents/<agent_id>", "an agent", examples.AGENT_ID)
-_routes(PrincipalKind.SERVICE, "/services/<service_id>", "a service", examples.SERVICE_ID)
+_routes(PrincipalKind.AGENT, "/agents/<agent_id>", "an agent", schemas.AGENT_ID)
+_routes(PrincipalKind.SERVICE, "/services/<service_id>", "a service", schemas.SERVICE_ID)

@@ -6,17 +6,15 @@ from dataclasses import asdict
 
 from pydantic import Field
 
-from blueprints import examples
 from blueprints.admin.blueprint import admin, administrator, having
 from blueprints.admin.jobs import TAG
-from blueprints.calls import Call, Reply
-from blueprints.changed import Affects
-from blueprints.endpoint import Endpoint
-from blueprints.fields import Answer, Body, Reason
-from blueprints.idempotency import once
+from blueprints.api import schemas
+from blueprints.api.call import Affects, Call, Reply
+from blueprints.api.endpoint import Endpoint, once
+from blueprints.api.fields import Answer, Body, Reason
 from restante.errors import IdempotencyInFlight, IdempotencyKeyReused, RepublishRefused
-from restante.identity.roles import Right
-from restante.inbox.triage.republish import republish
+from restante.permissions.roles import Right
+from restante.quarantine.republish import republish
 from restante.storage.ids import Prefix, decode_id
 from restante.storage.transaction import Session
 
@@ -48,9 +46,9 @@ class RepublishedEvent(Answer):
     answer=RepublishedEvent,
     answer_examples={
         "republished": {
-            "event_id": examples.OTHER_EVENT_ID,
-            "recipient_id": examples.AGENT_ID,
-            "corrects": examples.EVENT_ID,
+            "event_id": schemas.OTHER_EVENT_ID,
+            "recipient_id": schemas.AGENT_ID,
+            "corrects": schemas.EVENT_ID,
         }
     },
     status=201,

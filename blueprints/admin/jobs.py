@@ -7,17 +7,16 @@ from typing import Any, Literal
 
 from pydantic import Field
 
-from blueprints import examples
 from blueprints.admin.blueprint import admin, administrator, having
-from blueprints.calls import Call, Reply
-from blueprints.changed import Affects
-from blueprints.endpoint import Endpoint
-from blueprints.fields import Answer, NoBody
-from blueprints.shapes import WireInstant
-from restante.identity.roles import Right
+from blueprints.api import schemas
+from blueprints.api.call import Affects, Call, Reply
+from blueprints.api.endpoint import Endpoint
+from blueprints.api.fields import Answer, NoBody
+from blueprints.api.schemas import WireInstant
 from restante.inbox.envelope import instant
-from restante.inbox.triage import jobs
-from restante.inbox.triage.patching import Fit
+from restante.permissions.roles import Right
+from restante.quarantine import jobs
+from restante.quarantine.amend import Fit
 from restante.storage.ids import Prefix, decode_id, encode_id
 from restante.storage.transaction import Session
 
@@ -109,8 +108,8 @@ JOB: dict[str, Any] = {
     "canary": False,
     "canary_event_id": None,
     "stopped_because": None,
-    "actor": {"kind": "service", "id": examples.SERVICE_ID},
-    "created_at": examples.CREATED_AT,
+    "actor": {"kind": "service", "id": schemas.SERVICE_ID},
+    "created_at": schemas.CREATED_AT,
     "finished_at": None,
 }
 DRY_RUN = {
@@ -132,7 +131,7 @@ PATCH_DRY_RUN = {
         "no_object": 0,
         "unchanged": 3,
         "too_large": 0,
-        "first_event_id": examples.EVENT_ID,
+        "first_event_id": schemas.EVENT_ID,
     },
 }
 
@@ -196,7 +195,7 @@ def read_job(session: Session, call: Call) -> Reply:
     examples={"plain": {}},
     answer=Job,
     answer_examples={
-        "cancelled": {**JOB, "state": "cancelled", "finished_at": examples.LATER},
+        "cancelled": {**JOB, "state": "cancelled", "finished_at": schemas.LATER},
     },
 ).route(admin, "/jobs/<job_id>/cancel", changes=Affects.QUARANTINE)
 def cancel_job(session: Session, call: Call) -> Reply:

@@ -7,18 +7,11 @@ from typing import Annotated, Any, Literal
 from pydantic import BeforeValidator, Field
 
 from blueprints.admin.blueprint import admin, administrator, having
-from blueprints.calls import Call, Reply
-from blueprints.endpoint import Endpoint
-from blueprints.fields import Answer, Body, IdText, ListQuery, Slug, integral
-from blueprints.idempotency import once
-from blueprints.shapes import WireInstant
-from restante.errors import (
-    IdempotencyInFlight,
-    IdempotencyKeyReused,
-    PageTokenInvalid,
-    RecipientRefused,
-)
-from restante.identity.project_settings import (
+from blueprints.api.call import Call, Reply
+from blueprints.api.endpoint import Endpoint, once
+from blueprints.api.fields import Answer, Body, IdText, ListQuery, Slug, integral
+from blueprints.api.schemas import WireInstant
+from restante.accounts.projects import (
     MOST_UNREAD_SECONDS,
     OPERATORS,
     ProjectSettings,
@@ -27,8 +20,14 @@ from restante.identity.project_settings import (
     list_projects,
     read_project,
 )
-from restante.identity.roles import Right
+from restante.errors import (
+    IdempotencyInFlight,
+    IdempotencyKeyReused,
+    PageTokenInvalid,
+    RecipientRefused,
+)
 from restante.inbox.envelope import instant
+from restante.permissions.roles import Right
 from restante.storage.transaction import Session
 
 TAG = "Administration"

@@ -6,9 +6,7 @@ from typing import Annotated, Any
 
 from pydantic import Field
 
-from blueprints import examples
-from blueprints.admin.blueprint import admin, administrator, having
-from blueprints.admin.machines import (
+from blueprints.admin.agents import (
     SECRET,
     TAG,
     Grants,
@@ -19,19 +17,19 @@ from blueprints.admin.machines import (
     made_of,
     state_endpoint,
 )
-from blueprints.calls import Call, Reply
-from blueprints.endpoint import Endpoint
-from blueprints.fields import Answer, Body
-from blueprints.idempotency import refuse_key
-from blueprints.shapes import WireInstant
+from blueprints.admin.blueprint import admin, administrator, having
+from blueprints.api import schemas
+from blueprints.api.call import Call, Reply
+from blueprints.api.endpoint import Endpoint, refuse_key
+from blueprints.api.fields import Answer, Body
+from blueprints.api.schemas import WireInstant
+from restante.accounts.clients import Machine, MachineStatus, read_machine, set_status
+from restante.accounts.grants import grants_of
+from restante.accounts.services import enrol_service
 from restante.errors import PageTokenInvalid
-from restante.identity.grants import grants_of
-from restante.identity.machine_list import Machine, MachineStatus, read_machine
-from restante.identity.machine_status import set_status
-from restante.identity.principal import PrincipalKind
-from restante.identity.roles import Right
-from restante.identity.service_enrolment import enrol_service
 from restante.inbox.envelope import instant
+from restante.permissions.principal import PrincipalKind
+from restante.permissions.roles import Right
 from restante.storage.transaction import Session
 
 
@@ -73,10 +71,10 @@ class Services(Answer):
 
 
 _ROW: dict[str, Any] = {
-    "service_id": examples.SERVICE_ID,
+    "service_id": schemas.SERVICE_ID,
     "name": "ci",
     "status": "active",
-    "created_at": examples.CREATED_AT,
+    "created_at": schemas.CREATED_AT,
 }
 
 
@@ -95,8 +93,8 @@ _ROW: dict[str, Any] = {
     answer=NewService,
     answer_examples={
         "made": {
-            "service_id": examples.SERVICE_ID,
-            "client_id": examples.SERVICE_ID,
+            "service_id": schemas.SERVICE_ID,
+            "client_id": schemas.SERVICE_ID,
             "client_secret": SECRET,
         }
     },

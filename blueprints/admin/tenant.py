@@ -7,13 +7,13 @@ from typing import Annotated, Any
 from pydantic import BeforeValidator, Field
 
 from blueprints.admin.blueprint import admin, administrator, having
-from blueprints.calls import Call, Reply
-from blueprints.endpoint import Endpoint
-from blueprints.fields import Answer, Body, integral
-from restante.identity.browser_origins import MOST_ORIGINS
-from restante.identity.roles import Right
-from restante.identity.tenant_settings import MOST_PENDING, change_settings, read_settings
-from restante.inbox.redaction import MOST_RULES, RULE_LENGTH
+from blueprints.api.call import Call, Reply
+from blueprints.api.endpoint import Endpoint
+from blueprints.api.fields import Answer, Body, integral
+from restante.accounts.origins import MOST_ORIGINS
+from restante.accounts.redaction import MOST_RULES, RULE_LENGTH
+from restante.accounts.tenants import MOST_PENDING, change_settings, read_settings
+from restante.permissions.roles import Right
 from restante.storage.transaction import Session
 
 TAG = "Administration"

@@ -1,17 +1,14 @@
-"""An agent's own API (contract 5)."""
+"""The API that an agent uses for its own inbox. Importing the modules registers their routes."""
 
 from blueprints.agents import (
-    callback_changes,
     callbacks,
     claim,
-    events,
     memory,
     read,
     settle,
     signing_keys,
     state,
     stream,
-    tickets,
     turn,
 )
 from blueprints.agents.blueprint import EventConverter, KeyConverter, agents
@@ -20,16 +17,13 @@ __all__ = [
     "EventConverter",
     "KeyConverter",
     "agents",
-    "callback_changes",
     "callbacks",
     "claim",
-    "events",
     "memory",
     "read",
     "settle",
     "signing_keys",
     "state",
     "stream",
-    "tickets",
     "turn",
 ]

@@ -7,9 +7,9 @@ from collections.abc import Sequence
 from flask import Blueprint
 from werkzeug.routing import BaseConverter
 
-from blueprints.fields import Slug
-from restante.identity.principal import Principal, Project
-from restante.identity.scopes import Verb
+from blueprints.api.fields import Slug
+from restante.permissions.principal import Principal, Project
+from restante.permissions.scopes import Verb
 
 agents = Blueprint("agents", __name__, url_prefix="/api/v1/agents/<agent_id>")
 

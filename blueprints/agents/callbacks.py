@@ -6,41 +6,44 @@ from typing import Annotated, Literal
 
 from pydantic import BeforeValidator, Field
 
-from blueprints.access import own
 from blueprints.agents.blueprint import agents
-from blueprints.bodies import idempotency_key
-from blueprints.callback_attempts import attempts_endpoint, shown_page
-from blueprints.callbacks import CALLBACK, TAG, OneCallback, shown
-from blueprints.calls import NO_STORE, Call, Reply
-from blueprints.changed import Affects
-from blueprints.endpoint import Endpoint
-from blueprints.fields import Answer, Body, ListQuery, Slug, integral
-from blueprints.idempotency import REPLAYED
-from blueprints.origins import origin_of
-from blueprints.refused_calls import target_of
-from extensions import house
-from restante.audit.actions import Action
+from blueprints.api import schemas
+from blueprints.api.auth import own, target_of
+from blueprints.api.call import NO_STORE, Affects, Call, Reply, origin_of
+from blueprints.api.callback_schemas import (
+    CALLBACK,
+    TAG,
+    OneCallback,
+    attempts_endpoint,
+    shown,
+    shown_page,
+)
+from blueprints.api.endpoint import REPLAYED, Endpoint, refuse_key
+from blueprints.api.fields import Answer, Body, ListQuery, Slug, integral
+from blueprints.api.parsing import idempotency_key
+from blueprints.api.schemas import WireInstant
+from restante.audit.entries import Action
+from restante.auth.denials import RefusedCall
 from restante.egress.url import Target
 from restante.errors import (
     CallbackConflict,
     CallbackRefused,
     ChallengeFailed,
     PageTokenInvalid,
+    ValidationFailed,
 )
-from restante.identity.request_refusals import RefusedCall
-from restante.identity.scopes import Verb
-from restante.inbox.idempotency import request_hash
+from restante.inbox.envelope import instant
+from restante.inbox.publishing.idempotency import request_hash
+from restante.permissions.scopes import Verb
 from restante.storage.transaction import Session
-from restante.webhooks.attempts_list import list_own_attempts
-from restante.webhooks.callbacks import Mode, find_callback, list_own
+from restante.webhooks import registration
+from restante.webhooks.attempts import list_own_attempts
+from restante.webhooks.callbacks import Callback, Mode, find_callback, list_own, raw_id
 from restante.webhooks.challenger import Key
-from restante.webhooks.registration import (
-    IN_FLIGHT,
-    MOST_IN_FLIGHT,
-    Wanted,
-    judged,
-    why_refused,
-)
+from restante.webhooks.registration import IN_FLIGHT, MOST_IN_FLIGHT, Wanted, judged, why_refused
+from restante_server.extensions import house
+
+# MERGED blueprints/agents/callbacks
 
 ACCESS = own(Verb.CALLBACK)
 MOST_PROJECTS = 50
@@ -223,3 +226,145 @@ def judged_or_noted(call: Call, url: str) -> Target:
         action = Action.CALLBACK_REGISTER
         here.refusals.note(RefusedCall(by, who, kind=why, target=route, why=why, action=action))
         raise
+
+
+# MERGED blueprints/agents/callback_changes
+# What an agent does about a callback that is there: challenged again, changed, removed.
+
+
+class CallbackChange(Body):
+    """Those named are set, the others stay. `projects` null: all that the agent is granted."""
+
+    url: str | None = None
+    mode: Literal["notify", "deliver"] | None = None
+    projects: Projects | None = None
+    max_in_flight: InFlight | None = None
+
+
+class CallbackSecret(Body):
+    """The secret after this."""
+
+    secret: str
+
+
+class ChangedSecret(Answer):
+    """From when on the newest signs; the one before it signs besides for a day."""
+
+    callback_id: str
+    changed_at: WireInstant
+
+
+class RemovedCallback(Answer):
+    """Nothing goes out to it any more."""
+
+    callback_id: str
+    status: Literal["removed"]
+
+
+@Endpoint(
+    method="POST",
+    access=ACCESS,
+    tag=TAG,
+    summary="Challenge a callback again",
+    description="As at its registration, with the newest secret. Right: one that waited for it waits for "
+    "approval now; one that is active or suspended stays that.",
+    answer=OneCallback,
+    answer_examples={"challenged": CALLBACK},
+    problems=CHALLENGING,
+).route_calling_out(agents, "/callbacks/<callback_id>/challenge", changes=Affects.CALLBACKS)
+def challenge_callback(call: Call) -> Reply:
+    """Again."""
+    found = house().challenger.again(
+        call.principal,
+        raw_id(call.path["callback_id"]),
+        by=origin_of(call.request, call.principal),
+    )
+    return Reply(shown(found))
+
+
+@Endpoint(
+    method="PATCH",
+    access=ACCESS,
+    tag=TAG,
+    summary="Change a callback",
+    description="Another `url`, `mode` or other `projects` start over: it is challenged at once, and waits "
+    "for approval again; nothing goes out meanwhile. A failed challenge leaves it `challenge_failed`, "
+    "changed. `max_in_flight` alone is just set.",
+    body=CallbackChange,
+    examples={
+        "another address": {"url": "https://hooks.example.com/v2"},
+        "less at once": {"max_in_flight": 2},
+    },
+    answer=OneCallback,
+    answer_examples={"changed": CALLBACK},
+    problems=CHALLENGING,
+).route_calling_out(agents, "/callbacks/<callback_id>", changes=Affects.CALLBACKS)
+def change_callback(call: Call) -> Reply:
+    """Another one under the same id."""
+    body: CallbackChange = call.body
+    if not body.model_fields_set:
+        raise ValidationFailed.at(
+            "", "names nothing to change; give url, mode, projects or max_in_flight"
+        )
+    for name in body.model_fields_set - {"projects"}:
+        if getattr(body, name) is None:
+            raise ValidationFailed.at(f"/{name}", "must not be null; leave it out, and it stays")
+    if "projects" in body.model_fields_set:
+        named_projects(call, body.projects)
+    target = None if body.url is None else judged_or_noted(call, body.url)
+    policy = house().challenger.policy
+
+    def changed(found: Callback) -> Wanted:
+        return Wanted(
+            target or judged(found.url, policy),
+            found.mode if body.mode is None else Mode(body.mode),
+            unique(body.projects) if "projects" in body.model_fields_set else found.projects,
+            found.max_in_flight if body.max_in_flight is None else body.max_in_flight,
+        )
+
+    by = origin_of(call.request, call.principal)
+    found = house().challenger.change(call.principal, call.path["callback_id"], changed, by=by)
+    return Reply(shown(found))
+
+
+@Endpoint(
+    method="POST",
+    access=ACCESS,
+    tag=TAG,
+    summary="Change a callback's secret",
+    description="Deliveries are signed with both for a day, a challenge is answered with this one. No "
+    "Idempotency-Key: the body is a secret.",
+    body=CallbackSecret,
+    examples={"plain": {"secret": "whsec_MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSwXR5Cd5rDEPk="}},
+    answer=ChangedSecret,
+    answer_examples={"changed": {"callback_id": schemas.CALLBACK_ID, "changed_at": schemas.LATER}},
+).route(agents, "/callbacks/<callback_id>/secret", changes=Affects.CALLBACKS)
+def change_callback_secret(session: Session, call: Call) -> Reply:
+    """Another one."""
+    refuse_key(call)
+    at = registration.change_secret(
+        session,
+        call.principal,
+        raw_id(call.path["callback_id"]),
+        house().challenger.secrets,
+        secret=call.body.secret,
+        by=origin_of(call.request, call.principal),
+    )
+    return Reply({"callback_id": call.path["callback_id"], "changed_at": instant(at)})
+
+
+@Endpoint(
+    method="DELETE",
+    access=ACCESS,
+    tag=TAG,
+    summary="Remove a callback",
+    description="For good: no delivery begins any more, its secrets are deleted, and what it had not "
+    "delivered waits to be pulled.",
+    answer=RemovedCallback,
+    answer_examples={"removed": {"callback_id": schemas.CALLBACK_ID, "status": "removed"}},
+).route(agents, "/callbacks/<callback_id>", changes=Affects.CALLBACKS)
+def remove_callback(session: Session, call: Call) -> Reply:
+    """For good."""
+    raw, by = raw_id(call.path["callback_id"]), origin_of(call.request, call.principal)
+    registration.remove(session, call.principal, raw, by=by)
+    return Reply({"callback_id": call.path["callback_id"], "status": "removed"})

@@ -7,14 +7,12 @@ from typing import Annotated, Literal
 from orjson import Fragment
 from pydantic import Field
 
-from blueprints import examples
-from blueprints.access import own
 from blueprints.agents.blueprint import agents, asked_projects
-from blueprints.bodies import traceparent
-from blueprints.calls import Call, Reply
-from blueprints.changed import Affects
-from blueprints.endpoint import Endpoint
-from blueprints.fields import (
+from blueprints.api import schemas
+from blueprints.api.auth import own
+from blueprints.api.call import Affects, Call, Reply
+from blueprints.api.endpoint import Endpoint
+from blueprints.api.fields import (
     Answer,
     Body,
     Consumer,
@@ -29,14 +27,15 @@ from blueprints.fields import (
     Tidy,
     WaitSeconds,
 )
-from blueprints.shapes import ClaimedEvent
+from blueprints.api.parsing import traceparent
+from blueprints.api.schemas import ClaimedEvent
 from restante.context import context
 from restante.errors import CursorGone, PageTokenInvalid
-from restante.identity.scopes import Verb
-from restante.inbox.claim import ClaimRequest, claim
-from restante.inbox.claim_id import list_live_claims
-from restante.inbox.settle import release_consumer
-from restante.storage.combine import Kind, Sharing
+from restante.inbox.leasing.claim import ClaimRequest, claim
+from restante.inbox.leasing.claim_id import list_live_claims
+from restante.inbox.leasing.settle import release_consumer
+from restante.permissions.scopes import Verb
+from restante.storage.mysql.group_commit import Kind, Sharing
 from restante.storage.transaction import Session
 
 
@@ -131,21 +130,21 @@ def _shares(call: Call) -> Sharing:
         "repeatable": {
             "limit": 1,
             "consumer": "laptop-a",
-            "claim_id": examples.CLAIM_ID,
+            "claim_id": schemas.CLAIM_ID,
             "wait_seconds": 20,
         },
     },
     answer=Claim,
     answer_examples={
         "claimed": {
-            "events": [examples.CLAIMED_EVENT],
-            "claim_id": examples.CLAIM_ID,
+            "events": [schemas.CLAIMED_EVENT],
+            "claim_id": schemas.CLAIM_ID,
             "claimable": 2,
             "next_poll_ms": 1043,
         },
         "nothing": {
             "events": [],
-            "claim_id": examples.CLAIM_ID,
+            "claim_id": schemas.CLAIM_ID,
             "claimable": 0,
             "next_poll_ms": 9120,
         },
@@ -195,7 +194,7 @@ def claim_events(session: Session, call: Call) -> Reply:
     "payloads: what a process that restarts goes on with. A page ends at `limit` events or at 4 MiB.",
     query=LiveClaimsQuery,
     answer=LiveClaims,
-    answer_examples={"one": {"events": [examples.CLAIMED_EVENT], "next_page_token": None}},
+    answer_examples={"one": {"events": [schemas.CLAIMED_EVENT], "next_page_token": None}},
     problems=(PageTokenInvalid,),
     cloud_events=True,
 ).route(agents, "/inbox/claims")

@@ -6,32 +6,40 @@ from typing import Annotated, Any, ClassVar, Literal
 
 from pydantic import BeforeValidator, Field, WithJsonSchema
 
-from blueprints import examples
-from blueprints.access import Access, own
 from blueprints.agents.blueprint import agents, asked_projects
 from blueprints.agents.read import QueryProjects
-from blueprints.bodies import RAW
-from blueprints.body_limits import BodyLimit
-from blueprints.calls import NO_STORE, Call, Reply
-from blueprints.changed import Affects
-from blueprints.conditions import expected
-from blueprints.endpoint import Endpoint
-from blueprints.fields import BIGGEST, Answer, Body, Query, QueryLimit, RawObject, RawValue, digits
-from blueprints.shapes import WireInstant
-from restante.coordination.changes import read_changes
-from restante.coordination.entries import Entry, read_entry
+from blueprints.api import schemas
+from blueprints.api.auth import Access, own
+from blueprints.api.body_limits import BodyLimit
+from blueprints.api.call import NO_STORE, Affects, Call, Reply
+from blueprints.api.endpoint import Endpoint
+from blueprints.api.fields import (
+    BIGGEST,
+    Answer,
+    Body,
+    Query,
+    QueryLimit,
+    RawObject,
+    RawValue,
+    digits,
+)
+from blueprints.api.parsing import RAW, expected
+from blueprints.api.schemas import WireInstant
 from restante.coordination.memory import (
     VALUE_BYTES,
     Delete,
+    Entry,
     Merge,
     Put,
     Write,
+    check_key,
     may_read,
+    read_entry,
     writable,
     write_action,
     write_one,
 )
-from restante.coordination.memory_keys import check_key
+from restante.coordination.memory_changes import read_changes
 from restante.errors import (
     CursorGone,
     InboxFull,
@@ -42,8 +50,8 @@ from restante.errors import (
     TooManyKeys,
     VersionConflict,
 )
-from restante.identity.principal import Principal
-from restante.identity.scopes import TenantScope, Verb
+from restante.permissions.principal import Principal
+from restante.permissions.scopes import TenantScope, Verb
 from restante.storage.ids import Prefix, decode_id
 from restante.storage.transaction import Session
 
@@ -159,7 +167,7 @@ ENTRY: dict[str, Any] = {
     "value": {"default_branch": "main", "builds": 12},
     "version": 17,
     "memory_revision": 17,
-    "updated_at": examples.CREATED_AT,
+    "updated_at": schemas.CREATED_AT,
     "deleted": False,
 }
 TOMBSTONE: dict[str, Any] = {

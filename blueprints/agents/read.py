@@ -9,21 +9,29 @@ from orjson import Fragment
 from pydantic import BeforeValidator, Field, WithJsonSchema
 from pydantic_core import PydanticCustomError
 
-from blueprints import examples
-from blueprints.access import own
 from blueprints.agents.blueprint import agents, asked_projects
-from blueprints.calls import Call, Reply
-from blueprints.changed import Affects
-from blueprints.endpoint import Endpoint
-from blueprints.fields import Answer, Body, Cursor, Epoch, Query, QueryCursor, QueryLimit, QueryWait
-from blueprints.shapes import Event, LastError, LastProgress, StoredResult, WireInstant
-from extensions import house
+from blueprints.api import schemas
+from blueprints.api.auth import own
+from blueprints.api.call import Affects, Call, Reply
+from blueprints.api.endpoint import Endpoint
+from blueprints.api.fields import (
+    Answer,
+    Body,
+    Cursor,
+    Epoch,
+    Query,
+    QueryCursor,
+    QueryLimit,
+    QueryWait,
+)
+from blueprints.api.schemas import Event, LastError, LastProgress, StoredResult, WireInstant
 from restante.errors import CursorGone
-from restante.identity.scopes import SLUG, Verb
-from restante.inbox.browse import ReadRequest, read_event, read_page
-from restante.inbox.commit import commit_through
+from restante.inbox.leasing.commit import commit_through
+from restante.inbox.read import ReadRequest, read_event, read_page
 from restante.inbox.stats import stats
+from restante.permissions.scopes import SLUG, Verb
 from restante.storage.transaction import Session
+from restante_server.extensions import house
 
 REVALIDATED = {"Cache-Control": "private, no-cache"}
 
@@ -150,11 +158,11 @@ class Stats(Answer):
     answer=Page,
     answer_examples={
         "one": {
-            "events": [examples.EVENT],
+            "events": [schemas.EVENT],
             "next_cursor": 1045,
             "has_more": False,
             "claimable": 1,
-            "epoch": examples.EPOCH,
+            "epoch": schemas.EPOCH,
             "next_poll_ms": 968,
         }
     },
@@ -212,7 +220,7 @@ def _tag(events: list[bytes], *, has_more: bool, claimable: int) -> str:
     description="Completes, in order, at most 1,000 pending events at or below the cursor that were never "
     "claimed: how a reader that only follows the log acknowledges.",
     body=CommitBody,
-    examples={"plain": {"through_cursor": 1045, "epoch": examples.EPOCH}},
+    examples={"plain": {"through_cursor": 1045, "epoch": schemas.EPOCH}},
     answer=Committed,
     answer_examples={"all": {"completed": 12, "has_more": False}},
     problems=(CursorGone,),
@@ -243,9 +251,9 @@ def commit_inbox(session: Session, call: Call) -> Reply:
             "oldest_pending_age_seconds": 3.25,
             "head": 1045,
             "oldest_cursor": 0,
-            "epoch": examples.EPOCH,
+            "epoch": schemas.EPOCH,
             "streams": 1,
-            "last_seen_at": examples.CREATED_AT,
+            "last_seen_at": schemas.CREATED_AT,
         }
     },
 ).route(agents, "/inbox/stats")
@@ -264,7 +272,7 @@ def read_stats(session: Session, call: Call) -> Reply:
     answer=EventDetail,
     answer_examples={
         "released once": {
-            **examples.EVENT,
+            **schemas.EVENT,
             "result": None,
             "progress": {"step": 3},
             "last_error": None,
@@ -272,7 +280,7 @@ def read_stats(session: Session, call: Call) -> Reply:
             "superseded_by": None,
             "timeline": [
                 {
-                    "at": examples.CREATED_AT,
+                    "at": schemas.CREATED_AT,
                     "kind": "released",
                     "generation": 1,
                     "consumer": "laptop-a",

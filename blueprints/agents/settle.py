@@ -2,39 +2,189 @@
 
 from __future__ import annotations
 
-from typing import Any, Literal
+from typing import Annotated, Any, Literal
 
-from pydantic import model_validator
+from pydantic import AfterValidator, Field, WithJsonSchema, model_validator
+from pydantic_core import PydanticCustomError
 
-from blueprints import examples
-from blueprints.access import own
 from blueprints.agents.blueprint import agents
-from blueprints.agents.orders import (
-    MOST_ORDERS,
-    AckBody,
-    NamedAck,
-    NamedReject,
-    NamedRelease,
-    NamedRenew,
-    RejectBody,
-    ReleaseBody,
-    RenewBody,
-    check_orders,
+from blueprints.api import schemas
+from blueprints.api.auth import own
+from blueprints.api.body_limits import BodyLimit
+from blueprints.api.call import Affects, Call, Reply
+from blueprints.api.endpoint import Endpoint
+from blueprints.api.fields import (
+    Answer,
+    Body,
+    Generation,
+    IdText,
+    LeaseSeconds,
+    RawObject,
+    RawValue,
+    Seconds,
 )
-from blueprints.body_limits import BodyLimit
-from blueprints.calls import Call, Reply
-from blueprints.changed import Affects
-from blueprints.endpoint import Endpoint
-from blueprints.fields import Answer, Body
-from blueprints.problems import members_of
-from blueprints.shapes import Problem, Status, WireInstant
-from restante.errors import NotFound, PayloadTooLarge, RestanteError, StaleClaim
-from restante.identity.scopes import Verb
-from restante.inbox.orders import Order
-from restante.inbox.settle import settle_many, settle_one
-from restante.storage.combine import Kind, Sharing
+from blueprints.api.problems import members_of
+from blueprints.api.raw_json import Raw
+from blueprints.api.schemas import Problem, Status, WireInstant
+from restante.context import PROGRESS_BYTES
+from restante.errors import NotFound, PayloadTooLarge, RestanteError, StaleClaim, ValidationFailed
+from restante.inbox.failures import Failure, Outcome
+from restante.inbox.leasing.settle import (
+    Ack,
+    Order,
+    Reject,
+    Release,
+    Renew,
+    settle_many,
+    settle_one,
+)
+from restante.permissions.scopes import Verb
 from restante.storage.ids import Prefix, decode_id
+from restante.storage.mysql.group_commit import Kind, Sharing
 from restante.storage.transaction import Session
+
+# MERGED blueprints/agents/orders
+# What settles a claim, as bodies say it (contract 5.4): alone, or named in a list.
+
+MOST_ORDERS = 1000
+
+
+def _at_most(limit: int) -> AfterValidator:
+    def check(value: Raw) -> Raw:
+        if len(value.text) > limit:
+            raise PydanticCustomError(
+                "too_long",
+                f"Input should be at most {limit} bytes of JSON, but it is {len(value.text)} bytes, "
+                "including white space. Send less data.",
+            )
+        return value
+
+    return AfterValidator(check)
+
+
+Result = Annotated[
+    RawValue,
+    WithJsonSchema(
+        {
+            "description": "Any JSON value, up to the payload limit; it is returned byte for byte. "
+            "null means no result."
+        }
+    ),
+]
+Progress = Annotated[
+    RawObject,
+    _at_most(PROGRESS_BYTES),
+    WithJsonSchema(
+        {"type": "object", "description": f"How far it is; at most {PROGRESS_BYTES} bytes."}
+    ),
+]
+
+
+class ErrorBody(Body):
+    """Why an attempt failed. `outcome`: whether its effect is there."""
+
+    code: Annotated[str, Field(min_length=1, max_length=128)]
+    message: Annotated[
+        str, Field(max_length=8000, description="The first 2,000 characters are kept.")
+    ]
+    outcome: Literal["none", "unknown", "failed"] = "unknown"
+
+
+class AckBody(Body):
+    """The work is done."""
+
+    claim_generation: Generation
+    result: Result | None = None
+
+    def order(self, event_id: bytes) -> Ack:
+        """For the engine."""
+        return Ack(
+            event_id, self.claim_generation, None if self.result is None else self.result.text
+        )
+
+
+class ReleaseBody(Body):
+    """Give it back; with an error the attempt has failed."""
+
+    claim_generation: Generation
+    delay_seconds: Seconds | None = None
+    error: ErrorBody | None = None
+
+    def order(self, event_id: bytes) -> Release:
+        """For the engine."""
+        error = self.error
+        failure = (
+            None if error is None else Failure(error.code, error.message, Outcome(error.outcome))
+        )
+        return Release(event_id, self.claim_generation, self.delay_seconds, failure)
+
+
+class RejectBody(Body):
+    """It can never be done."""
+
+    claim_generation: Generation
+    reason: Annotated[str, Field(min_length=1, max_length=2000)]
+
+    def order(self, event_id: bytes) -> Reject:
+        """For the engine."""
+        return Reject(event_id, self.claim_generation, self.reason)
+
+
+class RenewBody(Body):
+    """More time."""
+
+    claim_generation: Generation
+    lease_seconds: LeaseSeconds | None = None
+    progress: Progress | None = None
+
+    def order(self, event_id: bytes) -> Renew:
+        """For the engine."""
+        progress = None if self.progress is None else self.progress.text
+        return Renew(event_id, self.claim_generation, self.lease_seconds, progress)
+
+
+class NamedAck(AckBody):
+    """An ack of the event named."""
+
+    event_id: IdText
+
+
+class NamedRelease(ReleaseBody):
+    """A release of the event named."""
+
+    event_id: IdText
+
+
+class NamedReject(RejectBody):
+    """A rejection of the event named."""
+
+    event_id: IdText
+
+
+class NamedRenew(RenewBody):
+    """A renewal of the event named."""
+
+    event_id: IdText
+
+
+def check_orders(body: Body, *verbs: str) -> None:
+    """ValidationFailed where the orders of a body name an event twice, or too many."""
+    seen: set[str] = set()
+    for verb in verbs:
+        for index, order in enumerate(getattr(body, verb) or ()):
+            if order.event_id in seen:
+                raise ValidationFailed.at(
+                    f"/{verb}/{index}/event_id",
+                    "is named twice in this call: settle an event once",
+                )
+            seen.add(order.event_id)
+    if len(seen) > MOST_ORDERS:
+        raise ValidationFailed.at(
+            "", f"names more than {MOST_ORDERS} events: settle them in several calls"
+        )
+
+
+# MERGED blueprints/agents/settle
 
 
 class Acked(Answer):
@@ -135,9 +285,9 @@ def _settle(session: Session, call: Call) -> Reply:
     answer=Acked,
     answer_examples={
         "completed": {
-            "event_id": examples.EVENT_ID,
+            "event_id": schemas.EVENT_ID,
             "status": "completed",
-            "completed_at": examples.LATER,
+            "completed_at": schemas.LATER,
         }
     },
     problems=(StaleClaim, PayloadTooLarge),
@@ -172,9 +322,9 @@ def ack_event(session: Session, call: Call) -> Reply:
     answer=Released,
     answer_examples={
         "delayed": {
-            "event_id": examples.EVENT_ID,
+            "event_id": schemas.EVENT_ID,
             "status": "pending",
-            "not_before": examples.LATER,
+            "not_before": schemas.LATER,
         }
     },
     problems=(StaleClaim,),
@@ -194,7 +344,7 @@ def release_event(session: Session, call: Call) -> Reply:
     examples={"plain": {**_GENERATION, "reason": "The repository it names is gone."}},
     answer=Released,
     answer_examples={
-        "quarantined": {"event_id": examples.EVENT_ID, "status": "quarantined", "not_before": None}
+        "quarantined": {"event_id": schemas.EVENT_ID, "status": "quarantined", "not_before": None}
     },
     problems=(StaleClaim,),
 ).route(agents, "/inbox/<event_id>/reject", changes=Affects.QUARANTINE)
@@ -219,9 +369,9 @@ def reject_event(session: Session, call: Call) -> Reply:
     answer=Renewed,
     answer_examples={
         "renewed": {
-            "event_id": examples.EVENT_ID,
+            "event_id": schemas.EVENT_ID,
             "status": "claimed",
-            "claim_expires_at": examples.LATER,
+            "claim_expires_at": schemas.LATER,
             "lease_remaining_ms": 60000,
             "cancel_requested": False,
             "deadline_passed": False,
@@ -244,9 +394,9 @@ def renew_event(session: Session, call: Call) -> Reply:
     body=SettleBody,
     examples={
         "mixed": {
-            "ack": [{"event_id": examples.EVENT_ID, "claim_generation": 1, "result": {"ok": True}}],
+            "ack": [{"event_id": schemas.EVENT_ID, "claim_generation": 1, "result": {"ok": True}}],
             "release": [
-                {"event_id": examples.OTHER_EVENT_ID, "claim_generation": 1, "delay_seconds": 5}
+                {"event_id": schemas.OTHER_EVENT_ID, "claim_generation": 1, "delay_seconds": 5}
             ],
         }
     },
@@ -255,11 +405,11 @@ def renew_event(session: Session, call: Call) -> Reply:
         "mixed": {
             "results": [
                 {
-                    "event_id": examples.EVENT_ID,
+                    "event_id": schemas.EVENT_ID,
                     "status": "completed",
-                    "completed_at": examples.LATER,
+                    "completed_at": schemas.LATER,
                 },
-                {"event_id": examples.OTHER_EVENT_ID, "problem": examples.STALE_PROBLEM},
+                {"event_id": schemas.OTHER_EVENT_ID, "problem": schemas.STALE_PROBLEM},
             ]
         }
     },

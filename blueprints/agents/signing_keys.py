@@ -5,24 +5,21 @@ from __future__ import annotations
 from functools import partial
 from typing import Any, Literal
 
-from blueprints import examples
-from blueprints.access import Access
 from blueprints.agents.blueprint import agents
-from blueprints.calls import Call, Reply
-from blueprints.changed import Affects
-from blueprints.endpoint import Endpoint
-from blueprints.fields import Answer, Body
-from blueprints.idempotency import refuse_key
-from blueprints.origins import origin_of
-from blueprints.shapes import WireInstant
-from extensions import house
+from blueprints.api import schemas
+from blueprints.api.auth import Access
+from blueprints.api.call import Affects, Call, Reply, origin_of
+from blueprints.api.endpoint import Endpoint, refuse_key
+from blueprints.api.fields import Answer, Body
+from blueprints.api.schemas import WireInstant
+from restante.accounts.enrollment import require_fresh_token
+from restante.auth.signatures.signing_keys import live_keys, revoke_key
 from restante.errors import NotFound, TokenTooOld, TooManyKeys
-from restante.identity.credentials import require_fresh_token
-from restante.identity.scopes import Verb
-from restante.identity.signing_keys import live_keys, revoke_key
 from restante.inbox.envelope import instant
+from restante.permissions.scopes import Verb
 from restante.storage.ids import Prefix, decode_id
 from restante.storage.transaction import Session
+from restante_server.extensions import house
 
 ANY_SCOPE = Access(scopes=tuple(Verb), own=True)
 _ALGORITHM = Literal["hmac-sha256", "ed25519", "ecdsa-p256-sha256", "rsa-pss-sha512"]
@@ -67,13 +64,13 @@ class EndedSigningKey(Answer):
 
 
 _MINTED = {
-    "key_id": examples.KEY_ID,
+    "key_id": schemas.KEY_ID,
     "algorithm": "hmac-sha256",
     "secret": "rstk_9Q2vX0n4mYt7cK1bR8wZs5LdJf3hGp6uEaTiOqVxNyM",
-    "expires_at": examples.LATER,
+    "expires_at": schemas.LATER,
 }
 _JWK = {"kty": "OKP", "crv": "Ed25519", "x": "oVr7WXWFMGYqOGAIQsD4XbBIp3nNtbCRY3LzLcBYY9Q"}
-_REGISTERED = {"key_id": examples.KEY_ID, "algorithm": "ed25519", "expires_at": None}
+_REGISTERED = {"key_id": schemas.KEY_ID, "algorithm": "ed25519", "expires_at": None}
 
 
 @Endpoint(
@@ -98,7 +95,7 @@ _REGISTERED = {"key_id": examples.KEY_ID, "algorithm": "ed25519", "expires_at": 
 def make_signing_key(session: Session, call: Call) -> Reply:
     """Mint or register."""
     refuse_key(call)
-    require_fresh_token(session, call.claims)
+    require_fresh_token(session, call.claims.issued_at)
     keys = house().signing_keys
     make = (
         keys.mint
@@ -130,9 +127,9 @@ def make_signing_key(session: Session, call: Call) -> Reply:
         "one of each": {
             "keys": [
                 {
-                    "key_id": examples.KEY_ID,
+                    "key_id": schemas.KEY_ID,
                     "algorithm": "ed25519",
-                    "created_at": examples.CREATED_AT,
+                    "created_at": schemas.CREATED_AT,
                     "expires_at": None,
                     "public_jwk": _JWK,
                 }
@@ -163,7 +160,7 @@ def list_signing_keys(session: Session, call: Call) -> Reply:
     description="From then on, within a second on every node, it verifies nothing. Ending it again answers "
     "the same.",
     answer=EndedSigningKey,
-    answer_examples={"ended": {"key_id": examples.KEY_ID, "revoked_at": examples.LATER}},
+    answer_examples={"ended": {"key_id": schemas.KEY_ID, "revoked_at": schemas.LATER}},
 ).route(agents, "/signing-keys/<key_id>", changes=Affects.AGENTS)
 def end_signing_key(session: Session, call: Call) -> Reply:
     """End one."""

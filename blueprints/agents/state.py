@@ -6,17 +6,16 @@ from typing import Annotated, Any
 
 from pydantic import BeforeValidator, Field
 
-from blueprints import examples
-from blueprints.access import own
 from blueprints.agents.blueprint import agents
 from blueprints.agents.memory import ENTRY, MemoryEntry
-from blueprints.calls import Call, Reply
-from blueprints.endpoint import Endpoint
-from blueprints.fields import Answer, PageToken, Query, digits
-from blueprints.gzipped import GzippedReply, takes_gzip
+from blueprints.api import schemas
+from blueprints.api.auth import own
+from blueprints.api.call import Call, GzippedReply, Reply, takes_gzip
+from blueprints.api.endpoint import Endpoint
+from blueprints.api.fields import Answer, PageToken, Query, digits
 from restante.coordination.state import read_state
 from restante.errors import PageTokenInvalid
-from restante.identity.scopes import Verb
+from restante.permissions.scopes import Verb
 from restante.storage.transaction import Session
 
 
@@ -54,7 +53,7 @@ class AgentState(Answer):
     next_page_token: str | None
 
 
-_FIXED = {"cursor": 1045, "epoch": examples.EPOCH, "memory_revision": 18, "claimable": 3}
+_FIXED = {"cursor": 1045, "epoch": schemas.EPOCH, "memory_revision": 18, "claimable": 3}
 
 
 @Endpoint(

@@ -13,7 +13,7 @@ from datetime import timedelta
 
 from flask import Request, Response
 
-from extensions import house
+from restante_server.extensions import house
 
 SESSION_COOKIE = "restante-session"
 VISITOR_COOKIE = "restante-visitor"

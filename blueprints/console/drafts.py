@@ -8,9 +8,9 @@ from werkzeug.datastructures import MultiDict
 from blueprints.console.quarantine.filter import SELECTION_FIELDS
 from blueprints.console.responses import referring_page
 from blueprints.console.user import current_user
-from restante.identity.drafts import Draft, keep_draft, read_draft
-from restante.identity.operators import Operator
-from restante.identity.sessions import SignedIn
+from restante.accounts.operators import Operator
+from restante.auth.login.drafts import Draft, keep_draft, read_draft
+from restante.auth.login.sessions import SignedIn
 from restante.storage.transaction import Session
 
 DRAFT_FIELD = "draft"

@@ -9,7 +9,8 @@ from dataclasses import dataclass
 from flask import Blueprint, Flask, Response, request
 from werkzeug.exceptions import HTTPException, MethodNotAllowed
 
-from blueprints import problems
+from blueprints.api import problems
+from blueprints.api.call import request_id
 from blueprints.console.cookies import SESSION_COOKIE, read_cookie
 from blueprints.console.forms import InvalidInput
 from blueprints.console.guard import CsrfFailed, SignedOut, WrongHost, is_background_request
@@ -23,10 +24,9 @@ from blueprints.console.responses import (
     render,
     sign_in_url,
 )
-from blueprints.request_ids import request_id
-from extensions import house, htmx
 from restante import errors
-from restante.identity.roles import ProofTooOld, RightMissing
+from restante.permissions.roles import ProofTooOld, RightMissing
+from restante_server.extensions import house, htmx
 
 log = logging.getLogger("restante.http")
 API_PREFIXES = ("/api/", "/oauth/", "/.well-known/", "/health/", "/metrics")

@@ -14,7 +14,7 @@ from flask import request
 
 from blueprints.console.user import current_user
 from restante.errors import IdempotencyKeyReused, RestanteError, ValidationFailed
-from restante.inbox.idempotency import keep, replay, request_hash
+from restante.inbox.publishing.idempotency import keep, replay, request_hash
 from restante.storage.transaction import Session
 
 FORM_KEY_FIELD = "form_key"

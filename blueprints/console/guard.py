@@ -13,9 +13,9 @@ from urllib.parse import urlsplit
 import flask_login
 from flask import Response, current_app, request, url_for
 
-from blueprints.access import signed_in, states
-from blueprints.body_limits import BodyLimit
-from blueprints.changed import Affects
+from blueprints.api.auth import signed_in, states
+from blueprints.api.body_limits import BodyLimit
+from blueprints.api.call import Affects, read_form
 from blueprints.console.cookies import SESSION_COOKIE, csrf_token, read_cookie
 from blueprints.console.drafts import save_form, save_interrupted_triage
 from blueprints.console.responses import (
@@ -26,14 +26,13 @@ from blueprints.console.responses import (
     sign_in_url,
 )
 from blueprints.console.user import current_user, forget_user, reload_user
-from blueprints.sent_form import read_form
-from extensions import db, house, htmx, login_manager, run_in_db_session
+from restante.accounts.operators import Operator
+from restante.auth.login.sessions import refuse_request, whose_ran_out
 from restante.errors import NotFound, RestanteError
-from restante.identity.operators import Operator
-from restante.identity.roles import RULES, ProofTooOld, Right, missing
-from restante.identity.sessions import refuse_request, whose_ran_out
-from restante.signals.changes import Topic
+from restante.notifications.console_feed import Topic
+from restante.permissions.roles import RULES, ProofTooOld, Right, missing
 from restante.storage.transaction import Session, after_commit
+from restante_server.extensions import db, house, htmx, login_manager, run_in_db_session
 
 View = Callable[..., Response | RestanteError]
 GuardedView = Callable[..., Response]

@@ -6,7 +6,7 @@ import re
 from collections.abc import Collection, Iterator
 from dataclasses import dataclass
 
-from restante.inbox.redaction import MARK, TOKEN, parts_of, places
+from restante.accounts.redaction import MARK, TOKEN, parts_of, places
 
 MAX_DISPLAY_BYTES = 64 * 1024
 """Longer payloads are truncated on the page, and can be downloaded in full."""

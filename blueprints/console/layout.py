@@ -28,15 +28,15 @@ from blueprints.console.responses import (
     safe_next_url,
 )
 from blueprints.console.user import current_user
-from restante.coordination.assignment_list import COUNTED as UNROUTABLE_COUNT_CAP
-from restante.coordination.assignment_list import count_unroutable
-from restante.identity.roles import Right
-from restante.inbox.fire import fire
-from restante.inbox.triage.listing import count_quarantined
+from restante.permissions.roles import Right
+from restante.quarantine.causes import fire
+from restante.quarantine.listing import count_quarantined
+from restante.reporting.assignments import COUNTED as UNROUTABLE_COUNT_CAP
+from restante.reporting.assignments import count_unroutable
 from restante.storage.clock import database_now
 from restante.storage.transaction import Session
-from restante.webhooks.reviewing import COUNTED as APPROVAL_COUNT_CAP
-from restante.webhooks.reviewing import count_callbacks
+from restante.webhooks.callbacks import COUNTED as APPROVAL_COUNT_CAP
+from restante.webhooks.callbacks import count_callbacks
 
 blueprint = Blueprint("layout", __name__)
 

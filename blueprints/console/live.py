@@ -20,12 +20,12 @@ from blueprints.console.guard import (
 )
 from blueprints.console.responses import SECURITY_HEADERS, add_hsts
 from blueprints.console.user import current_user
-from extensions import house
+from restante.auth.login.sessions import Watcher
 from restante.errors import Overloaded, RestanteError
-from restante.identity.watchers import Watcher
-from restante.signals.changes import ALL, PLATFORM, Watch
-from restante.signals.streams import STAY_AWAY, End, Ending, Stream
+from restante.notifications.console_feed import ALL, PLATFORM, Watch
+from restante.notifications.streams import STAY_AWAY, End, Ending, Stream
 from restante.storage.transaction import Session
+from restante_server.extensions import house
 
 blueprint = Blueprint("live", __name__)
 

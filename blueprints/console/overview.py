@@ -15,23 +15,21 @@ from blueprints.console.guard import login_required
 from blueprints.console.layout import load_badges, render_page
 from blueprints.console.responses import redirect
 from blueprints.console.user import current_user
-from restante.coordination.assignment_list import COUNTED as UNROUTABLE_COUNT_CAP
-from restante.identity.administrators import Administrator
-from restante.identity.roles import Right
-from restante.inbox.attention import INBOXES, Attention, attention
-from restante.inbox.filling import COUNTED as NEARLY_FULL_COUNT_CAP
-from restante.inbox.growth import growing
-from restante.inbox.inbox_list import MOST
-from restante.inbox.lifecycle import Status
-from restante.inbox.reachability import POLLS
-from restante.inbox.triage.listing import COUNTED
-from restante.sampling.series import RANGES, Point, Range, last_hour, percentile_ms, series
-from restante.sampling.tally import CLASSES_MS
+from restante.accounts.operators import Administrator
+from restante.inbox.publishing.reachability import POLLS
+from restante.lifecycle import Status
+from restante.permissions.roles import Right
+from restante.quarantine.listing import COUNTED
+from restante.reporting.alerts import COUNTED as NEARLY_FULL_COUNT_CAP
+from restante.reporting.alerts import INBOXES, Attention, attention, growing
+from restante.reporting.assignments import COUNTED as UNROUTABLE_COUNT_CAP
+from restante.reporting.inboxes import MOST
+from restante.stats.series import RANGES, Point, Range, last_hour, percentile_ms, series
+from restante.stats.tenant_history import CLASSES_MS
 from restante.storage.transaction import Session
-from restante.webhooks.callbacks import Callback
-from restante.webhooks.reviewing import COUNTED as CALLBACK_COUNT_CAP
-from restante.webhooks.reviewing import count_callbacks, list_for_review
-from restante.webhooks.states import Status as CallbackStatus
+from restante.webhooks.callbacks import COUNTED as CALLBACK_COUNT_CAP
+from restante.webhooks.callbacks import Callback, count_callbacks, list_for_review
+from restante.webhooks.callbacks import Status as CallbackStatus
 
 blueprint = Blueprint("overview", __name__)
 

@@ -16,7 +16,8 @@ from flask import Response, current_app, make_response, render_template, request
 from werkzeug.exceptions import HTTPException
 from werkzeug.routing import RequestRedirect, Rule
 
-from blueprints.access import stated_by
+from blueprints.api.auth import stated_by
+from blueprints.api.call import request_id
 from blueprints.console.cookies import (
     NEXT_COOKIE,
     SESSION_COOKIE,
@@ -26,8 +27,7 @@ from blueprints.console.cookies import (
     read_cookie,
 )
 from blueprints.console.user import current_user
-from blueprints.request_ids import request_id
-from extensions import house
+from restante_server.extensions import house
 
 SECURITY_HEADERS = {
     "Cache-Control": "no-store",

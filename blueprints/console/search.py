@@ -8,13 +8,13 @@ from blueprints.console.guard import permission_required
 from blueprints.console.layout import render_page
 from blueprints.console.responses import redirect
 from blueprints.console.user import current_user
-from restante.coordination.assignment_list import read_assignment
-from restante.coordination.room_list import read_room
+from restante.accounts.names import agent_called, called
 from restante.errors import NotFound
-from restante.identity.called import agent_called, called
-from restante.identity.roles import Right
-from restante.inbox.inspection import inspect, thread
-from restante.inbox.triage import jobs
+from restante.permissions.roles import Right
+from restante.quarantine import jobs
+from restante.reporting.assignments import read_assignment
+from restante.reporting.event_detail import inspect, thread
+from restante.reporting.rooms import read_room
 from restante.storage.ids import Prefix, decode_id, encode_id
 from restante.storage.transaction import Session
 

@@ -11,14 +11,13 @@ from dataclasses import fields
 import flask_login
 from flask import Request, g, request
 
+from blueprints.api.call import request_id
 from blueprints.console.cookies import SESSION_COOKIE, read_cookie
-from blueprints.request_ids import request_id
-from extensions import db, login_manager
-from restante.audit.actions import ActorKind
-from restante.audit.entries import Actor, Origin
-from restante.identity.administrators import Administrator
-from restante.identity.roles import Right, may
-from restante.identity.sessions import SignedIn, resume_session
+from restante.accounts.operators import Administrator
+from restante.audit.entries import Actor, ActorKind, Origin
+from restante.auth.login.sessions import SignedIn, resume_session
+from restante.permissions.roles import Right, may
+from restante_server.extensions import db, login_manager
 
 
 class ConsoleUser(SignedIn):

@@ -6,10 +6,10 @@ import logging
 
 from flask import Flask
 
-from blueprints.oauth import device, discovery, introspection, revocation, token
+from blueprints.oauth import device, discovery, revocation, token
 from blueprints.oauth.server import server
 
-BLUEPRINTS = tuple(room.blueprint for room in (token, device, revocation, introspection, discovery))
+BLUEPRINTS = tuple(room.blueprint for room in (token, device, revocation, discovery))
 
 
 def install(app: Flask) -> None:

@@ -9,15 +9,13 @@ from authlib.oauth2.rfc6749 import InvalidClientError, InvalidScopeError, JsonRe
 from authlib.oauth2.rfc8628 import DeviceAuthorizationEndpoint
 from flask import Blueprint, Response, request
 
-from blueprints.access import public, states
-from blueprints.oauth.clients import ANY, KnownClient
-from blueprints.oauth.forms import METHODS, attempt_of
-from blueprints.oauth.refusals import refuse_in_json
+from blueprints.api.auth import public, states
+from blueprints.oauth.clients import ANY, METHODS, KnownClient, attempt_of, refuse_in_json
 from blueprints.oauth.server import AuthlibRequest, answer, current_session, server
-from extensions import house
-from restante.identity.device_logins import start
-from restante.identity.requested_scopes import InvalidScope
-from restante.identity.token_refusals import count_device
+from restante.auth.denials import count_device
+from restante.auth.oauth.device_flow import start
+from restante.permissions.token_scopes import InvalidScope
+from restante_server.extensions import house
 
 PATH = "/oauth/device_authorization"
 NAME = DeviceAuthorizationEndpoint.ENDPOINT_NAME

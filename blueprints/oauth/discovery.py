@@ -7,14 +7,13 @@ from typing import Any
 import orjson
 from flask import Blueprint, Response
 
-from blueprints.access import public, states
-from blueprints.oauth import device, introspection, revocation
-from blueprints.oauth.clients import ANY, PROVING
-from blueprints.oauth.grants import GRANT_TYPES
-from blueprints.oauth.refusals import refuse_in_json
+from blueprints.api.auth import public, states
+from blueprints.oauth import device, revocation
+from blueprints.oauth.clients import ANY, PROVING, refuse_in_json
 from blueprints.oauth.server import TOKEN_PATH
-from extensions import house
-from restante.identity.assertions import ALGORITHMS
+from blueprints.oauth.token import GRANT_TYPES
+from restante.auth.oauth.assertions import ALGORITHMS
+from restante_server.extensions import house
 
 CACHE_SECONDS = 300
 
@@ -33,8 +32,8 @@ def metadata() -> Response:
             "issuer": issuer,
             "token_endpoint": issuer + TOKEN_PATH,
             "device_authorization_endpoint": issuer + device.PATH,
-            "revocation_endpoint": issuer + revocation.PATH,
-            "introspection_endpoint": issuer + introspection.PATH,
+            "revocation_endpoint": issuer + revocation.PATH__REVOCATION,
+            "introspection_endpoint": issuer + revocation.PATH,
             "jwks_uri": f"{issuer}/oauth/jwks.json",
             "grant_types_supported": list(GRANT_TYPES),
             "response_types_supported": [],

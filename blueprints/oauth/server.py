@@ -19,17 +19,18 @@ from authlib.oauth2.rfc6749 import (
 from authlib.oauth2.rfc6749.requests import BasicOAuth2Payload
 from flask import Response, g, request
 
-from blueprints.oauth.clients import KnownClient, authenticate
-from blueprints.oauth.forms import attempt_of, proof_of, refuse_form
-from blueprints.oauth.refusals import BASIC_CHALLENGE, refusal
-from extensions import house
-from restante.identity.token_refusals import (
-    note_bad_grant,
-    note_failed_client,
-    record_refusal,
-    refuse_tired,
+from blueprints.oauth.clients import (
+    BASIC_CHALLENGE,
+    KnownClient,
+    attempt_of,
+    authenticate,
+    proof_of,
+    refusal,
+    refuse_form,
 )
+from restante.auth.denials import note_bad_grant, note_failed_client, record_refusal, refuse_tired
 from restante.storage.transaction import Session
+from restante_server.extensions import house
 
 TOKEN_PATH = "/oauth/token"
 

@@ -7,10 +7,10 @@ COPY requirements.lock ./
 RUN python -m venv /opt/restante \
     && /opt/restante/bin/pip install --no-cache-dir --disable-pip-version-check --require-hashes -r requirements.lock
 COPY pyproject.toml README.md LICENSE ./
-COPY *.py ./
+COPY app.py wsgi.py ./
 COPY restante restante
 COPY blueprints blueprints
-COPY workers workers
+COPY restante_server restante_server
 COPY migrations migrations
 COPY static static
 COPY templates templates

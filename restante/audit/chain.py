@@ -20,8 +20,7 @@ from sqlalchemy.orm import Session
 from restante.audit.entries import Entry
 from restante.storage.application import join_transaction
 from restante.storage.clock import database_now
-from restante.storage.ids import new_id
-from restante.storage.self_test_ids import is_self_test
+from restante.storage.ids import is_self_test, new_id
 from restante.storage.tables.audit import audit_chain, audit_entry
 from restante.storage.transaction import Repeat, TransactionLocal, as_the_last
 

@@ -14,10 +14,10 @@ from typing import Any
 from sqlalchemy import select
 from sqlalchemy.orm import Session
 
-from restante.audit.actions import Action
 from restante.audit.chain import PLATFORM, entry_hash
+from restante.audit.entries import Action
 from restante.errors import NotFound
-from restante.storage import page_token
+from restante.storage import pagination
 from restante.storage.ids import Prefix, decode_id, encode_id
 from restante.storage.tables.audit import audit_entry
 
@@ -79,7 +79,7 @@ def list_entries(
     chain_id = tenant_id or PLATFORM
     times = tuple("" if at is None else at.isoformat() for at in (since, until))
     of = ("audit", chain_id.hex(), action or "", actor or "", target or "", *times)
-    before = page_token.take(session, of, token)
+    before = pagination.take(session, of, token)
     query = select(audit_entry).where(audit_entry.c.chain_id == chain_id)
     for column, wanted in (
         (audit_entry.c.action, action and action.value),
@@ -103,7 +103,7 @@ def list_entries(
         .execute(query.order_by(audit_entry.c.number.desc()).limit(limit + 1))
         .all()
     )
-    shown, more = page_token.cut(session, of, rows, limit, lambda row: row.number)
+    shown, more = pagination.cut(session, of, rows, limit, lambda row: row.number)
     return EntryPage(list(map(_recorded, shown)), more)
 
 

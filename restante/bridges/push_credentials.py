@@ -8,18 +8,17 @@ from datetime import UTC, timedelta
 from sqlalchemy import func, insert, select
 from sqlalchemy.orm import Session
 
-from restante.audit.actions import Action
+from restante.accounts.enrollment import IS_UNREVOKED, require_fresh_token
 from restante.audit.chain import record
-from restante.audit.entries import Entry, Origin
-from restante.bridges.a2a_tokens import Receiver
+from restante.audit.entries import Action, Entry, Origin
+from restante.auth.access_tokens import Claims, new_token_id
+from restante.bridges.a2a import Receiver
 from restante.errors import TooManyKeys
-from restante.identity.credentials import IS_UNREVOKED, require_fresh_token
-from restante.identity.principal import Principal
-from restante.identity.scopes import ProjectScope, Scope, TenantScope, Verb
-from restante.identity.tokens import Claims, new_token_id
+from restante.permissions.principal import Principal
+from restante.permissions.scopes import ProjectScope, Scope, TenantScope, Verb
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id, new_id
-from restante.storage.tables.identity import credential, principal
+from restante.storage.tables.accounts import credential, principal
 
 A2A_PUSH = "a2a_push"
 MAX_LIVE = 100
@@ -49,7 +48,7 @@ def create_push_credential(
         TooManyKeys: The owner already has `MAX_LIVE` live push tokens.
 
     """
-    require_fresh_token(session, claims)
+    require_fresh_token(session, claims.issued_at)
     connection = session.connection()
     # The lock keeps concurrent requests from passing the limit together.
     connection.execute(

@@ -14,23 +14,32 @@ from datetime import datetime, timedelta
 from enum import StrEnum
 from typing import Any
 
-from sqlalchemy import insert, or_, select, update
+from sqlalchemy import delete, insert, or_, select, update
 from sqlalchemy.orm import Session
 
-from restante.coordination.candidates import find_candidates
-from restante.coordination.routing import Policy, choose, keep_decision, stick, stuck_to
+from restante.context import context
+from restante.coordination.routing import (
+    Policy,
+    choose,
+    find_candidates,
+    keep_decision,
+    stick,
+    stuck_to,
+)
 from restante.errors import EventFinal, NotFound
-from restante.identity.principal import Principal
-from restante.identity.scopes import TenantScope, Verb
 from restante.inbox import cancel as events
 from restante.inbox.provenance import check_payload_type
-from restante.inbox.publication import Publication, hash_key
-from restante.inbox.publish import publish, write
-from restante.inbox.recipients import check_recipients, project_of
+from restante.inbox.publishing.publication import Publication, hash_key
+from restante.inbox.publishing.publish import publish, write
+from restante.inbox.publishing.recipients import check_recipients, project_of
+from restante.permissions.principal import Principal
+from restante.permissions.scopes import TenantScope, Verb
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id, new_id
-from restante.storage.tables.assignments import assignment, assignment_event
+from restante.storage.tables.coordination import assignment, assignment_event, assignment_routing
 from restante.storage.transaction import Repeat
+
+# MERGED restante/coordination/assignments
 
 TYPE = "work_assignment"
 
@@ -258,3 +267,30 @@ def _milliseconds(seconds: float | None) -> int | None:
 
 def _dump(candidates: tuple[bytes, ...] | None) -> str | None:
     return None if candidates is None else json.dumps([agent.hex() for agent in candidates])
+
+
+# MERGED restante/coordination/past_assignments
+# The end of assignments: kept for as long as events are, after they have ended.
+
+ASSIGNMENTS = 200
+"""A batch: each has an event and a decision for every candidate that had it."""
+
+
+def prune_assignments(session: Session) -> int:
+    """Delete assignments that ended longer ago than events are kept; returns how many.
+
+    An event of one that is redriven out of quarantine after that completes nothing any more.
+    """
+    connection = session.connection()
+    before = database_now(session) - timedelta(seconds=context(session).limits.retention_seconds)
+    found = connection.execute(
+        select(assignment.c.assignment_id)
+        .where(assignment.c.ended_at < before)
+        .order_by(assignment.c.ended_at)
+        .limit(ASSIGNMENTS)
+    )
+    ended = found.scalars().all()
+    if ended:
+        for table in (assignment, assignment_event, assignment_routing):
+            connection.execute(delete(table).where(table.c.assignment_id.in_(ended)))
+    return len(ended)

@@ -16,15 +16,15 @@ from sqlalchemy.orm import Session
 
 from restante.coordination.rooms import Room, find_room, member_ids
 from restante.errors import NotFound, PayloadTooLarge, RecipientRefused, ValidationFailed
-from restante.identity.principal import Principal, PrincipalKind
-from restante.identity.scopes import Verb
 from restante.inbox.json_text import check_depth
 from restante.inbox.page_size import fit_page, iter_sizes, stored_size
-from restante.inbox.publication import Publication
-from restante.inbox.publish import publish, write
+from restante.inbox.publishing.publication import Publication
+from restante.inbox.publishing.publish import publish, write
+from restante.permissions.principal import Principal, PrincipalKind
+from restante.permissions.scopes import Verb
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, decode_id, encode_id, new_id
-from restante.storage.tables.rooms import room, room_member, room_post
+from restante.storage.tables.coordination import room, room_member, room_post
 
 TYPE = "meeting_room_post"
 MOST_BYTES = 32 * 1024 * 1024

@@ -18,21 +18,28 @@ from sqlalchemy.orm import Session
 
 from restante.context import context
 from restante.coordination.assignments import State, ended, keep_event
-from restante.coordination.candidates import Candidate, find_candidates
-from restante.coordination.routing import Policy, choose, keep_decision, stick, stuck_to
+from restante.coordination.routing import (
+    Candidate,
+    Policy,
+    choose,
+    find_candidates,
+    keep_decision,
+    stick,
+    stuck_to,
+)
 from restante.errors import EventFinal
 from restante.inbox import cancel as events
 from restante.inbox import failures
-from restante.inbox.arriving import arrive_later
-from restante.inbox.ends import Ended
 from restante.inbox.envelope import instant
-from restante.inbox.lifecycle import Gate
-from restante.inbox.place import lock_inboxes
-from restante.inbox.publication import Arrival
+from restante.inbox.publishing.append import lock_inboxes
+from restante.inbox.publishing.publication import Arrival
+from restante.inbox.reports import arrive_later
+from restante.inbox.transitions import Ended
+from restante.lifecycle import Gate
 from restante.storage.clock import database_now
 from restante.storage.ids import new_id
-from restante.storage.tables.assignments import assignment, assignment_event
-from restante.storage.tables.identity import project
+from restante.storage.tables.accounts import project
+from restante.storage.tables.coordination import assignment, assignment_event
 from restante.storage.transaction import Repeat
 
 SERVER = "restante"

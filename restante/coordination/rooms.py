@@ -15,15 +15,15 @@ from sqlalchemy.exc import IntegrityError
 from sqlalchemy.orm import Session
 
 from restante.errors import NotFound, ValidationFailed
-from restante.identity.principal import Principal, PrincipalKind, Project
-from restante.identity.scopes import TenantScope, Verb
-from restante.inbox.publication import Publication
-from restante.inbox.recipients import check_recipients, project_of
-from restante.storage import page_token
+from restante.inbox.publishing.publication import Publication
+from restante.inbox.publishing.recipients import check_recipients, project_of
+from restante.permissions.principal import Principal, PrincipalKind, Project
+from restante.permissions.scopes import TenantScope, Verb
+from restante.storage import pagination
 from restante.storage.clock import database_now
 from restante.storage.ids import new_id
-from restante.storage.statement import Statement
-from restante.storage.tables.rooms import room, room_member
+from restante.storage.mysql.statements import Statement
+from restante.storage.tables.coordination import room, room_member
 from restante.storage.transaction import Repeat
 
 MOST_MEMBERS = 1_000
@@ -106,7 +106,7 @@ def list_rooms(
 ) -> tuple[list[Room], str | None]:
     """The rooms one may read in, the oldest first → (rooms, next page token). PageTokenInvalid."""
     of = ("rooms", who.public_id)
-    after = page_token.take(session, of, token)
+    after = pagination.take(session, of, token)
     projects = {project.id: project for project in _covered(who, Verb.READ)}
     query = select(room).where(
         room.c.tenant_id == who.tenant_id, room.c.project_id.in_(sorted(projects))
@@ -123,7 +123,7 @@ def list_rooms(
         for r in rows[:limit]
     ]
     more = len(rows) > limit
-    return found, page_token.give(session, of, found[-1].id.hex()) if more else None
+    return found, pagination.give(session, of, found[-1].id.hex()) if more else None
 
 
 def members_of(session: Session, room_id: bytes) -> list[Member]:

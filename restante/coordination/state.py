@@ -13,13 +13,13 @@ from typing import Any
 from sqlalchemy.orm import Session
 
 from restante.coordination.assignments import open_assignments
-from restante.coordination.changes import memory_at, page
-from restante.coordination.entries import Entry
-from restante.identity.principal import Principal
-from restante.identity.scopes import Verb
-from restante.inbox.browse import seen
+from restante.coordination.memory import Entry
+from restante.coordination.memory_changes import memory_at, page
 from restante.inbox.envelope import instant
-from restante.storage import page_token
+from restante.inbox.read import seen
+from restante.permissions.principal import Principal
+from restante.permissions.scopes import Verb
+from restante.storage import pagination
 from restante.storage.ids import Prefix, encode_id
 
 
@@ -40,7 +40,7 @@ def read_state(session: Session, agent: Principal, *, limit: int, token: str | N
     """A page of the agent's state, over the projects covered for read. Raises PageTokenInvalid."""
     projects = agent.require_any(Verb.READ)
     of = ("state", agent.public_id)
-    place = page_token.take(session, of, token)
+    place = pagination.take(session, of, token)
     assignments = None
     if place is None:
         # the cursor before the memory: what events up to it tell of is in the memory that follows
@@ -67,7 +67,7 @@ def read_state(session: Session, agent: Principal, *, limit: int, token: str | N
         claimable=claimable,
         assignments=assignments,
         memory=found.entries,
-        next_page_token=page_token.give(session, of, next_place) if found.has_more else None,
+        next_page_token=pagination.give(session, of, next_place) if found.has_more else None,
     )
 
 

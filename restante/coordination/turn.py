@@ -14,8 +14,7 @@ from typing import TypeVar
 
 from sqlalchemy.orm import Session
 
-from restante.coordination.entries import Entry
-from restante.coordination.memory import Write, write_many
+from restante.coordination.memory import Entry, Write, write_many
 from restante.errors import (
     InsufficientScope,
     PayloadTooLarge,
@@ -23,16 +22,22 @@ from restante.errors import (
     RestanteError,
     TurnConflict,
 )
-from restante.identity.principal import Principal
-from restante.identity.scopes import Verb
-from restante.inbox.ack import oversized
 from restante.inbox.delays import delay_error
-from restante.inbox.orders import Ack, Answer, Order, Reject, Release
-from restante.inbox.place import lock_inboxes
-from restante.inbox.publication import Publication, Published, numbered
-from restante.inbox.publish import publish, write
-from restante.inbox.recipients import check_recipients
-from restante.inbox.settle import settle_many
+from restante.inbox.leasing.settle import (
+    Ack,
+    Answer,
+    Order,
+    Reject,
+    Release,
+    oversized,
+    settle_many,
+)
+from restante.inbox.publishing.append import lock_inboxes
+from restante.inbox.publishing.publication import Publication, Published, numbered
+from restante.inbox.publishing.publish import publish, write
+from restante.inbox.publishing.recipients import check_recipients
+from restante.permissions.principal import Principal
+from restante.permissions.scopes import Verb
 from restante.storage.ids import Prefix, encode_id
 
 T = TypeVar("T")

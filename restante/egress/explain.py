@@ -4,12 +4,11 @@ from __future__ import annotations
 
 from dataclasses import dataclass, replace
 
-from restante.egress.policy import Policy, Purpose
-from restante.egress.ranges import parse_address, special
-from restante.egress.refusal import CallFailed, EgressRefused, Reason
-from restante.egress.resolve import Resolver
+from restante.egress.addresses import parse_address, special
+from restante.egress.connection import Resolver
+from restante.egress.errors import CallFailed, EgressRefused, Reason
+from restante.egress.policy import Policy, Purpose, judge_address, judge_answers, judge_text
 from restante.egress.url import Target, parse_url
-from restante.egress.verdict import judge_address, judge_answers, judge_text
 
 _REMEDIES = {
     Reason.PORT: "RESTANTE_EGRESS_ALLOW={} would allow it, RESTANTE_EGRESS_PORTS the port everywhere",

@@ -9,8 +9,8 @@ Rows are written as the session's last statements before its commit, ids are kno
 after it; a rollback leaves nothing and rings nothing.
 """
 
-from restante.inbox.applications import message, producer_of
-from restante.inbox.publication import Publication, Published
-from restante.inbox.publish import publish
+from restante.inbox.publishing.library import message, producer_of
+from restante.inbox.publishing.publication import Publication, Published
+from restante.inbox.publishing.publish import publish
 
 __all__ = ["Publication", "Published", "message", "producer_of", "publish"]

@@ -9,22 +9,20 @@ import orjson
 from sqlalchemy import select, update
 from sqlalchemy.orm import Session
 
-from restante.audit.actions import Action
+from restante.accounts.operators import Administrator
 from restante.audit.chain import record
-from restante.audit.entries import Entry
+from restante.audit.entries import Action, Entry
 from restante.errors import EventFinal, InsufficientScope, NotFound
-from restante.identity.administrators import Administrator
-from restante.identity.principal import Principal
-from restante.identity.roles import Right
-from restante.identity.scopes import TenantScope, Verb
-from restante.inbox import ending, failures, history, locate, ordering, reports
-from restante.inbox.by_key import select_by_place, update_by_place
-from restante.inbox.history import Kind
-from restante.inbox.lifecycle import FINAL_GATES, STATUS_OF, Gate, Status
+from restante.inbox import failures, ordering, reports, rows, transitions
+from restante.inbox.failures import Kind
+from restante.inbox.rows import select_by_place, update_by_place
+from restante.lifecycle import FINAL_GATES, STATUS_OF, Gate, Status
+from restante.permissions.principal import Principal
+from restante.permissions.roles import Right
+from restante.permissions.scopes import TenantScope, Verb
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id
-from restante.storage.tables.events import agent_inbox, scheduled_event
-from restante.storage.tables.inboxes import inbox
+from restante.storage.tables.inbox import agent_inbox, inbox, scheduled_event
 
 CANCEL_REQUESTED = "cancel_requested"
 
@@ -37,7 +35,7 @@ def cancel(session: Session, actor: Principal, event_id: bytes, reason: str) -> 
     """
     if not actor.has(TenantScope.EVENTS_CANCEL) and not actor.covered(Verb.PUBLISH):
         raise InsufficientScope(TenantScope.EVENTS_CANCEL)
-    found = locate.by_event_id(session, event_id)
+    found = rows.by_event_id(session, event_id)
     check_visible(session, actor, found, TenantScope.EVENTS_CANCEL)
     return _cancel(session, actor.public_id, found, reason)
 
@@ -47,7 +45,7 @@ def cancel_for(
 ) -> str:
     """Cancel an event of the tenant for who administers it → as `cancel`. Raises NotFound, EventFinal."""
     administrator.require(Right.EVENTS_CANCEL)
-    found = locate.of_tenant(session, administrator.tenant_id, event_id)
+    found = rows.of_tenant(session, administrator.tenant_id, event_id)
     actor = administrator.by.actor
     ended = _cancel(session, actor.id or actor.kind, found, reason)
     target = encode_id(Prefix.EVENT, found.event_id)
@@ -64,7 +62,7 @@ def withdraw(
     `only_unread`: None, and nothing is changed, where it was ever claimed. Raises NotFound and
     EventFinal.
     """
-    found = locate.by_event_id(session, event_id)
+    found = rows.by_event_id(session, event_id)
     if found.table != "agent_inbox":
         raise EventFinal(event_status=STATUS_OF[found.state])
     return _cancel_placed(session, by, found, reason, only_unread=only_unread)
@@ -73,7 +71,7 @@ def withdraw(
 def check_visible(
     session: Session,
     actor: Principal,
-    found: locate.Located,
+    found: rows.Located,
     tenant_wide: TenantScope,
     *,
     verbs: tuple[Verb, ...] = (Verb.PUBLISH,),
@@ -95,13 +93,13 @@ def check_visible(
         raise NotFound
 
 
-def _cancel(session: Session, actor: str, found: locate.Located, reason: str) -> str:
+def _cancel(session: Session, actor: str, found: rows.Located, reason: str) -> str:
     if found.table == "scheduled_event" and _cancel_scheduled(
         session, actor, found.event_id, reason
     ):
         return Status.CANCELLED
     if found.sequence_number is None:  # it became due in between, or was cancelled before
-        found = locate.by_event_id(session, found.event_id)
+        found = rows.by_event_id(session, found.event_id)
     if found.table != "agent_inbox":
         raise EventFinal(event_status=STATUS_OF[found.state])
     return _cancel_placed(session, actor, found, reason) or Status.CANCELLED
@@ -128,7 +126,7 @@ def _cancel_scheduled(session: Session, actor: str, event_id: bytes, reason: str
 def _cancel_placed(
     session: Session,
     actor: str,
-    found: locate.Located,
+    found: rows.Located,
     reason: str,
     *,
     only_unread: bool = False,
@@ -139,7 +137,7 @@ def _cancel_placed(
     row: Any = (
         session.connection()
         .execute(
-            select_by_place(*ending.LOCKED)
+            select_by_place(*transitions.LOCKED)
             .where(
                 agent_inbox.c.recipient_id == found.recipient_id,
                 agent_inbox.c.sequence_number == found.sequence_number,
@@ -171,7 +169,7 @@ def _cancel_placed(
     if state is Gate.QUARANTINED:
         failures.leave_quarantine(session, row.event_id)
     _note(session, actor, row.event_id, Kind.CANCELLED, now, reason, generation)
-    ending.finish(session, row, Gate.CANCELLED, now, keys, reason=reason)
+    transitions.finish(session, row, Gate.CANCELLED, now, keys, reason=reason)
     return Status.CANCELLED
 
 
@@ -184,7 +182,7 @@ def _note(
     reason: str,
     generation: int,
 ) -> None:
-    history.note(
+    failures.note(
         session,
         event_id,
         kind,

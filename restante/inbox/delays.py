@@ -9,7 +9,7 @@ from sqlalchemy.orm import Session
 from restante.context import context
 from restante.errors import ValidationFailed
 from restante.inbox.envelope import instant
-from restante.inbox.publication import Publication
+from restante.inbox.publishing.publication import Publication
 
 
 def delay_error(session: Session, seconds: float | None, pointer: str) -> ValidationFailed | None:

@@ -14,7 +14,7 @@ from typing import Any
 
 import orjson
 
-from restante.inbox.lifecycle import DEFAULT_BACKOFF_BASE, DEFAULT_BACKOFF_MAX, STATUS_OF, Gate
+from restante.lifecycle import DEFAULT_BACKOFF_BASE, DEFAULT_BACKOFF_MAX, STATUS_OF, Gate
 from restante.storage.ids import Prefix
 
 

@@ -18,19 +18,23 @@ from sqlalchemy import Select, bindparam, case, func, insert, select, update
 from sqlalchemy.exc import IntegrityError
 from sqlalchemy.orm import Session
 
+from restante.accounts.projects import Policy, holds
 from restante.context import context
 from restante.inbox.envelope import instant
-from restante.inbox.escalation_policy import Policy, holds
-from restante.inbox.lifecycle import PENDING_GATES
-from restante.inbox.place import lock_inboxes, place
-from restante.inbox.publication import Arrival
+from restante.inbox.publishing.append import lock_inboxes, place
+from restante.inbox.publishing.publication import Arrival
 from restante.inbox.read_marks import BUFFERED_FOR, may_have_buffered_marks, read_times
 from restante.inbox.reports import server_envelope
+from restante.lifecycle import PENDING_GATES
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id, new_ids
-from restante.storage.tables.events import agent_inbox, event_content
-from restante.storage.tables.inboxes import inbox
-from restante.storage.tables.unread import unread_escalation, unread_mark
+from restante.storage.tables.inbox import (
+    agent_inbox,
+    event_content,
+    inbox,
+    unread_escalation,
+    unread_mark,
+)
 from restante.storage.transaction import Repeat
 
 TYPE = "unread_escalation"

@@ -13,12 +13,11 @@ from typing import NamedTuple
 from sqlalchemy import ColumnElement, Select, and_, bindparam, delete, insert, select, update
 from sqlalchemy.orm import Session
 
-from restante.inbox.by_key import update_by_place
-from restante.inbox.lifecycle import Gate
-from restante.signals.rings import ring
-from restante.storage.statement import Statement
-from restante.storage.tables.events import agent_inbox
-from restante.storage.tables.inboxes import blocked_event, inbox, ordering_key
+from restante.inbox.rows import update_by_place
+from restante.lifecycle import Gate
+from restante.notifications.notify import ring
+from restante.storage.mysql.statements import Statement
+from restante.storage.tables.inbox import agent_inbox, blocked_event, inbox, ordering_key
 
 
 class OldestCursorRow(NamedTuple):

@@ -13,10 +13,10 @@ import orjson
 from sqlalchemy.orm import Session
 
 from restante.errors import ValidationFailed
-from restante.identity.principal import Principal
-from restante.inbox import locate
+from restante.inbox import rows
 from restante.inbox.json_text import iter_members
-from restante.inbox.publication import Arrival, Publication, numbered
+from restante.inbox.publishing.publication import Arrival, Publication, numbered
+from restante.permissions.principal import Principal
 from restante.storage.ids import Prefix, encode_id
 
 WORK_ASSIGNMENT = "work_assignment"
@@ -82,7 +82,7 @@ def check_corrections(
     wanted = {p.corrects for p in publications if p.corrects is not None}
     if not wanted:
         return
-    envelopes = {row.event_id: row.envelope for row in locate.envelopes(session, sorted(wanted))}
+    envelopes = {row.event_id: row.envelope for row in rows.envelopes(session, sorted(wanted))}
     envelopes |= {one.event_id: one.envelope for one in unwritten if one.event_id in wanted}
     own = {
         event_id

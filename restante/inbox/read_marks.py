@@ -24,15 +24,13 @@ from sqlalchemy import bindparam, delete, func, insert, select, update
 from sqlalchemy.orm import Session
 
 from restante.context import context
-from restante.inbox.lifecycle import PENDING_GATES, Gate
-from restante.signals.presence import write_presence
+from restante.lifecycle import PENDING_GATES, Gate
+from restante.notifications.presence import write_presence
 from restante.storage.clock import database_now
-from restante.storage.pruning import ROWS
-from restante.storage.statement import Statement
-from restante.storage.tables.events import agent_inbox
-from restante.storage.tables.identity import project
-from restante.storage.tables.inboxes import presence
-from restante.storage.tables.unread import read_mark
+from restante.storage.mysql.statements import Statement
+from restante.storage.prune import ROWS
+from restante.storage.tables.accounts import project
+from restante.storage.tables.inbox import agent_inbox, presence, read_mark
 
 FLUSH_INTERVAL_SECONDS = 10.0
 """One process writes the marks of an inbox at most this often."""

@@ -15,23 +15,23 @@ from sqlalchemy import Column, bindparam, delete, insert, or_, select, update
 from sqlalchemy.orm import Session
 
 from restante.context import context
-from restante.inbox import ending, ordering, reports
-from restante.inbox.by_key import select_by_place
-from restante.inbox.ends import tell_end
-from restante.inbox.lifecycle import FINAL_GATES, PENDING_GATES, Gate
+from restante.inbox import ordering, reports, transitions
 from restante.inbox.page_size import CONTENT, fit_page, iter_sizes, stored_size, without_columns
-from restante.inbox.place import lock_inboxes
+from restante.inbox.publishing.append import lock_inboxes
 from restante.inbox.read_marks import read_times
+from restante.inbox.rows import select_by_place
+from restante.inbox.transitions import tell_end
+from restante.lifecycle import FINAL_GATES, PENDING_GATES, Gate
 from restante.storage.clock import database_now
-from restante.storage.pruning import prune
-from restante.storage.statement import Statement
-from restante.storage.tables.events import (
+from restante.storage.mysql.statements import Statement
+from restante.storage.prune import prune
+from restante.storage.tables.inbox import (
     agent_inbox,
     archived_event,
     event_content,
+    inbox,
     scheduled_event,
 )
-from restante.storage.tables.inboxes import inbox
 
 BATCH = 500
 REASON = "retention"
@@ -121,10 +121,10 @@ def archive(session: Session, recipient_id: bytes) -> int:
     if not below:
         return 0
     below = below[: _count_fitting(session, recipient_id, [row.sequence_number for row in below])]
-    names = {ending.key_name(row) for row in below if row.key_hash is not None}
+    names = {transitions.key_name(row) for row in below if row.key_hash is not None}
     keys = ordering.lock_keys(session, names) if names else {}
     rows = connection.execute(
-        select_by_place(*ending.LOCKED)
+        select_by_place(*transitions.LOCKED)
         .where(
             agent_inbox.c.recipient_id == recipient_id,
             agent_inbox.c.sequence_number.in_([row.sequence_number for row in below]),
@@ -135,7 +135,7 @@ def archive(session: Session, recipient_id: bytes) -> int:
     now = database_now(session)
     unsettled = [row for row in rows if row.state in _PENDING and not row.redriven]
     for row in reversed(unsettled):
-        ending.leave_key(session, row, keys)
+        transitions.leave_key(session, row, keys)
         reports.report(session, row, Gate.EXPIRED, now, reason=REASON)
         tell_end(session, row, Gate.EXPIRED, reason=REASON)
     moved = [row.sequence_number for row in rows if row.state in _FINAL or row in unsettled]

@@ -2,23 +2,66 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from datetime import datetime
-from typing import Any
+from typing import Any, NamedTuple
 
-from sqlalchemy import func, literal, select, union_all
+from sqlalchemy import bindparam, func, literal, select, union_all
 from sqlalchemy.orm import Session
 
-from restante.identity.principal import Principal, Project
-from restante.identity.scopes import Verb
-from restante.inbox.browse import seen
 from restante.inbox.envelope import instant
-from restante.inbox.lifecycle import PENDING_GATES, Gate
-from restante.inbox.polling import STREAM_ALIVE
-from restante.inbox.ranks import ranks
-from restante.storage.tables.events import agent_inbox, scheduled_event
-from restante.storage.tables.inboxes import presence
-from restante.storage.tables.signals import node, open_stream
+from restante.inbox.read import seen
+from restante.inbox.summary import STREAM_ALIVE
+from restante.lifecycle import PENDING_GATES, Gate
+from restante.permissions.principal import Principal, Project
+from restante.permissions.scopes import Verb
+from restante.storage.mysql.statements import Statement
+from restante.storage.tables.inbox import agent_inbox, presence, scheduled_event
+from restante.storage.tables.notifications import node, open_stream
+
+# MERGED restante/inbox/ranks
+# The ranks that a state of a project has: one look into the index for each, none at what lies between.
+#
+# A GROUP BY would ask for the same; whether it leaps from rank to rank is the server's choice, and
+# MySQL chose to read all there was.
+
+_BELOW_ALL = -1_000
+
+
+class NextRankRow(NamedTuple):
+    """The first event of the next rank."""
+
+    rank: int
+    sequence_number: int
+
+
+def ranks(
+    session: Session, recipient_id: bytes, project_id: bytes, state: Gate
+) -> Iterator[tuple[int, int]]:
+    """(rank, its lowest sequence number), the best rank first."""
+    place = {"recipient": recipient_id, "project": project_id, "state_is": state.value}
+    rank = _BELOW_ALL
+    while (row := _NEXT.first(session, {**place, "above": rank})) is not None:
+        rank = row.rank
+        yield rank, row.sequence_number
+
+
+_NEXT = Statement(
+    select(agent_inbox.c.rank, agent_inbox.c.sequence_number)
+    .with_hint(agent_inbox, "FORCE INDEX (ix_restante_agent_inbox_claim)", "mysql")
+    .where(
+        agent_inbox.c.recipient_id == bindparam("recipient"),
+        agent_inbox.c.project_id == bindparam("project"),
+        agent_inbox.c.state == bindparam("state_is"),
+        agent_inbox.c.rank > bindparam("above"),
+    )
+    .order_by(agent_inbox.c.rank, agent_inbox.c.sequence_number)
+    .limit(1),
+    NextRankRow,
+)
+
+
+# MERGED restante/inbox/stats
 
 MOST = 10_000
 

@@ -12,16 +12,16 @@ from datetime import datetime
 from sqlalchemy import Table, delete, select, union_all
 from sqlalchemy.orm import Session
 
-from restante.inbox import ending, failures, history, ordering
-from restante.inbox.by_key import LockedEvent, LockedEventRow, select_by_place
-from restante.inbox.history import Kind
-from restante.inbox.lifecycle import Gate
+from restante.inbox import failures, ordering, transitions
+from restante.inbox.failures import Kind
 from restante.inbox.page_size import fit_page
-from restante.inbox.place import lock_inboxes, place
-from restante.inbox.publication import Arrival
-from restante.observations import What, observe
+from restante.inbox.publishing.append import lock_inboxes, place
+from restante.inbox.publishing.publication import Arrival
+from restante.inbox.rows import LockedEvent, LockedEventRow, select_by_place
+from restante.instrumentation import What, observe
+from restante.lifecycle import Gate
 from restante.storage.clock import database_now
-from restante.storage.tables.events import agent_inbox, scheduled_event
+from restante.storage.tables.inbox import agent_inbox, scheduled_event
 
 BATCH = 200
 ROUNDS = 10
@@ -151,12 +151,12 @@ def _run(session: Session, recipient_id: bytes) -> int:
     ).all()
     if not candidates:
         return 0
-    names = {ending.key_name(row) for row in candidates if row.key_hash is not None}
+    names = {transitions.key_name(row) for row in candidates if row.key_hash is not None}
     keys = ordering.lock_keys(session, names, skip=True) if names else {}
     numbers = [
         row.sequence_number
         for row in candidates
-        if row.key_hash is None or ending.key_name(row) in keys
+        if row.key_hash is None or transitions.key_name(row) in keys
     ]
     moved = 0
     for row in _lock_due(session, recipient_id, numbers):
@@ -172,7 +172,7 @@ def _lock_due(
     session: Session, recipient_id: bytes, numbers: Sequence[int]
 ) -> list[LockedEventRow]:
     rows = session.connection().execute(
-        select_by_place(*ending.LOCKED)
+        select_by_place(*transitions.LOCKED)
         .where(
             agent_inbox.c.recipient_id == recipient_id,
             agent_inbox.c.sequence_number.in_(numbers),
@@ -183,12 +183,12 @@ def _lock_due(
     return list(map(LockedEventRow._make, rows))
 
 
-def _end(session: Session, row: LockedEvent, now: datetime, keys: ending.Keys) -> None:
+def _end(session: Session, row: LockedEvent, now: datetime, keys: transitions.Keys) -> None:
     """What a locked row's timer was for."""
     state = Gate(row.state)
     if state is Gate.CLAIMED:
         observe(session, What.LEASE_EXPIRED, recipient_id=row.recipient_id)
-        history.note(
+        failures.note(
             session,
             row.event_id,
             Kind.LEASE_EXPIRED,
@@ -196,8 +196,8 @@ def _end(session: Session, row: LockedEvent, now: datetime, keys: ending.Keys) -
             generation=row.claim_generation,
             consumer=row.consumer,
         )
-        ending.fail(session, row, failures.LEASE_OVER, now, keys, since=row.claim_expires_at)
+        transitions.fail(session, row, failures.LEASE_OVER, now, keys, since=row.claim_expires_at)
     elif row.expires_at is not None and row.expires_at <= now:
-        ending.finish(session, row, Gate.EXPIRED, now, keys, reason="expires_at")
+        transitions.finish(session, row, Gate.EXPIRED, now, keys, reason="expires_at")
     else:
-        ending.wait(session, row, now, until=None)
+        transitions.wait(session, row, now, until=None)

@@ -22,7 +22,7 @@ from sqlalchemy.orm import Session, SessionTransaction, scoped_session
 from restante.context import EngineContext, context
 from restante.errors import UnsupportedSession
 from restante.storage.clock import teach_clock
-from restante.storage.tables.inboxes import inbox
+from restante.storage.tables.inbox import inbox
 from restante.storage.transaction import (
     TransactionState,
     run_after_commit,

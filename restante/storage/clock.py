@@ -15,8 +15,8 @@ from sqlalchemy.orm import Session
 from sqlalchemy.sql.expression import FunctionElement
 
 from restante.context import context
-from restante.storage.base import Instant
-from restante.storage.statement import Statement
+from restante.storage.mysql.statements import Statement
+from restante.storage.types import Instant
 
 
 class ClockRow(NamedTuple):

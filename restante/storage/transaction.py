@@ -27,8 +27,8 @@ from sqlalchemy.orm import Session
 
 from restante.context import EngineContext
 from restante.errors import OutcomeUnknown, Overloaded
-from restante.storage.members import REFUSALS
-from restante.storage.unit import Unit
+from restante.storage.mysql.failover import REFUSALS
+from restante.storage.session import Unit
 
 # blueprints, which import no SQLAlchemy, name its type from here
 __all__ = ["Session"]

@@ -29,7 +29,7 @@ from sqlalchemy import (
 )
 from sqlalchemy.exc import DBAPIError, OperationalError
 
-from restante.storage.base import TABLE_OPTIONS, Hash
+from restante.storage.types import TABLE_OPTIONS, Hash
 
 JOURNAL_TABLE = "restante_alembic_journal"
 

@@ -3,25 +3,117 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime
 from enum import StrEnum
 from typing import Any
 
-from sqlalchemy import Select, select
+from sqlalchemy import Select, and_, func, literal, select, true
 from sqlalchemy.orm import Session
 
+from restante.accounts.operators import Administrator
 from restante.errors import CallbackConflict, NotFound
-from restante.identity.administrators import Administrator
-from restante.identity.principal import Principal
-from restante.identity.roles import Right
-from restante.storage import page_token
+from restante.permissions.principal import Principal
+from restante.permissions.roles import Right
+from restante.storage import pagination
 from restante.storage.ids import Prefix, decode_id, encode_id
-from restante.storage.tables.callbacks import callback
-from restante.storage.tables.identity import principal
-from restante.webhooks.circuit import Circuit
-from restante.webhooks.states import Status, Step, after, why_not
+from restante.storage.tables.accounts import principal
+from restante.storage.tables.webhooks import callback
+from restante.webhooks.circuit_breaker import Circuit
+
+# MERGED restante/webhooks/states
+# The states of a callback and what leads from one to the other (contract 5.10), as data. Pure.
+
+
+class Status(StrEnum):
+    """Where a callback stands. Only an active one is told or given anything but challenges."""
+
+    CHALLENGE_FAILED = "challenge_failed"  # also until the first challenge has been answered
+    PENDING_APPROVAL = "pending_approval"
+    ACTIVE = "active"
+    SUSPENDED = "suspended"
+    REJECTED = "rejected"
+    REMOVED = "removed"
+
+
+class Step(StrEnum):
+    """What happens to a callback."""
+
+    REGISTER = "register"
+    CHALLENGE_PASSED = "challenge_passed"
+    CHALLENGE_FAILED = "challenge_failed"
+    CHANGE = "change"
+    APPROVE = "approve"
+    REJECT = "reject"
+    SUSPEND = "suspend"  # by a person, by failures, by the receiver's 410
+    RESUME = "resume"
+    REMOVE = "remove"
+
+
+_ALIVE = tuple(status for status in Status if status is not Status.REMOVED)
+
+STEPS: Mapping[tuple[Status | None, Step], Status] = {
+    (None, Step.REGISTER): Status.CHALLENGE_FAILED,
+    (Status.CHALLENGE_FAILED, Step.CHALLENGE_PASSED): Status.PENDING_APPROVAL,
+    (Status.CHALLENGE_FAILED, Step.CHALLENGE_FAILED): Status.CHALLENGE_FAILED,
+    (Status.CHALLENGE_FAILED, Step.REJECT): Status.REJECTED,
+    (Status.PENDING_APPROVAL, Step.CHALLENGE_PASSED): Status.PENDING_APPROVAL,
+    (Status.PENDING_APPROVAL, Step.CHALLENGE_FAILED): Status.CHALLENGE_FAILED,
+    (Status.PENDING_APPROVAL, Step.APPROVE): Status.ACTIVE,
+    (Status.PENDING_APPROVAL, Step.REJECT): Status.REJECTED,
+    # one failed challenge of what has worked is no reason to end it: three within an hour suspend it
+    (Status.ACTIVE, Step.CHALLENGE_PASSED): Status.ACTIVE,
+    (Status.ACTIVE, Step.CHALLENGE_FAILED): Status.ACTIVE,
+    (Status.ACTIVE, Step.SUSPEND): Status.SUSPENDED,
+    (Status.ACTIVE, Step.REJECT): Status.REJECTED,
+    (Status.SUSPENDED, Step.CHALLENGE_PASSED): Status.SUSPENDED,
+    (Status.SUSPENDED, Step.CHALLENGE_FAILED): Status.SUSPENDED,
+    (Status.SUSPENDED, Step.RESUME): Status.ACTIVE,
+    (Status.SUSPENDED, Step.REJECT): Status.REJECTED,
+    **{(status, Step.CHANGE): Status.CHALLENGE_FAILED for status in _ALIVE},
+    **{(status, Step.REMOVE): Status.REMOVED for status in _ALIVE},
+}
+"""What is not here is refused. A removed one has no step at all."""
+
+
+_DONE: Mapping[Step, str] = {
+    Step.CHALLENGE_PASSED: "challenged",
+    Step.CHALLENGE_FAILED: "challenged",
+    Step.CHANGE: "changed",
+    Step.APPROVE: "approved",
+    Step.REJECT: "rejected",
+    Step.SUSPEND: "suspended",
+    Step.RESUME: "resumed",
+    Step.REMOVE: "removed",
+}
+_REMEDIES: Mapping[Status, str] = {
+    Status.CHALLENGE_FAILED: "Nothing but challenges is sent to it: mend its receiver and have it "
+    "challenged again, or reject it.",
+    Status.PENDING_APPROVAL: "Nothing but challenges is sent to it yet: approve or reject it.",
+    Status.ACTIVE: "Suspend or reject it to end its deliveries.",
+    Status.SUSPENDED: "Resume or reject it.",
+    Status.REJECTED: "Its agent may change its url, mode or projects, which starts over, or remove it "
+    "and register another.",
+    Status.REMOVED: "Its agent may register another.",
+}
+
+
+def why_not(status: Status, step: Step) -> str:
+    """Why there is no such step from here, and what there is instead."""
+    froms = " or ".join(one for one, other in STEPS if other is step and one is not None)
+    return (
+        f"The callback is {status} and cannot be {_DONE[step]}; only one that is {froms} can. "
+        f"{_REMEDIES[status]}"
+    )
+
+
+def after(status: Status | None, step: Step) -> Status | None:
+    """Where a step leads; None: there is no such step from here."""
+    return STEPS.get((status, step))
+
+
+# MERGED restante/webhooks/callbacks
 
 
 class Mode(StrEnum):
@@ -179,13 +271,13 @@ def page_of(
     token: str | None,
 ) -> CallbackPage:
     """Of the tenant's that are not removed those `wanted`, oldest first. Raises PageTokenInvalid."""
-    position = page_token.take(session, of, token)
+    position = pagination.take(session, of, token)
     query = _callbacks(tenant_id).where(wanted)
     if position is not None:
         query = query.where(callback.c.callback_id > bytes.fromhex(position))
     query = query.order_by(callback.c.callback_id).limit(limit + 1)
     rows = session.connection().execute(query).all()
-    shown, more = page_token.cut(session, of, rows, limit, lambda row: row.callback_id.hex())
+    shown, more = pagination.cut(session, of, rows, limit, lambda row: row.callback_id.hex())
     return CallbackPage(list(map(callback_of, shown)), more)
 
 
@@ -235,3 +327,53 @@ def callback_of(row: Any) -> Callback:
         delivered_at=row.delivered_at,
         seen=seen,
     )
+
+
+# MERGED restante/webhooks/reviewing
+# Callbacks as those go through them who decide: how many wait for that, and what else there is.
+
+COUNTED = 100
+"""More of a status than this are not counted."""
+WAITS = Status.PENDING_APPROVAL
+
+
+def count_callbacks(session: Session, who: Administrator, status: Status = WAITS) -> int:
+    """How many of the tenant's callbacks are of a status, or wait for approval; at most COUNTED + 1.
+
+    Raises what `Administrator.require` does.
+    """
+    who.require(Right.CALLBACKS_READ)
+    waiting = (
+        select(literal(1).label("one"))
+        .where(callback.c.tenant_id == who.tenant_id, callback.c.status == status.value)
+        .limit(COUNTED + 1)
+        .subquery()
+    )
+    query = select(func.count()).select_from(waiting)
+    return int(session.connection().execute(query).scalar_one())
+
+
+def list_for_review(
+    session: Session,
+    who: Administrator,
+    *,
+    limit: int,
+    token: str | None = None,
+    status: Status | None = None,
+    agent_id: bytes | None = None,
+    waiting: bool = True,
+) -> CallbackPage:
+    """The tenant's that are not removed, oldest first: of a status, of an agent where they are named.
+
+    `waiting` False: without those that wait for approval. Raises PageTokenInvalid and what
+    `Administrator.require` does.
+    """
+    who.require(Right.CALLBACKS_READ)
+    named = (status or "", "" if agent_id is None else agent_id.hex(), str(waiting))
+    of = ("callbacks-in-review", who.tenant_id.hex(), *named)
+    wanted = [] if waiting else [callback.c.status != WAITS.value]
+    if status is not None:
+        wanted.append(callback.c.status == status.value)
+    if agent_id is not None:
+        wanted.append(callback.c.agent_id == agent_id)
+    return page_of(session, of, and_(true(), *wanted), who.tenant_id, limit, token)

@@ -14,26 +14,31 @@ from dataclasses import dataclass
 
 from sqlalchemy.orm import Session
 
+from restante.accounts.operators import Administrator
 from restante.audit.entries import Origin
 from restante.egress.client import Answer, Egress
-from restante.egress.policy import Policy
-from restante.egress.refusal import CallFailed, EgressRefused
-from restante.egress.verdict import judge_text
+from restante.egress.errors import CallFailed, EgressRefused
+from restante.egress.policy import Policy, judge_text
 from restante.errors import ChallengeFailed, IdempotencyInFlight, Overloaded
-from restante.identity.administrators import Administrator
-from restante.identity.principal import Principal
-from restante.identity.roles import Right
-from restante.inbox.idempotency import keep, replay
+from restante.inbox.publishing.idempotency import keep, replay
+from restante.permissions.principal import Principal
+from restante.permissions.roles import Right
 from restante.storage.clock import database_now
 from restante.storage.transaction import Database
 from restante.webhooks import registration
-from restante.webhooks.approval import about_to, check_reason, decide
-from restante.webhooks.callbacks import AddressClass, Callback, Seen, find_callback, find_locked
+from restante.webhooks.approval import Judgement, about_to, check_reason, decide, settle_challenge
+from restante.webhooks.callbacks import (
+    AddressClass,
+    Callback,
+    Seen,
+    Status,
+    Step,
+    find_callback,
+    find_locked,
+)
 from restante.webhooks.challenge import CALL_SECONDS, Challenge, Reason, judge
-from restante.webhooks.judging import Judgement, settle_challenge
 from restante.webhooks.registration import Wanted
-from restante.webhooks.sealed import Secrets
-from restante.webhooks.states import Status, Step
+from restante.webhooks.secrets import Secrets
 
 log = logging.getLogger("restante.webhooks")
 

@@ -1,7 +1,7 @@
 """What an agent does about its callbacks, each a part of a unit of work.
 
 Whatever needs a challenge ends with one that is counted and committed before it is posted; what came
-of it is written by `restante.webhooks.judging`.
+of it is written by `restante.webhooks.approval`.
 """
 
 from __future__ import annotations
@@ -11,29 +11,33 @@ from dataclasses import dataclass
 from datetime import datetime
 from typing import Any
 
+import orjson
 from sqlalchemy import func, insert, select, update
 from sqlalchemy.orm import Session
 
-from restante.audit.actions import Action
 from restante.audit.chain import record
-from restante.audit.entries import Entry, Origin
-from restante.egress.policy import Policy
-from restante.egress.refusal import EgressRefused
+from restante.audit.entries import Action, Entry, Origin
+from restante.context import context
+from restante.egress.errors import EgressRefused
+from restante.egress.policy import Policy, judge_text
 from restante.egress.url import Target, parse_url
-from restante.egress.verdict import judge_text
 from restante.errors import CallbackConflict, CallbackRefused
-from restante.identity.principal import Principal
+from restante.inbox.envelope import instant
+from restante.inbox.publishing.publication import Arrival
+from restante.inbox.reports import BY_SERVER, arrive_later
+from restante.permissions.principal import Principal, Project
+from restante.permissions.scopes import Verb
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id, new_id
-from restante.storage.tables.callbacks import callback
-from restante.storage.tables.identity import principal
-from restante.webhooks.budget import spend
-from restante.webhooks.callbacks import Callback, Mode, find_locked
-from restante.webhooks.challenge import Challenge, new_challenge
-from restante.webhooks.circuit import Circuit
-from restante.webhooks.sealed import Secrets, forget
-from restante.webhooks.secrets import check_secret
-from restante.webhooks.states import Status, Step
+from restante.storage.tables.accounts import principal
+from restante.storage.tables.webhooks import callback
+from restante.webhooks.callbacks import Callback, Mode, Status, Step, find_locked
+from restante.webhooks.challenge import Challenge, new_challenge, spend
+from restante.webhooks.circuit_breaker import Circuit
+from restante.webhooks.scheduler import standings
+from restante.webhooks.secrets import Secrets, check_secret, forget
+
+# MERGED restante/webhooks/registration
 
 MOST_CALLBACKS = 20
 MOST_IN_FLIGHT = 1_000
@@ -217,3 +221,73 @@ def _note(
 ) -> None:
     target = encode_id(Prefix.CALLBACK, raw)
     record(session, Entry(agent.tenant_id, by, action, target, reason=reason))
+
+
+# MERGED restante/webhooks/suspension
+# A callback is suspended: its row says so, and its agent has an event in its inbox, in one transaction.
+#
+# Nothing is dropped: what the callback had not delivered waits to be pulled.
+
+TYPE = "callback_suspended"
+
+
+def suspended(session: Session, one: Callback, reason: str, now: datetime) -> dict[str, Any]:
+    """What its row is to say. Its agent is told, if it is active and may read or claim anywhere."""
+    project = _told_in(session, one)
+    if project is not None:
+        _tell(session, one, project, reason, now)
+    return {
+        "status": Status.SUSPENDED.value,
+        "status_reason": reason,
+        "suspended_at": now,
+        "changed_at": now,
+        **NOT_ACTIVE,
+    }
+
+
+def _told_in(session: Session, one: Callback) -> Project | None:
+    """The first project of the callback's that its agent reads, else the first that it reads at all."""
+    standing = standings(session, [one.agent_id]).get(one.agent_id)
+    if standing is None:
+        return None
+    verbs = (Verb.CLAIM, Verb.READ)
+    readable = {p.slug: p for verb in verbs for p in standing.agent.covered(verb)}
+    slugs = sorted(readable, key=lambda slug: (slug not in (one.projects or readable), slug))
+    return readable[slugs[0]] if slugs else None
+
+
+def _tell(session: Session, one: Callback, project: Project, reason: str, now: datetime) -> None:
+    envelope = {
+        "project": project.slug,
+        "type": TYPE,
+        "priority": 0,
+        "correlation_id": None,
+        "causation_id": None,
+        "reply_to": None,
+        "ordering_key": None,
+        "producer": BY_SERVER,
+        "created_at": instant(now),
+        "corrects": None,
+        "traceparent": None,
+    }
+    payload = {
+        "type": TYPE,
+        "callback_id": one.public_id,
+        "mode": one.mode,
+        "reason": reason,
+        "at": instant(now),
+    }
+    arrival = Arrival(
+        event_id=new_id(),
+        recipient_id=one.agent_id,
+        project_id=project.id,
+        rank=0,
+        max_attempts=context(session).limits.max_attempts,
+        key_hash=None,
+        available_at=now,
+        expires_at=None,
+        envelope=orjson.dumps(envelope),
+        options=None,
+        payload=orjson.dumps(payload),
+    )
+    arrive_later(session, arrival)

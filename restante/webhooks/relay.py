@@ -9,38 +9,78 @@ import logging
 import random
 import threading
 import time
-from collections.abc import Callable, Iterable, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import AbstractContextManager, contextmanager, suppress
 from dataclasses import dataclass
 from datetime import datetime
 from functools import partial
-from typing import TypeVar
+from typing import Protocol, TypeVar
 
 from sqlalchemy import select, update
 from sqlalchemy.orm import Session
 
 from restante.audit.entries import SERVER
+from restante.auth.server_keys import ServerKeys
 from restante.egress.client import Egress
-from restante.egress.refusal import CallFailed, EgressRefused
+from restante.egress.errors import CallFailed, EgressRefused
 from restante.egress.url import parse_url
 from restante.errors import CallbackConflict, NotFound, Overloaded, RateLimited
-from restante.identity.server_keys import ServerKeys
 from restante.storage.clock import database_now
-from restante.storage.tables.callbacks import callback
+from restante.storage.tables.webhooks import callback
 from restante.storage.transaction import Database
+from restante.webhooks.approval import TRIED_AFTER, settle_challenge
+from restante.webhooks.attempts import end_turn, give_back, settle
 from restante.webhooks.challenge import Challenge
 from restante.webhooks.challenger import Challenger, told
-from restante.webhooks.circuit import widened
-from restante.webhooks.delivery import Parcel, Result, Round, TurnOver, prepare
-from restante.webhooks.judging import TRIED_AFTER, settle_challenge
-from restante.webhooks.outcomes import Outcome, outcome_of, retry_after
+from restante.webhooks.circuit_breaker import widened
+from restante.webhooks.delivery import (
+    Outcome,
+    Parcel,
+    Result,
+    Round,
+    TurnOver,
+    outcome_of,
+    prepare,
+    retry_after,
+)
 from restante.webhooks.registration import challenge_again
-from restante.webhooks.room import Room
-from restante.webhooks.sealed import Secrets
-from restante.webhooks.settling import end_turn, give_back, settle
+from restante.webhooks.scheduler import Room, Taken, Turn, is_current, take_turns
+from restante.webhooks.secrets import Secrets
 from restante.webhooks.signing import signed_fields
-from restante.webhooks.tracing import Tracing, untraced
-from restante.webhooks.turns import Taken, Turn, is_current, take_turns
+
+# MERGED restante/webhooks/tracing
+# What traces a delivery, if anything does: whoever wires a relay says what.
+
+
+class Attempt(Protocol):
+    """A delivery under way. `traceparent`: what it is sent with (W3C Trace Context), None: nothing."""
+
+    traceparent: str | None
+
+    def ended(self, result: Result) -> None:
+        """What came of it; not called where it was not sent."""
+
+
+Tracing = Callable[[Turn, Parcel], AbstractContextManager[Attempt]]
+
+
+class Untraced:
+    """It belongs to the trace of its event, and nothing is written of it."""
+
+    def __init__(self, traceparent: str | None) -> None:
+        self.traceparent = traceparent
+
+    def ended(self, result: Result) -> None:
+        """Nobody wants to know."""
+
+
+@contextmanager
+def untraced(turn: Turn, parcel: Parcel) -> Iterator[Attempt]:
+    """What a relay goes by where no spans are sent."""
+    yield Untraced(parcel.traceparent)
+
+
+# MERGED restante/webhooks/relay
 
 log = logging.getLogger("restante.webhooks")
 

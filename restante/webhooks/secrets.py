@@ -4,10 +4,27 @@ from __future__ import annotations
 
 import binascii
 import hmac
-from base64 import b64decode
+import secrets as randomness
+from base64 import b64decode, b64encode
+from collections.abc import Sequence
+from datetime import datetime, timedelta
 from hashlib import sha256
 
+from sqlalchemy import delete, insert, or_, select, update
+from sqlalchemy.orm import Session
+
+from restante.accounts.operators import Administrator
+from restante.audit.chain import record
+from restante.audit.entries import Action, Entry
+from restante.crypto import Sealer
 from restante.errors import ValidationFailed
+from restante.permissions.roles import Right
+from restante.storage.clock import database_now
+from restante.storage.ids import Prefix, encode_id, new_id
+from restante.storage.tables.webhooks import callback_secret
+from restante.webhooks.callbacks import find_locked, raw_id
+
+# MERGED restante/webhooks/secrets
 
 PREFIX = "whsec_"
 FEWEST_BYTES = 32
@@ -47,3 +64,87 @@ def response_to(secret: str, challenge: str) -> str:
 
 def _wrong(detail: str) -> ValidationFailed:
     return ValidationFailed.at("/secret", detail)
+
+
+# MERGED restante/webhooks/sealed
+# The secrets of callbacks in the database: sealed, the newest and for a day the one before it.
+
+SEALED_FOR = "callback-secrets"
+SIGNS_ON = timedelta(hours=24)
+"""So long the secret before the newest signs besides it."""
+
+
+class Secrets:
+    """Keeps and opens them. `secret_keys`: what they are sealed with."""
+
+    def __init__(self, secret_keys: Sequence[str]) -> None:
+        self._sealer = Sealer(secret_keys, SEALED_FOR)
+
+    def add(self, session: Session, callback_id: bytes, secret: str, *, now: datetime) -> None:
+        """The newest. The one before it signs for a day more, all others no longer."""
+        connection, secret_id = session.connection(), new_id()
+        own = callback_secret.c.callback_id == callback_id
+        connection.execute(
+            delete(callback_secret).where(own, callback_secret.c.signs_until.is_not(None))
+        )
+        connection.execute(update(callback_secret).where(own).values(signs_until=now + SIGNS_ON))
+        connection.execute(
+            insert(callback_secret).values(
+                secret_id=secret_id,
+                callback_id=callback_id,
+                secret_encrypted=self._sealer.seal(secret.encode(), context_of(secret_id)),
+                created_at=now,
+            )
+        )
+
+    def live(self, session: Session, callback_id: bytes, now: datetime) -> list[str]:
+        """Those that sign now, the newest first. SealBroken where our secret keys open one no more."""
+        rows = session.connection().execute(
+            select(callback_secret.c.secret_id, callback_secret.c.secret_encrypted)
+            .where(
+                callback_secret.c.callback_id == callback_id,
+                or_(callback_secret.c.signs_until.is_(None), callback_secret.c.signs_until > now),
+            )
+            .order_by(
+                callback_secret.c.signs_until.is_not(None), callback_secret.c.secret_id.desc()
+            )
+        )
+        return [
+            self._sealer.open(row.secret_encrypted, context_of(row.secret_id)).decode()
+            for row in rows
+        ]
+
+
+def forget(session: Session, callback_id: bytes) -> None:
+    """A callback that is removed has none."""
+    session.connection().execute(
+        delete(callback_secret).where(callback_secret.c.callback_id == callback_id)
+    )
+
+
+def context_of(secret_id: bytes) -> str:
+    """What a secret is sealed with besides: whose box it is."""
+    return encode_id(Prefix.KEY, secret_id)
+
+
+# MERGED restante/webhooks/secret_rotation
+# An administrator has a callback sign with another secret, which is told once and to nobody else.
+
+KEY_BYTES = 32
+
+
+def rotate_secret(
+    session: Session, who: Administrator, public_id: str, secrets: Secrets
+) -> tuple[str, datetime]:
+    """A new secret of Standard Webhooks' form → (it, until when the one before it signs besides).
+
+    A challenge is answered with the new one from now on. Raises NotFound and what
+    `Administrator.require` does.
+    """
+    who.require(Right.CALLBACKS_WRITE)
+    found = find_locked(session, who.tenant_id, raw_id(public_id))
+    secret = PREFIX + b64encode(randomness.token_bytes(KEY_BYTES)).decode()
+    now = database_now(session)
+    secrets.add(session, found.id, secret, now=now)
+    record(session, Entry(who.tenant_id, who.by, Action.CALLBACK_SECRET, found.public_id))
+    return secret, now + SIGNS_ON

@@ -18,10 +18,8 @@ import http_sf
 from http_sf.innerlist import ser_innerlist
 from joserfc.jwk import OKPKey
 
+from restante.auth.signatures.base import Component, Message, Offered, signature_base
 from restante.egress.url import Target
-from restante.identity.signatures.base import signature_base
-from restante.identity.signatures.fields import Component, Offered
-from restante.identity.signatures.message import Message
 from restante.webhooks.secrets import key_of
 
 TAG = "restante-webhook"

@@ -7,12 +7,12 @@ from pathlib import Path
 
 import pytest
 
-from command_line import MIGRATIONS
 from restante.storage.engine import make_engine
 from restante.storage.transaction import Database
+from restante_server import migrate
+from restante_server.app_root import MIGRATIONS
 from tests.acceptance.stage import Stage
 from tests.support.serving import Served
-from workers import migrate
 
 Serve = Callable[..., Served]
 SetUp = Callable[..., Stage]

@@ -7,12 +7,12 @@ from dataclasses import dataclass
 
 from sqlalchemy.orm import Session
 
-from restante.identity.agents import create_agent
-from restante.identity.machines import Enrolled
-from restante.identity.projects import create_project
-from restante.identity.scopes import TenantScope
-from restante.identity.services import create_service
-from restante.identity.tenants import create_tenant
+from restante.accounts.agents import create_agent
+from restante.accounts.enrollment import Enrolled
+from restante.accounts.projects import create_project
+from restante.accounts.services import create_service
+from restante.accounts.tenants import create_tenant
+from restante.permissions.scopes import TenantScope
 from restante.storage.engine import make_engine
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.transaction import Database

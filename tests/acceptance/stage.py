@@ -11,11 +11,11 @@ from dataclasses import dataclass, field
 from typing import Any
 from urllib.parse import urlencode
 
-from restante.identity.agents import create_agent
-from restante.identity.machines import Enrolled
-from restante.identity.projects import create_project
-from restante.identity.services import create_service
-from restante.identity.tenants import create_tenant
+from restante.accounts.agents import create_agent
+from restante.accounts.enrollment import Enrolled
+from restante.accounts.projects import create_project
+from restante.accounts.services import create_service
+from restante.accounts.tenants import create_tenant
 from restante.storage.ids import Prefix, encode_id, new_id
 from restante.storage.transaction import Database
 from tests.support.listening import Listener

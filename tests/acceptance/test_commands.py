@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 from sqlalchemy.engine import make_url
 
-from restante.identity.credentials import authenticate_client
+from restante.accounts.enrollment import authenticate_client
 from restante.storage.engine import make_engine
 from restante.storage.transaction import Database
 from tests.support.ports import free_port

@@ -13,7 +13,7 @@ from sqlalchemy import insert
 from restante.storage.clock import database_now
 from restante.storage.engine import make_engine
 from restante.storage.ids import new_id
-from restante.storage.tables.signals import node
+from restante.storage.tables.notifications import node
 from restante.storage.transaction import Database
 from tests.acceptance.stage import Stage, call, token_of
 from tests.support.serving import RestanteCommand, Served

@@ -16,14 +16,14 @@ import pytest
 from click.testing import CliRunner
 from sqlalchemy import func, make_url, select
 
-import commands
-from restante.identity.self_test import LIFETIME, create_self_test
-from restante.sampling.depths import depths
+from restante.operations.self_test import LIFETIME, create_self_test
+from restante.stats.depths import depths
 from restante.storage.engine import make_engine
 from restante.storage.tables import metadata
 from restante.storage.transaction import Database
+from restante_server.cli import main
+from restante_server.jobs.cleanup import Pruner
 from tests.support.serving import RestanteCommand, Served
-from workers.pruner import Pruner
 
 CREATED_ONCE = {"restante_server_key", "restante_incarnation"}
 SERVERS_OWN = {"restante_node", "restante_sample"}
@@ -45,7 +45,7 @@ def command(migrated_database_url: str, tmp_path: Path) -> RestanteCommand:
 @pytest.fixture
 def doctor_here(command: RestanteCommand) -> Callable[[], Any]:
     """Run doctor in this process, where a test can break the code."""
-    return lambda: CliRunner(env=command.environment).invoke(commands.main, ["doctor"])
+    return lambda: CliRunner(env=command.environment).invoke(main.main, ["doctor"])
 
 
 def filled_tables(database: Database) -> set[str]:
@@ -129,10 +129,10 @@ def test_interrupted_doctor_deletes_its_rows(
     ("step", "broken"),
     [
         ("start", "app.create_app"),
-        ("token", "restante.identity.token_keys.TokenKeys.issue"),
-        ("publish", "restante.inbox.publication.Publication.envelope"),
-        ("claim", "restante.inbox.claim._lease"),
-        ("ack", "restante.inbox.ack._since"),
+        ("token", "restante.auth.server_keys.TokenKeys.issue"),
+        ("publish", "restante.inbox.publishing.publication.Publication.envelope"),
+        ("claim", "restante.inbox.leasing.claim._lease"),
+        ("ack", "restante.inbox.leasing.settle._since"),
     ],
 )
 def test_failing_step_is_named_with_its_cause(

@@ -1,4 +1,4 @@
-"""SIGTERM: ready turns, held calls answer, streams are sent away (how: tests/workers/test_leaving.py)."""
+"""On SIGTERM, readiness fails, long polls return and streams are closed."""
 
 from __future__ import annotations
 

@@ -15,10 +15,10 @@ import pytest
 
 from tests.acceptance.inward.network import inside
 from tests.acceptance.inward.program import CERTIFICATES, MALICE, MANY, OWN, REBOUND, host_of
+from tests.restante.egress.canned import PUBLIC
+from tests.restante.egress.test_vectors import CASES, LITERALS, verdicts
 from tests.support.serving import ROOT
 from tests.support.unavailable import Unavailable
-from tests.unit.egress.canned import PUBLIC
-from tests.unit.egress.test_vectors import CASES, LITERALS, verdicts
 
 UNREACHABLE = "challenge-failed unreachable"
 pytestmark = pytest.mark.timeout(300)

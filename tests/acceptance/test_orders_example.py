@@ -19,9 +19,10 @@ from sqlalchemy import Engine, create_engine, func, select
 from sqlalchemy.engine import make_url
 from sqlalchemy.orm import Session, sessionmaker
 
+from restante.accounts.projects import create_project
 from restante.errors import IdempotencyKeyReused
-from restante.identity.projects import create_project
-from restante.inbox import message, producer_of, publish
+from restante.inbox import message, producer_of
+from restante.inbox.publishing import publish
 from restante_agent import Agent, Client
 from tests.acceptance.conftest import SetUp
 from tests.acceptance.stage import Stage

@@ -6,7 +6,7 @@ import sqlite3
 from contextlib import closing
 from pathlib import Path
 
-from restante.inbox.restored import LEAP
+from restante.operations.restore import LEAP
 from tests.support.serving import RestanteCommand
 
 

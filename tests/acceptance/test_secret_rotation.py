@@ -16,17 +16,17 @@ from typing import Any
 import pytest
 from sqlalchemy import update
 
-from restante.identity.logins import Approved, begin_family
-from restante.identity.scopes import parse_scope
-from restante.identity.tenants import find_tenant
+from restante.accounts.tenants import find_tenant
+from restante.auth.oauth.refresh_tokens import Approved, begin_family
+from restante.permissions.scopes import parse_scope
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, decode_id
-from restante.storage.tables.identity import server_key
+from restante.storage.tables.accounts import server_key
 from restante.storage.transaction import Database
 from tests.acceptance.conftest import upgraded
 from tests.acceptance.stage import call, token_of
-from tests.http.signing import Signer
-from tests.http.test_signed_served import Caller
+from tests.blueprints.api.test_signed_served import Caller
+from tests.blueprints.support.signer import Signer
 from tests.support.serving import SECRET_KEY, RestanteCommand, Served
 
 NEWER_KEY = "another-secret-key-for-tests-that-is-long"

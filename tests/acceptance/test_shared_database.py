@@ -161,5 +161,5 @@ def test_commands_leave_foreign_tables_alone(host: Host) -> None:
 def test_publishing_imports_neither_flask_nor_alembic(host: Host) -> None:
     program = "import sys, restante.inbox, restante.storage.transaction; print(*sys.modules)"
     loaded = set(host.run(PYTHON, "-P", "-c", program).stdout.split())
-    assert "restante.inbox.publish" in loaded
+    assert "restante.inbox.publishing.publish" in loaded
     assert not loaded & {"flask", "flask_migrate", "alembic"}

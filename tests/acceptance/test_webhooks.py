@@ -18,11 +18,11 @@ from restante.webhooks.secrets import response_to
 from restante_agent.webhook import Receiver
 from tests.acceptance.stage import call, token_of
 from tests.acceptance.verifiers import Arrived, altered, in_javascript, in_python
-from tests.http.callbacks import SECRET, http
+from tests.blueprints.support.callbacks import SECRET, http
+from tests.restante.egress.servers import Server, serving
 from tests.support.serving import RestanteCommand, Served
 from tests.support.unavailable import had
 from tests.support.waiting import wait_until
-from tests.unit.egress.servers import Server, serving
 
 Serve = Callable[..., Served]
 NEW = "whsec_" + base64.b64encode(b"the secret after it, of thirty-two").decode()

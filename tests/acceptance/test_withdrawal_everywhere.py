@@ -1,7 +1,7 @@
 """What is withdrawn ends on every worker of every node, for calls, open streams and held calls.
 
 That it is within a second is in what a process may go by (recent.STATE_SECONDS, half of one, on a
-clock that tests move: tests/oauth/test_withdrawal.py); here are the processes: two nodes of two
+clock that tests move: tests/blueprints/oauth/test_revocation.py); here are the processes: two nodes of two
 workers each where the database is a server, each worker asked by a connection of its own.
 """
 

@@ -14,22 +14,20 @@ import trustme
 from sqlalchemy import delete, select
 
 from restante.audit.entries import IN_PROCESS
-from restante.egress.allowance import parse_allowance
-from restante.egress.policy import Policy
+from restante.egress.policy import Policy, parse_allowance
 from restante.errors import OutcomeUnknown, Overloaded
-from restante.inbox.lifecycle import Gate
+from restante.lifecycle import Gate
 from restante.storage.ids import Prefix, encode_id
-from restante.storage.tables.callbacks import callback, callback_challenge
-from restante.storage.tables.events import agent_inbox
+from restante.storage.tables.inbox import agent_inbox
+from restante.storage.tables.webhooks import callback, callback_challenge
 from restante.storage.transaction import Database, Session
 from restante.webhooks import registration
-from restante.webhooks.callbacks import Callback
-from restante.webhooks.states import Status, Step
+from restante.webhooks.callbacks import Callback, Status, Step
 from tests.acceptance.strikes import Strikes
 from tests.acceptance.webhook_receiver import NAME, Arrival, Receiver, path_of
 from tests.acceptance.webhook_relays import Relays
-from tests.engine.hooks import VERBS, Hooks
 from tests.factories import Mailbox, make_tenant
+from tests.restante.webhooks.fakes import VERBS, Hooks
 from tests.support.serving import environment
 from tests.support.waiting import wait_until
 

@@ -7,9 +7,9 @@ from typing import Any
 
 from sqlalchemy import select
 
-from restante.inbox.lifecycle import Gate
+from restante.lifecycle import Gate
 from restante.storage.ids import Prefix, encode_id
-from restante.storage.tables.events import agent_inbox
+from restante.storage.tables.inbox import agent_inbox
 from tests.acceptance.webhook_fire import WebhookFire, told
 
 

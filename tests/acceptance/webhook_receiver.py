@@ -16,8 +16,8 @@ from typing import Any
 import trustme
 
 from restante.webhooks.callbacks import Callback
-from tests.http.callbacks import http
-from tests.unit.egress.servers import read_request
+from tests.blueprints.support.callbacks import http
+from tests.restante.egress.servers import read_request
 
 NAME = "localhost"
 RESET = struct.pack("ii", 1, 0)  # SO_LINGER: a close is an RST, as of a process that was killed

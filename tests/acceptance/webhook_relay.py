@@ -10,15 +10,14 @@ import signal
 import sys
 from datetime import timedelta
 
-from config import load_settings
-from extensions import limits_from_settings
 from restante.context import EngineContext
 from restante.storage.engine import make_engine
 from restante.storage.transaction import Database
-from workers.egress import make_egress
-from workers.schedule import TIMERS_JOB
-from workers.service import Services
-from workers.webhooks import Webhooks, make_relay
+from restante_server.config import load_settings
+from restante_server.extensions import limits_from_settings, make_egress
+from restante_server.jobs.base import Services
+from restante_server.jobs.schedule import TIMERS_JOB
+from restante_server.jobs.webhooks import Webhooks, make_relay
 
 
 def main() -> None:

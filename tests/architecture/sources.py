@@ -8,7 +8,7 @@ from functools import cache
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
-SERVER = ("restante", "blueprints", "workers")
+SERVER = ("restante", "blueprints", "restante_server")
 NOT_OURS = {".venv", ".git", "node_modules", "instance", "dist", "__pycache__", "vendor"}
 
 

@@ -9,7 +9,7 @@ from pathlib import Path
 from tests.architecture.sources import ROOT, calls, files, imports, name, names_used, tree
 
 ENGINE = files(".py", "restante")
-SERVER = files(".py", "restante", "blueprints", "workers")
+SERVER = files(".py", "restante", "blueprints", "restante_server")
 
 
 def found(
@@ -32,7 +32,7 @@ def test_only_the_unit_of_work_commits_or_rolls_back() -> None:
         lambda used: used.endswith(ends),
         except_in=(
             "restante/storage/transaction.py",
-            "restante/storage/unit.py",
+            "restante/storage/session.py",
             "restante/storage/application.py",
         ),
     )
@@ -99,7 +99,7 @@ def test_no_blueprint_opens_a_unit_of_work_within_another() -> None:
 
 
 def test_authlib_stays_where_tokens_are_asked_for_and_people_sign_in() -> None:
-    rooms = ("blueprints/oauth/", "restante/identity/oidc/", "extensions.py")
+    rooms = ("blueprints/oauth/", "restante/auth/login/oidc_", "restante_server/extensions.py")
     wrong = [
         f"{name(path)}:{line}"
         for path in (*SERVER, *(path for path in files(".py") if path.parent == ROOT))

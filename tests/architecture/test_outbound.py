@@ -27,17 +27,23 @@ OPENING = frozenset({"import_module", "__import__", "run_path", "run_module"})
 
 # Every use outside of the room, with the reason why it is no outbound client.
 REASONS = {
-    ("front_door.py", "http.client"): "doctor --url: the operator's own address, given by him",
-    ("front_door.py", "urllib.request"): "the same",
-    ("restante/identity/oidc/provider.py", "authlib.oauth2.client"): (
+    (
+        "restante_server/cli/proxy_check.py",
+        "http.client",
+    ): "doctor --url: the operator's own address, given by him",
+    ("restante_server/cli/proxy_check.py", "urllib.request"): "the same",
+    ("restante/auth/login/oidc_client.py", "authlib.oauth2.client"): (
         "it has no transport of its own, and is given a session that calls restante.egress"
     ),
-    ("restante/signals/neighbours.py", "socket"): "datagrams between the processes of a host",
+    ("restante/notifications/peers.py", "socket"): "datagrams between the processes of a host",
     ("blueprints/agents/stream.py", "socket"): "a duplicate of the caller's own connection",
-    ("workers/outlet.py", "gevent.socket"): "the caller's own connection, once it is a stream",
-    ("workers/worker.py", "socket"): "options of accepted connections",
-    ("workers/joined.py", "socket"): "the caller's own connection",
-    ("workers/port.py", "socket"): "listens, to see whether the port is free",
+    (
+        "restante_server/serving/stream_handoff.py",
+        "gevent.socket",
+    ): "the caller's own connection, once it is a stream",
+    ("restante_server/serving/worker.py", "socket"): "options of accepted connections",
+    ("restante_server/serving/sockets.py", "socket"): "the caller's own connection",
+    ("restante_server/cli/serve.py", "socket"): "listens, to see whether the port is free",
 }
 
 

@@ -14,18 +14,18 @@ from typing import Any, TypeVar
 from joserfc.jwk import OKPKey
 from sqlalchemy import select
 
-from restante.identity.agents import create_agent
-from restante.identity.machines import Enrolled
-from restante.identity.projects import create_project
-from restante.identity.services import create_service
-from restante.identity.tenants import create_tenant
-from restante.identity.token_keys import TokenKeys
+from restante.accounts.agents import create_agent
+from restante.accounts.enrollment import Enrolled
+from restante.accounts.projects import create_project
+from restante.accounts.services import create_service
+from restante.accounts.tenants import create_tenant
+from restante.auth.server_keys import TokenKeys
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id, new_id
 from restante.storage.tables.audit import audit_entry
 from restante.storage.transaction import Database
 from tests.attacks.wire import Answer, Fields, Wire, basic, bearer
-from tests.oauth import forging
+from tests.blueprints.oauth import forged_tokens
 from tests.support.serving import SECRET_KEY, Served
 
 T = TypeVar("T")
@@ -176,7 +176,7 @@ class Attacker:
 
     def bent(self, **changes: Any) -> str:
         """Its token with other claims (None: left out), signed by the server's own key."""
-        claims = {**forging.payload_of(self.token), **changes}
+        claims = {**forged_tokens.payload_of(self.token), **changes}
         return self.forged(claims={k: v for k, v in claims.items() if v is not None})
 
     def forged(
@@ -188,15 +188,15 @@ class Attacker:
     ) -> str:
         """A token with an Ed25519 signature by the server's key, or another, whatever it says."""
         made_by = key or self.arena.own_key()[1]
-        return forging.signed(
-            forging.header_of(self.token) if header is None else header,
-            forging.payload_of(self.token) if claims is None else claims,
+        return forged_tokens.signed(
+            forged_tokens.header_of(self.token) if header is None else header,
+            forged_tokens.payload_of(self.token) if claims is None else claims,
             made_by,
         )
 
     def with_header(self, **changes: Any) -> str:
         """Its token with other header members (None: left out), signed by the server's own key."""
-        header = {**forging.header_of(self.token), **changes}
+        header = {**forged_tokens.header_of(self.token), **changes}
         return self.forged(header={k: v for k, v in header.items() if v is not None})
 
 

@@ -10,13 +10,13 @@ from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519, padding, rsa
 from cryptography.hazmat.primitives.asymmetric.utils import decode_dss_signature
 
-from restante.identity.assertions import TYPE
-from restante.identity.client_keys import add_client_key
+from restante.auth.credentials import add_client_key
+from restante.auth.oauth.assertions import TYPE
 from restante.storage.ids import new_id
 from tests.attacks.arena import Attacker
 from tests.attacks.wire import Answer, Wire
-from tests.http.signing import public_jwk
-from tests.oauth.forging import encode
+from tests.blueprints.oauth.forged_tokens import encode
+from tests.blueprints.support.signer import public_jwk
 
 
 def signature(key: Any, message: bytes) -> bytes:

@@ -7,16 +7,16 @@ from pathlib import Path
 
 import pytest
 
-from command_line import MIGRATIONS
 from restante.storage.engine import make_engine
 from restante.storage.transaction import Database
+from restante_server import migrate
+from restante_server.app_root import MIGRATIONS
 from tests.attacks.arena import Arena, Attacker, Tenant
 from tests.attacks.wire import new_address
 from tests.conftest import wanted_kinds
 from tests.support.databases import create_empty
 from tests.support.serving import Served
 from tests.support.session import known_url
-from workers import migrate
 
 
 def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:

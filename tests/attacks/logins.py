@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import Any
 
-from restante.identity.logins import hash_of
-from restante.storage.tables.logins import device_authorization as device
-from restante.storage.tables.logins import refresh_family
+from restante.auth.oauth.refresh_tokens import hash_of
+from restante.storage.tables.auth import device_authorization as device
+from restante.storage.tables.auth import refresh_family
 from tests.attacks.arena import Attacker
 from tests.attacks.operators import new_operator
 from tests.attacks.wire import Answer

@@ -9,10 +9,10 @@ from urllib.parse import urlencode
 
 from sqlalchemy import update
 
-from restante.identity.operators import invite
-from restante.identity.roles import Role
-from restante.identity.sessions import Method, begin_session
-from restante.storage.tables.operators import operator
+from restante.accounts.operators import invite
+from restante.auth.login.sessions import Method, begin_session
+from restante.permissions.roles import Role
+from restante.storage.tables.accounts import operator
 from tests.attacks.arena import Tenant
 from tests.attacks.wire import FORM, Answer, Wire, new_address
 

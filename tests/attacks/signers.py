@@ -7,7 +7,7 @@ from typing import Any
 
 from tests.attacks.arena import JSON, Attacker
 from tests.attacks.wire import Answer, bearer
-from tests.http.signing import Signer
+from tests.blueprints.support.signer import Signer
 
 SCOPES = ("agent:a:read", "agent:a:claim", "agent:a:publish")
 

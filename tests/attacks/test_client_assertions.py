@@ -15,12 +15,12 @@ from cryptography.hazmat.primitives.asymmetric import ec, ed25519, padding, rsa
 from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
-from restante.identity.assertions import MOST_LIFE_SECONDS, SKEW_SECONDS, TYPE
-from restante.identity.failed_attempts import MOST_FAILURES
+from restante.auth.oauth.assertions import MOST_LIFE_SECONDS, SKEW_SECONDS, TYPE
+from restante.auth.rate_limits import MOST_FAILURES
 from tests.attacks.arena import Attacker, Tenant, unknown_id
 from tests.attacks.clients import Keyed, keyed, present
 from tests.attacks.wire import FORM, new_address
-from tests.oauth.forging import encode
+from tests.blueprints.oauth.forged_tokens import encode
 
 INVALID = "401 invalid_client"
 COPIES = 8

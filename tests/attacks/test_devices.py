@@ -11,12 +11,16 @@ from hashlib import sha256
 import pytest
 from sqlalchemy import select
 
-from restante.identity.devices import MAX_WRONG_CODES_PER_TENANT, MOST_WRONG_CODES
-from restante.identity.logins import hash_of
-from restante.identity.user_codes import LENGTH, LETTERS
+from restante.auth.oauth.device_approval import (
+    LENGTH,
+    LETTERS,
+    MAX_WRONG_CODES_PER_TENANT,
+    MOST_WRONG_CODES,
+)
+from restante.auth.oauth.refresh_tokens import hash_of
 from restante.storage.clock import database_now
-from restante.storage.tables.identity import failed_attempt
-from restante.storage.tables.logins import device_authorization as device
+from restante.storage.tables.accounts import failed_attempt
+from restante.storage.tables.auth import device_authorization as device
 from tests.attacks.arena import Attacker, Tenant
 from tests.attacks.logins import DEVICE, begin, change_device, poll
 from tests.attacks.operators import Operator, new_operator

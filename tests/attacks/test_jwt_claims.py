@@ -9,10 +9,10 @@ import pytest
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from joserfc.jwk import OKPKey
 
-from restante.identity.client_keys import add_client_key
-from restante.identity.tokens import LEEWAY_SECONDS, LIFETIME_SECONDS
+from restante.auth.access_tokens import LEEWAY_SECONDS, LIFETIME_SECONDS
+from restante.auth.credentials import add_client_key
 from tests.attacks.arena import Attacker, Tenant, unknown_id
-from tests.oauth.forging import decode, encode, header_of, payload_of
+from tests.blueprints.oauth.forged_tokens import decode, encode, header_of, payload_of
 
 ALPHABET = "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_"
 

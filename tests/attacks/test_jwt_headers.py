@@ -15,7 +15,7 @@ from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 from joserfc.jwk import OKPKey
 
 from tests.attacks.arena import Attacker
-from tests.oauth.forging import decode, encode, header_of, payload_of
+from tests.blueprints.oauth.forged_tokens import decode, encode, header_of, payload_of
 
 ALGORITHMS = ("none", "nOnE", "None", "NONE", "")
 

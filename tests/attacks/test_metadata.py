@@ -9,15 +9,15 @@ import pytest
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 
 from restante.audit.entries import IN_PROCESS
-from restante.identity.key_rotation import remove, rotate
+from restante.auth.server_keys import remove, rotate
 from restante.storage.clock import database_now
-from restante.storage.tables.identity import server_key
+from restante.storage.tables.accounts import server_key
 from tests.attacks.arena import Attacker, Tenant
 from tests.attacks.clients import algorithm, keyed
 from tests.attacks.logins import begin, log_in, poll, refresh
 from tests.attacks.operators import new_operator
 from tests.attacks.wire import new_address
-from tests.oauth.forging import header_of
+from tests.blueprints.oauth.forged_tokens import header_of
 from tests.support.serving import SECRET_KEY
 from tests.support.waiting import wait_until
 

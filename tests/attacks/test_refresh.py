@@ -12,8 +12,8 @@ from sqlalchemy.orm import Session
 
 from restante.storage.clock import database_now
 from restante.storage.tables import metadata
-from restante.storage.tables.identity import principal
-from restante.storage.tables.logins import refresh_family, refresh_token
+from restante.storage.tables.accounts import principal
+from restante.storage.tables.auth import refresh_family, refresh_token
 from tests.attacks.arena import Attacker, Tenant
 from tests.attacks.logins import begin, change_login, log_in, poll, refresh
 from tests.attacks.operators import new_operator

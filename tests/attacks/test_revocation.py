@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from sqlalchemy import update
 
-from restante.storage.tables.identity import principal
+from restante.storage.tables.accounts import principal
 from tests.attacks.arena import Attacker, Tenant
 from tests.attacks.clients import keyed
 from tests.attacks.logins import log_in, refresh

@@ -7,7 +7,7 @@ from base64 import b64encode
 
 import pytest
 
-from restante.identity.assertions import TYPE
+from restante.auth.oauth.assertions import TYPE
 from tests.attacks.arena import Attacker
 from tests.attacks.wire import FORM, new_address
 

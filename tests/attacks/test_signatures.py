@@ -16,7 +16,7 @@ from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
 from tests.attacks.arena import Attacker, unknown_id
 from tests.attacks.signers import SCOPES, Signing, minted, registered, signing
-from tests.http.signing import COMPONENTS, b64, public_jwk
+from tests.blueprints.support.signer import COMPONENTS, b64, public_jwk
 from tests.support.waiting import wait_until
 
 COPIES = 12

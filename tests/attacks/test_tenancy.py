@@ -7,15 +7,14 @@ from typing import Any
 import pytest
 from sqlalchemy import func, select, update
 
-from restante.identity.operators import invite
-from restante.identity.roles import Role
-from restante.identity.sessions import Method, begin_session
-from restante.storage.tables.events import agent_inbox
-from restante.storage.tables.identity import principal
-from restante.storage.tables.operators import operator
+from restante.accounts.operators import invite
+from restante.auth.login.sessions import Method, begin_session
+from restante.permissions.roles import Role
+from restante.storage.tables.accounts import operator, principal
+from restante.storage.tables.inbox import agent_inbox
 from tests.attacks.arena import Attacker, Tenant, unknown_id
 from tests.attacks.wire import bearer
-from tests.oauth.forging import payload_of
+from tests.blueprints.oauth.forged_tokens import payload_of
 from tests.support.waiting import wait_until
 
 ALL = ("agent:a:read", "agent:a:claim", "agent:a:publish")

@@ -8,8 +8,8 @@ from urllib.parse import urlencode
 import pytest
 from sqlalchemy import update
 
-from restante.identity.failed_attempts import MOST_FAILURES
-from restante.storage.tables.identity import failed_attempt
+from restante.auth.rate_limits import MOST_FAILURES
+from restante.storage.tables.accounts import failed_attempt
 from tests.attacks.arena import Attacker, Tenant, unknown_id
 from tests.attacks.wire import FORM, Answer, basic, new_address
 

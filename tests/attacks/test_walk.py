@@ -12,10 +12,10 @@ from flask import Flask
 from joserfc.jwk import OKPKey
 
 from app import create_app
-from config import Settings
+from restante_server.config import Settings
 from tests.attacks.arena import Attacker
 from tests.attacks.wire import Answer, bearer
-from tests.http.walk import Ids, Route, routes
+from tests.blueprints.support.route_requests import Ids, Route, routes
 from tests.support.serving import SECRET_KEY
 
 VERBS = ("read", "claim", "publish", "memory", "callback", "peer_memory")

@@ -14,19 +14,19 @@ from playwright.sync_api import Browser, BrowserContext
 from sqlalchemy import insert, update
 from sqlalchemy.orm import Session
 
+from restante.accounts.operators import Operator, invite
 from restante.audit.entries import Origin
-from restante.identity.operators import Operator, invite
-from restante.identity.roles import Role
-from restante.identity.sessions import Method, begin_session
-from restante.sampling.depths import depths
-from restante.sampling.history import KEPT, slot_of
-from restante.sampling.inbox_history import SLOT, SLOTS, write_depths
+from restante.auth.login.sessions import Method, begin_session
+from restante.permissions.roles import Role
+from restante.stats.depths import depths
+from restante.stats.inbox_history import SLOT, SLOTS, write_depths
+from restante.stats.tenant_history import KEPT, slot_of
 from restante.storage.clock import database_now
-from restante.storage.tables.operation import DELIVERED_CLASSES, tenant_history
-from restante.storage.tables.operators import operator
-from tests.console.desk import template_of
-from tests.http.callbacks import call_out_to, decided, registered
-from tests.http.world import ALL_VERBS, Caller, World, open_world, verbs
+from restante.storage.tables.accounts import operator
+from restante.storage.tables.stats import DELIVERED_CLASSES, tenant_history
+from tests.blueprints.console.support.operators import template_of
+from tests.blueprints.support.callbacks import call_out_to, decided, registered
+from tests.blueprints.support.world import ALL_VERBS, Caller, World, open_world, verbs
 from tests.support.ports import free_port
 from tests.support.serving import RestanteCommand, Served
 

@@ -6,8 +6,8 @@ from collections.abc import Mapping
 
 from flask import Flask
 
-from blueprints.access import stated_by
-from restante.identity.roles import Role, may
+from blueprints.api.auth import stated_by
+from restante.permissions.roles import Role, may
 
 NO_PAGES = frozenset({"/live"})
 """Streams."""

@@ -11,11 +11,11 @@ from pathlib import Path
 
 from playwright.sync_api import Browser, Page
 
-from restante.identity.roles import Role
+from restante.permissions.roles import Role
+from tests.blueprints.console.support.browser import device
+from tests.blueprints.console.support.resources import entry_of
 from tests.browser.furnished import TENANT, Furnished, furnished
 from tests.browser.pages import pages_of
-from tests.console.browsing import device
-from tests.console.things import entry_of
 from tests.support.chromium import chromium
 
 FOLDER = Path(__file__).resolve().parents[2] / "screenshots"

@@ -15,7 +15,7 @@ from urllib.parse import urlencode
 import pytest
 from playwright.sync_api import Browser, Page, expect
 
-from restante.identity.roles import Role
+from restante.permissions.roles import Role
 from tests.browser.furnished import TENANT, Furnished, furnished, publications, send
 from tests.support.chromium import STEP_MILLISECONDS
 from tests.support.databases import create_empty

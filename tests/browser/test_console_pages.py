@@ -12,7 +12,7 @@ from typing import Literal
 import pytest
 from playwright.sync_api import Browser, Page
 
-from restante.identity.roles import Role
+from restante.permissions.roles import Role
 from tests.browser.furnished import Furnished, furnished
 from tests.browser.pages import pages_of
 from tests.support.axe_core import OF_COLOUR, found_by, script

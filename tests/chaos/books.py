@@ -9,15 +9,16 @@ from typing import Any
 import orjson
 from sqlalchemy import Connection, select
 
-from restante.inbox.lifecycle import STATUS_OF, Gate
+from restante.lifecycle import STATUS_OF, Gate
 from restante.storage.ids import Prefix, encode_id
-from restante.storage.tables.events import (
+from restante.storage.tables.inbox import (
     agent_inbox,
     archived_event,
     event_content,
+    inbox,
+    ordering_key,
     scheduled_event,
 )
-from restante.storage.tables.inboxes import inbox, ordering_key
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -1,7 +1,7 @@
 """The checker: a pure function of what clients did and what the database has.
 
 A call whose outcome is open may have happened or not; nothing else is excused. Each rule is a
-function of the run that yields what is wrong; tests/unit/test_chaos_checker.py has a wrong run for
+function of the run that yields what is wrong; tests/chaos/test_checker.py has a wrong run for
 each of them.
 """
 

@@ -23,17 +23,17 @@ from pathlib import Path
 from sqlalchemy import insert, select
 
 from bench.harness.sse import raise_open_file_limit
-from restante.identity.agents import create_agent
-from restante.identity.credentials import Client
-from restante.identity.principal import PrincipalKind
-from restante.identity.projects import create_project
-from restante.identity.scopes import parse_scope
-from restante.identity.tenants import create_tenant
-from restante.identity.token_keys import TokenKeys
+from restante.accounts.agents import create_agent
+from restante.accounts.enrollment import Client
+from restante.accounts.projects import create_project
+from restante.accounts.tenants import create_tenant
+from restante.auth.server_keys import TokenKeys
+from restante.permissions.principal import PrincipalKind
+from restante.permissions.scopes import parse_scope
 from restante.storage.engine import make_engine
 from restante.storage.ids import Prefix, encode_id, new_ids
-from restante.storage.tables.identity import credential, granted_scope, principal
-from restante.storage.tables.inboxes import inbox
+from restante.storage.tables.accounts import credential, granted_scope, principal
+from restante.storage.tables.inbox import inbox
 from restante.storage.transaction import Database, Session
 from tests.acceptance.seeds import drawn_seed, say
 from tests.support.servers import start

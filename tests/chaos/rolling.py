@@ -14,12 +14,12 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from restante.storage.engine import make_engine
+from restante_server import migrate
 from tests.acceptance.seeds import drawn_seed, say
 from tests.chaos.house import Crew, House, house
 from tests.chaos.run import Report, torment
 from tests.support.schemas import write_next_release
 from tests.support.unavailable import Unavailable
-from workers import migrate
 
 
 def roll(deployment: House, seconds: float) -> Report:

@@ -14,10 +14,10 @@ import pytest
 
 from restante.storage.engine import make_engine
 from restante.storage.transaction import Database
+from restante_server import migrate
 from tests.acceptance.stage import Stage, call, token_of
 from tests.support.schemas import write_next_release
 from tests.support.serving import RestanteCommand, Served
-from workers import migrate
 
 ERROR = {"code": "e", "message": "m", "outcome": "failed"}
 

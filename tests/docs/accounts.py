@@ -64,12 +64,17 @@ RUN = [
         "python",
         "tests/acceptance/test_shared_database.py",
     ),
-    ("docs/publishing.md", "In Python", "python", "tests/engine/test_publishing_page.py"),
+    (
+        "docs/publishing.md",
+        "In Python",
+        "python",
+        "tests/restante/inbox/publishing/test_documented_examples.py",
+    ),
     (
         "docs/publishing.md",
         "In any other language",
         "*",
-        "tests/engine/test_plain_sql.py",
+        "tests/restante/inbox/publishing/test_plain_sql.py",
     ),
     (
         "docs/runbook.md",

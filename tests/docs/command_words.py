@@ -9,8 +9,8 @@ from pathlib import Path
 
 import click
 
-from commands import main as restante
 from restante_agent.cli.main import main as restante_agent
+from restante_server.cli.main import main as restante
 from tests.docs.pages import blocks, prose
 
 PROGRAMS: dict[str, click.Group] = {"restante": restante, "restante-agent": restante_agent}

@@ -14,8 +14,8 @@ from pathlib import Path
 import pytest
 import yaml
 
-from config import PREFIX, Settings
-from restante.identity.oidc.configuration import parse_groups
+from restante.auth.login.oidc_settings import parse_groups
+from restante_server.config import PREFIX, Settings
 from tests.docs.command_words import takes
 from tests.docs.pages import ROOT, blocks
 

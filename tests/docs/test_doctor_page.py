@@ -8,12 +8,12 @@ import re
 from tests.docs.pages import ROOT
 
 SOURCES = (
-    "doctor.py",
-    "front_door.py",
-    "round_trip.py",
-    "workers/conditions.py",
-    "restante/storage/probe.py",
-    "restante/storage/durability.py",
+    "restante_server/cli/doctor.py",
+    "restante_server/cli/proxy_check.py",
+    "restante_server/cli/self_test.py",
+    "restante_server/cli/doctor.py",
+    "restante/storage/diagnostics.py",
+    "restante/storage/diagnostics.py",
 )
 MAKERS = {"Finding": 1, "_refused": 0, "_warning": 0, "_lossy": 0}
 """Where a call that makes a finding has its subject."""

@@ -7,8 +7,8 @@ import shlex
 
 import pytest
 
-from restante.storage.address import check_database_url
-from restante.storage.members import GRANT
+from restante.storage.engine import check_database_url
+from restante.storage.mysql.failover import GRANT
 from tests.chaos.faults import OF_BACKENDS
 from tests.chaos.run import arguments
 from tests.docs.pages import ROOT, blocks

@@ -11,10 +11,10 @@ from typing import Any
 import pytest
 import yaml
 
+from restante_server.metrics import Metrics
 from tests.docs.pages import ROOT
 from tests.support.debian import promtool
 from tests.support.unavailable import had
-from workers.metrics import Metrics
 
 PROMETHEUS = ROOT / "deploy" / "prometheus"
 RULES = yaml.safe_load((PROMETHEUS / "restante.rules.yml").read_text())

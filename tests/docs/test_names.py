@@ -11,7 +11,7 @@ import pytest
 
 from tests.docs.pages import PAGES, ROOT, blocks, prose
 
-# `restante/inbox/claim.py`, `restante/inbox/claim.py:claim`, `deploy/`
+# `restante/inbox/leasing/claim.py`, `restante/inbox/leasing/claim.py:claim`, `deploy/`
 NAMED = re.compile(r"`([\w./*-]+?)(?::(\w+(?:\.\w+)*))?`")
 ROOMS = {
     entry.name for entry in ROOT.iterdir() if entry.is_dir() and not entry.name.startswith(".")

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from restante.identity.roles import RULES, Right, Role, as_table, may
+from restante.permissions.roles import RULES, Right, Role, as_table, may
 from tests.docs.pages import ROOT
 
 

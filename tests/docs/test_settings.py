@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 
-from config import PREFIX, Settings
+from restante_server.config import PREFIX, Settings
 from tests.docs.pages import ROOT
 
 TEXT = "".join((ROOT / "docs" / f"{page}.md").read_text() for page in ("settings", "operators"))

@@ -6,8 +6,8 @@ import re
 
 from sqlalchemy import CheckConstraint, Table
 
-from restante.inbox.lifecycle import FINAL, FINAL_GATES, STATUS_OF, TRANSITIONS, Gate, Verb
-from restante.storage.tables.events import agent_inbox, archived_event, scheduled_event
+from restante.lifecycle import FINAL, FINAL_GATES, STATUS_OF, TRANSITIONS, Gate, Verb
+from restante.storage.tables.inbox import agent_inbox, archived_event, scheduled_event
 from tests.docs.pages import ROOT, blocks
 
 PAGE = ROOT / "docs" / "state-machine.md"

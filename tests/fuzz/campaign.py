@@ -9,10 +9,10 @@ from dataclasses import dataclass, field
 from functools import cache, partial
 from itertools import islice
 
+from tests.blueprints.support.route_requests import routes
 from tests.fuzz.checks import Response, check_response
 from tests.fuzz.mutations import Request, Sampler, Target, mutate
 from tests.fuzz.targets import Targets
-from tests.http.walk import routes
 
 SAFE_METHODS = ("GET", "HEAD", "OPTIONS")
 

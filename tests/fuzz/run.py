@@ -17,11 +17,11 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from tests.acceptance.seeds import drawn_seed, say
+from tests.blueprints.support.world import open_world
 from tests.fuzz import raw_http
 from tests.fuzz.campaign import Campaign
 from tests.fuzz.targets import Targets
 from tests.fuzz.transports import HTTPTransport
-from tests.http.world import open_world
 from tests.support.ports import free_port
 from tests.support.servers import start
 from tests.support.serving import Alone, RestanteCommand, Served

@@ -12,15 +12,15 @@ from urllib.parse import parse_qsl, urlsplit
 
 from werkzeug.routing import Rule
 
-from blueprints.access import stated_by
-from blueprints.openapi import document
-from restante.identity.roles import Role
-from tests.console.browsing import SESSION, signed_in
-from tests.console.html import Element, parse
-from tests.console.things import things_of
+from blueprints.api.auth import stated_by
+from blueprints.public.openapi import document
+from restante.permissions.roles import Role
+from tests.blueprints.console.support.browser import SESSION, signed_in
+from tests.blueprints.console.support.html import Element, parse
+from tests.blueprints.console.support.resources import things_of
+from tests.blueprints.support.route_requests import Ids, Route
+from tests.blueprints.support.world import World
 from tests.fuzz.mutations import Request, Target, schema_paths, value_paths
-from tests.http.walk import Ids, Route
-from tests.http.world import World
 
 _numbers = count()
 SIGN_OUT_FORMS = {"/sign-out", "/account/sessions/revoke-others"}

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
+from tests.blueprints.support.world import open_world
 from tests.fuzz.campaign import Campaign
 from tests.fuzz.targets import Targets
 from tests.fuzz.transports import WSGITransport, record_injected_sql
-from tests.http.world import open_world
 from tests.support.databases import TestDatabase
 from tests.support.session import known_url
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from restante.errors import StaleClaim
-from restante.inbox.lifecycle import Gate
+from restante.lifecycle import Gate
 from tests.factories import Mailbox, pass_time
 from tests.races.players import Player
 from tests.races.verbs import acking, claiming, ids, later

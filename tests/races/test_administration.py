@@ -7,19 +7,17 @@ from typing import Any
 import pytest
 from sqlalchemy import select
 
+from restante.accounts.agents import pause_agent
+from restante.accounts.clients import MachineStatus, find_machine, set_status
+from restante.accounts.grants import grants_of, replace_grants
+from restante.accounts.operators import Administrator
 from restante.audit.entries import IN_PROCESS
+from restante.auth.credentials import add_secret
 from restante.errors import NotFound, TooManyKeys
-from restante.identity.administrators import Administrator
-from restante.identity.agent_settings import pause_agent
-from restante.identity.grant_replacement import replace_grants
-from restante.identity.grants import grants_of
-from restante.identity.machine_credentials import add_secret
-from restante.identity.machine_list import MachineStatus, find_machine
-from restante.identity.machine_status import set_status
-from restante.identity.principal import PrincipalKind
-from restante.identity.roles import Role
-from restante.inbox.lifecycle import Gate
-from restante.storage.tables.identity import granted_scope
+from restante.lifecycle import Gate
+from restante.permissions.principal import PrincipalKind
+from restante.permissions.roles import Role
+from restante.storage.tables.accounts import granted_scope
 from tests.factories import Mailbox, Tenant
 from tests.races.players import Player, at_once
 from tests.races.verbs import Work, claiming, ids

@@ -9,20 +9,19 @@ import pytest
 from sqlalchemy import select
 from sqlalchemy.orm import Session
 
+from restante.accounts.operators import Administrator
 from restante.audit.entries import SERVER
 from restante.coordination import assignments
 from restante.coordination.assignments import State, Work
-from restante.coordination.reassigning import reassign
+from restante.coordination.reassign import reassign
 from restante.coordination.rerouting import on_end, run_timer
 from restante.coordination.routing import Policy
 from restante.errors import RestanteError, ValidationFailed
-from restante.identity.administrators import Administrator
-from restante.identity.roles import Role
-from restante.inbox.claim import ClaimRequest, claim
-from restante.inbox.lifecycle import Gate
-from restante.inbox.orders import Ack, Reject
-from restante.inbox.settle import settle_one
-from restante.storage.tables.assignments import assignment
+from restante.inbox.leasing.claim import ClaimRequest, claim
+from restante.inbox.leasing.settle import Ack, Reject, settle_one
+from restante.lifecycle import Gate
+from restante.permissions.roles import Role
+from restante.storage.tables.coordination import assignment
 from tests.factories import Mailbox, Tenant, pass_time
 from tests.races.players import Player, at_once
 

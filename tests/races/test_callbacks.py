@@ -11,13 +11,12 @@ import pytest
 from restante.audit.entries import IN_PROCESS
 from restante.egress.policy import Policy
 from restante.errors import CallbackConflict, RateLimited
-from restante.webhooks.callbacks import Mode
+from restante.webhooks.callbacks import Mode, Step
 from restante.webhooks.registration import Wanted, judged
-from restante.webhooks.room import Room
-from restante.webhooks.states import Step
-from tests.engine.hooks import VERBS, Hooks
+from restante.webhooks.scheduler import Room
+from tests.blueprints.support.callbacks import SECRET
 from tests.factories import make_tenant
-from tests.http.callbacks import SECRET
+from tests.restante.webhooks.fakes import VERBS, Hooks
 from tests.support.databases import TestDatabase
 
 

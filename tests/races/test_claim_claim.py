@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from restante.inbox import claim_order
-from restante.inbox.lifecycle import Gate
+from restante.inbox.leasing import claim_order
+from restante.lifecycle import Gate
 from tests.factories import Mailbox
 from tests.races.players import Player, at_once, stop_after
 from tests.races.verbs import acking, cancelling, claiming, ids

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from restante.inbox import claim as claim_module
+from restante.inbox.leasing import claim as claim_module
 from tests.factories import Mailbox
 from tests.races.players import Player, at_once, stop_before
 from tests.races.verbs import claiming, ids

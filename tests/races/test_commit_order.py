@@ -10,7 +10,7 @@ import orjson
 import pytest
 from sqlalchemy.orm import Session
 
-from restante.inbox.publish import publish
+from restante.inbox.publishing.publish import publish
 from tests.factories import Mailbox, pass_time
 from tests.races.players import Player, at_once
 from tests.races.verbs import publishing, scavenging

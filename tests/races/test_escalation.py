@@ -9,9 +9,9 @@ import pytest
 from sqlalchemy import func, select
 from sqlalchemy.orm import Session
 
+from restante.accounts.projects import Policy
 from restante.inbox.escalation import Escalated, escalate
-from restante.inbox.escalation_policy import Policy
-from restante.storage.tables.unread import unread_escalation
+from restante.storage.tables.inbox import unread_escalation
 from tests.factories import Mailbox, Tenant, pass_time
 from tests.races.players import Player, at_once
 from tests.races.verbs import claiming, ids

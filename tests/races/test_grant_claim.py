@@ -7,17 +7,17 @@ from dataclasses import dataclass, field, replace
 import pytest
 from sqlalchemy import delete, insert, update
 
+from restante.auth.access_tokens import Claims
+from restante.auth.authenticator import Authority
+from restante.auth.server_keys import TokenKeys
+from restante.cache import STATE_SECONDS
 from restante.errors import InsufficientScope, NotFound, Unauthenticated
-from restante.identity.authority import Authority
-from restante.identity.principal import Principal, PrincipalKind
-from restante.identity.recent import STATE_SECONDS
-from restante.identity.scopes import Verb
-from restante.identity.token_keys import TokenKeys
-from restante.identity.tokens import Claims
-from restante.inbox.lifecycle import Gate
+from restante.lifecycle import Gate
+from restante.permissions.principal import Principal, PrincipalKind
+from restante.permissions.scopes import Verb
 from restante.storage.clock import database_now
 from restante.storage.ids import new_id
-from restante.storage.tables.identity import credential, granted_scope
+from restante.storage.tables.accounts import credential, granted_scope
 from tests.factories import Event, Mailbox, pass_time
 from tests.races.players import Player
 from tests.races.verbs import Work, claiming, ids

@@ -6,13 +6,17 @@ from typing import Any
 
 import pytest
 
-from restante.audit.actions import ActorKind
-from restante.audit.entries import Actor, Origin
-from restante.identity.administrators import Administrator
-from restante.identity.members import LastAdministrator, disable_member, give_role
-from restante.identity.operators import Operator, OperatorStatus, invite, operator_by_id
-from restante.identity.roles import Role
-from restante.identity.sign_in_links import Purpose, make_link, take_link
+from restante.accounts.operators import (
+    Administrator,
+    Operator,
+    OperatorStatus,
+    invite,
+    operator_by_id,
+)
+from restante.audit.entries import Actor, ActorKind, Origin
+from restante.auth.login.links import Purpose, make_link, take_link
+from restante.auth.login.members import LastAdministrator, disable_member, give_role
+from restante.permissions.roles import Role
 from tests.factories import Tenant
 from tests.races.players import Player
 from tests.races.verbs import Work

@@ -9,22 +9,28 @@ import orjson
 import pytest
 from sqlalchemy.orm import Session
 
-from restante.coordination import changes, memory_rows
-from restante.coordination.changes import read_changes
-from restante.coordination.entries import Entry, Expect
-from restante.coordination.memory import Delete, Put, Write, write_one
-from restante.coordination.tombstones import forget_tombstones, raise_memory_floor
+from restante.coordination import memory, memory_changes
+from restante.coordination.memory import Delete, Entry, Expect, Put, Write, write_one
+from restante.coordination.memory_changes import forget_tombstones, raise_memory_floor, read_changes
 from restante.coordination.turn import Turn, take_turn
 from restante.errors import CursorGone, VersionConflict
-from restante.identity.principal import Principal
-from restante.identity.scopes import Verb
-from restante.inbox.lifecycle import Gate
-from restante.inbox.orders import Ack
-from restante.inbox.publish import publish
-from tests.engine.remembering import delete, get, keeper, put, scribe, since, version
+from restante.inbox.leasing.settle import Ack
+from restante.inbox.publishing.publish import publish
+from restante.lifecycle import Gate
+from restante.permissions.principal import Principal
+from restante.permissions.scopes import Verb
 from tests.factories import Event, Mailbox, Tenant, pass_time, set_rules
 from tests.races.players import Player, at_once, stop_after, stop_before
 from tests.races.verbs import later, scavenging
+from tests.restante.coordination.memory_helpers import (
+    delete,
+    get,
+    keeper,
+    put,
+    scribe,
+    since,
+    version,
+)
 
 pytestmark = pytest.mark.servers_only
 
@@ -75,7 +81,7 @@ def test_the_first_writer_rolled_back(mail: Mailbox) -> None:
 
 def test_two_first_writes_of_an_agent(mail: Mailbox, monkeypatch: pytest.MonkeyPatch) -> None:
     """There is no row yet to stand in line for: one makes it, the other looks again."""
-    with stop_before(monkeypatch, memory_rows, "insert") as stop:
+    with stop_before(monkeypatch, memory, "insert") as stop:
         late = Player(mail.database, putting(mail, "a"))
         stop.wait_until_reached()
         assert put(mail, "b").version == 1
@@ -233,7 +239,7 @@ def test_a_reader_between_the_floor_and_the_rows_is_told(
     put(mail, "k")
     delete(mail, "k")
     pass_time(mail.database, 61)
-    with stop_after(monkeypatch, changes, "memory_at") as stop:
+    with stop_after(monkeypatch, memory_changes, "memory_at") as stop:
         reader = Player(
             mail.database,
             lambda s: read_changes(

@@ -9,8 +9,8 @@ import pytest
 from sqlalchemy.orm import Session
 
 from restante.errors import IdempotencyInFlight, IdempotencyKeyReused
-from restante.inbox.idempotency import keep, replay, request_hash
-from restante.inbox.publish import publish
+from restante.inbox.publishing.idempotency import keep, replay, request_hash
+from restante.inbox.publishing.publish import publish
 from tests.factories import Mailbox, Tenant
 from tests.races.players import Player, at_once
 from tests.races.verbs import publishing

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from restante.inbox.lifecycle import Gate
-from restante.inbox.quarantine import NotQuarantined
+from restante.lifecycle import Gate
+from restante.quarantine.redrive import NotQuarantined
 from tests.factories import Mailbox, pass_time
 from tests.races.players import Player
 from tests.races.verbs import acking, archiving, claiming, ids, raising_the_floor, redriving

@@ -6,11 +6,11 @@ from functools import partial
 
 import pytest
 
+from restante.accounts.operators import Administrator
 from restante.audit.entries import IN_PROCESS
 from restante.errors import RepublishRefused
-from restante.identity.administrators import Administrator
-from restante.identity.roles import Role
-from restante.inbox.triage.republish import republish
+from restante.permissions.roles import Role
+from restante.quarantine.republish import republish
 from tests.factories import Mailbox, pass_time
 from tests.races.players import Player
 

@@ -6,8 +6,8 @@ import orjson
 import pytest
 
 from restante.errors import CursorGone
-from restante.inbox import browse
-from restante.inbox.lifecycle import Gate
+from restante.inbox import read
+from restante.lifecycle import Gate
 from tests.factories import Event, Mailbox, pass_time
 from tests.races.players import Player, stop_after, stop_before
 from tests.races.verbs import archiving, claiming, raising_the_floor, reading
@@ -24,7 +24,7 @@ def old(mail: Mailbox) -> Mailbox:
     return mail
 
 
-def sequences(page: browse.Page) -> list[int]:
+def sequences(page: read.Page) -> list[int]:
     return [orjson.loads(e)["sequence_number"] for e in page.events]
 
 
@@ -33,7 +33,7 @@ def sequences(page: browse.Page) -> list[int]:
 def test_a_purge_while_reading_is_told(
     old: Mailbox, monkeypatch: pytest.MonkeyPatch, place: str, when
 ) -> None:
-    with when(monkeypatch, browse, place) as stop:
+    with when(monkeypatch, read, place) as stop:
         reader = Player(old.database, reading(old, after_cursor=0))
         stop.wait_until_reached()
         assert old.retain() == 3
@@ -46,7 +46,7 @@ def test_a_purge_while_reading_is_told(
 def test_a_reader_without_a_cursor_begins_at_the_new_floor(
     old: Mailbox, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    with stop_before(monkeypatch, browse, "_choose") as stop:
+    with stop_before(monkeypatch, read, "_choose") as stop:
         reader = Player(old.database, reading(old))
         stop.wait_until_reached()
         old.retain()

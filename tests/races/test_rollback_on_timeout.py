@@ -13,13 +13,13 @@ from contextvars import copy_context
 import pytest
 from sqlalchemy.orm import Session
 
-from restante.inbox.idempotency import keep, replay
-from restante.inbox.place import lock_inboxes
-from restante.inbox.publish import write
-from restante.storage.base import metadata
+from restante.inbox.publishing.append import lock_inboxes
+from restante.inbox.publishing.idempotency import keep, replay
+from restante.inbox.publishing.publish import write
 from restante.storage.engine import make_engine
-from restante.storage.together import Spoilt, run_together
+from restante.storage.mysql.group_commit import Spoilt, run_together
 from restante.storage.transaction import Database
+from restante.storage.types import metadata
 from tests.factories import Tenant, make_tenant, pass_time
 from tests.races.players import Player
 from tests.races.verbs import publishing, scavenging

@@ -9,9 +9,8 @@ import pytest
 
 from restante.errors import StaleClaim
 from restante.inbox import timers
-from restante.inbox.lifecycle import Gate
-from restante.inbox.orders import Reject
-from restante.inbox.settle import settle_one
+from restante.inbox.leasing.settle import Reject, settle_one
+from restante.lifecycle import Gate
 from tests.factories import Event, Mailbox
 from tests.races.players import Player, stop_before
 from tests.races.verbs import acking, cancelling, later, releasing, renewing, scavenging

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from restante.inbox.lifecycle import Gate
+from restante.lifecycle import Gate
 from tests.factories import Mailbox, Tenant, pass_time
 from tests.races.players import Player, at_once
 from tests.races.verbs import acking, claiming, ids, publishing, releasing

@@ -11,10 +11,10 @@ from sqlalchemy import text
 from sqlalchemy.orm import Session
 
 from restante.errors import NotFound, OutcomeUnknown, StaleClaim
-from restante.inbox.lifecycle import Gate
-from restante.inbox.publish import publish, write
+from restante.inbox.publishing.publish import publish, write
+from restante.lifecycle import Gate
 from restante.storage.clock import database_now
-from restante.storage.together import Outcome, Spoilt, Work, run_together
+from restante.storage.mysql.group_commit import Outcome, Spoilt, Work, run_together
 from restante.storage.transaction import Database, Repeat
 from tests.factories import Event, Mailbox, Tenant
 from tests.races.players import Player

@@ -8,14 +8,14 @@ from typing import Any
 
 from sqlalchemy.orm import Session
 
-from restante.identity.scopes import Verb
-from restante.inbox import cancel, quarantine, retention, timers
-from restante.inbox.browse import ReadRequest, read_page
-from restante.inbox.claim import Claimed, ClaimRequest, claim
+from restante.inbox import cancel, retention, timers
 from restante.inbox.failures import Failure
-from restante.inbox.orders import Ack, Release, Renew
-from restante.inbox.publish import publish
-from restante.inbox.settle import settle_one
+from restante.inbox.leasing.claim import Claimed, ClaimRequest, claim
+from restante.inbox.leasing.settle import Ack, Release, Renew, settle_one
+from restante.inbox.publishing.publish import publish
+from restante.inbox.read import ReadRequest, read_page
+from restante.permissions.scopes import Verb
+from restante.quarantine import redrive
 from restante.storage.transaction import Database
 from tests.factories import Event, Mailbox
 
@@ -53,7 +53,7 @@ def cancelling(mail: Mailbox, event_id: bytes) -> Work:
 
 
 def redriving(mail: Mailbox, event_id: bytes) -> Work:
-    return lambda session: quarantine.redrive(
+    return lambda session: redrive.redrive(
         session, mail.tenant.id, event_id, actor="opr_x", reason="mended"
     )
 

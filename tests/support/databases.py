@@ -10,12 +10,12 @@ import pymysql
 from sqlalchemy import Engine, NullPool, create_engine, event
 from sqlalchemy.engine import make_url
 
-from command_line import MIGRATIONS
 from restante.storage.engine import make_engine
 from restante.storage.tables import metadata
 from restante.storage.transaction import Database
+from restante_server import migrate
+from restante_server.app_root import MIGRATIONS
 from tests.support.session import known_url
-from workers import migrate
 
 
 class TestDatabase(Database):

@@ -16,7 +16,7 @@ from textwrap import indent
 
 import pymysql
 
-from restante.storage.members import what_it_lacks
+from restante.storage.mysql.failover import what_it_lacks
 from tests.support import mysql
 from tests.support.ports import free_port
 from tests.support.servers import START_SECONDS, Server, start

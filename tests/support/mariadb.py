@@ -13,9 +13,14 @@ PACKAGES = ("mariadb-server-core", "mariadb-client-core")
 PROGRAMS = ("mariadbd", "mariadb-install-db")
 
 
+def is_installed() -> bool:
+    """Return whether the machine has a MariaDB server."""
+    return all(map(on_path, PROGRAMS))
+
+
 def ensure() -> None:
     """Have MariaDB on the machine, installing it if this is root on a Debian-like system."""
-    if not all(map(on_path, PROGRAMS)):
+    if not is_installed():
         install(*PACKAGES)
 
 

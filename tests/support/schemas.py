@@ -8,8 +8,8 @@ from pathlib import Path
 
 from sqlalchemy import Engine, text
 
-from command_line import MIGRATIONS
-from restante.storage import schema
+from restante.storage import migrate
+from restante_server.app_root import MIGRATIONS
 
 # It changes the busiest tables, and its data statements give wrong results if they run twice.
 NEXT_MIGRATION = """
@@ -42,7 +42,7 @@ def upgrade():
 def write_next_release(folder: Path, source: str = NEXT_MIGRATION) -> Path:
     """Copy the migrations into `folder`, add one more, and return the new migrations folder."""
     migrations = Path(shutil.copytree(MIGRATIONS, folder / "migrations"))
-    head = schema.newest(MIGRATIONS)
+    head = migrate.newest(MIGRATIONS)
     revision = f"{int(head) + 1:04}"
     script = source.format(revision=revision, down_revision=head)
     (migrations / "versions" / f"{revision}_next_release.py").write_text(script)

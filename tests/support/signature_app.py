@@ -18,13 +18,12 @@ from typing import Any
 from gunicorn.app.base import BaseApplication
 from gunicorn.workers.ggevent import GeventWorker
 
-from blueprints.problems import kind_of
-from blueprints.signatures import message_of
-from blueprints.unread import answer
+from blueprints.api.auth import message_of
+from blueprints.api.problems import answer, kind_of
+from restante.auth.signatures.verify import Spending, verify
 from restante.errors import RestanteError
-from restante.identity.signatures.verification import Spending, verify
+from restante_server.serving.worker import Worker
 from tests.vectors import rfc9421 as vectors
-from workers.worker import Worker
 
 
 class Bare(Worker):

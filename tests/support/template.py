@@ -36,9 +36,15 @@ from typing import Any
 from tests.support.processes import die_with_parent
 
 MOST_BYTES = 1 << 20
-PROGRAM = ("commands",)
-SERVING = ("gunicorn.arbiter", "gunicorn.glogging", "app", "workers.runtime", "workers.worker")
-"""What `workers.serving` imports; itself it reads the settings at once."""
+PROGRAM = ("restante_server.cli.main",)
+SERVING = (
+    "gunicorn.arbiter",
+    "gunicorn.glogging",
+    "app",
+    "restante_server.jobs.runtime",
+    "restante_server.serving.worker",
+)
+"""What `restante_server.serving.application` imports; itself it reads the settings at once."""
 
 
 def imported(modules: Sequence[str]) -> None:
@@ -104,7 +110,7 @@ def _become(argv: list[str], env: dict[str, str], cwd: str, stdout: str, stderr:
     try:
         if SERVES:
             os.execve = _go_on  # type: ignore[assignment]  # it returns
-        importlib.import_module("commands").main(prog_name=argv[0])
+        importlib.import_module("restante_server.cli.main").main(prog_name=argv[0])
         code = 0
     except SystemExit as end:
         code = end.code if isinstance(end.code, int) else int(end.code is not None)
@@ -117,7 +123,7 @@ def _become(argv: list[str], env: dict[str, str], cwd: str, stdout: str, stderr:
 
 
 def _go_on(_program: str, argv: Sequence[str], env: Mapping[str, str]) -> None:
-    """Instead of a fresh interpreter for `python -m workers.serving`: this one is as fresh."""
+    """Run the `python -m` module of `argv` in this fresh process, instead of a new interpreter."""
     module, *options = argv[argv.index("-m") + 1 :]
     os.environ.clear()
     os.environ.update(env)

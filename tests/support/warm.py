@@ -17,7 +17,7 @@ from jinja2.bccache import Bucket, BytecodeCache
 from sqlalchemy import Engine, engine_from_config, event
 from werkzeug.routing.rules import Rule
 
-from restante.egress.dial import tls_context
+from restante.egress.connection import tls_context
 from restante.storage.engine import configure_engine
 from tests.support.databases import do_not_flush
 
@@ -40,9 +40,9 @@ def share_what_is_compiled() -> None:
     patch = pytest.MonkeyPatch()
     patch.setattr(Flask, "jinja_options", {**Flask.jinja_options, "bytecode_cache": _Templates()})
     patch.setattr(Rule, "compile", _compiled_once(Rule.compile))
-    patch.setattr("extensions.db._make_engine", _shared_engine)
-    patch.setattr("extensions.configure_engine", cache(_configure_unflushed))
-    patch.setattr("workers.egress.tls_context", cache(tls_context))
+    patch.setattr("restante_server.extensions.db._make_engine", _shared_engine)
+    patch.setattr("restante_server.extensions.configure_engine", cache(_configure_unflushed))
+    patch.setattr("restante_server.extensions.tls_context", cache(tls_context))
 
 
 _engines: dict[tuple[object, object], Engine] = {}

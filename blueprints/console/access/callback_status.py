@@ -11,10 +11,9 @@ from datetime import datetime, timedelta
 from enum import StrEnum
 
 from blueprints.console.filters import duration
-from restante.webhooks.callbacks import AddressClass, Callback
+from restante.webhooks.approval import AGAIN_AFTER
+from restante.webhooks.callbacks import AddressClass, Callback, Status
 from restante.webhooks.challenge import CALL_SECONDS
-from restante.webhooks.judging import AGAIN_AFTER
-from restante.webhooks.states import Status
 
 STATUS_LABELS = {
     Status.PENDING_APPROVAL: "waits for approval",

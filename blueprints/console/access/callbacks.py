@@ -10,7 +10,7 @@ from urllib.parse import urlsplit
 
 from flask import Blueprint, Response, request, url_for
 
-from blueprints.changed import Affects
+from blueprints.api.call import Affects
 from blueprints.console.access.callback_status import (
     CHALLENGE_FAILURES,
     build_lifecycle,
@@ -29,7 +29,7 @@ from blueprints.console.layout import render_page
 from blueprints.console.quarantine.filter import INVALID_CHOICE
 from blueprints.console.responses import redirect
 from blueprints.console.user import current_user
-from extensions import house, run_in_db_session
+from restante.accounts.names import called
 from restante.audit.listing import list_entries
 from restante.errors import (
     CallbackConflict,
@@ -39,20 +39,18 @@ from restante.errors import (
     RestanteError,
     ValidationFailed,
 )
-from restante.identity.called import called
-from restante.identity.roles import Right
-from restante.inbox.inbox_list import MOST, read_inbox
-from restante.inbox.lifecycle import Status as EventStatus
+from restante.lifecycle import Status as EventStatus
+from restante.permissions.roles import Right
+from restante.reporting.inboxes import MOST, read_inbox
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.transaction import Session
 from restante.webhooks.approval import REASON_CHARACTERS, decide
-from restante.webhooks.attempts_list import list_attempts
-from restante.webhooks.callbacks import Callback, Mode, read_one
-from restante.webhooks.reviewing import list_for_review
-from restante.webhooks.secret_rotation import rotate_secret
-from restante.webhooks.standing import standings
-from restante.webhooks.states import Status, Step
+from restante.webhooks.attempts import list_attempts
+from restante.webhooks.callbacks import Callback, Mode, Status, Step, list_for_review, read_one
+from restante.webhooks.scheduler import standings
+from restante.webhooks.secrets import rotate_secret
+from restante_server.extensions import house, run_in_db_session
 
 blueprint = Blueprint("callbacks", __name__)
 

@@ -9,12 +9,12 @@ from blueprints.console.guard import permission_required
 from blueprints.console.layout import render_page
 from blueprints.console.responses import redirect
 from blueprints.console.user import current_user
-from extensions import house
+from restante.accounts.operators import Operator
+from restante.auth.login import members
 from restante.errors import ValidationFailed
-from restante.identity import members
-from restante.identity.operators import Operator
-from restante.identity.roles import RULES, Right, Role, Rule, may
+from restante.permissions.roles import RULES, Right, Role, Rule, may
 from restante.storage.transaction import Session
+from restante_server.extensions import house
 
 blueprint = Blueprint("members", __name__)
 

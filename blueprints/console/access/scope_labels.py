@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from restante.identity.grant_list import EVERY, Granted
-from restante.identity.scopes import ProjectScope, Scope, Verb
+from restante.accounts.grants import EVERY, Granted
+from restante.permissions.scopes import ProjectScope, Scope, Verb
 
 ABBREVIATIONS = {
     Verb.READ: "rd",

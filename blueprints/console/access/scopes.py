@@ -9,7 +9,7 @@ from typing import Any
 
 from flask import Blueprint, Response, request, url_for
 
-from blueprints.changed import Affects
+from blueprints.api.call import Affects
 from blueprints.console.access.scope_labels import (
     ABBREVIATIONS,
     BUILTIN_TEMPLATES,
@@ -21,28 +21,30 @@ from blueprints.console.guard import permission_required
 from blueprints.console.layout import render_page
 from blueprints.console.responses import redirect
 from blueprints.console.user import current_user
-from extensions import htmx
-from restante.audit.actions import Action
-from restante.audit.listing import Recorded, list_entries
-from restante.errors import NotFound, ValidationFailed
-from restante.identity.administrators import Administrator
-from restante.identity.called import called
-from restante.identity.grant_changes import (
+from restante.accounts.clients import MachineStatus, find_machine, read_machine
+from restante.accounts.grants import (
+    EVERY,
     MOST_CHANGES,
     REASON_CHARACTERS,
     Change,
+    Granted,
     change_grants,
+    grants_of,
+    list_granted,
     read_change,
 )
-from restante.identity.grant_list import EVERY, Granted, list_granted
-from restante.identity.grants import grants_of
-from restante.identity.machine_list import MachineStatus, find_machine, read_machine
-from restante.identity.principal import PrincipalKind
-from restante.identity.projects import projects_of
-from restante.identity.roles import Right
-from restante.identity.scopes import ProjectScope, Verb, parse_scope
-from restante.inbox.grant_effects import AGENTS, COUNTED, effects_of
+from restante.accounts.names import called
+from restante.accounts.operators import Administrator
+from restante.accounts.projects import projects_of
+from restante.audit.entries import Action
+from restante.audit.listing import Recorded, list_entries
+from restante.errors import NotFound, ValidationFailed
+from restante.permissions.principal import PrincipalKind
+from restante.permissions.roles import Right
+from restante.permissions.scopes import ProjectScope, Verb, parse_scope
+from restante.reporting.grant_impact import AGENTS, COUNTED, effects_of
 from restante.storage.transaction import Session
+from restante_server.extensions import htmx
 
 blueprint = Blueprint("scopes", __name__)
 

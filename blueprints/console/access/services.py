@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from flask import Blueprint, Response, request, url_for
 from werkzeug.datastructures import MultiDict
 
-from blueprints.changed import Affects
+from blueprints.api.call import Affects
 from blueprints.console.forms import (
     ALREADY_SUBMITTED,
     field_errors,
@@ -19,24 +19,23 @@ from blueprints.console.guard import permission_required
 from blueprints.console.layout import render_page
 from blueprints.console.responses import redirect
 from blueprints.console.user import current_user
-from extensions import house
-from restante.bridges.push_credentials import MAX_LIVE
-from restante.errors import TooManyKeys, ValidationFailed
-from restante.identity.grants import grants_of
-from restante.identity.machine_credentials import (
+from restante.accounts.clients import MachineStatus, list_machines, read_machine, set_status
+from restante.accounts.grants import grants_of
+from restante.accounts.services import enrol_service
+from restante.auth.credentials import (
     MOST_PUBLIC_KEYS,
     MOST_SECRETS,
     add_secret,
     list_credentials,
     revoke_credential,
 )
-from restante.identity.machine_list import MachineStatus, list_machines, read_machine
-from restante.identity.machine_status import set_status
-from restante.identity.principal import PrincipalKind
-from restante.identity.roles import Right
-from restante.identity.scopes import TenantScope
-from restante.identity.service_enrolment import enrol_service
+from restante.bridges.push_credentials import MAX_LIVE
+from restante.errors import TooManyKeys, ValidationFailed
+from restante.permissions.principal import PrincipalKind
+from restante.permissions.roles import Right
+from restante.permissions.scopes import TenantScope
 from restante.storage.transaction import Session
+from restante_server.extensions import house
 
 blueprint = Blueprint("services", __name__)
 

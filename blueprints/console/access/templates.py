@@ -6,7 +6,7 @@ from typing import Any
 
 from flask import Blueprint, Response, request, url_for
 
-from blueprints.changed import Affects
+from blueprints.api.call import Affects
 from blueprints.console.access.scope_labels import ABBREVIATIONS, BUILTIN_TEMPLATES
 from blueprints.console.access.scopes import render_preview
 from blueprints.console.forms import field_errors
@@ -14,15 +14,11 @@ from blueprints.console.guard import permission_required
 from blueprints.console.layout import render_page
 from blueprints.console.responses import redirect
 from blueprints.console.user import current_user
-from restante.errors import NotFound, ValidationFailed
-from restante.identity.called import agent_called, called
-from restante.identity.grant_list import EVERY
-from restante.identity.grants import grants_of
-from restante.identity.machine_list import MachineStatus, read_machine
-from restante.identity.principal import PrincipalKind
-from restante.identity.projects import projects_of
-from restante.identity.roles import Right
-from restante.identity.scope_templates import (
+from restante.accounts.clients import MachineStatus, read_machine
+from restante.accounts.grants import EVERY, grants_of
+from restante.accounts.names import agent_called, called
+from restante.accounts.projects import projects_of
+from restante.accounts.scope_templates import (
     MOST_RULES,
     Rule,
     add_template,
@@ -31,7 +27,10 @@ from restante.identity.scope_templates import (
     remove_template,
     rules_like,
 )
-from restante.identity.scopes import Verb
+from restante.errors import NotFound, ValidationFailed
+from restante.permissions.principal import PrincipalKind
+from restante.permissions.roles import Right
+from restante.permissions.scopes import Verb
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.transaction import Session
 

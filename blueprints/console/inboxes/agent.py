@@ -7,7 +7,7 @@ from typing import Any
 
 from flask import Blueprint, Response, request, url_for
 
-from blueprints.changed import Affects
+from blueprints.api.call import Affects
 from blueprints.console.access.callbacks import callback_host
 from blueprints.console.access.scope_labels import build_cell
 from blueprints.console.guard import permission_required
@@ -15,28 +15,25 @@ from blueprints.console.json_format import MAX_DISPLAY_BYTES, format_json, with_
 from blueprints.console.layout import render_page
 from blueprints.console.responses import redirect
 from blueprints.console.user import current_user
-from extensions import house
+from restante.accounts.clients import Machine, MachineStatus, set_status
+from restante.accounts.grants import EVERY, Granted, grants_of
+from restante.accounts.names import called
+from restante.accounts.projects import projects_of
 from restante.audit.listing import list_entries
-from restante.coordination.assignment_list import COUNTED, count_held
-from restante.coordination.memory_browser import list_memory, read_value
+from restante.auth.credentials import list_credentials
 from restante.errors import NotFound
-from restante.identity.called import called
-from restante.identity.grant_list import EVERY, Granted
-from restante.identity.grants import grants_of
-from restante.identity.machine_credentials import list_credentials
-from restante.identity.machine_list import Machine, MachineStatus
-from restante.identity.machine_status import set_status
-from restante.identity.principal import PrincipalKind
-from restante.identity.projects import projects_of
-from restante.identity.roles import Right
-from restante.inbox.inbox_events import list_events
-from restante.inbox.inbox_list import MOST, InboxLine, read_inbox
-from restante.inbox.lifecycle import Status
-from restante.inbox.reachability import POLLS
-from restante.signals.stream_list import list_streams
-from restante.signals.streams import MOST_OF_AN_AGENT
+from restante.inbox.publishing.reachability import POLLS
+from restante.lifecycle import Status
+from restante.notifications.streams import MOST_OF_AN_AGENT
+from restante.permissions.principal import PrincipalKind
+from restante.permissions.roles import Right
+from restante.reporting.assignments import COUNTED, count_held
+from restante.reporting.events import list_events
+from restante.reporting.inboxes import MOST, InboxLine, list_streams, read_inbox
+from restante.reporting.memory import list_memory, read_value
 from restante.storage.transaction import Session
-from restante.webhooks.reviewing import list_for_review
+from restante.webhooks.callbacks import list_for_review
+from restante_server.extensions import house
 
 blueprint = Blueprint("agent", __name__)
 

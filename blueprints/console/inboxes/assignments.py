@@ -6,7 +6,7 @@ from urllib.parse import urlencode
 
 from flask import Blueprint, Response, request, url_for
 
-from blueprints.changed import Affects
+from blueprints.api.call import Affects
 from blueprints.console.forms import (
     InvalidInput,
     create_once,
@@ -20,20 +20,20 @@ from blueprints.console.quarantine.filter import INVALID_CHOICE, UNKNOWN_ID
 from blueprints.console.quarantine.redrive import MAX_REASON_LENGTH
 from blueprints.console.responses import redirect
 from blueprints.console.user import current_user
-from restante.coordination.assignment_list import (
+from restante.accounts.names import agent_called, called
+from restante.coordination.assignments import State
+from restante.coordination.reassign import OPEN, look
+from restante.coordination.reassign import reassign as reassign_assignment
+from restante.errors import EventFinal, ValidationFailed
+from restante.inbox.publishing.reachability import reach
+from restante.lifecycle import Status
+from restante.permissions.roles import Right
+from restante.reporting.assignments import (
     ORDER,
     cancel_assignment,
     list_assignments,
     read_assignment,
 )
-from restante.coordination.assignments import State
-from restante.coordination.reassigning import OPEN, look
-from restante.coordination.reassigning import reassign as reassign_assignment
-from restante.errors import EventFinal, ValidationFailed
-from restante.identity.called import agent_called, called
-from restante.identity.roles import Right
-from restante.inbox.lifecycle import Status
-from restante.inbox.reachability import reach
 from restante.storage.ids import Prefix, decode_id, encode_id
 from restante.storage.transaction import Session
 

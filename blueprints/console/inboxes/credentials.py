@@ -7,22 +7,22 @@ from typing import Any
 
 from flask import Blueprint, Response, request, url_for
 
-from blueprints.changed import Affects
+from blueprints.api.call import Affects
 from blueprints.console.forms import ALREADY_SUBMITTED, new_form_key, previous_result, save_result
 from blueprints.console.guard import permission_required
 from blueprints.console.inboxes.agent import load_inbox, render_agent_page
 from blueprints.console.responses import redirect
 from blueprints.console.user import current_user
-from restante.errors import TooManyKeys, ValidationFailed
-from restante.identity.machine_credentials import (
+from restante.auth.credentials import (
     MOST_SECRETS,
     add_key,
     add_secret,
     list_credentials,
     revoke_credential,
 )
-from restante.identity.principal import PrincipalKind
-from restante.identity.roles import Right
+from restante.errors import TooManyKeys, ValidationFailed
+from restante.permissions.principal import PrincipalKind
+from restante.permissions.roles import Right
 from restante.storage.transaction import Session
 
 blueprint = Blueprint("credentials", __name__)

@@ -9,7 +9,7 @@ from urllib.parse import urlencode
 
 from flask import Blueprint, Response, make_response, request, url_for
 
-from blueprints.changed import Affects
+from blueprints.api.call import Affects
 from blueprints.console.forms import INVALID_DATETIME, parse_datetime
 from blueprints.console.guard import deny, permission_required
 from blueprints.console.inboxes.timeline import build_timeline, find_replacement
@@ -19,21 +19,28 @@ from blueprints.console.quarantine.filter import INVALID_CHOICE, TIME_RANGES, UN
 from blueprints.console.quarantine.redrive import MAX_REASON_LENGTH
 from blueprints.console.responses import add_security_headers, redirect
 from blueprints.console.user import current_user
+from restante.accounts.names import agent_called, called
+from restante.accounts.projects import projects_of
+from restante.accounts.tenants import redacted_for
 from restante.coordination.assignments import TYPE as ASSIGNED
 from restante.errors import EventFinal, NotFound, RepublishRefused, RestanteError
-from restante.identity.called import agent_called, called
-from restante.identity.principal import Project
-from restante.identity.projects import projects_of
-from restante.identity.roles import Right, RightMissing
-from restante.identity.tenant_settings import redacted_for
 from restante.inbox.cancel import cancel_for
-from restante.inbox.escalation_list import list_unread
-from restante.inbox.event_list import EXAMINED, INBOXES, EventPage, Wanted, list_tenant_events
-from restante.inbox.inspection import Content, Inspected, inspect, read_content, read_payload
-from restante.inbox.lifecycle import FINAL, Status
-from restante.inbox.thread import Threaded, thread_of
-from restante.inbox.triage.listing import COUNTED, count_of_cause
-from restante.inbox.triage.republish import republish
+from restante.lifecycle import FINAL, Status
+from restante.permissions.principal import Project
+from restante.permissions.roles import Right, RightMissing
+from restante.quarantine.listing import COUNTED, count_of_cause
+from restante.quarantine.republish import republish
+from restante.reporting.escalations import list_unread
+from restante.reporting.event_detail import (
+    Content,
+    Inspected,
+    Threaded,
+    inspect,
+    read_content,
+    read_payload,
+    thread_of,
+)
+from restante.reporting.events import EXAMINED, INBOXES, EventPage, Wanted, list_tenant_events
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, decode_id, encode_id
 from restante.storage.transaction import Session

@@ -10,7 +10,7 @@ from urllib.parse import urlencode
 from flask import Blueprint, Response, request, url_for
 from werkzeug.datastructures import MultiDict
 
-from blueprints.changed import Affects
+from blueprints.api.call import Affects
 from blueprints.console.access.scope_labels import build_cell
 from blueprints.console.charts import sparkline
 from blueprints.console.forms import InvalidInput, join_errors
@@ -20,21 +20,27 @@ from blueprints.console.layout import render_page
 from blueprints.console.quarantine.filter import INVALID_CHOICE
 from blueprints.console.responses import redirect
 from blueprints.console.user import current_user
-from restante.identity.agent_settings import pause_agent
-from restante.identity.grant_list import EVERY
-from restante.identity.machine_list import MachineStatus
-from restante.identity.machine_status import set_status
-from restante.identity.principal import PrincipalKind
-from restante.identity.projects import projects_of
-from restante.identity.roles import Right
-from restante.inbox.inbox_events import list_events
-from restante.inbox.inbox_list import LIVE, MOST, read_inbox
-from restante.inbox.inbox_narrowing import FULL, Which
-from restante.inbox.inbox_table import By, InboxPage, list_inboxes
-from restante.inbox.lifecycle import Status
-from restante.inbox.reachability import POLLS
+from restante.accounts.agents import pause_agent
+from restante.accounts.clients import MachineStatus, set_status
+from restante.accounts.grants import EVERY
+from restante.accounts.projects import projects_of
+from restante.inbox.publishing.reachability import POLLS
 from restante.inbox.read_marks import read_positions
-from restante.sampling.inbox_history import SLOT, SLOTS, trails
+from restante.lifecycle import Status
+from restante.permissions.principal import PrincipalKind
+from restante.permissions.roles import Right
+from restante.reporting.events import list_events
+from restante.reporting.inboxes import (
+    FULL,
+    LIVE,
+    MOST,
+    By,
+    InboxPage,
+    Which,
+    list_inboxes,
+    read_inbox,
+)
+from restante.stats.inbox_history import SLOT, SLOTS, trails
 from restante.storage.transaction import Session
 
 blueprint = Blueprint("inboxes", __name__)

@@ -4,16 +4,16 @@ from __future__ import annotations
 
 from flask import Blueprint, Response, request
 
-from blueprints.changed import Affects
+from blueprints.api.call import Affects
 from blueprints.console.guard import permission_required
 from blueprints.console.json_format import MAX_DISPLAY_BYTES, indent_start, split_lines
 from blueprints.console.layout import render_page
 from blueprints.console.user import current_user
-from restante.coordination.room_list import list_heads, list_rooms, read_contents, read_room
+from restante.accounts.names import called
+from restante.accounts.tenants import redacted_for
 from restante.coordination.rooms import members_of
-from restante.identity.called import called
-from restante.identity.roles import Right
-from restante.identity.tenant_settings import redacted_for
+from restante.permissions.roles import Right
+from restante.reporting.rooms import list_heads, list_rooms, read_contents, read_room
 from restante.storage.ids import Prefix, decode_id, encode_id
 from restante.storage.transaction import Session
 

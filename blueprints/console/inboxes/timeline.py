@@ -9,8 +9,8 @@ from datetime import datetime, timedelta
 from itertools import groupby, pairwise
 from typing import Any
 
-from restante.inbox.inspection import Inspected
-from restante.inbox.lifecycle import Status
+from restante.lifecycle import Status
+from restante.reporting.event_detail import Inspected
 
 _CORRECTED = re.compile(r"corrected by (evt_[0-9a-f]{32}): ")
 _ICON_AND_TITLE = {

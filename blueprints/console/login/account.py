@@ -7,8 +7,8 @@ from flask import Blueprint, Response, url_for
 from blueprints.console.guard import login_required
 from blueprints.console.responses import redirect, render
 from blueprints.console.user import current_user
-from restante.identity.roles import Right
-from restante.identity.sessions import list_sessions, revoke_others, revoke_session
+from restante.auth.login.sessions import list_sessions, revoke_others, revoke_session
+from restante.permissions.roles import Right
 from restante.storage.clock import database_now
 from restante.storage.transaction import Session
 

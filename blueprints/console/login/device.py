@@ -12,16 +12,14 @@ from blueprints.console.access.scope_labels import describe_scope
 from blueprints.console.guard import permission_required
 from blueprints.console.responses import render
 from blueprints.console.user import current_user
+from restante.auth.oauth.device_approval import Device, as_shown, choices, look_up, review
+from restante.auth.oauth.device_approval import approve as approve_device
+from restante.auth.oauth.device_approval import deny as deny_device
+from restante.auth.oauth.refresh_tokens import FAMILY_LIFETIME
 from restante.errors import NotFound
-from restante.identity.device_review import choices, review
-from restante.identity.devices import Device, look_up
-from restante.identity.devices import approve as approve_device
-from restante.identity.devices import deny as deny_device
-from restante.identity.logins import FAMILY_LIFETIME
-from restante.identity.requested_scopes import InvalidScope
-from restante.identity.roles import Right
-from restante.identity.scopes import parse_scope
-from restante.identity.user_codes import as_shown
+from restante.permissions.roles import Right
+from restante.permissions.scopes import parse_scope
+from restante.permissions.token_scopes import InvalidScope
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, decode_id
 from restante.storage.transaction import Session

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from flask import Blueprint, Response, request, url_for
 from werkzeug.exceptions import MethodNotAllowed, NotFound
 
-from blueprints.access import public, states
+from blueprints.api.auth import public, states
 from blueprints.console.cookies import (
     NEXT_COOKIE,
     SESSION_COOKIE,
@@ -25,11 +25,10 @@ from blueprints.console.cookies import (
 from blueprints.console.guard import check_host, check_public_request
 from blueprints.console.responses import redirect, render, url_after_sign_in
 from blueprints.console.user import anonymous_origin
-from extensions import house
-from restante.identity.oidc.arrivals import Fault, TurnedAway, Why
-from restante.identity.oidc.entrance import Entrance, Returned, Visit
-from restante.identity.oidc.journeys import Lost
-from restante.identity.oidc.people import Stranger
+from restante.auth.login.oidc_flow import Entrance, Returned, Visit
+from restante.auth.login.oidc_state import Lost
+from restante.auth.login.oidc_users import Fault, Stranger, TurnedAway, Why
+from restante_server.extensions import house
 
 blueprint = Blueprint("oidc", __name__)
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from flask import Blueprint, Response, request, url_for
 
-from blueprints.access import public, states
+from blueprints.api.auth import public, states
 from blueprints.console.cookies import (
     NEXT_COOKIE,
     SESSION_COOKIE,
@@ -24,13 +24,12 @@ from blueprints.console.responses import (
     url_after_sign_in,
 )
 from blueprints.console.user import anonymous_origin, current_user
-from extensions import house, run_in_db_session
-from restante.identity.failed_attempts import refuse_guessers
-from restante.identity.oidc.arrivals import go_on_as, other_operators
-from restante.identity.sessions import end_session
-from restante.identity.sign_in import limited, sign_in_by_link
-from restante.identity.sign_in_links import Refusal, Refused, look_at_link
+from restante.auth.login.links import Refusal, Refused, limited, look_at_link, sign_in_by_link
+from restante.auth.login.oidc_users import go_on_as, other_operators
+from restante.auth.login.sessions import end_session
+from restante.auth.rate_limits import refuse_guessers
 from restante.storage.transaction import Session
+from restante_server.extensions import house, run_in_db_session
 
 blueprint = Blueprint("sign_in", __name__)
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from flask import Blueprint, Response, request, url_for
 
-from blueprints.access import signed_in, states
+from blueprints.api.auth import signed_in, states
 from blueprints.console.cookies import SESSION_COOKIE, VISITOR_COOKIE, read_cookie, set_cookie
 from blueprints.console.guard import check_public_request, find_sudo_form, login_required
 from blueprints.console.login.oidc import redirect_to_provider
@@ -19,13 +19,12 @@ from blueprints.console.responses import (
     url_with_next,
 )
 from blueprints.console.user import current_user
-from extensions import house
+from restante.auth.login.drafts import read_draft
+from restante.auth.login.links import Refused, prove_by_link
+from restante.auth.login.sessions import Method
 from restante.errors import NotFound
-from restante.identity.drafts import read_draft
-from restante.identity.sessions import Method
-from restante.identity.sign_in import prove_by_link
-from restante.identity.sign_in_links import Refused
 from restante.storage.transaction import Session
+from restante_server.extensions import house
 
 blueprint = Blueprint("sudo", __name__)
 

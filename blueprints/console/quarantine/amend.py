@@ -11,8 +11,8 @@ from typing import Any
 import orjson
 from flask import Blueprint, Response, request, url_for
 
-from blueprints.body_limits import BodyLimit
-from blueprints.changed import Affects
+from blueprints.api.body_limits import BodyLimit
+from blueprints.api.call import Affects
 from blueprints.console.drafts import DRAFT_FIELD, load_triage_form, save_triage_form
 from blueprints.console.forms import create_once, new_form_key, previous_result
 from blueprints.console.guard import deny, permission_required
@@ -34,20 +34,19 @@ from blueprints.console.quarantine.redrive import (
 )
 from blueprints.console.responses import redirect
 from blueprints.console.user import current_user
-from extensions import house
+from restante.accounts.names import called
+from restante.accounts.operators import Administrator
 from restante.errors import NotFound, RestanteError, ValidationFailed
-from restante.identity.administrators import Administrator
-from restante.identity.called import called
-from restante.identity.roles import Right, RightMissing
-from restante.inbox.inspection import Inspected, inspect, read_patched, read_payload
 from restante.inbox.json_text import DEEPEST, NESTED
-from restante.inbox.lifecycle import Status
-from restante.inbox.merge_patch import named_twice
-from restante.inbox.triage import jobs
-from restante.inbox.triage.jobs import Action, Job, Order, SelectionChanged
-from restante.inbox.triage.patching import NotPatched, check_may_write
+from restante.lifecycle import Status
+from restante.permissions.roles import Right, RightMissing
+from restante.quarantine import jobs
+from restante.quarantine.amend import NotPatched, check_may_write, named_twice
+from restante.quarantine.jobs import Action, Job, Order, SelectionChanged
+from restante.reporting.event_detail import Inspected, inspect, read_patched, read_payload
 from restante.storage.ids import Prefix, decode_id, encode_id
 from restante.storage.transaction import Session
+from restante_server.extensions import house
 
 blueprint = Blueprint("amend", __name__)
 

@@ -16,10 +16,10 @@ from flask import url_for
 from werkzeug.datastructures import MultiDict
 
 from blueprints.console.forms import INVALID_DATETIME, InvalidInput, join_errors, parse_datetime
-from restante.identity.administrators import Administrator
-from restante.identity.called import agent_called
-from restante.identity.projects import projects_of
-from restante.inbox.triage.selection import Filter
+from restante.accounts.names import agent_called
+from restante.accounts.operators import Administrator
+from restante.accounts.projects import projects_of
+from restante.quarantine.selection import Filter
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, decode_id
 from restante.storage.transaction import Session

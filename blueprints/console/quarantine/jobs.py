@@ -4,16 +4,16 @@ from __future__ import annotations
 
 from flask import Blueprint, Response, request, url_for
 
-from blueprints.changed import Affects
+from blueprints.api.call import Affects
 from blueprints.console.guard import permission_required
 from blueprints.console.layout import render_page
 from blueprints.console.responses import redirect
 from blueprints.console.user import current_user
-from restante.identity.called import called
-from restante.identity.roles import Right
-from restante.inbox.triage import jobs
-from restante.inbox.triage.job_list import list_jobs, stopped_by
-from restante.inbox.triage.under_way import under_way
+from restante.accounts.names import called
+from restante.permissions.roles import Right
+from restante.quarantine import jobs
+from restante.quarantine.jobs import list_jobs, stopped_by
+from restante.quarantine.progress import under_way
 from restante.storage.ids import Prefix, decode_id
 from restante.storage.transaction import Session
 

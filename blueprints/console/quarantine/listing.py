@@ -13,15 +13,14 @@ from blueprints.console.guard import permission_required
 from blueprints.console.layout import render_page
 from blueprints.console.quarantine.filter import REASON_LABELS, TIME_RANGES, parse_filter
 from blueprints.console.user import current_user
-from restante.identity.called import called
-from restante.identity.projects import projects_of
-from restante.identity.roles import Right
-from restante.inbox.triage.causes import GROUPS, list_groups
-from restante.inbox.triage.causes import LOOKED_AT as SCAN_LIMIT
-from restante.inbox.triage.job_list import list_jobs
-from restante.inbox.triage.listing import COUNTED, list_quarantined
-from restante.inbox.triage.trend import trends
-from restante.inbox.triage.under_way import under_way
+from restante.accounts.names import called
+from restante.accounts.projects import projects_of
+from restante.permissions.roles import Right
+from restante.quarantine.causes import GROUPS, list_groups, trends
+from restante.quarantine.causes import LOOKED_AT as SCAN_LIMIT
+from restante.quarantine.jobs import list_jobs
+from restante.quarantine.listing import COUNTED, list_quarantined
+from restante.quarantine.progress import under_way
 from restante.storage.transaction import Session
 
 blueprint = Blueprint("quarantine", __name__)

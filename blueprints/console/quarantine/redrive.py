@@ -7,8 +7,8 @@ from typing import Any
 from flask import Blueprint, Response, request, url_for
 from werkzeug.datastructures import MultiDict
 
-from blueprints.body_limits import BodyLimit
-from blueprints.changed import Affects
+from blueprints.api.body_limits import BodyLimit
+from blueprints.api.call import Affects
 from blueprints.console.drafts import (
     DRAFT_FIELD,
     TRIAGE_FORMS,
@@ -28,16 +28,16 @@ from blueprints.console.quarantine.filter import (
 from blueprints.console.quarantine.listing import CAUSE_COUNT_CAP
 from blueprints.console.responses import redirect
 from blueprints.console.user import current_user
+from restante.accounts.names import called
+from restante.accounts.operators import Administrator
 from restante.errors import ValidationFailed
-from restante.identity.administrators import Administrator
-from restante.identity.called import called
-from restante.identity.roles import Right
-from restante.inbox.inspection import inspect
-from restante.inbox.triage import jobs
-from restante.inbox.triage.causes import list_groups
-from restante.inbox.triage.jobs import Action, Job, Order, SelectionChanged
-from restante.inbox.triage.listing import COUNTED as EVENT_COUNT_CAP
-from restante.inbox.triage.under_way import under_way
+from restante.permissions.roles import Right
+from restante.quarantine import jobs
+from restante.quarantine.causes import list_groups
+from restante.quarantine.jobs import Action, Job, Order, SelectionChanged
+from restante.quarantine.listing import COUNTED as EVENT_COUNT_CAP
+from restante.quarantine.progress import under_way
+from restante.reporting.event_detail import inspect
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, decode_id, encode_id
 from restante.storage.transaction import Session

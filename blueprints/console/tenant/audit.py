@@ -24,19 +24,18 @@ from blueprints.console.responses import (
     no_content,
 )
 from blueprints.console.user import current_user
-from extensions import house
-from restante.audit.actions import Action
+from restante.accounts.names import called, id_called
+from restante.accounts.operators import Administrator
 from restante.audit.chain import record
-from restante.audit.entries import Entry
+from restante.audit.entries import Action, Entry
 from restante.audit.listing import EntryPage, Recorded, list_entries, read_entry
-from restante.audit.verification import Progress, begin_chain, verify_on
-from restante.identity.administrators import Administrator
-from restante.identity.called import called, id_called
-from restante.identity.roles import Right, may
-from restante.identity.sessions import resume_session
+from restante.audit.verify import Progress, begin_chain, verify_on
+from restante.auth.login.sessions import resume_session
 from restante.inbox.envelope import instant
-from restante.storage import page_token
+from restante.permissions.roles import Right, may
+from restante.storage import pagination
 from restante.storage.transaction import Session
+from restante_server.extensions import house
 
 blueprint = Blueprint("audit", __name__)
 
@@ -136,7 +135,7 @@ def verify(session: Session) -> Response:
     admin.require(Right.AUDIT_READ)
     token_scope = ("audit verification", admin.tenant_id.hex())
     progress = begin_chain(admin.tenant_id)
-    position = page_token.take(session, token_scope, request.args.get("from"))
+    position = pagination.take(session, token_scope, request.args.get("from"))
     if position is not None:
         number, last_hash, entries = position
         progress = Progress(
@@ -152,7 +151,7 @@ def verify(session: Session) -> Response:
     token = None
     if has_more:
         position = [progress.number, progress.last_hash.hex(), progress.entries]
-        token = page_token.give(session, token_scope, position)
+        token = pagination.give(session, token_scope, position)
     return render_page(
         "tenant/audit_verification.html",
         session,

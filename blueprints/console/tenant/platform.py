@@ -13,17 +13,17 @@ from blueprints.console.layout import render_page
 from blueprints.console.responses import redirect
 from blueprints.console.tenant.audit import ACTOR_LABELS, describe_entry
 from blueprints.console.user import current_user
-from extensions import house
 from restante import __version__
+from restante.accounts.names import called
+from restante.accounts.tenants import MOST, list_tenants, open_tenant
 from restante.audit.listing import list_entries
+from restante.auth.server_keys import ServerKey, live_keys
 from restante.errors import ValidationFailed
-from restante.identity.called import called
-from restante.identity.roles import Right
-from restante.identity.server_keys import ServerKey, live_keys
-from restante.identity.tenant_list import MOST, list_tenants, open_tenant
-from restante.sampling.upkeep import database_report, upkeep
+from restante.operations.status import database_report, upkeep
+from restante.permissions.roles import Right
 from restante.storage.clock import database_now
 from restante.storage.transaction import Session
+from restante_server.extensions import house
 
 blueprint = Blueprint("platform", __name__)
 

@@ -19,10 +19,9 @@ from blueprints.console.guard import permission_required
 from blueprints.console.layout import render_page
 from blueprints.console.responses import redirect
 from blueprints.console.user import current_user
-from restante.errors import RecipientRefused, ValidationFailed
-from restante.identity.administrators import Administrator
-from restante.identity.called import agent_called, called
-from restante.identity.project_settings import (
+from restante.accounts.names import agent_called, called
+from restante.accounts.operators import Administrator
+from restante.accounts.projects import (
     OPERATORS,
     OnQuarantine,
     ProjectSettings,
@@ -31,7 +30,8 @@ from restante.identity.project_settings import (
     list_projects,
     read_project,
 )
-from restante.identity.roles import Right
+from restante.errors import RecipientRefused, ValidationFailed
+from restante.permissions.roles import Right
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.transaction import Session
 

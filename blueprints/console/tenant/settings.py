@@ -19,17 +19,12 @@ from blueprints.console.guard import permission_required
 from blueprints.console.layout import render_page
 from blueprints.console.responses import redirect
 from blueprints.console.user import current_user
-from extensions import house
+from restante.accounts.projects import list_projects
+from restante.accounts.tenants import MOST_PENDING, TenantSettings, change_settings, read_settings
 from restante.errors import ValidationFailed
-from restante.identity.project_settings import list_projects
-from restante.identity.roles import Right
-from restante.identity.tenant_settings import (
-    MOST_PENDING,
-    TenantSettings,
-    change_settings,
-    read_settings,
-)
+from restante.permissions.roles import Right
 from restante.storage.transaction import Session
+from restante_server.extensions import house
 
 blueprint = Blueprint("settings", __name__)
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from sqlalchemy import Column, Index, String, Table
 
-from restante.storage.base import TABLE_OPTIONS, Hash, Id, Instant, Number, ascii_text, metadata
+from restante.storage.types import TABLE_OPTIONS, Hash, Id, Instant, Number, ascii_text, metadata
 
 # The end of one chain. Writers lock this row to append, and it comes last in the lock order.
 audit_chain = Table(

@@ -16,8 +16,8 @@ from typing import Any
 import trustme
 
 from restante.webhooks.secrets import response_to
-from tests.http.callbacks import SECRET, http
-from tests.unit.egress.servers import read_request
+from tests.blueprints.support.callbacks import SECRET, http
+from tests.restante.egress.servers import read_request
 
 TLS_PORTS = (443, 8443)
 OTHER_PORTS = (22, 25, 80, 6379, 9200, 11211)

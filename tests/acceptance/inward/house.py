@@ -10,16 +10,16 @@ from typing import Any
 import trustme
 from sqlalchemy import delete
 
+from restante.accounts.agents import create_agent
+from restante.accounts.projects import create_project
+from restante.accounts.services import create_service
+from restante.accounts.tenants import create_tenant
 from restante.errors import Overloaded
-from restante.identity.agents import create_agent
-from restante.identity.projects import create_project
-from restante.identity.services import create_service
-from restante.identity.tenants import create_tenant
 from restante.storage.ids import Prefix, encode_id
-from restante.storage.tables.callbacks import callback_challenge
+from restante.storage.tables.webhooks import callback_challenge
 from tests.acceptance.conftest import upgraded
 from tests.acceptance.stage import call, token_of
-from tests.http.callbacks import SECRET
+from tests.blueprints.support.callbacks import SECRET
 from tests.support.serving import Served
 
 OURS, OUR_ADDRESS = "inbox.example.org", "93.184.215.20"

@@ -73,7 +73,7 @@ def late_floor(retention: Any) -> None:
     def eat(self: Any, recipient_id: bytes) -> int:
         from sqlalchemy import select, update  # noqa: PLC0415 - not before the server wants it
 
-        from restante.storage.tables.inboxes import inbox  # noqa: PLC0415 - likewise
+        from restante.storage.tables.inbox import inbox  # noqa: PLC0415 - likewise
 
         of_it = inbox.c.recipient_id == recipient_id
 
@@ -120,11 +120,11 @@ def interleaved_requests(together: Any) -> None:
 
 
 BROKEN = {
-    "interleaved_requests": ("restante.storage.together", interleaved_requests),
-    "no_fence": ("restante.inbox.lifecycle", no_fence),
-    "commit_before_event": ("restante.inbox.publish", commit_before_event),
+    "interleaved_requests": ("restante.storage.mysql.group_commit", interleaved_requests),
+    "no_fence": ("restante.lifecycle", no_fence),
+    "commit_before_event": ("restante.inbox.publishing.publish", commit_before_event),
     "blind_scavenger": ("restante.inbox.timers", blind_scavenger),
-    "late_floor": ("workers.retention", late_floor),
+    "late_floor": ("restante_server.jobs.retention", late_floor),
 }
 
 

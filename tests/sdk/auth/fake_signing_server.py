@@ -10,11 +10,11 @@ from typing import Any
 
 import httpx2
 
-from blueprints.problems import kind_of
+from blueprints.api.problems import kind_of
+from restante.auth.signatures.base import Message
+from restante.auth.signatures.jwk import Algorithm, VerifyingKey
+from restante.auth.signatures.verify import Spending, verify
 from restante.errors import RestanteError
-from restante.identity.signatures.keys import Algorithm, VerifyingKey
-from restante.identity.signatures.message import Message
-from restante.identity.signatures.verification import Spending, verify
 
 AGENT = "agt_" + "1" * 32
 ORIGIN = "http://localhost:8000"

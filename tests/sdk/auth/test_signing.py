@@ -14,9 +14,8 @@ from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519, padding
 from cryptography.hazmat.primitives.asymmetric.utils import decode_dss_signature
 
-from restante.identity.signatures.base import signature_base
-from restante.identity.signatures.fields import read_signature
-from restante.identity.signatures.keys import Algorithm, VerifyingKey
+from restante.auth.signatures.base import read_signature, signature_base
+from restante.auth.signatures.jwk import Algorithm, VerifyingKey
 from restante_agent import AsyncClient, Client, Conflict, SigningKey, Unauthenticated
 from restante_agent.auth.signing import Signer, signature_headers
 from tests.sdk.auth.fake_signing_server import AGENT, DAY, ORIGIN, FakeSigningServer

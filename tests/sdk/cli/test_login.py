@@ -15,7 +15,7 @@ from typing import Any
 import httpx2
 import pytest
 
-from tests.console.html import Element, parse
+from tests.blueprints.console.support.html import Element, parse
 from tests.sdk.real_server import COMMAND, PROJECT, Server
 from tests.support.processes import Process
 from tests.support.waiting import wait_until

@@ -1,1 +1,0 @@
-"""What operators and their machines look at."""

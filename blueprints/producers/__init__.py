@@ -1,0 +1,6 @@
+"""The API for publishing events, posting to rooms and assigning work."""
+
+from blueprints.producers import a2a, assignments, publish, rooms
+from blueprints.producers.blueprint import coordination
+
+__all__ = ["a2a", "assignments", "coordination", "publish", "rooms"]

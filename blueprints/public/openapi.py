@@ -1,0 +1,480 @@
+"""The OpenAPI 3.1 document, made from the endpoints: /api/v1/openapi.json."""
+
+from __future__ import annotations
+
+import re
+from collections import defaultdict
+from collections.abc import Iterable
+from collections.abc import Set as AbstractSet
+from pathlib import Path
+from typing import Any
+
+from flask import Blueprint, Flask, Response, current_app
+from orjson import OPT_INDENT_2, dumps, loads
+from pydantic import BaseModel
+from pydantic.json_schema import models_json_schema
+
+from blueprints.api.auth import public, states
+from blueprints.api.cloud_events import BATCH, TOLD, CloudEvent, CloudEvents
+from blueprints.api.endpoint import Endpoint, endpoint_of
+from blueprints.api.problems import (
+    KINDS,
+    MEDIA_TYPE,
+    BodyTooLarge,
+    InternalError,
+    Kind,
+    MalformedJson,
+    UnsupportedMediaType,
+    problem_example,
+)
+from blueprints.api.schemas import CALLBACK_ID, KEY_ID, Problem
+from restante import __version__, errors
+from restante.auth.signatures import errors as refusals
+from restante.auth.signatures.verify import accept_signature
+from restante.bridges.cloud_events import MEDIA_TYPE as ONE
+from restante.permissions.scopes import TenantScope, Verb
+from restante_server.extensions import house
+
+# MERGED blueprints/openapi_answers
+# What an operation may be answered with: its own answer, and every problem there can be.
+
+PROBLEM = {"$ref": "#/components/schemas/Problem"}
+ALWAYS = (
+    errors.AmbiguousCredentials,
+    # of the nineteen problems of signed requests those that a caller meets first; /problems has all
+    refusals.DigestMismatch,
+    errors.Unauthenticated,
+    refusals.SignatureMissing,
+    refusals.SignatureUnknownKey,
+    refusals.SignatureInvalid,
+    errors.InsufficientScope,
+    errors.NotFound,
+    errors.ValidationFailed,
+    errors.RateLimited,
+    InternalError,
+    errors.Overloaded,
+    errors.OutcomeUnknown,
+)
+WITH_BODY = (MalformedJson, BodyTooLarge, UnsupportedMediaType)
+
+COMPONENT_HEADERS: dict[str, Any] = {
+    "X-Request-Id": {
+        "description": "That of the request, or one made here; it finds the request in the log.",
+        "schema": {"type": "string"},
+    },
+    "Restante-Version": {"description": "The version of the server.", "schema": {"type": "string"}},
+    "ETag": {
+        "description": "A validator: of a page a weak one, of a key of memory its version in quotes.",
+        "schema": {"type": "string", "pattern": '^(W/)?"'},
+    },
+    "Retry-After": {
+        "description": "How long to wait, in seconds.",
+        "schema": {"type": "integer", "minimum": 0},
+    },
+    "WWW-Authenticate": {
+        "description": "How to authenticate (RFC 6750).",
+        "schema": {"type": "string"},
+    },
+    "Accept-Signature": {
+        "description": "With a problem of the signature: what it has to cover (RFC 9421, section 5.1).",
+        "schema": {"type": "string"},
+    },
+    "Idempotency-Replayed": {
+        "description": "The answer is that of the first request with this key.",
+        "schema": {"type": "string", "enum": ["true"]},
+    },
+    "Allow": {"description": "The methods that the address takes.", "schema": {"type": "string"}},
+}
+
+
+def answers(endpoint: Endpoint, content: dict[str, Any]) -> dict[str, Any]:
+    """By status. `content`: schema and examples of the endpoint's own answer."""
+    elsewhere = {example for _, example in endpoint.other_statuses.values()}
+    found: dict[str, Any] = {
+        str(endpoint.status): {
+            "description": endpoint.answer.__doc__ or "",
+            "headers": headers(
+                *(["ETag"] if endpoint.revalidates or endpoint.conditional else []),
+                *(["Idempotency-Replayed"] if endpoint.creates else []),
+            ),
+            "content": _media(content, content["examples"].keys() - elsewhere),
+        }
+    }
+    for status, (description, example) in endpoint.other_statuses.items():
+        found[str(status)] = {
+            "description": description,
+            "headers": headers(),
+            "content": _media(content, {example}),
+        }
+    if endpoint.revalidates:
+        found["304"] = {
+            "description": "It is what is known.",
+            "headers": headers("ETag"),
+        }
+    body_errors = WITH_BODY if endpoint.body is not None else ()
+    return found | problem_responses((*body_errors, *endpoint.problems))
+
+
+def problem_responses(extra_errors: Iterable[type[errors.RestanteError]]) -> dict[str, Any]:
+    """Return the error responses by status: those of every operation, and `extra_errors`."""
+    kinds: dict[int, list[Kind]] = defaultdict(list)
+    for error in (*ALWAYS, *extra_errors):
+        if KINDS[error] not in kinds[KINDS[error].status]:
+            kinds[KINDS[error].status].append(KINDS[error])
+    return {str(status): problems(kinds[status]) for status in sorted(kinds)}
+
+
+def _media(content: dict[str, Any], names: AbstractSet[str]) -> dict[str, Any]:
+    shown = {name: example for name, example in content["examples"].items() if name in names}
+    return {"application/json": {**content, "examples": shown}}
+
+
+def problems(kinds: list[Kind]) -> dict[str, Any]:
+    """An answer that is one of these problems."""
+    told = {
+        401: ["WWW-Authenticate", "Accept-Signature"],
+        403: ["WWW-Authenticate"],
+        429: ["Retry-After"],
+        503: ["Retry-After"],
+    }
+    return {
+        "description": "; ".join(f"[{kind.slug}]({kind.type}): {kind.title}" for kind in kinds),
+        "headers": headers(*told.get(kinds[0].status, [])),
+        "content": {
+            MEDIA_TYPE: {
+                "schema": PROBLEM,
+                "examples": {
+                    kind.slug: {"$ref": f"#/components/examples/{kind.slug}"} for kind in kinds
+                },
+            }
+        },
+    }
+
+
+def headers(*names: str) -> dict[str, Any]:
+    """Those of every answer, and those named."""
+    return {
+        name: {"$ref": f"#/components/headers/{name}"}
+        for name in ("X-Request-Id", "Restante-Version", *names)
+    }
+
+
+def component_examples() -> dict[str, Any]:
+    """An example of each kind of problem, by its slug."""
+    return {
+        kind.slug: {"summary": kind.title, "value": problem_example(kind)}
+        for kind in KINDS.values()
+    }
+
+
+# MERGED blueprints/openapi_scopes
+# The scopes, as the document describes them (contract 4).
+
+_VERBS = {
+    Verb.READ: "Read the own inbox, its statistics and receipts, and subscribe to it, in the project.",
+    Verb.CLAIM: "Claim and settle events of the own inbox, in the project.",
+    Verb.PUBLISH: "Publish events to agents that have the project.",
+    Verb.MEMORY: "Write the agent's own memory in the project.",
+    Verb.CALLBACK: "Register callbacks for the own inbox, in the project.",
+    Verb.PEER_MEMORY: "Write the memory of other agents in the project, without reading it.",
+}
+_TENANT = {
+    TenantScope.AGENTS_READ: "Read agents, services and projects.",
+    TenantScope.AGENTS_WRITE: "Make and change agents, services and projects, and their credentials.",
+    TenantScope.GRANTS_READ: "Read grants.",
+    TenantScope.GRANTS_WRITE: "Change grants.",
+    TenantScope.CALLBACKS_READ: "Read callbacks.",
+    TenantScope.CALLBACKS_WRITE: "Approve, reject and suspend callbacks.",
+    TenantScope.QUARANTINE_READ: "Read the quarantine.",
+    TenantScope.QUARANTINE_WRITE: "Redrive and discard what is in quarantine.",
+    TenantScope.EVENTS_READ: "Read receipts of every event of the tenant.",
+    TenantScope.EVENTS_PUBLISH: "Publish in every project of the tenant.",
+    TenantScope.EVENTS_CANCEL: "Cancel any event of the tenant.",
+    TenantScope.MEMORY_WRITE: "Write the memory of every agent of the tenant.",
+    TenantScope.AUDIT_READ: "Read the audit log.",
+}
+
+SCOPES: dict[str, str] = {
+    **{f"agent:<project>:{verb}": text for verb, text in _VERBS.items()},
+    **{scope.value: text for scope, text in _TENANT.items()},
+}
+
+
+# MERGED blueprints/openapi
+
+blueprint = Blueprint("openapi", __name__)
+REFERENCE = "#/components/schemas/{model}"
+_KEPT = "restante_openapi"
+_CONVERTED = re.compile(r"<(?:\w+:)?(\w+)>")
+
+ABOUT = (
+    "Restante holds mail for agents that are not always there. An event is a row in its recipient's inbox; "
+    "a push "
+    "only says that something is there. The event is claimed under a lease, worked on, and settled.\n\n"
+    "Get a token at `/oauth/token`, subscribe, claim, settle. Bodies are JSON objects; unknown members and "
+    "numbers "
+    "out of range are refused, never bent to fit. Members may be added to answers: ignore what you do not "
+    "know.\n\n"
+    "A request may be signed besides (RFC 9421); in a tenant that wants it, agents have to sign what changes "
+    f"something: `{accept_signature(has_query=True)}` with `keyid` and `nonce` (16 to 128 characters, new "
+    "for each request), `@query` where there is one, `expires` at most 300 s after `created`, one signature "
+    "a request, and `Content-Digest` (RFC 9530) always, that of no content too. A signature that is there is "
+    "always verified. "
+    "A retry is signed anew."
+)
+
+
+@blueprint.get("/api/v1/openapi.json")
+@states(public("documentation"))
+def openapi() -> Response:
+    """The document."""
+    answer = Response(
+        dumps(document(current_app), option=OPT_INDENT_2), mimetype="application/json"
+    )
+    answer.headers["Cache-Control"] = "public, max-age=300"
+    return answer
+
+
+def document(app: Flask) -> dict[str, Any]:
+    """That of an application; made once."""
+    if _KEPT not in app.extensions:
+        app.extensions[_KEPT] = _build(app)
+    made: dict[str, Any] = app.extensions[_KEPT]
+    return made
+
+
+def endpoints(app: Flask) -> list[tuple[str, str, Endpoint]]:
+    """(path as OpenAPI writes it, the operation's name, endpoint), in the order of their routes."""
+    found = []
+    for rule in app.url_map.iter_rules():
+        endpoint = endpoint_of(app.view_functions[rule.endpoint])
+        if endpoint is not None:
+            path = _CONVERTED.sub(r"{\1}", rule.rule)
+            found.append((path, rule.endpoint.partition(".")[2], endpoint))
+    return found
+
+
+def _build(app: Flask) -> dict[str, Any]:
+    listed = endpoints(app)
+    models: dict[type[BaseModel], None] = {Problem: None}
+    for _, _, endpoint in listed:
+        models.update(
+            {
+                model: None
+                for model in (
+                    endpoint.answer,
+                    endpoint.body,
+                    *(one.documented for one in endpoint.also.values()),
+                    *((CloudEvent, CloudEvents) if endpoint.cloud_events else ()),
+                )
+                if model is not None
+            }
+        )
+    references, schemas = models_json_schema(
+        [(model, "validation") for model in models], ref_template=REFERENCE
+    )
+    by_model: dict[Any, Any] = {model: reference for (model, _), reference in references.items()}
+    paths: dict[str, dict[str, Any]] = defaultdict(dict)
+    for path, name, endpoint in listed:
+        paths[path][endpoint.method.lower()] = _operation(path, name, endpoint, by_model)
+    for path, operations in _load_static_paths().items():
+        paths[path].update(operations)
+    return {
+        "openapi": "3.1.0",
+        "info": {
+            "title": "Restante",
+            "version": __version__,
+            "summary": "A durable inbox for agents that are not always there",
+            "description": ABOUT,
+            "license": {"name": "Apache-2.0", "identifier": "Apache-2.0"},
+        },
+        "servers": [{"url": house().settings.public_url}],
+        "tags": [
+            {"name": name}
+            for name in sorted({t for o in paths.values() for m in o.values() for t in m["tags"]})
+        ],
+        "paths": dict(paths),
+        "components": {
+            "schemas": schemas["$defs"],
+            "headers": COMPONENT_HEADERS,
+            "examples": component_examples(),
+            "securitySchemes": {
+                "token": {
+                    "type": "oauth2",
+                    "description": "A bearer token of at most ten minutes (RFC 9068).",
+                    "flows": {"clientCredentials": {"tokenUrl": "/oauth/token", "scopes": SCOPES}},
+                },
+                "client": {
+                    "type": "http",
+                    "scheme": "basic",
+                    "description": "client_id and client_secret, below /oauth only.",
+                },
+            },
+        },
+    }
+
+
+def _load_static_paths() -> dict[str, Any]:
+    """Load the operations that have no `Endpoint`, such as OAuth and health checks.
+
+    The file holds OpenAPI path items, with two abbreviations. `{"$include": name}` stands for an
+    entry of `fragments`. A response's `headers` lists the names that it adds to the standard ones.
+    """
+    static = loads(Path(__file__).with_name("openapi_static.json").read_bytes())
+
+    def expand(node: Any) -> Any:
+        if not isinstance(node, dict):
+            return node
+        if "$include" in node:
+            return expand(static["fragments"][node["$include"]])
+        return {
+            key: headers(*value) if key == "headers" else expand(value)
+            for key, value in node.items()
+        }
+
+    paths: dict[str, Any] = expand(static["paths"])
+    paths["/api/v1/agents/{agent_id}/subscribe"]["get"]["responses"] |= problem_responses(())
+    paths["/api/v1/a2a/notifications"]["post"]["responses"] |= problem_responses(
+        (*WITH_BODY, errors.RecipientRefused, errors.InboxFull, errors.PayloadTooLarge)
+    )
+    return paths
+
+
+def _operation(
+    path: str, name: str, endpoint: Endpoint, by_model: dict[Any, Any]
+) -> dict[str, Any]:
+    operation: dict[str, Any] = {
+        "operationId": name,
+        "tags": [endpoint.tag],
+        "summary": endpoint.summary,
+        "description": endpoint.description,
+        "security": [{"token": [scope]} for scope in endpoint.access.scope_names()],
+        "parameters": [
+            *_path_parameters(path),
+            *_query_parameters(endpoint.query),
+            *_header_parameters(endpoint),
+        ],
+    }
+    if endpoint.body is not None:
+        operation["requestBody"] = {
+            "required": not endpoint.body_optional,
+            "content": {
+                "application/json": {
+                    "schema": by_model[endpoint.body],
+                    "examples": _examples(endpoint.examples),
+                },
+                **{
+                    media: {
+                        "schema": by_model[one.documented],
+                        "examples": _examples(one.examples),
+                    }
+                    for media, one in endpoint.also.items()
+                },
+            },
+        }
+    operation["responses"] = answers(
+        endpoint,
+        {"schema": by_model[endpoint.answer], "examples": _examples(endpoint.answer_examples)},
+    )
+    if endpoint.cloud_events:
+        operation["responses"]["200"]["content"] |= (
+            {
+                BATCH: {
+                    "schema": by_model[CloudEvents],
+                    "examples": _examples({"cloud events": [TOLD]}),
+                }
+            }
+            if "events" in endpoint.answer.model_fields
+            else {
+                ONE: {"schema": by_model[CloudEvent], "examples": _examples({"cloud event": TOLD})}
+            }
+        )
+    return operation
+
+
+def _examples(values: dict[str, Any]) -> dict[str, Any]:
+    return {
+        name.replace(" ", "_"): {"summary": name, "value": value} for name, value in values.items()
+    }
+
+
+_NAMED = {
+    "agent_id": ("The agent whose inbox it is.", "agt_0198c5a1f3de7c51a0b2c4d6e8f01234"),
+    "key_id": ("The signing key.", KEY_ID),
+    "event_id": ("The event.", "evt_0198c5b27c3d7e408f1a2b3c4d5e6f70"),
+    "project": ("The project.", "main"),
+    "key": ("The key, percent-encoded; a slash may stand as it is.", "repositories/acme"),
+    "slug": ("The project.", "main"),
+    "credential_id": ("The credential.", KEY_ID),
+    "room_id": ("The room.", "room_0198c5a1f3f17e3692a4b6c8dae1f357"),
+    "assignment_id": ("The assignment.", "asg_0198c5a1f3f37c5184a2b6c8dae1f358"),
+    "callback_id": ("The callback.", CALLBACK_ID),
+    "job_id": ("The job.", "job_0198c5b27c3d7e408f1a2b3c4d5e6f71"),
+    "service_id": ("The service.", "svc_0198c5a1f3e47a1392a4b6c8dae1f356"),
+}
+
+
+def _path_parameters(path: str) -> list[dict[str, Any]]:
+    return [
+        {
+            "name": name,
+            "in": "path",
+            "required": True,
+            "description": description,
+            "schema": {"type": "string"},
+            "example": example,
+        }
+        for name, (description, example) in _NAMED.items()
+        if f"{{{name}}}" in path
+    ]
+
+
+def _query_parameters(query: type[BaseModel]) -> list[dict[str, Any]]:
+    parameters = []
+    for name, schema in (
+        query.model_json_schema()["properties"].items() if query.model_fields else ()
+    ):
+        # a parameter cannot be null: it is left out
+        choices = [choice for choice in schema.pop("anyOf", ()) if choice != {"type": "null"}]
+        schema.pop("title", None)
+        if schema.get("default", ...) is None:
+            del schema["default"]
+        merged = {**(choices[0] if choices else {}), **schema}
+        description = merged.pop("description", None)
+        parameter = {"name": name, "in": "query", "required": False, "schema": merged}
+        parameters.append(parameter | ({"description": description} if description else {}))
+    return parameters
+
+
+def _header_parameters(endpoint: Endpoint) -> list[dict[str, Any]]:
+    named: list[tuple[str, str, int | None]] = []
+    if endpoint.creates:
+        named.append(
+            ("Idempotency-Key", "Repeating the request with the same key does it once.", 128)
+        )
+    if endpoint.traced:
+        named.append(("traceparent", "W3C Trace Context; kept with the events.", None))
+    if endpoint.revalidates:
+        named.append(("If-None-Match", "The ETag of what is known.", None))
+    if endpoint.conditional:
+        named.append(
+            ("If-Match", "Only if it is at this version, in quotes; *: if it is there.", None)
+        )
+        named.append(("If-None-Match", "*: only if it is not there.", None))
+    return [
+        {
+            "name": name,
+            "in": "header",
+            "required": False,
+            "description": description,
+            "schema": {"type": "string"}
+            if most is None
+            else {
+                "type": "string",
+                "minLength": 1,
+                "maxLength": most,
+                "pattern": r"^[!-~]([ -~]*[!-~])?$",
+            },
+        }
+        for name, description, most in named
+    ]

@@ -1,0 +1,121 @@
+"""The device logins that an operator approved.
+
+A login is a credential of its agent and outlives its approver's access. So these functions let an
+administrator review and revoke the logins when the approver is disabled or demoted.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from datetime import datetime
+
+from sqlalchemy import select, update
+from sqlalchemy.orm import Session
+
+from restante.audit.chain import record
+from restante.audit.entries import Action, Entry, Origin
+from restante.storage.clock import database_now
+from restante.storage.ids import Prefix, encode_id
+from restante.storage.tables.accounts import credential, principal
+from restante.storage.tables.auth import device_authorization, refresh_family
+
+DEVICE = "device"
+"""The kind of the credential that a device login creates."""
+
+
+@dataclass(frozen=True, slots=True)
+class ApprovedLogin:
+    """A live device login. `host` is what the device reported, unverified. Times are UTC."""
+
+    id: bytes
+    tenant_id: bytes
+    agent_id: str
+    agent_name: str
+    host: str | None
+    address: str | None
+    created_at: datetime
+    refreshed_at: datetime
+    expires_at: datetime
+
+    @property
+    def credential_id(self) -> str:
+        """Return the login's public id, `key_…`."""
+        return encode_id(Prefix.KEY, self.id)
+
+
+def list_approved_logins(
+    session: Session, operator_id: bytes, *, limit: int | None = None
+) -> list[ApprovedLogin]:
+    """Return the live logins that an operator approved, newest first, at most `limit` if given."""
+    family = refresh_family.c
+    rows = session.connection().execute(
+        select(refresh_family, principal.c.name)
+        .join(credential, credential.c.credential_id == family.family_id)
+        .join(principal, principal.c.principal_id == family.principal_id)
+        .where(
+            family.approved_by == operator_id,
+            family.expires_at > database_now(session),
+            credential.c.revoked_at.is_(None),
+        )
+        .order_by(family.family_id.desc())
+        .limit(limit)
+    )
+    return [
+        ApprovedLogin(
+            id=row.family_id,
+            tenant_id=row.tenant_id,
+            agent_id=encode_id(Prefix.AGENT, row.principal_id),
+            agent_name=row.name,
+            host=row.host,
+            address=row.address,
+            created_at=row.created_at,
+            refreshed_at=row.refreshed_at,
+            expires_at=row.expires_at,
+        )
+        for row in rows
+    ]
+
+
+def revoke_approved_logins(
+    session: Session, operator_id: bytes, *, by: Origin
+) -> list[ApprovedLogin]:
+    """Revoke every live login that an operator approved, audit each, and return them.
+
+    Their refresh tokens stop working at once, and their access tokens within one second.
+    """
+    cancel_unused_approvals(session, operator_id)
+    logins, now = list_approved_logins(session, operator_id), database_now(session)
+    approver = encode_id(Prefix.OPERATOR, operator_id)
+    revoked = [
+        login
+        for login in logins
+        if session.connection()
+        .execute(
+            update(credential)
+            .where(credential.c.credential_id == login.id, credential.c.revoked_at.is_(None))
+            .values(revoked_at=now)
+        )
+        .rowcount
+    ]
+    for login in revoked:
+        reason = f"{DEVICE} {login.credential_id}, approved by {approver}"
+        entry = Entry(login.tenant_id, by, Action.CREDENTIAL_REVOKE, login.agent_id, reason=reason)
+        record(session, entry)
+    return revoked
+
+
+def cancel_unused_approvals(session: Session, operator_id: bytes) -> None:
+    """Deny the devices that an operator approved and that have not fetched their tokens yet.
+
+    Otherwise such a device could become a login after the operator's logins were reviewed.
+    """
+    device = device_authorization.c
+    session.connection().execute(
+        update(device_authorization)
+        .where(
+            device.expires_at > database_now(session),
+            device.decided_by == operator_id,
+            device.status == "approved",
+        )
+        .values(status="denied")
+    )

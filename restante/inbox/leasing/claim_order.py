@@ -1,0 +1,193 @@
+"""Lock the events that a claim takes: highest priority first, then lowest sequence number.
+
+Concurrent claims skip each other's rows, so a claim must lock only the rows that it takes. Within
+one project a single index range does that. No index is ordered across projects, so a claim over
+several projects merges their queues without locks and then locks the first rows by primary key
+(decision 0001).
+"""
+
+from __future__ import annotations
+
+import heapq
+from collections.abc import Iterator, Sequence
+from datetime import datetime
+from itertools import islice
+from typing import Any, NamedTuple
+
+from sqlalchemy import Select, bindparam, select
+from sqlalchemy.orm import Session
+
+from restante.inbox.rows import select_by_place
+from restante.lifecycle import Gate
+from restante.permissions.principal import Project
+from restante.storage.clock import utc_now
+from restante.storage.mysql.statements import Statement
+from restante.storage.tables.inbox import agent_inbox
+
+SPARE_CANDIDATES = 16
+"""Candidates offered beyond the limit, so that skipping other claims' rows costs no round trip."""
+
+MAX_CANDIDATES = 500
+"""Candidates per statement. MariaDB turns an IN list of 1,000 values into a join."""
+
+_QUEUE_START = {"after_rank": -1_000, "after_number": 0}
+
+
+class ClaimCandidateRow(NamedTuple):
+    """A claimable event that is not locked yet. Rows sort in claim order."""
+
+    rank: int
+    sequence_number: int
+
+
+class ClaimRow(NamedTuple):
+    """An event that a claim has locked, with the database's time."""
+
+    sequence_number: int
+    event_id: bytes
+    payload_bytes: int
+    attempts: int
+    max_attempts: int
+    claim_generation: int
+    ordering_sequence: int | None
+    fence_base: int | None
+    available_at: datetime
+    expires_at: datetime | None
+    redriven: bool
+    now: datetime
+
+
+def lock_next(
+    session: Session, recipient_id: bytes, projects: Sequence[Project], limit: int
+) -> Sequence[ClaimRow]:
+    """Lock the next claimable events that no other transaction holds, without waiting.
+
+    Args:
+        session: The open transaction.
+        recipient_id: The owner of the inbox.
+        projects: The projects to claim from.
+        limit: The maximum number of events.
+
+    Returns:
+        The locked `agent_inbox` rows in claim order. Each has the database's time as `now`.
+
+    """
+    if not projects:
+        return []
+    if len(projects) == 1:
+        values = {"recipient": recipient_id, "project": projects[0].id, "room": limit}
+        return _LOCK_RANGE.rows(session, values)
+    queue = _merged_queue(session, recipient_id, projects, limit + SPARE_CANDIDATES)
+    locked: list[ClaimRow] = []
+    candidates: list[ClaimCandidateRow] = []
+    spare = SPARE_CANDIDATES
+    while room := limit - len(locked):
+        wanted = min(room + spare, MAX_CANDIDATES)
+        spare *= 2
+        candidates += islice(queue, max(0, wanted - len(candidates)))
+        if not candidates:
+            break
+        # The statement locks in sequence order and stops at `room`. That is the claim order only
+        # within one rank, so a batch of mixed ranks has no spare candidates.
+        same_rank = sum(candidate.rank == candidates[0].rank for candidate in candidates)
+        size = max(room, same_rank)
+        batch, candidates = candidates[:size], candidates[size:]
+        numbers = [candidate.sequence_number for candidate in batch]
+        rows = _LOCK_LISTED.rows(
+            session, {"recipient": recipient_id, "numbers": numbers, "room": room}
+        )
+        by_number = {row.sequence_number: row for row in rows}
+        locked += [by_number[number] for number in numbers if number in by_number]
+    return locked
+
+
+def select_claimable(*columns: Any) -> Select[Any]:
+    """Select columns of the claimable events of `recipient` in `project`, in claim order."""
+    return (
+        select(*columns)
+        .with_hint(agent_inbox, "FORCE INDEX (ix_restante_agent_inbox_claim)", "mysql")
+        .where(
+            agent_inbox.c.recipient_id == bindparam("recipient"),
+            agent_inbox.c.project_id == bindparam("project"),
+            agent_inbox.c.state == Gate.CLAIMABLE.value,
+        )
+        .order_by(agent_inbox.c.rank, agent_inbox.c.sequence_number)
+    )
+
+
+def _merged_queue(
+    session: Session, recipient_id: bytes, projects: Sequence[Project], expected: int
+) -> Iterator[ClaimCandidateRow]:
+    """Iterate over (rank, sequence_number) of all claimable events in claim order, without locks.
+
+    The first pages of all projects are read in one round trip and hold about `expected` rows.
+    """
+    size = expected // len(projects) + 1
+    queries = [
+        {"recipient": recipient_id, "project": project.id, "size": size, **_QUEUE_START}
+        for project in projects
+    ]
+    pages = _PEEK.rows_of_each(session, queries)
+    return heapq.merge(
+        *(_project_queue(session, query, page) for query, page in zip(queries, pages, strict=True))
+    )
+
+
+def _project_queue(
+    session: Session, query: dict[str, Any], page: Sequence[ClaimCandidateRow]
+) -> Iterator[ClaimCandidateRow]:
+    """Yield a project's first page, then read further pages on demand, doubling the total."""
+    yield from page
+    read = len(page)
+    while len(page) == query["size"]:
+        query = query | {
+            "after_rank": page[-1].rank,
+            "after_number": page[-1].sequence_number,
+            "size": min(read, MAX_CANDIDATES),
+        }
+        page = _PEEK.rows(session, query)
+        read += len(page)
+        yield from page
+
+
+_RANK, _NUMBER = agent_inbox.c.rank, agent_inbox.c.sequence_number
+_PEEK = Statement(
+    select_claimable(_RANK, _NUMBER)
+    .where(
+        (bindparam("after_rank") < _RANK)
+        | ((bindparam("after_rank") == _RANK) & (bindparam("after_number") < _NUMBER))
+    )
+    .limit(bindparam("size")),
+    ClaimCandidateRow,
+)
+_COLUMNS = (
+    agent_inbox.c.sequence_number,
+    agent_inbox.c.event_id,
+    agent_inbox.c.payload_bytes,
+    agent_inbox.c.attempts,
+    agent_inbox.c.max_attempts,
+    agent_inbox.c.claim_generation,
+    agent_inbox.c.ordering_sequence,
+    agent_inbox.c.fence_base,
+    agent_inbox.c.available_at,
+    agent_inbox.c.expires_at,
+    agent_inbox.c.redriven,
+    # The statement never waits for a lock, so its clock is current.
+    utc_now().label("now"),
+)
+_LOCK_RANGE = Statement(
+    select_claimable(*_COLUMNS).limit(bindparam("room")).with_for_update(skip_locked=True), ClaimRow
+)
+_LOCK_LISTED = Statement(
+    select_by_place(*_COLUMNS)
+    .where(
+        agent_inbox.c.recipient_id == bindparam("recipient"),
+        _NUMBER.in_(bindparam("numbers", expanding=True)),
+        # Both servers unlock a row that a read by primary key rejects.
+        agent_inbox.c.state == Gate.CLAIMABLE.value,
+    )
+    .order_by(_NUMBER)
+    .limit(bindparam("room"))
+    .with_for_update(skip_locked=True),
+    ClaimRow,
+)

@@ -1,0 +1,243 @@
+"""Enforce `max_pending` for inboxes and tenants without counting the backlog at every publish.
+
+`max_pending` limits pending events and scheduled events separately. A scheduled event becomes
+pending without a check, so new ones are also refused while the pending events exceed the limit.
+Publishing therefore cannot grow the two together beyond twice the limit.
+
+Every check first compares a cheap upper bound with the limit, and counts rows only if that bound
+is too high.
+
+- For the pending events of an inbox, the bound is the column `unsettled_bound`.
+- For the other checks, the bound is this process's last count plus everything that has arrived
+  since. `head` and `scheduled_total` only grow, so they show the arrivals through all processes.
+
+The caller holds the locks of the recipients' inbox rows. Concurrent publishes to different inboxes
+do not wait for each other, so together they can exceed a tenant's limit.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from datetime import datetime, timedelta
+from functools import partial
+from typing import NamedTuple
+
+from sqlalchemy import Select, bindparam, func, literal, select, update
+from sqlalchemy.orm import Session
+
+from restante.context import context
+from restante.errors import InboxFull
+from restante.inbox.publishing.append import LockedInboxRow
+from restante.inbox.summary import HELD_COUNTED
+from restante.lifecycle import PENDING_GATES, Gate
+from restante.storage.ids import Prefix, encode_id
+from restante.storage.mysql.statements import Statement
+from restante.storage.session import Unit
+from restante.storage.tables.accounts import project
+from restante.storage.tables.inbox import agent_inbox, inbox, scheduled_event
+
+COUNT_LIFETIME = timedelta(seconds=60)
+"""How long a count is used. A redrive adds a pending event that only a new count finds."""
+
+MAX_CACHED_COUNTS = 10_000
+
+
+class TenantTotalsRow(NamedTuple):
+    """The numbers of events ever placed and scheduled in a tenant's inboxes."""
+
+    head: int
+    scheduled: int
+
+
+def check(
+    session: Session,
+    rows: Mapping[bytes, LockedInboxRow],
+    limits: Mapping[bytes, int],
+    *,
+    due: Mapping[bytes, int],
+    scheduled: Mapping[bytes, int],
+    now: datetime,
+) -> None:
+    """Check that each inbox has room for its new events.
+
+    Args:
+        session: The open transaction.
+        rows: The locked inbox rows by recipient id, from `lock_inboxes`.
+        limits: `max_pending` by recipient id.
+        due: The number of new events that are due now, by recipient id.
+        scheduled: The number of new scheduled events, by recipient id.
+        now: The database's time.
+
+    Raises:
+        InboxFull: Names the recipients that have no room.
+
+    """
+    full = [
+        encode_id(Prefix.AGENT, r)
+        for r in sorted({*due, *scheduled})
+        if not _pending_fits(session, rows[r], limits[r] - due.get(r, 0))
+    ]
+    if full:
+        raise InboxFull(recipients=full)
+    for r, more in sorted(scheduled.items()):
+        count = partial(_count, session, _SCHEDULED, r, limits[r] + 1)
+        if not _fits(
+            session, ("scheduled", r), rows[r].scheduled_total, limits[r] - more, now, count
+        ):
+            full.append(encode_id(Prefix.AGENT, r))
+    if full:
+        raise InboxFull(
+            "A recipient would have more scheduled events than its max_pending, so nothing was "
+            "written. Cancel scheduled events, or retry when some have become due.",
+            recipients=full,
+        )
+
+
+def check_tenant(
+    session: Session, tenant_id: bytes, limit: int, *, due: int, scheduled: int, now: datetime
+) -> None:
+    """Check that a tenant has room for new events. Call it before their inboxes' heads move.
+
+    Raises:
+        InboxFull: The pending or the scheduled events of all its inboxes would exceed `limit`.
+
+    """
+    # Read the totals before counting: an event that arrives in between is then counted twice
+    # instead of being missed.
+    (totals,) = _TENANT_TOTALS.rows(session, {"tenant": tenant_id})
+
+    def count(statement: Select[int]) -> int:
+        values = {"tenant": tenant_id, "most": limit + 1}
+        return session.connection().execute(statement, values).scalar_one()
+
+    for kind, applies, room, total, bound, exact in (
+        ("pending", due or scheduled, limit - due, totals.head, _TENANT_UNSETTLED, _TENANT_PENDING),
+        ("scheduled", scheduled, limit - scheduled, totals.scheduled, _TENANT_SCHEDULED, None),
+    ):
+        if not applies or _fits(
+            session, (kind, tenant_id), int(total), room, now, partial(count, bound)
+        ):
+            continue
+        # The bound includes claimed events, because they can return. The limit does not.
+        if exact is None or count(exact) > room:
+            raise InboxFull(
+                f"The tenant would have more than {limit} {kind} events, so nothing was written. "
+                "Retry later, or raise the tenant's max_pending.",
+                recipients=[],
+                tenant_max_pending=limit,
+            )
+
+
+def add(session: Session, counts: Mapping[bytes, int]) -> None:
+    """Raise the pending bounds of locked inboxes for events that become pending again."""
+    session.connection().execute(
+        _ADD, [{"recipient": r, "more": n} for r, n in sorted(counts.items())]
+    )
+
+
+def add_scheduled(session: Session, counts: Mapping[bytes, int]) -> None:
+    """Add new scheduled events to the totals of locked inboxes."""
+    session.connection().execute(
+        _ADD_SCHEDULED, [{"recipient": r, "more": n} for r, n in sorted(counts.items())]
+    )
+
+
+def _pending_fits(session: Session, row: LockedInboxRow, room: int) -> bool:
+    """Return whether an inbox has at most `room` pending events. Tighten its bound after a count."""
+    if row.unsettled_bound <= room:
+        return True
+    if room < 0 or (pending := _count(session, _PENDING, row.recipient_id, room + 1)) > room:
+        return False
+    # An application's session may count in an old snapshot, so it leaves the bound as it is.
+    if isinstance(session, Unit):
+        # Claimed events can become pending again without passing this check.
+        held = _count(session, _HELD, row.recipient_id, HELD_COUNTED)
+        session.connection().execute(
+            _SET_BOUND, {"recipient": row.recipient_id, "waiting": pending + held}
+        )
+    return True
+
+
+def _fits(
+    session: Session,
+    key: tuple[str, bytes],
+    total: int,
+    room: int,
+    now: datetime,
+    count: Callable[[], int],
+) -> bool:
+    """Return whether at most `room` of the `total` events that ever arrived are still there."""
+    counts = context(session).pending_counts
+    cached = None if counts is None else counts.get(key)
+    departed, valid_until = cached or (0, now)
+    if total - (departed if now < valid_until else 0) <= room:
+        return True
+    remaining = count()
+    if remaining > room:
+        return False
+    if counts is not None:
+        counts.put(key, (total - remaining, now + COUNT_LIFETIME))
+    return True
+
+
+def _count(session: Session, statement: Select[int], recipient_id: bytes, most: int) -> int:
+    values = {"recipient": recipient_id, "most": most}
+    return session.connection().execute(statement, values).scalar_one()
+
+
+def _counted(rows: Select[int]) -> Select[int]:
+    return select(func.count()).select_from(rows.limit(bindparam("most")).subquery())
+
+
+def _rows_in(*states: Gate) -> Select[int]:
+    """The projects first: then the claim's index answers by equality on its first three columns."""
+    return (
+        select(literal(1).label("one"))
+        .with_hint(agent_inbox, "FORCE INDEX (ix_restante_agent_inbox_claim)", "mysql")
+        .select_from(project)
+        .join(inbox, inbox.c.tenant_id == project.c.tenant_id)
+        .join(
+            agent_inbox,
+            (agent_inbox.c.recipient_id == inbox.c.recipient_id)
+            & (agent_inbox.c.project_id == project.c.project_id)
+            & agent_inbox.c.state.in_([state.value for state in states]),
+        )
+    )
+
+
+_PENDING_ROWS = _rows_in(*PENDING_GATES)
+_SCHEDULED_ROWS = (
+    select(literal(1).label("one"))
+    .select_from(inbox)
+    .join(scheduled_event, scheduled_event.c.recipient_id == inbox.c.recipient_id)
+    .where(scheduled_event.c.due_at.is_not(None))
+)
+_HELD = _counted(_rows_in(Gate.CLAIMED).where(inbox.c.recipient_id == bindparam("recipient")))
+_PENDING = _counted(_PENDING_ROWS.where(inbox.c.recipient_id == bindparam("recipient")))
+_SCHEDULED = _counted(_SCHEDULED_ROWS.where(inbox.c.recipient_id == bindparam("recipient")))
+_TENANT_PENDING = _counted(_PENDING_ROWS.where(inbox.c.tenant_id == bindparam("tenant")))
+_TENANT_UNSETTLED = _counted(
+    _rows_in(*PENDING_GATES, Gate.CLAIMED).where(inbox.c.tenant_id == bindparam("tenant"))
+)
+_TENANT_SCHEDULED = _counted(_SCHEDULED_ROWS.where(inbox.c.tenant_id == bindparam("tenant")))
+_TENANT_TOTALS = Statement(
+    select(
+        func.sum(inbox.c.head).label("head"), func.sum(inbox.c.scheduled_total).label("scheduled")
+    ).where(inbox.c.tenant_id == bindparam("tenant")),
+    TenantTotalsRow,
+)
+_SET_BOUND = (
+    update(inbox)
+    .where(inbox.c.recipient_id == bindparam("recipient"))
+    .values(unsettled_bound=bindparam("waiting"))
+)
+_ADD = (
+    update(inbox)
+    .where(inbox.c.recipient_id == bindparam("recipient"))
+    .values(unsettled_bound=inbox.c.unsettled_bound + bindparam("more"))
+)
+_ADD_SCHEDULED = (
+    update(inbox)
+    .where(inbox.c.recipient_id == bindparam("recipient"))
+    .values(scheduled_total=inbox.c.scheduled_total + bindparam("more"))
+)

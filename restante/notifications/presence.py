@@ -1,0 +1,93 @@
+"""Presence: when an agent was last seen. It is a hint, written in the background."""
+
+from __future__ import annotations
+
+import threading
+import time
+from collections.abc import Callable, Collection
+from typing import Any
+
+from sqlalchemy import bindparam, case, func, update
+from sqlalchemy.dialects import mysql, sqlite
+from sqlalchemy.orm import Session
+
+from restante.storage.clock import database_now
+from restante.storage.ids import is_self_test
+from restante.storage.lookups import find_tenant_ids
+from restante.storage.mysql.statements import Statement
+from restante.storage.tables.inbox import presence
+from restante.storage.types import Instant
+
+PAUSE_SECONDS = 10.0
+"""An agent's row is written at most this often by one process."""
+MOST_ROWS = 500
+
+
+class Notes:
+    """What this process has seen of agents since it last wrote it down."""
+
+    def __init__(self, *, clock: Callable[[], float] = time.monotonic) -> None:
+        self._clock = clock
+        self._lock = threading.Lock()
+        self._seen: dict[bytes, None] = {}  # a set in the order of arrival
+        self._written: dict[bytes, float] = {}
+
+    def note(self, recipient_id: bytes) -> None:
+        """Record that the agent was seen."""
+        if is_self_test(recipient_id):
+            return
+        with self._lock:
+            self._seen[recipient_id] = None
+
+    def take(self) -> list[bytes]:
+        """Remove and return up to 500 agents that are due to be written."""
+        now = self._clock()
+        with self._lock:
+            self._written = {r: at for r, at in self._written.items() if at + PAUSE_SECONDS > now}
+            due = [r for r in self._seen if r not in self._written][:MOST_ROWS]
+            for recipient_id in due:
+                self._written[recipient_id] = now
+                del self._seen[recipient_id]
+            return due
+
+
+def write_presence(session: Session, seen: Collection[bytes]) -> None:
+    """Set `last_seen_at` of these agents to now, never backwards. Their rows stay locked."""
+    if not seen:
+        return
+    now = database_now(session)
+    if _SEEN_AGAIN.run(session, {"recipients": sorted(seen), "now": now}) == len(seen):
+        return
+    tenants = find_tenant_ids(session, list(seen))
+    rows = [
+        {"recipient_id": recipient_id, "tenant_id": tenants[recipient_id], "last_seen_at": now}
+        for recipient_id in sorted(tenants)
+    ]
+    if rows:
+        session.connection().execute(_upsert(session.connection().dialect.name), rows)
+
+
+def _upsert(dialect: str) -> Any:
+    if dialect == "sqlite":
+        statement = sqlite.insert(presence)
+        return statement.on_conflict_do_update(
+            index_elements=["recipient_id"], set_=_merged(statement.excluded, func.max)
+        )
+    insert = mysql.insert(presence)
+    return insert.on_duplicate_key_update(_merged(insert.inserted, func.greatest))
+
+
+def _merged(new: Any, greatest: Any) -> dict[str, Any]:
+    latest = greatest(presence.c.last_seen_at, new.last_seen_at)
+    return {"last_seen_at": latest}
+
+
+_NOW, _LAST = bindparam("now", type_=Instant), presence.c.last_seen_at
+_SEEN_AGAIN = Statement(
+    update(presence)
+    .with_hint("FORCE INDEX (PRIMARY)", dialect_name="mysql")
+    .where(
+        presence.c.recipient_id.in_(bindparam("recipients", expanding=True)),
+    )
+    .values(last_seen_at=case((_LAST < _NOW, _NOW), else_=_LAST))
+)

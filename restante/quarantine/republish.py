@@ -1,0 +1,135 @@
+"""Publish an event again after it expired through retention.
+
+Lock order: the inbox row, the ordering key, then the archived event.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+import orjson
+from sqlalchemy import select, update
+from sqlalchemy.orm import Session
+
+from restante.accounts.operators import Administrator
+from restante.accounts.projects import holds
+from restante.audit.chain import record
+from restante.audit.entries import Action, Entry
+from restante.errors import RepublishRefused
+from restante.inbox import failures, retention, rows
+from restante.inbox.provenance import WORK_ASSIGNMENT
+from restante.inbox.publishing.append import lock_inboxes
+from restante.inbox.read import status_gate
+from restante.lifecycle import STATUS_OF, Status
+from restante.permissions.roles import Right
+from restante.quarantine.amend import publish_correction
+from restante.storage.clock import database_now
+from restante.storage.ids import Prefix, encode_id, new_id
+from restante.storage.tables.accounts import principal
+from restante.storage.tables.inbox import archived_event
+
+_ASK_PRODUCER = "If the work is needed, ask its producer to publish a new event."
+REMEDIES = {
+    Status.SCHEDULED: "This event is scheduled. Its agent can claim it when it is due.",
+    Status.PENDING: "This event is pending, so its agent can still claim it.",
+    Status.CLAIMED: "This event is claimed. Wait for its agent to finish or for the lease to end.",
+    Status.QUARANTINED: "This event is quarantined. Redrive it instead.",
+    Status.COMPLETED: f"This event is already completed. {_ASK_PRODUCER}",
+    Status.CANCELLED: f"This event was cancelled. {_ASK_PRODUCER}",
+    Status.EXPIRED: f"This event expired at its own expires_at. {_ASK_PRODUCER}",
+}
+"""What to do instead of republishing, by the status of an event that retention did not expire."""
+
+
+@dataclass(frozen=True, slots=True)
+class Republished:
+    """The public ids of the new event, its recipient and the expired event."""
+
+    event_id: str
+    recipient_id: str
+    corrects: str
+
+
+def republish(
+    session: Session, administrator: Administrator, event_id: bytes | None, *, reason: str
+) -> Republished:
+    """Publish a copy of an event that expired through retention. Each event allows this once.
+
+    Args:
+        session: The open transaction.
+        administrator: The operator or service, who becomes the producer of the copy.
+        event_id: The expired event, which stays expired. None stands for a malformed id.
+        reason: Text for the audit log and the expired event's timeline.
+
+    Raises:
+        NotFound: The tenant has no such event.
+        RepublishRefused: The event is not eligible. The error's `reason` says why.
+
+    """
+    administrator.require(Right.EVENTS_REDRIVE)
+    tenant_id, actor = administrator.tenant_id, administrator.by.actor
+    recipient_id = rows.of_tenant(session, tenant_id, event_id).recipient_id
+    head = lock_inboxes(session, [recipient_id])[recipient_id].head
+    # Read it again under the lock, which a concurrent republish holds until it commits.
+    found = rows.of_tenant(session, tenant_id, event_id)
+    _check_eligible(session, tenant_id, found)
+    made, now = new_id(), database_now(session)
+    publish_correction(
+        session, tenant_id, found, found.row.payload, event_id=made, by=actor, head=head, now=now
+    )
+    session.connection().execute(
+        update(archived_event)
+        .where(archived_event.c.event_id == found.event_id)
+        .values(republished_as=made)
+    )
+    old, new = encode_id(Prefix.EVENT, found.event_id), encode_id(Prefix.EVENT, made)
+    failures.note(
+        session,
+        found.event_id,
+        failures.Kind.REPUBLISHED,
+        now,
+        generation=found.row.claim_generation,
+        reason=reason,
+        actor=actor.id or actor.kind,
+    )
+    action = Action.EVENT_REPUBLISH
+    record(session, Entry(tenant_id, administrator.by, action, old, reason=f"as {new}: {reason}"))
+    return Republished(new, encode_id(Prefix.AGENT, recipient_id), old)
+
+
+def _check_eligible(session: Session, tenant_id: bytes, found: rows.Located) -> None:
+    row = found.row
+    if getattr(row, "reason", None) != retention.REASON:
+        status = STATUS_OF[status_gate(row, found.state, database_now(session))]
+        raise RepublishRefused(
+            f"Only events that expired through retention can be republished. {REMEDIES[status]}",
+            reason="not_expired_by_retention",
+            event_status=status,
+        )
+    if row.republished_as is not None:
+        copy = encode_id(Prefix.EVENT, row.republished_as)
+        raise RepublishRefused(
+            f"The event was already republished as {copy}. Follow that event instead.",
+            reason="already_republished",
+            republished_as=copy,
+        )
+    envelope = orjson.loads(row.envelope)
+    if envelope["type"] == WORK_ASSIGNMENT:
+        raise RepublishRefused(
+            "The event belongs to an assignment, which no longer follows it. Create a new assignment.",
+            reason="assignment",
+        )
+    if not holds(session, tenant_id, found.recipient_id, envelope["project"]):
+        agent_status = select(principal.c.status).where(
+            principal.c.principal_id == found.recipient_id
+        )
+        if session.connection().scalar(agent_status) == "removed":
+            raise RepublishRefused(
+                "The recipient was removed. Publish the payload to another agent.",
+                reason="recipient_gone",
+            )
+        raise RepublishRefused(
+            f"The recipient no longer has access to the project {envelope['project']}. Grant it "
+            "read or claim in that project and retry, or publish the payload to another agent.",
+            reason="recipient_gone",
+        )

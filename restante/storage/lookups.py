@@ -1,0 +1,20 @@
+"""Lookups that packages in several layers need."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from sqlalchemy import bindparam, select
+from sqlalchemy.orm import Session
+
+from restante.storage.tables.inbox import inbox
+
+_TENANT_IDS = select(inbox.c.recipient_id, inbox.c.tenant_id).where(
+    inbox.c.recipient_id.in_(bindparam("recipients", expanding=True))
+)
+
+
+def find_tenant_ids(session: Session, recipient_ids: Sequence[bytes]) -> dict[bytes, bytes]:
+    """Return the tenant id of each recipient that has an inbox, by recipient id."""
+    rows = session.connection().execute(_TENANT_IDS, {"recipients": list(recipient_ids)})
+    return {row.recipient_id: row.tenant_id for row in rows}

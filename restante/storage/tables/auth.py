@@ -1,0 +1,168 @@
+"""Tables for OAuth state: device codes, refresh tokens, used assertions and revoked tokens."""
+
+from __future__ import annotations
+
+from sqlalchemy import CheckConstraint, Column, Index, SmallInteger, String, Table, Text
+
+from restante.storage.types import TABLE_OPTIONS, Blob, Hash, Id, Instant, ascii_text, metadata
+
+# MERGED restante/storage/tables/logins
+
+# One device login, which owns a chain of refresh tokens.
+refresh_family = Table(
+    "restante_refresh_family",
+    metadata,
+    # Also the id of a credential of kind "device". Revoking it ends the login and its access
+    # tokens.
+    Column("family_id", Id, primary_key=True),
+    Column("principal_id", Id, nullable=False),
+    Column("tenant_id", Id, nullable=False),
+    # The OAuth client_id that started the login.
+    Column("client", ascii_text(64), nullable=False),
+    # The scopes that were approved. A refresh cannot exceed them.
+    Column("scopes", Text, nullable=False),
+    # An operator's id.
+    Column("approved_by", Id, nullable=True),
+    Column("host", String(190), nullable=True),
+    Column("user_agent", String(512), nullable=True),
+    Column("address", ascii_text(45), nullable=True),
+    Column("created_at", Instant, nullable=False),
+    Column("refreshed_at", Instant, nullable=False),
+    # Refreshing does not extend this time.
+    Column("expires_at", Instant, nullable=False),
+    # Lists an agent's logins.
+    Index(None, "principal_id"),
+    # Lists the logins that an operator approved.
+    Index(None, "approved_by"),
+    # Finds rows to prune.
+    Index(None, "expires_at"),
+    **TABLE_OPTIONS,
+)
+
+# One single-use refresh token. Using it creates its child.
+refresh_token = Table(
+    "restante_refresh_token",
+    metadata,
+    Column("token_hash", Hash, primary_key=True),
+    Column("family_id", Id, nullable=False),
+    Column("parent_hash", Hash, nullable=True),
+    Column("child_hash", Hash, nullable=True),
+    Column("created_at", Instant, nullable=False),
+    # Set by an update with the condition "used_at IS NULL", so that only one request wins.
+    Column("used_at", Instant, nullable=True),
+    Column("expires_at", Instant, nullable=False),
+    CheckConstraint("child_hash IS NULL OR used_at IS NOT NULL", name="parent_is_used"),
+    # Finds the tokens of a login.
+    Index(None, "family_id"),
+    # Finds rows to prune.
+    Index(None, "expires_at"),
+    **TABLE_OPTIONS,
+)
+
+# One device authorization request (RFC 8628). Its status changes by compare-and-swap.
+device_authorization = Table(
+    "restante_device_authorization",
+    metadata,
+    Column("device_code_hash", Hash, primary_key=True),
+    # A keyed hash, because a user code is short enough to be recovered from a plain one.
+    Column("user_code_hash", Hash, nullable=False, unique=True),
+    Column("client", ascii_text(64), nullable=False),
+    # The tenant and agent that the device requested, or that the operator chose.
+    Column("tenant_id", Id, nullable=True),
+    Column("principal_id", Id, nullable=True),
+    Column("requested_scopes", Text, nullable=True),
+    Column("granted_scopes", Text, nullable=True),
+    Column("host", String(190), nullable=True),
+    Column("user_agent", String(512), nullable=True),
+    Column("address", ascii_text(45), nullable=True),
+    Column("status", ascii_text(8), nullable=False, server_default="pending"),
+    # An operator's id.
+    Column("decided_by", Id, nullable=True),
+    Column("decided_at", Instant, nullable=True),
+    # The minimum time between two polls.
+    Column("interval_seconds", SmallInteger, nullable=False),
+    Column("polled_at", Instant, nullable=True),
+    Column("created_at", Instant, nullable=False),
+    Column("expires_at", Instant, nullable=False),
+    CheckConstraint("status IN ('pending', 'approved', 'denied', 'spent')", name="status"),
+    CheckConstraint("(status = 'pending') = (decided_at IS NULL)", name="decided_has_time"),
+    CheckConstraint(
+        "status NOT IN ('approved', 'spent') OR principal_id IS NOT NULL", name="approved_has_agent"
+    ),
+    # Finds rows to prune.
+    Index(None, "expires_at"),
+    **TABLE_OPTIONS,
+)
+
+# The jti of a client assertion (RFC 7523) that has been used. It prevents a replay.
+used_assertion = Table(
+    "restante_used_assertion",
+    metadata,
+    Column("principal_id", Id, primary_key=True),
+    Column("jti_hash", Hash, primary_key=True),
+    Column("expires_at", Instant, nullable=False),
+    # Finds rows to prune.
+    Index(None, "expires_at"),
+    **TABLE_OPTIONS,
+)
+
+# One revoked access token (RFC 7009). The row is kept until the token expires.
+revoked_token = Table(
+    "restante_revoked_token",
+    metadata,
+    Column("principal_id", Id, primary_key=True),
+    # The token's jti.
+    Column("token_id", ascii_text(32), primary_key=True),
+    Column("expires_at", Instant, nullable=False),
+    # Checks many tokens at once.
+    Index(None, "token_id"),
+    # Finds rows to prune.
+    Index(None, "expires_at"),
+    **TABLE_OPTIONS,
+)
+
+
+# MERGED restante/storage/tables/signatures
+# Tables for request signatures (RFC 9421): signing keys and used nonces.
+
+# One key that a client signs requests with.
+signing_key = Table(
+    "restante_signing_key",
+    metadata,
+    Column("key_id", Id, primary_key=True),
+    Column("principal_id", Id, nullable=False),
+    # The key stops working when this credential does.
+    Column("credential_id", Id, nullable=False),
+    Column("algorithm", ascii_text(24), nullable=False),
+    # Set for hmac-sha256.
+    Column("secret_encrypted", Blob, nullable=True),
+    # Set for every other algorithm.
+    Column("public_jwk", Text, nullable=True),
+    Column("created_at", Instant, nullable=False),
+    # NULL means that the key is valid until it is revoked.
+    Column("expires_at", Instant, nullable=True),
+    Column("revoked_at", Instant, nullable=True),
+    CheckConstraint(
+        "(secret_encrypted IS NULL) <> (public_jwk IS NULL)", name="secret_or_public_key"
+    ),
+    # These two find the keys of a client and of a credential.
+    Index(None, "principal_id"),
+    Index(None, "credential_id"),
+    # These two find rows to prune.
+    Index(None, "expires_at"),
+    Index(None, "revoked_at"),
+    **TABLE_OPTIONS,
+)
+
+# One nonce that has been used. It prevents a replay.
+signature_nonce = Table(
+    "restante_signature_nonce",
+    metadata,
+    Column("key_id", Id, primary_key=True),
+    Column("nonce_hash", Hash, primary_key=True),
+    # The signature's expiry plus the allowed clock skew.
+    Column("expires_at", Instant, nullable=False),
+    # Finds rows to prune.
+    Index(None, "expires_at"),
+    **TABLE_OPTIONS,
+)

@@ -1,0 +1,150 @@
+"""Tables for failed attempts and event history. An event that is claimed once and acked has no rows here."""
+
+from __future__ import annotations
+
+from sqlalchemy import (
+    Boolean,
+    CheckConstraint,
+    Column,
+    Index,
+    Integer,
+    SmallInteger,
+    String,
+    Table,
+    Text,
+)
+
+from restante.storage.types import TABLE_OPTIONS, Blob, Id, Instant, Number, ascii_text, metadata
+
+# MERGED restante/storage/tables/failures
+
+# The latest failure of one event.
+event_failure = Table(
+    "restante_event_failure",
+    metadata,
+    Column("event_id", Id, primary_key=True),
+    Column("tenant_id", Id, nullable=False),
+    Column("recipient_id", Id, nullable=False),
+    Column("project_id", Id, nullable=False),
+    Column("code", String(128), nullable=False),
+    Column("message", String(2000), nullable=False),
+    # The status of the attempt's side effect: none, unknown or failed.
+    Column("outcome", ascii_text(8), nullable=False),
+    Column("failed_at", Instant, nullable=False),
+    Column("attempt", SmallInteger, nullable=False),
+    # Groups failures that have the same cause.
+    Column("failure_signature", ascii_text(64), nullable=False),
+    # This column and the next are set only while the event is in quarantine.
+    Column("quarantined_at", Instant, nullable=True),
+    Column("quarantine_reason", ascii_text(32), nullable=True),
+    # The event that took over the work. A superseded event cannot be redriven.
+    Column("superseded_by", Id, nullable=True),
+    # Each index lists the quarantine in order of arrival: unfiltered, by cause, inbox, project or
+    # reason.
+    Index("ix_restante_event_failure_by_time", "tenant_id", "quarantined_at", "failure_signature"),
+    Index(
+        "ix_restante_event_failure_by_signature", "tenant_id", "failure_signature", "quarantined_at"
+    ),
+    *(
+        Index(
+            f"ix_restante_event_failure_by_{name}",
+            "tenant_id",
+            column,
+            "quarantined_at",
+            "failure_signature",
+        )
+        for name, column in (
+            ("inbox", "recipient_id"),
+            ("project", "project_id"),
+            ("reason", "quarantine_reason"),
+        )
+    ),
+    **TABLE_OPTIONS,
+)
+
+# One entry in an event's timeline, such as a release, an expired lease or a redrive.
+event_history = Table(
+    "restante_event_history",
+    metadata,
+    Column("event_id", Id, primary_key=True),
+    Column("entry_id", Id, primary_key=True),
+    Column("at", Instant, nullable=False),
+    Column("kind", ascii_text(24), nullable=False),
+    # The event's claim_generation at that time.
+    Column("generation", Number, nullable=False),
+    Column("consumer", String(128), nullable=True),
+    Column("actor", ascii_text(64), nullable=True),
+    Column("reason", Text, nullable=True),
+    **TABLE_OPTIONS,
+)
+
+
+# MERGED restante/storage/tables/triage
+# Tables for bulk jobs on quarantined events.
+
+# One bulk job and its progress.
+triage_job = Table(
+    "restante_triage_job",
+    metadata,
+    Column("job_id", Id, primary_key=True),
+    Column("tenant_id", Id, nullable=False),
+    # redrive, discard, amend or patch.
+    Column("action", ascii_text(16), nullable=False),
+    # running, completed or cancelled.
+    Column("state", ascii_text(16), nullable=False),
+    Column("reason", Text, nullable=False),
+    Column("actor_kind", ascii_text(16), nullable=False),
+    Column("actor_id", String(190), nullable=True),
+    # Also include the events counted in later_settled and beyond_dedup_horizon.
+    Column("forced", Boolean, nullable=False),
+    # The pause between two events.
+    Column("stagger_ms", Number, nullable=False),
+    # For amend: the payload of the corrected event.
+    Column("amended_payload", Blob, nullable=True),
+    # For patch: the JSON merge patch (RFC 7396) to apply to each payload.
+    Column("merge_patch", Blob, nullable=True),
+    # The next four columns describe the selection when the job was created.
+    Column("matched", Integer, nullable=False),
+    # Events whose ordering key has later events that are already settled.
+    Column("later_settled", Integer, nullable=False),
+    # Events so old that their agent may no longer recognise them as duplicates.
+    Column("beyond_dedup_horizon", Integer, nullable=False),
+    # More events matched than one job can take.
+    Column("capped", Boolean, nullable=False),
+    Column("total", Integer, nullable=False),
+    Column("done", Integer, nullable=False),
+    # Events to which the action could no longer be applied.
+    Column("skipped", Integer, nullable=False),
+    # The skipped events that the patch did not fit or would not have changed.
+    Column("unpatched", Integer, nullable=False, server_default="0"),
+    Column("created_at", Instant, nullable=False),
+    # Indexed for pruning.
+    Column("finished_at", Instant, nullable=True, index=True),
+    # When a worker should next take the job: the next event's time, or the end of a worker's lease.
+    Column("due_at", Instant, nullable=True),
+    # A canary job tries one event (canary_id) first, and waits for it until canary_until.
+    Column("canary", Boolean, nullable=False, server_default="0"),
+    Column("canary_id", Id, nullable=True),
+    Column("canary_until", Instant, nullable=True),
+    # When the job went on with the other events, after the canary completed.
+    Column("resumed_at", Instant, nullable=True),
+    # Why the canary stopped the job (canary.Stopped).
+    Column("stop_reason", ascii_text(16), nullable=True),
+    CheckConstraint("(state = 'running') = (finished_at IS NULL)", name="finished_has_time"),
+    CheckConstraint("(state = 'running') = (due_at IS NOT NULL)", name="running_has_timer"),
+    # Finds jobs to run.
+    Index(None, "due_at"),
+    # Lists a tenant's jobs.
+    Index(None, "tenant_id", "job_id"),
+    **TABLE_OPTIONS,
+)
+
+# One event that a job still has to process.
+triage_item = Table(
+    "restante_triage_item",
+    metadata,
+    Column("job_id", Id, primary_key=True),
+    Column("ordinal", Integer, primary_key=True, autoincrement=False),
+    Column("event_id", Id, nullable=False),
+    **TABLE_OPTIONS,
+)

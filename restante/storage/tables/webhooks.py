@@ -1,0 +1,156 @@
+"""Tables for outbound webhooks: callbacks, signing secrets, challenges and delivery attempts."""
+
+from __future__ import annotations
+
+from sqlalchemy import CheckConstraint, Column, Index, Integer, String, Table, Text
+
+from restante.storage.types import (
+    TABLE_OPTIONS,
+    Blob,
+    Hash,
+    Id,
+    Instant,
+    Number,
+    ascii_text,
+    metadata,
+)
+
+# One webhook endpoint of an agent, with its verification and delivery state.
+callback = Table(
+    "restante_callback",
+    metadata,
+    Column("callback_id", Id, primary_key=True),
+    Column("tenant_id", Id, nullable=False),
+    Column("agent_id", Id, nullable=False),
+    # The normalised URL, exactly as it is called.
+    Column("url", ascii_text(2048), nullable=False),
+    Column("mode", ascii_text(8), nullable=False),
+    # A JSON list of project slugs. NULL means every project that the agent is granted.
+    Column("projects", Text, nullable=True),
+    Column("max_in_flight", Integer, nullable=False),
+    Column("status", ascii_text(20), nullable=False),
+    # Why an operator or the server set this status, if that needs an explanation.
+    Column("status_reason", String(500), nullable=True),
+    Column("created_at", Instant, nullable=False),
+    Column("changed_at", Instant, nullable=False),
+    Column("approved_at", Instant, nullable=True),
+    # The current verification challenge. A late response to an older one is ignored.
+    Column("challenge_id", Id, nullable=True),
+    # The deadline of that challenge, or NULL once it has ended.
+    Column("challenge_ends_at", Instant, nullable=True),
+    # Why the last challenge failed.
+    Column("challenge_reason", ascii_text(16), nullable=True),
+    # When a challenge last succeeded.
+    Column("challenged_at", Instant, nullable=True),
+    Column("challenge_failures", Integer, nullable=False, server_default="0"),
+    Column("challenge_failing_since", Instant, nullable=True),
+    # When an active callback is challenged again.
+    Column("challenge_due_at", Instant, nullable=True),
+    # The next four columns describe the last successful challenge. The IP address itself is not
+    # stored.
+    Column("challenge_address_class", ascii_text(16), nullable=True),
+    # A JSON list.
+    Column("challenge_certificate_names", Text, nullable=True),
+    Column("challenge_certificate_expires_at", Instant, nullable=True),
+    Column("challenge_latency_ms", Integer, nullable=True),
+    # When a relay should next check for events to deliver.
+    Column("due_at", Instant, nullable=True),
+    # Increases whenever a relay leases the callback, which fences the previous relay.
+    Column("lease_generation", Number, nullable=False, server_default="0"),
+    Column("failures", Integer, nullable=False, server_default="0"),
+    Column("failing_since", Instant, nullable=True),
+    # The state of the circuit breaker.
+    Column("circuit", ascii_text(10), nullable=False, server_default="closed"),
+    # The number of parallel deliveries in the next batch.
+    Column("concurrency", Integer, nullable=False, server_default="1"),
+    # The duration of the last delivery, successful or not.
+    Column("last_duration_ms", Integer, nullable=True),
+    Column("suspended_at", Instant, nullable=True),
+    Column("delivered_at", Instant, nullable=True),
+    # In notify mode, the inbox cursor of the last notification.
+    Column("notified_cursor", Number, nullable=True),
+    CheckConstraint("mode IN ('notify', 'deliver')", name="mode"),
+    CheckConstraint(
+        "status IN ('challenge_failed', 'pending_approval', 'active', 'suspended', 'rejected', 'removed')",
+        name="status",
+    ),
+    CheckConstraint("(status = 'active') = (due_at IS NOT NULL)", name="active_has_timer"),
+    CheckConstraint(
+        "(status = 'active') = (challenge_due_at IS NOT NULL)", name="active_is_challenged"
+    ),
+    # Lists an agent's callbacks.
+    Index(None, "agent_id", "callback_id"),
+    # Lists a tenant's callbacks by status.
+    Index(None, "tenant_id", "status", "callback_id"),
+    # Finds callbacks for a relay to lease.
+    Index(None, "due_at"),
+    # Finds callbacks to challenge again.
+    Index(None, "challenge_due_at"),
+    **TABLE_OPTIONS,
+)
+
+# One secret that signs a callback's requests. A callback has several during a rotation.
+callback_secret = Table(
+    "restante_callback_secret",
+    metadata,
+    Column("secret_id", Id, primary_key=True),
+    Column("callback_id", Id, nullable=False),
+    Column("secret_encrypted", Blob, nullable=False),
+    Column("created_at", Instant, nullable=False),
+    # NULL for the newest secret.
+    Column("signs_until", Instant, nullable=True),
+    # Loads a callback's secrets.
+    Index(None, "callback_id"),
+    # Finds old secrets to prune.
+    Index(None, "signs_until"),
+    **TABLE_OPTIONS,
+)
+
+# One challenge that was sent. The rate limit per host counts these rows.
+callback_challenge = Table(
+    "restante_callback_challenge",
+    metadata,
+    Column("challenge_id", Id, primary_key=True),
+    Column("callback_id", Id, nullable=False),
+    Column("host_hash", Hash, nullable=False),
+    Column("sent_at", Instant, nullable=False),
+    # Counts the recent challenges to a host.
+    Index(None, "host_hash", "sent_at"),
+    # Finds rows to prune.
+    Index(None, "sent_at"),
+    **TABLE_OPTIONS,
+)
+
+# One host that was challenged. The row is locked while its challenges are counted.
+callback_host = Table(
+    "restante_callback_host",
+    metadata,
+    Column("host_hash", Hash, primary_key=True),
+    Column("challenged_at", Instant, nullable=False),
+    # Finds rows to prune.
+    Index(None, "challenged_at"),
+    **TABLE_OPTIONS,
+)
+
+# One delivery attempt.
+callback_attempt = Table(
+    "restante_callback_attempt",
+    metadata,
+    Column("attempt_id", Id, primary_key=True),
+    Column("callback_id", Id, nullable=False),
+    # NULL for a notification, which carries no event.
+    Column("event_id", Id, nullable=True),
+    Column("at", Instant, nullable=False),
+    Column("outcome", ascii_text(24), nullable=False),
+    # The HTTP status, or NULL if there was no response.
+    Column("status", Integer, nullable=True),
+    Column("duration_ms", Integer, nullable=False),
+    Column("attempt", Integer, nullable=False),
+    # When the next attempt is due.
+    Column("next_at", Instant, nullable=True),
+    # Lists a callback's attempts.
+    Index(None, "callback_id", "attempt_id"),
+    # Finds rows to prune.
+    Index(None, "at"),
+    **TABLE_OPTIONS,
+)

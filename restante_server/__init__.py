@@ -1,0 +1,1 @@
+"""The Restante server: settings, wiring, the command line, gunicorn and background jobs."""

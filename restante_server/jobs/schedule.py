@@ -1,0 +1,305 @@
+"""The simple background jobs, and the table that says how often each one runs.
+
+To add a job, write a function that takes a `PeriodicJob` and returns counts, and add a line to the
+table at the end of this file. Then bind it in `restante_server/jobs/runtime.py` to run it once per host, or in
+`restante_server/jobs/runtime.py` to run it in every web process.
+
+A pass does a bounded amount of work. It returns `"more": 1` to run again without a pause.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from dataclasses import dataclass
+from functools import partial
+from pathlib import Path
+from typing import Concatenate, Generic, ParamSpec
+
+from sqlalchemy.exc import SQLAlchemyError
+
+from restante.accounts.projects import policies
+from restante.auth.access_tokens import Claims
+from restante.auth.server_keys import rotate_due
+from restante.coordination.rerouting import due_assignments, run_timer
+from restante.errors import RestanteError
+from restante.inbox.escalation import escalate, waiting_inboxes
+from restante.inbox.read_marks import FLUSH_INBOXES, ReadBuffer, write_marks
+from restante.inbox.timers import due_inboxes, run_due
+from restante.notifications.notify import Ring
+from restante.notifications.presence import Notes, write_presence
+from restante.notifications.streams import Streams
+from restante.notifications.tailer import waiting
+from restante.operations import incarnation
+from restante.quarantine.runner import TOGETHER, Overtaken, carry_out_next, hand_on, take
+from restante.stats.samples import SLOT_SECONDS
+from restante.stats.tenant_history import Counts, Tally, add_counts
+from restante.storage.lookups import find_tenant_ids
+from restante.storage.transaction import Database, Session
+from restante_server.jobs.base import EXPECTED, Service, log
+
+P = ParamSpec("P")
+JobResult = Mapping[str, int]
+
+BATCH_SIZE = 100
+"""Inboxes, assignments or quarantined events per pass."""
+
+MAX_SWEPT_STREAMS = 2_000
+MAX_RECIPIENTS_PER_QUERY = 1_000
+
+
+class PeriodicJob(Service):
+    """A service that calls one function on every pass.
+
+    Attributes:
+        database: The database that the job works on.
+        cursors: The ids after which the next pass continues, by a key that the function chooses.
+
+    """
+
+    def __init__(
+        self,
+        database: Database,
+        run: Callable[[PeriodicJob], JobResult],
+        on_stop: Callable[[PeriodicJob], None],
+    ) -> None:
+        super().__init__()
+        self.database = database
+        self.cursors: dict[bytes, bytes] = {}
+        self._run = run
+        self._on_stop = on_stop
+
+    @property
+    def is_stopping(self) -> bool:
+        """Whether the job has been asked to stop."""
+        return self._stopping.is_set()
+
+    def run_once(self) -> JobResult:
+        return self._run(self)
+
+    def finish(self) -> None:
+        self._on_stop(self)
+
+
+@dataclass(frozen=True)
+class JobSchedule(Generic[P]):
+    """A job's name in logs and metrics, its interval and its functions."""
+
+    name: str
+    seconds: float
+    run: Callable[Concatenate[PeriodicJob, P], JobResult]
+    on_stop: Callable[Concatenate[PeriodicJob, P], None] | None = None
+
+    def bind(self, database: Database, /, *args: P.args, **kwargs: P.kwargs) -> PeriodicJob:
+        """Create the job. Its functions receive the job followed by `args` and `kwargs`."""
+
+        def on_stop(job: PeriodicJob) -> None:
+            if self.on_stop is not None:
+                self.on_stop(job, *args, **kwargs)
+
+        job = PeriodicJob(database, lambda job: self.run(job, *args, **kwargs), on_stop)
+        job.name, job.pause_seconds = self.name, self.seconds
+        return job
+
+
+def run_inbox_timers(job: PeriodicJob) -> JobResult:
+    """Expire leases and events and deliver scheduled events, with one transaction per inbox."""
+    after = job.cursors.get(b"", b"")
+    due = job.database.run(partial(due_inboxes, limit=BATCH_SIZE, after=after))
+    # Continue after a full batch, so that busy inboxes with low ids cannot starve the others.
+    job.cursors[b""] = due[-1] if len(due) == BATCH_SIZE else b""
+    moved = failed = 0
+    for recipient_id in due:
+        try:
+            moved += job.database.run(partial(run_due, recipient_id=recipient_id))
+        except (RestanteError, SQLAlchemyError) as error:
+            failed += 1
+            _warn(
+                "Could not run an inbox's timers.",
+                "timers_failed",
+                error,
+                recipient=recipient_id.hex(),
+            )
+    more = moved > 0 if len(due) == BATCH_SIZE else bool(after)
+    return {"inboxes": len(due), "moved": moved, "failed": failed, "more": int(more)}
+
+
+def reroute_unread_assignments(job: PeriodicJob) -> JobResult:
+    """Reroute the assignments that their agents have not read in time."""
+    due = job.database.run(partial(due_assignments, limit=BATCH_SIZE))
+    routed = failed = 0
+    for assignment_id in due:
+        try:
+            routed += job.database.run(partial(run_timer, assignment_id=assignment_id))
+        except (RestanteError, SQLAlchemyError) as error:
+            failed += 1
+            _warn(
+                "Could not run an assignment's timer.",
+                "assignment_failed",
+                error,
+                id=assignment_id.hex(),
+            )
+    return {"routed": routed, "failed": failed, "more": int(len(due) == BATCH_SIZE and routed > 0)}
+
+
+def escalate_unread_events(job: PeriodicJob) -> JobResult:
+    """Escalate events that have stayed unread for longer than their project allows."""
+    result = {"told": 0, "failed": 0, "more": 0}
+    for policy in job.database.run(policies):
+        after = job.cursors.pop(policy.project_id, b"")
+        due = job.database.run(
+            partial(waiting_inboxes, policy=policy, limit=BATCH_SIZE, after=after)
+        )
+        # Continue after a full batch, so that busy inboxes with low ids cannot starve the others.
+        if len(due) == BATCH_SIZE:
+            job.cursors[policy.project_id] = due[-1]
+        for recipient_id in due:
+            try:
+                escalated = job.database.run(
+                    partial(escalate, policy=policy, recipient_id=recipient_id)
+                )
+            except (RestanteError, SQLAlchemyError) as error:
+                result["failed"] += 1
+                _warn(
+                    "Could not escalate an inbox's events.",
+                    "escalation_failed",
+                    error,
+                    agent=recipient_id.hex(),
+                )
+                continue
+            result["told"] += escalated.events
+            result["more"] |= int(escalated.has_more or len(due) == BATCH_SIZE)
+    return result
+
+
+def advance_triage_job(job: PeriodicJob) -> JobResult:
+    """Process one batch of a bulk job on quarantined events, then let the next bulk job run."""
+    job_id = job.database.run(take)
+    if job_id is None:
+        return {"events": 0}
+    total, processed = 0, 1
+    while processed and total < BATCH_SIZE and not job.is_stopping:
+        size = min(TOGETHER, BATCH_SIZE - total)
+        try:
+            processed = job.database.run(partial(carry_out_next, job_id=job_id, most=size))
+        except Overtaken:
+            continue
+        total += processed
+    if processed:
+        job.database.run(partial(hand_on, job_id=job_id))
+    return {"events": total, "more": 1}
+
+
+def rotate_server_keys(job: PeriodicJob) -> JobResult:
+    """Rotate the server keys that are too old, if a rotation schedule is configured."""
+    schedule = job.database.context.key_schedule
+    if schedule is None:
+        return {"made": 0}
+    return {"made": job.database.run(lambda session: rotate_due(session, schedule))}
+
+
+def sweep_streams(job: PeriodicJob, streams: Streams[Claims]) -> JobResult:
+    """Notify streams again while events are waiting, which also repairs lost notifications."""
+    now = streams.clock()
+    due = [(s, at) for s in streams.all() if (at := s.sweep_at) <= now and not s.ending]
+    more, due = len(due) > MAX_SWEPT_STREAMS, due[:MAX_SWEPT_STREAMS]
+    pairs = {(s.recipient_id, p) for s, _ in due for p in s.project_ids}
+    found = job.database.run(lambda session: waiting(session, pairs)) if pairs else {}
+    notified = 0
+    for stream, at in due:
+        if stream.sweep_at == at:  # Otherwise another sweep was requested during the query.
+            stream.back_off(now)
+        rings = [
+            Ring(stream.recipient_id, project_id, inbox.head)
+            for project_id in stream.project_ids
+            if (inbox := found.get((stream.recipient_id, project_id))) is not None
+            and (inbox.waits or inbox.head > stream.head)
+        ]
+        for ring in rings:
+            notified += stream.hear(ring)
+    return {"swept": len(due), "rung": notified, "more": int(more)}
+
+
+def save_presence(job: PeriodicJob, notes: Notes) -> JobResult:
+    """Write the last-seen time of the agents that this process has seen since the last pass."""
+    seen = notes.take()
+    if seen:
+        job.database.run(lambda session: write_presence(session, seen))
+    return {"seen": len(seen)}
+
+
+def save_read_marks(job: PeriodicJob, buffer: ReadBuffer) -> JobResult:
+    """Write buffered read marks. They stay in the buffer until the write has committed."""
+    if marks := buffer.due():
+        job.database.run(lambda session: write_marks(session, marks))
+        buffer.confirm(marks)
+    return {"inboxes": len(marks), "more": int(len(marks) == FLUSH_INBOXES)}
+
+
+def flush_read_marks(job: PeriodicJob, buffer: ReadBuffer) -> None:
+    """Write all remaining read marks at shutdown."""
+    try:
+        while marks := buffer.due(throttled=False):
+            job.database.run(lambda session: write_marks(session, marks))
+            buffer.confirm(marks)
+    except EXPECTED as error:
+        _warn("Could not save buffered read marks.", "read_marks_lost", error)
+
+
+def save_history(job: PeriodicJob, tally: Tally) -> JobResult:
+    """Add this process's event counts to the history of each tenant."""
+    counts = tally.take()
+    if not counts:
+        return {"inboxes": 0}
+    try:
+        job.database.run(lambda session: _add_counts_by_tenant(session, counts))
+    except BaseException:
+        tally.give_back(counts)
+        raise
+    return {"inboxes": len(counts)}
+
+
+def flush_history(job: PeriodicJob, tally: Tally) -> None:
+    """Save the remaining event counts at shutdown, if the database is available."""
+    with suppress(*EXPECTED):
+        save_history(job, tally)
+
+
+def advance_watermark(job: PeriodicJob, folder: Path, database_url: str) -> JobResult:
+    """Advance a counter in the database and on disk, so that a restored backup is detected.
+
+    If the database is behind the file, the pass fails and the next `serve` refuses to start.
+    """
+    incarnation.check_seen(folder, database_url, job.database.run(incarnation.current))
+    current = job.database.run(incarnation.advance)
+    incarnation.note_seen(folder, database_url, current)
+    return {"mark": current.mark}
+
+
+def _add_counts_by_tenant(session: Session, counts: Mapping[bytes, Counts]) -> None:
+    totals: dict[bytes, Counts] = {}
+    ids = sorted(counts)
+    for start in range(0, len(ids), MAX_RECIPIENTS_PER_QUERY):
+        batch = ids[start : start + MAX_RECIPIENTS_PER_QUERY]
+        for recipient_id, tenant_id in find_tenant_ids(session, batch).items():
+            totals.setdefault(tenant_id, Counts()).add(counts[recipient_id])
+    add_counts(session, totals)
+
+
+def _warn(message: str, verb: str, error: Exception, **fields: str) -> None:
+    log.warning(message, extra={"verb": verb, **fields, "error": type(error).__name__})
+
+
+# Jobs that run once per host.
+TIMERS_JOB = JobSchedule("timers", 1.0, run_inbox_timers)
+ASSIGNMENTS_JOB = JobSchedule("assignments", 1.0, reroute_unread_assignments)
+ESCALATIONS_JOB = JobSchedule("escalations", 5.0, escalate_unread_events)
+TRIAGE_JOB = JobSchedule("triage", 0.5, advance_triage_job)
+KEY_ROTATION_JOB = JobSchedule("key_rotation", 60.0, rotate_server_keys)
+
+# Jobs that run in every web process.
+SWEEPER_JOB = JobSchedule("sweeper", 0.5, sweep_streams)
+PRESENCE_JOB = JobSchedule("presence", 2.0, save_presence)
+READ_MARKS_JOB = JobSchedule("read_marks", 0.5, save_read_marks, on_stop=flush_read_marks)
+HISTORY_JOB = JobSchedule("history", SLOT_SECONDS, save_history, on_stop=flush_history)
+WATERMARK_JOB = JobSchedule("watermark", 60.0, advance_watermark)

@@ -1,0 +1,143 @@
+"""Whose memory may be written and read by whom."""
+
+from __future__ import annotations
+
+from typing import Any
+from urllib.parse import quote
+
+import pytest
+
+from tests.blueprints.support.world import Caller, World, unknown_id, verbs
+
+
+def put(caller: Caller, key: str, value: Any, **given: Any) -> Any:
+    return caller.call("PUT", f"A/memory/main/{quote(key)}", json={"value": value}, **given)
+
+
+def test_others_write_and_the_agent_is_told(world: World, alice: Caller) -> None:
+    bob = world.agent("acme", "bob", verbs("main", "peer_memory"))
+    scribe = world.service("acme", "scribe", ["tenant:memory:write"])
+    path = f"agents/{alice.id}/memory/main/k"
+    assert bob.call("PUT", path, json={"value": 1}).json["version"] == 1
+    assert scribe.call("PATCH", path, json={"merge": {"a": 1}}).json["version"] == 2
+    assert scribe.call("DELETE", path).json["version"] == 3
+    put(alice, "own", 1)
+    alice.call("PUT", "A/memory/main/own?notify=true", json={"value": 2})
+    events = alice.get("A/inbox").json["events"]
+    assert [(e["type"], e["producer"]["id"], e["payload"]) for e in events] == [
+        (
+            "memory_update",
+            by,
+            {"type": "memory_update", "project": "main", "key": key, "version": n},
+        )
+        for by, key, n in (
+            (bob.id, "k", 1),
+            (scribe.id, "k", 2),
+            (scribe.id, "k", 3),
+            (alice.id, "own", 5),
+        )
+    ]
+
+
+def test_who_may_write_what(world: World, alice: Caller, bob: Caller) -> None:
+    reader = world.agent("acme", "reader", verbs("main", "read"))
+    writer = world.agent("acme", "writer", verbs("other", "peer_memory"))
+    scribe = world.service("acme", "scribe", ["tenant:memory:write"])
+    here = f"agents/{alice.id}/memory"
+    service = world.service("acme", "service", verbs("main", "memory"))
+    for caller, slug in (
+        (reader, "main"),
+        (writer, "main"),
+        (writer, "nowhere"),
+        (bob, "main"),
+        (service, "main"),
+    ):
+        for method, body in (("PUT", {"value": 1}), ("PATCH", {"merge": {}}), ("DELETE", None)):
+            answer = caller.call(method, f"{here}/{slug}/k", json=body)
+            assert answer.status_code == 403, (method, slug)
+            assert answer.json["required_scope"] == f"agent:{slug}:peer_memory"
+    assert scribe.call("PUT", f"{here}/nowhere/k", json={"value": 1}).status_code == 404
+    # alice has nothing to do with `other`, and nobody of these names is here
+    world.tenant("rival", "main")
+    rival = world.agent("rival", "alice", verbs("main"))
+    for agent_id, slug in (
+        (alice.id, "other"),
+        (rival.id, "main"),
+        (unknown_id("agt"), "main"),
+        ("agt_nonsense", "main"),
+    ):
+        path = f"agents/{agent_id}/memory/{slug}/k"
+        answer = scribe.call("PUT", path, json={"value": 1})
+        assert (answer.status_code, answer.json["type"]) == (404, "/problems/not-found")
+
+
+def test_who_does_not_read_a_project_is_told_of_nothing_in_it(world: World) -> None:
+    writer = world.agent("acme", "writer", verbs("main", "memory"))
+    answer = writer.call("PUT", "A/memory/main/k?notify=true", json={"value": 1})
+    assert (answer.status_code, answer.json["type"]) == (422, "/problems/recipient-refused")
+    assert put(writer, "k", 1).json["version"] == 1
+
+
+def test_nobody_else_reads(world: World, alice: Caller, bob: Caller) -> None:
+    put(alice, "k", 1)
+    scribe = world.service("acme", "scribe", ["tenant:memory:write"])
+    for path in ("memory/main/k", "memory", "state"):
+        for caller in (bob, scribe):
+            assert caller.get(f"agents/{alice.id}/{path}").status_code == 404
+    assert alice.get("A/memory/other/k").status_code == 403
+    assert alice.get("A/memory?projects=other").status_code == 403
+    assert alice.get("A/memory/nowhere/k").status_code == 403
+
+
+@pytest.mark.parametrize(
+    "slug", ['ma"in', "ma in", "ma\r\nX: y", "ma\u20acin", "ma\u00e9in", "ma\\in", "*"]
+)
+def test_what_is_no_project_is_refused_like_one_that_is_not_covered(
+    alice: Caller, slug: str
+) -> None:
+    for method in ("GET", "PUT"):
+        body = {"value": 1} if method == "PUT" else None
+        answer = alice.call(method, f"A/memory/{quote(slug)}/k", json=body)
+        assert (answer.status_code, answer.json["type"]) == (403, "/problems/insufficient-scope")
+        challenge = answer.headers["WWW-Authenticate"]
+        assert challenge.startswith('Bearer realm="restante", error="insufficient_scope"')
+        assert challenge.count('"') == (6 if slug == "*" else 4)  # never text that breaks the field
+
+
+def test_peer_memory_does_not_cover_own_memory(world: World) -> None:
+    peer = world.agent("acme", "peer", verbs("main", "read", "peer_memory"))
+    answer = put(peer, "k", 1)
+    assert (answer.status_code, answer.json["required_scope"]) == (403, "agent:main:memory")
+
+
+@pytest.mark.parametrize("who", ["peer", "service", "owner without read", "owner reading other"])
+def test_writer_without_read_access_never_sees_the_value(world: World, who: str) -> None:
+    owner = world.agent("acme", "owner", [*verbs("main"), "agent:other:read"])
+    writer = {
+        "peer": lambda: world.agent("acme", "peer", [*verbs("main"), "agent:main:peer_memory"]),
+        "service": lambda: world.service("acme", "scribe", ["tenant:memory:write"]),
+        "owner without read": lambda: world.narrowed(owner, ["agent:main:memory"]),
+        "owner reading other": lambda: world.narrowed(
+            owner, ["agent:main:memory", "agent:other:read"]
+        ),
+    }[who]()
+    put(owner, "k", {"api_key": "s3cret", "padding": "x" * 200_000})
+    path = f"agents/{owner.id}/memory/main/k"
+    answers = [
+        writer.call("PATCH", path, json={"merge": {}}),
+        writer.call("PATCH", path, json={"merge": {}}, headers={"If-Match": '"99"'}),
+        writer.call("PATCH", path, json={"merge": {"more": "y" * 100_000}}),
+        writer.call("PUT", path, json={"value": 1}),
+        writer.call("DELETE", path),
+    ]
+    assert [answer.status_code for answer in answers] == [200, 412, 413, 200, 200]
+    for answer in answers:
+        assert "value" not in answer.json
+        assert "s3cret" not in answer.text
+    assert (answers[0].json["version"], answers[0].headers["ETag"]) == (2, '"2"')
+
+
+def test_owner_with_read_access_gets_the_merged_value(alice: Caller) -> None:
+    put(alice, "k", {"a": 1})
+    answer = alice.call("PATCH", "A/memory/main/k", json={"merge": {"b": 2}})
+    assert answer.json["value"] == {"a": 1, "b": 2}

@@ -1,0 +1,146 @@
+"""Who may approve a device login, and what happens to the logins when the approver loses access."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from restante.accounts.operators import Operator
+from restante.auth.oauth.device_approval import approve
+from restante.auth.oauth.device_flow import LoggedIn, Poll
+from restante.permissions.roles import RightMissing, Role
+from restante.storage.ids import Prefix, encode_id
+from tests.blueprints.console.support.browser import (
+    Browser,
+    audited,
+    device,
+    operator_of,
+    polled,
+    signed_in,
+)
+from tests.blueprints.support.world import Caller, World, open_world, verbs
+from tests.support.serving import RestanteCommand
+
+
+@pytest.fixture
+def leaver(world: World) -> Operator:
+    return operator_of(world, role=Role.TENANT_ADMIN, email="leaver@example.com")
+
+
+@pytest.fixture
+def admin(world: World) -> Browser:
+    return signed_in(world, role=Role.TENANT_ADMIN, email="admin@example.com")
+
+
+def approved_device(world: World, approver: Operator, agent: Caller) -> Any:
+    started = device(world, agent.id, host="laptop")
+    world.house.database.run(lambda s: approve(s, approver, user_code=started.user_code))
+    return started
+
+
+def log_in(world: World, approver: Operator, agent: Caller) -> LoggedIn:
+    login = polled(world, approved_device(world, approver, agent), agent.id)
+    assert isinstance(login, LoggedIn)
+    return login
+
+
+def can_refresh(world: World, agent: Caller, login: LoggedIn) -> bool:
+    form = {
+        "grant_type": "refresh_token",
+        "refresh_token": login.refresh_token,
+        "client_id": agent.id,
+    }
+    return world.client.post("/oauth/token", data=form).status_code == 200
+
+
+def test_operator_cannot_approve_and_is_told_who_can(world: World, alice: Caller) -> None:
+    operator = operator_of(world)
+    browser, started = signed_in(world, operator), device(world, alice.id)
+    form = {"csrf": browser.token(), "user_code": started.user_code, "same": "yes"}
+    for answer in (browser.get("/device"), browser.post("/device/approve", form)):
+        assert answer.status_code == 403
+        assert "Ask a tenant admin" in answer.text
+    with pytest.raises(RightMissing):
+        approved_device(world, operator, alice)
+    assert polled(world, started, alice.id) is Poll.PENDING
+
+
+def test_approval_needs_recent_authentication(world: World, admin: Browser, alice: Caller) -> None:
+    csrf = admin.token()
+    world.pass_time(11 * 60)
+    started = device(world, alice.id)
+    form = {"csrf": csrf, "user_code": started.user_code, "same": "yes"}
+    assert admin.post("/device/approve", form).location.startswith("/sign-in/again")
+    assert polled(world, started, alice.id) is Poll.PENDING
+    assert started.user_code in admin.get(f"/device?user_code={started.user_code}").location
+
+
+@pytest.mark.parametrize(("action", "form"), [("disable", {}), ("role", {"role": "operator"})])
+def test_member_page_offers_to_revoke_logins_after_access_ends(
+    world: World, admin: Browser, leaver: Operator, alice: Caller, action: str, form: dict[str, str]
+) -> None:
+    other = operator_of(world, role=Role.TENANT_ADMIN, email="other@example.com")
+    login, kept = log_in(world, leaver, alice), log_in(world, other, alice)
+    unused = approved_device(world, leaver, alice)
+    page, key = f"/members/{leaver.public_id}", encode_id(Prefix.KEY, login.family_id)
+    admin.get(page)
+    assert admin.post(f"{page}/{action}", {"csrf": admin.token(), **form}).status_code == 303
+    assert polled(world, unused, alice.id) is Poll.DENIED
+    shown = admin.get(page).text
+    assert key in shown
+    assert encode_id(Prefix.KEY, kept.family_id) not in shown
+    assert admin.send(f"{page}/logins/revoke").status_code == 303
+    assert key not in admin.get(page).text
+    assert not can_refresh(world, alice, login)
+    assert can_refresh(world, alice, kept)
+    (entry,) = [one for one in audited(world) if one.action == "credential.revoke"]
+    assert (entry.target, entry.reason) == (
+        alice.id,
+        f"device {key}, approved by {leaver.public_id}",
+    )
+
+
+def test_disable_form_can_revoke_the_logins(
+    world: World, admin: Browser, leaver: Operator, alice: Caller
+) -> None:
+    login, page = log_in(world, leaver, alice), f"/members/{leaver.public_id}"
+    admin.get(page)
+    assert admin.page.one("input", name="revoke_logins")
+    assert admin.send(f"{page}/disable", revoke_logins="yes").status_code == 303
+    assert not can_refresh(world, alice, login)
+
+
+def test_admin_of_another_tenant_cannot_revoke_the_logins(
+    world: World, leaver: Operator, alice: Caller
+) -> None:
+    login = log_in(world, leaver, alice)
+    world.tenant("rival")
+    rival = signed_in(world, tenant="rival", role=Role.TENANT_ADMIN)
+    path = f"/members/{leaver.public_id}/logins/revoke"
+    assert rival.post(path, {"csrf": rival.token()}).status_code == 404
+    assert can_refresh(world, alice, login)
+
+
+def test_disable_command_lists_the_logins_and_revokes_them_on_request(
+    tmp_path: Path, restante_command: Callable[[str], RestanteCommand]
+) -> None:
+    url = f"sqlite:///{tmp_path / 'mail.db'}"
+    command = restante_command(url)
+    command.upgrade()
+    with open_world(url, {}) as world:
+        leaver = operator_of(world, role=Role.TENANT_ADMIN)
+        alice = world.agent("acme", "alice", verbs("main"))
+        login = log_in(world, leaver, alice)
+        key = encode_id(Prefix.KEY, login.family_id)
+        words = ("operator", "disable", "--email", leaver.email)
+        printed = command.text(*words)
+        assert all(part in printed for part in (key, "alice", "laptop", "--revoke-logins"))
+        (listed,) = command.json(*words)["logins"]
+        assert (listed["credential_id"], listed["revoked"]) == (key, False)
+        (revoked,) = command.json(*words, "--revoke-logins")["logins"]
+        assert (revoked["agent_id"], revoked["revoked"]) == (alice.id, True)
+        assert not can_refresh(world, alice, login)
+        assert command.json(*words)["logins"] == []

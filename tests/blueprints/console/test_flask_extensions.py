@@ -1,0 +1,116 @@
+"""The console and the admin API really run on Flask-Login, Flask-HTMX and Flask-SQLAlchemy."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import flask_htmx
+import flask_login
+import pytest
+from flask import has_app_context
+from sqlalchemy import event
+
+from blueprints import console
+from blueprints.console.login import account
+from restante.permissions.roles import Role
+from restante.storage.transaction import Repeat, Session, attempt
+from restante_server.extensions import db
+from tests.blueprints.console.support.browser import SESSION, signed_in
+from tests.blueprints.support.world import Caller, World
+
+
+@pytest.fixture
+def commits() -> Iterator[list[bool]]:
+    """Record, for each commit of a Flask-SQLAlchemy session, whether it is the current `db.session`."""
+    recorded: list[bool] = []
+
+    def record(session: Session) -> None:
+        recorded.append(has_app_context() and session is db.session())
+
+    event.listen(db.session, "after_commit", record)
+    yield recorded
+    event.remove(db.session, "after_commit", record)
+
+
+def test_console_request_commits_on_db_session(world: World, commits: list[bool]) -> None:
+    browser = signed_in(world)
+    commits.clear()
+    assert browser.get("/inboxes").status_code == 200
+    assert commits == [True]
+
+
+def test_admin_request_commits_on_db_session(world: World, commits: list[bool]) -> None:
+    service = world.service("acme", "admin", ["tenant:agents:read"])
+    assert service.call("GET", "/api/v1/admin/agents").status_code == 200
+    assert commits == [True]
+
+
+def test_agent_request_does_not_use_db_session(alice: Caller, commits: list[bool]) -> None:
+    assert alice.claim() == []
+    assert commits == []
+
+
+def test_user_is_loaded_in_the_transaction_and_again_on_retry(
+    world: World, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    browser = signed_in(world, email="ada@example.com")
+    list_sessions, loads = account.list_sessions, []
+
+    def fail_once(session: Session, operator_id: bytes) -> Any:
+        assert flask_login.current_user.operator.id == operator_id
+        if attempt(session) == 0:
+            raise Repeat
+        return list_sessions(session, operator_id)
+
+    def record(sender: object, user: Any) -> None:
+        loads.append((user.operator.email, attempt(db.session())))
+
+    monkeypatch.setattr(account, "list_sessions", fail_once)
+    with flask_login.user_loaded_from_request.connected_to(record, world.app):
+        assert browser.get("/account").status_code == 200
+    assert loads == [("ada@example.com", 0), ("ada@example.com", 1)]
+    assert "ada@example.com" in browser.page.text
+
+
+def test_unknown_session_is_rejected_by_flask_login(world: World) -> None:
+    client, rejected = world.app.test_client(), []
+    client.set_cookie(SESSION, "unknown", domain="127.0.0.1")
+    with flask_login.user_unauthorized.connected_to(rejected.append, world.app):
+        response = client.get("/account", base_url=world.house.settings.public_url)
+    assert (response.status_code, len(rejected)) == (303, 1)
+
+
+def test_flask_session_and_remember_cookies_are_not_used(world: World) -> None:
+    browser = signed_in(world)
+    browser.client.set_cookie("remember_token", "1|from-another-application", domain="127.0.0.1")
+    response = browser.get("/account")
+    assert response.status_code == 200
+    assert "Set-Cookie" not in response.headers
+    assert world.app.secret_key is None
+
+
+def test_error_page_has_no_current_user(world: World) -> None:
+    browser = signed_in(world, role=Role.OPERATOR, email="ada@example.com")
+    response = browser.get("/platform")
+    assert response.status_code == 403
+    assert "/sign-out" not in response.text
+
+
+def test_flask_htmx_detects_requests_and_builds_redirects(
+    world: World, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(flask_htmx.HTMX, "__bool__", lambda _: True)
+    response = world.app.test_client().get("/account", base_url=world.house.settings.public_url)
+    assert (response.status_code, response.headers["HX-Redirect"]) == (401, "/sign-in")
+
+
+def test_console_handles_no_htmx_header_by_hand() -> None:
+    lines = [
+        line.strip()
+        for path in Path(console.__file__).parent.rglob("*.py")
+        for line in path.read_text().splitlines()
+        if "HX-" in line
+    ]
+    assert lines == ['"Vary": "HX-Request, Cookie",']

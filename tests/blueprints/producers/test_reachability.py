@@ -1,0 +1,36 @@
+"""What the answer to a publication says of its recipient's queue."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from tests.blueprints.support.world import Caller, World
+
+
+@pytest.mark.parametrize("last", [{"delay_seconds": 600}, {"idempotency_key": "k"}], ids=str)
+def test_what_is_scheduled_or_repeated_takes_nothing_from_the_count(
+    world: World, alice: Caller, bob: Caller, last: dict[str, Any]
+) -> None:
+    world.house.reachability._clock = lambda: 0.0
+    plain = {"recipients": [alice.id], "project": "main", "type": "note", "payload": {}}
+
+    def pending(*events: dict[str, Any]) -> set[int]:
+        answer = bob.post("events", {"events": events})
+        return {event["reachability"]["pending"] for event in answer.json["events"]}
+
+    assert pending(plain | {"idempotency_key": "k"}, *[plain] * 149) == {150}
+    assert pending(*[plain] * 20, plain | last) == {170}
+    assert pending(plain | last) == {170}
+    assert pending(plain) == {171}
+
+
+def test_a_repeat_names_the_same_event_and_what_waits_now(alice: Caller, bob: Caller) -> None:
+    body = {"recipients": [alice.id], "project": "main", "type": "note", "payload": {}}
+    first, _, again = (
+        bob.post("events", body, headers={"Idempotency-Key": key}).json["events"][0]
+        for key in ("one", "another", "one")
+    )
+    assert [told.pop("reachability")["pending"] for told in (first, again)] == [1, 2]
+    assert again == first

@@ -1,0 +1,181 @@
+"""The statement and round-trip counts in docs/performance.md match what each request sends."""
+
+from __future__ import annotations
+
+import re
+import threading
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass
+from typing import Any
+
+import pymysql
+import pytest
+from sqlalchemy import event
+
+from restante.notifications.hub import Bell
+from restante.storage.mysql import protocol
+from tests.blueprints.support import hot_requests
+from tests.blueprints.support.hot_requests import Answer, Desk, Request
+from tests.blueprints.support.world import World, open_world
+from tests.docs.pages import ROOT
+from tests.support.databases import TestDatabase
+from tests.support.waiting import PATIENCE_SECONDS, wait_until
+
+pytestmark = pytest.mark.servers_only
+PAGE = ROOT / "docs/performance.md"
+WARMUP_REQUESTS = 6
+"""Requests needed to fill the caches of keys, tokens, recipients and presence."""
+ROW = re.compile(r"^\| ([^|]+?) +\| +(\d+) \| +(\d+) \|", re.MULTILINE)
+CALLS: dict[str, Callable[[Desk], Request]] = {
+    "publish": hot_requests.publish,
+    "claim": hot_requests.claim,
+    "claim, nothing there": hot_requests.claim_in_vain,
+    "settle": hot_requests.settle,
+    "ack": hot_requests.ack,
+    "turn: ack, memory, publish": hot_requests.turn,
+    "read": hot_requests.read,
+    "state": hot_requests.state,
+    "stream open": hot_requests.subscribe,
+    "token": hot_requests.token,
+    "claim, signed": hot_requests.signed_claim,
+}
+
+
+@dataclass
+class Cost:
+    """Database work done by one thread. A COMMIT is a round trip but not a statement."""
+
+    statements: int = 0
+    trips: int = 0
+
+
+class QueryCounter:
+    """Counts the statements and round trips of each thread."""
+
+    def __init__(self) -> None:
+        self._costs: dict[int, Cost] = {}
+
+    def start(self) -> Cost:
+        cost = self._costs[threading.get_ident()] = Cost()
+        return cost
+
+    def stop(self) -> None:
+        self._costs.pop(threading.get_ident())
+
+    def statement(self, *_: Any) -> None:
+        if cost := self._costs.get(threading.get_ident()):
+            cost.statements += 1
+
+    def trip(self) -> None:
+        if cost := self._costs.get(threading.get_ident()):
+            cost.trips += 1
+
+
+@pytest.fixture
+def world(database: TestDatabase) -> Iterator[World]:
+    with open_world(database.url, {}) as world:
+        house = world.house
+
+        def frozen_clock() -> float:
+            """Stop the clock, so that cache entries do not expire."""
+            return 1000.0
+
+        house.authority._monotonic = house.signers._monotonic = frozen_clock
+        house.database.context.recipients.clock = house.reachability._clock = frozen_clock
+        yield world
+
+
+@pytest.fixture
+def counter(world: World, monkeypatch: pytest.MonkeyPatch) -> QueryCounter:
+    counter = QueryCounter()
+    event.listen(world.house.database.engine, "before_cursor_execute", counter.statement)
+    for owner, name in (
+        (protocol, "_send"),
+        (pymysql.connections.Connection, "_execute_command"),
+    ):
+        monkeypatch.setattr(owner, name, _counted(getattr(owner, name), counter))
+    return counter
+
+
+def _counted(original: Callable[..., Any], counter: QueryCounter) -> Callable[..., Any]:
+    def wrapper(*args: Any) -> Any:
+        counter.trip()
+        return original(*args)
+
+    return wrapper
+
+
+@pytest.fixture
+def desk(world: World) -> Desk:
+    return _desk(world)
+
+
+def _desk(world: World) -> Desk:
+    (account,) = world.house.database.run(lambda session: hot_requests.enrol(session, 1))
+    authority = world.house.settings.public_url.partition("://")[2]
+    return Desk(lambda request: _send(world, request), account, authority=authority)
+
+
+def _send(world: World, request: Request) -> Answer:
+    response = world.app.test_client().open(
+        request.path,
+        method=request.method,
+        data=request.body,
+        headers=dict(request.headers),
+        base_url=world.house.settings.public_url,
+    )
+    body = b"" if response.mimetype == "text/event-stream" else response.data
+    response.close()
+    return Answer(response.status_code, body)
+
+
+def _documented_costs() -> dict[str, tuple[int, int]]:
+    """Return the documented (statements, round trips) for each request."""
+    return {name: (int(count), int(trips)) for name, count, trips in ROW.findall(PAGE.read_text())}
+
+
+@pytest.mark.parametrize("name", CALLS)
+def test_request_cost_matches_the_documentation(
+    desk: Desk, counter: QueryCounter, name: str
+) -> None:
+    for _ in range(WARMUP_REQUESTS):
+        desk.done(CALLS[name](desk))
+    request = CALLS[name](desk)
+    cost = counter.start()
+    desk.done(request)
+    assert (cost.statements, cost.trips) == _documented_costs()[name]
+
+
+def test_long_poll_cost_matches_the_documentation(
+    desk: Desk, counter: QueryCounter, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Count only the work after the notification, by subtracting the cost of an empty read."""
+    waits, wait = threading.Event(), Bell.wait
+    desk.claim()
+    cursor = desk.done(desk.as_agent("GET", "A/inbox?limit=100")).json["next_cursor"]
+    path = f"A/inbox?after_cursor={cursor}"
+
+    def waiting(bell: Bell, seconds: float | None = None) -> None:
+        waits.set()
+        wait(bell, seconds)
+
+    def measure(path: str) -> Cost:
+        cost = counter.start()
+        desk.done(desk.as_agent("GET", path))
+        counter.stop()
+        return cost
+
+    monkeypatch.setattr(Bell, "wait", waiting)
+    before = measure(path)
+    with ThreadPoolExecutor(1) as pool:
+        poll = pool.submit(measure, f"{path}&wait_seconds=20")
+        wait_until(lambda: poll.done() or waits.is_set(), "the poll to wait")
+        desk.publish()
+        total = poll.result(timeout=PATIENCE_SECONDS)
+    extra = total.statements - before.statements, total.trips - before.trips
+    assert extra == _documented_costs()["poll, from the ring on"]
+
+
+def test_every_documented_request_is_tested() -> None:
+    assert _documented_costs().keys() == CALLS.keys() | {"poll, from the ring on"}

@@ -1,1 +1,0 @@
-"""Operators: how they sign in, their sessions, and the pages they see."""

@@ -1,0 +1,175 @@
+"""The migrations make the tables that the code describes, on every database."""
+
+from __future__ import annotations
+
+import re
+import shutil
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass
+from pathlib import Path
+
+import flask_migrate
+import pytest
+from sqlalchemy import Engine, Inspector, inspect
+
+from restante.storage.engine import make_engine
+from restante.storage.tables import metadata
+from restante.storage.types import TABLE_PREFIX
+from restante_server.migrate import migration_context, upgrade
+from tests.architecture.sources import ROOT
+from tests.support.databases import create_migrated
+from tests.support.schemas import parts
+
+MIGRATIONS = ROOT / "migrations"
+
+
+@pytest.fixture(scope="module")
+def migrated(backend: str, worker_folder: Path, worker_name: str) -> Iterator[Engine]:
+    engine = make_engine(create_migrated(backend, f"restante_{worker_name}_schema", worker_folder))
+    yield engine
+    engine.dispose()
+
+
+def test_the_tables_are_those_of_the_code(
+    migrated: Engine, backend: str, tables_on: Callable[[str], tuple[str, Engine]]
+) -> None:
+    described = tables_on(backend)[1]
+    differing = {
+        table.name: (parts(migrated, table.name), parts(described, table.name))
+        for table in metadata.sorted_tables
+        if parts(migrated, table.name) != parts(described, table.name)
+    }
+    assert not differing
+
+
+def test_alembic_finds_nothing_to_add(migrated: Engine) -> None:
+    """This also finds a table that only the migrations have."""
+    with migration_context(migrated, MIGRATIONS):
+        flask_migrate.check()
+
+
+def test_names_are_prefixed_and_fit_the_mysql_limit() -> None:
+    for table in metadata.sorted_tables:
+        assert table.name.startswith(TABLE_PREFIX)
+        names = [one.name for one in table.indexes] + [one.name for one in table.constraints]
+        for name in map(str, names):
+            assert name[3:].startswith(table.name)
+            assert len(name) <= 64
+
+
+def test_autogenerate_ignores_foreign_tables_and_numbers_the_revision(tmp_path: Path) -> None:
+    migrations = shutil.copytree(MIGRATIONS, tmp_path / "migrations")
+    engine = make_engine(f"sqlite:///{tmp_path / 'shared.db'}")
+    head = upgrade(engine, migrations)
+    with engine.begin() as connection:
+        for name in ("project", "alembic_version", "restante_outbox", "restante_obsolete"):
+            connection.exec_driver_sql(f"CREATE TABLE {name} (id INTEGER)")
+    with migration_context(engine, migrations):
+        flask_migrate.migrate(message="next")
+    engine.dispose()
+    script = (migrations / "versions" / f"{int(head or 0) + 1:04}_next.py").read_text()
+    assert re.findall(r"drop_table\('(\w+)'", script) == ["restante_obsolete"]
+
+
+def test_a_second_upgrade_changes_nothing(migrated: Engine) -> None:
+    first = {table.name: parts(migrated, table.name) for table in metadata.sorted_tables}
+    upgrade(migrated, MIGRATIONS)
+    assert {table.name: parts(migrated, table.name) for table in metadata.sorted_tables} == first
+
+
+def test_migrations_only_add(empty_database_url: str) -> None:
+    """Release N runs on what N+1 makes of its schema: what it writes, reads and names stays as it was."""
+    engine = make_engine(empty_database_url)
+    before: dict[str, Shape] = {}
+    for file in schemas(engine):
+        after = shapes(engine)
+        for table, known in before.items():
+            assert list(known.narrowed(after[table])) == [], (file, table)
+        before = after
+    engine.dispose()
+
+
+@pytest.mark.parametrize(
+    "wrong",
+    [
+        "CREATE UNIQUE INDEX one_name ON restante_room (name)",
+        "DROP INDEX ix_restante_room_tenant_id_room_id",
+        "ALTER TABLE restante_room DROP COLUMN created_at",
+        "ALTER TABLE restante_room ADD COLUMN size INTEGER CHECK (size > 0)",
+    ],
+)
+def test_a_schema_that_demands_more_is_seen(tmp_path: Path, wrong: str) -> None:
+    engine = make_engine(f"sqlite:///{tmp_path / 'mail.db'}")
+    upgrade(engine, MIGRATIONS)
+    before = shapes(engine)["restante_room"]
+    with engine.begin() as connection:
+        connection.exec_driver_sql(wrong)
+    assert list(before.narrowed(before)) == []
+    assert list(before.narrowed(shapes(engine)["restante_room"])) != []
+    engine.dispose()
+
+
+def schemas(engine: Engine) -> Iterator[str]:
+    """Each migration's file, once it is applied."""
+    for file in sorted((MIGRATIONS / "versions").glob("[0-9]*.py")):
+        upgrade(engine, MIGRATIONS, file.name.partition("_")[0])
+        yield file.name
+
+
+@dataclass(frozen=True)
+class Shape:
+    """A table as its statements meet it. `demands`: what a row must keep to."""
+
+    columns: dict[str, str]
+    indexes: set[str]
+    demands: set[str]
+
+    def narrowed(self, after: Shape) -> Iterator[str]:
+        """What a statement written for this table may not find, or is refused for, in the later one."""
+        for name, column in self.columns.items():
+            if after.columns.get(name) != column:
+                yield f"column {name}: {after.columns.get(name)}"
+        for name in after.columns.keys() - self.columns.keys():
+            if "NOT NULL" in after.columns[name] and "DEFAULT" not in after.columns[name]:
+                yield f"column {name}: must be given"
+        yield from (f"index {one}: gone" for one in self.indexes - after.indexes)
+        yield from self.demands ^ after.demands
+
+
+def shapes(engine: Engine) -> dict[str, Shape]:
+    """Of every table."""
+    inspector = inspect(engine)
+    return {
+        table: Shape(
+            columns(inspector, table),
+            {
+                f"{one['name']} {one['column_names']}"
+                for one in inspector.get_indexes(table)
+                if not one["unique"]
+            },
+            demands(inspector, table),
+        )
+        for table in inspector.get_table_names()
+    }
+
+
+def columns(inspector: Inspector, table: str) -> dict[str, str]:
+    """By name, what each column is."""
+    return {
+        column["name"]: (
+            f"{column['type']}{'' if column['nullable'] else ' NOT NULL'}"
+            f"{'' if column['default'] is None else ' DEFAULT'}"
+        )
+        for column in inspector.get_columns(table)
+    }
+
+
+def demands(inspector: Inspector, table: str) -> set[str]:
+    """Keys, CHECKs and references."""
+    return {
+        f"key {inspector.get_pk_constraint(table)['constrained_columns']}",
+        *(f"unique {one['column_names']}" for one in inspector.get_unique_constraints(table)),
+        *(f"unique {one['column_names']}" for one in inspector.get_indexes(table) if one["unique"]),
+        *(f"check {one['sqltext']}" for one in inspector.get_check_constraints(table)),
+        *(f"refers {one['referred_table']}" for one in inspector.get_foreign_keys(table)),
+    }

@@ -1,0 +1,71 @@
+"""When agents were seen."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from sqlalchemy import select
+
+from restante.notifications.presence import MOST_ROWS, PAUSE_SECONDS, Notes, write_presence
+from restante.storage.tables.inbox import presence
+from tests.factories import Tenant, pass_time
+from tests.support.databases import TestDatabase
+
+ME, OTHER = b"m" * 16, b"o" * 16
+
+
+class Clock:
+    now = 0.0
+
+    def __call__(self) -> float:
+        return self.now
+
+
+def row(database: TestDatabase, recipient_id: bytes) -> Any:
+    statement = select(presence).where(presence.c.recipient_id == recipient_id)
+    return database.run(lambda session: session.connection().execute(statement).one())
+
+
+def write(database: TestDatabase, seen: list[bytes]) -> None:
+    database.run(lambda session: write_presence(session, seen))
+
+
+def test_nothing_seen_writes_nothing(database: TestDatabase) -> None:
+    write(database, [])
+
+
+def test_an_agent_is_told_of_at_most_once_in_ten_seconds() -> None:
+    clock = Clock()
+    notes = Notes(clock=clock)
+    notes.note(ME)
+    notes.note(ME)
+    assert notes.take() == [ME]
+    notes.note(ME)
+    notes.note(OTHER)
+    assert notes.take() == [OTHER]
+    clock.now += PAUSE_SECONDS
+    assert notes.take() == [ME]
+    assert notes.take() == []
+
+
+def test_many_agents_are_written_in_bounded_pieces() -> None:
+    notes = Notes(clock=Clock())
+    for number in range(MOST_ROWS + 5):
+        notes.note(number.to_bytes(16))
+    assert (len(notes.take()), len(notes.take()), len(notes.take())) == (MOST_ROWS, 5, 0)
+
+
+def test_who_has_a_row_is_seen_again_and_never_earlier(
+    database: TestDatabase, tenant: Tenant
+) -> None:
+    listener, reader, newcomer = (tenant.agent().id for _ in range(3))
+    write(database, [listener, reader])
+    first = row(database, listener)
+    pass_time(database, 3600)
+    write(database, [listener, reader])
+    second = row(database, listener)
+    assert second.last_seen_at > first.last_seen_at
+    pass_time(database, -3600)
+    write(database, [listener, newcomer])
+    assert row(database, listener) == second
+    assert row(database, newcomer).tenant_id == second.tenant_id

@@ -1,0 +1,71 @@
+"""A row in every table that is copied, with values that are easily spoilt on the way."""
+
+from __future__ import annotations
+
+import hashlib
+import itertools
+from datetime import datetime, timedelta
+from typing import Any
+
+from sqlalchemy import Column, Table, insert, select
+
+from restante.lifecycle import Gate
+from restante.operations.copy import copied_tables
+from restante.storage.tables.stats import incarnation
+from restante.storage.transaction import Database
+
+TEXT = "é \"quoted\" 'twice' 100%s \\n 😀"
+BYTES = bytes(range(256)) * 2
+INSTANT = datetime(2031, 2, 3, 4, 5, 6, 70_008)
+BIG = 2**62 + 1
+# what the CHECKs ask for
+FITTING: dict[str, dict[str, Any]] = {
+    "restante_agent_inbox": {
+        **dict.fromkeys(("claim_expires_at", "consumer", "finished_at", "due_at")),
+        "state": Gate.QUARANTINED,
+    },
+    "restante_agent_memory": {"memory_revision": BIG, "oldest_revision": 3},
+    "restante_archived_event": {"state": Gate.COMPLETED},
+    "restante_assignment": {"state": "assigned"},
+    "restante_callback": {"mode": "notify", "status": "active"},
+    "restante_device_authorization": {"status": "approved"},
+    "restante_inbox": {"head": 7, "oldest_cursor": 3},
+    "restante_memory_entry": {"deleted_at": None},
+    "restante_operator": {"role": "platform_admin", "status": "active"},
+    "restante_operator_session": {"method": "link"},
+    "restante_scheduled_event": {"state": Gate.SCHEDULED, "finished_at": None},
+    "restante_sign_in_link": {"purpose": "invite"},
+    "restante_signing_key": {"public_jwk": None},
+    "restante_triage_job": {"state": "running", "finished_at": None},
+}
+
+
+def fill(database: Database) -> None:
+    """Put a row into each table that has none yet."""
+    numbers = itertools.count(1)
+    for table in copied_tables():
+        if table is not incarnation:
+            database.run(lambda session, t=table: _fill(session.connection(), t, numbers))
+
+
+def _fill(connection: Any, table: Table, numbers: Any) -> None:
+    if connection.execute(select(table).limit(1)).first() is None:
+        row = {column.name: _value(column, next(numbers)) for column in table.c}
+        connection.execute(insert(table), row | FITTING.get(table.name, {}))
+
+
+def _value(column: Column[Any], number: int) -> Any:
+    kind = column.type.python_type
+    length = getattr(column.type, "length", None)
+    if kind is bytes:
+        return BYTES if length is None else hashlib.sha256(b"%d" % number).digest()[:length]
+    if kind is str:
+        ascii_only = "mysql" in column.type._variant_mapping
+        return f"a{number}"[:length] if ascii_only else TEXT[:length]
+    if kind is datetime:
+        return INSTANT + timedelta(microseconds=number)
+    if kind is bool:
+        return True
+    if kind is float:
+        return 0.1 + number * 1e-9
+    return BIG if "Big" in type(column.type).__name__ else number

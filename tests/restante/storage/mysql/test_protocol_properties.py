@@ -1,0 +1,123 @@
+"""The hand-written SQL literals and result reader agree with PyMySQL's ordinary cursor."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from datetime import datetime
+from typing import Any
+
+import pytest
+from hypothesis import HealthCheck, given, settings
+from hypothesis import strategies as st
+from sqlalchemy import Column, Connection, MetaData, Table
+from sqlalchemy.orm import Session
+
+from restante.storage.mysql.protocol import ask
+from restante.storage.mysql.statements import Insert, literal, stretch
+from tests.support.databases import TestDatabase
+
+pytestmark = pytest.mark.servers_only
+REUSES_CONNECTION = settings(suppress_health_check=[HealthCheck.function_scoped_fixture])
+
+COLUMNS = {
+    "position": "INT",
+    "number": "BIGINT",
+    "text": "MEDIUMTEXT CHARACTER SET utf8mb4 COLLATE utf8mb4_bin",
+    "data": "MEDIUMBLOB",
+    "instant": "DATETIME(6)",
+    "flag": "BOOLEAN",
+    "more": "MEDIUMBLOB",
+}
+SAMPLE = Table("sample", MetaData(), *map(Column, COLUMNS))
+SELECT = "SELECT * FROM sample ORDER BY position"
+
+# The length prefix changes at 251 and 65,536 bytes, and 0xFB to 0xFF are markers of the protocol.
+_LENGTHS = st.sampled_from([0, 1, 8, 9, 250, 251, 252, 9_000, 65_535, 65_536])
+_BYTES = st.binary(max_size=9) | st.builds(
+    bytes.__mul__, st.sampled_from([b"\0", b"'", b"\\", b"\xfb", b"\xfe", b"\xff"]), _LENGTHS
+)
+_TEXT = (
+    st.text(st.characters(exclude_categories=["Cs"]), max_size=9)
+    | st.text("'\"\\%()sX\0\x1a\n 😀縗", max_size=9)
+    | st.builds(str.__mul__, st.sampled_from(["X", "ä", "'"]), _LENGTHS)
+)
+_VALUES = (
+    st.integers(-(2**63), 2**63 - 1),
+    _TEXT,
+    _BYTES,
+    st.datetimes(datetime(1970, 1, 1), datetime(9999, 1, 1)),
+    st.booleans(),
+    _BYTES,
+)
+
+
+@st.composite
+def tables(draw: st.DrawFn) -> list[tuple[Any, ...]]:
+    """Generate rows that often share values, because both shortcuts treat those specially."""
+    pools = [draw(st.lists(st.none() | values, min_size=1, max_size=2)) for values in _VALUES]
+    rows = draw(st.lists(st.tuples(*map(st.sampled_from, pools)), min_size=1, max_size=5))
+    return [(position, *row) for position, row in enumerate(rows)]
+
+
+@pytest.fixture
+def connection(database: TestDatabase) -> Iterator[Connection]:
+    with database.engine.connect() as opened:
+        columns = ", ".join(f"`{name}` {kind}" for name, kind in COLUMNS.items())
+        opened.exec_driver_sql(f"CREATE TEMPORARY TABLE sample ({columns})")
+        yield opened
+        opened.invalidate()
+
+
+def execute(connection: Connection, text: str, values: Any = None) -> list[tuple[Any, ...]]:
+    with connection.connection.cursor() as cursor:
+        cursor.execute(text, values)
+        return list(cursor.fetchall())
+
+
+def fill(connection: Connection, rows: list[tuple[Any, ...]]) -> None:
+    execute(connection, "ROLLBACK")  # empties the table
+    for row in rows:
+        execute(connection, "INSERT INTO sample VALUES %s", (row,))
+
+
+@REUSES_CONNECTION
+@given(rows=tables(), order=st.permutations(list(COLUMNS)), width=st.integers(1, len(COLUMNS)))
+def test_reader_returns_the_rows_of_the_cursor(
+    connection: Connection, rows: list[tuple[Any, ...]], order: list[str], width: int
+) -> None:
+    fill(connection, rows)
+    texts = [
+        SELECT.replace("*", ",".join(f"`{name}`" for name in order[:width])),
+        "SELECT COUNT(*), SUM(number), MAX(instant), MIN(text), MAX(LENGTH(data)) FROM sample",
+        "SELECT * FROM sample WHERE position < 0",
+        SELECT,
+    ]
+    read = [answer.rows for answer in ask(connection.connection.dbapi_connection, texts)]
+    assert repr(read) == repr([execute(connection, text) for text in texts])
+
+
+@REUSES_CONNECTION
+@given(rows=tables())
+def test_insert_stores_what_the_cursor_stores(
+    connection: Connection, rows: list[tuple[Any, ...]]
+) -> None:
+    fill(connection, rows)
+    expected = execute(connection, SELECT)
+    execute(connection, "ROLLBACK")  # empties the table
+    Insert(SAMPLE, *COLUMNS).later(Session(bind=connection), rows)
+    assert execute(connection, SELECT) == expected == rows
+
+
+@REUSES_CONNECTION
+@given(rows=tables(), positions=st.lists(st.integers(-1, 5), min_size=1, unique=True))
+def test_literals_select_what_parameters_select(
+    connection: Connection, rows: list[tuple[Any, ...]], positions: list[int]
+) -> None:
+    fill(connection, rows)
+    driver = connection.connection.dbapi_connection
+    where = "SELECT position FROM sample WHERE `{}` {} ORDER BY position"
+    conditions = [("position", stretch(positions), positions)]
+    conditions += [(name, [v], [v]) for name, v in zip(COLUMNS, rows[0], strict=True)]
+    for name, fast, plain in conditions:
+        (answer,) = ask(driver, [where.format(name, literal(driver, fast))])
+        assert answer.rows == execute(connection, where.format(name, "IN %s"), (plain,))

@@ -1,0 +1,30 @@
+"""Compiled statements check their row type against the columns that they select."""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+import pytest
+from sqlalchemy import select
+
+from restante.storage.mysql.statements import Statement, not_null
+from restante.storage.tables.inbox import inbox
+
+
+class HeadRow(NamedTuple):
+    recipient_id: bytes
+    head: int
+
+
+@pytest.mark.parametrize(
+    "columns", [("head",), ("head", "recipient_id"), ("recipient_id", "head", "epoch")]
+)
+def test_statement_rejects_row_type_with_other_fields(columns: tuple[str, ...]) -> None:
+    with pytest.raises(TypeError, match="HeadRow has the fields"):
+        Statement(select(*(inbox.c[name] for name in columns)), HeadRow)
+
+
+def test_not_null_rejects_only_null() -> None:
+    assert not_null(0) == 0
+    with pytest.raises(ValueError, match="NULL"):
+        not_null(None)

@@ -1,0 +1,328 @@
+"""Deliveries: events claimed, posted, settled by what the receiver answered."""
+
+from __future__ import annotations
+
+from datetime import timedelta
+
+import orjson
+import pytest
+from sqlalchemy import delete
+
+from restante.audit.entries import IN_PROCESS
+from restante.context import Limits
+from restante.egress.errors import Cause
+from restante.instrumentation import What
+from restante.permissions.scopes import Verb
+from restante.storage.tables.accounts import granted_scope
+from restante.webhooks import registration
+from restante.webhooks.callbacks import Mode, Step
+from restante.webhooks.delivery import TurnOver, prepare
+from restante.webhooks.scheduler import Room
+from tests.blueprints.support.callbacks import http
+from tests.factories import Mailbox, make_tenant, pass_time
+from tests.restante.webhooks.fakes import VERBS, Hooks
+from tests.support.databases import TestDatabase
+
+
+@pytest.fixture
+def hooks(database: TestDatabase) -> Hooks:
+    made = Hooks(database)
+    answers(made, 200)
+    return made
+
+
+@pytest.fixture
+def mail(database: TestDatabase) -> Mailbox:
+    return make_tenant(database).agent(verbs=VERBS)
+
+
+def answers(hooks: Hooks, status: int, fields: str = "") -> None:
+    hooks.receiver.answering = lambda _: http(b"", status=status, fields=fields)
+
+
+def states(mail: Mailbox) -> list[tuple[str, int]]:
+    """(status, attempts) of what others have published; what the server says is told of elsewhere."""
+    events = map(orjson.loads, mail.page().events)
+    return [(e["status"], e["attempts"]) for e in events if e["producer"]["kind"] != "server"]
+
+
+def test_every_event_is_delivered_and_acked_in_order(hooks: Hooks, mail: Mailbox) -> None:
+    published = [mail.publish() for _ in range(3)]
+    one = hooks.active(mail)
+    assert hooks.pass_once() == 3
+    bodies = hooks.receiver.bodies
+    assert [body["sequence_number"] for body in bodies] == [1, 2, 3]
+    assert len(published) == len({body["event_id"] for body in bodies}) == 3
+    for sent, body in zip(hooks.receiver.requests, bodies, strict=True):
+        head = sent.partition(b"\r\n\r\n")[0].decode()
+        assert f"webhook-id: {body['event_id']}" in head
+        assert body["claim_generation"] == 1
+        assert body["status"] == "claimed"
+    assert [state for state, _ in states(mail)] == ["completed"] * 3
+    assert hooks.attempts(one) == [("delivered", 200)] * 3
+    assert hooks.now(one).delivered_at is not None
+    assert hooks.pass_once() == 0
+
+
+def test_a_delivery_belongs_to_the_trace_of_its_event(hooks: Hooks, mail: Mailbox) -> None:
+    trace = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01"
+    mail.publish(traceparent=trace)
+    mail.publish(traceparent="none\r\nthat: may go out")  # an application's own
+    hooks.active(mail)
+    assert hooks.pass_once() == 2
+    heads = [sent.partition(b"\r\n\r\n")[0].decode() for sent in hooks.receiver.requests]
+    assert f"\r\ntraceparent: {trace}\r\n" in f"{heads[0]}\r\n"
+    assert "traceparent" not in heads[1]
+
+
+def test_202_leaves_the_settling_to_the_receiver_within_its_limit(
+    hooks: Hooks, mail: Mailbox
+) -> None:
+    for _ in range(3):
+        mail.publish()
+    hooks.active(mail, max_in_flight=2)
+    answers(hooks, 202)
+    assert hooks.pass_once() == 2
+    assert [state for state, _ in states(mail)] == ["claimed", "claimed", "pending"]
+    pass_time(hooks.database, 2)
+    assert hooks.pass_once() == 0
+    pass_time(hooks.database, 61)
+    assert [state for state, _ in states(mail)][2] == "pending"
+
+
+@pytest.mark.parametrize("status", [400, 409, 413, 422])
+def test_400_409_413_and_422_are_failed_attempts_of_the_event(
+    hooks: Hooks, mail: Mailbox, status: int
+) -> None:
+    mail.publish()
+    one = hooks.active(mail)
+    answers(hooks, status)
+    sent = hooks.pass_once()  # its backoff is full jitter: it may be over at once
+    assert sent >= 1
+    assert states(mail) in ([("pending", sent)], [("quarantined", 5)])
+    assert hooks.now(one).failures == 0
+    assert hooks.attempts(one) == [("refused", status)] * sent
+
+
+@pytest.mark.parametrize("status", [302, 401, 403, 404, 405, 408, 429, 500, 503])
+def test_what_the_transport_does_counts_against_the_callback_alone(
+    hooks: Hooks, mail: Mailbox, status: int
+) -> None:
+    mail.publish()
+    one = hooks.active(mail)
+    answers(hooks, status)
+    assert hooks.pass_once() == 1
+    assert states(mail) == [("pending", 0)]
+    assert hooks.now(one).failures == 1
+    assert hooks.attempts(one) == [("failed", status)]
+    assert hooks.pass_once() == 0 or hooks.row(one).failures == 2
+
+
+def test_ten_transport_failures_in_a_row_suspend_and_events_wait_for_pull(
+    hooks: Hooks, mail: Mailbox
+) -> None:
+    mail.publish()
+    one = hooks.active(mail)
+    hooks.receiver.failing = Cause.CONNECT
+    for _ in range(10):
+        pass_time(hooks.database, 2)
+        hooks.make_due(one)
+        assert hooks.pass_once() == 1
+    there = hooks.now(one)
+    assert (there.status, there.failures) == ("suspended", 10)
+    assert "10 deliveries in a row" in (there.status_reason or "")
+    pass_time(hooks.database, 2)
+    assert states(mail) == [("pending", 0)]
+    assert len(mail.claim(limit=1).events) == 1
+    assert hooks.pass_once() == 0
+
+
+def test_a_success_begins_the_count_anew(hooks: Hooks, mail: Mailbox) -> None:
+    mail.publish()
+    one = hooks.active(mail)
+    answers(hooks, 500)
+    hooks.pass_once()
+    assert hooks.now(one).failures == 1
+    answers(hooks, 200)
+    pass_time(hooks.database, 2)
+    hooks.make_due(one)
+    assert hooks.pass_once() == 1
+    assert hooks.now(one).failures == 0
+
+
+def test_a_day_of_failures_suspends(hooks: Hooks, mail: Mailbox) -> None:
+    mail.publish()
+    one = hooks.active(mail)
+    answers(hooks, 500)
+    hooks.pass_once()
+    pass_time(hooks.database, days=1, seconds=1)
+    hooks.make_due(one)
+    assert hooks.pass_once() == 1
+    assert "24 hours" in (hooks.now(one).status_reason or "")
+
+
+def test_410_suspends_at_once_and_the_event_is_given_back(hooks: Hooks, mail: Mailbox) -> None:
+    mail.publish()
+    one = hooks.active(mail)
+    answers(hooks, 410)
+    assert hooks.pass_once() == 1
+    assert hooks.now(one).status == "suspended"
+    pass_time(hooks.database, 2)
+    assert states(mail) == [("pending", 0)]
+    hooks.decide(one, Step.RESUME)
+    answers(hooks, 200)
+    hooks.pass_once()
+    assert states(mail) == [("completed", 1)]
+
+
+def test_retry_after_is_waited_for(hooks: Hooks, mail: Mailbox) -> None:
+    mail.publish()
+    one = hooks.active(mail)
+    answers(hooks, 503, "Retry-After: 600\r\n")
+    hooks.pass_once()
+    answers(hooks, 200)
+    pass_time(hooks.database, 590)
+    assert hooks.pass_once() == 0
+    pass_time(hooks.database, 20)
+    assert hooks.pass_once() == 1
+    assert hooks.attempts(one) == [("failed", 503), ("delivered", 200)]
+
+
+def test_notify_tells_once_however_much_there_is(hooks: Hooks, mail: Mailbox) -> None:
+    for _ in range(3):
+        mail.publish()
+    hooks.active(mail, mode=Mode.NOTIFY)
+    assert hooks.pass_once() == 1
+    assert hooks.receiver.bodies == [
+        {"type": "inbox_updated", "agent_id": mail.agent.public_id, "cursor_hint": 3}
+    ]
+    pass_time(hooks.database, 2)
+    assert hooks.pass_once() == 0
+    mail.publish()
+    pass_time(hooks.database, 2)
+    assert hooks.pass_once() == 1
+    assert hooks.receiver.bodies[-1]["cursor_hint"] == 4
+    pass_time(hooks.database, 61)
+    assert hooks.pass_once() == 1
+    assert [state for state, _ in states(mail)] == ["pending"] * 4
+
+
+def test_only_projects_that_are_granted_and_named(hooks: Hooks, mail: Mailbox) -> None:
+    mail.publish(project="p")
+    mail.publish(project="q")
+    hooks.active(mail, projects=["q"])
+    assert hooks.pass_once() == 1
+    assert [body["project"] for body in hooks.receiver.bodies] == ["q"]
+
+
+def test_what_is_withdrawn_ends_deliveries(hooks: Hooks, mail: Mailbox) -> None:
+    mail.publish()
+    one = hooks.active(mail)
+    scope = granted_scope.c.scope.in_([f"agent:{p}:{Verb.CALLBACK}" for p in "pq"])
+    hooks.database.run(lambda s: s.connection().execute(delete(granted_scope).where(scope)))
+    assert hooks.pass_once() == 0
+    assert hooks.row(one).due_at is not None
+    assert states(mail) == [("pending", 0)]
+
+
+def test_a_disabled_agents_are_not_delivered(hooks: Hooks, mail: Mailbox) -> None:
+    mail.publish()
+    hooks.active(mail)
+    mail.set_limits(status="disabled")
+    assert hooks.pass_once() == 0
+
+
+@pytest.mark.parametrize("step", [Step.SUSPEND, Step.REJECT, Step.REMOVE])
+def test_nothing_goes_out_once_it_is_over(hooks: Hooks, mail: Mailbox, step: Step) -> None:
+    mail.publish()
+    one = hooks.active(mail)
+    relay = hooks.relay()
+    (turn,) = relay.take(Room()).turns
+    if step is Step.REMOVE:
+        hooks.database.run(lambda s: registration.remove(s, mail.agent, one.id, by=IN_PROCESS))
+    else:
+        hooks.decide(one, step)
+    assert relay.carry_out(turn) == 0
+    with pytest.raises(TurnOver):
+        hooks.database.run(lambda s: prepare(s, turn, relay._keys, hooks.secrets))
+    assert hooks.receiver.requests == []
+    assert states(mail) == [("pending", 0)]
+
+
+def test_a_url_that_is_not_allowed_any_more_is_not_called(hooks: Hooks, mail: Mailbox) -> None:
+    mail.publish()
+    one = hooks.active(mail)
+    dialled = len(hooks.receiver.addresses)
+    hooks.names._answers = [["169.254.169.254"]]
+    assert hooks.pass_once() == 1
+    assert len(hooks.receiver.addresses) == dialled
+    assert hooks.attempts(one) == [("blocked", None)]
+    assert states(mail) == [("pending", 0)]
+
+
+def test_what_was_tried_is_counted(hooks: Hooks, mail: Mailbox) -> None:
+    counted: list[tuple[str, tuple[str, ...]]] = []
+    hooks.database.context.on_metrics = lambda seen: counted.extend(
+        (one.what, one.labels) for one in seen if one.what is What.CALLBACK_TRIED
+    )
+    mail.publish()
+    hooks.active(mail)
+    hooks.pass_once()
+    assert counted == [("callback_tried", ("delivered",))]
+
+
+def test_delivery_carries_the_last_progress(hooks: Hooks, mail: Mailbox) -> None:
+    mail.publish()
+    event = mail.take_one()
+    mail.renew(event, progress=b'{"done":2}')
+    mail.release(event)
+    hooks.active(mail)
+    assert hooks.pass_once() == 1
+    assert [body["progress"] for body in hooks.receiver.bodies] == [{"done": 2}]
+
+
+@pytest.mark.parametrize("shortest_pauses", [False, True])
+def test_events_behind_two_minutes_of_404_are_all_delivered(
+    hooks: Hooks, mail: Mailbox, monkeypatch: pytest.MonkeyPatch, *, shortest_pauses: bool
+) -> None:
+    if shortest_pauses:
+        monkeypatch.setattr("restante.webhooks.attempts.pause", lambda *_: timedelta(0))
+    one = hooks.active(mail)
+    for _ in range(40):
+        mail.publish()
+    answers(hooks, 404)
+    for _ in range(60):
+        hooks.pass_once()
+        pass_time(hooks.database, 2)
+    assert (hooks.now(one).status, hooks.now(one).circuit) == ("active", "open")
+    assert set(states(mail)) == {("pending", 0)}
+    answers(hooks, 204)
+    pass_time(hooks.database, 900)
+    assert hooks.pass_once() == 40
+    assert [body["attempts"] for body in hooks.receiver.bodies[-40:]] == [1] * 40
+    assert set(states(mail)) == {("completed", 1)}
+    assert hooks.now(one).circuit == "closed"
+
+
+def test_endpoint_failures_are_not_a_release_loop(hooks: Hooks, mail: Mailbox) -> None:
+    hooks.database.context.limits = Limits(max_releases=1)
+    mail.publish()
+    one = hooks.active(mail)
+    answers(hooks, 403)
+    for _ in range(5):
+        assert hooks.pass_once() == 1
+        pass_time(hooks.database, 2)
+        hooks.make_due(one)
+    assert states(mail) == [("pending", 0)]
+
+
+@pytest.mark.parametrize("status", [400, 404, 422])
+def test_refused_notification_counts_against_the_endpoint(
+    hooks: Hooks, mail: Mailbox, status: int
+) -> None:
+    mail.publish()
+    one = hooks.active(mail, mode=Mode.NOTIFY)
+    answers(hooks, status)
+    assert hooks.pass_once() == 1
+    row = hooks.row(one)
+    assert (row.failures, row.circuit, row.notified_cursor) == (1, "open", None)

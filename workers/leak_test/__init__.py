@@ -1,1 +1,0 @@
-"""`restante leak-test`: whether a build keeps its promises, tried on a disposable database."""
