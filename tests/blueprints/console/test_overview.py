@@ -248,6 +248,8 @@ def test_the_overview_counts_nothing_twice(
         table: sum(f"FROM {table} " in one for one in counts)
         for table in ("restante_assignment", "restante_callback")
     }
-    assert told == {"assignment": 1, "callback": 2}, "those to approve, and those suspended"
+    assert told == {"restante_assignment": 1, "restante_callback": 2}, (
+        "those to approve, and those suspended"
+    )
     failures = [one for one in statements if "FROM restante_event_failure" in one]
     assert 0 < len(failures) == len(set(failures))
