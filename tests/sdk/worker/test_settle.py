@@ -283,7 +283,7 @@ def test_quarantine_is_logged(
     caplog: pytest.LogCaptureFixture, response: object, warnings: int
 ) -> None:
     process(Release(), response)
-    assert caplog.text.count("Quarantined") == warnings
+    assert sum(message.startswith("Quarantined") for message in caplog.messages) == warnings
 
 
 def test_none_after_seeing_the_stop_signal_is_not_an_ack() -> None:
