@@ -1,10 +1,9 @@
-# Everything a person or CI does here; `make` alone lists it.
-# Each target sets up what it needs: Python 3.11 or newer and make are all that must be there.
+# Run `make` to list the targets. They need only Python 3.11 or newer, and install everything else.
 
 .DEFAULT_GOAL := help
 SHELL := /bin/sh
 MAKEFLAGS += --no-builtin-rules
-# else every worker and every command of a test compiles all that it imports, each time anew
+# Without cached bytecode, every process that a test starts would recompile its imports.
 unexport PYTHONDONTWRITEBYTECODE
 
 BIN := .venv/bin
@@ -43,11 +42,12 @@ venv-runtime:
 	@sh deploy/bootstrap.sh runtime
 
 .PHONY: lint
-lint: venv ## ruff, djlint, mypy, import rules
+lint: venv ## ruff, djlint, mypy, deptry and the import rules
 	$(BIN)/ruff check .
 	$(BIN)/ruff format --check .
 	$(BIN)/djlint templates --check --lint
 	$(BIN)/mypy
+	$(BIN)/deptry app.py wsgi.py restante restante_server blueprints migrations
 	$(BIN)/lint-imports --no-logo
 
 .PHONY: format
@@ -57,41 +57,41 @@ format: venv ## format the code and templates, and apply safe lint fixes
 	$(BIN)/djlint templates --reformat --quiet --warn
 
 .PHONY: ci
-ci: venv ## what CI runs: lint, types, import rules, then the tests
+ci: venv ## what CI runs: lint, test and test-all
 	@$(MAKE) --no-print-directory --jobs 2 --output-sync lint collected
 	@$(MAKE) --no-print-directory test
 	@$(MAKE) --no-print-directory test-all
 
-# What pytest compiles of the tests is there for all its workers then, made beside mypy.
+# Compile the tests once, while mypy runs, instead of in each pytest worker.
 .PHONY: collected
 collected: venv
-	@said=$$($(BIN)/python -m pytest --collect-only -qq -n 0 --backends sqlite 2>&1) || { echo "$$said"; exit 1; }
+	@output=$$($(BIN)/python -m pytest --collect-only -qq -n 0 --backends sqlite 2>&1) || { echo "$$output"; exit 1; }
 
 .PHONY: bench
 bench: venv ## run the benchmarks (about an hour; BENCH_ARGS=--short takes 15 minutes)
 	@exec $(BIN)/python -m bench $(BENCH_ARGS)
 
 .PHONY: lock
-lock: ## resolve the dependencies anew into the two locks
+lock: ## regenerate the two lock files
 	sh deploy/lock.sh
 
 .PHONY: demo
-demo: venv ## real webhooks for agents that are away, and kills; BACKEND=mariadb, mysql, sqlite
+demo: venv ## deliver real GitHub webhook payloads to offline agents while processes are killed; BACKEND=mariadb, mysql, sqlite
 	@exec $(BIN)/python -m tests.acceptance.full demo $(BACKEND)
 
 .PHONY: acceptance
-acceptance: venv ## the acceptances in full, on MariaDB and MySQL (half an hour)
+acceptance: venv ## the acceptance tests at full size, on MariaDB and MySQL (half an hour)
 	@for backend in mariadb mysql; do for name in fire demo webhooks; do \
 		$(BIN)/python -m tests.acceptance.full $$name $$backend || exit 1; done; done
 	@exec $(BIN)/python -m pytest --full tests/browser
 
 .PHONY: chaos
-chaos: venv ## faults under clients, then the checker; BACKEND=mariadb, mysql, sqlite, cluster SECONDS=60 SEED=7 BROKEN=no_fence
+chaos: venv ## inject faults under load and check the guarantees; BACKEND=mariadb, mysql, sqlite, cluster SECONDS=60 SEED=7 BROKEN=no_fence
 	@exec $(BIN)/python -m tests.chaos.run $(or $(BACKEND),mariadb) --seconds $(or $(SECONDS),60) \
 		$(if $(SEED),--seed $(SEED)) $(if $(BROKEN),--broken $(BROKEN)) $(CHAOS_ARGS)
 
 .PHONY: stress
-stress: venv ## concurrent random mixes of every write, then the checker; BACKEND=mariadb, mysql, sqlite SECONDS=60 SEED=7
+stress: venv ## run random concurrent writes and check the guarantees; BACKEND=mariadb, mysql, sqlite SECONDS=60 SEED=7
 	@exec $(BIN)/python -m tests.chaos.stress $(or $(BACKEND),mariadb) --seconds $(or $(SECONDS),60) \
 		$(if $(SEED),--seed $(SEED)) $(if $(BROKEN),--broken $(BROKEN)) $(CHAOS_ARGS)
 
@@ -101,17 +101,17 @@ drill: venv ## a schema upgrade and rolling restart under load, and a restored b
 	@exec $(BIN)/python -m tests.chaos.restoring $(or $(BACKEND),mariadb)
 
 .PHONY: herd
-herd: venv ## ten thousand agents whose server restarts under them; BACKEND=mariadb, mysql AGENTS=10000 SEED=7
+herd: venv ## restart the server under 10,000 connected agents; BACKEND=mariadb, mysql AGENTS=10000 SEED=7
 	@exec $(BIN)/python -m tests.chaos.herd $(or $(BACKEND),mariadb) --agents $(or $(AGENTS),10000) \
 		$(if $(SEED),--seed $(SEED))
 
 .PHONY: fuzz
-fuzz: venv ## hostile input to every endpoint of a served installation; BACKEND=sqlite, mariadb, mysql SECONDS=60 SEED=7
+fuzz: venv ## send hostile input to every endpoint; BACKEND=sqlite, mariadb, mysql SECONDS=60 SEED=7
 	@exec $(BIN)/python -m tests.fuzz.run $(or $(BACKEND),sqlite) --seconds $(or $(SECONDS),60) \
 		$(if $(SEED),--seed $(SEED))
 
 .PHONY: screenshots
-screenshots: venv ## pictures of every page of the console into screenshots/, to be looked at
+screenshots: venv ## save a screenshot of every console page in screenshots/
 	@exec $(BIN)/python -m tests.browser.screenshots
 
 .PHONY: clean

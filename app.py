@@ -1,4 +1,4 @@
-"""The web application: what it is made of, and nothing else."""
+"""Build the Flask application from its blueprints, extensions and middleware."""
 
 from __future__ import annotations
 
@@ -13,14 +13,14 @@ from blueprints import console, oauth
 from blueprints.admin import admin
 from blueprints.agents import EventConverter, KeyConverter, agents
 from blueprints.api import middleware, problems
-from blueprints.api.auth import public, states
+from blueprints.api.auth import public, requires
 from blueprints.api.body_limits import SMALL_BODY_BYTES
-from blueprints.api.call import HEADER, request_id
-from blueprints.api.endpoint import BEGAN
+from blueprints.api.call import REQUEST_ID_HEADER, request_id
+from blueprints.api.endpoint import LATENCY_START_KEY
 from blueprints.producers import a2a, coordination, publish
 from blueprints.public import health, home, manual, openapi, reference
 from blueprints.public import problems as problem_pages
-from blueprints.public.problems import guarded
+from blueprints.public.problems import add_security_headers
 from restante import __version__
 from restante_server import extensions
 from restante_server.app_root import APP_ROOT
@@ -55,55 +55,58 @@ class StripIndentation(Extension):
 
 
 def create_app(settings: Settings | None = None) -> Flask:
-    """The application on these settings, or on those of the environment."""
+    """Create the application. Without `settings`, load them from the environment."""
     settings = settings or load_settings()
     app = Flask("restante", root_path=str(APP_ROOT), static_folder=None)
-    # whatever FLASK_DEBUG says: this is the production server, and it shows nobody its insides
+    # Ignore FLASK_DEBUG, because a production server must never expose the debugger.
     app.debug = False
-    # for a route that declares no limit of its own
+    # This applies to routes that do not declare their own limit.
     app.config["MAX_CONTENT_LENGTH"] = SMALL_BODY_BYTES
     app.config["PROVIDE_AUTOMATIC_OPTIONS"] = False
-    # an address has one spelling: nothing redirects to another
+    # Each resource has exactly one path, so do not redirect paths with repeated slashes.
     app.url_map.merge_slashes = False
     app.url_map.converters["event"] = EventConverter
     app.url_map.converters["key"] = KeyConverter
-    # examples are shown in the order in which they are answered
+    # Show the fields of JSON examples in the same order as the API returns them.
     app.jinja_env.policies["json.dumps_kwargs"] = {"sort_keys": False, "ensure_ascii": False}
     app.jinja_env.add_extension(StripIndentation)
-    house = extensions.install(app, settings)
+    state = extensions.install(app, settings)
     problems.install(app)
-    problems.install__unread(app)
+    problems.install_raw_problems(app)
     for blueprint in BLUEPRINTS:
         app.register_blueprint(blueprint)
     oauth.install(app)
     console.install(app)
-    middleware.install(app)
-    app.after_request(_sign)
-    middleware.install__tracing(app, house.spans)
+    middleware.install_cors(app)
+    app.after_request(add_response_headers)
+    middleware.install_tracing(app, state.tracer_provider)
     if settings.log_requests == "on":
-        middleware.install__request_lines(app)
-    app.add_url_rule("/static/<path:filename>", "static", _static)
+        middleware.install_request_log(app)
+    app.add_url_rule("/static/<path:filename>", "static", _serve_static)
     if hops := settings.trusted_proxies:
-        app.wsgi_app = ProxyFix(app.wsgi_app, x_for=hops, x_proto=hops, x_host=hops)  # type: ignore[method-assign]  # WSGI's own way
+        app.wsgi_app = ProxyFix(app.wsgi_app, x_for=hops, x_proto=hops, x_host=hops)  # type: ignore[method-assign]  # This is how Flask installs WSGI middleware.
     return app
 
 
-@states(public("style sheets of public pages"))
-def _static(filename: str) -> Response:
-    return guarded(send_from_directory(APP_ROOT / "static", filename, max_age=300))
+@requires(public("style sheets of public pages"))
+def _serve_static(filename: str) -> Response:
+    return add_security_headers(send_from_directory(APP_ROOT / "static", filename, max_age=300))
 
 
-def _sign(answer: Response) -> Response:
-    asked = request._get_current_object()  # type: ignore[attr-defined] # noqa: SLF001 - Flask's own way
-    # added, not set: nobody else gives these, and setting looks through all that are there
-    add = answer.headers.add
-    add(HEADER, request_id(asked))
+def add_response_headers(response: Response) -> Response:
+    """Add the standard headers to a response, and record the request's duration."""
+    http_request = request._get_current_object()  # type: ignore[attr-defined] # noqa: SLF001 - Flask documents this method.
+    # `add` is faster than `set`, which scans the existing headers. No other code sets these.
+    add = response.headers.add
+    add(REQUEST_ID_HEADER, request_id(http_request))
     add("Restante-Version", __version__)
     add("X-Content-Type-Options", "nosniff")
-    began = asked.environ.get(BEGAN)
-    if began is not None:
-        rule = asked.url_rule
+    started_at = http_request.environ.get(LATENCY_START_KEY)
+    if started_at is not None:
+        rule = http_request.url_rule
         route = "" if rule is None else rule.rule
-        seconds = perf_counter() - began
-        extensions.house().metrics.request(asked.method, route, answer.status_code, seconds)
-    return answer
+        seconds = perf_counter() - started_at
+        extensions.app_state().metrics.record_request(
+            http_request.method, route, response.status_code, seconds
+        )
+    return response

@@ -1,9 +1,9 @@
-"""The application for a WSGI server of your own, started with gevent workers.
+"""The entry point for your own WSGI server, which must use gevent workers.
 
-`restante serve` needs none of this and drains its streams; prefer it.
+Prefer `restante serve`. It does not need this module, and it closes streams gradually at shutdown.
 """
 
-# ruff: noqa: E402 - gevent patches before anything else is imported
+# ruff: noqa: E402 - gevent must patch the standard library before any other import.
 from __future__ import annotations
 
 from gevent import monkey
@@ -16,7 +16,7 @@ from restante_server.logs import configure_logging
 from restante_server.run_dir import run_folder
 
 app = create_app()
-_house = app.extensions["restante"]
-configure_logging(_house.settings.log_format)
-runtime = Runtime(_house, run_folder(_house.settings.database_url))
+_state = app.extensions["restante"]
+configure_logging(_state.settings.log_format)
+runtime = Runtime(_state, run_folder(_state.settings.database_url))
 runtime.start()

@@ -1,8 +1,8 @@
-"""Makes the project's virtual environment: `bootstrap.py runtime|dev [--venv DIR]`.
+"""Create the project's virtual environment: `bootstrap.py runtime|dev [--venv DIR]`.
 
-Needs Python 3.11 and nothing else. A stamp inside the environment names what it was made from, so
-a run that finds nothing changed costs only its own start. Everything that is installed has its hash
-in a lock; the checkout itself and `sdk/python` are installed in place.
+This needs only Python 3.11. It installs the hashed lock file, and then the checkout and
+`sdk/python` as editable packages. A stamp file records the inputs, so a run without changes does
+nothing.
 """
 
 from __future__ import annotations
@@ -30,20 +30,24 @@ PROJECTS = (ROOT, ROOT / "sdk" / "python")
 
 
 def fingerprint(kind: str, venv: Path) -> str:
-    """A digest of all that decides what the environment of this kind looks like."""
+    """Return a digest of the inputs that determine an environment of this kind."""
     digest = hashlib.sha256(f"{sys.version}\n{venv}\n".encode())
     for path in (LOCKS[kind], Path(__file__)):
         digest.update(path.read_bytes())
     for project in PROJECTS:
-        said = tomllib.loads((project / "pyproject.toml").read_text())
-        # not the settings of linters: they change nothing that is installed
-        installed = (said["build-system"], said["project"], said.get("tool", {}).get("hatch"))
+        metadata = tomllib.loads((project / "pyproject.toml").read_text())
+        # Linter settings are left out, because they do not affect the environment.
+        installed = (
+            metadata["build-system"],
+            metadata["project"],
+            metadata.get("tool", {}).get("hatch"),
+        )
         digest.update(repr(installed).encode())
     return digest.hexdigest()
 
 
 def is_current(kind: str, venv: Path) -> bool:
-    """Tell whether the environment has this kind's packages; `dev` has all of `runtime`."""
+    """Return whether the environment is up to date. `dev` includes `runtime`."""
     stamps = {kind, "dev"}
     return any(
         (venv / f"stamp-{k}").exists() and (venv / f"stamp-{k}").read_text() == fingerprint(k, venv)
@@ -52,17 +56,17 @@ def is_current(kind: str, venv: Path) -> bool:
 
 
 def run(*argv: str | Path, why: str) -> None:
-    """Run a command; its failure ends the program with the command's own last words."""
+    """Run a command. If it fails, exit with the end of its output."""
     done = subprocess.run(
         argv, stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False
     )
     if done.returncode:
-        words = (done.stdout + done.stderr).strip().splitlines()[-15:]
-        sys.exit("\n".join([f"{why} failed (exit {done.returncode}):", *words]))
+        last_lines = (done.stdout + done.stderr).strip().splitlines()[-15:]
+        sys.exit("\n".join([f"{why} failed (exit {done.returncode}):", *last_lines]))
 
 
 def make_venv(venv: Path) -> None:
-    """An empty environment that has pip, fetched where this Python has no ensurepip (Debian's)."""
+    """Create an empty environment with pip, which is downloaded if ensurepip is missing."""
     shutil.rmtree(venv, ignore_errors=True)
     if importlib.util.find_spec("venv") is None:
         sys.exit("This Python has no venv module (Debian, Ubuntu: apt install python3-venv).")
@@ -82,7 +86,7 @@ def make_venv(venv: Path) -> None:
             wheel = fetch_pip(Path(folder))
         except NoPip as error:
             sys.exit(f"This Python has no ensurepip, and pip could not be fetched: {error}")
-        # a wheel is a zip archive, and pip can be run from its own
+        # pip can run directly from its wheel.
         run(
             venv / "bin" / "python",
             f"{wheel}/pip",
@@ -95,7 +99,7 @@ def make_venv(venv: Path) -> None:
 
 
 def install(kind: str, venv: Path) -> None:
-    """Bring the environment to what the lock names, then put the checkout's own projects in place."""
+    """Install the locked packages, and then the checkout's own projects."""
     pip = [
         str(venv / "bin" / "python"),
         "-m",
@@ -106,7 +110,7 @@ def install(kind: str, venv: Path) -> None:
     ]
     run(*pip, "--require-hashes", "-r", LOCKS[kind], why="installing the locked packages")
     editable = [part for project in PROJECTS for part in ("-e", str(project))]
-    # hatchling comes from the lock, so nothing unlocked is asked of the index
+    # hatchling comes from the lock file, so nothing unlocked is downloaded.
     pip += ["--no-deps", "--no-build-isolation", "--no-index"]
     run(*pip, *editable, why="installing the checkout")
 
@@ -120,13 +124,14 @@ def main() -> None:
     if is_current(args.kind, venv):
         return
     folder = os.open(ROOT, os.O_RDONLY)
-    fcntl.flock(folder, fcntl.LOCK_EX)  # of two at once, the second finds it done
+    fcntl.flock(folder, fcntl.LOCK_EX)  # A concurrent run waits here.
     if is_current(args.kind, venv):
         return
-    began = time.monotonic()
+    started = time.monotonic()
     print(f"setting up {venv} ({args.kind}); the first time takes a minute or two", flush=True)
     stamp = venv / f"stamp-{args.kind}"
-    made_for = venv / "made-for"  # an environment moved, or of another Python, is made anew
+    # The environment is recreated if it was moved or Python has changed.
+    made_for = venv / "made-for"
     identity = f"{sys.version}\n{venv}\n"
     if not made_for.exists() or made_for.read_text() != identity:
         make_venv(venv)
@@ -135,7 +140,7 @@ def main() -> None:
         old.unlink()
     install(args.kind, venv)
     stamp.write_text(fingerprint(args.kind, venv))
-    print(f"done in {time.monotonic() - began:.0f} s", flush=True)
+    print(f"done in {time.monotonic() - started:.0f} s", flush=True)
 
 
 if __name__ == "__main__":

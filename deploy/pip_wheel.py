@@ -1,7 +1,7 @@
-"""Fetches pip's own wheel from the index that pip's settings name, for a Python without ensurepip.
+"""Download pip's wheel from the configured index, for a Python without ensurepip.
 
-Settings are read where pip reads them: configuration files (global, user, `PIP_CONFIG_FILE`), then
-`PIP_*` variables, which win. The file is pinned by its hash, so it does not matter which index it is.
+The settings are read as pip reads them: configuration files first, then `PIP_*` variables. The
+wheel is pinned by its hash, so any index will do.
 """
 
 from __future__ import annotations
@@ -24,11 +24,11 @@ TIMEOUT_SECONDS = 60
 
 
 class NoPip(Exception):
-    """pip's wheel cannot be had; the text says why and what to do."""
+    """The wheel could not be downloaded. The message says why."""
 
 
 def config_files() -> list[Path]:
-    """Pip's configuration files, weakest first (pip's manual, "Configuration files")."""
+    """Return pip's configuration files, lowest precedence first."""
     chosen = os.environ.get("PIP_CONFIG_FILE")
     if chosen == os.devnull:
         return []
@@ -43,7 +43,7 @@ def config_files() -> list[Path]:
 
 
 def settings() -> dict[str, str]:
-    """What pip would use for `pip install`: names with dashes, values as written."""
+    """Return the settings that `pip install` would use, with dashes in their names."""
     found: dict[str, str] = {}
     for path in config_files():
         parser = configparser.RawConfigParser()
@@ -61,7 +61,7 @@ def settings() -> dict[str, str]:
 
 
 class Links(html.parser.HTMLParser):
-    """The addresses on an index page (PEP 503), by file name; a page's addresses may be relative."""
+    """A parser that collects the absolute URLs on an index page (PEP 503) by file name."""
 
     def __init__(self, base: str) -> None:
         super().__init__()
@@ -78,7 +78,7 @@ class Links(html.parser.HTMLParser):
 
 
 class Client:
-    """Reads addresses with pip's certificate and proxy settings; SSL_CERT_FILE counts by itself."""
+    """An HTTP client with pip's certificate and proxy settings."""
 
     def __init__(self, found: dict[str, str]) -> None:
         context = ssl.create_default_context()
@@ -96,7 +96,7 @@ class Client:
         return urllib.request.build_opener(*handlers)
 
     def read(self, url: str) -> tuple[str, bytes]:
-        """The address finally reached, and what is there. A login in the URL becomes a header."""
+        """Return the final URL and the body. Credentials in the URL are sent as a header."""
         parts = urllib.parse.urlsplit(url)
         headers = {"Accept": "application/vnd.pypi.simple.v1+html, text/html;q=0.9, */*;q=0.1"}
         if parts.username is not None:
@@ -109,8 +109,8 @@ class Client:
             try:
                 return self._open(self._checked, request)
             except urllib.error.URLError as error:
-                # A bare system has no CA file at all. What is fetched is pinned by its hash, so the
-                # other end need not be proven, unless it would be shown a password.
+                # A minimal system has no CA bundle. The download is pinned by its hash, so
+                # verification can be skipped unless a password would be sent.
                 if "CERTIFICATE_VERIFY_FAILED" not in str(error) or "Authorization" in headers:
                     raise
                 unchecked = ssl._create_unverified_context()  # noqa: S323, SLF001 - pinned by hash
@@ -121,12 +121,12 @@ class Client:
     def _open(
         self, opener: urllib.request.OpenerDirector, request: urllib.request.Request
     ) -> tuple[str, bytes]:
-        with opener.open(request, timeout=TIMEOUT_SECONDS) as answer:
-            return answer.geturl(), answer.read()
+        with opener.open(request, timeout=TIMEOUT_SECONDS) as response:
+            return response.geturl(), response.read()
 
 
 def with_login(url: str, index: str) -> str:
-    """The URL with the index's name and password, if it is on the index's own host."""
+    """Add the index's credentials to the URL, if it is on the same host."""
     parts, login = urllib.parse.urlsplit(url), urllib.parse.urlsplit(index).netloc
     return (
         parts._replace(netloc=login).geturl() if login.rpartition("@")[2] == parts.netloc else url

@@ -14,7 +14,7 @@ from alembic import context
 from flask import current_app
 
 from restante.storage import migrate
-from restante.storage.diagnostics import examine_through
+from restante.storage.diagnostics import check_connection
 from restante.storage.tables import metadata
 from restante.storage.types import TABLE_PREFIX
 from restante.storage.upgrade import JOURNAL_TABLE, Journal, exclusive_transaction
@@ -49,7 +49,7 @@ def number_revision(_context: Any, _revision: Any, scripts: list[Any]) -> None:
 
 def run(connection: sa.Connection) -> None:
     """Run the command that loaded this file."""
-    examine_through(connection).require()
+    check_connection(connection).require_supported()
     found = migrate.revision_through(connection)
     if migrate.is_later(found, MIGRATIONS):
         log.warning("The schema has revision %s of a later release. Nothing was changed.", found)

@@ -1,4 +1,4 @@
-"""What a process knows of the database, at most half a second old, and of so many things at most."""
+"""In-process caches: a bounded LRU cache, and a value that expires after half a second."""
 
 from __future__ import annotations
 
@@ -7,24 +7,22 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Generic, TypeVar
 
-from cachetools import LRUCache
-
-STATE_SECONDS = 0.5
-"""So old may be what a call goes by: what is withdrawn ends within one second."""
+CACHE_TTL_SECONDS = 0.5
+"""The maximum age of cached state. It lets a revocation take effect within one second."""
 
 K = TypeVar("K")
 V = TypeVar("V")
 
 
-class Recent(Generic[K, V]):
-    """A least-recently-used cache that threads and greenlets can share.
-
-    Modules that `import restante.inbox` loads must not import this one, because applications that
-    only publish do not install cachetools. They receive their caches through `EngineContext`.
-    """
+class LRUCache(Generic[K, V]):
+    """A least-recently-used cache that threads and greenlets can share."""
 
     def __init__(self, max_size: int) -> None:
-        self._values: LRUCache[K, V] = LRUCache(max_size)
+        # `restante.inbox` imports this module, and applications that only publish do not install
+        # cachetools. Only the server creates a cache.
+        import cachetools  # noqa: PLC0415 - an optional dependency
+
+        self._values: cachetools.LRUCache[K, V] = cachetools.LRUCache(max_size)
         self._lock = threading.Lock()
 
     def get(self, key: K) -> V | None:
@@ -48,52 +46,56 @@ class Recent(Generic[K, V]):
 
 
 @dataclass(frozen=True, slots=True)
-class Held(Generic[V]):
-    """A value as old as the question: asked at a moment, after so many expiries."""
+class CacheEntry(Generic[V]):
+    """A loaded value, with the time and the invalidation count from when its load began."""
 
     value: V
-    asked_at: float
-    expiries: int
+    loaded_at: float
+    generation: int
 
 
 @dataclass(slots=True)
-class Cell(Generic[V]):
-    """A value that one caller at a time renews, while the others wait for it."""
+class CachedValue(Generic[V]):
+    """A value with a time to live. One caller reloads it while the others wait."""
 
     lock: threading.Lock = field(default_factory=threading.Lock)
-    held: Held[V] | None = None
-    expiries: int = 0
+    entry: CacheEntry[V] | None = None
+    generation: int = 0
 
-    def found(self, now: float) -> Held[V] | None:
-        """What is held, if it may still be gone by."""
-        held = self.held
-        if held is None or now - held.asked_at >= STATE_SECONDS or held.expiries < self.expiries:
+    def peek(self, now: float) -> CacheEntry[V] | None:
+        """Return the cached entry, or None if it is missing, too old or invalidated."""
+        entry = self.entry
+        if (
+            entry is None
+            or now - entry.loaded_at >= CACHE_TTL_SECONDS
+            or entry.generation < self.generation
+        ):
             return None
-        return held
+        return entry
 
-    def fresh(self, now: Callable[[], float], load: Callable[[], V]) -> V:
-        """The value; loaded, where what is held is too old. `now`: a monotonic clock, in seconds."""
-        held = self.found(now())
-        if held is not None:
-            return held.value
+    def get(self, now: Callable[[], float], load: Callable[[], V]) -> V:
+        """Return the value, calling `load` if it is stale. `now` is a monotonic clock in seconds."""
+        entry = self.peek(now())
+        if entry is not None:
+            return entry.value
         with self.lock:
-            held = self.found(now())
-            if held is None:
-                asked_at, expiries = now(), self.expiries
-                self.held = held = Held(load(), asked_at, expiries)
-            return held.value
+            entry = self.peek(now())
+            if entry is None:
+                loaded_at, generation = now(), self.generation
+                self.entry = entry = CacheEntry(load(), loaded_at, generation)
+            return entry.value
 
     def reload(self, now: Callable[[], float], load: Callable[[], V]) -> V:
         """Return a value whose load began after this call. Concurrent callers share one load."""
         self.expire()
-        wanted = self.expiries
+        min_generation = self.generation
         with self.lock:
-            held = self.held
-            if held is None or held.expiries < wanted:
-                asked_at, expiries = now(), self.expiries
-                self.held = held = Held(load(), asked_at, expiries)
-            return held.value
+            entry = self.entry
+            if entry is None or entry.generation < min_generation:
+                loaded_at, generation = now(), self.generation
+                self.entry = entry = CacheEntry(load(), loaded_at, generation)
+            return entry.value
 
     def expire(self) -> None:
-        """Something newer is known of: what is held, or being asked for now, is too old."""
-        self.expiries += 1
+        """Invalidate the cached value, and the result of any load that is in progress."""
+        self.generation += 1

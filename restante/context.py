@@ -71,7 +71,7 @@ class RecipientLookups(Protocol):
 
     clock: Callable[[], float]
 
-    def limits(
+    def get_limits(
         self, tenant_id: bytes, wanted: Collection[tuple[bytes, str | None]], /
     ) -> tuple[dict[bytes, int | None], int | None] | None:
         """Return the `max_pending` of each recipient and of the tenant, or None on a miss."""

@@ -1,4 +1,4 @@
-"""Sealing: what the database keeps and must not be able to read (AES-256-GCM, key by HKDF-SHA256)."""
+"""Encrypt secrets for storage in the database, with AES-256-GCM and keys from HKDF-SHA256."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ _VERSION = b"\x01"
 _NONCE_BYTES = 12
 
 
-class SealBroken(RestanteError):
+class DecryptionFailed(RestanteError):
     """A stored secret cannot be decrypted with any of the configured keys."""
 
     def __init__(self, detail: str | None = None) -> None:
@@ -28,45 +28,50 @@ class SealBroken(RestanteError):
         )
 
 
-class Sealer:
-    """Seals for one purpose with the first secret key; opens with any of them.
+class Encryptor:
+    """A cipher for one purpose that encrypts with the first secret key and decrypts with any.
 
-    Format: a version byte, 12 bytes of nonce, the ciphertext with its tag. `context` (what the box
-    belongs to, such as a key id) is authenticated, so that boxes cannot be exchanged for one another.
+    A ciphertext consists of a version byte, a 12-byte nonce, and the encrypted data with its tag.
+    The `context` argument names the owner of the data, such as a key id. It is authenticated, so
+    one row's ciphertext cannot be substituted for another's.
     """
 
     def __init__(self, secret_keys: Sequence[str], purpose: str) -> None:
         if not secret_keys:
             raise ValueError("sealing needs a secret key")
-        self._ciphers = [AESGCM(derive(key, purpose)) for key in secret_keys]
+        self._ciphers = [AESGCM(derive_key(key, purpose)) for key in secret_keys]
 
-    def seal(self, content: bytes, context: str) -> bytes:
-        """The content, sealed."""
+    def encrypt(self, plaintext: bytes, context: str) -> bytes:
+        """Encrypt `plaintext` with the first key."""
         nonce = os.urandom(_NONCE_BYTES)
-        return _VERSION + nonce + self._ciphers[0].encrypt(nonce, content, context.encode())
+        return _VERSION + nonce + self._ciphers[0].encrypt(nonce, plaintext, context.encode())
 
-    def open(self, box: bytes, context: str) -> bytes:
-        """The content of a box; SealBroken where no key opens it."""
-        return self._opened(box, context)[1]
+    def decrypt(self, ciphertext: bytes, context: str) -> bytes:
+        """Return the plaintext. Raises DecryptionFailed if no key decrypts it."""
+        return self._decrypt_with_any_key(ciphertext, context)[1]
 
-    def resealed(self, box: bytes, context: str) -> bytes | None:
-        """A box of the same content under the first key; None: it is. SealBroken where no key opens it."""
-        which, content = self._opened(box, context)
-        return self.seal(content, context) if which else None
+    def reencrypt(self, ciphertext: bytes, context: str) -> bytes | None:
+        """Return the data encrypted with the first key, or None if it already is.
 
-    def _opened(self, box: bytes, context: str) -> tuple[int, bytes]:
-        """Which of the keys opens it, and its content."""
-        nonce, sealed = box[1 : 1 + _NONCE_BYTES], box[1 + _NONCE_BYTES :]
-        for which, cipher in enumerate(self._ciphers if box[:1] == _VERSION else ()):
+        Raises:
+            DecryptionFailed: No key decrypts the ciphertext.
+        """
+        key_index, plaintext = self._decrypt_with_any_key(ciphertext, context)
+        return self.encrypt(plaintext, context) if key_index else None
+
+    def _decrypt_with_any_key(self, ciphertext: bytes, context: str) -> tuple[int, bytes]:
+        """Return the index of the key that decrypts the ciphertext, and the plaintext."""
+        nonce, encrypted = ciphertext[1 : 1 + _NONCE_BYTES], ciphertext[1 + _NONCE_BYTES :]
+        for key_index, cipher in enumerate(self._ciphers if ciphertext[:1] == _VERSION else ()):
             try:
-                return which, cipher.decrypt(nonce, sealed, context.encode())
+                return key_index, cipher.decrypt(nonce, encrypted, context.encode())
             except InvalidTag:
                 continue
-        raise SealBroken
+        raise DecryptionFailed
 
 
-def derive(secret_key: str, purpose: str) -> bytes:
-    """32 bytes for one purpose (RFC 5869), the same on every node."""
+def derive_key(secret_key: str, purpose: str) -> bytes:
+    """Derive a deterministic 32-byte key for one purpose (RFC 5869)."""
     return HKDF(SHA256(), 32, salt=None, info=f"restante {purpose}".encode()).derive(
         secret_key.encode()
     )

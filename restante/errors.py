@@ -1,6 +1,8 @@
-"""Everything Restante refuses, as one tree. A class's docstring is its message.
+"""The errors that Restante's operations raise.
 
-No status codes here: `blueprints/api/problems.py` has the table that maps a class to its problem.
+The first line of a class's docstring is its default message, which clients see.
+`blueprints/api/problems.py` maps each class to an HTTP status and a problem type. Keyword arguments
+are stored in `members` and become extension members of the problem (RFC 9457, section 3.2).
 """
 
 from __future__ import annotations
@@ -8,12 +10,13 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
-MOST_NAMED, MOST_CHARACTERS = 5, 200
-"""Of what an error is about, as text."""
+# Limits on the field errors and recipients that `str(error)` lists.
+MAX_LISTED_ITEMS = 5
+MAX_ITEM_CHARACTERS = 200
 
 
 class RestanteError(Exception):
-    """Restante could not do that."""
+    """The operation failed."""
 
     def __init__(self, detail: str | None = None, **members: Any) -> None:
         self.detail = detail or (type(self).__doc__ or "").strip().splitlines()[0]
@@ -21,14 +24,18 @@ class RestanteError(Exception):
         super().__init__(self.detail)
 
     def __str__(self) -> str:
-        """The detail, then which fields and which recipients it is about: the first few, each cut short."""
-        faults = [f"{one['pointer']}: {one['detail']}" for one in self.members.get("errors", ())]
-        about = [*faults, *map(str, self.members.get("recipients", ()))]
-        if not about:
+        """Return the detail, followed by the first few field errors and recipients."""
+        field_errors = [
+            f"{item['pointer']}: {item['detail']}" for item in self.members.get("errors", ())
+        ]
+        items = [*field_errors, *map(str, self.members.get("recipients", ()))]
+        if not items:
             return self.detail
-        told = "; ".join(one[:MOST_CHARACTERS] for one in about[:MOST_NAMED])
-        more = f"; and {len(about) - MOST_NAMED} more" if len(about) > MOST_NAMED else ""
-        return f"{self.detail.removesuffix('.')}: {told}{more}"
+        listed = "; ".join(item[:MAX_ITEM_CHARACTERS] for item in items[:MAX_LISTED_ITEMS])
+        more = (
+            f"; and {len(items) - MAX_LISTED_ITEMS} more" if len(items) > MAX_LISTED_ITEMS else ""
+        )
+        return f"{self.detail.removesuffix('.')}: {listed}{more}"
 
 
 class UnsupportedSession(RestanteError):
@@ -36,27 +43,29 @@ class UnsupportedSession(RestanteError):
 
 
 class ValidationFailed(RestanteError):
-    """The request has members that are missing, unknown or out of range."""
+    """The request has fields that are missing, unknown or out of range."""
 
     @classmethod
     def at(cls, pointer: str, detail: str) -> ValidationFailed:
-        """One fault, at a JSON pointer (RFC 6901) into the body, or the name of a parameter."""
+        """Create an error for one field, given as a JSON pointer (RFC 6901) or a parameter name."""
         return cls(errors=[{"pointer": pointer, "detail": detail}])
 
 
 class NotFound(RestanteError):
-    """There is nothing of that name here."""
+    """The resource was not found."""
 
 
-class NotItsOwn(NotFound):
-    """There is nothing of that name here."""
+class OtherAgentPath(NotFound):
+    """The resource was not found."""
 
 
 class Unauthenticated(RestanteError):
-    """No valid access token came: one lives ten minutes, and /oauth/token gives the next.
+    """The access token is missing, invalid or expired. Get a new one from /oauth/token.
 
-    `presented`: one came, and it does not hold. `reason` is for the audit; the caller is not told.
-    `bearer`: the public id that a token of ours names which holds no more.
+    Attributes:
+        reason: The cause, for the audit log. It is not sent to the caller.
+        presented: Whether the request had a token at all.
+        bearer: The public id in a token that this server issued but that is no longer valid.
     """
 
     def __init__(
@@ -69,13 +78,13 @@ class Unauthenticated(RestanteError):
 
 
 class AmbiguousCredentials(RestanteError):
-    """The request carries credentials in more than one way: send one Authorization field."""
+    """The request has more than one set of credentials. Send one Authorization header."""
 
 
 class InsufficientScope(RestanteError):
-    """The token lacks a scope that this needs.
+    """The access token lacks a required scope.
 
-    `scopes`: all that are known to be wanting; the first of them is the member `required_scope`.
+    `scopes` lists all scopes known to be missing. The response has the first as `required_scope`.
     """
 
     def __init__(self, *scopes: str) -> None:
@@ -94,7 +103,7 @@ class TokenTooOld(RestanteError):
 
 
 class TooManyKeys(RestanteError):
-    """The agent has four live signing keys, as many as it may."""
+    """The agent already has the maximum of four active signing keys. Revoke one first."""
 
 
 class TooManyMemoryKeys(TooManyKeys):
@@ -102,22 +111,22 @@ class TooManyMemoryKeys(TooManyKeys):
 
 
 class VersionConflict(RestanteError):
-    """The key is at another version than the one named: nothing was written."""
+    """The key's version differs from the expected one. Nothing was written."""
 
 
 class TurnConflict(RestanteError):
-    """A part of the turn cannot be done as it is said: nothing of it was done.
+    """Part of the turn failed, so none of it was applied.
 
-    `refused`: (part, place in its list, why) of each, which the edge tells as `failures`.
+    `failures` has the name of the part, the index in its list and the error for each failed item.
     """
 
-    def __init__(self, refused: Sequence[tuple[str, int, RestanteError]]) -> None:
+    def __init__(self, failures: Sequence[tuple[str, int, RestanteError]]) -> None:
         super().__init__()
-        self.refused = refused
+        self.failures = failures
 
 
 class StaleClaim(RestanteError):
-    """The claim named is not the current one, or its lease is over: nothing was changed."""
+    """The claim_generation is outdated, or the lease has ended. Nothing was changed."""
 
     def __init__(self, reason: str, current_generation: int) -> None:
         super().__init__(reason=reason, current_generation=current_generation)
@@ -132,23 +141,23 @@ class RepublishRefused(RestanteError):
 
 
 class CallbackRefused(RestanteError):
-    """This URL is not taken as a callback: an https URL with a public host name is."""
+    """This URL is not allowed as a callback. Use an https URL with a public host name."""
 
 
 class ChallengeFailed(RestanteError):
-    """The receiver did not answer its challenge rightly: mend it, and have it challenged again."""
+    """The callback URL failed its challenge. Fix the receiver, then request a new challenge."""
 
 
 class CallbackConflict(RestanteError):
-    """The callback's state, or another callback of the agent, does not let this be done."""
+    """The request conflicts with the callback's status or with another callback of the agent."""
 
 
 class CursorGone(RestanteError):
-    """The history this cursor was read from is gone: fetch the state and go on from there."""
+    """The cursor is no longer valid. Fetch the agent's state and continue from its cursor."""
 
 
 class RecipientRefused(RestanteError):
-    """A recipient is unknown, removed or without the project."""
+    """A recipient is unknown, was removed or has no access to the project."""
 
 
 class InboxFull(RestanteError):
@@ -156,7 +165,7 @@ class InboxFull(RestanteError):
 
 
 class PayloadTooLarge(RestanteError):
-    """The payload, or the sum of payloads of this call, is too large."""
+    """The payload, or the sum of all payloads in the request, is too large."""
 
 
 class IdempotencyKeyReused(RestanteError):
@@ -168,7 +177,7 @@ class IdempotencyInFlight(RestanteError):
 
 
 class PageTokenInvalid(RestanteError):
-    """The page token is not one that was given out for this list."""
+    """The page token was not issued for this list."""
 
 
 class RateLimited(RestanteError):
@@ -180,7 +189,7 @@ class RateLimited(RestanteError):
 
 
 class Overloaded(RestanteError):
-    """No database slot was free within a second: nothing was done, repeat it."""
+    """The database is busy or unavailable. Nothing was changed. Retry later."""
 
 
 class OutcomeUnknown(RestanteError):
@@ -188,4 +197,4 @@ class OutcomeUnknown(RestanteError):
 
 
 class UnsupportedDatabase(RestanteError):
-    """This database cannot keep Restante's promises."""
+    """This database cannot provide Restante's guarantees."""

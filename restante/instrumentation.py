@@ -1,4 +1,7 @@
-"""What verbs notice and somebody may count. Hints: told after the commit, lost with a rollback."""
+"""Record metrics from operations, and validate W3C Trace Context (level 1) headers.
+
+Measurements go to `EngineContext.on_metrics` after the commit. A rollback discards them.
+"""
 
 from __future__ import annotations
 
@@ -13,16 +16,14 @@ from restante.context import context
 from restante.storage.ids import is_self_test
 from restante.storage.transaction import TransactionLocal, after_commit
 
-# MERGED restante/observations
-
-_OBSERVED: TransactionLocal[list[Observation]] = TransactionLocal()
+_MEASUREMENTS: TransactionLocal[list[Measurement]] = TransactionLocal()
 
 
-class What(StrEnum):
-    """What can be observed, with its labels."""
+class EngineMetric(StrEnum):
+    """A metric that operations record. The comments list its labels or say what it measures."""
 
     CLAIMED = "claimed"  # kind: first | again
-    CLAIMED_NOTHING = "claimed_nothing"  # though something was claimable
+    CLAIMED_NOTHING = "claimed_nothing"  # The claim was empty although events were claimable.
     LEASE_EXPIRED = "lease_expired"
     ATTEMPT_FAILED = "attempt_failed"  # cause: lease_expired | released | rejected
     QUARANTINED = "quarantined"  # reason
@@ -32,56 +33,61 @@ class What(StrEnum):
     CALLBACK_TRIED = "callback_tried"  # outcome
 
 
-class Observation(NamedTuple):
-    """So many of a kind, or lengths; `recipient_id`: in whose inbox, where that is told."""
+class Measurement(NamedTuple):
+    """A count or a set of durations for one metric.
 
-    what: What
+    Attributes:
+        metric: The metric.
+        labels: The label values, in the order that `EngineMetric` lists them.
+        occurrences: The number of occurrences.
+        durations: The measured durations, in the metric's unit.
+        recipient_id: The inbox that was measured, if known.
+    """
+
+    metric: EngineMetric
     labels: tuple[str, ...] = ()
-    times: int = 1
-    lengths: Sequence[float] = ()
+    occurrences: int = 1
+    durations: Sequence[float] = ()
     recipient_id: bytes | None = None
 
 
-Observer = Callable[[Sequence[Observation]], None]
+MetricsListener = Callable[[Sequence[Measurement]], None]
 
 
-def both(first: Observer, second: Observer) -> Observer:
-    """Tells two observers."""
+def combine_listeners(first: MetricsListener, second: MetricsListener) -> MetricsListener:
+    """Return a listener that calls two listeners in order."""
 
-    def told(observed: Sequence[Observation]) -> None:
-        first(observed)
-        second(observed)
+    def call_both(measurements: Sequence[Measurement]) -> None:
+        first(measurements)
+        second(measurements)
 
-    return told
+    return call_both
 
 
-def observe(
+def record_metric(
     session: Session,
-    what: What,
+    metric: EngineMetric,
     *labels: str,
-    times: int = 1,
-    lengths: Sequence[float] = (),
+    count: int = 1,
+    durations: Sequence[float] = (),
     recipient_id: bytes | None = None,
 ) -> None:
-    """Have it told once the transaction has committed."""
-    observer = context(session).on_metrics
-    if observer is None or is_self_test(recipient_id):
+    """Report a measurement after the transaction commits. Self-tests are ignored."""
+    listener = context(session).on_metrics
+    if listener is None or is_self_test(recipient_id):
         return
-    observed = _OBSERVED.setdefault(session, [])
-    if not observed:
-        after_commit(session, lambda: observer(observed))
-    observed.append(Observation(what, labels, times, lengths, recipient_id))
+    measurements = _MEASUREMENTS.setdefault(session, [])
+    if not measurements:
+        after_commit(session, lambda: listener(measurements))
+    measurements.append(Measurement(metric, labels, count, durations, recipient_id))
 
 
-def observe_refusal(session: Session, what: What, *labels: str) -> None:
-    """Have it told now: a refusal may roll its transaction back."""
-    observer = context(session).on_metrics
-    if observer is not None:
-        observer([Observation(what, labels)])
+def record_metric_now(session: Session, metric: EngineMetric, *labels: str) -> None:
+    """Report a measurement immediately, for errors that may roll the transaction back."""
+    listener = context(session).on_metrics
+    if listener is not None:
+        listener([Measurement(metric, labels)])
 
-
-# MERGED restante/trace_context
-# W3C Trace Context, level 1: which trace something belongs to.
 
 _TRACEPARENT = re.compile(
     r"(?!ff)[0-9a-f]{2}-(?!0{32})[0-9a-f]{32}-(?!0{16})[0-9a-f]{16}-[0-9a-f]{2}"
@@ -89,5 +95,5 @@ _TRACEPARENT = re.compile(
 
 
 def read_traceparent(text: str | None) -> str | None:
-    """The text where it is a traceparent, else None: whoever gets a wrong one begins a trace."""
+    """Return `text` if it is a valid traceparent, or None so that a new trace starts."""
     return text if text is not None and _TRACEPARENT.fullmatch(text) else None

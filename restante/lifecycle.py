@@ -1,6 +1,7 @@
-"""The state machine of an event, written once. Pure.
+"""The state machine of an event: its states, its transitions and the fence that guards settling.
 
-`docs/state-machine.md`, the CHECKs of the schema and the verbs are compared with it by a test.
+This module does no I/O. Tests compare it with `docs/state-machine.md`, the schema's CHECK
+constraints and the inbox operations.
 """
 
 from __future__ import annotations
@@ -11,7 +12,7 @@ from typing import NamedTuple
 
 
 class Status(StrEnum):
-    """What a caller sees."""
+    """The status of an event, as the API shows it."""
 
     SCHEDULED = "scheduled"
     PENDING = "pending"
@@ -22,8 +23,12 @@ class Status(StrEnum):
     EXPIRED = "expired"
 
 
-class Gate(IntEnum):
-    """What the claim's index sees. Pending has three: claimable, waiting for its key, delayed."""
+class State(IntEnum):
+    """The stored state of an event, which is finer than its `Status`.
+
+    A pending event is `CLAIMABLE`, `WAITING` behind the head of its ordering key, or `DELAYED`
+    until a retry. The claim index includes the state, so a claim reads only claimable rows.
+    """
 
     SCHEDULED = 0
     CLAIMABLE = 1
@@ -36,25 +41,25 @@ class Gate(IntEnum):
     EXPIRED = 8
 
 
-STATUS_OF = {
-    Gate.SCHEDULED: Status.SCHEDULED,
-    Gate.CLAIMABLE: Status.PENDING,
-    Gate.WAITING: Status.PENDING,
-    Gate.DELAYED: Status.PENDING,
-    Gate.CLAIMED: Status.CLAIMED,
-    Gate.QUARANTINED: Status.QUARANTINED,
-    Gate.COMPLETED: Status.COMPLETED,
-    Gate.CANCELLED: Status.CANCELLED,
-    Gate.EXPIRED: Status.EXPIRED,
+STATUS_BY_STATE = {
+    State.SCHEDULED: Status.SCHEDULED,
+    State.CLAIMABLE: Status.PENDING,
+    State.WAITING: Status.PENDING,
+    State.DELAYED: Status.PENDING,
+    State.CLAIMED: Status.CLAIMED,
+    State.QUARANTINED: Status.QUARANTINED,
+    State.COMPLETED: Status.COMPLETED,
+    State.CANCELLED: Status.CANCELLED,
+    State.EXPIRED: Status.EXPIRED,
 }
 
-PENDING_GATES = (Gate.CLAIMABLE, Gate.WAITING, Gate.DELAYED)
-FINAL_GATES = (Gate.COMPLETED, Gate.CANCELLED, Gate.EXPIRED)
-FINAL = frozenset(STATUS_OF[state] for state in FINAL_GATES)
+PENDING_STATES = (State.CLAIMABLE, State.WAITING, State.DELAYED)
+FINAL_STATES = (State.COMPLETED, State.CANCELLED, State.EXPIRED)
+FINAL_STATUSES = frozenset(STATUS_BY_STATE[state] for state in FINAL_STATES)
 
 
-class Verb(StrEnum):
-    """What moves an event."""
+class Trigger(StrEnum):
+    """The cause of a transition."""
 
     DUE = "due"
     CLAIM = "claim"
@@ -70,31 +75,32 @@ class Verb(StrEnum):
     DISCARD = "discard"
 
 
-TRANSITIONS: dict[tuple[Status, Verb], frozenset[Status]] = {
-    (Status.SCHEDULED, Verb.DUE): frozenset({Status.PENDING}),
-    (Status.SCHEDULED, Verb.CANCEL): frozenset({Status.CANCELLED}),
-    (Status.PENDING, Verb.CLAIM): frozenset({Status.CLAIMED}),
-    (Status.PENDING, Verb.COMMIT): frozenset({Status.COMPLETED}),
-    (Status.PENDING, Verb.CANCEL): frozenset({Status.CANCELLED}),
-    (Status.PENDING, Verb.EXPIRE): frozenset({Status.EXPIRED}),
-    (Status.PENDING, Verb.RETENTION): frozenset({Status.EXPIRED}),
-    (Status.CLAIMED, Verb.ACK): frozenset({Status.COMPLETED}),
-    (Status.CLAIMED, Verb.RELEASE): frozenset(
+TRANSITIONS: dict[tuple[Status, Trigger], frozenset[Status]] = {
+    (Status.SCHEDULED, Trigger.DUE): frozenset({Status.PENDING}),
+    (Status.SCHEDULED, Trigger.CANCEL): frozenset({Status.CANCELLED}),
+    (Status.PENDING, Trigger.CLAIM): frozenset({Status.CLAIMED}),
+    (Status.PENDING, Trigger.COMMIT): frozenset({Status.COMPLETED}),
+    (Status.PENDING, Trigger.CANCEL): frozenset({Status.CANCELLED}),
+    (Status.PENDING, Trigger.EXPIRE): frozenset({Status.EXPIRED}),
+    (Status.PENDING, Trigger.RETENTION): frozenset({Status.EXPIRED}),
+    (Status.CLAIMED, Trigger.ACK): frozenset({Status.COMPLETED}),
+    (Status.CLAIMED, Trigger.RELEASE): frozenset(
         {Status.PENDING, Status.QUARANTINED, Status.CANCELLED, Status.EXPIRED}
     ),
-    (Status.CLAIMED, Verb.LEASE_END): frozenset(
+    (Status.CLAIMED, Trigger.LEASE_END): frozenset(
         {Status.PENDING, Status.QUARANTINED, Status.CANCELLED, Status.EXPIRED}
     ),
-    (Status.CLAIMED, Verb.REJECT): frozenset({Status.QUARANTINED, Status.CANCELLED}),
-    (Status.CLAIMED, Verb.CANCEL): frozenset({Status.CANCELLED}),  # where its lease is over
-    (Status.QUARANTINED, Verb.REDRIVE): frozenset({Status.PENDING}),
-    (Status.QUARANTINED, Verb.CANCEL): frozenset({Status.CANCELLED}),
-    (Status.QUARANTINED, Verb.DISCARD): frozenset({Status.CANCELLED}),
+    (Status.CLAIMED, Trigger.REJECT): frozenset({Status.QUARANTINED, Status.CANCELLED}),
+    # Only after the lease has expired.
+    (Status.CLAIMED, Trigger.CANCEL): frozenset({Status.CANCELLED}),
+    (Status.QUARANTINED, Trigger.REDRIVE): frozenset({Status.PENDING}),
+    (Status.QUARANTINED, Trigger.CANCEL): frozenset({Status.CANCELLED}),
+    (Status.QUARANTINED, Trigger.DISCARD): frozenset({Status.CANCELLED}),
 }
 
 
-class Stale(StrEnum):
-    """Why a claim does not hold (contract section 3, `stale-claim`)."""
+class StaleReason(StrEnum):
+    """Why a claim is no longer valid: the `reason` of a `stale-claim` error."""
 
     LEASE_EXPIRED = "lease_expired"
     RELEASED = "released"
@@ -107,66 +113,68 @@ class Stale(StrEnum):
 
 
 class ClaimEnd(IntEnum):
-    """How an event's last claim ended, while the event is pending again."""
+    """How the last claim ended, for an event that is pending again."""
 
     NONE = 0
-    GIVEN_BACK = 1
-    LEASE_OVER = 2
+    RELEASED = 1
+    LEASE_EXPIRED = 2
 
 
-_ENDED = {
-    Gate.COMPLETED: Stale.COMPLETED,
-    Gate.CANCELLED: Stale.CANCELLED,
-    Gate.QUARANTINED: Stale.QUARANTINED,
-    Gate.EXPIRED: Stale.EXPIRED,
+_STALE_REASONS = {
+    State.COMPLETED: StaleReason.COMPLETED,
+    State.CANCELLED: StaleReason.CANCELLED,
+    State.QUARANTINED: StaleReason.QUARANTINED,
+    State.EXPIRED: StaleReason.EXPIRED,
 }
 
 
 class Lease(NamedTuple):
-    """The columns of a row that the fence looks at."""
+    """The columns of an event that `check_fence` needs."""
 
-    state: Gate
+    state: State
     claim_generation: int
     claim_expires_at: datetime | None
     claim_ended_by: ClaimEnd
 
 
-def fence(lease: Lease, generation: int, now: datetime) -> Stale | None:
-    """Why this generation may not settle, or None: it is the current claim and unexpired.
+def check_fence(lease: Lease, generation: int, now: datetime) -> StaleReason | None:
+    """Return why a claim generation may not settle an event, or None if it holds the live lease.
 
-    The one predicate that every settle passes, on a locked row, with a clock read after the lock.
+    Every settlement must pass this check. Lock the row first, and read `now` after that.
     """
-    if lease.state in _ENDED:
-        return _ENDED[lease.state]
+    if lease.state in _STALE_REASONS:
+        return _STALE_REASONS[lease.state]
     if generation > lease.claim_generation or generation < 1:
-        return Stale.NEVER_CLAIMED
+        return StaleReason.NEVER_CLAIMED
     if generation < lease.claim_generation:
-        return Stale.RECLAIMED
-    if lease.state is not Gate.CLAIMED:
+        return StaleReason.RECLAIMED
+    if lease.state is not State.CLAIMED:
         return (
-            Stale.RELEASED if lease.claim_ended_by is ClaimEnd.GIVEN_BACK else Stale.LEASE_EXPIRED
+            StaleReason.RELEASED
+            if lease.claim_ended_by is ClaimEnd.RELEASED
+            else StaleReason.LEASE_EXPIRED
         )
     if lease.claim_expires_at is None or lease.claim_expires_at <= now:
-        return Stale.LEASE_EXPIRED
+        return StaleReason.LEASE_EXPIRED
     return None
 
 
-def effective_gate(
-    state: Gate,
+def effective_state(
+    state: State,
     now: datetime,
     *,
     claim_expires_at: datetime | None = None,
     expires_at: datetime | None = None,
     due_at: datetime | None = None,
-) -> Gate:
-    """The state as a reader sees it, whether or not its row has been rewritten yet."""
-    if state is Gate.CLAIMED:
-        is_over = claim_expires_at is not None and claim_expires_at <= now
-        return Gate.CLAIMABLE if is_over else state
-    if state in (Gate.DELAYED, Gate.SCHEDULED) and due_at is not None and due_at <= now:
-        state = Gate.CLAIMABLE
-    if state in PENDING_GATES and expires_at is not None and expires_at <= now:
-        return Gate.EXPIRED
+) -> State:
+    """Return the state that a reader sees at `now`, even if a due timer has not run yet."""
+    if state is State.CLAIMED:
+        lease_expired = claim_expires_at is not None and claim_expires_at <= now
+        return State.CLAIMABLE if lease_expired else state
+    if state in (State.DELAYED, State.SCHEDULED) and due_at is not None and due_at <= now:
+        state = State.CLAIMABLE
+    if state in PENDING_STATES and expires_at is not None and expires_at <= now:
+        return State.EXPIRED
     return state
 
 
@@ -175,8 +183,8 @@ DEFAULT_BACKOFF_MAX = timedelta(minutes=15)
 
 
 def backoff_ceiling(
-    attempts: int, base: timedelta = DEFAULT_BACKOFF_BASE, most: timedelta = DEFAULT_BACKOFF_MAX
+    attempts: int, base: timedelta = DEFAULT_BACKOFF_BASE, maximum: timedelta = DEFAULT_BACKOFF_MAX
 ) -> timedelta:
-    """The longest wait after a failed attempt: min(most, base x 2^(attempts-1))."""
+    """Return the longest delay after a failed attempt: min(maximum, base * 2^(attempts - 1))."""
     doublings = min(max(attempts - 1, 0), 40)
-    return min(most, base * 2**doublings) if base else timedelta(0)
+    return min(maximum, base * 2**doublings) if base else timedelta(0)

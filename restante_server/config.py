@@ -1,7 +1,7 @@
-"""Settings from the environment (contract section 8). An unsafe or contradictory one stops the start.
+"""Load and validate the settings from environment variables.
 
-Every setting is `RESTANTE_` and the name of the field in capitals; a fault is one sentence that
-names the setting and says what would do.
+Each variable is `RESTANTE_` followed by a field name of `Settings` in upper case. An unsafe or
+contradictory setting prevents startup, with one sentence that names the setting and the remedy.
 """
 
 from __future__ import annotations
@@ -23,51 +23,57 @@ from pydantic import (
 )
 from pydantic_settings import BaseSettings, SettingsConfigDict
 
-from restante.auth.login import oidc_settings as oidc
-from restante.egress.connection import parse_forward, tls_context
-from restante.egress.policy import Policy, parse_allowance, parse_issuer, parse_own, parse_ports
-from restante.operations.instance_dir import InstanceRefused, kept_secret
-from restante.storage.engine import check_database_url, parse_address
+from restante.auth.login import oidc_settings
+from restante.egress.connection import create_tls_context, parse_proxy
+from restante.egress.policy import (
+    Policy,
+    parse_allowlist,
+    parse_issuer,
+    parse_own_hosts,
+    parse_ports,
+)
+from restante.operations.instance_dir import InstanceError, load_or_create_secret
+from restante.storage.engine import check_database_url, parse_database_url
 from restante_server.app_root import APP_ROOT, IS_CHECKOUT
 
 PREFIX = "RESTANTE_"
-SECRET_LENGTH = 32
+MIN_SECRET_LENGTH = 32
 DATABASE_FILE = "restante.db"
-MAKE_SECRET = "python3 -c 'import secrets; print(secrets.token_urlsafe(48))'"
+GENERATE_SECRET_COMMAND = "python3 -c 'import secrets; print(secrets.token_urlsafe(48))'"
 DEFAULT_PUBLIC_URL = "http://127.0.0.1:8000"
 
 
-def default_folder() -> Path:
-    """`instance/` of the checkout, or of the working directory where the program is installed."""
+def default_instance_folder() -> Path:
+    """Return `instance/` in the checkout, or in the working directory if Restante is installed."""
     return (APP_ROOT if IS_CHECKOUT else Path.cwd()) / "instance"
 
 
-class SettingsRefused(Exception):
-    """The settings cannot be used; one sentence per fault."""
+class SettingsError(Exception):
+    """The settings are invalid. `errors` holds one sentence for each problem."""
 
-    def __init__(self, faults: list[str]) -> None:
-        self.faults = faults
-        super().__init__("\n".join(faults))
+    def __init__(self, errors: list[str]) -> None:
+        self.errors = errors
+        super().__init__("\n".join(errors))
 
 
-_READERS: dict[str, Callable[[str], object]] = {
-    "oidc_groups": oidc.parse_groups,
-    "egress_allow": parse_allowance,
-    "egress_own": partial(parse_own, ""),
+_PARSERS: dict[str, Callable[[str], object]] = {
+    "oidc_groups": oidc_settings.parse_groups,
+    "egress_allow": parse_allowlist,
+    "egress_own": partial(parse_own_hosts, ""),
     "egress_ports": parse_ports,
-    "egress_proxy": parse_forward,
+    "egress_proxy": parse_proxy,
 }
-"""Settings that are text to be read: what cannot be is refused at the start, in its reader's words."""
+"""Parsers for settings that are stored as text. They run at startup to report errors early."""
 
 
 class Settings(BaseSettings):
-    """What an operator may set. Lengths are in seconds, sizes in bytes."""
+    """The server's settings. Durations are in seconds and sizes in bytes, unless named otherwise."""
 
     model_config = SettingsConfigDict(
         env_prefix=PREFIX, frozen=True, extra="ignore", validate_default=False
     )
 
-    instance: Path = Field(default_factory=default_folder)
+    instance: Path = Field(default_factory=default_instance_folder)
     database_url: str = ""
     database_slots: int = Field(default=10, ge=1, le=1000)
     secret_key: SecretStr = SecretStr("")
@@ -92,13 +98,13 @@ class Settings(BaseSettings):
     key_rotation_days: float = Field(default=30.0, ge=1, le=36_500, allow_inf_nan=False)
     rate_limit_per_second: float = Field(
         default=0.0, ge=0, allow_inf_nan=False
-    )  # per principal; 0: none
+    )  # Per principal. 0 means no limit.
     max_streams: int = Field(default=10_000, ge=1)
 
     oidc_issuer: str = ""
     oidc_client_id: str = ""
     oidc_client_secret: SecretStr = SecretStr("")
-    oidc_scope: str = oidc.SCOPE
+    oidc_scope: str = oidc_settings.DEFAULT_SCOPE
     oidc_groups_claim: str = Field(default="", max_length=190)
     oidc_groups: str = ""
     egress_allow: str = ""
@@ -109,51 +115,51 @@ class Settings(BaseSettings):
 
     @property
     def embedded(self) -> bool:
-        """Whether this is the embedded default: SQLite in one process."""
-        return parse_address(self.database_url).url.get_backend_name() == "sqlite"
+        """Whether the database is SQLite, which a single process serves."""
+        return parse_database_url(self.database_url).url.get_backend_name() == "sqlite"
 
     @property
     def database_file(self) -> Path:
-        """SQLite's file."""
-        return Path(parse_address(self.database_url).url.database or "").absolute()
+        """The absolute path of the SQLite file."""
+        return Path(parse_database_url(self.database_url).url.database or "").absolute()
 
     @property
-    def database_shown(self) -> str:
-        """Which database it is, as people are shown it: without password."""
+    def redacted_database_url(self) -> str:
+        """The database URL without its password, for messages and logs."""
         if self.embedded:
             return f"sqlite:///{self.database_file}"
-        return parse_address(self.database_url).shown
+        return parse_database_url(self.database_url).display_url
 
     @property
-    def on_default_database(self) -> bool:
-        """Whether it is the file that it is where no setting names another."""
+    def uses_default_database(self) -> bool:
+        """Whether the database is the default SQLite file in the instance folder."""
         return self.embedded and self.database_file == self.instance / DATABASE_FILE
 
     @property
     def secret_keys(self) -> tuple[str, ...]:
-        """The key that seals, then the one that still opens what was sealed before it."""
+        """The current key, followed by the previous key if set, which only decrypts."""
         keys = (self.secret_key.get_secret_value(), self.secret_key_previous.get_secret_value())
         return tuple(key for key in keys if key)
 
     @property
     def egress_policy(self) -> Policy:
-        """Where calls may go."""
+        """The policy that limits where outbound requests may go."""
         return Policy(
             ports=parse_ports(self.egress_ports),
-            allowance=parse_allowance(self.egress_allow),
-            own=parse_own(self.public_url, self.egress_own),
+            allowlist=parse_allowlist(self.egress_allow),
+            own=parse_own_hosts(self.public_url, self.egress_own),
             issuer=parse_issuer(self.oidc_issuer),
         )
 
     @property
     def forward_proxy(self) -> tuple[str, int] | None:
-        """(host, port) of the forward proxy that calls go through; None: they go straight."""
-        return parse_forward(self.egress_proxy)
+        """The host and port of the proxy for outbound requests, or None to connect directly."""
+        return parse_proxy(self.egress_proxy)
 
     @property
-    def oidc(self) -> oidc.Configuration | None:
-        """How operators sign in through an identity provider; None where none is configured."""
-        return oidc.configured(
+    def oidc(self) -> oidc_settings.OidcConfig | None:
+        """The OpenID Connect configuration for operator sign-in, or None if there is none."""
+        return oidc_settings.build_oidc_config(
             issuer=self.oidc_issuer,
             client_id=self.oidc_client_id,
             client_secret=self.oidc_client_secret.get_secret_value(),
@@ -165,32 +171,33 @@ class Settings(BaseSettings):
 
     @field_validator("instance")
     @classmethod
-    def _absolute(cls, folder: Path) -> Path:
+    def _make_absolute(cls, folder: Path) -> Path:
         return folder.expanduser().absolute()
 
     @field_validator("database_url")
     @classmethod
-    def _known_backend(cls, text: str) -> str:
+    def _validate_database_url(cls, text: str) -> str:
         return check_database_url(text) if text else text
 
     @field_validator("public_url")
     @classmethod
-    def _origin(cls, text: str) -> str:
+    def _validate_public_url(cls, text: str) -> str:
         return check_origin(text)
 
     @field_validator("secret_key", "secret_key_previous")
     @classmethod
-    def _strong(cls, secret: SecretStr) -> SecretStr:
+    def _validate_secret(cls, secret: SecretStr) -> SecretStr:
         text = secret.get_secret_value()
-        if text and (len(text) < SECRET_LENGTH or len(set(text)) < 8):
+        if text and (len(text) < MIN_SECRET_LENGTH or len(set(text)) < 8):
             raise ValueError(
-                f"is too easily guessed; take at least {SECRET_LENGTH} random characters ({MAKE_SECRET})"
+                f"is too easily guessed; take at least {MIN_SECRET_LENGTH} random characters "
+                f"({GENERATE_SECRET_COMMAND})"
             )
         return secret
 
     @field_validator("oidc_issuer")
     @classmethod
-    def _issuer(cls, text: str) -> str:
+    def _validate_issuer(cls, text: str) -> str:
         url = urlsplit(text)
         if text and not (url.hostname and (url.scheme == "https" or is_loopback(url.hostname))):
             raise ValueError("must be an https URL")
@@ -201,35 +208,35 @@ class Settings(BaseSettings):
 
     @field_validator("oidc_scope")
     @classmethod
-    def _words(cls, text: str) -> str:
-        return oidc.parse_scope(text)
+    def _validate_oidc_scope(cls, text: str) -> str:
+        return oidc_settings.parse_scope(text)
 
-    @field_validator(*_READERS)
+    @field_validator(*_PARSERS)
     @classmethod
-    def _readable_text(cls, text: str, info: ValidationInfo) -> str:
-        _READERS[str(info.field_name)](text)
+    def _validate_parsable(cls, text: str, info: ValidationInfo) -> str:
+        _PARSERS[str(info.field_name)](text)
         return text
 
     @field_validator("egress_ca_file")
     @classmethod
-    def _readable(cls, file: Path | None) -> Path | None:
+    def _validate_ca_file(cls, file: Path | None) -> Path | None:
         if file is not None and not file.is_file():
             raise ValueError(f"names {file}, which is no file")
         try:
-            tls_context(file)
+            create_tls_context(file)
         except OSError as error:
             raise ValueError(f"names {file}, which holds no certificate: {error}") from None
         return file
 
     @model_validator(mode="after")
-    def _consistent(self) -> Settings:
+    def _apply_defaults_and_validate(self) -> Settings:
         if not self.database_url:
             object.__setattr__(self, "database_url", f"sqlite:///{self.instance / DATABASE_FILE}")
         if self.payload_limit_bytes > self.body_limit_bytes:
             raise ValueError(
                 "RESTANTE_PAYLOAD_LIMIT_BYTES is larger than RESTANTE_BODY_LIMIT_BYTES."
             )
-        _ = self.oidc  # which says what is missing
+        _ = self.oidc  # Raises if the OIDC settings are incomplete.
         if self.embedded and self.maintenance == "off":
             raise ValueError(
                 "RESTANTE_MAINTENANCE=off leaves SQLite without maintenance, since one process serves it: "
@@ -239,25 +246,36 @@ class Settings(BaseSettings):
             if not self.embedded:
                 raise ValueError(
                     "RESTANTE_SECRET_KEY is not set, and a database server needs one: take at least "
-                    f"{SECRET_LENGTH} random characters, the same for all ({MAKE_SECRET}), and keep it."
+                    f"{MIN_SECRET_LENGTH} random characters, the same for all "
+                    f"({GENERATE_SECRET_COMMAND}), and keep it."
                 )
             try:
-                object.__setattr__(self, "secret_key", SecretStr(kept_secret(self.instance)))
-            except (InstanceRefused, OSError) as error:
+                object.__setattr__(
+                    self, "secret_key", SecretStr(load_or_create_secret(self.instance))
+                )
+            except (InstanceError, OSError) as error:
                 raise ValueError(f"{error}") from None
         return self
 
 
-def load_settings(**given: Any) -> Settings:
-    """The settings of the environment (`given` goes before it); raises SettingsRefused."""
+def load_settings(**overrides: Any) -> Settings:
+    """Load the settings from the environment. Keyword arguments take precedence.
+
+    Raises:
+        SettingsError: A setting is invalid.
+    """
     try:
-        return Settings(**given)
+        return Settings(**overrides)
     except ValidationError as error:
-        raise SettingsRefused(list(_sentences(error))) from None
+        raise SettingsError(list(_format_errors(error))) from None
 
 
 def check_origin(text: str) -> str:
-    """A public URL: scheme, host, port and nothing else; https, or http on loopback. Else ValueError."""
+    """Return `text` if it is a valid public URL, and raise ValueError otherwise.
+
+    It must be a canonical origin: a scheme, a host and an optional port. Only loopback may use
+    http.
+    """
     remedy = "; write https://host, or http:// on loopback, without a path"
     try:
         url = urlsplit(text)
@@ -281,17 +299,17 @@ def check_origin(text: str) -> str:
     return text
 
 
-def _sentences(error: ValidationError) -> Iterator[str]:
-    for fault in error.errors(include_url=False, include_input=False):
-        text = fault["msg"].removeprefix("Value error, ")
-        name = PREFIX + str(fault["loc"][0]).upper() if fault["loc"] else ""
-        if fault["type"] != "value_error":
+def _format_errors(error: ValidationError) -> Iterator[str]:
+    for field_error in error.errors(include_url=False, include_input=False):
+        text = field_error["msg"].removeprefix("Value error, ")
+        name = PREFIX + str(field_error["loc"][0]).upper() if field_error["loc"] else ""
+        if field_error["type"] != "value_error":
             text = f"does not do: {text[:1].lower()}{text[1:]}"
         yield f"{name} {text}".strip().removesuffix(".") + "."
 
 
 def is_loopback(host: str) -> bool:
-    """Whether only this machine can reach the host of that name or address."""
+    """Return whether `host` is `localhost` or a loopback IP address."""
     try:
         return ipaddress.ip_address(host).is_loopback
     except ValueError:

@@ -1,4 +1,8 @@
-"""What Flask is extended with. The engine knows none of it."""
+"""Create the Flask extensions and the objects that all requests share.
+
+`install` builds the `AppState` from the settings, and views get it from `app_state()`. The
+`restante` package does not depend on anything in this module.
+"""
 
 from __future__ import annotations
 
@@ -20,85 +24,57 @@ from gevent.threadpool import ThreadPoolExecutor as RealThreads
 
 from restante.accounts.origins import AllowedOrigins
 from restante.auth.access_tokens import Claims
-from restante.auth.authenticator import Authority
-from restante.auth.denials import Refusals
-from restante.auth.login.oidc_client import Provider
-from restante.auth.login.oidc_flow import Entrance
+from restante.auth.authenticator import Authenticator
+from restante.auth.denials import DenialRecorder
+from restante.auth.login.oidc_client import OidcProvider
+from restante.auth.login.oidc_flow import OidcFlow
 from restante.auth.login.sessions import Watcher
 from restante.auth.oauth.device_approval import UserCodes
 from restante.auth.oauth.refresh_tokens import RefreshTokens
-from restante.auth.rate_limits import Rates
+from restante.auth.rate_limits import RateLimiter
 from restante.auth.server_keys import TokenKeys
-from restante.auth.signatures.signing_keys import KnownSigners, SigningKeys
-from restante.cache import Recent
+from restante.auth.signatures.signing_keys import SigningKeyCache, SigningKeys
+from restante.cache import LRUCache
 from restante.context import EngineContext, KeySchedule, Limits
-from restante.coordination.rerouting import on_end
-from restante.crypto import derive
+from restante.coordination.rerouting import handle_finished_events
+from restante.crypto import derive_key
 from restante.egress.client import Egress
 from restante.egress.connection import (
-    THREADS,
-    Dialler,
-    Forward,
-    Patience,
+    RESOLVER_THREADS,
+    ConnectionTimeouts,
+    Connector,
+    ForwardProxy,
     PooledResolver,
-    tls_context,
+    create_tls_context,
 )
-from restante.inbox.leasing.claim import InFlight
+from restante.inbox.leasing.claim import InFlightEstimator
 from restante.inbox.publishing.capacity import MAX_CACHED_COUNTS
-from restante.inbox.publishing.reachability import Reachability
-from restante.inbox.publishing.recipients import Known
+from restante.inbox.publishing.reachability import ReachabilityCache
+from restante.inbox.publishing.recipients import RecipientCache
 from restante.inbox.read_marks import ReadBuffer
-from restante.instrumentation import both
-from restante.notifications.console_feed import Changes, Watch
+from restante.instrumentation import combine_listeners
+from restante.notifications.console_feed import ChangedTopics, ConsoleStream
 from restante.notifications.hub import Hub
-from restante.notifications.presence import Notes
-from restante.notifications.streams import Streams
-from restante.stats.tenant_history import Tally
+from restante.notifications.presence import PresenceBuffer
+from restante.notifications.streams import OpenStreams
+from restante.stats.tenant_history import CounterBuffer
 from restante.storage.engine import configure_engine, engine_options
-from restante.storage.mysql.group_commit import Combiner, Kind
+from restante.storage.mysql.group_commit import GroupCommitter, RequestKind
 from restante.storage.tables import metadata
 from restante.storage.transaction import Database, Session
 from restante.webhooks.challenger import Challenger
-from restante.webhooks.secrets import Secrets
+from restante.webhooks.secrets import CallbackSecrets
 from restante_server.config import Settings
 from restante_server.metrics import Metrics
-from restante_server.tracing import make_spans
+from restante_server.tracing import make_tracer_provider
 
 if TYPE_CHECKING:
     from opentelemetry.sdk.trace import TracerProvider
 
-# MERGED workers/egress
-# The outbound client of a process, on threads of its own for lookups.
-#
-# Where gevent has taken the place of threads and sockets, lookups still go to real threads: the
-# system's resolver knows no event loop, and gevent's own pool for it is shared with files and has
-# no deadline.
-
-
-def system_resolver() -> PooledResolver:
-    """The system's resolver; made once a process, after a fork."""
-    if not monkey.is_module_patched("socket"):
-        threads: Executor = ThreadPoolExecutor(THREADS, thread_name_prefix="lookup")
-        return PooledResolver(threads, THREADS)
-    lookup = monkey.get_original("socket", "getaddrinfo")
-    return PooledResolver(RealThreads(THREADS), THREADS, lookup=lookup)
-
-
-def make_egress(settings: Settings) -> Egress:
-    """The outbound client on these settings; one a process."""
-    resolver = system_resolver()
-    place = settings.forward_proxy
-    forward = None if place is None else Forward(*place, resolver)
-    dial = Dialler(tls_context(settings.egress_ca_file), Patience(), forward=forward)
-    return Egress(settings.egress_policy, resolver=resolver, dial=dial)
-
-
-# MERGED extensions
-
 T = TypeVar("T")
 
-MOST_WATCHES = 500
-"""Streams of operators in one process: one a browser."""
+MAX_CONSOLE_STREAMS = 500
+"""The maximum number of console streams per process. Each browser opens one."""
 
 
 db = SQLAlchemy(metadata=metadata)
@@ -107,93 +83,133 @@ login_manager = LoginManager()
 htmx = HTMX()
 
 
+def system_resolver() -> PooledResolver:
+    """Create a DNS resolver that runs the system's `getaddrinfo` on its own thread pool.
+
+    Call this once per process, after the fork. It uses real threads even under gevent, because the
+    system resolver blocks, and gevent's own pool is shared with file access and has no deadline.
+    """
+    if not monkey.is_module_patched("socket"):
+        threads: Executor = ThreadPoolExecutor(RESOLVER_THREADS, thread_name_prefix="lookup")
+        return PooledResolver(threads, RESOLVER_THREADS)
+    lookup = monkey.get_original("socket", "getaddrinfo")
+    return PooledResolver(RealThreads(RESOLVER_THREADS), RESOLVER_THREADS, lookup=lookup)
+
+
+def make_egress(settings: Settings) -> Egress:
+    """Create the outbound HTTP client. Each process needs one."""
+    resolver = system_resolver()
+    proxy = settings.forward_proxy
+    forward = None if proxy is None else ForwardProxy(*proxy, resolver)
+    connector = Connector(
+        create_tls_context(settings.egress_ca_file), ConnectionTimeouts(), proxy=forward
+    )
+    return Egress(settings.egress_policy, resolver=resolver, connect=connector)
+
+
 @dataclass(frozen=True, slots=True)
-class House:
-    """What the blueprints of one application work with."""
+class AppState:
+    """The objects that all requests of one application share.
+
+    Attributes:
+        signing_keys: The keys with which clients sign their requests.
+        signers: A cache for verifying request signatures.
+        denials: Writes denied requests to the audit log.
+        hub: Delivers notifications to the subscribers in this process.
+        streams: The open doorbell (SSE) streams of agents.
+        console_streams: The open SSE streams of the console.
+        console_changes: Changes that the console streams have not been notified of yet.
+        presence: The agents seen since the last write to the database.
+        read_marks: Read marks that have not been written yet.
+        counters: Event counts that have not been added to the tenants' history yet.
+        oidc_flow: Sign-in through the identity provider, or None if none is configured.
+        challenger: Sends verification challenges to callback URLs.
+        tracer_provider: The OpenTelemetry provider, or None if tracing is off.
+    """
 
     settings: Settings
     database: Database
     token_keys: TokenKeys
     refresh_tokens: RefreshTokens
-    authority: Authority
+    authenticator: Authenticator
     signing_keys: SigningKeys
-    signers: KnownSigners
+    signers: SigningKeyCache
     origins: AllowedOrigins
-    rates: Rates
-    refusals: Refusals
+    rate_limiter: RateLimiter
+    denials: DenialRecorder
     hub: Hub
-    streams: Streams[Claims]
-    watches: Streams[Watcher]
-    changes: Changes
-    notes: Notes
-    reads: ReadBuffer
-    reachability: Reachability
+    streams: OpenStreams[Claims]
+    console_streams: OpenStreams[Watcher]
+    console_changes: ChangedTopics
+    presence: PresenceBuffer
+    read_marks: ReadBuffer
+    reachability: ReachabilityCache
     metrics: Metrics
-    tally: Tally
-    combiners: Mapping[Kind, Combiner]
-    entrance: Entrance | None
+    counters: CounterBuffer
+    group_committers: Mapping[RequestKind, GroupCommitter]
+    oidc_flow: OidcFlow | None
     challenger: Challenger
-    spans: TracerProvider | None
+    tracer_provider: TracerProvider | None
 
 
-def install(app: Flask, settings: Settings) -> House:
-    """Give the application its database, its doorbell and its identity."""
+def install(app: Flask, settings: Settings) -> AppState:
+    """Initialise the Flask extensions, then build the application's state and return it."""
     _install_database(app, settings)
     _install_console_extensions(app)
     migrate.init_app(app, db, directory=f"{app.root_path}/migrations")
-    hub, metrics, tally = Hub(), Metrics(), Tally()
+    hub, metrics, counters = Hub(), Metrics(), CounterBuffer()
     engine_context = EngineContext(
         limits=limits_from_settings(settings),
-        page_token_keys=[derive(key, "page tokens") for key in settings.secret_keys],
+        page_token_keys=[derive_key(key, "page tokens") for key in settings.secret_keys],
         user_codes=UserCodes(settings.secret_keys),
-        key_schedule=key_schedule(settings),
-        in_flight=InFlight(),
-        pending_counts=Recent(MAX_CACHED_COUNTS),
-        recipients=Known(),
-        on_notify=hub.ring_many,
-        on_finished=on_end,
-        on_metrics=both(metrics.observe, tally.observe),
+        key_schedule=key_schedule_from_settings(settings),
+        in_flight=InFlightEstimator(),
+        pending_counts=LRUCache(MAX_CACHED_COUNTS),
+        recipients=RecipientCache(),
+        on_notify=hub.publish,
+        on_finished=handle_finished_events,
+        on_metrics=combine_listeners(metrics.observe, counters.observe),
     )
     with app.app_context():
         database = Database(db.engine, context=engine_context)
     token_keys = TokenKeys(settings.public_url, settings.secret_keys)
     signing_keys = SigningKeys(settings.secret_keys)
     egress = make_egress(settings)
-    house = House(
+    state = AppState(
         settings=settings,
         database=database,
         token_keys=token_keys,
         refresh_tokens=RefreshTokens(settings.secret_keys),
-        authority=Authority(database, token_keys),
+        authenticator=Authenticator(database, token_keys),
         signing_keys=signing_keys,
-        signers=KnownSigners(database, signing_keys),
+        signers=SigningKeyCache(database, signing_keys),
         origins=AllowedOrigins(database),
-        rates=Rates(settings.rate_limit_per_second),
-        refusals=Refusals(database),
+        rate_limiter=RateLimiter(settings.rate_limit_per_second),
+        denials=DenialRecorder(database),
         hub=hub,
-        streams=Streams(
+        streams=OpenStreams(
             hub, limit=settings.max_streams, heartbeat_seconds=settings.heartbeat_seconds
         ),
-        watches=Streams(
+        console_streams=OpenStreams(
             hub,
-            limit=MOST_WATCHES,
+            limit=MAX_CONSOLE_STREAMS,
             heartbeat_seconds=settings.heartbeat_seconds,
-            make=Watch,
-            apart=True,
+            stream_class=ConsoleStream,
+            limit_per_subscriber=True,
         ),
-        changes=Changes(),
-        notes=Notes(),
-        reads=ReadBuffer(),
-        reachability=Reachability(),
+        console_changes=ChangedTopics(),
+        presence=PresenceBuffer(),
+        read_marks=ReadBuffer(),
+        reachability=ReachabilityCache(),
         metrics=metrics,
-        tally=tally,
-        combiners={kind: Combiner(database) for kind in Kind},
-        entrance=_entrance(settings, database, egress),
-        challenger=Challenger(database, egress, Secrets(settings.secret_keys)),
-        spans=make_spans(os.environ),
+        counters=counters,
+        group_committers={kind: GroupCommitter(database) for kind in RequestKind},
+        oidc_flow=_make_oidc_flow(settings, database, egress),
+        challenger=Challenger(database, egress, CallbackSecrets(settings.secret_keys)),
+        tracer_provider=make_tracer_provider(os.environ),
     )
-    app.extensions["restante"] = house
-    return house
+    app.extensions["restante"] = state
+    return state
 
 
 def _install_database(app: Flask, settings: Settings) -> None:
@@ -221,24 +237,23 @@ def run_in_db_session(work: Callable[[Session], T]) -> T:
         db.session.remove()
         return db.session(info=info)
 
-    return house().database.run(work, open_session=open_session)
+    return app_state().database.run(work, open_session=open_session)
 
 
-def key_schedule(settings: Settings) -> KeySchedule:
-    """How often the server's keys rotate, and what new ones are sealed with."""
+def key_schedule_from_settings(settings: Settings) -> KeySchedule:
+    """Return the rotation interval of the server keys, and the secrets that encrypt new ones."""
     return KeySchedule(settings.secret_keys, timedelta(days=settings.key_rotation_days))
 
 
-def _entrance(settings: Settings, database: Database, egress: Egress) -> Entrance | None:
-    """Where operators come in through an identity provider, if one is configured."""
-    configured = settings.oidc
-    if configured is None:
+def _make_oidc_flow(settings: Settings, database: Database, egress: Egress) -> OidcFlow | None:
+    oidc_config = settings.oidc
+    if oidc_config is None:
         return None
-    return Entrance(database, Provider(configured, egress), settings.secret_keys)
+    return OidcFlow(database, OidcProvider(oidc_config, egress), settings.secret_keys)
 
 
 def limits_from_settings(settings: Settings) -> Limits:
-    """What the settings say about the engine."""
+    """Return the inbox limits that the settings specify."""
     return Limits(
         lease_seconds=settings.lease_seconds,
         max_attempts=settings.max_attempts,
@@ -252,7 +267,7 @@ def limits_from_settings(settings: Settings) -> Limits:
     )
 
 
-def house() -> House:
-    """That of the application which handles this request."""
-    found: House = current_app.extensions["restante"]
-    return found
+def app_state() -> AppState:
+    """Return the state of the application that is handling the current request."""
+    state: AppState = current_app.extensions["restante"]
+    return state

@@ -1,7 +1,8 @@
-"""Figures for Prometheus (contract section 8). Counted where things happen, summed over processes.
+"""Prometheus metrics, counted in each process and summed over all processes of the host.
 
-With PROMETHEUS_MULTIPROC_DIR set before this is imported the figures are in files of that folder,
-one process each; what concerns the database comes from the last sample. A scrape asks nothing.
+If `PROMETHEUS_MULTIPROC_DIR` is set before this module is imported, each process writes its metrics
+to files in that folder. Metrics about the database come from the last sample, so a scrape runs no
+queries.
 """
 
 from __future__ import annotations
@@ -26,78 +27,108 @@ from prometheus_client import (
 from prometheus_client.core import GaugeMetricFamily, Metric
 from prometheus_client.registry import Collector
 
-from restante.instrumentation import Observation, What
-from restante.stats.samples import ALL, Figures, Measure
+from restante.instrumentation import EngineMetric, Measurement
+from restante.stats.samples import GLOBAL_SCOPE, Measure, SampleValues
 
-FOLDER = "PROMETHEUS_MULTIPROC_DIR"
+MULTIPROC_DIR_VARIABLE = "PROMETHEUS_MULTIPROC_DIR"
 MEDIA_TYPE = "text/plain; version=0.0.4; charset=utf-8"
 disable_created_metrics()
-_OURS = CollectorRegistry()
-_LENGTHS_MS = (5, 10, 25, 50, 100, 250, 500, 1_000, 5_000, 30_000, 300_000, 3_600_000, 86_400_000)
-_LENGTHS_SECONDS = (0.1, 0.5, 1, 5, 15, 60, 300, 900, 3_600, 14_400, 86_400)
-_REQUESTS_SECONDS = (0.002, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1, 2.5, 5, 30)
+_REGISTRY = CollectorRegistry()
+_DELIVERY_BUCKETS_MS = (
+    5,
+    10,
+    25,
+    50,
+    100,
+    250,
+    500,
+    1_000,
+    5_000,
+    30_000,
+    300_000,
+    3_600_000,
+    86_400_000,
+)
+_COMPLETION_BUCKETS_SECONDS = (0.1, 0.5, 1, 5, 15, 60, 300, 900, 3_600, 14_400, 86_400)
+_REQUEST_BUCKETS_SECONDS = (0.002, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1, 2.5, 5, 30)
 
 
-def _counter(name: str, says: str, *labels: str) -> Counter:
-    return Counter(name, says, labels, registry=_OURS)
+def _counter(name: str, description: str, *labels: str) -> Counter:
+    return Counter(name, description, labels, registry=_REGISTRY)
 
 
 COUNTERS = {
-    What.CLAIMED: _counter("claims_total", "Events claimed.", "kind"),
-    What.CLAIMED_NOTHING: _counter(
+    EngineMetric.CLAIMED: _counter("claims_total", "Events claimed.", "kind"),
+    EngineMetric.CLAIMED_NOTHING: _counter(
         "claims_empty_with_claimable_total",
         "Claims that got nothing though something was claimable.",
     ),
-    What.LEASE_EXPIRED: _counter("lease_expirations_total", "Leases that ended by their time."),
-    What.ATTEMPT_FAILED: _counter("attempts_failed_total", "Attempts that failed.", "cause"),
-    What.QUARANTINED: _counter("quarantined_total", "Events put into quarantine.", "reason"),
-    What.STALE_SETTLE: _counter("stale_settles_total", "Settles refused.", "verb", "reason"),
-    What.CALLBACK_TRIED: _counter("callback_attempts_total", "Deliveries to callbacks.", "outcome"),
+    EngineMetric.LEASE_EXPIRED: _counter(
+        "lease_expirations_total", "Leases that ended by their time."
+    ),
+    EngineMetric.ATTEMPT_FAILED: _counter(
+        "attempts_failed_total", "Attempts that failed.", "cause"
+    ),
+    EngineMetric.QUARANTINED: _counter(
+        "quarantined_total", "Events put into quarantine.", "reason"
+    ),
+    EngineMetric.STALE_SETTLE: _counter(
+        "stale_settles_total", "Settles refused.", "verb", "reason"
+    ),
+    EngineMetric.CALLBACK_TRIED: _counter(
+        "callback_attempts_total", "Deliveries to callbacks.", "outcome"
+    ),
 }
-for _what, _values in {
-    What.CLAIMED: ("first", "again"),
-    What.ATTEMPT_FAILED: ("lease_expired", "released", "rejected"),
-    What.QUARANTINED: ("attempts_exhausted", "release_loop", "rejected"),
+for _metric, _values in {
+    EngineMetric.CLAIMED: ("first", "again"),
+    EngineMetric.ATTEMPT_FAILED: ("lease_expired", "released", "rejected"),
+    EngineMetric.QUARANTINED: ("attempts_exhausted", "release_loop", "rejected"),
 }.items():
-    for _value in _values:  # they begin at nought, where a rate can begin too
-        COUNTERS[_what].labels(_value)
-BOUNDS: dict[str, tuple[float, ...]] = {
-    What.DELIVERED_MS.value: _LENGTHS_MS,
-    What.COMPLETED_SECONDS.value: _LENGTHS_SECONDS,
-    "request": _REQUESTS_SECONDS,
+    for _value in _values:  # Export each series from zero, so that rate() sees the first increase.
+        COUNTERS[_metric].labels(_value)
+BUCKET_BOUNDS: dict[str, tuple[float, ...]] = {
+    EngineMetric.DELIVERED_MS.value: _DELIVERY_BUCKETS_MS,
+    EngineMetric.COMPLETED_SECONDS.value: _COMPLETION_BUCKETS_SECONDS,
+    "request": _REQUEST_BUCKETS_SECONDS,
 }
 HISTOGRAMS = {
-    What.DELIVERED_MS: Histogram(
-        "delivery_latency_ms", "From available_at to ack.", buckets=_LENGTHS_MS, registry=_OURS
+    EngineMetric.DELIVERED_MS: Histogram(
+        "delivery_latency_ms",
+        "From available_at to ack.",
+        buckets=_DELIVERY_BUCKETS_MS,
+        registry=_REGISTRY,
     ),
-    What.COMPLETED_SECONDS: Histogram(
-        "completion_seconds", "From first claim to ack.", buckets=_LENGTHS_SECONDS, registry=_OURS
+    EngineMetric.COMPLETED_SECONDS: Histogram(
+        "completion_seconds",
+        "From first claim to ack.",
+        buckets=_COMPLETION_BUCKETS_SECONDS,
+        registry=_REGISTRY,
     ),
 }
 REQUESTS = Histogram(
     "http_request_seconds",
-    "Requests by route, streams and held calls left out.",
+    "Requests by route, excluding streams and long polls.",
     ("method", "route", "status"),
-    buckets=_REQUESTS_SECONDS,
-    registry=_OURS,
+    buckets=_REQUEST_BUCKETS_SECONDS,
+    registry=_REGISTRY,
 )
-RINGS = _counter("rings_total", "Listeners woken by a ring.")
-RETRIES = _counter("deadlock_retries_total", "Units of work begun again.", "statement")
+NOTIFICATIONS = _counter("rings_total", "Subscribers woken by a notification.")
+RETRIES = _counter("deadlock_retries_total", "Transactions retried.", "statement")
 RETRIES.labels("COMMIT")
-STREAMS = Gauge("streams_open", "Open streams.", registry=_OURS, multiprocess_mode="livesum")
-LEASE_RATE = Gauge(
+STREAMS = Gauge("streams_open", "Open streams.", registry=_REGISTRY, multiprocess_mode="livesum")
+LEASE_EXPIRY_RATE = Gauge(
     "lease_expiration_rate",
     "Leases that ended by their time, a second, over the last minute.",
-    registry=_OURS,
+    registry=_REGISTRY,
     multiprocess_mode="livesum",
 )
 
 
-class _Sampled(Collector):
-    """What the last sample says of the database."""
+class _SampleCollector(Collector):
+    """A collector for the database metrics in the last sample."""
 
-    def __init__(self, figures: Figures, age_seconds: float) -> None:
-        self._figures = figures
+    def __init__(self, sample: SampleValues, age_seconds: float) -> None:
+        self._sample = sample
         self._age_seconds = age_seconds
 
     def collect(self) -> Iterable[Metric]:
@@ -106,18 +137,20 @@ class _Sampled(Collector):
             "Pending events; agents beyond the deepest are `rest`.",
             labels=["agent"],
         )
-        for (scope, measure), amount in sorted(self._figures.items()):
-            if measure == Measure.PENDING and scope != ALL:
+        for (scope, measure), amount in sorted(self._sample.items()):
+            if measure == Measure.PENDING and scope != GLOBAL_SCOPE:
                 depth.add_metric([scope], amount)
             elif measure == Measure.DEPTH_OF_THE_REST:
                 depth.add_metric(["rest"], amount)
         yield depth
-        for measure, says in (
+        for measure, description in (
             (Measure.OLDEST_PENDING_AGE, "Age of the oldest pending event."),
             (Measure.OLDEST_TIMER_AGE, "Age of the oldest timer that is due and has not run."),
         ):
-            yield GaugeMetricFamily(measure.value, says, self._figures.get((ALL, measure)))
-        sampled = self._figures.get((ALL, Measure.SAMPLE_AGE))
+            yield GaugeMetricFamily(
+                measure.value, description, self._sample.get((GLOBAL_SCOPE, measure))
+            )
+        sampled = self._sample.get((GLOBAL_SCOPE, Measure.SAMPLE_AGE))
         yield GaugeMetricFamily(
             Measure.SAMPLE_AGE.value,
             "Age of the sample that the figures of the database come from.",
@@ -125,23 +158,23 @@ class _Sampled(Collector):
         )
 
 
-class _OfAllProcesses(Collector):
-    """The figures in the shared files, and the names of those that nothing has been counted of."""
+class _AllProcessesCollector(Collector):
+    """A collector for the shared files. It also lists the metrics that have no values yet."""
 
     def __init__(self, folder: str) -> None:
         self._files = multiprocess.MultiProcessCollector(None, path=folder)
 
     def collect(self) -> Iterable[Metric]:
-        counted = list(self._files.collect())
-        yield from counted
-        names = {family.name for family in counted}
-        for family in _OURS.collect():
+        families = list(self._files.collect())
+        yield from families
+        names = {family.name for family in families}
+        for family in _REGISTRY.collect():
             if family.name not in names:
                 yield Metric(family.name, family.documentation, family.type)
 
 
-class _Lengths:
-    """Lengths summed up by the buckets of a histogram."""
+class _BucketCounts:
+    """Durations that are counted in memory, using the buckets of a histogram."""
 
     __slots__ = ("_bounds", "counts", "total")
 
@@ -150,94 +183,98 @@ class _Lengths:
         self.counts = [0] * (len(bounds) + 1)
         self.total = 0.0
 
-    def add(self, lengths: Sequence[float]) -> None:
-        for length in lengths:
-            self.counts[bisect_left(self._bounds, length)] += 1
-        self.total += sum(lengths)
+    def add(self, durations: Sequence[float]) -> None:
+        for duration in durations:
+            self.counts[bisect_left(self._bounds, duration)] += 1
+        self.total += sum(durations)
 
-    def carry_into(self, histogram: Histogram) -> None:
-        """Add to a histogram of the same buckets, which has no public way for more than one at once."""
-        histogram._sum.inc(self.total)  # noqa: SLF001 - see above
-        for bucket, count in zip(histogram._buckets, self.counts, strict=True):  # noqa: SLF001 - see above
+    def add_to(self, histogram: Histogram) -> None:
+        """Add the counts to a histogram that has the same buckets."""
+        histogram._sum.inc(self.total)  # noqa: SLF001 - There is no public bulk API.
+        for bucket, count in zip(histogram._buckets, self.counts, strict=True):  # noqa: SLF001 - There is no public bulk API.
             if count:
                 bucket.inc(count)
 
 
 class Metrics:
-    """The figures of this process, and how they are shown together with those of its neighbours.
+    """The metrics of this process.
 
-    What happens is summed up in memory, and `flush` carries the sums into the shared files: a
-    request pays for neither.
+    Observations are summed in memory and `flush` writes the sums to the shared files, which keeps
+    file access out of requests.
     """
 
     def __init__(self) -> None:
-        self._figures: Figures = {}
+        self._sample: SampleValues = {}
         self._read_at = time.monotonic()
         self.expired_leases = 0
         self._lock = threading.Lock()
-        self._counts: Counts[tuple[What, tuple[str, ...]]] = Counts()
-        self._lengths: dict[tuple[str, ...], _Lengths] = {}
+        self._counts: Counts[tuple[EngineMetric, tuple[str, ...]]] = Counts()
+        self._durations: dict[tuple[str, ...], _BucketCounts] = {}
 
     @property
-    def figures(self) -> Figures:
+    def sample(self) -> SampleValues:
         """The last sample."""
-        return self._figures
+        return self._sample
 
-    @figures.setter
-    def figures(self, figures: Figures) -> None:
-        self._figures, self._read_at = figures, time.monotonic()
+    @sample.setter
+    def sample(self, sample: SampleValues) -> None:
+        self._sample, self._read_at = sample, time.monotonic()
 
-    def observe(self, observations: Sequence[Observation]) -> None:
-        """Count what verbs have noticed (EngineContext.on_metrics)."""
+    def observe(self, observations: Sequence[Measurement]) -> None:
+        """Count observations from committed operations. This is `EngineContext.on_metrics`."""
         with self._lock:
-            for what, labels, times, lengths, _ in observations:
-                if lengths:
-                    self._lengths_of(what.value).add(lengths)
+            for metric, labels, count, durations, _ in observations:
+                if durations:
+                    self._get_buckets(metric.value).add(durations)
                 else:
-                    self._counts[what, labels] += times
+                    self._counts[metric, labels] += count
 
-    def request(self, method: str, route: str, status: int, seconds: float) -> None:
-        """Count a request that has been answered."""
+    def record_request(self, method: str, route: str, status: int, seconds: float) -> None:
+        """Record the duration of a finished request."""
         with self._lock:
-            self._lengths_of("request", method, route, str(status)).add((seconds,))
+            self._get_buckets("request", method, route, str(status)).add((seconds,))
 
     def flush(self) -> None:
-        """Carry the sums over."""
+        """Move the sums from memory into the Prometheus metrics."""
         with self._lock:
             counts, self._counts = self._counts, Counts()
-            lengths, self._lengths = self._lengths, {}
-        for (what, labels), times in counts.items():
-            (COUNTERS[what].labels(*labels) if labels else COUNTERS[what]).inc(times)
-            if what is What.LEASE_EXPIRED:
-                self.expired_leases += times
-        for (name, *labels_of), some in lengths.items():
-            some.carry_into(REQUESTS.labels(*labels_of) if labels_of else HISTOGRAMS[What(name)])
+            durations, self._durations = self._durations, {}
+        for (metric, labels), count in counts.items():
+            (COUNTERS[metric].labels(*labels) if labels else COUNTERS[metric]).inc(count)
+            if metric is EngineMetric.LEASE_EXPIRED:
+                self.expired_leases += count
+        for (name, *request_labels), buckets in durations.items():
+            buckets.add_to(
+                REQUESTS.labels(*request_labels)
+                if request_labels
+                else HISTOGRAMS[EngineMetric(name)]
+            )
 
-    def _lengths_of(self, name: str, *labels: str) -> _Lengths:
-        found = self._lengths.get((name, *labels))
-        if found is None:
-            bounds = BOUNDS["request" if labels else name]
-            found = self._lengths[name, *labels] = _Lengths(bounds)
-        return found
+    def _get_buckets(self, name: str, *labels: str) -> _BucketCounts:
+        buckets = self._durations.get((name, *labels))
+        if buckets is None:
+            bounds = BUCKET_BOUNDS["request" if labels else name]
+            buckets = self._durations[name, *labels] = _BucketCounts(bounds)
+        return buckets
 
     def render(self) -> bytes:
-        """The text of /metrics; what other processes have not carried over yet comes next time."""
+        """Return the body of /metrics. It includes other processes as of their last flush."""
         self.flush()
         registry = CollectorRegistry()
-        registry.register(_Sampled(self._figures, time.monotonic() - self._read_at))
-        if folder := os.environ.get(FOLDER):
-            registry.register(_OfAllProcesses(folder))
+        registry.register(_SampleCollector(self._sample, time.monotonic() - self._read_at))
+        if folder := os.environ.get(MULTIPROC_DIR_VARIABLE):
+            registry.register(_AllProcessesCollector(folder))
             return generate_latest(registry)
-        return generate_latest(_OURS) + generate_latest(registry)
+        return generate_latest(_REGISTRY) + generate_latest(registry)
 
 
-def forget_process(pid: int) -> None:
-    """A process has died: what it held is held no more. Its counts stay."""
+def remove_process_gauges(pid: int) -> None:
+    """Remove the gauges of a process that has exited. Its counters remain."""
     multiprocess.mark_process_dead(pid)
 
 
-def forget_the_dead(folder: Path) -> None:
-    """At the start of a server: drop the files of processes that are there no longer."""
+def delete_stale_files(folder: Path) -> None:
+    """Delete the metric files of processes that no longer exist. Call this at startup."""
     for file in folder.glob("*.db"):
         pid = file.stem.rpartition("_")[2]
         if pid.isdigit() and not Path(f"/proc/{pid}").exists():

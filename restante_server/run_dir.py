@@ -1,6 +1,7 @@
-"""The run folder: what the processes of one host that share a database meet in.
+"""The run folder, which is shared by the processes on one host that use the same database.
 
-Sockets of rings, figures for /metrics, the lock of the maintenance. Nothing in it is worth keeping.
+It holds the notification sockets, the Prometheus files and the maintenance lock. Nothing in it
+needs to be backed up.
 """
 
 from __future__ import annotations
@@ -12,36 +13,39 @@ import stat
 import tempfile
 from pathlib import Path
 
-from restante.storage.engine import parse_address
+from restante.storage.engine import parse_database_url
 
-LONGEST = 80
-"""Bytes of the folder's path: that of a socket in it may have 107."""
+MAX_PATH_BYTES = 80
+"""The maximum length of the folder's path. The path of a socket in it is limited to 107 bytes."""
 
 
-class RunFolderRefused(Exception):
-    """The run folder cannot be made, or belongs to somebody else."""
+class RunFolderError(Exception):
+    """The run folder cannot be created, or is not private to this user."""
 
 
 def run_folder(database_url: str) -> Path:
-    """The folder (0700) for this user and database; made where there is none.
+    """Return the run folder for this user and database, creating it with mode 0700 if necessary.
 
-    It is named after the database without its password, under XDG_RUNTIME_DIR or, where that is too
-    deep for the path of a socket, the folder for temporary files. Raises RunFolderRefused.
+    Its name is a hash of the database URL without the password. It is under `XDG_RUNTIME_DIR`, or
+    under the temporary directory if that variable is unset or too long for a socket path.
+
+    Raises:
+        RunFolderError: The folder cannot be created, or other users can access it.
     """
-    name = parse_address(database_url).name
+    name = parse_database_url(database_url).identity
     digest = hashlib.sha256(name.encode()).hexdigest()[:12]
-    bases = filter(None, (os.environ.get("XDG_RUNTIME_DIR"), tempfile.gettempdir(), "/tmp"))  # noqa: S108 - checked below
+    bases = filter(None, (os.environ.get("XDG_RUNTIME_DIR"), tempfile.gettempdir(), "/tmp"))  # noqa: S108 - The owner and mode are checked below.
     folders = (Path(base) / f"restante-{os.geteuid()}-{digest}" for base in bases)
-    folder = next(f for f in folders if len(os.fsencode(f)) <= LONGEST)
+    folder = next(f for f in folders if len(os.fsencode(f)) <= MAX_PATH_BYTES)
     try:
         folder.mkdir(mode=0o700, exist_ok=True)
-        found = folder.lstat()
+        status = folder.lstat()
     except OSError as error:
-        raise RunFolderRefused(
+        raise RunFolderError(
             f"{folder} cannot be made ({error.strerror}): set XDG_RUNTIME_DIR to a private folder."
         ) from None
-    if not stat.S_ISDIR(found.st_mode) or found.st_uid != os.geteuid() or found.st_mode & 0o077:
-        raise RunFolderRefused(
+    if not stat.S_ISDIR(status.st_mode) or status.st_uid != os.geteuid() or status.st_mode & 0o077:
+        raise RunFolderError(
             f"{folder} must be a folder of this user that nobody else can enter: remove it, "
             "or set XDG_RUNTIME_DIR to a private folder."
         )
@@ -49,26 +53,26 @@ def run_folder(database_url: str) -> Path:
 
 
 def metrics_folder(folder: Path) -> Path:
-    """Where processes keep their figures (PROMETHEUS_MULTIPROC_DIR)."""
-    figures = folder / "metrics"
-    figures.mkdir(mode=0o700, exist_ok=True)
-    return figures
+    """Create and return the folder to use as `PROMETHEUS_MULTIPROC_DIR`."""
+    path = folder / "metrics"
+    path.mkdir(mode=0o700, exist_ok=True)
+    return path
 
 
 class HostLock:
-    """One process of the host at a time; the kernel frees it with its holder."""
+    """A file lock that one process per host can hold. The kernel releases it when the holder exits."""
 
     def __init__(self, file: Path) -> None:
         self._descriptor = os.open(file, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
 
-    def take(self) -> bool:
-        """Whether it is ours now."""
+    def try_acquire(self) -> bool:
+        """Try to acquire the lock without waiting, and return whether this process holds it."""
         try:
             fcntl.flock(self._descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
             return False
         return True
 
-    def free(self) -> None:
-        """Leave it to others."""
+    def release(self) -> None:
+        """Release the lock and close its file."""
         os.close(self._descriptor)

@@ -1,4 +1,8 @@
-"""Where spans of requests go: to the collector that OpenTelemetry's own variables name, else nowhere."""
+"""Export OpenTelemetry spans, and create a span for each webhook delivery.
+
+Tracing is on only if the standard `OTEL_*` variables name a collector and the `otel` extra is
+installed. A delivery's span belongs to the trace of the event that is delivered.
+"""
 
 from __future__ import annotations
 
@@ -9,120 +13,112 @@ from contextlib import contextmanager
 from typing import TYPE_CHECKING
 
 from restante.storage.ids import Prefix, encode_id
-from restante.webhooks.delivery import Outcome, Parcel, Result
-from restante.webhooks.relay import Attempt, Tracing, untraced
-from restante.webhooks.scheduler import Turn
+from restante.webhooks.delivery import Delivery, DeliveryOutcome, DeliveryResult
+from restante.webhooks.relay import DeliverySpan, Tracing, untraced
+from restante.webhooks.scheduler import CallbackLease
 
-if TYPE_CHECKING:
-    from opentelemetry.sdk.trace import TracerProvider
 if TYPE_CHECKING:
     from opentelemetry.sdk.trace import TracerProvider
     from opentelemetry.trace import Span
 
-# MERGED workers/spans
 
-ENDPOINTS = ("OTEL_EXPORTER_OTLP_TRACES_ENDPOINT", "OTEL_EXPORTER_OTLP_ENDPOINT")
-LAST_SECONDS = 2.0
-"""So long the end of a process waits for its last spans to be taken."""
-
-
-def wanted(environ: Mapping[str, str]) -> bool:
-    """Whether a collector is named."""
-    off = environ.get("OTEL_SDK_DISABLED", "").lower() == "true"
-    return not off and any(environ.get(name) for name in ENDPOINTS)
+ENDPOINT_VARIABLES = ("OTEL_EXPORTER_OTLP_TRACES_ENDPOINT", "OTEL_EXPORTER_OTLP_ENDPOINT")
+FLUSH_TIMEOUT_SECONDS = 2.0
+"""How long a process waits at exit for its remaining spans to be exported."""
+SUCCESSFUL_OUTCOMES = (DeliveryOutcome.DELIVERED, DeliveryOutcome.ACCEPTED)
 
 
-def can_be_had() -> bool:
-    """Whether what sends them is installed: restante[otel]."""
+def is_tracing_configured(environ: Mapping[str, str]) -> bool:
+    """Return whether the environment names a collector and does not disable tracing."""
+    is_disabled = environ.get("OTEL_SDK_DISABLED", "").lower() == "true"
+    return not is_disabled and any(environ.get(name) for name in ENDPOINT_VARIABLES)
+
+
+def is_exporter_installed() -> bool:
+    """Return whether the exporter from the `otel` extra is installed."""
     try:
         return importlib.util.find_spec("opentelemetry.exporter.otlp.proto.http") is not None
     except ModuleNotFoundError:
         return False
 
 
-def make_spans(environ: Mapping[str, str]) -> TracerProvider | None:
-    """Where spans go, or None. It starts a thread, so it is made after the fork."""
-    if not wanted(environ) or not can_be_had():
+def make_tracer_provider(environ: Mapping[str, str]) -> TracerProvider | None:
+    """Return a tracer provider, or None if tracing is off. It starts a thread, so fork first."""
+    if not is_tracing_configured(environ) or not is_exporter_installed():
         return None
-    from opentelemetry.exporter.otlp.proto.http.trace_exporter import OTLPSpanExporter  # noqa: PLC0415 - an extra
-    from opentelemetry.sdk.resources import Resource  # noqa: PLC0415 - likewise
-    from opentelemetry.sdk.trace import TracerProvider  # noqa: PLC0415 - likewise
-    from opentelemetry.sdk.trace.export import BatchSpanProcessor  # noqa: PLC0415 - likewise
+    from opentelemetry.exporter.otlp.proto.http.trace_exporter import OTLPSpanExporter  # noqa: PLC0415 - Optional.
+    from opentelemetry.sdk.resources import Resource  # noqa: PLC0415 - Optional.
+    from opentelemetry.sdk.trace import TracerProvider  # noqa: PLC0415 - Optional.
+    from opentelemetry.sdk.trace.export import BatchSpanProcessor  # noqa: PLC0415 - Optional.
 
-    named = "OTEL_SERVICE_NAME" in environ or "service.name=" in environ.get(
+    has_service_name = "OTEL_SERVICE_NAME" in environ or "service.name=" in environ.get(
         "OTEL_RESOURCE_ATTRIBUTES", ""
     )
-    resource = Resource.create({} if named else {"service.name": "restante"})
+    resource = Resource.create({} if has_service_name else {"service.name": "restante"})
     provider = TracerProvider(resource=resource, shutdown_on_exit=False)
     provider.add_span_processor(BatchSpanProcessor(OTLPSpanExporter()))
     return provider
 
 
-def send_the_last(provider: TracerProvider) -> None:
-    """Have what waits sent, but not at any price: its own time-out is not kept where a collector is away."""
+def flush_spans(provider: TracerProvider) -> None:
+    """Export the remaining spans, in a thread because `force_flush` can ignore its timeout."""
     sending = threading.Thread(target=provider.force_flush, daemon=True, name="restante-spans")
     sending.start()
-    sending.join(LAST_SECONDS)
+    sending.join(FLUSH_TIMEOUT_SECONDS)
 
 
-# MERGED workers/delivery_spans
-# A span for each delivery to a callback, in the trace of the event that is delivered.
-
-TAKEN = (Outcome.DELIVERED, Outcome.ACCEPTED)
-
-
-def delivery_spans(provider: TracerProvider | None) -> Tracing:
-    """How a relay's deliveries are traced; without a provider nothing is loaded."""
+def make_delivery_tracing(provider: TracerProvider | None) -> Tracing:
+    """Return the relay's tracing hook. Without a provider, OpenTelemetry is not imported."""
     if provider is None:
         return untraced
-    from opentelemetry.context import Context  # noqa: PLC0415 - an extra
-    from opentelemetry.trace import SpanKind, set_span_in_context  # noqa: PLC0415 - likewise
-    from opentelemetry.trace.propagation.tracecontext import (  # noqa: PLC0415 - likewise
+    from opentelemetry.context import Context  # noqa: PLC0415 - Optional.
+    from opentelemetry.trace import SpanKind, set_span_in_context  # noqa: PLC0415 - Optional.
+    from opentelemetry.trace.propagation.tracecontext import (  # noqa: PLC0415 - Optional.
         TraceContextTextMapPropagator,
     )
 
     tracer = provider.get_tracer("restante")
-    w3c = TraceContextTextMapPropagator()
+    propagator = TraceContextTextMapPropagator()
 
     @contextmanager
-    def traced(turn: Turn, parcel: Parcel) -> Iterator[Attempt]:
-        one = turn.callback
+    def traced(lease: CallbackLease, delivery: Delivery) -> Iterator[DeliverySpan]:
+        callback = lease.callback
         span = tracer.start_span(
-            f"callback {one.mode.value}",
-            context=w3c.extract({"traceparent": parcel.traceparent or ""}, Context()),
+            f"callback {callback.mode.value}",
+            context=propagator.extract({"traceparent": delivery.traceparent or ""}, Context()),
             kind=SpanKind.CLIENT,
             attributes={
                 "http.request.method": "POST",
                 "messaging.system": "restante",
-                "messaging.message.id": parcel.message_id,
-                "restante.tenant": encode_id(Prefix.TENANT, one.tenant_id),
-                "restante.agent": parcel.agent.public_id,
-                "restante.callback": one.public_id,
-                "restante.attempt": parcel.attempt,
+                "messaging.message.id": delivery.message_id,
+                "restante.tenant": encode_id(Prefix.TENANT, callback.tenant_id),
+                "restante.agent": delivery.agent.public_id,
+                "restante.callback": callback.public_id,
+                "restante.attempt": delivery.attempt,
             },
         )
-        own: dict[str, str] = {}
-        w3c.inject(own, set_span_in_context(span, Context()))
+        headers: dict[str, str] = {}
+        propagator.inject(headers, set_span_in_context(span, Context()))
         try:
-            yield _Traced(span, own.get("traceparent", parcel.traceparent))
+            yield _TracedAttempt(span, headers.get("traceparent", delivery.traceparent))
         finally:
             span.end()
 
     return traced
 
 
-class _Traced:
-    """`traceparent`: the span's, so that what its receiver does follows from it."""
+class _TracedAttempt:
+    """A traced delivery. Its `traceparent` is sent to the receiver, which continues the trace."""
 
     def __init__(self, span: Span, traceparent: str | None) -> None:
         self._span = span
         self.traceparent = traceparent
 
-    def ended(self, result: Result) -> None:
-        from opentelemetry.trace import StatusCode  # noqa: PLC0415 - an extra
+    def record_result(self, result: DeliveryResult) -> None:
+        from opentelemetry.trace import StatusCode  # noqa: PLC0415 - Optional.
 
         self._span.set_attribute("restante.outcome", result.outcome.value)
         if result.status is not None:
             self._span.set_attribute("http.response.status_code", result.status)
-        if result.outcome not in TAKEN:
+        if result.outcome not in SUCCESSFUL_OUTCOMES:
             self._span.set_status(StatusCode.ERROR)

@@ -39,12 +39,13 @@ LONG = (*SINGLE_WORKER, "tests/acceptance", "tests/browser", "tests/chaos", "tes
 _servers = pytest.StashKey[ServersOfRun]()
 _served = pytest.StashKey[list[Served]]()
 
-# a shell has what it starts with `&` ignore Ctrl-C, and the programs of tests would inherit that
+# Shells ignore SIGINT in background jobs, and test subprocesses would inherit that.
 signal.signal(signal.SIGINT, signal.default_int_handler)
 gc.set_threshold(50_000)  # new objects between two collections; Python's own is 700
 
 hypothesis.settings.register_profile("default", max_examples=50, deadline=None)
-# the same seed every time; examples still differ with what is imported, whose constants are drawn too
+# Uses a fixed seed. Examples can still vary, because Hypothesis draws constants from imported
+# modules.
 hypothesis.settings.register_profile(
     "ci", max_examples=100, deadline=None, derandomize=True, database=None
 )
@@ -72,7 +73,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 
 def wanted_kinds(config: pytest.Config) -> list[str]:
-    """The kinds of database asked for."""
+    """Return the database backends selected with `--backends`."""
     kinds = [kind.strip() for kind in config.getoption("--backends").split(",") if kind.strip()]
     if unknown := set(kinds) - set(KINDS):
         raise pytest.UsageError(
@@ -89,7 +90,7 @@ def wanted_servers(config: pytest.Config) -> list[str]:
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_configure(config: pytest.Config) -> None:
-    """Start the servers in the process that controls the run; workers find them in their environment."""
+    """Start the servers in the controller. Workers find them through the environment."""
     if hasattr(config, "workerinput") or config.option.collectonly or config.option.help:
         return
     servers = config.stash[_servers] = ServersOfRun()
@@ -110,12 +111,12 @@ def pytest_unconfigure(config: pytest.Config) -> None:
 
 
 def pytest_collection_finish() -> None:
-    """What is collected stays for the whole run: the garbage collector need not walk it again and again."""
+    """Exclude collected tests from garbage collection, since they live for the whole run."""
     gc.freeze()
 
 
 class ByFile(LoadFileScheduling):
-    """A file's tests stay on one worker, so what they share is made once; so do those of SINGLE_WORKER."""
+    """Keep each file, and each SINGLE_WORKER folder, on one worker to share fixtures."""
 
     def _split_scope(self, nodeid: str) -> str:
         return next(filter(nodeid.startswith, SINGLE_WORKER), nodeid.partition("::")[0])
@@ -165,18 +166,19 @@ def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool 
 
 
 def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
-    """Run a test that uses `backend` (or `database`) once for each kind; `servers_only` leaves out SQLite.
+    """Parametrize tests that use `backend` or `database` over the backends.
 
-    `one_server("mysql")` runs on that one, or on the other server where a run has not got it.
+    `servers_only` excludes SQLite. `one_server("mysql")` selects that server, or the other one if
+    it is unavailable.
     """
     if "backend" not in metafunc.fixturenames:
         return
     kinds = [kind for kind in wanted_kinds(metafunc.config) if kind == "sqlite" or known_url(kind)]
     if metafunc.definition.get_closest_marker("servers_only"):
         kinds = [kind for kind in kinds if kind != "sqlite"]
-    if one := metafunc.definition.get_closest_marker("one_server"):
+    if marker := metafunc.definition.get_closest_marker("one_server"):
         servers = [kind for kind in kinds if kind != "sqlite"]
-        kinds = [kind for kind in servers if kind in one.args] or servers[:1]
+        kinds = [kind for kind in servers if kind in marker.args] or servers[:1]
     metafunc.parametrize("backend", kinds, scope="session")
 
 
@@ -184,7 +186,7 @@ def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
 def pytest_runtest_makereport(
     item: pytest.Item,
 ) -> Generator[None, pytest.TestReport, pytest.TestReport]:
-    """Show what served processes wrote when their test fails."""
+    """Add the server logs to the report of a failed test."""
     report = yield
     if report.failed:
         report.sections += [
@@ -195,13 +197,13 @@ def pytest_runtest_makereport(
 
 @pytest.fixture(scope="session")
 def worker_folder(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """A folder that this worker alone uses."""
+    """Return a directory that is private to this worker."""
     return tmp_path_factory.mktemp("worker")
 
 
 @pytest.fixture(scope="session")
 def worker_name() -> str:
-    """`gw0`, `gw1`, …; `main` without workers."""
+    """Return the xdist worker's name, or `main` without xdist."""
     return os.environ.get("PYTEST_XDIST_WORKER", "main")
 
 
@@ -209,22 +211,22 @@ def worker_name() -> str:
 def tables_on(
     worker_folder: Path, worker_name: str
 ) -> Iterator[Callable[[str], tuple[str, Engine]]]:
-    """Gives, by kind, the URL of this worker's database with tables and an engine on it."""
-    made: dict[str, tuple[str, Engine]] = {}
+    """Return a function that maps a backend to the URL and engine of this worker's database."""
+    databases: dict[str, tuple[str, Engine]] = {}
 
     def on(kind: str) -> tuple[str, Engine]:
-        if kind not in made:
-            made[kind] = create_with_tables(kind, f"restante_{worker_name}", worker_folder)
-        return made[kind]
+        if kind not in databases:
+            databases[kind] = create_with_tables(kind, f"restante_{worker_name}", worker_folder)
+        return databases[kind]
 
     yield on
-    for _, engine in made.values():
+    for _, engine in databases.values():
         engine.dispose()
 
 
 @pytest.fixture
 def database(backend: str, tables_on: Callable[[str], tuple[str, Engine]]) -> TestDatabase:
-    """This worker's database on the backend, with its tables, all empty."""
+    """Return this worker's database with empty tables."""
     url, engine = tables_on(backend)
     empty_tables(engine)
     return TestDatabase(backend, url, engine)
@@ -232,35 +234,35 @@ def database(backend: str, tables_on: Callable[[str], tuple[str, Engine]]) -> Te
 
 @pytest.fixture(scope="session")
 def migrated_on(worker_folder: Path, worker_name: str) -> Callable[[str], str]:
-    """Gives, by kind, the URL of this worker's migrated database, emptied."""
-    made: dict[str, str] = {}
+    """Return a function that maps a backend to the URL of an empty, migrated database."""
+    databases: dict[str, str] = {}
 
     def on(kind: str) -> str:
-        if kind not in made:
-            made[kind] = create_migrated(kind, f"restante_{worker_name}_served", worker_folder)
-        engine = make_engine(made[kind])
+        if kind not in databases:
+            databases[kind] = create_migrated(kind, f"restante_{worker_name}_served", worker_folder)
+        engine = make_engine(databases[kind])
         empty_tables(engine)
         engine.dispose()
-        return made[kind]
+        return databases[kind]
 
     return on
 
 
 @pytest.fixture
 def migrated_database_url(backend: str, migrated_on: Callable[[str], str]) -> str:
-    """The URL of a database with the present schema and nothing in it: for served processes."""
+    """Return the URL of an empty, migrated database for server processes."""
     return migrated_on(backend)
 
 
 @pytest.fixture
 def empty_database_url(backend: str, worker_folder: Path, worker_name: str) -> str:
-    """The URL of a database without any table: for migrations."""
+    """Return the URL of a database without tables, for migration tests."""
     return create_empty(backend, f"restante_{worker_name}_empty", worker_folder)
 
 
 @pytest.fixture
 def private_server(backend: str, tmp_path: Path) -> Iterator[Server]:
-    """A durable server of this test alone, to be killed and restarted (mark it `servers_only`)."""
+    """Start a durable server that the test may kill and restart. Requires `servers_only`."""
     server = start(backend, tmp_path / backend)
     yield server
     server.kill()
@@ -269,26 +271,26 @@ def private_server(backend: str, tmp_path: Path) -> Iterator[Server]:
 
 @pytest.fixture
 def serve(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Callable[..., Served]]:
-    """Starts real `restante serve` processes: `serve(database_url, workers=1, settings={…})`."""
+    """Return a function that starts `restante serve`: `serve(url, workers=1, settings={})`."""
     started = request.node.stash.setdefault(_served, [])
 
     def begin(
         database_url: str, *, workers: int = 1, settings: dict[str, str] | None = None
     ) -> Served:
         log = tmp_path / f"serve-{len(started)}.log"
-        one = Served(database_url, log=log, workers=workers, settings=settings or {})
-        started.append(one)
-        one.wait_until_ready()
-        return one
+        server = Served(database_url, log=log, workers=workers, settings=settings or {})
+        started.append(server)
+        server.wait_until_ready()
+        return server
 
     yield begin
-    for one in started:
-        one.process.kill_group()
+    for server in started:
+        server.process.kill_group()
 
 
 @pytest.fixture
 def restante_command() -> Callable[[str], RestanteCommand]:
-    """Runs commands against a database: `restante_command(url).json("tenant", "create", "acme")`."""
+    """Return a CLI runner: `restante_command(url).json("tenant", "create", "acme")`."""
     return RestanteCommand
 
 

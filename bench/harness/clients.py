@@ -19,7 +19,7 @@ from restante.inbox.leasing.settle import Ack, settle_many
 from restante.inbox.publishing.publication import Publication
 from restante.inbox.publishing.publish import publish
 from restante.permissions.principal import Principal, PrincipalKind, Project
-from restante.permissions.scopes import ProjectScope, TenantScope, Verb
+from restante.permissions.scopes import ProjectScope, ScopeAction, TenantScope
 from restante.storage.ids import Prefix, decode_id, encode_id
 from restante.storage.transaction import Database
 
@@ -154,7 +154,9 @@ class EngineClient:
     def __init__(self, database: Database, producer: Principal, agent_id: bytes) -> None:
         self.database, self.producer = database, producer
         self.project = producer.projects[PROJECT]
-        scopes = frozenset(ProjectScope(PROJECT, verb) for verb in (Verb.READ, Verb.CLAIM))
+        scopes = frozenset(
+            ProjectScope(PROJECT, verb) for verb in (ScopeAction.READ, ScopeAction.CLAIM)
+        )
         self.agent = Principal(
             producer.tenant_id, PrincipalKind.AGENT, agent_id, "agent", scopes, producer.projects
         )

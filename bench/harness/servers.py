@@ -18,7 +18,7 @@ from bench.baselines.sql import PROJECT
 from bench.harness.clients import Agent, HTTPConnection
 from bench.harness.system import cpu_seconds
 from restante.accounts.agents import create_agent
-from restante.accounts.enrollment import Enrolled
+from restante.accounts.enrollment import EnrolledClient
 from restante.accounts.projects import create_project
 from restante.accounts.services import create_service
 from restante.accounts.tenants import create_tenant
@@ -97,7 +97,7 @@ class RestanteServer:
     def _count_statements(self) -> int:
         return int(self._server.execute("SHOW GLOBAL STATUS LIKE 'Questions'")[0][1])
 
-    def _fetch_token(self, prefix: Prefix, client: Enrolled, scopes: tuple[str, ...]) -> str:
+    def _fetch_token(self, prefix: Prefix, client: EnrolledClient, scopes: tuple[str, ...]) -> str:
         credentials = f"{encode_id(prefix, client.id)}:{client.client_secret}"
         form = urlencode({"grant_type": "client_credentials", "scope": " ".join(scopes)})
         headers = {
@@ -109,7 +109,7 @@ class RestanteServer:
         return json.loads(content)["access_token"]
 
 
-def _create_tenant(session: Session) -> tuple[bytes, Enrolled]:
+def _create_tenant(session: Session) -> tuple[bytes, EnrolledClient]:
     tenant = create_tenant(session, "bench", require_signatures=False)
     create_project(session, tenant.id, PROJECT)
     scopes = list(PRODUCER_SCOPES)

@@ -18,13 +18,13 @@ from urllib.parse import parse_qsl, urlencode, urljoin, urlsplit
 from bench.harness.scenario import Context, Outcome, Result, Target
 from bench.harness.seed import without_fsync
 from bench.scenarios.console_data import AGENTS, SPIKE_SIGNATURE, seed_tenant
-from blueprints.api.auth import stated_by
+from blueprints.api.auth import get_access
 from restante.permissions.roles import Role
 from restante.stats.samples import latest_samples
-from restante_server.jobs.stats import Sampler
-from tests.blueprints.console.support.browser import Browser, operator_of, signed_in
+from restante_server.jobs.stats import SamplerJob
+from tests.blueprints.console.support.browser import Browser, make_operator, signed_in
 from tests.blueprints.console.support.html import Element
-from tests.blueprints.console.support.resources import things_of
+from tests.blueprints.console.support.resources import seed_resources
 from tests.blueprints.support.world import open_world
 from tests.browser.pages import NO_PAGES, pages_of
 from tests.support.servers import Server
@@ -77,14 +77,14 @@ class Console:
     def __init__(self, url: str, events: int, agents: int, stack: ExitStack) -> None:
         RestanteCommand(url).upgrade()
         self.world = stack.enter_context(open_world(url, {}))
-        home, ids = things_of(self.world, "acme", "anna", slug="main")
+        home, ids = seed_resources(self.world, "acme", "anna", slug="main")
         seed_tenant(self.world, home, events, agents=agents)
         self.ids: dict[str, str] = {**ids, "signature": SPIKE_SIGNATURE}
         self._operators = (
-            operator_of(self.world, role=Role.TENANT_ADMIN),
-            operator_of(self.world, None, Role.PLATFORM_ADMIN, "root@example.com"),
+            make_operator(self.world, role=Role.TENANT_ADMIN),
+            make_operator(self.world, None, Role.PLATFORM_ADMIN, "root@example.com"),
         )
-        self._sampler = Sampler(self.world.house.database)
+        self._sampler = SamplerJob(self.world.house.database)
         self._next_sample_at = self._next_sign_in_at = 0.0
         self.refresh()
 
@@ -95,7 +95,7 @@ class Console:
             end = time.monotonic()
             self._next_sample_at = end + self._sampler.next_pause(end - start)
             house = self.world.house
-            house.metrics.figures = house.database.run(latest_samples)
+            house.metrics.sample = house.database.run(latest_samples)
         if time.monotonic() >= self._next_sign_in_at:
             self._next_sign_in_at = time.monotonic() + SIGN_IN_INTERVAL_SECONDS
             self._tenant, self._platform = (signed_in(self.world, o) for o in self._operators)
@@ -136,7 +136,7 @@ def _discover_pages(console: Console) -> dict[str, str]:
     """Return the URL of every page and variant, by template."""
     app = console.world.app
     for rule in app.url_map.iter_rules():
-        access = stated_by(app.view_functions[rule.endpoint])
+        access = get_access(app.view_functions[rule.endpoint])
         is_page = access is not None and access.session and "GET" in (rule.methods or ())
         is_measured = is_page and rule.rule not in {*NO_PAGES, DRAFT_PAGE}
         if is_measured and not rule.arguments <= console.ids.keys():

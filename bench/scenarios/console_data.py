@@ -17,7 +17,7 @@ from bench.harness.seed import EVENTS_PER_CLONE, clone_agent
 from bench.harness.tables import CONTENT, EVENTS, FAILURES, INBOX, PROJECTS, SCHEDULED
 from restante.accounts.agents import create_agent
 from restante.audit.chain import entry_hash
-from restante.coordination.assignments import State
+from restante.coordination.assignments import AssignmentState
 from restante.storage.clock import database_now
 from restante.storage.engine import make_engine
 from restante.storage.ids import Prefix, decode_id, encode_id, new_ids
@@ -26,7 +26,7 @@ from restante.storage.tables.coordination import assignment, room, room_post
 from restante.storage.tables.inbox import event_content, inbox
 from restante.storage.tables.webhooks import callback_attempt
 from restante.storage.transaction import Session
-from tests.blueprints.support.resources import Household
+from tests.blueprints.support.resources import Resources
 from tests.blueprints.support.route_requests import ALL_VERBS
 from tests.blueprints.support.world import World, verbs
 
@@ -51,7 +51,7 @@ _MESSAGE = (
 )
 
 
-def seed_tenant(world: World, home: Household, events: int, *, agents: int = AGENTS) -> None:
+def seed_tenant(world: World, home: Resources, events: int, *, agents: int = AGENTS) -> None:
     """Fill the tenant. The agent of `home` gets the largest inbox."""
     run = world.house.database.run
     counts = {name: max(1, events * share // 1_000) for name, share in PER_THOUSAND.items()}
@@ -191,7 +191,7 @@ def _insert_scheduled(connection: Connection, recipient_id: bytes, count: int) -
     connection.commit()
 
 
-def _attempt_rows(now: Any, home: Household, count: int) -> Iterator[dict[str, Any]]:
+def _attempt_rows(now: Any, home: Resources, count: int) -> Iterator[dict[str, Any]]:
     callback_id = decode_id(Prefix.CALLBACK, home.ids.callback_id)
     for number, attempt_id in enumerate(new_ids(count)):
         yield {
@@ -207,14 +207,14 @@ def _attempt_rows(now: Any, home: Household, count: int) -> Iterator[dict[str, A
         }
 
 
-def _assignment_rows(run: Any, home: Household, count: int) -> Iterator[dict[str, Any]]:
+def _assignment_rows(run: Any, home: Resources, count: int) -> Iterator[dict[str, Any]]:
     """Yield finished copies of the existing assignment. One in fifty is unroutable."""
     query = select(assignment).where(
         assignment.c.assignment_id == decode_id(Prefix.ASSIGNMENT, home.ids.assignment_id)
     )
     template = dict(run(lambda s: s.connection().execute(query).mappings().one()))
     for number, assignment_id in enumerate(new_ids(count)):
-        state = State.COMPLETED if number % 50 else State.UNROUTABLE
+        state = AssignmentState.COMPLETED if number % 50 else AssignmentState.UNROUTABLE
         yield template | {
             "assignment_id": assignment_id,
             "state": state.value,
@@ -223,7 +223,7 @@ def _assignment_rows(run: Any, home: Household, count: int) -> Iterator[dict[str
         }
 
 
-def _post_rows(now: Any, home: Household, count: int) -> Iterator[dict[str, Any]]:
+def _post_rows(now: Any, home: Resources, count: int) -> Iterator[dict[str, Any]]:
     room_id = decode_id(Prefix.ROOM, home.ids.room_id)
     for number, post_id in enumerate(new_ids(count), 1):
         yield {
@@ -237,7 +237,7 @@ def _post_rows(now: Any, home: Household, count: int) -> Iterator[dict[str, Any]
 
 
 def _audit_rows(
-    run: Any, tenant_id: bytes, home: Household, count: int
+    run: Any, tenant_id: bytes, home: Resources, count: int
 ) -> Iterator[dict[str, Any]]:
     """Yield valid entries for the tenant's audit chain, then move the head of the chain."""
     is_chain = audit_chain.c.chain_id == tenant_id

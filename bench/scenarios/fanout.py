@@ -21,12 +21,12 @@ from bench.harness.clients import build_producer
 from bench.harness.scenario import Context, Outcome, Result, Target
 from bench.harness.servers import AGENT_SCOPES
 from bench.harness.tables import CONTENT, EVENTS
-from restante.accounts.projects import create_project, projects_of
+from restante.accounts.projects import create_project, load_projects
 from restante.accounts.tenants import create_tenant
 from restante.context import EngineContext
 from restante.coordination.posts import add_post
-from restante.coordination.rooms import MOST_MEMBERS, create_room
-from restante.inbox.publishing.recipients import Known
+from restante.coordination.rooms import MAX_MEMBERS, create_room
+from restante.inbox.publishing.recipients import RecipientCache
 from restante.permissions.principal import Principal
 from restante.storage.clock import database_now
 from restante.storage.engine import make_engine
@@ -34,7 +34,7 @@ from restante.storage.ids import new_id
 from restante.storage.tables.accounts import granted_scope, principal
 from restante.storage.tables.inbox import inbox
 from restante.storage.transaction import Database, Session
-from restante_server.serving.worker import COLLECT_AFTER
+from restante_server.serving.worker import GC_THRESHOLD
 from tests.support.servers import Server
 
 MIN_RATIO = 0.5
@@ -60,7 +60,7 @@ def measure(server: Server, posts: int) -> Result:
         # Configure the garbage collector as a web worker does.
         gc.collect()
         gc.freeze()
-        gc.set_threshold(COLLECT_AFTER, 10, 10)
+        gc.set_threshold(GC_THRESHOLD, 10, 10)
         timings: dict[str, list[float]] = {"raw_ms": [], "post_ms": []}
         for _ in range(WARMUP_POSTS + posts):
             for key, side in (("raw_ms", raw), ("post_ms", room)):
@@ -75,7 +75,7 @@ class RawRoom:
 
     def __init__(self, server: Server) -> None:
         self._connection = sql.connect(sql.create_tables(server.create_database("bench_rows")))
-        self._members = sorted(new_id().hex() for _ in range(MOST_MEMBERS))
+        self._members = sorted(new_id().hex() for _ in range(MAX_MEMBERS))
         self._project, self._number = new_id().hex(), 0
 
     def post(self) -> None:
@@ -108,7 +108,7 @@ class Room:
     def __init__(self, server: Server) -> None:
         url = sql.create_tables(server.create_database("bench_room"))
         self._database = Database(
-            make_engine(url, slots=2), context=EngineContext(recipients=Known())
+            make_engine(url, slots=2), context=EngineContext(recipients=RecipientCache())
         )
         self._author, members = self._database.run(_create_author_and_members)
         self._id = self._database.run(
@@ -116,7 +116,7 @@ class Room:
         )
 
     def post(self) -> None:
-        self._database.run(lambda s: add_post(s, self._author, self._id, POST, most_bytes=2**18))
+        self._database.run(lambda s: add_post(s, self._author, self._id, POST, max_bytes=2**18))
 
     def close(self) -> None:
         self._database.engine.dispose()
@@ -125,7 +125,7 @@ class Room:
 def _create_author_and_members(session: Session) -> tuple[Principal, list[bytes]]:
     tenant = create_tenant(session, "bench", require_signatures=False)
     create_project(session, tenant.id, PROJECT)
-    members = [new_id() for _ in range(MOST_MEMBERS)]
+    members = [new_id() for _ in range(MAX_MEMBERS)]
     common = {"tenant_id": tenant.id, "kind": "agent", "created_at": database_now(session)}
     tables = {
         principal: [common | {"principal_id": m, "name": m.hex()} for m in members],
@@ -134,4 +134,4 @@ def _create_author_and_members(session: Session) -> tuple[Principal, list[bytes]
     }
     for table, rows in tables.items():
         session.connection().execute(insert(table), rows)
-    return build_producer(tenant.id, new_id(), projects_of(session, tenant.id)), members
+    return build_producer(tenant.id, new_id(), load_projects(session, tenant.id)), members

@@ -24,7 +24,7 @@ from bench.harness.seed import clone_agent, without_fsync
 from bench.harness.servers import AGENT_SCOPES
 from bench.harness.tables import EVENTS
 from restante.accounts.agents import create_agent
-from restante.accounts.projects import create_project, projects_of
+from restante.accounts.projects import create_project, load_projects
 from restante.accounts.tenants import create_tenant
 from restante.context import EngineContext, Limits
 from restante.inbox.read import ReadRequest, read_page
@@ -131,7 +131,7 @@ class Inbox:
         tenant = create_tenant(session, "bench", require_signatures=False)
         create_project(session, tenant.id, PROJECT)
         agent = create_agent(session, tenant.id, name="bench", grants=AGENT_SCOPES)
-        producer = build_producer(tenant.id, new_id(), projects_of(session, tenant.id))
+        producer = build_producer(tenant.id, new_id(), load_projects(session, tenant.id))
         return EngineClient(self.database, producer, agent.id)
 
 

@@ -17,10 +17,10 @@ from bench.harness.system import MachineLoad
 from bench.peers import start_peers
 from bench.peers.base import Peer
 from bench.scenarios.throughput import Testbed
-from restante.accounts.projects import projects_of
+from restante.accounts.projects import load_projects
 from restante.context import EngineContext
-from restante.inbox.leasing.claim import InFlight
-from restante.inbox.publishing.recipients import Known
+from restante.inbox.leasing.claim import InFlightEstimator
+from restante.inbox.publishing.recipients import RecipientCache
 from restante.storage.engine import make_engine
 from restante.storage.transaction import Database
 
@@ -70,12 +70,12 @@ class RestantePeer(Peer):
             return self._testbed.prepare(self._side)
         app = self._testbed.app
         agents = app.create_agents(CLIENTS)
-        projects = app.database.run(lambda session: projects_of(session, app.tenant_id))
+        projects = app.database.run(lambda session: load_projects(session, app.tenant_id))
         producer = build_producer(app.tenant_id, app.producer.id, projects)
         app.database.engine.dispose()  # Forked clients must not inherit open connections.
 
         def open_client(index: int) -> EngineClient:
-            context = EngineContext(in_flight=InFlight(), recipients=Known())
+            context = EngineContext(in_flight=InFlightEstimator(), recipients=RecipientCache())
             database = Database(make_engine(app.url, slots=1), context=context)
             return EngineClient(database, producer, agents[index].raw_id)
 

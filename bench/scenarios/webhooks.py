@@ -14,12 +14,12 @@ import trustme
 from sqlalchemy import delete
 
 from bench.harness.scenario import Context, Outcome, Result, Target, percentile
-from restante.egress.policy import Policy, parse_allowance
+from restante.egress.policy import Policy, parse_allowlist
 from restante.storage.engine import make_engine
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.tables.webhooks import callback_challenge
 from restante.storage.transaction import Database
-from restante.webhooks.callbacks import Callback, Step
+from restante.webhooks.callbacks import Callback, CallbackTransition
 from tests.factories import Mailbox, make_tenant
 from tests.restante.webhooks.fakes import VERBS, Hooks
 from tests.support.ports import free_port
@@ -60,7 +60,7 @@ def measure(server: Server, folder: Path, seconds: float) -> Result:
         RestanteCommand(url, settings=settings).upgrade()
         engine = make_engine(url, slots=2)
         stack.callback(engine.dispose)
-        policy = Policy(allowance=parse_allowance(settings["RESTANTE_EGRESS_ALLOW"]))
+        policy = Policy(allowlist=parse_allowlist(settings["RESTANTE_EGRESS_ALLOW"]))
         hooks = Hooks(Database(engine), policy=policy)  # Verifies callbacks without the network.
         paths = [f"{port}/{number}" for number in range(HEALTHY)]
         paths += [f"{port}/hang", f"{closed_port}/refuse", f"{port}/drip"]
@@ -72,10 +72,10 @@ def measure(server: Server, folder: Path, seconds: float) -> Result:
         _time_deliveries(log, healthy, [], 5.0)  # Warm up.
         for _ in range(ROUNDS):
             for callback in callbacks[HEALTHY:]:
-                hooks.decide(callback, Step.SUSPEND)
+                hooks.decide(callback, CallbackTransition.SUSPEND)
             baseline += _time_deliveries(log, healthy, [], seconds)
             for callback in callbacks[HEALTHY:]:
-                hooks.decide(callback, Step.RESUME)
+                hooks.decide(callback, CallbackTransition.RESUME)
             degraded += _time_deliveries(log, healthy, failing, seconds)
     return {
         "events": len(baseline) + len(degraded),

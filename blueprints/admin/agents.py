@@ -1,4 +1,7 @@
-"""The agents of the tenant."""
+"""Endpoints to manage a tenant's agents: their settings, status and grants.
+
+Agents and services are both clients. `blueprints.admin.services` reuses the helpers defined here.
+"""
 
 from __future__ import annotations
 
@@ -7,57 +10,54 @@ from typing import Annotated, Any, Literal
 
 from pydantic import BeforeValidator, Field
 
-from blueprints.admin.blueprint import admin, administrator, having
+from blueprints.admin.blueprint import admin, any_permission, current_admin
 from blueprints.api import schemas
-from blueprints.api.call import Affects, Call, Reply
-from blueprints.api.endpoint import Endpoint, refuse_key
-from blueprints.api.fields import Answer, Body, ListQuery, NoBody, integral
-from blueprints.api.schemas import WireInstant
+from blueprints.api.call import Affects, ApiRequest, ApiResponse
+from blueprints.api.endpoint import Endpoint, reject_idempotency_key
+from blueprints.api.fields import ListQuery, NoBody, RequestModel, ResponseModel, coerce_whole_float
+from blueprints.api.schemas import TimestampText
 from restante.accounts.agents import (
-    MOST_CAPABILITIES,
-    MOST_IN_FLIGHT,
+    MAX_CAPABILITIES,
+    MAX_IN_FLIGHT,
     add_agent,
     change_agent,
     pause_agent,
 )
 from restante.accounts.clients import (
-    Machine,
-    MachineStatus,
-    list_machines,
-    read_machine,
+    Client,
+    ClientStatus,
+    list_clients,
+    read_client,
     set_status,
 )
-from restante.accounts.enrollment import Enrolled
-from restante.accounts.grants import MOST_GRANTS, grants_of, read_grants, replace_grants
-from restante.accounts.names import NAME_LENGTH
-from restante.accounts.tenants import MOST_PENDING
+from restante.accounts.enrollment import EnrolledClient
+from restante.accounts.grants import MAX_GRANTS, get_grants, read_grants, replace_grants
+from restante.accounts.names import MAX_NAME_LENGTH
+from restante.accounts.tenants import MAX_PENDING
 from restante.errors import PageTokenInvalid
-from restante.inbox.envelope import instant
+from restante.inbox.envelope import format_timestamp
 from restante.permissions.principal import PrincipalKind
-from restante.permissions.roles import Right
+from restante.permissions.roles import Permission
 from restante.storage.transaction import Session
 
-# MERGED blueprints/admin/machines
-# What agents and services have in common here, and agents as administrators are shown them.
-
 TAG = "Administration"
-SECRET = "rst_h3Zk8Wm1Qx5vT9bN2cR7yLp4Ds6Ff0Gj-aEiOuKqVMs"
+SECRET_EXAMPLE = "rst_h3Zk8Wm1Qx5vT9bN2cR7yLp4Ds6Ff0Gj-aEiOuKqVMs"
 
 Status = Literal["active", "disabled", "removed"]
-Name = Annotated[str, Field(min_length=1, max_length=NAME_LENGTH)]
-Grants = Annotated[list[Annotated[str, Field(max_length=96)]], Field(max_length=MOST_GRANTS)]
+Name = Annotated[str, Field(min_length=1, max_length=MAX_NAME_LENGTH)]
+Grants = Annotated[list[Annotated[str, Field(max_length=96)]], Field(max_length=MAX_GRANTS)]
 
 
-class MachinesQuery(ListQuery):
-    """Which of them."""
+class ClientsQuery(ListQuery):
+    """The query parameters that select a page of agents or services."""
 
     status: Status | None = Field(default=None, description="Left out: all that are not removed.")
-    name: Annotated[str, Field(max_length=NAME_LENGTH)] | None = Field(
+    name: Annotated[str, Field(max_length=MAX_NAME_LENGTH)] | None = Field(
         default=None, description="The one of exactly this name."
     )
 
 
-class Agent(Answer):
+class Agent(ResponseModel):
     """An agent of the tenant."""
 
     agent_id: str
@@ -67,17 +67,17 @@ class Agent(Answer):
     capabilities: list[str]
     max_in_flight: int | None = Field(description="null: the server's.")
     max_pending: int | None = Field(description="null: the server's.")
-    created_at: WireInstant
-    last_seen_at: WireInstant | None
+    created_at: TimestampText
+    last_seen_at: TimestampText | None
 
 
 class AgentDetail(Agent):
-    """An agent of the tenant, with what it may do."""
+    """An agent of the tenant, with its grants."""
 
     grants: list[str] = Field(description="`agent:<project or *>:<verb>`, sorted.")
 
 
-AGENT: dict[str, Any] = {
+AGENT_EXAMPLE: dict[str, Any] = {
     "agent_id": schemas.AGENT_ID,
     "name": "builder",
     "status": "active",
@@ -90,11 +90,14 @@ AGENT: dict[str, Any] = {
 }
 
 
-AGENT_DETAIL: dict[str, Any] = {**AGENT, "grants": ["agent:main:claim", "agent:main:read"]}
+AGENT_DETAIL_EXAMPLE: dict[str, Any] = {
+    **AGENT_EXAMPLE,
+    "grants": ["agent:main:claim", "agent:main:read"],
+}
 
 
-def shown_agent(agent: Machine) -> dict[str, Any]:
-    """As it is answered."""
+def serialize_agent(agent: Client) -> dict[str, Any]:
+    """Serialize an agent without its grants."""
     return {
         "agent_id": agent.public_id,
         "name": agent.name,
@@ -103,95 +106,96 @@ def shown_agent(agent: Machine) -> dict[str, Any]:
         "capabilities": agent.capabilities,
         "max_in_flight": agent.max_in_flight,
         "max_pending": agent.max_pending,
-        "created_at": instant(agent.created_at),
-        "last_seen_at": instant(agent.last_seen_at),
+        "created_at": format_timestamp(agent.created_at),
+        "last_seen_at": format_timestamp(agent.last_seen_at),
     }
 
 
-def made_of(kind: PrincipalKind, made: Enrolled) -> Reply:
-    """A new one with its secret, this once."""
-    told = {f"{kind}_id": made.public_id, "client_id": made.public_id}
-    return Reply({**told, "client_secret": made.client_secret}, 201)
+def new_client_response(kind: PrincipalKind, client: EnrolledClient) -> ApiResponse:
+    """Return the 201 response for a new client. No other response contains its secret."""
+    ids = {f"{kind}_id": client.public_id, "client_id": client.public_id}
+    return ApiResponse({**ids, "client_secret": client.client_secret}, 201)
 
 
-def listed(
-    session: Session, call: Call, kind: PrincipalKind, shown: Callable[[Machine], dict[str, Any]]
-) -> Reply:
-    """The page that a MachinesQuery asks for."""
-    asked: MachinesQuery = call.query
-    page = list_machines(
+def client_list_response(
+    session: Session,
+    call: ApiRequest,
+    kind: PrincipalKind,
+    serialize: Callable[[Client], dict[str, Any]],
+) -> ApiResponse:
+    """Return the page of agents or services that the request's `ClientsQuery` selects."""
+    query: ClientsQuery = call.query
+    page = list_clients(
         session,
-        administrator(call),
+        current_admin(call),
         kind,
-        limit=asked.limit,
-        token=asked.page_token,
-        status=None if asked.status is None else MachineStatus(asked.status),
-        name=asked.name,
+        limit=query.limit,
+        token=query.page_token,
+        status=None if query.status is None else ClientStatus(query.status),
+        name=query.name,
     )
-    rows = list(map(shown, page.machines))
-    return Reply({f"{kind}s": rows, "next_page_token": page.next_page_token})
+    rows = list(map(serialize, page.clients))
+    return ApiResponse({f"{kind}s": rows, "next_page_token": page.next_page_token})
 
 
-def state_endpoint(
-    summary: str, description: str, *, answer: type[Answer], example: dict[str, Any]
+def build_state_endpoint(
+    summary: str, description: str, *, response_model: type[ResponseModel], example: dict[str, Any]
 ) -> Endpoint:
-    """One that puts an agent or a service into a state."""
+    """Build the endpoint for an action that changes the state of an agent or a service."""
     return Endpoint(
         method="POST",
-        access=having(Right.AGENTS_WRITE),
+        access=any_permission(Permission.AGENTS_WRITE),
         tag=TAG,
         summary=summary,
         description=f"{description} Every server goes by it within a second. Repeating it changes nothing.",
         body=NoBody,
         body_optional=True,
         examples={"plain": {}},
-        answer=answer,
-        answer_examples={"done": example},
+        response=response_model,
+        response_examples={"done": example},
     )
 
 
-def detailed_agent(session: Session, agent: Machine) -> dict[str, Any]:
-    """With its grants."""
-    return {**shown_agent(agent), "grants": sorted(map(str, grants_of(session, agent.id)))}
+def serialize_agent_detail(session: Session, agent: Client) -> dict[str, Any]:
+    """Serialize an agent with its grants."""
+    return {**serialize_agent(agent), "grants": sorted(map(str, get_grants(session, agent.id)))}
 
-
-# MERGED blueprints/admin/agents
 
 Capabilities = Annotated[
-    list[Annotated[str, Field(max_length=128)]], Field(max_length=MOST_CAPABILITIES)
+    list[Annotated[str, Field(max_length=128)]], Field(max_length=MAX_CAPABILITIES)
 ]
 
 
-class AgentBody(Body):
-    """What it is called, what it can do, and what it may."""
+class AgentBody(RequestModel):
+    """The name, capabilities and grants of a new agent."""
 
     name: Name
     capabilities: Capabilities | None = None
     grants: Grants | None = None
 
 
-class AgentChange(Body):
-    """Those named are set, the others stay. A limit that is null is the server's."""
+class AgentChange(RequestModel):
+    """Changes to an agent. Omitted fields are unchanged. A null limit selects the server's default."""
 
     capabilities: Capabilities | None = None
     max_in_flight: (
-        Annotated[int, Field(ge=1, le=MOST_IN_FLIGHT), BeforeValidator(integral)] | None
+        Annotated[int, Field(ge=1, le=MAX_IN_FLIGHT), BeforeValidator(coerce_whole_float)] | None
     ) = None
-    max_pending: Annotated[int, Field(ge=1, le=MOST_PENDING), BeforeValidator(integral)] | None = (
-        None
-    )
+    max_pending: (
+        Annotated[int, Field(ge=1, le=MAX_PENDING), BeforeValidator(coerce_whole_float)] | None
+    ) = None
 
 
-class NewAgent(Answer):
-    """The agent, and its secret, this once."""
+class NewAgent(ResponseModel):
+    """The new agent and its client secret, which is returned only once."""
 
     agent_id: str
     client_id: str
     client_secret: str
 
 
-class Agents(Answer):
-    """A page of agents, by name."""
+class Agents(ResponseModel):
+    """A page of agents, sorted by name."""
 
     agents: list[Agent]
     next_page_token: str | None
@@ -199,7 +203,7 @@ class Agents(Answer):
 
 @Endpoint(
     method="POST",
-    access=having(Right.AGENTS_WRITE),
+    access=any_permission(Permission.AGENTS_WRITE),
     tag=TAG,
     summary="Create an agent",
     description="With an empty inbox. Grants (`agent:<project or *>:<verb>`) take `tenant:grants:write` "
@@ -215,65 +219,65 @@ class Agents(Answer):
             "grants": ["agent:main:read", "agent:main:claim"],
         },
     },
-    answer=NewAgent,
-    answer_examples={
+    response=NewAgent,
+    response_examples={
         "made": {
             "agent_id": schemas.AGENT_ID,
             "client_id": schemas.AGENT_ID,
-            "client_secret": SECRET,
+            "client_secret": SECRET_EXAMPLE,
         }
     },
     status=201,
 ).route(admin, "/agents", changes=Affects.AGENTS)
-def create_one_agent(session: Session, call: Call) -> Reply:
-    """A new one."""
-    refuse_key(call)
+def create_one_agent(session: Session, call: ApiRequest) -> ApiResponse:
+    """Create an agent and return its client secret."""
+    reject_idempotency_key(call)
     body: AgentBody = call.body
-    made = add_agent(
+    agent = add_agent(
         session,
-        administrator(call),
+        current_admin(call),
         name=body.name,
         grants=body.grants or (),
         capabilities=body.capabilities or (),
     )
-    return made_of(PrincipalKind.AGENT, made)
+    return new_client_response(PrincipalKind.AGENT, agent)
 
 
 @Endpoint(
     method="GET",
-    access=having(Right.AGENTS_READ),
+    access=any_permission(Permission.AGENTS_READ),
     tag=TAG,
     summary="List agents",
     description="The agents of the tenant, by name.",
-    query=MachinesQuery,
-    answer=Agents,
-    answer_examples={"one": {"agents": [AGENT], "next_page_token": None}},
+    query=ClientsQuery,
+    response=Agents,
+    response_examples={"one": {"agents": [AGENT_EXAMPLE], "next_page_token": None}},
     problems=(PageTokenInvalid,),
 ).route(admin, "/agents")
-def list_agents(session: Session, call: Call) -> Reply:
-    """A page of them."""
-    return listed(session, call, PrincipalKind.AGENT, shown_agent)
+def list_agents(session: Session, call: ApiRequest) -> ApiResponse:
+    """Return a page of the tenant's agents."""
+    return client_list_response(session, call, PrincipalKind.AGENT, serialize_agent)
 
 
 @Endpoint(
     method="GET",
-    access=having(Right.AGENTS_READ),
+    access=any_permission(Permission.AGENTS_READ),
     tag=TAG,
     summary="Read an agent",
     description="What it is, what it may do, its limits, and when it was last seen (give or take ten "
     "seconds).",
-    answer=AgentDetail,
-    answer_examples={"one": AGENT_DETAIL},
+    response=AgentDetail,
+    response_examples={"one": AGENT_DETAIL_EXAMPLE},
 ).route(admin, "/agents/<agent_id>")
-def read_agent(session: Session, call: Call) -> Reply:
-    """One."""
-    found = read_machine(session, administrator(call), PrincipalKind.AGENT, call.path["agent_id"])
-    return Reply(detailed_agent(session, found))
+def read_agent(session: Session, call: ApiRequest) -> ApiResponse:
+    """Return one agent with its grants."""
+    agent = read_client(session, current_admin(call), PrincipalKind.AGENT, call.path["agent_id"])
+    return ApiResponse(serialize_agent_detail(session, agent))
 
 
 @Endpoint(
     method="PATCH",
-    access=having(Right.AGENTS_WRITE),
+    access=any_permission(Permission.AGENTS_WRITE),
     tag=TAG,
     summary="Change an agent",
     description="`capabilities` are what assignments choose by. It claims no more while it holds "
@@ -285,110 +289,103 @@ def read_agent(session: Session, call: Call) -> Reply:
         "limits": {"max_in_flight": 5, "max_pending": 5000},
         "the server's limit": {"max_pending": None},
     },
-    answer=AgentDetail,
-    answer_examples={"changed": AGENT_DETAIL},
+    response=AgentDetail,
+    response_examples={"changed": AGENT_DETAIL_EXAMPLE},
 ).route(admin, "/agents/<agent_id>", changes=Affects.AGENTS)
-def change_one_agent(session: Session, call: Call) -> Reply:
-    """Set it."""
+def change_one_agent(session: Session, call: ApiRequest) -> ApiResponse:
+    """Update an agent's capabilities and limits."""
     body: AgentChange = call.body
     changes = {
         name: value
         for name in body.model_fields_set
-        # only a limit can be nothing; capabilities that are null are left out
+        # A null limit restores the default, but null capabilities count as omitted.
         if (value := getattr(body, name)) is not None or name != "capabilities"
     }
-    changed = change_agent(session, administrator(call), call.path["agent_id"], changes)
-    return Reply(detailed_agent(session, changed))
+    agent = change_agent(session, current_admin(call), call.path["agent_id"], changes)
+    return ApiResponse(serialize_agent_detail(session, agent))
 
 
-# MERGED blueprints/admin/agent_states
-# Whether an agent may come in, and whether it is given work.
+def _agent_state_endpoint(summary: str, description: str, **state: Any) -> Endpoint:
+    example = {**AGENT_DETAIL_EXAMPLE, **state}
+    return build_state_endpoint(summary, description, response_model=AgentDetail, example=example)
 
 
-def _endpoint(summary: str, description: str, **state: Any) -> Endpoint:
-    example = {**AGENT_DETAIL, **state}
-    return state_endpoint(summary, description, answer=AgentDetail, example=example)
-
-
-@_endpoint(
+@_agent_state_endpoint(
     "Disable an agent",
     "Its tokens stop, it gets no new ones, and its streams end by their next heartbeat. Its mail is kept, "
     "and more can be published to it; what it holds comes back when the leases end.",
     status="disabled",
 ).route(admin, "/agents/<agent_id>/disable", changes=Affects.AGENTS)
-def disable_agent(session: Session, call: Call) -> Reply:
-    """Until it is enabled."""
-    return _set(session, call, MachineStatus.DISABLED)
+def disable_agent(session: Session, call: ApiRequest) -> ApiResponse:
+    """Block an agent's access until it is enabled again."""
+    return _change_status(session, call, ClientStatus.DISABLED)
 
 
-@_endpoint(
+@_agent_state_endpoint(
     "Enable an agent", "It gets tokens again, with the credentials and grants it had."
 ).route(admin, "/agents/<agent_id>/enable", changes=Affects.AGENTS)
-def enable_agent(session: Session, call: Call) -> Reply:
-    """Again."""
-    return _set(session, call, MachineStatus.ACTIVE)
+def enable_agent(session: Session, call: ApiRequest) -> ApiResponse:
+    """Restore a disabled agent's access."""
+    return _change_status(session, call, ClientStatus.ACTIVE)
 
 
-@_endpoint(
+@_agent_state_endpoint(
     "Remove an agent",
     "For good: its credentials and grants end, and publishing to it is `recipient-refused`. Its events "
     "remain until retention takes them, and its name stays taken, since events name it.",
     status="removed",
     grants=[],
 ).route(admin, "/agents/<agent_id>/remove", changes=Affects.AGENTS)
-def remove_agent(session: Session, call: Call) -> Reply:
-    """For good."""
-    return _set(session, call, MachineStatus.REMOVED)
+def remove_agent(session: Session, call: ApiRequest) -> ApiResponse:
+    """Remove an agent permanently."""
+    return _change_status(session, call, ClientStatus.REMOVED)
 
 
-@_endpoint(
+@_agent_state_endpoint(
     "Pause an agent",
     'Its claims answer no events and `"reason": "paused"`. It reads, and settles what it holds; its mail is '
     "kept, and more can be published to it.",
     paused=True,
 ).route(admin, "/agents/<agent_id>/pause", changes=Affects.AGENTS)
-def pause_one_agent(session: Session, call: Call) -> Reply:
-    """Until it goes on."""
-    return _pause(session, call, paused=True)
+def pause_one_agent(session: Session, call: ApiRequest) -> ApiResponse:
+    """Stop an agent from claiming events until it is resumed."""
+    return _set_paused(session, call, paused=True)
 
 
-@_endpoint(
+@_agent_state_endpoint(
     "Have an agent go on", "It is given work again; its bell rings where something waits."
 ).route(admin, "/agents/<agent_id>/resume", changes=Affects.AGENTS)
-def resume_agent(session: Session, call: Call) -> Reply:
-    """Again."""
-    return _pause(session, call, paused=False)
+def resume_agent(session: Session, call: ApiRequest) -> ApiResponse:
+    """Let a paused agent claim events again."""
+    return _set_paused(session, call, paused=False)
 
 
-def _set(session: Session, call: Call, status: MachineStatus) -> Reply:
-    changed = set_status(
-        session, administrator(call), PrincipalKind.AGENT, call.path["agent_id"], status
+def _change_status(session: Session, call: ApiRequest, status: ClientStatus) -> ApiResponse:
+    agent = set_status(
+        session, current_admin(call), PrincipalKind.AGENT, call.path["agent_id"], status
     )
-    return Reply(detailed_agent(session, changed))
+    return ApiResponse(serialize_agent_detail(session, agent))
 
 
-def _pause(session: Session, call: Call, *, paused: bool) -> Reply:
-    changed = pause_agent(session, administrator(call), call.path["agent_id"], paused=paused)
-    return Reply(detailed_agent(session, changed))
+def _set_paused(session: Session, call: ApiRequest, *, paused: bool) -> ApiResponse:
+    agent = pause_agent(session, current_admin(call), call.path["agent_id"], paused=paused)
+    return ApiResponse(serialize_agent_detail(session, agent))
 
 
-# MERGED blueprints/admin/grants
-# What an agent may do.
-
-_HELD: dict[str, Any] = {
+_GRANTS_EXAMPLE: dict[str, Any] = {
     "agent_id": schemas.AGENT_ID,
     "grants": ["agent:*:publish", "agent:main:claim", "agent:main:read"],
 }
 
 
-class GrantsBody(Body):
-    """All that it may do from now on."""
+class GrantsBody(RequestModel):
+    """The complete list of grants that replaces the agent's current grants."""
 
     grants: Grants
 
 
-class HeldGrants(Answer):
-    """All that it may do, sorted, each once."""
+class HeldGrants(ResponseModel):
+    """The agent's grants, sorted and without duplicates."""
 
     agent_id: str
     grants: list[str]
@@ -396,23 +393,23 @@ class HeldGrants(Answer):
 
 @Endpoint(
     method="GET",
-    access=having(Right.GRANTS_READ, Right.AGENTS_READ),
+    access=any_permission(Permission.GRANTS_READ, Permission.AGENTS_READ),
     tag=TAG,
     summary="Read an agent's grants",
     description="What it may do now.",
-    answer=HeldGrants,
-    answer_examples={"some": _HELD},
+    response=HeldGrants,
+    response_examples={"some": _GRANTS_EXAMPLE},
 ).route(admin, "/agents/<agent_id>/grants")
-def read_agent_grants(session: Session, call: Call) -> Reply:
-    """What it may do."""
+def read_agent_grants(session: Session, call: ApiRequest) -> ApiResponse:
+    """Return an agent's grants."""
     agent_id = call.path["agent_id"]
-    held = read_grants(session, administrator(call), agent_id)
-    return Reply({"agent_id": agent_id, "grants": held})
+    grants = read_grants(session, current_admin(call), agent_id)
+    return ApiResponse({"agent_id": agent_id, "grants": grants})
 
 
 @Endpoint(
     method="PUT",
-    access=having(Right.GRANTS_WRITE),
+    access=any_permission(Permission.GRANTS_WRITE),
     tag=TAG,
     summary="Replace an agent's grants",
     description="`agent:<project or *>:<verb>`, verbs `read`, `claim`, `publish`, `memory`, `callback`, "
@@ -424,11 +421,11 @@ def read_agent_grants(session: Session, call: Call) -> Reply:
         "one project": {"grants": ["agent:main:read", "agent:main:claim", "agent:*:publish"]},
         "none": {"grants": []},
     },
-    answer=HeldGrants,
-    answer_examples={"now": _HELD},
+    response=HeldGrants,
+    response_examples={"now": _GRANTS_EXAMPLE},
 ).route(admin, "/agents/<agent_id>/grants", changes=Affects.SCOPES)
-def replace_agent_grants(session: Session, call: Call) -> Reply:
-    """Say them anew."""
+def replace_agent_grants(session: Session, call: ApiRequest) -> ApiResponse:
+    """Replace all of an agent's grants."""
     agent_id = call.path["agent_id"]
-    held = replace_grants(session, administrator(call), agent_id, call.body.grants)
-    return Reply({"agent_id": agent_id, "grants": held})
+    grants = replace_grants(session, current_admin(call), agent_id, call.body.grants)
+    return ApiResponse({"agent_id": agent_id, "grants": grants})

@@ -1,4 +1,4 @@
-"""Assignments as administrators have them: who has the work is decided anew."""
+"""The endpoint that reassigns an assignment to another agent."""
 
 from __future__ import annotations
 
@@ -6,23 +6,24 @@ from typing import Any
 
 from pydantic import Field
 
-from blueprints.admin.blueprint import admin, administrator, having
+from blueprints.admin.blueprint import admin, any_permission, current_admin
 from blueprints.api import schemas
-from blueprints.api.call import Affects, Call, Reply
-from blueprints.api.endpoint import Endpoint, once
-from blueprints.api.fields import Body, IdText, Reason
-from blueprints.producers.assignments import ASSIGNMENT, Assignment, shown_assignment
+from blueprints.api.call import Affects, ApiRequest, ApiResponse
+from blueprints.api.endpoint import Endpoint, idempotent
+from blueprints.api.fields import IdText, Reason, RequestModel
+from blueprints.producers.assignments import ASSIGNMENT_EXAMPLE, Assignment, render_assignment
 from restante.coordination.reassign import reassign
 from restante.errors import EventFinal, IdempotencyInFlight, IdempotencyKeyReused
-from restante.permissions.roles import Right
+from restante.permissions.roles import Permission
 from restante.storage.ids import Prefix, decode_id
 from restante.storage.transaction import Session
 
-NOBODY = bytes(16)
+UNKNOWN_AGENT_ID = bytes(16)
+"""An ID that matches no agent. It replaces a malformed ID, which then fails like an unknown one."""
 
 
-class ReassignBody(Body):
-    """To whom, and why."""
+class ReassignBody(RequestModel):
+    """The agent that is to get the assignment, and the reason."""
 
     agent_id: IdText | None = Field(
         None,
@@ -37,14 +38,14 @@ class ReassignBody(Body):
     )
 
 
-_FIRST: dict[str, Any] = ASSIGNMENT["routing"][0]
-REASSIGNED = {
-    **ASSIGNMENT,
+_FIRST_ROUTING_EXAMPLE: dict[str, Any] = ASSIGNMENT_EXAMPLE["routing"][0]
+REASSIGNED_EXAMPLE = {
+    **ASSIGNMENT_EXAMPLE,
     "agent_id": schemas.AGENT_ID,
     "routing": [
-        _FIRST,
+        _FIRST_ROUTING_EXAMPLE,
         {
-            **_FIRST,
+            **_FIRST_ROUTING_EXAMPLE,
             "at": schemas.LATER,
             "chosen": schemas.AGENT_ID,
             "reason": "reassigned: chosen by hand",
@@ -55,7 +56,7 @@ REASSIGNED = {
 
 @Endpoint(
     method="POST",
-    access=having(Right.ASSIGNMENTS_REASSIGN),
+    access=any_permission(Permission.ASSIGNMENTS_REASSIGN),
     tag="Assignments",
     summary="Reassign an assignment",
     description="One that is `assigned` or `unroutable` is routed anew, and may fail with `max_candidates` "
@@ -67,28 +68,28 @@ REASSIGNED = {
         "by its policy": {"reason": "The builder is gone for the week."},
         "by hand": {"agent_id": schemas.AGENT_ID, "reason": "He asked for it."},
     },
-    answer=Assignment,
-    answer_examples={"reassigned": REASSIGNED},
+    response=Assignment,
+    response_examples={"reassigned": REASSIGNED_EXAMPLE},
     problems=(EventFinal, IdempotencyKeyReused, IdempotencyInFlight),
-    creates=True,
+    idempotent=True,
 ).route(admin, "/assignments/<assignment_id>/reassign", changes=Affects.ASSIGNMENTS)
-def reassign_one(session: Session, call: Call) -> Reply:
-    """To somebody else."""
-    asked: ReassignBody = call.body
+def reassign_one(session: Session, call: ApiRequest) -> ApiResponse:
+    """Route an assignment again, to the named agent or by its policy."""
+    body: ReassignBody = call.body
     assignment_id = decode_id(Prefix.ASSIGNMENT, call.path["assignment_id"])
-    named = asked.agent_id
-    agent_id = None if named is None else decode_id(Prefix.AGENT, named) or NOBODY
-    return once(
+    public_id = body.agent_id
+    agent_id = None if public_id is None else decode_id(Prefix.AGENT, public_id) or UNKNOWN_AGENT_ID
+    return idempotent(
         session,
         call,
         lambda: reassign(
             session,
-            administrator(call),
+            current_admin(call),
             assignment_id,
-            reason=asked.reason,
+            reason=body.reason,
             agent_id=agent_id,
-            force=asked.force,
+            force=body.force,
         ).hex(),
-        render=lambda _: shown_assignment(session, call.principal, assignment_id),
+        render=lambda _: render_assignment(session, call.principal, assignment_id),
         status=200,
     )

@@ -1,4 +1,4 @@
-"""The audit of the tenant."""
+"""The endpoint that reads a tenant's audit log."""
 
 from __future__ import annotations
 
@@ -7,23 +7,23 @@ from typing import Annotated, Any, Literal
 from pydantic import AfterValidator, Field, WithJsonSchema
 from pydantic_core import PydanticCustomError
 
-from blueprints.admin.blueprint import admin, administrator, having
+from blueprints.admin.blueprint import admin, any_permission, current_admin
 from blueprints.api import schemas
-from blueprints.api.call import Call, Reply
+from blueprints.api.call import ApiRequest, ApiResponse
 from blueprints.api.endpoint import Endpoint
-from blueprints.api.fields import Answer, Instant, ListQuery
-from blueprints.api.schemas import WireInstant
+from blueprints.api.fields import ListQuery, ResponseModel, Timestamp
+from blueprints.api.schemas import TimestampText
 from restante.audit.entries import Action
-from restante.audit.listing import Recorded, list_entries
+from restante.audit.listing import StoredEntry, list_entries
 from restante.errors import PageTokenInvalid
-from restante.inbox.envelope import instant
-from restante.permissions.roles import Right
+from restante.inbox.envelope import format_timestamp
+from restante.permissions.roles import Permission
 from restante.storage.transaction import Session
 
 _ACTIONS = [action.value for action in Action]
 
 
-def _known(text: str) -> str:
+def _validate_action(text: str) -> str:
     if text not in _ACTIONS:
         raise PydanticCustomError(
             "action", "must be an action, as entries name it; for instance agent.create"
@@ -32,10 +32,14 @@ def _known(text: str) -> str:
 
 
 class AuditQuery(ListQuery):
-    """Which entries."""
+    """The query parameters that select a page of audit entries."""
 
     action: (
-        Annotated[str, AfterValidator(_known), WithJsonSchema({"type": "string", "enum": _ACTIONS})]
+        Annotated[
+            str,
+            AfterValidator(_validate_action),
+            WithJsonSchema({"type": "string", "enum": _ACTIONS}),
+        ]
         | None
     ) = Field(default=None, description="What was done.")
     actor: Annotated[str, Field(min_length=1, max_length=190)] | None = Field(
@@ -44,22 +48,22 @@ class AuditQuery(ListQuery):
     target: Annotated[str, Field(min_length=1, max_length=190)] | None = Field(
         default=None, description="What it was done to: an id, as entries have it."
     )
-    since: Instant | None = None
-    until: Instant | None = None
+    since: Timestamp | None = None
+    until: Timestamp | None = None
 
 
-class Actor(Answer):
-    """Who did it. `client`: who said so and did not prove it."""
+class Actor(ResponseModel):
+    """The actor of an entry. The kind `client` is a caller whose claimed identity was not verified."""
 
     kind: Literal["agent", "service", "operator", "client", "command", "server", "application"]
     id: str | None
 
 
-class AuditEntry(Answer):
-    """Something that was done, or refused."""
+class AuditEntry(ResponseModel):
+    """An action that succeeded, was denied or failed."""
 
     entry_id: str
-    at: WireInstant
+    at: TimestampText
     actor: Actor
     action: str
     target: str | None
@@ -69,14 +73,14 @@ class AuditEntry(Answer):
     request_id: str | None
 
 
-class AuditEntries(Answer):
+class AuditEntries(ResponseModel):
     """A page of entries, newest first."""
 
     entries: list[AuditEntry]
     next_page_token: str | None
 
 
-_ENTRY: dict[str, Any] = {
+_ENTRY_EXAMPLE: dict[str, Any] = {
     "entry_id": "aud_0198c5a1f3f07d1aa7b9cbddef03f56a",
     "at": schemas.CREATED_AT,
     "actor": {"kind": "service", "id": schemas.SERVICE_ID},
@@ -91,41 +95,41 @@ _ENTRY: dict[str, Any] = {
 
 @Endpoint(
     method="GET",
-    access=having(Right.AUDIT_READ),
+    access=any_permission(Permission.AUDIT_READ),
     tag="Administration",
     summary="Read the audit",
     description="Who did what to what, why, from where and by which request; the newest first. Entries are "
     "never changed, so that a page token goes on where its page ended, whatever is added meanwhile. "
     "`since` takes that instant in, `until` does not.",
     query=AuditQuery,
-    answer=AuditEntries,
-    answer_examples={"one": {"entries": [_ENTRY], "next_page_token": None}},
+    response=AuditEntries,
+    response_examples={"one": {"entries": [_ENTRY_EXAMPLE], "next_page_token": None}},
     problems=(PageTokenInvalid,),
 ).route(admin, "/audit")
-def read_audit(session: Session, call: Call) -> Reply:
-    """A page of it."""
-    asked: AuditQuery = call.query
-    who = administrator(call)
-    who.require(Right.AUDIT_READ)
+def read_audit(session: Session, call: ApiRequest) -> ApiResponse:
+    """Return a page of the audit log, newest first."""
+    query: AuditQuery = call.query
+    caller = current_admin(call)
+    caller.require(Permission.AUDIT_READ)
     page = list_entries(
         session,
-        who.tenant_id,
-        limit=asked.limit,
-        token=asked.page_token,
-        action=None if asked.action is None else Action(asked.action),
-        actor=asked.actor,
-        target=asked.target,
-        since=asked.since,
-        until=asked.until,
+        caller.tenant_id,
+        limit=query.limit,
+        token=query.page_token,
+        action=None if query.action is None else Action(query.action),
+        actor=query.actor,
+        target=query.target,
+        since=query.since,
+        until=query.until,
     )
-    entries = [_shown(entry) for entry in page.entries]
-    return Reply({"entries": entries, "next_page_token": page.next_page_token})
+    entries = [_serialize_entry(entry) for entry in page.entries]
+    return ApiResponse({"entries": entries, "next_page_token": page.next_page_token})
 
 
-def _shown(entry: Recorded) -> dict[str, Any]:
+def _serialize_entry(entry: StoredEntry) -> dict[str, Any]:
     return {
         "entry_id": entry.entry_id,
-        "at": instant(entry.at),
+        "at": format_timestamp(entry.at),
         "actor": {"kind": entry.actor_kind, "id": entry.actor_id},
         "action": entry.action,
         "target": entry.target,

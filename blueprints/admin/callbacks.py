@@ -1,4 +1,8 @@
-"""The callbacks of a tenant, and what administrators decide about them."""
+"""Endpoints to review a tenant's callbacks (webhooks), and to approve, reject, suspend or resume them.
+
+The approve and resume views take no session. They may use the network, which must not happen inside
+a transaction.
+"""
 
 from __future__ import annotations
 
@@ -6,44 +10,49 @@ from typing import Annotated, Any
 
 from pydantic import Field
 
-from blueprints.admin.blueprint import admin, administrator, having
-from blueprints.api.call import Affects, Call, Reply
+from blueprints.admin.blueprint import admin, any_permission, current_admin
+from blueprints.api.call import Affects, ApiRequest, ApiResponse
 from blueprints.api.callback_schemas import (
-    ADMINISTERED,
+    ADMIN_CALLBACK_EXAMPLE,
     AdministeredCallback,
     CallbackStatus,
-    administered,
     attempts_endpoint,
-    shown_page,
+    serialize_admin_callback,
+    serialize_attempts,
 )
 from blueprints.api.endpoint import Endpoint
-from blueprints.api.fields import Answer, Body, ListQuery, SaysWhy
+from blueprints.api.fields import ListQuery, ReasonText, RequestModel, ResponseModel
 from restante.errors import CallbackConflict, CallbackRefused, ChallengeFailed, PageTokenInvalid
-from restante.permissions.roles import Right
+from restante.permissions.roles import Permission
 from restante.storage.transaction import Session
-from restante.webhooks.approval import REASON_CHARACTERS, decide
+from restante.webhooks.approval import MAX_REASON_LENGTH, apply_decision
 from restante.webhooks.attempts import list_attempts
-from restante.webhooks.callbacks import Status, Step, list_all, read_one
-from restante_server.extensions import house
+from restante.webhooks.callbacks import (
+    CallbackTransition,
+    Status,
+    list_all_callbacks,
+    read_callback,
+)
+from restante_server.extensions import app_state
 
 TAG = "Administration"
 
 
-class Decision(Body):
-    """Why; it is in the audit, and the agent reads it."""
+class Decision(RequestModel):
+    """The reason for a decision. It is written to the audit log, and the agent can read it."""
 
-    reason: Annotated[SaysWhy, Field(min_length=1, max_length=REASON_CHARACTERS)]
+    reason: Annotated[ReasonText, Field(min_length=1, max_length=MAX_REASON_LENGTH)]
 
 
 class CallbacksQuery(ListQuery):
-    """Which callbacks."""
+    """The query parameters that select a page of callbacks."""
 
     status: CallbackStatus | None = Field(
         default=None, description="Left out: all that are not removed."
     )
 
 
-class TenantCallbacks(Answer):
+class TenantCallbacks(ResponseModel):
     """A page of callbacks, oldest first."""
 
     callbacks: list[AdministeredCallback]
@@ -52,129 +61,136 @@ class TenantCallbacks(Answer):
 
 @Endpoint(
     method="GET",
-    access=having(Right.CALLBACKS_READ),
+    access=any_permission(Permission.CALLBACKS_READ),
     tag=TAG,
     summary="List callbacks",
     description="Those of all agents, with what their challenges saw: the class of the address (never the "
     "address), the names of the certificate and its end, how long it took.",
     query=CallbacksQuery,
-    answer=TenantCallbacks,
-    answer_examples={"one": {"callbacks": [ADMINISTERED], "next_page_token": None}},
+    response=TenantCallbacks,
+    response_examples={"one": {"callbacks": [ADMIN_CALLBACK_EXAMPLE], "next_page_token": None}},
     problems=(PageTokenInvalid,),
 ).route(admin, "/callbacks")
-def list_tenant_callbacks(session: Session, call: Call) -> Reply:
-    """A page of them."""
-    asked: CallbacksQuery = call.query
-    page = list_all(
+def list_tenant_callbacks(session: Session, call: ApiRequest) -> ApiResponse:
+    """Return a page of the callbacks of all agents in the tenant."""
+    query: CallbacksQuery = call.query
+    page = list_all_callbacks(
         session,
-        administrator(call),
-        limit=asked.limit,
-        token=asked.page_token,
-        status=None if asked.status is None else Status(asked.status),
+        current_admin(call),
+        limit=query.limit,
+        token=query.page_token,
+        status=None if query.status is None else Status(query.status),
     )
-    told = list(map(administered, page.callbacks))
-    return Reply({"callbacks": told, "next_page_token": page.next_page_token})
+    callbacks = list(map(serialize_admin_callback, page.callbacks))
+    return ApiResponse({"callbacks": callbacks, "next_page_token": page.next_page_token})
 
 
 @Endpoint(
     method="GET",
-    access=having(Right.CALLBACKS_READ),
+    access=any_permission(Permission.CALLBACKS_READ),
     tag=TAG,
     summary="Read a callback",
     description="How it stands, and what its challenge saw.",
-    answer=AdministeredCallback,
-    answer_examples={"one": ADMINISTERED},
+    response=AdministeredCallback,
+    response_examples={"one": ADMIN_CALLBACK_EXAMPLE},
 ).route(admin, "/callbacks/<callback_id>")
-def read_tenant_callback(session: Session, call: Call) -> Reply:
-    """One."""
-    return Reply(administered(read_one(session, administrator(call), call.path["callback_id"])))
+def read_tenant_callback(session: Session, call: ApiRequest) -> ApiResponse:
+    """Return one callback with the result of its challenge."""
+    return ApiResponse(
+        serialize_admin_callback(
+            read_callback(session, current_admin(call), call.path["callback_id"])
+        )
+    )
 
 
-@attempts_endpoint(having(Right.CALLBACKS_READ), TAG).route(
+@attempts_endpoint(any_permission(Permission.CALLBACKS_READ), TAG).route(
     admin, "/callbacks/<callback_id>/attempts"
 )
-def list_tenant_attempts(session: Session, call: Call) -> Reply:
-    """A page of them."""
-    asked: ListQuery = call.query
-    who, callback_id = administrator(call), call.path["callback_id"]
-    page = list_attempts(session, who, callback_id, limit=asked.limit, token=asked.page_token)
-    return Reply(shown_page(page))
+def list_tenant_attempts(session: Session, call: ApiRequest) -> ApiResponse:
+    """Return a page of a callback's delivery attempts."""
+    query: ListQuery = call.query
+    caller, callback_id = current_admin(call), call.path["callback_id"]
+    page = list_attempts(session, caller, callback_id, limit=query.limit, token=query.page_token)
+    return ApiResponse(serialize_attempts(page))
 
 
-def _endpoint(
-    summary: str, description: str, *problems: type[CallbackRefused | ChallengeFailed], **shown: Any
+def _decision_endpoint(
+    summary: str,
+    description: str,
+    *problems: type[CallbackRefused | ChallengeFailed],
+    **example_fields: Any,
 ) -> Endpoint:
     return Endpoint(
         method="POST",
-        access=having(Right.CALLBACKS_WRITE),
+        access=any_permission(Permission.CALLBACKS_WRITE),
         tag=TAG,
         summary=summary,
         description=f"{description} Repeating it changes nothing.",
         body=Decision,
         examples={"plain": {"reason": "agreed with the owner of hooks.example.com"}},
-        answer=AdministeredCallback,
-        answer_examples={"done": {**ADMINISTERED, **shown}},
+        response=AdministeredCallback,
+        response_examples={"done": {**ADMIN_CALLBACK_EXAMPLE, **example_fields}},
         problems=(*problems, CallbackConflict),
     )
 
 
-@_endpoint(
+@_decision_endpoint(
     "Approve a callback",
     "One that has answered its challenge becomes active. Its URL is judged again, by all addresses of its "
     "name. Of the callbacks with mode `deliver` one per agent and project may be active.",
     CallbackRefused,
     ChallengeFailed,
     status="active",
-).route_calling_out(admin, "/callbacks/<callback_id>/approve", changes=Affects.CALLBACKS)
-def approve_callback(call: Call) -> Reply:
-    """It may be told and given things from now on."""
-    return _activate(call, Step.APPROVE)
+).route_without_transaction(admin, "/callbacks/<callback_id>/approve", changes=Affects.CALLBACKS)
+def approve_callback(call: ApiRequest) -> ApiResponse:
+    """Activate a callback that has passed its challenge."""
+    return _activate(call, CallbackTransition.APPROVE)
 
 
-@_endpoint(
+@_decision_endpoint(
     "Have a suspended callback go on",
     "It is active again, and begins with one thing at a time. It is challenged at once, which counts as one "
     "of its host's ten an hour, unless its last challenge was answered rightly within the hour.",
     CallbackRefused,
     ChallengeFailed,
     status="active",
-).route_calling_out(admin, "/callbacks/<callback_id>/resume", changes=Affects.CALLBACKS)
-def resume_callback(call: Call) -> Reply:
-    """Again."""
-    return _activate(call, Step.RESUME)
+).route_without_transaction(admin, "/callbacks/<callback_id>/resume", changes=Affects.CALLBACKS)
+def resume_callback(call: ApiRequest) -> ApiResponse:
+    """Reactivate a suspended callback."""
+    return _activate(call, CallbackTransition.RESUME)
 
 
-@_endpoint(
+@_decision_endpoint(
     "Reject a callback",
     "Nothing goes out to it. Its agent may change it, which starts over, or remove it.",
     status="rejected",
 ).route(admin, "/callbacks/<callback_id>/reject", changes=Affects.CALLBACKS)
-def reject_callback(session: Session, call: Call) -> Reply:
-    """No."""
-    return _decide(session, call, Step.REJECT)
+def reject_callback(session: Session, call: ApiRequest) -> ApiResponse:
+    """Reject a callback, so that it receives nothing."""
+    return _apply_decision(session, call, CallbackTransition.REJECT)
 
 
-@_endpoint(
+@_decision_endpoint(
     "Suspend a callback",
     "No delivery begins until it is resumed. Its agent's events wait to be pulled.",
     status="suspended",
 ).route(admin, "/callbacks/<callback_id>/suspend", changes=Affects.CALLBACKS)
-def suspend_callback(session: Session, call: Call) -> Reply:
-    """Not now."""
-    return _decide(session, call, Step.SUSPEND)
+def suspend_callback(session: Session, call: ApiRequest) -> ApiResponse:
+    """Stop deliveries to a callback until it is resumed."""
+    return _apply_decision(session, call, CallbackTransition.SUSPEND)
 
 
-def _decide(session: Session, call: Call, step: Step) -> Reply:
+def _apply_decision(session: Session, call: ApiRequest, step: CallbackTransition) -> ApiResponse:
     body: Decision = call.body
-    changed = decide(
-        session, administrator(call), call.path["callback_id"], step, reason=body.reason
+    callback = apply_decision(
+        session, current_admin(call), call.path["callback_id"], step, reason=body.reason
     )
-    return Reply(administered(changed))
+    return ApiResponse(serialize_admin_callback(callback))
 
 
-def _activate(call: Call, step: Step) -> Reply:
+def _activate(call: ApiRequest, step: CallbackTransition) -> ApiResponse:
     body: Decision = call.body
-    changed = house().challenger.activate(
-        administrator(call), call.path["callback_id"], step, reason=body.reason
+    callback = app_state().challenger.activate(
+        current_admin(call), call.path["callback_id"], step, reason=body.reason
     )
-    return Reply(administered(changed))
+    return ApiResponse(serialize_admin_callback(callback))

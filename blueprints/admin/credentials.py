@@ -1,4 +1,4 @@
-"""What an agent or a service proves itself by: the same routes below either."""
+"""Endpoints to list, create and revoke credentials. Agents and services have the same routes."""
 
 from __future__ import annotations
 
@@ -7,14 +7,14 @@ from typing import Any, Literal
 from pydantic import Field
 
 from blueprints.admin.agents import TAG
-from blueprints.admin.blueprint import admin, administrator, having
+from blueprints.admin.blueprint import admin, any_permission, current_admin
 from blueprints.api import schemas
-from blueprints.api.call import Affects, Call, Reply
-from blueprints.api.endpoint import Endpoint, Handler, once, refuse_key
-from blueprints.api.fields import Answer, Body, ListQuery
-from blueprints.api.schemas import WireInstant
+from blueprints.api.call import Affects, ApiRequest, ApiResponse
+from blueprints.api.endpoint import Endpoint, Handler, idempotent, reject_idempotency_key
+from blueprints.api.fields import ListQuery, RequestModel, ResponseModel
+from blueprints.api.schemas import TimestampText
 from restante.auth.credentials import (
-    MOST_PUBLIC_KEYS,
+    MAX_PUBLIC_KEYS,
     Credential,
     add_key,
     add_secret,
@@ -29,28 +29,28 @@ from restante.errors import (
     TooManyKeys,
     ValidationFailed,
 )
-from restante.inbox.envelope import instant
+from restante.inbox.envelope import format_timestamp
 from restante.permissions.principal import PrincipalKind
-from restante.permissions.roles import Right
+from restante.permissions.roles import Permission
 from restante.storage.transaction import Session
 
-_JWK = {"kty": "OKP", "crv": "Ed25519", "x": "oVr7WXWFMGYqOGAIQsD4XbBIp3nNtbCRY3LzLcBYY9Q"}
+_JWK_EXAMPLE = {"kty": "OKP", "crv": "Ed25519", "x": "oVr7WXWFMGYqOGAIQsD4XbBIp3nNtbCRY3LzLcBYY9Q"}
 
 
-class CredentialBody(Body):
-    """A secret that is made here, or the public half of a key of its own."""
+class CredentialBody(RequestModel):
+    """A request to generate a client secret or to register a public key."""
 
     type: Literal["client_secret", "public_jwk"]
     public_jwk: dict[str, Any] | None = None
 
 
-class OneCredential(Answer):
+class OneCredential(ResponseModel):
     """A live credential. Device logins and A2A push tokens expire; a login has a `host`."""
 
     credential_id: str
     type: Literal["client_secret", "public_jwk", "device", "a2a_push"]
-    created_at: WireInstant
-    expires_at: WireInstant | None
+    created_at: TimestampText
+    expires_at: TimestampText | None
     host: str | None
     public_jwk: dict[str, str] | None
     description: str | None = Field(
@@ -60,27 +60,27 @@ class OneCredential(Answer):
 
 
 class NewCredential(OneCredential):
-    """The credential. `client_secret` is there for a secret, this once."""
+    """The new credential. A `client_secret` is returned only once."""
 
     client_id: str
     client_secret: str | None = None
 
 
-class Credentials(Answer):
-    """A page of the good ones, oldest first."""
+class Credentials(ResponseModel):
+    """A page of live credentials, oldest first."""
 
     credentials: list[OneCredential]
     next_page_token: str | None
 
 
-class RevokedCredential(Answer):
-    """It proves nothing any more."""
+class RevokedCredential(ResponseModel):
+    """The revoked credential, which can no longer be used to authenticate."""
 
     credential_id: str
-    revoked_at: WireInstant
+    revoked_at: TimestampText
 
 
-_SECRET: dict[str, Any] = {
+_SECRET_EXAMPLE: dict[str, Any] = {
     "credential_id": schemas.KEY_ID,
     "type": "client_secret",
     "created_at": schemas.CREATED_AT,
@@ -88,148 +88,163 @@ _SECRET: dict[str, Any] = {
     "host": None,
     "public_jwk": None,
 }
-_KEY: dict[str, Any] = {**_SECRET, "type": "public_jwk", "public_jwk": _JWK}
+_KEY_EXAMPLE: dict[str, Any] = {**_SECRET_EXAMPLE, "type": "public_jwk", "public_jwk": _JWK_EXAMPLE}
 
 
-def _route(endpoint: Endpoint, rule: str, name: str, handler: Handler) -> None:
-    """Under a name of its own, which is the operation's in the document."""
+def _register_route(endpoint: Endpoint, rule: str, name: str, handler: Handler) -> None:
+    """Register a handler under `name`, which becomes its OpenAPI operation ID."""
     handler.__name__ = name
     endpoint.route(admin, rule, changes=Affects.AGENTS)(handler)
 
 
-def _routes(kind: PrincipalKind, below: str, an: str, client_id: str) -> None:
-    """Those of agents, or of services."""
-    named = f"{kind}_id"
+def _register_routes(kind: PrincipalKind, prefix: str, noun: str, client_id: str) -> None:
+    """Register the credential routes for agents or for services.
 
-    def list_all(session: Session, call: Call) -> Reply:
-        asked: ListQuery = call.query
+    Args:
+        kind: The kind of client.
+        prefix: The URL rule of one client.
+        noun: The kind with its article, such as "an agent", for the OpenAPI summaries.
+        client_id: The ID to use in the OpenAPI examples.
+    """
+    id_parameter = f"{kind}_id"
+
+    def list_page(session: Session, call: ApiRequest) -> ApiResponse:
+        query: ListQuery = call.query
         page = list_credentials(
             session,
-            administrator(call),
+            current_admin(call),
             kind,
-            call.path[named],
-            limit=asked.limit,
-            token=asked.page_token,
+            call.path[id_parameter],
+            limit=query.limit,
+            token=query.page_token,
         )
-        listed = list(map(_shown, page.credentials))
-        return Reply({"credentials": listed, "next_page_token": page.next_page_token})
+        credentials = list(map(_serialize_credential, page.credentials))
+        return ApiResponse({"credentials": credentials, "next_page_token": page.next_page_token})
 
-    def make(session: Session, call: Call) -> Reply:
-        return _make(session, call, kind, call.path[named])
+    def create(session: Session, call: ApiRequest) -> ApiResponse:
+        return _create_credential(session, call, kind, call.path[id_parameter])
 
-    def revoke(session: Session, call: Call) -> Reply:
+    def revoke(session: Session, call: ApiRequest) -> ApiResponse:
         credential_id = call.path["credential_id"]
         revoked_at = revoke_credential(
-            session, administrator(call), kind, call.path[named], credential_id
+            session, current_admin(call), kind, call.path[id_parameter], credential_id
         )
-        return Reply({"credential_id": credential_id, "revoked_at": instant(revoked_at)})
+        return ApiResponse(
+            {"credential_id": credential_id, "revoked_at": format_timestamp(revoked_at)}
+        )
 
-    _route(
+    _register_route(
         Endpoint(
             method="GET",
-            access=having(Right.AGENTS_READ),
+            access=any_permission(Permission.AGENTS_READ),
             tag=TAG,
-            summary=f"List {an}'s credentials",
+            summary=f"List {noun}'s credentials",
             description="Returns the live credentials, oldest first, including device logins and A2A "
             "push tokens. No response contains a secret.",
             query=ListQuery,
-            answer=Credentials,
-            answer_examples={"two": {"credentials": [_SECRET, _KEY], "next_page_token": None}},
+            response=Credentials,
+            response_examples={
+                "two": {"credentials": [_SECRET_EXAMPLE, _KEY_EXAMPLE], "next_page_token": None}
+            },
             problems=(PageTokenInvalid,),
         ),
-        f"{below}/credentials",
+        f"{prefix}/credentials",
         f"list_{kind}_credentials",
-        list_all,
+        list_page,
     )
-    _route(
+    _register_route(
         Endpoint(
             method="POST",
-            access=having(Right.CREDENTIALS_WRITE),
+            access=any_permission(Permission.CREDENTIALS_WRITE),
             tag=TAG,
-            summary=f"Make {an} a credential",
+            summary=f"Make {noun} a credential",
             description="With `client_secret` a secret is made; two may be live, so that one can be rotated: "
             "make the second, have it used, revoke the first. With `public_jwk` (Ed25519, P-256, or RSA of "
             "at least 2048 bits) a key of its own is registered for `private_key_jwt`; "
-            f"{MOST_PUBLIC_KEYS} may be live. Whoever makes a credential may be whom it is for, so it takes "
+            f"{MAX_PUBLIC_KEYS} may be live. Whoever makes a credential may be whom it is for, so it takes "
             "what giving that one's scopes takes, but for those that the token holds itself: every `tenant:` "
             "scope of it, and for the rest `tenant:grants:write`. An Idempotency-Key is taken with "
             "`public_jwk` only: a secret is not kept.",
             body=CredentialBody,
             examples={
                 "a secret": {"type": "client_secret"},
-                "a key of its own": {"type": "public_jwk", "public_jwk": _JWK},
+                "a key of its own": {"type": "public_jwk", "public_jwk": _JWK_EXAMPLE},
             },
-            answer=NewCredential,
-            answer_examples={
+            response=NewCredential,
+            response_examples={
                 "a secret": {
-                    **_SECRET,
+                    **_SECRET_EXAMPLE,
                     "client_id": client_id,
                     "client_secret": "rst_h3Zk8Wm1Qx5vT9bN2cR7yLp4Ds6Ff0Gj-aEiOuKqVMs",
                 },
-                "a key": {**_KEY, "client_id": client_id},
+                "a key": {**_KEY_EXAMPLE, "client_id": client_id},
             },
             status=201,
             problems=(TooManyKeys, IdempotencyKeyReused, IdempotencyInFlight),
-            creates=True,
+            idempotent=True,
         ),
-        f"{below}/credentials",
+        f"{prefix}/credentials",
         f"make_{kind}_credential",
-        make,
+        create,
     )
-    _route(
+    _register_route(
         Endpoint(
             method="DELETE",
-            access=having(Right.CREDENTIALS_WRITE),
+            access=any_permission(Permission.CREDENTIALS_WRITE),
             tag=TAG,
-            summary=f"Revoke {an}'s credential",
+            summary=f"Revoke {noun}'s credential",
             description="Its access tokens, signing keys, A2A push tokens and device login end with it, "
             "within a second on every server. Revoking it again answers the same.",
-            answer=RevokedCredential,
-            answer_examples={
+            response=RevokedCredential,
+            response_examples={
                 "revoked": {"credential_id": schemas.KEY_ID, "revoked_at": schemas.LATER}
             },
         ),
-        f"{below}/credentials/<credential_id>",
+        f"{prefix}/credentials/<credential_id>",
         f"revoke_{kind}_credential",
         revoke,
     )
 
 
-def _make(session: Session, call: Call, kind: PrincipalKind, public_id: str) -> Reply:
+def _create_credential(
+    session: Session, call: ApiRequest, kind: PrincipalKind, public_id: str
+) -> ApiResponse:
     body: CredentialBody = call.body
-    who = administrator(call)
+    caller = current_admin(call)
     if body.type == "client_secret":
-        refuse_key(call)
+        reject_idempotency_key(call)
         if body.public_jwk is not None:
             raise ValidationFailed.at("/public_jwk", "goes with type public_jwk only")
-        made = add_secret(session, who, kind, public_id)
-        told = {"client_id": public_id, "client_secret": made.secret}
-        return Reply({**_shown(made), **told}, 201)
+        credential = add_secret(session, caller, kind, public_id)
+        secret_fields = {"client_id": public_id, "client_secret": credential.secret}
+        return ApiResponse({**_serialize_credential(credential), **secret_fields}, 201)
     jwk = body.public_jwk
     if jwk is None:
         raise ValidationFailed.at("/public_jwk", "is required with type public_jwk")
-    return once(
+    return idempotent(
         session,
         call,
-        lambda: add_key(session, who, kind, public_id, public_jwk=jwk).public_id,
-        render=lambda made: {
-            **_shown(read_credential(session, who, kind, public_id, made)),
+        lambda: add_key(session, caller, kind, public_id, public_jwk=jwk).public_id,
+        render=lambda credential_id: {
+            **_serialize_credential(
+                read_credential(session, caller, kind, public_id, credential_id)
+            ),
             "client_id": public_id,
         },
     )
 
 
-def _shown(credential: Credential) -> dict[str, Any]:
+def _serialize_credential(credential: Credential) -> dict[str, Any]:
     return {
         "credential_id": credential.public_id,
         "type": credential.kind,
-        "created_at": instant(credential.created_at),
-        "expires_at": instant(credential.expires_at),
+        "created_at": format_timestamp(credential.created_at),
+        "expires_at": format_timestamp(credential.expires_at),
         "host": credential.host,
         "public_jwk": credential.public_jwk,
         **({"description": credential.description} if credential.description else {}),
     }
 
 
-_routes(PrincipalKind.AGENT, "/agents/<agent_id>", "an agent", schemas.AGENT_ID)
-_routes(PrincipalKind.SERVICE, "/services/<service_id>", "a service", schemas.SERVICE_ID)
+_register_routes(PrincipalKind.AGENT, "/agents/<agent_id>", "an agent", schemas.AGENT_ID)
+_register_routes(PrincipalKind.SERVICE, "/services/<service_id>", "a service", schemas.SERVICE_ID)

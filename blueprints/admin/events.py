@@ -1,4 +1,4 @@
-"""Administration of single events."""
+"""The endpoint that republishes an expired event."""
 
 from __future__ import annotations
 
@@ -6,26 +6,26 @@ from dataclasses import asdict
 
 from pydantic import Field
 
-from blueprints.admin.blueprint import admin, administrator, having
+from blueprints.admin.blueprint import admin, any_permission, current_admin
 from blueprints.admin.jobs import TAG
 from blueprints.api import schemas
-from blueprints.api.call import Affects, Call, Reply
-from blueprints.api.endpoint import Endpoint, once
-from blueprints.api.fields import Answer, Body, Reason
+from blueprints.api.call import Affects, ApiRequest, ApiResponse
+from blueprints.api.endpoint import Endpoint, idempotent
+from blueprints.api.fields import Reason, RequestModel, ResponseModel
 from restante.errors import IdempotencyInFlight, IdempotencyKeyReused, RepublishRefused
-from restante.permissions.roles import Right
+from restante.permissions.roles import Permission
 from restante.quarantine.republish import republish
 from restante.storage.ids import Prefix, decode_id
 from restante.storage.transaction import Session
 
 
-class RepublishBody(Body):
-    """Why the event is published again."""
+class RepublishBody(RequestModel):
+    """The reason for publishing the event again."""
 
     reason: Reason
 
 
-class RepublishedEvent(Answer):
+class RepublishedEvent(ResponseModel):
     """The new event."""
 
     event_id: str
@@ -35,7 +35,7 @@ class RepublishedEvent(Answer):
 
 @Endpoint(
     method="POST",
-    access=having(Right.EVENTS_REDRIVE),
+    access=any_permission(Permission.EVENTS_REDRIVE),
     tag=TAG,
     summary="Republish an event that expired through retention",
     description="Publishes a new event with the same recipient, type and payload. Its `corrects` names "
@@ -43,8 +43,8 @@ class RepublishedEvent(Answer):
     "`expires_at` is kept if it is still in the future. Otherwise, the new event has no deadline.",
     body=RepublishBody,
     examples={"plain": {"reason": "The agent is back after six weeks."}},
-    answer=RepublishedEvent,
-    answer_examples={
+    response=RepublishedEvent,
+    response_examples={
         "republished": {
             "event_id": schemas.OTHER_EVENT_ID,
             "recipient_id": schemas.AGENT_ID,
@@ -53,14 +53,14 @@ class RepublishedEvent(Answer):
     },
     status=201,
     problems=(RepublishRefused, IdempotencyKeyReused, IdempotencyInFlight),
-    creates=True,
+    idempotent=True,
 ).route(admin, "/events/<event_id>/republish", changes=Affects.EVENTS)
-def republish_event(session: Session, call: Call) -> Reply:
+def republish_event(session: Session, call: ApiRequest) -> ApiResponse:
     """Republish an event."""
     event_id = decode_id(Prefix.EVENT, call.path["event_id"])
-    return once(
+    return idempotent(
         session,
         call,
-        lambda: asdict(republish(session, administrator(call), event_id, reason=call.body.reason)),
-        render=lambda made: made,
+        lambda: asdict(republish(session, current_admin(call), event_id, reason=call.body.reason)),
+        render=lambda content: content,
     )

@@ -1,4 +1,7 @@
-"""What is done to many quarantined events: how far it is, and its end."""
+"""Endpoints to read and cancel bulk jobs on quarantined events.
+
+The endpoints that start these jobs are in `blueprints.admin.quarantine`.
+"""
 
 from __future__ import annotations
 
@@ -7,31 +10,31 @@ from typing import Any, Literal
 
 from pydantic import Field
 
-from blueprints.admin.blueprint import admin, administrator, having
+from blueprints.admin.blueprint import admin, any_permission, current_admin
 from blueprints.api import schemas
-from blueprints.api.call import Affects, Call, Reply
+from blueprints.api.call import Affects, ApiRequest, ApiResponse
 from blueprints.api.endpoint import Endpoint
-from blueprints.api.fields import Answer, NoBody
-from blueprints.api.schemas import WireInstant
-from restante.inbox.envelope import instant
-from restante.permissions.roles import Right
+from blueprints.api.fields import NoBody, ResponseModel
+from blueprints.api.schemas import TimestampText
+from restante.inbox.envelope import format_timestamp
+from restante.permissions.roles import Permission
 from restante.quarantine import jobs
-from restante.quarantine.amend import Fit
+from restante.quarantine.amend import PatchPreview
 from restante.storage.ids import Prefix, decode_id, encode_id
 from restante.storage.transaction import Session
 
 TAG = "Quarantine"
 
 
-class Actor(Answer):
-    """Who wanted it."""
+class Actor(ResponseModel):
+    """The actor that started the job."""
 
     kind: str
     id: str | None
 
 
-class PatchFit(Answer):
-    """What a merge patch would make of the first payloads."""
+class PatchFit(ResponseModel):
+    """A preview of a merge patch's effect on the first payloads."""
 
     looked_at: int
     fits: int
@@ -41,8 +44,8 @@ class PatchFit(Answer):
     first_event_id: str | None = Field(description="One that it fits.")
 
 
-class Job(Answer):
-    """A job, or a dry run of one, which has no id. Counts are of events."""
+class Job(ResponseModel):
+    """A bulk job, or a dry run, which has no ID. All counts are numbers of events."""
 
     job_id: str | None
     action: Literal["redrive", "discard", "amend"]
@@ -85,11 +88,11 @@ class Job(Answer):
         "completed within ten minutes."
     )
     actor: Actor | None
-    created_at: WireInstant | None
-    finished_at: WireInstant | None
+    created_at: TimestampText | None
+    finished_at: TimestampText | None
 
 
-JOB: dict[str, Any] = {
+JOB_EXAMPLE: dict[str, Any] = {
     "job_id": "job_0198c5b27c3d7e408f1a2b3c4d5e6f71",
     "action": "redrive",
     "state": "running",
@@ -112,8 +115,8 @@ JOB: dict[str, Any] = {
     "created_at": schemas.CREATED_AT,
     "finished_at": None,
 }
-DRY_RUN = {
-    **JOB,
+DRY_RUN_EXAMPLE = {
+    **JOB_EXAMPLE,
     "job_id": None,
     "state": "dry_run",
     "removed": 0,
@@ -121,8 +124,8 @@ DRY_RUN = {
     "actor": None,
     "created_at": None,
 }
-PATCH_DRY_RUN = {
-    **DRY_RUN,
+PATCH_DRY_RUN_EXAMPLE = {
+    **DRY_RUN_EXAMPLE,
     "action": "amend",
     "assigned": 0,
     "patch_fit": {
@@ -136,8 +139,8 @@ PATCH_DRY_RUN = {
 }
 
 
-def shown_job(job: jobs.Job) -> dict[str, Any]:
-    """As JSON has it."""
+def serialize_job(job: jobs.TriageJob) -> dict[str, Any]:
+    """Serialize a job or a dry run."""
     return {
         "job_id": None if job.job_id is None else encode_id(Prefix.JOB, job.job_id),
         "action": job.action,
@@ -153,55 +156,61 @@ def shown_job(job: jobs.Job) -> dict[str, Any]:
         "done": job.done,
         "skipped": job.skipped,
         "unpatched": job.unpatched,
-        "patch_fit": None if job.fit is None else _shown_fit(job.fit),
+        "patch_fit": None if job.fit is None else _serialize_patch_fit(job.fit),
         "canary": job.canary,
         "canary_event_id": job.canary_event_id,
         "stopped_because": job.stop_reason,
         "actor": job.actor_kind and {"kind": job.actor_kind, "id": job.actor_id},
-        "created_at": instant(job.created_at),
-        "finished_at": instant(job.finished_at),
+        "created_at": format_timestamp(job.created_at),
+        "finished_at": format_timestamp(job.finished_at),
     }
 
 
-def _shown_fit(fit: Fit) -> dict[str, Any]:
-    told = asdict(fit)
-    first = told.pop("first")
-    del told["left_out"]
-    return {**told, "first_event_id": first and encode_id(Prefix.EVENT, first)}
+def _serialize_patch_fit(fit: PatchPreview) -> dict[str, Any]:
+    fields = asdict(fit)
+    first_event_id = fields.pop("first")
+    del fields["left_out"]
+    return {**fields, "first_event_id": first_event_id and encode_id(Prefix.EVENT, first_event_id)}
 
 
 @Endpoint(
     method="GET",
-    access=having(Right.QUARANTINE_READ, Right.EVENTS_REDRIVE, Right.EVENTS_DISCARD),
+    access=any_permission(
+        Permission.QUARANTINE_READ, Permission.EVENTS_REDRIVE, Permission.EVENTS_DISCARD
+    ),
     tag=TAG,
     summary="Read a job",
     description="How far it is. It is kept for 30 days after its end.",
-    answer=Job,
-    answer_examples={"running": JOB},
+    response=Job,
+    response_examples={"running": JOB_EXAMPLE},
 ).route(admin, "/jobs/<job_id>")
-def read_job(session: Session, call: Call) -> Reply:
-    """One."""
-    return Reply(shown_job(jobs.read(session, administrator(call), _id(call))))
+def read_job(session: Session, call: ApiRequest) -> ApiResponse:
+    """Return a job's progress."""
+    return ApiResponse(
+        serialize_job(jobs.read_job(session, current_admin(call), _parse_job_id(call)))
+    )
 
 
 @Endpoint(
     method="POST",
-    access=having(Right.EVENTS_REDRIVE, Right.EVENTS_DISCARD),
+    access=any_permission(Permission.EVENTS_REDRIVE, Permission.EVENTS_DISCARD),
     tag=TAG,
     summary="Cancel a job",
     description="No further event of it goes; what is done stays. Of a job that has ended nothing changes.",
     body=NoBody,
     body_optional=True,
     examples={"plain": {}},
-    answer=Job,
-    answer_examples={
-        "cancelled": {**JOB, "state": "cancelled", "finished_at": schemas.LATER},
+    response=Job,
+    response_examples={
+        "cancelled": {**JOB_EXAMPLE, "state": "cancelled", "finished_at": schemas.LATER},
     },
 ).route(admin, "/jobs/<job_id>/cancel", changes=Affects.QUARANTINE)
-def cancel_job(session: Session, call: Call) -> Reply:
-    """No more of it."""
-    return Reply(shown_job(jobs.cancel(session, administrator(call), _id(call))))
+def cancel_job(session: Session, call: ApiRequest) -> ApiResponse:
+    """Stop a job. Events that it has already processed stay as they are."""
+    return ApiResponse(
+        serialize_job(jobs.cancel_job(session, current_admin(call), _parse_job_id(call)))
+    )
 
 
-def _id(call: Call) -> bytes | None:
+def _parse_job_id(call: ApiRequest) -> bytes | None:
     return decode_id(Prefix.JOB, call.path["job_id"])

@@ -1,4 +1,4 @@
-"""The projects of the tenant."""
+"""Endpoints to create, list and update a tenant's projects."""
 
 from __future__ import annotations
 
@@ -6,13 +6,20 @@ from typing import Annotated, Any, Literal
 
 from pydantic import BeforeValidator, Field
 
-from blueprints.admin.blueprint import admin, administrator, having
-from blueprints.api.call import Call, Reply
-from blueprints.api.endpoint import Endpoint, once
-from blueprints.api.fields import Answer, Body, IdText, ListQuery, Slug, integral
-from blueprints.api.schemas import WireInstant
+from blueprints.admin.blueprint import admin, any_permission, current_admin
+from blueprints.api.call import ApiRequest, ApiResponse
+from blueprints.api.endpoint import Endpoint, idempotent
+from blueprints.api.fields import (
+    IdText,
+    ListQuery,
+    RequestModel,
+    ResponseModel,
+    Slug,
+    coerce_whole_float,
+)
+from blueprints.api.schemas import TimestampText
 from restante.accounts.projects import (
-    MOST_UNREAD_SECONDS,
+    MAX_UNREAD_SECONDS,
     OPERATORS,
     ProjectSettings,
     add_project,
@@ -26,31 +33,32 @@ from restante.errors import (
     PageTokenInvalid,
     RecipientRefused,
 )
-from restante.inbox.envelope import instant
-from restante.permissions.roles import Right
+from restante.inbox.envelope import format_timestamp
+from restante.permissions.roles import Permission
 from restante.storage.transaction import Session
 
 TAG = "Administration"
 _OnQuarantine = Literal["skip", "hold"]
 
 
-class ProjectBody(Body):
-    """How it is called, for good: scopes are written for it."""
+class ProjectBody(RequestModel):
+    """The new project's slug. It cannot be changed later, because scopes refer to it."""
 
     slug: Slug
 
 
-class ProjectChange(Body):
-    """Those named are set, the others stay. `unread_after_seconds` that is null: for however long."""
+class ProjectChange(RequestModel):
+    """Changes to a project. Omitted fields are unchanged. A null `unread_after_seconds` ends escalation."""
 
     on_quarantine: _OnQuarantine = "skip"
     unread_after_seconds: (
-        Annotated[int, Field(ge=1, le=MOST_UNREAD_SECONDS), BeforeValidator(integral)] | None
+        Annotated[int, Field(ge=1, le=MAX_UNREAD_SECONDS), BeforeValidator(coerce_whole_float)]
+        | None
     ) = None
     unread_escalate_to: IdText = OPERATORS
 
 
-class Project(Answer):
+class Project(ResponseModel):
     """A project of the tenant."""
 
     project_id: str
@@ -58,17 +66,17 @@ class Project(Answer):
     on_quarantine: _OnQuarantine
     unread_after_seconds: int | None
     unread_escalate_to: str
-    created_at: WireInstant
+    created_at: TimestampText
 
 
-class Projects(Answer):
-    """A page of projects, by slug."""
+class Projects(ResponseModel):
+    """A page of projects, sorted by slug."""
 
     projects: list[Project]
     next_page_token: str | None
 
 
-PROJECT: dict[str, Any] = {
+PROJECT_EXAMPLE: dict[str, Any] = {
     "project_id": "prj_0198c5a1f3dc7a19a1b3c5d7e9f01235",
     "slug": "main",
     "on_quarantine": "skip",
@@ -80,53 +88,56 @@ PROJECT: dict[str, Any] = {
 
 @Endpoint(
     method="POST",
-    access=having(Right.AGENTS_WRITE),
+    access=any_permission(Permission.AGENTS_WRITE),
     tag=TAG,
     summary="Create a project",
     description="Its slug stays; scopes are written for it. What is granted for `*` covers it from now on, "
     "in tokens that are issued from now on. A slug that the tenant has is 422.",
     body=ProjectBody,
     examples={"plain": {"slug": "main"}},
-    answer=Project,
-    answer_examples={"made": PROJECT},
+    response=Project,
+    response_examples={"made": PROJECT_EXAMPLE},
     status=201,
     problems=(IdempotencyKeyReused, IdempotencyInFlight),
-    creates=True,
+    idempotent=True,
 ).route(admin, "/projects")
-def create_project(session: Session, call: Call) -> Reply:
-    """A new one."""
-    who = administrator(call)
-    return once(
+def create_project(session: Session, call: ApiRequest) -> ApiResponse:
+    """Create a project."""
+    caller = current_admin(call)
+    return idempotent(
         session,
         call,
-        lambda: add_project(session, who, call.body.slug).slug,
-        render=lambda slug: shown(read_project(session, who, slug)),
+        lambda: add_project(session, caller, call.body.slug).slug,
+        render=lambda slug: _serialize_project(read_project(session, caller, slug)),
     )
 
 
 @Endpoint(
     method="GET",
-    access=having(Right.AGENTS_READ),
+    access=any_permission(Permission.AGENTS_READ),
     tag=TAG,
     summary="List projects",
     description="The projects of the tenant, by slug.",
     query=ListQuery,
-    answer=Projects,
-    answer_examples={"one": {"projects": [PROJECT], "next_page_token": None}},
+    response=Projects,
+    response_examples={"one": {"projects": [PROJECT_EXAMPLE], "next_page_token": None}},
     problems=(PageTokenInvalid,),
 ).route(admin, "/projects")
-def list_all_projects(session: Session, call: Call) -> Reply:
-    """A page of them."""
-    asked: ListQuery = call.query
-    page = list_projects(session, administrator(call), limit=asked.limit, token=asked.page_token)
-    return Reply(
-        {"projects": list(map(shown, page.projects)), "next_page_token": page.next_page_token}
+def list_all_projects(session: Session, call: ApiRequest) -> ApiResponse:
+    """Return a page of the tenant's projects."""
+    query: ListQuery = call.query
+    page = list_projects(session, current_admin(call), limit=query.limit, token=query.page_token)
+    return ApiResponse(
+        {
+            "projects": list(map(_serialize_project, page.projects)),
+            "next_page_token": page.next_page_token,
+        }
     )
 
 
 @Endpoint(
     method="PATCH",
-    access=having(Right.AGENTS_WRITE),
+    access=any_permission(Permission.AGENTS_WRITE),
     tag=TAG,
     summary="Change a project",
     description="`on_quarantine` says what an event that goes into quarantine from now on does to those that "
@@ -146,25 +157,24 @@ def list_all_projects(session: Session, call: Call) -> Reply:
         },
         "no more": {"unread_after_seconds": None},
     },
-    answer=Project,
-    answer_examples={"changed": {**PROJECT, "on_quarantine": "hold"}},
+    response=Project,
+    response_examples={"changed": {**PROJECT_EXAMPLE, "on_quarantine": "hold"}},
     problems=(RecipientRefused,),
 ).route(admin, "/projects/<slug>")
-def change_one_project(session: Session, call: Call) -> Reply:
-    """Set it."""
+def change_one_project(session: Session, call: ApiRequest) -> ApiResponse:
+    """Update a project's quarantine and escalation settings."""
     body: ProjectChange = call.body
     changes = {name: getattr(body, name) for name in body.model_fields_set}
-    changed = change_project(session, administrator(call), call.path["slug"], changes)
-    return Reply(shown(changed))
+    project = change_project(session, current_admin(call), call.path["slug"], changes)
+    return ApiResponse(_serialize_project(project))
 
 
-def shown(project: ProjectSettings) -> dict[str, Any]:
-    """As it is answered."""
+def _serialize_project(project: ProjectSettings) -> dict[str, Any]:
     return {
         "project_id": project.public_id,
         "slug": project.slug,
         "on_quarantine": project.on_quarantine,
         "unread_after_seconds": project.unread_after_seconds,
         "unread_escalate_to": project.unread_escalate_to,
-        "created_at": instant(project.created_at),
+        "created_at": format_timestamp(project.created_at),
     }

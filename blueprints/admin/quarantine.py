@@ -1,4 +1,8 @@
-"""Quarantine: what lies there, event by event and by kinds of failure."""
+"""Endpoints for quarantine (the dead-letter queue).
+
+Administrators list quarantined events, grouped by kind of failure, and then redrive, amend or
+discard them in bulk. Each bulk action runs as a job; see `blueprints.admin.jobs`.
+"""
 
 from __future__ import annotations
 
@@ -8,25 +12,32 @@ from orjson import Fragment
 from pydantic import BaseModel, BeforeValidator, Field, model_validator
 from pydantic_core import PydanticCustomError
 
-from blueprints.admin.blueprint import admin, administrator, having
-from blueprints.admin.jobs import DRY_RUN, JOB, PATCH_DRY_RUN, TAG, Job, shown_job
+from blueprints.admin.blueprint import admin, any_permission, current_admin
+from blueprints.admin.jobs import (
+    DRY_RUN_EXAMPLE,
+    JOB_EXAMPLE,
+    PATCH_DRY_RUN_EXAMPLE,
+    TAG,
+    Job,
+    serialize_job,
+)
 from blueprints.api import schemas
 from blueprints.api.body_limits import BodyLimit
-from blueprints.api.call import Affects, Call, Reply
-from blueprints.api.endpoint import Endpoint, once
+from blueprints.api.call import Affects, ApiRequest, ApiResponse
+from blueprints.api.endpoint import Endpoint, idempotent
 from blueprints.api.fields import (
-    Answer,
-    Body,
     IdText,
-    Instant,
     ListQuery,
     Payload,
     Reason,
+    RequestModel,
+    ResponseModel,
     Slug,
-    widened,
+    Timestamp,
+    coerce_to_float,
 )
-from blueprints.api.parsing import RAW
-from blueprints.api.schemas import Event, LastError, WireInstant
+from blueprints.api.parsing import RAW_FIELDS
+from blueprints.api.schemas import Event, LastError, TimestampText
 from restante.errors import (
     IdempotencyInFlight,
     IdempotencyKeyReused,
@@ -34,26 +45,26 @@ from restante.errors import (
     PayloadTooLarge,
     ValidationFailed,
 )
-from restante.inbox.envelope import instant
+from restante.inbox.envelope import format_timestamp
 from restante.permissions.principal import Principal
-from restante.permissions.roles import Right
+from restante.permissions.roles import Permission
 from restante.quarantine import jobs
-from restante.quarantine.amend import named_twice
-from restante.quarantine.causes import Group, list_groups
-from restante.quarantine.jobs import Action, Order
-from restante.quarantine.listing import COUNTED, list_quarantined
-from restante.quarantine.selection import Filter
+from restante.quarantine.amend import find_duplicate_key
+from restante.quarantine.causes import FailureCause, list_groups
+from restante.quarantine.jobs import TriageAction, TriageRequest
+from restante.quarantine.listing import COUNT_CAP, list_quarantined
+from restante.quarantine.selection import FailureFilter
 from restante.storage.ids import Prefix, decode_id, encode_id
 from restante.storage.transaction import Session
-from restante_server.extensions import house
+from restante_server.extensions import app_state
 
-# MERGED blueprints/admin/quarantine
+MAX_EVENT_IDS = 10_000
+UNKNOWN_ID = bytes(16)
+"""An ID that matches no agent and no project."""
 
-NOTHING = bytes(16)
 
-
-class Narrowing(BaseModel):
-    """What is meant of a quarantine; all that is given holds."""
+class QuarantineFilterFields(BaseModel):
+    """The filter fields that a query and a body share. An event must match all that are given."""
 
     failure_signature: Annotated[str, Field(pattern=r"^[0-9a-f]{32}$")] | None = None
     recipient_id: IdText | None = None
@@ -64,19 +75,19 @@ class Narrowing(BaseModel):
     quarantine_reason: Annotated[str, Field(max_length=32)] | None = Field(
         None, description="`attempts_exhausted`, `release_loop` or `rejected`."
     )
-    since: Instant | None = Field(None, description="Quarantined then or later.")
-    until: Instant | None = Field(None, description="Quarantined before then.")
+    since: Timestamp | None = Field(None, description="Quarantined then or later.")
+    until: Timestamp | None = Field(None, description="Quarantined before then.")
 
-    def filter(self, principal: Principal) -> Filter:
-        """For the engine. What is not there has nothing in quarantine."""
+    def to_filter(self, principal: Principal) -> FailureFilter:
+        """Convert the fields to a filter. An unknown project or recipient matches no events."""
         project_id = None
         if self.project is not None:
             project = principal.projects.get(self.project)
-            project_id = NOTHING if project is None else project.id
+            project_id = UNKNOWN_ID if project is None else project.id
         recipient_id = None
         if self.recipient_id is not None:
-            recipient_id = decode_id(Prefix.AGENT, self.recipient_id) or NOTHING
-        return Filter(
+            recipient_id = decode_id(Prefix.AGENT, self.recipient_id) or UNKNOWN_ID
+        return FailureFilter(
             failure_signature=self.failure_signature,
             recipient_id=recipient_id,
             project_id=project_id,
@@ -87,35 +98,35 @@ class Narrowing(BaseModel):
         )
 
 
-class QuarantineQuery(Narrowing, ListQuery):
-    """Which events; all that is given holds."""
+class QuarantineQuery(QuarantineFilterFields, ListQuery):
+    """The query parameters that select a page of quarantined events."""
 
 
 class QuarantinedEvent(Event):
-    """A quarantined event with its payload, whose it is and how it failed."""
+    """A quarantined event with its payload, recipient and last error."""
 
     recipient_id: str
-    quarantined_at: WireInstant
+    quarantined_at: TimestampText
     last_error: LastError
     failure_signature: str
 
 
-class FailureGroup(Answer):
-    """Events that failed alike: same type, code and message, but for numbers and quoted values."""
+class FailureGroup(ResponseModel):
+    """Events that failed with the same type, code and message, ignoring numbers and quoted values."""
 
     failure_signature: str
     count: int
     capped: bool = Field(description="There are more than the 10,000 counted.")
-    first_quarantined_at: WireInstant
-    last_quarantined_at: WireInstant
+    first_quarantined_at: TimestampText
+    last_quarantined_at: TimestampText
     type: str
     code: str
     message: str = Field(description="Of the latest.")
     sample_event_id: str
 
 
-class Quarantine(Answer):
-    """A page of events, the latest in quarantine first, and with the first page the kinds of failure."""
+class Quarantine(ResponseModel):
+    """A page of events, most recently quarantined first. The first page also has the failure groups."""
 
     events: list[QuarantinedEvent]
     groups: list[FailureGroup] = Field(
@@ -124,7 +135,7 @@ class Quarantine(Answer):
     next_page_token: str | None
 
 
-GROUP: dict[str, Any] = {
+GROUP_EXAMPLE: dict[str, Any] = {
     "failure_signature": "5f0c6b1f2f6a4a0f9d1d7a3c4b5e6f70",
     "count": 4771,
     "capped": False,
@@ -135,7 +146,7 @@ GROUP: dict[str, Any] = {
     "message": 'missing field "currency"',
     "sample_event_id": schemas.EVENT_ID,
 }
-QUARANTINED: dict[str, Any] = {
+QUARANTINED_EXAMPLE: dict[str, Any] = {
     **schemas.EVENT,
     "status": "quarantined",
     "attempts": 5,
@@ -149,47 +160,51 @@ QUARANTINED: dict[str, Any] = {
         "attempt": 5,
         "quarantine_reason": "attempts_exhausted",
     },
-    "failure_signature": GROUP["failure_signature"],
+    "failure_signature": GROUP_EXAMPLE["failure_signature"],
 }
 
 
 @Endpoint(
     method="GET",
-    access=having(Right.QUARANTINE_READ),
+    access=any_permission(Permission.QUARANTINE_READ),
     tag=TAG,
     summary="List quarantined events",
     description="Of the whole tenant, with their payloads; and which kinds of failure there are.",
     query=QuarantineQuery,
-    answer=Quarantine,
-    answer_examples={
-        "one": {"events": [QUARANTINED], "groups": [GROUP], "next_page_token": None},
+    response=Quarantine,
+    response_examples={
+        "one": {
+            "events": [QUARANTINED_EXAMPLE],
+            "groups": [GROUP_EXAMPLE],
+            "next_page_token": None,
+        },
     },
     problems=(PageTokenInvalid,),
 ).route(admin, "/quarantine")
-def read_quarantine(session: Session, call: Call) -> Reply:
-    """A page of it."""
-    asked: QuarantineQuery = call.query
-    who, chosen = administrator(call), asked.filter(call.principal)
-    events, token = list_quarantined(
-        session, who, chosen, limit=asked.limit, token=asked.page_token
+def read_quarantine(session: Session, call: ApiRequest) -> ApiResponse:
+    """Return a page of quarantined events, with the failure groups on the first page."""
+    query: QuarantineQuery = call.query
+    caller, event_filter = current_admin(call), query.to_filter(call.principal)
+    events, next_page_token = list_quarantined(
+        session, caller, event_filter, limit=query.limit, token=query.page_token
     )
-    groups = [] if asked.page_token is not None else list_groups(session, who, chosen)
-    return Reply(
+    groups = [] if query.page_token is not None else list_groups(session, caller, event_filter)
+    return ApiResponse(
         {
             "events": list(map(Fragment, events)),
-            "groups": list(map(_shown_group, groups)),
-            "next_page_token": token,
+            "groups": list(map(_serialize_group, groups)),
+            "next_page_token": next_page_token,
         }
     )
 
 
-def _shown_group(group: Group) -> dict[str, Any]:
+def _serialize_group(group: FailureCause) -> dict[str, Any]:
     return {
         "failure_signature": group.failure_signature,
-        "count": min(group.count, COUNTED),
+        "count": min(group.count, COUNT_CAP),
         "capped": group.capped,
-        "first_quarantined_at": instant(group.first_at),
-        "last_quarantined_at": instant(group.last_at),
+        "first_quarantined_at": format_timestamp(group.first_at),
+        "last_quarantined_at": format_timestamp(group.last_at),
         "type": group.type,
         "code": group.code,
         "message": group.message,
@@ -197,27 +212,21 @@ def _shown_group(group: Group) -> dict[str, Any]:
     }
 
 
-# MERGED blueprints/admin/triage
-# What is done to many quarantined events at once: redrive, amend, discard.
-
-MOST_IDS = 10_000
+class FilterBody(QuarantineFilterFields, RequestModel):
+    """A filter. An event must match all given fields, and `{}` matches every event now in quarantine."""
 
 
-class FilterBody(Narrowing, Body):
-    """All that is given holds; `{}` means everything that lies in quarantine now."""
-
-
-class Amendment(Body):
-    """What the corrected event says."""
+class Amendment(RequestModel):
+    """The payload of the corrected event."""
 
     payload: Payload
 
 
-class TriageBody(Body):
-    """Which events, and why. What a dry run counts needs no reason."""
+class TriageBody(RequestModel):
+    """The events to act on, and the reason. A dry run needs no reason."""
 
     filter: FilterBody | None = None
-    event_ids: Annotated[list[IdText], Field(min_length=1, max_length=MOST_IDS)] | None = None
+    event_ids: Annotated[list[IdText], Field(min_length=1, max_length=MAX_EVENT_IDS)] | None = None
     reason: Reason | None = Field(
         None, description="Kept with each event; needed but for a dry run."
     )
@@ -228,37 +237,39 @@ class TriageBody(Body):
     stagger_seconds: Annotated[
         float,
         Field(ge=0, le=3600, allow_inf_nan=False, description="Pause between two events."),
-        BeforeValidator(widened),
+        BeforeValidator(coerce_to_float),
     ] = 0.0
 
     @model_validator(mode="after")
-    def _complete(self) -> TriageBody:
+    def _validate_required_fields(self) -> TriageBody:
         if (self.filter is None) == (self.event_ids is None):
             raise PydanticCustomError("one_of", "give one of filter and event_ids: what is meant")
         if self.reason is None and not self.dry_run:
             raise ValidationFailed.at("/reason", "is needed: it is kept with each event")
         return self
 
-    def order(self, action: Action, principal: Principal, **more: Any) -> Order:
-        """For the engine."""
+    def to_job_request(
+        self, action: TriageAction, principal: Principal, **options: Any
+    ) -> TriageRequest:
+        """Convert the body to a job request. `options` are the fields that only some actions take."""
         if self.filter is not None:
-            chosen: Any = self.filter.filter(principal)
+            selection: Any = self.filter.to_filter(principal)
         else:
-            chosen = [decode_id(Prefix.EVENT, named) for named in self.event_ids or ()]
-        return Order(
+            selection = [decode_id(Prefix.EVENT, event_id) for event_id in self.event_ids or ()]
+        return TriageRequest(
             action=action,
-            chosen=chosen,
+            chosen=selection,
             reason=self.reason or "",
             force=self.force,
             stagger_seconds=self.stagger_seconds,
-            **more,
+            **options,
         )
 
 
 class RedriveBody(TriageBody):
-    """Which events are put back, and why."""
+    """The events to return to their inboxes, and the reason."""
 
-    raw_members: ClassVar[frozenset[str]] = RAW | {"merge_patch"}
+    raw_members: ClassVar[frozenset[str]] = RAW_FIELDS | {"merge_patch"}
 
     amend: Amendment | None = Field(
         None,
@@ -280,7 +291,7 @@ class RedriveBody(TriageBody):
     )
 
     @model_validator(mode="after")
-    def _one_amended(self) -> RedriveBody:
+    def _validate_amend(self) -> RedriveBody:
         if self.amend is not None and len(self.event_ids or ()) != 1:
             raise ValidationFailed.at("/amend", "is for one event: name it alone in event_ids")
         if self.amend is not None and self.merge_patch is not None:
@@ -288,95 +299,109 @@ class RedriveBody(TriageBody):
         return self
 
 
-WANTED: dict[str, Any] = {
-    "filter": {"failure_signature": GROUP["failure_signature"]},
-    "reason": JOB["reason"],
+TRIAGE_EXAMPLE: dict[str, Any] = {
+    "filter": {"failure_signature": GROUP_EXAMPLE["failure_signature"]},
+    "reason": JOB_EXAMPLE["reason"],
 }
-ANSWERS = {"made": JOB, "dry_run": DRY_RUN, "dry_run_of_a_patch": PATCH_DRY_RUN}
-PROBLEMS = (IdempotencyKeyReused, IdempotencyInFlight, PayloadTooLarge)
+JOB_EXAMPLES = {
+    "made": JOB_EXAMPLE,
+    "dry_run": DRY_RUN_EXAMPLE,
+    "dry_run_of_a_patch": PATCH_DRY_RUN_EXAMPLE,
+}
+TRIAGE_PROBLEMS = (IdempotencyKeyReused, IdempotencyInFlight, PayloadTooLarge)
 
 
 @Endpoint(
     method="POST",
-    access=having(Right.EVENTS_REDRIVE),
+    access=any_permission(Permission.EVENTS_REDRIVE),
     tag=TAG,
     summary="Redrive quarantined events",
     description="They keep id, sequence and generation, have a new attempt budget and go in sequence order. "
     "A dry run answers 200 with what would go.",
     body=RedriveBody,
     examples={
-        "group": WANTED,
+        "group": TRIAGE_EXAMPLE,
         "dry_run": {"filter": {}, "dry_run": True},
-        "one_first": {**WANTED, "canary": True, "stagger_seconds": 0.05},
+        "one_first": {**TRIAGE_EXAMPLE, "canary": True, "stagger_seconds": 0.05},
         "amend": {
             "event_ids": [schemas.EVENT_ID],
-            "reason": JOB["reason"],
+            "reason": JOB_EXAMPLE["reason"],
             "amend": {"payload": {"type": "build.finished", "currency": "EUR"}},
         },
-        "merge_patch": {**WANTED, "merge_patch": {"currency": "EUR", "price": None}},
+        "merge_patch": {**TRIAGE_EXAMPLE, "merge_patch": {"currency": "EUR", "price": None}},
     },
-    answer=Job,
-    answer_examples=ANSWERS,
+    response=Job,
+    response_examples=JOB_EXAMPLES,
     status=202,
     other_statuses={200: ("It was a dry run.", "dry_run")},
-    problems=PROBLEMS,
-    creates=True,
+    problems=TRIAGE_PROBLEMS,
+    idempotent=True,
     body_limit=BodyLimit.BATCH,
 ).route(admin, "/quarantine/redrive", changes=Affects.QUARANTINE)
-def redrive_many(session: Session, call: Call) -> Reply:
-    """Put back, or corrected."""
-    asked: RedriveBody = call.body
-    action, more = Action.REDRIVE, dict[str, Any](canary=asked.canary)
-    if asked.amend is not None:
-        payload = _fitting(asked.amend.payload.text, "/amend/payload")
-        action, more = Action.AMEND, {"amended_payload": payload}
-    elif asked.merge_patch is not None:
-        action, more["merge_patch"] = Action.PATCH, _fitting(asked.merge_patch.text, "/merge_patch")
-        if (name := named_twice(more["merge_patch"])) is not None:
+def redrive_many(session: Session, call: ApiRequest) -> ApiResponse:
+    """Start a job that returns events to their inboxes or publishes corrected copies."""
+    body: RedriveBody = call.body
+    action, options = TriageAction.REDRIVE, dict[str, Any](canary=body.canary)
+    if body.amend is not None:
+        payload = _check_payload_size(body.amend.payload.text, "/amend/payload")
+        action, options = TriageAction.AMEND, {"amended_payload": payload}
+    elif body.merge_patch is not None:
+        action, options["merge_patch"] = (
+            TriageAction.PATCH,
+            _check_payload_size(body.merge_patch.text, "/merge_patch"),
+        )
+        if (name := find_duplicate_key(options["merge_patch"])) is not None:
             raise ValidationFailed.at("/merge_patch", f"names {name[:64]!r} twice in one object")
-    return _carry_out(session, call, asked.order(action, call.principal, **more))
+    return _start_or_preview_job(
+        session, call, body.to_job_request(action, call.principal, **options)
+    )
 
 
 @Endpoint(
     method="POST",
-    access=having(Right.EVENTS_DISCARD),
+    access=any_permission(Permission.EVENTS_DISCARD),
     tag=TAG,
     summary="Discard quarantined events",
     description="They are cancelled; their payloads are kept until they are archived. A dry run answers 200 "
     "with what would go.",
     body=TriageBody,
-    examples={"group": WANTED, "dry_run": {"filter": {}, "dry_run": True}},
-    answer=Job,
-    answer_examples=ANSWERS,
+    examples={"group": TRIAGE_EXAMPLE, "dry_run": {"filter": {}, "dry_run": True}},
+    response=Job,
+    response_examples=JOB_EXAMPLES,
     status=202,
     other_statuses={200: ("It was a dry run.", "dry_run")},
-    problems=PROBLEMS,
-    creates=True,
+    problems=TRIAGE_PROBLEMS,
+    idempotent=True,
     body_limit=BodyLimit.BATCH,
 ).route(admin, "/quarantine/discard", changes=Affects.QUARANTINE)
-def discard_many(session: Session, call: Call) -> Reply:
-    """Given up."""
-    return _carry_out(session, call, call.body.order(Action.DISCARD, call.principal))
+def discard_many(session: Session, call: ApiRequest) -> ApiResponse:
+    """Start a job that cancels quarantined events."""
+    return _start_or_preview_job(
+        session, call, call.body.to_job_request(TriageAction.DISCARD, call.principal)
+    )
 
 
-def _fitting(text: bytes, pointer: str) -> bytes:
-    most = house().settings.payload_limit_bytes
-    if len(text) > most:
+def _check_payload_size(text: bytes, pointer: str) -> bytes:
+    """Return `text` unchanged, or raise PayloadTooLarge if it exceeds the payload limit."""
+    limit = app_state().settings.payload_limit_bytes
+    if len(text) > limit:
         raise PayloadTooLarge(
-            f"A payload may have {most} bytes.", pointer=pointer, limit_bytes=most
+            f"A payload may have {limit} bytes.", pointer=pointer, limit_bytes=limit
         )
     return text
 
 
-def _carry_out(session: Session, call: Call, order: Order) -> Reply:
-    """Count it, or make the job; a repeat with the same Idempotency-Key answers with that job."""
-    who = administrator(call)
+def _start_or_preview_job(
+    session: Session, call: ApiRequest, job_request: TriageRequest
+) -> ApiResponse:
+    """Start the job, or only count for a dry run. A retry with the same key returns the same job."""
+    caller = current_admin(call)
     if call.body.dry_run:
-        return Reply(shown_job(jobs.count(session, who, order)))
-    return once(
+        return ApiResponse(serialize_job(jobs.preview_job(session, caller, job_request)))
+    return idempotent(
         session,
         call,
-        lambda: jobs.start(session, who, order).hex(),
-        render=lambda made: shown_job(jobs.read(session, who, bytes.fromhex(made))),
+        lambda: jobs.start_job(session, caller, job_request).hex(),
+        render=lambda job_id: serialize_job(jobs.read_job(session, caller, bytes.fromhex(job_id))),
         status=202,
     )

@@ -1,4 +1,4 @@
-"""The services of the tenant."""
+"""Endpoints to manage a tenant's services: clients that publish or administer, and have no inbox."""
 
 from __future__ import annotations
 
@@ -7,70 +7,70 @@ from typing import Annotated, Any
 from pydantic import Field
 
 from blueprints.admin.agents import (
-    SECRET,
+    SECRET_EXAMPLE,
     TAG,
+    ClientsQuery,
     Grants,
-    MachinesQuery,
     Name,
     Status,
-    listed,
-    made_of,
-    state_endpoint,
+    build_state_endpoint,
+    client_list_response,
+    new_client_response,
 )
-from blueprints.admin.blueprint import admin, administrator, having
+from blueprints.admin.blueprint import admin, any_permission, current_admin
 from blueprints.api import schemas
-from blueprints.api.call import Call, Reply
-from blueprints.api.endpoint import Endpoint, refuse_key
-from blueprints.api.fields import Answer, Body
-from blueprints.api.schemas import WireInstant
-from restante.accounts.clients import Machine, MachineStatus, read_machine, set_status
-from restante.accounts.grants import grants_of
-from restante.accounts.services import enrol_service
+from blueprints.api.call import ApiRequest, ApiResponse
+from blueprints.api.endpoint import Endpoint, reject_idempotency_key
+from blueprints.api.fields import RequestModel, ResponseModel
+from blueprints.api.schemas import TimestampText
+from restante.accounts.clients import Client, ClientStatus, read_client, set_status
+from restante.accounts.grants import get_grants
+from restante.accounts.services import add_service
 from restante.errors import PageTokenInvalid
-from restante.inbox.envelope import instant
+from restante.inbox.envelope import format_timestamp
 from restante.permissions.principal import PrincipalKind
-from restante.permissions.roles import Right
+from restante.permissions.roles import Permission
 from restante.storage.transaction import Session
 
 
-class ServiceBody(Body):
-    """What it is called, and what it may do."""
+class ServiceBody(RequestModel):
+    """The name and scopes of a new service."""
 
     name: Name
     scopes: Annotated[Grants, Field(min_length=1)]
 
 
-class NewService(Answer):
-    """The service, and its secret, this once."""
+class NewService(ResponseModel):
+    """The new service and its client secret, which is returned only once."""
 
     service_id: str
     client_id: str
     client_secret: str
 
 
-class ServiceRow(Answer):
+class ServiceRow(ResponseModel):
     """A service of the tenant."""
 
     service_id: str
     name: str
     status: Status
-    created_at: WireInstant
+    created_at: TimestampText
 
 
 class Service(ServiceRow):
-    """A service of the tenant, with what it may do."""
+    """A service of the tenant, with its scopes."""
 
     scopes: list[str]
 
 
-class Services(Answer):
-    """A page of services, by name."""
+class Services(ResponseModel):
+    """A page of services, sorted by name."""
 
     services: list[ServiceRow]
     next_page_token: str | None
 
 
-_ROW: dict[str, Any] = {
+_SERVICE_EXAMPLE: dict[str, Any] = {
     "service_id": schemas.SERVICE_ID,
     "name": "ci",
     "status": "active",
@@ -80,7 +80,7 @@ _ROW: dict[str, Any] = {
 
 @Endpoint(
     method="POST",
-    access=having(Right.AGENTS_WRITE),
+    access=any_permission(Permission.AGENTS_WRITE),
     tag=TAG,
     summary="Create a service",
     description="A producer or an administrator without an inbox. It takes `tenant:grants:write` besides, "
@@ -90,76 +90,78 @@ _ROW: dict[str, Any] = {
     "whose answer was lost has made it.",
     body=ServiceBody,
     examples={"a producer": {"name": "ci", "scopes": ["tenant:events:publish"]}},
-    answer=NewService,
-    answer_examples={
+    response=NewService,
+    response_examples={
         "made": {
             "service_id": schemas.SERVICE_ID,
             "client_id": schemas.SERVICE_ID,
-            "client_secret": SECRET,
+            "client_secret": SECRET_EXAMPLE,
         }
     },
     status=201,
 ).route(admin, "/services")
-def create_one_service(session: Session, call: Call) -> Reply:
-    """A new one."""
-    refuse_key(call)
-    made = enrol_service(session, administrator(call), name=call.body.name, scopes=call.body.scopes)
-    return made_of(PrincipalKind.SERVICE, made)
+def create_one_service(session: Session, call: ApiRequest) -> ApiResponse:
+    """Create a service and return its client secret."""
+    reject_idempotency_key(call)
+    service = add_service(
+        session, current_admin(call), name=call.body.name, scopes=call.body.scopes
+    )
+    return new_client_response(PrincipalKind.SERVICE, service)
 
 
 @Endpoint(
     method="GET",
-    access=having(Right.AGENTS_READ),
+    access=any_permission(Permission.AGENTS_READ),
     tag=TAG,
     summary="List services",
     description="The services of the tenant, by name.",
-    query=MachinesQuery,
-    answer=Services,
-    answer_examples={"one": {"services": [_ROW], "next_page_token": None}},
+    query=ClientsQuery,
+    response=Services,
+    response_examples={"one": {"services": [_SERVICE_EXAMPLE], "next_page_token": None}},
     problems=(PageTokenInvalid,),
 ).route(admin, "/services")
-def list_services(session: Session, call: Call) -> Reply:
-    """A page of them."""
-    return listed(session, call, PrincipalKind.SERVICE, shown)
+def list_services(session: Session, call: ApiRequest) -> ApiResponse:
+    """Return a page of the tenant's services."""
+    return client_list_response(session, call, PrincipalKind.SERVICE, _serialize_service)
 
 
 @Endpoint(
     method="GET",
-    access=having(Right.AGENTS_READ),
+    access=any_permission(Permission.AGENTS_READ),
     tag=TAG,
     summary="Read a service",
     description="What it is and what it may do.",
-    answer=Service,
-    answer_examples={"one": {**_ROW, "scopes": ["tenant:events:publish"]}},
+    response=Service,
+    response_examples={"one": {**_SERVICE_EXAMPLE, "scopes": ["tenant:events:publish"]}},
 ).route(admin, "/services/<service_id>")
-def read_service(session: Session, call: Call) -> Reply:
-    """One."""
-    found = read_machine(
-        session, administrator(call), PrincipalKind.SERVICE, call.path["service_id"]
+def read_service(session: Session, call: ApiRequest) -> ApiResponse:
+    """Return one service with its scopes."""
+    service = read_client(
+        session, current_admin(call), PrincipalKind.SERVICE, call.path["service_id"]
     )
-    scopes = sorted(map(str, grants_of(session, found.id)))
-    return Reply({**shown(found), "scopes": scopes})
+    scopes = sorted(map(str, get_grants(session, service.id)))
+    return ApiResponse({**_serialize_service(service), "scopes": scopes})
 
 
-def _status_endpoint(summary: str, description: str, example: str) -> Endpoint:
-    row = {**_ROW, "status": example}
-    return state_endpoint(summary, description, answer=ServiceRow, example=row)
+def _status_endpoint(summary: str, description: str, status: str) -> Endpoint:
+    row = {**_SERVICE_EXAMPLE, "status": status}
+    return build_state_endpoint(summary, description, response_model=ServiceRow, example=row)
 
 
 @_status_endpoint(
     "Disable a service", "Its tokens stop, and it gets no new ones.", "disabled"
 ).route(admin, "/services/<service_id>/disable")
-def disable_service(session: Session, call: Call) -> Reply:
-    """Until it is enabled."""
-    return _set(session, call, MachineStatus.DISABLED)
+def disable_service(session: Session, call: ApiRequest) -> ApiResponse:
+    """Block a service's access until it is enabled again."""
+    return _change_status(session, call, ClientStatus.DISABLED)
 
 
 @_status_endpoint(
     "Enable a service", "It gets tokens again, with the credentials and scopes it had.", "active"
 ).route(admin, "/services/<service_id>/enable")
-def enable_service(session: Session, call: Call) -> Reply:
-    """Again."""
-    return _set(session, call, MachineStatus.ACTIVE)
+def enable_service(session: Session, call: ApiRequest) -> ApiResponse:
+    """Restore a disabled service's access."""
+    return _change_status(session, call, ClientStatus.ACTIVE)
 
 
 @_status_endpoint(
@@ -167,23 +169,22 @@ def enable_service(session: Session, call: Call) -> Reply:
     "For good: its credentials and scopes end. Its name stays taken, since events name it.",
     "removed",
 ).route(admin, "/services/<service_id>/remove")
-def remove_service(session: Session, call: Call) -> Reply:
-    """For good."""
-    return _set(session, call, MachineStatus.REMOVED)
+def remove_service(session: Session, call: ApiRequest) -> ApiResponse:
+    """Remove a service permanently."""
+    return _change_status(session, call, ClientStatus.REMOVED)
 
 
-def _set(session: Session, call: Call, status: MachineStatus) -> Reply:
-    changed = set_status(
-        session, administrator(call), PrincipalKind.SERVICE, call.path["service_id"], status
+def _change_status(session: Session, call: ApiRequest, status: ClientStatus) -> ApiResponse:
+    service = set_status(
+        session, current_admin(call), PrincipalKind.SERVICE, call.path["service_id"], status
     )
-    return Reply(shown(changed))
+    return ApiResponse(_serialize_service(service))
 
 
-def shown(service: Machine) -> dict[str, Any]:
-    """As it is answered."""
+def _serialize_service(service: Client) -> dict[str, Any]:
     return {
         "service_id": service.public_id,
         "name": service.name,
         "status": service.status,
-        "created_at": instant(service.created_at),
+        "created_at": format_timestamp(service.created_at),
     }

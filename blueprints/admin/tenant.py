@@ -1,4 +1,4 @@
-"""What the tenant has set for itself."""
+"""Endpoints to read and update a tenant's settings."""
 
 from __future__ import annotations
 
@@ -6,14 +6,14 @@ from typing import Annotated, Any
 
 from pydantic import BeforeValidator, Field
 
-from blueprints.admin.blueprint import admin, administrator, having
-from blueprints.api.call import Call, Reply
+from blueprints.admin.blueprint import admin, any_permission, current_admin
+from blueprints.api.call import ApiRequest, ApiResponse
 from blueprints.api.endpoint import Endpoint
-from blueprints.api.fields import Answer, Body, integral
-from restante.accounts.origins import MOST_ORIGINS
-from restante.accounts.redaction import MOST_RULES, RULE_LENGTH
-from restante.accounts.tenants import MOST_PENDING, change_settings, read_settings
-from restante.permissions.roles import Right
+from blueprints.api.fields import RequestModel, ResponseModel, coerce_whole_float
+from restante.accounts.origins import MAX_ORIGINS
+from restante.accounts.redaction import MAX_RULE_LENGTH, MAX_RULES
+from restante.accounts.tenants import MAX_PENDING, change_settings, read_settings
+from restante.permissions.roles import Permission
 from restante.storage.transaction import Session
 
 TAG = "Administration"
@@ -26,21 +26,21 @@ _Origin = Annotated[
         "http only for this machine itself.",
     ),
 ]
-_Rule = Annotated[str, Field(max_length=RULE_LENGTH, description="A JSON Pointer.")]
-_Pending = Annotated[int, Field(ge=1, le=MOST_PENDING), BeforeValidator(integral)]
+_RedactedPath = Annotated[str, Field(max_length=MAX_RULE_LENGTH, description="A JSON Pointer.")]
+_MaxPending = Annotated[int, Field(ge=1, le=MAX_PENDING), BeforeValidator(coerce_whole_float)]
 
 
-class TenantChange(Body):
-    """Those named are set, the others stay. `max_pending: null` ends the tenant's own limit."""
+class TenantChange(RequestModel):
+    """Changes to the settings. Omitted fields are unchanged. `max_pending: null` removes the limit."""
 
     require_signatures: bool | None = None
-    allowed_origins: Annotated[list[_Origin], Field(max_length=MOST_ORIGINS)] | None = None
-    max_pending: _Pending | None = None
-    redacted_paths: Annotated[list[_Rule], Field(max_length=MOST_RULES)] | None = None
+    allowed_origins: Annotated[list[_Origin], Field(max_length=MAX_ORIGINS)] | None = None
+    max_pending: _MaxPending | None = None
+    redacted_paths: Annotated[list[_RedactedPath], Field(max_length=MAX_RULES)] | None = None
 
 
-class Tenant(Answer):
-    """The tenant of whoever asks."""
+class Tenant(ResponseModel):
+    """The caller's tenant and its settings."""
 
     tenant_id: str
     name: str
@@ -57,7 +57,7 @@ class Tenant(Answer):
     )
 
 
-TENANT: dict[str, Any] = {
+TENANT_EXAMPLE: dict[str, Any] = {
     "tenant_id": "ten_0198c5a1f3da7b28a0b2c4d6e8f01234",
     "name": "acme",
     "require_signatures": True,
@@ -69,26 +69,26 @@ TENANT: dict[str, Any] = {
 
 @Endpoint(
     method="GET",
-    access=having(Right.SETTINGS_WRITE),
+    access=any_permission(Permission.SETTINGS_WRITE),
     tag=TAG,
     summary="Read the tenant's settings",
     description="Those of the tenant that the token is of.",
-    answer=Tenant,
-    answer_examples={"plain": TENANT},
+    response=Tenant,
+    response_examples={"plain": TENANT_EXAMPLE},
 ).route(admin, "/tenant")
-def read_tenant(session: Session, call: Call) -> Reply:
-    """As they are."""
-    return Reply(read_settings(session, administrator(call)).told())
+def read_tenant(session: Session, call: ApiRequest) -> ApiResponse:
+    """Return the tenant's settings."""
+    return ApiResponse(read_settings(session, current_admin(call)).to_dict())
 
 
 @Endpoint(
     method="PATCH",
-    access=having(Right.SETTINGS_WRITE),
+    access=any_permission(Permission.SETTINGS_WRITE),
     tag=TAG,
     summary="Change the tenant's settings",
     description="Every server goes by them within a second. `require_signatures` is about the agents' unsafe "
     "methods. `allowed_origins` are the pages that browsers let read answers of `/api/v1` (but not of "
-    f"`/api/v1/admin`) to this tenant's tokens: at most {MOST_ORIGINS}, compared exactly, no `*`. "
+    f"`/api/v1/admin`) to this tenant's tokens: at most {MAX_ORIGINS}, compared exactly, no `*`. "
     "`max_pending` is a limit of all inboxes together. `redacted_paths` are JSON Pointers, `*` for every "
     "member or element; the API's answers are not redacted.",
     body=TenantChange,
@@ -98,16 +98,16 @@ def read_tenant(session: Session, call: Call) -> Reply:
         "no limit": {"max_pending": None},
         "redaction": {"redacted_paths": ["/customer/iban", "/lines/*/price"]},
     },
-    answer=Tenant,
-    answer_examples={"changed": TENANT},
+    response=Tenant,
+    response_examples={"changed": TENANT_EXAMPLE},
 ).route(admin, "/tenant")
-def change_tenant(session: Session, call: Call) -> Reply:
-    """Set those named."""
+def change_tenant(session: Session, call: ApiRequest) -> ApiResponse:
+    """Update the settings that the body names."""
     body: TenantChange = call.body
     changes = {
         name: value
         for name in body.model_fields_set
-        # only a limit can be nothing; any other member that is null is one that is left out
+        # A null `max_pending` removes the limit. Any other null field counts as omitted.
         if (value := getattr(body, name)) is not None or name == "max_pending"
     }
-    return Reply(change_settings(session, administrator(call), changes).told())
+    return ApiResponse(change_settings(session, current_admin(call), changes).to_dict())

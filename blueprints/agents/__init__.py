@@ -1,4 +1,9 @@
-"""The API that an agent uses for its own inbox. Importing the modules registers their routes."""
+"""The API that an agent uses for its own inbox, under `/api/v1/agents/<agent_id>`.
+
+Read `claim` and `settle` first: an agent claims events, processes them and then settles them.
+Importing the modules registers their routes. A view's function name is its OpenAPI operation ID,
+and a model's name and docstring appear in the OpenAPI document.
+"""
 
 from blueprints.agents import (
     callbacks,

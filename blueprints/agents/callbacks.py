@@ -1,4 +1,8 @@
-"""An agent's callbacks (contract 5.10): registered, challenged, changed, removed."""
+"""Endpoints for an agent to register, verify, update and remove its callbacks (webhooks).
+
+The views that send a verification challenge take no session, because an outbound request must not
+run inside a transaction.
+"""
 
 from __future__ import annotations
 
@@ -8,22 +12,22 @@ from pydantic import BeforeValidator, Field
 
 from blueprints.agents.blueprint import agents
 from blueprints.api import schemas
-from blueprints.api.auth import own, target_of
-from blueprints.api.call import NO_STORE, Affects, Call, Reply, origin_of
+from blueprints.api.auth import describe_route, own_agent
+from blueprints.api.call import NO_STORE, Affects, ApiRequest, ApiResponse, build_audit_context
 from blueprints.api.callback_schemas import (
-    CALLBACK,
+    CALLBACK_EXAMPLE,
     TAG,
     OneCallback,
     attempts_endpoint,
-    shown,
-    shown_page,
+    serialize_attempts,
+    serialize_callback,
 )
-from blueprints.api.endpoint import REPLAYED, Endpoint, refuse_key
-from blueprints.api.fields import Answer, Body, ListQuery, Slug, integral
+from blueprints.api.endpoint import REPLAY_HEADERS, Endpoint, reject_idempotency_key
+from blueprints.api.fields import ListQuery, RequestModel, ResponseModel, Slug, coerce_whole_float
 from blueprints.api.parsing import idempotency_key
-from blueprints.api.schemas import WireInstant
+from blueprints.api.schemas import TimestampText
 from restante.audit.entries import Action
-from restante.auth.denials import RefusedCall
+from restante.auth.denials import DeniedRequest
 from restante.egress.url import Target
 from restante.errors import (
     CallbackConflict,
@@ -32,49 +36,62 @@ from restante.errors import (
     PageTokenInvalid,
     ValidationFailed,
 )
-from restante.inbox.envelope import instant
+from restante.inbox.envelope import format_timestamp
 from restante.inbox.publishing.idempotency import request_hash
-from restante.permissions.scopes import Verb
+from restante.permissions.scopes import ScopeAction
 from restante.storage.transaction import Session
 from restante.webhooks import registration
 from restante.webhooks.attempts import list_own_attempts
-from restante.webhooks.callbacks import Callback, Mode, find_callback, list_own, raw_id
-from restante.webhooks.challenger import Key
-from restante.webhooks.registration import IN_FLIGHT, MOST_IN_FLIGHT, Wanted, judged, why_refused
-from restante_server.extensions import house
+from restante.webhooks.callbacks import (
+    Callback,
+    CallbackMode,
+    decode_callback_id,
+    find_callback,
+    list_agent_callbacks,
+)
+from restante.webhooks.challenger import RegistrationKey
+from restante.webhooks.registration import (
+    DEFAULT_IN_FLIGHT,
+    MAX_IN_FLIGHT,
+    CallbackConfig,
+    check_callback_url,
+    describe_url_error,
+)
+from restante_server.extensions import app_state
 
-# MERGED blueprints/agents/callbacks
-
-ACCESS = own(Verb.CALLBACK)
-MOST_PROJECTS = 50
-Projects = Annotated[list[Slug], Field(min_length=1, max_length=MOST_PROJECTS)]
-InFlight = Annotated[int, Field(ge=1, le=MOST_IN_FLIGHT), BeforeValidator(integral)]
-CHALLENGING = (CallbackRefused, ChallengeFailed, CallbackConflict)
+ACCESS = own_agent(ScopeAction.CALLBACK)
+MAX_PROJECTS = 50
+Projects = Annotated[list[Slug], Field(min_length=1, max_length=MAX_PROJECTS)]
+MaxInFlight = Annotated[int, Field(ge=1, le=MAX_IN_FLIGHT), BeforeValidator(coerce_whole_float)]
+CHALLENGE_PROBLEMS = (CallbackRefused, ChallengeFailed, CallbackConflict)
 
 
-class CallbackUrl(Body):
-    """A URL to be judged."""
+class CallbackUrl(RequestModel):
+    """A URL to check against the rules for callbacks."""
 
     url: str
 
 
-class CallbackBody(Body):
-    """Where to, and what for. `secret`: at least 32 bytes; one that begins with whsec_ as base64."""
+class CallbackBody(RequestModel):
+    """A callback to register.
+
+    `secret` must have at least 32 bytes. A secret that starts with `whsec_` is read as base64.
+    """
 
     url: str
     secret: str
     mode: Literal["notify", "deliver"]
     projects: Projects | None = None
-    max_in_flight: InFlight | None = None
+    max_in_flight: MaxInFlight | None = None
 
 
-class AllowedUrl(Answer):
-    """Its text does not refuse it."""
+class AllowedUrl(ResponseModel):
+    """The URL passed the checks that need no DNS lookup."""
 
     allowed: Literal[True]
 
 
-class OwnCallbacks(Answer):
+class OwnCallbacks(ResponseModel):
     """A page of callbacks, oldest first."""
 
     callbacks: list[OneCallback]
@@ -90,14 +107,14 @@ class OwnCallbacks(Answer):
     "called.",
     body=CallbackUrl,
     examples={"plain": {"url": "https://hooks.example.com/restante"}},
-    answer=AllowedUrl,
-    answer_examples={"allowed": {"allowed": True}},
+    response=AllowedUrl,
+    response_examples={"allowed": {"allowed": True}},
     problems=(CallbackRefused,),
 ).route(agents, "/callbacks/check", changes=Affects.CALLBACKS)
-def check_callback(session: Session, call: Call) -> Reply:
-    """By its text."""
-    judged(call.body.url, house().challenger.policy)
-    return Reply({"allowed": True})
+def check_callback(session: Session, call: ApiRequest) -> ApiResponse:
+    """Check a callback URL without resolving or calling it."""
+    check_callback_url(call.body.url, app_state().challenger.policy)
+    return ApiResponse({"allowed": True})
 
 
 @Endpoint(
@@ -125,35 +142,38 @@ def check_callback(session: Session, call: Call) -> Reply:
             "max_in_flight": 5,
         },
     },
-    answer=OneCallback,
-    answer_examples={"registered": CALLBACK},
+    response=OneCallback,
+    response_examples={"registered": CALLBACK_EXAMPLE},
     status=201,
-    problems=CHALLENGING,
-    creates=True,
-).route_calling_out(agents, "/callbacks", changes=Affects.CALLBACKS)
-def register_callback(call: Call) -> Reply:
-    """A new one."""
+    problems=CHALLENGE_PROBLEMS,
+    idempotent=True,
+).route_without_transaction(agents, "/callbacks", changes=Affects.CALLBACKS)
+def register_callback(call: ApiRequest) -> ApiResponse:
+    """Register a callback and send its verification challenge."""
     body: CallbackBody = call.body
-    challenger = house().challenger
-    projects = named_projects(call, body.projects)
-    wanted = Wanted(
-        judged_or_noted(call, body.url),
-        Mode(body.mode),
+    challenger = app_state().challenger
+    projects = _authorize_projects(call, body.projects)
+    config = CallbackConfig(
+        _check_url_and_audit(call, body.url),
+        CallbackMode(body.mode),
         projects,
-        body.max_in_flight or IN_FLIGHT,
+        body.max_in_flight or DEFAULT_IN_FLIGHT,
     )
-    given = idempotency_key(call.request)
+    header_value = idempotency_key(call.http_request)
     key = None
-    if given is not None:
-        key = Key(given, request_hash(call.request.method, call.request.path, call.text))
-    made, replayed = challenger.register(
+    if header_value is not None:
+        key = RegistrationKey(
+            header_value,
+            request_hash(call.http_request.method, call.http_request.path, call.raw_body),
+        )
+    callback, replayed = challenger.register(
         call.principal,
-        wanted,
+        config,
         secret=body.secret,
-        by=origin_of(call.request, call.principal),
+        audit=build_audit_context(call.http_request, call.principal),
         key=key,
     )
-    return Reply(shown(made), 201, REPLAYED if replayed else NO_STORE)
+    return ApiResponse(serialize_callback(callback), 201, REPLAY_HEADERS if replayed else NO_STORE)
 
 
 @Endpoint(
@@ -163,16 +183,19 @@ def register_callback(call: Call) -> Reply:
     summary="List callbacks",
     description="The agent's callbacks that are not removed, without their secrets.",
     query=ListQuery,
-    answer=OwnCallbacks,
-    answer_examples={"one": {"callbacks": [CALLBACK], "next_page_token": None}},
+    response=OwnCallbacks,
+    response_examples={"one": {"callbacks": [CALLBACK_EXAMPLE], "next_page_token": None}},
     problems=(PageTokenInvalid,),
 ).route(agents, "/callbacks")
-def list_callbacks(session: Session, call: Call) -> Reply:
-    """A page of them."""
-    asked: ListQuery = call.query
-    page = list_own(session, call.principal, limit=asked.limit, token=asked.page_token)
-    return Reply(
-        {"callbacks": list(map(shown, page.callbacks)), "next_page_token": page.next_page_token}
+def list_callbacks(session: Session, call: ApiRequest) -> ApiResponse:
+    """Return a page of the caller's callbacks."""
+    query: ListQuery = call.query
+    page = list_agent_callbacks(session, call.principal, limit=query.limit, token=query.page_token)
+    return ApiResponse(
+        {
+            "callbacks": list(map(serialize_callback, page.callbacks)),
+            "next_page_token": page.next_page_token,
+        }
     )
 
 
@@ -182,80 +205,91 @@ def list_callbacks(session: Session, call: Call) -> Reply:
     tag=TAG,
     summary="Read a callback",
     description="How it stands, without its secrets.",
-    answer=OneCallback,
-    answer_examples={"one": CALLBACK},
+    response=OneCallback,
+    response_examples={"one": CALLBACK_EXAMPLE},
 ).route(agents, "/callbacks/<callback_id>")
-def read_callback(session: Session, call: Call) -> Reply:
-    """One."""
+def read_callback(session: Session, call: ApiRequest) -> ApiResponse:
+    """Return one of the caller's callbacks."""
     agent = call.principal
-    found = find_callback(session, agent.tenant_id, call.path["callback_id"], agent_id=agent.id)
-    return Reply(shown(found))
+    callback = find_callback(session, agent.tenant_id, call.path["callback_id"], agent_id=agent.id)
+    return ApiResponse(serialize_callback(callback))
 
 
 @attempts_endpoint(ACCESS, TAG).route(agents, "/callbacks/<callback_id>/attempts")
-def list_callback_attempts(session: Session, call: Call) -> Reply:
-    """A page of them."""
-    asked: ListQuery = call.query
+def list_callback_attempts(session: Session, call: ApiRequest) -> ApiResponse:
+    """Return a page of a callback's delivery attempts."""
+    query: ListQuery = call.query
     agent, callback_id = call.principal, call.path["callback_id"]
-    page = list_own_attempts(session, agent, callback_id, limit=asked.limit, token=asked.page_token)
-    return Reply(shown_page(page))
+    page = list_own_attempts(session, agent, callback_id, limit=query.limit, token=query.page_token)
+    return ApiResponse(serialize_attempts(page))
 
 
-def named_projects(call: Call, slugs: list[str] | None) -> tuple[str, ...] | None:
-    """Those named, each once; InsufficientScope for one that the token does not cover."""
+def _authorize_projects(call: ApiRequest, slugs: list[str] | None) -> tuple[str, ...] | None:
+    """Return the slugs without duplicates. Raise InsufficientScope if the token does not cover one."""
     for slug in slugs or ():
-        call.principal.require(Verb.CALLBACK, slug)
-    return unique(slugs)
+        call.principal.require(ScopeAction.CALLBACK, slug)
+    return _deduplicate(slugs)
 
 
-def unique(slugs: list[str] | None) -> tuple[str, ...] | None:
+def _deduplicate(slugs: list[str] | None) -> tuple[str, ...] | None:
     return None if slugs is None else tuple(dict.fromkeys(slugs))
 
 
-def judged_or_noted(call: Call, url: str) -> Target:
-    """The URL in its one spelling; one that is refused is in the audit, with the rule.
+def _check_url_and_audit(call: ApiRequest, url: str) -> Target:
+    """Check a callback URL and return it in canonical form.
 
-    As other refusals are: once a minute for each caller and rule, so that nobody can fill it.
+    A rejected URL is recorded in the audit log with the rule that it broke. Like other rejections,
+    it is recorded at most once a minute per caller and rule, so that a client cannot flood the log.
+
+    Raises:
+        CallbackRefused: The URL is not allowed.
     """
-    here = house()
+    state = app_state()
     try:
-        return judged(url, here.challenger.policy)
-    except CallbackRefused as refused:
-        by, who = origin_of(call.request, call.principal), call.principal.public_id
-        why, route = why_refused(refused), target_of(call.request)
+        return check_callback_url(url, state.challenger.policy)
+    except CallbackRefused as error:
+        audit, caller_id = (
+            build_audit_context(call.http_request, call.principal),
+            call.principal.public_id,
+        )
+        reason, route = describe_url_error(error), describe_route(call.http_request)
         action = Action.CALLBACK_REGISTER
-        here.refusals.note(RefusedCall(by, who, kind=why, target=route, why=why, action=action))
+        state.denials.record(
+            DeniedRequest(audit, caller_id, kind=reason, target=route, reason=reason, action=action)
+        )
         raise
 
 
-# MERGED blueprints/agents/callback_changes
-# What an agent does about a callback that is there: challenged again, changed, removed.
+class CallbackChange(RequestModel):
+    """Changes to a callback.
 
-
-class CallbackChange(Body):
-    """Those named are set, the others stay. `projects` null: all that the agent is granted."""
+    Omitted fields are unchanged. `projects: null` selects all projects granted to the agent.
+    """
 
     url: str | None = None
     mode: Literal["notify", "deliver"] | None = None
     projects: Projects | None = None
-    max_in_flight: InFlight | None = None
+    max_in_flight: MaxInFlight | None = None
 
 
-class CallbackSecret(Body):
-    """The secret after this."""
+class CallbackSecret(RequestModel):
+    """The callback's new secret."""
 
     secret: str
 
 
-class ChangedSecret(Answer):
-    """From when on the newest signs; the one before it signs besides for a day."""
+class ChangedSecret(ResponseModel):
+    """The time at which the new secret took effect.
+
+    For one more day, deliveries are also signed with the previous secret.
+    """
 
     callback_id: str
-    changed_at: WireInstant
+    changed_at: TimestampText
 
 
-class RemovedCallback(Answer):
-    """Nothing goes out to it any more."""
+class RemovedCallback(ResponseModel):
+    """The removed callback, which receives no further deliveries."""
 
     callback_id: str
     status: Literal["removed"]
@@ -268,18 +302,18 @@ class RemovedCallback(Answer):
     summary="Challenge a callback again",
     description="As at its registration, with the newest secret. Right: one that waited for it waits for "
     "approval now; one that is active or suspended stays that.",
-    answer=OneCallback,
-    answer_examples={"challenged": CALLBACK},
-    problems=CHALLENGING,
-).route_calling_out(agents, "/callbacks/<callback_id>/challenge", changes=Affects.CALLBACKS)
-def challenge_callback(call: Call) -> Reply:
-    """Again."""
-    found = house().challenger.again(
+    response=OneCallback,
+    response_examples={"challenged": CALLBACK_EXAMPLE},
+    problems=CHALLENGE_PROBLEMS,
+).route_without_transaction(agents, "/callbacks/<callback_id>/challenge", changes=Affects.CALLBACKS)
+def challenge_callback(call: ApiRequest) -> ApiResponse:
+    """Send a new verification challenge to a callback."""
+    callback = app_state().challenger.rechallenge(
         call.principal,
-        raw_id(call.path["callback_id"]),
-        by=origin_of(call.request, call.principal),
+        decode_callback_id(call.path["callback_id"]),
+        audit=build_audit_context(call.http_request, call.principal),
     )
-    return Reply(shown(found))
+    return ApiResponse(serialize_callback(callback))
 
 
 @Endpoint(
@@ -295,12 +329,12 @@ def challenge_callback(call: Call) -> Reply:
         "another address": {"url": "https://hooks.example.com/v2"},
         "less at once": {"max_in_flight": 2},
     },
-    answer=OneCallback,
-    answer_examples={"changed": CALLBACK},
-    problems=CHALLENGING,
-).route_calling_out(agents, "/callbacks/<callback_id>", changes=Affects.CALLBACKS)
-def change_callback(call: Call) -> Reply:
-    """Another one under the same id."""
+    response=OneCallback,
+    response_examples={"changed": CALLBACK_EXAMPLE},
+    problems=CHALLENGE_PROBLEMS,
+).route_without_transaction(agents, "/callbacks/<callback_id>", changes=Affects.CALLBACKS)
+def change_callback(call: ApiRequest) -> ApiResponse:
+    """Update a callback. A new URL, mode or project list needs a new challenge and approval."""
     body: CallbackChange = call.body
     if not body.model_fields_set:
         raise ValidationFailed.at(
@@ -310,21 +344,25 @@ def change_callback(call: Call) -> Reply:
         if getattr(body, name) is None:
             raise ValidationFailed.at(f"/{name}", "must not be null; leave it out, and it stays")
     if "projects" in body.model_fields_set:
-        named_projects(call, body.projects)
-    target = None if body.url is None else judged_or_noted(call, body.url)
-    policy = house().challenger.policy
+        _authorize_projects(call, body.projects)
+    target = None if body.url is None else _check_url_and_audit(call, body.url)
+    policy = app_state().challenger.policy
 
-    def changed(found: Callback) -> Wanted:
-        return Wanted(
-            target or judged(found.url, policy),
-            found.mode if body.mode is None else Mode(body.mode),
-            unique(body.projects) if "projects" in body.model_fields_set else found.projects,
-            found.max_in_flight if body.max_in_flight is None else body.max_in_flight,
+    def apply_changes(current: Callback) -> CallbackConfig:
+        return CallbackConfig(
+            target or check_callback_url(current.url, policy),
+            current.mode if body.mode is None else CallbackMode(body.mode),
+            _deduplicate(body.projects)
+            if "projects" in body.model_fields_set
+            else current.projects,
+            current.max_in_flight if body.max_in_flight is None else body.max_in_flight,
         )
 
-    by = origin_of(call.request, call.principal)
-    found = house().challenger.change(call.principal, call.path["callback_id"], changed, by=by)
-    return Reply(shown(found))
+    audit = build_audit_context(call.http_request, call.principal)
+    callback = app_state().challenger.change(
+        call.principal, call.path["callback_id"], apply_changes, audit=audit
+    )
+    return ApiResponse(serialize_callback(callback))
 
 
 @Endpoint(
@@ -336,21 +374,25 @@ def change_callback(call: Call) -> Reply:
     "Idempotency-Key: the body is a secret.",
     body=CallbackSecret,
     examples={"plain": {"secret": "whsec_MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSwXR5Cd5rDEPk="}},
-    answer=ChangedSecret,
-    answer_examples={"changed": {"callback_id": schemas.CALLBACK_ID, "changed_at": schemas.LATER}},
+    response=ChangedSecret,
+    response_examples={
+        "changed": {"callback_id": schemas.CALLBACK_ID, "changed_at": schemas.LATER}
+    },
 ).route(agents, "/callbacks/<callback_id>/secret", changes=Affects.CALLBACKS)
-def change_callback_secret(session: Session, call: Call) -> Reply:
-    """Another one."""
-    refuse_key(call)
-    at = registration.change_secret(
+def change_callback_secret(session: Session, call: ApiRequest) -> ApiResponse:
+    """Rotate a callback's secret."""
+    reject_idempotency_key(call)
+    changed_at = registration.change_secret(
         session,
         call.principal,
-        raw_id(call.path["callback_id"]),
-        house().challenger.secrets,
+        decode_callback_id(call.path["callback_id"]),
+        app_state().challenger.secrets,
         secret=call.body.secret,
-        by=origin_of(call.request, call.principal),
+        audit=build_audit_context(call.http_request, call.principal),
     )
-    return Reply({"callback_id": call.path["callback_id"], "changed_at": instant(at)})
+    return ApiResponse(
+        {"callback_id": call.path["callback_id"], "changed_at": format_timestamp(changed_at)}
+    )
 
 
 @Endpoint(
@@ -360,11 +402,14 @@ def change_callback_secret(session: Session, call: Call) -> Reply:
     summary="Remove a callback",
     description="For good: no delivery begins any more, its secrets are deleted, and what it had not "
     "delivered waits to be pulled.",
-    answer=RemovedCallback,
-    answer_examples={"removed": {"callback_id": schemas.CALLBACK_ID, "status": "removed"}},
+    response=RemovedCallback,
+    response_examples={"removed": {"callback_id": schemas.CALLBACK_ID, "status": "removed"}},
 ).route(agents, "/callbacks/<callback_id>", changes=Affects.CALLBACKS)
-def remove_callback(session: Session, call: Call) -> Reply:
-    """For good."""
-    raw, by = raw_id(call.path["callback_id"]), origin_of(call.request, call.principal)
-    registration.remove(session, call.principal, raw, by=by)
-    return Reply({"callback_id": call.path["callback_id"], "status": "removed"})
+def remove_callback(session: Session, call: ApiRequest) -> ApiResponse:
+    """Remove a callback permanently."""
+    callback_id, audit = (
+        decode_callback_id(call.path["callback_id"]),
+        build_audit_context(call.http_request, call.principal),
+    )
+    registration.remove(session, call.principal, callback_id, audit=audit)
+    return ApiResponse({"callback_id": call.path["callback_id"], "status": "removed"})

@@ -1,4 +1,10 @@
-"""Claim, and what is claimed (contract 5.3)."""
+"""Endpoints to claim events, list live claims and release all claims of a consumer.
+
+A claim gives an agent a lease (visibility timeout) on each event that it returns. The agent must
+settle the event or renew the lease before it expires; see `blueprints.agents.settle`.
+
+This module only translates HTTP. The logic is in `restante.inbox.leasing`.
+"""
 
 from __future__ import annotations
 
@@ -7,24 +13,24 @@ from typing import Annotated, Literal
 from orjson import Fragment
 from pydantic import Field
 
-from blueprints.agents.blueprint import agents, asked_projects
+from blueprints.agents.blueprint import agents, resolve_projects
 from blueprints.api import schemas
-from blueprints.api.auth import own
-from blueprints.api.call import Affects, Call, Reply
+from blueprints.api.auth import own_agent
+from blueprints.api.call import Affects, ApiRequest, ApiResponse
 from blueprints.api.endpoint import Endpoint
 from blueprints.api.fields import (
-    Answer,
-    Body,
     Consumer,
     Cursor,
     Epoch,
     LeaseSeconds,
     Limit,
     PageToken,
-    Query,
+    PrintableText,
     QueryLimit,
+    QueryModel,
+    RequestModel,
+    ResponseModel,
     Slug,
-    Tidy,
     WaitSeconds,
 )
 from blueprints.api.parsing import traceparent
@@ -34,24 +40,24 @@ from restante.errors import CursorGone, PageTokenInvalid
 from restante.inbox.leasing.claim import ClaimRequest, claim
 from restante.inbox.leasing.claim_id import list_live_claims
 from restante.inbox.leasing.settle import release_consumer
-from restante.permissions.scopes import Verb
-from restante.storage.mysql.group_commit import Kind, Sharing
+from restante.permissions.scopes import ScopeAction
+from restante.storage.mysql.group_commit import GroupingKey, RequestKind
 from restante.storage.transaction import Session
 
 
-class ClaimBody(Body):
-    """How much to take, for how long."""
+class ClaimBody(RequestModel):
+    """A request to claim up to `limit` events for `lease_seconds`."""
 
     limit: Limit = 10
     lease_seconds: LeaseSeconds | None = None
     consumer: Consumer | None = None
     claim_id: (
         Annotated[
-            Tidy,
+            PrintableText,
             Field(
                 min_length=16,
                 max_length=64,
-                description="New for every claim; repeat it to repeat.",
+                description="An idempotency key. Reuse it only to retry this claim.",
             ),
         ]
         | None
@@ -59,7 +65,7 @@ class ClaimBody(Body):
     projects: (
         Annotated[
             list[Slug],
-            Field(min_length=1, max_length=50, description="Left out: all that are covered."),
+            Field(min_length=1, max_length=50, description="Defaults to all permitted projects."),
         ]
         | None
     ) = None
@@ -67,62 +73,65 @@ class ClaimBody(Body):
     after_cursor: (
         Annotated[
             Cursor,
-            Field(description="How far the agent has read: filters nothing, 410 where it is gone."),
+            Field(
+                description="The agent's cursor. It filters nothing, but an expired one gets 410."
+            ),
         ]
         | None
     ) = None
     epoch: Epoch | None = None
 
 
-class Claim(Answer):
-    """What was claimed."""
+class Claim(ResponseModel):
+    """The claimed events, and when to poll again."""
 
     events: list[ClaimedEvent]
     claim_id: str
-    claimable: int = Field(description="How many more could be claimed now, counted to 100.")
+    claimable: int = Field(description="The number of events that are still claimable, up to 100.")
     next_poll_ms: int
     reason: Literal["paused", "in_flight"] | None = None
     spent: bool = False
 
 
-class LiveClaimsQuery(Query):
-    """Selects a page of live claims."""
+class LiveClaimsQuery(QueryModel):
+    """The query parameters that select a page of live claims."""
 
     consumer: Consumer | None = None
     limit: QueryLimit = 1000
     page_token: PageToken | None = None
 
 
-class LiveClaims(Answer):
+class LiveClaims(ResponseModel):
     """A page of the events that are under a live lease, with their payloads."""
 
     events: list[ClaimedEvent]
     next_page_token: str | None
 
 
-class ConsumerBody(Body):
-    """Whose claims to give back."""
+class ConsumerBody(RequestModel):
+    """The consumer whose claims are to be released."""
 
     consumer: Consumer
 
 
-class ReleasedClaims(Answer):
-    """How many were given back."""
+class ReleasedClaims(ResponseModel):
+    """The number of claims that were released."""
 
     released: int
 
 
-def _shares(call: Call) -> Sharing:
-    return Sharing(kind=Kind.CLAIM, order=call.principal.id, events=call.body.limit)
+def _grouping_key(call: ApiRequest) -> GroupingKey:
+    """Return the key that lets concurrent claims share one transaction (group commit)."""
+    return GroupingKey(kind=RequestKind.CLAIM, order=call.principal.id, events=call.body.limit)
 
 
 @Endpoint(
     method="POST",
-    access=own(Verb.CLAIM),
+    access=own_agent(ScopeAction.CLAIM),
     tag="Claims",
     summary="Claim events under a lease",
-    description="The best claimable events of the covered projects: highest priority first, then lowest "
-    "sequence number, across all of them. Two claimers at once get disjoint events. Repeating a "
+    description="Claims the next events in the permitted projects: highest priority first, then lowest "
+    "sequence number, across all of them. Concurrent claims get different events. Repeating a "
     "`claim_id` returns what that claim still holds and claims nothing.",
     body=ClaimBody,
     examples={
@@ -134,8 +143,8 @@ def _shares(call: Call) -> Sharing:
             "wait_seconds": 20,
         },
     },
-    answer=Claim,
-    answer_examples={
+    response=Claim,
+    response_examples={
         "claimed": {
             "events": [schemas.CLAIMED_EVENT],
             "claim_id": schemas.CLAIM_ID,
@@ -152,72 +161,79 @@ def _shares(call: Call) -> Sharing:
     problems=(CursorGone,),
     wait_seconds=lambda call: call.body.wait_seconds,
     traced=True,
-    shares=_shares,
+    grouping_key=_grouping_key,
     cloud_events=True,
 ).route(agents, "/inbox/claim", changes=Affects.EVENTS)
-def claim_events(session: Session, call: Call) -> Reply:
-    """Claim."""
-    asked: ClaimBody = call.body
-    claimed = claim(
+def claim_events(session: Session, call: ApiRequest) -> ApiResponse:
+    """Claim events from the caller's inbox.
+
+    A response marked `empty` makes a long poll wait and run this view again. A paused agent, a full
+    in-flight limit and a spent `claim_id` are reported at once instead.
+    """
+    body: ClaimBody = call.body
+    result = claim(
         session,
         call.principal,
         ClaimRequest(
-            projects=asked_projects(call.principal, Verb.CLAIM, asked.projects),
-            limit=asked.limit,
-            lease_seconds=asked.lease_seconds or context(session).limits.lease_seconds,
-            consumer=asked.consumer,
-            claim_id=asked.claim_id,
-            after_cursor=asked.after_cursor,
-            epoch=asked.epoch,
-            traceparent=traceparent(call.request),
+            projects=resolve_projects(call.principal, ScopeAction.CLAIM, body.projects),
+            limit=body.limit,
+            lease_seconds=body.lease_seconds or context(session).limits.lease_seconds,
+            consumer=body.consumer,
+            claim_id=body.claim_id,
+            after_cursor=body.after_cursor,
+            epoch=body.epoch,
+            traceparent=traceparent(call.http_request),
         ),
     )
+    # The events are already JSON. Fragment embeds them without parsing them again.
     content = {
-        "events": [Fragment(event) for event in claimed.events],
-        "claim_id": claimed.claim_id,
-        "claimable": claimed.claimable,
-        "next_poll_ms": claimed.next_poll_ms,
+        "events": [Fragment(event) for event in result.events],
+        "claim_id": result.claim_id,
+        "claimable": result.claimable,
+        "next_poll_ms": result.next_poll_ms,
     }
-    if claimed.reason is not None:
-        content["reason"] = claimed.reason
-    if claimed.spent:
+    if result.reason is not None:
+        content["reason"] = result.reason
+    if result.spent:
         content["spent"] = True
-    return Reply(content, empty=not (claimed.events or claimed.spent or claimed.reason))
+    return ApiResponse(content, empty=not (result.events or result.spent or result.reason))
 
 
 @Endpoint(
     method="GET",
-    access=own(Verb.CLAIM),
+    access=own_agent(ScopeAction.CLAIM),
     tag="Claims",
     summary="List live claims",
     description="The events under a live lease of this agent, or of one of its consumers, with their "
-    "payloads: what a process that restarts goes on with. A page ends at `limit` events or at 4 MiB.",
+    "payloads: use this to resume after a restart. A page ends at `limit` events or at 4 MiB.",
     query=LiveClaimsQuery,
-    answer=LiveClaims,
-    answer_examples={"one": {"events": [schemas.CLAIMED_EVENT], "next_page_token": None}},
+    response=LiveClaims,
+    response_examples={"one": {"events": [schemas.CLAIMED_EVENT], "next_page_token": None}},
     problems=(PageTokenInvalid,),
     cloud_events=True,
 ).route(agents, "/inbox/claims")
-def list_claims(session: Session, call: Call) -> Reply:
-    """Live leases."""
+def list_claims(session: Session, call: ApiRequest) -> ApiResponse:
+    """Return a page of the events on which the caller holds a live lease."""
     query: LiveClaimsQuery = call.query
-    events, token = list_live_claims(
+    events, next_page_token = list_live_claims(
         session, call.principal, consumer=query.consumer, limit=query.limit, token=query.page_token
     )
-    return Reply({"events": [Fragment(event) for event in events], "next_page_token": token})
+    return ApiResponse(
+        {"events": [Fragment(event) for event in events], "next_page_token": next_page_token}
+    )
 
 
 @Endpoint(
     method="POST",
-    access=own(Verb.CLAIM),
+    access=own_agent(ScopeAction.CLAIM),
     tag="Claims",
-    summary="Give back all that a consumer holds",
-    description="Releases every live claim of one consumer, without an error and at once.",
+    summary="Release all claims of a consumer",
+    description="Releases every live claim of one consumer immediately, without counting an attempt.",
     body=ConsumerBody,
     examples={"consumer": {"consumer": "laptop-a"}},
-    answer=ReleasedClaims,
-    answer_examples={"three": {"released": 3}},
+    response=ReleasedClaims,
+    response_examples={"three": {"released": 3}},
 ).route(agents, "/inbox/release", changes=Affects.QUARANTINE)
-def release_claims(session: Session, call: Call) -> Reply:
-    """Release all of a consumer."""
-    return Reply({"released": release_consumer(session, call.principal, call.body.consumer)})
+def release_claims(session: Session, call: ApiRequest) -> ApiResponse:
+    """Release every live claim of one consumer, for example when it shuts down."""
+    return ApiResponse({"released": release_consumer(session, call.principal, call.body.consumer)})

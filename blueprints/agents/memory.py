@@ -1,4 +1,4 @@
-"""Memory: one key at a time, and what has changed since a revision (contract 5.8)."""
+"""Endpoints for an agent's key-value memory: read and write single keys, and list changes."""
 
 from __future__ import annotations
 
@@ -6,36 +6,36 @@ from typing import Annotated, Any, ClassVar, Literal
 
 from pydantic import BeforeValidator, Field, WithJsonSchema
 
-from blueprints.agents.blueprint import agents, asked_projects
+from blueprints.agents.blueprint import agents, resolve_projects
 from blueprints.agents.read import QueryProjects
 from blueprints.api import schemas
-from blueprints.api.auth import Access, own
+from blueprints.api.auth import Access, own_agent
 from blueprints.api.body_limits import BodyLimit
-from blueprints.api.call import NO_STORE, Affects, Call, Reply
+from blueprints.api.call import NO_STORE, Affects, ApiRequest, ApiResponse
 from blueprints.api.endpoint import Endpoint
 from blueprints.api.fields import (
-    BIGGEST,
-    Answer,
-    Body,
-    Query,
+    MAX_INT64,
     QueryLimit,
+    QueryModel,
     RawObject,
     RawValue,
-    digits,
+    RequestModel,
+    ResponseModel,
+    parse_query_int,
 )
-from blueprints.api.parsing import RAW, expected
-from blueprints.api.schemas import WireInstant
+from blueprints.api.parsing import RAW_FIELDS, read_precondition
+from blueprints.api.schemas import TimestampText
 from restante.coordination.memory import (
-    VALUE_BYTES,
+    MAX_VALUE_BYTES,
     Delete,
-    Entry,
+    KeyWrite,
     Merge,
     Put,
-    Write,
+    StoredEntry,
     check_key,
     may_read,
     read_entry,
-    writable,
+    require_writable_project,
     write_action,
     write_one,
 )
@@ -51,7 +51,7 @@ from restante.errors import (
     VersionConflict,
 )
 from restante.permissions.principal import Principal
-from restante.permissions.scopes import TenantScope, Verb
+from restante.permissions.scopes import ScopeAction, TenantScope
 from restante.storage.ids import Prefix, decode_id
 from restante.storage.transaction import Session
 
@@ -59,39 +59,41 @@ from restante.storage.transaction import Session
 class WriterAccess(Access):
     """Access to memory writes. The required scope depends on whose memory the path names."""
 
-    def admit(self, principal: Principal, path: dict[str, str]) -> None:
+    def authorize(self, principal: Principal, path: dict[str, str]) -> None:
         """Raise InsufficientScope if the caller has the required action in no project."""
         action = write_action(principal, decode_id(Prefix.AGENT, path["agent_id"]))
-        if not principal.has(TenantScope.MEMORY_WRITE) and not principal.covered(action):
+        if not principal.has(TenantScope.MEMORY_WRITE) and not principal.allowed_projects(action):
             raise InsufficientScope(f"agent:{path['project']}:{action}")
 
 
-WRITERS = WriterAccess(scopes=(Verb.MEMORY, Verb.PEER_MEMORY, TenantScope.MEMORY_WRITE))
-REVALIDATED = {"Cache-Control": "private, no-cache"}
-_KEY = "/memory/<project>/<key:key>"
+WRITE_ACCESS = WriterAccess(
+    scopes=(ScopeAction.MEMORY, ScopeAction.PEER_MEMORY, TenantScope.MEMORY_WRITE)
+)
+REVALIDATE_HEADERS = {"Cache-Control": "private, no-cache"}
+_KEY_RULE = "/memory/<project>/<key:key>"
 
 Value = Annotated[
     RawValue,
     WithJsonSchema(
         {
-            "description": f"Any JSON, null too; kept byte for byte, at most {VALUE_BYTES} bytes.",
+            "description": f"Any JSON, null too; kept byte for byte, at most {MAX_VALUE_BYTES} bytes.",
         }
     ),
 ]
 
 
-class PutBody(Body):
-    """What the key is to be."""
+class PutBody(RequestModel):
+    """The key's new value."""
 
-    raw_members: ClassVar[frozenset[str]] = RAW | {"value"}
+    raw_members: ClassVar[frozenset[str]] = RAW_FIELDS | {"value"}
 
     value: Value
 
 
-class MergeBody(Body):
-    """What is to change in it."""
+class MergeBody(RequestModel):
+    """A patch to merge into the key's value."""
 
-    raw_members: ClassVar[frozenset[str]] = RAW | {"merge"}
+    raw_members: ClassVar[frozenset[str]] = RAW_FIELDS | {"merge"}
 
     merge: Annotated[
         RawObject,
@@ -104,31 +106,31 @@ class MergeBody(Body):
     ]
 
 
-class NotifyQuery(Query):
-    """Whether the agent is told of what it writes itself; of what others write it always is."""
+class NotifyQuery(QueryModel):
+    """Whether the agent gets an event for its own write. Writes by other callers always send one."""
 
     notify: Literal["true", "false"] = "false"
 
 
-class ChangesQuery(Query):
-    """Where to read on, how much, of what."""
+class ChangesQuery(QueryModel):
+    """The query parameters that select a page of memory changes."""
 
     after_revision: Annotated[
         int | None,
         Field(
             ge=0,
-            le=BIGGEST,
+            le=MAX_INT64,
             description="The memory_revision of the page before, or of the state; left out: from the "
             "oldest kept.",
         ),
-        BeforeValidator(digits),
+        BeforeValidator(parse_query_int),
     ] = None
     limit: QueryLimit = 10
     projects: QueryProjects = None
 
 
-class MemoryEntry(Answer):
-    """A key, and what it is. Of a deletion the value is null, and `deleted` true."""
+class MemoryEntry(ResponseModel):
+    """A key and its value. For a deleted key, `value` is null and `deleted` is true."""
 
     project: str
     key: str
@@ -137,7 +139,7 @@ class MemoryEntry(Answer):
         description="The memory revision of its last write: no version of an agent's memory comes twice."
     )
     memory_revision: int
-    updated_at: WireInstant
+    updated_at: TimestampText
     deleted: bool
 
 
@@ -151,8 +153,8 @@ class WrittenEntry(MemoryEntry):
     )
 
 
-class MemoryChanges(Answer):
-    """The keys that changed, each once, in the order of their last writes."""
+class MemoryChanges(ResponseModel):
+    """The keys that changed, each listed once, in the order of their last writes."""
 
     entries: list[MemoryEntry]
     memory_revision: int = Field(
@@ -161,7 +163,7 @@ class MemoryChanges(Answer):
     has_more: bool
 
 
-ENTRY: dict[str, Any] = {
+ENTRY_EXAMPLE: dict[str, Any] = {
     "project": "main",
     "key": "repositories/acme",
     "value": {"default_branch": "main", "builds": 12},
@@ -170,29 +172,29 @@ ENTRY: dict[str, Any] = {
     "updated_at": schemas.CREATED_AT,
     "deleted": False,
 }
-TOMBSTONE: dict[str, Any] = {
-    **ENTRY,
+TOMBSTONE_EXAMPLE: dict[str, Any] = {
+    **ENTRY_EXAMPLE,
     "key": "repositories/gone",
     "value": None,
     "version": 18,
     "memory_revision": 18,
     "deleted": True,
 }
-_TELLS = (
+_WRITE_DESCRIPTION = (
     "An agent needs `memory` to write its own memory. Any other caller needs `peer_memory` for the project "
     "or `tenant:memory:write`, and the agent then gets a `memory_update` event in the same transaction. "
     "The response has no `value` unless the caller may read the entry."
 )
-_REFUSALS = (VersionConflict, RecipientRefused, PayloadTooLarge, TooManyKeys, InboxFull)
+_WRITE_PROBLEMS = (VersionConflict, RecipientRefused, PayloadTooLarge, TooManyKeys, InboxFull)
 
 
-def _named_project(call: Call) -> list[str]:
+def _project_from_path(call: ApiRequest) -> list[str]:
     return [call.path["project"]]
 
 
-def _write(session: Session, call: Call, change: Put | Merge | Delete) -> Reply:
+def _apply_change(session: Session, call: ApiRequest, change: Put | Merge | Delete) -> ApiResponse:
     agent_id = decode_id(Prefix.AGENT, call.path["agent_id"])
-    project = writable(call.principal, agent_id, call.path["project"])
+    project = require_writable_project(call.principal, agent_id, call.path["project"])
     key = call.path["key"]
     check_key(key, "key")
     if agent_id is None:
@@ -201,126 +203,136 @@ def _write(session: Session, call: Call, change: Put | Merge | Delete) -> Reply:
         session,
         call.principal,
         agent_id,
-        Write(project=project, key=key, change=change, expect=expected(call.request)),
+        KeyWrite(
+            project=project, key=key, change=change, expect=read_precondition(call.http_request)
+        ),
         notify=call.query.notify == "true",
     )
-    return _told(written, NO_STORE, with_value=may_read(call.principal, agent_id, project))
+    return _entry_response(
+        written, NO_STORE, with_value=may_read(call.principal, agent_id, project)
+    )
 
 
-def _told(entry: Entry, headers: dict[str, str], *, with_value: bool = True) -> Reply:
-    content = entry.told() if with_value else entry.told_shortly()
-    return Reply(content, 200, {"ETag": f'"{entry.version}"', **headers})
+def _entry_response(
+    entry: StoredEntry, headers: dict[str, str], *, with_value: bool = True
+) -> ApiResponse:
+    content = entry.to_dict() if with_value else entry.to_summary_dict()
+    return ApiResponse(content, 200, {"ETag": f'"{entry.version}"', **headers})
 
 
 @Endpoint(
     method="PUT",
-    access=WRITERS,
+    access=WRITE_ACCESS,
     tag="Memory",
     summary="Write a key of memory",
-    description=f"Memory belongs to an agent and a project; at most 10,000 keys each. {_TELLS}",
+    description=f"Memory belongs to an agent and a project; at most 10,000 keys each. {_WRITE_DESCRIPTION}",
     query=NotifyQuery,
     body=PutBody,
-    examples={"object": {"value": ENTRY["value"]}, "null": {"value": None}},
-    answer=WrittenEntry,
-    answer_examples={"written": ENTRY},
-    problems=_REFUSALS,
+    examples={"object": {"value": ENTRY_EXAMPLE["value"]}, "null": {"value": None}},
+    response=WrittenEntry,
+    response_examples={"written": ENTRY_EXAMPLE},
+    problems=_WRITE_PROBLEMS,
     conditional=True,
     body_limit=BodyLimit.PAYLOAD,
-    projects=_named_project,
-).route(agents, _KEY, changes=Affects.MEMORY)
-def put_memory(session: Session, call: Call) -> Reply:
-    """Put."""
-    return _write(session, call, Put(call.body.value.text))
+    projects=_project_from_path,
+).route(agents, _KEY_RULE, changes=Affects.MEMORY)
+def put_memory(session: Session, call: ApiRequest) -> ApiResponse:
+    """Set a key's value."""
+    return _apply_change(session, call, Put(call.body.value.text))
 
 
 @Endpoint(
     method="PATCH",
-    access=WRITERS,
+    access=WRITE_ACCESS,
     tag="Memory",
     summary="Merge into a key of memory",
     description="Where there is no object under the key, the patch is merged into an empty one. Numbers "
-    f"that the patch does not name keep their digits. {_TELLS}",
+    f"that the patch does not name keep their digits. {_WRITE_DESCRIPTION}",
     query=NotifyQuery,
     body=MergeBody,
     examples={"one member": {"merge": {"builds": 12, "failing": None}}},
-    answer=WrittenEntry,
-    answer_examples={"written": ENTRY},
-    problems=_REFUSALS,
+    response=WrittenEntry,
+    response_examples={"written": ENTRY_EXAMPLE},
+    problems=_WRITE_PROBLEMS,
     conditional=True,
     body_limit=BodyLimit.PAYLOAD,
-    projects=_named_project,
-).route(agents, _KEY, changes=Affects.MEMORY)
-def patch_memory(session: Session, call: Call) -> Reply:
-    """Merge."""
-    return _write(session, call, Merge(call.body.merge.text))
+    projects=_project_from_path,
+).route(agents, _KEY_RULE, changes=Affects.MEMORY)
+def patch_memory(session: Session, call: ApiRequest) -> ApiResponse:
+    """Apply a JSON Merge Patch (RFC 7396) to a key's value."""
+    return _apply_change(session, call, Merge(call.body.merge.text))
 
 
 @Endpoint(
     method="DELETE",
-    access=WRITERS,
+    access=WRITE_ACCESS,
     tag="Memory",
     summary="Delete a key of memory",
-    description=f"A tombstone is kept for as long as events are. {_TELLS}",
+    description=f"A tombstone is kept for as long as events are. {_WRITE_DESCRIPTION}",
     query=NotifyQuery,
-    answer=WrittenEntry,
-    answer_examples={"deleted": TOMBSTONE},
-    problems=_REFUSALS,
+    response=WrittenEntry,
+    response_examples={"deleted": TOMBSTONE_EXAMPLE},
+    problems=_WRITE_PROBLEMS,
     conditional=True,
-    projects=_named_project,
-).route(agents, _KEY, changes=Affects.MEMORY)
-def delete_memory(session: Session, call: Call) -> Reply:
-    """Delete."""
-    return _write(session, call, Delete())
+    projects=_project_from_path,
+).route(agents, _KEY_RULE, changes=Affects.MEMORY)
+def delete_memory(session: Session, call: ApiRequest) -> ApiResponse:
+    """Delete a key, leaving a tombstone."""
+    return _apply_change(session, call, Delete())
 
 
 @Endpoint(
     method="GET",
-    access=own(Verb.READ),
+    access=own_agent(ScopeAction.READ),
     tag="Memory",
     summary="Read a key of memory",
     description="Its value, byte for byte, and its version, which is its ETag.",
-    answer=MemoryEntry,
-    answer_examples={"one": ENTRY},
-    revalidates=True,
-).route(agents, _KEY)
-def get_memory(session: Session, call: Call) -> Reply:
-    """One key."""
+    response=MemoryEntry,
+    response_examples={"one": ENTRY_EXAMPLE},
+    supports_etag=True,
+).route(agents, _KEY_RULE)
+def get_memory(session: Session, call: ApiRequest) -> ApiResponse:
+    """Return one key, or 304 if its version matches `If-None-Match`."""
     entry = read_entry(session, call.principal, call.path["project"], call.path["key"])
-    told = _told(entry, REVALIDATED)
-    known = call.request.environ.get("HTTP_IF_NONE_MATCH", "")
-    if told.headers["ETag"] in known or known.strip() == "*":
-        return Reply(b"", 304, told.headers)
-    return told
+    response = _entry_response(entry, REVALIDATE_HEADERS)
+    if_none_match = call.http_request.environ.get("HTTP_IF_NONE_MATCH", "")
+    if response.headers["ETag"] in if_none_match or if_none_match.strip() == "*":
+        return ApiResponse(b"", 304, response.headers)
+    return response
 
 
 @Endpoint(
     method="GET",
-    access=own(Verb.READ),
+    access=own_agent(ScopeAction.READ),
     tag="Memory",
     summary="What has changed in memory",
     description="The keys changed since a revision, deletions as tombstones with `value: null`. Where "
     "tombstones after the revision are no longer kept the answer is 410, as for a cursor: fetch the state.",
     query=ChangesQuery,
-    answer=MemoryChanges,
-    answer_examples={
-        "two": {"entries": [ENTRY, TOMBSTONE], "memory_revision": 18, "has_more": False}
+    response=MemoryChanges,
+    response_examples={
+        "two": {
+            "entries": [ENTRY_EXAMPLE, TOMBSTONE_EXAMPLE],
+            "memory_revision": 18,
+            "has_more": False,
+        }
     },
     problems=(CursorGone,),
 ).route(agents, "/memory")
-def list_memory(session: Session, call: Call) -> Reply:
-    """Changes."""
-    asked: ChangesQuery = call.query
-    found = read_changes(
+def list_memory(session: Session, call: ApiRequest) -> ApiResponse:
+    """Return a page of the keys that changed after a revision."""
+    query: ChangesQuery = call.query
+    changes = read_changes(
         session,
         call.principal,
-        asked_projects(call.principal, Verb.READ, asked.projects),
-        after_revision=asked.after_revision,
-        limit=asked.limit,
+        resolve_projects(call.principal, ScopeAction.READ, query.projects),
+        after_revision=query.after_revision,
+        limit=query.limit,
     )
-    return Reply(
+    return ApiResponse(
         {
-            "entries": [entry.told() for entry in found.entries],
-            "memory_revision": found.revision,
-            "has_more": found.has_more,
+            "entries": [entry.to_dict() for entry in changes.entries],
+            "memory_revision": changes.revision,
+            "has_more": changes.has_more,
         }
     )

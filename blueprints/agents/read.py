@@ -1,4 +1,7 @@
-"""Reading the inbox: pages after a cursor, one event, statistics; and committing through a cursor."""
+"""Endpoints to read an inbox without claiming: pages after a cursor, single events and statistics.
+
+A reader that never claims acknowledges events by committing through a cursor.
+"""
 
 from __future__ import annotations
 
@@ -9,34 +12,34 @@ from orjson import Fragment
 from pydantic import BeforeValidator, Field, WithJsonSchema
 from pydantic_core import PydanticCustomError
 
-from blueprints.agents.blueprint import agents, asked_projects
+from blueprints.agents.blueprint import agents, resolve_projects
 from blueprints.api import schemas
-from blueprints.api.auth import own
-from blueprints.api.call import Affects, Call, Reply
+from blueprints.api.auth import own_agent
+from blueprints.api.call import Affects, ApiRequest, ApiResponse
 from blueprints.api.endpoint import Endpoint
 from blueprints.api.fields import (
-    Answer,
-    Body,
     Cursor,
     Epoch,
-    Query,
     QueryCursor,
     QueryLimit,
+    QueryModel,
     QueryWait,
+    RequestModel,
+    ResponseModel,
 )
-from blueprints.api.schemas import Event, LastError, LastProgress, StoredResult, WireInstant
+from blueprints.api.schemas import Event, LastError, LastProgress, StoredResult, TimestampText
 from restante.errors import CursorGone
 from restante.inbox.leasing.commit import commit_through
 from restante.inbox.read import ReadRequest, read_event, read_page
-from restante.inbox.stats import stats
-from restante.permissions.scopes import SLUG, Verb
+from restante.inbox.stats import load_stats
+from restante.permissions.scopes import SLUG, ScopeAction
 from restante.storage.transaction import Session
-from restante_server.extensions import house
+from restante_server.extensions import app_state
 
-REVALIDATED = {"Cache-Control": "private, no-cache"}
+REVALIDATE_HEADERS = {"Cache-Control": "private, no-cache"}
 
 
-def _slugs(value: Any) -> list[str]:
+def _parse_slugs(value: Any) -> list[str]:
     slugs: list[str] = value.split(",")
     if len(slugs) > 50 or not all(SLUG.fullmatch(slug) for slug in slugs):
         raise PydanticCustomError(
@@ -47,7 +50,7 @@ def _slugs(value: Any) -> list[str]:
 
 QueryProjects = Annotated[
     list[str] | None,
-    BeforeValidator(_slugs),
+    BeforeValidator(_parse_slugs),
     WithJsonSchema(
         {
             "type": "string",
@@ -58,8 +61,8 @@ QueryProjects = Annotated[
 ]
 
 
-class PageQuery(Query):
-    """Where to read on, how much, of what."""
+class PageQuery(QueryModel):
+    """The query parameters that select a page of events."""
 
     after_cursor: Annotated[
         QueryCursor | None,
@@ -74,14 +77,14 @@ class PageQuery(Query):
     epoch: Epoch | None = None
 
 
-class StatsQuery(Query):
+class StatsQuery(QueryModel):
     """The projects whose events are counted."""
 
     projects: QueryProjects = None
 
 
-class Page(Answer):
-    """Events after the cursor, in the order of their commits."""
+class Page(ResponseModel):
+    """A page of events after the cursor, in commit order."""
 
     events: list[Event]
     next_cursor: int = Field(description="How far this looked, even where it found nothing.")
@@ -91,24 +94,24 @@ class Page(Answer):
     next_poll_ms: int
 
 
-class CommitBody(Body):
-    """How far everything is done."""
+class CommitBody(RequestModel):
+    """The cursor up to which the reader has processed all events."""
 
     through_cursor: Cursor
     epoch: Epoch | None = None
 
 
-class Committed(Answer):
-    """How many were completed; `has_more`: commit again."""
+class Committed(ResponseModel):
+    """The number of events that were completed. If `has_more` is true, commit again."""
 
     completed: int
     has_more: bool
 
 
-class Departure(Answer):
-    """One entry of the timeline."""
+class Departure(ResponseModel):
+    """An entry in an event's timeline, such as a release."""
 
-    at: WireInstant
+    at: TimestampText
     kind: str
     generation: int
     consumer: str | None
@@ -117,7 +120,7 @@ class Departure(Answer):
 
 
 class EventDetail(Event):
-    """One event, with what became of it."""
+    """An event with its result, progress, last error and timeline."""
 
     result: StoredResult
     progress: LastProgress
@@ -129,8 +132,8 @@ class EventDetail(Event):
     timeline: list[Departure]
 
 
-class Stats(Answer):
-    """The inbox in numbers, of covered projects; `head`, `oldest_cursor` and `epoch` are the inbox's."""
+class Stats(ResponseModel):
+    """Event counts for the selected projects. `head`, `oldest_cursor` and `epoch` cover the whole inbox."""
 
     pending: int
     claimable: int
@@ -142,21 +145,21 @@ class Stats(Answer):
     oldest_cursor: int
     epoch: str
     streams: int
-    last_seen_at: WireInstant | None
+    last_seen_at: TimestampText | None
     capped: bool | None = None
 
 
 @Endpoint(
     method="GET",
-    access=own(Verb.READ),
+    access=own_agent(ScopeAction.READ),
     tag="Inbox",
     summary="Read the inbox after a cursor",
     description="Every event of the covered projects after the cursor, in any state. Reading changes no "
     "event. In the projects that are read, the returned events and those at or below `after_cursor` "
     "count as read in their receipts.",
     query=PageQuery,
-    answer=Page,
-    answer_examples={
+    response=Page,
+    response_examples={
         "one": {
             "events": [schemas.EVENT],
             "next_cursor": 1045,
@@ -168,33 +171,33 @@ class Stats(Answer):
     },
     problems=(CursorGone,),
     wait_seconds=lambda call: call.query.wait_seconds,
-    revalidates=True,
+    supports_etag=True,
     cloud_events=True,
 ).route(agents, "/inbox")
-def read_inbox(session: Session, call: Call) -> Reply:
-    """A page."""
-    asked: PageQuery = call.query
+def read_inbox(session: Session, call: ApiRequest) -> ApiResponse:
+    """Return a page of events after a cursor, or 304 if the page matches `If-None-Match`."""
+    query: PageQuery = call.query
     page = read_page(
         session,
         call.principal,
         ReadRequest(
-            projects=asked_projects(call.principal, Verb.READ, asked.projects),
-            limit=asked.limit,
-            after_cursor=asked.after_cursor,
-            open_only=asked.status == "open",
-            epoch=asked.epoch,
+            projects=resolve_projects(call.principal, ScopeAction.READ, query.projects),
+            limit=query.limit,
+            after_cursor=query.after_cursor,
+            open_only=query.status == "open",
+            epoch=query.epoch,
         ),
     )
-    tag = _tag(page.events, has_more=page.has_more, claimable=page.claimable)
-    headers = {"ETag": f"W/{tag}", **REVALIDATED}
-    # with more behind what it looked through the reader has to go on, not to wait
+    etag = _compute_etag(page.events, has_more=page.has_more, claimable=page.claimable)
+    headers = {"ETag": f"W/{etag}", **REVALIDATE_HEADERS}
+    # If there is more to scan, the reader must continue at once, so a long poll must not wait.
     empty = not (page.events or page.claimable or page.has_more)
-    known = call.request.environ.get("HTTP_IF_NONE_MATCH", "")
-    unchanged = tag in known or known == "*"
-    has_body = not unchanged and call.request.method != "HEAD"
-    house().reads.add(call.principal.id, page.marks if has_body else page.cursor_marks)
+    if_none_match = call.http_request.environ.get("HTTP_IF_NONE_MATCH", "")
+    unchanged = etag in if_none_match or if_none_match == "*"
+    has_body = not unchanged and call.http_request.method != "HEAD"
+    app_state().read_marks.add(call.principal.id, page.marks if has_body else page.cursor_marks)
     if unchanged:
-        return Reply(b"", 304, headers, empty=empty)
+        return ApiResponse(b"", 304, headers, empty=empty)
     content = {
         "events": [Fragment(event) for event in page.events],
         "next_cursor": page.next_cursor,
@@ -203,10 +206,10 @@ def read_inbox(session: Session, call: Call) -> Reply:
         "epoch": page.epoch,
         "next_poll_ms": page.next_poll_ms,
     }
-    return Reply(content, 200, headers, empty=empty)
+    return ApiResponse(content, 200, headers, empty=empty)
 
 
-def _tag(events: list[bytes], *, has_more: bool, claimable: int) -> str:
+def _compute_etag(events: list[bytes], *, has_more: bool, claimable: int) -> str:
     digest = hashlib.blake2b(b"\n".join(events), digest_size=16)
     digest.update(b"%d %d" % (has_more, claimable))
     return f'"{digest.hexdigest()}"'
@@ -214,34 +217,34 @@ def _tag(events: list[bytes], *, has_more: bool, claimable: int) -> str:
 
 @Endpoint(
     method="POST",
-    access=own(Verb.CLAIM),
+    access=own_agent(ScopeAction.CLAIM),
     tag="Inbox",
     summary="Commit through a cursor",
     description="Completes, in order, at most 1,000 pending events at or below the cursor that were never "
     "claimed: how a reader that only follows the log acknowledges.",
     body=CommitBody,
     examples={"plain": {"through_cursor": 1045, "epoch": schemas.EPOCH}},
-    answer=Committed,
-    answer_examples={"all": {"completed": 12, "has_more": False}},
+    response=Committed,
+    response_examples={"all": {"completed": 12, "has_more": False}},
     problems=(CursorGone,),
 ).route(agents, "/inbox/commit", changes=Affects.EVENTS)
-def commit_inbox(session: Session, call: Call) -> Reply:
-    """Commit."""
+def commit_inbox(session: Session, call: ApiRequest) -> ApiResponse:
+    """Complete the pending, never-claimed events at or below a cursor."""
     completed, has_more = commit_through(
         session, call.principal, call.body.through_cursor, call.body.epoch
     )
-    return Reply({"completed": completed, "has_more": has_more})
+    return ApiResponse({"completed": completed, "has_more": has_more})
 
 
 @Endpoint(
     method="GET",
-    access=own(Verb.READ),
+    access=own_agent(ScopeAction.READ),
     tag="Inbox",
     summary="Read the statistics of the inbox",
     description="Counts are exact up to 10,000; beyond it 10,000 with `capped`.",
     query=StatsQuery,
-    answer=Stats,
-    answer_examples={
+    response=Stats,
+    response_examples={
         "busy": {
             "pending": 12,
             "claimable": 9,
@@ -257,20 +260,20 @@ def commit_inbox(session: Session, call: Call) -> Reply:
         }
     },
 ).route(agents, "/inbox/stats")
-def read_stats(session: Session, call: Call) -> Reply:
-    """Statistics."""
-    projects = asked_projects(call.principal, Verb.READ, call.query.projects)
-    return Reply(stats(session, call.principal, projects))
+def read_stats(session: Session, call: ApiRequest) -> ApiResponse:
+    """Return the statistics of the caller's inbox."""
+    projects = resolve_projects(call.principal, ScopeAction.READ, call.query.projects)
+    return ApiResponse(load_stats(session, call.principal, projects))
 
 
 @Endpoint(
     method="GET",
-    access=own(Verb.READ),
+    access=own_agent(ScopeAction.READ),
     tag="Inbox",
     summary="Read one event",
     description="The event with its result, its last failure and what departed from the plain path.",
-    answer=EventDetail,
-    answer_examples={
+    response=EventDetail,
+    response_examples={
         "released once": {
             **schemas.EVENT,
             "result": None,
@@ -291,6 +294,6 @@ def read_stats(session: Session, call: Call) -> Reply:
     },
     cloud_events=True,
 ).route(agents, "/inbox/<event:event_id>")
-def read_one(session: Session, call: Call) -> Reply:
-    """One event."""
-    return Reply(read_event(session, call.principal, call.event_id()))
+def read_one(session: Session, call: ApiRequest) -> ApiResponse:
+    """Return one event with its result and timeline."""
+    return ApiResponse(read_event(session, call.principal, call.event_id()))

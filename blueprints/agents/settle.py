@@ -1,4 +1,17 @@
-"""Settle one claim, or many at once (contract 5.4, 5.5)."""
+"""Endpoints to settle claimed events, one at a time or in a batch.
+
+There are four kinds of settlement:
+
+- An ack completes the event.
+- A release (nack) returns the event to the inbox.
+- A reject moves the event to quarantine (the dead-letter queue).
+- A renew extends the lease.
+
+Each one carries the `claim_generation` from the claim. It acts as a fencing token:
+once the lease has ended, the settlement fails with `StaleClaim`.
+
+This module only translates HTTP. The logic is in `restante.inbox.leasing.settle`.
+"""
 
 from __future__ import annotations
 
@@ -9,48 +22,47 @@ from pydantic_core import PydanticCustomError
 
 from blueprints.agents.blueprint import agents
 from blueprints.api import schemas
-from blueprints.api.auth import own
+from blueprints.api.auth import own_agent
 from blueprints.api.body_limits import BodyLimit
-from blueprints.api.call import Affects, Call, Reply
+from blueprints.api.call import Affects, ApiRequest, ApiResponse
 from blueprints.api.endpoint import Endpoint
 from blueprints.api.fields import (
-    Answer,
-    Body,
     Generation,
     IdText,
     LeaseSeconds,
     RawObject,
     RawValue,
+    RequestModel,
+    ResponseModel,
     Seconds,
 )
-from blueprints.api.problems import members_of
-from blueprints.api.raw_json import Raw
-from blueprints.api.schemas import Problem, Status, WireInstant
+from blueprints.api.problems import serialize_problem
+from blueprints.api.raw_json import RawJson
+from blueprints.api.schemas import Problem, Status, TimestampText
 from restante.context import PROGRESS_BYTES
 from restante.errors import NotFound, PayloadTooLarge, RestanteError, StaleClaim, ValidationFailed
-from restante.inbox.failures import Failure, Outcome
+from restante.inbox.failures import Failure, FailureOutcome
 from restante.inbox.leasing.settle import (
     Ack,
-    Order,
     Reject,
     Release,
     Renew,
+    Settlement,
     settle_many,
     settle_one,
 )
-from restante.permissions.scopes import Verb
+from restante.permissions.scopes import ScopeAction
 from restante.storage.ids import Prefix, decode_id
-from restante.storage.mysql.group_commit import Kind, Sharing
+from restante.storage.mysql.group_commit import GroupingKey, RequestKind
 from restante.storage.transaction import Session
 
-# MERGED blueprints/agents/orders
-# What settles a claim, as bodies say it (contract 5.4): alone, or named in a list.
-
-MOST_ORDERS = 1000
+MAX_SETTLEMENTS = 1000
 
 
-def _at_most(limit: int) -> AfterValidator:
-    def check(value: Raw) -> Raw:
+def _max_bytes(limit: int) -> AfterValidator:
+    """Return a validator that limits a raw JSON value to `limit` bytes."""
+
+    def check(value: RawJson) -> RawJson:
         if len(value.text) > limit:
             raise PydanticCustomError(
                 "too_long",
@@ -73,15 +85,15 @@ Result = Annotated[
 ]
 Progress = Annotated[
     RawObject,
-    _at_most(PROGRESS_BYTES),
+    _max_bytes(PROGRESS_BYTES),
     WithJsonSchema(
         {"type": "object", "description": f"How far it is; at most {PROGRESS_BYTES} bytes."}
     ),
 ]
 
 
-class ErrorBody(Body):
-    """Why an attempt failed. `outcome`: whether its effect is there."""
+class ErrorBody(RequestModel):
+    """The reason that an attempt failed. `outcome` says whether the attempt had any effect."""
 
     code: Annotated[str, Field(min_length=1, max_length=128)]
     message: Annotated[
@@ -90,133 +102,140 @@ class ErrorBody(Body):
     outcome: Literal["none", "unknown", "failed"] = "unknown"
 
 
-class AckBody(Body):
-    """The work is done."""
+class AckBody(RequestModel):
+    """A request to complete a claimed event, with an optional result."""
 
     claim_generation: Generation
     result: Result | None = None
 
-    def order(self, event_id: bytes) -> Ack:
-        """For the engine."""
+    def to_settlement(self, event_id: bytes) -> Ack:
+        """Convert the body to an ack of the given event."""
         return Ack(
             event_id, self.claim_generation, None if self.result is None else self.result.text
         )
 
 
-class ReleaseBody(Body):
-    """Give it back; with an error the attempt has failed."""
+class ReleaseBody(RequestModel):
+    """A request to return a claimed event to the inbox. With `error`, the attempt counts as failed."""
 
     claim_generation: Generation
     delay_seconds: Seconds | None = None
     error: ErrorBody | None = None
 
-    def order(self, event_id: bytes) -> Release:
-        """For the engine."""
+    def to_settlement(self, event_id: bytes) -> Release:
+        """Convert the body to a release of the given event."""
         error = self.error
         failure = (
-            None if error is None else Failure(error.code, error.message, Outcome(error.outcome))
+            None
+            if error is None
+            else Failure(error.code, error.message, FailureOutcome(error.outcome))
         )
         return Release(event_id, self.claim_generation, self.delay_seconds, failure)
 
 
-class RejectBody(Body):
-    """It can never be done."""
+class RejectBody(RequestModel):
+    """A request to quarantine a claimed event that can never be processed."""
 
     claim_generation: Generation
     reason: Annotated[str, Field(min_length=1, max_length=2000)]
 
-    def order(self, event_id: bytes) -> Reject:
-        """For the engine."""
+    def to_settlement(self, event_id: bytes) -> Reject:
+        """Convert the body to a rejection of the given event."""
         return Reject(event_id, self.claim_generation, self.reason)
 
 
-class RenewBody(Body):
-    """More time."""
+class RenewBody(RequestModel):
+    """A request to extend a lease, with optional progress."""
 
     claim_generation: Generation
     lease_seconds: LeaseSeconds | None = None
     progress: Progress | None = None
 
-    def order(self, event_id: bytes) -> Renew:
-        """For the engine."""
+    def to_settlement(self, event_id: bytes) -> Renew:
+        """Convert the body to a renewal of the given event's lease."""
         progress = None if self.progress is None else self.progress.text
         return Renew(event_id, self.claim_generation, self.lease_seconds, progress)
 
 
 class NamedAck(AckBody):
-    """An ack of the event named."""
+    """An ack in a batch, with the ID of its event."""
 
     event_id: IdText
 
 
 class NamedRelease(ReleaseBody):
-    """A release of the event named."""
+    """A release in a batch, with the ID of its event."""
 
     event_id: IdText
 
 
 class NamedReject(RejectBody):
-    """A rejection of the event named."""
+    """A rejection in a batch, with the ID of its event."""
 
     event_id: IdText
 
 
 class NamedRenew(RenewBody):
-    """A renewal of the event named."""
+    """A renewal in a batch, with the ID of its event."""
 
     event_id: IdText
 
 
-def check_orders(body: Body, *verbs: str) -> None:
-    """ValidationFailed where the orders of a body name an event twice, or too many."""
-    seen: set[str] = set()
-    for verb in verbs:
-        for index, order in enumerate(getattr(body, verb) or ()):
-            if order.event_id in seen:
+def validate_settlements(body: RequestModel, *fields: str) -> None:
+    """Validate the settlements in a batch.
+
+    Args:
+        body: The request body.
+        *fields: The names of the body's fields that hold lists of settlements.
+
+    Raises:
+        ValidationFailed: An event appears twice, or there are more than `MAX_SETTLEMENTS` events.
+    """
+    event_ids: set[str] = set()
+    for field in fields:
+        for index, settlement in enumerate(getattr(body, field) or ()):
+            if settlement.event_id in event_ids:
                 raise ValidationFailed.at(
-                    f"/{verb}/{index}/event_id",
+                    f"/{field}/{index}/event_id",
                     "is named twice in this call: settle an event once",
                 )
-            seen.add(order.event_id)
-    if len(seen) > MOST_ORDERS:
+            event_ids.add(settlement.event_id)
+    if len(event_ids) > MAX_SETTLEMENTS:
         raise ValidationFailed.at(
-            "", f"names more than {MOST_ORDERS} events: settle them in several calls"
+            "", f"names more than {MAX_SETTLEMENTS} events: settle them in several calls"
         )
 
 
-# MERGED blueprints/agents/settle
-
-
-class Acked(Answer):
-    """Completed, now or by the first of these acks."""
+class Acked(ResponseModel):
+    """The completed event. Repeating the ack returns the same response."""
 
     event_id: str
     status: Literal["completed"]
-    completed_at: WireInstant
+    completed_at: TimestampText
     cancel_requested: Literal[True] | None = None
 
 
-class Released(Answer):
-    """Where the event is now."""
+class Released(ResponseModel):
+    """The event's status after a release or a rejection."""
 
     event_id: str
     status: Status
-    not_before: WireInstant | None
+    not_before: TimestampText | None
 
 
-class Renewed(Answer):
-    """The lease as it is now, and what its holder should know."""
+class Renewed(ResponseModel):
+    """The renewed lease, and whether its holder should stop working on the event."""
 
     event_id: str
     status: Literal["claimed"]
-    claim_expires_at: WireInstant
+    claim_expires_at: TimestampText
     lease_remaining_ms: int
     cancel_requested: bool
     deadline_passed: bool
 
 
-class SettleBody(Body):
-    """Orders for different events."""
+class SettleBody(RequestModel):
+    """A batch of settlements. Each event may appear only once."""
 
     ack: list[NamedAck] | None = None
     release: list[NamedRelease] | None = None
@@ -224,66 +243,73 @@ class SettleBody(Body):
     renew: list[NamedRenew] | None = None
 
     @model_validator(mode="after")
-    def _each_once(self) -> SettleBody:
-        check_orders(self, "ack", "release", "reject", "renew")
+    def _validate_batch(self) -> SettleBody:
+        validate_settlements(self, "ack", "release", "reject", "renew")
         return self
 
-    def orders(self) -> list[NamedAck | NamedRelease | NamedReject | NamedRenew]:
-        """In the order of their results."""
+    def settlements(self) -> list[NamedAck | NamedRelease | NamedReject | NamedRenew]:
+        """Return all settlements, in the order in which their results are reported."""
         return [*(self.ack or ()), *(self.release or ()), *(self.reject or ()), *(self.renew or ())]
 
 
-class SettleResult(Answer):
-    """What became of one order: members of its answer, or a problem."""
+class SettleResult(ResponseModel):
+    """The result of one settlement: the fields of its usual response, or a `problem`."""
 
     event_id: str
     status: Status | None = None
     problem: Problem | None = None
-    completed_at: WireInstant | None = None
-    not_before: WireInstant | None = None
-    claim_expires_at: WireInstant | None = None
+    completed_at: TimestampText | None = None
+    not_before: TimestampText | None = None
+    claim_expires_at: TimestampText | None = None
     lease_remaining_ms: int | None = None
     cancel_requested: bool | None = None
     deadline_passed: bool | None = None
 
 
-class Settled(Answer):
-    """A result for each: acks, then releases, rejections, renewals, as they were listed."""
+class Settled(ResponseModel):
+    """One result per settlement: acks, then releases, rejections and renewals, each in request order."""
 
     results: list[SettleResult]
 
 
-_GENERATION = {"claim_generation": 1}
+_MINIMAL_EXAMPLE = {"claim_generation": 1}
 
 
-def _shares(call: Call) -> Sharing | None:
-    """Acks do: other orders may publish reports, which takes locks of other inboxes."""
-    asked, inbox = call.body, call.principal.id
-    if isinstance(asked, SettleBody):
-        if asked.release or asked.reject or asked.renew:
+def _grouping_key(call: ApiRequest) -> GroupingKey | None:
+    """Return the key that lets concurrent acks share one transaction (group commit).
+
+    Return None if the request holds any other kind of settlement. Those may publish reports, which
+    locks other inboxes.
+    """
+    body, inbox_id = call.body, call.principal.id
+    if isinstance(body, SettleBody):
+        if body.release or body.reject or body.renew:
             return None
-        return Sharing(kind=Kind.ACK, order=inbox, events=len(asked.ack or ()))
-    return Sharing(kind=Kind.ACK, order=inbox, events=1)
+        return GroupingKey(kind=RequestKind.ACK, order=inbox_id, events=len(body.ack or ()))
+    return GroupingKey(kind=RequestKind.ACK, order=inbox_id, events=1)
 
 
-def _settle(session: Session, call: Call) -> Reply:
-    return Reply(settle_one(session, call.principal, call.body.order(call.event_id())))
+def _settle_event(session: Session, call: ApiRequest) -> ApiResponse:
+    """Apply the request body's settlement to the event in the URL."""
+    return ApiResponse(
+        settle_one(session, call.principal, call.body.to_settlement(call.event_id()))
+    )
 
 
 @Endpoint(
     method="POST",
-    access=own(Verb.CLAIM),
+    access=own_agent(ScopeAction.CLAIM),
     tag="Claims",
     summary="Complete a claimed event",
-    description="The work is done: the event is final, its payload goes, the result stays. Repeating the "
-    "ack that completed it answers the same again.",
+    description="Completes the event, deletes its payload and stores the result. Repeating "
+    "the ack returns the same response.",
     body=AckBody,
     examples={
-        "plain": _GENERATION,
-        "with a result": {**_GENERATION, "result": {"pull_request": 17}},
+        "plain": _MINIMAL_EXAMPLE,
+        "with a result": {**_MINIMAL_EXAMPLE, "result": {"pull_request": 17}},
     },
-    answer=Acked,
-    answer_examples={
+    response=Acked,
+    response_examples={
         "completed": {
             "event_id": schemas.EVENT_ID,
             "status": "completed",
@@ -291,26 +317,25 @@ def _settle(session: Session, call: Call) -> Reply:
         }
     },
     problems=(StaleClaim, PayloadTooLarge),
-    shares=_shares,
+    grouping_key=_grouping_key,
     body_limit=BodyLimit.PAYLOAD,
 ).route(agents, "/inbox/<event_id>/ack", changes=Affects.EVENTS)
-def ack_event(session: Session, call: Call) -> Reply:
-    """Ack."""
-    return _settle(session, call)
+def ack_event(session: Session, call: ApiRequest) -> ApiResponse:
+    """Complete a claimed event."""
+    return _settle_event(session, call)
 
 
 @Endpoint(
     method="POST",
-    access=own(Verb.CLAIM),
+    access=own_agent(ScopeAction.CLAIM),
     tag="Claims",
-    summary="Give a claimed event back",
-    description="With an `error` the attempt has failed and counts; without one it is given back and does "
-    "not.",
+    summary="Release a claimed event",
+    description="Returns the event to the queue (nack). With an `error`, this counts as a failed attempt.",
     body=ReleaseBody,
     examples={
-        "plain": _GENERATION,
+        "plain": _MINIMAL_EXAMPLE,
         "failed": {
-            **_GENERATION,
+            **_MINIMAL_EXAMPLE,
             "delay_seconds": 30,
             "error": {
                 "code": "upstream_down",
@@ -319,8 +344,8 @@ def ack_event(session: Session, call: Call) -> Reply:
             },
         },
     },
-    answer=Released,
-    answer_examples={
+    response=Released,
+    response_examples={
         "delayed": {
             "event_id": schemas.EVENT_ID,
             "status": "pending",
@@ -329,45 +354,45 @@ def ack_event(session: Session, call: Call) -> Reply:
     },
     problems=(StaleClaim,),
 ).route(agents, "/inbox/<event_id>/release", changes=Affects.QUARANTINE)
-def release_event(session: Session, call: Call) -> Reply:
-    """Release."""
-    return _settle(session, call)
+def release_event(session: Session, call: ApiRequest) -> ApiResponse:
+    """Return a claimed event to the inbox."""
+    return _settle_event(session, call)
 
 
 @Endpoint(
     method="POST",
-    access=own(Verb.CLAIM),
+    access=own_agent(ScopeAction.CLAIM),
     tag="Claims",
     summary="Reject a claimed event",
-    description="It can never be done: it goes to quarantine now, whatever attempts are left.",
+    description="Moves an event that cannot be processed to quarantine, without further attempts.",
     body=RejectBody,
-    examples={"plain": {**_GENERATION, "reason": "The repository it names is gone."}},
-    answer=Released,
-    answer_examples={
+    examples={"plain": {**_MINIMAL_EXAMPLE, "reason": "The repository it names is gone."}},
+    response=Released,
+    response_examples={
         "quarantined": {"event_id": schemas.EVENT_ID, "status": "quarantined", "not_before": None}
     },
     problems=(StaleClaim,),
 ).route(agents, "/inbox/<event_id>/reject", changes=Affects.QUARANTINE)
-def reject_event(session: Session, call: Call) -> Reply:
-    """Reject."""
-    return _settle(session, call)
+def reject_event(session: Session, call: ApiRequest) -> ApiResponse:
+    """Move a claimed event to quarantine."""
+    return _settle_event(session, call)
 
 
 @Endpoint(
     method="POST",
-    access=own(Verb.CLAIM),
+    access=own_agent(ScopeAction.CLAIM),
     tag="Claims",
     summary="Renew a lease",
-    description="A claim lasts 24 hours at most in all. The answer says whether somebody asked to cancel "
+    description="A claim can last up to 24 hours. The response says whether a request was made to cancel "
     "the event. `progress` replaces the event's last progress, which appears in the receipt, in the "
     "event and in its next claim.",
     body=RenewBody,
     examples={
-        "plain": _GENERATION,
-        "with progress": {**_GENERATION, "lease_seconds": 120, "progress": {"step": 3}},
+        "plain": _MINIMAL_EXAMPLE,
+        "with progress": {**_MINIMAL_EXAMPLE, "lease_seconds": 120, "progress": {"step": 3}},
     },
-    answer=Renewed,
-    answer_examples={
+    response=Renewed,
+    response_examples={
         "renewed": {
             "event_id": schemas.EVENT_ID,
             "status": "claimed",
@@ -379,18 +404,18 @@ def reject_event(session: Session, call: Call) -> Reply:
     },
     problems=(StaleClaim,),
 ).route(agents, "/inbox/<event_id>/renew", changes=Affects.EVENTS)
-def renew_event(session: Session, call: Call) -> Reply:
-    """Renew."""
-    return _settle(session, call)
+def renew_event(session: Session, call: ApiRequest) -> ApiResponse:
+    """Extend the lease on a claimed event."""
+    return _settle_event(session, call)
 
 
 @Endpoint(
     method="POST",
-    access=own(Verb.CLAIM),
+    access=own_agent(ScopeAction.CLAIM),
     tag="Claims",
-    summary="Settle many at once",
-    description=f"Each order stands or falls alone. At most {MOST_ORDERS} events; one named twice refuses "
-    "the call.",
+    summary="Settle several events",
+    description=f"Settles up to {MAX_SETTLEMENTS} events. Each settlement succeeds or fails "
+    "independently. A duplicate event id fails the whole request.",
     body=SettleBody,
     examples={
         "mixed": {
@@ -400,8 +425,8 @@ def renew_event(session: Session, call: Call) -> Reply:
             ],
         }
     },
-    answer=Settled,
-    answer_examples={
+    response=Settled,
+    response_examples={
         "mixed": {
             "results": [
                 {
@@ -413,30 +438,37 @@ def renew_event(session: Session, call: Call) -> Reply:
             ]
         }
     },
-    shares=_shares,
+    grouping_key=_grouping_key,
     body_limit=BodyLimit.BATCH,
 ).route(agents, "/inbox/settle", changes=Affects.EVENTS)
-def settle_events(session: Session, call: Call) -> Reply:
-    """Settle many."""
-    named = call.body.orders()
-    raw_ids = [decode_id(Prefix.EVENT, body.event_id) for body in named]
-    orders: list[Order] = [
-        body.order(raw) for body, raw in zip(named, raw_ids, strict=True) if raw is not None
+def settle_events(session: Session, call: ApiRequest) -> ApiResponse:
+    """Apply a batch of settlements, each of which succeeds or fails independently.
+
+    A malformed event ID does not fail the request. Its result is a `NotFound` problem.
+    """
+    items = call.body.settlements()
+    event_ids = [decode_id(Prefix.EVENT, item.event_id) for item in items]
+    settlements: list[Settlement] = [
+        item.to_settlement(event_id)
+        for item, event_id in zip(items, event_ids, strict=True)
+        if event_id is not None
     ]
-    outcomes = iter(settle_many(session, call.principal, orders) if orders else ())
-    return Reply(
-        {
-            "results": [
-                _result(index, body.event_id, NotFound() if raw is None else next(outcomes))
-                for index, (body, raw) in enumerate(zip(named, raw_ids, strict=True))
-            ]
-        }
-    )
+    outcomes = iter(settle_many(session, call.principal, settlements) if settlements else ())
+
+    results = []
+    for index, (item, event_id) in enumerate(zip(items, event_ids, strict=True)):
+        outcome = NotFound() if event_id is None else next(outcomes)
+        results.append(_serialize_outcome(index, item.event_id, outcome))
+    return ApiResponse({"results": results})
 
 
-def _result(index: int, event_id: str, outcome: dict[str, Any] | RestanteError) -> dict[str, Any]:
-    if isinstance(outcome, PayloadTooLarge):  # only an ack has a result, and the acks come first
+def _serialize_outcome(
+    index: int, event_id: str, outcome: dict[str, Any] | RestanteError
+) -> dict[str, Any]:
+    """Return one entry of a batch response. `index` is its position in the results."""
+    if isinstance(outcome, PayloadTooLarge):
+        # Only acks carry a result, and they come first, so `index` is also the index in `ack`.
         outcome.members["pointer"] = f"/ack/{index}/result"
     if isinstance(outcome, RestanteError):
-        return {"event_id": event_id, "problem": members_of(outcome)}
+        return {"event_id": event_id, "problem": serialize_problem(outcome)}
     return outcome

@@ -1,4 +1,4 @@
-"""The keys that an agent signs its requests with (contract 4)."""
+"""Endpoints to manage the keys with which an agent signs its requests (RFC 9421)."""
 
 from __future__ import annotations
 
@@ -8,69 +8,69 @@ from typing import Any, Literal
 from blueprints.agents.blueprint import agents
 from blueprints.api import schemas
 from blueprints.api.auth import Access
-from blueprints.api.call import Affects, Call, Reply, origin_of
-from blueprints.api.endpoint import Endpoint, refuse_key
-from blueprints.api.fields import Answer, Body
-from blueprints.api.schemas import WireInstant
+from blueprints.api.call import Affects, ApiRequest, ApiResponse, build_audit_context
+from blueprints.api.endpoint import Endpoint, reject_idempotency_key
+from blueprints.api.fields import RequestModel, ResponseModel
+from blueprints.api.schemas import TimestampText
 from restante.accounts.enrollment import require_fresh_token
-from restante.auth.signatures.signing_keys import live_keys, revoke_key
+from restante.auth.signatures.signing_keys import list_live_keys, revoke_key
 from restante.errors import NotFound, TokenTooOld, TooManyKeys
-from restante.inbox.envelope import instant
-from restante.permissions.scopes import Verb
+from restante.inbox.envelope import format_timestamp
+from restante.permissions.scopes import ScopeAction
 from restante.storage.ids import Prefix, decode_id
 from restante.storage.transaction import Session
-from restante_server.extensions import house
+from restante_server.extensions import app_state
 
-ANY_SCOPE = Access(scopes=tuple(Verb), own=True)
-_ALGORITHM = Literal["hmac-sha256", "ed25519", "ecdsa-p256-sha256", "rsa-pss-sha512"]
+ANY_SCOPE = Access(scopes=tuple(ScopeAction), own_agent_only=True)
+_Algorithm = Literal["hmac-sha256", "ed25519", "ecdsa-p256-sha256", "rsa-pss-sha512"]
 
 
-class SigningKeyBody(Body):
-    """What to sign with: a shared secret made here, or a public key of one's own."""
+class SigningKeyBody(RequestModel):
+    """A public key to register. Without `public_jwk`, the server generates a shared secret."""
 
     public_jwk: dict[str, Any] | None = None
 
 
-class NewSigningKey(Answer):
-    """The key, live. `secret` is there for a minted one, this once; its UTF-8 bytes are the HMAC key."""
+class NewSigningKey(ResponseModel):
+    """The new key. A generated `secret` is returned only once, and its UTF-8 bytes are the HMAC key."""
 
     key_id: str
-    algorithm: _ALGORITHM
-    expires_at: WireInstant | None
+    algorithm: _Algorithm
+    expires_at: TimestampText | None
     secret: str | None = None
 
 
-class OneSigningKey(Answer):
-    """A live key."""
+class OneSigningKey(ResponseModel):
+    """An active signing key."""
 
     key_id: str
-    algorithm: _ALGORITHM
-    created_at: WireInstant
-    expires_at: WireInstant | None
+    algorithm: _Algorithm
+    created_at: TimestampText
+    expires_at: TimestampText | None
     public_jwk: dict[str, str] | None
 
 
-class SigningKeyList(Answer):
-    """The live keys, oldest first."""
+class SigningKeyList(ResponseModel):
+    """The active signing keys, oldest first."""
 
     keys: list[OneSigningKey]
 
 
-class EndedSigningKey(Answer):
-    """It verifies nothing any more."""
+class EndedSigningKey(ResponseModel):
+    """The revoked key. Signatures made with it are no longer accepted."""
 
     key_id: str
-    revoked_at: WireInstant
+    revoked_at: TimestampText
 
 
-_MINTED = {
+_GENERATED_EXAMPLE = {
     "key_id": schemas.KEY_ID,
     "algorithm": "hmac-sha256",
     "secret": "rstk_9Q2vX0n4mYt7cK1bR8wZs5LdJf3hGp6uEaTiOqVxNyM",
     "expires_at": schemas.LATER,
 }
-_JWK = {"kty": "OKP", "crv": "Ed25519", "x": "oVr7WXWFMGYqOGAIQsD4XbBIp3nNtbCRY3LzLcBYY9Q"}
-_REGISTERED = {"key_id": schemas.KEY_ID, "algorithm": "ed25519", "expires_at": None}
+_JWK_EXAMPLE = {"kty": "OKP", "crv": "Ed25519", "x": "oVr7WXWFMGYqOGAIQsD4XbBIp3nNtbCRY3LzLcBYY9Q"}
+_REGISTERED_EXAMPLE = {"key_id": schemas.KEY_ID, "algorithm": "ed25519", "expires_at": None}
 
 
 @Endpoint(
@@ -85,35 +85,35 @@ _REGISTERED = {"key_id": schemas.KEY_ID, "algorithm": "ed25519", "expires_at": N
     "Idempotency-Key: the answer is a secret that is not kept.",
     body=SigningKeyBody,
     body_optional=True,
-    examples={"a shared secret": {}, "a key of one's own": {"public_jwk": _JWK}},
-    answer=NewSigningKey,
-    answer_examples={"minted": _MINTED, "registered": _REGISTERED},
+    examples={"a shared secret": {}, "a key of one's own": {"public_jwk": _JWK_EXAMPLE}},
+    response=NewSigningKey,
+    response_examples={"minted": _GENERATED_EXAMPLE, "registered": _REGISTERED_EXAMPLE},
     status=201,
     problems=(TokenTooOld, TooManyKeys),
-    unsigned=True,
+    signature_optional=True,
 ).route(agents, "/signing-keys", changes=Affects.AGENTS)
-def make_signing_key(session: Session, call: Call) -> Reply:
-    """Mint or register."""
-    refuse_key(call)
+def make_signing_key(session: Session, call: ApiRequest) -> ApiResponse:
+    """Generate a shared secret, or register the caller's public key."""
+    reject_idempotency_key(call)
     require_fresh_token(session, call.claims.issued_at)
-    keys = house().signing_keys
-    make = (
+    keys = app_state().signing_keys
+    create = (
         keys.mint
         if call.body.public_jwk is None
         else partial(keys.register, public_jwk=call.body.public_jwk)
     )
-    made = make(
+    key = create(
         session,
         call.principal.id,
         credential_id=call.claims.credential_id,
-        by=origin_of(call.request, call.principal),
+        audit=build_audit_context(call.http_request, call.principal),
     )
-    told = {
-        "key_id": made.key_id,
-        "algorithm": made.algorithm,
-        "expires_at": instant(made.expires_at),
+    content = {
+        "key_id": key.key_id,
+        "algorithm": key.algorithm,
+        "expires_at": format_timestamp(key.expires_at),
     }
-    return Reply(told if made.secret is None else {**told, "secret": made.secret}, 201)
+    return ApiResponse(content if key.secret is None else {**content, "secret": key.secret}, 201)
 
 
 @Endpoint(
@@ -122,8 +122,8 @@ def make_signing_key(session: Session, call: Call) -> Reply:
     tag="Signing keys",
     summary="The live signing keys",
     description="Those that verify now, without their secrets.",
-    answer=SigningKeyList,
-    answer_examples={
+    response=SigningKeyList,
+    response_examples={
         "one of each": {
             "keys": [
                 {
@@ -131,25 +131,25 @@ def make_signing_key(session: Session, call: Call) -> Reply:
                     "algorithm": "ed25519",
                     "created_at": schemas.CREATED_AT,
                     "expires_at": None,
-                    "public_jwk": _JWK,
+                    "public_jwk": _JWK_EXAMPLE,
                 }
             ]
         }
     },
 ).route(agents, "/signing-keys")
-def list_signing_keys(session: Session, call: Call) -> Reply:
-    """The live ones."""
+def list_signing_keys(session: Session, call: ApiRequest) -> ApiResponse:
+    """Return the caller's active signing keys."""
     keys = [
         {
             "key_id": key.key_id,
             "algorithm": key.algorithm,
-            "created_at": instant(key.created_at),
-            "expires_at": instant(key.expires_at),
+            "created_at": format_timestamp(key.created_at),
+            "expires_at": format_timestamp(key.expires_at),
             "public_jwk": key.public_jwk,
         }
-        for key in live_keys(session, call.principal.id)
+        for key in list_live_keys(session, call.principal.id)
     ]
-    return Reply({"keys": keys})
+    return ApiResponse({"keys": keys})
 
 
 @Endpoint(
@@ -159,14 +159,14 @@ def list_signing_keys(session: Session, call: Call) -> Reply:
     summary="End a signing key",
     description="From then on, within a second on every node, it verifies nothing. Ending it again answers "
     "the same.",
-    answer=EndedSigningKey,
-    answer_examples={"ended": {"key_id": schemas.KEY_ID, "revoked_at": schemas.LATER}},
+    response=EndedSigningKey,
+    response_examples={"ended": {"key_id": schemas.KEY_ID, "revoked_at": schemas.LATER}},
 ).route(agents, "/signing-keys/<key_id>", changes=Affects.AGENTS)
-def end_signing_key(session: Session, call: Call) -> Reply:
-    """End one."""
+def end_signing_key(session: Session, call: ApiRequest) -> ApiResponse:
+    """Revoke a signing key."""
     key_id = decode_id(Prefix.KEY, call.path["key_id"])
     if key_id is None:
         raise NotFound
-    by = origin_of(call.request, call.principal)
-    revoked_at = revoke_key(session, call.principal.id, key_id=key_id, by=by)
-    return Reply({"key_id": call.path["key_id"], "revoked_at": instant(revoked_at)})
+    audit = build_audit_context(call.http_request, call.principal)
+    revoked_at = revoke_key(session, call.principal.id, key_id=key_id, audit=audit)
+    return ApiResponse({"key_id": call.path["key_id"], "revoked_at": format_timestamp(revoked_at)})

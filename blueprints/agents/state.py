@@ -1,4 +1,4 @@
-"""State: the baseline at first start and after a 410 (contract 5.9)."""
+"""The endpoint for an agent's state: the snapshot that it loads at first start and after a 410."""
 
 from __future__ import annotations
 
@@ -7,20 +7,20 @@ from typing import Annotated, Any
 from pydantic import BeforeValidator, Field
 
 from blueprints.agents.blueprint import agents
-from blueprints.agents.memory import ENTRY, MemoryEntry
+from blueprints.agents.memory import ENTRY_EXAMPLE, MemoryEntry
 from blueprints.api import schemas
-from blueprints.api.auth import own
-from blueprints.api.call import Call, GzippedReply, Reply, takes_gzip
+from blueprints.api.auth import own_agent
+from blueprints.api.call import ApiRequest, ApiResponse, GzippedResponse, accepts_gzip
 from blueprints.api.endpoint import Endpoint
-from blueprints.api.fields import Answer, PageToken, Query, digits
+from blueprints.api.fields import PageToken, QueryModel, ResponseModel, parse_query_int
 from restante.coordination.state import read_state
 from restante.errors import PageTokenInvalid
-from restante.permissions.scopes import Verb
+from restante.permissions.scopes import ScopeAction
 from restante.storage.transaction import Session
 
 
-class StateQuery(Query):
-    """Which page."""
+class StateQuery(QueryModel):
+    """The query parameters that select a page of the state."""
 
     limit: Annotated[
         int,
@@ -29,13 +29,13 @@ class StateQuery(Query):
             le=1000,
             description="The maximum number of keys to return. A page also ends at 4 MiB of values.",
         ),
-        BeforeValidator(digits),
+        BeforeValidator(parse_query_int),
     ] = 1000
     page_token: PageToken | None = None
 
 
-class AgentState(Answer):
-    """Where the agent stands, as page 1 has fixed it, and a page of what it remembers."""
+class AgentState(ResponseModel):
+    """The agent's position in its inbox, as of the first page, and one page of its memory."""
 
     cursor: int = Field(description="Read on after it; what is unsettled up to it is got by claim.")
     epoch: str
@@ -53,42 +53,46 @@ class AgentState(Answer):
     next_page_token: str | None
 
 
-_FIXED = {"cursor": 1045, "epoch": schemas.EPOCH, "memory_revision": 18, "claimable": 3}
+_POSITION_EXAMPLE = {"cursor": 1045, "epoch": schemas.EPOCH, "memory_revision": 18, "claimable": 3}
 
 
 @Endpoint(
     method="GET",
-    access=own(Verb.READ),
+    access=own_agent(ScopeAction.READ),
     tag="Inbox",
     summary="Read the agent's state",
     description="Where to begin at first start, and to go on from after a 410: keep the cursor and the "
     "epoch, take the memory of all pages, read its changes after `memory_revision`, then claim. Nothing is "
     "held for it between pages. Compressed for those who take gzip.",
     query=StateQuery,
-    answer=AgentState,
-    answer_examples={
+    response=AgentState,
+    response_examples={
         "the only page": {
-            **_FIXED,
+            **_POSITION_EXAMPLE,
             "assignments": [],
-            "memory": [ENTRY],
+            "memory": [ENTRY_EXAMPLE],
             "next_page_token": None,
         },
-        "a later page": {**_FIXED, "memory": [ENTRY], "next_page_token": "q83vEjRWeJCrze8SNFZ4kA"},
+        "a later page": {
+            **_POSITION_EXAMPLE,
+            "memory": [ENTRY_EXAMPLE],
+            "next_page_token": "q83vEjRWeJCrze8SNFZ4kA",
+        },
     },
     problems=(PageTokenInvalid,),
 ).route(agents, "/state")
-def get_state(session: Session, call: Call) -> Reply:
-    """A page."""
-    asked: StateQuery = call.query
-    found = read_state(session, call.principal, limit=asked.limit, token=asked.page_token)
-    told: dict[str, Any] = {
-        "cursor": found.cursor,
-        "epoch": found.epoch,
-        "memory_revision": found.memory_revision,
-        "claimable": found.claimable,
-        "memory": [entry.told() for entry in found.memory],
-        "next_page_token": found.next_page_token,
+def get_state(session: Session, call: ApiRequest) -> ApiResponse:
+    """Return a page of the caller's state, compressed if the client accepts gzip."""
+    query: StateQuery = call.query
+    state = read_state(session, call.principal, limit=query.limit, token=query.page_token)
+    content: dict[str, Any] = {
+        "cursor": state.cursor,
+        "epoch": state.epoch,
+        "memory_revision": state.memory_revision,
+        "claimable": state.claimable,
+        "memory": [entry.to_dict() for entry in state.memory],
+        "next_page_token": state.next_page_token,
     }
-    if found.assignments is not None:
-        told["assignments"] = found.assignments
-    return GzippedReply(told, zips=takes_gzip(call.request))
+    if state.assignments is not None:
+        content["assignments"] = state.assignments
+    return GzippedResponse(content, use_gzip=accepts_gzip(call.http_request))

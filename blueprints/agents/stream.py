@@ -1,7 +1,10 @@
-"""The doorbell (contract 5.1): a stream of server-sent events that say that, never what.
+"""The doorbell: a server-sent event (SSE) stream that tells an agent when its inbox changes.
 
-While it is open a stream is a greenlet, a socket and a flag: the request's context, its transaction
-and its response have ended with the first frame. (So no `stream_with_context`.)
+The stream never carries the events themselves. An open stream costs only a greenlet, a socket and a
+flag. The request context and the transaction have ended by the first frame, so do not use
+`stream_with_context` here.
+
+A browser's EventSource cannot send an access token, so a page subscribes with a single-use ticket.
 """
 
 from __future__ import annotations
@@ -17,32 +20,46 @@ from flask import Request, Response, request
 from orjson import dumps
 
 from blueprints.agents.blueprint import agents
-from blueprints.api.auth import authenticate, bearer, check_signature, is_signed, own, states
+from blueprints.api.auth import (
+    authenticate,
+    authenticate_claims,
+    check_signature,
+    is_signed,
+    own_agent,
+    requires,
+)
 from blueprints.api.body_limits import SMALL_BODY_BYTES
-from blueprints.api.call import Affects, Call, Reply
-from blueprints.api.endpoint import Endpoint, refuse_key
-from blueprints.api.fields import Answer, NoBody, Query, QueryCursor
+from blueprints.api.call import Affects, ApiRequest, ApiResponse
+from blueprints.api.endpoint import Endpoint, reject_idempotency_key
+from blueprints.api.fields import NoBody, QueryCursor, QueryModel, ResponseModel
 from blueprints.api.parsing import read_content, read_query
 from restante.auth.access_tokens import Claims
-from restante.auth.tickets import TICKET_SECONDS, find_ticket, give_ticket, spend_ticket
+from restante.auth.tickets import TICKET_SECONDS, consume_ticket, find_ticket, issue_ticket
 from restante.errors import AmbiguousCredentials, Overloaded, Unauthenticated
-from restante.inbox.summary import Opening, opening
-from restante.notifications.notify import Ring
-from restante.notifications.streams import End, Ending, Pass, Stream, Streams
+from restante.inbox.summary import InitialState, load_initial_state
+from restante.notifications.notify import Notification
+from restante.notifications.streams import EndReason, FinalFrame, OpenStreams, Stream, SubscriberT
 from restante.permissions.principal import Principal
-from restante.permissions.scopes import Verb
+from restante.permissions.scopes import ScopeAction
 from restante.storage.ids import Prefix, decode_id
 from restante.storage.transaction import Session
-from restante_server.extensions import house
+from restante_server.extensions import app_state
 
-# MERGED blueprints/agents/tickets
-# Tickets with which a page of another origin subscribes (contract 5.1): EventSource sends no token.
+TICKET_PARAMETER = "ticket"
 
-PARAMETER = "ticket"
+MEDIA_TYPE = "text/event-stream"
+HEADERS = {"Cache-Control": "no-cache, no-transform", "X-Accel-Buffering": "no"}
+NOTIFICATION_GAP_SECONDS = 0.02
+"""The minimum time between a stream's notifications. Those that arrive sooner are merged."""
+RETRY_MS = (2_000, 10_000)
+
+ACCESS = own_agent(ScopeAction.READ)
+_HEARTBEAT = b"event: heartbeat\ndata: {}\n\n"
+_REVOKED = b"event: revoked\ndata: {}\n\n"
 
 
-class Ticket(Answer):
-    """Good once, for `GET …/subscribe?ticket=`."""
+class Ticket(ResponseModel):
+    """A single-use ticket for `GET …/subscribe?ticket=`."""
 
     ticket: str
     expires_in_seconds: int
@@ -50,7 +67,7 @@ class Ticket(Answer):
 
 @Endpoint(
     method="POST",
-    access=own(Verb.READ),
+    access=own_agent(ScopeAction.READ),
     tag="Inbox",
     summary="Get a ticket to subscribe with",
     description="For the EventSource of a browser, which cannot send a token: `GET "
@@ -61,8 +78,8 @@ class Ticket(Answer):
     body=NoBody,
     body_optional=True,
     examples={"plain": {}},
-    answer=Ticket,
-    answer_examples={
+    response=Ticket,
+    response_examples={
         "one": {
             "ticket": "rstt_4kQyT0cJm1x8VbN2sWfLz7RdPe6HgA9uYoKiXqC3MnE",
             "expires_in_seconds": TICKET_SECONDS,
@@ -70,64 +87,65 @@ class Ticket(Answer):
     },
     status=201,
 ).route(agents, "/subscribe-tickets", changes=Affects.AGENTS)
-def make_subscribe_ticket(session: Session, call: Call) -> Reply:
-    """A ticket."""
-    refuse_key(call)
-    ticket = give_ticket(session, call.claims)
-    return Reply({"ticket": ticket, "expires_in_seconds": TICKET_SECONDS}, 201)
+def make_subscribe_ticket(session: Session, call: ApiRequest) -> ApiResponse:
+    """Issue a single-use ticket that stands in for the caller's access token."""
+    reject_idempotency_key(call)
+    ticket = issue_ticket(session, call.claims)
+    return ApiResponse({"ticket": ticket, "expires_in_seconds": TICKET_SECONDS}, 201)
 
 
-def admitted(asked: Request, agent_id: str) -> tuple[Claims, Principal, str | None]:
-    """Who subscribes, by his token or by a ticket that was got with it, which is told; it is not spent yet.
+def _authenticate_subscriber(
+    http_request: Request, agent_id: str
+) -> tuple[Claims, Principal, str | None]:
+    """Authenticate a subscriber by access token or by ticket, without consuming the ticket.
 
-    Raises Unauthenticated, alike for a ticket that is spent, over, another agent's or none at all, and
-    AmbiguousCredentials (a token too).
+    Returns:
+        The token's claims, the principal, and the ticket if the request used one.
+
+    Raises:
+        Unauthenticated: The credentials are invalid. The error is the same for a ticket that is
+            used, expired, unknown or issued to another agent.
+        AmbiguousCredentials: The request has both a ticket and a token.
     """
-    ticket = asked.args.get(PARAMETER) if asked.environ.get("QUERY_STRING") else None
+    ticket = (
+        http_request.args.get(TICKET_PARAMETER)
+        if http_request.environ.get("QUERY_STRING")
+        else None
+    )
     if ticket is None:
-        return *authenticate(asked), None
-    if asked.environ.get("HTTP_AUTHORIZATION", "").strip() or "access_token" in asked.args:
+        return *authenticate(http_request), None
+    if (
+        http_request.environ.get("HTTP_AUTHORIZATION", "").strip()
+        or "access_token" in http_request.args
+    ):
         raise AmbiguousCredentials
-    here = house()
+    state = app_state()
     recipient_id = decode_id(Prefix.AGENT, agent_id) or b""
-    claims = here.database.run(lambda session: find_ticket(session, recipient_id, ticket))
+    claims = state.database.run(lambda session: find_ticket(session, recipient_id, ticket))
     if claims is None:
         raise Unauthenticated("ticket", presented=True)
-    here.authority.check(claims)
-    return *bearer(asked, claims), ticket
+    state.authenticator.check_claims(claims)
+    return *authenticate_claims(http_request, claims), ticket
 
 
-# MERGED blueprints/agents/stream
-
-MEDIA_TYPE = "text/event-stream"
-HEADERS = {"Cache-Control": "no-cache, no-transform", "X-Accel-Buffering": "no"}
-RING_GAP_SECONDS = 0.02
-"""Rings of a stream are at least so far apart: what comes between them is one ring."""
-RETRY_MS = (2_000, 10_000)
-
-ACCESS = own(Verb.READ)
-_HEARTBEAT = b"event: heartbeat\ndata: {}\n\n"
-_REVOKED = b"event: revoked\ndata: {}\n\n"
-
-
-class SubscribeQuery(Query):
-    """How far the subscriber has read."""
+class SubscribeQuery(QueryModel):
+    """The subscriber's cursor and, for a browser, its ticket."""
 
     after_cursor: QueryCursor | None = None
     ticket: str | None = None
 
 
-class Line:
-    """The socket of a stream, as gunicorn gives it."""
+class StreamSocket:
+    """A stream's gunicorn socket, used to detect a disconnect or to force one."""
 
     __slots__ = ("_socket",)
 
     def __init__(self, connection: Any) -> None:
-        # gevent's own would wait where nothing can be read: look at the one underneath
+        # A gevent socket blocks when there is nothing to read, so use the raw socket that it wraps.
         self._socket: socket.socket = getattr(connection, "_sock", connection)
 
     def is_gone(self) -> bool:
-        """Whether the other side has closed it."""
+        """Return whether the client has closed the connection."""
         try:
             return not self._socket.recv(1, socket.MSG_PEEK | socket.MSG_DONTWAIT)
         except BlockingIOError:
@@ -136,149 +154,162 @@ class Line:
             return True
 
     def hang_up(self) -> None:
-        """Close it under whoever may be writing."""
+        """Shut the socket down, even if another greenlet is writing to it."""
         with suppress(OSError):
             self._socket.shutdown(socket.SHUT_RDWR)
 
 
-class Frames(Generic[Pass]):
-    """What the server writes: each step waits for the next thing to say."""
+class FrameIterator(Generic[SubscriberT]):
+    """The body of an SSE response: an iterator that blocks until the next frame is due."""
 
-    __slots__ = ("_first", "_rung_at", "_stream", "_streams")
-    gap_seconds = RING_GAP_SECONDS
+    __slots__ = ("_first", "_notified_at", "_stream", "_streams")
+    gap_seconds = NOTIFICATION_GAP_SECONDS
 
-    def __init__(self, streams: Streams[Pass], stream: Stream[Pass], first: bytes) -> None:
+    def __init__(
+        self, streams: OpenStreams[SubscriberT], stream: Stream[SubscriberT], first: bytes
+    ) -> None:
         self._streams = streams
-        self._stream: Stream[Pass] | None = stream
+        self._stream: Stream[SubscriberT] | None = stream
         self._first: bytes | None = first
-        self._rung_at = 0.0
+        self._notified_at = 0.0
 
     def __iter__(self) -> Self:
         return self
 
     def __next__(self) -> bytes:
-        text = self.wait()
-        if text is None:
+        frame = self.wait()
+        if frame is None:
             raise StopIteration
-        return text
+        return frame
 
     def wait(self) -> bytes | None:
-        """The next thing to say, once there is one; None at the end."""
+        """Block until a frame is due and return it. Return None when the stream has ended."""
         if self._first is not None:
             first, self._first = self._first, None
             return first
         while (stream := self._stream) is not None:
             if stream.ending is not None:
                 self.close()
-                return ending_frame(stream.ending)
-            if text := self._due(stream):
-                return text
+                return final_frame(stream.ending)
+            if frame := self._take_due_frames(stream):
+                return frame
             stream.sleep()
         return None
 
     def move_to(self, connection: Any) -> None:
-        """The stream goes on over another socket object (restante_server/serving/stream_handoff.py)."""
+        """Continue the stream on another socket object. See `restante_server.serving.stream_handoff`."""
         if self._stream is not None:
-            self._stream.line = Line(connection)
+            self._stream.connection = StreamSocket(connection)
 
-    def rung(self, stream: Stream[Pass]) -> bytes:
-        """What a ring says."""
-        return ring_frame(stream.head)
+    def build_notification(self, stream: Stream[SubscriberT]) -> bytes:
+        """Return the frame that tells the client that its inbox has changed."""
+        return notification_frame(stream.head)
 
-    def _due(self, stream: Stream[Pass]) -> bytes:
-        text = b""
-        if stream.rung:
-            gap = self._rung_at + self.gap_seconds - time.monotonic()
+    def _take_due_frames(self, stream: Stream[SubscriberT]) -> bytes:
+        """Return the notification and heartbeat frames that are due, if any."""
+        frame = b""
+        if stream.notified:
+            gap = self._notified_at + self.gap_seconds - time.monotonic()
             if gap > 0:
                 time.sleep(gap)
-            self._rung_at = time.monotonic()
-            stream.take()
-            text = self.rung(stream)
-        if stream.beating:
-            stream.beating = False
-            text += _HEARTBEAT
-        return text
+            self._notified_at = time.monotonic()
+            stream.consume()
+            frame = self.build_notification(stream)
+        if stream.heartbeat_pending:
+            stream.heartbeat_pending = False
+            frame += _HEARTBEAT
+        return frame
 
     def close(self) -> None:
-        """The connection has ended, or is going to."""
+        """Unregister the stream. Calling this again has no effect."""
         stream, self._stream = self._stream, None
         if stream is not None:
             self._streams.close(stream)
 
-    # a server that fails between the application's answer and its first step does not close it
+    # A WSGI server that fails before it reads the first frame never calls close().
     __del__ = close
 
 
-@states(ACCESS)
+@requires(ACCESS)
 def subscribe(agent_id: str) -> Response:
-    """Open the stream of an agent."""
-    here = house()
-    claims, principal, ticket = admitted(request, agent_id)
+    """Open an agent's SSE stream."""
+    state = app_state()
+    claims, principal, ticket = _authenticate_subscriber(request, agent_id)
     if is_signed(request.environ):
-        asked = request._get_current_object()  # type: ignore[attr-defined] # noqa: SLF001 - Flask's own way
-        check_signature(asked, principal, lambda: read_content(asked, SMALL_BODY_BYTES))
-    ACCESS.admit(principal, {"agent_id": agent_id})
+        http_request = request._get_current_object()  # type: ignore[attr-defined] # noqa: SLF001 - This is Flask's documented way to unwrap the proxy.
+        check_signature(
+            http_request, principal, lambda: read_content(http_request, SMALL_BODY_BYTES)
+        )
+    ACCESS.authorize(principal, {"agent_id": agent_id})
     query = read_query(request, SubscribeQuery)
     if request.method == "HEAD":
         return Response(content_type=MEDIA_TYPE, headers=HEADERS)
-    projects = [project.id for project in principal.require_any(Verb.READ)]
-    stream = here.streams.open(principal.id, projects, standing=claims)
-    if stream is None and here.hub.draining:
+    projects = [project.id for project in principal.require_any(ScopeAction.READ)]
+    stream = state.streams.open(principal.id, projects, subscriber=claims)
+    if stream is None and state.hub.draining:
         raise Overloaded("This server is going to stop: connect again.")
     if stream is None:
         raise Overloaded("This server has as many streams open as it may: try again, or poll.")
     try:
-        # it hears already: what is committed during the look rings
-        found = here.database.run(lambda session: _opening(session, principal, ticket))
-        stream.head = max(stream.head, found.head)
-        here.streams.bound(stream, claims.expires_at - found.now.replace(tzinfo=UTC).timestamp())
-        if found.rings_for(query.after_cursor):
-            stream.hear(Ring(principal.id, projects[0], found.head))
+        # The stream is already subscribed, so an event that commits during this query is not
+        # missed.
+        initial = state.database.run(lambda session: _start_stream(session, principal, ticket))
+        stream.head = max(stream.head, initial.head)
+        state.streams.limit_to_token(
+            stream, claims.expires_at - initial.now.replace(tzinfo=UTC).timestamp()
+        )
+        if initial.should_notify(query.after_cursor):
+            stream.deliver(Notification(principal.id, projects[0], initial.head))
         if (connection := request.environ.get("gunicorn.socket")) is not None:
-            stream.line = Line(connection)
+            stream.connection = StreamSocket(connection)
     except BaseException:
-        here.streams.close(stream)
+        state.streams.close(stream)
         raise
-    here.notes.note(principal.id)
-    frames = Frames(here.streams, stream, ready_frame(found, here.settings.heartbeat_seconds))
-    # passed on as it is: werkzeug would wrap it, and the wrapper would hold the request
+    state.presence.record(principal.id)
+    frames = FrameIterator(
+        state.streams, stream, ready_frame(initial, state.settings.heartbeat_seconds)
+    )
+    # Without direct_passthrough, Werkzeug would wrap the iterator and keep the request alive.
     return Response(frames, content_type=MEDIA_TYPE, headers=HEADERS, direct_passthrough=True)
 
 
-def _opening(session: Session, principal: Principal, ticket: str | None) -> Opening:
-    """Where the inbox stands; a ticket is spent with it, and not by a call that comes to nothing."""
-    found = opening(session, principal)
-    if ticket is not None and not spend_ticket(session, ticket):
+def _start_stream(session: Session, principal: Principal, ticket: str | None) -> InitialState:
+    """Load the inbox's initial state, and consume the ticket in the same transaction.
+
+    A request that fails before this point therefore leaves its ticket usable.
+    """
+    initial = load_initial_state(session, principal)
+    if ticket is not None and not consume_ticket(session, ticket):
         raise Unauthenticated("ticket_spent", presented=True)
-    return found
+    return initial
 
 
 agents.add_url_rule("/subscribe", "subscribe", subscribe, methods=["GET"])
 
 
-def ready_frame(found: Opening, heartbeat_seconds: float) -> bytes:
-    """The first frame, with the pause after which this client, unlike others, connects again."""
-    retry_ms = random.randint(*RETRY_MS)  # noqa: S311 - jitter
+def ready_frame(initial: InitialState, heartbeat_seconds: float) -> bytes:
+    """Return the first frame. Its `retry` delay is random, so that clients do not reconnect together."""
+    retry_ms = random.randint(*RETRY_MS)  # noqa: S311 - Jitter is not a secret.
     seconds = int(heartbeat_seconds) if heartbeat_seconds.is_integer() else heartbeat_seconds
     data = dumps(
         {
-            "epoch": found.epoch,
-            "head": found.head,
-            "claimable": found.claimable,
+            "epoch": initial.epoch,
+            "head": initial.head,
+            "claimable": initial.claimable,
             "heartbeat_seconds": seconds,
         }
     )
     return b"retry: %d\nevent: ready\ndata: %b\n\n" % (retry_ms, data)
 
 
-def ring_frame(head: int) -> bytes:
-    """A ring."""
+def notification_frame(head: int) -> bytes:
+    """Return an `inbox_updated` frame with the inbox's latest sequence number."""
     return b'event: inbox_updated\ndata: {"cursor_hint":%d}\n\n' % head
 
 
-def ending_frame(ending: Ending) -> bytes:
-    """The last frame."""
-    if ending.reason is End.REVOKED:
+def final_frame(ending: FinalFrame) -> bytes:
+    """Return the last frame, which is either `revoked` or `reconnect`."""
+    if ending.reason is EndReason.REVOKED:
         return _REVOKED
     data = dumps({"reason": ending.reason.value, "retry_after_ms": ending.retry_after_ms})
     return b"event: reconnect\ndata: %b\n\n" % data

@@ -1,4 +1,7 @@
-"""A turn: an agent's answer, its follow-ups and what it learnt, in one transaction (contract 5.7)."""
+"""The turn endpoint, which settles claims, writes memory and publishes in one transaction.
+
+If any part fails, nothing is applied, and the `TurnConflict` response lists the failures.
+"""
 
 from __future__ import annotations
 
@@ -16,35 +19,42 @@ from pydantic import (
 from pydantic_core import core_schema
 
 from blueprints.agents.blueprint import agents
-from blueprints.agents.memory import ENTRY, Value
+from blueprints.agents.memory import ENTRY_EXAMPLE, Value
 from blueprints.agents.settle import (
     Acked,
     NamedAck,
     NamedReject,
     NamedRelease,
     Released,
-    check_orders,
+    validate_settlements,
 )
 from blueprints.api import schemas
 from blueprints.api.auth import Access
 from blueprints.api.body_limits import BodyLimit
-from blueprints.api.call import Affects, Call, Reply
-from blueprints.api.endpoint import Endpoint, once
-from blueprints.api.fields import BIGGEST, Answer, Body, Slug, integral
-from blueprints.api.middleware import publishers_traceparent
-from blueprints.api.parsing import RAW, idempotency_key
-from blueprints.api.problems import members_of
-from blueprints.api.schemas import WireInstant
+from blueprints.api.call import Affects, ApiRequest, ApiResponse
+from blueprints.api.endpoint import Endpoint, idempotent
+from blueprints.api.fields import MAX_INT64, RequestModel, ResponseModel, Slug, coerce_whole_float
+from blueprints.api.middleware import get_event_traceparent
+from blueprints.api.parsing import RAW_FIELDS, idempotency_key
+from blueprints.api.problems import serialize_problem
+from blueprints.api.schemas import TimestampText
 from blueprints.producers import publish as publishing
 from blueprints.producers.schemas import (
-    MOST_EVENTS,
+    MAX_EVENTS,
     AddressedMessage,
     AddressedMessages,
-    each_kind_once,
-    publications_of,
+    build_publications,
+    validate_distinct_envelopes,
 )
-from restante.coordination.memory import LONGEST, Delete, Expect, Put, Write, check_key
-from restante.coordination.turn import Refused, Turn, require_scopes, take_turn
+from restante.coordination.memory import (
+    MAX_KEY_LENGTH,
+    Delete,
+    KeyWrite,
+    Precondition,
+    Put,
+    check_key,
+)
+from restante.coordination.turn import Turn, TurnErrors, require_scopes, take_turn
 from restante.errors import (
     IdempotencyInFlight,
     IdempotencyKeyReused,
@@ -57,191 +67,207 @@ from restante.errors import (
 )
 from restante.inbox.publishing.publication import Publication
 from restante.permissions.principal import Principal
-from restante.permissions.scopes import Verb
+from restante.permissions.scopes import ScopeAction
 from restante.storage.ids import Prefix, decode_id
 from restante.storage.transaction import Session
-from restante_server.extensions import house
+from restante_server.extensions import app_state
 
-# MERGED blueprints/agents/turn_body
-# What a turn says (contract 5.7), and how its parts become the engine's.
-
-MOST_WRITES = 1000
+MAX_MEMORY_WRITES = 1000
 
 
 class _OneOrMany:
-    """An order alone says what a list of one says."""
+    """A pydantic annotation that accepts a single object in place of a list of one."""
 
     def __get_pydantic_core_schema__(
         self, source: Any, handler: GetCoreSchemaHandler
     ) -> core_schema.CoreSchema:
-        return core_schema.no_info_before_validator_function(self._listed, handler(source))
+        return core_schema.no_info_before_validator_function(self._wrap_in_list, handler(source))
 
     def __get_pydantic_json_schema__(
         self, schema: core_schema.CoreSchema, handler: GetJsonSchemaHandler
     ) -> dict[str, Any]:
-        many = handler(schema)
-        return {"anyOf": [many, many["items"]]}
+        list_schema = handler(schema)
+        return {"anyOf": [list_schema, list_schema["items"]]}
 
     @staticmethod
-    def _listed(value: Any) -> Any:
+    def _wrap_in_list(value: Any) -> Any:
         return [value] if type(value) is dict else value
 
 
-class MemoryWrite(Body):
-    """What a key is to be."""
+class MemoryWrite(RequestModel):
+    """A write to, or deletion of, one memory key."""
 
     project: Slug
-    key: Annotated[str, Field(min_length=1, max_length=LONGEST)]
+    key: Annotated[str, Field(min_length=1, max_length=MAX_KEY_LENGTH)]
     value: Annotated[Value, Field(description="null deletes the key, also one that is not there.")]
     if_version: Annotated[
         int | None,
         Field(
             ge=0,
-            le=BIGGEST,
+            le=MAX_INT64,
             description="Only if the key is at this version; 0: only if it is not there.",
         ),
-        BeforeValidator(integral),
+        BeforeValidator(coerce_whole_float),
     ] = None
 
-    def write(self, agent: Principal) -> Write:
-        """For the engine. Raises InsufficientScope."""
+    def to_write(self, agent: Principal) -> KeyWrite:
+        """Convert the body to a memory write.
+
+        Raises:
+            InsufficientScope: The agent may not write memory in the project.
+        """
         expect = None
         if self.if_version is not None:
-            expect = Expect(frozenset({self.if_version}) - {0}, None if self.if_version else False)
-        return Write(
-            project=agent.require(Verb.MEMORY, self.project),
+            expect = Precondition(
+                frozenset({self.if_version}) - {0}, None if self.if_version else False
+            )
+        return KeyWrite(
+            project=agent.require(ScopeAction.MEMORY, self.project),
             key=self.key,
             change=Put(self.value.text)
             if self.value.value is not None
-            else Delete(must_be_there=False),
+            else Delete(must_exist=False),
             expect=expect,
         )
 
 
-class TurnBody(Body):
-    """The parts of a turn. One ack, release or rejection may stand without its list."""
+class TurnBody(RequestModel):
+    """The parts of a turn. `ack`, `release` and `reject` each take a list or a single object."""
 
-    raw_members: ClassVar[frozenset[str]] = RAW | {"value"}
+    raw_members: ClassVar[frozenset[str]] = RAW_FIELDS | {"value"}
 
     ack: Annotated[list[NamedAck], _OneOrMany()] | None = None
     release: Annotated[list[NamedRelease], _OneOrMany()] | None = None
     reject: Annotated[list[NamedReject], _OneOrMany()] | None = None
-    memory: Annotated[list[MemoryWrite], Field(max_length=MOST_WRITES)] | None = None
+    memory: Annotated[list[MemoryWrite], Field(max_length=MAX_MEMORY_WRITES)] | None = None
     publish: (
         Annotated[
             list[AddressedMessage],
-            Field(max_length=MOST_EVENTS),
-            WrapValidator(each_kind_once),
+            Field(max_length=MAX_EVENTS),
+            WrapValidator(validate_distinct_envelopes),
         ]
         | None
     ) = None
 
     @model_validator(mode="after")
-    def _each_once(self) -> TurnBody:
-        check_orders(self, "ack", "release", "reject")
-        seen: set[tuple[str, str]] = set()
+    def _validate_parts(self) -> TurnBody:
+        validate_settlements(self, "ack", "release", "reject")
+        keys: set[tuple[str, str]] = set()
         for index, write in enumerate(self.memory or ()):
             check_key(write.key, f"/memory/{index}/key")
-            if (write.project, write.key) in seen:
+            if (write.project, write.key) in keys:
                 raise ValidationFailed.at(
                     f"/memory/{index}/key", "is named twice in this turn: write a key once"
                 )
-            seen.add((write.project, write.key))
+            keys.add((write.project, write.key))
         return self
 
 
-def turn_of(body: TurnBody, agent: Principal, publications: Sequence[Publication]) -> Turn:
-    """For the engine. Raises TurnConflict for ids of events that are none."""
-    refused: Refused = []
+def _build_turn(body: TurnBody, agent: Principal, publications: Sequence[Publication]) -> Turn:
+    """Convert a request body to a turn.
+
+    Raises:
+        TurnConflict: An event ID is malformed.
+    """
+    failures: TurnErrors = []
     turn = Turn(
-        ack=_orders("ack", body.ack, refused),
-        release=_orders("release", body.release, refused),
-        reject=_orders("reject", body.reject, refused),
-        memory=[write.write(agent) for write in body.memory or ()],
+        ack=_build_settlements("ack", body.ack, failures),
+        release=_build_settlements("release", body.release, failures),
+        reject=_build_settlements("reject", body.reject, failures),
+        memory=[write.to_write(agent) for write in body.memory or ()],
         publish=publications,
     )
-    if refused:
-        raise TurnConflict(refused)
+    if failures:
+        raise TurnConflict(failures)
     return turn
 
 
-def _orders(part: str, named: Sequence[Any] | None, refused: Refused) -> list[Any]:
-    """For the engine; an id that does not decode is one that is not there."""
-    orders = []
-    for index, body in enumerate(named or ()):
+def _build_settlements(part: str, items: Sequence[Any] | None, failures: TurnErrors) -> list[Any]:
+    """Convert one part's settlements, and add a `NotFound` to `failures` for each malformed ID."""
+    settlements = []
+    for index, body in enumerate(items or ()):
         event_id = decode_id(Prefix.EVENT, body.event_id)
         if event_id is None:
-            refused.append((part, index, NotFound()))
+            failures.append((part, index, NotFound()))
         else:
-            orders.append(body.order(event_id))
-    return orders
+            settlements.append(body.to_settlement(event_id))
+    return settlements
 
 
-def publications_in(call: Call) -> list[Publication]:
-    """What the turn publishes. Raises TurnConflict for ids that are nobody's, ValidationFailed."""
+def _build_publications(call: ApiRequest) -> list[Publication]:
+    """Return the publications for the request's `publish` list.
+
+    Raises:
+        TurnConflict: A recipient ID is invalid.
+        ValidationFailed: A message is invalid.
+        PayloadTooLarge: A payload exceeds the limit.
+    """
     messages = call.body.publish
     if not messages:
         return []
     try:
-        return publications_of(
+        return build_publications(
             AddressedMessages.model_construct(events=messages),
-            house().settings,
-            here=None,
-            traceparent=publishers_traceparent(call.request),
+            app_state().settings,
+            path_agent_id=None,
+            traceparent=get_event_traceparent(call.http_request),
         )
     except RecipientRefused as error:
-        raise TurnConflict(list(_refused(messages, set(error.members["recipients"])))) from None
+        raise TurnConflict(
+            list(_recipient_failures(messages, set(error.members["recipients"])))
+        ) from None
     except ValidationFailed as error:
-        raise of_this_body(error) from None
+        raise _rewrite_error_pointers(error) from None
     except PayloadTooLarge as error:
         if "pointer" in error.members:
-            error.members["pointer"] = _renamed(error.members["pointer"])
+            error.members["pointer"] = _rewrite_pointer(error.members["pointer"])
         raise
 
 
-def _refused(
-    messages: Sequence[AddressedMessage], nobody: set[str]
+def _recipient_failures(
+    messages: Sequence[AddressedMessage], invalid_ids: set[str]
 ) -> Iterator[tuple[str, int, RecipientRefused]]:
-    """Of each message the recipients that are nobody."""
-    at = 0
+    """Yield a failure for each message that names one of `invalid_ids`.
+
+    A message with extra payloads stands for several consecutive entries of the request's list.
+    """
+    start = 0
     for message in messages:
-        wrong = nobody & {*message.recipients, message.reply_to or ""}
-        behind = at + 1 + len(message.payload.more)
-        if wrong:
-            for index in range(at, behind):
-                yield "publish", index, RecipientRefused(recipients=sorted(wrong))
-        at = behind
+        invalid = invalid_ids & {*message.recipients, message.reply_to or ""}
+        end = start + 1 + len(message.payload.siblings)
+        if invalid:
+            for index in range(start, end):
+                yield "publish", index, RecipientRefused(recipients=sorted(invalid))
+        start = end
 
 
-def of_this_body(error: ValidationFailed) -> ValidationFailed:
-    """The engine's pointers lead into `events`, which here is `publish`."""
+def _rewrite_error_pointers(error: ValidationFailed) -> ValidationFailed:
+    """Return a copy of the error whose JSON pointers start with `/publish/` instead of `/events/`."""
     return ValidationFailed(
         errors=[
-            {**fault, "pointer": _renamed(fault["pointer"])} for fault in error.members["errors"]
+            {**field_error, "pointer": _rewrite_pointer(field_error["pointer"])}
+            for field_error in error.members["errors"]
         ]
     )
 
 
-def _renamed(pointer: str) -> str:
+def _rewrite_pointer(pointer: str) -> str:
     return pointer.replace("/events/", "/publish/", 1)
 
 
-# MERGED blueprints/agents/turn
-
-
-class MemoryWritten(Answer):
-    """A key as the turn left it, without its value."""
+class MemoryWritten(ResponseModel):
+    """A memory key after the turn, without its value."""
 
     project: str
     key: str
     version: int
     memory_revision: int
-    updated_at: WireInstant
+    updated_at: TimestampText
     deleted: bool
 
 
-class Turned(Answer):
-    """What came of each part, in the order of its list; empty for a part that the turn has not."""
+class Turned(ResponseModel):
+    """The results of each part, in request order. The list is empty for a part that was omitted."""
 
     ack: list[Acked]
     release: list[Released]
@@ -250,20 +276,25 @@ class Turned(Answer):
     publish: list[publishing.PublishedEvent]
 
 
-_ACK = {"event_id": schemas.EVENT_ID, "claim_generation": 1, "result": {"pull_request": 17}}
-_WRITE = {"project": "main", "key": ENTRY["key"], "value": ENTRY["value"], "if_version": 16}
-_FOLLOW_UP = {
+_ACK_EXAMPLE = {"event_id": schemas.EVENT_ID, "claim_generation": 1, "result": {"pull_request": 17}}
+_WRITE_EXAMPLE = {
+    "project": "main",
+    "key": ENTRY_EXAMPLE["key"],
+    "value": ENTRY_EXAMPLE["value"],
+    "if_version": 16,
+}
+_FOLLOW_UP_EXAMPLE = {
     "recipients": [schemas.WORKER_ID],
     "project": "main",
     "payload": {"type": "review.wanted", "pull_request": 17},
 }
-_COMPLETED = {
+_COMPLETED_EXAMPLE = {
     "event_id": schemas.EVENT_ID,
     "status": "completed",
     "completed_at": schemas.LATER,
 }
-_WRITTEN = {name: value for name, value in ENTRY.items() if name != "value"}
-_MADE = {
+_WRITTEN_EXAMPLE = {name: value for name, value in ENTRY_EXAMPLE.items() if name != "value"}
+_PUBLISHED_EXAMPLE = {
     "event_id": schemas.OTHER_EVENT_ID,
     "recipient_id": schemas.WORKER_ID,
     "sequence_number": 7,
@@ -273,7 +304,9 @@ _MADE = {
 
 @Endpoint(
     method="POST",
-    access=Access(scopes=(Verb.CLAIM, Verb.MEMORY, Verb.PUBLISH), own=True),
+    access=Access(
+        scopes=(ScopeAction.CLAIM, ScopeAction.MEMORY, ScopeAction.PUBLISH), own_agent_only=True
+    ),
     tag="Claims",
     summary="Take a turn",
     description="Settles claims, writes the agent's memory and publishes, in one transaction: all of it, or "
@@ -283,17 +316,21 @@ _MADE = {
     "event before is stale.",
     body=TurnBody,
     examples={
-        "an answer": {"ack": [_ACK], "memory": [_WRITE], "publish": [_FOLLOW_UP]},
+        "an answer": {
+            "ack": [_ACK_EXAMPLE],
+            "memory": [_WRITE_EXAMPLE],
+            "publish": [_FOLLOW_UP_EXAMPLE],
+        },
         "one ack alone": {"ack": {"event_id": schemas.EVENT_ID, "claim_generation": 1}},
     },
-    answer=Turned,
-    answer_examples={
+    response=Turned,
+    response_examples={
         "an answer": {
-            "ack": [_COMPLETED],
+            "ack": [_COMPLETED_EXAMPLE],
             "release": [],
             "reject": [],
-            "memory": [_WRITTEN],
-            "publish": [_MADE],
+            "memory": [_WRITTEN_EXAMPLE],
+            "publish": [_PUBLISHED_EXAMPLE],
         }
     },
     problems=(
@@ -303,12 +340,12 @@ _MADE = {
         InboxFull,
         PayloadTooLarge,
     ),
-    creates=True,
+    idempotent=True,
     traced=True,
     body_limit=BodyLimit.BATCH,
 ).route(agents, "/inbox/turn", changes=Affects.TURN)
-def turn_inbox(session: Session, call: Call) -> Reply:
-    """Turn."""
+def turn_inbox(session: Session, call: ApiRequest) -> ApiResponse:
+    """Apply a turn atomically. A turn that writes memory or publishes needs an idempotency key."""
     body: TurnBody = call.body
     memory, publish = body.memory or [], body.publish or []
     require_scopes(
@@ -317,43 +354,45 @@ def turn_inbox(session: Session, call: Call) -> Reply:
         memory=[write.project for write in memory],
         publish=[message.project for message in publish],
     )
-    if (memory or publish) and idempotency_key(call.request) is None:
+    if (memory or publish) and idempotency_key(call.http_request) is None:
         raise ValidationFailed.at(
             "Idempotency-Key", "is needed for a turn that writes memory or publishes"
         )
-    made: list[Publication] = []
+    publications: list[Publication] = []
 
     def create() -> dict[str, Any]:
         try:
-            made.extend(publications_in(call))
-            return _taken(session, call, made)
+            publications.extend(_build_publications(call))
+            return _apply_turn(session, call, publications)
         except TurnConflict as conflict:
             conflict.members["failures"] = [
-                {"part": part, "index": index, "problem": members_of(error)}
-                for part, index, error in conflict.refused
+                {"part": part, "index": index, "problem": serialize_problem(error)}
+                for part, index, error in conflict.failures
             ]
             raise
 
-    return once(
+    return idempotent(
         session,
         call,
         create,
-        render=lambda told: told,
-        latest_at=lambda: publishing.latest(session, made),
+        render=lambda content: content,
+        last_available_at=lambda: publishing.get_last_available_at(session, publications),
         status=200,
     )
 
 
-def _taken(session: Session, call: Call, publications: Sequence[Publication]) -> dict[str, Any]:
-    turn = turn_of(call.body, call.principal, publications)
+def _apply_turn(
+    session: Session, call: ApiRequest, publications: Sequence[Publication]
+) -> dict[str, Any]:
+    turn = _build_turn(call.body, call.principal, publications)
     try:
-        done = take_turn(session, call.principal, turn)
+        result = take_turn(session, call.principal, turn)
     except ValidationFailed as error:
-        raise of_this_body(error) from None
+        raise _rewrite_error_pointers(error) from None
     return {
-        "ack": done.ack,
-        "release": done.release,
-        "reject": done.reject,
-        "memory": [entry.told_shortly() for entry in done.memory],
-        "publish": publishing.told_of(done.publish),
+        "ack": result.ack,
+        "release": result.release,
+        "reject": result.reject,
+        "memory": [entry.to_summary_dict() for entry in result.memory],
+        "publish": publishing.serialize_published(result.publish),
     }

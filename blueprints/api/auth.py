@@ -1,4 +1,10 @@
-"""Who may call a route. Every route states it; a test walks the URL map."""
+"""Authenticate and authorize API requests.
+
+Every route declares an `Access` rule, and a test walks the URL map to check that. The caller is
+identified only by a bearer token in the Authorization header (RFC 6750, section 2.1). A request
+signature (RFC 9421) is verified afterwards, against the request exactly as it was sent. Denials
+that may indicate an attack are written to the audit log.
+"""
 
 from __future__ import annotations
 
@@ -12,153 +18,177 @@ from urllib.parse import quote
 
 from flask import Request
 
-from blueprints.api.call import origin_of, read_form, request_id
-from restante.audit.entries import Action, Actor, ActorKind, Origin
+from blueprints.api.call import build_audit_context, read_form, request_id
+from restante.audit.entries import Action, Actor, ActorKind, AuditContext
 from restante.auth.access_tokens import EXPIRED, Claims
-from restante.auth.denials import RefusedCall
-from restante.auth.signatures.base import Message
-from restante.auth.signatures.errors import DigestRefused, SignatureMissing, SignatureRefused
-from restante.auth.signatures.verify import spend, verify
+from restante.auth.denials import DeniedRequest
+from restante.auth.signatures.base import RawRequest
+from restante.auth.signatures.errors import DigestError, SignatureError, SignatureMissing
+from restante.auth.signatures.verify import record_nonce, verify
 from restante.errors import (
     AmbiguousCredentials,
     InsufficientScope,
-    NotItsOwn,
+    OtherAgentPath,
     RestanteError,
     Unauthenticated,
 )
 from restante.operations.self_test import INVALID_TOKEN
 from restante.permissions.principal import Principal, PrincipalKind
-from restante.permissions.roles import Right
-from restante.permissions.scopes import TenantScope, Verb
-from restante.storage.mysql.group_commit import Kind
-from restante_server.extensions import house
-
-# MERGED blueprints/access
+from restante.permissions.roles import Permission
+from restante.permissions.scopes import ScopeAction, TenantScope
+from restante.storage.mysql.group_commit import RequestKind
+from restante_server.extensions import app_state
 
 View = TypeVar("View", bound=Callable[..., Any])
-_STATED = "restante_access"
+_ACCESS_ATTRIBUTE = "restante_access"
+
+REALM = "restante"
+_TOKEN = re.compile(r"[A-Za-z0-9._~+/-]+=*")
+_SCOPE_TOKEN = re.compile(r"[!#-\[\]-~]+")  # RFC 6749, section 3.3
+_TENANT_SCOPES = frozenset(TenantScope)
+_CALLER_KEY = "restante.caller"
+_FORM = "application/x-www-form-urlencoded"
+
+SAFE_METHODS = frozenset({"GET", "HEAD", "OPTIONS"})
+_SIGNATURE_HEADERS = ("HTTP_SIGNATURE", "HTTP_SIGNATURE_INPUT")
+Environ = Mapping[str, Any]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Access:
-    """One of `scopes` is needed, an `agent:<project>:<verb>` for any project at all.
+    """The rule for who may call a route.
 
-    `own`: the path names an agent, and only that agent is let in. `public`: why no token is needed.
-    `session`: an operator's instead of a token, and `right` is what his role must include, if any.
+    Attributes:
+        scopes: The caller needs one of these. A scope action is satisfied by
+            `agent:<project>:<action>` for any project.
+        own_agent_only: Only the agent that the path names may call the route.
+        public_reason: Why the route needs no token. Empty if the route is not public.
+        session: The route needs an operator's console session instead of a token.
+        permission: The permission that the operator's role must include, if any.
     """
 
-    scopes: tuple[Verb | TenantScope, ...] = ()
-    own: bool = False
-    public: str = ""
+    scopes: tuple[ScopeAction | TenantScope, ...] = ()
+    own_agent_only: bool = False
+    public_reason: str = ""
     session: bool = False
-    right: Right | None = None
+    permission: Permission | None = None
 
-    def admit(self, principal: Principal, path: dict[str, str]) -> None:
-        """NotItsOwn on another agent's path, InsufficientScope without any of the scopes."""
-        if self.own and not (
+    def authorize(self, principal: Principal, path: dict[str, str]) -> None:
+        """Check that the principal may call the route.
+
+        Raises:
+            NotItsOwn: The path names another agent.
+            InsufficientScope: The principal has none of the scopes.
+        """
+        if self.own_agent_only and not (
             principal.kind is PrincipalKind.AGENT and path["agent_id"] == principal.public_id
         ):
-            raise NotItsOwn
+            raise OtherAgentPath
         for scope in self.scopes:
             if isinstance(scope, TenantScope):
                 if scope in principal.scopes:
                     return
-            elif principal.covered(scope):
+            elif principal.allowed_projects(scope):
                 return
-        wanting = self.scope_names()[0]
-        raise InsufficientScope(wanting.replace("<project>", path.get("project", "<project>")))
+        missing = self.scope_names()[0]
+        raise InsufficientScope(missing.replace("<project>", path.get("project", "<project>")))
 
     def scope_names(self) -> list[str]:
-        """As they are written, any one of which is enough."""
+        """Return the accepted scopes as strings, with `<project>` as a placeholder."""
         return [
             s.value if isinstance(s, TenantScope) else f"agent:<project>:{s.value}"
             for s in self.scopes
         ]
 
 
-def own(verb: Verb) -> Access:
-    """The agent of the path, with the verb for some project."""
-    return Access(scopes=(verb,), own=True)
+def own_agent(action: ScopeAction) -> Access:
+    """Allow only the agent that the path names, if it has the scope action in any project."""
+    return Access(scopes=(action,), own_agent_only=True)
 
 
-def any_of(*scopes: Verb | TenantScope) -> Access:
-    """Any principal that has one of them."""
+def any_of(*scopes: ScopeAction | TenantScope) -> Access:
+    """Allow any principal that has one of the scopes."""
     return Access(scopes=scopes)
 
 
-def public(why: str) -> Access:
-    """Anybody."""
-    return Access(public=why)
+def public(reason: str) -> Access:
+    """Allow anyone. `reason` explains why the route needs no token."""
+    return Access(public_reason=reason)
 
 
-def signed_in(right: Right | None = None) -> Access:
-    """An operator, by his session; with a role that includes the right, where one is named."""
-    return Access(session=True, right=right)
+def signed_in(permission: Permission | None = None) -> Access:
+    """Allow a signed-in operator whose role includes `permission`, if one is given."""
+    return Access(session=True, permission=permission)
 
 
-def states(access: Access) -> Callable[[View], View]:
-    """Decorate a view that is no endpoint with who may call it."""
+def requires(access: Access) -> Callable[[View], View]:
+    """Return a decorator that records a view's access rule.
 
-    def stated(view: View) -> View:
-        setattr(view, _STATED, access)
+    The decorator only declares the rule. `Endpoint` and the console's guard enforce it.
+    """
+
+    def decorator(view: View) -> View:
+        setattr(view, _ACCESS_ATTRIBUTE, access)
         return view
 
-    return stated
+    return decorator
 
 
-def stated_by(view: Callable[..., Any]) -> Access | None:
-    """What a view states, or None: then the test of the URL map fails."""
-    found: Access | None = getattr(view, _STATED, None)
-    return found
-
-
-# MERGED blueprints/principal
-# Who calls: a bearer token in the Authorization field (RFC 6750, section 2.1) and no other way.
-
-REALM = "restante"
-_TOKEN = re.compile(r"[A-Za-z0-9._~+/-]+=*")
-_SCOPE_TOKEN = re.compile(r"[!#-\[\]-~]+")  # RFC 6749, section 3.3
-_TENANT_SCOPES = frozenset(TenantScope)
-_CALLER = "restante.caller"
-_FORM = "application/x-www-form-urlencoded"
+def get_access(view: Callable[..., Any]) -> Access | None:
+    """Return the access rule that a view declares, or None if it declares none."""
+    access: Access | None = getattr(view, _ACCESS_ATTRIBUTE, None)
+    return access
 
 
 def authenticate(request: Request, *, all_projects: bool = False) -> tuple[Claims, Principal]:
-    """What the token says, and the caller with what he may do now.
+    """Return the claims of the request's token, and the caller with its current permissions.
 
-    Opens a unit of work where nothing fresh is known. With `all_projects`, `Principal.projects`
-    includes every project that the token covers, even one that was created a moment ago.
+    This opens a transaction unless the caller's state is cached.
 
-    Raises Unauthenticated (no token, or one that does not hold) and AmbiguousCredentials (more than one).
+    Args:
+        request: The request, on which the caller is recorded for `get_caller`.
+        all_projects: Make `Principal.projects` include every project that the token covers, even
+            one that was created a moment ago.
+
+    Raises:
+        Unauthenticated: The token is missing or invalid.
+        AmbiguousCredentials: The request has more than one token.
     """
-    claims = house().authority.claims(bearer_token(request))
+    claims = app_state().authenticator.verify_token(read_bearer_token(request))
     # Only a tenant scope covers projects that are newer than the token.
     reload = all_projects and not _TENANT_SCOPES.isdisjoint(claims.scopes)
-    return bearer(request, claims, reload=reload)
+    return authenticate_claims(request, claims, reload=reload)
 
 
-def bearer(request: Request, claims: Claims, *, reload: bool = False) -> tuple[Claims, Principal]:
-    """The same for claims that are known to be good by themselves."""
-    principal = request.environ[_CALLER] = house().authority.principal(claims, reload=reload)
+def authenticate_claims(
+    request: Request, claims: Claims, *, reload: bool = False
+) -> tuple[Claims, Principal]:
+    """Load the caller for already verified claims, and return both like `authenticate`."""
+    principal = request.environ[_CALLER_KEY] = app_state().authenticator.get_principal(
+        claims, reload=reload
+    )
     return claims, principal
 
 
-def caller(request: Request) -> Principal | None:
-    """Who has been found to call; None: nobody, or not yet."""
-    found: Principal | None = request.environ.get(_CALLER)
-    return found
+def get_caller(request: Request) -> Principal | None:
+    """Return the authenticated caller, or None if the request is not authenticated yet."""
+    principal: Principal | None = request.environ.get(_CALLER_KEY)
+    return principal
 
 
-def bearer_token(request: Request) -> str:
-    """The token of the request; the errors of `authenticate`. A token in query or form is never taken."""
+def read_bearer_token(request: Request) -> str:
+    """Return the token from the Authorization header, without verifying it.
+
+    A token in the query string or a form is never accepted. Raises the errors of `authenticate`.
+    """
     environ = request.environ
-    field: str = environ.get("HTTP_AUTHORIZATION", "").strip()
-    if not field:
+    header: str = environ.get("HTTP_AUTHORIZATION", "").strip()
+    if not header:
         raise Unauthenticated
-    # a field sent twice reaches us as one, joined by a comma, which no token contains
-    if "," in field or _is_elsewhere(request):
+    # WSGI joins a repeated header with a comma, which no token contains.
+    if "," in header or _has_token_in_query_or_form(request):
         raise AmbiguousCredentials
-    scheme, _, token = field.partition(" ")
+    scheme, _, token = header.partition(" ")
     if scheme.lower() != "bearer":
         raise Unauthenticated
     token = token.strip()
@@ -167,8 +197,7 @@ def bearer_token(request: Request) -> str:
     return token
 
 
-def _is_elsewhere(request: Request) -> bool:
-    """Whether a query or a form brings a token too; looked at only where there is one."""
+def _has_token_in_query_or_form(request: Request) -> bool:
     environ = request.environ
     if environ.get("QUERY_STRING") and "access_token" in request.args:
         return True
@@ -177,91 +206,85 @@ def _is_elsewhere(request: Request) -> bool:
     return request.mimetype == _FORM and "access_token" in read_form(request)
 
 
-def challenge(error: RestanteError) -> str:
-    """The WWW-Authenticate field that goes with a refusal (RFC 6750, section 3)."""
+def build_bearer_challenge(error: RestanteError) -> str:
+    """Return the WWW-Authenticate header for an error (RFC 6750, section 3)."""
     text = f'Bearer realm="{REALM}"'
     if isinstance(error, InsufficientScope):
-        # with a project as the caller wrote it, which may be what breaks the field
+        # A scope can contain a project name from the caller, which could corrupt the header.
         scopes = " ".join(filter(_SCOPE_TOKEN.fullmatch, map(str, error.scopes)))
-        named = f', scope="{scopes}"' if scopes else ""
-        return f'{text}, error="insufficient_scope"{named}'
+        scope_parameter = f', scope="{scopes}"' if scopes else ""
+        return f'{text}, error="insufficient_scope"{scope_parameter}'
     if isinstance(error, Unauthenticated) and error.presented:
         return f'{text}, error="invalid_token"'
     return text
 
 
-# MERGED blueprints/signatures
-# Signed requests at the edge: what was sent, taken as it came, and checked once it is known who calls.
-
-SAFE = frozenset({"GET", "HEAD", "OPTIONS"})
-_FIELDS = ("HTTP_SIGNATURE", "HTTP_SIGNATURE_INPUT")
-Environ = Mapping[str, Any]
-
-
 def is_signed(environ: Environ) -> bool:
-    """Whether the request brings any part of a signature: then it is verified, wanted or not."""
-    return _FIELDS[0] in environ or _FIELDS[1] in environ
+    """Return whether the request has a signature header. If so, it is always verified."""
+    return _SIGNATURE_HEADERS[0] in environ or _SIGNATURE_HEADERS[1] in environ
 
 
 def check_signature(
-    asked: Request, principal: Principal, read_content: Callable[[], bytes]
+    request: Request, principal: Principal, read_content: Callable[[], bytes]
 ) -> Principal:
-    """The principal of a request that it has signed; the contract's refusals where that does not hold.
+    """Verify the request's signature, use up its nonce and return the principal marked as signer.
 
-    The nonce is spent when this returns.
+    Raises a signature or digest error if the verification fails.
     """
     try:
-        _verify(asked.environ, principal, read_content)
-    except (SignatureRefused, DigestRefused) as error:
-        _note(asked, principal, error)
+        _verify(request.environ, principal, read_content)
+    except (SignatureError, DigestError) as error:
+        _audit_signature_failure(request, principal, error)
         raise
     return principal.as_signer()
 
 
-def check_unsigned(asked: Request, principal: Principal) -> None:
-    """Raise SignatureMissing where the tenant wants this request signed."""
-    if principal.must_sign and asked.method not in SAFE:
+def check_unsigned(request: Request, principal: Principal) -> None:
+    """Raise SignatureMissing if the tenant requires this request to be signed."""
+    if principal.must_sign and request.method not in SAFE_METHODS:
         error = SignatureMissing()
-        _note(asked, principal, error)
+        _audit_signature_failure(request, principal, error)
         raise error
 
 
-def _note(asked: Request, principal: Principal, error: RestanteError) -> None:
-    """A refusal is worth an entry: somebody has the token, and perhaps not the key."""
-    why = type(error).__name__
-    by, who = origin_of(asked, principal), principal.public_id
-    house().refusals.note(RefusedCall(by, who, why, who, why, Action.SIGNATURE_REFUSE))
-
-
-def _verify(environ: Environ, principal: Principal, read_content: Callable[[], bytes]) -> None:
-    here = house()
-    verify(
-        message_of(environ, here.settings.public_url),
-        now=here.authority.now(),
-        find_key=partial(here.signers.find, principal.id),
-        read_content=read_content,
-        spend_nonce=partial(spend, here.combiners[Kind.NONCE].run),
+def _audit_signature_failure(request: Request, principal: Principal, error: RestanteError) -> None:
+    """Audit a signature failure. The caller has a valid token, but may not have the key."""
+    reason = type(error).__name__
+    audit, principal_id = build_audit_context(request, principal), principal.public_id
+    app_state().denials.record(
+        DeniedRequest(audit, principal_id, reason, principal_id, reason, Action.SIGNATURE_REFUSE)
     )
 
 
-def message_of(environ: Environ, origin: str) -> Message:
-    """The request as its signature sees it."""
-    return Message(
+def _verify(environ: Environ, principal: Principal, read_content: Callable[[], bytes]) -> None:
+    state = app_state()
+    verify(
+        build_signature_message(environ, state.settings.public_url),
+        now=state.authenticator.database_time(),
+        find_key=partial(state.signers.find, principal.id),
+        read_content=read_content,
+        consume_nonce=partial(record_nonce, state.group_committers[RequestKind.NONCE].run),
+    )
+
+
+def build_signature_message(environ: Environ, origin: str) -> RawRequest:
+    """Return the parts of the request that a signature can cover."""
+    return RawRequest(
         method=environ["REQUEST_METHOD"],
-        target=_target(environ),
+        target=_raw_target(environ),
         host=environ.get("HTTP_HOST", ""),
         origin=origin,
-        fields=_fields(environ),
+        headers=_group_headers(environ),
     )
 
 
 def has_query(environ: Environ) -> bool:
-    """Whether the target has a query, be it an empty one."""
-    return "?" in _target(environ)
+    """Return whether the request target has a query string, even an empty one."""
+    return "?" in _raw_target(environ)
 
 
-def _target(environ: Environ) -> str:
-    """As it stood in the request line; PATH_INFO is decoded, and no signature is of that."""
+def _raw_target(environ: Environ) -> str:
+    """Return the target as sent. PATH_INFO is percent-decoded, so it would not match a signature."""
     target: str | None = environ.get("RAW_URI") or environ.get("REQUEST_URI")
     if target is None:
         query = environ.get("QUERY_STRING")
@@ -270,15 +293,15 @@ def _target(environ: Environ) -> str:
     return target
 
 
-def lines_of(environ: Environ) -> Sequence[tuple[str, str]] | None:
-    """(name, value) of each line of the request's head as it came; None: another server than ours."""
-    return getattr(environ.get("gunicorn.socket"), "lines", None)
+def get_header_lines(environ: Environ) -> Sequence[tuple[str, str]] | None:
+    """Return the (name, value) of each header line as sent, or None on another WSGI server."""
+    return getattr(environ.get("gunicorn.socket"), "raw_headers", None)
 
 
-def _fields(environ: Environ) -> dict[str, Sequence[str]]:
-    """The lines of each field. A server of ours tells them apart; WSGI joins them by a bare comma."""
+def _group_headers(environ: Environ) -> dict[str, Sequence[str]]:
+    """Return each header's values. Our gunicorn worker keeps repeats apart, but WSGI joins them."""
     fields: defaultdict[str, list[str]] = defaultdict(list)
-    lines = lines_of(environ)
+    lines = get_header_lines(environ)
     if lines is None:
         for name, value in environ.items():
             if name.startswith("HTTP_"):
@@ -292,44 +315,42 @@ def _fields(environ: Environ) -> dict[str, Sequence[str]]:
     return dict(fields)
 
 
-# MERGED blueprints/refused_calls
-# Calls that are refused, for the audit: which of them are worth knowing, and who made them.
+def audit_denial(error: RestanteError, request: Request) -> None:
+    """Write a denied request to the audit log, unless its token was only missing or expired.
 
-
-def note_refused(error: RestanteError, asked: Request) -> None:
-    """Enter a refusal in the audit if it is worth it: no missing token, none that is only over.
-
-    The answer stands whether or not that succeeds. Opens a unit of work, after the request's own.
+    This opens its own transaction after the request's. The response is the same if it fails.
     """
-    refused = _refused(error, asked)
-    if refused is not None:
-        house().refusals.note(refused)
+    denial = _build_denial(error, request)
+    if denial is not None:
+        app_state().denials.record(denial)
 
 
-def _refused(error: RestanteError, asked: Request) -> RefusedCall | None:
+def _build_denial(error: RestanteError, request: Request) -> DeniedRequest | None:
     if isinstance(error, Unauthenticated):
-        from_doctor = asked.headers.get("Authorization") == f"Bearer {INVALID_TOKEN}"
+        from_doctor = request.headers.get("Authorization") == f"Bearer {INVALID_TOKEN}"
         if not error.presented or error.reason == EXPIRED or from_doctor:
             return None
-        kind = why = f"the token does not hold ({error.reason})"
+        kind = reason = f"the token does not hold ({error.reason})"
         if error.bearer is None:
-            kind = "token"  # what else a stranger could make up does not make it more
+            kind = "token"  # One kind, so that varying a forged token adds no entries.
     elif isinstance(error, InsufficientScope):
-        kind, why = "scope", error.detail
-    elif isinstance(error, NotItsOwn):
-        kind = why = "another's address"
+        kind, reason = "scope", error.detail
+    elif isinstance(error, OtherAgentPath):
+        kind = reason = "another's address"
     else:
         return None
-    found = caller(asked)
-    named = error.bearer if isinstance(error, Unauthenticated) else None
-    if named is None and found is not None:
-        by, named = origin_of(asked, found), found.public_id
+    principal = get_caller(request)
+    principal_id = error.bearer if isinstance(error, Unauthenticated) else None
+    if principal_id is None and principal is not None:
+        audit, principal_id = build_audit_context(request, principal), principal.public_id
     else:
-        # whom a token names that holds no more: it may be anybody who has it
-        by = Origin(Actor(ActorKind.CLIENT, named), asked.remote_addr, request_id(asked))
-    return RefusedCall(by, named, kind, target_of(asked), why)
+        # Anyone could hold an invalid token, so the principal that it names is not the actor.
+        audit = AuditContext(
+            Actor(ActorKind.CLIENT, principal_id), request.remote_addr, request_id(request)
+        )
+    return DeniedRequest(audit, principal_id, kind, describe_route(request), reason)
 
 
-def target_of(asked: Request) -> str:
-    """The route, without what the caller has put into it."""
-    return f"{asked.method} {asked.url_rule}"
+def describe_route(request: Request) -> str:
+    """Return the method and URL rule, which contain no values that the caller chose."""
+    return f"{request.method} {request.url_rule}"

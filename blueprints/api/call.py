@@ -1,4 +1,8 @@
-"""One call of an endpoint, and what it is answered with."""
+"""The request and response objects that API handlers work with.
+
+This module also has helpers that the console and OAuth share with the API: request ids, the audit
+context, live-update topics and size-limited form parsing.
+"""
 
 from __future__ import annotations
 
@@ -15,39 +19,55 @@ from werkzeug.datastructures import ImmutableMultiDict
 from werkzeug.exceptions import BadRequest, HTTPException, RequestEntityTooLarge
 
 from blueprints.api.body_limits import SMALL_BODY_BYTES
-from restante.audit.entries import Actor, ActorKind, Origin
+from restante.audit.entries import Actor, ActorKind, AuditContext
 from restante.auth.access_tokens import Claims
 from restante.errors import NotFound
 from restante.notifications.console_feed import Topic
 from restante.permissions.principal import Principal
 from restante.storage.ids import Prefix, decode_id
 
-# MERGED blueprints/calls
-
 JSON = "application/json"
 NO_STORE = {"Cache-Control": "no-store"}
 
+MIN_GZIP_BYTES = 1_024
+# The lowest level already shrinks JSON to a fifth, and the worker has other requests to serve.
+GZIP_LEVEL = 1
 
-class Call:
-    """A request that has been let in and read. `claims`: its token's; `text`: its body as it came."""
+REQUEST_ID_HEADER = "X-Request-Id"
+_REQUEST_ID_KEY = "restante.request_id"
+_VALID_REQUEST_ID = re.compile(r"[A-Za-z0-9._:/+=@-]{1,128}")
 
-    __slots__ = ("body", "claims", "path", "principal", "query", "request", "text")
+MAX_FORM_FIELDS = 10_000
 
-    # what the endpoint's models made; each handler knows its own
+
+class ApiRequest:
+    """An API request that has been authenticated, authorized and parsed.
+
+    Attributes:
+        http_request: The underlying Flask request.
+        claims: The claims of the access token.
+        principal: The caller, with its current permissions.
+        path: The variables of the URL rule.
+        raw_body: The body as it was received.
+    """
+
+    __slots__ = ("body", "claims", "http_request", "path", "principal", "query", "raw_body")
+
+    # Instances of the endpoint's `body` and `query` models. Each handler knows their types.
     body: Any
     query: Any
 
     def __init__(
-        self, request: Request, claims: Claims, principal: Principal, path: dict[str, str]
+        self, http_request: Request, claims: Claims, principal: Principal, path: dict[str, str]
     ) -> None:
-        self.request = request
+        self.http_request = http_request
         self.claims = claims
         self.principal = principal
         self.path = path
-        self.text = b""
+        self.raw_body = b""
 
     def event_id(self) -> bytes:
-        """The event of the path; one that does not decode is one that is not there."""
+        """Return the event id from the path. Raises NotFound if it is malformed."""
         raw = decode_id(Prefix.EVENT, self.path["event_id"])
         if raw is None:
             raise NotFound
@@ -55,8 +75,13 @@ class Call:
 
 
 @dataclass(frozen=True, slots=True)
-class Reply:
-    """`content`: what orjson writes, or the bytes themselves. `empty`: a held call may go on waiting."""
+class ApiResponse:
+    """The result of an API handler.
+
+    Attributes:
+        content: A value for orjson to serialize, or bytes to send unchanged.
+        empty: Whether there was nothing to return, so that a long poll keeps waiting.
+    """
 
     content: Any
     status: int = 200
@@ -64,79 +89,63 @@ class Reply:
     empty: bool = False
     media_type: str = JSON
 
-    def response(self) -> Response:
-        """As Flask sends it."""
+    def to_flask(self) -> Response:
+        """Build the Flask response."""
         content = self.content if type(self.content) is bytes else dumps(self.content)
         return Response(
             content, self.status, [("Content-Type", self.media_type), *self.headers.items()]
         )
 
 
-# MERGED blueprints/gzipped
-# A reply that is compressed for those who take it so: for what is large and asked for seldom.
-
-LEAST_BYTES = 1_024
-# JSON shrinks to a fifth at the lowest, and the worker has others to serve
-LEVEL = 1
-
-
 @dataclass(frozen=True, slots=True)
-class GzippedReply(Reply):
-    """`zips`: whether the caller takes gzip."""
+class GzippedResponse(ApiResponse):
+    """A response that is compressed if the client accepts gzip. Use it for large, rare responses."""
 
-    zips: bool = False
+    use_gzip: bool = False
 
-    def response(self) -> Response:
-        """As Flask sends it; made once the unit of work is over."""
+    def to_flask(self) -> Response:
+        """Build the Flask response. This runs after the transaction has ended."""
         text = dumps(self.content)
         headers = [("Content-Type", JSON), ("Vary", "Accept-Encoding"), *self.headers.items()]
-        if self.zips and len(text) >= LEAST_BYTES:
-            text = gzip.compress(text, LEVEL, mtime=0)
+        if self.use_gzip and len(text) >= MIN_GZIP_BYTES:
+            text = gzip.compress(text, GZIP_LEVEL, mtime=0)
             headers.append(("Content-Encoding", "gzip"))
         return Response(text, self.status, headers)
 
 
-def takes_gzip(request: Request) -> bool:
-    """Whether Accept-Encoding names gzip, or anything (RFC 9110, section 12.5.3)."""
+def accepts_gzip(request: Request) -> bool:
+    """Return whether Accept-Encoding allows gzip (RFC 9110, section 12.5.3)."""
     return request.accept_encodings.quality("gzip") > 0
 
 
-# MERGED blueprints/request_ids
-# X-Request-Id: echoed where it is sane, else made; it finds a request in the log.
-
-HEADER = "X-Request-Id"
-_KEY = "restante.request_id"
-_SANE = re.compile(r"[A-Za-z0-9._:/+=@-]{1,128}")
-
-
 def request_id(request: Request) -> str:
-    """That of a request; the same at every call."""
+    """Return the id under which the request is logged.
+
+    This is the client's X-Request-Id if it is well formed, and otherwise a random id. Repeated
+    calls return the same value.
+    """
     environ = request.environ
-    known: str | None = environ.get(_KEY)
-    if known is None:
-        sent = environ.get("HTTP_X_REQUEST_ID", "")
-        known = environ[_KEY] = sent if _SANE.fullmatch(sent) else uuid.uuid4().hex
-    return known
+    value: str | None = environ.get(_REQUEST_ID_KEY)
+    if value is None:
+        header = environ.get("HTTP_X_REQUEST_ID", "")
+        value = environ[_REQUEST_ID_KEY] = (
+            header if _VALID_REQUEST_ID.fullmatch(header) else uuid.uuid4().hex
+        )
+    return value
 
 
-# MERGED blueprints/origins
-# Who does something, from where and by which request: what verbs write into the audit.
-
-
-def origin_of(request: Request, principal: Principal) -> Origin:
-    """The origin of a call of an agent or service."""
+def build_audit_context(request: Request, principal: Principal) -> AuditContext:
+    """Return the actor, IP address and request id to audit for an agent's or service's request."""
     actor = Actor(ActorKind(principal.kind.value), principal.public_id)
-    return Origin(actor, request.remote_addr, request_id(request))
-
-
-# MERGED blueprints/changed
-# Groups of live-update topics that a route can declare with `changes=`.
-#
-# After a successful request, open console pages that show one of these topics refresh themselves.
+    return AuditContext(actor, request.remote_addr, request_id(request))
 
 
 class Affects:
-    """The topics that each kind of write changes. A route that declares none uses `TENANT`."""
+    """The live-update topics that each kind of write changes, for a route's `changes=`.
+
+    After a successful request, open console pages that show one of the topics refresh themselves. A
+    route that declares none uses `TENANT`.
+    """
 
     AGENTS = (Topic.AGENTS,)
     ASSIGNMENTS = (Topic.ASSIGNMENTS, Topic.EVENTS)
@@ -150,28 +159,23 @@ class Affects:
     TURN = (Topic.EVENTS, Topic.QUARANTINE, Topic.MEMORY)
 
 
-# MERGED blueprints/sent_form
-# Forms as they come: a body that cannot be read to its end is the sender's fault.
-
-MAX_FIELDS = 10_000
-
-
-def read_form(asked: Request, limit: int = SMALL_BODY_BYTES) -> ImmutableMultiDict[str, str]:
+def read_form(request: Request, limit: int = SMALL_BODY_BYTES) -> ImmutableMultiDict[str, str]:
     """Parse the form of a request, if its body has at most `limit` bytes.
 
     Raises:
-        RequestEntityTooLarge: The body is larger, or has more than `MAX_FIELDS` fields.
+        RequestEntityTooLarge: The body is larger, or has more than `MAX_FORM_FIELDS` fields.
         BadRequest: The body could not be read.
 
     """
     # Werkzeug cuts a chunked body at the limit without an error, so ask for one byte more.
-    asked.max_content_length = asked.max_form_memory_size = limit + 1
+    request.max_content_length = request.max_form_memory_size = limit + 1
     try:
-        body = asked.get_data()
-        if len(body) > limit or body.count(b"&") > MAX_FIELDS:
+        body = request.get_data()
+        if len(body) > limit or body.count(b"&") > MAX_FORM_FIELDS:
             raise RequestEntityTooLarge
-        return asked.form
+        return request.form
     except HTTPException:
         raise
-    except Exception as error:  # of the server's own classes: wrong chunks, a lost connection
+    # Each WSGI server has its own errors for bad chunks and disconnects.
+    except Exception as error:
         raise BadRequest("The body could not be read to its end.") from error

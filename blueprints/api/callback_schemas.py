@@ -1,4 +1,4 @@
-"""A callback as it is shown, to its agent and to administrators."""
+"""Schemas and serializers for callbacks and their delivery attempts, in the agent and admin APIs."""
 
 from __future__ import annotations
 
@@ -10,21 +10,19 @@ from pydantic import Field
 from blueprints.api import schemas
 from blueprints.api.auth import Access
 from blueprints.api.endpoint import Endpoint
-from blueprints.api.fields import Answer, ListQuery
-from blueprints.api.schemas import WireInstant
+from blueprints.api.fields import ListQuery, ResponseModel
+from blueprints.api.schemas import TimestampText
 from restante.errors import PageTokenInvalid
-from restante.inbox.envelope import instant
+from restante.inbox.envelope import format_timestamp
 from restante.storage.ids import Prefix, encode_id
-from restante.webhooks.attempts import Attempt
+from restante.webhooks.attempts import DeliveryAttempt
 from restante.webhooks.callbacks import Callback
-
-# MERGED blueprints/callbacks
 
 TAG = "Callbacks"
 CallbackStatus = Literal["challenge_failed", "pending_approval", "active", "suspended", "rejected"]
 
 
-class OneCallback(Answer):
+class OneCallback(ResponseModel):
     """A callback, without its secrets."""
 
     callback_id: str
@@ -42,39 +40,39 @@ class OneCallback(Answer):
     challenge_reason: Literal["unreachable", "status", "body", "signature"] | None = Field(
         description="Why the last challenge failed; null: it did not, or none has been judged."
     )
-    challenged_at: WireInstant | None = Field(
+    challenged_at: TimestampText | None = Field(
         description="When a challenge was last answered rightly."
     )
-    approved_at: WireInstant | None
+    approved_at: TimestampText | None
     failures: int = Field(description="Transport failures in a row.")
-    failing_since: WireInstant | None
+    failing_since: TimestampText | None
     circuit: Literal["closed", "open", "half_open"] = Field(
         description="`closed`: deliveries flow; `open`: one has failed, and nothing goes out before "
         "`next_try_at`; `half_open`: one goes out to see."
     )
-    next_try_at: WireInstant | None
-    suspended_at: WireInstant | None
-    delivered_at: WireInstant | None = Field(description="When the receiver last took something.")
-    created_at: WireInstant
+    next_try_at: TimestampText | None
+    suspended_at: TimestampText | None
+    delivered_at: TimestampText | None = Field(description="When the receiver last took something.")
+    created_at: TimestampText
 
 
-class SeenByChallenge(Answer):
-    """What the last right answer came from."""
+class SeenByChallenge(ResponseModel):
+    """Details of the connection on which the last challenge succeeded."""
 
     address: Literal["public_ipv4", "public_ipv6", "allowed"]
     certificate_names: list[str]
-    certificate_expires_at: WireInstant | None
+    certificate_expires_at: TimestampText | None
     latency_ms: Annotated[int, Field(ge=0)]
 
 
 class AdministeredCallback(OneCallback):
-    """A callback, with what its challenge saw."""
+    """A callback, with its agent's name and the details of its last successful challenge."""
 
     agent_name: str
     seen: SeenByChallenge | None
 
 
-CALLBACK: dict[str, Any] = {
+CALLBACK_EXAMPLE: dict[str, Any] = {
     "callback_id": schemas.CALLBACK_ID,
     "agent_id": schemas.AGENT_ID,
     "url": "https://hooks.example.com/restante",
@@ -94,8 +92,8 @@ CALLBACK: dict[str, Any] = {
     "delivered_at": None,
     "created_at": schemas.CREATED_AT,
 }
-ADMINISTERED: dict[str, Any] = {
-    **CALLBACK,
+ADMIN_CALLBACK_EXAMPLE: dict[str, Any] = {
+    **CALLBACK_EXAMPLE,
     "agent_name": "builder",
     "seen": {
         "address": "public_ipv4",
@@ -106,57 +104,58 @@ ADMINISTERED: dict[str, Any] = {
 }
 
 
-def shown(found: Callback) -> dict[str, Any]:
-    """As its agent sees it."""
+def serialize_callback(callback: Callback) -> dict[str, Any]:
+    """Serialize a callback for its agent."""
     return {
-        "callback_id": found.public_id,
-        "agent_id": encode_id(Prefix.AGENT, found.agent_id),
-        "url": found.url,
-        "mode": found.mode,
-        "projects": found.projects,
-        "max_in_flight": found.max_in_flight,
-        "status": found.status,
-        "status_reason": found.status_reason,
-        "challenge_reason": found.challenge_reason,
-        "challenged_at": instant(found.challenged_at),
-        "approved_at": instant(found.approved_at),
-        "failures": found.failures,
-        "failing_since": instant(found.failing_since),
-        "circuit": found.circuit,
-        "next_try_at": instant(found.next_try_at),
-        "suspended_at": instant(found.suspended_at),
-        "delivered_at": instant(found.delivered_at),
-        "created_at": instant(found.created_at),
+        "callback_id": callback.public_id,
+        "agent_id": encode_id(Prefix.AGENT, callback.agent_id),
+        "url": callback.url,
+        "mode": callback.mode,
+        "projects": callback.projects,
+        "max_in_flight": callback.max_in_flight,
+        "status": callback.status,
+        "status_reason": callback.status_reason,
+        "challenge_reason": callback.challenge_reason,
+        "challenged_at": format_timestamp(callback.challenged_at),
+        "approved_at": format_timestamp(callback.approved_at),
+        "failures": callback.failures,
+        "failing_since": format_timestamp(callback.failing_since),
+        "circuit": callback.circuit,
+        "next_try_at": format_timestamp(callback.next_try_at),
+        "suspended_at": format_timestamp(callback.suspended_at),
+        "delivered_at": format_timestamp(callback.delivered_at),
+        "created_at": format_timestamp(callback.created_at),
     }
 
 
-def administered(found: Callback) -> dict[str, Any]:
-    """As administrators see it."""
-    seen = found.seen
-    told = None
-    if seen is not None:
-        told = {
-            "address": seen.address,
-            "certificate_names": seen.certificate_names,
-            "certificate_expires_at": instant(seen.certificate_expires_at),
-            "latency_ms": seen.latency_ms,
+def serialize_admin_callback(callback: Callback) -> dict[str, Any]:
+    """Serialize a callback for an administrator."""
+    challenge = callback.endpoint
+    challenge_fields = None
+    if challenge is not None:
+        challenge_fields = {
+            "address": challenge.address,
+            "certificate_names": challenge.certificate_names,
+            "certificate_expires_at": format_timestamp(challenge.certificate_expires_at),
+            "latency_ms": challenge.latency_ms,
         }
-    return {**shown(found), "agent_name": found.agent_name, "seen": told}
+    return {
+        **serialize_callback(callback),
+        "agent_name": callback.agent_name,
+        "seen": challenge_fields,
+    }
 
 
-# MERGED blueprints/callback_attempts
-# What was tried to deliver through a callback, as its agent and administrators see it.
-
-DESCRIPTION = (
+ATTEMPTS_DESCRIPTION = (
     "Newest first, as long as events are kept. What the receiver answered is told by its status alone; what "
     "the network did is `failed`, without a time, whatever it was."
 )
 
 
-class OneAttempt(Answer):
-    """A delivery that was tried."""
+class OneAttempt(ResponseModel):
+    """A delivery attempt."""
 
-    at: WireInstant
+    at: TimestampText
     event_id: str | None = Field(description="null: it said only that something is there.")
     outcome: Literal["delivered", "accepted", "gone", "refused", "failed"] = Field(
         description="`accepted`: 202, the receiver settles itself; `gone`: 410; `refused`: 400, 409, "
@@ -166,19 +165,19 @@ class OneAttempt(Answer):
     status: int | None = Field(description="Of HTTP; null: there was no answer.")
     duration_ms: int | None
     attempt: int = Field(description="Of the event.")
-    next_try_at: WireInstant | None = Field(
+    next_try_at: TimestampText | None = Field(
         description="When the callback is tried again; null: nothing had to wait."
     )
 
 
-class Attempts(Answer):
+class Attempts(ResponseModel):
     """A page of attempts, newest first."""
 
     attempts: list[OneAttempt]
     next_page_token: str | None
 
 
-EXAMPLE: dict[str, Any] = {
+ATTEMPTS_EXAMPLE: dict[str, Any] = {
     "attempts": [
         {
             "at": schemas.CREATED_AT,
@@ -195,33 +194,33 @@ EXAMPLE: dict[str, Any] = {
 
 
 def attempts_endpoint(access: Access, tag: str) -> Endpoint:
-    """The endpoint that lists them, for whoever may."""
+    """Declare an endpoint that lists a callback's delivery attempts."""
     return Endpoint(
         method="GET",
         access=access,
         tag=tag,
         summary="List a callback's attempts",
-        description=DESCRIPTION,
+        description=ATTEMPTS_DESCRIPTION,
         query=ListQuery,
-        answer=Attempts,
-        answer_examples={"one": EXAMPLE},
+        response=Attempts,
+        response_examples={"one": ATTEMPTS_EXAMPLE},
         problems=(PageTokenInvalid,),
     )
 
 
-def shown_page(page: tuple[Sequence[Attempt], str | None]) -> dict[str, Any]:
-    """As JSON has it."""
+def serialize_attempts(page: tuple[Sequence[DeliveryAttempt], str | None]) -> dict[str, Any]:
+    """Serialize a page of delivery attempts, given as (attempts, next page token)."""
     attempts, token = page
-    return {"attempts": list(map(_shown, attempts)), "next_page_token": token}
+    return {"attempts": list(map(_serialize_attempt, attempts)), "next_page_token": token}
 
 
-def _shown(one: Attempt) -> dict[str, Any]:
+def _serialize_attempt(attempt: DeliveryAttempt) -> dict[str, Any]:
     return {
-        "at": instant(one.at),
-        "event_id": one.event_id,
-        "outcome": one.outcome,
-        "status": one.status,
-        "duration_ms": one.duration_ms,
-        "attempt": one.attempt,
-        "next_try_at": instant(one.next_at),
+        "at": format_timestamp(attempt.at),
+        "event_id": attempt.event_id,
+        "outcome": attempt.outcome,
+        "status": attempt.status,
+        "duration_ms": attempt.duration_ms,
+        "attempt": attempt.attempt,
+        "next_try_at": format_timestamp(attempt.next_at),
     }

@@ -1,4 +1,4 @@
-"""CloudEvents at the edge: a body that is one is a publication, and answers are made of them on request."""
+"""Accept a CloudEvent as a publish request, and return events as CloudEvents on request."""
 
 from __future__ import annotations
 
@@ -13,34 +13,34 @@ from orjson import Fragment, dumps
 from pydantic import BaseModel, ConfigDict, Field, RootModel
 
 from blueprints.api import schemas
-from blueprints.api.call import Reply
-from blueprints.api.fields import Body
-from blueprints.api.parsing import MOST_ERRORS, checked, read_members
-from blueprints.api.raw_json import Raw
+from blueprints.api.call import ApiResponse
+from blueprints.api.fields import RequestModel
+from blueprints.api.parsing import MAX_FIELD_ERRORS, parse_json_object, validate_object
+from blueprints.api.raw_json import RawJson
 from restante.bridges import cloud_events
-from restante.bridges.cloud_events import MEDIA_TYPE, OURS
+from restante.bridges.cloud_events import MEDIA_TYPE, RESERVED_PREFIX
 from restante.errors import ValidationFailed
 from restante.inbox.json_text import check_depth, iter_members
 from restante.inbox.provenance import check_type
-from restante_server.extensions import house
+from restante_server.extensions import app_state
 
-BATCH = "application/cloudevents-batch+json"
+BATCH_MEDIA_TYPE = "application/cloudevents-batch+json"
 _DATA = frozenset({"data"})
 _HEADER_SAFE = string.punctuation.replace("%", "") + " "
 Attribute = Annotated[str, Field(min_length=1)]
 
 
 @dataclass(frozen=True, slots=True)
-class Reading:
-    """How a body of another media type is read; `documented` says what it looks like."""
+class BodyParser:
+    """A parser for request bodies of one media type, with the schema and examples to document."""
 
-    read: Callable[[bytes], Body]
-    documented: type[BaseModel]
+    parse: Callable[[bytes], RequestModel]
+    schema: type[BaseModel]
     examples: dict[str, Any]
 
 
 class CloudEvent(BaseModel):
-    """A CloudEvent in the JSON format; other attributes are kept with it."""
+    """A CloudEvent in the JSON format. Extension attributes are preserved."""
 
     model_config = ConfigDict(extra="allow")
 
@@ -57,13 +57,17 @@ class CloudEvent(BaseModel):
 
 
 class CloudEvents(RootModel[list[CloudEvent]]):
-    """A batch; what the answer says besides is in fields `Restante-…`."""
+    """A batch of CloudEvents. The response's other fields are sent as `Restante-*` headers."""
 
 
-def _closed(schema: dict[str, Any]) -> None:
-    """Names and values that attributes may have."""
-    ours = "|".join(name for name in cloud_events.PUBLISHED_AS if name.startswith(OURS))
-    schema["propertyNames"] = {"pattern": f"^({ours}|data_base64|(?!{OURS})[a-z0-9]{{1,64}})$"}
+def _restrict_attributes(schema: dict[str, Any]) -> None:
+    """Restrict a JSON schema to the allowed names and values of extension attributes."""
+    own_attributes = "|".join(
+        name for name in cloud_events.INPUT_ATTRIBUTES if name.startswith(RESERVED_PREFIX)
+    )
+    schema["propertyNames"] = {
+        "pattern": f"^({own_attributes}|data_base64|(?!{RESERVED_PREFIX})[a-z0-9]{{1,64}})$"
+    }
     schema["additionalProperties"] = {
         "anyOf": [
             {"type": "string", "minLength": 1},
@@ -74,9 +78,9 @@ def _closed(schema: dict[str, Any]) -> None:
 
 
 class PublishedCloudEvent(CloudEvent):
-    """A CloudEvent, and in its attributes that begin with `restante` how it is published."""
+    """A CloudEvent to publish. Attributes that start with `restante` are publish options."""
 
-    model_config = ConfigDict(json_schema_extra=_closed)
+    model_config = ConfigDict(json_schema_extra=_restrict_attributes)
 
     restanteproject: Annotated[
         str, Field(pattern=r"^[A-Za-z0-9_-]{1,64}$", description="A project of every recipient.")
@@ -95,14 +99,14 @@ class PublishedCloudEvent(CloudEvent):
 
 
 class AddressedCloudEvent(PublishedCloudEvent):
-    """The same, with whom it is for."""
+    """A CloudEvent to publish, with its recipients."""
 
     restanterecipients: Annotated[
         str, Field(min_length=1, description="Agents, with commas between.")
     ]
 
 
-EXAMPLE: dict[str, Any] = {
+REQUEST_EXAMPLE: dict[str, Any] = {
     "specversion": "1.0",
     "id": "build-512",
     "source": "https://ci.example/acme/site",
@@ -113,7 +117,7 @@ EXAMPLE: dict[str, Any] = {
     "partitionkey": "acme/site",
     "data": {"build": 512, "state": "green"},
 }
-TOLD: dict[str, Any] = {
+RESPONSE_EXAMPLE: dict[str, Any] = {
     "specversion": "1.0",
     "id": schemas.EVENT_ID,
     "source": f"https://inbox.example/{schemas.EVENT['producer']['id']}",
@@ -130,73 +134,86 @@ TOLD: dict[str, Any] = {
 }
 
 
-def taking(message: type[Body], documented: type[BaseModel], **members: str) -> dict[str, Reading]:
-    """Publications as CloudEvents, for an endpoint whose body is such a `message`."""
-    example = {"cloud event": {**EXAMPLE, **members}}
-    return {MEDIA_TYPE: Reading(lambda text: _read(text, message), documented, example)}
+def cloud_event_parsers(
+    message: type[RequestModel], schema: type[BaseModel], **example_attributes: str
+) -> dict[str, BodyParser]:
+    """Return an endpoint's `body_parsers` for publishing a CloudEvent.
+
+    Args:
+        message: The model that the CloudEvent is converted to.
+        schema: The model that describes the CloudEvent in the OpenAPI document.
+        example_attributes: Attributes to add to the example.
+    """
+    example = {"cloud event": {**REQUEST_EXAMPLE, **example_attributes}}
+    return {MEDIA_TYPE: BodyParser(lambda text: _parse_cloud_event(text, message), schema, example)}
 
 
-def _read(text: bytes, message: type[Body]) -> Body:
-    value = read_members(text, _DATA)
-    if found := cloud_events.faults(value):
-        raise ValidationFailed(errors=found[:MOST_ERRORS])
+def _parse_cloud_event(text: bytes, message: type[RequestModel]) -> RequestModel:
+    value = parse_json_object(text, _DATA)
+    if field_errors := cloud_events.find_errors(value):
+        raise ValidationFailed(errors=field_errors[:MAX_FIELD_ERRORS])
     check_type(value["type"], "/type")
-    if cloud_events.is_generated_source(value["source"], house().settings.public_url):
+    if cloud_events.is_generated_source(value["source"], app_state().settings.public_url):
         raise ValidationFailed.at(
             "/source",
             f"is {value['source']!r}, which is reserved for events that the server converts to "
             "CloudEvents. Use a URI that identifies your own system.",
         )
-    data: Raw | None = value.get("data")
-    kept = cloud_events.payload(value, None if data is None else data.text)
-    check_depth(kept, "/data", added_levels=1)
+    data: RawJson | None = value.get("data")
+    payload = cloud_events.to_payload(value, None if data is None else data.text)
+    check_depth(payload, "/data", added_levels=1)
     try:
-        members = {**cloud_events.publication(value), "payload": Raw(kept, dict(value), [])}
-        read: Body = checked(members, message)
+        fields = {
+            **cloud_events.to_publication(value),
+            "payload": RawJson(payload, dict(value), []),
+        }
+        body: RequestModel = validate_object(fields, message)
     except ValidationFailed as error:
         raise ValidationFailed(
             errors=[
-                {**fault, "pointer": cloud_events.attribute_of(fault["pointer"])}
-                for fault in error.members["errors"]
+                {**field_error, "pointer": cloud_events.translate_pointer(field_error["pointer"])}
+                for field_error in error.members["errors"]
             ]
         ) from None
-    return read
+    return body
 
 
-def negotiated(reply: Reply, asked: Request) -> Reply:
-    """The reply, its events as CloudEvents where the request prefers them.
+def negotiate_cloud_events(response: ApiResponse, request: Request) -> ApiResponse:
+    """Convert a response's events to CloudEvents if the Accept header prefers them.
 
-    One event is one; a list is a batch, and what the answer says besides goes into fields `Restante-…`.
+    A list of events becomes a batch, and the response's other fields become `Restante-*` headers.
     """
-    headers = {**reply.headers, "Vary": "Accept"}
-    if not _are_wanted(asked) or reply.status != 200:
-        return replace(reply, headers=headers)
-    content = reply.content
+    headers = {**response.headers, "Vary": "Accept"}
+    if not _prefers_cloud_events(request) or response.status != 200:
+        return replace(response, headers=headers)
+    content = response.content
     if type(content) is bytes:
-        return replace(reply, content=_told(content), headers=headers, media_type=MEDIA_TYPE)
-    events = [Fragment(_told(dumps(event))) for event in content["events"]]
+        return replace(
+            response, content=_to_cloud_event(content), headers=headers, media_type=MEDIA_TYPE
+        )
+    events = [Fragment(_to_cloud_event(dumps(event))) for event in content["events"]]
     for name, value in content.items():
         if name != "events" and value is not None:
             headers[f"Restante-{name.replace('_', '-').title()}"] = (
                 quote(value, _HEADER_SAFE) if type(value) is str else dumps(value).decode()
             )
-    return replace(reply, content=events, headers=headers, media_type=BATCH)
+    return replace(response, content=events, headers=headers, media_type=BATCH_MEDIA_TYPE)
 
 
-def _are_wanted(asked: Request) -> bool:
-    if "cloudevents" not in asked.environ.get("HTTP_ACCEPT", ""):
+def _prefers_cloud_events(request: Request) -> bool:
+    if "cloudevents" not in request.environ.get("HTTP_ACCEPT", ""):
         return False
-    best = asked.accept_mimetypes.best_match(("application/json", MEDIA_TYPE, BATCH))
-    return best in (MEDIA_TYPE, BATCH)
+    best = request.accept_mimetypes.best_match(("application/json", MEDIA_TYPE, BATCH_MEDIA_TYPE))
+    return best in (MEDIA_TYPE, BATCH_MEDIA_TYPE)
 
 
-def _told(event: bytes) -> bytes:
+def _to_cloud_event(event: bytes) -> bytes:
     """Convert a stored event. This runs after the commit, so no input limit may apply here."""
-    members = {member.name: member for member in iter_members(event)}
-    values = {name: member.value for name, member in members.items()}
+    fields = {field.name: field for field in iter_members(event)}
+    values = {name: field.value for name, field in fields.items()}
     if values.get("progress") is not None:
-        values["progress"] = cloud_events.json_attribute(members["progress"].text)
-    text = None if values["payload"] is None else members["payload"].text
-    return cloud_events.leaving(
-        values, values["payload"], text, public_url=house().settings.public_url
+        values["progress"] = cloud_events.json_attribute(fields["progress"].text)
+    text = None if values["payload"] is None else fields["payload"].text
+    return cloud_events.serialize_event(
+        values, values["payload"], text, public_url=app_state().settings.public_url
     )

@@ -1,7 +1,10 @@
-"""An endpoint: route, access, models and examples said in one place, from which the document is made.
+"""Declare an API endpoint: its route, access rule, models and examples.
 
-A request goes: who calls → did he sign it → may he → what does he say → one unit of work → the answer.
-Nothing is looked up per request that could be known when the route was made.
+The OpenAPI document is generated from these declarations. Each request is authenticated, checked
+for a signature, authorized, rate limited and parsed. Its handler then runs in one transaction.
+Whatever can be computed when the route is registered is computed then, not per request.
+
+This module also implements long polling and the Idempotency-Key header.
 """
 
 from __future__ import annotations
@@ -17,19 +20,19 @@ from flask import Blueprint, Response, request
 from pydantic import BaseModel, ValidationError
 
 from blueprints.api.auth import (
-    SAFE,
+    SAFE_METHODS,
     Access,
     authenticate,
-    bearer,
+    authenticate_claims,
     check_signature,
     check_unsigned,
     is_signed,
-    states,
+    requires,
 )
 from blueprints.api.body_limits import BodyLimit
-from blueprints.api.call import NO_STORE, Affects, Call, Reply
-from blueprints.api.cloud_events import Reading, negotiated
-from blueprints.api.fields import Query
+from blueprints.api.call import NO_STORE, Affects, ApiRequest, ApiResponse
+from blueprints.api.cloud_events import BodyParser, negotiate_cloud_events
+from blueprints.api.fields import QueryModel
 from blueprints.api.parsing import (
     check_unused_body,
     has_no_body,
@@ -40,117 +43,82 @@ from blueprints.api.parsing import (
     read_content,
     read_query,
 )
-from restante.coordination.memory import VALUE_BYTES
+from restante.coordination.memory import MAX_VALUE_BYTES
 from restante.errors import InsufficientScope, RestanteError, Unauthenticated, ValidationFailed
-from restante.inbox.publishing.idempotency import keep, replay, request_hash
+from restante.inbox.publishing.idempotency import replay_or_reserve, request_hash, store_result
 from restante.notifications.console_feed import Topic
 from restante.permissions.principal import PrincipalKind
-from restante.permissions.scopes import Verb
-from restante.storage.mysql.group_commit import Sharing
+from restante.permissions.scopes import ScopeAction
+from restante.storage.mysql.group_commit import GroupingKey
 from restante.storage.transaction import Session
-from restante_server.extensions import house, run_in_db_session
+from restante_server.extensions import app_state, run_in_db_session
 
-# MERGED blueprints/waiting
-# Held calls: they wait at the hub, with no connection and no transaction, and look again when rung.
+Handler = Callable[[Session, ApiRequest], ApiResponse]
+HandlerAttempt = Callable[[], ApiResponse]
+_ENDPOINT_ATTRIBUTE = "restante_endpoint"
+LATENCY_START_KEY = "restante.began"
+"""The WSGI environ key for the `perf_counter()` start time of a request whose latency is measured."""
 
-
-def hold(call: Call, look: Callable[[], Reply], seconds: float, *, access: Access) -> Reply:
-    """The first reply that is not empty, or the last one when the time is over or the server drains.
-
-    The credential and the grants are checked again before each look, at the latest at every
-    heartbeat. Whichever is withdrawn meanwhile, the answer is Unauthenticated (contract 4): the
-    token held when the call began.
-    """
-    here = house()
-    hub, beat = here.hub, here.settings.heartbeat_seconds
-    end = time.monotonic() + seconds
-    # listening begins before the first look: what commits in between rings
-    with hub.listen(call.principal.id, _projects(call, access)) as bell:
-        reply = look()
-        while True:
-            left = end - time.monotonic()
-            if not reply.empty or left <= 0 or hub.draining:
-                return reply
-            bell.wait(min(left, beat))
-            if hub.draining:
-                return reply
-            try:
-                _, call.principal = authenticate(call.request)
-                access.admit(call.principal, call.path)
-                bell.project_ids = frozenset(_projects(call, access))
-                reply = look()
-            except InsufficientScope:
-                raise Unauthenticated("withdrawn", presented=True) from None
-
-
-def _projects(call: Call, access: Access) -> list[bytes]:
-    verbs = [scope for scope in access.scopes if isinstance(scope, Verb)]
-    return [project.id for verb in verbs for project in call.principal.covered(verb)]
-
-
-# MERGED blueprints/endpoint
-
-Handler = Callable[[Session, Call], Reply]
-Look = Callable[[], Reply]
-_ENDPOINT = "restante_endpoint"
-BEGAN = "restante.began"
-"""Key of a request's environ: when it began (time.perf_counter), where its length is to be measured."""
+REPLAY_HEADERS = {**NO_STORE, "Idempotency-Replayed": "true"}
 
 
 class DbSessionBlueprint(Blueprint):
-    """A blueprint whose endpoints run on Flask-SQLAlchemy's `db.session` instead of a `Unit`."""
+    """A blueprint whose endpoints use Flask-SQLAlchemy's `db.session`, not a `FastSession`."""
 
 
-class NoQuery(Query):
+class NoQuery(QueryModel):
     """No parameters."""
 
 
-def _alone(call: Call) -> None:
-    """Most calls have a transaction of their own."""
+def _never_group(req: ApiRequest) -> None:
+    """Return no grouping key, so that the request gets its own transaction."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Endpoint:
-    """What callers are told of an endpoint; `examples` and `answer_examples` by name."""
+    """The declaration of an API endpoint, used both to serve it and to document it.
+
+    `examples` and `response_examples` map a name to an example request or response body.
+    """
 
     method: str
     access: Access
     tag: str
     summary: str
     description: str
-    answer: type[BaseModel]
-    answer_examples: dict[str, Any]
+    response: type[BaseModel]
+    response_examples: dict[str, Any]
     status: int = 200
-    # by status: when it is given, and which of the examples it has; same shape
+    # Further success statuses with the same response model: {status: (description, example name)}.
     other_statuses: dict[int, tuple[str, str]] = field(default_factory=dict)
     body: type[BaseModel] | None = None
     body_limit: BodyLimit = BodyLimit.SMALL
     examples: dict[str, Any] = field(default_factory=dict)
-    # the same body in other media types
-    also: Mapping[str, Reading] = field(default_factory=dict)
-    # answers with CloudEvents where they are asked for
+    # Parsers for request bodies that are not application/json, by media type.
+    body_parsers: Mapping[str, BodyParser] = field(default_factory=dict)
+    # Return CloudEvents if the Accept header prefers them.
     cloud_events: bool = False
-    # no body at all means {}
+    # Treat a missing body as {}.
     body_optional: bool = False
     query: type[BaseModel] = NoQuery
     problems: tuple[type[RestanteError], ...] = ()
-    # how long a call may be held until its reply is not empty
-    wait_seconds: Callable[[Call], int] | None = None
-    # an Idempotency-Key is read
-    creates: bool = False
-    # a traceparent is read
+    # Returns how long the request may long-poll for a response that is not empty.
+    wait_seconds: Callable[[ApiRequest], int] | None = None
+    # The handler reads the Idempotency-Key header.
+    idempotent: bool = False
+    # The handler reads the traceparent header.
     traced: bool = False
-    # answers with an ETag and 304
-    revalidates: bool = False
-    # reads If-Match and If-None-Match, and answers with an ETag
+    # The handler sends an ETag, and returns 304 if If-None-Match matches it.
+    supports_etag: bool = False
+    # The handler makes a write conditional on If-Match or If-None-Match, and sends an ETag.
     conditional: bool = False
-    # need not be signed, whatever the tenant wants
-    unsigned: bool = False
-    # The slugs of all projects that a call uses. If given, a service's cached state is used as long
-    # as it has them all. Otherwise each call with a tenant scope reloads the state.
-    projects: Callable[[Call], Iterable[str]] | None = None
-    # how a call may share a transaction with others that wait; None: not at all
-    shares: Callable[[Call], Sharing | None] = _alone
+    # Accept unsigned requests even if the tenant requires signatures.
+    signature_optional: bool = False
+    # Returns the slugs of all projects that a request uses. If given, a service's cached state is
+    # used as long as it has them all. Otherwise each request with a tenant scope reloads the state.
+    projects: Callable[[ApiRequest], Iterable[str]] | None = None
+    # Returns the key under which the request may join a group commit, or None if it may not.
+    grouping_key: Callable[[ApiRequest], GroupingKey | None] = _never_group
 
     def route(
         self, blueprint: Blueprint, rule: str, *, changes: Sequence[Topic] = Affects.TENANT
@@ -159,195 +127,259 @@ class Endpoint:
 
         `changes` names the live-update topics that the request changes. It is ignored for GET.
         """
-        prepare = _look_in_db_session if isinstance(blueprint, DbSessionBlueprint) else _look
+        prepare = (
+            _prepare_db_session_attempt
+            if isinstance(blueprint, DbSessionBlueprint)
+            else _prepare_attempt
+        )
 
-        def decorated(handler: Handler) -> Handler:
-            self._add(
+        def decorator(handler: Handler) -> Handler:
+            self._register(
                 blueprint,
                 rule,
                 handler.__name__,
-                lambda call: prepare(self, handler, call),
+                lambda req: prepare(self, handler, req),
                 changes,
             )
             return handler
 
-        return decorated
+        return decorator
 
-    def route_calling_out(
+    def route_without_transaction(
         self, blueprint: Blueprint, rule: str, *, changes: Sequence[Topic] = Affects.TENANT
-    ) -> Callable[[Callable[[Call], Reply]], Callable[[Call], Reply]]:
-        """The same for a handler that has somebody called, which no transaction may wait for.
+    ) -> Callable[[Callable[[ApiRequest], ApiResponse]], Callable[[ApiRequest], ApiResponse]]:
+        """Register a handler like `route`, for a handler that makes an outbound HTTP request.
 
-        It is given no session: the verb it calls opens a unit of work before the call and one after it.
+        No transaction may stay open during that request, so the handler gets no session. Its
+        operation opens one transaction before the outbound request and another after it.
         """
 
-        def decorated(handler: Callable[[Call], Reply]) -> Callable[[Call], Reply]:
-            self._add(
-                blueprint, rule, handler.__name__, lambda call: lambda: handler(call), changes
+        def decorator(
+            handler: Callable[[ApiRequest], ApiResponse],
+        ) -> Callable[[ApiRequest], ApiResponse]:
+            self._register(
+                blueprint, rule, handler.__name__, lambda req: lambda: handler(req), changes
             )
             return handler
 
-        return decorated
+        return decorator
 
-    def _add(
+    def _register(
         self,
         blueprint: Blueprint,
         rule: str,
         name: str,
-        look_of: Callable[[Call], Look],
+        prepare_attempt: Callable[[ApiRequest], HandlerAttempt],
         changes: Sequence[Topic],
     ) -> None:
-        topics = () if self.method in SAFE else changes
-        view = states(self.access)(_view(self, look_of, topics))
-        setattr(view, _ENDPOINT, self)
+        topics = () if self.method in SAFE_METHODS else changes
+        view = requires(self.access)(_build_view(self, prepare_attempt, topics))
+        setattr(view, _ENDPOINT_ATTRIBUTE, self)
         blueprint.add_url_rule(rule, name, view, methods=[self.method])
 
 
-def endpoint_of(view: Callable[..., Any]) -> Endpoint | None:
-    """The endpoint whose view this is."""
-    found: Endpoint | None = getattr(view, _ENDPOINT, None)
-    return found
+def get_endpoint(view: Callable[..., Any]) -> Endpoint | None:
+    """Return the endpoint that a Flask view serves, or None for an ordinary view."""
+    endpoint: Endpoint | None = getattr(view, _ENDPOINT_ATTRIBUTE, None)
+    return endpoint
 
 
-def _view(
-    endpoint: Endpoint, look_of: Callable[[Call], Look], topics: Sequence[Topic]
+def _build_view(
+    endpoint: Endpoint,
+    prepare_attempt: Callable[[ApiRequest], HandlerAttempt],
+    topics: Sequence[Topic],
 ) -> Callable[..., Response]:
     access, query = endpoint.access, endpoint.query
     wait_seconds = endpoint.wait_seconds
-    defaults = _defaults(query)
+    defaults = _parse_empty_query(query)
 
     def view(**path: str) -> Response:
-        asked = request._get_current_object()  # type: ignore[attr-defined] # noqa: SLF001 - Flask's own way
-        asked.environ[BEGAN] = perf_counter()
-        here = house()
-        claims, principal = authenticate(asked, all_projects=endpoint.projects is None)
-        if is_signed(asked.environ):
-            limit = endpoint.body_limit.size(here.settings)
-            principal = check_signature(asked, principal, lambda: read_content(asked, limit))
-        elif principal.must_sign and not endpoint.unsigned and asked.method not in SAFE:
+        http_request = request._get_current_object()  # type: ignore[attr-defined] # noqa: SLF001 - Unwrap the proxy once, for speed.
+        http_request.environ[LATENCY_START_KEY] = perf_counter()
+        state = app_state()
+        claims, principal = authenticate(http_request, all_projects=endpoint.projects is None)
+        if is_signed(http_request.environ):
+            limit = endpoint.body_limit.size(state.settings)
+            principal = check_signature(
+                http_request, principal, lambda: read_content(http_request, limit)
+            )
+        elif (
+            principal.must_sign
+            and not endpoint.signature_optional
+            and http_request.method not in SAFE_METHODS
+        ):
             # The tenant may have just made signatures optional.
-            _, principal = bearer(asked, claims, reload=True)
-            check_unsigned(asked, principal)
-        access.admit(principal, path)
-        here.rates.take(principal.id)
-        if access.own:
-            here.notes.note(principal.id)
-        call = Call(asked, claims, principal, path)
-        if defaults is None or asked.environ.get("QUERY_STRING"):
-            call.query = read_query(asked, query)
+            _, principal = authenticate_claims(http_request, claims, reload=True)
+            check_unsigned(http_request, principal)
+        access.authorize(principal, path)
+        state.rate_limiter.acquire(principal.id)
+        if access.own_agent_only:
+            state.presence.record(principal.id)
+        req = ApiRequest(http_request, claims, principal, path)
+        if defaults is None or http_request.environ.get("QUERY_STRING"):
+            req.query = read_query(http_request, query)
         else:
-            call.query = defaults
-        _take_body(endpoint, call)
-        _find_new_projects(endpoint, call)
+            req.query = defaults
+        _load_body(endpoint, req)
+        _reload_for_new_projects(endpoint, req)
 
-        look = look_of(call)
-        seconds = wait_seconds(call) if wait_seconds is not None and asked.method != "HEAD" else 0
+        attempt = prepare_attempt(req)
+        seconds = (
+            wait_seconds(req) if wait_seconds is not None and http_request.method != "HEAD" else 0
+        )
         if seconds:
-            del asked.environ[BEGAN]  # how long it is held says nothing about the server
-            reply = hold(call, look, seconds, access=access)
+            # The length of a long poll says nothing about latency.
+            del http_request.environ[LATENCY_START_KEY]
+            response = long_poll(req, attempt, seconds, access=access)
         else:
-            reply = look()
+            response = attempt()
         if topics:
-            here.changes.note(principal.tenant_id, topics)
+            state.console_changes.record(principal.tenant_id, topics)
         if endpoint.cloud_events:
-            reply = negotiated(reply, asked)
-        return reply.response()
+            response = negotiate_cloud_events(response, http_request)
+        return response.to_flask()
 
     return view
 
 
-def _find_new_projects(endpoint: Endpoint, call: Call) -> None:
-    """Reload a service's state if the call names a project that its cached state lacks."""
-    principal = call.principal
+def _reload_for_new_projects(endpoint: Endpoint, req: ApiRequest) -> None:
+    """Reload a service's state if the request names a project that its cached state lacks."""
+    principal = req.principal
     if endpoint.projects is None or principal.kind is not PrincipalKind.SERVICE:
         return
-    if any(slug not in principal.projects for slug in endpoint.projects(call)):
-        _, call.principal = bearer(call.request, call.claims, reload=True)
+    if any(slug not in principal.projects for slug in endpoint.projects(req)):
+        _, req.principal = authenticate_claims(req.http_request, req.claims, reload=True)
 
 
-def _take_body(endpoint: Endpoint, call: Call) -> None:
-    """Read the body into the call."""
-    asked, body, also = call.request, endpoint.body, endpoint.also
+def _load_body(endpoint: Endpoint, req: ApiRequest) -> None:
+    """Read and validate the body, and store it in `req.raw_body` and `req.body`."""
+    http_request, body, parsers = req.http_request, endpoint.body, endpoint.body_parsers
     if body is None:
-        if not has_no_body(asked):
-            check_unused_body(asked, endpoint.body_limit.size(house().settings))
+        if not has_no_body(http_request):
+            check_unused_body(http_request, endpoint.body_limit.size(app_state().settings))
         return
-    if endpoint.body_optional and has_no_body(asked):
-        call.body = body()
+    if endpoint.body_optional and has_no_body(http_request):
+        req.body = body()
         return
-    settings = house().settings
-    other = also.get(media_type(asked)) if also else None
-    if other is not None:  # these media types carry one event, also on a route that takes a batch
-        call.text = read_bytes(asked, BodyLimit.PAYLOAD.size(settings), also)
-        call.body = other.read(call.text)
+    settings = app_state().settings
+    parser = parsers.get(media_type(http_request)) if parsers else None
+    if parser is not None:  # These media types carry one event, even on a batch route.
+        req.raw_body = read_bytes(http_request, BodyLimit.PAYLOAD.size(settings), parsers)
+        req.body = parser.parse(req.raw_body)
         return
-    call.text = read_bytes(asked, endpoint.body_limit.size(settings))
-    largest = None
+    req.raw_body = read_bytes(http_request, endpoint.body_limit.size(settings))
+    max_raw_bytes = None
     if endpoint.body_limit is BodyLimit.BATCH:
-        largest = max(settings.payload_limit_bytes, VALUE_BYTES)
-    call.body = read_body(call.text, body, largest_raw=largest)
+        max_raw_bytes = max(settings.payload_limit_bytes, MAX_VALUE_BYTES)
+    req.body = read_body(req.raw_body, body, largest_raw=max_raw_bytes)
 
 
-def _look(endpoint: Endpoint, handler: Handler, call: Call) -> Look:
-    """The call as a unit of work, which it may share with others that wait."""
-    here, sharing = house(), endpoint.shares(call)
+def _prepare_attempt(endpoint: Endpoint, handler: Handler, req: ApiRequest) -> HandlerAttempt:
+    """Return a function that runs the handler in a transaction, grouped with others if allowed."""
+    state, key = app_state(), endpoint.grouping_key(req)
 
-    def work(session: Session) -> Reply:
-        return handler(session, call)
+    def work(session: Session) -> ApiResponse:
+        return handler(session, req)
 
-    if sharing is None:
-        return lambda: here.database.run(work)
-    combiner = here.combiners[sharing.kind]
-    return lambda: combiner.run(work, sharing)
+    if key is None:
+        return lambda: state.database.run(work)
+    committer = state.group_committers[key.kind]
+    return lambda: committer.run(work, key)
 
 
-def _look_in_db_session(endpoint: Endpoint, handler: Handler, call: Call) -> Look:
+def _prepare_db_session_attempt(
+    endpoint: Endpoint, handler: Handler, req: ApiRequest
+) -> HandlerAttempt:
     """Return a function that runs the handler in a transaction of its own on `db.session`."""
-    return lambda: run_in_db_session(lambda session: handler(session, call))
+    return lambda: run_in_db_session(lambda session: handler(session, req))
 
 
-def _defaults(query: type[BaseModel]) -> BaseModel | None:
-    """What no parameters mean, or None where that has to be refused anew each time."""
+def _parse_empty_query(query: type[BaseModel]) -> BaseModel | None:
+    """Return the parsed form of an empty query string, or None if an empty one is invalid."""
     try:
         return query()
     except (ValidationError, ValidationFailed):
         return None
 
 
-# MERGED blueprints/idempotency
-# Idempotency-Key at the edge: the same request is carried out once and answered twice.
+def long_poll(
+    req: ApiRequest, attempt: Callable[[], ApiResponse], seconds: float, *, access: Access
+) -> ApiResponse:
+    """Run `attempt` until its response is not empty, the time is up or the server drains.
 
-REPLAYED = {**NO_STORE, "Idempotency-Replayed": "true"}
+    Between attempts the request waits for a notification, without a database connection or a
+    transaction. The credential and grants are checked again before each further attempt, which
+    happens at least once per heartbeat.
+
+    Raises:
+        Unauthenticated: The credential or a grant was withdrawn during the wait. A lost grant is
+            not reported as InsufficientScope, because the token was sufficient at the start.
+    """
+    state = app_state()
+    hub, heartbeat_seconds = state.hub, state.settings.heartbeat_seconds
+    deadline = time.monotonic() + seconds
+    # Subscribe before the first attempt, so that no commit in between is missed.
+    with hub.subscribe(req.principal.id, _covered_project_ids(req, access)) as subscription:
+        response = attempt()
+        while True:
+            remaining = deadline - time.monotonic()
+            if not response.empty or remaining <= 0 or hub.draining:
+                return response
+            subscription.wait(min(remaining, heartbeat_seconds))
+            if hub.draining:
+                return response
+            try:
+                _, req.principal = authenticate(req.http_request)
+                access.authorize(req.principal, req.path)
+                subscription.project_ids = frozenset(_covered_project_ids(req, access))
+                response = attempt()
+            except InsufficientScope:
+                raise Unauthenticated("withdrawn", presented=True) from None
 
 
-def refuse_key(call: Call) -> None:
-    """ValidationFailed where the request has a key, and its answer is a secret that is not kept."""
-    if idempotency_key(call.request) is not None:
+def _covered_project_ids(req: ApiRequest, access: Access) -> list[bytes]:
+    actions = [scope for scope in access.scopes if isinstance(scope, ScopeAction)]
+    return [project.id for action in actions for project in req.principal.allowed_projects(action)]
+
+
+def reject_idempotency_key(req: ApiRequest) -> None:
+    """Raise ValidationFailed if the request has an Idempotency-Key.
+
+    Use this where the response contains a secret, which must not be stored for replay.
+    """
+    if idempotency_key(req.http_request) is not None:
         raise ValidationFailed.at(
             "Idempotency-Key", "is not taken here: the answer holds a secret, which is not kept"
         )
 
 
-def once(
+def idempotent(
     session: Session,
-    call: Call,
+    req: ApiRequest,
     create: Callable[[], Any],
     *,
     render: Callable[[Any], Any],
-    latest_at: Callable[[], datetime | None] = lambda: None,
+    last_available_at: Callable[[], datetime | None] = lambda: None,
     status: int = 201,
-) -> Reply:
-    """`status` with what `create` made, or with what the first request of this key made.
+) -> ApiResponse:
+    """Run `create` at most once per Idempotency-Key, and replay its result for a retry.
 
-    `create` → what was made, as JSON can keep it. `latest_at`: when the last of it is available.
+    Args:
+        session: The request's transaction, in which the key is stored.
+        req: The request, which may have an Idempotency-Key header.
+        create: Performs the write and returns a JSON-serializable result, which is stored.
+        render: Builds the response body from a new or stored result.
+        last_available_at: Returns when the last scheduled event becomes available, or None.
+            The key is retained until well after that time.
+        status: The status of both the first and a replayed response.
     """
-    key = idempotency_key(call.request)
+    key = idempotency_key(req.http_request)
     if key is None:
-        return Reply(render(create()), status)
-    hashed = request_hash(call.request.method, call.request.path, call.text)
-    made = replay(session, call.principal, key, hashed)
-    if made is not None:
-        return Reply(render(made), status, REPLAYED)
-    made = create()
-    keep(session, call.principal, key, made, latest_at=latest_at())
-    return Reply(render(made), status)
+        return ApiResponse(render(create()), status)
+    digest = request_hash(req.http_request.method, req.http_request.path, req.raw_body)
+    result = replay_or_reserve(session, req.principal, key, digest)
+    if result is not None:
+        return ApiResponse(render(result), status, REPLAY_HEADERS)
+    result = create()
+    store_result(session, req.principal, key, result, latest_at=last_available_at())
+    return ApiResponse(render(result), status)

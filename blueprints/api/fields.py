@@ -1,6 +1,7 @@
-"""What members of bodies and queries are made of: strict, nothing clamped, nothing guessed.
+"""Base models and field types for request bodies, query strings and responses.
 
-`Field(ge=…)` stands before a BeforeValidator, else pydantic writes no minimum into the schema.
+Validation is strict: an invalid value is rejected, never clamped or guessed. `Field(ge=...)` must
+come before a `BeforeValidator`, or pydantic leaves the minimum out of the JSON schema.
 """
 
 from __future__ import annotations
@@ -20,32 +21,33 @@ from pydantic import (
 )
 from pydantic_core import PydanticCustomError, core_schema
 
-from blueprints.api.raw_json import Raw
-from restante.accounts.names import SAYS_WHY, TIDY
+from blueprints.api.raw_json import RawJson
+from restante.accounts.names import NO_CONTROLS_PATTERN, REASON_PATTERN
 
-# MERGED blueprints/fields
-
-BIGGEST = 2**63 - 1
-LONGEST_SECONDS = 100 * 366 * 86_400
-"""Longer waits than a hundred years are slips of the pen."""
+MAX_INT64 = 2**63 - 1
+MAX_DURATION_SECONDS = 100 * 366 * 86_400
+"""About 100 years. A longer duration is assumed to be a mistake."""
 
 
-class Body(BaseModel):
-    """A JSON object of a request: unknown members are refused, types are not converted."""
+class RequestModel(BaseModel):
+    """The base of request bodies. Unknown fields are rejected, and types are not coerced."""
 
     model_config = ConfigDict(extra="forbid", strict=True, frozen=True, hide_input_in_errors=True)
 
 
-class Query(BaseModel):
-    """The parameters of a request, each at most once."""
+class QueryModel(BaseModel):
+    """The base of query strings. Each parameter may appear only once."""
 
     model_config = ConfigDict(extra="forbid", frozen=True, hide_input_in_errors=True)
 
 
-class Answer(BaseModel):
-    """What an answer looks like: it is documented and tested by this, and built without it."""
+class ResponseModel(BaseModel):
+    """The base of response schemas.
 
-    # closed for the tests, open in the document: members may be added within v1
+    These models only document and test responses. Handlers build plain dicts, which is faster.
+    """
+
+    # Tests reject unknown fields, but the OpenAPI document allows them, because v1 may add fields.
     model_config = ConfigDict(
         extra="forbid",
         strict=True,
@@ -53,59 +55,59 @@ class Answer(BaseModel):
     )
 
 
-class NoBody(Body):
-    """Nothing need be said."""
+class NoBody(RequestModel):
+    """An empty JSON object."""
 
 
-def integral(value: Any) -> Any:
-    """JSON knows one kind of number: 7.0 is the integer 7."""
+def coerce_whole_float(value: Any) -> Any:
+    """Convert a whole float such as 7.0 to an int, because JSON has only one number type."""
     return int(value) if type(value) is float and value.is_integer() else value
 
 
-def widened(value: Any) -> Any:
-    """And 7 is the number 7.0."""
+def coerce_to_float(value: Any) -> Any:
+    """Convert an int to a float, because JSON has only one number type."""
     return float(value) if type(value) is int else value
 
 
-def digits(value: Any) -> Any:
-    """The integer that a parameter's text is."""
+def parse_query_int(value: Any) -> Any:
+    """Parse a query parameter as a decimal integer."""
     if type(value) is str:
         if not re.fullmatch(r"-?(0|[1-9][0-9]*)", value):
             raise PydanticCustomError("int_type", "Input should be a valid integer, in digits")
-        # so many digits are beyond every bound, however many follow
+        # Thirty digits already exceed every bound, so the rest need not be parsed.
         return int(value[:30])
     return value
 
 
-def instant(value: Any) -> Any:
-    """RFC 3339, any offset → naive UTC. What is finer than a microsecond is cut off."""
-    found = _RFC3339.fullmatch(value) if type(value) is str else None
-    if found is None:
-        raise PydanticCustomError("instant", _INSTANT)
-    date, clock, second, fraction, sign, hours, minutes = found.groups(default="0")
+def parse_timestamp(value: Any) -> Any:
+    """Parse an RFC 3339 timestamp with any offset as naive UTC, truncated to microseconds."""
+    match = _RFC3339.fullmatch(value) if type(value) is str else None
+    if match is None:
+        raise PydanticCustomError("instant", _TIMESTAMP_ERROR)
+    date, clock, second, fraction, sign, hours, minutes = match.groups(default="0")
     try:
         moment = datetime.fromisoformat(f"{date}T{clock}:00")
         moment += timedelta(seconds=int(second), microseconds=int(fraction[:6].ljust(6, "0")))
         offset = timedelta(hours=int(hours), minutes=int(minutes))
         moment += offset if sign == "-" else -offset
     except (ValueError, OverflowError):
-        raise PydanticCustomError("instant", _INSTANT) from None
-    if not _FIRST <= moment < _LAST:
+        raise PydanticCustomError("instant", _TIMESTAMP_ERROR) from None
+    if not _MIN_TIMESTAMP <= moment < _MAX_TIMESTAMP:
         raise PydanticCustomError(
             "instant", "Input should be an instant from 1970 up to the year 9000"
         )
     return moment
 
 
-_INSTANT = "Input should be an instant as in RFC 3339, for instance 2031-05-01T09:30:00Z"
+_TIMESTAMP_ERROR = "Input should be an instant as in RFC 3339, for instance 2031-05-01T09:30:00Z"
 _RFC3339 = re.compile(
     r"(\d{4}-\d\d-\d\d)[Tt ](\d\d:\d\d):([0-5]\d|60)(?:\.(\d+))?(?:[Zz]|([+-])([01]\d|2[0-3]):([0-5]\d))",
     re.ASCII,
 )
-_FIRST, _LAST = datetime(1970, 1, 1), datetime(9000, 1, 1)
+_MIN_TIMESTAMP, _MAX_TIMESTAMP = datetime(1970, 1, 1), datetime(9000, 1, 1)
 
 
-class RawObject(Raw):
+class RawObject(RawJson):
     """A JSON object that is kept as the bytes that were received."""
 
     __slots__ = ()
@@ -114,16 +116,16 @@ class RawObject(Raw):
     def __get_pydantic_core_schema__(
         cls, source: Any, handler: GetCoreSchemaHandler
     ) -> core_schema.CoreSchema:
-        return core_schema.no_info_plain_validator_function(cls._checked)
+        return core_schema.no_info_plain_validator_function(cls._validate)
 
     @staticmethod
-    def _checked(value: Any) -> Raw:
-        if type(value) is Raw and type(value.value) is dict:
+    def _validate(value: Any) -> RawJson:
+        if type(value) is RawJson and type(value.value) is dict:
             return value
         raise PydanticCustomError("dict_type", "Input should be a JSON object")
 
 
-class RawValue(Raw):
+class RawValue(RawJson):
     """A JSON value of any kind that is kept as the bytes that were received; null is one."""
 
     __slots__ = ()
@@ -132,18 +134,18 @@ class RawValue(Raw):
     def __get_pydantic_core_schema__(
         cls, source: Any, handler: GetCoreSchemaHandler
     ) -> core_schema.CoreSchema:
-        return core_schema.no_info_plain_validator_function(cls._checked)
+        return core_schema.no_info_plain_validator_function(cls._validate)
 
     @staticmethod
-    def _checked(value: Any) -> Raw:
-        return value if type(value) is Raw else Raw(b"null", None, [])
+    def _validate(value: Any) -> RawJson:
+        return value if type(value) is RawJson else RawJson(b"null", None, [])
 
 
-Cursor = Annotated[int, Field(ge=0, le=BIGGEST), BeforeValidator(integral)]
+Cursor = Annotated[int, Field(ge=0, le=MAX_INT64), BeforeValidator(coerce_whole_float)]
 Generation = Annotated[
     int,
-    Field(ge=0, le=BIGGEST, description="The generation of the claim that is settled."),
-    BeforeValidator(integral),
+    Field(ge=0, le=MAX_INT64, description="The generation of the claim that is settled."),
+    BeforeValidator(coerce_whole_float),
 ]
 Limit = Annotated[
     int,
@@ -152,29 +154,33 @@ Limit = Annotated[
         le=1000,
         description="The maximum number of events to return. A response also ends at 4 MiB of payloads.",
     ),
-    BeforeValidator(integral),
+    BeforeValidator(coerce_whole_float),
 ]
 WaitSeconds = Annotated[
     int,
     Field(ge=0, le=30, description="Wait so long for something to come, in seconds."),
-    BeforeValidator(integral),
+    BeforeValidator(coerce_whole_float),
 ]
 LeaseSeconds = Annotated[
     int,
     Field(
         ge=1, le=43_200, description="Length of the lease in seconds; left out: the server's, 60."
     ),
-    BeforeValidator(integral),
+    BeforeValidator(coerce_whole_float),
 ]
 Seconds = Annotated[
-    float, Field(ge=0, le=LONGEST_SECONDS, allow_inf_nan=False), BeforeValidator(widened)
+    float,
+    Field(ge=0, le=MAX_DURATION_SECONDS, allow_inf_nan=False),
+    BeforeValidator(coerce_to_float),
 ]
 PositiveSeconds = Annotated[
-    float, Field(gt=0, le=LONGEST_SECONDS, allow_inf_nan=False), BeforeValidator(widened)
+    float,
+    Field(gt=0, le=MAX_DURATION_SECONDS, allow_inf_nan=False),
+    BeforeValidator(coerce_to_float),
 ]
-Instant = Annotated[
+Timestamp = Annotated[
     datetime,
-    BeforeValidator(instant),
+    BeforeValidator(parse_timestamp),
     WithJsonSchema(
         {
             "type": "string",
@@ -192,25 +198,25 @@ Slug = Annotated[str, Field(pattern=r"^[A-Za-z0-9_-]{1,64}$")]
 Epoch = Annotated[
     str, Field(max_length=64, description="The epoch of the cursor, as it was given.")
 ]
-Tidy = Annotated[str, Field(pattern=TIDY)]
-"""What names and keys are: no control characters."""
+PrintableText = Annotated[str, Field(pattern=NO_CONTROLS_PATTERN)]
+"""A string without control characters, for names and keys."""
 
 Consumer = Annotated[
-    Tidy,
+    PrintableText,
     Field(
         min_length=1,
         max_length=128,
         description="Which process of the agent this is.",
     ),
 ]
-SaysWhy = Annotated[str, Field(pattern=SAYS_WHY)]
-"""What reasons of verbs are: not blank, no control characters but tabs and the ends of lines."""
+ReasonText = Annotated[str, Field(pattern=REASON_PATTERN)]
+"""A string that is not blank, and has no control characters except tabs and line breaks."""
 
-Reason = Annotated[SaysWhy, Field(min_length=1, max_length=2000)]
+Reason = Annotated[ReasonText, Field(min_length=1, max_length=2000)]
 IdText = Annotated[str, Field(max_length=64)]
-Key = Annotated[Tidy, Field(min_length=1, max_length=128)]
+Key = Annotated[PrintableText, Field(min_length=1, max_length=128)]
 
-QueryCursor = Annotated[int, Field(ge=0, le=BIGGEST), BeforeValidator(digits)]
+QueryCursor = Annotated[int, Field(ge=0, le=MAX_INT64), BeforeValidator(parse_query_int)]
 QueryLimit = Annotated[
     int,
     Field(
@@ -218,42 +224,38 @@ QueryLimit = Annotated[
         le=1000,
         description="The maximum number of events to return. A page also ends at 4 MiB of payloads.",
     ),
-    BeforeValidator(digits),
+    BeforeValidator(parse_query_int),
 ]
 QueryWait = Annotated[
     int,
     Field(ge=0, le=30, description="Wait so long for something to come, in seconds."),
-    BeforeValidator(digits),
+    BeforeValidator(parse_query_int),
 ]
 ListLimit = Annotated[
     int,
     Field(ge=1, le=1000, description="The maximum number of items to return."),
-    BeforeValidator(digits),
+    BeforeValidator(parse_query_int),
 ]
 PageToken = Annotated[
     str, Field(max_length=2048, description="`next_page_token` of the page before, as it is.")
 ]
 
 
-class ListQuery(Query):
-    """Which part of a list."""
+class ListQuery(QueryModel):
+    """The size and position of a page of a list."""
 
     limit: ListLimit = 10
     page_token: PageToken | None = None
 
 
-# MERGED blueprints/backoff
-# How long a failed event waits before it is tried again, as its producer says it.
-
-
-class Backoff(Body):
-    """Waits between failed attempts double from the one to the other."""
+class Backoff(RequestModel):
+    """The delay between failed attempts, which doubles from `base_seconds` up to `max_seconds`."""
 
     base_seconds: Seconds
     max_seconds: Seconds
 
     @model_validator(mode="after")
-    def _ordered(self) -> Backoff:
+    def _check_order(self) -> Backoff:
         if self.max_seconds < self.base_seconds:
             raise PydanticCustomError("backoff", "max_seconds must not be less than base_seconds")
         return self

@@ -1,4 +1,7 @@
-"""Reading what a request says: its JSON object, its parameters, its headers; all faults at once."""
+"""Parse and validate a request's JSON body, query string and headers.
+
+Validation reports all field errors at once, each with a pointer to the field.
+"""
 
 from __future__ import annotations
 
@@ -11,28 +14,38 @@ from flask import Request
 from pydantic import BaseModel, ValidationError
 from pydantic_core import ErrorDetails
 
-from blueprints.api.auth import lines_of
+from blueprints.api.auth import get_header_lines
 from blueprints.api.problems import BodyTooLarge, MalformedJson, UnsupportedMediaType
-from blueprints.api.raw_json import MOST_PARTS, Crowded, NoObject, read_object
-from restante.accounts.names import NO_REASON, SAYS_WHY, TIDY, UNTIDY
-from restante.coordination.memory import Expect
+from blueprints.api.raw_json import (
+    MAX_ENVELOPE_PARTS,
+    EnvelopeTooComplex,
+    InvalidJsonObject,
+    read_object,
+)
+from restante.accounts.names import (
+    NO_CONTROLS_MESSAGE,
+    NO_CONTROLS_PATTERN,
+    REASON_MESSAGE,
+    REASON_PATTERN,
+)
+from restante.coordination.memory import Precondition
 from restante.errors import RestanteError, ValidationFailed
 from restante.instrumentation import read_traceparent
 
-# MERGED blueprints/bodies
-
 M = TypeVar("M", bound=BaseModel)
-RAW = frozenset({"payload", "result", "progress"})
-"""Members that are kept byte for byte, wherever they stand in an envelope; a body may have others."""
+RAW_FIELDS = frozenset({"payload", "result", "progress"})
+"""Fields that are preserved byte for byte at any level of a body. A model can set `raw_members`."""
 
-MOST_ERRORS = 100
-_CONTENT = "restante.content"
-_JSON = re.compile(r'application/json(\s*+;\s*+charset="?utf-?8"?)?\s*+;?\s*+', re.IGNORECASE)
-_KEY = re.compile(r"[!-~](?:[ -~]{0,126}[!-~])?")
-_COUNTED = re.compile(r" after validation, not (?:\d+|more)$")
-_PATTERNS = {TIDY: UNTIDY, SAYS_WHY: NO_REASON}
+MAX_FIELD_ERRORS = 100
+_CONTENT_KEY = "restante.content"
+_JSON_CONTENT_TYPE = re.compile(
+    r'application/json(\s*+;\s*+charset="?utf-?8"?)?\s*+;?\s*+', re.IGNORECASE
+)
+_VALID_IDEMPOTENCY_KEY = re.compile(r"[!-~](?:[ -~]{0,126}[!-~])?")
+_LENGTH_SUFFIX = re.compile(r" after validation, not (?:\d+|more)$")
+_MESSAGE_BY_PATTERN = {NO_CONTROLS_PATTERN: NO_CONTROLS_MESSAGE, REASON_PATTERN: REASON_MESSAGE}
 
-_TOLD = {
+_MESSAGE_BY_ERROR_TYPE = {
     "extra_forbidden": "is not known here: remove it",
     "missing": "is required",
     "int_type": "must be an integer",
@@ -45,18 +58,28 @@ _TOLD = {
     "tuple_type": "must be an array",
 }
 
+_ETAG = r'(?:W/)?"[\x21\x23-\x7e]*"'
+_ETAG_LIST = re.compile(rf"{_ETAG}(?:\s*,\s*{_ETAG})*")
+# Weak tags never match (RFC 9110, section 13.1.1), nor do tags that are not version numbers.
+_VERSION = re.compile(r'(?<!W/)"([1-9][0-9]{0,18})"')
+
 
 def read_content(request: Request, limit: int) -> bytes:
-    """The body as it came, whatever it is; kept for `read_bytes`. Raises BodyTooLarge and MalformedJson."""
+    """Read the body whatever its media type, and cache it for `read_bytes`.
+
+    Raises BodyTooLarge, or MalformedJson if the body cannot be read to its end.
+    """
     environ = request.environ
-    content = environ[_CONTENT] = _whole(environ, _announced(environ, limit), limit)
+    content = environ[_CONTENT_KEY] = _read_or_reject(
+        environ, _check_content_length(environ, limit), limit
+    )
     return content
 
 
 def check_unused_body(request: Request, limit: int) -> None:
     """Raise BodyTooLarge if a route that ignores its body was sent more than `limit` bytes."""
-    if _announced(request.environ, limit) is None:
-        _whole(request.environ, None, limit)
+    if _check_content_length(request.environ, limit) is None:
+        _read_or_reject(request.environ, None, limit)
 
 
 def has_no_body(request: Request) -> bool:
@@ -67,41 +90,54 @@ def has_no_body(request: Request) -> bool:
 
 
 def media_type(request: Request) -> str:
-    """What the body says it is, without parameters."""
-    kind: str = request.environ.get("CONTENT_TYPE", "")
-    return kind.partition(";")[0].strip().lower()
+    """Return the request's Content-Type in lowercase, without parameters."""
+    content_type: str = request.environ.get("CONTENT_TYPE", "")
+    return content_type.partition(";")[0].strip().lower()
 
 
-def read_bytes(request: Request, limit: int, also: Container[str] = ()) -> bytes:
-    """The body. Raises BodyTooLarge, before reading it all, UnsupportedMediaType and MalformedJson.
+def read_bytes(request: Request, limit: int, other_media_types: Container[str] = ()) -> bytes:
+    """Check the media type and size of the body, and return it.
 
-    `also`: media types that are taken besides `application/json`.
+    Args:
+        request: The request to read.
+        limit: The maximum size in bytes. A larger body is not read to its end.
+        other_media_types: Media types to accept besides `application/json`.
+
+    Raises:
+        BodyTooLarge: The body exceeds `limit`.
+        UnsupportedMediaType: The Content-Type or Content-Encoding is not accepted.
+        MalformedJson: The body is empty or incomplete.
     """
     environ = request.environ
-    length = _announced(environ, limit)
-    kind = environ.get("CONTENT_TYPE", "")
-    is_json = not kind or kind == "application/json" or _JSON.fullmatch(kind)
-    if not is_json and media_type(request) not in also:
+    length = _check_content_length(environ, limit)
+    content_type = environ.get("CONTENT_TYPE", "")
+    is_json = (
+        not content_type
+        or content_type == "application/json"
+        or _JSON_CONTENT_TYPE.fullmatch(content_type)
+    )
+    if not is_json and media_type(request) not in other_media_types:
         raise UnsupportedMediaType
     if environ.get("HTTP_CONTENT_ENCODING", "identity").lower() != "identity":
         raise UnsupportedMediaType("The body must be sent as it is, without a Content-Encoding.")
-    text: bytes | None = environ.get(_CONTENT)
+    text: bytes | None = environ.get(_CONTENT_KEY)
     if text is None:
-        text = _whole(environ, length, limit)
-    if len(text) > limit:  # it was read for its signature, before the media type was known
+        text = _read_or_reject(environ, length, limit)
+    if len(text) > limit:  # The signature check may have read it under a higher limit.
         raise _too_large(limit)
     if not text:
         raise MalformedJson(
             "The body is empty; send a JSON object, {} where there is nothing to say."
         )
-    if not kind:
+    if not content_type:
         raise UnsupportedMediaType
     return text
 
 
-def _announced(environ: dict[str, Any], limit: int) -> int | None:
-    announced = environ.get("CONTENT_LENGTH", "")
-    length = int(announced) if announced.isdecimal() and len(announced) < 19 else None
+def _check_content_length(environ: dict[str, Any], limit: int) -> int | None:
+    """Return the Content-Length if it is valid. Raises BodyTooLarge if it exceeds `limit`."""
+    header = environ.get("CONTENT_LENGTH", "")
+    length = int(header) if header.isdecimal() and len(header) < 19 else None
     if length is not None and length > limit:
         raise _too_large(limit, length)
     return length
@@ -116,18 +152,19 @@ def _too_large(limit: int, length: int | None = None) -> BodyTooLarge:
     )
 
 
-def _whole(environ: dict[str, Any], length: int | None, limit: int) -> bytes:
+def _read_or_reject(environ: dict[str, Any], length: int | None, limit: int) -> bytes:
     try:
-        return _read(environ, length, limit)
+        return _read_input(environ, length, limit)
     except RestanteError:
         raise
-    except Exception as error:  # of the server's own classes: wrong chunks, a lost connection
+    # Each WSGI server has its own errors for bad chunks and disconnects.
+    except Exception as error:
         raise MalformedJson("The body could not be read to its end.") from error
 
 
-def _read(environ: dict[str, Any], length: int | None, limit: int) -> bytes:
+def _read_input(environ: dict[str, Any], length: int | None, limit: int) -> bytes:
     if length is None:
-        # chunked: the server says where it ends; one that does not has no body for us
+        # A chunked body can only be read if the WSGI server signals where it ends.
         if not environ.get("wsgi.input_terminated"):
             return b""
         text: bytes = environ["wsgi.input"].read(limit + 1)
@@ -145,36 +182,41 @@ def read_body(text: bytes, model: type[BaseModel], *, largest_raw: int | None = 
 
     See `read_object` for `largest_raw`. Raises MalformedJson and ValidationFailed.
     """
-    value = read_members(text, getattr(model, "raw_members", RAW), largest_raw=largest_raw)
+    value = parse_json_object(
+        text, getattr(model, "raw_members", RAW_FIELDS), largest_raw=largest_raw
+    )
     choose: Callable[[dict[str, Any]], type[BaseModel]] | None = getattr(model, "variant", None)
     if choose is not None:
         model = choose(value)
-    return checked(value, model)
+    return validate_object(value, model)
 
 
-def read_members(
+def parse_json_object(
     text: bytes, raw: frozenset[str], *, largest_raw: int | None = None
 ) -> dict[str, Any]:
-    """A JSON object, its members named in `raw` as they came. Raises MalformedJson and ValidationFailed."""
+    """Parse a JSON object, preserving the fields named in `raw` as bytes.
+
+    Raises MalformedJson and ValidationFailed.
+    """
     try:
         return read_object(text, raw, largest_raw=largest_raw)
-    except NoObject as error:
+    except InvalidJsonObject as error:
         raise MalformedJson(str(error)) from None
-    except Crowded:
-        told = f"has more than {MOST_PARTS:,} members and items, payloads not counted"
-        raise ValidationFailed.at("", told) from None
+    except EnvelopeTooComplex:
+        detail = f"has more than {MAX_ENVELOPE_PARTS:,} members and items, payloads not counted"
+        raise ValidationFailed.at("", detail) from None
 
 
-def checked(value: dict[str, Any], model: type[BaseModel]) -> Any:
-    """An object as its model. Raises ValidationFailed."""
+def validate_object(value: dict[str, Any], model: type[BaseModel]) -> Any:
+    """Validate a parsed object and return an instance of the model. Raises ValidationFailed."""
     try:
         return model.__pydantic_validator__.validate_python(value)
     except ValidationError as error:
-        raise ValidationFailed(errors=_faults(error, "")) from None
+        raise ValidationFailed(errors=_convert_errors(error, "")) from None
 
 
 def read_query(request: Request, model: type[M]) -> M:
-    """The parameters as their model. Raises ValidationFailed, its pointers the parameters' names."""
+    """Parse the query string as the model. Raises ValidationFailed, with parameter names as pointers."""
     text = request.environ.get("QUERY_STRING", "")
     values: dict[str, Any] = {}
     if text:
@@ -189,54 +231,57 @@ def read_query(request: Request, model: type[M]) -> M:
                 raise ValidationFailed.at(name, "is given twice: give it once")
             values[name] = value
     try:
-        read: M = model.__pydantic_validator__.validate_python(values)
+        query: M = model.__pydantic_validator__.validate_python(values)
     except ValidationError as error:
-        raise ValidationFailed(errors=_faults(error, None)) from None
-    return read
+        raise ValidationFailed(errors=_convert_errors(error, None)) from None
+    return query
 
 
 def idempotency_key(request: Request) -> str | None:
-    """The Idempotency-Key of the request. Raises ValidationFailed."""
+    """Return the Idempotency-Key header or None. Raises ValidationFailed if it is invalid."""
     key: str | None = request.environ.get("HTTP_IDEMPOTENCY_KEY")
-    if key is not None and not _KEY.fullmatch(key):
+    if key is not None and not _VALID_IDEMPOTENCY_KEY.fullmatch(key):
         raise ValidationFailed.at("Idempotency-Key", "must be 1 to 128 visible ASCII characters")
-    if key is not None and "," in key:  # WSGI joins lines by one, and a key may hold one
-        names = [name.lower() for name, _ in lines_of(request.environ) or ()]
+    # WSGI joins repeated headers with a comma, but keys may contain one.
+    if key is not None and "," in key:
+        names = [name.lower() for name, _ in get_header_lines(request.environ) or ()]
         if names.count("idempotency-key") > 1:
             raise ValidationFailed.at("Idempotency-Key", "is sent twice: send it once")
     return key
 
 
 def traceparent(request: Request) -> str | None:
-    """The trace the request belongs to (W3C Trace Context), or None where it names none."""
+    """Return the request's W3C traceparent, or None if it has no valid one."""
     return read_traceparent(request.environ.get("HTTP_TRACEPARENT"))
 
 
-def pointer(parts: tuple[int | str, ...]) -> str:
-    """A JSON pointer (RFC 6901)."""
+def build_pointer(parts: tuple[int | str, ...]) -> str:
+    """Build a JSON pointer (RFC 6901) from the parts of a path."""
     return "".join("/" + str(part).replace("~", "~0").replace("/", "~1") for part in parts)
 
 
-def _faults(error: ValidationError, root: str | None) -> list[dict[str, str]]:
-    faults = []
-    for fault in error.errors(include_url=False, include_input=False)[:MOST_ERRORS]:
-        place = fault["loc"]
-        faults.append(
+def _convert_errors(error: ValidationError, root: str | None) -> list[dict[str, str]]:
+    """Convert pydantic's errors. With `root=None`, pointers are plain parameter names."""
+    field_errors = []
+    for field_error in error.errors(include_url=False, include_input=False)[:MAX_FIELD_ERRORS]:
+        location = field_error["loc"]
+        field_errors.append(
             {
-                "pointer": str(place[0] if place else "")
+                "pointer": str(location[0] if location else "")
                 if root is None
-                else root + pointer(place),
-                "detail": _TOLD.get(fault["type"]) or _told(fault),
+                else root + build_pointer(location),
+                "detail": _MESSAGE_BY_ERROR_TYPE.get(field_error["type"])
+                or _format_message(field_error),
             }
         )
-    return faults
+    return field_errors
 
 
-def _told(fault: ErrorDetails) -> str:
-    if words := _PATTERNS.get(fault.get("ctx", {}).get("pattern", "")):
-        return words
-    text = fault["msg"].removeprefix("Value error, ").replace("Input should ", "must ")
-    text = _COUNTED.sub("", text)
+def _format_message(field_error: ErrorDetails) -> str:
+    if message := _MESSAGE_BY_PATTERN.get(field_error.get("ctx", {}).get("pattern", "")):
+        return message
+    text = field_error["msg"].removeprefix("Value error, ").replace("Input should ", "must ")
+    text = _LENGTH_SUFFIX.sub("", text)
     return (
         text.replace("String should ", "must ")
         .replace("List should ", "must ")
@@ -244,17 +289,11 @@ def _told(fault: ErrorDetails) -> str:
     )
 
 
-# MERGED blueprints/conditions
-# If-Match and If-None-Match of a write (RFC 9110, section 13.1): what its writer takes to be there.
+def read_precondition(request: Request) -> Precondition | None:
+    """Return the precondition that If-Match or If-None-Match sets for a write, if any.
 
-_TAG = r'(?:W/)?"[\x21\x23-\x7e]*"'
-_TAGS = re.compile(rf"{_TAG}(?:\s*,\s*{_TAG})*")
-# a weak tag matches nothing here (section 13.1.1), nor does one that is no version
-_VERSION = re.compile(r'(?<!W/)"([1-9][0-9]{0,18})"')
-
-
-def expected(request: Request) -> Expect | None:
-    """What must be there for the write to be made. Raises ValidationFailed."""
+    See RFC 9110, section 13.1. Raises ValidationFailed if a header is malformed or both are sent.
+    """
     match: str | None = request.environ.get("HTTP_IF_MATCH")
     none_match: str | None = request.environ.get("HTTP_IF_NONE_MATCH")
     if match is not None and none_match is not None:
@@ -264,13 +303,13 @@ def expected(request: Request) -> Expect | None:
             raise ValidationFailed.at(
                 "If-None-Match", "must be * on a write: only if there is nothing under this key"
             )
-        return Expect(present=False)
+        return Precondition(present=False)
     if match is None:
         return None
     if match.strip() == "*":
-        return Expect(present=True)
-    if not _TAGS.fullmatch(match.strip()):
+        return Precondition(present=True)
+    if not _ETAG_LIST.fullmatch(match.strip()):
         raise ValidationFailed.at(
             "If-Match", 'must be a version in quotes, as in "17", several with commas, or *'
         )
-    return Expect(frozenset(int(version) for version in _VERSION.findall(match)))
+    return Precondition(frozenset(int(version) for version in _VERSION.findall(match)))

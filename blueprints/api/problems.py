@@ -1,4 +1,9 @@
-"""Errors as problems (RFC 9457): one table maps a class to its problem, one place renders it."""
+"""Render errors as problem details (RFC 9457).
+
+`PROBLEM_TYPES` maps each error class to its slug, status and title, and `problem_response` renders
+it. `render_raw_problem` serves requests that gunicorn rejects before they reach Flask. The
+docstring of each error class here is also its default message.
+"""
 
 from __future__ import annotations
 
@@ -16,71 +21,74 @@ from flask import Flask, Request, Response, request
 from sqlalchemy.exc import DBAPIError
 from werkzeug.exceptions import HTTPException, MethodNotAllowed, RequestEntityTooLarge
 
-from blueprints.api.auth import challenge, has_query, note_refused
+from blueprints.api.auth import audit_denial, build_bearer_challenge, has_query
 from blueprints.api.call import request_id
-from blueprints.api.problem_texts import TEXTS, Text
+from blueprints.api.problem_texts import PROBLEM_TEXTS, ProblemText
 from restante import errors
-from restante.auth.signatures import errors as refusals
-from restante.auth.signatures.errors import SignatureRefused
+from restante.auth.signatures import errors as signature_errors
+from restante.auth.signatures.errors import SignatureError
 from restante.auth.signatures.verify import accept_signature
 from restante.errors import RestanteError
-from restante.permissions.roles import RightMissing
+from restante.permissions.roles import PermissionDenied
 
-# MERGED blueprints/problem_signatures
-# The problems of signed requests: what their pages say, made from the errors themselves.
+# The pages about signature and digest problems are generated from the errors' docstrings.
 
-SIGN_ANEW = (
+_SIGN_AGAIN_REMEDY = (
     "Sign the request anew, with a new nonce and the same Idempotency-Key, claim_id or generation, and "
     "repeat it. Accept-Signature says what has to be covered."
 )
-_KEY = (
+_CREATE_KEY_REMEDY = (
     "Make a key with POST A/signing-keys and a token of the last minute, sign with it, and repeat."
 )
 _REMEDIES: dict[type[RestanteError], str] = {
-    refusals.SignatureMissing: _KEY,
-    refusals.SignatureUnknownKey: _KEY,
-    refusals.SignatureNotYetValid: "Set the clock of the machine that signs, and sign the request anew.",
-    refusals.SignatureExpired: "Sign the request anew. If that is refused too, set the clock of the machine "
-    "that signs.",
+    signature_errors.SignatureMissing: _CREATE_KEY_REMEDY,
+    signature_errors.SignatureUnknownKey: _CREATE_KEY_REMEDY,
+    signature_errors.SignatureNotYetValid: (
+        "Set the clock of the machine that signs, and sign the request anew."
+    ),
+    signature_errors.SignatureExpired: (
+        "Sign the request anew. If that is refused too, set the clock of the machine that signs."
+    ),
 }
-_DIGEST = "Make the digest of the very bytes that are sent, with sha-256 or sha-512."
+_DIGEST_REMEDY = "Make the digest of the very bytes that are sent, with sha-256 or sha-512."
 
-SIGNATURES: dict[type[RestanteError], str] = {
+SIGNATURE_SLUGS: dict[type[RestanteError], str] = {
     error: f"signature-{slug}"
     for error, slug in {
-        refusals.SignatureMissing: "missing",
-        refusals.SignatureMalformed: "malformed",
-        refusals.SignatureComponentMissing: "component-missing",
-        refusals.SignatureComponentInvalid: "component-invalid",
-        refusals.SignatureParamMissing: "param-missing",
-        refusals.SignatureExpired: "expired",
-        refusals.SignatureNotYetValid: "not-yet-valid",
-        refusals.SignatureWindowInvalid: "window-invalid",
-        refusals.SignatureWindowTooLong: "window-too-long",
-        refusals.SignatureUnknownKey: "unknown-key",
-        refusals.SignatureAlgMismatch: "alg-mismatch",
-        refusals.SignatureNonceInvalid: "nonce-invalid",
-        refusals.SignatureNonceReplayed: "nonce-replayed",
-        refusals.SignatureAmbiguous: "ambiguous",
-        refusals.SignatureInvalid: "invalid",
+        signature_errors.SignatureMissing: "missing",
+        signature_errors.SignatureMalformed: "malformed",
+        signature_errors.SignatureComponentMissing: "component-missing",
+        signature_errors.SignatureComponentInvalid: "component-invalid",
+        signature_errors.SignatureParamMissing: "param-missing",
+        signature_errors.SignatureExpired: "expired",
+        signature_errors.SignatureNotYetValid: "not-yet-valid",
+        signature_errors.SignatureWindowInvalid: "window-invalid",
+        signature_errors.SignatureWindowTooLong: "window-too-long",
+        signature_errors.SignatureUnknownKey: "unknown-key",
+        signature_errors.SignatureAlgMismatch: "alg-mismatch",
+        signature_errors.SignatureNonceInvalid: "nonce-invalid",
+        signature_errors.SignatureNonceReplayed: "nonce-replayed",
+        signature_errors.SignatureAmbiguous: "ambiguous",
+        signature_errors.SignatureInvalid: "invalid",
     }.items()
 }
-DIGESTS: dict[type[RestanteError], str] = {
-    refusals.DigestMismatch: "digest-mismatch",
-    refusals.DigestMalformed: "digest-malformed",
-    refusals.DigestInvalid: "digest-invalid",
-    refusals.DigestUnsupported: "digest-unsupported",
+DIGEST_SLUGS: dict[type[RestanteError], str] = {
+    signature_errors.DigestMismatch: "digest-mismatch",
+    signature_errors.DigestMalformed: "digest-malformed",
+    signature_errors.DigestInvalid: "digest-invalid",
+    signature_errors.DigestUnsupported: "digest-unsupported",
 }
-SIGNATURE_TEXTS: dict[str, Text] = {
+SIGNATURE_TEXTS: dict[str, ProblemText] = {
     **{
-        slug: Text((error.__doc__ or "").strip(), _REMEDIES.get(error, SIGN_ANEW))
-        for error, slug in SIGNATURES.items()
+        slug: ProblemText((error.__doc__ or "").strip(), _REMEDIES.get(error, _SIGN_AGAIN_REMEDY))
+        for error, slug in SIGNATURE_SLUGS.items()
     },
-    **{slug: Text((error.__doc__ or "").strip(), _DIGEST) for error, slug in DIGESTS.items()},
+    **{
+        slug: ProblemText((error.__doc__ or "").strip(), _DIGEST_REMEDY)
+        for error, slug in DIGEST_SLUGS.items()
+    },
 }
 
-
-# MERGED blueprints/problems
 
 log = logging.getLogger("restante.http")
 MEDIA_TYPE = "application/problem+json"
@@ -94,15 +102,15 @@ class UnreadableRequest(errors.RestanteError):
     """The request is not HTTP as RFC 9112 has it; nothing of it was looked at."""
 
 
-class AddressTooLong(UnreadableRequest):
+class UriTooLong(UnreadableRequest):
     """The first line of the request is longer than this server reads."""
 
 
-class FieldsTooLarge(UnreadableRequest):
+class HeadersTooLarge(UnreadableRequest):
     """The fields of the request's head are too many or too long for this server to read."""
 
 
-class UnknownCoding(UnreadableRequest):
+class UnknownTransferCoding(UnreadableRequest):
     """The body comes in a transfer coding that this server does not know; it knows chunked."""
 
 
@@ -114,7 +122,7 @@ class BodyTooLarge(errors.PayloadTooLarge):
     """The body is larger than this server takes."""
 
 
-class MethodRefused(errors.RestanteError):
+class UnsupportedMethod(errors.RestanteError):
     """This address does not take that method; Allow names those that it takes."""
 
 
@@ -123,8 +131,8 @@ class InternalError(errors.RestanteError):
 
 
 @dataclass(frozen=True, slots=True)
-class Kind:
-    """A kind of problem: its page is /problems/<slug>."""
+class ProblemType:
+    """A type of problem, documented at /problems/<slug>."""
 
     slug: str
     status: int
@@ -132,155 +140,181 @@ class Kind:
 
     @property
     def type(self) -> str:
-        """The URI reference that names it."""
+        """The URI reference that identifies the problem type."""
         return f"/problems/{self.slug}"
 
 
-KINDS: dict[type[errors.RestanteError], Kind] = {
-    MalformedJson: Kind("malformed-json", 400, "The body is no JSON object"),
-    UnreadableRequest: Kind("bad-request", 400, "The request could not be read"),
-    AddressTooLong: Kind("uri-too-long", 414, "The address is too long"),
-    FieldsTooLarge: Kind("header-fields-too-large", 431, "The request's head is too large"),
-    UnknownCoding: Kind("transfer-coding-unknown", 501, "The transfer coding is not known"),
-    errors.AmbiguousCredentials: Kind(
+PROBLEM_TYPES: dict[type[errors.RestanteError], ProblemType] = {
+    MalformedJson: ProblemType("malformed-json", 400, "The body is no JSON object"),
+    UnreadableRequest: ProblemType("bad-request", 400, "The request could not be read"),
+    UriTooLong: ProblemType("uri-too-long", 414, "The address is too long"),
+    HeadersTooLarge: ProblemType("header-fields-too-large", 431, "The request's head is too large"),
+    UnknownTransferCoding: ProblemType(
+        "transfer-coding-unknown", 501, "The transfer coding is not known"
+    ),
+    errors.AmbiguousCredentials: ProblemType(
         "ambiguous-credentials", 400, "Credentials in more than one way"
     ),
-    errors.PageTokenInvalid: Kind("page-token-invalid", 400, "The page token is not valid here"),
-    errors.Unauthenticated: Kind("unauthenticated", 401, "A valid access token is needed"),
-    errors.InsufficientScope: Kind("insufficient-scope", 403, "The token lacks a scope"),
-    errors.NotFound: Kind("not-found", 404, "There is nothing of that name here"),
-    RightMissing: Kind("right-missing", 403, "The operator's role does not include this"),
-    MethodRefused: Kind("method-not-allowed", 405, "The method is not allowed here"),
-    errors.TokenTooOld: Kind("token-too-old", 403, "The access token is too old for this"),
-    errors.TooManyKeys: Kind("too-many-keys", 409, "There are too many keys"),
-    errors.StaleClaim: Kind("stale-claim", 409, "The claim is not the current one"),
-    errors.EventFinal: Kind("event-final", 409, "The event is final"),
-    errors.RepublishRefused: Kind("republish-refused", 409, "The event cannot be republished"),
-    errors.IdempotencyInFlight: Kind(
+    errors.PageTokenInvalid: ProblemType(
+        "page-token-invalid", 400, "The page token is not valid here"
+    ),
+    errors.Unauthenticated: ProblemType("unauthenticated", 401, "A valid access token is needed"),
+    errors.InsufficientScope: ProblemType("insufficient-scope", 403, "The token lacks a scope"),
+    errors.NotFound: ProblemType("not-found", 404, "The resource was not found"),
+    PermissionDenied: ProblemType(
+        "right-missing", 403, "The operator's role does not include this"
+    ),
+    UnsupportedMethod: ProblemType("method-not-allowed", 405, "The method is not allowed here"),
+    errors.TokenTooOld: ProblemType("token-too-old", 403, "The access token is too old for this"),
+    errors.TooManyKeys: ProblemType("too-many-keys", 409, "There are too many keys"),
+    errors.StaleClaim: ProblemType("stale-claim", 409, "The claim is not the current one"),
+    errors.EventFinal: ProblemType("event-final", 409, "The event is final"),
+    errors.RepublishRefused: ProblemType(
+        "republish-refused", 409, "The event cannot be republished"
+    ),
+    errors.IdempotencyInFlight: ProblemType(
         "idempotency-in-flight", 409, "The first request is still running"
     ),
-    errors.CallbackConflict: Kind(
+    errors.CallbackConflict: ProblemType(
         "callback-conflict", 409, "The callback does not let this be done"
     ),
-    errors.TurnConflict: Kind("turn-conflict", 409, "The turn could not be taken"),
-    errors.CursorGone: Kind("cursor-gone", 410, "The history of this cursor is gone"),
-    errors.VersionConflict: Kind("version-conflict", 412, "The version is another one"),
-    BodyTooLarge: Kind("payload-too-large", 413, "Too many bytes"),
-    errors.PayloadTooLarge: Kind("payload-too-large", 413, "Too many bytes"),
-    UnsupportedMediaType: Kind("unsupported-media-type", 415, "The body must be application/json"),
-    errors.ValidationFailed: Kind("validation-error", 422, "The request is not valid"),
-    errors.RecipientRefused: Kind("recipient-refused", 422, "A recipient is refused"),
-    errors.CallbackRefused: Kind("callback-refused", 422, "The URL is not taken as a callback"),
-    errors.ChallengeFailed: Kind(
+    errors.TurnConflict: ProblemType("turn-conflict", 409, "The turn could not be taken"),
+    errors.CursorGone: ProblemType("cursor-gone", 410, "The history of this cursor is gone"),
+    errors.VersionConflict: ProblemType("version-conflict", 412, "The version is another one"),
+    BodyTooLarge: ProblemType("payload-too-large", 413, "Too many bytes"),
+    errors.PayloadTooLarge: ProblemType("payload-too-large", 413, "Too many bytes"),
+    UnsupportedMediaType: ProblemType(
+        "unsupported-media-type", 415, "The body must be application/json"
+    ),
+    errors.ValidationFailed: ProblemType("validation-error", 422, "The request is not valid"),
+    errors.RecipientRefused: ProblemType("recipient-refused", 422, "A recipient is refused"),
+    errors.CallbackRefused: ProblemType(
+        "callback-refused", 422, "The URL is not taken as a callback"
+    ),
+    errors.ChallengeFailed: ProblemType(
         "challenge-failed", 422, "The callback did not answer its challenge"
     ),
-    errors.IdempotencyKeyReused: Kind(
+    errors.IdempotencyKeyReused: ProblemType(
         "idempotency-key-reused", 422, "The idempotency key was used before"
     ),
-    errors.RateLimited: Kind("rate-limited", 429, "Too many requests"),
-    errors.InboxFull: Kind("inbox-full", 429, "An inbox is full"),
-    InternalError: Kind("internal-error", 500, "Something went wrong here"),
-    errors.Overloaded: Kind("overloaded", 503, "The server is overloaded"),
-    errors.OutcomeUnknown: Kind("outcome-unknown", 503, "It is not known whether this was done"),
-    **{e: Kind(slug, 401, "The signature is not accepted") for e, slug in SIGNATURES.items()},
-    **{e: Kind(slug, 400, "The digest of the body is not accepted") for e, slug in DIGESTS.items()},
+    errors.RateLimited: ProblemType("rate-limited", 429, "Too many requests"),
+    errors.InboxFull: ProblemType("inbox-full", 429, "An inbox is full"),
+    InternalError: ProblemType("internal-error", 500, "Something went wrong here"),
+    errors.Overloaded: ProblemType("overloaded", 503, "The server is overloaded"),
+    errors.OutcomeUnknown: ProblemType(
+        "outcome-unknown", 503, "It is not known whether this was done"
+    ),
+    **{
+        e: ProblemType(slug, 401, "The signature is not accepted")
+        for e, slug in SIGNATURE_SLUGS.items()
+    },
+    **{
+        e: ProblemType(slug, 400, "The digest of the body is not accepted")
+        for e, slug in DIGEST_SLUGS.items()
+    },
 }
-TEXTS.update(SIGNATURE_TEXTS)
+PROBLEM_TEXTS.update(SIGNATURE_TEXTS)
 
 
-def kind_of(error: type[errors.RestanteError]) -> Kind:
-    """The kind of problem that an error, or the nearest of its bases, is shown as."""
+def get_problem_type(error: type[errors.RestanteError]) -> ProblemType:
+    """Return the problem type of an error class, or of its nearest base class that has one."""
     for base in error.__mro__:
-        if base in KINDS:
-            return KINDS[base]
-    return KINDS[InternalError]
+        if base in PROBLEM_TYPES:
+            return PROBLEM_TYPES[base]
+    return PROBLEM_TYPES[InternalError]
 
 
-def members_of(error: errors.RestanteError) -> dict[str, Any]:
-    """The problem without what only a whole answer has; results of `settle` hold it."""
-    kind = kind_of(type(error))
+def serialize_problem(error: errors.RestanteError) -> dict[str, Any]:
+    """Serialize an error without `instance` and `request_id`, as in the results of a settle."""
+    problem_type = get_problem_type(type(error))
     return {
-        "type": kind.type,
-        "title": kind.title,
-        "status": kind.status,
+        "type": problem_type.type,
+        "title": problem_type.title,
+        "status": problem_type.status,
         "detail": error.detail,
         **error.members,
     }
 
 
-def problem_example(kind: Kind) -> dict[str, Any]:
-    """One such problem."""
-    details = {known.slug: error for error, known in reversed(KINDS.items())}
+def problem_example(problem_type: ProblemType) -> dict[str, Any]:
+    """Return an example body for a problem type."""
+    errors_by_slug = {known.slug: error for error, known in reversed(PROBLEM_TYPES.items())}
     return {
-        "type": kind.type,
-        "title": kind.title,
-        "status": kind.status,
-        "detail": (details[kind.slug].__doc__ or "").strip().splitlines()[0],
-        **TEXTS[kind.slug].members,
+        "type": problem_type.type,
+        "title": problem_type.title,
+        "status": problem_type.status,
+        "detail": (errors_by_slug[problem_type.slug].__doc__ or "").strip().splitlines()[0],
+        **PROBLEM_TEXTS[problem_type.slug].extra_fields,
         "instance": "/api/v1/events",
         "request_id": "5b0f4f0a8d2e4f8d9a3f0c6b7e1d2c3a",
     }
 
 
-def problem(
-    error: errors.RestanteError, asked: Request, headers: Mapping[str, str] | None = None
+def problem_response(
+    error: errors.RestanteError, http_request: Request, headers: Mapping[str, str] | None = None
 ) -> Response:
-    """The answer that tells of an error."""
-    kind = kind_of(type(error))
-    members = members_of(error)
-    members["instance"] = quote(asked.path, safe="/:@!$&'()*+,;=~")
-    members["request_id"] = request_id(asked)
-    answer = Response(orjson.dumps(members), kind.status, mimetype=MEDIA_TYPE)
-    answer.headers.update(
-        {"Cache-Control": "no-store", **_headers(error, kind, asked), **(headers or {})}
+    """Build the error response, with optional extra headers."""
+    problem_type = get_problem_type(type(error))
+    fields = serialize_problem(error)
+    fields["instance"] = quote(http_request.path, safe="/:@!$&'()*+,;=~")
+    fields["request_id"] = request_id(http_request)
+    response = Response(orjson.dumps(fields), problem_type.status, mimetype=MEDIA_TYPE)
+    response.headers.update(
+        {
+            "Cache-Control": "no-store",
+            **_build_headers(error, problem_type, http_request),
+            **(headers or {}),
+        }
     )
-    return answer
+    return response
 
 
-def _headers(error: errors.RestanteError, kind: Kind, asked: Request) -> dict[str, str]:
-    if isinstance(error, SignatureRefused):
-        wanted = accept_signature(has_query=has_query(asked.environ))
-        return {"WWW-Authenticate": challenge(error), "Accept-Signature": wanted}
-    if kind.status in (401, 403):
-        return {"WWW-Authenticate": challenge(error)}
+def _build_headers(
+    error: errors.RestanteError, problem_type: ProblemType, http_request: Request
+) -> dict[str, str]:
+    if isinstance(error, SignatureError):
+        required = accept_signature(has_query=has_query(http_request.environ))
+        return {"WWW-Authenticate": build_bearer_challenge(error), "Accept-Signature": required}
+    if problem_type.status in (401, 403):
+        return {"WWW-Authenticate": build_bearer_challenge(error)}
     if isinstance(error, errors.RateLimited):
-        return {"Retry-After": str(error.retry_after_seconds + random.randint(0, 2))}  # noqa: S311 - jitter
-    if kind.status in (429, 503) or isinstance(error, errors.IdempotencyInFlight):
-        return {"Retry-After": str(random.randint(1, 4))}  # noqa: S311 - jitter
+        return {"Retry-After": str(error.retry_after_seconds + random.randint(0, 2))}  # noqa: S311 - Jitter.
+    if problem_type.status in (429, 503) or isinstance(error, errors.IdempotencyInFlight):
+        return {"Retry-After": str(random.randint(1, 4))}  # noqa: S311 - Jitter.
     return {}
 
 
 def install(app: Flask) -> None:
-    """Show every error of the application as a problem."""
-    app.register_error_handler(errors.RestanteError, _refused)
-    app.register_error_handler(HTTPException, http_problem)
-    app.register_error_handler(Exception, _failed)
+    """Register the handlers that render every error of the application as a problem."""
+    app.register_error_handler(errors.RestanteError, _handle_restante_error)
+    app.register_error_handler(HTTPException, handle_http_exception)
+    app.register_error_handler(Exception, _handle_unexpected_error)
 
 
-def _refused(error: errors.RestanteError) -> Response:
-    if kind_of(type(error)).status == 500:
-        return _failed(error)
-    note_refused(error, request)
-    return problem(error, request)
+def _handle_restante_error(error: errors.RestanteError) -> Response:
+    if get_problem_type(type(error)).status == 500:
+        return _handle_unexpected_error(error)
+    audit_denial(error, request)
+    return problem_response(error, request)
 
 
-def http_problem(error: HTTPException) -> Response:
-    """The problem that tells of an error of the framework."""
+def handle_http_exception(error: HTTPException) -> Response:
+    """Build the problem response for a Werkzeug error."""
     if isinstance(error, MethodNotAllowed):
-        return problem(
-            MethodRefused(), request, {"Allow": ", ".join(sorted(error.valid_methods or ()))}
+        return problem_response(
+            UnsupportedMethod(), request, {"Allow": ", ".join(sorted(error.valid_methods or ()))}
         )
     if isinstance(error, RequestEntityTooLarge):
-        return problem(BodyTooLarge(), request)
+        return problem_response(BodyTooLarge(), request)
     if error.code == 404:
-        return problem(errors.NotFound(), request)
+        return problem_response(errors.NotFound(), request)
     if error.code == 400:
-        return problem(MalformedJson("The request could not be read."), request)
-    return _failed(error)
+        return problem_response(MalformedJson("The request could not be read."), request)
+    return _handle_unexpected_error(error)
 
 
-def _failed(error: Exception) -> Response:
-    """Nothing of the error leaves the house but the id under which the log has it."""
+def _handle_unexpected_error(error: Exception) -> Response:
+    """Log an unexpected error. The response reveals only the request id."""
     if is_lost_connection(error):
         log.warning(
             "The request failed because the database connection was lost.",
@@ -290,45 +324,47 @@ def _failed(error: Exception) -> Response:
                 "cause": "connection_lost",
             },
         )
-        return problem(errors.Overloaded("The database did not answer: repeat it."), request)
+        return problem_response(
+            errors.Overloaded("The database did not answer: repeat it."), request
+        )
     log.error(
         "The request failed with an unexpected error.",
         extra={"verb": "request_failed", "request_id": request_id(request)},
         exc_info=error,
     )
-    return problem(InternalError(), request)
+    return problem_response(InternalError(), request)
 
 
 def is_lost_connection(error: Exception) -> bool:
-    """The database went away: repeating it later may do."""
+    """Return whether the database connection was lost, so that a retry may succeed."""
     return isinstance(error, DBAPIError) and bool(error.connection_invalidated)
 
 
-# MERGED blueprints/unread
-# Requests that never come to the application: what the server beneath refuses, told as a problem.
-
-EXTENSION = "restante.unread"
-_ERRORS: tuple[type[RestanteError], ...] = (InternalError, *UnreadableRequest.__subclasses__())
-_BY_STATUS = {KINDS[error].status: error for error in _ERRORS}
+RAW_PROBLEM_EXTENSION = "restante.unread"
+_RAW_ERRORS: tuple[type[RestanteError], ...] = (InternalError, *UnreadableRequest.__subclasses__())
+_RAW_ERROR_BY_STATUS = {PROBLEM_TYPES[error].status: error for error in _RAW_ERRORS}
 
 
-def install__unread(app: Flask) -> None:
-    """Leave the answers where the server finds them."""
-    app.extensions[EXTENSION] = answer
+def install_raw_problems(app: Flask) -> None:
+    """Store `render_raw_problem` in `app.extensions`, where the gunicorn worker finds it."""
+    app.extensions[RAW_PROBLEM_EXTENSION] = render_raw_problem
 
 
-def answer(status: int) -> bytes:
-    """The whole answer, after which the connection is closed.
+def render_raw_problem(status: int) -> bytes:
+    """Return a complete HTTP response for a request that gunicorn could not parse.
 
-    `status`: what the server beneath would say; one that is no kind of problem becomes 400.
+    The connection is closed afterwards.
+
+    Args:
+        status: The status that gunicorn would send. One without a problem type becomes 400.
     """
-    members = members_of(_BY_STATUS.get(status, UnreadableRequest)())
-    said = HTTPStatus(members["status"])
+    fields = serialize_problem(_RAW_ERROR_BY_STATUS.get(status, UnreadableRequest)())
+    http_status = HTTPStatus(fields["status"])
     request_id = uuid.uuid4()
-    members |= {"instance": request_id.urn, "request_id": request_id.hex}
-    body = orjson.dumps(members)
+    fields |= {"instance": request_id.urn, "request_id": request_id.hex}
+    body = orjson.dumps(fields)
     head = (
-        f"HTTP/1.1 {said} {said.phrase}\r\n"
+        f"HTTP/1.1 {http_status} {http_status.phrase}\r\n"
         "Connection: close\r\n"
         f"Content-Type: {MEDIA_TYPE}\r\n"
         f"Content-Length: {len(body)}\r\n"

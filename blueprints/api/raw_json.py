@@ -1,8 +1,8 @@
-"""JSON bodies whose payloads are kept byte for byte.
+"""Parse JSON bodies while preserving their payloads byte for byte.
 
-orjson reads and checks the whole body. A second, shallow walk over its bytes finds where the
-members that are kept raw begin and end, and refuses a name that stands twice in the envelope
-(RFC 8259, section 4, leaves open which of the two counts). What is inside a payload is not walked.
+orjson parses and validates the whole body. A second, shallow scan of the bytes finds where each raw
+field starts and ends. It also rejects duplicate keys in the envelope (everything outside the raw
+fields), because RFC 8259, section 4, does not say which one wins. Payloads are not scanned.
 
 Parsing takes up to 40 bytes of memory for each byte of text. A batch with very many values is
 therefore reduced to an outline first, and its payloads are validated one at a time.
@@ -16,13 +16,13 @@ from typing import Any, NamedTuple
 
 import orjson
 
-from restante.inbox.json_text import DEEPEST, NESTED, STRING
+from restante.inbox.json_text import MAX_DEPTH, NESTED, STRING
 
-# Possessive throughout: the text is JSON already, so nothing ever has to be tried another way.
-_MEMBER = re.compile(
+# All quantifiers are possessive. The text is valid JSON, so backtracking is never needed.
+_FIELD = re.compile(
     rb'[\s,]*+"([^"\\]*+(?:\\.[^"\\]*+)*+)"\s*+:\s*+(' + STRING + rb'|[^\s,\]}"\[{]++)?+'
 )
-# typed as what always matches: the text is JSON
+# Typed as Any because these always match valid JSON, so callers need not check for None.
 _SCALAR: Any = re.compile(STRING + rb'|[^\s,\]}"\[{]++')
 _SPACE: Any = re.compile(rb"[\s,]*+")
 _END: Any = re.compile(rb"\s*+}")
@@ -30,84 +30,88 @@ _END_OF_ARRAY: Any = re.compile(rb"\s*+\]")
 _STRING_OR_NAME = re.compile(rb"(" + STRING + rb")(\s*+:\s*+(?=[\[{]))?+")
 _OBJECT, _ARRAY, _ESCAPE = b"{[\\"
 _OPENING: dict[type, int] = {dict: _OBJECT, list: _ARRAY}
-# an envelope is less deep; what lies deeper is unknown, and refused by its name
-_WALKED = 6
+# No valid envelope is this deep. Anything deeper is rejected later as an unknown field.
+_MAX_SCAN_DEPTH = 6
 
 
-MOST_PARTS = 50_000
-"""Members and items of an envelope: a call of 1,000 publications has fewer than 40,000."""
+MAX_ENVELOPE_PARTS = 50_000
+"""The limit on an envelope's fields and array items. 1,000 publications need fewer than 40,000."""
 
-DENSE_VALUES = 4 * MOST_PARTS
+DENSE_VALUES = 4 * MAX_ENVELOPE_PARTS
 """A batch with more values than this is not parsed in one piece."""
 
 
-class Crowded(Exception):
-    """The envelope has more members and items than any body that is valid."""
+class EnvelopeTooComplex(Exception):
+    """The envelope has more fields and array items than any valid body."""
 
 
-class NoObject(Exception):
-    """The text is no JSON object, or names a member twice; the message says where."""
+class InvalidJsonObject(Exception):
+    """The text is not a JSON object, or has a duplicate key. The message says where."""
 
 
-class Raw(NamedTuple):
-    """A JSON value as the bytes that were received, and what they mean.
+class RawJson(NamedTuple):
+    """A JSON value, both as the bytes that were received and parsed.
 
-    `more`: the same member of the objects that follow in an array and are written like this one's
-    but for it, byte for byte.
+    If the following objects in an array are byte for byte the same as this value's object except
+    for this field, `siblings` holds their values. A batch can then validate the envelope only once.
     """
 
     text: bytes
     value: Any
-    more: list[Raw]
+    siblings: list[RawJson]
 
 
-Alike = tuple[bytes, str, bytes, Raw]
-"""What stands before a member's value, its name, what stands behind it, and the first one."""
+ItemTemplate = tuple[bytes, str, bytes, RawJson]
+"""An array item split around its raw field: (prefix, field name, suffix, first value)."""
 
 
 def read_object(
     text: bytes, raw: frozenset[str], *, largest_raw: int | None = None
 ) -> dict[str, Any]:
-    """Parse a JSON object, and keep some of its members as the bytes that were received.
+    """Parse a JSON object, and preserve some of its fields as the bytes that were received.
 
     Args:
         text: The request body.
-        raw: The names of the members, at any level of the envelope, that become `Raw` or None.
-        largest_raw: For batches only: the size in bytes beyond which the caller refuses every raw
-            member. Larger ones may then be returned unvalidated, and the `Raw.value` of an array or
-            object may be emptied of everything but its `type`.
+        raw: The names of the fields, at any level of the envelope, that become `RawJson` or None.
+        largest_raw: For batches only: the size in bytes above which the caller rejects every raw
+            field. Larger ones may then be returned unvalidated, and the `RawJson.value` of an array
+            or object may be emptied of everything but its `type`.
 
     Raises:
-        NoObject: The text is not a JSON object, repeats a name or is nested too deeply.
-        Crowded: The envelope has more than `MOST_PARTS` members and items.
-
+        InvalidJsonObject: The text is not a JSON object, repeats a key or is nested too deeply.
+        EnvelopeTooComplex: The envelope has more than `MAX_ENVELOPE_PARTS` fields and items.
     """
     ends: dict[int, int] = {}
     try:
-        if largest_raw is not None and len(text) > DENSE_VALUES and _values(text) > DENSE_VALUES:
+        if (
+            largest_raw is not None
+            and len(text) > DENSE_VALUES
+            and _estimate_values(text) > DENSE_VALUES
+        ):
             value = orjson.loads(_outline(text, raw, largest_raw, ends))
         else:
             value = orjson.loads(text)
     except orjson.JSONDecodeError as error:
-        # a position in an outline, or in one of its payloads, would mislead
-        raise NoObject(f"The body is no JSON: {error.msg if ends else error}.") from None
+        # A position within the outline or a single payload would be misleading, so omit it.
+        raise InvalidJsonObject(f"The body is no JSON: {error.msg if ends else error}.") from None
     if type(value) is not dict:
-        raise NoObject("The body must be a JSON object: { … }.")
-    # a part is two bytes at least; each would be walked, and could be a fault to be told
-    if len(text) > 2 * MOST_PARTS and _is_crowded(value, raw):
-        raise Crowded
-    # a name read ≤ a name written ≤ a colon: where all are as many, no name stands twice
-    if not _may_name(text, raw) and text.count(b":") == _names_in(value, 0):
+        raise InvalidJsonObject("The body must be a JSON object: { … }.")
+    # Each part takes at least two bytes. The limit bounds the scan and the number of field errors.
+    if len(text) > 2 * MAX_ENVELOPE_PARTS and _has_too_many_parts(value, raw):
+        raise EnvelopeTooComplex
+    # Fast path: every key is followed by a colon, and parsing drops duplicate keys. So if the text
+    # has exactly as many colons as the parsed value has keys, there are no duplicates.
+    if not _may_contain_key(text, raw) and text.count(b":") == _count_keys(value, 0):
         return value
     try:
-        _Walk(text, raw, ends).members(text.index(b"{") + 1, value, 0)
+        _Scanner(text, raw, ends).scan_object(text.index(b"{") + 1, value, 0)
     except (KeyError, IndexError, TypeError, AttributeError):
-        # text and value can only differ where the text names a member twice
-        raise NoObject("A member is named twice in one object.") from None
+        # The text and the parsed value can only disagree if a key is duplicated.
+        raise InvalidJsonObject("A member is named twice in one object.") from None
     return value
 
 
-def _values(text: bytes) -> int:
+def _estimate_values(text: bytes) -> int:
     """Return an upper bound for the number of values in the arrays and objects of a text."""
     return text.count(b",") + text.count(b"[") + text.count(b"{")
 
@@ -119,29 +123,34 @@ def _outline(text: bytes, raw: frozenset[str], largest_raw: int, ends: dict[int,
     """
     outline: list[bytes] = []
     between_strings: list[bytes] = []
-    at = copied = 0
-    while (quote := text.find(b'"', at)) >= 0 and (string := _STRING_OR_NAME.match(text, quote)):
-        between_strings.append(text[at:quote])
-        if len(between_strings) > 2 * MOST_PARTS:  # a member has at most two strings
-            raise Crowded
-        at = string.end()
+    offset = copied = 0
+    while (quote := text.find(b'"', offset)) >= 0 and (
+        string := _STRING_OR_NAME.match(text, quote)
+    ):
+        between_strings.append(text[offset:quote])
+        if len(between_strings) > 2 * MAX_ENVELOPE_PARTS:  # A field has at most two strings.
+            raise EnvelopeTooComplex
+        offset = string.end()
         if string[2] is None or orjson.loads(string[1]) not in raw:
             continue
-        nested = NESTED.match(text, at)
+        nested = NESTED.match(text, offset)
         if nested is None:
-            raise NoObject(
-                f"The value of {string[1].decode()} is incomplete or nested deeper than {DEEPEST} "
+            raise InvalidJsonObject(
+                f"The value of {string[1].decode()} is incomplete or nested deeper than {MAX_DEPTH} "
                 "levels. Check its brackets, or make it flatter."
             )
-        ends[at] = end = nested.end()
-        outline += text[copied:at], _emptied(text[at:end], largest_raw)
-        at = copied = end
-    if _values(b"".join(between_strings)) + _values(text[at:]) > 2 * MOST_PARTS:
-        raise Crowded
+        ends[offset] = end = nested.end()
+        outline += text[copied:offset], _validate_and_empty(text[offset:end], largest_raw)
+        offset = copied = end
+    if (
+        _estimate_values(b"".join(between_strings)) + _estimate_values(text[offset:])
+        > 2 * MAX_ENVELOPE_PARTS
+    ):
+        raise EnvelopeTooComplex
     return b"".join(outline) + text[copied:]
 
 
-def _emptied(text: bytes, largest_raw: int) -> bytes:
+def _validate_and_empty(text: bytes, largest_raw: int) -> bytes:
     """Validate an array or object unless it is too large, and return it with only its `type`."""
     value = orjson.loads(text) if len(text) <= largest_raw else None
     if type(value) is dict and type(value.get("type")) is str:
@@ -149,136 +158,145 @@ def _emptied(text: bytes, largest_raw: int) -> bytes:
     return b"{}" if text[0] == _OBJECT else b"[]"
 
 
-def _is_crowded(value: dict[str, Any], raw: frozenset[str]) -> bool:
-    """Whether it has more than MOST_PARTS members and items, outside of those that are kept raw."""
-    parts, left = 0, [value]
-    while left and parts <= MOST_PARTS:
-        one: Any = left.pop()
-        parts += len(one)
-        if parts <= MOST_PARTS:
-            inner = one if type(one) is list else (v for name, v in one.items() if name not in raw)
-            left += [item for item in inner if type(item) in (dict, list)]
-    return parts > MOST_PARTS
+def _has_too_many_parts(value: dict[str, Any], raw: frozenset[str]) -> bool:
+    """Return whether there are too many fields and items outside the raw fields."""
+    parts, stack = 0, [value]
+    while stack and parts <= MAX_ENVELOPE_PARTS:
+        container: Any = stack.pop()
+        parts += len(container)
+        if parts <= MAX_ENVELOPE_PARTS:
+            inner = (
+                container
+                if type(container) is list
+                else (v for name, v in container.items() if name not in raw)
+            )
+            stack += [item for item in inner if type(item) in (dict, list)]
+    return parts > MAX_ENVELOPE_PARTS
 
 
-def _may_name(text: bytes, raw: frozenset[str]) -> bool:
-    """Whether a name of `raw` may stand in the text; escaped, it could be written in many ways."""
+def _may_contain_key(text: bytes, raw: frozenset[str]) -> bool:
+    """Return whether the text may contain a key from `raw`. Any escape could be hiding one."""
     return _ESCAPE in text or any(b'"%b"' % name.encode() in text for name in raw)
 
 
-def _names_in(value: Any, depth: int) -> int:
-    """How many members all objects of an envelope have; -1 where it is too deep to be one."""
-    if depth > _WALKED:
+def _count_keys(value: Any, depth: int) -> int:
+    """Count the keys of all nested objects. Return -1 if the value is too deep for an envelope."""
+    if depth > _MAX_SCAN_DEPTH:
         return -1
-    names = 0
+    count = 0
     nested = value
     if type(value) is dict:
-        names, nested = len(value), value.values()
+        count, nested = len(value), value.values()
     for item in nested:
         if type(item) in (dict, list):
-            more = _names_in(item, depth + 1)
-            if more < 0:
+            nested_count = _count_keys(item, depth + 1)
+            if nested_count < 0:
                 return -1
-            names += more
-    return names
+            count += nested_count
+    return count
 
 
-class _Walk:
-    """One walk over a text that orjson has accepted."""
+class _Scanner:
+    """A single scan of a text that orjson has accepted. It wraps raw fields in `RawJson`."""
 
     __slots__ = ("ends", "found", "raw", "text")
 
     def __init__(self, text: bytes, raw: frozenset[str], ends: dict[int, int]) -> None:
         self.text = text
-        self.ends = ends  # where the values that `_outline` has skipped already end
+        self.ends = ends  # The end offset of each value that `_outline` skipped, by start offset.
         self.raw = raw
-        self.found: list[tuple[str, int, int]] = []  # the raw members: name, start, end
+        self.found: list[tuple[str, int, int]] = []  # The (name, start, end) of raw fields.
 
-    def members(self, at: int, value: dict[str, Any], depth: int) -> int:
-        """From behind `{` to behind its `}`."""
+    def scan_object(self, offset: int, value: dict[str, Any], depth: int) -> int:
+        """Scan an object from just after its `{`, and return the offset after its `}`."""
         text, raw, names = self.text, self.raw, []
-        while (member := _MEMBER.match(text, at)) is not None:
-            written, scalar = member.groups()
-            name = written.decode() if b"\\" not in written else orjson.loads(b'"' + written + b'"')
+        while (field := _FIELD.match(text, offset)) is not None:
+            encoded_name, scalar = field.groups()
+            name = (
+                encoded_name.decode()
+                if b"\\" not in encoded_name
+                else orjson.loads(b'"' + encoded_name + b'"')
+            )
             names.append(name)
-            at = member.end()
+            offset = field.end()
             if name in raw:
-                start = member.start(2) if scalar is not None else at
-                at = at if scalar is not None else self.skip(at)
-                if value[name] is not None:  # null says what absence says, as for any member
-                    value[name] = Raw(text[start:at], value[name], [])
-                    self.found.append((name, start, at))
+                start = field.start(2) if scalar is not None else offset
+                offset = offset if scalar is not None else self.skip(offset)
+                if value[name] is not None:  # As for any field, null means absent.
+                    value[name] = RawJson(text[start:offset], value[name], [])
+                    self.found.append((name, start, offset))
             elif scalar is None:
-                at = self.value(at, value[name], depth)
+                offset = self.scan_container(offset, value[name], depth)
         if len(names) > len(value):
-            twice = Counter(names).most_common(1)[0][0]
-            raise NoObject(f"The member {twice[:64]!r} is named twice in one object.")
-        end: int = _END.match(text, at).end()
+            duplicate = Counter(names).most_common(1)[0][0]
+            raise InvalidJsonObject(f"The member {duplicate[:64]!r} is named twice in one object.")
+        end: int = _END.match(text, offset).end()
         return end
 
-    def items(self, at: int, value: list[Any], depth: int) -> int:
-        """From behind `[` to behind its `]`."""
+    def scan_array(self, offset: int, value: list[Any], depth: int) -> int:
+        """Scan an array from just after its `[`, and return the offset after its `]`."""
         text = self.text
-        alike: Alike | None = None
+        template: ItemTemplate | None = None
         for item in value:
-            at = _SPACE.match(text, at).end()
-            if alike is not None and (behind := self.like(alike, at, item)):
-                at = behind
+            offset = _SPACE.match(text, offset).end()
+            if template is not None and (item_end := self.match_template(template, offset, item)):
+                offset = item_end
             elif type(item) in (dict, list):
-                start, found = at, len(self.found)
-                at = self.value(at, item, depth)
-                alike = self.around(start, at, item, self.found[found:])
+                start, found = offset, len(self.found)
+                offset = self.scan_container(offset, item, depth)
+                template = self.build_template(start, offset, item, self.found[found:])
             else:
-                at = _SCALAR.match(text, at).end()
-                alike = None  # `Raw.more` lists only items that follow without a gap
-        end: int = _END_OF_ARRAY.match(text, at).end()
+                offset = _SCALAR.match(text, offset).end()
+                template = None  # `RawJson.siblings` lists only consecutive items.
+        end: int = _END_OF_ARRAY.match(text, offset).end()
         return end
 
-    def around(
-        self, at: int, end: int, item: Any, found: list[tuple[str, int, int]]
-    ) -> Alike | None:
-        """What stands around the one raw member of an item, where it has one and is an object."""
-        if len(found) != 1 or type(item) is not dict or type(item.get(found[0][0])) is not Raw:
+    def build_template(
+        self, offset: int, end: int, item: Any, found: list[tuple[str, int, int]]
+    ) -> ItemTemplate | None:
+        """Return a template for the following items, if this is an object with exactly one raw field."""
+        if len(found) != 1 or type(item) is not dict or type(item.get(found[0][0])) is not RawJson:
             return None
         name, start, stop = found[0]
-        return self.text[at:start], name, self.text[stop:end], item[name]
+        return self.text[offset:start], name, self.text[stop:end], item[name]
 
-    def like(self, alike: Alike, at: int, item: Any) -> int:
-        """To behind an item that differs from the one before in its raw member alone; 0 else.
+    def match_template(self, template: ItemTemplate, offset: int, item: Any) -> int:
+        """Return the offset after an item that matches the template, or 0 if it does not match.
 
-        What is written alike has been walked already.
+        The bytes around the raw field were scanned with the first item, so they are only compared.
         """
-        text, (before, name, behind, first) = self.text, alike
-        start = at + len(before)
-        if not text.startswith(before, at) or text[start] != _OBJECT:
+        text, (prefix, name, suffix, first) = self.text, template
+        start = offset + len(prefix)
+        if not text.startswith(prefix, offset) or text[start] != _OBJECT:
             return 0
         stop = self.skip(start)
-        if not text.startswith(behind, stop):
+        if not text.startswith(suffix, stop):
             return 0
-        item[name] = Raw(text[start:stop], item[name], [])
-        first.more.append(item[name])
-        return stop + len(behind)
+        item[name] = RawJson(text[start:stop], item[name], [])
+        first.siblings.append(item[name])
+        return stop + len(suffix)
 
-    def value(self, at: int, value: Any, depth: int) -> int:
-        """From the first byte of an array or object to behind its last."""
-        if self.text[at] != _OPENING[type(value)]:
-            raise KeyError  # `value` belongs to a later member with the same name
-        if depth < _WALKED:
+    def scan_container(self, offset: int, value: Any, depth: int) -> int:
+        """Scan the array or object that starts at `offset`, and return the offset after it."""
+        if self.text[offset] != _OPENING[type(value)]:
+            raise KeyError  # `value` belongs to a later field with the same key.
+        if depth < _MAX_SCAN_DEPTH:
             if type(value) is dict:
-                return self.members(at + 1, value, depth + 1)
+                return self.scan_object(offset + 1, value, depth + 1)
             if any(type(item) in (dict, list) for item in value):
-                return self.items(at + 1, value, depth + 1)
-        return self.skip(at)
+                return self.scan_array(offset + 1, value, depth + 1)
+        return self.skip(offset)
 
-    def skip(self, at: int) -> int:
-        """The same without looking inside."""
-        if at in self.ends:
-            return self.ends[at]
+    def skip(self, offset: int) -> int:
+        """Return the offset after an array or object, without scanning its fields."""
+        if offset in self.ends:
+            return self.ends[offset]
         text = self.text
-        closed = b"}" if text[at] == _OBJECT else b"]"
-        end = text.index(closed, at) + 1
-        inner = text[at + 1 : end]
-        # nothing opens in between, and outside of strings: quotes are even, and none is escaped
+        closing_bracket = b"}" if text[offset] == _OBJECT else b"]"
+        end = text.index(closing_bracket, offset) + 1
+        inner = text[offset + 1 : end]
+        # Fast path: this bracket closes the value if nothing is nested and the bracket is outside
+        # any string, which an even number of unescaped quotes shows.
         if (
             _OBJECT not in inner
             and _ARRAY not in inner
@@ -286,10 +304,10 @@ class _Walk:
             and (_ESCAPE not in inner or b'\\"' not in inner)
         ):
             return end
-        nested = NESTED.match(text, at)
+        nested = NESTED.match(text, offset)
         if nested is None:
-            raise NoObject(
-                f"The body is nested deeper than {DEEPEST} levels, which is not read here: make it "
+            raise InvalidJsonObject(
+                f"The body is nested deeper than {MAX_DEPTH} levels, which is not read here: make it "
                 "flatter, or put what lies deeper into a string."
             )
         return nested.end()

@@ -1,4 +1,4 @@
-"""Shapes that several answers share (contract 5): events as they are read, and embedded problems."""
+"""Response schemas that several endpoints share, and example values for the OpenAPI document."""
 
 from __future__ import annotations
 
@@ -6,14 +6,12 @@ from typing import Annotated, Any, Literal
 
 from pydantic import ConfigDict, Field
 
-from blueprints.api.fields import Answer
-
-# MERGED blueprints/shapes
+from blueprints.api.fields import ResponseModel
 
 Status = Literal[
     "scheduled", "pending", "claimed", "completed", "quarantined", "cancelled", "expired"
 ]
-WireInstant = Annotated[
+TimestampText = Annotated[
     str,
     Field(
         pattern=r"^\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d\.\d{6}Z$",
@@ -30,8 +28,8 @@ StoredResult = Annotated[
 ]
 
 
-class Producer(Answer):
-    """Who published; stamped by the server."""
+class Producer(ResponseModel):
+    """The publisher of an event, as recorded by the server."""
 
     kind: Literal["agent", "service", "server", "operator"]
     id: str
@@ -39,8 +37,8 @@ class Producer(Answer):
     signed: bool
 
 
-class Event(Answer):
-    """One immutable message in one inbox, and where it stands."""
+class Event(ResponseModel):
+    """An immutable message in one inbox, with its current status."""
 
     event_id: str
     sequence_number: int | None = Field(
@@ -50,9 +48,9 @@ class Event(Answer):
     attempts: int
     max_attempts: int
     ordering_sequence: int | None
-    available_at: WireInstant
-    not_before: WireInstant | None
-    expires_at: WireInstant | None
+    available_at: TimestampText
+    not_before: TimestampText | None
+    expires_at: TimestampText | None
     redriven: bool
     project: str
     type: str
@@ -62,7 +60,7 @@ class Event(Answer):
     reply_to: str | None
     ordering_key: str | None
     producer: Producer
-    created_at: WireInstant
+    created_at: TimestampText
     corrects: str | None
     traceparent: str | None
     payload: dict[str, Any] | None = Field(
@@ -71,29 +69,29 @@ class Event(Answer):
     )
 
 
-class LastError(Answer):
+class LastError(ResponseModel):
     """The last failed attempt."""
 
     code: str
     message: str
     outcome: Literal["none", "unknown", "failed"]
-    at: WireInstant
+    at: TimestampText
     attempt: int
     quarantine_reason: str | None
 
 
 class ClaimedEvent(Event):
-    """An event under a lease of its reader."""
+    """An event that the caller has claimed, with its lease."""
 
     claim_generation: int = Field(description="To be named by ack, release, reject and renew.")
     fence: int | None = Field(description="Grows with every claim in the event's ordering key.")
-    claim_expires_at: WireInstant
+    claim_expires_at: TimestampText
     lease_remaining_ms: int
     progress: LastProgress
 
 
-class Problem(Answer):
-    """A problem as in RFC 9457; `type` is a page of this server."""
+class Problem(ResponseModel):
+    """An error in the format of RFC 9457. `type` is the path of a page that explains it."""
 
     model_config = ConfigDict(extra="allow")
 
@@ -103,8 +101,7 @@ class Problem(Answer):
     detail: str
 
 
-# MERGED blueprints/examples
-# Values that the examples of the document share. None of them is anybody's.
+# Fictitious values that the examples in the OpenAPI document share.
 
 AGENT_ID = "agt_0198c5a1f3de7c51a0b2c4d6e8f01234"
 WORKER_ID = "agt_0198c5a1f3e17b02b1c3d5e7f9012345"
@@ -158,7 +155,7 @@ STALE_PROBLEM: dict[str, Any] = {
     "type": "/problems/stale-claim",
     "title": "The claim is not the current one",
     "status": 409,
-    "detail": "The claim named is not the current one, or its lease is over: nothing was changed.",
+    "detail": "The claim_generation is outdated, or the lease has ended. Nothing was changed.",
     "reason": "reclaimed",
     "current_generation": 2,
 }

@@ -17,7 +17,7 @@ from blueprints.console.login import account, device, oidc, sign_in, sudo
 from blueprints.console.quarantine import amend, jobs, redrive
 from blueprints.console.quarantine import listing as quarantine
 from blueprints.console.tenant import audit, platform, projects, settings
-from restante.inbox.failures import alike
+from restante.inbox.failures import mask_variables
 
 __all__ = ["install"]
 
@@ -37,7 +37,7 @@ for _module in (
 def install(app: Flask) -> None:
     """Register the console's pages, template filters and error pages."""
     app.jinja_env.filters.update(
-        alike=alike,
+        alike=mask_variables,
         browser=filters.browser,
         shell_quote=filters.shell_quote,
         callback_status_label=callback_status_label,

@@ -13,7 +13,7 @@ from datetime import timedelta
 
 from flask import Request, Response
 
-from restante_server.extensions import house
+from restante_server.extensions import app_state
 
 SESSION_COOKIE = "restante-session"
 VISITOR_COOKIE = "restante-visitor"
@@ -69,7 +69,7 @@ def get_theme(request: Request) -> str | None:
 
 def is_https() -> bool:
     """Return whether the public URL uses HTTPS."""
-    return house().settings.public_url.startswith("https:")
+    return app_state().settings.public_url.startswith("https:")
 
 
 def _cookie_name(name: str) -> str:

@@ -9,7 +9,7 @@ from blueprints.console.quarantine.filter import SELECTION_FIELDS
 from blueprints.console.responses import referring_page
 from blueprints.console.user import current_user
 from restante.accounts.operators import Operator
-from restante.auth.login.drafts import Draft, keep_draft, read_draft
+from restante.auth.login.drafts import Draft, read_draft, save_draft
 from restante.auth.login.sessions import SignedIn
 from restante.storage.transaction import Session
 
@@ -41,13 +41,13 @@ def save_form(session: Session, owner: SignedIn | Operator) -> str | None:
     ]
     if any(name not in _SAVABLE_FIELDS for name, _ in fields):
         return None
-    return keep_draft(session, owner, Draft(request.path, referring_page(), tuple(fields)))
+    return save_draft(session, owner, Draft(request.path, referring_page(), tuple(fields)))
 
 
 def save_triage_form(session: Session, **extra: str) -> str:
     """Save the input that the triage forms share, plus `extra`, and return the draft's id."""
     fields = [(name, value) for name, value in request.form.items() if name in _TRIAGE_FIELDS]
-    return keep_draft(session, current_user, Draft(_TRIAGE_DRAFT, None, (*fields, *extra.items())))
+    return save_draft(session, current_user, Draft(_TRIAGE_DRAFT, None, (*fields, *extra.items())))
 
 
 def save_interrupted_triage(session: Session, operator: Operator) -> str | None:
@@ -65,7 +65,7 @@ def save_interrupted_triage(session: Session, operator: Operator) -> str | None:
         if name in _TRIAGE_FIELDS or name in SELECTION_FIELDS
         for value in values
     ]
-    draft_id = keep_draft(session, operator, Draft(_TRIAGE_DRAFT, None, tuple(fields)))
+    draft_id = save_draft(session, operator, Draft(_TRIAGE_DRAFT, None, tuple(fields)))
     return f"{request.path}?{DRAFT_FIELD}={draft_id}"
 
 

@@ -25,8 +25,8 @@ from blueprints.console.responses import (
     sign_in_url,
 )
 from restante import errors
-from restante.permissions.roles import ProofTooOld, RightMissing
-from restante_server.extensions import house, htmx
+from restante.permissions.roles import PermissionDenied, SudoRequired
+from restante_server.extensions import app_state, htmx
 
 log = logging.getLogger("restante.http")
 API_PREFIXES = ("/api/", "/oauth/", "/.well-known/", "/health/", "/metrics")
@@ -54,7 +54,7 @@ _BY_EXCEPTION: dict[type[Exception], _ErrorPage] = {
         "This form was not sent from a page that you were shown just now, so nothing was changed. "
         "Open the page again and repeat it there.",
     ),
-    RightMissing: _ErrorPage(403, "Your role does not include this", "Nothing was changed."),
+    PermissionDenied: _ErrorPage(403, "Your role does not include this", "Nothing was changed."),
     errors.NotFound: _NOT_FOUND,
     # A page token is part of the URL, so an invalid one is a URL that does not exist.
     errors.PageTokenInvalid: _NOT_FOUND,
@@ -103,7 +103,7 @@ def register_routing_errors(app: Flask) -> None:
         html, json = accepted.quality("text/html"), accepted.quality("application/json")
         signed_in = read_cookie(request, SESSION_COOKIE) is not None and html == json
         if request.path.startswith(API_PREFIXES) or not (html > json or signed_in):
-            return problems.http_problem(error)
+            return problems.handle_http_exception(error)
         return _render_error(error)
 
     app.register_error_handler(404, handle)
@@ -111,7 +111,7 @@ def register_routing_errors(app: Flask) -> None:
 
 
 def _render_error(error: Exception) -> Response:
-    if isinstance(error, ProofTooOld):
+    if isinstance(error, SudoRequired):
         if is_background_request():
             return no_content()
         url = sudo_url(error.members.get("draft"))
@@ -123,8 +123,8 @@ def _render_error(error: Exception) -> Response:
             extra={"verb": "request_failed", "request_id": request_id(request)},
             exc_info=error,
         )
-    text = f"{error} {page.text}" if isinstance(error, RightMissing) else page.text
-    home = house().settings.public_url if isinstance(error, WrongHost) else None
+    text = f"{error} {page.text}" if isinstance(error, PermissionDenied) else page.text
+    home = app_state().settings.public_url if isinstance(error, WrongHost) else None
     back = error.back_url if isinstance(error, InvalidInput) else None
     sign_in = sign_in_url() if isinstance(error, SignedOut) else None
     suggest = page is _NOT_FOUND and read_cookie(request, SESSION_COOKIE) is not None

@@ -14,7 +14,7 @@ from flask import request
 
 from blueprints.console.user import current_user
 from restante.errors import IdempotencyKeyReused, RestanteError, ValidationFailed
-from restante.inbox.publishing.idempotency import keep, replay, request_hash
+from restante.inbox.publishing.idempotency import replay_or_reserve, request_hash, store_result
 from restante.storage.transaction import Session
 
 FORM_KEY_FIELD = "form_key"
@@ -76,7 +76,7 @@ def create_once(session: Session, create: Callable[[], bytes]) -> bytes:
 def save_result(session: Session, created_id: bytes) -> None:
     """Record the id that this form created, for `previous_result`."""
     if key := _form_key():
-        keep(session, current_user.operator, key, [created_id.hex(), _hash_form()])
+        store_result(session, current_user.operator, key, [created_id.hex(), _hash_form()])
 
 
 def previous_result(session: Session) -> bytes | None:
@@ -90,7 +90,9 @@ def previous_result(session: Session) -> bytes | None:
     if not key:
         return None
     # Hash only the path, so that a rejected form can be corrected and sent with the same key.
-    stored = replay(session, current_user.operator, key, request_hash("POST", request.path, b""))
+    stored = replay_or_reserve(
+        session, current_user.operator, key, request_hash("POST", request.path, b"")
+    )
     if stored is None:
         return None
     created_id, form_hash = stored

@@ -13,7 +13,7 @@ from urllib.parse import urlsplit
 import flask_login
 from flask import Response, current_app, request, url_for
 
-from blueprints.api.auth import signed_in, states
+from blueprints.api.auth import requires, signed_in
 from blueprints.api.body_limits import BodyLimit
 from blueprints.api.call import Affects, read_form
 from blueprints.console.cookies import SESSION_COOKIE, csrf_token, read_cookie
@@ -27,12 +27,12 @@ from blueprints.console.responses import (
 )
 from blueprints.console.user import current_user, forget_user, reload_user
 from restante.accounts.operators import Operator
-from restante.auth.login.sessions import refuse_request, whose_ran_out
+from restante.auth.login.sessions import find_timed_out_operator, record_denied_request
 from restante.errors import NotFound, RestanteError
 from restante.notifications.console_feed import Topic
-from restante.permissions.roles import RULES, ProofTooOld, Right, missing
+from restante.permissions.roles import RULES, Permission, SudoRequired, permission_error
 from restante.storage.transaction import Session, after_commit
-from restante_server.extensions import db, house, htmx, login_manager, run_in_db_session
+from restante_server.extensions import app_state, db, htmx, login_manager, run_in_db_session
 
 View = Callable[..., Response | RestanteError]
 GuardedView = Callable[..., Response]
@@ -74,7 +74,7 @@ class SudoForm:
 
 
 def permission_required(
-    permission: Right | None,
+    permission: Permission | None,
     *,
     sudo_label: str | None = None,
     sudo_resume: str | None = None,
@@ -102,7 +102,9 @@ def permission_required(
         max_bytes: The size limit of the form.
 
     """
-    needs_sudo = sudo_label is not None or (permission is not None and RULES[permission].anew)
+    needs_sudo = sudo_label is not None or (
+        permission is not None and RULES[permission].requires_sudo
+    )
 
     def decorate(view: View) -> GuardedView:
         def authorize(session: Session, path: dict[str, str]) -> Response | RestanteError | None:
@@ -127,7 +129,7 @@ def permission_required(
 
         if sudo_label is not None:
             setattr(guarded, _SUDO_FORM, SudoForm(sudo_label, sudo_resume))
-        return states(signed_in(permission))(guarded)
+        return requires(signed_in(permission))(guarded)
 
     return decorate
 
@@ -147,7 +149,9 @@ def deny(session: Session, error: RestanteError) -> RestanteError:
     target, reason = (
         (public_id[1], f"{error.detail} ({path})") if public_id else (path, error.detail)
     )
-    refuse_request(session, current_user, target=target, why=reason, by=current_user.origin)
+    record_denied_request(
+        session, current_user, target=target, reason=reason, audit=current_user.origin
+    )
     return error
 
 
@@ -183,7 +187,7 @@ def check_host() -> None:
     """Raise WrongHost for a wrong Host header, and NotFound for a path that starts with `//`."""
     if request.environ.get("PATH_INFO", "").startswith("//"):  # Werkzeug merges leading slashes.
         raise NotFound
-    public_url = urlsplit(house().settings.public_url)
+    public_url = urlsplit(app_state().settings.public_url)
     if request.host.lower().removesuffix(_DEFAULT_PORTS[public_url.scheme]) != public_url.netloc:
         raise WrongHost
 
@@ -191,7 +195,7 @@ def check_host() -> None:
 def is_same_origin() -> bool:
     """Return False if `Origin` or `Sec-Fetch-Site` shows that another origin sent the request."""
     origin, site = request.headers.get("Origin"), request.headers.get("Sec-Fetch-Site")
-    return origin in (None, house().settings.public_url) and site in (None, "same-origin")
+    return origin in (None, app_state().settings.public_url) and site in (None, "same-origin")
 
 
 def _run_request(
@@ -222,11 +226,11 @@ def _run_request(
 
 
 def _check_access(
-    session: Session, permission: Right | None, *, needs_sudo: bool
+    session: Session, permission: Permission | None, *, needs_sudo: bool
 ) -> RestanteError | None:
     if permission is not None and not current_user.can(permission):
-        return deny(session, missing(permission))
-    if needs_sudo and not current_user.recent:
+        return deny(session, permission_error(permission))
+    if needs_sudo and not current_user.in_sudo_mode:
         return _require_sudo(session)
     return None
 
@@ -234,7 +238,7 @@ def _check_access(
 def _passes_csrf_check(cookie: str | None, max_bytes: int | BodyLimit = MAX_FORM_BYTES) -> bool:
     if request.method in _SAFE_METHODS:
         return True
-    limit = max_bytes if isinstance(max_bytes, int) else max_bytes.size(house().settings)
+    limit = max_bytes if isinstance(max_bytes, int) else max_bytes.size(app_state().settings)
     submitted = read_form(request, limit).get(CSRF_FIELD, "")
     expected = csrf_token(cookie) if cookie else ""
     return (
@@ -246,24 +250,26 @@ def _passes_csrf_check(cookie: str | None, max_bytes: int | BodyLimit = MAX_FORM
 
 def _notify_watchers(session: Session, topics: Sequence[Topic]) -> None:
     """Tell the tenant's open pages, after the commit, which topics a form may have changed."""
-    tenant_id, feed = current_user.operator.tenant_id, house().changes
+    tenant_id, feed = current_user.operator.tenant_id, app_state().console_changes
     if request.method not in _SAFE_METHODS and tenant_id is not None:
-        after_commit(session, lambda: feed.note(tenant_id, topics))
+        after_commit(session, lambda: feed.record(tenant_id, topics))
 
 
 def _is_sudo_form() -> bool:
     return request.method == "POST" and find_sudo_form(request.path) is not None
 
 
-def _require_sudo(session: Session) -> ProofTooOld:
+def _require_sudo(session: Session) -> SudoRequired:
     """Save the form if possible, and return the error that leads to re-authentication."""
-    return ProofTooOld(draft=save_form(session, current_user)) if _is_sudo_form() else ProofTooOld()
+    return (
+        SudoRequired(draft=save_form(session, current_user)) if _is_sudo_form() else SudoRequired()
+    )
 
 
 def _handle_invalid_session() -> Response:
     """Redirect to the sign-in page. If the session has just expired, save the submitted form."""
     session = db.session()
-    operator = whose_ran_out(session, read_cookie(request, SESSION_COOKIE) or "")
+    operator = find_timed_out_operator(session, read_cookie(request, SESSION_COOKIE) or "")
     next_url = None if operator is None else _save_interrupted_form(session, operator)
     return _redirect_to_sign_in(next_url)
 

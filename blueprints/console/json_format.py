@@ -6,7 +6,7 @@ import re
 from collections.abc import Collection, Iterator
 from dataclasses import dataclass
 
-from restante.accounts.redaction import MARK, TOKEN, parts_of, places
+from restante.accounts.redaction import MARK, TOKEN, iter_token_paths, split_pointer
 
 MAX_DISPLAY_BYTES = 64 * 1024
 """Longer payloads are truncated on the page, and can be downloaded in full."""
@@ -89,10 +89,10 @@ def _split_redactions(line: str, rules: Collection[str]) -> Iterator[tuple[str, 
 
 def _find_error_line(text: str, error: str) -> int | None:
     """Return the number of the first line that a JSON Pointer in the error message refers to."""
-    pointers = [parts_of(match[0]) for match in _POINTER.finditer(error[:2000])][:8]
+    pointers = [split_pointer(match[0]) for match in _POINTER.finditer(error[:2000])][:8]
     if not pointers:
         return None
-    for match, path in places(text):
+    for match, path in iter_token_paths(text):
         if path in pointers:
             return text.count("\n", 0, match.start())
     return None

@@ -28,14 +28,14 @@ from blueprints.console.responses import (
     safe_next_url,
 )
 from blueprints.console.user import current_user
-from restante.permissions.roles import Right
-from restante.quarantine.causes import fire
+from restante.permissions.roles import Permission
+from restante.quarantine.causes import find_spike
 from restante.quarantine.listing import count_quarantined
-from restante.reporting.assignments import COUNTED as UNROUTABLE_COUNT_CAP
+from restante.reporting.assignments import COUNT_CAP as UNROUTABLE_COUNT_CAP
 from restante.reporting.assignments import count_unroutable
 from restante.storage.clock import database_now
 from restante.storage.transaction import Session
-from restante.webhooks.callbacks import COUNTED as APPROVAL_COUNT_CAP
+from restante.webhooks.callbacks import COUNT_CAP as APPROVAL_COUNT_CAP
 from restante.webhooks.callbacks import count_callbacks
 
 blueprint = Blueprint("layout", __name__)
@@ -53,7 +53,7 @@ class NavItem:
     title: str
     endpoint: str
     icon: str
-    permission: Right
+    permission: Permission
     key: str = ""
     """The keyboard shortcut that follows `g`."""
     group: str = ""
@@ -76,16 +76,23 @@ class Badge:
 
 NAV_ITEMS = (
     NavItem(
-        "overview", "Overview", "console.overview.index", "overview", Right.EVENTS_READ, key="o"
+        "overview",
+        "Overview",
+        "console.overview.index",
+        "overview",
+        Permission.EVENTS_READ,
+        key="o",
     ),
-    NavItem("inboxes", "Inboxes", "console.inboxes.index", "inboxes", Right.EVENTS_READ, key="i"),
-    NavItem("events", "Events", "console.events.index", "events", Right.EVENTS_READ, key="e"),
+    NavItem(
+        "inboxes", "Inboxes", "console.inboxes.index", "inboxes", Permission.EVENTS_READ, key="i"
+    ),
+    NavItem("events", "Events", "console.events.index", "events", Permission.EVENTS_READ, key="e"),
     NavItem(
         "quarantine",
         "Quarantine",
         "console.quarantine.index",
         "quarantine",
-        Right.QUARANTINE_READ,
+        Permission.QUARANTINE_READ,
         key="q",
     ),
     NavItem(
@@ -93,26 +100,26 @@ NAV_ITEMS = (
         "Callbacks",
         "console.callbacks.index",
         "callbacks",
-        Right.CALLBACKS_READ,
+        Permission.CALLBACKS_READ,
         key="c",
     ),
-    NavItem("scopes", "Scopes", "console.scopes.index", "scopes", Right.AGENTS_READ, key="s"),
+    NavItem("scopes", "Scopes", "console.scopes.index", "scopes", Permission.AGENTS_READ, key="s"),
     NavItem(
         "assignments",
         "Assignments",
         "console.assignments.index",
         "assignments",
-        Right.EVENTS_READ,
+        Permission.EVENTS_READ,
         key="a",
     ),
-    NavItem("rooms", "Rooms", "console.rooms.index", "rooms", Right.EVENTS_READ, key="r"),
-    NavItem("device", "Device login", "console.device.new", "device", Right.DEVICES_APPROVE),
+    NavItem("rooms", "Rooms", "console.rooms.index", "rooms", Permission.EVENTS_READ, key="r"),
+    NavItem("device", "Device login", "console.device.new", "device", Permission.DEVICES_APPROVE),
     NavItem(
         "projects",
         "Projects",
         "console.projects.index",
         "projects",
-        Right.AGENTS_READ,
+        Permission.AGENTS_READ,
         group="Tenant",
     ),
     NavItem(
@@ -120,7 +127,7 @@ NAV_ITEMS = (
         "Services",
         "console.services.index",
         "services",
-        Right.AGENTS_READ,
+        Permission.AGENTS_READ,
         group="Tenant",
     ),
     NavItem(
@@ -128,7 +135,7 @@ NAV_ITEMS = (
         "Members",
         "console.members.index",
         "members",
-        Right.OPERATORS_READ,
+        Permission.OPERATORS_READ,
         group="Tenant",
     ),
     NavItem(
@@ -136,16 +143,18 @@ NAV_ITEMS = (
         "Settings",
         "console.settings.show",
         "settings",
-        Right.SETTINGS_WRITE,
+        Permission.SETTINGS_WRITE,
         group="Tenant",
     ),
-    NavItem("audit", "Audit", "console.audit.index", "audit", Right.AUDIT_READ, group="Tenant"),
+    NavItem(
+        "audit", "Audit", "console.audit.index", "audit", Permission.AUDIT_READ, group="Tenant"
+    ),
     NavItem(
         "platform",
         "Platform",
         "console.platform.index",
         "platform",
-        Right.TENANTS_READ,
+        Permission.TENANTS_READ,
         group="This server",
     ),
 )
@@ -196,7 +205,7 @@ def load_badges(session: Session, cap: int) -> dict[str, Any]:
 
     Platform administrators belong to no tenant, so they get no badges.
     """
-    if not current_user.can(Right.EVENTS_READ):
+    if not current_user.can(Permission.EVENTS_READ):
         return {
             "badges": {},
             "quarantined_count": 0,
@@ -205,11 +214,11 @@ def load_badges(session: Session, cap: int) -> dict[str, Any]:
             "may_search": False,
         }
     admin = current_user.admin
-    spike = fire(session, admin, most=cap)
+    spike = find_spike(session, admin, cap=cap)
     # If one cause already exceeds the cap, so does the total.
     needs_count = spike is None or spike.count <= cap
-    quarantined = count_quarantined(session, admin, most=cap) if needs_count else cap + 1
-    can_approve = current_user.can(Right.CALLBACKS_WRITE)
+    quarantined = count_quarantined(session, admin, cap=cap) if needs_count else cap + 1
+    can_approve = current_user.can(Permission.CALLBACKS_WRITE)
     to_approve = count_callbacks(session, admin) if can_approve else 0
     return {
         "badges": {

@@ -11,7 +11,14 @@ import random
 from flask import Blueprint, Response, request
 from orjson import dumps
 
-from blueprints.agents.stream import HEADERS, MEDIA_TYPE, RETRY_MS, Frames, Line, ending_frame
+from blueprints.agents.stream import (
+    HEADERS,
+    MEDIA_TYPE,
+    RETRY_MS,
+    FrameIterator,
+    StreamSocket,
+    final_frame,
+)
 from blueprints.console.guard import (
     CsrfFailed,
     deny,
@@ -22,23 +29,23 @@ from blueprints.console.responses import SECURITY_HEADERS, add_hsts
 from blueprints.console.user import current_user
 from restante.auth.login.sessions import Watcher
 from restante.errors import Overloaded, RestanteError
-from restante.notifications.console_feed import ALL, PLATFORM, Watch
-from restante.notifications.streams import STAY_AWAY, End, Ending, Stream
+from restante.notifications.console_feed import ALL_TOPIC_IDS, PLATFORM_ID, ConsoleStream
+from restante.notifications.streams import RECONNECT_DELAYS, EndReason, FinalFrame, Stream
 from restante.storage.transaction import Session
-from restante_server.extensions import house
+from restante_server.extensions import app_state
 
 blueprint = Blueprint("live", __name__)
 
 
-class TopicFrames(Frames[Watcher]):
+class TopicFrames(FrameIterator[Watcher]):
     """Sends the changed topics at most once a second."""
 
     __slots__ = ()
     gap_seconds = 1.0
 
-    def rung(self, stream: Stream[Watcher]) -> bytes:
+    def build_notification(self, stream: Stream[Watcher]) -> bytes:
         """Return a frame with the topics that have changed since the last frame."""
-        topics = stream.take_topics() if isinstance(stream, Watch) else []
+        topics = stream.take_topics() if isinstance(stream, ConsoleStream) else []
         return b'event: changed\ndata: {"topics":%b}\n\n' % dumps(topics)
 
     def wait(self) -> bytes | None:
@@ -47,9 +54,9 @@ class TopicFrames(Frames[Watcher]):
         if stream is not None and self._streams.hub.draining:
             self._first = None
             self.close()
-            low, high = STAY_AWAY[End.SHUTDOWN]
+            low, high = RECONNECT_DELAYS[EndReason.SHUTDOWN]
             retry_ms = random.randint(round(low * 1000), round(high * 1000))  # noqa: S311 - jitter
-            return ending_frame(Ending(End.SHUTDOWN, retry_ms))
+            return final_frame(FinalFrame(EndReason.SHUTDOWN, retry_ms))
         return super().wait()
 
 
@@ -61,18 +68,20 @@ def stream(session: Session) -> Response | RestanteError:
         return deny(session, CsrfFailed("Another origin tried to open the live stream."))
     if request.method == "HEAD":
         return add_hsts(Response(content_type=MEDIA_TYPE, headers=_headers()))
-    state = house()
-    channel = current_user.operator.tenant_id or PLATFORM
-    stream = state.watches.open(channel, ALL, standing=Watcher.of(current_user))
+    state = app_state()
+    channel = current_user.operator.tenant_id or PLATFORM_ID
+    stream = state.console_streams.open(
+        channel, ALL_TOPIC_IDS, subscriber=Watcher.from_session(current_user)
+    )
     if stream is None:
         raise Overloaded("This server has as many streams open as it may: the page asks by itself.")
     if (connection := request.environ.get("gunicorn.socket")) is not None:
-        stream.line = Line(connection)
+        stream.connection = StreamSocket(connection)
     first_frame = b"retry: %d\nevent: ready\ndata: %b\n\n" % (
         random.randint(*RETRY_MS),  # noqa: S311 - jitter
         dumps({"heartbeat_seconds": state.settings.heartbeat_seconds}),
     )
-    frames = TopicFrames(state.watches, stream, first_frame)
+    frames = TopicFrames(state.console_streams, stream, first_frame)
     response = Response(
         frames, content_type=MEDIA_TYPE, headers=_headers(), direct_passthrough=True
     )

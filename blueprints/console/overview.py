@@ -16,18 +16,25 @@ from blueprints.console.layout import load_badges, render_page
 from blueprints.console.responses import redirect
 from blueprints.console.user import current_user
 from restante.accounts.operators import Administrator
-from restante.inbox.publishing.reachability import POLLS
+from restante.inbox.publishing.reachability import POLLING_WINDOW
 from restante.lifecycle import Status
-from restante.permissions.roles import Right
-from restante.quarantine.listing import COUNTED
-from restante.reporting.alerts import COUNTED as NEARLY_FULL_COUNT_CAP
-from restante.reporting.alerts import INBOXES, Attention, attention, growing
-from restante.reporting.assignments import COUNTED as UNROUTABLE_COUNT_CAP
-from restante.reporting.inboxes import MOST
-from restante.stats.series import RANGES, Point, Range, last_hour, percentile_ms, series
-from restante.stats.tenant_history import CLASSES_MS
+from restante.permissions.roles import Permission
+from restante.quarantine.listing import COUNT_CAP
+from restante.reporting.alerts import MAX_INBOXES, Alerts, find_growing_inboxes, load_alerts
+from restante.reporting.alerts import MAX_NEARLY_FULL as NEARLY_FULL_COUNT_CAP
+from restante.reporting.assignments import COUNT_CAP as UNROUTABLE_COUNT_CAP
+from restante.reporting.inboxes import INBOX_COUNT_CAP
+from restante.stats.series import (
+    RANGES,
+    ChartPoint,
+    TimeRange,
+    count_last_hour,
+    load_series,
+    percentile_ms,
+)
+from restante.stats.tenant_history import LATENCY_BUCKETS_MS
 from restante.storage.transaction import Session
-from restante.webhooks.callbacks import COUNTED as CALLBACK_COUNT_CAP
+from restante.webhooks.callbacks import COUNT_CAP as CALLBACK_COUNT_CAP
 from restante.webhooks.callbacks import Callback, count_callbacks, list_for_review
 from restante.webhooks.callbacks import Status as CallbackStatus
 
@@ -46,14 +53,14 @@ TIME_LABELS = 5
 @login_required()
 def index(session: Session) -> Response:
     """Show the tenant's overview. Redirect platform administrators to the platform page."""
-    if not current_user.can(Right.EVENTS_READ):
+    if not current_user.can(Permission.EVENTS_READ):
         return redirect(url_for("console.platform.index"))
     admin = current_user.admin
-    summary = attention(session, admin)
+    summary = load_alerts(session, admin)
     range_name = request.args.get("range", "")
     range_name = range_name if range_name in RANGES else DEFAULT_RANGE
-    growth = growing(session, summary.inboxes)
-    layout_context, show_all = load_badges(session, COUNTED), request.args.get("needs") == "all"
+    growth = find_growing_inboxes(session, summary.inboxes)
+    layout_context, show_all = load_badges(session, COUNT_CAP), request.args.get("needs") == "all"
     counts = {name: badge.count for name, badge in layout_context["badges"].items()}
     alerts, left_out = build_alerts(
         summary,
@@ -64,8 +71,8 @@ def index(session: Session) -> Response:
         limit=None if show_all else MAX_ALERTS,
     )
     spike = layout_context["spike"]
-    points = series(session, admin, RANGES[range_name])
-    hour = last_hour(session, admin)
+    points = load_series(session, admin, RANGES[range_name])
+    hour = count_last_hour(session, admin)
     latencies_ms = [percentile_ms(hour.delivered, share) for share in (0.5, 0.95)]
     return render_page(
         "overview.html",
@@ -89,10 +96,10 @@ def index(session: Session) -> Response:
         pending=_format_total(summary, Status.PENDING),
         claimed=_format_total(summary, Status.CLAIMED),
         scheduled=_format_total(summary, Status.SCHEDULED),
-        scan_limit=INBOXES,
-        count_cap=COUNTED,
-        inbox_count_cap=MOST,
-        polling_window=POLLS,
+        scan_limit=MAX_INBOXES,
+        count_cap=COUNT_CAP,
+        inbox_count_cap=INBOX_COUNT_CAP,
+        polling_window=POLLING_WINDOW,
         ranges=RANGES,
         range_name=range_name,
         default_range=DEFAULT_RANGE,
@@ -115,7 +122,7 @@ def _callbacks_awaiting_approval(session: Session, admin: Administrator) -> Sequ
     return list_for_review(session, admin, limit=MAX_CALLBACKS_NAMED, status=status).callbacks
 
 
-def _format_total(summary: Attention, status: Status) -> str:
+def _format_total(summary: Alerts, status: Status) -> str:
     """Format the number of events in a state, such as `10,095+` if a count hit its cap."""
     number, capped = summary.total(status)
     return f"{number:,}{'+' if capped else ''}"
@@ -129,7 +136,7 @@ class Alert(NamedTuple):
 
 
 def build_alerts(
-    summary: Attention,
+    summary: Alerts,
     *,
     growing: Mapping[str, int],
     unroutable: int,
@@ -143,9 +150,9 @@ def build_alerts(
     alerts = [Alert("cause", cause) for cause in summary.causes]
     others = {
         "causes": summary.more_causes,
-        "filling": summary.filling,
+        "filling": summary.nearly_full,
         "growing": growing_inboxes,
-        "untaken": summary.untaken,
+        "untaken": summary.stalled,
         "unroutable": unroutable,
         "unread": summary.unread,
         "away": summary.away,
@@ -175,11 +182,11 @@ class HistoryCharts:
     sparklines: dict[str, str]
     spike_x: int | None
     time_labels: Sequence[datetime]
-    points: Sequence[Point]
+    points: Sequence[ChartPoint]
 
 
 def build_history_charts(
-    points: Sequence[Point], time_range: Range, *, spike_since: datetime | None
+    points: Sequence[ChartPoint], time_range: TimeRange, *, spike_since: datetime | None
 ) -> HistoryCharts:
     """Build the charts for a time range. `spike_since` is the start of the quarantine spike."""
     start = points[0].at
@@ -235,7 +242,7 @@ def format_bucket(seconds: float | None) -> str:
     """Format a histogram bucket as its upper bound, or as the lower bound of the last bucket."""
     if seconds is None:
         return UNKNOWN
-    longest = CLASSES_MS[-1] / 1000
+    longest = LATENCY_BUCKETS_MS[-1] / 1000
     if seconds > longest:
         return f">\N{NO-BREAK SPACE}{format_seconds(longest)}"
     return f"\N{LESS-THAN OR EQUAL TO}\N{NO-BREAK SPACE}{format_seconds(seconds)}"

@@ -16,7 +16,7 @@ from flask import Response, current_app, make_response, render_template, request
 from werkzeug.exceptions import HTTPException
 from werkzeug.routing import RequestRedirect, Rule
 
-from blueprints.api.auth import stated_by
+from blueprints.api.auth import get_access
 from blueprints.api.call import request_id
 from blueprints.console.cookies import (
     NEXT_COOKIE,
@@ -27,7 +27,7 @@ from blueprints.console.cookies import (
     read_cookie,
 )
 from blueprints.console.user import current_user
-from restante_server.extensions import house
+from restante_server.extensions import app_state
 
 SECURITY_HEADERS = {
     "Cache-Control": "no-store",
@@ -117,7 +117,7 @@ def safe_next_url(url: str | None, *, max_length: int = _MAX_STORED_URL_LENGTH) 
     get_rule, post_rule = match_rule(path, "GET"), match_rule(path, "POST")
     if get_rule is None or (post_rule is not None and post_rule.rule != get_rule.rule):
         return None  # For example, a GET of /scopes/preview would match /scopes/<agent_id>.
-    access = stated_by(current_app.view_functions[get_rule.endpoint])
+    access = get_access(current_app.view_functions[get_rule.endpoint])
     return url if access is not None and access.session else None
 
 
@@ -137,7 +137,7 @@ def requested_url() -> str:
 
 def referring_page(*, max_length: int = _MAX_STORED_URL_LENGTH) -> str | None:
     """Return the console page in the request's `Referer` header, or None."""
-    path = (request.referrer or "").removeprefix(house().settings.public_url)
+    path = (request.referrer or "").removeprefix(app_state().settings.public_url)
     return safe_next_url(path, max_length=max_length)
 
 

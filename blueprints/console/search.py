@@ -8,12 +8,12 @@ from blueprints.console.guard import permission_required
 from blueprints.console.layout import render_page
 from blueprints.console.responses import redirect
 from blueprints.console.user import current_user
-from restante.accounts.names import agent_called, called
+from restante.accounts.names import display_names, find_agent_id_by_name
 from restante.errors import NotFound
-from restante.permissions.roles import Right
+from restante.permissions.roles import Permission
 from restante.quarantine import jobs
 from restante.reporting.assignments import read_assignment
-from restante.reporting.event_detail import inspect, thread
+from restante.reporting.event_detail import inspect_event, list_correlated_events
 from restante.reporting.rooms import read_room
 from restante.storage.ids import Prefix, decode_id, encode_id
 from restante.storage.transaction import Session
@@ -25,14 +25,16 @@ MAX_QUERY_LENGTH = 200
 
 
 @blueprint.get("/search")
-@permission_required(Right.EVENTS_READ)
+@permission_required(Permission.EVENTS_READ)
 def index(session: Session) -> Response:
     """Redirect to an exact match, or list the events that have the query as their correlation id."""
     query = request.args.get("q", "").strip()[:MAX_QUERY_LENGTH]
     if path := _find_exact_match(session, query):
         return redirect(path)
     admin = current_user.admin
-    events, has_more = thread(session, admin, query, limit=MAX_RESULTS) if query else ([], False)
+    events, has_more = (
+        list_correlated_events(session, admin, query, limit=MAX_RESULTS) if query else ([], False)
+    )
     return render_page(
         "search.html",
         session,
@@ -41,7 +43,7 @@ def index(session: Session) -> Response:
         q=query,
         events=events,
         has_more=has_more,
-        names=called(session, admin.tenant_id, [event.recipient_id for event in events]),
+        names=display_names(session, admin.tenant_id, [event.recipient_id for event in events]),
     )
 
 
@@ -52,7 +54,11 @@ def _find_exact_match(session: Session, query: str) -> str | None:
     except NotFound:  # Another tenant's id gives the same result as an unknown id.
         return None
     tenant_id = current_user.admin.tenant_id
-    if url is None and query and (agent_id := agent_called(session, tenant_id, query)) is not None:
+    if (
+        url is None
+        and query
+        and (agent_id := find_agent_id_by_name(session, tenant_id, query)) is not None
+    ):
         return url_for("console.inboxes.show", agent_id=encode_id(Prefix.AGENT, agent_id))
     return url
 
@@ -60,14 +66,18 @@ def _find_exact_match(session: Session, query: str) -> str | None:
 def _find_by_id(session: Session, query: str) -> str | None:
     admin = current_user.admin
     if (raw_id := decode_id(Prefix.EVENT, query)) is not None:
-        return url_for("console.events.show", event_id=inspect(session, admin, raw_id).event_id)
+        return url_for(
+            "console.events.show", event_id=inspect_event(session, admin, raw_id).event_id
+        )
     if (raw_id := decode_id(Prefix.JOB, query)) is not None:
-        return url_for("console.jobs.show", job_id=jobs.read(session, admin, raw_id).public_id)
+        return url_for("console.jobs.show", job_id=jobs.read_job(session, admin, raw_id).public_id)
     if (raw_id := decode_id(Prefix.ASSIGNMENT, query)) is not None:
         assignment = read_assignment(session, admin, raw_id).assignment
         return url_for("console.assignments.show", assignment_id=assignment.assignment_id)
     if (raw_id := decode_id(Prefix.ROOM, query)) is not None:
         return url_for("console.rooms.show", room_id=read_room(session, admin, raw_id).public_id)
-    if decode_id(Prefix.AGENT, query) is not None and called(session, admin.tenant_id, [query]):
+    if decode_id(Prefix.AGENT, query) is not None and display_names(
+        session, admin.tenant_id, [query]
+    ):
         return url_for("console.inboxes.show", agent_id=query)
     return None

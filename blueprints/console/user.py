@@ -14,9 +14,9 @@ from flask import Request, g, request
 from blueprints.api.call import request_id
 from blueprints.console.cookies import SESSION_COOKIE, read_cookie
 from restante.accounts.operators import Administrator
-from restante.audit.entries import Actor, ActorKind, Origin
+from restante.audit.entries import Actor, ActorKind, AuditContext
 from restante.auth.login.sessions import SignedIn, resume_session
-from restante.permissions.roles import Right, may
+from restante.permissions.roles import Permission, role_allows
 from restante_server.extensions import db, login_manager
 
 
@@ -33,28 +33,28 @@ class ConsoleUser(SignedIn):
         """Return the operator's id, as Flask-Login's user protocol requires."""
         return self.operator.id.hex()
 
-    def can(self, permission: Right) -> bool:
+    def can(self, permission: Permission) -> bool:
         """Return whether the operator's role includes the permission."""
-        return may(self.operator.role, permission)
+        return role_allows(self.operator.role, permission)
 
     @property
-    def origin(self) -> Origin:
+    def origin(self) -> AuditContext:
         """The operator, IP address and request id, for the audit log."""
-        return Origin(self.operator.actor, request.remote_addr, request_id(request))
+        return AuditContext(self.operator.actor, request.remote_addr, request_id(request))
 
     @property
     def admin(self) -> Administrator:
         """The operator in the form that the engine's administrative functions take."""
-        return Administrator.of_operator(self.operator, self.origin, anew=self.recent)
+        return Administrator.from_operator(self.operator, self.origin, sudo=self.in_sudo_mode)
 
 
 current_user: ConsoleUser = flask_login.current_user
 """Flask-Login's proxy. Outside a view that requires a login, only `is_authenticated` may be read."""
 
 
-def anonymous_origin() -> Origin:
+def anonymous_origin() -> AuditContext:
     """Return the audit context of a request from a visitor who is not signed in."""
-    return Origin(Actor(ActorKind.CLIENT), request.remote_addr, request_id(request))
+    return AuditContext(Actor(ActorKind.CLIENT), request.remote_addr, request_id(request))
 
 
 def reload_user(*, extend_session: bool) -> None:
@@ -80,7 +80,7 @@ def _load_user(http_request: Request) -> ConsoleUser | None:
     token = read_cookie(http_request, SESSION_COOKIE)
     if token is None or "extend_session" not in g:
         return None
-    login = resume_session(db.session(), token, used=g.extend_session)
+    login = resume_session(db.session(), token, extend=g.extend_session)
     if login is None:
         return None
     return ConsoleUser(**{field.name: getattr(login, field.name) for field in fields(login)})

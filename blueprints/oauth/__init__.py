@@ -1,4 +1,8 @@
-"""Where clients get their tokens: OAuth 2.0 by authlib, which lives here (and, later, in login) only."""
+"""The OAuth 2.0 endpoints, built on authlib.
+
+Start with `server`, which connects authlib to Restante's transactions and errors. `token`
+implements the grants, and `clients` authenticates the callers.
+"""
 
 from __future__ import annotations
 
@@ -9,12 +13,12 @@ from flask import Flask
 from blueprints.oauth import device, discovery, revocation, token
 from blueprints.oauth.server import server
 
-BLUEPRINTS = tuple(room.blueprint for room in (token, device, revocation, discovery))
+BLUEPRINTS = tuple(module.blueprint for module in (token, device, revocation, discovery))
 
 
 def install(app: Flask) -> None:
-    """Give the application its OAuth endpoints."""
-    # at DEBUG authlib writes whole tokens into the log
+    """Register the OAuth endpoints."""
+    # At DEBUG level, authlib logs complete tokens.
     logging.getLogger("authlib").setLevel(logging.INFO)
     server.init_app(app)
     for blueprint in BLUEPRINTS:

@@ -1,4 +1,9 @@
-"""Clients as authlib sees them: proved by a secret or an assertion, or public and only named."""
+"""Validate OAuth requests and authenticate their clients.
+
+A request is a form with at most one kind of client authentication: HTTP Basic (RFC 6749, section
+2.3.1) or a signed assertion. A public client sends only its `client_id`. Errors use the JSON format
+of RFC 6749, section 5.2, instead of problem details.
+"""
 
 from __future__ import annotations
 
@@ -16,242 +21,253 @@ from werkzeug.exceptions import HTTPException, InternalServerError
 
 from blueprints.api.auth import REALM
 from blueprints.api.call import read_form, request_id
-from restante.accounts.enrollment import Client, authenticate_client
-from restante.audit.entries import Actor, ActorKind, Origin
-from restante.auth.denials import Attempt
-from restante.auth.oauth.assertions import TYPE, authenticate_by_assertion, claimed_client
-from restante.auth.oauth.device_flow import may_be_public
+from restante.accounts.enrollment import AuthenticatedClient, authenticate_client
+from restante.audit.entries import Actor, ActorKind, AuditContext
+from restante.auth.denials import OAuthAttempt
+from restante.auth.oauth.assertions import ASSERTION_TYPE, authenticate_by_assertion, peek_client_id
+from restante.auth.oauth.device_flow import is_public_client
 from restante.errors import Overloaded, RateLimited, RestanteError
 from restante.permissions.principal import PrincipalKind
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.transaction import Session
 
-# MERGED blueprints/oauth/basic
-# HTTP Basic credentials of a client (RFC 6749, section 2.3.1).
+BASIC_CHALLENGE = f'Basic realm="{REALM}", charset="UTF-8"'
+
+MAX_FORM_BYTES = 32 * 1024
+MAX_CLIENT_ID_LENGTH = 64
+ALL_HTTP_METHODS = ["GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "OPTIONS"]
+_FORM = "application/x-www-form-urlencoded"
+_CREDENTIAL_PARAMETERS = {"client_secret", "client_assertion", "client_assertion_type"}
 
 
 @dataclass(frozen=True, slots=True)
-class Basic:
+class BasicCredentials:
     """A client_id and its secret, as sent."""
 
     client_id: str
     client_secret: str = field(repr=False)
 
 
-def read_basic(authorization: str) -> Basic | None:
-    """The credentials of an Authorization field; None where it holds none that can be read."""
+def read_basic(authorization: str) -> BasicCredentials | None:
+    """Parse an Authorization header. Return None unless it holds well-formed Basic credentials."""
     scheme, _, encoded = authorization.strip().partition(" ")
     if scheme.lower() != "basic":
         return None
     try:
         text = base64.b64decode(encoded.strip(), validate=True).decode("utf-8")
         client_id, colon, secret = text.partition(":")
-        # both are form-encoded before they are joined; ours hold nothing that this would change
-        named = Basic(
+        # Clients form-encode both parts before joining them. Encoding does not change our own ids
+        # and secrets.
+        credentials = BasicCredentials(
             unquote_plus(client_id, errors="strict"), unquote_plus(secret, errors="strict")
         )
     except (binascii.Error, ValueError):
         return None
-    return named if colon and named.client_id and named.client_secret else None
+    return credentials if colon and credentials.client_id and credentials.client_secret else None
 
 
-# MERGED blueprints/oauth/refusals
-# Errors of the OAuth endpoints: the JSON of RFC 6749, section 5.2, not problems.
-
-BASIC_CHALLENGE = f'Basic realm="{REALM}", charset="UTF-8"'
-
-
-def refusal(error: str, description: str, status: int = 400, **headers: str) -> Response:
-    """An error answer; never stored."""
-    answer = Response(
+def oauth_error(error: str, description: str, status: int = 400, **headers: str) -> Response:
+    """Build an uncacheable OAuth error response. Underscores in header names become hyphens."""
+    response = Response(
         orjson.dumps({"error": error, "error_description": description}),
         status,
         mimetype="application/json",
     )
-    answer.headers["Cache-Control"] = "no-store"
+    response.headers["Cache-Control"] = "no-store"
     for name, value in headers.items():
-        answer.headers[name.replace("_", "-")] = value
-    return answer
+        response.headers[name.replace("_", "-")] = value
+    return response
 
 
-def refuse_in_json(blueprint: Blueprint) -> None:
-    """Have every error of the blueprint's routes answered in that form."""
+def install_error_handlers(blueprint: Blueprint) -> None:
+    """Render every error of the blueprint's routes in the OAuth format."""
 
     @blueprint.errorhandler(RestanteError)
-    def _engine(error: RestanteError) -> Response:
+    def _handle_restante_error(error: RestanteError) -> Response:
         if isinstance(error, RateLimited):
             wait = str(error.retry_after_seconds)
-            return refusal("temporarily_unavailable", error.detail, 429, Retry_After=wait)
+            return oauth_error("temporarily_unavailable", error.detail, 429, Retry_After=wait)
         status = 503 if isinstance(error, Overloaded) else 500
-        return refusal("temporarily_unavailable", error.detail, status, Retry_After="1")
+        return oauth_error("temporarily_unavailable", error.detail, status, Retry_After="1")
 
     @blueprint.errorhandler(HTTPException)
-    def _http(error: HTTPException) -> Response:
+    def _handle_http_exception(error: HTTPException) -> Response:
         if isinstance(error, InternalServerError):
-            return refusal("server_error", "Something went wrong here.", 500)
-        return refusal("invalid_request", error.name, error.code or 400)
-
-
-# MERGED blueprints/oauth/forms
-# What comes to the OAuth endpoints: a form, and at most one way in which its sender authenticates.
-
-MOST_BYTES = 32 * 1024
-MOST_NAME = 64
-METHODS = ["GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "OPTIONS"]
-_FORM = "application/x-www-form-urlencoded"
+            return oauth_error("server_error", "Something went wrong here.", 500)
+        return oauth_error("invalid_request", error.name, error.code or 400)
 
 
 @dataclass(frozen=True, slots=True)
-class Proof:
-    """How the sender authenticates; all None: not at all. `named`: the client_id of the form."""
+class ClientCredentials:
+    """The unverified credentials of a request. `form_client_id` is the form's `client_id`."""
 
-    basic: Basic | None
+    basic: BasicCredentials | None
     assertion: str | None = field(repr=False)
-    named: str | None
+    form_client_id: str | None
 
     @property
-    def client(self) -> str | None:
-        """Whose it says it is, unproven."""
+    def claimed_id(self) -> str | None:
+        """The client id that the request claims, not yet verified."""
         if self.basic is not None:
-            return self.basic.client_id[:MOST_NAME]
+            return self.basic.client_id[:MAX_CLIENT_ID_LENGTH]
         if self.assertion is not None:
-            return claimed_client(self.assertion)
-        return self.named
+            return peek_client_id(self.assertion)
+        return self.form_client_id
 
     @property
     def is_public(self) -> bool:
-        """Whether nothing is proved, only a client named."""
-        return self.basic is None and self.assertion is None and self.named is not None
+        """Whether the request names a client without authenticating it."""
+        return self.basic is None and self.assertion is None and self.form_client_id is not None
 
 
-def refuse_form(*required: str) -> Response | None:
-    """The refusal of a request that is no proper form with these parameters, whatever it says; or None."""
+def reject_invalid_form(*required: str) -> Response | None:
+    """Return an error response unless the request POSTs a valid form with these parameters."""
     if request.method != "POST":
-        return refusal("invalid_request", "This address takes POST.", 405, Allow="POST")
-    fault = fault_of(request, *required)
-    return refusal("invalid_request", fault) if fault else None
+        return oauth_error("invalid_request", "This address takes POST.", 405, Allow="POST")
+    description = find_form_error(request, *required)
+    return oauth_error("invalid_request", description) if description else None
 
 
-def fault_of(asked: Request, *required: str) -> str | None:
-    """What is wrong with the form of a request, before anything that it says is believed; None: nothing."""
-    if asked.query_string:
+def find_form_error(http_request: Request, *required: str) -> str | None:
+    """Return a description of what is wrong with the form, or None. Credentials are not verified."""
+    if http_request.query_string:
         return "Parameters belong into the body; this address takes no query."
-    if asked.mimetype != _FORM:
+    if http_request.mimetype != _FORM:
         return f"The body must be {_FORM}."
-    if asked.headers.get("Content-Encoding", "identity") != "identity":
+    if http_request.headers.get("Content-Encoding", "identity") != "identity":
         return "The body must come as it is, without Content-Encoding."
-    if any(len(values) > 1 for _, values in read_form(asked, MOST_BYTES).lists()):
+    if any(len(values) > 1 for _, values in read_form(http_request, MAX_FORM_BYTES).lists()):
         return "A parameter is repeated."
     for name in required:
-        if not asked.form.get(name):
+        if not http_request.form.get(name):
             return f"{name} is missing."
-    return _fault_of_proof(asked)
+    return _find_credentials_error(http_request)
 
 
-def _fault_of_proof(asked: Request) -> str | None:
-    authorization = asked.headers.get("Authorization", "")
-    bodily = {"client_secret", "client_assertion", "client_assertion_type"} & asked.form.keys()
+def _find_credentials_error(http_request: Request) -> str | None:
+    authorization = http_request.headers.get("Authorization", "")
+    form_credentials = _CREDENTIAL_PARAMETERS & http_request.form.keys()
     if "," in authorization:
         return "More than one Authorization field."
-    if (authorization and bodily) or {"client_secret", "client_assertion"} <= bodily:
+    has_both = {"client_secret", "client_assertion"} <= form_credentials
+    if (authorization and form_credentials) or has_both:
         return "The client authenticates in more than one way."
-    if "client_assertion_type" in bodily and asked.form["client_assertion_type"] != TYPE:
-        return f"client_assertion_type must be {TYPE}."
-    if bodily - {"client_secret"} and len(bodily) == 1:
+    if (
+        "client_assertion_type" in form_credentials
+        and http_request.form["client_assertion_type"] != ASSERTION_TYPE
+    ):
+        return f"client_assertion_type must be {ASSERTION_TYPE}."
+    if form_credentials - {"client_secret"} and len(form_credentials) == 1:
         return "client_assertion and client_assertion_type go together."
-    proof = proof_of(asked)
-    if proof.named is not None and len(proof.named) > MOST_NAME:
+    credentials = read_credentials(http_request)
+    if (
+        credentials.form_client_id is not None
+        and len(credentials.form_client_id) > MAX_CLIENT_ID_LENGTH
+    ):
         return "client_id is too long."
-    if proof.named and not proof.is_public and proof.client not in (None, proof.named):
+    if (
+        credentials.form_client_id
+        and not credentials.is_public
+        and credentials.claimed_id not in (None, credentials.form_client_id)
+    ):
         return "client_id names another client than the one that authenticates."
     return None
 
 
-def proof_of(asked: Request) -> Proof:
-    """How its sender authenticates."""
-    return Proof(
-        read_basic(asked.headers.get("Authorization", "")),
-        asked.form.get("client_assertion"),
-        asked.form.get("client_id") or None,
+def read_credentials(http_request: Request) -> ClientCredentials:
+    """Read the client's credentials from the request, without verifying them."""
+    return ClientCredentials(
+        read_basic(http_request.headers.get("Authorization", "")),
+        http_request.form.get("client_assertion"),
+        http_request.form.get("client_id") or None,
     )
 
 
-def attempt_of(asked: Request) -> Attempt:
-    """The request as it is counted and told of in the audit."""
-    named = proof_of(asked).client
-    by = Origin(Actor(ActorKind.CLIENT, named), asked.remote_addr, request_id(asked))
-    return Attempt(named, by)
+def build_attempt(http_request: Request) -> OAuthAttempt:
+    """Describe the request for rate limiting and the audit log."""
+    client_id = read_credentials(http_request).claimed_id
+    audit = AuditContext(
+        Actor(ActorKind.CLIENT, client_id), http_request.remote_addr, request_id(http_request)
+    )
+    return OAuthAttempt(client_id, audit)
 
 
-# MERGED blueprints/oauth/clients
-
-
-class Method(StrEnum):
-    """How a client authenticates (RFC 7591, section 2)."""
+class ClientAuthMethod(StrEnum):
+    """A client authentication method (RFC 7591, section 2)."""
 
     BASIC = "client_secret_basic"
     ASSERTION = "private_key_jwt"
     NONE = "none"
 
 
-PROVING: list[str] = [Method.BASIC, Method.ASSERTION]
-ANY: list[str] = [*PROVING, Method.NONE]
+CONFIDENTIAL_AUTH_METHODS: list[str] = [ClientAuthMethod.BASIC, ClientAuthMethod.ASSERTION]
+ALL_AUTH_METHODS: list[str] = [*CONFIDENTIAL_AUTH_METHODS, ClientAuthMethod.NONE]
 
 
-class KnownClient(ClientMixin):
-    """A client with its client_id. `proved` None: it is public, anybody may say so."""
+class OAuthClient(ClientMixin):
+    """A client as authlib sees it. `authenticated` is None for a public client."""
 
-    def __init__(self, name: str, method: Method, proved: Client | None) -> None:
+    def __init__(
+        self, name: str, method: ClientAuthMethod, authenticated: AuthenticatedClient | None
+    ) -> None:
         self.name = name
         self.method = method
-        self.proved = proved
+        self.authenticated = authenticated
 
-    def origin(self, attempt: Attempt) -> Origin:
-        """Who does what the request asks for: proved, or only said so."""
-        if self.proved is None:
-            return attempt.by
-        return replace(attempt.by, actor=Actor(ActorKind(self.proved.kind.value), self.name))
+    def audit_context(self, attempt: OAuthAttempt) -> AuditContext:
+        """Return the audit context, with the client as the actor if it has authenticated."""
+        if self.authenticated is None:
+            return attempt.audit
+        return replace(
+            attempt.audit, actor=Actor(ActorKind(self.authenticated.kind.value), self.name)
+        )
 
     def get_client_id(self) -> str:
         return self.name
 
     @property
-    def proof(self) -> Client:
-        """What it has proved; for endpoints that take no other clients."""
-        if self.proved is None:
-            raise LookupError("a public client where only others are let in")
-        return self.proved
+    def confidential(self) -> AuthenticatedClient:
+        """The authenticated client, for endpoints that do not accept public clients."""
+        if self.authenticated is None:
+            raise LookupError("This endpoint does not accept public clients.")
+        return self.authenticated
 
     def check_endpoint_auth_method(self, method: str, endpoint: str) -> bool:
         return method == self.method
 
     def check_grant_type(self, grant_type: str) -> bool:
-        # which methods a grant takes decides
+        # Each grant restricts clients through the authentication methods that it accepts.
         return True
 
 
-def authenticate(
-    session: Session, proof: Proof, *, methods: Collection[str], audiences: Collection[str]
-) -> KnownClient | None:
-    """The client that the proof holds for; None alike for an unknown client and a wrong proof."""
-    proved = None
-    if proof.basic is not None:
-        method = Method.BASIC
-        sent = proof.basic
-        proved = authenticate_client(session, sent.client_id, sent.client_secret)
-    elif proof.assertion is not None:
-        method = Method.ASSERTION
-        proved = authenticate_by_assertion(session, proof.assertion, audiences=audiences)
+def verify_credentials(
+    session: Session,
+    credentials: ClientCredentials,
+    *,
+    methods: Collection[str],
+    audiences: Collection[str],
+) -> OAuthClient | None:
+    """Verify the credentials. Return None for an unknown client and for wrong credentials alike."""
+    authenticated = None
+    if credentials.basic is not None:
+        method = ClientAuthMethod.BASIC
+        basic = credentials.basic
+        authenticated = authenticate_client(session, basic.client_id, basic.client_secret)
+    elif credentials.assertion is not None:
+        method = ClientAuthMethod.ASSERTION
+        authenticated = authenticate_by_assertion(
+            session, credentials.assertion, audiences=audiences
+        )
     else:
-        method = Method.NONE
+        method = ClientAuthMethod.NONE
     if method not in methods:
         return None
-    if method is Method.NONE:
-        named = proof.named
-        if named is None or not may_be_public(named):
+    if method is ClientAuthMethod.NONE:
+        client_id = credentials.form_client_id
+        if client_id is None or not is_public_client(client_id):
             return None
-        return KnownClient(named, method, None)
-    if proved is None:
+        return OAuthClient(client_id, method, None)
+    if authenticated is None:
         return None
-    prefix = Prefix.AGENT if proved.kind is PrincipalKind.AGENT else Prefix.SERVICE
-    return KnownClient(encode_id(prefix, proved.principal_id), method, proved)
+    prefix = Prefix.AGENT if authenticated.kind is PrincipalKind.AGENT else Prefix.SERVICE
+    return OAuthClient(encode_id(prefix, authenticated.principal_id), method, authenticated)

@@ -1,4 +1,4 @@
-"""POST /oauth/device_authorization (RFC 8628, section 3.1): a device begins to log in."""
+"""POST /oauth/device_authorization, which starts a device login (RFC 8628, section 3.1)."""
 
 from __future__ import annotations
 
@@ -9,60 +9,66 @@ from authlib.oauth2.rfc6749 import InvalidClientError, InvalidScopeError, JsonRe
 from authlib.oauth2.rfc8628 import DeviceAuthorizationEndpoint
 from flask import Blueprint, Response, request
 
-from blueprints.api.auth import public, states
-from blueprints.oauth.clients import ANY, METHODS, KnownClient, attempt_of, refuse_in_json
-from blueprints.oauth.server import AuthlibRequest, answer, current_session, server
-from restante.auth.denials import count_device
-from restante.auth.oauth.device_flow import start
+from blueprints.api.auth import public, requires
+from blueprints.oauth.clients import (
+    ALL_AUTH_METHODS,
+    ALL_HTTP_METHODS,
+    OAuthClient,
+    build_attempt,
+    install_error_handlers,
+)
+from blueprints.oauth.server import AuthlibRequest, current_session, handle_oauth_request, server
+from restante.auth.denials import count_device_login
+from restante.auth.oauth.device_flow import start_device_login
 from restante.permissions.token_scopes import InvalidScope
-from restante_server.extensions import house
+from restante_server.extensions import app_state
 
 PATH = "/oauth/device_authorization"
 NAME = DeviceAuthorizationEndpoint.ENDPOINT_NAME
 blueprint = Blueprint("oauth_device", __name__)
-refuse_in_json(blueprint)
+install_error_handlers(blueprint)
 
 
-class _DeviceAuthorization(DeviceAuthorizationEndpoint[KnownClient, Any]):
-    CLIENT_AUTH_METHODS = ANY
+class _DeviceAuthorization(DeviceAuthorizationEndpoint[OAuthClient, Any]):
+    CLIENT_AUTH_METHODS = ALL_AUTH_METHODS
 
-    def create_endpoint_response(self, asked: AuthlibRequest) -> JsonResponse:
-        client = self.authenticate_client(asked)
-        return JsonResponse(_begin(client.name))
+    def create_endpoint_response(self, oauth_request: AuthlibRequest) -> JsonResponse:
+        client = self.authenticate_client(oauth_request)
+        return JsonResponse(_start_login(client.name))
 
 
-def _begin(client: str) -> dict[str, Any]:
-    session, attempt = current_session(), attempt_of(request)
-    count_device(session, attempt)
+def _start_login(client: str) -> dict[str, Any]:
+    session, attempt = current_session(), build_attempt(request)
+    count_device_login(session, attempt)
     try:
-        begun = start(
+        login = start_device_login(
             session,
             client,
-            asked=request.form.get("scope"),
+            requested_scope=request.form.get("scope"),
             host=request.form.get("host"),
             user_agent=request.headers.get("User-Agent"),
-            address=attempt.by.address,
+            address=attempt.audit.address,
         )
     except InvalidScope as error:
         raise InvalidScopeError(error.detail) from None
-    if begun is None:
+    if login is None:
         raise InvalidClientError("The client could not be authenticated.", status_code=401)
-    page = f"{house().settings.public_url}/device"
+    verification_url = f"{app_state().settings.public_url}/device"
     return {
-        "device_code": begun.device_code,
-        "user_code": begun.user_code,
-        "verification_uri": page,
-        "verification_uri_complete": f"{page}?{urlencode({'user_code': begun.user_code})}",
-        "expires_in": begun.expires_in_seconds,
-        "interval": begun.interval_seconds,
+        "device_code": login.device_code,
+        "user_code": login.user_code,
+        "verification_uri": verification_url,
+        "verification_uri_complete": f"{verification_url}?{urlencode({'user_code': login.user_code})}",
+        "expires_in": login.expires_in_seconds,
+        "interval": login.interval_seconds,
     }
 
 
 server.register_endpoint(_DeviceAuthorization)
 
 
-@blueprint.route(PATH, methods=METHODS)
-@states(public("a device that has no token yet begins here"))
+@blueprint.route(PATH, methods=ALL_HTTP_METHODS)
+@requires(public("a device has no token before it logs in"))
 def device_authorization() -> Response:
-    """Codes for a device, and where an operator says yes to it."""
-    return answer(lambda: server.create_endpoint_response(NAME))
+    """Return the device and user codes, and the URL where an operator approves the login."""
+    return handle_oauth_request(lambda: server.create_endpoint_response(NAME))

@@ -1,4 +1,4 @@
-"""What the server says about itself: RFC 8414 metadata and its key set. Addresses come from settings."""
+"""The authorization server's metadata (RFC 8414) and public keys. URLs come from the settings."""
 
 from __future__ import annotations
 
@@ -7,41 +7,45 @@ from typing import Any
 import orjson
 from flask import Blueprint, Response
 
-from blueprints.api.auth import public, states
+from blueprints.api.auth import public, requires
 from blueprints.oauth import device, revocation
-from blueprints.oauth.clients import ANY, PROVING, refuse_in_json
+from blueprints.oauth.clients import (
+    ALL_AUTH_METHODS,
+    CONFIDENTIAL_AUTH_METHODS,
+    install_error_handlers,
+)
 from blueprints.oauth.server import TOKEN_PATH
 from blueprints.oauth.token import GRANT_TYPES
 from restante.auth.oauth.assertions import ALGORITHMS
-from restante_server.extensions import house
+from restante_server.extensions import app_state
 
 CACHE_SECONDS = 300
 
 blueprint = Blueprint("oauth_discovery", __name__)
-refuse_in_json(blueprint)
+install_error_handlers(blueprint)
 
 
 @blueprint.get("/.well-known/oauth-authorization-server")
-@states(public("clients find the endpoints here"))
+@requires(public("clients find the endpoints here"))
 def metadata() -> Response:
-    """Exactly what works."""
-    issuer = house().settings.public_url
+    """Return the endpoints, grant types and authentication methods that the server supports."""
+    issuer = app_state().settings.public_url
     algorithms = list(ALGORITHMS.values())
-    return _document(
+    return _cacheable_json(
         {
             "issuer": issuer,
             "token_endpoint": issuer + TOKEN_PATH,
             "device_authorization_endpoint": issuer + device.PATH,
-            "revocation_endpoint": issuer + revocation.PATH__REVOCATION,
-            "introspection_endpoint": issuer + revocation.PATH,
+            "revocation_endpoint": issuer + revocation.REVOCATION_PATH,
+            "introspection_endpoint": issuer + revocation.INTROSPECTION_PATH,
             "jwks_uri": f"{issuer}/oauth/jwks.json",
             "grant_types_supported": list(GRANT_TYPES),
             "response_types_supported": [],
-            "token_endpoint_auth_methods_supported": list(ANY),
+            "token_endpoint_auth_methods_supported": list(ALL_AUTH_METHODS),
             "token_endpoint_auth_signing_alg_values_supported": algorithms,
-            "revocation_endpoint_auth_methods_supported": list(ANY),
+            "revocation_endpoint_auth_methods_supported": list(ALL_AUTH_METHODS),
             "revocation_endpoint_auth_signing_alg_values_supported": algorithms,
-            "introspection_endpoint_auth_methods_supported": list(PROVING),
+            "introspection_endpoint_auth_methods_supported": list(CONFIDENTIAL_AUTH_METHODS),
             "introspection_endpoint_auth_signing_alg_values_supported": algorithms,
             "service_documentation": f"{issuer}/api/docs",
         }
@@ -49,14 +53,14 @@ def metadata() -> Response:
 
 
 @blueprint.get("/oauth/jwks.json")
-@states(public("public keys"))
+@requires(public("public keys"))
 def key_set() -> Response:
-    """The public keys whose tokens are taken now (RFC 7517)."""
-    here = house()
-    return _document(here.database.run(here.token_keys.public_key_set))
+    """Return the public keys that currently verify access tokens (RFC 7517)."""
+    state = app_state()
+    return _cacheable_json(state.database.run(state.token_keys.public_key_set))
 
 
-def _document(content: dict[str, Any]) -> Response:
-    answer = Response(orjson.dumps(content), mimetype="application/json")
-    answer.headers["Cache-Control"] = f"public, max-age={CACHE_SECONDS}"
-    return answer
+def _cacheable_json(content: dict[str, Any]) -> Response:
+    response = Response(orjson.dumps(content), mimetype="application/json")
+    response.headers["Cache-Control"] = f"public, max-age={CACHE_SECONDS}"
+    return response

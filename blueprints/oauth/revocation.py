@@ -1,4 +1,4 @@
-"""POST /oauth/introspect (RFC 7662)."""
+"""Token introspection (RFC 7662) and revocation (RFC 7009)."""
 
 from __future__ import annotations
 
@@ -8,43 +8,53 @@ from authlib.oauth2.rfc7009 import RevocationEndpoint
 from authlib.oauth2.rfc7662 import IntrospectionEndpoint
 from flask import Blueprint, Response, request
 
-from blueprints.api.auth import public, states
-from blueprints.oauth.clients import ANY, METHODS, PROVING, KnownClient, attempt_of, refuse_in_json
-from blueprints.oauth.server import AuthlibRequest, answer, current_session, server
-from restante.auth.oauth.revocation import Active, Holder, introspect, revoke
-from restante.bridges.a2a import Receivers
+from blueprints.api.auth import public, requires
+from blueprints.oauth.clients import (
+    ALL_AUTH_METHODS,
+    ALL_HTTP_METHODS,
+    CONFIDENTIAL_AUTH_METHODS,
+    OAuthClient,
+    build_attempt,
+    install_error_handlers,
+)
+from blueprints.oauth.server import AuthlibRequest, current_session, handle_oauth_request, server
+from restante.auth.oauth.revocation import ActiveToken, TokenHolder, introspect, revoke
+from restante.bridges.a2a import PushTokenCodec
 from restante.storage.transaction import after_commit
-from restante_server.extensions import house
+from restante_server.extensions import app_state
 
-# MERGED blueprints/oauth/introspection
-
-PATH = "/oauth/introspect"
-NAME = IntrospectionEndpoint.ENDPOINT_NAME
+INTROSPECTION_PATH = "/oauth/introspect"
+INTROSPECTION_NAME = IntrospectionEndpoint.ENDPOINT_NAME
 blueprint = Blueprint("oauth_revocation", __name__)
-refuse_in_json(blueprint)
+install_error_handlers(blueprint)
+
+REVOCATION_PATH = "/oauth/revoke"
+REVOCATION_NAME = RevocationEndpoint.ENDPOINT_NAME
 
 
-class _Introspection(IntrospectionEndpoint[KnownClient, Any, Any]):
-    # a public client has been told all that there is to say when it got the token
-    CLIENT_AUTH_METHODS = PROVING
+class _Introspection(IntrospectionEndpoint[OAuthClient, Any, Any]):
+    # A public client needs no introspection: the token response had the same information.
+    CLIENT_AUTH_METHODS = CONFIDENTIAL_AUTH_METHODS
 
-    def authenticate_token(self, request: AuthlibRequest, client: KnownClient) -> Active | None:
-        here = house()
+    def authenticate_token(
+        self, request: AuthlibRequest, client: OAuthClient
+    ) -> ActiveToken | None:
+        state = app_state()
         return introspect(
             current_session(),
             request.form["token"],
-            client=client.proof,
+            client=client.confidential,
             name=client.name,
-            keys=here.token_keys,
-            authority=here.authority,
+            keys=state.token_keys,
+            authenticator=state.authenticator,
         )
 
-    def create_introspection_payload(self, token: Active | None) -> dict[str, Any]:
-        """The members of RFC 7662, section 2.2; of what is not active nothing is said."""
+    def create_introspection_payload(self, token: ActiveToken | None) -> dict[str, Any]:
+        """Return the fields of RFC 7662, section 2.2. Nothing is revealed about an inactive token."""
         if token is None:
             return {"active": False}
-        issuer = house().settings.public_url
-        told = {
+        issuer = app_state().settings.public_url
+        fields = {
             "active": True,
             "scope": " ".join(sorted(map(str, token.scopes))),
             "client_id": token.client,
@@ -54,57 +64,54 @@ class _Introspection(IntrospectionEndpoint[KnownClient, Any, Any]):
             "exp": token.expires_at,
         }
         if token.token_id is None:
-            return told
-        return told | {"aud": issuer, "jti": token.token_id, "token_type": "Bearer"}
+            return fields
+        return fields | {"aud": issuer, "jti": token.token_id, "token_type": "Bearer"}
 
 
 server.register_endpoint(_Introspection)
 
 
-@blueprint.route(PATH, methods=METHODS)
-@states(public("a client proves itself and asks about its own tokens"))
+@blueprint.route(INTROSPECTION_PATH, methods=ALL_HTTP_METHODS)
+@requires(public("the client authenticates with its own credentials"))
 def introspection() -> Response:
-    """What a token is good for now, or that it is not active."""
-    return answer(lambda: server.create_endpoint_response(NAME), "token")
+    """Return a token's current scopes and expiry, or report that it is inactive."""
+    return handle_oauth_request(
+        lambda: server.create_endpoint_response(INTROSPECTION_NAME), "token"
+    )
 
 
-# MERGED blueprints/oauth/revocation
-# POST /oauth/revoke (RFC 7009).
+class _Revocation(RevocationEndpoint[OAuthClient, Any, Any]):
+    CLIENT_AUTH_METHODS = ALL_AUTH_METHODS
 
-PATH__REVOCATION = "/oauth/revoke"
-NAME__REVOCATION = RevocationEndpoint.ENDPOINT_NAME
-refuse_in_json(blueprint)
-
-
-class _Revocation(RevocationEndpoint[KnownClient, Any, Any]):
-    CLIENT_AUTH_METHODS = ANY
-
-    def authenticate_token(self, asked: AuthlibRequest, client: KnownClient) -> bytes | None:
-        """The principal whose token was ended. What is none of the client's own is not there."""
-        session, here = current_session(), house()
-        # the hint is not needed: both kinds are told apart by what they are
-        found = revoke(
+    def authenticate_token(
+        self, oauth_request: AuthlibRequest, client: OAuthClient
+    ) -> bytes | None:
+        """Revoke the token and return its principal's id. Another client's token counts as unknown."""
+        session, state = current_session(), app_state()
+        # `token_type_hint` is ignored, because the token itself shows its type.
+        principal_id = revoke(
             session,
-            asked.form["token"],
-            holder=Holder(client.name, client.proved),
-            keys=here.token_keys,
-            lender=Receivers(here.settings.secret_keys).lender,
-            by=client.origin(attempt_of(request)),
+            oauth_request.form["token"],
+            holder=TokenHolder(client.name, client.authenticated),
+            keys=state.token_keys,
+            verify_push_token=PushTokenCodec(state.settings.secret_keys).read_claims,
+            audit=client.audit_context(build_attempt(request)),
         )
-        if found is not None:
-            # this process need not wait until what it knows of him is too old
-            after_commit(session, lambda: here.authority.expire(found))
-        return found
+        if principal_id is not None:
+            # Expire the cached principal, so that the revocation takes effect in this process at
+            # once.
+            after_commit(session, lambda: state.authenticator.invalidate(principal_id))
+        return principal_id
 
-    def revoke_token(self, token: bytes, asked: AuthlibRequest) -> None:
-        """It is ended already."""
+    def revoke_token(self, token: bytes, oauth_request: AuthlibRequest) -> None:
+        """Do nothing, because `authenticate_token` has already revoked the token."""
 
 
 server.register_endpoint(_Revocation)
 
 
-@blueprint.route(PATH__REVOCATION, methods=METHODS)
-@states(public("a client gives back what it has, and names or proves itself in the form"))
+@blueprint.route(REVOCATION_PATH, methods=ALL_HTTP_METHODS)
+@requires(public("the client identifies itself and presents the token to revoke"))
 def revocation() -> Response:
-    """200 whether or not there was such a token."""
-    return answer(lambda: server.create_endpoint_response(NAME__REVOCATION), "token")
+    """Revoke a token. The status is 200 whether or not the token existed."""
+    return handle_oauth_request(lambda: server.create_endpoint_response(REVOCATION_NAME), "token")

@@ -1,7 +1,8 @@
-"""authlib's authorization server, given our clients, our errors and the session of the one unit of work.
+"""Connect authlib's authorization server to Restante's clients, errors and transactions.
 
-What it refuses is an answer, not an exception: the transaction commits, with the failure counted, the
-audit written and the family of a stolen refresh token ended.
+Each request runs in one transaction. OAuth errors are returned as responses instead of raised, so
+the transaction still commits: it counts the failure, writes the audit entry, and revokes the token
+family if a refresh token was stolen.
 """
 
 from __future__ import annotations
@@ -21,31 +22,36 @@ from flask import Response, g, request
 
 from blueprints.oauth.clients import (
     BASIC_CHALLENGE,
-    KnownClient,
-    attempt_of,
-    authenticate,
-    proof_of,
-    refusal,
-    refuse_form,
+    OAuthClient,
+    build_attempt,
+    oauth_error,
+    read_credentials,
+    reject_invalid_form,
+    verify_credentials,
 )
-from restante.auth.denials import note_bad_grant, note_failed_client, record_refusal, refuse_tired
+from restante.auth.denials import (
+    check_oauth_limits,
+    count_invalid_grant,
+    record_failed_client,
+    record_token_denial,
+)
 from restante.storage.transaction import Session
-from restante_server.extensions import house
+from restante_server.extensions import app_state
 
 TOKEN_PATH = "/oauth/token"
 
 
-AuthlibRequest = OAuth2Request[KnownClient, Any]
+AuthlibRequest = OAuth2Request[OAuthClient, Any]
 
 
 class _Request(AuthlibRequest):
-    """What authlib reads of the request: its form and fields, at the address that the settings say.
+    """The current request as authlib sees it, with a URL built from the configured public URL.
 
-    The `Host` that came along is nobody's address, and behind a proxy the scheme is not the caller's.
+    The Host header cannot be trusted, and behind a proxy the scheme is not the one the caller used.
     """
 
     def __init__(self) -> None:
-        uri = house().settings.public_url + request.path
+        uri = app_state().settings.public_url + request.path
         super().__init__(request.method, uri, headers=request.headers)
         self.payload = BasicOAuth2Payload(request.form)
 
@@ -54,75 +60,75 @@ class _Request(AuthlibRequest):
         return request.form
 
 
-class _Server(AuthorizationServer[KnownClient, Any]):
-    def create_oauth2_request(self, asked: object) -> Any:
+class _Server(AuthorizationServer[OAuthClient, Any]):
+    def create_oauth2_request(self, oauth_request: object) -> Any:
         return _Request()
 
     def authenticate_client(
-        self, asked: AuthlibRequest, methods: Sequence[str], endpoint: str = "token"
-    ) -> KnownClient:
-        """One error for an unknown client, a wrong proof and none."""
-        issuer = house().settings.public_url
-        found = authenticate(
+        self, oauth_request: AuthlibRequest, methods: Sequence[str], endpoint: str = "token"
+    ) -> OAuthClient:
+        """Authenticate the client. Unknown clients and wrong or missing credentials get one error."""
+        issuer = app_state().settings.public_url
+        client = verify_credentials(
             current_session(),
-            proof_of(request),
+            read_credentials(request),
             methods=methods,
             audiences=(issuer, issuer + TOKEN_PATH),
         )
-        if found is None:
+        if client is None:
             raise InvalidClientError("The client could not be authenticated.", status_code=401)
-        asked.client = found
-        return found
+        oauth_request.client = client
+        return client
 
-    def get_token_grant(self, asked: AuthlibRequest) -> Any:
-        known = [kind.GRANT_TYPE for kind, _ in self._token_grants]
-        if asked.payload.grant_type not in known:
-            error = UnsupportedGrantTypeError(asked.payload.grant_type)
-            error.description = f"Supported: {', '.join(known)}."
+    def get_token_grant(self, oauth_request: AuthlibRequest) -> Any:
+        supported = [grant.GRANT_TYPE for grant, _ in self._token_grants]
+        if oauth_request.payload.grant_type not in supported:
+            error = UnsupportedGrantTypeError(oauth_request.payload.grant_type)
+            error.description = f"Supported: {', '.join(supported)}."
             raise error
-        return super().get_token_grant(asked)
+        return super().get_token_grant(oauth_request)
 
-    def handle_error_response(self, asked: AuthlibRequest, error: OAuth2Error) -> Response:
-        return _refused(error)
+    def handle_error_response(self, oauth_request: AuthlibRequest, error: OAuth2Error) -> Response:
+        return _handle_oauth_error(error)
 
 
 def current_session() -> Session:
-    """The session of the unit of work that this request runs in."""
+    """Return the session of the current request's transaction."""
     session: Session = g.session
     return session
 
 
-def answer(work: Callable[[], Response], *required: str) -> Response:
-    """What authlib answers to a proper form with these parameters, in one unit of work."""
-    improper = refuse_form(*required)
-    if improper is not None:
-        return improper
-    attempt = attempt_of(request)
+def handle_oauth_request(work: Callable[[], Response], *required: str) -> Response:
+    """Validate the form and its `required` parameters, then run `work` in one transaction."""
+    error_response = reject_invalid_form(*required)
+    if error_response is not None:
+        return error_response
+    attempt = build_attempt(request)
 
     def run(session: Session) -> Response:
-        refuse_tired(session, attempt)
+        check_oauth_limits(session, attempt)
         g.session = session
         return work()
 
-    return house().database.run(run)
+    return app_state().database.run(run)
 
 
-def _refused(error: OAuth2Error) -> Response:
-    """The refusal as an answer, counted and written down."""
-    session, attempt = current_session(), attempt_of(request)
+def _handle_oauth_error(error: OAuth2Error) -> Response:
+    """Convert an OAuth error to a response, counting and auditing it as its type requires."""
+    session, attempt = current_session(), build_attempt(request)
     text = error.description or "The request is refused."
     if error.error == "invalid_client":
-        note_failed_client(session, attempt)
-        return refusal(error.error, text, 401, WWW_Authenticate=BASIC_CHALLENGE)
+        record_failed_client(session, attempt)
+        return oauth_error(error.error, text, 401, WWW_Authenticate=BASIC_CHALLENGE)
     if error.error == "invalid_grant":
-        note_bad_grant(session, attempt)
+        count_invalid_grant(session, attempt)
     elif error.error in ("invalid_scope", "unauthorized_client"):
-        record_refusal(session, attempt.client, error.error, by=attempt.by)
-    return refusal(error.error or "invalid_request", text, error.status_code)
+        record_token_denial(session, attempt.client, error.error, audit=attempt.audit)
+    return oauth_error(error.error or "invalid_request", text, error.status_code)
 
 
-def _keep_nothing(token: dict[str, Any], request: AuthlibRequest) -> None:
-    """Access tokens are not kept: every request checks them against their principal."""
+def _skip_saving_token(token: dict[str, Any], request: AuthlibRequest) -> None:
+    """Do nothing. Access tokens are not stored: each request checks them against their principal."""
 
 
-server = _Server(save_token=_keep_nothing)
+server = _Server(save_token=_skip_saving_token)

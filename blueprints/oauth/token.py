@@ -1,4 +1,8 @@
-"""POST /oauth/token (RFC 6749, section 3.2)."""
+"""POST /oauth/token and its grants (RFC 6749, section 3.2).
+
+The grants are client credentials, refresh token and device code. They subclass authlib's grants,
+and leave the checks and writes to `restante.auth`.
+"""
 
 from __future__ import annotations
 
@@ -17,46 +21,53 @@ from authlib.oauth2.rfc8628 import (
 )
 from flask import Blueprint, Response, request
 
-from blueprints.api.auth import public, states
-from blueprints.oauth.clients import ANY, METHODS, PROVING, KnownClient, attempt_of, refuse_in_json
-from blueprints.oauth.server import TOKEN_PATH, answer, current_session, server
-from restante.accounts.enrollment import Client
-from restante.accounts.grants import grants_of
-from restante.accounts.projects import projects_of
-from restante.auth.oauth.device_flow import LoggedIn, Poll, poll
-from restante.auth.oauth.refresh_tokens import Refreshed, refresh
+from blueprints.api.auth import public, requires
+from blueprints.oauth.clients import (
+    ALL_AUTH_METHODS,
+    ALL_HTTP_METHODS,
+    CONFIDENTIAL_AUTH_METHODS,
+    OAuthClient,
+    build_attempt,
+    install_error_handlers,
+)
+from blueprints.oauth.server import TOKEN_PATH, current_session, handle_oauth_request, server
+from restante.accounts.enrollment import AuthenticatedClient
+from restante.accounts.grants import get_grants
+from restante.accounts.projects import load_projects
+from restante.auth.oauth.device_flow import DevicePollError, DeviceTokenGrant, poll_device_login
+from restante.auth.oauth.refresh_tokens import RefreshResult, rotate_refresh_token
 from restante.permissions.principal import PrincipalKind
 from restante.permissions.scopes import Scope
 from restante.permissions.token_scopes import InvalidScope, scopes_for_token, split_scopes
-from restante_server.extensions import house
+from restante_server.extensions import app_state
 
-# MERGED blueprints/oauth/grants
-# The grants of the token endpoint: authlib's classes, our verbs.
-
-_WORTHLESS = "The grant is unknown, over, used, revoked or of another client."
-_POLLED: dict[Poll, tuple[type[OAuth2Error], str]] = {
-    Poll.PENDING: (AuthorizationPendingError, "The operator has not decided yet."),
-    Poll.SLOW_DOWN: (SlowDownError, "Asked too soon: wait 5 seconds longer between two requests."),
-    Poll.DENIED: (
+_INVALID_GRANT_MESSAGE = "The grant is unknown, over, used, revoked or of another client."
+_POLL_ERRORS: dict[DevicePollError, tuple[type[OAuth2Error], str]] = {
+    DevicePollError.PENDING: (AuthorizationPendingError, "The operator has not decided yet."),
+    DevicePollError.SLOW_DOWN: (
+        SlowDownError,
+        "Asked too soon: wait 5 seconds longer between two requests.",
+    ),
+    DevicePollError.DENIED: (
         AccessDeniedError,
         "The login was refused, or its approval was cancelled. Start a new login.",
     ),
-    Poll.EXPIRED: (ExpiredTokenError, "The code is too old: begin anew."),
-    Poll.INVALID: (InvalidGrantError, _WORTHLESS),
+    DevicePollError.EXPIRED: (ExpiredTokenError, "The code is too old: begin anew."),
+    DevicePollError.INVALID: (InvalidGrantError, _INVALID_GRANT_MESSAGE),
 }
 
 
 @dataclass(frozen=True, slots=True)
-class _Granted:
-    """What a token is made of; the credential whose end ends it is `client.credential_id`."""
+class _TokenGrant:
+    """The data for a new access token. Revoking `client.credential_id` invalidates the token."""
 
-    client: Client
+    client: AuthenticatedClient
     scopes: Iterable[Scope]
     name: str
     refresh_token: str | None = field(default=None, repr=False)
 
-    def check_client(self, client: KnownClient) -> bool:
-        # the verb has looked
+    def check_client(self, client: OAuthClient) -> bool:
+        # The operation that loaded the grant has already checked the client.
         return True
 
     def get_client_id(self) -> str:
@@ -66,127 +77,127 @@ class _Granted:
         return " ".join(sorted(map(str, self.scopes)))
 
 
-class _Issues:
-    """Has the token made from what was granted."""
+class _IssueTokenMixin:
+    """A mixin for grants that issues an access token from `self.granted`."""
 
-    granted: _Granted
+    granted: _TokenGrant
     request: Any
 
     def generate_token(self, *_args: Any, **_kwargs: Any) -> dict[str, Any]:
-        """The answer's members (RFC 6749, section 5.1)."""
+        """Return the fields of the token response (RFC 6749, section 5.1)."""
         granted = self.granted
-        issued = house().token_keys.issue(current_session(), granted.client, granted.scopes)
-        made = {
+        issued = app_state().token_keys.issue(current_session(), granted.client, granted.scopes)
+        fields = {
             "access_token": issued.access_token,
             "token_type": "Bearer",
             "expires_in": issued.expires_in_seconds,
             "scope": " ".join(map(str, issued.scopes)),
         }
         return (
-            made
+            fields
             if granted.refresh_token is None
-            else made | {"refresh_token": granted.refresh_token}
+            else fields | {"refresh_token": granted.refresh_token}
         )
 
-    def login(self, found: LoggedIn | Refreshed) -> _Granted:
-        """A token of a login ends with its family."""
-        client = Client(found.principal_id, found.tenant_id, PrincipalKind.AGENT, found.family_id)
+    def grant_login(self, result: DeviceTokenGrant | RefreshResult) -> _TokenGrant:
+        """Grant a token for a login. Revoking the login's token family invalidates it."""
+        client = AuthenticatedClient(
+            result.principal_id, result.tenant_id, PrincipalKind.AGENT, result.family_id
+        )
         name = self.request.client.name
-        self.granted = _Granted(client, found.scopes, name, found.refresh_token)
+        self.granted = _TokenGrant(client, result.scopes, name, result.refresh_token)
         return self.granted
 
 
-class _ClientCredentials(_Issues, ClientCredentialsGrant[KnownClient, _Granted]):
-    TOKEN_ENDPOINT_AUTH_METHODS = PROVING
+class _ClientCredentialsGrant(_IssueTokenMixin, ClientCredentialsGrant[OAuthClient, _TokenGrant]):
+    TOKEN_ENDPOINT_AUTH_METHODS = CONFIDENTIAL_AUTH_METHODS
 
     def validate_requested_scope(self) -> None:
-        """Choose the token's scopes; more than granted is refused, never narrowed."""
+        """Choose the token's scopes. A request for more than is granted fails, and is not narrowed."""
         session = current_session()
-        client: Client = self.request.client.proof
+        client: AuthenticatedClient = self.request.client.confidential
         try:
             scopes = scopes_for_token(
                 self.request.payload.scope,
                 client.kind,
-                grants=grants_of(session, client.principal_id),
-                slugs=projects_of(session, client.tenant_id),
+                grants=get_grants(session, client.principal_id),
+                slugs=load_projects(session, client.tenant_id),
             )
         except InvalidScope as error:
             raise InvalidScopeError(error.detail) from None
-        self.granted = _Granted(client, scopes, self.request.client.name)
+        self.granted = _TokenGrant(client, scopes, self.request.client.name)
 
     def resolve_scope(self, scope: str | None) -> str:
         """Return the scopes that `validate_requested_scope` chose from the client's grants."""
         return self.granted.get_scope()
 
 
-class _Refresh(_Issues, RefreshTokenGrant[KnownClient, _Granted, Any]):
-    TOKEN_ENDPOINT_AUTH_METHODS = ANY
+class _RefreshGrant(_IssueTokenMixin, RefreshTokenGrant[OAuthClient, _TokenGrant, Any]):
+    TOKEN_ENDPOINT_AUTH_METHODS = ALL_AUTH_METHODS
     INCLUDE_NEW_REFRESH_TOKEN = True
 
-    def authenticate_refresh_token(self, presented: str) -> _Granted:
+    def authenticate_refresh_token(self, refresh_token: str) -> _TokenGrant:
         try:
-            found = refresh(
+            result = rotate_refresh_token(
                 current_session(),
-                presented,
+                refresh_token,
                 client=self.request.client.name,
-                asked=self.request.payload.scope,
-                tokens=house().refresh_tokens,
-                by=self.request.client.origin(attempt_of(request)),
+                requested_scope=self.request.payload.scope,
+                tokens=app_state().refresh_tokens,
+                audit=self.request.client.audit_context(build_attempt(request)),
             )
         except InvalidScope as error:
             raise InvalidScopeError(error.detail) from None
-        if found is None:
-            raise InvalidGrantError(_WORTHLESS)
-        return self.login(found)
+        if result is None:
+            raise InvalidGrantError(_INVALID_GRANT_MESSAGE)
+        return self.grant_login(result)
 
-    def _validate_token_scope(self, token: _Granted) -> None:
-        """The verb has looked, before it spent anything."""
+    def _validate_token_scope(self, token: _TokenGrant) -> None:
+        """Do nothing, because the scope was checked before the refresh token was used up."""
 
-    def authenticate_user(self, token: _Granted) -> _Granted:
+    def authenticate_user(self, token: _TokenGrant) -> _TokenGrant:
         return token
 
-    def revoke_old_credential(self, token: _Granted) -> None:
-        """It is spent already."""
+    def revoke_old_credential(self, token: _TokenGrant) -> None:
+        """Do nothing, because the old refresh token is already used up."""
 
 
-class _DeviceCode(_Issues, DeviceCodeGrant[KnownClient, _Granted, Any]):
-    TOKEN_ENDPOINT_AUTH_METHODS = ANY
+class _DeviceCodeGrant(_IssueTokenMixin, DeviceCodeGrant[OAuthClient, _TokenGrant, Any]):
+    TOKEN_ENDPOINT_AUTH_METHODS = ALL_AUTH_METHODS
 
-    def query_device_credential(self, device_code: str) -> _Granted:
+    def query_device_credential(self, device_code: str) -> _TokenGrant:
         try:
             # The approval fixed the scopes, but a malformed parameter is still an error.
             split_scopes(self.request.payload.scope)
         except InvalidScope as error:
             raise InvalidScopeError(error.detail) from None
-        found = poll(
+        result = poll_device_login(
             current_session(),
             device_code,
             client=self.request.client.name,
-            by=self.request.client.origin(attempt_of(request)),
+            audit=self.request.client.audit_context(build_attempt(request)),
         )
-        if isinstance(found, Poll):
-            kind, text = _POLLED[found]
-            raise kind(text)
-        return self.login(found)
+        if isinstance(result, DevicePollError):
+            error_class, text = _POLL_ERRORS[result]
+            raise error_class(text)
+        return self.grant_login(result)
 
-    def validate_device_credential(self, credential: _Granted) -> _Granted:
+    def validate_device_credential(self, credential: _TokenGrant) -> _TokenGrant:
         return credential
 
 
-GRANTS = (_ClientCredentials, _Refresh, _DeviceCode)
+GRANTS = (_ClientCredentialsGrant, _RefreshGrant, _DeviceCodeGrant)
 GRANT_TYPES: tuple[str, ...] = tuple(grant.GRANT_TYPE for grant in GRANTS)
 
 
-# MERGED blueprints/oauth/token
-
 blueprint = Blueprint("oauth_token", __name__)
-refuse_in_json(blueprint)
+install_error_handlers(blueprint)
 for _grant in GRANTS:
     server.register_grant(_grant)
 
 
-@blueprint.route(TOKEN_PATH, methods=METHODS)
-@states(public("clients prove themselves, or bring what proves them"))
+@blueprint.route(TOKEN_PATH, methods=ALL_HTTP_METHODS)
+@requires(public("the client presents its credentials, a refresh token or a device code"))
 def token() -> Response:
-    """An access token for a client, or why not."""
-    return answer(server.create_token_response, "grant_type")
+    """Issue an access token, or return an OAuth error."""
+    return handle_oauth_request(server.create_token_response, "grant_type")

@@ -1,4 +1,4 @@
-"""The API for publishing events, posting to rooms and assigning work."""
+"""The API for publishing events, posting to rooms and assigning work. Start with `publish`."""
 
 from blueprints.producers import a2a, assignments, publish, rooms
 from blueprints.producers.blueprint import coordination

@@ -1,4 +1,8 @@
-"""A2A's push notifications as events of an inbox: where a token for them is got, and where they are sent."""
+"""Receive A2A (Agent2Agent protocol) push notifications as inbox events.
+
+A publisher creates a push token at `/receivers` and gives it to an A2A server, which then posts
+task updates to `/notifications`.
+"""
 
 from __future__ import annotations
 
@@ -11,19 +15,19 @@ from flask import Blueprint, Response, request
 from pydantic import Field
 
 from blueprints.api import schemas
-from blueprints.api.auth import any_of, bearer, public, states
+from blueprints.api.auth import any_of, authenticate_claims, public, requires
 from blueprints.api.body_limits import BodyLimit
-from blueprints.api.call import Call, Reply, origin_of
-from blueprints.api.endpoint import Endpoint, refuse_key
-from blueprints.api.fields import Answer, Body, IdText, Slug
+from blueprints.api.call import ApiRequest, ApiResponse, build_audit_context
+from blueprints.api.endpoint import Endpoint, reject_idempotency_key
+from blueprints.api.fields import IdText, RequestModel, ResponseModel, Slug
 from blueprints.api.parsing import read_bytes
 from blueprints.api.problems import MalformedJson
-from blueprints.api.raw_json import NoObject, Raw, read_object
-from blueprints.api.schemas import WireInstant
+from blueprints.api.raw_json import InvalidJsonObject, RawJson, read_object
+from blueprints.api.schemas import TimestampText
 from blueprints.producers.schemas import check_size
-from restante.accounts.names import UNTIDY, is_tidy
+from restante.accounts.names import NO_CONTROLS_MESSAGE, has_no_controls
 from restante.auth.signatures.errors import SignatureMissing
-from restante.bridges.a2a import TOKEN_FIELD, Receiver, Receivers, notification
+from restante.bridges.a2a import TOKEN_HEADER, PushToken, PushTokenCodec, parse_notification
 from restante.bridges.push_credentials import MAX_LIVE, create_push_credential
 from restante.errors import (
     RecipientRefused,
@@ -32,46 +36,46 @@ from restante.errors import (
     Unauthenticated,
     ValidationFailed,
 )
-from restante.inbox.envelope import instant
+from restante.inbox.envelope import format_timestamp
 from restante.inbox.provenance import check_type
 from restante.inbox.publishing.publication import Publication
-from restante.inbox.publishing.publish import publish, write
+from restante.inbox.publishing.publish import publish, write_events
 from restante.inbox.publishing.recipients import check_recipients
-from restante.permissions.scopes import TenantScope, Verb
+from restante.permissions.scopes import ScopeAction, TenantScope
 from restante.storage.ids import Prefix, decode_id, encode_id
 from restante.storage.transaction import Session
-from restante_server.extensions import house
+from restante_server.extensions import app_state
 
 blueprint = Blueprint("a2a", __name__, url_prefix="/api/v1/a2a")
-NOTIFICATIONS = "/notifications"
+NOTIFICATIONS_PATH = "/notifications"
 A2A_JSON = "application/a2a+json"
-MOST_DAYS = 30
+MAX_LIFETIME_DAYS = 30
 
 
-class NoReceiver(Unauthenticated):
+class InvalidPushToken(Unauthenticated):
     """No valid X-A2A-Notification-Token came: POST /api/v1/a2a/receivers gives one."""
 
 
-class ReceiverBody(Body):
-    """Whose inbox, in which project, for how long."""
+class ReceiverBody(RequestModel):
+    """The recipient, project and lifetime of a push token."""
 
     recipient: IdText
     project: Annotated[Slug, Field(description="A project that the recipient has.")]
-    expires_in_seconds: Annotated[int, Field(ge=60, le=MOST_DAYS * 86_400)] = 86_400
+    expires_in_seconds: Annotated[int, Field(ge=60, le=MAX_LIFETIME_DAYS * 86_400)] = 86_400
 
 
-class MadeReceiver(Answer):
-    """For the `url` and `token` of an A2A push notification configuration."""
+class MadeReceiver(ResponseModel):
+    """The `url` and `token` to use in an A2A push notification configuration."""
 
     url: str
     token: str
     credential_id: str
-    expires_at: WireInstant
+    expires_at: TimestampText
 
 
 @Endpoint(
     method="POST",
-    access=any_of(Verb.PUBLISH, TenantScope.EVENTS_PUBLISH),
+    access=any_of(ScopeAction.PUBLISH, TenantScope.EVENTS_PUBLISH),
     tag="Publishing",
     summary="Get a token for A2A push notifications",
     description="An A2A server that is given this `url` and `token` sends what becomes of a task there, and "
@@ -85,8 +89,8 @@ class MadeReceiver(Answer):
     "agent cannot create a push token, because push notifications are not signed. Create it as a service.",
     body=ReceiverBody,
     examples={"a day": {"recipient": schemas.AGENT_ID, "project": "main"}},
-    answer=MadeReceiver,
-    answer_examples={
+    response=MadeReceiver,
+    response_examples={
         "made": {
             "url": "https://inbox.example/api/v1/a2a/notifications",
             "token": "rsta_AVr7WXWFMGYqOGAIQsD4XbBIp3nNtbCRY3LzLcBYY9Q",
@@ -97,100 +101,105 @@ class MadeReceiver(Answer):
     status=201,
     problems=(RecipientRefused, TokenTooOld, TooManyKeys),
 ).route(blueprint, "/receivers")
-def make_receiver(session: Session, call: Call) -> Reply:
-    """A token."""
-    refuse_key(call)
-    asked: ReceiverBody = call.body
-    principal = call.principal
+def make_receiver(session: Session, req: ApiRequest) -> ApiResponse:
+    """Create a push token."""
+    reject_idempotency_key(req)
+    body: ReceiverBody = req.body
+    principal = req.principal
     if principal.must_sign:
         raise ValidationFailed.at(
             "",
             "an agent cannot create a push token, because this tenant requires signatures. "
             "Create it as a service.",
         )
-    recipient_id = decode_id(Prefix.AGENT, asked.recipient)
+    recipient_id = decode_id(Prefix.AGENT, body.recipient)
     if recipient_id is None:
-        raise RecipientRefused(recipients=[asked.recipient])
-    principal.require(Verb.PUBLISH, asked.project)
-    check_recipients(session, principal, [_publication(recipient_id, asked.project)])
-    made = create_push_credential(
+        raise RecipientRefused(recipients=[body.recipient])
+    principal.require(ScopeAction.PUBLISH, body.project)
+    check_recipients(session, principal, [_empty_publication(recipient_id, body.project)])
+    receiver = create_push_credential(
         session,
         principal,
-        claims=call.claims,
+        claims=req.claims,
         recipient_id=recipient_id,
-        project=asked.project,
-        lifetime_seconds=asked.expires_in_seconds,
-        by=origin_of(call.request, principal),
+        project=body.project,
+        lifetime_seconds=body.expires_in_seconds,
+        audit=build_audit_context(req.http_request, principal),
     )
-    return Reply(
+    return ApiResponse(
         {
-            "url": f"{house().settings.public_url}{blueprint.url_prefix}{NOTIFICATIONS}",
-            "token": Receivers(house().settings.secret_keys).token(made),
-            "credential_id": encode_id(Prefix.KEY, made.lender.credential_id),
-            "expires_at": instant(
-                datetime.fromtimestamp(made.expires_at, UTC).replace(tzinfo=None)
+            "url": f"{app_state().settings.public_url}{blueprint.url_prefix}{NOTIFICATIONS_PATH}",
+            "token": PushTokenCodec(app_state().settings.secret_keys).encode(receiver),
+            "credential_id": encode_id(Prefix.KEY, receiver.claims.credential_id),
+            "expires_at": format_timestamp(
+                datetime.fromtimestamp(receiver.expires_at, UTC).replace(tzinfo=None)
             ),
         },
         201,
     )
 
 
-@blueprint.post(NOTIFICATIONS)
-@states(public("is let in by a token of its own"))
+@blueprint.post(NOTIFICATIONS_PATH)
+@requires(public("authenticated by its own push token"))
 def notify() -> Response:
-    """Take a notification: 204 once it is an event."""
-    asked = request._get_current_object()  # type: ignore[attr-defined] # noqa: SLF001 - Flask's own way
-    here = house()
-    token = asked.environ.get("HTTP_X_A2A_NOTIFICATION_TOKEN", "")
-    receiver = Receivers(here.settings.secret_keys).read(token, now=here.authority.now())
+    """Publish a push notification as an event, and return 204 once it is committed."""
+    http_request = request._get_current_object()  # type: ignore[attr-defined] # noqa: SLF001 - Unwrap the proxy once, for speed.
+    state = app_state()
+    token = http_request.environ.get("HTTP_X_A2A_NOTIFICATION_TOKEN", "")
+    receiver = PushTokenCodec(state.settings.secret_keys).decode(
+        token, now=state.authenticator.database_time()
+    )
     if receiver is None:
-        raise NoReceiver(TOKEN_FIELD, presented=bool(token))
+        raise InvalidPushToken(TOKEN_HEADER, presented=bool(token))
     try:
-        _, lender = bearer(asked, receiver.lender)
-    except Unauthenticated as ended:
-        raise NoReceiver(ended.reason, presented=True, bearer=ended.bearer) from None
-    if lender.must_sign:
+        _, publisher = authenticate_claims(http_request, receiver.claims)
+    except Unauthenticated as error:
+        raise InvalidPushToken(error.reason, presented=True, bearer=error.bearer) from None
+    if publisher.must_sign:
         raise SignatureMissing
-    lender.require(Verb.PUBLISH, receiver.project)
-    here.rates.take(lender.id)
-    text = read_bytes(asked, BodyLimit.PAYLOAD.size(here.settings), (A2A_JSON,))
-    publication = read_notification(text, receiver, here.settings.payload_limit_bytes)
+    publisher.require(ScopeAction.PUBLISH, receiver.project)
+    state.rate_limiter.acquire(publisher.id)
+    text = read_bytes(http_request, BodyLimit.PAYLOAD.size(state.settings), (A2A_JSON,))
+    publication = read_notification(text, receiver, state.settings.payload_limit_bytes)
 
     def work(session: Session) -> None:
-        publish(session, lender, [publication])
-        write(session)
+        publish(session, publisher, [publication])
+        write_events(session)
 
-    here.database.run(work)
+    state.database.run(work)
     return Response(status=204)
 
 
-def read_notification(text: bytes, receiver: Receiver, most: int) -> Publication:
-    """As a publication. Raises MalformedJson, PayloadTooLarge and ValidationFailed."""
+def read_notification(text: bytes, receiver: PushToken, max_payload_bytes: int) -> Publication:
+    """Convert a push notification to a publication.
+
+    Raises MalformedJson, PayloadTooLarge and ValidationFailed.
+    """
     try:
         orjson.loads(text)
-        # within a member it may be as deep as any payload
-        payload: Raw = read_object(b'{"payload":%b}' % text, frozenset({"payload"}))["payload"]
-    except (NoObject, orjson.JSONDecodeError) as error:
+        # Wrap the body in a field, so that the depth limit for payloads applies to it.
+        payload: RawJson = read_object(b'{"payload":%b}' % text, frozenset({"payload"}))["payload"]
+    except (InvalidJsonObject, orjson.JSONDecodeError) as error:
         raise MalformedJson(f"The body is no JSON: {error}") from None
-    # null is no Raw
-    is_object = type(payload) is Raw and type(payload.value) is dict
-    told = notification(payload.value) if is_object else None
-    if told is None:
+    # A null body is parsed as None, not as RawJson.
+    is_object = type(payload) is RawJson and type(payload.value) is dict
+    update = parse_notification(payload.value) if is_object else None
+    if update is None:
         raise ValidationFailed.at(
             "", "must be a push notification of A2A: a task, a message or an update of one"
         )
-    check_size([[payload]], [["recipient"]], most, many=False)
+    check_size([[payload]], [["recipient"]], max_payload_bytes, is_batch=False)
     check_type(payload.value.get("type"), "/type")
-    if told.task is not None and not is_tidy(told.task):
-        raise ValidationFailed.at("/taskId", UNTIDY)
+    if update.task is not None and not has_no_controls(update.task):
+        raise ValidationFailed.at("/taskId", NO_CONTROLS_MESSAGE)
     return replace(
-        _publication(receiver.recipient_id, receiver.project),
-        type=told.type,
+        _empty_publication(receiver.recipient_id, receiver.project),
+        type=update.type,
         payload=payload.text,
-        correlation_id=told.task,
-        ordering_key=told.task,
+        correlation_id=update.task,
+        ordering_key=update.task,
     )
 
 
-def _publication(recipient_id: bytes, project: str) -> Publication:
+def _empty_publication(recipient_id: bytes, project: str) -> Publication:
     return Publication(recipients=(recipient_id,), project=project, type="a2a", payload=b"{}")

@@ -1,4 +1,4 @@
-"""Assignments: work for whoever is best placed to do it (contract 6.2)."""
+"""Endpoints for assignments, which route a piece of work to the most suitable agent."""
 
 from __future__ import annotations
 
@@ -10,25 +10,25 @@ from pydantic import BeforeValidator, Field, model_validator
 from blueprints.api import schemas
 from blueprints.api.auth import any_of
 from blueprints.api.body_limits import BodyLimit
-from blueprints.api.call import Affects, Call, Reply
-from blueprints.api.endpoint import Endpoint, once
+from blueprints.api.call import Affects, ApiRequest, ApiResponse
+from blueprints.api.endpoint import Endpoint, idempotent
 from blueprints.api.fields import (
-    Answer,
-    Body,
     IdText,
     Payload,
     PositiveSeconds,
+    PrintableText,
     Reason,
+    RequestModel,
+    ResponseModel,
     Slug,
-    Tidy,
-    integral,
-    widened,
+    coerce_to_float,
+    coerce_whole_float,
 )
-from blueprints.api.schemas import StoredResult, WireInstant
+from blueprints.api.schemas import StoredResult, TimestampText
 from blueprints.producers.blueprint import coordination
-from blueprints.producers.rooms import WRITERS, agent_named
+from blueprints.producers.rooms import WRITE_ACCESS, parse_agent_id
 from restante.coordination import assignments
-from restante.coordination.routing import CONSIDERED, Policy, decisions
+from restante.coordination.routing import MAX_CANDIDATES, RoutingPolicy, list_decisions
 from restante.errors import (
     EventFinal,
     IdempotencyInFlight,
@@ -38,21 +38,18 @@ from restante.errors import (
     RecipientRefused,
     ValidationFailed,
 )
-from restante.inbox.envelope import instant
+from restante.inbox.envelope import format_timestamp
 from restante.permissions.principal import Principal
-from restante.permissions.scopes import TenantScope, Verb
+from restante.permissions.scopes import ScopeAction, TenantScope
 from restante.storage.ids import Prefix, decode_id, encode_id
 from restante.storage.transaction import Session
-from restante_server.extensions import house
-
-# MERGED blueprints/coordination/shown_assignments
-# Assignments as they are shown: who has the work, how it came to that, and what came of it.
+from restante_server.extensions import app_state
 
 AssignmentState = Literal["assigned", "completed", "unroutable", "cancelled", "expired"]
 
 
-class CandidateShown(Answer):
-    """An agent as a decision saw it."""
+class CandidateShown(ResponseModel):
+    """An agent's state at the time of a routing decision."""
 
     agent_id: str
     presence: Literal["stream", "poll", "callback", "away"]
@@ -61,17 +58,17 @@ class CandidateShown(Answer):
     why: str | None = Field(description="What speaks against it.")
 
 
-class Decision(Answer):
-    """Who was chosen, of whom, and why."""
+class Decision(ResponseModel):
+    """A routing decision: the candidates, the chosen agent and the reason."""
 
-    at: WireInstant
+    at: TimestampText
     chosen: str | None
     reason: str
     candidates: list[CandidateShown]
 
 
-class Assignment(Answer):
-    """A piece of work, who has it, and what came of it."""
+class Assignment(ResponseModel):
+    """A piece of work, with its current agent, routing history and result."""
 
     assignment_id: str
     project: str
@@ -84,12 +81,12 @@ class Assignment(Answer):
     result: StoredResult
     reason: str | None = Field(description="Why it ended otherwise than by an ack.")
     created_by: str
-    created_at: WireInstant
-    deadline_at: WireInstant | None
-    ended_at: WireInstant | None
+    created_at: TimestampText
+    deadline_at: TimestampText | None
+    ended_at: TimestampText | None
 
 
-ASSIGNMENT: dict[str, Any] = {
+ASSIGNMENT_EXAMPLE: dict[str, Any] = {
     "assignment_id": "asg_0198c5a1f3f37c5184a2b6c8dae1f358",
     "project": "main",
     "state": "assigned",
@@ -129,14 +126,14 @@ ASSIGNMENT: dict[str, Any] = {
 }
 
 
-def shown_assignment(
-    session: Session, who: Principal, assignment_id: bytes | None
+def render_assignment(
+    session: Session, principal: Principal, assignment_id: bytes | None
 ) -> dict[str, Any]:
-    """As JSON has it, for one who may see it. Raises NotFound."""
-    row = assignments.find_assignment(session, who, assignment_id)
-    slugs = {project.id: project.slug for project in who.projects.values()}
+    """Load and serialize an assignment. Raises NotFound if the principal may not see it."""
+    row = assignments.find_assignment(session, principal, assignment_id)
+    slugs = {project.id: project.slug for project in principal.projects.values()}
     # `tenant:events:cancel` finds any assignment, but gives no access to its result.
-    result = row.result if assignments.may_read(who, row) else None
+    result = row.result if assignments.may_read(principal, row) else None
     return {
         "assignment_id": encode_id(Prefix.ASSIGNMENT, row.assignment_id),
         "project": slugs[row.project_id],
@@ -145,41 +142,42 @@ def shown_assignment(
         "event_id": row.event_id and encode_id(Prefix.EVENT, row.event_id),
         "policy": row.policy,
         "capability": row.capability,
-        "routing": decisions(session, row.assignment_id),
+        "routing": list_decisions(session, row.assignment_id),
         "result": None if result is None else Fragment(result),
         "reason": row.reason,
         "created_by": row.created_by,
-        "created_at": instant(row.created_at),
-        "deadline_at": instant(row.deadline_at),
-        "ended_at": instant(row.ended_at),
+        "created_at": format_timestamp(row.created_at),
+        "deadline_at": format_timestamp(row.deadline_at),
+        "ended_at": format_timestamp(row.ended_at),
     }
 
 
-# MERGED blueprints/coordination/assignments
-
 TAG = "Assignments"
-READERS = any_of(Verb.READ, Verb.PUBLISH, TenantScope.EVENTS_READ)
-ENDERS = any_of(Verb.PUBLISH, TenantScope.EVENTS_PUBLISH, TenantScope.EVENTS_CANCEL)
-LONGEST_UNREAD = 14 * 86_400
+READ_ACCESS = any_of(ScopeAction.READ, ScopeAction.PUBLISH, TenantScope.EVENTS_READ)
+CANCEL_ACCESS = any_of(ScopeAction.PUBLISH, TenantScope.EVENTS_PUBLISH, TenantScope.EVENTS_CANCEL)
+MAX_UNREAD_SECONDS = 14 * 86_400
 
 
-class AssignmentBody(Body):
-    """What is to be done, and who may be asked."""
+class AssignmentBody(RequestModel):
+    """The work to assign, and the rules for choosing an agent."""
 
     project: Annotated[Slug, Field(description="Whoever does it may claim in this project.")]
     capability: (
-        Annotated[Tidy, Field(min_length=1, max_length=128, description="Whoever does it has it.")]
+        Annotated[
+            PrintableText,
+            Field(min_length=1, max_length=128, description="Whoever does it has it."),
+        ]
         | None
     ) = None
     candidates: (
         Annotated[
             list[IdText],
-            Field(max_length=CONSIDERED, description="Left out: every agent that fits."),
+            Field(max_length=MAX_CANDIDATES, description="Left out: every agent that fits."),
         ]
         | None
     ) = None
     policy: Literal["least_loaded", "sticky", "in_order"] = "least_loaded"
-    sticky_key: Annotated[Tidy, Field(min_length=1, max_length=200)] | None = Field(
+    sticky_key: Annotated[PrintableText, Field(min_length=1, max_length=200)] | None = Field(
         None, description="With `sticky`: what has one key goes to one agent."
     )
     payload: Payload
@@ -191,22 +189,22 @@ class AssignmentBody(Body):
             float,
             Field(
                 gt=0,
-                le=LONGEST_UNREAD,
+                le=MAX_UNREAD_SECONDS,
                 allow_inf_nan=False,
                 description="Not claimed by then, it goes to the next candidate.",
             ),
-            BeforeValidator(widened),
+            BeforeValidator(coerce_to_float),
         ]
         | None
     ) = None
     max_candidates: Annotated[
         int,
-        Field(ge=1, le=CONSIDERED, description="So many may fail before it is `unroutable`."),
-        BeforeValidator(integral),
+        Field(ge=1, le=MAX_CANDIDATES, description="So many may fail before it is `unroutable`."),
+        BeforeValidator(coerce_whole_float),
     ] = 2
 
     @model_validator(mode="after")
-    def _sticks(self) -> AssignmentBody:
+    def _check_sticky_key(self) -> AssignmentBody:
         if (self.policy == "sticky") != (self.sticky_key is not None):
             raise ValidationFailed.at(
                 "/sticky_key", "goes with the policy sticky, and only with it"
@@ -214,15 +212,15 @@ class AssignmentBody(Body):
         return self
 
 
-class EndBody(Body):
-    """Why."""
+class EndBody(RequestModel):
+    """The reason for cancelling an assignment."""
 
     reason: Reason
 
 
 @Endpoint(
     method="POST",
-    access=WRITERS,
+    access=WRITE_ACCESS,
     tag=TAG,
     summary="Assign work",
     description="A candidate is chosen and gets a `work_assignment` event, together with the assignment. Its "
@@ -239,8 +237,8 @@ class EndBody(Body):
             "unread_timeout_seconds": 300,
         },
     },
-    answer=Assignment,
-    answer_examples={"made": ASSIGNMENT},
+    response=Assignment,
+    response_examples={"made": ASSIGNMENT_EXAMPLE},
     status=201,
     problems=(
         RecipientRefused,
@@ -249,73 +247,78 @@ class EndBody(Body):
         IdempotencyKeyReused,
         IdempotencyInFlight,
     ),
-    creates=True,
+    idempotent=True,
     body_limit=BodyLimit.PAYLOAD,
 ).route(coordination, "/assignments", changes=Affects.ASSIGNMENTS)
-def assign(session: Session, call: Call) -> Reply:
-    """Choose somebody."""
-    asked: AssignmentBody = call.body
-    most = house().settings.payload_limit_bytes
-    if len(asked.payload.text) > most:
+def assign(session: Session, request: ApiRequest) -> ApiResponse:
+    """Create an assignment and route it to an agent."""
+    body: AssignmentBody = request.body
+    limit = app_state().settings.payload_limit_bytes
+    if len(body.payload.text) > limit:
         raise PayloadTooLarge(
-            f"A payload may have {most} bytes.", pointer="/payload", limit_bytes=most
+            f"A payload may have {limit} bytes.", pointer="/payload", limit_bytes=limit
         )
-    named = None if asked.candidates is None else tuple(map(agent_named, asked.candidates))
-    work = assignments.Work(
-        project=asked.project,
-        payload=asked.payload.text,
-        capability=asked.capability,
-        candidates=named,
-        policy=Policy(asked.policy),
-        sticky_key=asked.sticky_key,
-        deadline_seconds=asked.deadline_seconds,
-        unread_timeout_seconds=asked.unread_timeout_seconds,
-        max_candidates=asked.max_candidates,
+    candidates = None if body.candidates is None else tuple(map(parse_agent_id, body.candidates))
+    work = assignments.AssignmentRequest(
+        project=body.project,
+        payload=body.payload.text,
+        capability=body.capability,
+        candidates=candidates,
+        policy=RoutingPolicy(body.policy),
+        sticky_key=body.sticky_key,
+        deadline_seconds=body.deadline_seconds,
+        unread_timeout_seconds=body.unread_timeout_seconds,
+        max_candidates=body.max_candidates,
     )
-    return once(
+    return idempotent(
         session,
-        call,
-        lambda: assignments.assign(session, call.principal, work).hex(),
-        render=lambda made: shown_assignment(session, call.principal, bytes.fromhex(made)),
+        request,
+        lambda: assignments.assign(session, request.principal, work).hex(),
+        render=lambda hex_id: render_assignment(session, request.principal, bytes.fromhex(hex_id)),
     )
 
 
 @Endpoint(
     method="GET",
-    access=READERS,
+    access=READ_ACCESS,
     tag=TAG,
     summary="Read an assignment",
     description="For who made it, for the agent that has it, and with `tenant:events:read`.",
-    answer=Assignment,
-    answer_examples={"one": ASSIGNMENT},
+    response=Assignment,
+    response_examples={"one": ASSIGNMENT_EXAMPLE},
 ).route(coordination, "/assignments/<assignment_id>")
-def read_assignment(session: Session, call: Call) -> Reply:
-    """One."""
-    return Reply(shown_assignment(session, call.principal, _id(call)))
+def read_assignment(session: Session, request: ApiRequest) -> ApiResponse:
+    """Return an assignment."""
+    return ApiResponse(render_assignment(session, request.principal, _path_assignment_id(request)))
 
 
 @Endpoint(
     method="POST",
-    access=ENDERS,
+    access=CANCEL_ACCESS,
     tag=TAG,
     summary="Cancel an assignment",
     description="For who made it, and with `tenant:events:cancel`. Where its event is held, the holder is "
     "asked to stop: 202; any end but its ack cancels it then.",
     body=EndBody,
     examples={"plain": {"reason": "Somebody did it by hand."}},
-    answer=Assignment,
-    answer_examples={
-        "cancelled": {**ASSIGNMENT, "state": "cancelled", "ended_at": schemas.LATER},
-        "requested": ASSIGNMENT,
+    response=Assignment,
+    response_examples={
+        "cancelled": {**ASSIGNMENT_EXAMPLE, "state": "cancelled", "ended_at": schemas.LATER},
+        "requested": ASSIGNMENT_EXAMPLE,
     },
     other_statuses={202: ("Its holder is asked to stop.", "requested")},
     problems=(EventFinal,),
 ).route(coordination, "/assignments/<assignment_id>/cancel", changes=Affects.ASSIGNMENTS)
-def cancel_assignment(session: Session, call: Call) -> Reply:
-    """No more of it."""
-    over = assignments.cancel(session, call.principal, _id(call), call.body.reason)
-    return Reply(shown_assignment(session, call.principal, _id(call)), 200 if over else 202)
+def cancel_assignment(session: Session, request: ApiRequest) -> ApiResponse:
+    """Cancel an assignment, or request its cancellation if its event is claimed."""
+    cancelled = assignments.cancel(
+        session, request.principal, _path_assignment_id(request), request.body.reason
+    )
+    return ApiResponse(
+        render_assignment(session, request.principal, _path_assignment_id(request)),
+        200 if cancelled else 202,
+    )
 
 
-def _id(call: Call) -> bytes | None:
-    return decode_id(Prefix.ASSIGNMENT, call.path["assignment_id"])
+def _path_assignment_id(request: ApiRequest) -> bytes | None:
+    return decode_id(Prefix.ASSIGNMENT, request.path["assignment_id"])

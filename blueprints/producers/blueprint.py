@@ -1,4 +1,4 @@
-"""What is under /api/v1 for many agents at once."""
+"""The blueprint that the room and assignment endpoints share."""
 
 from __future__ import annotations
 

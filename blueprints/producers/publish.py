@@ -1,4 +1,9 @@
-"""Publish, and what became of what one has published (contract 6.1)."""
+"""Endpoints that publish events, read their receipts and cancel them.
+
+Two routes publish, and both use `handle_publish`. `POST /api/v1/events` names the recipients in the
+body. `POST /api/v1/agents/<agent_id>/events` names one in the path, and any publisher in the tenant
+may call it.
+"""
 
 from __future__ import annotations
 
@@ -13,25 +18,37 @@ from blueprints.agents.blueprint import agents
 from blueprints.api import schemas
 from blueprints.api.auth import any_of
 from blueprints.api.body_limits import BodyLimit
-from blueprints.api.call import Affects, Call, Reply
-from blueprints.api.cloud_events import AddressedCloudEvent, PublishedCloudEvent, taking
-from blueprints.api.endpoint import Endpoint, once
-from blueprints.api.fields import Answer, Body, IdText, PageToken, Query, QueryLimit, Reason
-from blueprints.api.middleware import note_published, publishers_traceparent
+from blueprints.api.call import Affects, ApiRequest, ApiResponse
+from blueprints.api.cloud_events import (
+    AddressedCloudEvent,
+    PublishedCloudEvent,
+    cloud_event_parsers,
+)
+from blueprints.api.endpoint import Endpoint, idempotent
+from blueprints.api.fields import (
+    IdText,
+    PageToken,
+    QueryLimit,
+    QueryModel,
+    Reason,
+    RequestModel,
+    ResponseModel,
+)
+from blueprints.api.middleware import get_event_traceparent, record_published
 from blueprints.api.schemas import (
     LastError,
     LastProgress,
     Producer,
     Status,
     StoredResult,
-    WireInstant,
+    TimestampText,
 )
 from blueprints.producers.schemas import (
     AddressedMessage,
     Message,
     PublishBody,
     PublishHereBody,
-    publications_of,
+    build_publications,
 )
 from restante.errors import (
     EventFinal,
@@ -45,33 +62,36 @@ from restante.errors import (
 )
 from restante.inbox.cancel import CANCEL_REQUESTED, cancel
 from restante.inbox.publishing.publication import Publication, Published
-from restante.inbox.publishing.publish import publish, write
-from restante.inbox.publishing.reachability import MOST_RECIPIENTS
-from restante.inbox.publishing.receipts import ReceiptQuery, list_receipts, receipt
-from restante.lifecycle import STATUS_OF
-from restante.permissions.scopes import TenantScope, Verb
+from restante.inbox.publishing.publish import publish, write_events
+from restante.inbox.publishing.reachability import MAX_RECIPIENTS
+from restante.inbox.publishing.receipts import ReceiptQuery, get_receipt, list_receipts
+from restante.lifecycle import STATUS_BY_STATE
+from restante.permissions.scopes import ScopeAction, TenantScope
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, decode_id, encode_id
-from restante.storage.mysql.group_commit import LARGE, Kind, Sharing
+from restante.storage.mysql.group_commit import LARGE_REQUEST_EVENTS, GroupingKey, RequestKind
 from restante.storage.transaction import Session
-from restante_server.extensions import house
+from restante_server.extensions import app_state
 
-# MERGED blueprints/publishing
-# Publish for the two addresses that do: everybody's, and that of the agent who is written to.
-
-PROBLEMS = (RecipientRefused, IdempotencyKeyReused, IdempotencyInFlight, InboxFull, PayloadTooLarge)
-DESCRIPTION = (
-    "All events of a call are written, or none. Recipients are rung once they are committed. With an "
-    "`Idempotency-Key` a repeat is answered with the first run's events. A CloudEvent is one publication: "
+PUBLISH_ERRORS = (
+    RecipientRefused,
+    IdempotencyKeyReused,
+    IdempotencyInFlight,
+    InboxFull,
+    PayloadTooLarge,
+)
+PUBLISH_DESCRIPTION = (
+    "All events of a call are written, or none. Recipients are notified after the commit. With an "
+    "`Idempotency-Key` a retry returns the original events. A CloudEvent is one publication: "
     "it is the payload, and its `source` and `id` are its idempotency key."
 )
-MESSAGE: dict[str, Any] = {
+MESSAGE_EXAMPLE: dict[str, Any] = {
     "project": "main",
     "payload": schemas.PAYLOAD,
     "ordering_key": "acme/site",
     "correlation_id": "release-2031-05",
 }
-MADE: dict[str, Any] = {
+PUBLISHED_EXAMPLE: dict[str, Any] = {
     "event_id": schemas.EVENT_ID,
     "recipient_id": schemas.AGENT_ID,
     "sequence_number": 1045,
@@ -79,21 +99,26 @@ MADE: dict[str, Any] = {
     "reachability": {"mode": "away", "last_seen_at": None, "pending": 1},
 }
 
+blueprint = Blueprint("events", __name__, url_prefix="/api/v1/events")
 
-class Reachable(Answer):
-    """How a recipient can be reached just now: it has a stream open, it polls, or it is away."""
+
+class Reachable(ResponseModel):
+    """How a recipient is connected now: by a stream, by polling, by a callback or not at all."""
 
     mode: Literal["stream", "poll", "callback", "away"]
-    last_seen_at: WireInstant | None
+    last_seen_at: TimestampText | None
     pending: int = Field(
-        description="What waits for it, perhaps with what was taken in the last second; at most "
-        "10,000, then `capped`."
+        description="The recipient's pending events, up to one second out of date. Counting stops "
+        "at 10,000 and sets `capped`."
     )
     capped: bool | None = None
 
 
-class PublishedEvent(Answer):
-    """An event for one recipient; `existing`: this producer had published it before under its key."""
+class PublishedEvent(ResponseModel):
+    """The event for one recipient.
+
+    `existing` is true if this producer had already published it with the same idempotency key.
+    """
 
     event_id: str
     recipient_id: str
@@ -101,94 +126,113 @@ class PublishedEvent(Answer):
     status: Status
     existing: bool | None = None
     reachability: Reachable | None = Field(
-        default=None, description="Told for calls to up to ten recipients."
+        default=None, description="Included if there are at most ten recipients."
     )
 
 
-class PublishAnswer(Answer):
-    """In the order listed: publication by publication, recipient by recipient."""
+class PublishAnswer(ResponseModel):
+    """The published events in request order: by publication, then by recipient."""
 
     events: list[PublishedEvent]
 
 
-def shares(call: Call) -> Sharing | None:
-    """Publications for one inbox may be written with others': inbox rows are locked in order."""
-    body = call.body
+def get_grouping_key(request: ApiRequest) -> GroupingKey | None:
+    """Return the group commit key of a publish request, or None if it needs its own transaction.
+
+    Only small requests to a single inbox are grouped, so that the group can lock inbox rows in
+    order. Publications with their own idempotency key are never grouped.
+    """
+    body = request.body
     messages: Sequence[Message] = [body] if isinstance(body, Message) else body.events
-    events = sum(1 + len(message.payload.more) for message in messages)
-    if events > LARGE:
+    event_count = sum(1 + len(message.payload.siblings) for message in messages)
+    if event_count > LARGE_REQUEST_EVENTS:
         return None
-    here = call.path.get("agent_id")
-    named = {here} if here else {n for message in messages for n in message.named_recipients()}
-    if len(named) > 1 or any(message.idempotency_key for message in messages):
+    path_agent_id = request.path.get("agent_id")
+    recipients = (
+        {path_agent_id}
+        if path_agent_id
+        else {n for message in messages for n in message.named_recipients()}
+    )
+    if len(recipients) > 1 or any(message.idempotency_key for message in messages):
         return None
-    (inbox,) = named
-    return Sharing(kind=Kind.PUBLISH, order=inbox.encode(), events=events)
+    (inbox,) = recipients
+    return GroupingKey(kind=RequestKind.PUBLISH, order=inbox.encode(), events=event_count)
 
 
-def named_projects(call: Call) -> set[str]:
+def get_project_slugs(request: ApiRequest) -> set[str]:
     """Return the slugs of the projects that a publish request names."""
-    body = call.body
+    body = request.body
     return {message.project for message in ([body] if isinstance(body, Message) else body.events)}
 
 
-def publish_call(session: Session, call: Call, *, here: str | None = None) -> Reply:
-    """Publish what the body says; `here`: the agent of the address."""
-    publications = publications_of(
-        call.body, house().settings, here=here, traceparent=publishers_traceparent(call.request)
+def handle_publish(
+    session: Session, request: ApiRequest, *, path_agent_id: str | None = None
+) -> ApiResponse:
+    """Publish the events in the body. `path_agent_id` is the recipient, if the path names one."""
+    publications = build_publications(
+        request.body,
+        app_state().settings,
+        path_agent_id=path_agent_id,
+        traceparent=get_event_traceparent(request.http_request),
     )
 
     def create() -> list[dict[str, Any]]:
         try:
-            published = publish(session, call.principal, publications)
+            published = publish(session, request.principal, publications)
         except ValidationFailed as error:
-            raise error if hasattr(call.body, "events") else _of_the_body(error) from None
-        write(session)
-        made = told_of(published)
-        note_published(call.request, made)
-        return made
+            raise (
+                error if hasattr(request.body, "events") else _strip_batch_pointers(error)
+            ) from None
+        write_events(session)  # Write now, because the response includes the sequence numbers.
+        events = serialize_published(published)
+        record_published(request.http_request, events)
+        return events
 
-    return once(
+    return idempotent(
         session,
-        call,
+        request,
         create,
-        render=lambda made: {"events": _with_reachability(session, made)},
-        latest_at=lambda: latest(session, publications),
+        render=lambda events: {"events": _with_reachability(session, events)},
+        last_available_at=lambda: get_last_available_at(session, publications),
     )
 
 
-def told_of(published: Sequence[Published]) -> list[dict[str, Any]]:
-    """What is told of published events, without how their recipients can be reached."""
+def serialize_published(published: Sequence[Published]) -> list[dict[str, Any]]:
+    """Serialize published events, without their recipients' reachability."""
     names = {r: encode_id(Prefix.AGENT, r) for r in {event.recipient_id for event in published}}
-    made: list[dict[str, Any]] = []
+    events: list[dict[str, Any]] = []
     for event in published:
-        members = {
+        fields = {
             "event_id": encode_id(Prefix.EVENT, event.event_id),
             "recipient_id": names[event.recipient_id],
             "sequence_number": event.sequence_number,
-            "status": STATUS_OF[event.state],
+            "status": STATUS_BY_STATE[event.state],
         }
         if event.existing:
-            members["existing"] = True
-        made.append(members)
-    return made
+            fields["existing"] = True
+        events.append(fields)
+    return events
 
 
-def _with_reachability(session: Session, made: list[dict[str, Any]]) -> list[dict[str, Any]]:
-    """The same, with how each recipient can be reached, where there are few."""
-    heads = {event["recipient_id"]: 0 for event in made}
-    if len(heads) > MOST_RECIPIENTS:
-        return made
-    for event in made:
-        if (event["sequence_number"] or 0) > heads[event["recipient_id"]]:
-            heads[event["recipient_id"]] = event["sequence_number"]
-    raw = {told: decode_id(Prefix.AGENT, told) or b"" for told in heads}
-    known = house().reachability.of(session, {raw[told]: head for told, head in heads.items()})
-    return [{**event, "reachability": known[raw[event["recipient_id"]]]} for event in made]
+def _with_reachability(session: Session, events: list[dict[str, Any]]) -> list[dict[str, Any]]:
+    """Add each recipient's reachability to the events, unless there are too many recipients."""
+    last_sequence = {event["recipient_id"]: 0 for event in events}
+    if len(last_sequence) > MAX_RECIPIENTS:
+        return events
+    for event in events:
+        if (event["sequence_number"] or 0) > last_sequence[event["recipient_id"]]:
+            last_sequence[event["recipient_id"]] = event["sequence_number"]
+    raw_ids = {public_id: decode_id(Prefix.AGENT, public_id) or b"" for public_id in last_sequence}
+    reachability = app_state().reachability.get(
+        session, {raw_ids[public_id]: sequence for public_id, sequence in last_sequence.items()}
+    )
+    return [
+        {**event, "reachability": reachability[raw_ids[event["recipient_id"]]]} for event in events
+    ]
 
 
-def latest(session: Session, publications: Sequence[Publication]) -> datetime | None:
-    """When the last of them is available, where that is later than now."""
+def get_last_available_at(session: Session, publications: Sequence[Publication]) -> datetime | None:
+    """Return when the last publication becomes available, or None if none is scheduled."""
     if all(p.available_at is None and not p.delay_seconds for p in publications):
         return None
     now = database_now(session)
@@ -196,23 +240,18 @@ def latest(session: Session, publications: Sequence[Publication]) -> datetime | 
     return max(now, *times)
 
 
-def _of_the_body(error: ValidationFailed) -> ValidationFailed:
-    """The engine's pointers go into a list; a single publication is the body itself."""
+def _strip_batch_pointers(error: ValidationFailed) -> ValidationFailed:
+    """Remove the engine's `/events/0` prefix from pointers, for a body with a single publication."""
     return ValidationFailed(
         errors=[
-            {**fault, "pointer": fault["pointer"].removeprefix("/events/0")}
-            for fault in error.members["errors"]
+            {**field_error, "pointer": field_error["pointer"].removeprefix("/events/0")}
+            for field_error in error.members["errors"]
         ]
     )
 
 
-# MERGED blueprints/events
-
-blueprint = Blueprint("events", __name__, url_prefix="/api/v1/events")
-
-
-class Receipt(Answer):
-    """How far an event has come, as its producer sees it."""
+class Receipt(ResponseModel):
+    """The progress of an event, as its producer sees it."""
 
     event_id: str
     recipient_id: str
@@ -233,28 +272,28 @@ class Receipt(Answer):
         "expired",
     ]
     attempts: int
-    accepted_at: WireInstant
-    available_at: WireInstant
-    read_at: WireInstant | None = Field(
+    accepted_at: TimestampText
+    available_at: TimestampText
+    read_at: TimestampText | None = Field(
         description="When a page of the inbox first showed the event to its agent, or the agent's "
         "cursor in that project passed it. It can be up to ten seconds late and never changes."
     )
-    claimed_at: WireInstant | None
-    completed_at: WireInstant | None
-    cancelled_at: WireInstant | None
-    expired_at: WireInstant | None
+    claimed_at: TimestampText | None
+    completed_at: TimestampText | None
+    cancelled_at: TimestampText | None
+    expired_at: TimestampText | None
     expiry_reason: Literal["expires_at", "retention"] | None = Field(
         description="Why the event expired: its own deadline, or it was still pending when the "
         "retention period ended."
     )
-    quarantined_at: WireInstant | None
+    quarantined_at: TimestampText | None
     result: StoredResult
     progress: LastProgress
     last_error: LastError | None
 
 
-class ReceiptsQuery(Query):
-    """Which receipts."""
+class ReceiptsQuery(QueryModel):
+    """The filter and page of a list of receipts."""
 
     correlation_id: Annotated[str, Field(min_length=1, max_length=200)] | None = None
     recipient: IdText | None = None
@@ -262,7 +301,7 @@ class ReceiptsQuery(Query):
     page_token: PageToken | None = None
 
     @model_validator(mode="after")
-    def _one_list(self) -> ReceiptsQuery:
+    def _require_one_filter(self) -> ReceiptsQuery:
         if (self.correlation_id is None) == (self.recipient is None):
             raise ValidationFailed.at(
                 "", "give one of correlation_id and recipient: it names the list"
@@ -270,27 +309,27 @@ class ReceiptsQuery(Query):
         return self
 
 
-class Receipts(Answer):
+class Receipts(ResponseModel):
     """A page of receipts."""
 
     events: list[Receipt]
     next_page_token: str | None
 
 
-class CancelBody(Body):
-    """Why."""
+class CancelBody(RequestModel):
+    """The reason for cancelling an event."""
 
     reason: Reason
 
 
-class Cancelled(Answer):
-    """What the cancel came to."""
+class Cancelled(ResponseModel):
+    """The outcome of a cancellation."""
 
     event_id: str
     status: Literal["cancelled", "cancel_requested"]
 
 
-RECEIPT: dict[str, Any] = {
+RECEIPT_EXAMPLE: dict[str, Any] = {
     "event_id": schemas.EVENT_ID,
     "recipient_id": schemas.AGENT_ID,
     "sequence_number": 1045,
@@ -314,136 +353,136 @@ RECEIPT: dict[str, Any] = {
     "progress": {"step": 3},
     "last_error": None,
 }
-READERS = any_of(Verb.READ, Verb.PUBLISH, TenantScope.EVENTS_READ, TenantScope.EVENTS_PUBLISH)
+READ_ACCESS = any_of(
+    ScopeAction.READ, ScopeAction.PUBLISH, TenantScope.EVENTS_READ, TenantScope.EVENTS_PUBLISH
+)
 
 
 @Endpoint(
     method="POST",
-    access=any_of(Verb.PUBLISH, TenantScope.EVENTS_PUBLISH),
+    access=any_of(ScopeAction.PUBLISH, TenantScope.EVENTS_PUBLISH),
     tag="Publishing",
     summary="Publish",
-    description=DESCRIPTION,
+    description=PUBLISH_DESCRIPTION,
     body=PublishBody,
     examples={
-        "one": {"recipients": [schemas.AGENT_ID], **MESSAGE},
+        "one": {"recipients": [schemas.AGENT_ID], **MESSAGE_EXAMPLE},
         "many": {
             "events": [
-                {"recipients": [schemas.AGENT_ID, schemas.WORKER_ID], **MESSAGE},
-                {"recipients": [schemas.AGENT_ID], **MESSAGE, "delay_seconds": 60},
+                {"recipients": [schemas.AGENT_ID, schemas.WORKER_ID], **MESSAGE_EXAMPLE},
+                {"recipients": [schemas.AGENT_ID], **MESSAGE_EXAMPLE, "delay_seconds": 60},
             ]
         },
     },
-    also=taking(AddressedMessage, AddressedCloudEvent, restanterecipients=schemas.AGENT_ID),
-    answer=PublishAnswer,
-    answer_examples={"one": {"events": [MADE]}},
+    body_parsers=cloud_event_parsers(
+        AddressedMessage, AddressedCloudEvent, restanterecipients=schemas.AGENT_ID
+    ),
+    response=PublishAnswer,
+    response_examples={"one": {"events": [PUBLISHED_EXAMPLE]}},
     status=201,
-    problems=PROBLEMS,
-    creates=True,
+    problems=PUBLISH_ERRORS,
+    idempotent=True,
     traced=True,
-    projects=named_projects,
-    shares=shares,
+    projects=get_project_slugs,
+    grouping_key=get_grouping_key,
     body_limit=BodyLimit.BATCH,
 ).route(blueprint, "", changes=Affects.EVENTS)
-def publish_events(session: Session, call: Call) -> Reply:
-    """Publish."""
-    return publish_call(session, call)
+def publish_events(session: Session, request: ApiRequest) -> ApiResponse:
+    """Publish to the recipients that the body names."""
+    return handle_publish(session, request)
 
 
 @Endpoint(
     method="GET",
-    access=READERS,
+    access=READ_ACCESS,
     tag="Publishing",
     summary="List receipts",
-    description="What this principal has published of one correlation or to one recipient, oldest first; "
-    "with `tenant:events:read` what anybody of the tenant has. Events that are archived are in the list of "
-    "their correlation only.",
+    description="Lists the caller's events for one correlation id or recipient, oldest first. With "
+    "`tenant:events:read`, it includes those of all producers. Archived events are listed only by "
+    "correlation id.",
     query=ReceiptsQuery,
-    answer=Receipts,
-    answer_examples={"one": {"events": [RECEIPT], "next_page_token": None}},
+    response=Receipts,
+    response_examples={"one": {"events": [RECEIPT_EXAMPLE], "next_page_token": None}},
     problems=(PageTokenInvalid,),
 ).route(blueprint, "")
-def list_events(session: Session, call: Call) -> Reply:
-    """Receipts."""
-    asked: ReceiptsQuery = call.query
+def list_events(session: Session, request: ApiRequest) -> ApiResponse:
+    """List receipts by correlation id or by recipient."""
+    query: ReceiptsQuery = request.query
     recipient_id = None
-    if asked.recipient is not None:
-        recipient_id = decode_id(Prefix.AGENT, asked.recipient)
-        if recipient_id is None:  # it is nobody's id, so there is nothing for it
-            return Reply({"events": [], "next_page_token": None})
+    if query.recipient is not None:
+        recipient_id = decode_id(Prefix.AGENT, query.recipient)
+        if recipient_id is None:  # A malformed id matches no events.
+            return ApiResponse({"events": [], "next_page_token": None})
     receipts, token = list_receipts(
         session,
-        call.principal,
+        request.principal,
         ReceiptQuery(
-            correlation_id=asked.correlation_id,
+            correlation_id=query.correlation_id,
             recipient_id=recipient_id,
-            limit=asked.limit,
-            page_token=asked.page_token,
+            limit=query.limit,
+            page_token=query.page_token,
         ),
     )
-    return Reply({"events": receipts, "next_page_token": token})
+    return ApiResponse({"events": receipts, "next_page_token": token})
 
 
 @Endpoint(
     method="GET",
-    access=READERS,
+    access=READ_ACCESS,
     tag="Publishing",
     summary="Read a receipt",
-    description="How far an event of one's own has come, and its result.",
-    answer=Receipt,
-    answer_examples={"completed": RECEIPT},
+    description="Returns the status and result of an event that the caller published.",
+    response=Receipt,
+    response_examples={"completed": RECEIPT_EXAMPLE},
 ).route(blueprint, "/<event_id>")
-def read_receipt(session: Session, call: Call) -> Reply:
-    """One receipt."""
-    return Reply(receipt(session, call.principal, call.event_id()))
+def read_receipt(session: Session, request: ApiRequest) -> ApiResponse:
+    """Return the receipt of one event."""
+    return ApiResponse(get_receipt(session, request.principal, request.event_id()))
 
 
 @Endpoint(
     method="POST",
-    access=any_of(Verb.PUBLISH, TenantScope.EVENTS_CANCEL, TenantScope.EVENTS_PUBLISH),
+    access=any_of(ScopeAction.PUBLISH, TenantScope.EVENTS_CANCEL, TenantScope.EVENTS_PUBLISH),
     tag="Publishing",
     summary="Cancel an event",
-    description="One that waits is cancelled: 200. Of one that somebody holds, its holder is asked to "
-    "stop: 202; any end but its ack cancels it.",
+    description="A waiting event is cancelled at once (200). For a claimed event, cancellation is "
+    "requested (202), and the event is cancelled unless its consumer acks it.",
     body=CancelBody,
     examples={"plain": {"reason": "Replaced by a newer build."}},
-    answer=Cancelled,
-    answer_examples={
+    response=Cancelled,
+    response_examples={
         "cancelled": {"event_id": schemas.EVENT_ID, "status": "cancelled"},
         "requested": {"event_id": schemas.EVENT_ID, "status": "cancel_requested"},
     },
     other_statuses={202: ("Its holder is asked to stop.", "requested")},
     problems=(EventFinal,),
 ).route(blueprint, "/<event_id>/cancel", changes=Affects.EVENTS)
-def cancel_event(session: Session, call: Call) -> Reply:
-    """Cancel."""
-    status = cancel(session, call.principal, call.event_id(), call.body.reason)
-    content = {"event_id": call.path["event_id"], "status": status}
-    return Reply(content, 202 if status == CANCEL_REQUESTED else 200)
-
-
-# MERGED blueprints/agents/events
-# Publish to the agent of the address (contract 6.1): what anybody of the tenant may call.
+def cancel_event(session: Session, request: ApiRequest) -> ApiResponse:
+    """Cancel an event, or request its cancellation if it is claimed."""
+    status = cancel(session, request.principal, request.event_id(), request.body.reason)
+    content = {"event_id": request.path["event_id"], "status": status}
+    return ApiResponse(content, 202 if status == CANCEL_REQUESTED else 200)
 
 
 @Endpoint(
     method="POST",
-    access=any_of(Verb.PUBLISH, TenantScope.EVENTS_PUBLISH),
+    access=any_of(ScopeAction.PUBLISH, TenantScope.EVENTS_PUBLISH),
     tag="Publishing",
     summary="Publish to this agent",
-    description=DESCRIPTION,
+    description=PUBLISH_DESCRIPTION,
     body=PublishHereBody,
-    examples={"one": MESSAGE, "many": {"events": [MESSAGE]}},
-    also=taking(Message, PublishedCloudEvent),
-    answer=PublishAnswer,
-    answer_examples={"one": {"events": [MADE]}},
+    examples={"one": MESSAGE_EXAMPLE, "many": {"events": [MESSAGE_EXAMPLE]}},
+    body_parsers=cloud_event_parsers(Message, PublishedCloudEvent),
+    response=PublishAnswer,
+    response_examples={"one": {"events": [PUBLISHED_EXAMPLE]}},
     status=201,
-    problems=PROBLEMS,
-    creates=True,
+    problems=PUBLISH_ERRORS,
+    idempotent=True,
     traced=True,
-    projects=named_projects,
-    shares=shares,
+    projects=get_project_slugs,
+    grouping_key=get_grouping_key,
     body_limit=BodyLimit.BATCH,
 ).route(agents, "/events", changes=Affects.EVENTS)
-def publish_here(session: Session, call: Call) -> Reply:
-    """Publish."""
-    return publish_call(session, call, here=call.path["agent_id"])
+def publish_here(session: Session, request: ApiRequest) -> ApiResponse:
+    """Publish to the agent that the path names."""
+    return handle_publish(session, request, path_agent_id=request.path["agent_id"])

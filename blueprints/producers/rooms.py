@@ -1,4 +1,4 @@
-"""Rooms and who is in them (contract 6.2)."""
+"""Endpoints for rooms, their members and their posts."""
 
 from __future__ import annotations
 
@@ -11,23 +11,23 @@ from pydantic_core import PydanticCustomError
 from blueprints.api import schemas
 from blueprints.api.auth import any_of
 from blueprints.api.body_limits import BodyLimit
-from blueprints.api.call import Affects, Call, Reply
-from blueprints.api.endpoint import Endpoint, once
+from blueprints.api.call import Affects, ApiRequest, ApiResponse
+from blueprints.api.endpoint import Endpoint, idempotent
 from blueprints.api.fields import (
-    Answer,
-    Body,
     IdText,
     ListQuery,
-    Query,
+    PrintableText,
     QueryCursor,
+    QueryModel,
     RawValue,
+    RequestModel,
+    ResponseModel,
     Slug,
-    Tidy,
-    digits,
+    parse_query_int,
 )
-from blueprints.api.parsing import RAW
-from blueprints.api.raw_json import Raw
-from blueprints.api.schemas import WireInstant
+from blueprints.api.parsing import RAW_FIELDS
+from blueprints.api.raw_json import RawJson
+from blueprints.api.schemas import TimestampText
 from blueprints.producers.blueprint import coordination
 from restante.coordination import posts, rooms
 from restante.errors import (
@@ -38,42 +38,40 @@ from restante.errors import (
     PayloadTooLarge,
     RecipientRefused,
 )
-from restante.inbox.envelope import instant
-from restante.permissions.scopes import TenantScope, Verb
+from restante.inbox.envelope import format_timestamp
+from restante.permissions.scopes import ScopeAction, TenantScope
 from restante.storage.ids import Prefix, decode_id, encode_id
 from restante.storage.transaction import Session
-from restante_server.extensions import house
-
-# MERGED blueprints/coordination/rooms
+from restante_server.extensions import app_state
 
 TAG = "Rooms"
-READERS = any_of(Verb.READ, TenantScope.EVENTS_READ)
-WRITERS = any_of(Verb.PUBLISH, TenantScope.EVENTS_PUBLISH)
+READ_ACCESS = any_of(ScopeAction.READ, TenantScope.EVENTS_READ)
+WRITE_ACCESS = any_of(ScopeAction.PUBLISH, TenantScope.EVENTS_PUBLISH)
 
 
-class RoomBody(Body):
-    """A room to be. An agent that makes one is in it, whether it names itself or not."""
+class RoomBody(RequestModel):
+    """A room to create. An agent that creates a room always becomes a member."""
 
     project: Slug
-    name: Annotated[Tidy, Field(min_length=1, max_length=190)]
+    name: Annotated[PrintableText, Field(min_length=1, max_length=190)]
     members: Annotated[
         list[IdText],
         Field(
-            max_length=rooms.MOST_MEMBERS, description="Agents of the tenant that have the project."
+            max_length=rooms.MAX_MEMBERS, description="Agents of the tenant that have the project."
         ),
     ]
 
 
-class Member(Answer):
-    """An agent of the room."""
+class Member(ResponseModel):
+    """A member of a room, and how far it has read."""
 
     agent_id: str
-    joined_at: WireInstant
+    joined_at: TimestampText
     read_number: int = Field(description="The post after which it last asked for more; 0: none.")
 
 
-class Room(Answer):
-    """A room and who is in it, in the order in which they came."""
+class Room(ResponseModel):
+    """A room and its members, in the order in which they joined."""
 
     room_id: str
     project: str
@@ -81,30 +79,30 @@ class Room(Answer):
     members: list[str]
     read: list[Member] = Field(description="How far each has read.")
     created_by: str
-    created_at: WireInstant
+    created_at: TimestampText
     last_number: int = Field(description="Of its latest post; 0: there is none.")
 
 
-class RoomSummary(Answer):
+class RoomSummary(ResponseModel):
     """A room without its members."""
 
     room_id: str
     project: str
     name: str
     created_by: str
-    created_at: WireInstant
+    created_at: TimestampText
     last_number: int
 
 
-class Rooms(Answer):
-    """A page of rooms, the oldest first."""
+class Rooms(ResponseModel):
+    """A page of rooms, oldest first."""
 
     rooms: list[RoomSummary]
     next_page_token: str | None
 
 
 ROOM_ID = "room_0198c5a1f3f17e3692a4b6c8dae1f357"
-SUMMARY: dict[str, Any] = {
+SUMMARY_EXAMPLE: dict[str, Any] = {
     "room_id": ROOM_ID,
     "project": "main",
     "name": "release",
@@ -112,8 +110,8 @@ SUMMARY: dict[str, Any] = {
     "created_at": schemas.CREATED_AT,
     "last_number": 0,
 }
-ROOM: dict[str, Any] = {
-    **SUMMARY,
+ROOM_EXAMPLE: dict[str, Any] = {
+    **SUMMARY_EXAMPLE,
     "members": [schemas.AGENT_ID, schemas.WORKER_ID],
     "read": [
         {"agent_id": member, "joined_at": schemas.CREATED_AT, "read_number": 0}
@@ -124,7 +122,7 @@ ROOM: dict[str, Any] = {
 
 @Endpoint(
     method="POST",
-    access=WRITERS,
+    access=WRITE_ACCESS,
     tag=TAG,
     summary="Create a room",
     description="Posts in it reach every member's inbox, in one order.",
@@ -132,144 +130,146 @@ ROOM: dict[str, Any] = {
     examples={
         "two": {"project": "main", "name": "release", "members": [schemas.WORKER_ID]},
     },
-    answer=Room,
-    answer_examples={"made": ROOM},
+    response=Room,
+    response_examples={"made": ROOM_EXAMPLE},
     status=201,
     problems=(RecipientRefused, IdempotencyKeyReused, IdempotencyInFlight),
-    creates=True,
+    idempotent=True,
 ).route(coordination, "/rooms", changes=Affects.ROOMS)
-def create_room(session: Session, call: Call) -> Reply:
-    """Make one."""
-    asked: RoomBody = call.body
+def create_room(session: Session, request: ApiRequest) -> ApiResponse:
+    """Create a room."""
+    body: RoomBody = request.body
 
     def create() -> str:
-        made = rooms.create_room(
+        room_id = rooms.create_room(
             session,
-            call.principal,
-            project=asked.project,
-            name=asked.name,
-            members=[agent_named(named) for named in asked.members],
+            request.principal,
+            project=body.project,
+            name=body.name,
+            members=[parse_agent_id(member) for member in body.members],
         )
-        return made.hex()
+        return room_id.hex()
 
-    def render(made: str) -> dict[str, Any]:
-        room_id = bytes.fromhex(made)
-        return shown_room(session, rooms.find_room(session, call.principal, room_id, Verb.PUBLISH))
+    def render(hex_id: str) -> dict[str, Any]:
+        room_id = bytes.fromhex(hex_id)
+        return serialize_room(
+            session, rooms.find_room(session, request.principal, room_id, ScopeAction.PUBLISH)
+        )
 
-    return once(session, call, create, render=render)
+    return idempotent(session, request, create, render=render)
 
 
 @Endpoint(
     method="GET",
-    access=READERS,
+    access=READ_ACCESS,
     tag=TAG,
     summary="List rooms",
     description="Those one is in; with `tenant:events:read` all of the tenant.",
     query=ListQuery,
-    answer=Rooms,
-    answer_examples={"one": {"rooms": [SUMMARY], "next_page_token": None}},
+    response=Rooms,
+    response_examples={"one": {"rooms": [SUMMARY_EXAMPLE], "next_page_token": None}},
     problems=(PageTokenInvalid,),
 ).route(coordination, "/rooms")
-def list_rooms(session: Session, call: Call) -> Reply:
-    """A page of them."""
-    found, token = rooms.list_rooms(
-        session, call.principal, limit=call.query.limit, token=call.query.page_token
+def list_rooms(session: Session, request: ApiRequest) -> ApiResponse:
+    """List the rooms that the caller may read."""
+    page, token = rooms.list_rooms(
+        session, request.principal, limit=request.query.limit, token=request.query.page_token
     )
-    return Reply({"rooms": list(map(_summary, found)), "next_page_token": token})
+    return ApiResponse({"rooms": list(map(_serialize_summary, page)), "next_page_token": token})
 
 
 @Endpoint(
     method="GET",
-    access=READERS,
+    access=READ_ACCESS,
     tag=TAG,
     summary="Read a room",
     description="For its members, and with `tenant:events:read`.",
-    answer=Room,
-    answer_examples={"one": ROOM},
+    response=Room,
+    response_examples={"one": ROOM_EXAMPLE},
 ).route(coordination, "/rooms/<room_id>")
-def read_room(session: Session, call: Call) -> Reply:
-    """One."""
-    found = rooms.find_room(session, call.principal, room_of(call), Verb.READ)
-    return Reply(shown_room(session, found))
+def read_room(session: Session, request: ApiRequest) -> ApiResponse:
+    """Return a room with its members."""
+    room = rooms.find_room(session, request.principal, _path_room_id(request), ScopeAction.READ)
+    return ApiResponse(serialize_room(session, room))
 
 
 @Endpoint(
     method="PUT",
-    access=WRITERS,
+    access=WRITE_ACCESS,
     tag=TAG,
     summary="Let an agent into a room",
     description="Any member may. One that is in stays as it is.",
-    answer=Room,
-    answer_examples={"one": ROOM},
+    response=Room,
+    response_examples={"one": ROOM_EXAMPLE},
     problems=(RecipientRefused,),
 ).route(coordination, "/rooms/<room_id>/members/<agent_id>", changes=Affects.ROOMS)
-def add_member(session: Session, call: Call) -> Reply:
-    """In."""
-    # whether there is such a room comes first: who does not see it learns nothing of agents
-    within = rooms.find_room(session, call.principal, room_of(call), Verb.PUBLISH)
-    agent_id = agent_named(call.path["agent_id"])
-    found = rooms.add_member(session, call.principal, within.id, agent_id)
-    return Reply(shown_room(session, found))
+def add_member(session: Session, request: ApiRequest) -> ApiResponse:
+    """Add an agent to a room."""
+    # Find the room first, so that a caller without access to it learns nothing about agents.
+    room = rooms.find_room(session, request.principal, _path_room_id(request), ScopeAction.PUBLISH)
+    agent_id = parse_agent_id(request.path["agent_id"])
+    updated = rooms.add_member(session, request.principal, room.id, agent_id)
+    return ApiResponse(serialize_room(session, updated))
 
 
 @Endpoint(
     method="DELETE",
-    access=WRITERS,
+    access=WRITE_ACCESS,
     tag=TAG,
     summary="Let an agent out of a room",
     description="Any member may, and may leave. Posts from then on do not reach it; what it has stays.",
-    answer=Room,
-    answer_examples={"one": {**ROOM, "members": [], "read": []}},
+    response=Room,
+    response_examples={"one": {**ROOM_EXAMPLE, "members": [], "read": []}},
 ).route(coordination, "/rooms/<room_id>/members/<agent_id>", changes=Affects.ROOMS)
-def remove_member(session: Session, call: Call) -> Reply:
-    """Out."""
-    agent_id = decode_id(Prefix.AGENT, call.path["agent_id"]) or b""
-    found = rooms.remove_member(session, call.principal, room_of(call), agent_id)
-    return Reply(shown_room(session, found))
+def remove_member(session: Session, request: ApiRequest) -> ApiResponse:
+    """Remove an agent from a room."""
+    agent_id = decode_id(Prefix.AGENT, request.path["agent_id"]) or b""
+    room = rooms.remove_member(session, request.principal, _path_room_id(request), agent_id)
+    return ApiResponse(serialize_room(session, room))
 
 
-def room_of(call: Call) -> bytes | None:
-    """The id of the path's room; None: nobody's."""
-    return decode_id(Prefix.ROOM, call.path["room_id"])
+def _path_room_id(request: ApiRequest) -> bytes | None:
+    """Return the room id from the path, or None if it is malformed."""
+    return decode_id(Prefix.ROOM, request.path["room_id"])
 
 
-def agent_named(text: str) -> bytes:
-    """The agent of an id that is to be let in; one that does not decode is refused like an unknown one."""
+def parse_agent_id(text: str) -> bytes:
+    """Decode an agent id. Raises RecipientRefused if it is malformed, as for an unknown agent."""
     raw = decode_id(Prefix.AGENT, text)
     if raw is None:
         raise RecipientRefused(recipients=[text])
     return raw
 
 
-def shown_room(session: Session, room: rooms.Room) -> dict[str, Any]:
-    """As JSON has it."""
+def serialize_room(session: Session, room: rooms.Room) -> dict[str, Any]:
+    """Serialize a room, loading its members."""
     members = [
         {
             "agent_id": encode_id(Prefix.AGENT, member.agent_id),
-            "joined_at": instant(member.joined_at),
+            "joined_at": format_timestamp(member.joined_at),
             "read_number": member.read_number,
         }
-        for member in rooms.members_of(session, room.id)
+        for member in rooms.list_room_members(session, room.id)
     ]
-    return {**_summary(room), "members": [m["agent_id"] for m in members], "read": members}
+    return {
+        **_serialize_summary(room),
+        "members": [m["agent_id"] for m in members],
+        "read": members,
+    }
 
 
-def _summary(room: rooms.Room) -> dict[str, Any]:
+def _serialize_summary(room: rooms.Room) -> dict[str, Any]:
     return {
         "room_id": encode_id(Prefix.ROOM, room.id),
         "project": room.project.slug,
         "name": room.name,
         "created_by": room.created_by,
-        "created_at": instant(room.created_at),
+        "created_at": format_timestamp(room.created_at),
         "last_number": room.last_number,
     }
 
 
-# MERGED blueprints/coordination/posts
-# What is said in a room (contract 6.2).
-
-
-def _says_something(content: Raw) -> Raw:
+def _check_content(content: RawJson) -> RawJson:
     if type(content.value) not in (str, dict) or not content.value:
         raise PydanticCustomError("content", "Input should be a text or an object, and not empty")
     return content
@@ -277,7 +277,7 @@ def _says_something(content: Raw) -> Raw:
 
 Content = Annotated[
     RawValue,
-    AfterValidator(_says_something),
+    AfterValidator(_check_content),
     WithJsonSchema(
         {
             "anyOf": [
@@ -290,33 +290,33 @@ Content = Annotated[
 ]
 
 
-class PostBody(Body):
-    """What is said."""
+class PostBody(RequestModel):
+    """The content of a new post."""
 
-    raw_members: ClassVar[frozenset[str]] = RAW | {"content"}
+    raw_members: ClassVar[frozenset[str]] = RAW_FIELDS | {"content"}
 
     content: Content
 
 
-class Post(Answer):
-    """Something said in a room."""
+class Post(ResponseModel):
+    """A post in a room."""
 
     post_id: str
     number: int = Field(description="Its place in the room: ascending.")
     author: str = Field(description="The agent's or service's id.")
     content: str | dict[str, Any]
-    created_at: WireInstant
+    created_at: TimestampText
 
 
-class Posts(Answer):
-    """Posts in the order of their numbers."""
+class Posts(ResponseModel):
+    """A page of posts, in ascending order of number."""
 
     posts: list[Post]
     has_more: bool
 
 
-class PostsQuery(Query):
-    """After which post. Asking says that all up to it is read."""
+class PostsQuery(QueryModel):
+    """The page of posts to return. Posts up to `after` are marked as read."""
 
     after: Annotated[
         QueryCursor,
@@ -332,11 +332,11 @@ class PostsQuery(Query):
             le=1000,
             description="The maximum number of posts to return. A page also ends at 4 MiB of content.",
         ),
-        BeforeValidator(digits),
+        BeforeValidator(parse_query_int),
     ] = 10
 
 
-POST: dict[str, Any] = {
+POST_EXAMPLE: dict[str, Any] = {
     "post_id": "post_0198c5b27c3d7e408f1a2b3c4d5e6f72",
     "number": 1,
     "author": schemas.AGENT_ID,
@@ -347,64 +347,67 @@ POST: dict[str, Any] = {
 
 @Endpoint(
     method="POST",
-    access=WRITERS,
+    access=WRITE_ACCESS,
     tag=TAG,
     summary="Post in a room",
     description="Every member but the author gets an event of type `meeting_room_post` in the same "
     "transaction, with the payload `{type, room_id, post_id, author, content}`. "
     "A member that has lost the project is passed over.",
     body=PostBody,
-    examples={"text": {"content": POST["content"]}, "object": {"content": {"build": "green"}}},
-    answer=Post,
-    answer_examples={"made": POST},
+    examples={
+        "text": {"content": POST_EXAMPLE["content"]},
+        "object": {"content": {"build": "green"}},
+    },
+    response=Post,
+    response_examples={"made": POST_EXAMPLE},
     status=201,
     problems=(IdempotencyKeyReused, IdempotencyInFlight, InboxFull, PayloadTooLarge),
-    creates=True,
+    idempotent=True,
     body_limit=BodyLimit.PAYLOAD,
 ).route(coordination, "/rooms/<room_id>/posts", changes=Affects.ROOMS)
-def add_post(session: Session, call: Call) -> Reply:
-    """Say it."""
-    room_id, most = room_of(call), house().settings.payload_limit_bytes
+def add_post(session: Session, request: ApiRequest) -> ApiResponse:
+    """Post to a room."""
+    room_id, max_bytes = _path_room_id(request), app_state().settings.payload_limit_bytes
 
     def create() -> int:
-        content = call.body.content.text
-        return posts.add_post(session, call.principal, room_id, content, most_bytes=most)
+        content = request.body.content.text
+        return posts.add_post(session, request.principal, room_id, content, max_bytes=max_bytes)
 
     def render(number: int) -> dict[str, Any]:
-        return _shown(posts.read_post(session, room_id or b"", number))
+        return _serialize_post(posts.read_post(session, room_id or b"", number))
 
-    return once(session, call, create, render=render)
+    return idempotent(session, request, create, render=render)
 
 
 @Endpoint(
     method="GET",
-    access=READERS,
+    access=READ_ACCESS,
     tag=TAG,
     summary="Read posts",
     description="Those with a greater number, ascending. They are kept for as long as events; numbers are "
     "never given again, so that a first one beyond the next says that older ones are gone. What a member "
     "gives as `after` it has read: others see it as its `read_number`.",
     query=PostsQuery,
-    answer=Posts,
-    answer_examples={"one": {"posts": [POST], "has_more": False}},
+    response=Posts,
+    response_examples={"one": {"posts": [POST_EXAMPLE], "has_more": False}},
 ).route(coordination, "/rooms/<room_id>/posts")
-def list_posts(session: Session, call: Call) -> Reply:
-    """A page of them."""
-    found, has_more = posts.list_posts(
+def list_posts(session: Session, request: ApiRequest) -> ApiResponse:
+    """List a room's posts after a given number."""
+    page, has_more = posts.list_posts(
         session,
-        call.principal,
-        room_of(call),
-        after=call.query.after,
-        limit=call.query.limit,
+        request.principal,
+        _path_room_id(request),
+        after=request.query.after,
+        limit=request.query.limit,
     )
-    return Reply({"posts": list(map(_shown, found)), "has_more": has_more})
+    return ApiResponse({"posts": list(map(_serialize_post, page)), "has_more": has_more})
 
 
-def _shown(post: posts.Post) -> dict[str, Any]:
+def _serialize_post(post: posts.Post) -> dict[str, Any]:
     return {
         "post_id": encode_id(Prefix.POST, post.id),
         "number": post.number,
         "author": post.author,
         "content": Fragment(post.content),
-        "created_at": instant(post.created_at),
+        "created_at": format_timestamp(post.created_at),
     }

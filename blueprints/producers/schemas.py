@@ -1,4 +1,4 @@
-"""What a producer sends (contract 6.1), and how it becomes the engine's publications."""
+"""The bodies of publish requests, their size limits, and their conversion to `Publication`."""
 
 from __future__ import annotations
 
@@ -20,74 +20,88 @@ from pydantic_core import PydanticCustomError
 
 from blueprints.api.fields import (
     Backoff,
-    Body,
     IdText,
-    Instant,
     Key,
     Payload,
     PositiveSeconds,
+    PrintableText,
+    RequestModel,
     Seconds,
     Slug,
-    Tidy,
-    integral,
+    Timestamp,
+    coerce_whole_float,
 )
-from blueprints.api.raw_json import Raw
-from restante.accounts.names import UNTIDY, is_tidy
+from blueprints.api.raw_json import RawJson
+from restante.accounts.names import NO_CONTROLS_MESSAGE, has_no_controls
 from restante.errors import PayloadTooLarge, RecipientRefused, ValidationFailed
 from restante.inbox.publishing.publication import Publication
 from restante.storage.ids import Prefix, decode_id
 from restante_server.config import Settings
 
-# MERGED blueprints/publication_sizes
-# How much one publish may bring (contract section 3, limits).
+# Limits on one publish request. A payload counts once for each of its recipients.
 
-MOST_EVENTS = 1000
-MOST_BYTES = 32 * 1024 * 1024
+MAX_EVENTS = 1000
+MAX_TOTAL_BYTES = 32 * 1024 * 1024
+
+_NO_REPORT: frozenset[str] = frozenset()
+ShortText = Annotated[PrintableText, Field(min_length=1, max_length=200)]
 
 
 def check_size(
-    payloads: Sequence[Sequence[Raw]], named: Sequence[Sequence[str]], most: int, *, many: bool
+    payloads: Sequence[Sequence[RawJson]],
+    recipient_lists: Sequence[Sequence[str]],
+    max_payload_bytes: int,
+    *,
+    is_batch: bool,
 ) -> None:
-    """Raises PayloadTooLarge and ValidationFailed. `payloads`: those that go to each of `named`."""
+    """Check the size of each payload, and the total events and bytes of a request.
+
+    Args:
+        payloads: The payloads of each message.
+        recipient_lists: The recipients of each message, in the same order.
+        max_payload_bytes: The limit for one payload.
+        is_batch: Whether the body has an `events` list. This determines the error's pointer.
+
+    Raises:
+        PayloadTooLarge: One payload, or the total, has too many bytes.
+        ValidationFailed: The request would create too many events.
+    """
     for index, payload in enumerate(chain.from_iterable(payloads)):
-        if len(payload.text) > most:
+        if len(payload.text) > max_payload_bytes:
             raise PayloadTooLarge(
-                f"A payload may have {most} bytes.",
-                pointer=f"/events/{index}/payload" if many else "/payload",
-                limit_bytes=most,
+                f"A payload may have {max_payload_bytes} bytes.",
+                pointer=f"/events/{index}/payload" if is_batch else "/payload",
+                limit_bytes=max_payload_bytes,
             )
-    count = sum(len(names) * len(alike) for names, alike in zip(named, payloads, strict=True))
-    if count > MOST_EVENTS:
+    count = sum(
+        len(names) * len(group) for names, group in zip(recipient_lists, payloads, strict=True)
+    )
+    if count > MAX_EVENTS:
         raise ValidationFailed.at(
             "",
-            f"makes {count} events, and a call may make {MOST_EVENTS}: spread them over several calls",
+            f"makes {count} events, and a call may make {MAX_EVENTS}: spread them over several calls",
         )
     if (
         sum(
-            len(names) * sum(len(raw.text) for raw in alike)
-            for names, alike in zip(named, payloads, strict=True)
+            len(names) * sum(len(raw.text) for raw in group)
+            for names, group in zip(recipient_lists, payloads, strict=True)
         )
-        > MOST_BYTES
+        > MAX_TOTAL_BYTES
     ):
         raise PayloadTooLarge(
-            f"Payloads times recipients of a call may have {MOST_BYTES} bytes.",
-            limit_bytes=MOST_BYTES,
+            f"Payloads times recipients of a call may have {MAX_TOTAL_BYTES} bytes.",
+            limit_bytes=MAX_TOTAL_BYTES,
         )
 
 
-# MERGED blueprints/publications
-
-_NO_REPORT: frozenset[str] = frozenset()
-Text = Annotated[Tidy, Field(min_length=1, max_length=200)]
-
-
-class Message(Body):
-    """An event to be, without whom it is for."""
+class Message(RequestModel):
+    """An event to publish, without its recipients."""
 
     project: Annotated[Slug, Field(description="A project that every recipient has.")]
     type: (
         Annotated[
-            Tidy, Field(min_length=1, max_length=128, description="Left out: the payload's `type`.")
+            PrintableText,
+            Field(min_length=1, max_length=128, description="Left out: the payload's `type`."),
         ]
         | None
     ) = None
@@ -95,22 +109,22 @@ class Message(Body):
     priority: Annotated[
         int,
         Field(ge=-100, le=100, description="The highest is claimed first."),
-        BeforeValidator(integral),
+        BeforeValidator(coerce_whole_float),
     ] = 0
-    correlation_id: Text | None = Field(
+    correlation_id: ShortText | None = Field(
         None, description="What it belongs to; receipts can be listed by it."
     )
-    causation_id: Text | None = Field(None, description="What it follows from.")
+    causation_id: ShortText | None = Field(None, description="What it follows from.")
     reply_to: IdText | None = Field(
         None,
         description="An agent of the tenant that answers should go to; nothing is sent by itself.",
     )
-    ordering_key: Text | None = Field(
+    ordering_key: ShortText | None = Field(
         None,
         description="Events with the same key in one inbox and one project are processed one at a "
         "time, in order. A scheduled event joins its key when it becomes due.",
     )
-    available_at: Instant | None = Field(
+    available_at: Timestamp | None = Field(
         None,
         description="Not before this instant (RFC 3339, any offset); or give delay_seconds. At most "
         "RESTANTE_MAX_DELAY_DAYS (366) days ahead.",
@@ -118,13 +132,15 @@ class Message(Body):
     delay_seconds: Seconds | None = Field(
         None, description="Not before so long from now. At most RESTANTE_MAX_DELAY_DAYS (366) days."
     )
-    expires_at: Instant | None = Field(
+    expires_at: Timestamp | None = Field(
         None,
         description="Expires if nobody has begun it by then (RFC 3339, any offset); or give "
         "expires_in_seconds.",
     )
     expires_in_seconds: PositiveSeconds | None = Field(None, description="From available_at on.")
-    max_attempts: Annotated[int, Field(ge=1, le=100), BeforeValidator(integral)] | None = Field(
+    max_attempts: (
+        Annotated[int, Field(ge=1, le=100), BeforeValidator(coerce_whole_float)] | None
+    ) = Field(
         None, description="After so many failed ones it is quarantined; left out: the server's, 5."
     )
     backoff: Backoff | None = Field(
@@ -143,7 +159,7 @@ class Message(Body):
         description="Of this publication alone: a recipient gets it once, and a repeat is answered "
         "with what has become of it.",
     )
-    supersedes_key: Text | None = Field(
+    supersedes_key: ShortText | None = Field(
         None,
         description="Cancels, with reason superseded, the recipient's older events of the project that "
         "the same producer has published with the same key and that nobody holds: pending, delayed or "
@@ -158,7 +174,7 @@ class Message(Body):
     )
 
     @model_validator(mode="after")
-    def _one_way_to_say_it(self) -> Message:
+    def _check_exclusive_fields(self) -> Message:
         if self.available_at is not None and self.delay_seconds is not None:
             raise PydanticCustomError("twice", "give available_at or delay_seconds, not both")
         if self.expires_at is not None and self.expires_in_seconds is not None:
@@ -166,154 +182,166 @@ class Message(Body):
         return self
 
     def named_recipients(self) -> Sequence[str]:
-        """None here: the address names it."""
+        """Return no recipients, because the path names the recipient."""
         return ()
 
 
 class AddressedMessage(Message):
-    """An event to be, for each of its recipients."""
+    """An event to publish to each of its recipients."""
 
-    recipients: Annotated[list[IdText], Field(min_length=1, max_length=MOST_EVENTS)]
+    recipients: Annotated[list[IdText], Field(min_length=1, max_length=MAX_EVENTS)]
 
     def named_recipients(self) -> Sequence[str]:
-        """As sent."""
+        """Return the recipients' ids as they were sent."""
         return self.recipients
 
 
-def each_kind_once(items: Any, check: ValidatorFunctionWrapHandler) -> Any:
-    """Of messages that are written alike but for their payloads the first is checked.
+def validate_distinct_envelopes(items: Any, validate: ValidatorFunctionWrapHandler) -> Any:
+    """Validate only the first of consecutive messages that differ only in their payloads.
 
-    It stands for all: its payload has `more`. Where it has a fault, so have they, each its own.
+    The first message then represents the others, through its payload's `siblings`. If validation
+    fails, every message is validated, so that each gets its own field errors.
     """
-    if type(items) is not list or len(items) > MOST_EVENTS:
-        return check(items)
-    firsts, at = [], 0
-    while at < len(items):
-        firsts.append(items[at])
-        at += 1 + _alike(items[at])
+    if type(items) is not list or len(items) > MAX_EVENTS:
+        return validate(items)
+    representatives, index = [], 0
+    while index < len(items):
+        representatives.append(items[index])
+        index += 1 + _count_siblings(items[index])
     try:
-        return check(firsts)
+        return validate(representatives)
     except ValidationError:
-        if len(firsts) == len(items):
+        if len(representatives) == len(items):
             raise
-        return check(items)
+        return validate(items)
 
 
-def _alike(item: Any) -> int:
+def _count_siblings(item: Any) -> int:
     payload = item.get("payload") if type(item) is dict else None
-    return len(payload.more) if type(payload) is Raw else 0
+    return len(payload.siblings) if type(payload) is RawJson else 0
 
 
-class Messages(Body):
-    """Many for the agent of the address."""
+class Messages(RequestModel):
+    """A batch of events for the agent that the path names."""
 
     events: Annotated[
         list[Message],
-        Field(min_length=1, max_length=MOST_EVENTS),
-        WrapValidator(each_kind_once),
+        Field(min_length=1, max_length=MAX_EVENTS),
+        WrapValidator(validate_distinct_envelopes),
     ]
 
 
-class AddressedMessages(Body):
-    """Many, each with its recipients."""
+class AddressedMessages(RequestModel):
+    """A batch of events, each with its own recipients."""
 
     events: Annotated[
         list[AddressedMessage],
-        Field(min_length=1, max_length=MOST_EVENTS),
-        WrapValidator(each_kind_once),
+        Field(min_length=1, max_length=MAX_EVENTS),
+        WrapValidator(validate_distinct_envelopes),
     ]
 
 
 class PublishBody(RootModel[AddressedMessage | AddressedMessages]):
-    """One publication, or `events` with many."""
+    """One publication, or a batch of them in `events`."""
 
     @staticmethod
-    def variant(value: dict[str, Any]) -> type[Body]:
-        """Which of the two a body is."""
+    def variant(value: dict[str, Any]) -> type[RequestModel]:
+        """Return the model that validates this body."""
         return AddressedMessages if "events" in value else AddressedMessage
 
 
 class PublishHereBody(RootModel[Message | Messages]):
-    """One publication for the agent of the address, or `events` with many."""
+    """One publication for the agent that the path names, or a batch of them in `events`."""
 
     @staticmethod
-    def variant(value: dict[str, Any]) -> type[Body]:
-        """Which of the two a body is."""
+    def variant(value: dict[str, Any]) -> type[RequestModel]:
+        """Return the model that validates this body."""
         return Messages if "events" in value else Message
 
 
-def publications_of(
+def build_publications(
     body: Message | Messages | AddressedMessages,
     settings: Settings,
     *,
-    here: str | None,
+    path_agent_id: str | None,
     traceparent: str | None,
 ) -> list[Publication]:
-    """For the engine. `here`: the agent of the address, where it names the recipient.
+    """Convert a request body to the engine's publications.
 
-    Raises PayloadTooLarge, ValidationFailed, RecipientRefused.
+    `path_agent_id` is the recipient, if the path names one. Raises PayloadTooLarge,
+    ValidationFailed and RecipientRefused.
     """
-    many = not isinstance(body, Message)
+    is_batch = not isinstance(body, Message)
     messages: Sequence[Message] = [body] if isinstance(body, Message) else body.events
-    named = [[here] if here is not None else message.named_recipients() for message in messages]
-    payloads = [(message.payload, *message.payload.more) for message in messages]
-    firsts = list(accumulate(map(len, payloads[:-1]), initial=0))
-    pointers = [f"/events/{first}" if many else "" for first in firsts]
-    check_size(payloads, named, settings.payload_limit_bytes, many=many)
-    known = _decoded(messages, named, pointers)
-    made: list[Publication] = []
-    for message, names, alike, first in zip(messages, named, payloads, firsts, strict=True):
-        recipients = tuple([known[text] for text in names])
-        publication = _publication(message, recipients, known, traceparent=traceparent)
+    recipient_lists = [
+        [path_agent_id] if path_agent_id is not None else message.named_recipients()
+        for message in messages
+    ]
+    payloads = [(message.payload, *message.payload.siblings) for message in messages]
+    start_indexes = list(accumulate(map(len, payloads[:-1]), initial=0))
+    pointers = [f"/events/{start}" if is_batch else "" for start in start_indexes]
+    check_size(payloads, recipient_lists, settings.payload_limit_bytes, is_batch=is_batch)
+    agent_ids = _decode_agent_ids(messages, recipient_lists, pointers)
+    publications: list[Publication] = []
+    for message, names, group, start in zip(
+        messages, recipient_lists, payloads, start_indexes, strict=True
+    ):
+        recipients = tuple([agent_ids[text] for text in names])
+        publication = _build_publication(message, recipients, agent_ids, traceparent=traceparent)
         if message.type is not None and message.idempotency_key is None:
-            publication.more = tuple([raw.text for raw in alike[1:]])
-            made.append(publication)
+            publication.extra_payloads = tuple([raw.text for raw in group[1:]])
+            publications.append(publication)
             continue
-        # each has a type of its own, or is refused for its key
-        for index, raw in enumerate(alike, first):
-            at = f"/events/{index}" if many else ""
-            made.append(replace(publication, payload=raw.text, type=_type(message, raw, at)))
-    return made
+        # These need one publication per payload: each has its own type, or must be rejected for
+        # repeating the idempotency key.
+        for index, raw in enumerate(group, start):
+            pointer = f"/events/{index}" if is_batch else ""
+            publications.append(
+                replace(publication, payload=raw.text, type=_resolve_type(message, raw, pointer))
+            )
+    return publications
 
 
-def _decoded(
-    messages: Sequence[Message], named: Sequence[Sequence[str]], pointers: Sequence[str]
+def _decode_agent_ids(
+    messages: Sequence[Message], recipient_lists: Sequence[Sequence[str]], pointers: Sequence[str]
 ) -> dict[str, bytes]:
-    """Every agent named, by the text that names it. What does not decode is nobody."""
-    known: dict[str, bytes] = {}
-    nobody: list[str] = []
-    for message, names, at in zip(messages, named, pointers, strict=True):
+    """Map each recipient and `reply_to` id to its bytes. Raises RecipientRefused if malformed."""
+    agent_ids: dict[str, bytes] = {}
+    malformed: list[str] = []
+    for message, names, pointer in zip(messages, recipient_lists, pointers, strict=True):
         if len(set(names)) < len(names):
-            raise ValidationFailed.at(f"{at}/recipients", "names a recipient twice: name each once")
+            raise ValidationFailed.at(
+                f"{pointer}/recipients", "names a recipient twice: name each once"
+            )
         for text in (*names, message.reply_to):
-            if text is None or text in known:
+            if text is None or text in agent_ids:
                 continue
             raw = decode_id(Prefix.AGENT, text)
             if raw is None:
-                nobody.append(text)
+                malformed.append(text)
             else:
-                known[text] = raw
-    if nobody:
-        raise RecipientRefused(recipients=sorted(set(nobody)))
-    return known
+                agent_ids[text] = raw
+    if malformed:
+        raise RecipientRefused(recipients=sorted(set(malformed)))
+    return agent_ids
 
 
-def _type(message: Message, payload: Raw, at: str) -> str:
-    kind = message.type or payload.value.get("type")
-    if type(kind) is not str or not 1 <= len(kind) <= 128:
+def _resolve_type(message: Message, payload: RawJson, pointer: str) -> str:
+    event_type = message.type or payload.value.get("type")
+    if type(event_type) is not str or not 1 <= len(event_type) <= 128:
         raise ValidationFailed.at(
-            f"{at}/type",
+            f"{pointer}/type",
             "is required where the payload has no `type` that is a string of 1 to 128 characters",
         )
-    if not is_tidy(kind):
-        raise ValidationFailed.at(f"{at}/payload/type", UNTIDY)
-    return kind
+    if not has_no_controls(event_type):
+        raise ValidationFailed.at(f"{pointer}/payload/type", NO_CONTROLS_MESSAGE)
+    return event_type
 
 
-def _publication(
+def _build_publication(
     message: Message,
     recipients: tuple[bytes, ...],
-    known: dict[str, bytes],
+    agent_ids: dict[str, bytes],
     *,
     traceparent: str | None,
 ) -> Publication:
@@ -327,7 +355,7 @@ def _publication(
         priority=message.priority,
         correlation_id=message.correlation_id,
         causation_id=message.causation_id,
-        reply_to=None if message.reply_to is None else known[message.reply_to],
+        reply_to=None if message.reply_to is None else agent_ids[message.reply_to],
         ordering_key=message.ordering_key,
         available_at=message.available_at,
         delay_seconds=message.delay_seconds,

@@ -1,4 +1,4 @@
-"""Is it alive, and may traffic come: what load balancers ask."""
+"""Liveness and readiness checks for load balancers, and metrics for Prometheus."""
 
 from __future__ import annotations
 
@@ -7,40 +7,40 @@ from typing import Any
 from flask import Blueprint, Response
 from orjson import dumps
 
-from blueprints.api.auth import public, states
+from blueprints.api.auth import public, requires
 from restante.errors import RestanteError
 from restante.inbox.timers import oldest_due
 from restante.storage.clock import database_now
 from restante.storage.transaction import Session
-from restante_server.extensions import house
-
-# MERGED blueprints/health/probes
+from restante_server.extensions import app_state
 
 blueprint = Blueprint("health", __name__)
 
+PROMETHEUS_MEDIA_TYPE = "text/plain; version=0.0.4; charset=utf-8"
+
 
 @blueprint.get("/health/live")
-@states(public("says only that the process answers"))
+@requires(public("reveals only that the process is running"))
 def live() -> Response:
-    """It answers, so it lives."""
-    return _told({"status": "live"})
+    """Return 200 as long as the process can respond."""
+    return _json_response({"status": "live"})
 
 
 @blueprint.get("/health/ready")
-@states(public("says only whether traffic may come"))
+@requires(public("reveals only whether the server can take traffic"))
 def ready() -> Response:
-    """503 while it drains or its database does not answer.
+    """Return 200, or 503 while the server is draining or the database is unreachable.
 
-    `maintenance_lag_seconds`: for how long the oldest timer has been due, whoever should have run it.
+    `maintenance_lag_seconds` is how long the oldest timer is overdue, across all processes.
     """
-    here = house()
-    if here.hub.draining:
-        return _told({"status": "draining"}, 503)
+    state = app_state()
+    if state.hub.draining:
+        return _json_response({"status": "draining"}, 503)
     try:
-        lag = here.database.run(_lag_seconds)
+        lag = state.database.run(_lag_seconds)
     except (RestanteError, OSError):
-        return _told({"status": "no_database"}, 503)
-    return _told({"status": "ready", "maintenance_lag_seconds": lag})
+        return _json_response({"status": "no_database"}, 503)
+    return _json_response({"status": "ready", "maintenance_lag_seconds": lag})
 
 
 def _lag_seconds(session: Session) -> float:
@@ -48,22 +48,16 @@ def _lag_seconds(session: Session) -> float:
     return 0.0 if due is None else max(0.0, (database_now(session) - due).total_seconds())
 
 
-def _told(content: dict[str, Any], status: int = 200) -> Response:
-    answer = Response(dumps(content), status, mimetype="application/json")
-    answer.headers["Cache-Control"] = "no-store"
-    return answer
-
-
-# MERGED blueprints/health/metrics
-# The figures of the installation, for Prometheus.
-
-MEDIA_TYPE = "text/plain; version=0.0.4; charset=utf-8"
+def _json_response(content: dict[str, Any], status: int = 200) -> Response:
+    response = Response(dumps(content), status, mimetype="application/json")
+    response.headers["Cache-Control"] = "no-store"
+    return response
 
 
 @blueprint.get("/metrics")
-@states(public("figures of the installation; a proxy keeps them inside"))
+@requires(public("the reverse proxy must keep this route private"))
 def metrics() -> Response:
-    """All of them."""
-    answer = Response(house().metrics.render(), content_type=MEDIA_TYPE)
-    answer.headers["Cache-Control"] = "no-store"
-    return answer
+    """Return all metrics in the Prometheus text format."""
+    response = Response(app_state().metrics.render(), content_type=PROMETHEUS_MEDIA_TYPE)
+    response.headers["Cache-Control"] = "no-store"
+    return response

@@ -1,22 +1,22 @@
-"""/: what is served here, and where to go on; whoever has a session of the console goes to its overview."""
+"""The home page, which says what this server is and links to its documentation."""
 
 from __future__ import annotations
 
 from flask import Blueprint, Response, render_template, request
 
-from blueprints.api.auth import public, states
+from blueprints.api.auth import public, requires
 from blueprints.console.cookies import SESSION_COOKIE, read_cookie
 from blueprints.console.responses import home_url, redirect
-from blueprints.public.problems import page
-from restante_server.extensions import house
+from blueprints.public.problems import page_response
+from restante_server.extensions import app_state
 
 blueprint = Blueprint("home", __name__)
 
 
 @blueprint.get("/")
-@states(public("says what this is"))
+@requires(public("shows no stored data"))
 def home() -> Response:
-    """The front page. It names nobody and nothing that is kept here."""
+    """Show the home page, or redirect to the console if the browser has a session cookie."""
     if read_cookie(request, SESSION_COOKIE) is not None:
         return redirect(home_url())
-    return page(render_template("home.html", url=house().settings.public_url))
+    return page_response(render_template("home.html", url=app_state().settings.public_url))

@@ -1,4 +1,8 @@
-"""What each page of the index answers, in a line: titles alone do not tell them apart."""
+"""Serve the Markdown documentation at /docs, with an index and a search.
+
+Pages are rendered once per process, and HTML in their source is escaped. Search works by section:
+every word of the query must be the prefix of a word in the section, in any order.
+"""
 
 from __future__ import annotations
 
@@ -15,12 +19,12 @@ from markdown_it import MarkdownIt
 from markdown_it.token import Token
 from markupsafe import Markup, escape
 
-from blueprints.api.auth import public, states
+from blueprints.api.auth import public, requires
 from blueprints.public import problems
 from restante.errors import NotFound
 from restante_server.app_root import APP_ROOT
 
-# MERGED blueprints/manual/answers
+# A one-line summary of each page, for the index.
 
 ANSWERS = {
     "together": "Four kinds of agents hand one note on: what it is like, by commands to paste.",
@@ -60,12 +64,9 @@ ANSWERS = {
 }
 
 
-# MERGED blueprints/manual/shelf
-# Which pages there are, and for whom: the index in the order in which a reader needs them.
-
 FOLDER = APP_ROOT / "docs"
 BESIDE = ("sdk/python/README", "sdk/js/README")
-"""Pages that lie with what they are about, and not in `docs/`."""
+"""Pages that are stored next to their code instead of in `docs/`."""
 
 READERS: dict[str, tuple[str, ...]] = {
     "Agents": (
@@ -95,37 +96,34 @@ READERS: dict[str, tuple[str, ...]] = {
 
 
 @cache
-def names() -> tuple[str, ...]:
-    """The pages that are there, those of the index first."""
-    there = {
+def list_page_names() -> tuple[str, ...]:
+    """Return the names of all existing pages, starting with those in the index."""
+    existing = {
         path.relative_to(FOLDER).with_suffix("").as_posix() for path in FOLDER.glob("**/*.md")
     } | {name for name in BESIDE if (APP_ROOT / f"{name}.md").exists()}
-    listed = [name for pages in READERS.values() for name in pages if name in there]
-    return (*listed, *sorted(there - set(listed)))
+    listed = [name for pages in READERS.values() for name in pages if name in existing]
+    return (*listed, *sorted(existing - set(listed)))
 
 
-def file_of(name: str) -> str:
-    """Where a page lies, from the root."""
+def get_page_path(name: str) -> str:
+    """Return the path of a page's file, relative to the repository root."""
     return f"{name}.md" if name in BESIDE else f"docs/{name}.md"
 
 
-# MERGED blueprints/manual/markdown
-# A page's Markdown as HTML, and its sections as text. What is HTML in it is shown as it is written.
-
 _PARSER = MarkdownIt("commonmark", {"html": False}).enable("table")
-_REACHABLE = {
+_ACCESSIBILITY_FIXES = {
     "<pre>": '<pre tabindex="0">',
     "<table>": '<div class="table-scroll" tabindex="0"><table>',
     "</table>": "</table></div>",
     "<th></th>": "<td></td>",
 }
-"""What is wider than the page can be scrolled by keys, and no head of a column is empty."""
-_NO_WORD = re.compile(r"[^\w\- ]")
+"""Replacements that make wide content scrollable by keyboard and avoid empty column headers."""
+_NON_ANCHOR_CHARACTERS = re.compile(r"[^\w\- ]")
 
 
 @dataclass(frozen=True, slots=True)
-class Section:
-    """From a heading to the next. `level`: 1 for the page's title; `text`: without any marks."""
+class ManualSection:
+    """The plain text between one heading and the next. The page's title has `level` 1."""
 
     title: str
     anchor: str
@@ -134,51 +132,53 @@ class Section:
 
 
 @dataclass(frozen=True, slots=True)
-class Page:
+class ManualPage:
+    """A rendered documentation page."""
+
     name: str
     title: str
     html: Markup
-    sections: tuple[Section, ...]
+    sections: tuple[ManualSection, ...]
 
 
 @cache
-def page(name: str) -> Page:
-    """One of `names()`."""
-    tokens = _PARSER.parse((APP_ROOT / file_of(name)).read_text())
-    sections = _sections(tokens)
+def load_page(name: str) -> ManualPage:
+    """Render a page. `name` must be one of `list_page_names()`."""
+    tokens = _PARSER.parse((APP_ROOT / get_page_path(name)).read_text())
+    sections = _split_sections(tokens)
     for token in tokens:
         for part in token.children or ():
             if part.type == "link_open":
-                _lead(part, name, names())
+                _rewrite_link(part, name, list_page_names())
     html = _PARSER.renderer.render(tokens, _PARSER.options, {})
-    for tag, reachable in _REACHABLE.items():
-        html = html.replace(tag, reachable)
-    # the parser escapes whatever the pages hold
-    return Page(name, sections[0].title, Markup(html), sections)  # noqa: S704 - our own pages
+    for tag, replacement in _ACCESSIBILITY_FIXES.items():
+        html = html.replace(tag, replacement)
+    # The parser escapes any HTML in the source.
+    return ManualPage(name, sections[0].title, Markup(html), sections)  # noqa: S704 - Escaped by the parser.
 
 
-def _sections(tokens: Sequence[Token]) -> tuple[Section, ...]:
-    """With the anchor of each set at its heading, as code hosts make them."""
-    found: list[Section] = []
+def _split_sections(tokens: Sequence[Token]) -> tuple[ManualSection, ...]:
+    """Split a page into sections, and give each heading an anchor in GitHub's format."""
+    sections: list[ManualSection] = []
     title, anchor, level, texts = "", "", 1, [""]
-    seen: dict[str, int] = {}
-    for at, token in enumerate(tokens):
+    anchor_counts: dict[str, int] = {}
+    for position, token in enumerate(tokens):
         if token.type == "heading_open":
             if title:
-                found.append(Section(title, anchor, level, " ".join(texts)))
-            title, level, texts = _text(tokens[at + 1]), int(token.tag[1]), []
-            anchor = _NO_WORD.sub("", title.lower()).replace(" ", "-")
-            seen[anchor] = seen.get(anchor, -1) + 1
-            if seen[anchor]:
-                anchor += f"-{seen[anchor]}"
+                sections.append(ManualSection(title, anchor, level, " ".join(texts)))
+            title, level, texts = _plain_text(tokens[position + 1]), int(token.tag[1]), []
+            anchor = _NON_ANCHOR_CHARACTERS.sub("", title.lower()).replace(" ", "-")
+            anchor_counts[anchor] = anchor_counts.get(anchor, -1) + 1
+            if anchor_counts[anchor]:
+                anchor += f"-{anchor_counts[anchor]}"
             token.attrSet("id", anchor)
-        elif token.type in ("inline", "fence") and tokens[at - 1].type != "heading_open":
-            texts.append(_text(token))
-    found.append(Section(title, anchor, level, " ".join(texts)))
-    return tuple(found)
+        elif token.type in ("inline", "fence") and tokens[position - 1].type != "heading_open":
+            texts.append(_plain_text(token))
+    sections.append(ManualSection(title, anchor, level, " ".join(texts)))
+    return tuple(sections)
 
 
-def _text(token: Token) -> str:
+def _plain_text(token: Token) -> str:
     if token.children is None:
         return token.content
     return "".join(
@@ -188,130 +188,138 @@ def _text(token: Token) -> str:
     )
 
 
-def _lead(link: Token, name: str, there: Collection[str]) -> None:
-    """Lead a link between files to the page here; one to what is not here is none."""
+def _rewrite_link(link: Token, name: str, existing: Collection[str]) -> None:
+    """Point a link to a Markdown file at its served page, or disable it if there is none."""
     target = str(link.attrGet("href") or "")
     path, mark, anchor = target.partition("#")
     if "://" in target or not path:
         return
-    found = normpath(join(file_of(name), "..", path)).removesuffix(".md").removeprefix("docs/")
-    for page_name in (found, f"{found}/README"):
-        if page_name in there:
+    resolved = (
+        normpath(join(get_page_path(name), "..", path)).removesuffix(".md").removeprefix("docs/")
+    )
+    for page_name in (resolved, f"{resolved}/README"):
+        if page_name in existing:
             link.attrSet("href", f"/docs/{page_name}{mark}{anchor}")
             return
     link.attrs = {"class": "not-here"}
 
 
-# MERGED blueprints/manual/search
-# Finding words in the pages, by section: each has to begin a word there, in whatever order.
-
-MOST_FOUND = 30
-MOST_LETTERS = 100
-MOST_WORDS = 8
+MAX_RESULTS = 30
+MAX_QUERY_LENGTH = 100
+MAX_QUERY_WORDS = 8
 _WORD = re.compile(r"\w+")
-_AROUND = 90
-_MOST_IN_TEXT = 5
+_EXCERPT_MARGIN = 90
+_MAX_TEXT_SCORE = 5
 _TITLE_WEIGHT = 10
 
 
 @dataclass(frozen=True, slots=True)
-class Found:
-    page: Page
-    section: Section
+class ManualSearchResult:
+    """A section that matches a search, with a highlighted excerpt."""
+
+    page: ManualPage
+    section: ManualSection
     excerpt: Markup
 
 
-def search(asked: str) -> list[Found]:
-    """The best sections, at most thirty. Anybody may ask, so words are looked up and no page is read."""
-    words = list(_counted(asked[:MOST_LETTERS]))[:MOST_WORDS]
+def search(query: str) -> list[ManualSearchResult]:
+    """Return the 30 best sections. The route is public, so this uses an index to stay cheap."""
+    words = list(_count_words(query[:MAX_QUERY_LENGTH]))[:MAX_QUERY_WORDS]
     if not words:
         return []
-    weights = [_weights(word) for word in words]
-    with_all = set(weights[0]).intersection(*weights[1:])
-    ranked = sorted(with_all, key=lambda number: (-sum(one[number] for one in weights), number))
-    best = [_sections__search()[number] for number in ranked[:MOST_FOUND]]
-    beginnings = re.compile(rf"\b({'|'.join(words)})", re.IGNORECASE)
-    return [Found(one, section, _excerpt(section, beginnings)) for one, section in best]
+    weights = [_score_sections(word) for word in words]
+    matching = set(weights[0]).intersection(*weights[1:])
+    ranked = sorted(
+        matching, key=lambda number: (-sum(scores[number] for scores in weights), number)
+    )
+    best = [_all_sections()[number] for number in ranked[:MAX_RESULTS]]
+    prefixes = re.compile(rf"\b({'|'.join(words)})", re.IGNORECASE)
+    return [
+        ManualSearchResult(document, section, _excerpt(section, prefixes))
+        for document, section in best
+    ]
 
 
-def _weights(beginning: str) -> dict[int, int]:
-    """By section, of the words that begin so: `lease` is in `leases`, and not in `release`."""
-    index = _index()
-    first, end = (bisect_left(index, (bound,)) for bound in (beginning, beginning + "\U0010ffff"))
+def _score_sections(prefix: str) -> dict[int, int]:
+    """Score each section for a prefix. `lease` matches `leases`, but not `release`."""
+    index = _search_index()
+    first, end = (bisect_left(index, (bound,)) for bound in (prefix, prefix + "\U0010ffff"))
     titles, texts = Counter[int](), Counter[int]()
     for _, number, in_title, in_text in index[first:end]:
         titles[number] += in_title
         texts[number] += in_text
-    return {n: _TITLE_WEIGHT * titles[n] + min(texts[n], _MOST_IN_TEXT) for n in texts}
+    return {n: _TITLE_WEIGHT * titles[n] + min(texts[n], _MAX_TEXT_SCORE) for n in texts}
 
 
 @cache
-def _sections__search() -> list[tuple[Page, Section]]:
-    return [(one, section) for one in map(page, names()) for section in one.sections]
+def _all_sections() -> list[tuple[ManualPage, ManualSection]]:
+    return [
+        (document, section)
+        for document in map(load_page, list_page_names())
+        for section in document.sections
+    ]
 
 
 @cache
-def _index() -> list[tuple[str, int, int, int]]:
-    """(word, a section that has it, how often in its title, how often in its text), ascending."""
+def _search_index() -> list[tuple[str, int, int, int]]:
+    """Return sorted entries of (word, section number, count in the title, count in the text)."""
     entries = []
-    for number, (_, section) in enumerate(_sections__search()):
-        title, text = _counted(section.title), _counted(section.text)
+    for number, (_, section) in enumerate(_all_sections()):
+        title, text = _count_words(section.title), _count_words(section.text)
         entries += [(word, number, title[word], text[word]) for word in title | text]
     return sorted(entries)
 
 
-def _counted(text: str) -> Counter[str]:
+def _count_words(text: str) -> Counter[str]:
     return Counter(_WORD.findall(text.lower()))
 
 
-def _excerpt(section: Section, beginnings: re.Pattern[str]) -> Markup:
-    """What stands around the first of the words, with all of them marked."""
+def _excerpt(section: ManualSection, prefixes: re.Pattern[str]) -> Markup:
+    """Return the text around the first match, with all matches highlighted."""
     text = " ".join(section.text.split())
-    at = first.start() if (first := beginnings.search(text)) else 0
-    start = max(0, at - _AROUND)
-    cut = text[start : at + 2 * _AROUND]
-    shown = f"{'… ' if start else ''}{cut}{' …' if len(text) > at + 2 * _AROUND else ''}"
-    parts = beginnings.split(shown)
+    position = first.start() if (first := prefixes.search(text)) else 0
+    start = max(0, position - _EXCERPT_MARGIN)
+    window = text[start : position + 2 * _EXCERPT_MARGIN]
+    excerpt = f"{'… ' if start else ''}{window}{' …' if len(text) > position + 2 * _EXCERPT_MARGIN else ''}"
+    parts = prefixes.split(excerpt)
     marked = [
-        Markup("<mark>%s</mark>") % part if place % 2 else escape(part)
-        for place, part in enumerate(parts)
+        Markup("<mark>%s</mark>") % part if part_number % 2 else escape(part)
+        for part_number, part in enumerate(parts)
     ]
     return Markup("").join(marked)
 
-
-# MERGED blueprints/manual/views
-# The index, one page, and the search.
 
 blueprint = Blueprint("manual", __name__)
 
 
 @blueprint.get("/docs")
-@states(public("documentation"))
+@requires(public("documentation"))
 def index() -> Response:
-    """Who reads what."""
-    there = set(names())
+    """List the pages by audience."""
+    existing = set(list_page_names())
     readers = {
-        reader: [page(name) for name in pages if name in there] for reader, pages in READERS.items()
+        reader: [load_page(name) for name in pages if name in existing]
+        for reader, pages in READERS.items()
     }
-    return _page("index.html", readers=readers, answers=ANSWERS)
+    return _render("index.html", readers=readers, answers=ANSWERS)
 
 
 @blueprint.get("/docs/search")
-@states(public("documentation"))
+@requires(public("documentation"))
 def find() -> Response:
-    """The sections with the words of `q`."""
-    asked = request.args.get("q", "")[:MOST_LETTERS].strip()
-    return _page("search.html", asked=asked, found=search(asked))
+    """Show the sections that match the query parameter `q`."""
+    query = request.args.get("q", "")[:MAX_QUERY_LENGTH].strip()
+    return _render("search.html", asked=query, found=search(query))
 
 
 @blueprint.get("/docs/<path:name>")
-@states(public("documentation"))
+@requires(public("documentation"))
 def read(name: str) -> Response:
-    """One page."""
-    if name not in names():
+    """Show a page."""
+    if name not in list_page_names():
         raise NotFound
-    return _page("page.html", shown=page(name))
+    return _render("page.html", shown=load_page(name))
 
 
-def _page(template: str, **shown: object) -> Response:
-    return problems.page(render_template(f"manual/{template}", **shown))
+def _render(template: str, **context: object) -> Response:
+    return problems.page_response(render_template(f"manual/{template}", **context))

@@ -1,4 +1,7 @@
-"""The OpenAPI 3.1 document, made from the endpoints: /api/v1/openapi.json."""
+"""Generate the OpenAPI 3.1 document that is served at /api/v1/openapi.json.
+
+Most operations come from `Endpoint` declarations. The others are in `openapi_static.json`.
+"""
 
 from __future__ import annotations
 
@@ -14,39 +17,36 @@ from orjson import OPT_INDENT_2, dumps, loads
 from pydantic import BaseModel
 from pydantic.json_schema import models_json_schema
 
-from blueprints.api.auth import public, states
-from blueprints.api.cloud_events import BATCH, TOLD, CloudEvent, CloudEvents
-from blueprints.api.endpoint import Endpoint, endpoint_of
+from blueprints.api.auth import public, requires
+from blueprints.api.cloud_events import BATCH_MEDIA_TYPE, RESPONSE_EXAMPLE, CloudEvent, CloudEvents
+from blueprints.api.endpoint import Endpoint, get_endpoint
 from blueprints.api.problems import (
-    KINDS,
     MEDIA_TYPE,
+    PROBLEM_TYPES,
     BodyTooLarge,
     InternalError,
-    Kind,
     MalformedJson,
+    ProblemType,
     UnsupportedMediaType,
     problem_example,
 )
 from blueprints.api.schemas import CALLBACK_ID, KEY_ID, Problem
 from restante import __version__, errors
-from restante.auth.signatures import errors as refusals
+from restante.auth.signatures import errors as signature_errors
 from restante.auth.signatures.verify import accept_signature
-from restante.bridges.cloud_events import MEDIA_TYPE as ONE
-from restante.permissions.scopes import TenantScope, Verb
-from restante_server.extensions import house
-
-# MERGED blueprints/openapi_answers
-# What an operation may be answered with: its own answer, and every problem there can be.
+from restante.bridges.cloud_events import MEDIA_TYPE as CLOUD_EVENT_MEDIA_TYPE
+from restante.permissions.scopes import ScopeAction, TenantScope
+from restante_server.extensions import app_state
 
 PROBLEM = {"$ref": "#/components/schemas/Problem"}
-ALWAYS = (
+COMMON_ERRORS = (
     errors.AmbiguousCredentials,
-    # of the nineteen problems of signed requests those that a caller meets first; /problems has all
-    refusals.DigestMismatch,
+    # Only the most common signature and digest errors are listed. /problems has them all.
+    signature_errors.DigestMismatch,
     errors.Unauthenticated,
-    refusals.SignatureMissing,
-    refusals.SignatureUnknownKey,
-    refusals.SignatureInvalid,
+    signature_errors.SignatureMissing,
+    signature_errors.SignatureUnknownKey,
+    signature_errors.SignatureInvalid,
     errors.InsufficientScope,
     errors.NotFound,
     errors.ValidationFailed,
@@ -55,7 +55,7 @@ ALWAYS = (
     errors.Overloaded,
     errors.OutcomeUnknown,
 )
-WITH_BODY = (MalformedJson, BodyTooLarge, UnsupportedMediaType)
+BODY_ERRORS = (MalformedJson, BodyTooLarge, UnsupportedMediaType)
 
 COMPONENT_HEADERS: dict[str, Any] = {
     "X-Request-Id": {
@@ -86,73 +86,84 @@ COMPONENT_HEADERS: dict[str, Any] = {
     "Allow": {"description": "The methods that the address takes.", "schema": {"type": "string"}},
 }
 
+blueprint = Blueprint("openapi", __name__)
+SCHEMA_REF_TEMPLATE = "#/components/schemas/{model}"
+_CACHE_KEY = "restante_openapi"
+_URL_VARIABLE = re.compile(r"<(?:\w+:)?(\w+)>")
 
-def answers(endpoint: Endpoint, content: dict[str, Any]) -> dict[str, Any]:
-    """By status. `content`: schema and examples of the endpoint's own answer."""
-    elsewhere = {example for _, example in endpoint.other_statuses.values()}
-    found: dict[str, Any] = {
+
+def build_responses(endpoint: Endpoint, content: dict[str, Any]) -> dict[str, Any]:
+    """Return an endpoint's responses by status. `content` has the success schema and examples."""
+    other_examples = {example for _, example in endpoint.other_statuses.values()}
+    responses: dict[str, Any] = {
         str(endpoint.status): {
-            "description": endpoint.answer.__doc__ or "",
-            "headers": headers(
-                *(["ETag"] if endpoint.revalidates or endpoint.conditional else []),
-                *(["Idempotency-Replayed"] if endpoint.creates else []),
+            "description": endpoint.response.__doc__ or "",
+            "headers": header_refs(
+                *(["ETag"] if endpoint.supports_etag or endpoint.conditional else []),
+                *(["Idempotency-Replayed"] if endpoint.idempotent else []),
             ),
-            "content": _media(content, content["examples"].keys() - elsewhere),
+            "content": _json_content(content, content["examples"].keys() - other_examples),
         }
     }
     for status, (description, example) in endpoint.other_statuses.items():
-        found[str(status)] = {
+        responses[str(status)] = {
             "description": description,
-            "headers": headers(),
-            "content": _media(content, {example}),
+            "headers": header_refs(),
+            "content": _json_content(content, {example}),
         }
-    if endpoint.revalidates:
-        found["304"] = {
+    if endpoint.supports_etag:
+        responses["304"] = {
             "description": "It is what is known.",
-            "headers": headers("ETag"),
+            "headers": header_refs("ETag"),
         }
-    body_errors = WITH_BODY if endpoint.body is not None else ()
-    return found | problem_responses((*body_errors, *endpoint.problems))
+    body_errors = BODY_ERRORS if endpoint.body is not None else ()
+    return responses | problem_responses((*body_errors, *endpoint.problems))
 
 
 def problem_responses(extra_errors: Iterable[type[errors.RestanteError]]) -> dict[str, Any]:
     """Return the error responses by status: those of every operation, and `extra_errors`."""
-    kinds: dict[int, list[Kind]] = defaultdict(list)
-    for error in (*ALWAYS, *extra_errors):
-        if KINDS[error] not in kinds[KINDS[error].status]:
-            kinds[KINDS[error].status].append(KINDS[error])
-    return {str(status): problems(kinds[status]) for status in sorted(kinds)}
+    problem_types: dict[int, list[ProblemType]] = defaultdict(list)
+    for error in (*COMMON_ERRORS, *extra_errors):
+        if PROBLEM_TYPES[error] not in problem_types[PROBLEM_TYPES[error].status]:
+            problem_types[PROBLEM_TYPES[error].status].append(PROBLEM_TYPES[error])
+    return {
+        str(status): describe_problems(problem_types[status]) for status in sorted(problem_types)
+    }
 
 
-def _media(content: dict[str, Any], names: AbstractSet[str]) -> dict[str, Any]:
-    shown = {name: example for name, example in content["examples"].items() if name in names}
-    return {"application/json": {**content, "examples": shown}}
+def _json_content(content: dict[str, Any], names: AbstractSet[str]) -> dict[str, Any]:
+    examples = {name: example for name, example in content["examples"].items() if name in names}
+    return {"application/json": {**content, "examples": examples}}
 
 
-def problems(kinds: list[Kind]) -> dict[str, Any]:
-    """An answer that is one of these problems."""
-    told = {
+def describe_problems(problem_types: list[ProblemType]) -> dict[str, Any]:
+    """Describe an error response that is one of these problem types, all with the same status."""
+    headers_by_status = {
         401: ["WWW-Authenticate", "Accept-Signature"],
         403: ["WWW-Authenticate"],
         429: ["Retry-After"],
         503: ["Retry-After"],
     }
     return {
-        "description": "; ".join(f"[{kind.slug}]({kind.type}): {kind.title}" for kind in kinds),
-        "headers": headers(*told.get(kinds[0].status, [])),
+        "description": "; ".join(
+            f"[{problem_type.slug}]({problem_type.type}): {problem_type.title}"
+            for problem_type in problem_types
+        ),
+        "headers": header_refs(*headers_by_status.get(problem_types[0].status, [])),
         "content": {
             MEDIA_TYPE: {
                 "schema": PROBLEM,
                 "examples": {
-                    kind.slug: {"$ref": f"#/components/examples/{kind.slug}"} for kind in kinds
+                    problem_type.slug: {"$ref": f"#/components/examples/{problem_type.slug}"}
+                    for problem_type in problem_types
                 },
             }
         },
     }
 
 
-def headers(*names: str) -> dict[str, Any]:
-    """Those of every answer, and those named."""
+def header_refs(*names: str) -> dict[str, Any]:
+    """Return references to the standard response headers and to those in `names`."""
     return {
         name: {"$ref": f"#/components/headers/{name}"}
         for name in ("X-Request-Id", "Restante-Version", *names)
@@ -160,25 +171,22 @@ def headers(*names: str) -> dict[str, Any]:
 
 
 def component_examples() -> dict[str, Any]:
-    """An example of each kind of problem, by its slug."""
+    """Return an example of each problem type, by slug."""
     return {
-        kind.slug: {"summary": kind.title, "value": problem_example(kind)}
-        for kind in KINDS.values()
+        problem_type.slug: {"summary": problem_type.title, "value": problem_example(problem_type)}
+        for problem_type in PROBLEM_TYPES.values()
     }
 
 
-# MERGED blueprints/openapi_scopes
-# The scopes, as the document describes them (contract 4).
-
-_VERBS = {
-    Verb.READ: "Read the own inbox, its statistics and receipts, and subscribe to it, in the project.",
-    Verb.CLAIM: "Claim and settle events of the own inbox, in the project.",
-    Verb.PUBLISH: "Publish events to agents that have the project.",
-    Verb.MEMORY: "Write the agent's own memory in the project.",
-    Verb.CALLBACK: "Register callbacks for the own inbox, in the project.",
-    Verb.PEER_MEMORY: "Write the memory of other agents in the project, without reading it.",
+_ACTION_DESCRIPTIONS = {
+    ScopeAction.READ: "Read the own inbox, its statistics and receipts, and subscribe to it, in the project.",
+    ScopeAction.CLAIM: "Claim and settle events of the own inbox, in the project.",
+    ScopeAction.PUBLISH: "Publish events to agents that have the project.",
+    ScopeAction.MEMORY: "Write the agent's own memory in the project.",
+    ScopeAction.CALLBACK: "Register callbacks for the own inbox, in the project.",
+    ScopeAction.PEER_MEMORY: "Write the memory of other agents in the project, without reading it.",
 }
-_TENANT = {
+_TENANT_SCOPE_DESCRIPTIONS = {
     TenantScope.AGENTS_READ: "Read agents, services and projects.",
     TenantScope.AGENTS_WRITE: "Make and change agents, services and projects, and their credentials.",
     TenantScope.GRANTS_READ: "Read grants.",
@@ -195,19 +203,12 @@ _TENANT = {
 }
 
 SCOPES: dict[str, str] = {
-    **{f"agent:<project>:{verb}": text for verb, text in _VERBS.items()},
-    **{scope.value: text for scope, text in _TENANT.items()},
+    **{f"agent:<project>:{verb}": text for verb, text in _ACTION_DESCRIPTIONS.items()},
+    **{scope.value: text for scope, text in _TENANT_SCOPE_DESCRIPTIONS.items()},
 }
 
 
-# MERGED blueprints/openapi
-
-blueprint = Blueprint("openapi", __name__)
-REFERENCE = "#/components/schemas/{model}"
-_KEPT = "restante_openapi"
-_CONVERTED = re.compile(r"<(?:\w+:)?(\w+)>")
-
-ABOUT = (
+API_DESCRIPTION = (
     "Restante holds mail for agents that are not always there. An event is a row in its recipient's inbox; "
     "a push "
     "only says that something is there. The event is claimed under a lease, worked on, and settled.\n\n"
@@ -225,58 +226,58 @@ ABOUT = (
 
 
 @blueprint.get("/api/v1/openapi.json")
-@states(public("documentation"))
+@requires(public("documentation"))
 def openapi() -> Response:
-    """The document."""
-    answer = Response(
-        dumps(document(current_app), option=OPT_INDENT_2), mimetype="application/json"
+    """Serve the OpenAPI document."""
+    response = Response(
+        dumps(get_document(current_app), option=OPT_INDENT_2), mimetype="application/json"
     )
-    answer.headers["Cache-Control"] = "public, max-age=300"
-    return answer
+    response.headers["Cache-Control"] = "public, max-age=300"
+    return response
 
 
-def document(app: Flask) -> dict[str, Any]:
-    """That of an application; made once."""
-    if _KEPT not in app.extensions:
-        app.extensions[_KEPT] = _build(app)
-    made: dict[str, Any] = app.extensions[_KEPT]
-    return made
+def get_document(app: Flask) -> dict[str, Any]:
+    """Return the application's OpenAPI document, building it on first use."""
+    if _CACHE_KEY not in app.extensions:
+        app.extensions[_CACHE_KEY] = _build_document(app)
+    spec: dict[str, Any] = app.extensions[_CACHE_KEY]
+    return spec
 
 
-def endpoints(app: Flask) -> list[tuple[str, str, Endpoint]]:
-    """(path as OpenAPI writes it, the operation's name, endpoint), in the order of their routes."""
-    found = []
+def list_endpoints(app: Flask) -> list[tuple[str, str, Endpoint]]:
+    """Return the (OpenAPI path, operation id, endpoint) of each endpoint, in route order."""
+    entries = []
     for rule in app.url_map.iter_rules():
-        endpoint = endpoint_of(app.view_functions[rule.endpoint])
+        endpoint = get_endpoint(app.view_functions[rule.endpoint])
         if endpoint is not None:
-            path = _CONVERTED.sub(r"{\1}", rule.rule)
-            found.append((path, rule.endpoint.partition(".")[2], endpoint))
-    return found
+            path = _URL_VARIABLE.sub(r"{\1}", rule.rule)
+            entries.append((path, rule.endpoint.partition(".")[2], endpoint))
+    return entries
 
 
-def _build(app: Flask) -> dict[str, Any]:
-    listed = endpoints(app)
+def _build_document(app: Flask) -> dict[str, Any]:
+    entries = list_endpoints(app)
     models: dict[type[BaseModel], None] = {Problem: None}
-    for _, _, endpoint in listed:
+    for _, _, endpoint in entries:
         models.update(
             {
                 model: None
                 for model in (
-                    endpoint.answer,
+                    endpoint.response,
                     endpoint.body,
-                    *(one.documented for one in endpoint.also.values()),
+                    *(parser.schema for parser in endpoint.body_parsers.values()),
                     *((CloudEvent, CloudEvents) if endpoint.cloud_events else ()),
                 )
                 if model is not None
             }
         )
     references, schemas = models_json_schema(
-        [(model, "validation") for model in models], ref_template=REFERENCE
+        [(model, "validation") for model in models], ref_template=SCHEMA_REF_TEMPLATE
     )
     by_model: dict[Any, Any] = {model: reference for (model, _), reference in references.items()}
     paths: dict[str, dict[str, Any]] = defaultdict(dict)
-    for path, name, endpoint in listed:
-        paths[path][endpoint.method.lower()] = _operation(path, name, endpoint, by_model)
+    for path, name, endpoint in entries:
+        paths[path][endpoint.method.lower()] = _build_operation(path, name, endpoint, by_model)
     for path, operations in _load_static_paths().items():
         paths[path].update(operations)
     return {
@@ -285,10 +286,10 @@ def _build(app: Flask) -> dict[str, Any]:
             "title": "Restante",
             "version": __version__,
             "summary": "A durable inbox for agents that are not always there",
-            "description": ABOUT,
+            "description": API_DESCRIPTION,
             "license": {"name": "Apache-2.0", "identifier": "Apache-2.0"},
         },
-        "servers": [{"url": house().settings.public_url}],
+        "servers": [{"url": app_state().settings.public_url}],
         "tags": [
             {"name": name}
             for name in sorted({t for o in paths.values() for m in o.values() for t in m["tags"]})
@@ -328,19 +329,19 @@ def _load_static_paths() -> dict[str, Any]:
         if "$include" in node:
             return expand(static["fragments"][node["$include"]])
         return {
-            key: headers(*value) if key == "headers" else expand(value)
+            key: header_refs(*value) if key == "headers" else expand(value)
             for key, value in node.items()
         }
 
     paths: dict[str, Any] = expand(static["paths"])
     paths["/api/v1/agents/{agent_id}/subscribe"]["get"]["responses"] |= problem_responses(())
     paths["/api/v1/a2a/notifications"]["post"]["responses"] |= problem_responses(
-        (*WITH_BODY, errors.RecipientRefused, errors.InboxFull, errors.PayloadTooLarge)
+        (*BODY_ERRORS, errors.RecipientRefused, errors.InboxFull, errors.PayloadTooLarge)
     )
     return paths
 
 
-def _operation(
+def _build_operation(
     path: str, name: str, endpoint: Endpoint, by_model: dict[Any, Any]
 ) -> dict[str, Any]:
     operation: dict[str, Any] = {
@@ -365,28 +366,31 @@ def _operation(
                 },
                 **{
                     media: {
-                        "schema": by_model[one.documented],
-                        "examples": _examples(one.examples),
+                        "schema": by_model[parser.schema],
+                        "examples": _examples(parser.examples),
                     }
-                    for media, one in endpoint.also.items()
+                    for media, parser in endpoint.body_parsers.items()
                 },
             },
         }
-    operation["responses"] = answers(
+    operation["responses"] = build_responses(
         endpoint,
-        {"schema": by_model[endpoint.answer], "examples": _examples(endpoint.answer_examples)},
+        {"schema": by_model[endpoint.response], "examples": _examples(endpoint.response_examples)},
     )
     if endpoint.cloud_events:
         operation["responses"]["200"]["content"] |= (
             {
-                BATCH: {
+                BATCH_MEDIA_TYPE: {
                     "schema": by_model[CloudEvents],
-                    "examples": _examples({"cloud events": [TOLD]}),
+                    "examples": _examples({"cloud events": [RESPONSE_EXAMPLE]}),
                 }
             }
-            if "events" in endpoint.answer.model_fields
+            if "events" in endpoint.response.model_fields
             else {
-                ONE: {"schema": by_model[CloudEvent], "examples": _examples({"cloud event": TOLD})}
+                CLOUD_EVENT_MEDIA_TYPE: {
+                    "schema": by_model[CloudEvent],
+                    "examples": _examples({"cloud event": RESPONSE_EXAMPLE}),
+                }
             }
         )
     return operation
@@ -398,7 +402,7 @@ def _examples(values: dict[str, Any]) -> dict[str, Any]:
     }
 
 
-_NAMED = {
+_PATH_PARAMETERS = {
     "agent_id": ("The agent whose inbox it is.", "agt_0198c5a1f3de7c51a0b2c4d6e8f01234"),
     "key_id": ("The signing key.", KEY_ID),
     "event_id": ("The event.", "evt_0198c5b27c3d7e408f1a2b3c4d5e6f70"),
@@ -424,7 +428,7 @@ def _path_parameters(path: str) -> list[dict[str, Any]]:
             "schema": {"type": "string"},
             "example": example,
         }
-        for name, (description, example) in _NAMED.items()
+        for name, (description, example) in _PATH_PARAMETERS.items()
         if f"{{{name}}}" in path
     ]
 
@@ -434,7 +438,7 @@ def _query_parameters(query: type[BaseModel]) -> list[dict[str, Any]]:
     for name, schema in (
         query.model_json_schema()["properties"].items() if query.model_fields else ()
     ):
-        # a parameter cannot be null: it is left out
+        # A query parameter can be omitted but cannot be null.
         choices = [choice for choice in schema.pop("anyOf", ()) if choice != {"type": "null"}]
         schema.pop("title", None)
         if schema.get("default", ...) is None:
@@ -447,20 +451,20 @@ def _query_parameters(query: type[BaseModel]) -> list[dict[str, Any]]:
 
 
 def _header_parameters(endpoint: Endpoint) -> list[dict[str, Any]]:
-    named: list[tuple[str, str, int | None]] = []
-    if endpoint.creates:
-        named.append(
+    parameters: list[tuple[str, str, int | None]] = []
+    if endpoint.idempotent:
+        parameters.append(
             ("Idempotency-Key", "Repeating the request with the same key does it once.", 128)
         )
     if endpoint.traced:
-        named.append(("traceparent", "W3C Trace Context; kept with the events.", None))
-    if endpoint.revalidates:
-        named.append(("If-None-Match", "The ETag of what is known.", None))
+        parameters.append(("traceparent", "W3C Trace Context; kept with the events.", None))
+    if endpoint.supports_etag:
+        parameters.append(("If-None-Match", "The ETag of what is known.", None))
     if endpoint.conditional:
-        named.append(
+        parameters.append(
             ("If-Match", "Only if it is at this version, in quotes; *: if it is there.", None)
         )
-        named.append(("If-None-Match", "*: only if it is not there.", None))
+        parameters.append(("If-None-Match", "*: only if it is not there.", None))
     return [
         {
             "name": name,
@@ -468,13 +472,13 @@ def _header_parameters(endpoint: Endpoint) -> list[dict[str, Any]]:
             "required": False,
             "description": description,
             "schema": {"type": "string"}
-            if most is None
+            if max_length is None
             else {
                 "type": "string",
                 "minLength": 1,
-                "maxLength": most,
+                "maxLength": max_length,
                 "pattern": r"^[!-~]([ -~]*[!-~])?$",
             },
         }
-        for name, description, most in named
+        for name, description, max_length in parameters
     ]

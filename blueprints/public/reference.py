@@ -1,4 +1,4 @@
-"""/api/docs: the OpenAPI document as a page to read. It loads nothing but its own style sheet."""
+"""Render the OpenAPI document as HTML at /api/docs. The page loads only its own style sheet."""
 
 from __future__ import annotations
 
@@ -6,104 +6,104 @@ from typing import Any
 
 from flask import Blueprint, Response, current_app, render_template
 
-from blueprints.api.auth import public, states
-from blueprints.public.openapi import SCOPES, document
-from blueprints.public.problems import page
+from blueprints.api.auth import public, requires
+from blueprints.public.openapi import SCOPES, get_document
+from blueprints.public.problems import page_response
 
 blueprint = Blueprint("docs", __name__)
 
-READ_FIRST = ("OAuth", "Publishing", "Inbox", "Claims")
-"""The tags in the order in which a newcomer needs them; what is not named comes after them."""
+FIRST_TAGS = ("OAuth", "Publishing", "Inbox", "Claims")
+"""The tags that a newcomer needs first, in order. The others follow alphabetically."""
 
 
 @blueprint.get("/api/docs")
-@states(public("documentation"))
+@requires(public("documentation"))
 def docs() -> Response:
-    """Every operation, by tag."""
-    made = document(current_app)
+    """Show every operation, grouped by tag."""
+    spec = get_document(current_app)
     tags: dict[str, list[dict[str, Any]]] = {}
-    for path, operations in made["paths"].items():
+    for path, operations in spec["paths"].items():
         for method, operation in operations.items():
-            told = {"method": method.upper(), "path": path, **operation}
-            tags.setdefault(operation["tags"][0], []).append(told)
-    return page(
+            entry = {"method": method.upper(), "path": path, **operation}
+            tags.setdefault(operation["tags"][0], []).append(entry)
+    return page_response(
         render_template(
             "docs/docs.html",
-            info=made["info"],
-            tags=dict(sorted(tags.items(), key=lambda item: place(item[0]))),
+            info=spec["info"],
+            tags=dict(sorted(tags.items(), key=lambda item: tag_sort_key(item[0]))),
             scopes=SCOPES,
-            rows=lambda schema: rows(schema, made["components"]["schemas"]),
+            rows=lambda schema: build_rows(schema, spec["components"]["schemas"]),
         )
     )
 
 
-def place(tag: str) -> tuple[int, str]:
-    """Where a tag stands on the page."""
-    return READ_FIRST.index(tag) if tag in READ_FIRST else len(READ_FIRST), tag
+def tag_sort_key(tag: str) -> tuple[int, str]:
+    """Return the sort key of a tag."""
+    return FIRST_TAGS.index(tag) if tag in FIRST_TAGS else len(FIRST_TAGS), tag
 
 
-def rows(schema: dict[str, Any], schemas: dict[str, Any]) -> list[dict[str, Any]]:
-    """The members of a body, one row each; those of a body with alternatives under a heading each."""
-    schema = _resolved(schema, schemas)
+def build_rows(schema: dict[str, Any], schemas: dict[str, Any]) -> list[dict[str, Any]]:
+    """Return one table row per field of a body. Each alternative body gets a heading row."""
+    schema = _resolve_ref(schema, schemas)
     if "anyOf" in schema and "properties" not in schema:
-        found = []
+        table = []
         for choice in schema["anyOf"]:
-            found += [
-                {"heading": _resolved(choice, schemas).get("description", "")},
-                *rows(choice, schemas),
+            table += [
+                {"heading": _resolve_ref(choice, schemas).get("description", "")},
+                *build_rows(choice, schemas),
             ]
-        return found
+        return table
     required = schema.get("required", ())
     return [
         {
             "name": name,
             "required": name in required,
-            "kind": kind_of(member, schemas),
-            "limits": limits_of(member),
-            "text": member.get("description") or _choice(member).get("description", ""),
+            "kind": describe_type(field, schemas),
+            "limits": describe_limits(field),
+            "text": field.get("description") or _unwrap_nullable(field).get("description", ""),
         }
-        for name, member in schema.get("properties", {}).items()
+        for name, field in schema.get("properties", {}).items()
     ]
 
 
-def kind_of(member: dict[str, Any], schemas: dict[str, Any]) -> str:
-    """The type of a member, in words."""
-    member = _choice(member)
-    if "$ref" in member:
-        target = _resolved(member, schemas)
+def describe_type(field: dict[str, Any], schemas: dict[str, Any]) -> str:
+    """Describe a field's type."""
+    field = _unwrap_nullable(field)
+    if "$ref" in field:
+        target = _resolve_ref(field, schemas)
         names = ", ".join(target.get("properties", {}))
         return f"object {{{names}}}" if len(names) < 60 else "object"
-    if "enum" in member or "const" in member:
-        return " | ".join(f'"{value}"' for value in member.get("enum", [member.get("const")]))
-    if member.get("type") == "array":
-        return f"array of {kind_of(member.get('items', {}), schemas)}"
-    return str(member.get("format") or member.get("type", "any"))
+    if "enum" in field or "const" in field:
+        return " | ".join(f'"{value}"' for value in field.get("enum", [field.get("const")]))
+    if field.get("type") == "array":
+        return f"array of {describe_type(field.get('items', {}), schemas)}"
+    return str(field.get("format") or field.get("type", "any"))
 
 
-def limits_of(member: dict[str, Any]) -> str:
-    """Default and bounds, in words."""
-    choice = _choice(member)
-    told = []
-    if member.get("default") is not None:
-        told.append(f"default {member['default']}")
-    for word, low, high in (
+def describe_limits(field: dict[str, Any]) -> str:
+    """Describe a field's default and bounds."""
+    choice = _unwrap_nullable(field)
+    parts = []
+    if field.get("default") is not None:
+        parts.append(f"default {field['default']}")
+    for label, low, high in (
         ("", "minimum", "maximum"),
         ("length ", "minLength", "maxLength"),
         ("items ", "minItems", "maxItems"),
     ):
         if low in choice or high in choice:
-            told.append(f"{word}{choice.get(low, '')}…{choice.get(high, '')}")
-    return ", ".join(told)
+            parts.append(f"{label}{choice.get(low, '')}…{choice.get(high, '')}")
+    return ", ".join(parts)
 
 
-def _choice(member: dict[str, Any]) -> dict[str, Any]:
-    """The one that is not null."""
-    choices = [choice for choice in member.get("anyOf", ()) if choice != {"type": "null"}]
-    return choices[0] if choices else member
+def _unwrap_nullable(field: dict[str, Any]) -> dict[str, Any]:
+    """Return the first alternative of a schema that is not null."""
+    choices = [choice for choice in field.get("anyOf", ()) if choice != {"type": "null"}]
+    return choices[0] if choices else field
 
 
-def _resolved(schema: dict[str, Any], schemas: dict[str, Any]) -> dict[str, Any]:
-    found: dict[str, Any] = (
+def _resolve_ref(schema: dict[str, Any], schemas: dict[str, Any]) -> dict[str, Any]:
+    resolved: dict[str, Any] = (
         schemas[schema["$ref"].rpartition("/")[2]] if "$ref" in schema else schema
     )
-    return found
+    return resolved

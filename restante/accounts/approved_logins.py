@@ -13,7 +13,7 @@ from sqlalchemy import select, update
 from sqlalchemy.orm import Session
 
 from restante.audit.chain import record
-from restante.audit.entries import Action, Entry, Origin
+from restante.audit.entries import Action, AuditContext, AuditEntry
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.tables.accounts import credential, principal
@@ -77,7 +77,7 @@ def list_approved_logins(
 
 
 def revoke_approved_logins(
-    session: Session, operator_id: bytes, *, by: Origin
+    session: Session, operator_id: bytes, *, audit: AuditContext
 ) -> list[ApprovedLogin]:
     """Revoke every live login that an operator approved, audit each, and return them.
 
@@ -99,7 +99,9 @@ def revoke_approved_logins(
     ]
     for login in revoked:
         reason = f"{DEVICE} {login.credential_id}, approved by {approver}"
-        entry = Entry(login.tenant_id, by, Action.CREDENTIAL_REVOKE, login.agent_id, reason=reason)
+        entry = AuditEntry(
+            login.tenant_id, audit, Action.CREDENTIAL_REVOKE, login.agent_id, reason=reason
+        )
         record(session, entry)
     return revoked
 

@@ -1,4 +1,7 @@
-"""The agents and services of a tenant as administrators see them: one, or a page of them by name."""
+"""List, find, disable, enable and remove clients. A client is an agent or a service.
+
+Every process applies a status change within one second.
+"""
 
 from __future__ import annotations
 
@@ -14,28 +17,26 @@ from sqlalchemy.orm import Session
 
 from restante.accounts.operators import Administrator
 from restante.audit.chain import record
-from restante.audit.entries import Action, Entry
+from restante.audit.entries import Action, AuditEntry
 from restante.errors import NotFound
 from restante.permissions.principal import PrincipalKind
-from restante.permissions.roles import Right
+from restante.permissions.roles import Permission
 from restante.storage import pagination
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, decode_id, encode_id
 from restante.storage.tables.accounts import credential, granted_scope, principal
 from restante.storage.tables.inbox import presence
 
-# MERGED restante/identity/machine_list
-
 PREFIXES = {PrincipalKind.AGENT: Prefix.AGENT, PrincipalKind.SERVICE: Prefix.SERVICE}
 
 
-BY_NAME = "FORCE INDEX (uq_restante_principal_tenant_id_kind_name)"
-BY_STATUS = "FORCE INDEX (ix_restante_principal_tenant_id_kind_status_paused)"
-"""For those that are few: else a server puts all of a tenant in order for a page."""
+NAME_INDEX_HINT = "FORCE INDEX (uq_restante_principal_tenant_id_kind_name)"
+STATUS_INDEX_HINT = "FORCE INDEX (ix_restante_principal_tenant_id_kind_status_paused)"
+"""The index hint for rare statuses. Without it, MySQL sorts all of a tenant's clients for each page."""
 
 
-class MachineStatus(StrEnum):
-    """`removed` is final; the row stays, since events name it."""
+class ClientStatus(StrEnum):
+    """A client's status. `removed` is final, but the row is kept because events refer to it."""
 
     ACTIVE = "active"
     DISABLED = "disabled"
@@ -43,13 +44,17 @@ class MachineStatus(StrEnum):
 
 
 @dataclass(frozen=True, slots=True)
-class Machine:
-    """An agent or a service. From `paused` on: of agents only; a limit that is None is the server's."""
+class Client:
+    """An agent or a service.
+
+    The fields from `paused` onwards apply only to agents. A limit of None means the server's
+    default.
+    """
 
     id: bytes
     kind: PrincipalKind
     name: str
-    status: MachineStatus
+    status: ClientStatus
     created_at: datetime
     paused: bool
     capabilities: tuple[str, ...]
@@ -59,106 +64,121 @@ class Machine:
 
     @property
     def public_id(self) -> str:
-        """`agt_…` or `svc_…`."""
+        """Return the public id, `agt_…` or `svc_…`."""
         return encode_id(PREFIXES[self.kind], self.id)
 
 
 @dataclass(frozen=True, slots=True)
-class MachinePage:
-    """By name; the token of what comes after them, None: nothing."""
+class ClientPage:
+    """A page of clients, ordered by name. `next_page_token` is None on the last page."""
 
-    machines: Sequence[Machine]
+    clients: Sequence[Client]
     next_page_token: str | None
 
 
-def list_machines(
+def list_clients(
     session: Session,
-    who: Administrator,
+    admin: Administrator,
     kind: PrincipalKind,
     *,
     limit: int,
     token: str | None = None,
-    status: MachineStatus | None = None,
+    status: ClientStatus | None = None,
     name: str | None = None,
-    begins: str | None = None,
-) -> MachinePage:
-    """Those of that status (None: all that are not removed), of that name alone where it is given.
+    prefix: str | None = None,
+) -> ClientPage:
+    """Return a page of the tenant's agents or services, ordered by name.
 
-    `begins`: those whose name begins like that.
+    Args:
+        status: Return only clients with this status. By default, removed clients are left out.
+        name: Return only the client with exactly this name.
+        prefix: Return only clients whose name starts with this text.
 
-    Raises PageTokenInvalid and what `Administrator.require` does.
+    Raises:
+        PageTokenInvalid: `token` does not belong to this query.
     """
-    who.require(Right.AGENTS_READ)
-    of = ("machines", who.tenant_id.hex(), kind.value, status or "", name or "", begins or "")
-    after = pagination.take(session, of, token)
-    query = machines().where(
-        principal.c.tenant_id == who.tenant_id,
+    admin.require(Permission.AGENTS_READ)
+    query_key = (
+        "machines",
+        admin.tenant_id.hex(),
+        kind.value,
+        status or "",
+        name or "",
+        prefix or "",
+    )
+    after = pagination.decode(session, query_key, token)
+    query = select_clients().where(
+        principal.c.tenant_id == admin.tenant_id,
         principal.c.kind == kind.value,
-        principal.c.status != MachineStatus.REMOVED.value
+        principal.c.status != ClientStatus.REMOVED.value
         if status is None
         else principal.c.status == status.value,
     )
     if name is not None:
         query = query.where(principal.c.name == name)
-    if begins:
-        query = query.where(principal.c.name.startswith(begins, autoescape=True))
-    seldom = status not in (None, MachineStatus.ACTIVE) and name is None
-    query = query.with_hint(principal, BY_STATUS if seldom else BY_NAME, "mysql")
+    if prefix:
+        query = query.where(principal.c.name.startswith(prefix, autoescape=True))
+    is_rare = status not in (None, ClientStatus.ACTIVE) and name is None
+    query = query.with_hint(principal, STATUS_INDEX_HINT if is_rare else NAME_INDEX_HINT, "mysql")
     if after is not None:
         query = query.where(principal.c.name > after)
     rows = session.connection().execute(query.order_by(principal.c.name).limit(limit + 1)).all()
-    # utf8mb4_bin compares without spaces at the end
-    found = [machine_of(row) for row in rows if name is None or row.name == name]
-    return MachinePage(*pagination.cut(session, of, found, limit, lambda one: one.name))
+    # Compare again, because utf8mb4_bin ignores trailing spaces.
+    clients = [client_from_row(row) for row in rows if name is None or row.name == name]
+    return ClientPage(
+        *pagination.paginate(session, query_key, clients, limit, lambda client: client.name)
+    )
 
 
-def find_machine(
+def find_client(
     session: Session, tenant_id: bytes, kind: PrincipalKind, public_id: str, *, locked: bool = False
-) -> Machine:
-    """The tenant's agent or service of that id; NotFound where it has none.
+) -> Client:
+    """Return one of the tenant's clients, or raise NotFound.
 
-    `locked`: nobody else changes it, its grants or its credentials until this transaction ends.
+    Args:
+        locked: Lock the client, so that no other transaction can change it, its grants or its
+            credentials.
     """
-    raw = decode_id(PREFIXES[kind], public_id)
-    own = (
-        principal.c.principal_id == raw,
+    client_id = decode_id(PREFIXES[kind], public_id)
+    conditions = (
+        principal.c.principal_id == client_id,
         principal.c.tenant_id == tenant_id,
         principal.c.kind == kind.value,
     )
     connection = session.connection()
     if locked:
-        connection.execute(select(principal.c.principal_id).where(*own).with_for_update())
-    row = connection.execute(machines().where(*own)).one_or_none()
-    if raw is None or row is None:
+        connection.execute(select(principal.c.principal_id).where(*conditions).with_for_update())
+    row = connection.execute(select_clients().where(*conditions)).one_or_none()
+    if client_id is None or row is None:
         raise NotFound
-    return machine_of(row)
+    return client_from_row(row)
 
 
-def find_lasting(
+def lock_live_client(
     session: Session, tenant_id: bytes, kind: PrincipalKind, public_id: str
-) -> Machine:
-    """The same for a change, locked; NotFound where it is removed too."""
-    found = find_machine(session, tenant_id, kind, public_id, locked=True)
-    if found.status is MachineStatus.REMOVED:
-        raise removed(kind)
-    return found
+) -> Client:
+    """Lock and return a client for a change. Raises NotFound if it is unknown or removed."""
+    client = find_client(session, tenant_id, kind, public_id, locked=True)
+    if client.status is ClientStatus.REMOVED:
+        raise removed_error(kind)
+    return client
 
 
-def removed(kind: PrincipalKind) -> NotFound:
-    """Why nothing can be done to it any more."""
+def removed_error(kind: PrincipalKind) -> NotFound:
+    """Return the error for an attempt to change a removed client."""
     return NotFound(f"The {kind} is removed, for good: make another one.")
 
 
-def read_machine(
-    session: Session, who: Administrator, kind: PrincipalKind, public_id: str
-) -> Machine:
-    """The same for one who may see it."""
-    who.require(Right.AGENTS_READ)
-    return find_machine(session, who.tenant_id, kind, public_id)
+def read_client(
+    session: Session, admin: Administrator, kind: PrincipalKind, public_id: str
+) -> Client:
+    """Check the administrator's permission and return a client, or raise NotFound."""
+    admin.require(Permission.AGENTS_READ)
+    return find_client(session, admin.tenant_id, kind, public_id)
 
 
-def machines() -> Select[Any]:
-    """What `machine_of` needs, of all there are: for a list with more to say of each."""
+def select_clients() -> Select[Any]:
+    """Return an unfiltered query for the columns that `client_from_row` needs."""
     return select(
         principal.c.principal_id,
         principal.c.kind,
@@ -175,13 +195,13 @@ def machines() -> Select[Any]:
     )
 
 
-def machine_of(row: Any) -> Machine:
-    """A row of `machines`."""
-    return Machine(
+def client_from_row(row: Any) -> Client:
+    """Build a client from a row of `select_clients`."""
+    return Client(
         id=row.principal_id,
         kind=PrincipalKind(row.kind),
         name=row.name,
-        status=MachineStatus(row.status),
+        status=ClientStatus(row.status),
         created_at=row.created_at,
         paused=bool(row.paused),
         capabilities=tuple(json.loads(row.capabilities or "[]")),
@@ -191,50 +211,53 @@ def machine_of(row: Any) -> Machine:
     )
 
 
-# MERGED restante/identity/machine_status
-# Disabling, enabling and removing an agent or a service; every process goes by it within a second.
-
-_ACTIONS: Mapping[tuple[PrincipalKind, MachineStatus], Action] = {
-    (PrincipalKind.AGENT, MachineStatus.ACTIVE): Action.AGENT_ENABLE,
-    (PrincipalKind.AGENT, MachineStatus.DISABLED): Action.AGENT_DISABLE,
-    (PrincipalKind.AGENT, MachineStatus.REMOVED): Action.AGENT_REMOVE,
-    (PrincipalKind.SERVICE, MachineStatus.ACTIVE): Action.SERVICE_ENABLE,
-    (PrincipalKind.SERVICE, MachineStatus.DISABLED): Action.SERVICE_DISABLE,
-    (PrincipalKind.SERVICE, MachineStatus.REMOVED): Action.SERVICE_REMOVE,
+_ACTIONS: Mapping[tuple[PrincipalKind, ClientStatus], Action] = {
+    (PrincipalKind.AGENT, ClientStatus.ACTIVE): Action.AGENT_ENABLE,
+    (PrincipalKind.AGENT, ClientStatus.DISABLED): Action.AGENT_DISABLE,
+    (PrincipalKind.AGENT, ClientStatus.REMOVED): Action.AGENT_REMOVE,
+    (PrincipalKind.SERVICE, ClientStatus.ACTIVE): Action.SERVICE_ENABLE,
+    (PrincipalKind.SERVICE, ClientStatus.DISABLED): Action.SERVICE_DISABLE,
+    (PrincipalKind.SERVICE, ClientStatus.REMOVED): Action.SERVICE_REMOVE,
 }
 
 
 def set_status(
     session: Session,
-    who: Administrator,
+    admin: Administrator,
     kind: PrincipalKind,
     public_id: str,
-    status: MachineStatus,
+    status: ClientStatus,
     *,
     reason: str | None = None,
-) -> Machine:
-    """The agent or service with that status. One that is removed stays it: else NotFound, as for no such one.
+) -> Client:
+    """Enable, disable or remove a client, and return it.
 
-    With a removal its credentials and grants end; its name stays taken, since events name it. What is as
-    it was is no change, and no entry of the audit. Raises what `Administrator.require` does.
+    Removal revokes the client's credentials and deletes its grants. Its name stays taken, because
+    events refer to it. If the client already has the status, nothing is changed or audited.
+
+    Raises:
+        NotFound: The client does not exist, or it is removed and `status` is another status.
     """
-    who.require(Right.AGENTS_WRITE)
-    found = find_machine(session, who.tenant_id, kind, public_id, locked=True)
-    if found.status is status:
-        return found
-    if found.status is MachineStatus.REMOVED:
-        raise removed(kind)
+    admin.require(Permission.AGENTS_WRITE)
+    client = find_client(session, admin.tenant_id, kind, public_id, locked=True)
+    if client.status is status:
+        return client
+    if client.status is ClientStatus.REMOVED:
+        raise removed_error(kind)
     connection = session.connection()
-    own = principal.c.principal_id == found.id
-    connection.execute(update(principal).where(own).values(status=status.value))
-    if status is MachineStatus.REMOVED:
+    is_client = principal.c.principal_id == client.id
+    connection.execute(update(principal).where(is_client).values(status=status.value))
+    if status is ClientStatus.REMOVED:
         connection.execute(
             update(credential)
-            .where(credential.c.principal_id == found.id, credential.c.revoked_at.is_(None))
+            .where(credential.c.principal_id == client.id, credential.c.revoked_at.is_(None))
             .values(revoked_at=database_now(session))
         )
-        connection.execute(delete(granted_scope).where(granted_scope.c.principal_id == found.id))
+        connection.execute(delete(granted_scope).where(granted_scope.c.principal_id == client.id))
     action = _ACTIONS[kind, status]
-    told = found.name if reason is None else f"{found.name}: {reason}"
-    record(session, Entry(who.tenant_id, who.by, action, found.public_id, reason=told))
-    return replace(found, status=status)
+    audit_reason = client.name if reason is None else f"{client.name}: {reason}"
+    record(
+        session,
+        AuditEntry(admin.tenant_id, admin.audit, action, client.public_id, reason=audit_reason),
+    )
+    return replace(client, status=status)

@@ -1,4 +1,8 @@
-"""What agents and services have in common: a name, grants and a first secret."""
+"""Enroll agents and services, and create and verify their client secrets.
+
+A client secret has 256 random bits, so it cannot be guessed. It is therefore stored as a plain
+SHA-256 hash, without key stretching.
+"""
 
 from __future__ import annotations
 
@@ -17,21 +21,18 @@ from sqlalchemy.orm import Session
 from restante.accounts.grants import add_grants
 from restante.accounts.names import check_name
 from restante.audit.chain import record
-from restante.audit.entries import Action, Entry, Origin
+from restante.audit.entries import Action, AuditContext, AuditEntry
 from restante.errors import TokenTooOld, ValidationFailed
 from restante.permissions.principal import PrincipalKind
 from restante.permissions.scopes import Scope
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, decode_id, encode_id, new_id
 from restante.storage.tables.accounts import credential, principal
-from restante.storage.transaction import Repeat
-
-# MERGED restante/identity/credentials
-# Client secrets: 256 random bits, kept as SHA-256. Nothing to stretch: nobody can try them all.
+from restante.storage.transaction import RetryTransaction
 
 CLIENT_SECRET = "client_secret"
-_SECRET_PREFIX = "rst_"  # so that scanners of repositories know one when they see it
-_NOTHING = bytes(32)
+_SECRET_PREFIX = "rst_"  # The prefix lets secret scanners recognise a leaked secret.
+_DUMMY_HASH = bytes(32)
 FRESH_TOKEN_SECONDS = 60
 
 _PARENT = credential.alias("parent")
@@ -48,8 +49,8 @@ IS_UNREVOKED = and_(
 
 
 @dataclass(frozen=True, slots=True)
-class Client:
-    """A client that has proved who it is, and by which credential."""
+class AuthenticatedClient:
+    """A client that has authenticated, and the credential that it used."""
 
     principal_id: bytes
     tenant_id: bytes
@@ -60,14 +61,14 @@ class Client:
 def add_client_secret(
     session: Session, principal_id: bytes, *, credential_id: bytes | None = None
 ) -> str:
-    """A new secret of the principal. This is the only time it can be read."""
+    """Create and return a client secret. Only its hash is stored, so it cannot be read again."""
     secret = _SECRET_PREFIX + secrets.token_urlsafe(32)
     session.connection().execute(
         insert(credential).values(
             credential_id=credential_id or new_id(),
             principal_id=principal_id,
             kind=CLIENT_SECRET,
-            secret_hash=_hashed(secret),
+            secret_hash=_hash_secret(secret),
             created_at=database_now(session),
         )
     )
@@ -87,48 +88,50 @@ def require_fresh_token(session: Session, issued_at: int) -> None:
         )
 
 
-def live_credentials(
-    session: Session, kind: PrincipalKind, principal_id: bytes, *, of_kind: str
+def load_live_credentials(
+    session: Session, kind: PrincipalKind, principal_id: bytes, *, credential_kind: str
 ) -> Sequence[Any]:
-    """The credentials of a kind that an active client may prove itself by: ids, secret_hash, public_jwk."""
-    values = {"client": principal_id, "client_kind": kind.value, "of_kind": of_kind}
-    return session.connection().execute(_LIVE, values).all()
+    """Return an active client's unrevoked credentials of one kind: ids, `secret_hash`, `public_jwk`."""
+    values = {"client": principal_id, "client_kind": kind.value, "of_kind": credential_kind}
+    return session.connection().execute(_SELECT_LIVE_CREDENTIALS, values).all()
 
 
-def authenticate_client(session: Session, client_id: str, secret: str) -> Client | None:
-    """The active client of that id, if the secret is one of its own.
+def authenticate_client(
+    session: Session, client_id: str, secret: str
+) -> AuthenticatedClient | None:
+    """Return the authenticated client, or None if the id or the secret is not valid.
 
-    None alike for an unknown or disabled client and for a wrong or revoked secret, after the same
-    statements and a comparison in constant time.
+    Unknown clients, disabled clients and wrong or revoked secrets all run the same query and a
+    constant-time comparison, so that a caller cannot tell them apart.
     """
-    kind, raw = named_client(client_id)
-    rows = live_credentials(session, kind, raw, of_kind=CLIENT_SECRET)
-    hashed = _hashed(secret)
-    hmac.compare_digest(hashed, _NOTHING)
-    found = None
+    kind, principal_id = parse_client_id(client_id)
+    rows = load_live_credentials(session, kind, principal_id, credential_kind=CLIENT_SECRET)
+    hashed = _hash_secret(secret)
+    hmac.compare_digest(hashed, _DUMMY_HASH)
+    client = None
     for row in rows:
         if hmac.compare_digest(hashed, row.secret_hash):
-            found = Client(row.principal_id, row.tenant_id, kind, row.credential_id)
-    return found
+            client = AuthenticatedClient(row.principal_id, row.tenant_id, kind, row.credential_id)
+    return client
 
 
-def named_client(client_id: str) -> tuple[PrincipalKind, bytes]:
-    """The kind and id that a client_id names; an id that nobody has where it names none."""
+def parse_client_id(client_id: str) -> tuple[PrincipalKind, bytes]:
+    """Return the kind and id in a `client_id`. A malformed one yields an id that no client has."""
     for kind, prefix in (
         (PrincipalKind.AGENT, Prefix.AGENT),
         (PrincipalKind.SERVICE, Prefix.SERVICE),
     ):
-        raw = decode_id(prefix, client_id)
-        if raw is not None:
-            return kind, raw
+        principal_id = decode_id(prefix, client_id)
+        if principal_id is not None:
+            return kind, principal_id
     return PrincipalKind.AGENT, bytes(16)
 
 
-def _hashed(secret: str) -> bytes:
+def _hash_secret(secret: str) -> bytes:
     return hashlib.sha256(secret.encode("utf-8", "surrogatepass")).digest()
 
 
-_LIVE = (
+_SELECT_LIVE_CREDENTIALS = (
     select(
         principal.c.principal_id,
         principal.c.tenant_id,
@@ -147,12 +150,9 @@ _LIVE = (
 )
 
 
-# MERGED restante/identity/machines
-
-
 @dataclass(frozen=True, slots=True)
-class Enrolled:
-    """A new agent or service. Its secret is shown once; its client_id is its public id."""
+class EnrolledClient:
+    """A new agent or service with its secret, which is shown once. Its `client_id` is its public id."""
 
     id: bytes
     kind: PrincipalKind
@@ -160,31 +160,38 @@ class Enrolled:
 
     @property
     def public_id(self) -> str:
-        """`agt_…` or `svc_…`."""
+        """Return the public id, `agt_…` or `svc_…`."""
         agent = self.kind is PrincipalKind.AGENT
         return encode_id(Prefix.AGENT if agent else Prefix.SERVICE, self.id)
 
 
-def enrol(
+def enroll_client(
     session: Session,
     tenant_id: bytes,
     kind: PrincipalKind,
     *,
     name: str,
     grants: Sequence[Scope],
-    by: Origin,
+    audit: AuditContext,
     columns: dict[str, Any] | None = None,
-) -> Enrolled:
-    """A new principal of the tenant with its grants and a secret; ValidationFailed: the name is taken."""
+) -> EnrolledClient:
+    """Create a client with its grants and a first secret.
+
+    Args:
+        columns: Additional values for the `principal` row.
+
+    Raises:
+        ValidationFailed: The name is invalid or taken.
+    """
     check_name(name)
-    taken = session.connection().execute(
+    existing = session.connection().execute(
         select(principal.c.name).where(
             principal.c.tenant_id == tenant_id,
             principal.c.kind == kind.value,
             principal.c.name == name,
         )
     )
-    if taken.first() is not None:
+    if existing.first() is not None:
         article = "an agent" if kind is PrincipalKind.AGENT else "a service"
         raise ValidationFailed.at("/name", f"the tenant has {article} named {name!r} already")
     principal_id = new_id()
@@ -200,15 +207,15 @@ def enrol(
             )
         )
     except IntegrityError:
-        raise Repeat from None  # somebody else's, made meanwhile: the repeat finds it
+        raise RetryTransaction from None  # The retry will find the concurrent insert.
     add_grants(session, principal_id, grants)
-    made = Enrolled(principal_id, kind, add_client_secret(session, principal_id))
-    target = made.public_id
-    created = Action.AGENT_CREATE if kind is PrincipalKind.AGENT else Action.SERVICE_CREATE
-    given = ", ".join(map(str, grants)) or "nothing"
+    client = EnrolledClient(principal_id, kind, add_client_secret(session, principal_id))
+    target = client.public_id
+    action = Action.AGENT_CREATE if kind is PrincipalKind.AGENT else Action.SERVICE_CREATE
+    granted = ", ".join(map(str, grants)) or "nothing"
     record(
         session,
-        Entry(tenant_id, by, created, target, reason=name),
-        Entry(tenant_id, by, Action.GRANT_ASSIGN, target, reason=given),
+        AuditEntry(tenant_id, audit, action, target, reason=name),
+        AuditEntry(tenant_id, audit, Action.GRANT_ASSIGN, target, reason=granted),
     )
-    return made
+    return client

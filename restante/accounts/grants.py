@@ -1,4 +1,8 @@
-"""Grants: the scopes a principal may ask for. Kept per agent or service."""
+"""Validate, read and change grants: the scopes that an agent or a service may request.
+
+Changes are atomic and lock the agent, so concurrent changes are applied one after the other and
+never mixed.
+"""
 
 from __future__ import annotations
 
@@ -10,105 +14,111 @@ from typing import Any, TypeVar
 from sqlalchemy import Select, delete, func, insert, select
 from sqlalchemy.orm import Session
 
-from restante.accounts.clients import BY_NAME, MachineStatus, find_lasting, find_machine
+from restante.accounts.clients import NAME_INDEX_HINT, ClientStatus, find_client, lock_live_client
 from restante.accounts.operators import Administrator
-from restante.accounts.projects import projects_of
+from restante.accounts.projects import load_projects
 from restante.audit.chain import record
-from restante.audit.entries import REASON_CHARACTERS as AUDIT_REASON_CHARACTERS
-from restante.audit.entries import Action, Entry
+from restante.audit.entries import MAX_REASON_CHARACTERS as AUDIT_REASON_CHARACTERS
+from restante.audit.entries import Action, AuditEntry
 from restante.errors import ValidationFailed
 from restante.permissions.principal import PrincipalKind
-from restante.permissions.roles import Right
-from restante.permissions.scopes import ProjectScope, Scope, TenantScope, Verb, parse_scope
+from restante.permissions.roles import Permission
+from restante.permissions.scopes import ProjectScope, Scope, ScopeAction, TenantScope, parse_scope
 from restante.storage import pagination
 from restante.storage.ids import Prefix, decode_id, encode_id
 from restante.storage.tables.accounts import granted_scope, principal
 
-# MERGED restante/identity/grants
-
-MOST_GRANTS = 200
+MAX_GRANTS = 200
 
 
 def check_grants(
     texts: Sequence[str], kind: PrincipalKind, *, slugs: Collection[str], pointer: str
 ) -> list[Scope]:
-    """The scopes that the texts name, once each; ValidationFailed naming the first that cannot be granted.
+    """Parse and validate scopes to be granted, and return them without duplicates.
 
-    A project must be there already (`slugs`), or be `*`; `tenant:` scopes are for services.
+    Args:
+        kind: The kind of client. Only services can be granted `tenant:` scopes.
+        slugs: The tenant's projects. A project scope must name one of them, or `*`.
+        pointer: The JSON Pointer of the list, for errors.
+
+    Raises:
+        ValidationFailed: A scope cannot be granted, or there are too many.
     """
     scopes: dict[Scope, None] = {}
     for index, text in enumerate(texts):
         scope = parse_scope(text)
-        place = f"{pointer}/{index}"
+        item_pointer = f"{pointer}/{index}"
         if scope is None:
             raise ValidationFailed.at(
-                place,
+                item_pointer,
                 f"{text!r} is no scope; write agent:<project>:read, :claim, :publish, :memory, :callback "
                 "or :peer_memory, or for a service tenant:events:publish and the like; "
                 "/api/docs lists them all",
             )
         if isinstance(scope, TenantScope) and kind is not PrincipalKind.SERVICE:
-            raise ValidationFailed.at(place, f"{text} can be granted to services only")
+            raise ValidationFailed.at(item_pointer, f"{text} can be granted to services only")
         if isinstance(scope, ProjectScope) and scope.project != "*" and scope.project not in slugs:
             raise ValidationFailed.at(
-                place,
+                item_pointer,
                 f"the tenant has no project {scope.project!r}; create it first, or use * for all",
             )
         scopes[scope] = None
-    if len(scopes) > MOST_GRANTS:
+    if len(scopes) > MAX_GRANTS:
         raise ValidationFailed.at(
-            pointer, f"at most {MOST_GRANTS} grants; one with * covers every project"
+            pointer, f"at most {MAX_GRANTS} grants; one with * covers every project"
         )
     return list(scopes)
 
 
 def add_grants(session: Session, principal_id: bytes, scopes: Iterable[Scope]) -> None:
-    """Grant the scopes to a principal that has none of them yet."""
+    """Grant scopes to a principal, which must not have any of them yet."""
     rows = [{"principal_id": principal_id, "scope": str(scope)} for scope in scopes]
     if rows:
         session.connection().execute(insert(granted_scope), rows)
 
 
-def grants_of(session: Session, principal_id: bytes) -> frozenset[Scope]:
-    """What is granted to the principal now."""
+def get_grants(session: Session, principal_id: bytes) -> frozenset[Scope]:
+    """Return a principal's current grants."""
     texts = session.connection().execute(
         select(granted_scope.c.scope).where(granted_scope.c.principal_id == principal_id)
     )
     return frozenset(scope for text in texts.scalars() if (scope := parse_scope(text)) is not None)
 
 
-# MERGED restante/identity/grant_replacement
-# What an agent may do, said anew: all at once, so that of two who say it one is right and none is mixed.
-
-
-def read_grants(session: Session, who: Administrator, public_id: str) -> list[str]:
-    """What the agent may do, sorted. Raises NotFound and what `Administrator.require` does."""
-    who.require(Right.GRANTS_READ, Right.AGENTS_READ)
-    found = find_machine(session, who.tenant_id, PrincipalKind.AGENT, public_id)
-    return sorted(map(str, grants_of(session, found.id)))
+def read_grants(session: Session, admin: Administrator, public_id: str) -> list[str]:
+    """Return an agent's grants as sorted strings, or raise NotFound."""
+    admin.require(Permission.GRANTS_READ, Permission.AGENTS_READ)
+    agent = find_client(session, admin.tenant_id, PrincipalKind.AGENT, public_id)
+    return sorted(map(str, get_grants(session, agent.id)))
 
 
 def replace_grants(
     session: Session,
-    who: Administrator,
+    admin: Administrator,
     public_id: str,
     grants: Sequence[str],
     *,
     reason: str | None = None,
 ) -> list[str]:
-    """The agent may do this and nothing else; what it may do now, sorted, each once.
+    """Replace all of an agent's grants, and return the new ones sorted and without duplicates.
 
-    What is taken away ends within a second on every node, in tokens that are out too; what is given is in
-    tokens got from now on. Services have no grants here: their scopes stay what they were made with, so
-    that who assigns grants cannot raise himself. `reason`: why, where it is said; in the audit. Raises
-    NotFound, ValidationFailed and what `Administrator.require` does.
+    A withdrawn scope stops working on every node within one second, even in tokens that are already
+    issued. An added scope appears only in new tokens. A service's scopes cannot be changed after
+    creation, so a service that assigns grants cannot escalate its own privileges.
+
+    Args:
+        reason: An explanation for the audit log.
+
+    Raises:
+        NotFound: The agent does not exist or is removed.
+        ValidationFailed: A scope cannot be granted.
     """
-    who.require(Right.GRANTS_WRITE)
-    agent = find_lasting(session, who.tenant_id, PrincipalKind.AGENT, public_id)
-    slugs = projects_of(session, who.tenant_id)
+    admin.require(Permission.GRANTS_WRITE)
+    agent = lock_live_client(session, admin.tenant_id, PrincipalKind.AGENT, public_id)
+    slugs = load_projects(session, admin.tenant_id)
     wanted = set(check_grants(grants, PrincipalKind.AGENT, slugs=slugs, pointer="/grants"))
-    held = grants_of(session, agent.id)
-    given, withdrawn = wanted - held, held - wanted
+    current = get_grants(session, agent.id)
+    given, withdrawn = wanted - current, current - wanted
     if withdrawn:
         session.connection().execute(
             delete(granted_scope).where(
@@ -117,21 +127,26 @@ def replace_grants(
             )
         )
     add_grants(session, agent.id, given)
-    told = [*_told("withdrawn: ", withdrawn), *_told("given: ", given)]
-    if told and reason is not None:
-        told.append(f"why: {reason}")
+    reasons = [
+        *_format_audit_reasons("withdrawn: ", withdrawn),
+        *_format_audit_reasons("given: ", given),
+    ]
+    if reasons and reason is not None:
+        reasons.append(f"why: {reason}")
     record(
         session,
         *(
-            Entry(who.tenant_id, who.by, Action.GRANT_ASSIGN, agent.public_id, reason=text)
-            for text in told
+            AuditEntry(
+                admin.tenant_id, admin.audit, Action.GRANT_ASSIGN, agent.public_id, reason=text
+            )
+            for text in reasons
         ),
     )
     return sorted(map(str, wanted))
 
 
-def _told(label: str, scopes: Iterable[Scope]) -> Iterator[str]:
-    """All of them, in as many reasons as it takes: one of the audit is cut at its length."""
+def _format_audit_reasons(label: str, scopes: Iterable[Scope]) -> Iterator[str]:
+    """List the scopes in as many audit reasons as needed, so that none is truncated."""
     text = ""
     for scope in sorted(map(str, scopes)):
         longer = f"{text}, {scope}" if text else f"{label}{scope}"
@@ -143,17 +158,14 @@ def _told(label: str, scopes: Iterable[Scope]) -> Iterator[str]:
         yield text
 
 
-# MERGED restante/identity/grant_changes
-# Single changes of what agents may do, of several at once: all of them, or none and why.
-
-MOST_CHANGES = 200
-REASON_CHARACTERS = 480
-"""It is told in the audit behind two words."""
+MAX_CHANGES = 200
+MAX_REASON_LENGTH = 480
+"""The limit leaves room for the prefix that the audit entry adds."""
 
 
 @dataclass(frozen=True, slots=True, order=True)
-class Change:
-    """A scope that an agent is given, or that is taken from it. As text: `+agt_….agent:p:read`."""
+class ScopeChange:
+    """A scope to grant to an agent or to withdraw from it. Its text form is `+agt_….agent:p:read`."""
 
     agent: str
     project: str
@@ -162,7 +174,7 @@ class Change:
 
     @property
     def scope(self) -> ProjectScope:
-        """What it is about."""
+        """Return the scope, or raise ValidationFailed if it is not a project scope."""
         scope = parse_scope(f"agent:{self.project}:{self.verb}")
         if not isinstance(scope, ProjectScope):
             raise ValidationFailed.at("/change", "names no scope of an agent")
@@ -172,156 +184,180 @@ class Change:
         return f"{'+' if self.given else '-'}{self.agent}.agent:{self.project}:{self.verb}"
 
 
-def read_change(text: str) -> Change | None:
-    """The change that a text says; None: it says none."""
+def parse_grant_change(text: str) -> ScopeChange | None:
+    """Parse the text form of a grant change, or return None if it is invalid."""
     agent, _, name = text[1:].partition(".")
     scope = parse_scope(name)
     if text[:1] not in ("+", "-") or not isinstance(scope, ProjectScope):
         return None
     if decode_id(Prefix.AGENT, agent) is None:
         return None
-    return Change(agent, scope.project, scope.verb.value, text[0] == "+")
+    return ScopeChange(agent, scope.project, scope.action.value, text[0] == "+")
 
 
 def change_grants(
-    session: Session, who: Administrator, changes: Sequence[Change], *, reason: str
-) -> list[Change]:
-    """Carry all of them out → those that do not fit what is granted now; if there is one, nothing was done.
+    session: Session, admin: Administrator, changes: Sequence[ScopeChange], *, reason: str
+) -> list[ScopeChange]:
+    """Apply grant changes to several agents, either all of them or none.
 
-    Agents are locked in the order of their ids. Raises NotFound, ValidationFailed and what
-    `Administrator.require` does.
+    Agents are locked in the order of their ids.
+
+    Returns:
+        The changes that conflict with the current grants. If there are any, nothing was changed.
+
+    Raises:
+        NotFound: An agent does not exist or is removed.
+        ValidationFailed: The reason, the number of changes or a scope is invalid.
     """
-    who.require(Right.GRANTS_WRITE)
-    if not reason.strip() or len(reason) > REASON_CHARACTERS:
-        raise ValidationFailed.at("/reason", f"must say why, in {REASON_CHARACTERS} characters")
-    if not 1 <= len(changes) <= MOST_CHANGES:
-        raise ValidationFailed.at("/changes", f"must be 1 to {MOST_CHANGES}")
-    of_agents: defaultdict[str, set[Change]] = defaultdict(set)
+    admin.require(Permission.GRANTS_WRITE)
+    if not reason.strip() or len(reason) > MAX_REASON_LENGTH:
+        raise ValidationFailed.at("/reason", f"must say why, in {MAX_REASON_LENGTH} characters")
+    if not 1 <= len(changes) <= MAX_CHANGES:
+        raise ValidationFailed.at("/changes", f"must be 1 to {MAX_CHANGES}")
+    by_agent: defaultdict[str, set[ScopeChange]] = defaultdict(set)
     for change in changes:
-        of_agents[change.agent].add(change)
-    unfit: list[Change] = []
-    wanted: dict[str, list[str]] = {}
-    for agent in sorted(of_agents):
-        found = find_lasting(session, who.tenant_id, PrincipalKind.AGENT, agent)
-        held = grants_of(session, found.id)
-        unfit += [one for one in of_agents[agent] if (one.scope in held) is one.given]
-        given = {one.scope for one in of_agents[agent] if one.given}
-        taken = {one.scope for one in of_agents[agent] if not one.given}
-        wanted[agent] = sorted(map(str, held - taken | given))
-    if not unfit:
-        for agent, grants in wanted.items():
-            replace_grants(session, who, agent, grants, reason=reason)
-    return sorted(unfit)
+        by_agent[change.agent].add(change)
+    conflicts: list[ScopeChange] = []
+    new_grants: dict[str, list[str]] = {}
+    for agent in sorted(by_agent):
+        client = lock_live_client(session, admin.tenant_id, PrincipalKind.AGENT, agent)
+        current = get_grants(session, client.id)
+        conflicts += [item for item in by_agent[agent] if (item.scope in current) is item.given]
+        given = {item.scope for item in by_agent[agent] if item.given}
+        withdrawn = {item.scope for item in by_agent[agent] if not item.given}
+        new_grants[agent] = sorted(map(str, current - withdrawn | given))
+    if not conflicts:
+        for agent, grants in new_grants.items():
+            replace_grants(session, admin, agent, grants, reason=reason)
+    return sorted(conflicts)
 
 
-# MERGED restante/identity/grant_list
-# The agents of a tenant with what they are granted, by name, a page at a time.
-
-EVERY = "*"
-FEW = 200
+ALL_PROJECTS = "*"
+MAX_ID_LOOKUPS = 200
 Query = TypeVar("Query", bound=Select[*tuple[Any, ...]])
 
 
 @dataclass(frozen=True, slots=True)
-class Granted:
+class AgentGrants:
     """An agent and its grants."""
 
     id: bytes
     name: str
-    status: MachineStatus
+    status: ClientStatus
     grants: frozenset[Scope]
 
     @property
     def public_id(self) -> str:
-        """`agt_…`."""
+        """Return the public id, `agt_…`."""
         return encode_id(Prefix.AGENT, self.id)
 
-    def verbs(self, project: str) -> frozenset[Verb]:
-        """Those granted for the project by its name; `*` is one."""
+    def verbs(self, project: str) -> frozenset[ScopeAction]:
+        """Return the actions granted for exactly this slug. `*` counts as a slug of its own."""
         return frozenset(
-            scope.verb
+            scope.action
             for scope in self.grants
             if isinstance(scope, ProjectScope) and scope.project == project
         )
 
 
-def list_granted(
+def list_agent_grants(
     session: Session,
-    who: Administrator,
+    admin: Administrator,
     *,
     limit: int,
     token: str | None = None,
-    begins: str = "",
+    prefix: str = "",
     project: str | None = None,
-    verb: Verb | None = None,
-) -> tuple[list[Granted], str | None]:
-    """Agents that are not removed, those whose name begins like that → (agents, next page token).
+    verb: ScopeAction | None = None,
+) -> tuple[list[AgentGrants], str | None]:
+    """Return a page of agents with their grants, ordered by name, and the next page token.
 
-    `project`, `verb`: those alone that have one of its verbs, or that verb, by `*` too. Raises
-    PageTokenInvalid and what `Administrator.require` does.
+    Removed agents are left out. The `project` and `verb` filters also match grants for `*`.
+
+    Args:
+        prefix: Return only agents whose name starts with this text.
+        project: Return only agents with a grant in this project.
+        verb: Return only agents that are granted this action.
+
+    Raises:
+        PageTokenInvalid: `token` does not belong to this query.
     """
-    who.require(Right.GRANTS_READ, Right.AGENTS_READ)
-    of = ("granted", who.tenant_id.hex(), begins, project or "", verb or "")
-    after = pagination.take(session, of, token)
+    admin.require(Permission.GRANTS_READ, Permission.AGENTS_READ)
+    query_key = ("granted", admin.tenant_id.hex(), prefix, project or "", verb or "")
+    after = pagination.decode(session, query_key, token)
     query = select(principal.c.principal_id, principal.c.name, principal.c.status).where(
-        principal.c.tenant_id == who.tenant_id,
+        principal.c.tenant_id == admin.tenant_id,
         principal.c.kind == PrincipalKind.AGENT.value,
-        principal.c.status != MachineStatus.REMOVED.value,
+        principal.c.status != ClientStatus.REMOVED.value,
     )
-    if begins:
-        query = query.where(principal.c.name.startswith(begins, autoescape=True))
+    if prefix:
+        query = query.where(principal.c.name.startswith(prefix, autoescape=True))
     if project or verb:
-        slugs = [project] if project else list(projects_of(session, who.tenant_id))
-        query = _having(session, query, [*slugs, EVERY], [verb] if verb else list(Verb))
+        slugs = [project] if project else list(load_projects(session, admin.tenant_id))
+        query = _filter_by_grant(
+            session, query, [*slugs, ALL_PROJECTS], [verb] if verb else list(ScopeAction)
+        )
     if after is not None:
         query = query.where(principal.c.name > after)
     rows = session.connection().execute(query.order_by(principal.c.name).limit(limit + 1)).all()
-    shown, more = pagination.cut(session, of, rows, limit, lambda row: row.name)
-    grants = grants_of_many(session, [row.principal_id for row in shown])
-    found = [
-        Granted(row.principal_id, row.name, MachineStatus(row.status), grants[row.principal_id])
-        for row in shown
+    page, next_token = pagination.paginate(session, query_key, rows, limit, lambda row: row.name)
+    grants = load_grants_by_principal(session, [row.principal_id for row in page])
+    agents = [
+        AgentGrants(row.principal_id, row.name, ClientStatus(row.status), grants[row.principal_id])
+        for row in page
     ]
-    return found, more
+    return agents, next_token
 
 
-def grants_of_many(session: Session, ids: Collection[bytes]) -> dict[bytes, frozenset[Scope]]:
-    """What is granted to each of these principals."""
-    found: defaultdict[bytes, set[Scope]] = defaultdict(set)
+def load_grants_by_principal(
+    session: Session, ids: Collection[bytes]
+) -> dict[bytes, frozenset[Scope]]:
+    """Return the current grants of several principals, by id."""
+    grants: defaultdict[bytes, set[Scope]] = defaultdict(set)
     if ids:
         rows = session.connection().execute(
             select(granted_scope).where(granted_scope.c.principal_id.in_(sorted(ids)))
         )
         for row in rows:
             if (scope := parse_scope(row.scope)) is not None:
-                found[row.principal_id].add(scope)
-    return {id_: frozenset(found[id_]) for id_ in ids}
+                grants[row.principal_id].add(scope)
+    return {id_: frozenset(grants[id_]) for id_ in ids}
 
 
 def count_reachable(
-    session: Session, tenant_id: bytes, project: str, *, but: bytes, most: int
+    session: Session, tenant_id: bytes, project: str, *, exclude: bytes, limit: int
 ) -> int:
-    """How many other active agents an event of the project may be sent to; at most `most` + 1."""
+    """Count the agents other than `exclude` that can receive a project's events, up to `limit` + 1."""
     others = select(principal.c.principal_id).where(
         principal.c.tenant_id == tenant_id,
         principal.c.kind == PrincipalKind.AGENT.value,
-        principal.c.status != MachineStatus.REMOVED.value,
-        principal.c.principal_id != but,
+        principal.c.status != ClientStatus.REMOVED.value,
+        principal.c.principal_id != exclude,
     )
-    reachable = _having(session, others, [project, EVERY], [Verb.READ, Verb.CLAIM])
-    query = select(func.count()).select_from(reachable.limit(most + 1).subquery())
+    reachable = _filter_by_grant(
+        session, others, [project, ALL_PROJECTS], [ScopeAction.READ, ScopeAction.CLAIM]
+    )
+    query = select(func.count()).select_from(reachable.limit(limit + 1).subquery())
     return int(session.connection().execute(query).scalar_one())
 
 
-def _having(session: Session, agents: Query, slugs: Sequence[str], verbs: Sequence[Verb]) -> Query:
-    """Those with one of these verbs in one of these projects: few by their grants, many along their names."""
+def _filter_by_grant(
+    session: Session, agents: Query, slugs: Sequence[str], verbs: Sequence[ScopeAction]
+) -> Query:
+    """Restrict a query to agents that are granted one of the actions in one of the projects.
+
+    If there are few such agents, they are looked up by id. Otherwise the query scans the name
+    index.
+    """
     scopes = [str(ProjectScope(slug, verb)) for slug in slugs for verb in verbs]
     holders = select(granted_scope.c.principal_id).where(granted_scope.c.scope.in_(scopes))
-    some = session.connection().execute(holders.limit(FEW + 1)).scalars().all()
-    if len(some) <= FEW:
-        return agents.where(principal.c.principal_id.in_(some)).with_hint(
+    holder_ids = session.connection().execute(holders.limit(MAX_ID_LOOKUPS + 1)).scalars().all()
+    if len(holder_ids) <= MAX_ID_LOOKUPS:
+        return agents.where(principal.c.principal_id.in_(holder_ids)).with_hint(
             principal, "FORCE INDEX (PRIMARY)", "mysql"
         )
-    # a value and no EXISTS, for which the servers would first gather all holders
-    own = holders.where(granted_scope.c.principal_id == principal.c.principal_id).limit(1)
-    return agents.where(own.scalar_subquery().is_not(None)).with_hint(principal, BY_NAME, "mysql")
+    # Use a scalar subquery. For EXISTS, MySQL and MariaDB would first collect all holders.
+    agent_grant = holders.where(granted_scope.c.principal_id == principal.c.principal_id).limit(1)
+    return agents.where(agent_grant.scalar_subquery().is_not(None)).with_hint(
+        principal, NAME_INDEX_HINT, "mysql"
+    )

@@ -1,4 +1,9 @@
-"""Operators: the people of the console. Each has one role, in one tenant or in none (the platform's)."""
+"""Manage operators, and check what an administrator may do.
+
+An operator is a person who uses the console. Each has one role, either in one tenant or on the
+platform. An administrator is an operator or a service that manages a tenant. The API and the
+console both pass an `Administrator` to operations, so one permission table decides for both.
+"""
 
 from __future__ import annotations
 
@@ -15,34 +20,32 @@ from sqlalchemy.orm import Session
 
 from restante.accounts.approved_logins import cancel_unused_approvals
 from restante.audit.chain import record
-from restante.audit.entries import IN_PROCESS, Action, Actor, ActorKind, Entry, Origin
+from restante.audit.entries import IN_PROCESS, Action, Actor, ActorKind, AuditContext, AuditEntry
 from restante.errors import InsufficientScope, NotFound, ValidationFailed
 from restante.permissions.principal import Principal
 from restante.permissions.roles import (
     RULES,
-    ProofTooOld,
-    Right,
-    RightMissing,
+    Permission,
+    PermissionDenied,
     Role,
-    may,
-    missing,
-    scopes_of,
+    SudoRequired,
+    permission_error,
+    role_allows,
+    scopes_for_permission,
 )
 from restante.permissions.scopes import Scope, TenantScope
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id, new_id
 from restante.storage.tables.accounts import operator, operator_session, sign_in_link, tenant
-from restante.storage.transaction import Repeat
+from restante.storage.transaction import RetryTransaction
 
-# MERGED restante/identity/operators
-
-EMAIL_LENGTH = 254
+MAX_EMAIL_LENGTH = 254
 _EMAIL = re.compile(r"[^@\s]+@[^@\s]+")
-_LOWER = str.maketrans(string.ascii_uppercase, string.ascii_lowercase)
+_ASCII_LOWERCASE = str.maketrans(string.ascii_uppercase, string.ascii_lowercase)
 
 
 class OperatorStatus(StrEnum):
-    """`invited`: has never signed in."""
+    """An operator's status. `invited` means that they have never signed in."""
 
     INVITED = "invited"
     ACTIVE = "active"
@@ -51,7 +54,7 @@ class OperatorStatus(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Operator:
-    """One person in one tenant; `tenant_id` None: of the platform."""
+    """A person's account in one tenant. `tenant_id` is None for a platform operator."""
 
     id: bytes
     tenant_id: bytes | None
@@ -60,16 +63,16 @@ class Operator:
     role: Role
     status: OperatorStatus
     subject_key: bytes | None = None
-    """Of whom he is at the identity provider (`oidc/people.py`), once he is bound."""
+    """The hash of the operator's identity at the OIDC provider, once the account is bound to it."""
 
     @property
     def public_id(self) -> str:
-        """`opr_…`."""
+        """Return the public id, `opr_…`."""
         return encode_id(Prefix.OPERATOR, self.id)
 
     @property
     def actor(self) -> Actor:
-        """Who the audit says it was."""
+        """Return the operator as an actor for the audit log."""
         return Actor(ActorKind.OPERATOR, self.public_id)
 
 
@@ -77,30 +80,32 @@ class AmbiguousOperator(NotFound):
     """That e-mail is an operator's in more than one tenant: name the tenant."""
 
 
-def invite(
+def invite_operator(
     session: Session,
     tenant_id: bytes | None,
     *,
     email: str,
     role: Role,
-    by: Origin = IN_PROCESS,
+    audit: AuditContext = IN_PROCESS,
 ) -> Operator:
-    """A new operator, who has not signed in yet (make him a link, `sign_in_links.py`).
+    """Create an operator with the status `invited`. The caller creates the sign-in link.
 
-    ValidationFailed: no e-mail, one that the tenant has already, a role that needs a tenant or has none.
+    Raises:
+        ValidationFailed: The email address is invalid or already used in the tenant, or the role
+            does not fit `tenant_id`. Only the platform role has no tenant.
     """
     email = check_email(email)
     if tenant_id is None and role is not Role.PLATFORM_ADMIN:
         raise ValidationFailed.at("/tenant", f"the role {role} is one in a tenant: name it")
     if tenant_id is not None and role is Role.PLATFORM_ADMIN:
         raise ValidationFailed.at("/tenant", f"the role {role} is above tenants: name none")
-    if _found(session, email, operator.c.tenant_id == tenant_id):
+    if _find_by_email(session, email, operator.c.tenant_id == tenant_id):
         raise ValidationFailed.at("/email", f"{email} is an operator here already")
-    made = new_id()
+    operator_id = new_id()
     try:
         session.connection().execute(
             insert(operator).values(
-                operator_id=made,
+                operator_id=operator_id,
                 tenant_id=tenant_id,
                 email=email,
                 role=role.value,
@@ -109,38 +114,43 @@ def invite(
             )
         )
     except IntegrityError:
-        raise Repeat from None
-    invited = operator_by_id(session, made)
-    entry = Entry(
-        tenant_id, by, Action.OPERATOR_INVITE, invited.public_id, reason=f"{email}, {role}"
+        raise RetryTransaction from None
+    invited = get_operator(session, operator_id)
+    entry = AuditEntry(
+        tenant_id, audit, Action.OPERATOR_INVITE, invited.public_id, reason=f"{email}, {role}"
     )
     record(session, entry)
     return invited
 
 
 def check_email(text: str) -> str:
-    """An e-mail as it is kept; ValidationFailed where it cannot be one.
+    """Return the normalised email address, or raise ValidationFailed.
 
-    Case counts for nothing in ASCII letters, and for all else: the Kelvin sign is no `k`.
+    Only ASCII letters are lowercased, so that the Kelvin sign, for example, does not become `k`.
     """
-    if not (len(text) <= EMAIL_LENGTH and text.isprintable() and _EMAIL.fullmatch(text)):
+    if not (len(text) <= MAX_EMAIL_LENGTH and text.isprintable() and _EMAIL.fullmatch(text)):
         raise ValidationFailed.at("/email", "must be an e-mail address")
-    return text.translate(_LOWER)
+    return text.translate(_ASCII_LOWERCASE)
 
 
 def find_operator(session: Session, email: str, tenant_id: bytes | None = None) -> Operator:
-    """The operator of that e-mail, in that tenant or wherever there is only one; else NotFound."""
-    within = () if tenant_id is None else (operator.c.tenant_id == tenant_id,)
-    found = _found(session, email.translate(_LOWER), *within)
-    if not found:
+    """Return the operator with this email address, in `tenant_id` if it is given.
+
+    Raises:
+        NotFound: No operator has the address.
+        AmbiguousOperator: Operators in several tenants have it.
+    """
+    conditions = () if tenant_id is None else (operator.c.tenant_id == tenant_id,)
+    matches = _find_by_email(session, email.translate(_ASCII_LOWERCASE), *conditions)
+    if not matches:
         raise NotFound(f"There is no operator with the e-mail {email!r}.")
-    if len(found) > 1:
+    if len(matches) > 1:
         raise AmbiguousOperator
-    return found[0]
+    return matches[0]
 
 
-def operator_by_id(session: Session, operator_id: bytes) -> Operator:
-    """The operator of that id; NotFound where there is none."""
+def get_operator(session: Session, operator_id: bytes) -> Operator:
+    """Return the operator with this id, or raise NotFound."""
     row = (
         session.connection()
         .execute(select_operators().where(operator.c.operator_id == operator_id))
@@ -148,75 +158,93 @@ def operator_by_id(session: Session, operator_id: bytes) -> Operator:
     )
     if row is None:
         raise NotFound
-    return operator_of(row)
+    return operator_from_row(row)
 
 
 def disable_operator(
-    session: Session, tenant_id: bytes | None, operator_id: bytes, *, by: Origin = IN_PROCESS
+    session: Session,
+    tenant_id: bytes | None,
+    operator_id: bytes,
+    *,
+    audit: AuditContext = IN_PROCESS,
 ) -> None:
-    """End his sessions and links with him; NotFound where the tenant has no such operator."""
+    """Disable an operator and delete their sessions and sign-in links, or raise NotFound."""
     connection = session.connection()
-    found = connection.execute(
+    result = connection.execute(
         update(operator)
         .where(operator.c.operator_id == operator_id, operator.c.tenant_id == tenant_id)
         .values(status=OperatorStatus.DISABLED.value)
     )
-    if not found.rowcount:
+    if not result.rowcount:
         raise NotFound
     for table in (operator_session, sign_in_link):
         connection.execute(delete(table).where(table.c.operator_id == operator_id))
     cancel_unused_approvals(session, operator_id)
     target = encode_id(Prefix.OPERATOR, operator_id)
-    record(session, Entry(tenant_id, by, Action.OPERATOR_DISABLE, target))
+    record(session, AuditEntry(tenant_id, audit, Action.OPERATOR_DISABLE, target))
 
 
-def enable_operator(session: Session, who: Operator, *, by: Origin = IN_PROCESS) -> Operator:
-    """He may sign in again, by a new link or at the provider. One who may already is not changed."""
-    if who.status is not OperatorStatus.DISABLED:
-        return who
+def enable_operator(
+    session: Session, account: Operator, *, audit: AuditContext = IN_PROCESS
+) -> Operator:
+    """Let a disabled operator sign in again, with a new link or OIDC. Others are left unchanged."""
+    if account.status is not OperatorStatus.DISABLED:
+        return account
     connection = session.connection()
-    been_here = connection.execute(
-        select(operator.c.signed_in_at).where(operator.c.operator_id == who.id)
+    signed_in_at = connection.execute(
+        select(operator.c.signed_in_at).where(operator.c.operator_id == account.id)
     ).scalar_one()
-    status = OperatorStatus.INVITED if been_here is None else OperatorStatus.ACTIVE
+    status = OperatorStatus.INVITED if signed_in_at is None else OperatorStatus.ACTIVE
     connection.execute(
-        update(operator).where(operator.c.operator_id == who.id).values(status=status.value)
+        update(operator).where(operator.c.operator_id == account.id).values(status=status.value)
     )
-    record(session, Entry(who.tenant_id, by, Action.OPERATOR_ENABLE, who.public_id))
-    return replace(who, status=status)
+    record(session, AuditEntry(account.tenant_id, audit, Action.OPERATOR_ENABLE, account.public_id))
+    return replace(account, status=status)
 
 
-def unbind_operator(session: Session, who: Operator, *, by: Origin = IN_PROCESS) -> None:
-    """Whoever comes next with his verified address is he. Ends his sessions."""
+def unbind_operator(
+    session: Session, account: Operator, *, audit: AuditContext = IN_PROCESS
+) -> None:
+    """Unbind an operator from their OIDC identity, and end their sessions.
+
+    The next identity that signs in with the same verified email address is bound to the account.
+    """
     connection = session.connection()
     connection.execute(
         update(operator)
-        .where(operator.c.operator_id == who.id)
+        .where(operator.c.operator_id == account.id)
         .values(oidc_issuer=None, oidc_subject=None, oidc_hash=None)
     )
-    connection.execute(delete(operator_session).where(operator_session.c.operator_id == who.id))
-    entry = Entry(who.tenant_id, by, Action.OPERATOR_UPDATE, who.public_id, reason="unbound")
+    connection.execute(delete(operator_session).where(operator_session.c.operator_id == account.id))
+    entry = AuditEntry(
+        account.tenant_id, audit, Action.OPERATOR_UPDATE, account.public_id, reason="unbound"
+    )
     record(session, entry)
 
 
 def change_role(
-    session: Session, who: Operator, role: Role, *, by: Origin = IN_PROCESS
+    session: Session, account: Operator, role: Role, *, audit: AuditContext = IN_PROCESS
 ) -> Operator:
-    """The same person with another role. Ends his sessions: he comes back as what he is now."""
+    """Change an operator's role and end their sessions, so that they sign in with the new role."""
     connection = session.connection()
     connection.execute(
-        update(operator).where(operator.c.operator_id == who.id).values(role=role.value)
+        update(operator).where(operator.c.operator_id == account.id).values(role=role.value)
     )
-    connection.execute(delete(operator_session).where(operator_session.c.operator_id == who.id))
-    if not may(role, Right.DEVICES_APPROVE):
-        cancel_unused_approvals(session, who.id)
-    reason = f"{who.role} is now {role}"
-    record(session, Entry(who.tenant_id, by, Action.OPERATOR_UPDATE, who.public_id, reason=reason))
-    return replace(who, role=role)
+    connection.execute(delete(operator_session).where(operator_session.c.operator_id == account.id))
+    if not role_allows(role, Permission.DEVICES_APPROVE):
+        cancel_unused_approvals(session, account.id)
+    reason = f"{account.role} is now {role}"
+    record(
+        session,
+        AuditEntry(
+            account.tenant_id, audit, Action.OPERATOR_UPDATE, account.public_id, reason=reason
+        ),
+    )
+    return replace(account, role=role)
 
 
-def select_operators(*more: Any) -> Select[Any]:
-    """Operators with the names of their tenants, and `more` columns."""
+def select_operators(*extra_columns: Any) -> Select[Any]:
+    """Return a query for operators with their tenants' names and any extra columns."""
     return select(
         operator.c.operator_id,
         operator.c.tenant_id,
@@ -225,12 +253,12 @@ def select_operators(*more: Any) -> Select[Any]:
         operator.c.role,
         operator.c.status,
         operator.c.oidc_hash,
-        *more,
+        *extra_columns,
     ).select_from(operator.outerjoin(tenant, tenant.c.tenant_id == operator.c.tenant_id))
 
 
-def operator_of(row: Row[Any]) -> Operator:
-    """That of a row of `select_operators`."""
+def operator_from_row(row: Row[Any]) -> Operator:
+    """Build an operator from a row of `select_operators`."""
     return Operator(
         id=row.operator_id,
         tenant_id=row.tenant_id,
@@ -242,75 +270,82 @@ def operator_of(row: Row[Any]) -> Operator:
     )
 
 
-def _found(session: Session, email: str, *where: Any) -> list[Operator]:
+def _find_by_email(session: Session, email: str, *where: Any) -> list[Operator]:
     rows = session.connection().execute(
         select_operators().where(operator.c.email == email, *where).order_by(operator.c.operator_id)
     )
-    return [operator_of(row) for row in rows]
-
-
-# MERGED restante/identity/administrators
-# Who administers a tenant: a service by the scopes of its token, or an operator by his role.
-#
-# API and console hand verbs the same value, and `require` is where both are decided by the one table.
+    return [operator_from_row(row) for row in rows]
 
 
 @dataclass(frozen=True, slots=True)
 class Administrator:
-    """`by`: what the audit says of him. `anew`: an operator who has just proved again who he is."""
+    """A caller that manages a tenant: a service with scopes, or an operator with a role.
+
+    Attributes:
+        audit: The context for the audit entries that the caller causes.
+        role: The operator's role, or None for a service.
+        sudo: Whether the operator has recently re-authenticated.
+    """
 
     tenant_id: bytes
-    by: Origin
+    audit: AuditContext
     scopes: frozenset[Scope] = frozenset()
     role: Role | None = None
-    anew: bool = False
+    sudo: bool = False
 
     @classmethod
-    def of_service(cls, principal: Principal, by: Origin) -> Administrator:
-        """A service, by its token."""
-        return cls(principal.tenant_id, by, scopes=principal.scopes)
+    def from_service(cls, principal: Principal, audit: AuditContext) -> Administrator:
+        """Build an administrator from a service's token."""
+        return cls(principal.tenant_id, audit, scopes=principal.scopes)
 
     @classmethod
-    def of_operator(cls, operator: Operator, by: Origin, *, anew: bool) -> Administrator:
-        """An operator in his own tenant; RightMissing for one of the platform, who has none."""
+    def from_operator(cls, operator: Operator, audit: AuditContext, *, sudo: bool) -> Administrator:
+        """Build an administrator from an operator. Raises PermissionDenied for a platform operator."""
         if operator.tenant_id is None:
-            raise RightMissing
-        return cls(operator.tenant_id, by, role=operator.role, anew=anew)
+            raise PermissionDenied
+        return cls(operator.tenant_id, audit, role=operator.role, sudo=sudo)
 
-    def require(self, *rights: Right) -> None:
-        """Any one of these is enough.
+    def require(self, *permissions: Permission) -> None:
+        """Require at least one of the permissions.
 
-        Raises InsufficientScope (a service), RightMissing (an operator) and ProofTooOld (an operator
-        who has the right once he proves anew who he is).
+        Raises:
+            InsufficientScope: The service lacks the scope.
+            PermissionDenied: The operator's role lacks the permission.
+            SudoRequired: The operator has the permission, but must re-authenticate first.
         """
         if self.role is None:
-            scopes = [scope for right in rights for scope in scopes_of(right)]
+            scopes = [
+                scope for permission in permissions for scope in scopes_for_permission(permission)
+            ]
             if self.scopes.isdisjoint(scopes):
                 raise InsufficientScope(scopes[0] if scopes else "none: no service may")
             return
-        held = [RULES[right] for right in rights if self.role in RULES[right].roles]
-        if not held:
-            raise missing(rights[0])
-        if not self.anew and all(rule.anew for rule in held):
-            raise ProofTooOld
+        matching = [
+            RULES[permission] for permission in permissions if self.role in RULES[permission].roles
+        ]
+        if not matching:
+            raise permission_error(permissions[0])
+        if not self.sudo and all(rule.requires_sudo for rule in matching):
+            raise SudoRequired
 
-    def require_to_give(self, scopes: Collection[Scope]) -> None:
-        """What giving these takes, be it as grants or as a secret of one who holds them.
+    def require_can_grant(self, scopes: Collection[Scope]) -> None:
+        """Require the authority to hand out `scopes`, as grants or through a client's secret.
 
-        The right to assign grants; and a service gives no `tenant:` scope that it has not itself, so
-        that it cannot raise itself through another. InsufficientScope names what is wanting.
+        The caller needs the permission to assign grants. A service must also have every `tenant:`
+        scope that it hands out, so that it cannot escalate its privileges through another client.
         """
         if not scopes:
             return
-        self.require(Right.GRANTS_WRITE)
+        self.require(Permission.GRANTS_WRITE)
         if self.role is None:
             tenant = {scope for scope in scopes if isinstance(scope, TenantScope)}
             for missing in sorted(tenant - self.scopes):
                 raise InsufficientScope(missing)
 
-    def require_to_be(self, scopes: Collection[Scope]) -> None:
-        """What making a credential of one with these scopes takes: whoever makes it may be that one.
+    def require_can_act_as(self, scopes: Collection[Scope]) -> None:
+        """Require the authority to create a credential for a client that has `scopes`.
 
-        Nothing more for what he holds himself, else what giving it takes.
+        The creator of a credential can act as that client. So the caller must be able to grant
+        every scope that it does not have itself.
         """
-        self.require_to_give(frozenset(scopes) - self.scopes)
+        self.require_can_grant(frozenset(scopes) - self.scopes)

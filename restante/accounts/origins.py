@@ -1,4 +1,4 @@
-"""The origins (RFC 6454) whose pages may read what a tenant's agents are answered: its `allowed_origins`."""
+"""Validate and cache `allowed_origins`: the browser origins (RFC 6454) that a tenant allows for CORS."""
 
 from __future__ import annotations
 
@@ -11,17 +11,17 @@ import orjson
 from sqlalchemy import select
 from sqlalchemy.orm import Session
 
-from restante.cache import Cell
+from restante.cache import CachedValue
 from restante.egress.errors import EgressRefused
 from restante.egress.url import Target, is_loopback_name, parse_url
 from restante.errors import ValidationFailed
-from restante.storage.mysql.statements import Statement
+from restante.storage.mysql.statements import CompiledStatement
 from restante.storage.tables.accounts import tenant
 from restante.storage.transaction import Database
 
-MOST_ORIGINS = 50
-_FORM = "write it as browsers send it, for instance https://app.example.com"
-_NONE: frozenset[bytes] = frozenset()
+MAX_ORIGINS = 50
+_FORMAT_HINT = "write it as browsers send it, for instance https://app.example.com"
+_NO_TENANTS: frozenset[bytes] = frozenset()
 
 
 class AllowedOriginsRow(NamedTuple):
@@ -32,28 +32,29 @@ class AllowedOriginsRow(NamedTuple):
 
 
 def check_origins(texts: Sequence[str], *, pointer: str) -> list[str]:
-    """The origins, each in the one spelling that browsers send. ValidationFailed names the first fault.
+    """Validate origins and return them. Raises ValidationFailed for the first invalid one.
 
-    https; http for this machine only. Compared exactly, so that nothing may stand for many: no `*`.
+    Origins are compared exactly, so each must be spelled as browsers send it, without wildcards.
+    They must use https, except on loopback hosts.
     """
-    if len(texts) > MOST_ORIGINS:
-        raise ValidationFailed.at(pointer, f"at most {MOST_ORIGINS} origins")
+    if len(texts) > MAX_ORIGINS:
+        raise ValidationFailed.at(pointer, f"at most {MAX_ORIGINS} origins")
     seen: dict[str, None] = {}
     for index, text in enumerate(texts):
-        fault = _fault(text) or ("is given twice: give it once" if text in seen else None)
-        if fault is not None:
-            raise ValidationFailed.at(f"{pointer}/{index}", fault)
+        error = _origin_error(text) or ("is given twice: give it once" if text in seen else None)
+        if error is not None:
+            raise ValidationFailed.at(f"{pointer}/{index}", error)
         seen[text] = None
     return list(seen)
 
 
-def _fault(text: str) -> str | None:
+def _origin_error(text: str) -> str | None:
     if "*" in text:
         return "must be one origin: * stands for none, list each"
     try:
         target = parse_url(text)
     except EgressRefused as error:
-        return f"is no origin ({error.note}); {_FORM}"
+        return f"is no origin ({error.note}); {_FORMAT_HINT}"
     if target.scheme == "http" and not _is_loopback(target):
         return "must begin with https://; http:// is for pages of this machine only, as http://localhost:3000"
     origin = f"{target.scheme}://{target.authority}"
@@ -69,9 +70,9 @@ def _is_loopback(target: Target) -> bool:
 
 
 class AllowedOrigins:
-    """Whose lists an origin is in, at most half a second old. One per process.
+    """A per-process cache of the tenants that allow each origin, at most half a second old.
 
-    All lists are read together: what strangers ask about costs no look-up of its own.
+    All lists are loaded together, so a request from an unknown origin causes no extra query.
     """
 
     def __init__(
@@ -79,23 +80,23 @@ class AllowedOrigins:
     ) -> None:
         self._database = database
         self._monotonic = monotonic
-        self._lists: Cell[Mapping[str, frozenset[bytes]]] = Cell()
+        self._lists: CachedValue[Mapping[str, frozenset[bytes]]] = CachedValue()
 
     def tenants(self, origin: str) -> frozenset[bytes]:
-        """The ids of the tenants that list it. Opens a unit of work where nothing fresh is known."""
-        lists = self._lists.fresh(self._monotonic, lambda: self._database.run(_load))
-        return lists.get(origin, _NONE)
+        """Return the ids of the tenants that allow `origin`. Opens a transaction if the cache is stale."""
+        lists = self._lists.get(self._monotonic, lambda: self._database.run(_load_origins))
+        return lists.get(origin, _NO_TENANTS)
 
 
-def _load(session: Session) -> dict[str, frozenset[bytes]]:
-    found: defaultdict[str, set[bytes]] = defaultdict(set)
-    for row in _LISTS.rows(session, {}):
+def _load_origins(session: Session) -> dict[str, frozenset[bytes]]:
+    tenants_by_origin: defaultdict[str, set[bytes]] = defaultdict(set)
+    for row in _SELECT_ORIGINS.rows(session, {}):
         for origin in orjson.loads(row.allowed_origins):
-            found[origin].add(row.tenant_id)
-    return {origin: frozenset(ids) for origin, ids in found.items()}
+            tenants_by_origin[origin].add(row.tenant_id)
+    return {origin: frozenset(ids) for origin, ids in tenants_by_origin.items()}
 
 
-_LISTS = Statement(
+_SELECT_ORIGINS = CompiledStatement(
     select(tenant.c.tenant_id, tenant.c.allowed_origins).where(
         tenant.c.allowed_origins.is_not(None)
     ),

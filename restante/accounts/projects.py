@@ -1,4 +1,8 @@
-"""Projects: the labels that scopes are written for."""
+"""Create, list and configure projects: the labels on events that scopes refer to.
+
+A project's settings say what happens to an ordering key after a quarantine, and where events that
+stay unread for too long are escalated.
+"""
 
 from __future__ import annotations
 
@@ -15,19 +19,17 @@ from sqlalchemy.orm import Session
 from restante.accounts.names import check_slug
 from restante.accounts.operators import Administrator
 from restante.audit.chain import record
-from restante.audit.entries import IN_PROCESS, Action, Entry, Origin
+from restante.audit.entries import IN_PROCESS, Action, AuditContext, AuditEntry
 from restante.errors import NotFound, RecipientRefused, ValidationFailed
 from restante.permissions.principal import Project
-from restante.permissions.roles import Right
-from restante.permissions.scopes import SLUG, Verb
+from restante.permissions.roles import Permission
+from restante.permissions.scopes import SLUG, ScopeAction
 from restante.storage import pagination
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, decode_id, encode_id, new_id
-from restante.storage.mysql.statements import Statement
+from restante.storage.mysql.statements import CompiledStatement
 from restante.storage.tables.accounts import granted_scope, principal, project, tenant
-from restante.storage.transaction import Repeat
-
-# MERGED restante/identity/projects
+from restante.storage.transaction import RetryTransaction
 
 
 class TenantProjectRow(NamedTuple):
@@ -39,30 +41,33 @@ class TenantProjectRow(NamedTuple):
 
 
 def create_project(
-    session: Session, tenant_id: bytes, slug: str, *, by: Origin = IN_PROCESS
+    session: Session, tenant_id: bytes, slug: str, *, audit: AuditContext = IN_PROCESS
 ) -> Project:
-    """A new project of the tenant; ValidationFailed where the slug is taken."""
+    """Create a project, without a permission check. Raises ValidationFailed if the slug is taken."""
     check_slug(slug)
-    if slug in projects_of(session, tenant_id):
+    if slug in load_projects(session, tenant_id):
         raise ValidationFailed.at("/slug", f"the tenant has a project {slug!r} already")
-    made = Project(new_id(), slug)
+    created = Project(new_id(), slug)
     try:
         session.connection().execute(
             insert(project).values(
-                project_id=made.id, tenant_id=tenant_id, slug=slug, created_at=database_now(session)
+                project_id=created.id,
+                tenant_id=tenant_id,
+                slug=slug,
+                created_at=database_now(session),
             )
         )
     except IntegrityError:
-        raise Repeat from None  # somebody else's, made meanwhile: the repeat finds it
+        raise RetryTransaction from None  # The retry will find the concurrent insert.
     mark_projects_changed(session, tenant_id)
-    target = encode_id(Prefix.PROJECT, made.id)
-    record(session, Entry(tenant_id, by, Action.PROJECT_CREATE, target, reason=slug))
-    return made
+    target = encode_id(Prefix.PROJECT, created.id)
+    record(session, AuditEntry(tenant_id, audit, Action.PROJECT_CREATE, target, reason=slug))
+    return created
 
 
-def projects_of(session: Session, tenant_id: bytes) -> dict[str, Project]:
-    """All projects of the tenant, by slug."""
-    rows = _OF_TENANT.rows(session, {"tenant": tenant_id})
+def load_projects(session: Session, tenant_id: bytes) -> dict[str, Project]:
+    """Return all of the tenant's projects, by slug."""
+    rows = _SELECT_TENANT_PROJECTS.rows(session, {"tenant": tenant_id})
     return {
         row.slug: Project(row.project_id, row.slug, row.on_quarantine == "hold") for row in rows
     }
@@ -83,7 +88,7 @@ def projects_revision(session: Session, tenant_id: bytes) -> bytes | None:
     return revision
 
 
-_OF_TENANT = Statement(
+_SELECT_TENANT_PROJECTS = CompiledStatement(
     select(project.c.project_id, project.c.slug, project.c.on_quarantine).where(
         project.c.tenant_id == bindparam("tenant")
     ),
@@ -91,13 +96,9 @@ _OF_TENANT = Statement(
 )
 
 
-# MERGED restante/inbox/escalation_policy
-# What projects say of events that nobody has read for too long.
-
-
 @dataclass(frozen=True, slots=True)
-class Policy:
-    """What a project says of what is unread. Without an agent it is told to the operators."""
+class EscalationPolicy:
+    """A project's rule for events that stay unread. If `agent_id` is None, operators are alerted."""
 
     tenant_id: bytes
     project_id: bytes
@@ -106,15 +107,15 @@ class Policy:
     agent_id: bytes | None
 
 
-def policies(session: Session) -> list[Policy]:
-    """Of all projects that have one."""
+def load_escalation_policies(session: Session) -> list[EscalationPolicy]:
+    """Return the escalation policies of all projects that have one."""
     rows = session.connection().execute(
         select(project)
         .where(project.c.unread_after_seconds.is_not(None))
         .order_by(project.c.project_id)
     )
     return [
-        Policy(
+        EscalationPolicy(
             row.tenant_id,
             row.project_id,
             row.slug,
@@ -125,10 +126,12 @@ def policies(session: Session) -> list[Policy]:
     ]
 
 
-def holds(session: Session, tenant_id: bytes, agent_id: bytes, slug: str) -> bool:
-    """Whether this is an agent of the tenant, not removed, that may read or claim in the project."""
-    enough = [f"agent:{s}:{verb}" for s in (slug, "*") for verb in (Verb.READ, Verb.CLAIM)]
-    found = session.connection().execute(
+def can_receive(session: Session, tenant_id: bytes, agent_id: bytes, slug: str) -> bool:
+    """Return whether the agent is in the tenant, is not removed, and may read or claim in the project."""
+    accepted_scopes = [
+        f"agent:{s}:{verb}" for s in (slug, "*") for verb in (ScopeAction.READ, ScopeAction.CLAIM)
+    ]
+    result = session.connection().execute(
         select(principal.c.principal_id)
         .join(granted_scope, granted_scope.c.principal_id == principal.c.principal_id)
         .where(
@@ -136,34 +139,32 @@ def holds(session: Session, tenant_id: bytes, agent_id: bytes, slug: str) -> boo
             principal.c.tenant_id == tenant_id,
             principal.c.kind == "agent",
             principal.c.status != "removed",
-            granted_scope.c.scope.in_(enough),
+            granted_scope.c.scope.in_(accepted_scopes),
         )
         .limit(1)
     )
-    return found.first() is not None
-
-
-# MERGED restante/identity/project_settings
-# The projects of a tenant as administrators see and set them.
+    return result.first() is not None
 
 
 class OnQuarantine(StrEnum):
-    """What becomes of an ordering key whose head goes into quarantine (contract 2.6)."""
+    """What happens to an ordering key when its first event is quarantined."""
 
     SKIP = "skip"
     HOLD = "hold"
 
 
 OPERATORS = "operators"
-MOST_UNREAD_SECONDS = 30 * 86_400
+MAX_UNREAD_SECONDS = 30 * 86_400
 
 
 @dataclass(frozen=True, slots=True)
 class ProjectSettings:
-    """A project as it is set. `created_at`: UTC.
+    """A project and its settings.
 
-    What nobody has read for `unread_after_seconds` (None: for however long) is told to
-    `unread_escalate_to`: an agent, `agt_…`, or `operators`.
+    Attributes:
+        unread_after_seconds: How long an event may stay unread before it is escalated, or None.
+        unread_escalate_to: The target of escalations: an agent's public id, or `operators`.
+        created_at: The creation time in UTC.
     """
 
     id: bytes
@@ -175,92 +176,110 @@ class ProjectSettings:
 
     @property
     def public_id(self) -> str:
-        """`prj_…`."""
+        """Return the public id, `prj_…`."""
         return encode_id(Prefix.PROJECT, self.id)
 
 
 @dataclass(frozen=True, slots=True)
 class ProjectPage:
-    """By slug; the token of what comes after them, None: nothing."""
+    """A page of projects, ordered by slug. `next_page_token` is None on the last page."""
 
     projects: Sequence[ProjectSettings]
     next_page_token: str | None
 
 
-def add_project(session: Session, who: Administrator, slug: str) -> ProjectSettings:
-    """A new project. Raises ValidationFailed and what `Administrator.require` does."""
-    who.require(Right.AGENTS_WRITE)
-    create_project(session, who.tenant_id, slug, by=who.by)
-    return _find(session, who, slug)
+def add_project(session: Session, admin: Administrator, slug: str) -> ProjectSettings:
+    """Create a project on behalf of an administrator, or raise ValidationFailed."""
+    admin.require(Permission.AGENTS_WRITE)
+    create_project(session, admin.tenant_id, slug, audit=admin.audit)
+    return _find_settings(session, admin, slug)
 
 
 def read_project(
-    session: Session, who: Administrator, slug: str, *, locked: bool = False
+    session: Session, admin: Administrator, slug: str, *, locked: bool = False
 ) -> ProjectSettings:
-    """The project of that slug; `locked`: nobody else changes it now.
-
-    Raises NotFound and what `Administrator.require` does.
-    """
-    who.require(Right.AGENTS_READ)
-    return _find(session, who, slug, _ROWS.with_for_update() if locked else _ROWS)
+    """Return a project's settings, or raise NotFound. `locked` locks the row for an update."""
+    admin.require(Permission.AGENTS_READ)
+    return _find_settings(
+        session, admin, slug, _SELECT_SETTINGS.with_for_update() if locked else _SELECT_SETTINGS
+    )
 
 
 def list_projects(
-    session: Session, who: Administrator, *, limit: int, token: str | None = None
+    session: Session, admin: Administrator, *, limit: int, token: str | None = None
 ) -> ProjectPage:
-    """So many at most. Raises PageTokenInvalid and what `Administrator.require` does."""
-    who.require(Right.AGENTS_READ)
-    of = ("projects", who.tenant_id.hex())
-    after = pagination.take(session, of, token)
-    query = _ROWS.where(project.c.tenant_id == who.tenant_id, project.c.slug > (after or ""))
+    """Return a page of the tenant's projects, or raise PageTokenInvalid."""
+    admin.require(Permission.AGENTS_READ)
+    query_key = ("projects", admin.tenant_id.hex())
+    after = pagination.decode(session, query_key, token)
+    query = _SELECT_SETTINGS.where(
+        project.c.tenant_id == admin.tenant_id, project.c.slug > (after or "")
+    )
     rows = session.connection().execute(query.order_by(project.c.slug).limit(limit + 1)).all()
-    shown, more = pagination.cut(session, of, rows, limit, lambda row: row.slug)
-    return ProjectPage(list(map(_settings, shown)), more)
+    page, next_token = pagination.paginate(session, query_key, rows, limit, lambda row: row.slug)
+    return ProjectPage(list(map(_settings_from_row, page)), next_token)
 
 
 def change_project(
-    session: Session, who: Administrator, slug: str, changes: Mapping[str, Any]
+    session: Session, admin: Administrator, slug: str, changes: Mapping[str, Any]
 ) -> ProjectSettings:
-    """Set `on_quarantine`, `unread_after_seconds`, `unread_escalate_to`, those named.
+    """Update a project's settings and return them.
 
-    A key that is held already stays held until its head is redriven or discarded. Raises NotFound,
-    ValidationFailed, RecipientRefused (an agent that is not the tenant's, is removed or has not the
-    project: alike) and what `Administrator.require` does. What is as it was is no change, and no entry
-    of the audit.
+    An ordering key that is already held stays held until its first event is redriven or discarded.
+    If no value changes, nothing is audited.
+
+    Args:
+        changes: Any of `on_quarantine`, `unread_after_seconds` and `unread_escalate_to`.
+
+    Raises:
+        NotFound: The project does not exist.
+        ValidationFailed: `changes` is empty or has an invalid value.
+        RecipientRefused: The escalation agent is unknown, is removed or has no access to the
+            project.
+            The error does not say which.
     """
-    who.require(Right.AGENTS_WRITE)
+    admin.require(Permission.AGENTS_WRITE)
     if not changes:
-        raise ValidationFailed.at("", f"names nothing to change; give {' or '.join(_SET)}")
-    found = _find(session, who, slug, _ROWS.with_for_update())
-    changed = {name: changes[name] for name in _SET if name in changes}
-    changed = {name: value for name, value in changed.items() if value != getattr(found, name)}
+        raise ValidationFailed.at(
+            "", f"names nothing to change; give {' or '.join(_SETTING_NAMES)}"
+        )
+    settings = _find_settings(session, admin, slug, _SELECT_SETTINGS.with_for_update())
+    changed = {name: changes[name] for name in _SETTING_NAMES if name in changes}
+    changed = {name: value for name, value in changed.items() if value != getattr(settings, name)}
     if not changed:
-        return found
+        return settings
     session.connection().execute(
         update(project)
-        .where(project.c.project_id == found.id)
+        .where(project.c.project_id == settings.id)
         .values(
-            {name: _column(session, who, found, name, value) for name, value in changed.items()}
+            {
+                name: _column_value(session, admin, settings, name, value)
+                for name, value in changed.items()
+            }
         )
     )
-    mark_projects_changed(session, who.tenant_id)
-    told = (f"{name} {'null' if value is None else value}" for name, value in changed.items())
-    reason = f"{slug}: {', '.join(told)}"
+    mark_projects_changed(session, admin.tenant_id)
+    descriptions = (
+        f"{name} {'null' if value is None else value}" for name, value in changed.items()
+    )
+    reason = f"{slug}: {', '.join(descriptions)}"
     record(
         session,
-        Entry(who.tenant_id, who.by, Action.PROJECT_UPDATE, found.public_id, reason=reason),
+        AuditEntry(
+            admin.tenant_id, admin.audit, Action.PROJECT_UPDATE, settings.public_id, reason=reason
+        ),
     )
-    return replace(found, **changed)
+    return replace(settings, **changed)
 
 
-def _column(
-    session: Session, who: Administrator, found: ProjectSettings, name: str, value: Any
+def _column_value(
+    session: Session, admin: Administrator, settings: ProjectSettings, name: str, value: Any
 ) -> Any:
-    """What is kept of a setting."""
+    """Validate a setting and return the value to store in its column."""
     if name == "unread_after_seconds":
-        if value is not None and not 1 <= value <= MOST_UNREAD_SECONDS:
+        if value is not None and not 1 <= value <= MAX_UNREAD_SECONDS:
             raise ValidationFailed.at(
-                f"/{name}", f"must be 1 to {MOST_UNREAD_SECONDS}, or null for no limit"
+                f"/{name}", f"must be 1 to {MAX_UNREAD_SECONDS}, or null for no limit"
             )
         return value
     if name != "unread_escalate_to":
@@ -268,13 +287,13 @@ def _column(
     if value == OPERATORS:
         return None
     agent_id = decode_id(Prefix.AGENT, value)
-    if agent_id is None or not holds(session, who.tenant_id, agent_id, found.slug):
+    if agent_id is None or not can_receive(session, admin.tenant_id, agent_id, settings.slug):
         raise RecipientRefused(recipients=[value])
     return agent_id
 
 
-_SET = ("on_quarantine", "unread_after_seconds", "unread_escalate_to")
-_ROWS = select(
+_SETTING_NAMES = ("on_quarantine", "unread_after_seconds", "unread_escalate_to")
+_SELECT_SETTINGS = select(
     project.c.project_id,
     project.c.slug,
     project.c.on_quarantine,
@@ -284,25 +303,25 @@ _ROWS = select(
 )
 
 
-def _find(
-    session: Session, who: Administrator, slug: str, rows: Select[Any] = _ROWS
+def _find_settings(
+    session: Session, admin: Administrator, slug: str, base_query: Select[Any] = _SELECT_SETTINGS
 ) -> ProjectSettings:
-    if not SLUG.fullmatch(slug):  # it is nobody's
+    if not SLUG.fullmatch(slug):  # No project can have this slug.
         raise NotFound
-    query = rows.where(project.c.tenant_id == who.tenant_id, project.c.slug == slug)
+    query = base_query.where(project.c.tenant_id == admin.tenant_id, project.c.slug == slug)
     row = session.connection().execute(query).one_or_none()
     if row is None:
         raise NotFound
-    return _settings(row)
+    return _settings_from_row(row)
 
 
-def _settings(row: Any) -> ProjectSettings:
-    told = row.unread_escalate_to
+def _settings_from_row(row: Any) -> ProjectSettings:
+    agent_id = row.unread_escalate_to
     return ProjectSettings(
         row.project_id,
         row.slug,
         OnQuarantine(row.on_quarantine),
         row.unread_after_seconds,
-        OPERATORS if told is None else encode_id(Prefix.AGENT, told),
+        OPERATORS if agent_id is None else encode_id(Prefix.AGENT, agent_id),
         row.created_at,
     )

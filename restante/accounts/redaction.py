@@ -1,7 +1,7 @@
-"""Redaction: values of a payload that a tenant keeps from its operators, by where they stand. Pure.
+"""Hide the payload values that a tenant does not want its operators to see.
 
-A rule is a JSON Pointer (RFC 6901) whose parts may be `*`, which means every member or element. What
-is replaced is found in the text itself, so that all else stays as it was received.
+A rule is a JSON Pointer (RFC 6901) in which `*` matches every field or array element. Redaction
+works on the JSON text, so all other tokens stay exactly as they were received.
 """
 
 from __future__ import annotations
@@ -16,39 +16,39 @@ import orjson
 from restante.errors import ValidationFailed
 
 MARK = "\0"
-"""Around a rule that stands where its value was; JSON text holds no NUL."""
-MOST_RULES = 50
-RULE_LENGTH = 200
+"""The delimiter around the rule that replaces a redacted value. JSON text cannot contain NUL."""
+MAX_RULES = 50
+MAX_RULE_LENGTH = 200
 ANY = "*"
 TOKEN = re.compile(r'"(?:[^"\\]++|\\.)*+"?|\0[^\0]*\0|[\[\]{},:]|[^\s\[\]{},:"\0]+|\0')
-"""The tokens of JSON text, and what stands for a value that is kept back."""
+"""Matches a JSON token or the placeholder for a redacted value."""
 
 
 def check_rules(rules: Sequence[str], *, pointer: str) -> tuple[str, ...]:
-    """Sorted, each once. ValidationFailed for one that is no such pointer, or too many."""
-    if len(rules) > MOST_RULES:
-        raise ValidationFailed.at(pointer, f"at most {MOST_RULES} paths")
-    for place, rule in enumerate(rules):
+    """Return the rules sorted and without duplicates, or raise ValidationFailed."""
+    if len(rules) > MAX_RULES:
+        raise ValidationFailed.at(pointer, f"at most {MAX_RULES} paths")
+    for index, rule in enumerate(rules):
         if (
             not re.fullmatch(r"(/([^~/\0]|~[01])+)+", rule)
-            or len(rule) > RULE_LENGTH
+            or len(rule) > MAX_RULE_LENGTH
             or not rule.isprintable()
         ):
             raise ValidationFailed.at(
-                f"{pointer}/{place}",
-                f"must be a JSON Pointer of at most {RULE_LENGTH} characters, such as /customer/iban "
+                f"{pointer}/{index}",
+                f"must be a JSON Pointer of at most {MAX_RULE_LENGTH} characters, such as /customer/iban "
                 "or /lines/*/price",
             )
     return tuple(sorted(set(rules)))
 
 
-def parts_of(pointer: str) -> tuple[str, ...]:
-    """A pointer's parts as they are in the document."""
+def split_pointer(pointer: str) -> tuple[str, ...]:
+    """Split a JSON Pointer into its unescaped parts."""
     return tuple(p.replace("~1", "/").replace("~0", "~") for p in pointer.split("/")[1:])
 
 
 def redact(payload: bytes, rules: Sequence[str]) -> bytes:
-    """The payload with the rule where a value was that it keeps back. What is no JSON is kept back whole."""
+    """Replace each matching value with its rule. A payload that is not JSON is redacted entirely."""
     if not rules:
         return payload
     try:
@@ -56,31 +56,32 @@ def redact(payload: bytes, rules: Sequence[str]) -> bytes:
         text = payload.decode()
     except (orjson.JSONDecodeError, UnicodeDecodeError):
         return f"{MARK}{rules[0]}{MARK}".encode()
-    kept: list[str] = []
+    output: list[str] = []
     # For each open array or object: the rules that can match inside it, and the array index.
     containers: list[_Matcher] = []
     indexes: list[int | None] = []
-    matcher = _Matcher([(rule, parts_of(rule)) for rule in rules])  # for the next value
-    tokens = (found[0] for found in TOKEN.finditer(text))
-    before = ""
+    # The matcher for the next value.
+    matcher = _Matcher([(rule, split_pointer(rule)) for rule in rules])
+    tokens = (match[0] for match in TOKEN.finditer(text))
+    previous = ""
     for token in tokens:
         if token in "]}":
             del containers[-1], indexes[-1]
         elif token not in ",:":
-            starts_item = before in ("[", "{", ",")
+            starts_item = previous in ("[", "{", ",")
             if starts_item and (index := indexes[-1]) is not None:
                 matcher, indexes[-1] = containers[-1].enter(str(index)), index + 1
             if starts_item and indexes[-1] is None:
-                matcher = containers[-1].enter(_name(token))
+                matcher = containers[-1].enter(_decode_name(token))
             elif matcher.matched is not None:
                 _skip_value(token, tokens)
-                kept.append(before := f"{MARK}{matcher.matched}{MARK}")
+                output.append(previous := f"{MARK}{matcher.matched}{MARK}")
                 continue
             elif token in "[{":
                 containers.append(matcher)
                 indexes.append(0 if token == "[" else None)
-        kept.append(before := token)
-    return "".join(kept).encode()
+        output.append(previous := token)
+    return "".join(output).encode()
 
 
 class _Matcher:
@@ -96,7 +97,7 @@ class _Matcher:
         self._steps: dict[str, _Matcher] = {}
 
     def enter(self, name: str) -> _Matcher:
-        """Return the matcher for the member or array index `name`."""
+        """Return the matcher for the field or array index `name`."""
         if not self._rules:
             return self
         name = name if name in self._names else ANY
@@ -114,51 +115,54 @@ def _skip_value(first: str, tokens: Iterator[str]) -> None:
         depth += (token in "[{") - (token in "]}")
 
 
-def written(patch: Any, rules: Sequence[str]) -> str | None:
-    """The first rule whose values a merge patch (RFC 7396), an object, may set, take out or replace.
+def find_patched_rule(patch: Any, rules: Sequence[str]) -> str | None:
+    """Return the first rule whose values a merge patch (RFC 7396) could change, or None.
 
-    Be it at them, above them or within them; an object in the place of an array replaces all of it.
+    The patch can write at, above or below the rule's path. An object that is merged into an array
+    replaces the whole array.
     """
-    return next((rule for rule in rules if _writes(patch, parts_of(rule), within=False)), None)
+    return next(
+        (rule for rule in rules if _patch_touches(patch, split_pointer(rule), nested=False)), None
+    )
 
 
-def _writes(patch: Any, parts: Sequence[str], *, within: bool) -> bool:
+def _patch_touches(patch: Any, parts: Sequence[str], *, nested: bool) -> bool:
     if not parts or type(patch) is not dict:
         return True
     name, rest = parts[0], parts[1:]
-    if within and (name == ANY or name.isdecimal()):
-        return True  # it may be an array in some payload
-    named = patch.values() if name == ANY else [patch[name]] if name in patch else []
-    return any(_writes(value, rest, within=True) for value in named)
+    if nested and (name == ANY or name.isdecimal()):
+        return True  # The value may be an array in some payloads.
+    children = patch.values() if name == ANY else [patch[name]] if name in patch else []
+    return any(_patch_touches(value, rest, nested=True) for value in children)
 
 
-def places(text: str) -> Iterator[tuple[re.Match[str], tuple[str, ...] | None]]:
-    """Each token of JSON text, with the path of the value where it begins one; else None."""
+def iter_token_paths(text: str) -> Iterator[tuple[re.Match[str], tuple[str, ...] | None]]:
+    """Yield each token of JSON text with the path of the value that it starts, or with None."""
     stack: list[tuple[str, str | int]] = []
     is_name = False
-    for found in TOKEN.finditer(text):
-        token = found[0]
+    for match in TOKEN.finditer(text):
+        token = match[0]
         if token in "]}":
             if stack:
                 stack.pop()
-            yield found, None
+            yield match, None
         elif token in (",", ":"):
             if stack and token == ",":
-                kind, at = stack[-1]
-                stack[-1] = (kind, at + 1 if isinstance(at, int) else at)
+                kind, key = stack[-1]
+                stack[-1] = (kind, key + 1 if isinstance(key, int) else key)
             is_name = token == "," and bool(stack) and stack[-1][0] == "{"
-            yield found, None
+            yield match, None
         elif is_name and stack:
-            stack[-1] = ("{", _name(token))
-            yield found, None
+            stack[-1] = ("{", _decode_name(token))
+            yield match, None
         else:
-            yield found, tuple(str(at) for _, at in stack)
+            yield match, tuple(str(key) for _, key in stack)
             if token in "[{":
                 stack.append((token, 0 if token == "[" else ""))
         is_name = is_name if token in (",", ":") else token == "{"
 
 
-def _name(token: str) -> str:
+def _decode_name(token: str) -> str:
     try:
         return str(json.loads(token))
     except ValueError:

@@ -1,6 +1,7 @@
-"""Templates of scopes that a tenant keeps: verbs by project, or by a pattern of projects, under a name.
+"""Scope templates: a tenant's named sets of scope actions, by project or project pattern.
 
-A template is only what is written into an agent's grants when it is applied: nothing follows it later.
+Applying a template writes ordinary grants to an agent. The grants are not linked to the template
+afterwards.
 """
 
 from __future__ import annotations
@@ -17,35 +18,40 @@ from sqlalchemy import delete, func, insert, select
 from sqlalchemy.exc import IntegrityError
 from sqlalchemy.orm import Session
 
-from restante.accounts.grants import EVERY, Change
+from restante.accounts.grants import ALL_PROJECTS, ScopeChange
 from restante.accounts.names import check_name
 from restante.accounts.operators import Administrator
 from restante.audit.chain import record
-from restante.audit.entries import Action, Entry
+from restante.audit.entries import Action, AuditEntry
 from restante.errors import NotFound, ValidationFailed
-from restante.permissions.roles import Right
-from restante.permissions.scopes import ProjectScope, Scope, Verb
+from restante.permissions.roles import Permission
+from restante.permissions.scopes import ProjectScope, Scope, ScopeAction
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, decode_id, encode_id, new_id
 from restante.storage.tables.accounts import scope_template
 
-MOST_TEMPLATES = 100
-MOST_RULES = 50
+MAX_TEMPLATES = 100
+MAX_RULES = 50
 _PATTERN = re.compile(r"[A-Za-z0-9_*-]{1,64}")
 
 
 @dataclass(frozen=True, slots=True, order=True)
-class Rule:
-    """`pattern`: `*`, which is the grant for all projects; a slug; or one with `*` for any letters."""
+class TemplateRule:
+    """The scope actions that a template grants in the projects that match a pattern.
+
+    Attributes:
+        pattern: A project slug, a slug with `*` wildcards, or `*` alone, which stands for the
+            all-projects grant.
+    """
 
     pattern: str
-    verbs: tuple[Verb, ...]
+    verbs: tuple[ScopeAction, ...]
 
-    def means(self, project: str) -> bool:
-        """Whether it is about this project; `*` is one, and only the pattern `*` means it."""
-        if EVERY in (self.pattern, project):
+    def matches(self, project: str) -> bool:
+        """Return whether the rule applies to `project`. The project `*` matches only the pattern `*`."""
+        if ALL_PROJECTS in (self.pattern, project):
             return self.pattern == project
-        return fnmatchcase(project, self.pattern)  # unlike a plain regex, it never backtracks
+        return fnmatchcase(project, self.pattern)  # Unlike a plain regex, this never backtracks.
 
     def __str__(self) -> str:
         return f"{self.pattern}: {', '.join(self.verbs) or 'nothing'}"
@@ -53,149 +59,167 @@ class Rule:
 
 @dataclass(frozen=True, slots=True)
 class ScopeTemplate:
-    """`created_by`: a public id; `created_at`: UTC."""
+    """A named set of rules. `created_by` is a public id, and `created_at` is UTC."""
 
     id: bytes
     name: str
-    rules: Sequence[Rule]
+    rules: Sequence[TemplateRule]
     created_by: str
     created_at: datetime
 
     @property
     def public_id(self) -> str:
-        """`tpl_…`."""
+        """Return the public id, `tpl_…`."""
         return encode_id(Prefix.TEMPLATE, self.id)
 
-    def verbs_of(self, project: str) -> frozenset[Verb] | None:
-        """What it gives in a project; None: it says nothing of it."""
-        meant = [rule for rule in self.rules if rule.means(project)]
-        return frozenset(verb for rule in meant for verb in rule.verbs) if meant else None
+    def verbs_for(self, project: str) -> frozenset[ScopeAction] | None:
+        """Return the actions granted in `project`, or None if no rule matches it."""
+        matching = [rule for rule in self.rules if rule.matches(project)]
+        return frozenset(verb for rule in matching for verb in rule.verbs) if matching else None
 
     def changes(
-        self, agent: str, held: Collection[Scope], slugs: Collection[str], *, alone: bool
-    ) -> list[Change]:
-        """What is to change of an agent's grants: the projects it means are as it says.
+        self, agent: str, current: Collection[Scope], slugs: Collection[str], *, exclusive: bool
+    ) -> list[ScopeChange]:
+        """Return the changes that make an agent's grants match this template.
 
-        `alone`: and there is nothing in the others; else they stay as they are.
+        Args:
+            agent: The agent's public id.
+            current: The agent's current grants.
+            slugs: The slugs of all the tenant's projects.
+            exclusive: Also withdraw grants in projects that no rule matches.
         """
-        found = []
-        for project in (EVERY, *slugs):
-            wanted = self.verbs_of(project)
+        changes = []
+        for project in (ALL_PROJECTS, *slugs):
+            wanted = self.verbs_for(project)
             if wanted is None:
-                if not alone:
+                if not exclusive:
                     continue
                 wanted = frozenset()
-            for verb in Verb:
+            for verb in ScopeAction:
                 given = verb in wanted
-                if given is not (ProjectScope(project, verb) in held):
-                    found.append(Change(agent, project, verb.value, given))
-        return sorted(found)
+                if given is not (ProjectScope(project, verb) in current):
+                    changes.append(ScopeChange(agent, project, verb.value, given))
+        return sorted(changes)
 
 
-def rules_like(grants: Iterable[Scope]) -> list[Rule]:
-    """Those that give what these grants give."""
-    own = [scope for scope in grants if isinstance(scope, ProjectScope)]
+def rules_from_grants(grants: Iterable[Scope]) -> list[TemplateRule]:
+    """Return the rules that reproduce the project scopes among `grants`."""
+    project_scopes = [scope for scope in grants if isinstance(scope, ProjectScope)]
     return [
-        Rule(project, tuple(verb for verb in Verb if ProjectScope(project, verb) in own))
-        for project in sorted({scope.project for scope in own})
+        TemplateRule(
+            project,
+            tuple(verb for verb in ScopeAction if ProjectScope(project, verb) in project_scopes),
+        )
+        for project in sorted({scope.project for scope in project_scopes})
     ]
 
 
-def list_templates(session: Session, who: Administrator) -> list[ScopeTemplate]:
-    """All of the tenant, by name; MOST_TEMPLATES at most. Raises what `Administrator.require` does."""
-    who.require(Right.GRANTS_READ, Right.AGENTS_READ)
-    rows = session.connection().execute(_of(who).order_by(scope_template.c.name))
-    return [_template(row) for row in rows]
+def list_templates(session: Session, admin: Administrator) -> list[ScopeTemplate]:
+    """Return all of the tenant's templates, ordered by name."""
+    admin.require(Permission.GRANTS_READ, Permission.AGENTS_READ)
+    rows = session.connection().execute(_select_templates(admin).order_by(scope_template.c.name))
+    return [_template_from_row(row) for row in rows]
 
 
-def read_template(session: Session, who: Administrator, public_id: str) -> ScopeTemplate:
-    """One of the tenant. Raises NotFound and what `Administrator.require` does."""
-    who.require(Right.GRANTS_READ, Right.AGENTS_READ)
-    return _find(session, who, public_id)
+def read_template(session: Session, admin: Administrator, public_id: str) -> ScopeTemplate:
+    """Return one of the tenant's templates, or raise NotFound."""
+    admin.require(Permission.GRANTS_READ, Permission.AGENTS_READ)
+    return _find_template(session, admin, public_id)
 
 
 def add_template(
-    session: Session, who: Administrator, name: str, rules: Sequence[Rule]
+    session: Session, admin: Administrator, name: str, rules: Sequence[TemplateRule]
 ) -> ScopeTemplate:
-    """Keep one. Raises ValidationFailed (`/name`, `/rules/<place>`) and what `Administrator.require` does."""
-    who.require(Right.GRANTS_WRITE)
+    """Create a template.
+
+    Raises:
+        ValidationFailed: The name or a rule is invalid, the name is taken, or the tenant already
+            has `MAX_TEMPLATES` templates.
+    """
+    admin.require(Permission.GRANTS_WRITE)
     check_name(name)
-    _check(rules)
+    _check_rules(rules)
     connection = session.connection()
-    own = scope_template.c.tenant_id == who.tenant_id
-    count = select(func.count()).select_from(scope_template).where(own)
-    if connection.execute(count).scalar_one() >= MOST_TEMPLATES:
-        raise ValidationFailed.at("/name", f"there are {MOST_TEMPLATES}, as many as may be")
-    made = ScopeTemplate(
+    in_tenant = scope_template.c.tenant_id == admin.tenant_id
+    count = select(func.count()).select_from(scope_template).where(in_tenant)
+    if connection.execute(count).scalar_one() >= MAX_TEMPLATES:
+        raise ValidationFailed.at("/name", f"there are {MAX_TEMPLATES}, as many as may be")
+    template = ScopeTemplate(
         new_id(),
         name,
         sorted(rules),
-        who.by.actor.id or who.by.actor.kind.value,
+        admin.audit.actor.id or admin.audit.actor.kind.value,
         database_now(session),
     )
     row = {
-        "template_id": made.id,
-        "tenant_id": who.tenant_id,
+        "template_id": template.id,
+        "tenant_id": admin.tenant_id,
         "name": name,
-        "rules": json.dumps([[rule.pattern, list(rule.verbs)] for rule in made.rules]),
-        "created_by": made.created_by,
-        "created_at": made.created_at,
+        "rules": json.dumps([[rule.pattern, list(rule.verbs)] for rule in template.rules]),
+        "created_by": template.created_by,
+        "created_at": template.created_at,
     }
     try:
         connection.execute(insert(scope_template), row)
     except IntegrityError:
         raise ValidationFailed.at("/name", "is taken by another template") from None
-    _record(session, who, Action.SCOPE_TEMPLATE_CREATE, made)
-    return made
+    _record_audit(session, admin, Action.SCOPE_TEMPLATE_CREATE, template)
+    return template
 
 
-def remove_template(session: Session, who: Administrator, public_id: str) -> None:
-    """Forget it; what was granted by it stays. Raises NotFound and what `Administrator.require` does."""
-    who.require(Right.GRANTS_WRITE)
-    found = _find(session, who, public_id)
-    gone = session.connection().execute(
-        delete(scope_template).where(scope_template.c.template_id == found.id)
+def remove_template(session: Session, admin: Administrator, public_id: str) -> None:
+    """Delete a template, or raise NotFound. Grants that were made from it remain."""
+    admin.require(Permission.GRANTS_WRITE)
+    template = _find_template(session, admin, public_id)
+    result = session.connection().execute(
+        delete(scope_template).where(scope_template.c.template_id == template.id)
     )
-    if not gone.rowcount:
+    if not result.rowcount:
         raise NotFound
-    _record(session, who, Action.SCOPE_TEMPLATE_REMOVE, found)
+    _record_audit(session, admin, Action.SCOPE_TEMPLATE_REMOVE, template)
 
 
-def _check(rules: Sequence[Rule]) -> None:
-    if not 1 <= len(rules) <= MOST_RULES:
-        raise ValidationFailed.at("/rules", f"must be 1 to {MOST_RULES} projects or patterns")
+def _check_rules(rules: Sequence[TemplateRule]) -> None:
+    if not 1 <= len(rules) <= MAX_RULES:
+        raise ValidationFailed.at("/rules", f"must be 1 to {MAX_RULES} projects or patterns")
     seen: set[str] = set()
-    for place, rule in enumerate(rules):
+    for index, rule in enumerate(rules):
         if not _PATTERN.fullmatch(rule.pattern):
             raise ValidationFailed.at(
-                f"/rules/{place}",
+                f"/rules/{index}",
                 f"{rule.pattern[:64]!r} is no project: 1 to 64 letters, digits, - or _; * stands for any",
             )
         if rule.pattern in seen:
-            raise ValidationFailed.at(f"/rules/{place}", f"names {rule.pattern} a second time")
+            raise ValidationFailed.at(f"/rules/{index}", f"names {rule.pattern} a second time")
         seen.add(rule.pattern)
 
 
-def _record(session: Session, who: Administrator, action: Action, one: ScopeTemplate) -> None:
-    reason = f"{one.name}: {'; '.join(map(str, one.rules))}"
-    record(session, Entry(who.tenant_id, who.by, action, one.public_id, reason=reason))
+def _record_audit(
+    session: Session, admin: Administrator, action: Action, template: ScopeTemplate
+) -> None:
+    reason = f"{template.name}: {'; '.join(map(str, template.rules))}"
+    record(
+        session, AuditEntry(admin.tenant_id, admin.audit, action, template.public_id, reason=reason)
+    )
 
 
-def _of(who: Administrator) -> Any:
-    return select(scope_template).where(scope_template.c.tenant_id == who.tenant_id)
+def _select_templates(admin: Administrator) -> Any:
+    return select(scope_template).where(scope_template.c.tenant_id == admin.tenant_id)
 
 
-def _find(session: Session, who: Administrator, public_id: str) -> ScopeTemplate:
-    wanted = _of(who).where(scope_template.c.template_id == decode_id(Prefix.TEMPLATE, public_id))
-    row = session.connection().execute(wanted).first()
+def _find_template(session: Session, admin: Administrator, public_id: str) -> ScopeTemplate:
+    query = _select_templates(admin).where(
+        scope_template.c.template_id == decode_id(Prefix.TEMPLATE, public_id)
+    )
+    row = session.connection().execute(query).first()
     if row is None:
         raise NotFound
-    return _template(row)
+    return _template_from_row(row)
 
 
-def _template(row: Any) -> ScopeTemplate:
+def _template_from_row(row: Any) -> ScopeTemplate:
     rules = [
-        Rule(pattern, tuple(verb for verb in Verb if verb.value in verbs))
+        TemplateRule(pattern, tuple(verb for verb in ScopeAction if verb.value in verbs))
         for pattern, verbs in json.loads(row.rules)
     ]
     return ScopeTemplate(row.template_id, row.name, rules, row.created_by, row.created_at)

@@ -1,4 +1,7 @@
-"""Services: machine principals of a tenant without an inbox."""
+"""Create services: clients of a tenant that have no inbox.
+
+A caller cannot gain privileges through a service that it creates.
+"""
 
 from __future__ import annotations
 
@@ -6,17 +9,15 @@ from collections.abc import Sequence
 
 from sqlalchemy.orm import Session
 
-from restante.accounts.enrollment import Enrolled, enrol
+from restante.accounts.enrollment import EnrolledClient, enroll_client
 from restante.accounts.grants import check_grants
 from restante.accounts.operators import Administrator
-from restante.accounts.projects import projects_of
-from restante.audit.entries import IN_PROCESS, Origin
+from restante.accounts.projects import load_projects
+from restante.audit.entries import IN_PROCESS, AuditContext
 from restante.errors import InsufficientScope, ValidationFailed
 from restante.permissions.principal import PrincipalKind
-from restante.permissions.roles import Right
-from restante.permissions.scopes import ProjectScope, Scope, TenantScope, Verb
-
-# MERGED restante/identity/services
+from restante.permissions.roles import Permission
+from restante.permissions.scopes import ProjectScope, Scope, ScopeAction, TenantScope
 
 
 def create_service(
@@ -25,59 +26,64 @@ def create_service(
     *,
     name: str,
     scopes: Sequence[str],
-    by: Origin = IN_PROCESS,
-) -> Enrolled:
-    """A new service of the tenant; ValidationFailed as for agents, and where it would have no scope."""
+    audit: AuditContext = IN_PROCESS,
+) -> EnrolledClient:
+    """Create a service, without a permission check.
+
+    Raises:
+        ValidationFailed: The name is invalid or taken, or `scopes` is empty or invalid.
+    """
     if not scopes:
         raise ValidationFailed.at(
             "/scopes", "name at least one; a service without a scope can do nothing"
         )
     granted = check_grants(
-        scopes, PrincipalKind.SERVICE, slugs=projects_of(session, tenant_id), pointer="/scopes"
+        scopes, PrincipalKind.SERVICE, slugs=load_projects(session, tenant_id), pointer="/scopes"
     )
-    return enrol(session, tenant_id, PrincipalKind.SERVICE, name=name, grants=granted, by=by)
+    return enroll_client(
+        session, tenant_id, PrincipalKind.SERVICE, name=name, grants=granted, audit=audit
+    )
 
 
-# MERGED restante/identity/service_enrolment
-# Making a service through the API or the console: nobody raises himself through one he makes.
+def add_service(
+    session: Session, admin: Administrator, *, name: str, scopes: Sequence[str]
+) -> EnrolledClient:
+    """Create a service on behalf of an administrator, and return it with its secret.
 
+    The caller needs the permissions to write agents and to assign grants. A service can pass on
+    only the scopes in its own token. That excludes `*`, which no token contains.
 
-def enrol_service(
-    session: Session, who: Administrator, *, name: str, scopes: Sequence[str]
-) -> Enrolled:
-    """A new service of the tenant with these scopes, and its secret.
-
-    It takes the right to write agents and services, and that to assign grants. A service gives another one
-    nothing that its own token does not hold, and no `*`, which no token holds. Raises ValidationFailed,
-    InsufficientScope naming the first scope it has not, and what `Administrator.require` does.
+    Raises:
+        ValidationFailed: The name or a scope is invalid.
+        InsufficientScope: The calling service lacks one of the scopes.
     """
-    who.require(Right.AGENTS_WRITE)
-    slugs = projects_of(session, who.tenant_id)
-    given = check_grants(scopes, PrincipalKind.SERVICE, slugs=slugs, pointer="/scopes")
-    who.require_to_give(given)
-    if who.role is None:
-        _check_held(who, given)
-    return create_service(session, who.tenant_id, name=name, scopes=scopes, by=who.by)
+    admin.require(Permission.AGENTS_WRITE)
+    slugs = load_projects(session, admin.tenant_id)
+    requested = check_grants(scopes, PrincipalKind.SERVICE, slugs=slugs, pointer="/scopes")
+    admin.require_can_grant(requested)
+    if admin.role is None:
+        _require_own_scopes(admin, requested)
+    return create_service(session, admin.tenant_id, name=name, scopes=scopes, audit=admin.audit)
 
 
-def _check_held(who: Administrator, given: Sequence[Scope]) -> None:
-    for index, scope in enumerate(given):
+def _require_own_scopes(admin: Administrator, requested: Sequence[Scope]) -> None:
+    for index, scope in enumerate(requested):
         if isinstance(scope, ProjectScope) and scope.project == "*":
             raise ValidationFailed.at(
                 f"/scopes/{index}",
                 "a service can give only what it holds, and * is in no token: name the projects, or have an "
                 "operator make the service",
             )
-        if not _holds(who, scope):
+        if not _has_scope(admin, scope):
             raise InsufficientScope(str(scope))
 
 
-def _holds(who: Administrator, scope: Scope) -> bool:
-    if scope in who.scopes:
+def _has_scope(admin: Administrator, scope: Scope) -> bool:
+    if scope in admin.scopes:
         return True
-    # to publish everywhere is to publish here
+    # The tenant-wide publish scope covers every project.
     return (
         isinstance(scope, ProjectScope)
-        and scope.verb is Verb.PUBLISH
-        and TenantScope.EVENTS_PUBLISH in who.scopes
+        and scope.action is ScopeAction.PUBLISH
+        and TenantScope.EVENTS_PUBLISH in admin.scopes
     )

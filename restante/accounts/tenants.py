@@ -1,4 +1,7 @@
-"""Tenants: the boundary that nothing crosses."""
+"""Create, list and configure tenants. No data crosses from one tenant to another.
+
+Platform operators can see which tenants exist and how large they are, but never their content.
+"""
 
 from __future__ import annotations
 
@@ -11,26 +14,24 @@ import orjson
 from sqlalchemy import Select, func, insert, literal, select, update
 from sqlalchemy.orm import Session
 
-from restante.accounts.clients import BY_STATUS
+from restante.accounts.clients import STATUS_INDEX_HINT
 from restante.accounts.names import check_name
 from restante.accounts.operators import Administrator, Operator
 from restante.accounts.origins import check_origins
 from restante.accounts.redaction import check_rules
 from restante.audit.chain import record
-from restante.audit.entries import IN_PROCESS, Action, Entry, Origin
+from restante.audit.entries import IN_PROCESS, Action, AuditContext, AuditEntry
 from restante.errors import NotFound, ValidationFailed
-from restante.permissions.roles import Right, may, require
+from restante.permissions.roles import Permission, require, role_allows
 from restante.storage import pagination
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, decode_id, encode_id, new_id, not_self_test
 from restante.storage.tables.accounts import principal, project, tenant
 
-# MERGED restante/identity/tenants
-
 
 @dataclass(frozen=True, slots=True)
 class Tenant:
-    """A tenant; `require_signatures`: its agents must sign what changes something."""
+    """A tenant. If `require_signatures` is set, its agents must sign requests that change data."""
 
     id: bytes
     name: str
@@ -38,60 +39,57 @@ class Tenant:
 
 
 def create_tenant(
-    session: Session, name: str, *, require_signatures: bool, by: Origin = IN_PROCESS
+    session: Session, name: str, *, require_signatures: bool, audit: AuditContext = IN_PROCESS
 ) -> Tenant:
-    """A new tenant; ValidationFailed where the name is taken."""
+    """Create a tenant, without a permission check. Raises ValidationFailed if the name is taken."""
     check_name(name)
-    if _find(session, name) is not None:
+    if _find_by_id_or_name(session, name) is not None:
         raise ValidationFailed.at("/name", f"a tenant named {name!r} exists already")
-    made = Tenant(new_id(), name, require_signatures)
+    created = Tenant(new_id(), name, require_signatures)
     session.connection().execute(
         insert(tenant).values(
-            tenant_id=made.id,
+            tenant_id=created.id,
             name=name,
             require_signatures=require_signatures,
             created_at=database_now(session),
         )
     )
     target, signed = (
-        encode_id(Prefix.TENANT, made.id),
+        encode_id(Prefix.TENANT, created.id),
         "" if require_signatures else ", unsigned ok",
     )
-    record(session, Entry(None, by, Action.TENANT_CREATE, target, reason=f"{name}{signed}"))
-    return made
+    record(session, AuditEntry(None, audit, Action.TENANT_CREATE, target, reason=f"{name}{signed}"))
+    return created
 
 
 def find_tenant(session: Session, text: str) -> Tenant:
-    """The tenant of that id or name; NotFound where there is none."""
-    found = _find(session, text)
+    """Return the tenant with this public id or name, or raise NotFound."""
+    found = _find_by_id_or_name(session, text)
     if found is None:
         raise NotFound(f"There is no tenant with the id or name {text!r}.")
     return found
 
 
-def _find(session: Session, text: str) -> Tenant | None:
-    raw = decode_id(Prefix.TENANT, text)
-    named = tenant.c.tenant_id == raw if raw else tenant.c.name == text
+def _find_by_id_or_name(session: Session, text: str) -> Tenant | None:
+    tenant_id = decode_id(Prefix.TENANT, text)
+    condition = tenant.c.tenant_id == tenant_id if tenant_id else tenant.c.name == text
     row = (
         session.connection()
         .execute(
-            select(tenant.c.tenant_id, tenant.c.name, tenant.c.require_signatures).where(named)
+            select(tenant.c.tenant_id, tenant.c.name, tenant.c.require_signatures).where(condition)
         )
         .one_or_none()
     )
-    # utf8mb4_bin compares without spaces at the end
-    return Tenant(*row) if row and (raw or row.name == text) else None
+    # Compare again, because utf8mb4_bin ignores trailing spaces.
+    return Tenant(*row) if row and (tenant_id or row.name == text) else None
 
 
-# MERGED restante/identity/tenant_list
-# Tenants as the platform sees them: which there are and how large, never what is in them.
-
-MOST = 10_000
+COUNT_CAP = 10_000
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class TenantLine:
-    """A tenant and how many it has of each; what is removed counts no more."""
+class TenantSummary:
+    """A tenant and its numbers of projects, agents and services. Removed clients are not counted."""
 
     tenant_id: str
     name: str
@@ -104,88 +102,97 @@ class TenantLine:
 
 def list_tenants(
     session: Session, operator: Operator, *, limit: int, token: str | None = None
-) -> tuple[list[TenantLine], str | None]:
-    """By name → (tenants, next page token); agents and services are counted to MOST + 1.
+) -> tuple[list[TenantSummary], str | None]:
+    """Return a page of tenants, ordered by name, and the next page token.
 
-    Raises RightMissing, PageTokenInvalid.
+    Agents and services are counted up to `COUNT_CAP` + 1.
+
+    Raises:
+        PermissionDenied: The operator may not read tenants.
+        PageTokenInvalid: `token` does not belong to this query.
     """
-    require(operator.role, Right.TENANTS_READ)
-    return all_tenants(session, limit=limit, token=token, most=MOST + 1)
+    require(operator.role, Permission.TENANTS_READ)
+    return load_tenant_page(session, limit=limit, token=token, count_cap=COUNT_CAP + 1)
 
 
-def all_tenants(
-    session: Session, *, limit: int, token: str | None = None, most: int | None = None
-) -> tuple[list[TenantLine], str | None]:
-    """The same for whoever has the database itself. Raises PageTokenInvalid."""
-    of = ("tenants",)
-    after = pagination.take(session, of, token)
-    asked = select(
+def load_tenant_page(
+    session: Session, *, limit: int, token: str | None = None, count_cap: int | None = None
+) -> tuple[list[TenantSummary], str | None]:
+    """Return a page like `list_tenants`, without a permission check, for direct database access."""
+    query_key = ("tenants",)
+    after = pagination.decode(session, query_key, token)
+    query = select(
         tenant.c.tenant_id, tenant.c.name, tenant.c.require_signatures, tenant.c.created_at
     ).where(not_self_test(tenant.c.tenant_id))
     if after is not None:
-        asked = asked.where(tenant.c.name > after)
+        query = query.where(tenant.c.name > after)
     connection = session.connection()
-    rows = connection.execute(asked.order_by(tenant.c.name).limit(limit + 1)).all()
-    shown, more = pagination.cut(session, of, rows, limit, lambda row: row.name)
-    ids = [row.tenant_id for row in shown]
+    rows = connection.execute(query.order_by(tenant.c.name).limit(limit + 1)).all()
+    page, next_token = pagination.paginate(session, query_key, rows, limit, lambda row: row.name)
+    ids = [row.tenant_id for row in page]
     projects = connection.execute(
         select(project.c.tenant_id, func.count().label("many"))
         .where(project.c.tenant_id.in_(ids))
         .group_by(project.c.tenant_id)
     )
-    of_projects = {row.tenant_id: row.many for row in projects}
+    project_counts = {row.tenant_id: row.many for row in projects}
     return [
-        TenantLine(
+        TenantSummary(
             tenant_id=encode_id(Prefix.TENANT, row.tenant_id),
             name=row.name,
             require_signatures=row.require_signatures,
             created_at=row.created_at,
-            projects=of_projects.get(row.tenant_id, 0),
-            agents=_count(session, row.tenant_id, "agent", most),
-            services=_count(session, row.tenant_id, "service", most),
+            projects=project_counts.get(row.tenant_id, 0),
+            agents=_count_clients(session, row.tenant_id, "agent", count_cap),
+            services=_count_clients(session, row.tenant_id, "service", count_cap),
         )
-        for row in shown
-    ], more
+        for row in page
+    ], next_token
 
 
-def _count(session: Session, tenant_id: bytes, kind: str, most: int | None) -> int:
-    there = (
+def _count_clients(session: Session, tenant_id: bytes, kind: str, cap: int | None) -> int:
+    clients = (
         select(literal(1).label("one"))
-        .with_hint(principal, BY_STATUS, "mysql")
+        .with_hint(principal, STATUS_INDEX_HINT, "mysql")
         .where(
             principal.c.tenant_id == tenant_id,
             principal.c.kind == kind,
             principal.c.status != "removed",
         )
-        .limit(most)
+        .limit(cap)
     )
     return (
         session.connection()
-        .execute(select(func.count()).select_from(there.subquery()))
+        .execute(select(func.count()).select_from(clients.subquery()))
         .scalar_one()
     )
 
 
-def open_tenant(
-    session: Session, operator: Operator, name: str, *, require_signatures: bool, by: Origin
+def add_tenant(
+    session: Session,
+    operator: Operator,
+    name: str,
+    *,
+    require_signatures: bool,
+    audit: AuditContext,
 ) -> Tenant:
-    """A new tenant, by an operator of the platform. Raises RightMissing, ValidationFailed for its name."""
-    require(operator.role, Right.TENANTS_WRITE)
-    return create_tenant(session, name, require_signatures=require_signatures, by=by)
+    """Create a tenant on behalf of a platform operator. Raises PermissionDenied or ValidationFailed."""
+    require(operator.role, Permission.TENANTS_WRITE)
+    return create_tenant(session, name, require_signatures=require_signatures, audit=audit)
 
 
-# MERGED restante/identity/tenant_settings
-# What a tenant has set for itself: signatures, origins of browsers, how much may wait, what is redacted.
-
-MOST_PENDING = 2**31 - 1
-_LISTS = frozenset({"allowed_origins", "redacted_paths"})
+MAX_PENDING = 2**31 - 1
+_LIST_SETTINGS = frozenset({"allowed_origins", "redacted_paths"})
 
 
 @dataclass(frozen=True, slots=True)
 class TenantSettings:
-    """`allowed_origins`: sorted. `max_pending`: unsettled events of all inboxes; None: no limit.
+    """A tenant's settings.
 
-    `redacted_paths`: sorted; what operators are not shown of payloads (inbox/redaction.py).
+    Attributes:
+        allowed_origins: The browser origins allowed for CORS, sorted.
+        max_pending: The limit on unsettled events across all inboxes, or None for no limit.
+        redacted_paths: The payload paths that are hidden from operators, sorted. See `redaction`.
     """
 
     tenant_id: bytes
@@ -195,8 +202,8 @@ class TenantSettings:
     max_pending: int | None
     redacted_paths: tuple[str, ...]
 
-    def told(self) -> dict[str, Any]:
-        """As JSON has it."""
+    def to_dict(self) -> dict[str, Any]:
+        """Return the settings as a JSON-serialisable dict."""
         return {
             "tenant_id": encode_id(Prefix.TENANT, self.tenant_id),
             "name": self.name,
@@ -207,53 +214,58 @@ class TenantSettings:
         }
 
 
-def redacted_for(session: Session, who: Administrator) -> tuple[str, ...]:
-    """What he is not shown of his tenant's payloads: nothing is kept from services and administrators."""
-    if who.role is None or may(who.role, Right.PAYLOADS_WHOLE):
+def load_redacted_paths(session: Session, admin: Administrator) -> tuple[str, ...]:
+    """Return the payload paths to hide from the caller. Services and tenant admins see everything."""
+    if admin.role is None or role_allows(admin.role, Permission.PAYLOADS_UNREDACTED):
         return ()
-    asked = select(tenant.c.redacted_paths).where(tenant.c.tenant_id == who.tenant_id)
-    return tuple(orjson.loads(session.connection().execute(asked).scalar() or "[]"))
+    query = select(tenant.c.redacted_paths).where(tenant.c.tenant_id == admin.tenant_id)
+    return tuple(orjson.loads(session.connection().execute(query).scalar() or "[]"))
 
 
-def read_settings(session: Session, who: Administrator, *, locked: bool = False) -> TenantSettings:
-    """Those of his tenant; `locked`: nobody else changes them now.
-
-    Raises what `Administrator.require` does.
-    """
-    who.require(Right.SETTINGS_WRITE)
-    return _read(session, who, _SETTINGS.with_for_update() if locked else _SETTINGS)
+def read_settings(
+    session: Session, admin: Administrator, *, locked: bool = False
+) -> TenantSettings:
+    """Return the settings of the caller's tenant. `locked` locks the row for an update."""
+    admin.require(Permission.SETTINGS_WRITE)
+    return _load_settings(
+        session, admin, _SELECT_SETTINGS.with_for_update() if locked else _SELECT_SETTINGS
+    )
 
 
 def change_settings(
-    session: Session, who: Administrator, changes: Mapping[str, Any]
+    session: Session, admin: Administrator, changes: Mapping[str, Any]
 ) -> TenantSettings:
-    """Set those named, and leave the others; every process goes by them within a second.
+    """Update the settings named in `changes`, and return all settings.
 
-    Raises ValidationFailed and what `Administrator.require` does. What is as it was is no change, and
-    no entry of the audit.
+    Every process applies them within one second. If no value changes, nothing is audited.
+
+    Raises:
+        ValidationFailed: `changes` is empty or has an invalid value.
     """
-    who.require(Right.SETTINGS_WRITE)
-    changes = _checked(changes)
-    before = _read(session, who, _SETTINGS.with_for_update())
+    admin.require(Permission.SETTINGS_WRITE)
+    changes = _check_changes(changes)
+    before = _load_settings(session, admin, _SELECT_SETTINGS.with_for_update())
     after = replace(before, **changes)
     changed = [name for name in changes if getattr(after, name) != getattr(before, name)]
     if not changed:
         return before
     row = {name: getattr(after, name) for name in changed}
-    for name in _LISTS & row.keys():
-        listed = list(getattr(after, name))
-        row[name] = orjson.dumps(listed).decode() if listed else None
+    for name in _LIST_SETTINGS & row.keys():
+        items = list(getattr(after, name))
+        row[name] = orjson.dumps(items).decode() if items else None
     session.connection().execute(
-        update(tenant).where(tenant.c.tenant_id == who.tenant_id).values(row)
+        update(tenant).where(tenant.c.tenant_id == admin.tenant_id).values(row)
     )
-    told = after.told()
-    reason = ", ".join(f"{name} {orjson.dumps(told[name]).decode()}" for name in changed)
-    entry = Entry(who.tenant_id, who.by, Action.TENANT_UPDATE, told["tenant_id"], reason=reason)
+    serialized = after.to_dict()
+    reason = ", ".join(f"{name} {orjson.dumps(serialized[name]).decode()}" for name in changed)
+    entry = AuditEntry(
+        admin.tenant_id, admin.audit, Action.TENANT_UPDATE, serialized["tenant_id"], reason=reason
+    )
     record(session, entry)
     return after
 
 
-def _checked(changes: Mapping[str, Any]) -> dict[str, Any]:
+def _check_changes(changes: Mapping[str, Any]) -> dict[str, Any]:
     if not changes:
         raise ValidationFailed.at(
             "",
@@ -268,16 +280,16 @@ def _checked(changes: Mapping[str, Any]) -> dict[str, Any]:
         checked["redacted_paths"] = check_rules(
             checked["redacted_paths"], pointer="/redacted_paths"
         )
-    most = checked.get("max_pending")
-    if most is not None and not 1 <= most <= MOST_PENDING:
+    max_pending = checked.get("max_pending")
+    if max_pending is not None and not 1 <= max_pending <= MAX_PENDING:
         raise ValidationFailed.at(
-            "/max_pending", f"must be 1 to {MOST_PENDING}, or null for no limit of the tenant's own"
+            "/max_pending", f"must be 1 to {MAX_PENDING}, or null for no limit of the tenant's own"
         )
     return checked
 
 
-def _read(session: Session, who: Administrator, asked: Select[Any]) -> TenantSettings:
-    row = session.connection().execute(asked.where(tenant.c.tenant_id == who.tenant_id)).one()
+def _load_settings(session: Session, admin: Administrator, query: Select[Any]) -> TenantSettings:
+    row = session.connection().execute(query.where(tenant.c.tenant_id == admin.tenant_id)).one()
     return TenantSettings(
         tenant_id=row.tenant_id,
         name=row.name,
@@ -288,7 +300,7 @@ def _read(session: Session, who: Administrator, asked: Select[Any]) -> TenantSet
     )
 
 
-_SETTINGS = select(
+_SELECT_SETTINGS = select(
     tenant.c.tenant_id,
     tenant.c.name,
     tenant.c.require_signatures,

@@ -1,7 +1,8 @@
-"""The chain: each entry holds the hash of the one before it, so that none can be changed or taken out.
+"""Append audit entries to a hash chain.
 
-Who may write to the database could write a whole new chain; `audit verify` tells the end of each
-chain, and one that was noted elsewhere tells that too.
+Each entry includes the hash of the previous one, so changing or deleting an entry is detectable. An
+attacker with write access to the database could still rewrite a whole chain. To detect that, store
+the final hash that `audit verify` prints somewhere else and compare it later.
 """
 
 from __future__ import annotations
@@ -17,100 +18,102 @@ from sqlalchemy import bindparam, insert, select, update
 from sqlalchemy.exc import IntegrityError
 from sqlalchemy.orm import Session
 
-from restante.audit.entries import Entry
+from restante.audit.entries import AuditEntry
 from restante.storage.application import join_transaction
 from restante.storage.clock import database_now
 from restante.storage.ids import is_self_test, new_id
 from restante.storage.tables.audit import audit_chain, audit_entry
-from restante.storage.transaction import Repeat, TransactionLocal, as_the_last
+from restante.storage.transaction import RetryTransaction, TransactionLocal, before_commit_last
 
-PLATFORM = bytes(16)
-"""The chain of what concerns no tenant."""
+PLATFORM_CHAIN_ID = bytes(16)
+"""The id of the chain for entries that belong to no tenant."""
 
-BEGINNING = bytes(32)
-"""What the first entry of a chain holds as the hash of the one before it."""
+GENESIS_HASH = bytes(32)
+"""The `previous_hash` of a chain's first entry."""
 
-_WAITING: TransactionLocal[list[Entry]] = TransactionLocal()
+_PENDING_ENTRIES: TransactionLocal[list[AuditEntry]] = TransactionLocal()
 
 
-def record(session: Session, *entries: Entry) -> None:
-    """Add entries in this transaction: they are there with what it changed, or not at all.
+def record(session: Session, *entries: AuditEntry) -> None:
+    """Add entries that commit or roll back together with the session's transaction.
 
-    They are written as its very last statements, so that the chain's row, which every audited
-    change of the tenant wants, is locked for no longer than the commit takes.
+    They are written by its very last statements. Every audited change in a tenant needs the chain's
+    row, so its lock is held only for the duration of the commit.
     """
     session = join_transaction(session)
-    _WAITING.setdefault(session, []).extend(entries)
-    as_the_last(session, _write)
+    _PENDING_ENTRIES.setdefault(session, []).extend(entries)
+    before_commit_last(session, _write_pending)
 
 
 def entry_hash(row: Mapping[str, Any]) -> bytes:
-    """SHA-256 over the canonical JSON of an entry's columns, the previous hash among them."""
-    told = {name: _text(row[name]) for name in _HASHED}
-    canonical = json.dumps(told, sort_keys=True, separators=(",", ":"), ensure_ascii=False)
+    """Return the SHA-256 of the canonical JSON of an entry's columns, including `previous_hash`."""
+    fields = {name: _to_json_value(row[name]) for name in _HASHED_COLUMNS}
+    canonical = json.dumps(fields, sort_keys=True, separators=(",", ":"), ensure_ascii=False)
     return hashlib.sha256(canonical.encode()).digest()
 
 
-def _write(session: Session) -> None:
-    chains: defaultdict[bytes, list[Entry]] = defaultdict(list)
-    for entry in _WAITING.pop(session) or ():
+def _write_pending(session: Session) -> None:
+    chains: defaultdict[bytes, list[AuditEntry]] = defaultdict(list)
+    for entry in _PENDING_ENTRIES.pop(session) or ():
         if not is_self_test(entry.tenant_id):
-            chains[entry.tenant_id or PLATFORM].append(entry)
+            chains[entry.tenant_id or PLATFORM_CHAIN_ID].append(entry)
     for chain_id in sorted(chains):
         _append(session, chain_id, chains[chain_id])
 
 
-def _append(session: Session, chain_id: bytes, entries: Sequence[Entry]) -> None:
+def _append(session: Session, chain_id: bytes, entries: Sequence[AuditEntry]) -> None:
     connection = session.connection()
-    number, previous = _end(session, chain_id)
-    now = database_now(session)  # after the lock: a chain's instants ascend with its numbers
+    number, previous = _lock_chain(session, chain_id)
+    now = database_now(session)  # Read after locking, so that timestamps ascend with entry numbers.
     rows = []
     for entry in entries:
         number += 1
-        row = _row(chain_id, number, previous, now, entry)
+        row = _build_row(chain_id, number, previous, now, entry)
         previous = row["entry_hash"]
         rows.append(row)
     connection.execute(_APPEND, rows)
-    connection.execute(_MOVE_END, {"chain": chain_id, "last_number": number, "last_hash": previous})
+    connection.execute(
+        _UPDATE_CHAIN, {"chain": chain_id, "last_number": number, "last_hash": previous}
+    )
 
 
-def _end(session: Session, chain_id: bytes) -> tuple[int, bytes]:
-    """The last number and hash of the chain, its row locked; begun where there is none."""
+def _lock_chain(session: Session, chain_id: bytes) -> tuple[int, bytes]:
+    """Lock the chain's row, creating it if needed, and return its last number and hash."""
     connection = session.connection()
-    row = connection.execute(_LOCK_END, {"chain": chain_id}).one_or_none()
+    row = connection.execute(_LOCK_CHAIN, {"chain": chain_id}).one_or_none()
     if row is not None:
         return row.last_number, row.last_hash
     try:
         connection.execute(
-            insert(audit_chain).values(chain_id=chain_id, last_number=0, last_hash=BEGINNING)
+            insert(audit_chain).values(chain_id=chain_id, last_number=0, last_hash=GENESIS_HASH)
         )
     except IntegrityError:
-        raise Repeat from None
-    return 0, BEGINNING
+        raise RetryTransaction from None
+    return 0, GENESIS_HASH
 
 
-def _row(
-    chain_id: bytes, number: int, previous: bytes, now: datetime, entry: Entry
+def _build_row(
+    chain_id: bytes, number: int, previous: bytes, now: datetime, entry: AuditEntry
 ) -> dict[str, Any]:
     row = {
         "chain_id": chain_id,
         "number": number,
         "entry_id": new_id(),
         "at": now,
-        "actor_kind": entry.by.actor.kind.value,
-        "actor_id": entry.by.actor.id,
+        "actor_kind": entry.audit.actor.kind.value,
+        "actor_id": entry.audit.actor.id,
         "action": entry.action.value,
         "target": entry.target,
         "outcome": entry.outcome.value,
         "reason": entry.reason,
-        "address": entry.by.address,
-        "request_id": entry.by.request_id,
+        "address": entry.audit.address,
+        "request_id": entry.audit.request_id,
         "previous_hash": previous,
     }
     return row | {"entry_hash": entry_hash(row)}
 
 
-def _text(value: Any) -> Any:
+def _to_json_value(value: Any) -> Any:
     if isinstance(value, bytes):
         return value.hex()
     if isinstance(value, datetime):
@@ -118,10 +121,12 @@ def _text(value: Any) -> Any:
     return value
 
 
-_HASHED = tuple(column.name for column in audit_entry.columns if column.name != "entry_hash")
-_OF_CHAIN = audit_chain.c.chain_id == bindparam("chain")
-_LOCK_END = (
-    select(audit_chain.c.last_number, audit_chain.c.last_hash).where(_OF_CHAIN).with_for_update()
+_HASHED_COLUMNS = tuple(
+    column.name for column in audit_entry.columns if column.name != "entry_hash"
 )
-_MOVE_END = update(audit_chain).where(_OF_CHAIN)
+_IS_CHAIN = audit_chain.c.chain_id == bindparam("chain")
+_LOCK_CHAIN = (
+    select(audit_chain.c.last_number, audit_chain.c.last_hash).where(_IS_CHAIN).with_for_update()
+)
+_UPDATE_CHAIN = update(audit_chain).where(_IS_CHAIN)
 _APPEND = insert(audit_entry)

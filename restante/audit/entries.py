@@ -1,7 +1,7 @@
-"""Entries: what may stand in the audit, and nothing else may. Pure.
+"""The contents of an audit entry.
 
-There is no member for anything but names, ids and a sentence, and text is cleaned when an entry is
-made: what looks like a secret does not come through, whoever wrote it.
+An entry has fields only for names, ids and a short reason. Text is sanitised when the entry is
+created, which removes anything that looks like a secret.
 """
 
 from __future__ import annotations
@@ -10,12 +10,12 @@ import re
 from dataclasses import dataclass
 from enum import StrEnum
 
-# MERGED restante/audit/actions
-# What is worth an entry in the audit. Pure; only added to, since entries are kept for good.
-
 
 class Action(StrEnum):
-    """`<what>.<done to it>`; at most 40 characters of ASCII."""
+    """An audited action, written as `<resource>.<verb>` in at most 40 ASCII characters.
+
+    Never change or remove a value, because entries are stored permanently.
+    """
 
     TENANT_CREATE = "tenant.create"
     TENANT_UPDATE = "tenant.update"
@@ -41,7 +41,7 @@ class Action(StrEnum):
     SIGNING_KEY_CREATE = "signing_key.create"
     SIGNING_KEY_REVOKE = "signing_key.revoke"
     SIGNATURE_REFUSE = "signature.refuse"
-    TOKEN_ISSUE = "token.issue"  # at a login, not at every refresh
+    TOKEN_ISSUE = "token.issue"  # Recorded at login, but not at each refresh.
     TOKEN_REFUSE = "token.refuse"
     TOKEN_REVOKE = "token.revoke"
     REFRESH_REUSE = "refresh.reuse"
@@ -85,8 +85,8 @@ class Action(StrEnum):
     DATABASE_COPIED = "database.copied"
 
 
-class Outcome(StrEnum):
-    """How it ended."""
+class AuditOutcome(StrEnum):
+    """The result of an audited action."""
 
     DONE = "done"
     REFUSED = "refused"
@@ -94,30 +94,28 @@ class Outcome(StrEnum):
 
 
 class ActorKind(StrEnum):
-    """Who did it."""
+    """The kind of actor that performed an action."""
 
     AGENT = "agent"
     SERVICE = "service"
     OPERATOR = "operator"
-    CLIENT = "client"  # who says so and has not proved it
-    COMMAND = "command"  # the `restante` command; its id: who ran it
-    SERVER = "server"  # nobody's doing: a schedule, a limit
-    APPLICATION = "application"  # one that calls the engine in its own process
+    CLIENT = "client"  # A client whose identity is not verified.
+    COMMAND = "command"  # The `restante` command. The id is the user who ran it.
+    SERVER = "server"  # The server itself, on a schedule or at a limit.
+    APPLICATION = "application"  # An application that calls the engine in process.
 
 
-# MERGED restante/audit/entries
-
-REASON_CHARACTERS = 500
-NAME_CHARACTERS = 190
+MAX_REASON_CHARACTERS = 500
+MAX_NAME_CHARACTERS = 190
 REMOVED = "[removed]"
 _SECRET = re.compile(
     r"""
-      rst[a-z]*_[A-Za-z0-9_-]{8,}                                   # every secret we make
+      rst[a-z]*_[A-Za-z0-9_-]{8,}                                   # any Restante secret
     | whsec_[A-Za-z0-9+/=_-]+                                       # Standard Webhooks
     | eyJ[A-Za-z0-9_-]*\.[A-Za-z0-9_-]*\.?[A-Za-z0-9_.-]*           # a JWT
     | -----BEGIN[ ][A-Z ]*KEY-----.*                                # PEM
     | "(?:d|k|p|q|dp|dq|qi)"\s*:\s*"[^"]*"                          # the private half of a JWK
-    | (?i:\b(?:basic|bearer)[ ]+[A-Za-z0-9+/=_.~-]{8,})             # an Authorization field
+    | (?i:\b(?:basic|bearer)[ ]+[A-Za-z0-9+/=_.~-]{8,})             # an Authorization header
     | (?i:\b(?:client_secret|client_assertion|refresh_token|access_token|device_code|user_code
           |password|secret|token)\s*[=:]\s*\S+)                     # a form or a log line
     """,
@@ -127,61 +125,71 @@ _SECRET = re.compile(
 
 @dataclass(frozen=True, slots=True)
 class Actor:
-    """Who did it. `id`: the public id, or what was claimed; an e-mail only where there is no id."""
+    """The person or program that performed an action.
+
+    `id` is a public id, or the id that an unverified client gave. It is an email address only if
+    the actor has no id.
+    """
 
     kind: ActorKind
     id: str | None = None
 
     def __post_init__(self) -> None:
-        object.__setattr__(self, "id", _clean(self.id, NAME_CHARACTERS))
+        object.__setattr__(self, "id", _sanitize(self.id, MAX_NAME_CHARACTERS))
 
 
 @dataclass(frozen=True, slots=True)
-class Origin:
-    """Who does something, from which address, by which request: what verbs are handed as `by`."""
+class AuditContext:
+    """The actor, IP address and request id that an operation records in its audit entries."""
 
     actor: Actor
     address: str | None = None
     request_id: str | None = None
 
     def __post_init__(self) -> None:
-        object.__setattr__(self, "address", _ascii(self.address, 45))
-        object.__setattr__(self, "request_id", _ascii(self.request_id, 128))
+        object.__setattr__(self, "address", _sanitize_ascii(self.address, 45))
+        object.__setattr__(self, "request_id", _sanitize_ascii(self.request_id, 128))
 
 
 @dataclass(frozen=True, slots=True)
-class Entry:
-    """Something done or refused. `tenant_id` None: it concerns the platform, or nobody knows whom.
+class AuditEntry:
+    """An action to record in the audit log.
 
-    `target`: a public id, or the id of a tenant's member and a name (`project:p1`). `reason`: a
-    sentence a person gave, or what was assigned; cut at 500 characters, never a secret.
+    Attributes:
+        tenant_id: The tenant, or None if the action concerns the platform or the tenant is unknown.
+        audit: The actor and the request.
+        action: The action.
+        target: A public id, or a resource type and name such as `project:p1`.
+        outcome: Whether the action succeeded, was denied or failed.
+        reason: The reason that a person gave, or the value that was assigned. It is truncated to
+            500 characters, and secrets are removed.
     """
 
     tenant_id: bytes | None
-    by: Origin
+    audit: AuditContext
     action: Action
     target: str | None = None
-    outcome: Outcome = Outcome.DONE
+    outcome: AuditOutcome = AuditOutcome.DONE
     reason: str | None = None
 
     def __post_init__(self) -> None:
-        object.__setattr__(self, "target", _clean(self.target, NAME_CHARACTERS))
-        object.__setattr__(self, "reason", _clean(self.reason, REASON_CHARACTERS))
+        object.__setattr__(self, "target", _sanitize(self.target, MAX_NAME_CHARACTERS))
+        object.__setattr__(self, "reason", _sanitize(self.reason, MAX_REASON_CHARACTERS))
 
 
-def _clean(text: str | None, most: int) -> str | None:
-    """Printable, without what looks like a secret, not too long; None where nothing is left."""
+def _sanitize(text: str | None, limit: int) -> str | None:
+    """Remove secrets and unprintable characters, and truncate. Return None if nothing remains."""
     if text is None:
         return None
-    found = _SECRET.sub(REMOVED, text[: 10 * most])
-    shown = "".join(c if c.isprintable() else " " for c in found)
-    return " ".join(shown.split())[:most].strip() or None
+    redacted = _SECRET.sub(REMOVED, text[: 10 * limit])
+    printable = "".join(c if c.isprintable() else " " for c in redacted)
+    return " ".join(printable.split())[:limit].strip() or None
 
 
-def _ascii(text: str | None, most: int) -> str | None:
-    cleaned = _clean(text, most)
+def _sanitize_ascii(text: str | None, limit: int) -> str | None:
+    cleaned = _sanitize(text, limit)
     return None if cleaned is None else cleaned.encode("ascii", "replace").decode()
 
 
-IN_PROCESS = Origin(Actor(ActorKind.APPLICATION))
-SERVER = Origin(Actor(ActorKind.SERVER))
+IN_PROCESS = AuditContext(Actor(ActorKind.APPLICATION))
+SERVER = AuditContext(Actor(ActorKind.SERVER))

@@ -1,7 +1,7 @@
-"""The audit as it is read: newest first, a page at a time; and one entry with its place in the chain.
+"""Read the audit log, as pages of entries or as one entry with its position in the chain.
 
-Instants ascend with the numbers of a chain, so a time is looked up once and then is a number: every
-filter goes along an index that ends in the number, and a page of it costs the same wherever it is.
+Timestamps ascend with entry numbers, so a time filter is first converted to a number. Every filter
+then uses an index that ends in the number, and all pages cost the same.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from typing import Any
 from sqlalchemy import select
 from sqlalchemy.orm import Session
 
-from restante.audit.chain import PLATFORM, entry_hash
+from restante.audit.chain import PLATFORM_CHAIN_ID, entry_hash
 from restante.audit.entries import Action
 from restante.errors import NotFound
 from restante.storage import pagination
@@ -23,8 +23,8 @@ from restante.storage.tables.audit import audit_entry
 
 
 @dataclass(frozen=True, slots=True)
-class Recorded:
-    """An entry as it is kept. `at`: UTC."""
+class StoredEntry:
+    """A stored audit entry. `at` is in UTC."""
 
     entry_id: str
     at: datetime
@@ -39,10 +39,14 @@ class Recorded:
 
 
 @dataclass(frozen=True, slots=True)
-class Chained:
-    """An entry in its chain, between two others. `intact`: its hash is that of what it says."""
+class ChainedEntry:
+    """An entry with its position in the hash chain.
 
-    entry: Recorded
+    `intact` is true if the stored hash matches the entry's contents. `before` and `after` are the
+    public ids of the adjacent entries.
+    """
+
+    entry: StoredEntry
     number: int
     previous_hash: bytes
     entry_hash: bytes
@@ -53,9 +57,9 @@ class Chained:
 
 @dataclass(frozen=True, slots=True)
 class EntryPage:
-    """Entries, and the token of those before them; None: these are the oldest."""
+    """A page of entries. `next_page_token` leads to older ones and is None on the last page."""
 
-    entries: Sequence[Recorded]
+    entries: Sequence[StoredEntry]
     next_page_token: str | None
 
 
@@ -71,30 +75,33 @@ def list_entries(
     since: datetime | None = None,
     until: datetime | None = None,
 ) -> EntryPage:
-    """Entries of the tenant (None: the platform's own), of that action, actor and target where named.
+    """Return a page of a tenant's entries, newest first. The caller must check permissions.
 
-    From `since` on, and before `until` (UTC). The caller has checked who may read them. Raises
-    PageTokenInvalid.
+    A `tenant_id` of None selects the platform's entries. `since` is inclusive and `until` is
+    exclusive, both in UTC. Filters that are None are not applied.
+
+    Raises:
+        PageTokenInvalid: The token was not issued for this tenant and these filters.
     """
-    chain_id = tenant_id or PLATFORM
+    chain_id = tenant_id or PLATFORM_CHAIN_ID
     times = tuple("" if at is None else at.isoformat() for at in (since, until))
-    of = ("audit", chain_id.hex(), action or "", actor or "", target or "", *times)
-    before = pagination.take(session, of, token)
+    list_key = ("audit", chain_id.hex(), action or "", actor or "", target or "", *times)
+    before = pagination.decode(session, list_key, token)
     query = select(audit_entry).where(audit_entry.c.chain_id == chain_id)
-    for column, wanted in (
+    for column, value in (
         (audit_entry.c.action, action and action.value),
         (audit_entry.c.actor_id, actor),
         (audit_entry.c.target, target),
     ):
-        if wanted is not None:
-            query = query.where(column == wanted)
+        if value is not None:
+            query = query.where(column == value)
     if since is not None:
-        first = _first_at(session, chain_id, since)
+        first = _first_number_since(session, chain_id, since)
         if first is None:
             return EntryPage([], None)
         query = query.where(audit_entry.c.number >= first)
     if until is not None:
-        end = _first_at(session, chain_id, until)
+        end = _first_number_since(session, chain_id, until)
         query = query if end is None else query.where(audit_entry.c.number < end)
     if before is not None:
         query = query.where(audit_entry.c.number < before)
@@ -103,26 +110,27 @@ def list_entries(
         .execute(query.order_by(audit_entry.c.number.desc()).limit(limit + 1))
         .all()
     )
-    shown, more = pagination.cut(session, of, rows, limit, lambda row: row.number)
-    return EntryPage(list(map(_recorded, shown)), more)
+    page, next_token = pagination.paginate(session, list_key, rows, limit, lambda row: row.number)
+    return EntryPage(list(map(_entry_from_row, page)), next_token)
 
 
-def read_entry(session: Session, tenant_id: bytes | None, public_id: str) -> Chained:
-    """One of the tenant's; NotFound where it has none of that id. The caller has checked who may read it."""
+def read_entry(session: Session, tenant_id: bytes | None, public_id: str) -> ChainedEntry:
+    """Return one of a tenant's entries, or raise NotFound. The caller must check permissions."""
     raw = decode_id(Prefix.AUDIT, public_id)
     row: Any = (
         session.connection()
         .execute(
             select(audit_entry).where(
-                audit_entry.c.entry_id == raw, audit_entry.c.chain_id == (tenant_id or PLATFORM)
+                audit_entry.c.entry_id == raw,
+                audit_entry.c.chain_id == (tenant_id or PLATFORM_CHAIN_ID),
             )
         )
         .one_or_none()
     )
     if raw is None or row is None:
         raise NotFound
-    intact = entry_hash(row._mapping) == row.entry_hash  # noqa: SLF001 - SQLAlchemy's own way
-    beside = (
+    intact = entry_hash(row._mapping) == row.entry_hash  # noqa: SLF001 - public API in SQLAlchemy
+    neighbors = (
         session.connection()
         .execute(
             select(audit_entry.c.number, audit_entry.c.entry_id).where(
@@ -132,9 +140,12 @@ def read_entry(session: Session, tenant_id: bytes | None, public_id: str) -> Cha
         )
         .all()
     )
-    ids = {one.number - row.number: encode_id(Prefix.AUDIT, one.entry_id) for one in beside}
-    return Chained(
-        _recorded(row),
+    ids = {
+        neighbor.number - row.number: encode_id(Prefix.AUDIT, neighbor.entry_id)
+        for neighbor in neighbors
+    }
+    return ChainedEntry(
+        _entry_from_row(row),
         row.number,
         row.previous_hash,
         row.entry_hash,
@@ -144,8 +155,8 @@ def read_entry(session: Session, tenant_id: bytes | None, public_id: str) -> Cha
     )
 
 
-def _first_at(session: Session, chain_id: bytes, at: datetime) -> int | None:
-    """The number of the first entry at that instant or after it; None: there is none."""
+def _first_number_since(session: Session, chain_id: bytes, at: datetime) -> int | None:
+    """Return the number of the first entry at or after `at`, or None."""
     query = (
         select(audit_entry.c.number)
         .where(audit_entry.c.chain_id == chain_id, audit_entry.c.at >= at)
@@ -156,8 +167,8 @@ def _first_at(session: Session, chain_id: bytes, at: datetime) -> int | None:
     return number
 
 
-def _recorded(row: Any) -> Recorded:
-    return Recorded(
+def _entry_from_row(row: Any) -> StoredEntry:
+    return StoredEntry(
         entry_id=encode_id(Prefix.AUDIT, row.entry_id),
         at=row.at,
         actor_kind=row.actor_kind,

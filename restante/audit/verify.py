@@ -1,4 +1,4 @@
-"""Whether the audit is what was written: every entry there, unchanged, in its place."""
+"""Verify that no audit entry was changed, deleted or reordered."""
 
 from __future__ import annotations
 
@@ -8,74 +8,92 @@ from typing import Any
 from sqlalchemy import Column, ColumnElement, Exists, func, literal, or_, select
 from sqlalchemy.orm import Session
 
-from restante.audit.chain import BEGINNING, PLATFORM, entry_hash
+from restante.audit.chain import GENESIS_HASH, PLATFORM_CHAIN_ID, entry_hash
 from restante.storage.ids import Prefix, encode_id, not_self_test
 from restante.storage.tables.accounts import principal, project, tenant
 from restante.storage.tables.audit import audit_chain, audit_entry
 from restante.storage.types import Id
 
-BATCH = 500
+BATCH_SIZE = 500
 
 
 @dataclass(frozen=True, slots=True)
-class Broken:
-    """The first entry of a chain that is not what was written; `entry_id` None: it is not there."""
+class ChainBreak:
+    """The first entry of a chain that fails verification. `entry_id` is None if it is missing."""
 
     chain_id: bytes
     number: int
-    fault: str
+    problem: str
     entry_id: str | None = None
 
     @property
     def tenant_id(self) -> str | None:
-        """`ten_…`; None: the platform's chain."""
-        return None if self.chain_id == PLATFORM else encode_id(Prefix.TENANT, self.chain_id)
+        """The tenant's public id, or None for the platform's chain."""
+        return (
+            None if self.chain_id == PLATFORM_CHAIN_ID else encode_id(Prefix.TENANT, self.chain_id)
+        )
 
-    def told(self) -> dict[str, Any]:
-        """As JSON has it."""
+    def to_dict(self) -> dict[str, Any]:
+        """Serialise for JSON output."""
         return {
             "tenant_id": self.tenant_id,
             "number": self.number,
             "entry_id": self.entry_id,
-            "fault": self.fault,
+            "fault": self.problem,
         }
 
 
 @dataclass(frozen=True, slots=True)
-class Progress:
-    """How far a verification has come. `chain_id` is the chain it is in, up to `number`, or has done."""
+class VerificationProgress:
+    """The state of a verification between batches.
+
+    If `in_chain` is true, the chain `chain_id` is verified up to entry `number`. Otherwise,
+    `chain_id` is the last chain that was completed. `chains` and `entries` are running totals.
+    """
 
     chain_id: bytes = b""
     in_chain: bool = False
     number: int = 0
-    last_hash: bytes = BEGINNING
+    last_hash: bytes = GENESIS_HASH
     chains: int = 0
     entries: int = 0
-    broken: Broken | None = None
+    broken: ChainBreak | None = None
     finished: bool = False
 
 
-def verify(session: Session) -> Broken | None:
-    """The first broken entry of all chains, or None. Memory is bounded, time is not."""
-    progress = Progress()
+def verify(session: Session) -> ChainBreak | None:
+    """Verify all chains in one transaction, and return the first break or None.
+
+    Memory use is bounded, but the running time grows with the log.
+    """
+    progress = VerificationProgress()
     while not progress.finished:
-        progress = verify_on(session, progress)
+        progress = verify_batch(session, progress)
     return progress.broken
 
 
-def begin_chain(tenant_id: bytes | None) -> Progress:
-    """For `verify_on`: the chain of that tenant (None: the platform's), which is done when it leaves it."""
-    return Progress(tenant_id or PLATFORM, in_chain=True, chains=1)
+def begin_chain(tenant_id: bytes | None) -> VerificationProgress:
+    """Return the starting point for `verify_batch` in a tenant's chain, or the platform's for None.
+
+    The chain is complete when `in_chain` becomes false.
+    """
+    return VerificationProgress(tenant_id or PLATFORM_CHAIN_ID, in_chain=True, chains=1)
 
 
-def verify_on(session: Session, progress: Progress, *, batch: int = BATCH) -> Progress:
-    """Verify the next so many entries: a unit of work each, so that nobody waits for all of it."""
+def verify_batch(
+    session: Session, progress: VerificationProgress, *, batch: int = BATCH_SIZE
+) -> VerificationProgress:
+    """Verify the next `batch` entries and return the new progress.
+
+    Run each call in its own transaction, so that other work does not wait for the whole
+    verification.
+    """
     if not progress.in_chain:
         chain_id = _next_chain(session, progress.chain_id)
         if chain_id is None:
-            lost = _lost_chain(session)
+            lost = _find_missing_chain(session)
             return replace(progress, finished=True, broken=lost)
-        progress = Progress(
+        progress = VerificationProgress(
             chain_id, in_chain=True, chains=progress.chains + 1, entries=progress.entries
         )
     query = (
@@ -86,32 +104,34 @@ def verify_on(session: Session, progress: Progress, *, batch: int = BATCH) -> Pr
     )
     rows = session.connection().execute(query).mappings().all()
     for row in rows:
-        fault = _fault(row, progress)
-        if fault is not None:
-            return _ended(progress, fault)
+        chain_break = _check_entry(row, progress)
+        if chain_break is not None:
+            return _finish_with_break(progress, chain_break)
         progress = replace(
             progress,
             number=row["number"],
             last_hash=row["entry_hash"],
             entries=progress.entries + 1,
         )
-    return progress if len(rows) == batch else _at_the_end(session, progress)
+    return progress if len(rows) == batch else _check_chain_end(session, progress)
 
 
-def _fault(row: Any, progress: Progress) -> Broken | None:
+def _check_entry(row: Any, progress: VerificationProgress) -> ChainBreak | None:
     expected = progress.number + 1
     if row["number"] != expected:
-        return Broken(progress.chain_id, expected, "it is missing")
+        return ChainBreak(progress.chain_id, expected, "it is missing")
     entry_id = encode_id(Prefix.AUDIT, row["entry_id"])
     if entry_hash(row) != row["entry_hash"]:
-        return Broken(progress.chain_id, expected, "it was changed", entry_id)
+        return ChainBreak(progress.chain_id, expected, "it was changed", entry_id)
     if row["previous_hash"] != progress.last_hash:
-        return Broken(progress.chain_id, expected, "it does not follow the one before it", entry_id)
+        return ChainBreak(
+            progress.chain_id, expected, "it does not follow the one before it", entry_id
+        )
     return None
 
 
-def _at_the_end(session: Session, progress: Progress) -> Progress:
-    """Compare with what the chain's row says its end is, which nobody moves meanwhile."""
+def _check_chain_end(session: Session, progress: VerificationProgress) -> VerificationProgress:
+    """Lock the chain's row and compare its recorded end with the last verified entry."""
     connection = session.connection()
     end = connection.execute(
         select(audit_chain.c.last_number, audit_chain.c.last_hash)
@@ -123,46 +143,58 @@ def _at_the_end(session: Session, progress: Progress) -> Progress:
     ).scalar_one()
     last = 0 if end is None else end.last_number
     if progress.number < (newest or 0) <= last:
-        return progress  # added since
+        return progress  # Entries were added after the batch was read.
     if (newest or 0) > last:
-        return _ended(progress, Broken(progress.chain_id, last + 1, "it is beyond the chain's end"))
+        return _finish_with_break(
+            progress, ChainBreak(progress.chain_id, last + 1, "it is beyond the chain's end")
+        )
     if progress.number < last:
-        return _ended(progress, Broken(progress.chain_id, progress.number + 1, "it is missing"))
+        return _finish_with_break(
+            progress, ChainBreak(progress.chain_id, progress.number + 1, "it is missing")
+        )
     if end is not None and end.last_hash != progress.last_hash:
-        return _ended(progress, Broken(progress.chain_id, last, "it is not the chain's end"))
+        return _finish_with_break(
+            progress, ChainBreak(progress.chain_id, last, "it is not the chain's end")
+        )
     return replace(progress, in_chain=False)
 
 
-def _lost_chain(session: Session) -> Broken | None:
-    """A chain that is gone whole: a tenant is made in the platform's, and peopled in its own."""
-    peopled = (
+def _find_missing_chain(session: Session) -> ChainBreak | None:
+    """Detect a chain that was deleted entirely.
+
+    The platform's chain must exist if any tenant does. A tenant's chain must exist if the tenant
+    has a project or a client.
+    """
+    has_contents = (
         select(literal(1))
-        .select_from(one)
-        .where(one.c.tenant_id == tenant.c.tenant_id)
+        .select_from(table)
+        .where(table.c.tenant_id == tenant.c.tenant_id)
         .correlate(tenant)
         .exists()
-        for one in (project, principal)
+        for table in (project, principal)
     )
     tenants = select(tenant.c.tenant_id).where(not_self_test(tenant.c.tenant_id))
-    own = tenants.where(or_(*peopled), ~_has_chain(tenant.c.tenant_id).correlate(tenant))
-    platforms = tenants.where(~_has_chain(literal(PLATFORM, Id)))
+    missing_own_chain = tenants.where(
+        or_(*has_contents), ~_has_chain(tenant.c.tenant_id).correlate(tenant)
+    )
+    missing_platform_chain = tenants.where(~_has_chain(literal(PLATFORM_CHAIN_ID, Id)))
     connection = session.connection()
-    if connection.execute(platforms.limit(1)).scalar() is not None:
-        return Broken(PLATFORM, 1, "its chain is missing")
-    lost = connection.execute(own.order_by(tenant.c.tenant_id).limit(1)).scalar()
-    return None if lost is None else Broken(lost, 1, "its chain is missing")
+    if connection.execute(missing_platform_chain.limit(1)).scalar() is not None:
+        return ChainBreak(PLATFORM_CHAIN_ID, 1, "its chain is missing")
+    lost = connection.execute(missing_own_chain.order_by(tenant.c.tenant_id).limit(1)).scalar()
+    return None if lost is None else ChainBreak(lost, 1, "its chain is missing")
 
 
 def _has_chain(chain_id: ColumnElement[bytes]) -> Exists:
     return select(literal(1)).where(audit_chain.c.chain_id == chain_id).exists()
 
 
-def _ended(progress: Progress, broken: Broken) -> Progress:
+def _finish_with_break(progress: VerificationProgress, broken: ChainBreak) -> VerificationProgress:
     return replace(progress, broken=broken, finished=True)
 
 
 def _next_chain(session: Session, after: bytes) -> bytes | None:
-    """The next chain that there is an end of, or an entry."""
+    """Return the next chain id that has a chain row or an entry, or None."""
     ids: tuple[Column[Any], ...] = (audit_chain.c.chain_id, audit_entry.c.chain_id)
     found = [
         session.connection()

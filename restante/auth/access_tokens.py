@@ -1,7 +1,9 @@
-"""Access tokens: JWTs as RFC 9068 profiles them, made and read here and nowhere else.
+"""Sign and verify access tokens, which are JWTs in the profile of RFC 9068.
 
-Pure: the caller brings the keys and the time. Strict, since this server is their only maker: one
-algorithm per key, exactly the header members written here, canonical base64url, no member twice.
+The functions do no I/O: the caller supplies the keys and the time. Only this server issues these
+tokens, so verification is strict. It accepts one algorithm, exactly the header fields that `sign`
+writes, canonical base64url and JSON without duplicate keys. Client assertions and OIDC ID tokens
+are parsed with the same strict helpers.
 """
 
 from __future__ import annotations
@@ -23,12 +25,9 @@ from restante.permissions.principal import PrincipalKind
 from restante.permissions.scopes import Scope, parse_scope
 from restante.storage.ids import Prefix, decode_id, encode_id, new_id
 
-# MERGED restante/identity/strict_jwt
-# The parts of a JWT, read strictly: one spelling of each byte, no member of an object twice. Pure.
 
-
-def decoded(part: str) -> bytes:
-    """The bytes of a part; ValueError where another spelling of them would be the canonical one."""
+def decode_base64url(part: str) -> bytes:
+    """Decode one part of a JWT. Raises ValueError unless it is canonical, unpadded base64url."""
     try:
         content = urlsafe_b64decode(part + "=" * (-len(part) % 4))
     except binascii.Error:
@@ -38,40 +37,44 @@ def decoded(part: str) -> bytes:
     return content
 
 
-def json_object(content: bytes) -> dict[str, Any]:
-    """A JSON object; ValueError, TypeError or RecursionError for anything else."""
-    found = json.loads(content, object_pairs_hook=_members)
-    if not isinstance(found, dict):
+def parse_json_object(content: bytes) -> dict[str, Any]:
+    """Parse a JSON object that has no duplicate keys.
+
+    Raises ValueError, TypeError or RecursionError for any other input.
+    """
+    value = json.loads(content, object_pairs_hook=_reject_duplicate_keys)
+    if not isinstance(value, dict):
         raise TypeError("not an object")
-    return found
+    return value
 
 
-def _members(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
-    members = dict(pairs)
-    if len(members) != len(pairs):
+def _reject_duplicate_keys(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
+    fields = dict(pairs)
+    if len(fields) != len(pairs):
         raise ValueError("a member twice")
-    return members
+    return fields
 
-
-# MERGED restante/identity/tokens
 
 ALGORITHM = "EdDSA"  # RFC 8037: Ed25519
 LIFETIME_SECONDS = 600
 LEEWAY_SECONDS = 5
-"""How far `iat` may lie ahead. `exp` has none: the clock it is compared with is the one that made it."""
-_TYPES = ("at+jwt", "application/at+jwt")  # RFC 9068, section 4
+"""How far `iat` may be in the future. `exp` needs no leeway, because one clock sets and checks it."""
+_TOKEN_TYPES = ("at+jwt", "application/at+jwt")  # RFC 9068, section 4
 EXPIRED = "expired"
-"""Why a token is refused that simply is over, as every token is in the end."""
-_LONGEST = 16 * 1024
+"""The rejection reason for an expired token, which is routine and not a sign of abuse."""
+_MAX_TOKEN_LENGTH = 16 * 1024
 _SIGNATURE_BYTES = 64
 
 
-class UnknownKey(Unauthenticated):
-    """No valid access token came: one lives ten minutes, and /oauth/token gives the next."""
+class UnknownTokenKey(Unauthenticated):
+    """The access token is missing, invalid or expired. Get a new one from /oauth/token."""
 
 
-class _OneAlgorithm(jws.JWSRegistry):
-    """EdDSA and nothing else; RFC 9864 prefers the name Ed25519, which few verifiers know yet."""
+class _EdDsaRegistry(jws.JWSRegistry):
+    """A JWS registry that accepts only EdDSA.
+
+    RFC 9864 prefers the name Ed25519, but few verifiers support that name yet.
+    """
 
     def get_alg(self, name: str) -> JWSAlgModel:
         if name != ALGORITHM:
@@ -79,12 +82,12 @@ class _OneAlgorithm(jws.JWSRegistry):
         return self.algorithms[name]
 
 
-_REGISTRY = _OneAlgorithm()
+_REGISTRY = _EdDsaRegistry()
 
 
 @dataclass(frozen=True, slots=True)
 class Claims:
-    """What a token says, verified. Instants are seconds since 1970."""
+    """The verified claims of an access token. Times are Unix times in seconds."""
 
     token_id: str
     kid: str
@@ -97,14 +100,14 @@ class Claims:
 
     @property
     def public_id(self) -> str:
-        """`agt_…` or `svc_…`: whose token it is."""
+        """The public id of the token's principal: `agt_…` or `svc_…`."""
         prefix = Prefix.AGENT if self.kind is PrincipalKind.AGENT else Prefix.SERVICE
         return encode_id(prefix, self.principal_id)
 
 
 def sign(claims: Claims, *, issuer: str, client_id: str, key: OKPKey) -> str:
-    """The token that says it. `client_id` is the principal's public id, which is its `sub` as well."""
-    header = {"alg": ALGORITHM, "typ": _TYPES[0], "kid": claims.kid}
+    """Return a signed token. `client_id` is the principal's public id, and is also used as `sub`."""
+    header = {"alg": ALGORITHM, "typ": _TOKEN_TYPES[0], "kid": claims.kid}
     payload = {
         "iss": issuer,
         "aud": issuer,
@@ -114,7 +117,7 @@ def sign(claims: Claims, *, issuer: str, client_id: str, key: OKPKey) -> str:
         "iat": claims.issued_at,
         "exp": claims.expires_at,
         "scope": " ".join(sorted(map(str, claims.scopes))),
-        # so that a token dies with the credential it was got with
+        # Revoking the credential also invalidates the tokens that were issued for it.
         "credential": encode_id(Prefix.KEY, claims.credential_id),
     }
     content = json.dumps(payload, separators=(",", ":")).encode()
@@ -122,20 +125,31 @@ def sign(claims: Claims, *, issuer: str, client_id: str, key: OKPKey) -> str:
 
 
 def verify(token: str, *, issuer: str, keys: Mapping[str, OKPKey], now: float) -> Claims:
-    """What the token says; Unauthenticated where anything about it does not hold."""
+    """Verify an access token and return its claims.
+
+    Args:
+        token: The JWT in compact serialisation.
+        issuer: The expected value of `iss` and `aud`.
+        keys: The public keys by key id.
+        now: The current Unix time.
+
+    Raises:
+        UnknownTokenKey: The token names a key that is not in `keys`.
+        Unauthenticated: The token is invalid for any other reason.
+    """
     try:
-        kid, payload = _opened(token, keys)
-        claims = _claims(kid, payload, issuer)
+        kid, payload = _verify_signature(token, keys)
+        claims = _parse_claims(kid, payload, issuer)
     except (ValueError, TypeError, KeyError, RecursionError, JoseError) as error:
-        # a ValueError of ours says what of it; those of libraries may repeat what was sent
-        why = str(error) if type(error) is ValueError else type(error).__name__
-        raise Unauthenticated(why, presented=True) from None
+        # Our own ValueError messages are safe to record. A library's message may echo the token.
+        reason = str(error) if type(error) is ValueError else type(error).__name__
+        raise Unauthenticated(reason, presented=True) from None
     check_time(claims, now)
     return claims
 
 
 def check_time(claims: Claims, now: float) -> None:
-    """Unauthenticated where the token is over or not yet made at this time."""
+    """Raise Unauthenticated if the token has expired or was issued in the future."""
     if claims.expires_at <= now:
         raise Unauthenticated(EXPIRED, presented=True)
     if claims.issued_at > now + LEEWAY_SECONDS:
@@ -143,71 +157,71 @@ def check_time(claims: Claims, now: float) -> None:
 
 
 def new_token_id() -> str:
-    """A `jti`."""
+    """Return a new value for the `jti` claim."""
     return new_id().hex()
 
 
-def _opened(token: str, keys: Mapping[str, OKPKey]) -> tuple[str, dict[str, Any]]:
-    """The key id and payload of a token with a good signature."""
-    if len(token) > _LONGEST:
+def _verify_signature(token: str, keys: Mapping[str, OKPKey]) -> tuple[str, dict[str, Any]]:
+    """Verify the token's header and signature, and return its key id and payload."""
+    if len(token) > _MAX_TOKEN_LENGTH:
         raise ValueError("too long")
-    head, _body, signature = token.split(".")
-    header = json_object(decoded(head))
+    encoded_header, _body, signature = token.split(".")
+    header = parse_json_object(decode_base64url(encoded_header))
     if set(header) != {"alg", "typ", "kid"}:
         raise ValueError("header")
-    kid = _text(header["kid"])
+    kid = _require_string(header["kid"])
     if kid not in keys:
-        raise UnknownKey("unknown_key", presented=True)
-    if _text(header["typ"]).lower() not in _TYPES or header["alg"] != ALGORITHM:
+        raise UnknownTokenKey("unknown_key", presented=True)
+    if _require_string(header["typ"]).lower() not in _TOKEN_TYPES or header["alg"] != ALGORITHM:
         raise ValueError("typ or alg")
-    if len(decoded(signature)) != _SIGNATURE_BYTES:
+    if len(decode_base64url(signature)) != _SIGNATURE_BYTES:
         raise ValueError("signature")
-    opened = jws.deserialize_compact(token, keys[kid], registry=_REGISTRY)
-    return kid, json_object(opened.payload)
+    verified = jws.deserialize_compact(token, keys[kid], registry=_REGISTRY)
+    return kid, parse_json_object(verified.payload)
 
 
-def _claims(kid: str, payload: dict[str, Any], issuer: str) -> Claims:
+def _parse_claims(kid: str, payload: dict[str, Any], issuer: str) -> Claims:
     audience = payload["aud"]
     if payload["iss"] != issuer or issuer not in (
         audience if isinstance(audience, list) else [audience]
     ):
         raise ValueError("iss or aud")
-    subject = _text(payload["sub"])
+    subject = _require_string(payload["sub"])
     if payload["client_id"] != subject:
         raise ValueError("client_id")
     kind = PrincipalKind.AGENT if subject.startswith(f"{Prefix.AGENT}_") else PrincipalKind.SERVICE
     prefix = Prefix.AGENT if kind is PrincipalKind.AGENT else Prefix.SERVICE
-    issued_at, expires_at = _seconds(payload["iat"]), _seconds(payload["exp"])
-    not_before = _seconds(payload.get("nbf", issued_at))
+    issued_at, expires_at = _require_timestamp(payload["iat"]), _require_timestamp(payload["exp"])
+    not_before = _require_timestamp(payload.get("nbf", issued_at))
     if not not_before <= issued_at < expires_at <= issued_at + LIFETIME_SECONDS:
         raise ValueError("lifetime")
-    # a scope that means nothing (any more) gives nothing
-    scopes = (parse_scope(text) for text in _text(payload["scope"]).split(" "))
+    # Unknown scopes are ignored, so they grant nothing.
+    scopes = (parse_scope(text) for text in _require_string(payload["scope"]).split(" "))
     return Claims(
-        token_id=_text(payload["jti"]),
+        token_id=_require_string(payload["jti"]),
         kid=kid,
-        principal_id=_id(prefix, subject),
+        principal_id=_parse_id(prefix, subject),
         kind=kind,
-        credential_id=_id(Prefix.KEY, _text(payload["credential"])),
+        credential_id=_parse_id(Prefix.KEY, _require_string(payload["credential"])),
         scopes=frozenset(scope for scope in scopes if scope is not None),
         issued_at=issued_at,
         expires_at=expires_at,
     )
 
 
-def _text(found: object) -> str:
-    if not isinstance(found, str) or not found:
+def _require_string(value: object) -> str:
+    if not isinstance(value, str) or not value:
         raise TypeError("not a string")
-    return found
+    return value
 
 
-def _seconds(found: object) -> int:
-    if isinstance(found, bool) or not isinstance(found, int) or not 0 < found < 2**40:
+def _require_timestamp(value: object) -> int:
+    if isinstance(value, bool) or not isinstance(value, int) or not 0 < value < 2**40:
         raise TypeError("not an instant")
-    return found
+    return value
 
 
-def _id(prefix: Prefix, text: str) -> bytes:
+def _parse_id(prefix: Prefix, text: str) -> bytes:
     raw = decode_id(prefix, text)
     if raw is None:
         raise ValueError("not an id")

@@ -1,8 +1,11 @@
-"""From a bearer token to what its bearer may do now.
+"""Authenticate bearer tokens and work out what each caller may currently do.
 
-A token's signature is verified once. Its state (principal, credential, grants) is cached for half a
-second, so a revocation takes effect on every node within one second. A restriction that can be lifted
-is never served from the cache, so enabling a principal or restoring a grant takes effect at once.
+A token's signature is verified once. Its state (principal, credential and grants) is cached for
+half a second, so a revocation takes effect on every node within one second. A restriction that can
+be lifted is never served from the cache, so enabling a principal or restoring a grant takes effect
+at once.
+
+Requests use `Authenticator`. Open streams are checked in bulk by `reauthorize_streams`.
 """
 
 from __future__ import annotations
@@ -22,32 +25,34 @@ from joserfc.jwk import OKPKey
 from sqlalchemy import bindparam, or_, select
 from sqlalchemy.orm import Session
 
-from restante.accounts.projects import projects_of
-from restante.auth.access_tokens import Claims, UnknownKey, check_time, verify
+from restante.accounts.projects import load_projects
+from restante.auth.access_tokens import Claims, UnknownTokenKey, check_time, verify
 from restante.auth.project_cache import ProjectCache
 from restante.auth.server_keys import TokenKeys
 from restante.auth.token_state import TokenState, load_token_states
-from restante.cache import STATE_SECONDS, Cell, Held, Recent
+from restante.cache import CACHE_TTL_SECONDS, CachedValue, CacheEntry, LRUCache
 from restante.errors import Unauthenticated
 from restante.permissions.principal import Principal, PrincipalKind, Project
-from restante.permissions.scopes import ProjectScope, TenantScope, Verb
+from restante.permissions.scopes import ProjectScope, ScopeAction, TenantScope
 from restante.storage.clock import database_now
-from restante.storage.mysql.statements import Statement
+from restante.storage.mysql.statements import CompiledStatement
 from restante.storage.tables.accounts import project, server_key
 from restante.storage.transaction import Database
 
-# MERGED restante/identity/authority
-
-MOST_TOKENS = 20_000
-MOST_PRINCIPALS = 20_000
-MOST_TOGETHER = 200
-LOOK_AGAIN_SECONDS = 0.1
-"""A flood of tokens with unknown keys has them read ten times a second, and no more."""
+MAX_CACHED_TOKENS = 20_000
+MAX_CACHED_PRINCIPALS = 20_000
+MAX_BATCH_SIZE = 200
+KEY_RELOAD_SECONDS = 0.1
+"""The minimum time between key reloads, which bounds the cost of tokens with unknown key ids."""
 
 
 @dataclass(frozen=True, slots=True)
-class _Keys:
-    """The public keys, and the database's clock (seconds since 1970) when ours showed `read_at`."""
+class _KeySet:
+    """The public keys and a reading of the database's clock.
+
+    `database_seconds` is the database's Unix time at the moment when the monotonic clock showed
+    `read_at`.
+    """
 
     keys: Mapping[str, OKPKey]
     database_seconds: float
@@ -59,12 +64,12 @@ class _CachedToken:
     """The cached state of a token, and the principal last built from a state."""
 
     claims: Claims
-    state: Cell[TokenState] = field(default_factory=Cell)
+    state: CachedValue[TokenState] = field(default_factory=CachedValue)
     built: tuple[TokenState, Principal] | None = None
 
 
-class Authority:
-    """Turns tokens into principals. One per process; the caches are its own."""
+class Authenticator:
+    """A per-process cache that turns access tokens into principals."""
 
     def __init__(
         self,
@@ -76,59 +81,71 @@ class Authority:
         self._database = database
         self._token_keys = token_keys
         self._monotonic = monotonic
-        self._keys: Cell[_Keys] = Cell()
-        self._looked_again_at = -inf
-        self._claims: Recent[bytes, Claims] = Recent(MOST_TOKENS)
-        self._states: Recent[tuple[Claims, int | None], _CachedToken] = Recent(MOST_TOKENS)
-        # `expire` gives a principal a new generation, which is part of its tokens' cache keys.
-        self._generations: Recent[bytes, int] = Recent(MOST_PRINCIPALS)
+        self._keys: CachedValue[_KeySet] = CachedValue()
+        self._keys_reloaded_at = -inf
+        self._claims: LRUCache[bytes, Claims] = LRUCache(MAX_CACHED_TOKENS)
+        self._states: LRUCache[tuple[Claims, int | None], _CachedToken] = LRUCache(
+            MAX_CACHED_TOKENS
+        )
+        # `invalidate` gives a principal a new generation, which is part of its tokens' cache keys.
+        self._generations: LRUCache[bytes, int] = LRUCache(MAX_CACHED_PRINCIPALS)
         self._next_generation = count()
         self._projects = ProjectCache(database)
         # Tokens used since their last load, oldest first. They are loaded in batches.
-        self._calling: dict[_CachedToken, None] = {}
-        self._looking = threading.Lock()
+        self._recently_used: dict[_CachedToken, None] = {}
+        self._batch_lock = threading.Lock()
 
-    def claims(self, token: str) -> Claims:
-        """What a token says that is good now by itself: signature, key, time."""
-        known = self._keys.fresh(self._monotonic, self._load_keys)
-        now = self._now(known)
+    def verify_token(self, token: str) -> Claims:
+        """Verify a token's signature, key and lifetime, and return its claims.
+
+        This does not check for revocation; `get_principal` does.
+
+        Raises:
+            Unauthenticated: The token is invalid or expired.
+        """
+        key_set = self._keys.get(self._monotonic, self._load_keys)
+        now = self._estimate_time(key_set)
         digest = hashlib.sha256(token.encode("utf-8", "surrogatepass")).digest()
         claims = self._claims.get(digest)
         if claims is None:
-            claims = self._verified(token, known)
+            claims = self._verify_uncached(token, key_set)
             self._claims.put(digest, claims)
         else:
-            _check(claims, known, now)
+            _check_key_and_time(claims, key_set, now)
         return claims
 
-    def _verified(self, token: str, known: _Keys) -> Claims:
-        """What a new token says. Where its key is unknown, that may have just been made for a removed one."""
+    def _verify_uncached(self, token: str, key_set: _KeySet) -> Claims:
+        """Verify a token that is not in the cache.
+
+        An unknown key may have just been created to replace a removed one, so the keys are reloaded
+        before the token is rejected.
+        """
         issuer = self._token_keys.issuer
         try:
-            return verify(token, issuer=issuer, keys=known.keys, now=self._now(known))
-        except UnknownKey:
+            return verify(token, issuer=issuer, keys=key_set.keys, now=self._estimate_time(key_set))
+        except UnknownTokenKey:
             now = self._monotonic()
-            if now - max(known.read_at, self._looked_again_at) >= LOOK_AGAIN_SECONDS:
-                self._looked_again_at = now
+            if now - max(key_set.read_at, self._keys_reloaded_at) >= KEY_RELOAD_SECONDS:
+                self._keys_reloaded_at = now
                 self._keys.expire()
-            newer = self._keys.fresh(self._monotonic, self._load_keys)
-            if newer is known:
+            reloaded = self._keys.get(self._monotonic, self._load_keys)
+            if reloaded is key_set:
                 raise
-        return verify(token, issuer=issuer, keys=newer.keys, now=self._now(newer))
+        return verify(token, issuer=issuer, keys=reloaded.keys, now=self._estimate_time(reloaded))
 
-    def check(self, claims: Claims) -> None:
-        """Unauthenticated where a token that says this is not good any more by itself: key, time."""
-        known = self._keys.fresh(self._monotonic, self._load_keys)
-        _check(claims, known, self._now(known))
+    def check_claims(self, claims: Claims) -> None:
+        """Raise Unauthenticated if verified claims have expired or their key has been removed."""
+        key_set = self._keys.get(self._monotonic, self._load_keys)
+        _check_key_and_time(claims, key_set, self._estimate_time(key_set))
 
-    def now(self) -> float:
-        """The database's clock, in seconds since 1970."""
-        return self._now(self._keys.fresh(self._monotonic, self._load_keys))
+    def database_time(self) -> float:
+        """Return the database's clock as Unix time, without a query in most cases."""
+        return self._estimate_time(self._keys.get(self._monotonic, self._load_keys))
 
-    def _now(self, known: _Keys) -> float:
-        return known.database_seconds + self._monotonic() - known.read_at
+    def _estimate_time(self, key_set: _KeySet) -> float:
+        return key_set.database_seconds + self._monotonic() - key_set.read_at
 
-    def principal(self, claims: Claims, *, reload: bool = False) -> Principal:
+    def get_principal(self, claims: Claims, *, reload: bool = False) -> Principal:
         """Return the caller that the claims name, with the scopes that its grants still cover.
 
         Args:
@@ -143,34 +160,34 @@ class Authority:
         """
         key = (claims, self._generations.get(claims.principal_id))
         token = self._states.get_or_add(key, partial(_CachedToken, claims))
-        state = self._state_of(token, reload=reload)
+        state = self._get_state(token, reload=reload)
         built = token.built
         if built is not None and built[0] is state:
             return built[1]
         _require_valid(claims, state)
         if built is not None and built[0] == state and state.projects_revision is not None:
-            found = built[1]
+            principal = built[1]
         else:
             projects = self._projects.get(state.tenant_id, state.projects_revision)
-            found = _build_principal(claims, state, projects)
-        token.built = state, found
-        return found
+            principal = _build_principal(claims, state, projects)
+        token.built = state, principal
+        return principal
 
-    def principal_now(self, session: Session, claims: Claims) -> Principal:
-        """Return the same as `principal`, read in the caller's transaction without any cache."""
+    def load_principal(self, session: Session, claims: Claims) -> Principal:
+        """Return the same as `get_principal`, read in the caller's transaction without a cache."""
         state = load_token_states(session, [claims])[claims]
         _require_valid(claims, state)
-        return _build_principal(claims, state, projects_of(session, state.tenant_id))
+        return _build_principal(claims, state, load_projects(session, state.tenant_id))
 
-    def expire(self, principal_id: bytes) -> None:
+    def invalidate(self, principal_id: bytes) -> None:
         """Discard the cached state of all tokens of a principal in this process."""
         self._generations.put(principal_id, next(self._next_generation))
 
-    def _state_of(self, token: _CachedToken, *, reload: bool) -> TokenState:
-        self._calling[token] = None
-        load, held = partial(self._load_batch, token), token.state.held
-        if not reload and (held is None or not held.value.restricted):
-            state = token.state.fresh(self._monotonic, load)
+    def _get_state(self, token: _CachedToken, *, reload: bool) -> TokenState:
+        self._recently_used[token] = None
+        load, cached = partial(self._load_batch, token), token.state.entry
+        if not reload and (cached is None or not cached.value.restricted):
+            state = token.state.get(self._monotonic, load)
             # Another request may have loaded this state before the restriction was lifted.
             if not state.restricted:
                 return state
@@ -179,43 +196,49 @@ class Authority:
     def _load_batch(self, token: _CachedToken) -> TokenState:
         """Load a token's state, together with that of other tokens in use that expires soon.
 
-        The lock makes concurrent callers share statements and one connection. The work under it
-        is bounded by `MOST_TOGETHER`; projects are loaded outside it.
+        The lock makes concurrent callers share statements and one connection. The work under it is
+        bounded by `MAX_BATCH_SIZE`; projects are loaded outside it.
         """
-        with self._looking:
+        with self._batch_lock:
             now = self._monotonic()
-            if (held := token.state.found(now)) is not None:
-                return held.value  # The previous batch included it.
-            calling, self._calling = self._calling, {}
-            due = (one for one in list(calling) if one.state.found(now + STATE_SECONDS / 2) is None)
-            batch = {one: one.state.expiries for one in (token, *islice(due, MOST_TOGETHER))}
-            self._calling.update(dict.fromkeys(due))
+            if (cached := token.state.peek(now)) is not None:
+                return cached.value  # The previous batch included it.
+            recently_used, self._recently_used = self._recently_used, {}
+            due = (
+                entry
+                for entry in list(recently_used)
+                if entry.state.peek(now + CACHE_TTL_SECONDS / 2) is None
+            )
+            batch = {
+                entry: entry.state.generation for entry in (token, *islice(due, MAX_BATCH_SIZE))
+            }
+            self._recently_used.update(dict.fromkeys(due))
             states = self._database.run(
-                lambda session: load_token_states(session, [one.claims for one in batch])
+                lambda session: load_token_states(session, [entry.claims for entry in batch])
             )
             for other, expiries in batch.items():
                 if other is not token:
-                    other.state.held = Held(states[other.claims], now, expiries)
+                    other.state.entry = CacheEntry(states[other.claims], now, expiries)
             return states[token.claims]
 
-    def _load_keys(self) -> _Keys:
-        def load(session: Session) -> _Keys:
-            keys = self._token_keys.verifying(session)
+    def _load_keys(self) -> _KeySet:
+        def load(session: Session) -> _KeySet:
+            keys = self._token_keys.load_public_keys(session)
             seconds = database_now(session).replace(tzinfo=UTC).timestamp()
-            return _Keys(keys, seconds, self._monotonic())
+            return _KeySet(keys, seconds, self._monotonic())
 
         return self._database.run(load)
 
 
-def _check(claims: Claims, known: _Keys, now: float) -> None:
-    if claims.kid not in known.keys:
+def _check_key_and_time(claims: Claims, key_set: _KeySet, now: float) -> None:
+    if claims.kid not in key_set.keys:
         raise Unauthenticated("key_removed", presented=True, bearer=claims.public_id)
     check_time(claims, now)
 
 
 def _require_valid(claims: Claims, state: TokenState) -> None:
-    if state.refusal is not None:
-        raise Unauthenticated(state.refusal, presented=True, bearer=claims.public_id)
+    if state.invalid_reason is not None:
+        raise Unauthenticated(state.invalid_reason, presented=True, bearer=claims.public_id)
 
 
 def _build_principal(
@@ -236,10 +259,6 @@ def _build_principal(
     )
 
 
-# MERGED restante/identity/standing
-# Whether many bearers may still listen, asked at once: what open streams are checked by.
-
-
 class KeyIdRow(NamedTuple):
     """The id of a server key."""
 
@@ -254,42 +273,45 @@ class ProjectIdRow(NamedTuple):
     project_id: bytes
 
 
-def may_read(session: Session, bearers: Collection[Claims]) -> dict[Claims, frozenset[bytes]]:
-    """The projects each bearer may read now, by four statements however many are asked about.
+def reauthorize_streams(
+    session: Session, tokens: Collection[Claims]
+) -> dict[Claims, frozenset[bytes]]:
+    """Return the ids of the projects that each token may currently read.
 
-    None where the agent is not active, the credential or token revoked or the token's key removed.
+    This takes four statements for any number of tokens. A token's set is empty if its agent is not
+    active, its credential or the token itself is revoked, or its signing key has been removed.
     """
-    if not bearers:
+    if not tokens:
         return {}
-    kids = {row.kid for row in _KEYS.rows(session, {"now": database_now(session)})}
+    kids = {row.kid for row in _LIVE_KEY_IDS.rows(session, {"now": database_now(session)})}
     readable = {
-        bearer: [
+        claims: [
             (state.tenant_id, scope.project)
             for scope in state.scopes
-            if isinstance(scope, ProjectScope) and scope.verb is Verb.READ
+            if isinstance(scope, ProjectScope) and scope.action is ScopeAction.READ
         ]
-        for bearer, state in load_token_states(session, bearers).items()
-        if bearer.kid in kids and bearer.kind is PrincipalKind.AGENT
+        for claims, state in load_token_states(session, tokens).items()
+        if claims.kid in kids and claims.kind is PrincipalKind.AGENT
     }
-    named = {place for places in readable.values() for place in places}
+    project_keys = {key for keys in readable.values() for key in keys}
     ids: dict[tuple[bytes, str], bytes] = {}
-    if named:
-        tenants, slugs = (sorted(set(column)) for column in zip(*named, strict=True))
-        rows = _PROJECTS.rows(session, {"tenants": tenants, "slugs": slugs})
+    if project_keys:
+        tenants, slugs = (sorted(set(column)) for column in zip(*project_keys, strict=True))
+        rows = _PROJECT_IDS.rows(session, {"tenants": tenants, "slugs": slugs})
         ids = {(row.tenant_id, row.slug): row.project_id for row in rows}
     return {
-        bearer: frozenset(ids[place] for place in readable.get(bearer, ()) if place in ids)
-        for bearer in bearers
+        claims: frozenset(ids[key] for key in readable.get(claims, ()) if key in ids)
+        for claims in tokens
     }
 
 
-_KEYS = Statement(
+_LIVE_KEY_IDS = CompiledStatement(
     select(server_key.c.kid).where(
         or_(server_key.c.verifies_until.is_(None), server_key.c.verifies_until > bindparam("now"))
     ),
     KeyIdRow,
 )
-_PROJECTS = Statement(
+_PROJECT_IDS = CompiledStatement(
     select(project.c.tenant_id, project.c.slug, project.c.project_id).where(
         project.c.tenant_id.in_(bindparam("tenants", expanding=True)),
         project.c.slug.in_(bindparam("slugs", expanding=True)),

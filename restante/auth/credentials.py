@@ -1,4 +1,9 @@
-"""What an agent or a service proves itself by, as administrators see it: made, listed, revoked."""
+"""Create, list and revoke the credentials of agents and services.
+
+A client authenticates at the token endpoint with a client secret or a registered public key. Device
+logins and A2A push tokens are credentials too, so administrators list and revoke them in the same
+way. Functions that take an `Administrator` also raise the errors of `Administrator.require`.
+"""
 
 from __future__ import annotations
 
@@ -11,66 +16,72 @@ from typing import Any
 from sqlalchemy import Select, func, insert, or_, select, update
 from sqlalchemy.orm import Session
 
-from restante.accounts.clients import Machine, find_lasting, find_machine
+from restante.accounts.clients import Client, find_client, lock_live_client
 from restante.accounts.enrollment import CLIENT_SECRET, IS_UNREVOKED, add_client_secret
-from restante.accounts.grants import grants_of
+from restante.accounts.grants import get_grants
 from restante.accounts.operators import Administrator
 from restante.audit.chain import record
-from restante.audit.entries import Action, Entry
+from restante.audit.entries import Action, AuditEntry
 from restante.auth.oauth.assertions import PUBLIC_JWK
-from restante.auth.signatures.jwk import KeyRefused, canonical, read_public_key, thumbprint
+from restante.auth.signatures.jwk import (
+    InvalidPublicKey,
+    canonical_jwk,
+    thumbprint,
+    validate_public_key,
+)
 from restante.errors import NotFound, TooManyKeys, ValidationFailed
 from restante.permissions.principal import PrincipalKind
-from restante.permissions.roles import Right
+from restante.permissions.roles import Permission
 from restante.storage import pagination
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, decode_id, encode_id, new_id
 from restante.storage.tables.accounts import credential
 from restante.storage.tables.auth import refresh_family
 
-# MERGED restante/identity/client_keys
-# Public keys that clients prove themselves with at the token endpoint, instead of a secret.
-
-_LONGEST_KID = 128
+_MAX_KID_LENGTH = 128
 
 
 def add_client_key(session: Session, principal_id: bytes, jwk: Mapping[str, Any]) -> bytes:
-    """Register a public key (Ed25519, P-256 or RSA of 2048 bits and more); the id of its credential.
+    """Register a public key and return the id of the new credential.
 
-    Raises ValidationFailed for a weak, private or published one; what is refused is kept nowhere.
+    The key must be Ed25519, P-256, or RSA with at least 2048 bits.
+
+    Raises:
+        ValidationFailed: The key is weak, private or a published test key. It is not stored.
     """
-    kept = kept_key(jwk)
+    stored = normalize_public_key(jwk)
     credential_id = new_id()
     session.connection().execute(
         insert(credential).values(
             credential_id=credential_id,
             principal_id=principal_id,
             kind=PUBLIC_JWK,
-            public_jwk=json.dumps(kept),
+            public_jwk=json.dumps(stored),
             created_at=database_now(session),
         )
     )
     return credential_id
 
 
-def kept_key(jwk: Mapping[str, Any]) -> dict[str, str]:
-    """What is kept of a public key: the members that are it, and its `kid`. ValidationFailed as above."""
+def normalize_public_key(jwk: Mapping[str, Any]) -> dict[str, str]:
+    """Validate a public key and return the fields to store: the key material and `kid`.
+
+    Raises ValidationFailed if the key is weak, private or a published test key.
+    """
     try:
-        read_public_key(jwk)
-    except KeyRefused as error:
+        validate_public_key(jwk)
+    except InvalidPublicKey as error:
         raise ValidationFailed.at("/public_jwk", str(error)) from None
-    kept = canonical(jwk)
+    stored = canonical_jwk(jwk)
     kid = jwk.get("kid")
-    if isinstance(kid, str) and 0 < len(kid) <= _LONGEST_KID:
-        kept["kid"] = kid
-    return kept
+    if isinstance(kid, str) and 0 < len(kid) <= _MAX_KID_LENGTH:
+        stored["kid"] = kid
+    return stored
 
 
-# MERGED restante/identity/machine_credentials
-
-MOST_SECRETS = 2
-"""One, and its successor while it is being rotated."""
-MOST_PUBLIC_KEYS = 4
+MAX_SECRETS = 2
+"""Two secrets can be live, so that the old and the new one overlap during a rotation."""
+MAX_PUBLIC_KEYS = 4
 
 
 @dataclass(frozen=True, slots=True)
@@ -87,18 +98,18 @@ class Credential:
     host: str | None = None
     expires_at: datetime | None = None
     description: str | None = None
-    # of a secret, and only when it is made
+    # Set only on a client secret that has just been created.
     secret: str | None = field(default=None, repr=False)
 
     @property
     def public_id(self) -> str:
-        """`key_…`."""
+        """The public id, `key_…`."""
         return encode_id(Prefix.KEY, self.id)
 
 
 @dataclass(frozen=True, slots=True)
 class CredentialPage:
-    """Oldest first; the token of what comes after them, None: nothing."""
+    """A page of credentials, oldest first. `next_page_token` is None on the last page."""
 
     credentials: Sequence[Credential]
     next_page_token: str | None
@@ -106,146 +117,176 @@ class CredentialPage:
 
 def list_credentials(
     session: Session,
-    who: Administrator,
+    admin: Administrator,
     kind: PrincipalKind,
     public_id: str,
     *,
     limit: int,
     token: str | None = None,
 ) -> CredentialPage:
-    """Those that are good now, without their secrets. Raises NotFound, PageTokenInvalid and as `require`."""
-    who.require(Right.AGENTS_READ)
-    machine = find_machine(session, who.tenant_id, kind, public_id)
-    of = ("credentials", who.tenant_id.hex(), machine.public_id)
-    after = pagination.take(session, of, token)
-    query = _live(session, machine)
+    """Return a page of live credentials, without secrets. Raises NotFound or PageTokenInvalid."""
+    admin.require(Permission.AGENTS_READ)
+    client = find_client(session, admin.tenant_id, kind, public_id)
+    listing = ("credentials", admin.tenant_id.hex(), client.public_id)
+    after = pagination.decode(session, listing, token)
+    query = _select_live(session, client)
     if after is not None:
         query = query.where(credential.c.credential_id > bytes.fromhex(after))
     rows = session.connection().execute(query.limit(limit + 1)).all()
-    shown, more = pagination.cut(session, of, rows, limit, lambda row: row.credential_id.hex())
-    return CredentialPage(list(map(_credential, shown)), more)
+    page_rows, next_token = pagination.paginate(
+        session, listing, rows, limit, lambda row: row.credential_id.hex()
+    )
+    return CredentialPage(list(map(_build_credential, page_rows)), next_token)
 
 
 def read_credential(
-    session: Session, who: Administrator, kind: PrincipalKind, public_id: str, credential_id: str
+    session: Session, admin: Administrator, kind: PrincipalKind, public_id: str, credential_id: str
 ) -> Credential:
-    """One that was made, good or not. Raises NotFound and what `Administrator.require` does."""
-    who.require(Right.CREDENTIALS_WRITE, Right.AGENTS_READ)
-    machine = find_machine(session, who.tenant_id, kind, public_id)
-    raw = decode_id(Prefix.KEY, credential_id)
-    row = session.connection().execute(_one(machine, raw)).one_or_none()
-    if raw is None or row is None:
+    """Return a credential, even if it is revoked or expired. Raises NotFound."""
+    admin.require(Permission.CREDENTIALS_WRITE, Permission.AGENTS_READ)
+    client = find_client(session, admin.tenant_id, kind, public_id)
+    raw_id = decode_id(Prefix.KEY, credential_id)
+    row = session.connection().execute(_select_by_id(client, raw_id)).one_or_none()
+    if raw_id is None or row is None:
         raise NotFound
-    return _credential(row)
+    return _build_credential(row)
 
 
 def add_secret(
-    session: Session, who: Administrator, kind: PrincipalKind, public_id: str
+    session: Session, admin: Administrator, kind: PrincipalKind, public_id: str
 ) -> Credential:
-    """Another client secret, told this once; those before it stay good. Raises as `add_key` does."""
-    machine = _to_be_given_one(session, who, kind, public_id)
-    _check_room(session, machine, CLIENT_SECRET, MOST_SECRETS, "client secrets")
-    raw = new_id()
-    secret = add_client_secret(session, machine.id, credential_id=raw)
-    return _made(session, who, machine, raw, CLIENT_SECRET, secret=secret)
+    """Create another client secret. Existing secrets stay valid.
+
+    Only the returned credential contains the secret. The required permissions are those of
+    `add_key`.
+
+    Raises:
+        NotFound: The client does not exist.
+        TooManyKeys: The client already has `MAX_SECRETS` live secrets.
+    """
+    client = _lock_for_new_credential(session, admin, kind, public_id)
+    _check_limit(session, client, CLIENT_SECRET, MAX_SECRETS, "client secrets")
+    raw_id = new_id()
+    secret = add_client_secret(session, client.id, credential_id=raw_id)
+    return _audit_and_load(session, admin, client, raw_id, CLIENT_SECRET, secret=secret)
 
 
 def add_key(
     session: Session,
-    who: Administrator,
+    admin: Administrator,
     kind: PrincipalKind,
     public_id: str,
     *,
     public_jwk: Mapping[str, Any],
 ) -> Credential:
-    """A public key to prove itself by at the token endpoint (private_key_jwt).
+    """Register a public key for `private_key_jwt` authentication at the token endpoint.
 
-    Whoever makes a credential may be whom it is for, so it takes what giving those of that one's scopes
-    takes that the maker has not himself. Raises NotFound, TooManyKeys, ValidationFailed (weak,
-    published, or there already) and what `Administrator.require` and `require_to_be` do.
+    Creating a credential lets the caller act as the client. So the caller must be allowed to grant
+    each of the client's scopes that they do not hold themselves.
+
+    Raises:
+        NotFound: The client does not exist.
+        TooManyKeys: The client already has `MAX_PUBLIC_KEYS` live keys.
+        ValidationFailed: The key is weak, a published test key or already registered.
     """
-    machine = _to_be_given_one(session, who, kind, public_id)
+    client = _lock_for_new_credential(session, admin, kind, public_id)
     live = session.connection().execute(
-        _live(session, machine).where(credential.c.kind == PUBLIC_JWK)
+        _select_live(session, client).where(credential.c.kind == PUBLIC_JWK)
     )
-    known = {thumbprint(one.public_jwk or {}): one for one in map(_credential, live)}
-    found = known.get(thumbprint(kept_key(public_jwk)))
-    if found is not None:
+    by_thumbprint = {
+        thumbprint(existing.public_jwk or {}): existing for existing in map(_build_credential, live)
+    }
+    duplicate = by_thumbprint.get(thumbprint(normalize_public_key(public_jwk)))
+    if duplicate is not None:
         raise ValidationFailed.at(
-            "/public_jwk", f"is registered already, as {found.public_id}; revoke that one first"
+            "/public_jwk", f"is registered already, as {duplicate.public_id}; revoke that one first"
         )
-    if len(known) >= MOST_PUBLIC_KEYS:
-        raise _too_many(machine, MOST_PUBLIC_KEYS, "public keys")
-    raw = add_client_key(session, machine.id, public_jwk)
-    return _made(session, who, machine, raw, PUBLIC_JWK)
+    if len(by_thumbprint) >= MAX_PUBLIC_KEYS:
+        raise _limit_error(client, MAX_PUBLIC_KEYS, "public keys")
+    raw_id = add_client_key(session, client.id, public_jwk)
+    return _audit_and_load(session, admin, client, raw_id, PUBLIC_JWK)
 
 
 def revoke_credential(
-    session: Session, who: Administrator, kind: PrincipalKind, public_id: str, credential_id: str
+    session: Session, admin: Administrator, kind: PrincipalKind, public_id: str, credential_id: str
 ) -> datetime:
-    """End it, with its tokens, signing keys and login, within a second on every node; when it ended.
+    """Revoke a credential with its tokens, signing keys and device login.
 
-    Ending it again answers the same. Raises NotFound and what `Administrator.require` does.
+    The revocation takes effect on every node within one second. Repeating it returns the same
+    result.
+
+    Returns:
+        The time of the revocation.
+
+    Raises:
+        NotFound: The client or the credential does not exist.
     """
-    who.require(Right.CREDENTIALS_WRITE)
-    machine = find_machine(session, who.tenant_id, kind, public_id, locked=True)
-    raw = decode_id(Prefix.KEY, credential_id)
-    own = (credential.c.credential_id == raw, credential.c.principal_id == machine.id)
+    admin.require(Permission.CREDENTIALS_WRITE)
+    client = find_client(session, admin.tenant_id, kind, public_id, locked=True)
+    raw_id = decode_id(Prefix.KEY, credential_id)
+    conditions = (credential.c.credential_id == raw_id, credential.c.principal_id == client.id)
     connection = session.connection()
     row = connection.execute(
-        select(credential.c.kind, credential.c.revoked_at).where(*own)
+        select(credential.c.kind, credential.c.revoked_at).where(*conditions)
     ).one_or_none()
-    if raw is None or row is None:
+    if raw_id is None or row is None:
         raise NotFound
     if row.revoked_at is not None:
-        ended: datetime = row.revoked_at
-        return ended
+        revoked_at: datetime = row.revoked_at
+        return revoked_at
     now = database_now(session)
-    connection.execute(update(credential).where(*own).values(revoked_at=now))
-    _record(session, who, Action.CREDENTIAL_REVOKE, machine, f"{row.kind} {credential_id}")
+    connection.execute(update(credential).where(*conditions).values(revoked_at=now))
+    _record_change(session, admin, Action.CREDENTIAL_REVOKE, client, f"{row.kind} {credential_id}")
     return now
 
 
-def _to_be_given_one(
-    session: Session, who: Administrator, kind: PrincipalKind, public_id: str
-) -> Machine:
-    """Locked, so that it is given no grant meanwhile that would have been asked about here."""
-    who.require(Right.CREDENTIALS_WRITE)
-    machine = find_lasting(session, who.tenant_id, kind, public_id)
-    who.require_to_be(grants_of(session, machine.id))
-    return machine
+def _lock_for_new_credential(
+    session: Session, admin: Administrator, kind: PrincipalKind, public_id: str
+) -> Client:
+    """Lock the client and check that the administrator may create a credential for it.
+
+    The lock prevents the client from gaining a grant that this check has not seen.
+    """
+    admin.require(Permission.CREDENTIALS_WRITE)
+    client = lock_live_client(session, admin.tenant_id, kind, public_id)
+    admin.require_can_act_as(get_grants(session, client.id))
+    return client
 
 
-def _check_room(session: Session, machine: Machine, kind: str, most: int, what: str) -> None:
-    live = _live(session, machine).where(credential.c.kind == kind).order_by(None).subquery()
-    if session.connection().execute(select(func.count()).select_from(live)).scalar_one() >= most:
-        raise _too_many(machine, most, what)
+def _check_limit(session: Session, client: Client, kind: str, limit: int, noun: str) -> None:
+    live = _select_live(session, client).where(credential.c.kind == kind).order_by(None).subquery()
+    if session.connection().execute(select(func.count()).select_from(live)).scalar_one() >= limit:
+        raise _limit_error(client, limit, noun)
 
 
-def _too_many(machine: Machine, most: int, what: str) -> TooManyKeys:
+def _limit_error(client: Client, limit: int, noun: str) -> TooManyKeys:
     return TooManyKeys(
-        f"The {machine.kind} has {most} live {what}, as many as it may: revoke one first."
+        f"The {client.kind} has {limit} live {noun}, as many as it may: revoke one first."
     )
 
 
-def _made(
+def _audit_and_load(
     session: Session,
-    who: Administrator,
-    machine: Machine,
-    raw: bytes,
+    admin: Administrator,
+    client: Client,
+    raw_id: bytes,
     kind: str,
     *,
     secret: str | None = None,
 ) -> Credential:
-    name = encode_id(Prefix.KEY, raw)
-    _record(session, who, Action.CREDENTIAL_CREATE, machine, f"{kind} {name}")
-    return _credential(session.connection().execute(_one(machine, raw)).one(), secret)
+    name = encode_id(Prefix.KEY, raw_id)
+    _record_change(session, admin, Action.CREDENTIAL_CREATE, client, f"{kind} {name}")
+    return _build_credential(
+        session.connection().execute(_select_by_id(client, raw_id)).one(), secret
+    )
 
 
-def _record(
-    session: Session, who: Administrator, action: Action, machine: Machine, reason: str
+def _record_change(
+    session: Session, admin: Administrator, action: Action, client: Client, reason: str
 ) -> None:
-    record(session, Entry(who.tenant_id, who.by, action, machine.public_id, reason=reason))
+    record(
+        session, AuditEntry(admin.tenant_id, admin.audit, action, client.public_id, reason=reason)
+    )
 
 
 _EXPIRES_AT = func.coalesce(credential.c.expires_at, refresh_family.c.expires_at)
@@ -260,21 +301,21 @@ _CREDENTIALS = select(
 ).outerjoin(refresh_family, refresh_family.c.family_id == credential.c.credential_id)
 
 
-def _one(machine: Machine, raw: bytes | None) -> Select[Any]:
+def _select_by_id(client: Client, raw_id: bytes | None) -> Select[Any]:
     return _CREDENTIALS.where(
-        credential.c.principal_id == machine.id, credential.c.credential_id == raw
+        credential.c.principal_id == client.id, credential.c.credential_id == raw_id
     )
 
 
-def _live(session: Session, machine: Machine) -> Select[Any]:
+def _select_live(session: Session, client: Client) -> Select[Any]:
     return _CREDENTIALS.where(
-        credential.c.principal_id == machine.id,
+        credential.c.principal_id == client.id,
         IS_UNREVOKED,
         or_(_EXPIRES_AT.is_(None), database_now(session) < _EXPIRES_AT),
     ).order_by(credential.c.credential_id)
 
 
-def _credential(row: Any, secret: str | None = None) -> Credential:
+def _build_credential(row: Any, secret: str | None = None) -> Credential:
     return Credential(
         id=row.credential_id,
         kind=row.kind,

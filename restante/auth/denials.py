@@ -1,9 +1,14 @@
-"""Refused calls in the audit: one entry a minute for each caller and kind, so that nobody can fill it.
+"""Record denied requests in the audit log, and throttle failures at the OAuth endpoints.
 
-A caller is known where a token of ours names him, good or not any more: his entries are in his
-tenant's chain. All others are strangers, told apart by their network, and together have ten entries a
-minute in the platform's chain: who floods with nonsense hides no refusal of somebody who is known.
-The limits are each process's own; nothing is counted in the database, since that is what is spared.
+`DenialRecorder` writes at most one entry a minute for each caller and kind of denial, so that no
+caller can flood the log. A caller is identified if a token that this server signed names them, even
+if the token is no longer valid. Their entries go to their tenant's audit chain. Anonymous callers
+are distinguished by network and share ten entries a minute in the platform's chain, so a flood of
+invalid requests cannot hide the denial of an identified caller. These limits are kept in each
+process, because their purpose is to spare the database.
+
+The OAuth endpoints count failures in the database, per IP address only. Client ids are public, so a
+counter per client would let anyone lock a client out.
 """
 
 from __future__ import annotations
@@ -17,147 +22,159 @@ from sqlalchemy import select
 from sqlalchemy.exc import DBAPIError
 from sqlalchemy.orm import Session
 
-from restante.accounts.enrollment import named_client
+from restante.accounts.enrollment import parse_client_id
 from restante.audit.chain import record
-from restante.audit.entries import Action, Entry, Origin, Outcome
-from restante.auth.rate_limits import Rates, count_failure, network_of, refuse_guessers
+from restante.audit.entries import Action, AuditContext, AuditEntry, AuditOutcome
+from restante.auth.rate_limits import RateLimiter, check_failure_limit, count_failure, get_network
 from restante.errors import RateLimited, RestanteError
 from restante.storage.tables.accounts import principal
 from restante.storage.transaction import Database
 
-# MERGED restante/identity/request_refusals
-
 log = logging.getLogger("restante.identity")
-SECONDS = 60.0
-MOST_OF_STRANGERS = 10
-"""Entries a minute and process."""
+WINDOW_SECONDS = 60.0
+MAX_ANONYMOUS_ENTRIES = 10
+"""The number of audit entries per minute and process that all anonymous callers share."""
 
 
 @dataclass(frozen=True, slots=True)
-class RefusedCall:
-    """A call that was refused. `known`: the public id of whom a token of ours names.
+class DeniedRequest:
+    """A denied request.
 
-    `kind` tells refusals apart that are each worth an entry; `target`: the route; `why`: for a reader.
+    Attributes:
+        caller_id: The public id of the principal that the token names, or None if the caller is
+            anonymous.
+        kind: The category of the denial. Each category is throttled separately.
+        target: The route that was requested.
+        reason: An explanation for readers of the audit log.
     """
 
-    by: Origin
-    known: str | None
+    audit: AuditContext
+    caller_id: str | None
     kind: str
     target: str
-    why: str
+    reason: str
     action: Action = Action.REQUEST_REFUSE
 
 
-class Refusals:
-    """Which refused calls are worth an entry. One per process."""
+class DenialRecorder:
+    """A per-process, rate-limited writer of audit entries for denied requests."""
 
     def __init__(self, database: Database, *, clock: Callable[[], float] = time.monotonic) -> None:
         self._database = database
-        self._known = Rates(1 / SECONDS, burst_seconds=SECONDS, clock=clock)
-        self._strangers = Rates(1 / SECONDS, burst_seconds=SECONDS, clock=clock)
-        self._of_strangers = Rates(MOST_OF_STRANGERS / SECONDS, burst_seconds=SECONDS, clock=clock)
+        self._per_caller = RateLimiter(
+            1 / WINDOW_SECONDS, burst_seconds=WINDOW_SECONDS, clock=clock
+        )
+        self._per_network = RateLimiter(
+            1 / WINDOW_SECONDS, burst_seconds=WINDOW_SECONDS, clock=clock
+        )
+        self._all_anonymous = RateLimiter(
+            MAX_ANONYMOUS_ENTRIES / WINDOW_SECONDS, burst_seconds=WINDOW_SECONDS, clock=clock
+        )
 
-    def note(self, refused: RefusedCall) -> None:
-        """Write its entry, where one is due. The refusal stands whether or not that succeeds."""
-        if not self._is_due(refused):
+    def record(self, denial: DeniedRequest) -> None:
+        """Write an audit entry unless it is throttled. A failed write is logged, not raised."""
+        if not self._should_record(denial):
             return
         try:
-            self._database.run(lambda session: _record(session, refused))
+            self._database.run(lambda session: _write_entry(session, denial))
         except (RestanteError, DBAPIError) as error:
             log.warning(
                 "Could not write a denied request to the audit log.",
                 extra={
                     "verb": "refusal_not_audited",
-                    "request_id": refused.by.request_id,
+                    "request_id": denial.audit.request_id,
                     "cause": type(error).__name__,
                 },
             )
 
-    def _is_due(self, refused: RefusedCall) -> bool:
+    def _should_record(self, denial: DeniedRequest) -> bool:
         try:
-            if refused.known is not None:
-                self._known.take(f"{refused.known} {refused.kind}".encode())
+            if denial.caller_id is not None:
+                self._per_caller.acquire(f"{denial.caller_id} {denial.kind}".encode())
             else:
-                self._strangers.take(f"{network_of(refused.by.address)} {refused.kind}".encode())
-                self._of_strangers.take(b"")
+                self._per_network.acquire(
+                    f"{get_network(denial.audit.address)} {denial.kind}".encode()
+                )
+                self._all_anonymous.acquire(b"")
         except RateLimited:
             return False
         return True
 
 
-def _record(session: Session, refused: RefusedCall) -> None:
-    """Its entry, in the chain of the tenant of whom the token names."""
+def _write_entry(session: Session, denial: DeniedRequest) -> None:
+    """Write the entry to the chain of the caller's tenant, or else to the platform's chain."""
     tenant_id = None
-    if refused.known is not None:
-        _, raw = named_client(refused.known)
-        found = select(principal.c.tenant_id).where(principal.c.principal_id == raw)
-        tenant_id = session.connection().execute(found).scalar()
-    entry = Entry(
-        tenant_id, refused.by, refused.action, refused.target, Outcome.REFUSED, refused.why
+    if denial.caller_id is not None:
+        _, principal_id = parse_client_id(denial.caller_id)
+        query = select(principal.c.tenant_id).where(principal.c.principal_id == principal_id)
+        tenant_id = session.connection().execute(query).scalar()
+    entry = AuditEntry(
+        tenant_id, denial.audit, denial.action, denial.target, AuditOutcome.REFUSED, denial.reason
     )
     record(session, entry)
 
 
-# MERGED restante/identity/token_refusals
-# What the OAuth endpoints refuse: counted against guessing, and kept in the audit.
-#
-# Failures are counted per address only. Client ids are public, so a counter per client would let
-# anyone lock a client out.
-
-MOST_BAD_GRANTS = 100
-"""Refresh tokens and device codes that are worth nothing, an address and minute."""
-MOST_DEVICES = 60
-"""Devices that begin to log in, an address and minute: the more codes there are, the sooner one is hit."""
+MAX_INVALID_GRANTS = 100
+"""The limit on invalid refresh tokens and device codes, per IP address and minute."""
+MAX_DEVICE_LOGINS = 60
+"""The limit on new device logins per IP address and minute. More open codes are easier to guess."""
 
 
 @dataclass(frozen=True, slots=True)
-class Attempt:
+class OAuthAttempt:
     """A request to an OAuth endpoint. `client` is the client id that it names, unverified."""
 
     client: str | None
-    by: Origin
+    audit: AuditContext
 
     @property
     def subjects(self) -> list[str]:
         """Return the counters that a failed authentication increments."""
-        return [f"address:{network_of(self.by.address)}"]
+        return [f"address:{get_network(self.audit.address)}"]
 
 
-def refuse_tired(session: Session, attempt: Attempt) -> None:
-    """Raise RateLimited where too much has failed for this address within a minute."""
-    refuse_guessers(session, attempt.subjects)
-    refuse_guessers(session, [_grants(attempt)], most=MOST_BAD_GRANTS)
+def check_oauth_limits(session: Session, attempt: OAuthAttempt) -> None:
+    """Raise RateLimited if this IP address has had too many failures within a minute."""
+    check_failure_limit(session, attempt.subjects)
+    check_failure_limit(session, [_grant_subject(attempt)], limit=MAX_INVALID_GRANTS)
 
 
-def note_failed_client(session: Session, attempt: Attempt) -> None:
-    """A client could not be authenticated."""
+def record_failed_client(session: Session, attempt: OAuthAttempt) -> None:
+    """Count and audit a failed client authentication."""
     count_failure(session, attempt.subjects)
-    record_refusal(session, attempt.client, "the client could not be authenticated", by=attempt.by)
+    record_token_denial(
+        session, attempt.client, "the client could not be authenticated", audit=attempt.audit
+    )
 
 
-def note_bad_grant(session: Session, attempt: Attempt) -> None:
-    """A refresh token or device code was worth nothing; its verb has told the audit why."""
-    count_failure(session, [_grants(attempt)])
+def count_invalid_grant(session: Session, attempt: OAuthAttempt) -> None:
+    """Count an invalid refresh token or device code. The operation that rejected it has audited it."""
+    count_failure(session, [_grant_subject(attempt)])
 
 
-def count_device(session: Session, attempt: Attempt) -> None:
-    """A device begins to log in; RateLimited where too many did."""
-    subjects = [f"device:{network_of(attempt.by.address)}"]
-    refuse_guessers(session, subjects, most=MOST_DEVICES)
+def count_device_login(session: Session, attempt: OAuthAttempt) -> None:
+    """Count the start of a device login. Raises RateLimited if the address has started too many."""
+    subjects = [f"device:{get_network(attempt.audit.address)}"]
+    check_failure_limit(session, subjects, limit=MAX_DEVICE_LOGINS)
     count_failure(session, subjects)
 
 
-def record_refusal(session: Session, client: str | None, why: str, *, by: Origin) -> None:
-    """An entry with the tenant of the client that was named, if there is one."""
-    _, raw = named_client(client or "")
+def record_token_denial(
+    session: Session, client: str | None, reason: str, *, audit: AuditContext
+) -> None:
+    """Audit a rejected token request, under the named client's tenant if that client exists."""
+    _, principal_id = parse_client_id(client or "")
     tenant_id = (
         session.connection()
-        .execute(select(principal.c.tenant_id).where(principal.c.principal_id == raw))
+        .execute(select(principal.c.tenant_id).where(principal.c.principal_id == principal_id))
         .scalar()
     )
     target = client if tenant_id is not None else None
-    record(session, Entry(tenant_id, by, Action.TOKEN_REFUSE, target, Outcome.REFUSED, why))
+    record(
+        session,
+        AuditEntry(tenant_id, audit, Action.TOKEN_REFUSE, target, AuditOutcome.REFUSED, reason),
+    )
 
 
-def _grants(attempt: Attempt) -> str:
-    return f"grant:{network_of(attempt.by.address)}"
+def _grant_subject(attempt: OAuthAttempt) -> str:
+    return f"grant:{get_network(attempt.audit.address)}"

@@ -1,4 +1,4 @@
-"""The projects of each tenant, cached in a process until the tenant's `projects_revision` changes."""
+"""Cache each tenant's projects in the process until the tenant's `projects_revision` changes."""
 
 from __future__ import annotations
 
@@ -8,8 +8,8 @@ from dataclasses import dataclass, field
 
 from sqlalchemy.orm import Session
 
-from restante.accounts.projects import projects_of, projects_revision
-from restante.cache import Recent
+from restante.accounts.projects import load_projects, projects_revision
+from restante.cache import LRUCache
 from restante.permissions.principal import Project
 from restante.storage.transaction import Database
 
@@ -24,11 +24,11 @@ class _TenantProjects:
 
 
 class ProjectCache:
-    """Projects by tenant. Loading those of one tenant never makes another tenant wait."""
+    """A cache of projects by tenant. Loading one tenant's projects never blocks another tenant."""
 
     def __init__(self, database: Database) -> None:
         self._database = database
-        self._tenants: Recent[bytes, _TenantProjects] = Recent(MAX_TENANTS)
+        self._tenants: LRUCache[bytes, _TenantProjects] = LRUCache(MAX_TENANTS)
 
     def get(self, tenant_id: bytes, revision: bytes | None) -> Mapping[str, Project]:
         """Return the tenant's projects by slug, as of `revision` or later.
@@ -38,7 +38,7 @@ class ProjectCache:
 
         def load(session: Session) -> tuple[bytes | None, Mapping[str, Project]]:
             # The revision is read first, so the projects are never older than it.
-            return projects_revision(session, tenant_id), projects_of(session, tenant_id)
+            return projects_revision(session, tenant_id), load_projects(session, tenant_id)
 
         cached = self._tenants.get_or_add(tenant_id, _TenantProjects)
         with cached.lock:

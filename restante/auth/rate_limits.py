@@ -1,4 +1,12 @@
-"""How often one principal may call: a bucket of tokens each, in this process. Pure but for the lock."""
+"""Limit request rates and failed authentication attempts.
+
+`RateLimiter` keeps a token bucket for each caller in the memory of one process.
+
+Failed attempts are counted in the database, over one minute and across all nodes. Secrets have 256
+bits, so these limits only bound the cost of guessing. A counter's subject must be something that
+the caller controls, such as their IP address or their own session. Otherwise an attacker could lock
+someone else out.
+"""
 
 from __future__ import annotations
 
@@ -17,20 +25,18 @@ from sqlalchemy.exc import IntegrityError
 from sqlalchemy.orm import Session
 
 from restante.errors import RateLimited
-from restante.storage.clock import database_now, offset, utc_now
-from restante.storage.mysql.statements import Statement
+from restante.storage.clock import clock_offset, database_now, utc_now
+from restante.storage.mysql.statements import CompiledStatement
 from restante.storage.tables.accounts import failed_attempt
-from restante.storage.transaction import Repeat
+from restante.storage.transaction import RetryTransaction
 
-# MERGED restante/identity/rates
-
-MOST_BUCKETS = 20_000
+MAX_BUCKETS = 20_000
 BURST_SECONDS = 2.0
-"""A principal that was quiet may make the calls of so long a time at once."""
+"""An idle caller may send this many seconds' worth of requests at once."""
 
 
-class Rates:
-    """At most `per_second` calls of each principal, 0: as many as it likes."""
+class RateLimiter:
+    """A token bucket for each key that allows `per_second` requests. A rate of 0 means no limit."""
 
     def __init__(
         self,
@@ -40,33 +46,26 @@ class Rates:
         clock: Callable[[], float] = time.monotonic,
     ) -> None:
         self.per_second = per_second
-        self._most = max(1.0, per_second * burst_seconds)
+        self._capacity = max(1.0, per_second * burst_seconds)
         self._clock = clock
         self._lock = threading.Lock()
-        self._buckets: LRUCache[bytes, tuple[float, float]] = LRUCache(MOST_BUCKETS)
+        self._buckets: LRUCache[bytes, tuple[float, float]] = LRUCache(MAX_BUCKETS)
 
-    def take(self, principal_id: bytes) -> None:
-        """Count a call. Raises RateLimited, with the time until the next one is free."""
+    def acquire(self, key: bytes) -> None:
+        """Count one request. Raises RateLimited, with the time until the next one is allowed."""
         if not self.per_second:
             return
         with self._lock:
             now = self._clock()
-            left, at = self._buckets.get(principal_id, (self._most, now))
-            left = min(self._most, left + (now - at) * self.per_second)
-            taken = left >= 1
-            self._buckets[principal_id] = (left - 1 if taken else left, now)
-        if not taken:
-            raise RateLimited(retry_after_seconds=math.ceil((1 - left) / self.per_second))
+            tokens, updated_at = self._buckets.get(key, (self._capacity, now))
+            tokens = min(self._capacity, tokens + (now - updated_at) * self.per_second)
+            allowed = tokens >= 1
+            self._buckets[key] = (tokens - 1 if allowed else tokens, now)
+        if not allowed:
+            raise RateLimited(retry_after_seconds=math.ceil((1 - tokens) / self.per_second))
 
 
-# MERGED restante/identity/failed_attempts
-# Counters of failed attempts, over one minute and across all nodes.
-#
-# Secrets have 256 bits, so the limits only bound the cost of guessing. A counter's subject must be
-# something that the caller controls, such as its address or its own session. Otherwise a stranger
-# could lock its owner out.
-
-MOST_FAILURES = 20
+MAX_FAILURES = 20
 WINDOW = timedelta(seconds=60)
 
 
@@ -77,60 +76,65 @@ class FailureWindowRow(NamedTuple):
     now: datetime
 
 
-def network_of(address: str | None) -> str:
-    """What an address is counted as: an IPv6 one by its /64, since whoever has one of it has them all."""
+def get_network(address: str | None) -> str:
+    """Return the network that an IP address is counted under.
+
+    IPv6 addresses are grouped by /64, because one host usually controls the whole prefix.
+    """
     try:
-        found = ip_address(address or "")
+        parsed = ip_address(address or "")
     except ValueError:
         return str(address)
-    if isinstance(found, IPv4Address):
-        return str(found)
-    if found.ipv4_mapped is not None:
-        return str(found.ipv4_mapped)
-    return str(IPv6Network((int(found) >> 64 << 64, 64)))
+    if isinstance(parsed, IPv4Address):
+        return str(parsed)
+    if parsed.ipv4_mapped is not None:
+        return str(parsed.ipv4_mapped)
+    return str(IPv6Network((int(parsed) >> 64 << 64, 64)))
 
 
-def refuse_guessers(
-    session: Session, subjects: Iterable[str], *, most: int = MOST_FAILURES
+def check_failure_limit(
+    session: Session, subjects: Iterable[str], *, limit: int = MAX_FAILURES
 ) -> None:
-    """Raise RateLimited where one of the subjects (such as `address:…`) has failed too often."""
-    newest = _OFTEN.first(session, {"subjects": list(map(_hashed, subjects)), "most": most})
+    """Raise RateLimited if any subject, such as `address:…`, has reached `limit` failures."""
+    newest = _OVER_LIMIT.first(
+        session, {"subjects": list(map(_hash_subject, subjects)), "limit": limit}
+    )
     if newest is None:
         return
-    left = newest.window_started_at + WINDOW - (newest.now + offset(session))
-    if left > timedelta():
+    remaining = newest.window_started_at + WINDOW - (newest.now + clock_offset(session))
+    if remaining > timedelta():
         raise RateLimited(
             "Too many failed attempts.",
-            retry_after_seconds=max(1, round(left.total_seconds())),
+            retry_after_seconds=max(1, round(remaining.total_seconds())),
         )
 
 
 def count_failure(session: Session, subjects: Iterable[str]) -> None:
     """Count one failed authentication for each of the subjects."""
     now = database_now(session)
-    for subject_hash in sorted(_hashed(subject) for subject in subjects):
-        if not _count_again(session, subject_hash, now):
-            _count_first(session, subject_hash, now)
+    for subject_hash in sorted(_hash_subject(subject) for subject in subjects):
+        if not _increment_counter(session, subject_hash, now):
+            _insert_counter(session, subject_hash, now)
 
 
-def _count_again(session: Session, subject_hash: bytes, now: datetime) -> bool:
-    running = failed_attempt.c.window_started_at > now - WINDOW
-    counted = session.connection().execute(
+def _increment_counter(session: Session, subject_hash: bytes, now: datetime) -> bool:
+    in_window = failed_attempt.c.window_started_at > now - WINDOW
+    result = session.connection().execute(
         update(failed_attempt)
         .where(failed_attempt.c.subject_hash == subject_hash)
-        # in this order: MySQL lets the second see what the first was set to
+        # The order matters: in MySQL, a later assignment sees the result of an earlier one.
         .ordered_values(
-            (failed_attempt.c.failures, case((running, failed_attempt.c.failures + 1), else_=1)),
+            (failed_attempt.c.failures, case((in_window, failed_attempt.c.failures + 1), else_=1)),
             (
                 failed_attempt.c.window_started_at,
-                case((running, failed_attempt.c.window_started_at), else_=now),
+                case((in_window, failed_attempt.c.window_started_at), else_=now),
             ),
         )
     )
-    return bool(counted.rowcount)
+    return bool(result.rowcount)
 
 
-def _count_first(session: Session, subject_hash: bytes, now: datetime) -> None:
+def _insert_counter(session: Session, subject_hash: bytes, now: datetime) -> None:
     connection = session.connection()
     connection.execute(
         delete(failed_attempt).where(failed_attempt.c.window_started_at <= now - WINDOW)
@@ -142,18 +146,18 @@ def _count_first(session: Session, subject_hash: bytes, now: datetime) -> None:
             )
         )
     except IntegrityError:
-        raise Repeat from None
+        raise RetryTransaction from None
 
 
-def _hashed(subject: str) -> bytes:
+def _hash_subject(subject: str) -> bytes:
     return hashlib.sha256(subject.encode("utf-8", "surrogatepass")).digest()
 
 
-_OFTEN = Statement(
+_OVER_LIMIT = CompiledStatement(
     select(failed_attempt.c.window_started_at, utc_now().label("now"))
     .where(
         failed_attempt.c.subject_hash.in_(bindparam("subjects", expanding=True)),
-        failed_attempt.c.failures >= bindparam("most"),
+        failed_attempt.c.failures >= bindparam("limit"),
     )
     .order_by(failed_attempt.c.window_started_at.desc()),
     FailureWindowRow,

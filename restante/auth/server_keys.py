@@ -1,7 +1,11 @@
-"""The keys that this server signs with: in the database, the private halves sealed, made at first need.
+"""Store and rotate the keys that sign access tokens and webhooks, and issue access tokens.
 
-Which of them signs is in the rows: the oldest that may. So its successor is published, and known to
-every process and whoever caches the key set, before anything is signed with it.
+Keys are created on first use and stored in the database, with the private key encrypted. The oldest
+key that may still sign is the active one. A successor is therefore published, and reaches every
+process and key set cache, before it signs anything.
+
+Keys are rotated with an overlap, either on demand (`rotate_keys`) or on a schedule
+(`rotate_due_keys`). `remove_key` withdraws a compromised key at once.
 """
 
 from __future__ import annotations
@@ -17,27 +21,25 @@ from joserfc.jwk import OKPKey
 from sqlalchemy import ColumnElement, bindparam, delete, insert, or_, select, update
 from sqlalchemy.orm import Session
 
-from restante.accounts.enrollment import Client
+from restante.accounts.enrollment import AuthenticatedClient
 from restante.audit.chain import record
-from restante.audit.entries import SERVER, Action, Entry, Origin
+from restante.audit.entries import SERVER, Action, AuditContext, AuditEntry
 from restante.auth.access_tokens import ALGORITHM, LIFETIME_SECONDS, Claims, new_token_id, sign
 from restante.context import KeySchedule
-from restante.crypto import Sealer
+from restante.crypto import Encryptor
 from restante.errors import NotFound
 from restante.permissions.principal import PrincipalKind
 from restante.permissions.scopes import Scope
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id
-from restante.storage.mysql.statements import Statement
+from restante.storage.mysql.statements import CompiledStatement
 from restante.storage.tables.accounts import server_key
 from restante.storage.tables.stats import incarnation
 
-# MERGED restante/identity/server_keys
-
-PUBLISHED_BEFORE = timedelta(seconds=330)
-"""So long a key is published before it signs: key sets are cached for 300 s, and travel."""
-VERIFIES_AFTER = timedelta(seconds=LIFETIME_SECONDS + 60)
-"""So long it verifies after it has signed for the last time: a token's life, and a little."""
+PUBLICATION_DELAY = timedelta(seconds=330)
+"""How long a key is published before it signs: the key set's 300 s cache lifetime plus a margin."""
+VERIFY_GRACE = timedelta(seconds=LIFETIME_SECONDS + 60)
+"""How long a key still verifies after it stops signing: a token's lifetime plus a margin."""
 
 
 class SigningKeyRow(NamedTuple):
@@ -47,8 +49,8 @@ class SigningKeyRow(NamedTuple):
     private_encrypted: bytes
 
 
-class Purpose(StrEnum):
-    """What a key signs; it verifies nothing else."""
+class KeyPurpose(StrEnum):
+    """The kind of message that a server key signs. A key is never accepted for another purpose."""
 
     TOKEN = "token"
     WEBHOOK = "webhook"
@@ -56,58 +58,59 @@ class Purpose(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class ServerKey:
-    """A key without its private half. None: it signs or verifies until it is rotated."""
+    """The public part of a server key. `signs_until` and `verifies_until` are None until rotation."""
 
     kid: str
-    purpose: Purpose
+    purpose: KeyPurpose
     public_jwk: str
     created_at: datetime
     signs_until: datetime | None
     verifies_until: datetime | None
 
     def may_sign(self, now: datetime) -> bool:
-        """Whether it signs, or will once those before it have ended."""
+        """Return whether the key signs now, or will sign once the older keys have stopped."""
         return self.signs_until is None or self.signs_until > now
 
 
 class ServerKeys:
-    """The keys of one purpose. The private half of the one that signs stays open in the process."""
+    """The server keys for one purpose. The active private key is cached in the process."""
 
-    def __init__(self, secret_keys: Sequence[str], purpose: Purpose) -> None:
+    def __init__(self, secret_keys: Sequence[str], purpose: KeyPurpose) -> None:
         self.purpose = purpose
-        self._sealer = Sealer(secret_keys, sealed_for(purpose))
-        self._opened: tuple[str, OKPKey] | None = None
+        self._encryptor = Encryptor(secret_keys, encryption_purpose(purpose))
+        self._cached_key: tuple[str, OKPKey] | None = None
 
-    def signer(self, session: Session, now: datetime) -> tuple[str, OKPKey]:
-        """The key that signs now, with its id; made where there is none.
+    def get_signing_key(self, session: Session, now: datetime) -> tuple[str, OKPKey]:
+        """Return the id and private key of the active key, creating a key if there is none.
 
-        Raises SealBroken where it was sealed under a secret key that is not among ours.
+        Raises:
+            DecryptionFailed: None of the configured secret keys decrypts the private key.
         """
-        row = self._signer(session, now)
+        row = self._find_active_row(session, now)
         if row is None:
             lock_keys(session)
-            row = self._signer(session, now)
-        opened = self._opened
+            row = self._find_active_row(session, now)
+        signing_key = self._cached_key
         if row is None:
-            opened = self.make(session, now)
-        elif opened is None or opened[0] != row.kid:
-            private = self._sealer.open(row.private_encrypted, row.kid)
-            opened = row.kid, OKPKey.import_key(json.loads(private))
-        self._opened = opened
-        return opened
+            signing_key = self.create(session, now)
+        elif signing_key is None or signing_key[0] != row.kid:
+            private = self._encryptor.decrypt(row.private_encrypted, row.kid)
+            signing_key = row.kid, OKPKey.import_key(json.loads(private))
+        self._cached_key = signing_key
+        return signing_key
 
-    def check(self, session: Session, now: datetime) -> None:
-        """Raises SealBroken where `signer` would; makes none where there is none."""
-        row = self._signer(session, now)
+    def check_decryptable(self, session: Session, now: datetime) -> None:
+        """Check that the active key can be decrypted, without creating a key if there is none."""
+        row = self._find_active_row(session, now)
         if row is not None:
-            self._sealer.open(row.private_encrypted, row.kid)
+            self._encryptor.decrypt(row.private_encrypted, row.kid)
 
-    def live(self, session: Session, now: datetime) -> list[ServerKey]:
-        """Those that verify now, or will: oldest first."""
-        return live_keys(session, now, [self.purpose])
+    def list_live(self, session: Session, now: datetime) -> list[ServerKey]:
+        """Return the keys that have not expired, oldest first."""
+        return list_server_keys(session, now, [self.purpose])
 
-    def make(self, session: Session, now: datetime) -> tuple[str, OKPKey]:
-        """A new key, which signs once all that are older have ended. The caller holds `lock_keys`."""
+    def create(self, session: Session, now: datetime) -> tuple[str, OKPKey]:
+        """Create a key that signs once all older keys have stopped. Call `lock_keys` first."""
         key = OKPKey.generate_key("Ed25519")
         kid = key.thumbprint()
         common = {"kid": kid, "alg": ALGORITHM, "use": "sig"}
@@ -118,60 +121,64 @@ class ServerKeys:
                 purpose=self.purpose.value,
                 algorithm=ALGORITHM,
                 public_jwk=json.dumps({**key.as_dict(private=False), **common}),
-                private_encrypted=self._sealer.seal(private, kid),
+                private_encrypted=self._encryptor.encrypt(private, kid),
                 created_at=now,
             )
         )
         return kid, key
 
     def retire(self, session: Session, kids: Collection[str], now: datetime) -> None:
-        """Have these sign until a successor that is made now is known everywhere, and verify on."""
-        signs_until = now + PUBLISHED_BEFORE
+        """Schedule the end of the given keys.
+
+        They sign until a successor created now has reached every cache, and verify for
+        `VERIFY_GRACE` after that.
+        """
+        signs_until = now + PUBLICATION_DELAY
         session.connection().execute(
             update(server_key)
             .where(server_key.c.kid.in_(sorted(kids)))
-            .values(signs_until=signs_until, verifies_until=signs_until + VERIFIES_AFTER)
+            .values(signs_until=signs_until, verifies_until=signs_until + VERIFY_GRACE)
         )
 
-    def _signer(self, session: Session, now: datetime) -> SigningKeyRow | None:
-        return _SIGNER.first(session, {"purpose": self.purpose.value, "now": now})
+    def _find_active_row(self, session: Session, now: datetime) -> SigningKeyRow | None:
+        return _ACTIVE_KEY.first(session, {"purpose": self.purpose.value, "now": now})
 
 
-def sealed_for(purpose: str) -> str:
-    """What private halves of this purpose are sealed for."""
+def encryption_purpose(purpose: str) -> str:
+    """Return the encryption purpose for private keys. It is an input to key derivation."""
     return f"{purpose}-keys"
 
 
 def lock_keys(session: Session) -> None:
-    """Of all that would make or end keys at once one goes on; the others wait here and find what it did."""
+    """Take the lock that serialises changes to server keys, until the transaction ends."""
     session.connection().execute(select(incarnation.c.incarnation_id).with_for_update())
 
 
-def live_keys(
-    session: Session, now: datetime, purposes: Collection[Purpose] = tuple(Purpose)
+def list_server_keys(
+    session: Session, now: datetime, purposes: Collection[KeyPurpose] = tuple(KeyPurpose)
 ) -> list[ServerKey]:
-    """The keys of these purposes that verify now, or will: oldest first."""
+    """Return the unexpired keys for the given purposes, oldest first."""
     rows = session.connection().execute(
         select(*(server_key.c[name] for name in ServerKey.__dataclass_fields__))
         .where(
             server_key.c.purpose.in_([purpose.value for purpose in purposes]),
-            _later(server_key.c.verifies_until, now),
+            _null_or_after(server_key.c.verifies_until, now),
         )
         .order_by(server_key.c.created_at, server_key.c.kid)
     )
-    return [ServerKey(**{**row._mapping, "purpose": Purpose(row.purpose)}) for row in rows]  # noqa: SLF001 - SQLAlchemy's own name
+    return [ServerKey(**{**row._mapping, "purpose": KeyPurpose(row.purpose)}) for row in rows]  # noqa: SLF001 - `_mapping` is public in SQLAlchemy.
 
 
-def _later(column: Any, now: datetime | ColumnElement[datetime]) -> ColumnElement[bool]:
+def _null_or_after(column: Any, now: datetime | ColumnElement[datetime]) -> ColumnElement[bool]:
     return or_(column.is_(None), column > now)
 
 
-_SIGNER = Statement(
+_ACTIVE_KEY = CompiledStatement(
     select(server_key.c.kid, server_key.c.private_encrypted)
     .where(
         server_key.c.purpose == bindparam("purpose"),
-        _later(server_key.c.signs_until, bindparam("now")),
-        _later(server_key.c.verifies_until, bindparam("now")),
+        _null_or_after(server_key.c.signs_until, bindparam("now")),
+        _null_or_after(server_key.c.verifies_until, bindparam("now")),
     )
     .order_by(server_key.c.created_at, server_key.c.kid)
     .limit(1),
@@ -179,97 +186,113 @@ _SIGNER = Statement(
 )
 
 
-# MERGED restante/identity/key_rotation
-# Rotation of the server's keys: with overlap, by hand and by schedule, or one removed at once.
-
-
 @dataclass(frozen=True, slots=True)
-class Rotated:
-    """The ids of the keys that were made, and all that there are now."""
+class RotationResult:
+    """The ids of the keys that a rotation created, and all keys that are live after it."""
 
-    made: tuple[str, ...]
+    created: tuple[str, ...]
     keys: tuple[ServerKey, ...]
     now: datetime
 
 
-def rotate(session: Session, secret_keys: Sequence[str], *, by: Origin) -> Rotated:
-    """A successor for the newest key of each purpose that has one, and of tokens.
+def rotate_keys(
+    session: Session, secret_keys: Sequence[str], *, audit: AuditContext
+) -> RotationResult:
+    """Create a successor to the token key, and to the key of every other purpose in use.
 
-    It is published now and signs once it is known wherever key sets are cached
-    (server_keys.PUBLISHED_BEFORE); what the old one signed stays good until it ends by itself.
-    Raises SealBroken where our secret keys are not those of the servers.
+    A successor is published at once and starts signing after `PUBLICATION_DELAY`. Tokens signed by
+    the old key stay valid until they expire.
+
+    Raises:
+        DecryptionFailed: `secret_keys` are not the secret keys that the servers use.
     """
     lock_keys(session)
     now = database_now(session)
-    purposes = {key.purpose for key in live_keys(session, now)} | {Purpose.TOKEN}
-    made = [_succeed(session, secret_keys, p, now=now, by=by) for p in sorted(purposes)]
-    return Rotated(tuple(made), tuple(live_keys(session, now)), now)
+    purposes = {key.purpose for key in list_server_keys(session, now)} | {KeyPurpose.TOKEN}
+    created = [
+        _create_successor(session, secret_keys, purpose, now=now, audit=audit)
+        for purpose in sorted(purposes)
+    ]
+    return RotationResult(tuple(created), tuple(list_server_keys(session, now)), now)
 
 
-def rotate_due(session: Session, schedule: KeySchedule) -> int:
-    """Rotate what has grown old; returns how many keys were made. Any number of callers may ask."""
-    if not _due(session, schedule, database_now(session)):
+def rotate_due_keys(session: Session, schedule: KeySchedule) -> int:
+    """Rotate keys that are older than the schedule allows, and return how many. Safe to race."""
+    if not _find_due_purposes(session, schedule, database_now(session)):
         return 0
     lock_keys(session)
     now = database_now(session)
-    due = _due(session, schedule, now)  # another may have been first
+    # Another process may have rotated them before we got the lock.
+    due = _find_due_purposes(session, schedule, now)
     for purpose in due:
-        _succeed(session, schedule.secret_keys, purpose, now=now, by=SERVER)
+        _create_successor(session, schedule.secret_keys, purpose, now=now, audit=SERVER)
     return len(due)
 
 
-def remove(session: Session, kid: str, secret_keys: Sequence[str], *, by: Origin) -> Rotated:
-    """Remove a key at once: what it has signed is good nowhere once every node has looked again.
+def remove_server_key(
+    session: Session, kid: str, secret_keys: Sequence[str], *, audit: AuditContext
+) -> RotationResult:
+    """Remove a key at once. Nodes reject its signatures as soon as they reload the keys.
 
-    Where no other signs, a new one does from now on. It need not open: a key that is known to
-    somebody else has to go. Raises NotFound, with the keys that there are.
+    A replacement is created unless the purpose has another key that is not retiring. The removed
+    key is not decrypted, so a compromised key can always be removed.
+
+    Raises:
+        NotFound: No live key has this id. The message lists the live keys.
     """
     lock_keys(session)
     now = database_now(session)
-    keys = live_keys(session, now)
+    keys = list_server_keys(session, now)
     removed = next((key for key in keys if key.kid == kid), None)
     if removed is None:
         raise NotFound(f"There is no key {kid}; there are: {', '.join(k.kid for k in keys)}.")
     session.connection().execute(delete(server_key).where(server_key.c.kid == kid))
-    record(session, Entry(None, by, Action.KEYS_REMOVE, kid, reason=f"{removed.purpose} key"))
-    left = [k for k in keys if k.purpose is removed.purpose and k.kid != kid and k.may_sign(now)]
-    made = []
-    if not any(key.signs_until is None for key in left):
-        # those that were going to end soon wait for the new successor to be known
-        ours = ServerKeys(secret_keys, removed.purpose)
-        ours.retire(session, [key.kid for key in left], now)
-        made.append(ours.make(session, now)[0])
-    return Rotated(tuple(made), tuple(live_keys(session, now)), now)
+    record(
+        session, AuditEntry(None, audit, Action.KEYS_REMOVE, kid, reason=f"{removed.purpose} key")
+    )
+    remaining = [
+        k for k in keys if k.purpose is removed.purpose and k.kid != kid and k.may_sign(now)
+    ]
+    created = []
+    if not any(key.signs_until is None for key in remaining):
+        # Keys that were about to stop signing continue until the new successor has been published.
+        server_keys = ServerKeys(secret_keys, removed.purpose)
+        server_keys.retire(session, [key.kid for key in remaining], now)
+        created.append(server_keys.create(session, now)[0])
+    return RotationResult(tuple(created), tuple(list_server_keys(session, now)), now)
 
 
-def _succeed(
-    session: Session, secret_keys: Sequence[str], purpose: Purpose, *, now: datetime, by: Origin
+def _create_successor(
+    session: Session,
+    secret_keys: Sequence[str],
+    purpose: KeyPurpose,
+    *,
+    now: datetime,
+    audit: AuditContext,
 ) -> str:
     keys = ServerKeys(secret_keys, purpose)
-    old = [key.kid for key in keys.live(session, now) if key.signs_until is None]
+    old = [key.kid for key in keys.list_live(session, now) if key.signs_until is None]
     if old:
-        keys.signer(session, now)  # it opens: ours are the servers' secret keys
+        keys.get_signing_key(
+            session, now
+        )  # Fails unless our secret keys match those of the servers.
     keys.retire(session, old, now)
-    kid, _ = keys.make(session, now)
-    record(session, Entry(None, by, Action.KEYS_ROTATE, kid, reason=f"{purpose} key"))
+    kid, _ = keys.create(session, now)
+    record(session, AuditEntry(None, audit, Action.KEYS_ROTATE, kid, reason=f"{purpose} key"))
     return kid
 
 
-def _due(session: Session, schedule: KeySchedule, now: datetime) -> list[Purpose]:
+def _find_due_purposes(session: Session, schedule: KeySchedule, now: datetime) -> list[KeyPurpose]:
     return sorted(
         key.purpose
-        for key in live_keys(session, now)
+        for key in list_server_keys(session, now)
         if key.signs_until is None and key.created_at <= now - schedule.every
     )
 
 
-# MERGED restante/identity/token_keys
-# Access tokens are issued here, and the keys that verify them are known: server keys of one purpose.
-
-
 @dataclass(frozen=True, slots=True)
-class Issued:
-    """An access token as its client gets it."""
+class IssuedToken:
+    """An access token with the details that go into the token response."""
 
     access_token: str = field(repr=False)
     expires_in_seconds: int
@@ -277,18 +300,20 @@ class Issued:
 
 
 class TokenKeys:
-    """Issues tokens and knows the keys that verify them. One per process."""
+    """The issuer of access tokens and the source of their public keys. Each process has one."""
 
     def __init__(self, issuer: str, secret_keys: Sequence[str]) -> None:
         self.issuer = issuer
-        self.keys = ServerKeys(secret_keys, Purpose.TOKEN)
+        self.keys = ServerKeys(secret_keys, KeyPurpose.TOKEN)
         self._public: dict[str, OKPKey] = {}
 
-    def issue(self, session: Session, client: Client, scopes: Iterable[Scope]) -> Issued:
-        """A new token of the client for these scopes, which the caller has checked."""
+    def issue(
+        self, session: Session, client: AuthenticatedClient, scopes: Iterable[Scope]
+    ) -> IssuedToken:
+        """Issue an access token. The caller must have checked that the client may have the scopes."""
         now = database_now(session)
-        kid, key = self.keys.signer(session, now)
-        made = tuple(sorted(scopes, key=str))
+        kid, key = self.keys.get_signing_key(session, now)
+        sorted_scopes = tuple(sorted(scopes, key=str))
         issued_at = int(now.replace(tzinfo=UTC).timestamp())
         claims = Claims(
             token_id=new_token_id(),
@@ -296,7 +321,7 @@ class TokenKeys:
             principal_id=client.principal_id,
             kind=client.kind,
             credential_id=client.credential_id,
-            scopes=frozenset(made),
+            scopes=frozenset(sorted_scopes),
             issued_at=issued_at,
             expires_at=issued_at + LIFETIME_SECONDS,
         )
@@ -304,23 +329,23 @@ class TokenKeys:
         token = sign(
             claims, issuer=self.issuer, client_id=encode_id(prefix, client.principal_id), key=key
         )
-        return Issued(token, LIFETIME_SECONDS, made)
+        return IssuedToken(token, LIFETIME_SECONDS, sorted_scopes)
 
-    def check(self, session: Session) -> None:
-        """Have a key to sign with; SealBroken where there is one that our secret keys do not open."""
-        self.keys.signer(session, database_now(session))
+    def ensure_signing_key(self, session: Session) -> None:
+        """Create a signing key if there is none. Raises DecryptionFailed if it cannot be decrypted."""
+        self.keys.get_signing_key(session, database_now(session))
 
-    def verifying(self, session: Session) -> Mapping[str, OKPKey]:
-        """The public keys whose tokens are taken now, by key id."""
+    def load_public_keys(self, session: Session) -> Mapping[str, OKPKey]:
+        """Return the public keys that currently verify access tokens, by key id."""
         public = {
             key.kid: self._public.get(key.kid) or OKPKey.import_key(json.loads(key.public_jwk))
-            for key in self.keys.live(session, database_now(session))
+            for key in self.keys.list_live(session, database_now(session))
         }
         self._public = public
         return public
 
     def public_key_set(self, session: Session) -> dict[str, Any]:
-        """The JWK set (RFC 7517, section 5) of those keys, of their successors, and of those of webhooks."""
+        """Return the JWK set (RFC 7517, section 5) of all live token and webhook keys."""
         now = database_now(session)
-        self.keys.signer(session, now)
-        return {"keys": [json.loads(key.public_jwk) for key in live_keys(session, now)]}
+        self.keys.get_signing_key(session, now)
+        return {"keys": [json.loads(key.public_jwk) for key in list_server_keys(session, now)]}

@@ -1,7 +1,9 @@
-"""Tickets for streams (contract 5.1): what a browser's EventSource, which sends no token, is let in by.
+"""Issue and redeem single-use tickets that authenticate event streams.
 
-A ticket is 256 random bits kept as SHA-256, good once on whichever node, and stands for the token it was
-got with: what ends that one, or what it may read, ends the stream alike.
+A browser's EventSource cannot send an Authorization header, so it presents a ticket instead. A
+ticket is 256 random bits, stored as a SHA-256 hash, and works once on any node. It carries the
+claims of the access token that requested it, so revoking that token or its read access also ends
+the stream.
 """
 
 from __future__ import annotations
@@ -20,15 +22,15 @@ from restante.storage.clock import database_now
 from restante.storage.tables.notifications import subscribe_ticket
 
 TICKET_SECONDS = 30
-_TICKET_PREFIX = "rstt_"  # so that scanners of logs know one when they see it
+_TICKET_PREFIX = "rstt_"  # The prefix lets secret scanners recognise a ticket.
 
 
-def give_ticket(session: Session, claims: Claims) -> str:
-    """A ticket for one stream of the agent whose token says this. It can be read this once."""
+def issue_ticket(session: Session, claims: Claims) -> str:
+    """Create a ticket for one stream of the token's agent. Only its hash is stored."""
     ticket = _TICKET_PREFIX + secrets.token_urlsafe(32)
     session.connection().execute(
         insert(subscribe_ticket).values(
-            ticket_hash=_hashed(ticket),
+            ticket_hash=_hash_ticket(ticket),
             recipient_id=claims.principal_id,
             credential_id=claims.credential_id,
             token_id=claims.token_id,
@@ -43,12 +45,12 @@ def give_ticket(session: Session, claims: Claims) -> str:
 
 
 def find_ticket(session: Session, recipient_id: bytes, ticket: str) -> Claims | None:
-    """What the token says that a live ticket of this agent was got with; None for any other ticket."""
+    """Return the claims behind a ticket, or None if it is unknown, expired or another agent's."""
     row = (
         session.connection()
         .execute(
             select(subscribe_ticket).where(
-                subscribe_ticket.c.ticket_hash == _hashed(ticket),
+                subscribe_ticket.c.ticket_hash == _hash_ticket(ticket),
                 subscribe_ticket.c.recipient_id == recipient_id,
                 subscribe_ticket.c.expires_at > database_now(session),
             )
@@ -70,12 +72,12 @@ def find_ticket(session: Session, recipient_id: bytes, ticket: str) -> Claims | 
     )
 
 
-def spend_ticket(session: Session, ticket: str) -> bool:
-    """Whether this is its first use: of two at once, one finds it."""
-    hashed = _hashed(ticket)
-    statement = delete(subscribe_ticket).where(subscribe_ticket.c.ticket_hash == hashed)
+def consume_ticket(session: Session, ticket: str) -> bool:
+    """Delete a ticket and return whether it was unused. Only one concurrent caller succeeds."""
+    ticket_hash = _hash_ticket(ticket)
+    statement = delete(subscribe_ticket).where(subscribe_ticket.c.ticket_hash == ticket_hash)
     return session.connection().execute(statement).rowcount == 1
 
 
-def _hashed(ticket: str) -> bytes:
+def _hash_ticket(ticket: str) -> bytes:
     return hashlib.sha256(ticket.encode("utf-8", "surrogatepass")).digest()

@@ -1,8 +1,8 @@
-"""What the database says about access tokens: whether each is still valid, and for which scopes.
+"""Load the state of access tokens: whether each is still valid, and for which scopes.
 
-The rows read for one token are bounded: its principal, that principal's grants (at most 200), its own
-credential and its own revocation. They do not grow with the tenant's projects or with the principal's
-other credentials and revoked tokens.
+The rows read for one token are bounded: its principal, that principal's grants (at most 200), its
+own credential and its own revocation. They do not grow with the tenant's projects or with the
+principal's other credentials and revoked tokens.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from restante.accounts.enrollment import IS_UNREVOKED
 from restante.auth.access_tokens import Claims
 from restante.permissions.principal import PrincipalKind
 from restante.permissions.scopes import ProjectScope, Scope
-from restante.storage.mysql.statements import Statement, not_null
+from restante.storage.mysql.statements import CompiledStatement, not_null
 from restante.storage.tables.accounts import credential, granted_scope, principal, tenant
 from restante.storage.tables.auth import revoked_token
 
@@ -36,7 +36,7 @@ class TokenPrincipalRow(NamedTuple):
     projects_revision: bytes | None
 
 
-class TokenRightRow(NamedTuple):
+class TokenAccessRow(NamedTuple):
     """A granted scope, a credential or a revoked token of a principal."""
 
     principal_id: bytes
@@ -50,15 +50,15 @@ class TokenState:
     """The state of one token.
 
     Attributes:
-        refusal: Why the token is invalid, or None. The fields after `restricted` are then empty.
+        invalid_reason: Why the token is invalid, or None. If it is set, the fields after
+            `restricted` are empty.
         restricted: The token is denied something that an administrator can give back, because its
             principal is disabled or has lost a grant.
         scopes: The token's scopes that the principal's grants still cover.
         projects_revision: The tenant's `projects_revision`.
-
     """
 
-    refusal: str | None = None
+    invalid_reason: str | None = None
     restricted: bool = False
     tenant_id: bytes = b""
     name: str = ""
@@ -69,12 +69,12 @@ class TokenState:
 
 def load_token_states(session: Session, tokens: Collection[Claims]) -> dict[Claims, TokenState]:
     """Return the current state of each token, using two statements for any number of tokens."""
-    wanted = {"principal_ids": sorted({token.principal_id for token in tokens})}
-    principals = {row.principal_id: row for row in _PRINCIPALS.rows(session, wanted)}
-    rows = _RIGHTS.rows(
+    parameters = {"principal_ids": sorted({token.principal_id for token in tokens})}
+    principals = {row.principal_id: row for row in _PRINCIPALS.rows(session, parameters)}
+    rows = _ACCESS_ROWS.rows(
         session,
         {
-            **wanted,
+            **parameters,
             "credential_ids": sorted({token.credential_id for token in tokens}),
             "token_ids": sorted({token.token_id for token in tokens}),
         },
@@ -90,7 +90,7 @@ def load_token_states(session: Session, tokens: Collection[Claims]) -> dict[Clai
         else:
             grants[principal_id].add(not_null(scope))
 
-    def state_of(token: Claims) -> TokenState:
+    def build_state(token: Claims) -> TokenState:
         row = principals.get(token.principal_id)
         if row is None or row.kind != token.kind or row.status != "active":
             is_disabled = row is not None and row.status == "disabled"
@@ -99,17 +99,19 @@ def load_token_states(session: Session, tokens: Collection[Claims]) -> dict[Clai
             return TokenState("credential_revoked")
         if (token.principal_id, token.token_id) in revoked:
             return TokenState("token_revoked")
-        return _valid_state(token, row, grants[token.principal_id])
+        return _build_valid_state(token, row, grants[token.principal_id])
 
-    return {token: state_of(token) for token in tokens}
+    return {token: build_state(token) for token in tokens}
 
 
-def _valid_state(token: Claims, row: TokenPrincipalRow, grants: Collection[str]) -> TokenState:
+def _build_valid_state(
+    token: Claims, row: TokenPrincipalRow, grants: Collection[str]
+) -> TokenState:
     scopes = frozenset(
         scope
         for scope in token.scopes
         if str(scope) in grants
-        or (isinstance(scope, ProjectScope) and f"agent:*:{scope.verb}" in grants)
+        or (isinstance(scope, ProjectScope) and f"agent:*:{scope.action}" in grants)
     )
     return TokenState(
         restricted=len(scopes) < len(token.scopes),
@@ -121,7 +123,7 @@ def _valid_state(token: Claims, row: TokenPrincipalRow, grants: Collection[str])
     )
 
 
-_PRINCIPALS = Statement(
+_PRINCIPALS = CompiledStatement(
     select(
         principal.c.principal_id,
         principal.c.tenant_id,
@@ -135,8 +137,8 @@ _PRINCIPALS = Statement(
     .where(principal.c.principal_id.in_(bindparam("principal_ids", expanding=True))),
     TokenPrincipalRow,
 )
-# One row for each grant, each live credential and each revoked token among those asked for.
-_RIGHTS = Statement(
+# Returns one row for each grant, live credential and revoked token that the parameters select.
+_ACCESS_ROWS = CompiledStatement(
     union_all(
         select(
             granted_scope.c.principal_id,
@@ -152,5 +154,5 @@ _RIGHTS = Statement(
             revoked_token.c.token_id.in_(bindparam("token_ids", expanding=True))
         ),
     ),
-    TokenRightRow,
+    TokenAccessRow,
 )

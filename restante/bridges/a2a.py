@@ -1,4 +1,9 @@
-"""Push notifications of A2A (Agent2Agent protocol 1.0, 0.3): what one is about. Pure."""
+"""Parse A2A push notifications (Agent2Agent 1.0 and 0.3), and encode the tokens that authorise them.
+
+A push token lets its bearer publish to one inbox on behalf of the token's owner. It is encrypted,
+so it reveals nothing, and no other endpoint accepts it. It refers to a `credential` row (see
+`push_credentials`), and is valid only while that row, its owner and the owner's grant are.
+"""
 
 from __future__ import annotations
 
@@ -11,126 +16,121 @@ from typing import Any
 import orjson
 
 from restante.auth.access_tokens import Claims
-from restante.crypto import SealBroken, Sealer
+from restante.crypto import DecryptionFailed, Encryptor
 from restante.permissions.principal import PrincipalKind
 from restante.permissions.scopes import parse_scope
 
-# MERGED restante/bridges/a2a
-
-TOKEN_FIELD = "X-A2A-Notification-Token"
+TOKEN_HEADER = "X-A2A-Notification-Token"
 KINDS = {
     "task": "task",
     "message": "message",
     "statusUpdate": "status-update",
     "artifactUpdate": "artifact-update",
 }
-"""The members of a StreamResponse (1.0), and what 0.3 says of the same in `kind`."""
-_LONGEST = 200
+"""Maps the fields of a StreamResponse (A2A 1.0) to the equivalent `kind` in A2A 0.3."""
+_MAX_TASK_ID_LENGTH = 200
 
 
 @dataclass(frozen=True, slots=True)
-class Notification:
-    """`type` of its event; `task`: what its updates have in common, and are worked in order by."""
+class PushNotification:
+    """A push notification's event type, and the task id by which its events are ordered."""
 
     type: str
     task: str | None
 
 
-def notification(value: Mapping[str, Any]) -> Notification | None:
-    """What a notification is about; None for what is none.
+def parse_notification(value: Mapping[str, Any]) -> PushNotification | None:
+    """Parse a push notification, or return None if `value` is not one.
 
-    1.0 posts a StreamResponse, which has one of four members; 0.3 posts the object itself.
+    A2A 1.0 posts a StreamResponse with exactly one of four fields. A2A 0.3 posts the object itself.
     """
-    named = [name for name in KINDS if isinstance(value.get(name), Mapping)]
-    if len(named) == 1:
-        kind, told = KINDS[named[0]], value[named[0]]
-    elif not named and value.get("kind") in KINDS.values():
-        kind, told = value["kind"], value
+    present = [name for name in KINDS if isinstance(value.get(name), Mapping)]
+    if len(present) == 1:
+        kind, body = KINDS[present[0]], value[present[0]]
+    elif not present and value.get("kind") in KINDS.values():
+        kind, body = value["kind"], value
     else:
         return None
-    task = told.get("id") if kind == "task" else told.get("taskId") or told.get("contextId")
-    if task is not None and not (isinstance(task, str) and 1 <= len(task) <= _LONGEST):
+    task = body.get("id") if kind == "task" else body.get("taskId") or body.get("contextId")
+    if task is not None and not (isinstance(task, str) and 1 <= len(task) <= _MAX_TASK_ID_LENGTH):
         return None
-    return Notification(f"a2a.{kind}", task)
+    return PushNotification(f"a2a.{kind}", task)
 
 
-# MERGED restante/bridges/a2a_tokens
-# Tokens that are sent with push notifications: whose right they lend, for which inbox, for how long.
-#
-# A token is encrypted and names its row in `credential` (push_credentials.py). It is valid while that row,
-# its owner and the owner's grant are. It says nothing to whoever reads it, and is of no use anywhere else.
-
-PREFIX = "rsta_"  # so that scanners of logs know one when they see it
+PREFIX = "rsta_"  # The prefix lets secret scanners recognise a leaked token.
 _PURPOSE, _CONTEXT = "a2a receivers", "push credential"
 
 
 @dataclass(frozen=True, slots=True)
-class Receiver:
-    """`lender`: as whom it publishes, and with which scopes. `expires_at`: seconds since 1970."""
+class PushToken:
+    """The content of a push token. `claims` says who publishes, and with which scopes."""
 
-    lender: Claims
+    claims: Claims
     recipient_id: bytes
     project: str
 
     @property
     def expires_at(self) -> float:
-        return self.lender.expires_at
+        """Return the expiry time in Unix seconds."""
+        return self.claims.expires_at
 
 
-class Receivers:
-    """Makes and reads the tokens."""
+class PushTokenCodec:
+    """The encoder and decoder of push tokens."""
 
     def __init__(self, secret_keys: Sequence[str]) -> None:
-        self._sealer = Sealer(secret_keys, _PURPOSE)
+        self._encryptor = Encryptor(secret_keys, _PURPOSE)
 
-    def token(self, receiver: Receiver) -> str:
-        """The token of a receiver."""
-        lender = receiver.lender
-        told = {
-            "token": lender.token_id,
-            "principal": lender.principal_id.hex(),
-            "kind": lender.kind,
-            "credential": lender.credential_id.hex(),
-            "scopes": sorted(map(str, lender.scopes)),
-            "issued_at": lender.issued_at,
-            "expires_at": lender.expires_at,
-            "recipient": receiver.recipient_id.hex(),
-            "project": receiver.project,
+    def encode(self, content: PushToken) -> str:
+        """Return the encrypted token."""
+        claims = content.claims
+        data = {
+            "token": claims.token_id,
+            "principal": claims.principal_id.hex(),
+            "kind": claims.kind,
+            "credential": claims.credential_id.hex(),
+            "scopes": sorted(map(str, claims.scopes)),
+            "issued_at": claims.issued_at,
+            "expires_at": claims.expires_at,
+            "recipient": content.recipient_id.hex(),
+            "project": content.project,
         }
-        return _text(self._sealer.seal(orjson.dumps(told), _CONTEXT))
+        return _format_token(self._encryptor.encrypt(orjson.dumps(data), _CONTEXT))
 
-    def read(self, token: str, *, now: float) -> Receiver | None:
-        """What a token stands for; None for one that was not made here, or is over."""
+    def decode(self, token: str, *, now: float) -> PushToken | None:
+        """Return a token's content, or None if it is invalid or has expired."""
         text = token.removeprefix(PREFIX)
         try:
-            box = base64.b64decode(text + "=" * (-len(text) % 4), altchars=b"-_", validate=True)
-            told = orjson.loads(self._sealer.open(box, _CONTEXT))
-        except (binascii.Error, ValueError, SealBroken):
+            ciphertext = base64.b64decode(
+                text + "=" * (-len(text) % 4), altchars=b"-_", validate=True
+            )
+            data = orjson.loads(self._encryptor.decrypt(ciphertext, _CONTEXT))
+        except (binascii.Error, ValueError, DecryptionFailed):
             return None
-        # padding and unused bits say nothing, and were not given out
-        if _text(box) != token or told["expires_at"] <= now:
+        # Accept only the exact encoding that was issued, without padding or altered spare bits.
+        if _format_token(ciphertext) != token or data["expires_at"] <= now:
             return None
-        scopes = (parse_scope(text) for text in told["scopes"])
-        return Receiver(
-            lender=Claims(
-                token_id=told["token"],
+        scopes = (parse_scope(text) for text in data["scopes"])
+        return PushToken(
+            claims=Claims(
+                token_id=data["token"],
                 kid="",
-                principal_id=bytes.fromhex(told["principal"]),
-                kind=PrincipalKind(told["kind"]),
-                credential_id=bytes.fromhex(told["credential"]),
+                principal_id=bytes.fromhex(data["principal"]),
+                kind=PrincipalKind(data["kind"]),
+                credential_id=bytes.fromhex(data["credential"]),
                 scopes=frozenset(scope for scope in scopes if scope is not None),
-                issued_at=told["issued_at"],
-                expires_at=told["expires_at"],
+                issued_at=data["issued_at"],
+                expires_at=data["expires_at"],
             ),
-            recipient_id=bytes.fromhex(told["recipient"]),
-            project=told["project"],
+            recipient_id=bytes.fromhex(data["recipient"]),
+            project=data["project"],
         )
 
-    def lender(self, token: str, now: float) -> Claims | None:
-        """Whose right such a token lends; None as for `read`."""
-        receiver = self.read(token, now=now)
-        return None if receiver is None else receiver.lender
+    def read_claims(self, token: str, now: float) -> Claims | None:
+        """Return the claims of a token's owner, or None if it is invalid or has expired."""
+        content = self.decode(token, now=now)
+        return None if content is None else content.claims
 
 
-def _text(box: bytes) -> str:
-    return PREFIX + base64.urlsafe_b64encode(box).rstrip(b"=").decode()
+def _format_token(ciphertext: bytes) -> str:
+    return PREFIX + base64.urlsafe_b64encode(ciphertext).rstrip(b"=").decode()

@@ -1,9 +1,11 @@
-"""CloudEvents 1.0 in the JSON format: a publication that is one, and an event told as one. Pure.
+"""Convert between Restante's events and CloudEvents 1.0 in the JSON format.
 
-A CloudEvent that is published is its event's payload, whole: its data byte for byte, its attributes by value.
-Attributes that begin with `restante` are not its own: they say how it is published, and what the server
-knows of it when it leaves. (CloudEvents 1.0.2; JSON Event Format 1.0.2; the extensions Correlation,
-Partitioning and Expiry Time.)
+A published CloudEvent becomes the event's payload: its data byte for byte, and its attributes by
+value. Attributes that start with `restante` are reserved and are not stored in the payload. On
+input they carry publishing options, and on output they carry the event's state.
+
+See CloudEvents 1.0.2, JSON Event Format 1.0.2, and the Correlation, Partitioning and Expiry Time
+extensions.
 """
 
 from __future__ import annotations
@@ -21,11 +23,11 @@ from restante.inbox.json_text import iter_members
 
 MEDIA_TYPE = "application/cloudevents+json"
 SPECVERSION = "1.0"
-OURS = "restante"
+RESERVED_PREFIX = "restante"
 REQUIRED = ("specversion", "id", "source", "type")
 DATA = ("data", "data_base64")
 
-PUBLISHED_AS = {
+INPUT_ATTRIBUTES = {
     "type": "type",
     "correlationid": "correlation_id",
     "causationid": "causation_id",
@@ -37,8 +39,8 @@ PUBLISHED_AS = {
     "restantereplyto": "reply_to",
     "restantemaxattempts": "max_attempts",
 }
-"""Attributes, and the members of a publication that they are."""
-TOLD_AS = {
+"""Maps CloudEvents attributes to the fields of a publication."""
+STATE_ATTRIBUTES = {
     "restanteevent": "event_id",
     "restanteproject": "project",
     "restantestatus": "status",
@@ -50,14 +52,14 @@ TOLD_AS = {
     "restanteleasems": "lease_remaining_ms",
     "restanteprogress": "progress",
 }
-_IN_DIGITS = {
+_STRINGIFIED_ATTRIBUTES = {
     "restantesequence": "sequence_number",
     "restanteordering": "ordering_sequence",
     "restantegeneration": "claim_generation",
     "restantefence": "fence",
 }
-"""Told as text: an Integer of CloudEvents has 32 bits."""
-_WRAPPED_AS = {
+"""Numbers that are sent as strings, because a CloudEvents Integer has only 32 bits."""
+_WRAPPER_ATTRIBUTES = {
     "time": "created_at",
     "correlationid": "correlation_id",
     "causationid": "causation_id",
@@ -65,8 +67,8 @@ _WRAPPED_AS = {
     "expirytime": "expires_at",
     "traceparent": "traceparent",
 }
-_ROUTED_BY = ("type", "correlationid", "causationid", "partitionkey")
-_TEXTS = ("time", "subject", "datacontenttype", "dataschema", "data_base64")
+_ROUTING_ATTRIBUTES = ("type", "correlationid", "causationid", "partitionkey")
+_STRING_ATTRIBUTES = ("time", "subject", "datacontenttype", "dataschema", "data_base64")
 _TIMESTAMP = re.compile(r"\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d(\.\d+)?(Z|[+-]\d\d:[0-5]\d)")
 _NAME = re.compile(r"[a-z0-9]{1,64}")
 _PRODUCER_ID = re.compile(r"[a-z]+_[0-9a-f]{32}|restante")
@@ -75,34 +77,34 @@ _INTEGERS = range(-(2**31), 2**31)
 _WITHOUT_CONTROLS = dict.fromkeys(b"\t\n\r", " ") | {c: f"\\u{c:04x}" for c in range(0x7F, 0xA0)}
 
 
-def faults(event: Mapping[str, Any]) -> list[dict[str, str]]:
-    """What is wrong with it as a CloudEvent: `pointer` and `detail` of each. Null says what absence says."""
-    found = [(name, fault) for name in REQUIRED if (fault := _required(event.get(name)))]
+def find_errors(event: Mapping[str, Any]) -> list[dict[str, str]]:
+    """Return the `pointer` and `detail` of each error in a CloudEvent. Null counts as absent."""
+    errors = [(name, error) for name in REQUIRED if (error := _check_required(event.get(name)))]
     if event.get("specversion") not in (None, "", SPECVERSION):
-        found.append(("specversion", f'must be "{SPECVERSION}"'))
+        errors.append(("specversion", f'must be "{SPECVERSION}"'))
     if all(event.get(name) is not None for name in DATA):
-        found.append(("data_base64", "comes instead of data, not with it"))
+        errors.append(("data_base64", "comes instead of data, not with it"))
     for name, value in event.items():
         if name not in REQUIRED and name != "data" and value is not None:
-            fault = _attribute(name, value)
-            if fault is not None:
-                found.append((name, fault))
-    return [{"pointer": f"/{_escaped(name)}", "detail": detail} for name, detail in found]
+            error = _check_attribute(name, value)
+            if error is not None:
+                errors.append((name, error))
+    return [{"pointer": f"/{_escape_pointer(name)}", "detail": detail} for name, detail in errors]
 
 
-def _required(value: Any) -> str | None:
+def _check_required(value: Any) -> str | None:
     if value is None:
         return "is required"
     return None if isinstance(value, str) and value else "must be a string that is not empty"
 
 
-def _attribute(name: str, value: Any) -> str | None:
+def _check_attribute(name: str, value: Any) -> str | None:
     if not _NAME.fullmatch(name) and name != "data_base64":
         return "must be named in lower-case letters and digits, at most 64"
-    if name.startswith(OURS) and name not in PUBLISHED_AS:
+    if name.startswith(RESERVED_PREFIX) and name not in INPUT_ATTRIBUTES:
         return "is not known here: remove it"
-    if name in _TEXTS:
-        return _required(value) or _text(name, value)
+    if name in _STRING_ATTRIBUTES:
+        return _check_required(value) or _check_format(name, value)
     if isinstance(value, bool) or (isinstance(value, str) and value):
         return None
     if isinstance(value, int) and value in _INTEGERS:
@@ -110,8 +112,8 @@ def _attribute(name: str, value: Any) -> str | None:
     return "must be a string that is not empty, an integer of 32 bits, or true or false"
 
 
-def _text(name: str, value: str) -> str | None:
-    """What the libraries of its readers would stumble over."""
+def _check_format(name: str, value: str) -> str | None:
+    """Check the formats that CloudEvents libraries would fail to parse."""
     try:
         if name == "time":
             datetime.fromisoformat(value.upper() if _TIMESTAMP.fullmatch(value.upper()) else "")
@@ -122,68 +124,77 @@ def _text(name: str, value: str) -> str | None:
     return None
 
 
-def publication(event: Mapping[str, Any]) -> dict[str, Any]:
-    """The members of a publication but for its payload.
+def to_publication(event: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the fields of the publication for a CloudEvent, except its payload.
 
-    `source` and `id` are its idempotency key: a producer that sends it again publishes nothing new.
+    The idempotency key is derived from `source` and `id`, so resending a CloudEvent publishes
+    nothing.
     """
-    members = {
-        member: event[name] for name, member in PUBLISHED_AS.items() if event.get(name) is not None
+    fields = {
+        field_name: event[name]
+        for name, field_name in INPUT_ATTRIBUTES.items()
+        if event.get(name) is not None
     }
-    if isinstance(members.get("recipients"), str):
-        members["recipients"] = [one.strip() for one in members["recipients"].split(",")]
-    told = orjson.dumps([event["source"], event["id"]])
-    return {**members, "idempotency_key": f"cloudevent-{hashlib.sha256(told).hexdigest()}"}
+    if isinstance(fields.get("recipients"), str):
+        fields["recipients"] = [recipient.strip() for recipient in fields["recipients"].split(",")]
+    identity = orjson.dumps([event["source"], event["id"]])
+    return {**fields, "idempotency_key": f"cloudevent-{hashlib.sha256(identity).hexdigest()}"}
 
 
-def payload(event: Mapping[str, Any], data: bytes | None) -> bytes:
-    """The CloudEvent itself, without what says how it is published. `data`: the JSON text of that member."""
-    own = {
+def to_payload(event: Mapping[str, Any], data: bytes | None) -> bytes:
+    """Return the CloudEvent as JSON without its reserved attributes. `data` is raw JSON text."""
+    attributes = {
         name: value
         for name, value in event.items()
-        if value is not None and name != "data" and not name.startswith(OURS)
+        if value is not None and name != "data" and not name.startswith(RESERVED_PREFIX)
     }
-    text = orjson.dumps(
-        own, option=orjson.OPT_SORT_KEYS
-    )  # sent again in another order it is the same
+    # Sorting makes a retry with another key order identical.
+    text = orjson.dumps(attributes, option=orjson.OPT_SORT_KEYS)
     return text if data is None else text[:-1] + b',"data":' + data + b"}"
 
 
-def attribute_of(pointer: str) -> str:
-    """Where a fault of a publication stands in the CloudEvent that it was."""
+def translate_pointer(pointer: str) -> str:
+    """Translate a JSON Pointer into a publication to one into the original CloudEvent."""
     head, _, rest = pointer.removeprefix("/").partition("/")
-    names = {member: name for name, member in PUBLISHED_AS.items()}
-    # recipients are one attribute
+    names = {field_name: name for name, field_name in INPUT_ATTRIBUTES.items()}
+    # All recipients are in one attribute, so the index is dropped.
     return f"/{names.get(head, head)}" + (f"/{rest}" if rest and head != "recipients" else "")
 
 
-def leaving(
+def serialize_event(
     event: Mapping[str, Any], content: Any, text: bytes | None, *, public_url: str
 ) -> bytes:
-    """An event as a CloudEvent. `content` is its payload's value, `text` its JSON; None: it has none.
+    """Serialise an event as a CloudEvent.
 
-    One that came as a CloudEvent leaves as that one; any other is the data of one whose source is its
-    producer. What the server knows stands beside it, and nothing in a payload can say it.
+    An event that was published as a CloudEvent is returned as that CloudEvent. Any other payload
+    becomes the `data` of a new one whose source is the producer. The server adds the event's state
+    in reserved attributes, which a payload cannot forge.
+
+    Args:
+        content: The parsed payload.
+        text: The payload's JSON text, or None if the event has no payload.
     """
-    known: dict[str, Any] = {name: event.get(member) for name, member in TOLD_AS.items()}
-    for name, member in _IN_DIGITS.items():
-        known[name] = None if event.get(member) is None else str(event[member])
+    state: dict[str, Any] = {
+        name: event.get(field_name) for name, field_name in STATE_ATTRIBUTES.items()
+    }
+    for name, field_name in _STRINGIFIED_ATTRIBUTES.items():
+        state[name] = None if event.get(field_name) is None else str(event[field_name])
     producer = event["producer"]
-    known["restantesender"], known["restantesigned"] = producer["id"], producer["signed"]
-    if text is not None and _came_as_one(event, content, text, public_url):
-        return _dumped(known)[:-1] + b"," + text[text.index(b"{") + 1 :]
+    state["restantesender"], state["restantesigned"] = producer["id"], producer["signed"]
+    if text is not None and _is_cloud_event(event, content, text, public_url):
+        return _dump_without_nulls(state)[:-1] + b"," + text[text.index(b"{") + 1 :]
     wrapped = {
         "specversion": SPECVERSION,
         "id": event["event_id"],
         "source": f"{public_url}/{producer['id']}",
         "type": event["type"],
-        **{name: event.get(member) for name, member in _WRAPPED_AS.items()},
-        **known,
+        **{name: event.get(field_name) for name, field_name in _WRAPPER_ATTRIBUTES.items()},
+        **state,
     }
     if text is None:
-        return _dumped(wrapped)
-    about = _dumped({**wrapped, "datacontenttype": "application/json"})
-    return about[:-1] + b',"data":' + text + b"}"
+        return _dump_without_nulls(wrapped)
+    envelope = _dump_without_nulls({**wrapped, "datacontenttype": "application/json"})
+    return envelope[:-1] + b',"data":' + text + b"}"
 
 
 def is_generated_source(source: str, public_url: str) -> bool:
@@ -200,23 +211,23 @@ def json_attribute(text: bytes) -> str:
     return text.decode().translate(_WITHOUT_CONTROLS)
 
 
-def _came_as_one(event: Mapping[str, Any], content: Any, text: bytes, public_url: str) -> bool:
-    """Whether a payload is a CloudEvent that claims nothing of ours, and nothing else than its event."""
+def _is_cloud_event(event: Mapping[str, Any], content: Any, text: bytes, public_url: str) -> bool:
+    """Return whether a payload is a valid CloudEvent that matches its event and forges nothing."""
     return (
         isinstance(content, dict)
         and content.get("specversion") == SPECVERSION
-        and not any(name.startswith(OURS) for name in content)
-        and all(content.get(name) == event[PUBLISHED_AS[name]] for name in _ROUTED_BY)
-        and not faults(content)
+        and not any(name.startswith(RESERVED_PREFIX) for name in content)
+        and all(content.get(name) == event[INPUT_ATTRIBUTES[name]] for name in _ROUTING_ATTRIBUTES)
+        and not find_errors(content)
         and not is_generated_source(content["source"], public_url)
-        # parsers disagree about which of two equal names counts
+        # Parsers disagree about duplicate keys, so there must be none.
         and sum(1 for _ in iter_members(text)) == len(content)
     )
 
 
-def _dumped(attributes: dict[str, Any]) -> bytes:
+def _dump_without_nulls(attributes: dict[str, Any]) -> bytes:
     return orjson.dumps({name: value for name, value in attributes.items() if value is not None})
 
 
-def _escaped(name: str) -> str:
+def _escape_pointer(name: str) -> str:
     return name.replace("~", "~0").replace("/", "~1")

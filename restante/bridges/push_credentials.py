@@ -10,12 +10,12 @@ from sqlalchemy.orm import Session
 
 from restante.accounts.enrollment import IS_UNREVOKED, require_fresh_token
 from restante.audit.chain import record
-from restante.audit.entries import Action, Entry, Origin
+from restante.audit.entries import Action, AuditContext, AuditEntry
 from restante.auth.access_tokens import Claims, new_token_id
-from restante.bridges.a2a import Receiver
+from restante.bridges.a2a import PushToken
 from restante.errors import TooManyKeys
 from restante.permissions.principal import Principal
-from restante.permissions.scopes import ProjectScope, Scope, TenantScope, Verb
+from restante.permissions.scopes import ProjectScope, Scope, ScopeAction, TenantScope
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id, new_id
 from restante.storage.tables.accounts import credential, principal
@@ -33,8 +33,8 @@ def create_push_credential(
     recipient_id: bytes,
     project: str,
     lifetime_seconds: int,
-    by: Origin,
-) -> Receiver:
+    audit: AuditContext,
+) -> PushToken:
     """Store and audit a credential that publishes as `owner` to one inbox in one project.
 
     The caller has checked that `owner` may publish there. The new credential ends with the one
@@ -85,12 +85,14 @@ def create_push_credential(
     reason = f"{A2A_PUSH} {encode_id(Prefix.KEY, credential_id)}: {description}"
     record(
         session,
-        Entry(owner.tenant_id, by, Action.CREDENTIAL_CREATE, owner.public_id, reason=reason),
+        AuditEntry(
+            owner.tenant_id, audit, Action.CREDENTIAL_CREATE, owner.public_id, reason=reason
+        ),
     )
     scope: Scope = TenantScope.EVENTS_PUBLISH
     if scope not in owner.scopes:
-        scope = ProjectScope(project, Verb.PUBLISH)
-    lender = replace(
+        scope = ProjectScope(project, ScopeAction.PUBLISH)
+    push_claims = replace(
         claims,
         # An id of its own, so that revoking the access token leaves it valid.
         token_id=new_token_id(),
@@ -99,4 +101,4 @@ def create_push_credential(
         issued_at=int(now.replace(tzinfo=UTC).timestamp()),
         expires_at=int(expires_at.replace(tzinfo=UTC).timestamp()),
     )
-    return Receiver(lender=lender, recipient_id=recipient_id, project=project)
+    return PushToken(claims=push_claims, recipient_id=recipient_id, project=project)

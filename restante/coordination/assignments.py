@@ -1,7 +1,7 @@
-"""Assignments: a piece of work, the candidate that has it now, and what came of it (contract 6.2).
+"""Create, cancel and prune assignments. An assignment is work that is routed to one agent.
 
-Lock order: inbox rows, event rows, then the assignment's row. Making one locks the inboxes of those it
-is chosen from, so that of many at once each sees whom those before it have chosen.
+Lock order: inbox rows, event rows, then the assignment row. Creating an assignment locks the
+inboxes of its candidates, so that concurrent assignments see each other's effect on the load.
 """
 
 from __future__ import annotations
@@ -19,33 +19,29 @@ from sqlalchemy.orm import Session
 
 from restante.context import context
 from restante.coordination.routing import (
-    Policy,
-    choose,
+    RoutingPolicy,
+    choose_candidate,
     find_candidates,
-    keep_decision,
-    stick,
-    stuck_to,
+    get_sticky_agent,
+    record_decision,
+    set_sticky_agent,
 )
 from restante.errors import EventFinal, NotFound
-from restante.inbox import cancel as events
-from restante.inbox.provenance import check_payload_type
+from restante.inbox.cancel import CANCEL_REQUESTED, withdraw
+from restante.inbox.provenance import WORK_ASSIGNMENT, check_payload_type
 from restante.inbox.publishing.publication import Publication, hash_key
-from restante.inbox.publishing.publish import publish, write
-from restante.inbox.publishing.recipients import check_recipients, project_of
+from restante.inbox.publishing.publish import publish, write_events
+from restante.inbox.publishing.recipients import authorize_project, check_recipients
 from restante.permissions.principal import Principal
-from restante.permissions.scopes import TenantScope, Verb
+from restante.permissions.scopes import ScopeAction, TenantScope
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id, new_id
 from restante.storage.tables.coordination import assignment, assignment_event, assignment_routing
-from restante.storage.transaction import Repeat
-
-# MERGED restante/coordination/assignments
-
-TYPE = "work_assignment"
+from restante.storage.transaction import RetryTransaction
 
 
-class State(StrEnum):
-    """Where an assignment is. An unroutable one can still be completed, by a redrive of its event."""
+class AssignmentState(StrEnum):
+    """The state of an assignment. Redriving its event can still complete an unroutable one."""
 
     ASSIGNED = "assigned"
     COMPLETED = "completed"
@@ -55,29 +51,36 @@ class State(StrEnum):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Work:
-    """What is to be done, and by whom. `payload`: the JSON object's text. Lengths in seconds."""
+class AssignmentRequest:
+    """The work to assign and how to choose an agent. `payload` is a JSON object."""
 
     project: str
     payload: bytes
     capability: str | None = None
     candidates: tuple[bytes, ...] | None = None
-    policy: Policy = Policy.LEAST_LOADED
+    policy: RoutingPolicy = RoutingPolicy.LEAST_LOADED
     sticky_key: str | None = None
     deadline_seconds: float | None = None
     unread_timeout_seconds: float | None = None
     max_candidates: int = 2
 
 
-def assign(session: Session, producer: Principal, work: Work) -> bytes:
-    """Choose a candidate and publish the work to it, together with the assignment → its id.
+def assign(session: Session, producer: Principal, work: AssignmentRequest) -> bytes:
+    """Create an assignment, publish the work to the chosen candidate, and return its id.
 
-    Without any it is unroutable. Raises InsufficientScope or ValidationFailed for the project,
-    RecipientRefused for a named candidate (unknown, foreign, removed or without the project), InboxFull.
+    If there is no eligible candidate, the assignment is created as unroutable.
+
+    Raises:
+        InsufficientScope: The producer may not publish in the project.
+        ValidationFailed: The project or the payload is invalid.
+        RecipientRefused: A named candidate is unknown, removed, in another tenant or not in the
+            project.
+        InboxFull: The chosen agent's inbox is full.
     """
-    message = _message(work, work.candidates or ())
-    within = project_of(producer, message, "")
-    check_payload_type(work.payload, "", server_type=TYPE)  # also if nobody gets it now
+    message = _build_publication(work, work.candidates or ())
+    project = authorize_project(producer, message, "")
+    # Validate the payload even if there is no candidate now.
+    check_payload_type(work.payload, "", server_type=WORK_ASSIGNMENT)
     if work.candidates:
         check_recipients(session, producer, [message])
     candidates = find_candidates(
@@ -87,32 +90,35 @@ def assign(session: Session, producer: Principal, work: Work) -> bytes:
         capability=work.capability,
         named=work.candidates,
         tried=(),
-        locking=work.policy is not Policy.IN_ORDER,  # the others look at how much each has
+        # The other policies compare the candidates' loads.
+        locking=work.policy is not RoutingPolicy.IN_ORDER,
     )
     sticky = None if work.sticky_key is None else hash_key(work.sticky_key)
-    before = None if sticky is None else stuck_to(session, within.id, sticky)
-    chosen, reason = choose(work.policy, candidates, before=before)
+    previous_agent = None if sticky is None else get_sticky_agent(session, project.id, sticky)
+    chosen, reason = choose_candidate(work.policy, candidates, previous_agent=previous_agent)
     assignment_id, event_id = new_id(), None
     now = database_now(session)
-    said = _message(work, (), correlation_id=encode_id(Prefix.ASSIGNMENT, assignment_id))
+    publication = _build_publication(
+        work, (), correlation_id=encode_id(Prefix.ASSIGNMENT, assignment_id)
+    )
     if chosen is not None:
-        said.recipients = (chosen.agent_id,)
-        (event,) = publish(session, producer, [said], server_type=TYPE)
+        publication.recipients = (chosen.agent_id,)
+        (event,) = publish(session, producer, [publication], server_type=WORK_ASSIGNMENT)
         event_id = event.event_id
-        write(session)  # inbox rows before the rest
+        write_events(session)  # Lock order: inbox rows first.
     row: dict[str, Any] = {
         "assignment_id": assignment_id,
         "tenant_id": producer.tenant_id,
-        "project_id": within.id,
-        "state": State.UNROUTABLE if chosen is None else State.ASSIGNED,
+        "project_id": project.id,
+        "state": AssignmentState.UNROUTABLE if chosen is None else AssignmentState.ASSIGNED,
         "policy": work.policy,
         "capability": work.capability,
-        "candidates": _dump(work.candidates),
+        "candidates": _dump_candidates(work.candidates),
         "sticky_hash": sticky,
         "max_candidates": work.max_candidates,
         "unread_ms": _milliseconds(work.unread_timeout_seconds),
         "created_by": producer.public_id,
-        "envelope": said.envelope(producer, now),
+        "envelope": publication.envelope(producer, now),
         "payload": work.payload,
         "agent_id": None if chosen is None else chosen.agent_id,
         "event_id": event_id,
@@ -124,20 +130,20 @@ def assign(session: Session, producer: Principal, work: Work) -> bytes:
     }
     session.connection().execute(insert(assignment), row)
     if chosen is not None and event_id is not None:
-        keep_event(session, assignment_id, event_id, chosen.agent_id)
+        link_event(session, assignment_id, event_id, chosen.agent_id)
         if sticky is not None:
-            stick(session, within.id, sticky, chosen.agent_id)
-    keep_decision(session, assignment_id, candidates, chosen, reason)
+            set_sticky_agent(session, project.id, sticky, chosen.agent_id)
+    record_decision(session, assignment_id, candidates, chosen, reason)
     return assignment_id
 
 
-def find_assignment(session: Session, who: Principal, assignment_id: bytes | None) -> Any:
+def find_assignment(session: Session, caller: Principal, assignment_id: bytes | None) -> Any:
     """Return the row if the caller may read or cancel it. Raises NotFound otherwise."""
     row = (
         session.connection()
         .execute(
             select(assignment).where(
-                assignment.c.tenant_id == who.tenant_id,
+                assignment.c.tenant_id == caller.tenant_id,
                 assignment.c.assignment_id == assignment_id,
             )
         )
@@ -145,46 +151,58 @@ def find_assignment(session: Session, who: Principal, assignment_id: bytes | Non
     )
     if row is None:
         raise NotFound
-    if not who.has(TenantScope.EVENTS_CANCEL) and not may_read(who, row):
+    if not caller.has(TenantScope.EVENTS_CANCEL) and not may_read(caller, row):
         raise NotFound
     return row
 
 
-def may_read(who: Principal, row: Any) -> bool:
+def may_read(caller: Principal, row: Any) -> bool:
     """Return whether the caller created or holds the assignment, or has `tenant:events:read`."""
-    if who.has(TenantScope.EVENTS_READ):
+    if caller.has(TenantScope.EVENTS_READ):
         return True
-    covered = {p.id for verb in (Verb.READ, Verb.PUBLISH) for p in who.covered(verb)}
-    return row.project_id in covered and who.public_id in _parties(row)
+    covered = {
+        p.id
+        for verb in (ScopeAction.READ, ScopeAction.PUBLISH)
+        for p in caller.allowed_projects(verb)
+    }
+    return row.project_id in covered and caller.public_id in _parties(row)
 
 
-def cancel(session: Session, who: Principal, assignment_id: bytes | None, reason: str) -> bool:
-    """Call an assignment off → whether it is over; else its holder is asked to stop, and ack wins.
+def cancel(session: Session, caller: Principal, assignment_id: bytes | None, reason: str) -> bool:
+    """Cancel an assignment.
 
-    For who made it and may publish in its project, and with tenant:events:cancel. Raises NotFound, and
-    EventFinal where it has ended.
+    The caller must have created it and be allowed to publish in its project, or must have
+    `tenant:events:cancel`.
+
+    Returns:
+        True if the assignment has ended. False if its holder was asked to stop, in which case an
+        ack still completes it.
+
+    Raises:
+        NotFound: There is no such assignment, or the caller may not cancel it.
+        EventFinal: The assignment has already ended.
     """
-    row = find_assignment(session, who, assignment_id)
-    if not who.has(TenantScope.EVENTS_CANCEL) and not _may_end(who, row):
+    row = find_assignment(session, caller, assignment_id)
+    if not caller.has(TenantScope.EVENTS_CANCEL) and not _may_cancel(caller, row):
         raise NotFound
-    return call_off(session, row, by=who.public_id, reason=reason)
+    return cancel_unchecked(session, row, by=caller.public_id, reason=reason)
 
 
-def call_off(session: Session, row: Any, *, by: str, reason: str) -> bool:
-    """Call an assignment off for one who may → as `cancel`. Raises EventFinal."""
-    if row.state not in (State.ASSIGNED, State.UNROUTABLE):
+def cancel_unchecked(session: Session, row: Any, *, by: str, reason: str) -> bool:
+    """Cancel an assignment without checking permissions. See `cancel` for the result."""
+    if row.state not in (AssignmentState.ASSIGNED, AssignmentState.UNROUTABLE):
         raise EventFinal(event_status=row.state)
-    over = True
-    if row.state == State.ASSIGNED:
-        asked = events.withdraw(session, row.event_id, by=by, reason=reason)
-        over = asked != events.CANCEL_REQUESTED
+    has_ended = True
+    if row.state == AssignmentState.ASSIGNED:
+        outcome = withdraw(session, row.event_id, actor=by, reason=reason)
+        has_ended = outcome != CANCEL_REQUESTED
     elif row.event_id is not None:
-        # its last event lies in quarantine, or was redriven from there
+        # Its last event is in quarantine, or was redriven from there.
         with suppress(EventFinal):
-            events.withdraw(session, row.event_id, by=by, reason=reason)
+            withdraw(session, row.event_id, actor=by, reason=reason)
     values: dict[str, Any] = {"reason": reason}
-    if over:
-        values |= ended(session, State.CANCELLED)
+    if has_ended:
+        values |= build_end_values(session, AssignmentState.CANCELLED)
     changed = session.connection().execute(
         update(assignment)
         .where(
@@ -195,13 +213,13 @@ def call_off(session: Session, row: Any, *, by: str, reason: str) -> bool:
         .values(values)
     )
     if not changed.rowcount:
-        raise Repeat  # it has moved on meanwhile
-    return over
+        raise RetryTransaction  # The assignment changed concurrently.
+    return has_ended
 
 
-def open_assignments(session: Session, agent: Principal, *, limit: int = 1000) -> list[Any]:
-    """Those that an agent has and has not completed, the oldest first."""
-    projects = [project.id for project in agent.covered(Verb.READ)]
+def list_open_assignments(session: Session, agent: Principal, *, limit: int = 1000) -> list[Any]:
+    """Return the assignments that the agent currently holds, oldest first."""
+    projects = [project.id for project in agent.allowed_projects(ScopeAction.READ)]
     return list(
         session.connection().execute(
             select(
@@ -213,7 +231,7 @@ def open_assignments(session: Session, agent: Principal, *, limit: int = 1000) -
             )
             .where(
                 assignment.c.agent_id == agent.id,
-                assignment.c.state == State.ASSIGNED,
+                assignment.c.state == AssignmentState.ASSIGNED,
                 assignment.c.project_id.in_(projects),
             )
             .order_by(assignment.c.assignment_id)
@@ -222,34 +240,34 @@ def open_assignments(session: Session, agent: Principal, *, limit: int = 1000) -
     )
 
 
-def ended(session: Session, state: State) -> dict[str, Any]:
-    """What is set of one that has ended. Its payload is dropped, unless it may still be reassigned."""
+def build_end_values(session: Session, state: AssignmentState) -> dict[str, Any]:
+    """Return the column values that end an assignment. Only unroutable ones keep the payload."""
     values = {"state": state, "ended_at": database_now(session), "due_at": None}
-    return values if state is State.UNROUTABLE else {**values, "payload": b""}
+    return values if state is AssignmentState.UNROUTABLE else {**values, "payload": b""}
 
 
-def keep_event(session: Session, assignment_id: bytes, event_id: bytes, agent_id: bytes) -> None:
-    """An event is the assignment's, so its end is its concern."""
+def link_event(session: Session, assignment_id: bytes, event_id: bytes, agent_id: bytes) -> None:
+    """Link an event to an assignment, so that the event's outcome updates the assignment."""
     row = {"event_id": event_id, "assignment_id": assignment_id, "agent_id": agent_id}
     session.connection().execute(insert(assignment_event), row)
 
 
-def _message(
-    work: Work, recipients: Sequence[bytes], *, correlation_id: str | None = None
+def _build_publication(
+    work: AssignmentRequest, recipients: Sequence[bytes], *, correlation_id: str | None = None
 ) -> Publication:
     return Publication(
         recipients=tuple(recipients),
         project=work.project,
-        type=TYPE,
+        type=WORK_ASSIGNMENT,
         payload=work.payload,
         correlation_id=correlation_id,
         expires_in_seconds=work.deadline_seconds,
     )
 
 
-def _may_end(who: Principal, row: Any) -> bool:
-    publishes = {project.id for project in who.covered(Verb.PUBLISH)}
-    return row.created_by == who.public_id and row.project_id in publishes
+def _may_cancel(caller: Principal, row: Any) -> bool:
+    publishes = {project.id for project in caller.allowed_projects(ScopeAction.PUBLISH)}
+    return row.created_by == caller.public_id and row.project_id in publishes
 
 
 def _parties(row: Any) -> set[str]:
@@ -265,32 +283,29 @@ def _milliseconds(seconds: float | None) -> int | None:
     return None if seconds is None else round(seconds * 1000)
 
 
-def _dump(candidates: tuple[bytes, ...] | None) -> str | None:
+def _dump_candidates(candidates: tuple[bytes, ...] | None) -> str | None:
     return None if candidates is None else json.dumps([agent.hex() for agent in candidates])
 
 
-# MERGED restante/coordination/past_assignments
-# The end of assignments: kept for as long as events are, after they have ended.
-
-ASSIGNMENTS = 200
-"""A batch: each has an event and a decision for every candidate that had it."""
+PRUNE_BATCH_SIZE = 200
+"""The number of assignments deleted at once. Each has two more rows per candidate tried."""
 
 
 def prune_assignments(session: Session) -> int:
-    """Delete assignments that ended longer ago than events are kept; returns how many.
+    """Delete a batch of assignments that ended before the retention period, and return the count.
 
-    An event of one that is redriven out of quarantine after that completes nothing any more.
+    Redriving an event of a deleted assignment no longer completes that assignment.
     """
     connection = session.connection()
-    before = database_now(session) - timedelta(seconds=context(session).limits.retention_seconds)
+    cutoff = database_now(session) - timedelta(seconds=context(session).limits.retention_seconds)
     found = connection.execute(
         select(assignment.c.assignment_id)
-        .where(assignment.c.ended_at < before)
+        .where(assignment.c.ended_at < cutoff)
         .order_by(assignment.c.ended_at)
-        .limit(ASSIGNMENTS)
+        .limit(PRUNE_BATCH_SIZE)
     )
-    ended = found.scalars().all()
-    if ended:
+    ids = found.scalars().all()
+    if ids:
         for table in (assignment, assignment_event, assignment_routing):
-            connection.execute(delete(table).where(table.c.assignment_id.in_(ended)))
-    return len(ended)
+            connection.execute(delete(table).where(table.c.assignment_id.in_(ids)))
+    return len(ids)

@@ -1,7 +1,9 @@
-"""Writing memory: put, merge, delete, each with the next revision of the agent's memory.
+"""Read and write agent memory, a key-value store for each agent and project.
 
-Lock order: the agent's inbox row, where it is told of the write, then its row in `agent_memory`,
-under which every write of its memory stands, so that revision order is commit order.
+Every put, merge and delete takes the next revision of the agent's memory.
+
+Lock order: the agent's inbox row (if the agent is notified), then its `agent_memory` row. Every
+write holds that second lock, so revisions follow commit order.
 """
 
 from __future__ import annotations
@@ -18,7 +20,7 @@ from sqlalchemy import bindparam, func, insert, literal, select, update
 from sqlalchemy.exc import IntegrityError
 from sqlalchemy.orm import Session
 
-from restante.accounts.names import is_tidy
+from restante.accounts.names import has_no_controls
 from restante.errors import (
     NotFound,
     PayloadTooLarge,
@@ -28,27 +30,26 @@ from restante.errors import (
     ValidationFailed,
     VersionConflict,
 )
-from restante.inbox.envelope import instant
+from restante.inbox.envelope import format_timestamp
 from restante.inbox.publishing.append import lock_inboxes
 from restante.inbox.publishing.publication import Publication, hash_key
 from restante.inbox.publishing.publish import publish
 from restante.inbox.publishing.recipients import check_recipients
 from restante.permissions.principal import Principal, PrincipalKind, Project
-from restante.permissions.scopes import ProjectScope, TenantScope, Verb
-from restante.quarantine.amend import merged
+from restante.permissions.scopes import ProjectScope, ScopeAction, TenantScope
+from restante.quarantine.amend import apply_merge_patch
 from restante.storage.clock import database_now
 from restante.storage.tables.coordination import agent_memory, memory_entry
-from restante.storage.transaction import Repeat
-
-# MERGED restante/coordination/entries
-# An entry of memory as it is told (contract 5.8), what may be expected of one, and finding one.
+from restante.storage.transaction import RetryTransaction
 
 
 @dataclass(frozen=True, slots=True)
-class Entry:
-    """A key and what it is now. `version`: the memory revision of its last write.
+class StoredEntry:
+    """A memory key and its current value.
 
-    `value`: JSON's text as it was received; None: the key was deleted by that write.
+    Attributes:
+        value: The JSON text as received, or None if the key was deleted.
+        version: The memory revision of the key's last write.
     """
 
     project: str
@@ -57,39 +58,39 @@ class Entry:
     version: int
     updated_at: datetime
 
-    def told(self) -> dict[str, Any]:
-        """As JSON has it."""
-        return {"value": orjson.Fragment(self.value or b"null"), **self.told_shortly()}
+    def to_dict(self) -> dict[str, Any]:
+        """Return the entry as the API represents it."""
+        return {"value": orjson.Fragment(self.value or b"null"), **self.to_summary_dict()}
 
-    def told_shortly(self) -> dict[str, Any]:
-        """The same without the value."""
+    def to_summary_dict(self) -> dict[str, Any]:
+        """Return the API representation without the value."""
         return {
             "project": self.project,
             "key": self.key,
             "version": self.version,
             "memory_revision": self.version,
-            "updated_at": instant(self.updated_at),
+            "updated_at": format_timestamp(self.updated_at),
             "deleted": self.value is None,
         }
 
 
 @dataclass(frozen=True, slots=True)
-class Expect:
-    """What a writer takes to be there: one of these versions, or something, or nothing."""
+class Precondition:
+    """A write's precondition: the key has one of `versions`, or is present, or is absent."""
 
     versions: frozenset[int] = frozenset()
     present: bool | None = None
 
     def holds(self, version: int | None) -> bool:
-        """Whether it is so; None: nothing is there."""
+        """Return whether the precondition holds. `version` is None if the key is absent."""
         if self.present is not None:
             return self.present is (version is not None)
         return version in self.versions
 
 
-def read_entry(session: Session, agent: Principal, slug: str, key: str) -> Entry:
-    """One key of the agent's memory. Raises InsufficientScope, NotFound."""
-    project = agent.require(Verb.READ, slug)
+def read_entry(session: Session, agent: Principal, slug: str, key: str) -> StoredEntry:
+    """Return one key of the agent's memory. Raise InsufficientScope or NotFound."""
+    project = agent.require(ScopeAction.READ, slug)
     row = (
         session.connection()
         .execute(
@@ -103,21 +104,18 @@ def read_entry(session: Session, agent: Principal, slug: str, key: str) -> Entry
     )
     if row is None or row.value is None:
         raise NotFound
-    return Entry(slug, key, row.value, row.revision, row.updated_at)
+    return StoredEntry(slug, key, row.value, row.revision, row.updated_at)
 
 
-# MERGED restante/coordination/memory_rows
-# The rows of an agent's memory: locked by its one row, found, counted, written.
+MAX_KEYS = 10_000
+"""The maximum number of keys for one agent in one project."""
 
-MOST_KEYS = 10_000
-"""Keys of one agent in one project."""
-
-Place = tuple[bytes, bytes]
-"""Where a key stands in an agent's memory: its project, its hash."""
+EntryId = tuple[bytes, bytes]
+"""The project id and key hash that identify an entry in an agent's memory."""
 
 
-def lock(session: Session, tenant_id: bytes, agent_id: bytes) -> int:
-    """Lock the agent's memory → the last revision given."""
+def lock_memory(session: Session, tenant_id: bytes, agent_id: bytes) -> int:
+    """Lock the agent's memory and return its latest revision."""
     connection = session.connection()
     found = connection.execute(
         select(agent_memory.c.memory_revision)
@@ -132,14 +130,14 @@ def lock(session: Session, tenant_id: bytes, agent_id: bytes) -> int:
             {"agent_id": agent_id, "tenant_id": tenant_id, "memory_revision": 0},
         )
     except IntegrityError as error:
-        raise Repeat from error  # its first write, a moment ago: after that one, then
+        raise RetryTransaction from error  # A concurrent first write created the row.
     return 0
 
 
-def find(
-    session: Session, agent_id: bytes, places: Collection[Place], *, values: bool
-) -> dict[Place, Any]:
-    """What is there of these, tombstones too; `values`: what they are as well."""
+def lock_entries(
+    session: Session, agent_id: bytes, entry_ids: Collection[EntryId], *, values: bool
+) -> dict[EntryId, Any]:
+    """Lock and return the existing rows, including tombstones. `values` also loads the values."""
     columns: list[Any] = [
         memory_entry.c.project_id,
         memory_entry.c.key_hash,
@@ -148,22 +146,24 @@ def find(
     ]
     if values:
         columns.append(memory_entry.c.value)
-    # a locking read sees what is committed, in an application's REPEATABLE READ as well
+    # A locking read sees the latest commit, even in a caller's REPEATABLE READ transaction.
     found = session.connection().execute(
         select(*columns)
         .where(
             memory_entry.c.agent_id == agent_id,
-            memory_entry.c.project_id.in_(sorted({project for project, _ in places})),
-            memory_entry.c.key_hash.in_(sorted({key for _, key in places})),
+            memory_entry.c.project_id.in_(sorted({project for project, _ in entry_ids})),
+            memory_entry.c.key_hash.in_(sorted({key for _, key in entry_ids})),
         )
         .with_for_update()
     )
     return {(row.project_id, row.key_hash): row for row in found}
 
 
-def room(session: Session, agent_id: bytes, project_ids: Collection[bytes]) -> Counter[bytes]:
-    """How many keys more each of these projects may get."""
-    left: Counter[bytes] = Counter()
+def count_free_keys(
+    session: Session, agent_id: bytes, project_ids: Collection[bytes]
+) -> Counter[bytes]:
+    """Return how many more keys the agent may create in each project."""
+    remaining: Counter[bytes] = Counter()
     for project_id in project_ids:
         keys = (
             select(literal(1).label("one"))
@@ -172,27 +172,27 @@ def room(session: Session, agent_id: bytes, project_ids: Collection[bytes]) -> C
                 memory_entry.c.project_id == project_id,
                 memory_entry.c.deleted_at.is_(None),
             )
-            .limit(MOST_KEYS)
+            .limit(MAX_KEYS)
             .subquery()
         )
-        there = session.connection().execute(select(func.count()).select_from(keys)).scalar_one()
-        left[project_id] = MOST_KEYS - there
-    return left
+        used = session.connection().execute(select(func.count()).select_from(keys)).scalar_one()
+        remaining[project_id] = MAX_KEYS - used
+    return remaining
 
 
-def save(
+def save_entries(
     session: Session,
     agent_id: bytes,
-    written: Sequence[tuple[Place, Entry]],
-    rows: Mapping[Place, Any],
+    written: Sequence[tuple[EntryId, StoredEntry]],
+    rows: Mapping[EntryId, Any],
     *,
     writer: str,
 ) -> None:
-    """Write entries, the last of them with the highest version. `rows`: what is there."""
-    new: list[dict[str, Any]] = []
-    old: list[dict[str, Any]] = []
-    for place, entry in written:
-        project_id, key_hash = place
+    """Write entries, which must be in version order. `rows` has the rows that already exist."""
+    inserts: list[dict[str, Any]] = []
+    updates: list[dict[str, Any]] = []
+    for entry_id, entry in written:
+        project_id, key_hash = entry_id
         columns = {
             "revision": entry.version,
             "value": entry.value,
@@ -201,17 +201,17 @@ def save(
             "deleted_at": entry.updated_at if entry.value is None else None,
             "writer": writer,
         }
-        if place in rows:
-            of = {"of_agent": agent_id, "of_project": project_id, "of_key": key_hash}
-            old.append(of | {f"new_{name}": value for name, value in columns.items()})
+        if entry_id in rows:
+            key_columns = {"of_agent": agent_id, "of_project": project_id, "of_key": key_hash}
+            updates.append(key_columns | {f"new_{name}": value for name, value in columns.items()})
         else:
-            of = {"agent_id": agent_id, "project_id": project_id, "key_hash": key_hash}
-            new.append(of | {"entry_key": entry.key} | columns)
+            key_columns = {"agent_id": agent_id, "project_id": project_id, "key_hash": key_hash}
+            inserts.append(key_columns | {"entry_key": entry.key} | columns)
     connection = session.connection()
-    if new:
-        connection.execute(insert(memory_entry), new)
-    if old:
-        connection.execute(_REWRITE, old)
+    if inserts:
+        connection.execute(insert(memory_entry), inserts)
+    if updates:
+        connection.execute(_UPDATE_ENTRY, updates)
     connection.execute(
         update(agent_memory)
         .where(agent_memory.c.agent_id == agent_id)
@@ -220,7 +220,7 @@ def save(
 
 
 _COLUMNS = ("revision", "value", "value_bytes", "updated_at", "deleted_at", "writer")
-_REWRITE = (
+_UPDATE_ENTRY = (
     update(memory_entry)
     .where(
         memory_entry.c.agent_id == bindparam("of_agent"),
@@ -231,55 +231,53 @@ _REWRITE = (
 )
 
 
-# MERGED restante/coordination/memory
-
 EVENT_TYPE = "memory_update"
-VALUE_BYTES = 256 * 1024
+MAX_VALUE_BYTES = 256 * 1024
 
 
 @dataclass(frozen=True, slots=True)
 class Put:
-    """Set the value: JSON's text, kept as it is."""
+    """A change that sets the value. The JSON text is stored unchanged."""
 
     value: bytes
 
 
 @dataclass(frozen=True, slots=True)
 class Merge:
-    """Merge a patch, JSON's text, into the value; where there is none, into an empty object."""
+    """A change that applies a JSON Merge Patch to the value, or to `{}` if there is none."""
 
     patch: bytes
 
 
 @dataclass(frozen=True, slots=True)
 class Delete:
-    """Take the key away. `must_be_there`: else a tombstone of what never was says the same."""
+    """A change that deletes the key. Without `must_exist`, a missing key gets a tombstone too."""
 
-    must_be_there: bool = True
+    must_exist: bool = True
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Write:
-    """One write of one key. `project`: one that the writer has the verb for."""
+class KeyWrite:
+    """A change to one key. The writer must already be authorised for `project`."""
 
     project: Project
     key: str
     change: Put | Merge | Delete
-    expect: Expect | None = None
+    expect: Precondition | None = None
 
     @property
-    def place(self) -> tuple[bytes, bytes]:
-        """Where it stands in the agent's memory."""
+    def entry_id(self) -> tuple[bytes, bytes]:
+        """The project id and key hash of the entry."""
         return self.project.id, hash_key(self.key)
 
 
-def write_action(writer: Principal, agent_id: bytes | None) -> Verb:
+def write_action(writer: Principal, agent_id: bytes | None) -> ScopeAction:
     """Return the scope action that `writer` needs to write the memory of `agent_id`."""
     is_owner = writer.kind is PrincipalKind.AGENT and writer.id == agent_id
-    return Verb.MEMORY if is_owner else Verb.PEER_MEMORY
+    return ScopeAction.MEMORY if is_owner else ScopeAction.PEER_MEMORY
 
 
-def writable(writer: Principal, agent_id: bytes | None, slug: str) -> Project:
+def require_writable_project(writer: Principal, agent_id: bytes | None, slug: str) -> Project:
     """Return the project `slug` if `writer` may write the memory of `agent_id` in it.
 
     Raises:
@@ -294,13 +292,13 @@ def writable(writer: Principal, agent_id: bytes | None, slug: str) -> Project:
 
 def may_read(reader: Principal, agent_id: bytes, project: Project) -> bool:
     """Return whether `reader` may see values in the memory of `agent_id` in this project."""
-    return reader.id == agent_id and project in reader.covered(Verb.READ)
+    return reader.id == agent_id and project in reader.allowed_projects(ScopeAction.READ)
 
 
 def write_one(
-    session: Session, writer: Principal, agent_id: bytes, write: Write, *, notify: bool = False
-) -> Entry:
-    """Write one key of an agent's memory → what it is now. Raises what `write_many` answers."""
+    session: Session, writer: Principal, agent_id: bytes, write: KeyWrite, *, notify: bool = False
+) -> StoredEntry:
+    """Write one key and return the new entry. Raise any error that `write_many` reports."""
     (outcome,) = write_many(session, writer, agent_id, [write], notify=notify)
     if isinstance(outcome, RestanteError):
         raise outcome
@@ -311,132 +309,143 @@ def write_many(
     session: Session,
     writer: Principal,
     agent_id: bytes,
-    writes: Sequence[Write],
+    writes: Sequence[KeyWrite],
     *,
     notify: bool = False,
-) -> list[Entry | RestanteError]:
-    """Write different keys → for each what it is now, or why it was not written.
+) -> list[StoredEntry | RestanteError]:
+    """Write several distinct keys.
 
-    Why not: VersionConflict, NotFound, TooManyMemoryKeys, PayloadTooLarge. The agent is told by an
-    event of each, unless it is the writer; `notify`: then too. Raises NotFound for an agent that is
-    unknown, foreign, removed or without the project; RecipientRefused for a writer that is to be told
-    itself and does not read the project.
+    The agent receives an event for each write, unless it is the writer and `notify` is false.
+
+    Returns:
+        For each write, the new entry or one of VersionConflict, NotFound, TooManyMemoryKeys and
+        PayloadTooLarge.
+
+    Raises:
+        NotFound: The agent is unknown, removed, in another tenant or not in the project.
+        RecipientRefused: The agent asked to be notified of its own write, but cannot read the
+            project.
     """
-    tells = notify or writer.id != agent_id
-    if tells:
-        # before anything of it is looked at: it may be another tenant's
+    must_notify = notify or writer.id != agent_id
+    if must_notify:
+        # Check this before reading the memory, which may belong to another tenant.
         try:
-            check_recipients(session, writer, [_notice(agent_id, write) for write in writes])
+            check_recipients(
+                session, writer, [_build_notification(agent_id, write) for write in writes]
+            )
         except RecipientRefused:
             if writer.id == agent_id:
                 raise
-            raise NotFound from None  # its path names it: there is no such memory
+            raise NotFound from None  # The agent is named in the URL, so this is a 404.
         lock_inboxes(session, [agent_id])
-    revision = lock(session, writer.tenant_id, agent_id)
-    rows = find(
+    revision = lock_memory(session, writer.tenant_id, agent_id)
+    rows = lock_entries(
         session,
         agent_id,
-        {write.place for write in writes},
+        {write.entry_id for write in writes},
         values=any(isinstance(write.change, Merge) for write in writes),
     )
     now = database_now(session)
-    new = {write.project.id for write in writes if not _is_there(rows.get(write.place))}
-    free_space = room(session, agent_id, new)
-    outcomes: list[Entry | RestanteError] = []
-    written: list[tuple[Write, Entry]] = []
+    growing_projects = {
+        write.project.id for write in writes if not _is_live(rows.get(write.entry_id))
+    }
+    free_space = count_free_keys(session, agent_id, growing_projects)
+    outcomes: list[StoredEntry | RestanteError] = []
+    written: list[tuple[KeyWrite, StoredEntry]] = []
     for write in writes:
         try:
-            value = _value(write, rows.get(write.place), free_space)
-        except RestanteError as refused:
-            outcomes.append(refused)
+            value = _compute_value(write, rows.get(write.entry_id), free_space)
+        except RestanteError as error:
+            outcomes.append(error)
             continue
         revision += 1
-        entry = Entry(write.project.slug, write.key, value, revision, now)
+        entry = StoredEntry(write.project.slug, write.key, value, revision, now)
         written.append((write, entry))
         outcomes.append(entry)
     if written:
-        places = [(write.place, entry) for write, entry in written]
-        save(session, agent_id, places, rows, writer=writer.public_id)
-        if tells:
-            notices = [_notice(agent_id, write, entry) for write, entry in written]
-            publish(session, _teller(writer, written), notices, server_type=EVENT_TYPE)
+        entry_ids = [(write.entry_id, entry) for write, entry in written]
+        save_entries(session, agent_id, entry_ids, rows, writer=writer.public_id)
+        if must_notify:
+            notices = [_build_notification(agent_id, write, entry) for write, entry in written]
+            publish(session, _as_publisher(writer, written), notices, server_type=EVENT_TYPE)
     return outcomes
 
 
-def _value(write: Write, row: Any | None, free_space: Counter[bytes]) -> bytes | None:
-    """What the key is to be; None: deleted. Or why not."""
-    is_there = _is_there(row)
-    version = row.revision if row is not None and is_there else None
+def _compute_value(write: KeyWrite, row: Any | None, free_space: Counter[bytes]) -> bytes | None:
+    """Return the key's new value, or None for a deletion. Raise if the write is not allowed."""
+    exists = _is_live(row)
+    version = row.revision if row is not None and exists else None
     if write.expect is not None and not write.expect.holds(version):
         raise VersionConflict(current_version=version)
     match write.change:
-        case Delete(must_be_there):
-            if must_be_there and not is_there:
+        case Delete(must_exist):
+            if must_exist and not exists:
                 raise NotFound
             return None
         case Put(value):
             pass
-        case Merge(patch) if len(patch) > VALUE_BYTES:
+        case Merge(patch) if len(patch) > MAX_VALUE_BYTES:
             raise PayloadTooLarge(
-                f"The merge patch has {len(patch)} bytes, and the limit is {VALUE_BYTES}. "
+                f"The merge patch has {len(patch)} bytes, and the limit is {MAX_VALUE_BYTES}. "
                 "Send several smaller patches.",
                 pointer="/merge",
-                limit_bytes=VALUE_BYTES,
+                limit_bytes=MAX_VALUE_BYTES,
             )
         case Merge(patch):
-            value = merged(row.value if row is not None else None, patch)
-    if len(value) > VALUE_BYTES:
+            value = apply_merge_patch(row.value if row is not None else None, patch)
+    if len(value) > MAX_VALUE_BYTES:
         raise PayloadTooLarge(
-            f"A value of memory may have {VALUE_BYTES} bytes.", limit_bytes=VALUE_BYTES
+            f"A value of memory may have {MAX_VALUE_BYTES} bytes.", limit_bytes=MAX_VALUE_BYTES
         )
-    if not is_there:
+    if not exists:
         if not free_space[write.project.id]:
             raise TooManyMemoryKeys
         free_space[write.project.id] -= 1
     return value
 
 
-def _is_there(row: Any | None) -> bool:
+def _is_live(row: Any | None) -> bool:
     return row is not None and row.deleted_at is None
 
 
-def _notice(agent_id: bytes, write: Write, entry: Entry | None = None) -> Publication:
-    """The event that tells of a write; not of the value."""
-    told = {"type": EVENT_TYPE, "project": write.project.slug, "key": write.key}
+def _build_notification(
+    agent_id: bytes, write: KeyWrite, entry: StoredEntry | None = None
+) -> Publication:
+    """Build the event that announces a write. It does not include the value."""
+    payload = {"type": EVENT_TYPE, "project": write.project.slug, "key": write.key}
     if entry is not None:
-        told["version"] = entry.version  # type: ignore[assignment]  # JSON has several kinds
+        payload["version"] = entry.version  # type: ignore[assignment]  # The other values are strings.
     return Publication(
         recipients=(agent_id,),
         project=write.project.slug,
         type=EVENT_TYPE,
-        payload=orjson.dumps(told),
+        payload=orjson.dumps(payload),
     )
 
 
-def _teller(writer: Principal, written: Sequence[tuple[Write, Entry]]) -> Principal:
-    """The writer as the producer of these events: who may write may tell of it."""
+def _as_publisher(writer: Principal, written: Sequence[tuple[KeyWrite, StoredEntry]]) -> Principal:
+    """Return the writer with the publish scopes that it needs to announce its writes."""
     slugs = {write.project.slug for write, _ in written}
-    return replace(writer, scopes=frozenset(ProjectScope(slug, Verb.PUBLISH) for slug in slugs))
+    return replace(
+        writer, scopes=frozenset(ProjectScope(slug, ScopeAction.PUBLISH) for slug in slugs)
+    )
 
 
-# MERGED restante/coordination/memory_keys
-# What a key of memory may be. Pure.
+MAX_KEY_LENGTH = 200
 
-LONGEST = 200
-
-# none of what stands for bytes that were no UTF-8
+# Exclude the characters that stand in for invalid UTF-8.
 _KEY = re.compile(r"[^\ufffd\ud800-\udfff]{1,200}")
-# what is between slashes; RFC 3986, section 5.2.4, has clients take these out of an address
-_DOTS = frozenset({".", ".."})
+# Clients remove these path segments from URLs (RFC 3986, section 5.2.4).
+_DOT_SEGMENTS = frozenset({".", ".."})
 
 
 def check_key(key: str, pointer: str) -> None:
-    """ValidationFailed, at the pointer, for a key that memory does not take."""
-    if not _KEY.fullmatch(key) or not is_tidy(key):
+    """Raise ValidationFailed at `pointer` if the memory key is invalid."""
+    if not _KEY.fullmatch(key) or not has_no_controls(key):
         raise ValidationFailed.at(
-            pointer, f"must be 1 to {LONGEST} characters of UTF-8 without control characters"
+            pointer, f"must be 1 to {MAX_KEY_LENGTH} characters of UTF-8 without control characters"
         )
-    if not _DOTS.isdisjoint(key.split("/")):
+    if not _DOT_SEGMENTS.isdisjoint(key.split("/")):
         raise ValidationFailed.at(
             pointer, "must have no part . or .. between slashes: no address could name it"
         )

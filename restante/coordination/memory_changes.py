@@ -1,7 +1,10 @@
-"""What has changed in an agent's memory since a revision (contract 5.8). Changes nothing.
+"""Read the changes to an agent's memory since a revision, and prune old tombstones.
 
-Revisions are given under the lock of the agent's memory, so revision order is commit order: a
-reader who has seen one never later finds a new entry at or below it.
+Revisions follow commit order, so a reader never misses a change.
+
+Pruning takes two transactions, each under the memory lock. The first raises the oldest valid
+revision and the second deletes the tombstones. A reader checks the oldest revision after it has
+read its rows, so it cannot miss a deletion without getting an error.
 """
 
 from __future__ import annotations
@@ -15,39 +18,41 @@ from sqlalchemy import bindparam, delete, select, update
 from sqlalchemy.orm import Session
 
 from restante.context import PAGE_BYTES, PAGE_EXAMINED, context
-from restante.coordination.memory import Entry
+from restante.coordination.memory import StoredEntry
 from restante.errors import CursorGone
 from restante.permissions.principal import Principal, Project
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.tables.coordination import agent_memory, memory_entry
 
-# MERGED restante/coordination/changes
-
-LEAST_EXAMINED = 200
+MIN_SCAN_ROWS = 200
 
 
 @dataclass(frozen=True, slots=True)
-class At:
-    """Where an agent's memory is: the last revision given, the smallest not answered 410."""
+class RevisionRange:
+    """The latest revision of an agent's memory, and the oldest that a reader can resume from."""
 
     revision: int
     oldest: int
 
 
 @dataclass(frozen=True, slots=True)
-class Changes:
-    """Entries in revision order. `revision` says how far this looked, even with no entry in it."""
+class MemoryChanges:
+    """Entries in revision order. `revision` is where the scan ended, even if it found none."""
 
-    entries: list[Entry]
+    entries: list[StoredEntry]
     revision: int
     has_more: bool
 
 
-def memory_at(session: Session, agent_id: bytes) -> At:
-    """Where an agent's memory is; nothing was ever written: 0."""
-    row = session.connection().execute(_AT, {"agent": agent_id}).first()
-    return At(0, 0) if row is None else At(row.memory_revision, row.oldest_revision)
+def get_revision_range(session: Session, agent_id: bytes) -> RevisionRange:
+    """Return the agent's revision range. Both ends are 0 if nothing was ever written."""
+    row = session.connection().execute(_REVISION_RANGE, {"agent": agent_id}).first()
+    return (
+        RevisionRange(0, 0)
+        if row is None
+        else RevisionRange(row.memory_revision, row.oldest_revision)
+    )
 
 
 def read_changes(
@@ -57,78 +62,88 @@ def read_changes(
     *,
     after_revision: int | None,
     limit: int,
-) -> Changes:
-    """What has changed after a revision, deletions as tombstones; None: from the oldest kept.
+) -> MemoryChanges:
+    """Return the changes after a revision, with deletions as tombstones.
 
-    Raises CursorGone. The floor is read again after the rows: it is raised before tombstones go.
+    `after_revision` is the last revision that the reader has seen, or None to start at the
+    beginning.
+
+    Raises:
+        CursorGone: The revision is too old, or was never issued.
     """
-    first = memory_at(session, agent.id)
-    check_revision(agent, first, after_revision)
-    found = page(session, agent.id, projects, first, after=after_revision or 0, limit=limit)
-    check_revision(agent, memory_at(session, agent.id), after_revision)
-    return found
+    revisions = get_revision_range(session, agent.id)
+    check_revision(agent, revisions, after_revision)
+    changes = read_memory_page(
+        session, agent.id, projects, revisions, after=after_revision or 0, limit=limit
+    )
+    check_revision(agent, get_revision_range(session, agent.id), after_revision)
+    return changes
 
 
-def page(
+def read_memory_page(
     session: Session,
     agent_id: bytes,
     projects: Sequence[Project],
-    at: At,
+    revisions: RevisionRange,
     *,
     after: int,
     limit: int,
     live: bool = False,
-) -> Changes:
-    """Entries after a revision, at most `limit` or 4 MiB; `live`: no tombstones.
+) -> MemoryChanges:
+    """Return up to `limit` entries or 4 MiB after a revision. `live` excludes tombstones.
 
-    It looks at twice as many, at least 200 and at most 2,000. What is written meanwhile has a higher
-    revision than all that is looked at here.
+    The scan covers twice `limit` rows, but at least 200 and at most 2,000. Concurrent writes get
+    higher revisions than any scanned row.
     """
     slugs = {project.id: project.slug for project in projects}
     connection = session.connection()
-    most = min(PAGE_EXAMINED, max(LEAST_EXAMINED, 2 * limit))
-    rows = connection.execute(_LOOK, {"agent": agent_id, "after": after, "most": most + 1}).all()
+    scan_limit = min(PAGE_EXAMINED, max(MIN_SCAN_ROWS, 2 * limit))
+    rows = connection.execute(
+        _SCAN, {"agent": agent_id, "after": after, "limit": scan_limit + 1}
+    ).all()
     chosen: list[int] = []
-    looked, size = after, 0
-    for row in rows[:most]:
+    scanned_to, size = after, 0
+    for row in rows[:scan_limit]:
         if row.project_id in slugs and not (live and row.deleted_at is not None):
             size += row.value_bytes
             if len(chosen) == limit or (chosen and size > PAGE_BYTES):
                 break
             chosen.append(row.revision)
-        looked = row.revision
-    has_more = bool(rows) and looked < rows[-1].revision
+        scanned_to = row.revision
+    has_more = bool(rows) and scanned_to < rows[-1].revision
     entries = [
-        Entry(slugs[row.project_id], row.entry_key, row.value, row.revision, row.updated_at)
+        StoredEntry(slugs[row.project_id], row.entry_key, row.value, row.revision, row.updated_at)
         for row in (
             connection.execute(_ENTRIES, {"agent": agent_id, "revisions": chosen}) if chosen else ()
         )
     ]
-    return Changes(entries, looked if has_more else max(looked, at.revision), has_more)
+    return MemoryChanges(
+        entries, scanned_to if has_more else max(scanned_to, revisions.revision), has_more
+    )
 
 
-def check_revision(agent: Principal, at: At, after_revision: int | None) -> None:
-    """CursorGone where deletions after this revision are forgotten, or it was never given."""
+def check_revision(agent: Principal, revisions: RevisionRange, after_revision: int | None) -> None:
+    """Raise CursorGone if the revision was never issued or later tombstones were pruned."""
     reason = None
-    if after_revision is not None and after_revision > at.revision:
+    if after_revision is not None and after_revision > revisions.revision:
         reason = "epoch"
-    elif after_revision is not None and after_revision < at.oldest:
+    elif after_revision is not None and after_revision < revisions.oldest:
         reason = "retention"
     if reason is not None:
         raise CursorGone(
             "What was deleted after this revision is no longer known: fetch the state and go on from "
             "there.",
             reason=reason,
-            oldest_revision=at.oldest,
-            memory_revision=at.revision,
+            oldest_revision=revisions.oldest,
+            memory_revision=revisions.revision,
             state_url=f"/api/v1/agents/{encode_id(Prefix.AGENT, agent.id)}/state",
         )
 
 
-_AT = select(agent_memory.c.memory_revision, agent_memory.c.oldest_revision).where(
+_REVISION_RANGE = select(agent_memory.c.memory_revision, agent_memory.c.oldest_revision).where(
     agent_memory.c.agent_id == bindparam("agent")
 )
-_LOOK = (
+_SCAN = (
     select(
         memory_entry.c.revision,
         memory_entry.c.project_id,
@@ -139,7 +154,7 @@ _LOOK = (
         memory_entry.c.agent_id == bindparam("agent"), memory_entry.c.revision > bindparam("after")
     )
     .order_by(memory_entry.c.revision)
-    .limit(bindparam("most"))
+    .limit(bindparam("limit"))
 )
 _ENTRIES: Any = (
     select(
@@ -157,59 +172,53 @@ _ENTRIES: Any = (
 )
 
 
-# MERGED restante/coordination/tombstones
-# Tombstones go once they are older than retention: first the floor is raised, then the rows go.
-#
-# Each step is a transaction of its own, under the lock of the agent's memory. A reader looks at the
-# floor after its rows, so it never takes a deletion that is forgotten for none.
-
-BATCH = 1_000
+PRUNE_BATCH_SIZE = 1_000
 
 
 def agents_with_old_tombstones(session: Session, *, limit: int) -> list[bytes]:
-    """Agents that `raise_memory_floor` finds something for."""
+    """Return agents that have tombstones older than the retention period."""
     rows = session.connection().execute(
         select(memory_entry.c.agent_id)
-        .where(memory_entry.c.deleted_at < _old(session))
+        .where(memory_entry.c.deleted_at < _retention_cutoff(session))
         .order_by(memory_entry.c.deleted_at)
         .limit(limit)
     )
     return sorted(set(rows.scalars()))
 
 
-def raise_memory_floor(session: Session, agent_id: bytes) -> int | None:
-    """Raise the oldest revision over a batch of old tombstones → the new one, None: there is none."""
-    old = _old(session)
+def advance_oldest_revision(session: Session, agent_id: bytes) -> int | None:
+    """Raise the oldest revision past a batch of old tombstones. Return their highest, if any."""
+    cutoff = _retention_cutoff(session)
     connection = session.connection()
-    at = _lock(session, agent_id)
+    revisions = _lock(session, agent_id)
     tombstones = (
         select(memory_entry.c.revision)
-        .where(memory_entry.c.agent_id == agent_id, memory_entry.c.deleted_at < old)
+        .where(memory_entry.c.agent_id == agent_id, memory_entry.c.deleted_at < cutoff)
         .order_by(memory_entry.c.deleted_at)
-        .limit(BATCH)
+        .limit(PRUNE_BATCH_SIZE)
     )
-    new = max(connection.execute(tombstones).scalars(), default=None)
-    if new is None:
+    highest = max(connection.execute(tombstones).scalars(), default=None)
+    if highest is None:
         return None
     connection.execute(
         update(agent_memory)
         .where(agent_memory.c.agent_id == agent_id)
-        .values(oldest_revision=max(new, at.oldest_revision))
+        .values(oldest_revision=max(highest, revisions.oldest_revision))
     )
-    return int(new)
+    return int(highest)
 
 
-def forget_tombstones(session: Session, agent_id: bytes) -> int:
-    """Delete old tombstones at or below the floor → how many."""
-    old = _old(session)
-    at = _lock(session, agent_id)
+def delete_tombstones(session: Session, agent_id: bytes) -> int:
+    """Delete old tombstones up to the oldest valid revision, and return the count."""
+    cutoff = _retention_cutoff(session)
+    revisions = _lock(session, agent_id)
     return (
         session.connection()
         .execute(
             delete(memory_entry).where(
                 memory_entry.c.agent_id == agent_id,
-                memory_entry.c.deleted_at < old,
-                memory_entry.c.revision <= at.oldest_revision,
+                memory_entry.c.deleted_at < cutoff,
+                memory_entry.c.revision <= revisions.oldest_revision,
             )
         )
         .rowcount
@@ -228,5 +237,5 @@ def _lock(session: Session, agent_id: bytes) -> Any:
     )
 
 
-def _old(session: Session) -> datetime:
+def _retention_cutoff(session: Session) -> datetime:
     return database_now(session) - timedelta(seconds=context(session).limits.retention_seconds)

@@ -1,7 +1,7 @@
-"""Posts: one more number in the room and an event to every member but the author, in one transaction.
+"""Add and read room posts. Each post is published to every member except its author.
 
-Lock order: the inbox rows of those it goes to, then the room's row, under which numbers are given.
-Any two posts that reach one inbox wait for its row, so numbers and inboxes have one order.
+Lock order: the recipients' inbox rows, then the room row, which guards the post numbers. Two posts
+that reach the same inbox both wait for its row, so inbox order matches post order.
 """
 
 from __future__ import annotations
@@ -19,21 +19,21 @@ from restante.errors import NotFound, PayloadTooLarge, RecipientRefused, Validat
 from restante.inbox.json_text import check_depth
 from restante.inbox.page_size import fit_page, iter_sizes, stored_size
 from restante.inbox.publishing.publication import Publication
-from restante.inbox.publishing.publish import publish, write
+from restante.inbox.publishing.publish import publish, write_events
 from restante.permissions.principal import Principal, PrincipalKind
-from restante.permissions.scopes import Verb
+from restante.permissions.scopes import ScopeAction
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, decode_id, encode_id, new_id
 from restante.storage.tables.coordination import room, room_member, room_post
 
-TYPE = "meeting_room_post"
-MOST_BYTES = 32 * 1024 * 1024
-"""Of a post times those it goes to (contract 3)."""
+EVENT_TYPE = "meeting_room_post"
+MAX_FANOUT_BYTES = 32 * 1024 * 1024
+"""The limit on a post's payload size multiplied by its number of recipients."""
 
 
 @dataclass(frozen=True, slots=True)
 class Post:
-    """A post. `content`: JSON as it was received; `author`: a public id."""
+    """A room post. `content` is the JSON as received, and `author` is a public id."""
 
     id: bytes
     number: int
@@ -43,43 +43,51 @@ class Post:
 
 
 def add_post(
-    session: Session, author: Principal, room_id: bytes | None, content: bytes, *, most_bytes: int
+    session: Session, author: Principal, room_id: bytes | None, content: bytes, *, max_bytes: int
 ) -> int:
-    """Post `content` (JSON), at most `most_bytes` as an event's payload → the post's number.
+    """Add a post, publish it to the members in the same transaction, and return its number.
 
-    A member that was removed or has lost the project is passed over. Raises NotFound,
-    PayloadTooLarge, ValidationFailed, InboxFull.
+    Members that were removed or have lost access to the project are skipped.
+
+    `content` is the post as JSON. `max_bytes` is the size limit for the resulting event payload.
+
+    Raises:
+        NotFound: The room does not exist, or the author may not post in it.
+        PayloadTooLarge: The payload exceeds `max_bytes` or MAX_FANOUT_BYTES.
+        ValidationFailed: The content is nested too deeply.
+        InboxFull: A member's inbox is full.
     """
-    within = find_room(session, author, room_id, Verb.PUBLISH)
+    target_room = find_room(session, author, room_id, ScopeAction.PUBLISH)
     post_id = new_id()
     payload = orjson.dumps(
         {
-            "type": TYPE,
-            "room_id": encode_id(Prefix.ROOM, within.id),
+            "type": EVENT_TYPE,
+            "room_id": encode_id(Prefix.ROOM, target_room.id),
             "post_id": encode_id(Prefix.POST, post_id),
             "author": author.public_id,
             "content": orjson.Fragment(content),
         }
     )
-    to = [agent for agent in member_ids(session, within.id) if agent != author.id]
-    if len(payload) > most_bytes:
+    recipients = [agent for agent in member_ids(session, target_room.id) if agent != author.id]
+    if len(payload) > max_bytes:
         raise PayloadTooLarge(
-            f"A post may make a payload of {most_bytes} bytes.",
+            f"A post may make a payload of {max_bytes} bytes.",
             pointer="/content",
-            limit_bytes=most_bytes,
+            limit_bytes=max_bytes,
         )
     check_depth(payload, "/content", added_levels=1)
-    if len(payload) * len(to) > MOST_BYTES:
+    if len(payload) * len(recipients) > MAX_FANOUT_BYTES:
         raise PayloadTooLarge(
-            f"A post times those it goes to may have {MOST_BYTES} bytes.", limit_bytes=MOST_BYTES
+            f"A post times those it goes to may have {MAX_FANOUT_BYTES} bytes.",
+            limit_bytes=MAX_FANOUT_BYTES,
         )
-    if to:
-        _tell(session, author, within, to, payload)
-    return _number(session, within, post_id, author, content)
+    if recipients:
+        _publish_post(session, author, target_room, recipients, payload)
+    return _insert_post(session, target_room, post_id, author, content)
 
 
 def read_post(session: Session, room_id: bytes, number: int) -> Post:
-    """One post of a room that its reader may see. Raises NotFound: it is older than events are kept."""
+    """Return a post without checking access. Raise NotFound if retention has deleted it."""
     row = (
         session.connection()
         .execute(
@@ -95,19 +103,23 @@ def read_post(session: Session, room_id: bytes, number: int) -> Post:
 def list_posts(
     session: Session, reader: Principal, room_id: bytes | None, *, after: int, limit: int
 ) -> tuple[list[Post], bool]:
-    """Posts with a greater number, ascending → (posts, whether there are more).
+    """Return up to `limit` posts or 4 MiB after a post number, and whether there are more.
 
-    At most `limit` and 4 MiB. That a member asks for what comes after a post says that it has read it.
-    Raises NotFound; ValidationFailed beyond the last post, which nobody can have read.
+    The request also marks the posts up to `after` as read by the member.
+
+    Raises:
+        NotFound: The room does not exist, or the reader may not read it.
+        ValidationFailed: `after` is greater than the number of the last post.
     """
-    within = find_room(session, reader, room_id, Verb.READ)
-    if after > within.last_number:
+    target_room = find_room(session, reader, room_id, ScopeAction.READ)
+    if after > target_room.last_number:
         raise ValidationFailed.at(
-            "after", f"must be at most {within.last_number}: the number of the room's last post"
+            "after",
+            f"must be at most {target_room.last_number}: the number of the room's last post",
         )
     connection = session.connection()
     number = room_post.c.number
-    later = select(room_post).where(room_post.c.room_id == within.id, number > after)
+    later = select(room_post).where(room_post.c.room_id == target_room.id, number > after)
     sizes = later.with_only_columns(number, stored_size(room_post.c.content))
     fitting = fit_page(iter_sizes(session, sizes, number, limit), lambda row: row.size)
     last = fitting[-1].number if fitting else after
@@ -121,7 +133,7 @@ def list_posts(
         connection.execute(
             update(room_member)
             .where(
-                room_member.c.room_id == within.id,
+                room_member.c.room_id == target_room.id,
                 room_member.c.agent_id == reader.id,
                 room_member.c.read_number < after,
             )
@@ -130,36 +142,45 @@ def list_posts(
     return posts, has_more
 
 
-def _tell(
-    session: Session, author: Principal, within: Room, to: Sequence[bytes], payload: bytes
+def _publish_post(
+    session: Session,
+    author: Principal,
+    target_room: Room,
+    recipients: Sequence[bytes],
+    payload: bytes,
 ) -> None:
-    """Publish to those of the members that can be written to."""
-    while to:
+    """Publish the post to the recipients, skipping those that can no longer receive it."""
+    while recipients:
         message = Publication(
-            recipients=tuple(to), project=within.project.slug, type=TYPE, payload=payload
+            recipients=tuple(recipients),
+            project=target_room.project.slug,
+            type=EVENT_TYPE,
+            payload=payload,
         )
         try:
-            publish(session, author, [message], server_type=TYPE)
+            publish(session, author, [message], server_type=EVENT_TYPE)
             break
-        except RecipientRefused as refused:
-            gone = {decode_id(Prefix.AGENT, told) for told in refused.members["recipients"]}
-            to = [agent for agent in to if agent not in gone]
-    write(session)
+        except RecipientRefused as error:
+            gone = {decode_id(Prefix.AGENT, public_id) for public_id in error.members["recipients"]}
+            recipients = [agent for agent in recipients if agent not in gone]
+    write_events(session)
 
 
-def _number(
-    session: Session, within: Room, post_id: bytes, author: Principal, content: bytes
+def _insert_post(
+    session: Session, target_room: Room, post_id: bytes, author: Principal, content: bytes
 ) -> int:
     connection = session.connection()
     last = connection.execute(
-        select(room.c.last_number).where(room.c.room_id == within.id).with_for_update()
+        select(room.c.last_number).where(room.c.room_id == target_room.id).with_for_update()
     ).scalar_one()
     number = int(last) + 1
-    connection.execute(update(room).where(room.c.room_id == within.id).values(last_number=number))
+    connection.execute(
+        update(room).where(room.c.room_id == target_room.id).values(last_number=number)
+    )
     connection.execute(
         insert(room_post),
         {
-            "room_id": within.id,
+            "room_id": target_room.id,
             "number": number,
             "post_id": post_id,
             "author": author.public_id,

@@ -1,7 +1,9 @@
-"""Reassign: an assignment that somebody has, or nobody, is routed anew by one who administers the tenant.
+"""Let an administrator move an open assignment to another agent.
 
-Its policy chooses, or he does. The event it had ends in the same transaction; one in quarantine stays
-there, superseded. Lock order: the inbox, its event, the assignment; the new event comes last.
+The administrator names the agent, or the assignment's policy chooses one. The current event ends in
+the same transaction. A quarantined event stays in quarantine and is marked as superseded.
+
+Lock order: the inbox, its event, the assignment, then the new event.
 """
 
 from __future__ import annotations
@@ -16,32 +18,41 @@ from sqlalchemy.orm import Session
 
 from restante.accounts.operators import Administrator
 from restante.audit.chain import record
-from restante.audit.entries import Action, Entry
-from restante.coordination.assignments import State
-from restante.coordination.rerouting import lock_assignment, next_of, send_to, slug_of
-from restante.coordination.routing import Candidate, find_candidates, keep_decision
+from restante.audit.entries import Action, AuditEntry
+from restante.coordination.assignments import AssignmentState
+from restante.coordination.rerouting import (
+    choose_next_candidate,
+    get_project_slug,
+    lock_assignment,
+    send_to_candidate,
+)
+from restante.coordination.routing import Candidate, find_candidates, record_decision
 from restante.errors import EventFinal, NotFound, ValidationFailed
 from restante.inbox import cancel, failures, rows
 from restante.inbox.publishing.append import lock_inboxes
-from restante.inbox.read import status_gate
-from restante.lifecycle import STATUS_OF, Status
-from restante.permissions.roles import Right
+from restante.inbox.read import effective_row_state
+from restante.lifecycle import STATUS_BY_STATE, Status
+from restante.permissions.roles import Permission
 from restante.quarantine import redrive
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.tables.coordination import assignment
-from restante.storage.transaction import Repeat
+from restante.storage.transaction import RetryTransaction
 
-OPEN = (State.ASSIGNED, State.UNROUTABLE)
-BY_HAND = "chosen by hand"
-_LIVE = (Status.SCHEDULED, Status.PENDING, Status.CLAIMED)
+OPEN_STATES = (AssignmentState.ASSIGNED, AssignmentState.UNROUTABLE)
+MANUAL_REASON = "chosen by hand"
+_LIVE_STATUSES = (Status.SCHEDULED, Status.PENDING, Status.CLAIMED)
 
 
 @dataclass(frozen=True, slots=True)
-class Move:
-    """What reassigning would do now. `status`: of the event it has; None: it has none that is kept.
+class ReassignmentPlan:
+    """What reassigning would do now.
 
-    `to` None: nobody gets it; `reason` says why, or why this one does.
+    Attributes:
+        to: The new agent, or None if no agent can take the work.
+        reason: Why that agent, or no agent, was chosen.
+        loser: The agent that has the assignment, or had it last.
+        status: The status of the current event, or None if no event is stored.
     """
 
     candidates: Sequence[Candidate]
@@ -52,29 +63,33 @@ class Move:
 
     @property
     def loses(self) -> bool:
-        """An agent has it, and would not have it any more."""
-        return self.status in _LIVE
+        """Whether an agent currently has the work and would lose it."""
+        return self.status in _LIVE_STATUSES
 
     @property
     def claimed(self) -> bool:
-        """It is being worked on: its holder is asked to stop, and may have finished all the same."""
+        """Whether the event is claimed. Its holder is asked to stop, but may still finish."""
         return self.status is Status.CLAIMED
 
 
-def look(
+def preview_reassignment(
     session: Session,
     administrator: Administrator,
     assignment_id: bytes | None,
     *,
     agent_id: bytes | None = None,
-) -> Move:
-    """Who would lose it and who would get it; changes nothing. `agent_id` None: its policy chooses.
+) -> ReassignmentPlan:
+    """Return what `reassign` would do, without changing anything.
 
-    Raises NotFound (also for an agent of another tenant), EventFinal where it has ended, and
-    ValidationFailed where its deadline has passed or its payload is not kept any more.
+    `agent_id` is the new agent, or None to let the policy choose.
+
+    Raises:
+        NotFound: The tenant has no such assignment.
+        EventFinal: The assignment has ended.
+        ValidationFailed: The assignment's deadline has passed.
     """
-    _require(administrator)
-    return _move(session, _find(session, administrator, assignment_id), agent_id)
+    _require_permissions(administrator)
+    return _plan(session, _find_open_assignment(session, administrator, assignment_id), agent_id)
 
 
 def reassign(
@@ -86,87 +101,94 @@ def reassign(
     agent_id: bytes | None = None,
     force: bool = False,
 ) -> bytes:
-    """Do it → the id of the new event. It may fail with as many candidates as at first, from then on.
+    """Move the assignment to another agent, reset its failure count, and return the new event's id.
 
-    Raises what `look` does, and ValidationFailed: nobody can be given it, who is named has it
-    already or cannot be given it, or somebody works on it and it is not forced.
+    Raises:
+        NotFound: The tenant has no such assignment.
+        EventFinal: The assignment has ended.
+        ValidationFailed: The deadline has passed, the payload is gone, no agent can take the work,
+            the named agent already has it, or the event is claimed and `force` is false.
     """
-    _require(administrator)
-    row = _find(session, administrator, assignment_id)
-    move = _move(session, row, agent_id)
-    if move.to is None:
+    _require_permissions(administrator)
+    row = _find_open_assignment(session, administrator, assignment_id)
+    plan = _plan(session, row, agent_id)
+    if plan.to is None:
         pointer = "" if agent_id is None else "/agent_id"
-        raise ValidationFailed.at(pointer, f"nobody gets it: {move.reason}")
-    if move.claimed and not force:
-        raise _worked_on()
-    payload = _payload(session, row)
-    actor = administrator.by.actor
-    stays = _take_back(session, row, by=actor.id or actor.kind, reason=reason, force=force)
+        raise ValidationFailed.at(pointer, f"nobody gets it: {plan.reason}")
+    if plan.claimed and not force:
+        raise _force_required_error()
+    payload = _load_payload(session, row)
+    actor = administrator.audit.actor
+    is_quarantined = _withdraw_event(
+        session, row, by=actor.id or actor.kind, reason=reason, force=force
+    )
     locked = lock_assignment(session, row.assignment_id)
     if locked is None or (locked.event_id, locked.state) != (row.event_id, row.state):
-        raise Repeat  # it has moved on meanwhile
-    keep_decision(
-        session, row.assignment_id, move.candidates, move.to, f"reassigned: {move.reason}"
+        raise RetryTransaction  # The assignment changed concurrently.
+    record_decision(
+        session, row.assignment_id, plan.candidates, plan.to, f"reassigned: {plan.reason}"
     )
-    event_id = send_to(
+    event_id = send_to_candidate(
         session,
         locked,
-        move.to,
+        plan.to,
         payload,
-        state=State.ASSIGNED,
+        state=AssignmentState.ASSIGNED,
         payload=payload,
         failed=0,
         reason=None,
         ended_at=None,
     )
-    if stays:
-        failures.supersede(session, row.event_id, event_id)
+    if is_quarantined:
+        failures.mark_superseded(session, row.event_id, event_id)
     record(
         session,
-        Entry(
+        AuditEntry(
             administrator.tenant_id,
-            administrator.by,
+            administrator.audit,
             Action.ASSIGNMENT_REASSIGN,
             target=encode_id(Prefix.ASSIGNMENT, row.assignment_id),
-            reason=f"to {encode_id(Prefix.AGENT, move.to.agent_id)}: {reason}",
+            reason=f"to {encode_id(Prefix.AGENT, plan.to.agent_id)}: {reason}",
         ),
     )
     return event_id
 
 
-def _require(administrator: Administrator) -> None:
-    """It takes work away and publishes it anew, so a service needs the scopes for both."""
-    administrator.require(Right.ASSIGNMENTS_REASSIGN)
-    administrator.require(Right.EVENTS_CANCEL)
+def _require_permissions(administrator: Administrator) -> None:
+    """Require both permissions, because reassigning cancels one event and publishes another."""
+    administrator.require(Permission.ASSIGNMENTS_REASSIGN)
+    administrator.require(Permission.EVENTS_CANCEL)
 
 
-def _find(session: Session, administrator: Administrator, assignment_id: bytes | None) -> Any:
-    """The open assignment of the tenant."""
-    asked = select(assignment).where(
+def _find_open_assignment(
+    session: Session, administrator: Administrator, assignment_id: bytes | None
+) -> Any:
+    """Return the tenant's assignment if it can still be reassigned."""
+    query = select(assignment).where(
         assignment.c.tenant_id == administrator.tenant_id,
         assignment.c.assignment_id == assignment_id,
     )
-    row = session.connection().execute(asked).first()
+    row = session.connection().execute(query).first()
     if row is None:
         raise NotFound
-    if row.state not in OPEN:
+    if row.state not in OPEN_STATES:
         raise EventFinal("The assignment has ended: it is not routed anew.", event_status=row.state)
     if row.deadline_at is not None and row.deadline_at <= database_now(session):
         raise ValidationFailed.at("", "its deadline has passed: have it assigned anew")
     return row
 
 
-def _move(session: Session, row: Any, agent_id: bytes | None) -> Move:
-    event = _event(session, row)
+def _plan(session: Session, row: Any, agent_id: bytes | None) -> ReassignmentPlan:
+    event = _find_current_event(session, row)
     status = None
     if event is not None:
-        status = STATUS_OF[status_gate(event.row, event.state, database_now(session))]
-    candidates, chosen, reason = next_of(session, row)
+        status = STATUS_BY_STATE[effective_row_state(event.row, event.state, database_now(session))]
+    candidates, chosen, reason = choose_next_candidate(session, row)
     if agent_id is not None:
-        known = [one for one in candidates if one.agent_id == agent_id]
-        if not known:
-            slug = slug_of(session, row.project_id)
-            known = find_candidates(
+        matches = [candidate for candidate in candidates if candidate.agent_id == agent_id]
+        if not matches:
+            slug = get_project_slug(session, row.project_id)
+            matches = find_candidates(
                 session,
                 row.tenant_id,
                 slug,
@@ -174,18 +196,18 @@ def _move(session: Session, row: Any, agent_id: bytes | None) -> Move:
                 named=[agent_id],
                 tried=(),
             )
-            candidates = [*candidates, *known]
-        chosen, reason = known[0], BY_HAND
-        if row.agent_id == agent_id and status in _LIVE:
+            candidates = [*candidates, *matches]
+        chosen, reason = matches[0], MANUAL_REASON
+        if row.agent_id == agent_id and status in _LIVE_STATUSES:
             chosen, reason = None, "has it already"
-        elif not known[0].able:
-            chosen, reason = None, known[0].why or "cannot be given it"
-    return Move(candidates, chosen, reason, row.agent_id, status)
+        elif not matches[0].able:
+            chosen, reason = None, matches[0].why or "cannot be given it"
+    return ReassignmentPlan(candidates, chosen, reason, row.agent_id, status)
 
 
-def _take_back(session: Session, row: Any, *, by: str, reason: str, force: bool) -> bool:
-    """End the event it has → whether that one lies in quarantine and stays there."""
-    event = _event(session, row)
+def _withdraw_event(session: Session, row: Any, *, by: str, reason: str, force: bool) -> bool:
+    """Cancel the current event. Return True if it is quarantined and so stays as it is."""
+    event = _find_current_event(session, row)
     if event is None:
         return False
     lock_inboxes(session, [event.recipient_id])
@@ -194,33 +216,33 @@ def _take_back(session: Session, row: Any, *, by: str, reason: str, force: bool)
         redrive.lock_quarantined(session, found)
         return True
     with suppress(EventFinal):
-        asked = cancel.withdraw(session, row.event_id, by=by, reason=reason)
-        if asked == cancel.CANCEL_REQUESTED and not force:
-            raise _worked_on()
+        outcome = cancel.withdraw(session, row.event_id, actor=by, reason=reason)
+        if outcome == cancel.CANCEL_REQUESTED and not force:
+            raise _force_required_error()
     return False
 
 
-def _payload(session: Session, row: Any) -> bytes:
-    """Its own, or its last event's."""
-    kept: bytes = row.payload
-    if not kept and (event := _event(session, row)) is not None:
-        kept = event.row.payload or b""
-    if not kept:
+def _load_payload(session: Session, row: Any) -> bytes:
+    """Return the assignment's payload, falling back to that of its last event."""
+    payload: bytes = row.payload
+    if not payload and (event := _find_current_event(session, row)) is not None:
+        payload = event.row.payload or b""
+    if not payload:
         raise ValidationFailed.at(
             "", "what is to be done is not kept any more: have it assigned anew"
         )
-    return kept
+    return payload
 
 
-def _event(session: Session, row: Any) -> rows.Located | None:
+def _find_current_event(session: Session, row: Any) -> rows.LocatedEvent | None:
     if row.event_id is None:
         return None
     with suppress(NotFound):
-        return rows.by_event_id(session, row.event_id)
+        return rows.find_event(session, row.event_id)
     return None
 
 
-def _worked_on() -> ValidationFailed:
+def _force_required_error() -> ValidationFailed:
     return ValidationFailed.at(
         "/force", "is needed: somebody works on it, and may have finished before he learns of this"
     )

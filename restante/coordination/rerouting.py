@@ -1,7 +1,7 @@
-"""What becomes of an assignment when its event ends, or nobody reads it: the next candidate, or no one.
+"""Complete, reroute or end an assignment when its event finishes or stays unread.
 
-In the transaction of that end. The next candidate's inbox row is locked late, as for all that comes
-of an end (inbox/arriving.py).
+This runs in the transaction that finishes the event. The next candidate's inbox row is locked just
+before commit, as for all follow-up events (see `append_before_commit`).
 """
 
 from __future__ import annotations
@@ -17,124 +17,142 @@ from sqlalchemy import select, update
 from sqlalchemy.orm import Session
 
 from restante.context import context
-from restante.coordination.assignments import State, ended, keep_event
+from restante.coordination.assignments import AssignmentState, build_end_values, link_event
 from restante.coordination.routing import (
     Candidate,
-    Policy,
-    choose,
+    RoutingPolicy,
+    choose_candidate,
     find_candidates,
-    keep_decision,
-    stick,
-    stuck_to,
+    get_sticky_agent,
+    record_decision,
+    set_sticky_agent,
 )
 from restante.errors import EventFinal
-from restante.inbox import cancel as events
 from restante.inbox import failures
-from restante.inbox.envelope import instant
+from restante.inbox.cancel import withdraw
+from restante.inbox.envelope import format_timestamp
 from restante.inbox.publishing.append import lock_inboxes
-from restante.inbox.publishing.publication import Arrival
-from restante.inbox.reports import arrive_later
-from restante.inbox.transitions import Ended
-from restante.lifecycle import Gate
+from restante.inbox.publishing.publication import NewEvent
+from restante.inbox.reports import append_before_commit
+from restante.inbox.transitions import FinishedEvent
+from restante.lifecycle import State
 from restante.storage.clock import database_now
 from restante.storage.ids import new_id
 from restante.storage.tables.accounts import project
 from restante.storage.tables.coordination import assignment, assignment_event
-from restante.storage.transaction import Repeat
+from restante.storage.transaction import RetryTransaction
 
-SERVER = "restante"
-UNREAD = "unread_timeout"
+SERVER_ACTOR = "restante"
+UNREAD_REASON = "unread_timeout"
 
 
-def on_end(session: Session, ends: Sequence[Ended]) -> None:
-    """Events of assignments have ended (inbox/ends.py): complete, route on, or give up."""
+def handle_finished_events(session: Session, finished_events: Sequence[FinishedEvent]) -> None:
+    """Update the assignments whose events have finished or been quarantined."""
     rows = session.connection().execute(
         select(assignment_event.c.event_id, assignment_event.c.assignment_id).where(
-            assignment_event.c.event_id.in_(sorted(end.event_id for end in ends))
+            assignment_event.c.event_id.in_(
+                sorted(finished.event_id for finished in finished_events)
+            )
         )
     )
-    of: dict[bytes, bytes] = {row.event_id: row.assignment_id for row in rows}
-    for end in sorted(ends, key=lambda end: of.get(end.event_id, b"")):
-        row = lock_assignment(session, of.get(end.event_id))
-        # an event that the assignment has left is no concern of it any more
-        if row is None or row.event_id != end.event_id:
+    assignment_ids: dict[bytes, bytes] = {row.event_id: row.assignment_id for row in rows}
+    for finished in sorted(
+        finished_events, key=lambda finished: assignment_ids.get(finished.event_id, b"")
+    ):
+        row = lock_assignment(session, assignment_ids.get(finished.event_id))
+        # Ignore an event that the assignment has moved on from.
+        if row is None or row.event_id != finished.event_id:
             continue
-        match end.state:
-            case Gate.COMPLETED if row.state in (State.ASSIGNED, State.UNROUTABLE):
-                _end(session, row, State.COMPLETED, result=end.result)
-            case Gate.QUARANTINED if row.state == State.ASSIGNED:
-                _quarantined(session, row)
-            case Gate.CANCELLED if row.state == State.ASSIGNED:
-                _end(session, row, State.CANCELLED, reason=row.reason or end.reason)
-            case Gate.EXPIRED if row.state == State.ASSIGNED:
-                _end(session, row, State.EXPIRED, reason=end.reason)
+        match finished.state:
+            case State.COMPLETED if row.state in (
+                AssignmentState.ASSIGNED,
+                AssignmentState.UNROUTABLE,
+            ):
+                _end_assignment(session, row, AssignmentState.COMPLETED, result=finished.result)
+            case State.QUARANTINED if row.state == AssignmentState.ASSIGNED:
+                _handle_quarantined(session, row)
+            case State.CANCELLED if row.state == AssignmentState.ASSIGNED:
+                _end_assignment(
+                    session, row, AssignmentState.CANCELLED, reason=row.reason or finished.reason
+                )
+            case State.EXPIRED if row.state == AssignmentState.ASSIGNED:
+                _end_assignment(session, row, AssignmentState.EXPIRED, reason=finished.reason)
 
 
 def due_assignments(session: Session, *, limit: int) -> list[bytes]:
-    """Those whose timer has gone off, the earliest first."""
-    asked = (
+    """Return the ids of assignments whose unread timeout has passed, earliest first."""
+    query = (
         select(assignment.c.assignment_id)
         .where(assignment.c.due_at <= database_now(session))
         .order_by(assignment.c.due_at)
         .limit(limit)
     )
-    return list(session.connection().execute(asked).scalars())
+    return list(session.connection().execute(query).scalars())
 
 
 def run_timer(session: Session, assignment_id: bytes) -> bool:
-    """Take the work from who has not read it in time, and route it on → whether that was due."""
-    seen = (
+    """Reroute an assignment that was not claimed in time. Return whether its timer was due."""
+    snapshot = (
         session.connection()
         .execute(select(assignment).where(assignment.c.assignment_id == assignment_id))
         .first()
     )
-    if seen is None or seen.due_at is None:
+    if snapshot is None or snapshot.due_at is None:
         return False
-    # lock order: the inbox, the event in `withdraw`, the assignment
-    lock_inboxes(session, [seen.agent_id])
-    if seen.due_at > database_now(session):
+    # Lock order: the inbox, the event (in `withdraw`), then the assignment.
+    lock_inboxes(session, [snapshot.agent_id])
+    if snapshot.due_at > database_now(session):
         return False
-    taken = None
+    withdrawn = None
     with suppress(EventFinal):
-        taken = events.withdraw(session, seen.event_id, by=SERVER, reason=UNREAD, only_unread=True)
+        withdrawn = withdraw(
+            session,
+            snapshot.event_id,
+            actor=SERVER_ACTOR,
+            reason=UNREAD_REASON,
+            only_unclaimed=True,
+        )
     row = lock_assignment(session, assignment_id)
-    if row is None or row.event_id != seen.event_id or row.due_at is None:
-        raise Repeat  # it has moved on meanwhile
-    if taken is None:
-        _set(session, row, due_at=None)  # somebody has claimed it: attempts decide from now on
+    if row is None or row.event_id != snapshot.event_id or row.due_at is None:
+        raise RetryTransaction  # The assignment changed concurrently.
+    if withdrawn is None:
+        # The event was claimed, so its attempt limit applies from now on.
+        _update_assignment(session, row, due_at=None)
     else:
-        _route_on(session, row, UNREAD)
+        _reroute(session, row, UNREAD_REASON)
     return True
 
 
-def _quarantined(session: Session, row: Any) -> None:
+def _handle_quarantined(session: Session, row: Any) -> None:
     failed = row.failed + 1
-    _set(session, row, failed=failed)
+    _update_assignment(session, row, failed=failed)
     if failed >= row.max_candidates:
         reason = f"{failed} candidate{'s' if failed != 1 else ''} failed, as many as may try"
-        keep_decision(session, row.assignment_id, (), None, reason)
-        _end(session, row, State.UNROUTABLE, reason=reason)
+        record_decision(session, row.assignment_id, (), None, reason)
+        _end_assignment(session, row, AssignmentState.UNROUTABLE, reason=reason)
         return
-    event_id = _route_on(session, row, "quarantined")
+    event_id = _reroute(session, row, "quarantined")
     if event_id is not None:
-        failures.supersede(session, row.event_id, event_id)
+        failures.mark_superseded(session, row.event_id, event_id)
 
 
-def _route_on(session: Session, row: Any, because: str) -> bytes | None:
-    """The next candidate gets an event of its own → its id; None: there is none left, or no time."""
+def _reroute(session: Session, row: Any, cause: str) -> bytes | None:
+    """Send the work to the next candidate. Return the event id, or None if the assignment ends."""
     if row.deadline_at is not None and row.deadline_at <= database_now(session):
-        _end(session, row, State.EXPIRED, reason=because)
+        _end_assignment(session, row, AssignmentState.EXPIRED, reason=cause)
         return None
-    candidates, chosen, reason = next_of(session, row)
-    keep_decision(session, row.assignment_id, candidates, chosen, f"{because}: {reason}")
+    candidates, chosen, reason = choose_next_candidate(session, row)
+    record_decision(session, row.assignment_id, candidates, chosen, f"{cause}: {reason}")
     if chosen is None:
-        _end(session, row, State.UNROUTABLE, reason=f"{because}: {reason}")
+        _end_assignment(session, row, AssignmentState.UNROUTABLE, reason=f"{cause}: {reason}")
         return None
-    return send_to(session, row, chosen, row.payload)
+    return send_to_candidate(session, row, chosen, row.payload)
 
 
-def next_of(session: Session, row: Any) -> tuple[list[Candidate], Candidate | None, str]:
-    """Whom its policy chooses of those that have not had it → (candidates, the chosen one, why)."""
+def choose_next_candidate(
+    session: Session, row: Any
+) -> tuple[list[Candidate], Candidate | None, str]:
+    """Choose among the agents not yet tried. Return the candidates, the choice and the reason."""
     tried = (
         session.connection()
         .execute(
@@ -147,7 +165,7 @@ def next_of(session: Session, row: Any) -> tuple[list[Candidate], Candidate | No
     candidates = find_candidates(
         session,
         row.tenant_id,
-        slug_of(session, row.project_id),
+        get_project_slug(session, row.project_id),
         capability=row.capability,
         named=None
         if row.candidates is None
@@ -155,28 +173,32 @@ def next_of(session: Session, row: Any) -> tuple[list[Candidate], Candidate | No
         tried=set(tried),
     )
     sticky = row.sticky_hash
-    before = None if sticky is None else stuck_to(session, row.project_id, sticky)
-    chosen, reason = choose(Policy(row.policy), candidates, before=before)
+    previous_agent = None if sticky is None else get_sticky_agent(session, row.project_id, sticky)
+    chosen, reason = choose_candidate(
+        RoutingPolicy(row.policy), candidates, previous_agent=previous_agent
+    )
     return candidates, chosen, reason
 
 
-def slug_of(session: Session, project_id: bytes) -> str:
-    """What its project is called."""
-    asked = select(project.c.slug).where(project.c.project_id == project_id)
-    slug: str = session.connection().execute(asked).scalar_one()
+def get_project_slug(session: Session, project_id: bytes) -> str:
+    """Return a project's slug."""
+    query = select(project.c.slug).where(project.c.project_id == project_id)
+    slug: str = session.connection().execute(query).scalar_one()
     return slug
 
 
-def send_to(session: Session, row: Any, chosen: Candidate, content: bytes, **values: Any) -> bytes:
-    """The work as an event of this candidate's own → its id. `values`: what else is kept with that.
+def send_to_candidate(
+    session: Session, row: Any, chosen: Candidate, content: bytes, **values: Any
+) -> bytes:
+    """Publish the work to a candidate as a new event, and return the event's id.
 
-    The assignment's row is locked.
+    The caller must hold the lock of the assignment row. `values` are further columns to update.
     """
     event_id, now = new_id(), database_now(session)
-    envelope = orjson.loads(row.envelope) | {"created_at": instant(now)}
-    arrive_later(
+    envelope = orjson.loads(row.envelope) | {"created_at": format_timestamp(now)}
+    append_before_commit(
         session,
-        Arrival(
+        NewEvent(
             event_id=event_id,
             recipient_id=chosen.agent_id,
             project_id=row.project_id,
@@ -191,16 +213,18 @@ def send_to(session: Session, row: Any, chosen: Candidate, content: bytes, **val
             claim_only=True,
         ),
     )
-    keep_event(session, row.assignment_id, event_id, chosen.agent_id)
+    link_event(session, row.assignment_id, event_id, chosen.agent_id)
     if row.sticky_hash is not None:
-        stick(session, row.project_id, row.sticky_hash, chosen.agent_id)
+        set_sticky_agent(session, row.project_id, row.sticky_hash, chosen.agent_id)
     unread_at = None if row.unread_ms is None else now + timedelta(milliseconds=row.unread_ms)
-    _set(session, row, agent_id=chosen.agent_id, event_id=event_id, due_at=unread_at, **values)
+    _update_assignment(
+        session, row, agent_id=chosen.agent_id, event_id=event_id, due_at=unread_at, **values
+    )
     return event_id
 
 
 def lock_assignment(session: Session, assignment_id: bytes | None) -> Any:
-    """The row, locked; None: there is none."""
+    """Lock and return the assignment row, or None if it does not exist."""
     if assignment_id is None:
         return None
     return (
@@ -212,11 +236,11 @@ def lock_assignment(session: Session, assignment_id: bytes | None) -> Any:
     )
 
 
-def _end(session: Session, row: Any, state: State, **values: Any) -> None:
-    _set(session, row, **ended(session, state), **values)
+def _end_assignment(session: Session, row: Any, state: AssignmentState, **values: Any) -> None:
+    _update_assignment(session, row, **build_end_values(session, state), **values)
 
 
-def _set(session: Session, row: Any, **values: Any) -> None:
+def _update_assignment(session: Session, row: Any, **values: Any) -> None:
     session.connection().execute(
         update(assignment).where(assignment.c.assignment_id == row.assignment_id).values(values)
     )

@@ -1,6 +1,7 @@
-"""Rooms: made in a project, seen by their members and by services that see all of the tenant.
+"""Create rooms and manage their members.
 
-Whoever is neither is answered as if there were no such room.
+A room belongs to a project. It is visible to its members and to services with a tenant-wide scope.
+All other callers get NotFound.
 """
 
 from __future__ import annotations
@@ -16,17 +17,17 @@ from sqlalchemy.orm import Session
 
 from restante.errors import NotFound, ValidationFailed
 from restante.inbox.publishing.publication import Publication
-from restante.inbox.publishing.recipients import check_recipients, project_of
+from restante.inbox.publishing.recipients import authorize_project, check_recipients
 from restante.permissions.principal import Principal, PrincipalKind, Project
-from restante.permissions.scopes import TenantScope, Verb
+from restante.permissions.scopes import ScopeAction, TenantScope
 from restante.storage import pagination
 from restante.storage.clock import database_now
 from restante.storage.ids import new_id
-from restante.storage.mysql.statements import Statement
+from restante.storage.mysql.statements import CompiledStatement
 from restante.storage.tables.coordination import room, room_member
-from restante.storage.transaction import Repeat
+from restante.storage.transaction import RetryTransaction
 
-MOST_MEMBERS = 1_000
+MAX_MEMBERS = 1_000
 
 
 class RoomMemberRow(NamedTuple):
@@ -36,8 +37,8 @@ class RoomMemberRow(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True)
-class Member:
-    """An agent of a room. `read_number`: the post after which it last asked for more; 0: none."""
+class RoomMember:
+    """A room member. `read_number` is the last post that it has read, or 0."""
 
     agent_id: bytes
     joined_at: datetime
@@ -46,7 +47,7 @@ class Member:
 
 @dataclass(frozen=True, slots=True)
 class Room:
-    """A room. `last_number`: of its latest post; 0: none yet. `created_by`: a public id."""
+    """A room. `last_number` is its latest post's number, or 0. `created_by` is a public id."""
 
     id: bytes
     project: Project
@@ -59,11 +60,14 @@ class Room:
 def create_room(
     session: Session, creator: Principal, *, project: str, name: str, members: Sequence[bytes]
 ) -> bytes:
-    """A room with these agents, and with its creator where that is one → its id.
+    """Create a room and return its id. A creator that is an agent also becomes a member.
 
-    Raises InsufficientScope or ValidationFailed for the project, RecipientRefused for members.
+    Raises:
+        InsufficientScope: The creator may not publish in the project.
+        ValidationFailed: The project is invalid, or there are too many members.
+        RecipientRefused: A member cannot receive events in the project.
     """
-    within = project_of(creator, _message(project, ()), "")
+    room_project = authorize_project(creator, _empty_publication(project, ()), "")
     agents = list(dict.fromkeys(members))
     if creator.kind is PrincipalKind.AGENT and creator.id not in agents:
         agents.append(creator.id)
@@ -74,7 +78,7 @@ def create_room(
         {
             "room_id": room_id,
             "tenant_id": creator.tenant_id,
-            "project_id": within.id,
+            "project_id": room_project.id,
             "name": name,
             "created_by": creator.public_id,
             "created_at": now,
@@ -86,34 +90,44 @@ def create_room(
     return room_id
 
 
-def find_room(session: Session, who: Principal, room_id: bytes | None, verb: Verb) -> Room:
-    """The room, for one who may read in it or (verb publish) write. Raises NotFound."""
+def find_room(
+    session: Session, caller: Principal, room_id: bytes | None, verb: ScopeAction
+) -> Room:
+    """Return the room if the caller may read or publish in it, as given. Raise NotFound if not."""
     row = (
         session.connection()
-        .execute(select(room).where(room.c.tenant_id == who.tenant_id, room.c.room_id == room_id))
+        .execute(
+            select(room).where(room.c.tenant_id == caller.tenant_id, room.c.room_id == room_id)
+        )
         .first()
     )
     if row is None:
         raise NotFound
-    within = {project.id: project for project in _covered(who, verb)}.get(row.project_id)
-    if within is None or not (_sees_all(who, verb) or is_member(session, row.room_id, who.id)):
+    room_project = {project.id: project for project in _accessible_projects(caller, verb)}.get(
+        row.project_id
+    )
+    if room_project is None or not (
+        _has_tenant_scope(caller, verb) or is_member(session, row.room_id, caller.id)
+    ):
         raise NotFound
-    return Room(row.room_id, within, row.name, row.created_by, row.created_at, row.last_number)
+    return Room(
+        row.room_id, room_project, row.name, row.created_by, row.created_at, row.last_number
+    )
 
 
 def list_rooms(
-    session: Session, who: Principal, *, limit: int, token: str | None = None
+    session: Session, caller: Principal, *, limit: int, token: str | None = None
 ) -> tuple[list[Room], str | None]:
-    """The rooms one may read in, the oldest first → (rooms, next page token). PageTokenInvalid."""
-    of = ("rooms", who.public_id)
-    after = pagination.take(session, of, token)
-    projects = {project.id: project for project in _covered(who, Verb.READ)}
+    """Return a page of the rooms that the caller may read, oldest first, and the next token."""
+    token_scope = ("rooms", caller.public_id)
+    after = pagination.decode(session, token_scope, token)
+    projects = {project.id: project for project in _accessible_projects(caller, ScopeAction.READ)}
     query = select(room).where(
-        room.c.tenant_id == who.tenant_id, room.c.project_id.in_(sorted(projects))
+        room.c.tenant_id == caller.tenant_id, room.c.project_id.in_(sorted(projects))
     )
-    if not _sees_all(who, Verb.READ):
+    if not _has_tenant_scope(caller, ScopeAction.READ):
         query = query.join(room_member, room_member.c.room_id == room.c.room_id).where(
-            room_member.c.agent_id == who.id
+            room_member.c.agent_id == caller.id
         )
     if after is not None:
         query = query.where(room.c.room_id > bytes.fromhex(after))
@@ -123,50 +137,55 @@ def list_rooms(
         for r in rows[:limit]
     ]
     more = len(rows) > limit
-    return found, pagination.give(session, of, found[-1].id.hex()) if more else None
+    return found, pagination.encode(session, token_scope, found[-1].id.hex()) if more else None
 
 
-def members_of(session: Session, room_id: bytes) -> list[Member]:
-    """Its members, in the order in which they joined."""
+def list_room_members(session: Session, room_id: bytes) -> list[RoomMember]:
+    """Return the room's members in the order in which they joined."""
     rows = session.connection().execute(
         select(room_member)
         .where(room_member.c.room_id == room_id)
         .order_by(room_member.c.joined_at, room_member.c.agent_id)
     )
-    return [Member(row.agent_id, row.joined_at, row.read_number) for row in rows]
+    return [RoomMember(row.agent_id, row.joined_at, row.read_number) for row in rows]
 
 
 def member_ids(session: Session, room_id: bytes) -> list[bytes]:
-    """Its members, by id."""
+    """Return the ids of the room's members, sorted."""
     return [row.agent_id for row in _MEMBER_IDS.rows(session, {"room": room_id})]
 
 
-def add_member(session: Session, who: Principal, room_id: bytes | None, agent_id: bytes) -> Room:
-    """Let an agent in; one that is in stays as it is. Raises NotFound, RecipientRefused.
+def add_member(session: Session, caller: Principal, room_id: bytes | None, agent_id: bytes) -> Room:
+    """Add an agent to a room, unless it is already a member.
 
-    ValidationFailed beyond 1,000 members.
+    Raises:
+        NotFound: The room does not exist, or the caller may not publish in it.
+        RecipientRefused: The agent cannot receive events in the project.
+        ValidationFailed: The room already has MAX_MEMBERS members.
     """
-    found = find_room(session, who, room_id, Verb.PUBLISH)
-    _check_members(session, who, found.project.slug, [agent_id])
+    found = find_room(session, caller, room_id, ScopeAction.PUBLISH)
+    _check_members(session, caller, found.project.slug, [agent_id])
     connection = session.connection()
-    # the room's row is the lock under which members are counted
+    # Lock the room row, so that concurrent requests cannot exceed the member limit.
     connection.execute(select(room.c.room_id).where(room.c.room_id == found.id).with_for_update())
     if is_member(session, found.id, agent_id):
         return found
-    counted = select(func.count()).where(room_member.c.room_id == found.id)
-    if connection.execute(counted).scalar_one() >= MOST_MEMBERS:
-        raise ValidationFailed.at("", f"a room has at most {MOST_MEMBERS} members")
+    count_query = select(func.count()).where(room_member.c.room_id == found.id)
+    if connection.execute(count_query).scalar_one() >= MAX_MEMBERS:
+        raise ValidationFailed.at("", f"a room has at most {MAX_MEMBERS} members")
     joined = {"room_id": found.id, "agent_id": agent_id, "joined_at": database_now(session)}
     try:
         connection.execute(insert(room_member), joined)
     except IntegrityError as error:
-        raise Repeat from error
+        raise RetryTransaction from error
     return found
 
 
-def remove_member(session: Session, who: Principal, room_id: bytes | None, agent_id: bytes) -> Room:
-    """Let an agent out; one that is not in stays out. Posts from now on do not reach it."""
-    found = find_room(session, who, room_id, Verb.PUBLISH)
+def remove_member(
+    session: Session, caller: Principal, room_id: bytes | None, agent_id: bytes
+) -> Room:
+    """Remove an agent from a room, if it is a member. It receives no further posts."""
+    found = find_room(session, caller, room_id, ScopeAction.PUBLISH)
     session.connection().execute(
         delete(room_member).where(
             room_member.c.room_id == found.id, room_member.c.agent_id == agent_id
@@ -176,38 +195,45 @@ def remove_member(session: Session, who: Principal, room_id: bytes | None, agent
 
 
 def is_member(session: Session, room_id: bytes, agent_id: bytes) -> bool:
-    """Whether the agent is in the room."""
-    asked = select(room_member.c.agent_id).where(
+    """Return whether the agent is a member of the room."""
+    query = select(room_member.c.agent_id).where(
         room_member.c.room_id == room_id, room_member.c.agent_id == agent_id
     )
-    return session.connection().execute(asked).first() is not None
+    return session.connection().execute(query).first() is not None
 
 
 def _check_members(
-    session: Session, who: Principal, project: str, members: Sequence[bytes]
+    session: Session, caller: Principal, project: str, members: Sequence[bytes]
 ) -> None:
-    if len(members) > MOST_MEMBERS:
-        raise ValidationFailed.at("/members", f"a room has at most {MOST_MEMBERS} members")
+    if len(members) > MAX_MEMBERS:
+        raise ValidationFailed.at("/members", f"a room has at most {MAX_MEMBERS} members")
     if members:
-        check_recipients(session, who, [_message(project, members)])
+        check_recipients(session, caller, [_empty_publication(project, members)])
 
 
-def _message(project: str, recipients: Sequence[bytes]) -> Publication:
+def _empty_publication(project: str, recipients: Sequence[bytes]) -> Publication:
     return Publication(recipients=tuple(recipients), project=project, type="", payload=b"")
 
 
-_MEMBER_IDS = Statement(
+_MEMBER_IDS = CompiledStatement(
     select(room_member.c.agent_id)
     .where(room_member.c.room_id == bindparam("room"))
     .order_by(room_member.c.agent_id),
     RoomMemberRow,
 )
-_OF_ALL = {Verb.READ: TenantScope.EVENTS_READ, Verb.PUBLISH: TenantScope.EVENTS_PUBLISH}
+_TENANT_SCOPES = {
+    ScopeAction.READ: TenantScope.EVENTS_READ,
+    ScopeAction.PUBLISH: TenantScope.EVENTS_PUBLISH,
+}
 
 
-def _sees_all(who: Principal, verb: Verb) -> bool:
-    return who.has(_OF_ALL[verb])
+def _has_tenant_scope(caller: Principal, verb: ScopeAction) -> bool:
+    return caller.has(_TENANT_SCOPES[verb])
 
 
-def _covered(who: Principal, verb: Verb) -> Sequence[Any]:
-    return tuple(who.projects.values()) if _sees_all(who, verb) else who.covered(verb)
+def _accessible_projects(caller: Principal, verb: ScopeAction) -> Sequence[Any]:
+    return (
+        tuple(caller.projects.values())
+        if _has_tenant_scope(caller, verb)
+        else caller.allowed_projects(verb)
+    )

@@ -1,4 +1,9 @@
-"""Routing: whom a policy chooses of the candidates, and every decision kept with its reasons."""
+"""Find the candidates for an assignment, choose one by policy, and record the decision.
+
+A candidate is an agent that may claim in the project and has the capability. Its presence is based
+on recent streams, polls and claims. An agent that is away is still a candidate, because its inbox
+stores the work, but it ranks after the agents that are present.
+"""
 
 from __future__ import annotations
 
@@ -12,33 +17,29 @@ from sqlalchemy import delete, func, insert, select
 from sqlalchemy.exc import IntegrityError
 from sqlalchemy.orm import Session
 
-from restante.inbox.envelope import instant
+from restante.inbox.envelope import format_timestamp
 from restante.inbox.publishing.append import lock_inboxes
-from restante.inbox.publishing.reachability import reach_many
-from restante.inbox.reports import arriving
-from restante.permissions.scopes import Verb
+from restante.inbox.publishing.reachability import get_reachabilities
+from restante.inbox.reports import count_follow_ups
+from restante.permissions.scopes import ScopeAction
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.tables.accounts import granted_scope, principal
 from restante.storage.tables.coordination import assignment_routing, assignment_sticky
 from restante.storage.tables.inbox import presence
-from restante.storage.transaction import Repeat
+from restante.storage.transaction import RetryTransaction
 
-# MERGED restante/coordination/candidates
-# Who could do a piece of work: agents that have the project and the capability, and how they are.
-#
-# An agent is judged by what it did (a stream, a poll, a claim), not by a socket. One that is away is a
-# candidate like any other, after those that are there: its mail is kept.
-
-CONSIDERED = 50
-"""Candidates of one decision: those seen last, where there are more."""
+MAX_CANDIDATES = 50
+"""The maximum number of candidates in a decision. Recently seen agents are preferred."""
 
 
 @dataclass(frozen=True, slots=True)
 class Candidate:
-    """An agent as one decision saw it. `why`: what speaks against it; None: nothing.
+    """An agent at the time of a routing decision.
 
-    `able`: it could be given the work all the same, by one who decides so.
+    Attributes:
+        why: The reason why the agent is not eligible, or None.
+        able: An administrator can assign the work to this agent, even if it is not eligible.
     """
 
     agent_id: bytes
@@ -49,16 +50,16 @@ class Candidate:
 
     @property
     def eligible(self) -> bool:
-        """Whether it may be chosen."""
+        """Whether a policy may choose this agent."""
         return self.why is None
 
     @property
     def load(self) -> tuple[bool, int]:
-        """Who is there comes before who is away, and who has little before who has much."""
+        """A sort key that puts present agents first, then those with fewer pending events."""
         return self.presence == "away", self.pending
 
-    def told(self) -> dict[str, Any]:
-        """As JSON has it."""
+    def to_dict(self) -> dict[str, Any]:
+        """Return the candidate as the API represents it."""
         return {
             "agent_id": encode_id(Prefix.AGENT, self.agent_id),
             "presence": self.presence,
@@ -78,41 +79,44 @@ def find_candidates(
     tried: Collection[bytes],
     locking: bool = False,
 ) -> list[Candidate]:
-    """Agents that could do it, in the order named, or those seen last first.
+    """Return the candidates in the order named, or most recently seen first.
 
-    Named ones that could not are told with why. An agent that is not named, and does not fit, is none.
-    `locking`: hold their inbox rows, so that whoever chooses among them at once sees what comes of
-    this; before any lock that comes after those of inboxes.
+    An unsuitable agent that was named is returned with the reason. Agents that were not named are
+    omitted if they are disabled or lack the capability.
+
+    `tried` lists agents that have already had this assignment. Pass `locking` to lock the
+    candidates' inbox rows, so that concurrent decisions see the result of this one. The caller must
+    not yet hold a lock that comes later in the lock order.
     """
-    rows = _rows(session, tenant_id, slug, named)
-    wanted = named if named is not None else _seen_last_first(rows, capability, tried)
-    wanted = wanted[:CONSIDERED]
-    there = [agent_id for agent_id in wanted if agent_id in rows]
-    if locking and there:
-        lock_inboxes(session, there)
-    reached, coming = reach_many(session, there), arriving(session)
-    found = []
-    for agent_id in wanted:
+    rows = _load_agents(session, tenant_id, slug, named)
+    agent_ids = named if named is not None else _rank_by_last_seen(rows, capability, tried)
+    agent_ids = agent_ids[:MAX_CANDIDATES]
+    known_ids = [agent_id for agent_id in agent_ids if agent_id in rows]
+    if locking and known_ids:
+        lock_inboxes(session, known_ids)
+    reachability, unwritten = get_reachabilities(session, known_ids), count_follow_ups(session)
+    candidates = []
+    for agent_id in agent_ids:
         row = rows.get(agent_id)
         if row is None:
-            found.append(Candidate(agent_id, "away", 0, "has no such project", able=False))
+            candidates.append(Candidate(agent_id, "away", 0, "has no such project", able=False))
             continue
-        # what comes of other ends of this transaction is not written yet
-        pending = reached[agent_id]["pending"] + coming[agent_id]
+        # Include the follow-up events that this transaction has not written yet.
+        pending = reachability[agent_id]["pending"] + unwritten[agent_id]
         full = row.max_pending is not None and pending >= row.max_pending
-        why = _against(row, capability, full=full)
+        why = _ineligibility_reason(row, capability, full=full)
         if agent_id in tried:
             why = "had it before"
         able = row.status == "active" and not full
-        found.append(Candidate(agent_id, reached[agent_id]["mode"], pending, why, able))
-    return found
+        candidates.append(Candidate(agent_id, reachability[agent_id]["mode"], pending, why, able))
+    return candidates
 
 
-def _rows(
+def _load_agents(
     session: Session, tenant_id: bytes, slug: str, named: Sequence[bytes] | None
 ) -> dict[bytes, Any]:
-    """Agents of the tenant that may claim in the project, by id."""
-    enough = [f"agent:{s}:{Verb.CLAIM}" for s in (slug, "*")]
+    """Return the tenant's agents that may claim in the project, by id."""
+    claim_scopes = [f"agent:{s}:{ScopeAction.CLAIM}" for s in (slug, "*")]
     query = (
         select(
             principal.c.principal_id,
@@ -128,7 +132,7 @@ def _rows(
             principal.c.tenant_id == tenant_id,
             principal.c.kind == "agent",
             principal.c.status != "removed",
-            granted_scope.c.scope.in_(enough),
+            granted_scope.c.scope.in_(claim_scopes),
         )
     )
     if named is not None:
@@ -136,7 +140,7 @@ def _rows(
     return {row.principal_id: row for row in session.connection().execute(query)}
 
 
-def _seen_last_first(
+def _rank_by_last_seen(
     rows: dict[bytes, Any], capability: str | None, tried: Collection[bytes]
 ) -> list[bytes]:
     fits = [r for r in rows.values() if _capable(r, capability) and r.status == "active"]
@@ -146,7 +150,7 @@ def _seen_last_first(
     return [row.principal_id for row in fits]
 
 
-def _against(row: Any, capability: str | None, *, full: bool) -> str | None:
+def _ineligibility_reason(row: Any, capability: str | None, *, full: bool) -> str | None:
     if row.status != "active":
         return "is disabled"
     if not _capable(row, capability):
@@ -162,52 +166,53 @@ def _capable(row: Any, capability: str | None) -> bool:
     return capability is None or capability in json.loads(row.capabilities or "[]")
 
 
-# MERGED restante/coordination/routing
-
-
-class Policy(StrEnum):
-    """How one of several candidates is chosen."""
+class RoutingPolicy(StrEnum):
+    """The rule for choosing among several candidates."""
 
     LEAST_LOADED = "least_loaded"
     STICKY = "sticky"
     IN_ORDER = "in_order"
 
 
-def choose(
-    policy: Policy, candidates: Sequence[Candidate], *, before: bytes | None = None
+def choose_candidate(
+    policy: RoutingPolicy, candidates: Sequence[Candidate], *, previous_agent: bytes | None = None
 ) -> tuple[Candidate | None, str]:
-    """One of the eligible candidates, or None → (candidate, why). `before`: who had the key last.
+    """Return the chosen candidate, or None, and the reason.
 
-    Pure. Ties go to the lower id, so that a decision can be understood later.
+    Ties go to the lower id, so that decisions are reproducible.
+
+    `previous_agent` is the agent that last had work with the same sticky key.
     """
     eligible = [candidate for candidate in candidates if candidate.eligible]
     if not eligible:
         return None, "no candidate" if not candidates else "no candidate is eligible"
-    least = min(eligible, key=lambda candidate: (candidate.load, candidate.agent_id))
+    least_loaded = min(eligible, key=lambda candidate: (candidate.load, candidate.agent_id))
     match policy:
-        case Policy.IN_ORDER:
+        case RoutingPolicy.IN_ORDER:
             return eligible[0], "first in order that is eligible"
-        case Policy.STICKY:
-            stuck = [candidate for candidate in eligible if candidate.agent_id == before]
+        case RoutingPolicy.STICKY:
+            stuck = [candidate for candidate in eligible if candidate.agent_id == previous_agent]
             if stuck:
                 return stuck[0], "has the work of this key"
-            return least, "least loaded; nobody eligible has the work of this key"
-        case Policy.LEAST_LOADED:
-            return least, "least loaded"
+            return least_loaded, "least loaded; nobody eligible has the work of this key"
+        case RoutingPolicy.LEAST_LOADED:
+            return least_loaded, "least loaded"
     assert_never(policy)
 
 
-def keep_decision(
+def record_decision(
     session: Session,
     assignment_id: bytes,
     candidates: Sequence[Candidate],
     chosen: Candidate | None,
     reason: str,
 ) -> None:
-    """Keep a decision, after those before it. The assignment's row is locked, or new."""
+    """Append a routing decision. The assignment row must be locked or new."""
     connection = session.connection()
-    of = assignment_routing.c.assignment_id == assignment_id
-    last = connection.execute(select(func.max(assignment_routing.c.number)).where(of)).scalar()
+    for_assignment = assignment_routing.c.assignment_id == assignment_id
+    last = connection.execute(
+        select(func.max(assignment_routing.c.number)).where(for_assignment)
+    ).scalar()
     connection.execute(
         insert(assignment_routing),
         {
@@ -216,13 +221,13 @@ def keep_decision(
             "at": database_now(session),
             "chosen": None if chosen is None else chosen.agent_id,
             "reason": reason,
-            "candidates": json.dumps([candidate.told() for candidate in candidates]),
+            "candidates": json.dumps([candidate.to_dict() for candidate in candidates]),
         },
     )
 
 
-def decisions(session: Session, assignment_id: bytes) -> list[dict[str, Any]]:
-    """All decisions, the first one first, as JSON has them."""
+def list_decisions(session: Session, assignment_id: bytes) -> list[dict[str, Any]]:
+    """Return an assignment's routing decisions as the API represents them, oldest first."""
     rows = session.connection().execute(
         select(assignment_routing)
         .where(assignment_routing.c.assignment_id == assignment_id)
@@ -230,7 +235,7 @@ def decisions(session: Session, assignment_id: bytes) -> list[dict[str, Any]]:
     )
     return [
         {
-            "at": instant(row.at),
+            "at": format_timestamp(row.at),
             "chosen": None if row.chosen is None else encode_id(Prefix.AGENT, row.chosen),
             "reason": row.reason,
             "candidates": json.loads(row.candidates),
@@ -239,18 +244,20 @@ def decisions(session: Session, assignment_id: bytes) -> list[dict[str, Any]]:
     ]
 
 
-def stuck_to(session: Session, project_id: bytes, sticky_hash: bytes) -> bytes | None:
-    """Who had the work of a key last."""
-    asked = select(assignment_sticky.c.agent_id).where(
+def get_sticky_agent(session: Session, project_id: bytes, sticky_hash: bytes) -> bytes | None:
+    """Return the agent that last had work with this sticky key, if any."""
+    query = select(assignment_sticky.c.agent_id).where(
         assignment_sticky.c.project_id == project_id,
         assignment_sticky.c.sticky_hash == sticky_hash,
     )
-    found: bytes | None = session.connection().execute(asked).scalar()
+    found: bytes | None = session.connection().execute(query).scalar()
     return found
 
 
-def stick(session: Session, project_id: bytes, sticky_hash: bytes, agent_id: bytes) -> None:
-    """The work of a key is this agent's from now on."""
+def set_sticky_agent(
+    session: Session, project_id: bytes, sticky_hash: bytes, agent_id: bytes
+) -> None:
+    """Record the agent that now has the work with this sticky key."""
     connection = session.connection()
     connection.execute(
         delete(assignment_sticky).where(
@@ -267,4 +274,4 @@ def stick(session: Session, project_id: bytes, sticky_hash: bytes, agent_id: byt
     try:
         connection.execute(insert(assignment_sticky), row)
     except IntegrityError as error:
-        raise Repeat from error  # another one of this key, a moment ago: look again
+        raise RetryTransaction from error  # A concurrent assignment used the same key.

@@ -1,8 +1,8 @@
-"""State: what an agent begins with, or goes on from after a 410 (contract 5.9). Changes no event.
+"""Read the snapshot that an agent starts from, or resumes from after a 410 response.
 
-Page 1 fixes where the agent stands; its memory follows page by page, each a transaction of its own.
-Nothing is stored between them: a later page may be newer, and the agent keeps the higher version of
-a key. What was written or deleted since page 1 it reads after page 1's revision.
+The first page fixes the cursor and the memory revision. Each page is a separate transaction and the
+server stores nothing between them, so a later page may be newer. The agent keeps the higher version
+of each key, and then reads the changes after the first page's revision.
 """
 
 from __future__ import annotations
@@ -12,75 +12,79 @@ from typing import Any
 
 from sqlalchemy.orm import Session
 
-from restante.coordination.assignments import open_assignments
-from restante.coordination.memory import Entry
-from restante.coordination.memory_changes import memory_at, page
-from restante.inbox.envelope import instant
-from restante.inbox.read import seen
+from restante.coordination.assignments import list_open_assignments
+from restante.coordination.memory import StoredEntry
+from restante.coordination.memory_changes import get_revision_range, read_memory_page
+from restante.inbox.envelope import format_timestamp
+from restante.inbox.read import refresh_summary
 from restante.permissions.principal import Principal
-from restante.permissions.scopes import Verb
+from restante.permissions.scopes import ScopeAction
 from restante.storage import pagination
 from restante.storage.ids import Prefix, encode_id
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class State:
-    """A page of it. `assignments`: the open ones, on page 1; later None."""
+class AgentStatePage:
+    """One page of an agent's state. `assignments` lists the open ones on the first page only."""
 
     cursor: int
     epoch: str
     memory_revision: int
     claimable: int
     assignments: list[dict[str, Any]] | None
-    memory: list[Entry]
+    memory: list[StoredEntry]
     next_page_token: str | None
 
 
-def read_state(session: Session, agent: Principal, *, limit: int, token: str | None) -> State:
-    """A page of the agent's state, over the projects covered for read. Raises PageTokenInvalid."""
-    projects = agent.require_any(Verb.READ)
-    of = ("state", agent.public_id)
-    place = pagination.take(session, of, token)
+def read_state(
+    session: Session, agent: Principal, *, limit: int, token: str | None
+) -> AgentStatePage:
+    """Return a page of state for the projects that the agent can read. Raise PageTokenInvalid."""
+    projects = agent.require_any(ScopeAction.READ)
+    token_scope = ("state", agent.public_id)
+    position = pagination.decode(session, token_scope, token)
     assignments = None
-    if place is None:
-        # the cursor before the memory: what events up to it tell of is in the memory that follows
-        first = seen(session, agent, projects)
-        claimable = 0 if first.paused else first.claimable()
-        revision = memory_at(session, agent.id).revision
-        place = [first.head, first.epoch.hex(), revision, claimable, 0]
-        assignments = _open(session, agent)
-    cursor, epoch, revision, claimable, after = place
-    found = page(
+    if position is None:
+        # Read the cursor first, so that the memory includes every write announced up to that
+        # cursor.
+        summary = refresh_summary(session, agent, projects)
+        claimable = 0 if summary.paused else summary.claimable()
+        revision = get_revision_range(session, agent.id).revision
+        position = [summary.head, summary.epoch.hex(), revision, claimable, 0]
+        assignments = _serialize_open_assignments(session, agent)
+    cursor, epoch, revision, claimable, after = position
+    changes = read_memory_page(
         session,
         agent.id,
         projects,
-        memory_at(session, agent.id),
+        get_revision_range(session, agent.id),
         after=after,
         limit=limit,
         live=True,
     )
-    next_place = [cursor, epoch, revision, claimable, found.revision]
-    return State(
+    next_position = [cursor, epoch, revision, claimable, changes.revision]
+    return AgentStatePage(
         cursor=cursor,
         epoch=epoch,
         memory_revision=revision,
         claimable=claimable,
         assignments=assignments,
-        memory=found.entries,
-        next_page_token=pagination.give(session, of, next_place) if found.has_more else None,
+        memory=changes.entries,
+        next_page_token=pagination.encode(session, token_scope, next_position)
+        if changes.has_more
+        else None,
     )
 
 
-def _open(session: Session, agent: Principal) -> list[dict[str, Any]]:
-    """The assignments it has and has not completed."""
-    slugs = {project.id: project.slug for project in agent.covered(Verb.READ)}
+def _serialize_open_assignments(session: Session, agent: Principal) -> list[dict[str, Any]]:
+    slugs = {project.id: project.slug for project in agent.allowed_projects(ScopeAction.READ)}
     return [
         {
             "assignment_id": encode_id(Prefix.ASSIGNMENT, row.assignment_id),
             "project": slugs[row.project_id],
             "event_id": encode_id(Prefix.EVENT, row.event_id),
-            "created_at": instant(row.created_at),
-            "deadline_at": instant(row.deadline_at),
+            "created_at": format_timestamp(row.created_at),
+            "deadline_at": format_timestamp(row.deadline_at),
         }
-        for row in open_assignments(session, agent)
+        for row in list_open_assignments(session, agent)
     ]

@@ -1,8 +1,10 @@
-"""A turn: settle, write memory and publish in one transaction, all of it or nothing (contract 5.7).
+"""Run a turn: settle events, write memory and publish in one atomic transaction.
 
-What is refused is told part by part; the caller rolls back. Lock order: the inbox rows of all
-recipients, then what settle locks, then what publish writes, memory last. That publish comes before
-memory here, and not after it as a turn says it, nobody can see: they are there together.
+Errors are reported for each part, and the caller then rolls back.
+
+Lock order: the inbox rows of all recipients, the rows that settling locks, the rows that publishing
+writes, then memory. The API lists memory before publish, but clients cannot observe the difference
+because both commit together.
 """
 
 from __future__ import annotations
@@ -14,7 +16,7 @@ from typing import TypeVar
 
 from sqlalchemy.orm import Session
 
-from restante.coordination.memory import Entry, Write, write_many
+from restante.coordination.memory import KeyWrite, StoredEntry, write_many
 from restante.errors import (
     InsufficientScope,
     PayloadTooLarge,
@@ -25,60 +27,57 @@ from restante.errors import (
 from restante.inbox.delays import delay_error
 from restante.inbox.leasing.settle import (
     Ack,
-    Answer,
-    Order,
     Reject,
     Release,
-    oversized,
+    Settlement,
+    SettleResult,
+    result_size_error,
     settle_many,
 )
 from restante.inbox.publishing.append import lock_inboxes
-from restante.inbox.publishing.publication import Publication, Published, numbered
-from restante.inbox.publishing.publish import publish, write
+from restante.inbox.publishing.publication import Publication, Published, enumerate_publications
+from restante.inbox.publishing.publish import publish, write_events
 from restante.inbox.publishing.recipients import check_recipients
 from restante.permissions.principal import Principal
-from restante.permissions.scopes import Verb
+from restante.permissions.scopes import ScopeAction
 from restante.storage.ids import Prefix, encode_id
 
 T = TypeVar("T")
-Refused = list[tuple[str, int, RestanteError]]
-"""(part, place in its list, why)"""
+TurnErrors = list[tuple[str, int, RestanteError]]
+"""The failed items of a turn, as (part name, index in that part, error)."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Turn:
-    """Its parts. No event and no key is named twice."""
+    """The parts of a turn. No event or memory key may appear twice."""
 
     ack: Sequence[Ack] = ()
     release: Sequence[Release] = ()
     reject: Sequence[Reject] = ()
-    memory: Sequence[Write] = ()
+    memory: Sequence[KeyWrite] = ()
     publish: Sequence[Publication] = ()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Turned:
-    """What came of each part, in the order of its list."""
+class TurnResult:
+    """The results of each part of a turn, in request order."""
 
-    ack: list[Answer]
-    release: list[Answer]
-    reject: list[Answer]
-    memory: list[Entry]
+    ack: list[SettleResult]
+    release: list[SettleResult]
+    reject: list[SettleResult]
+    memory: list[StoredEntry]
     publish: list[Published]
 
 
 def require_scopes(
     agent: Principal, *, settles: bool, memory: Collection[str], publish: Collection[str]
 ) -> None:
-    """InsufficientScope, naming all that are wanting, unless the agent has those of all parts.
-
-    Projects by slug.
-    """
+    """Raise InsufficientScope with every scope that the turn lacks. Projects are slugs."""
     missing: dict[str, None] = {}
-    if settles and not agent.covered(Verb.CLAIM):
-        missing[f"agent:<project>:{Verb.CLAIM}"] = None
-    for verb, slugs in ((Verb.MEMORY, memory), (Verb.PUBLISH, publish)):
-        covered = {project.slug for project in agent.covered(verb)}
+    if settles and not agent.allowed_projects(ScopeAction.CLAIM):
+        missing[f"agent:<project>:{ScopeAction.CLAIM}"] = None
+    for verb, slugs in ((ScopeAction.MEMORY, memory), (ScopeAction.PUBLISH, publish)):
+        covered = {project.slug for project in agent.allowed_projects(verb)}
         missing |= dict.fromkeys(
             f"agent:{slug}:{verb}" for slug in sorted(slugs) if slug not in covered
         )
@@ -86,55 +85,63 @@ def require_scopes(
         raise InsufficientScope(*missing)
 
 
-def take_turn(session: Session, agent: Principal, turn: Turn) -> Turned:
-    """Do all of it. Raises TurnConflict, for the caller to roll back; what publish raises besides.
+def take_turn(session: Session, agent: Principal, turn: Turn) -> TurnResult:
+    """Run all parts of the turn.
 
-    An ack that has completed its event before is answered again only in a turn that does nothing
-    else: what a turn publishes and writes must not be done twice for one event.
+    A repeated ack succeeds only in a turn that neither publishes nor writes memory. Otherwise a
+    retry would do those things twice for one event.
+
+    Raises:
+        TurnConflict: At least one item failed. The caller must roll back.
+        RestanteError: A size or delay limit was exceeded, or publishing failed.
     """
-    for index, order in enumerate(turn.ack):
-        if too_large := oversized(session, order, f"/ack/{index}/result"):
+    for index, settlement in enumerate(turn.ack):
+        if too_large := result_size_error(session, settlement, f"/ack/{index}/result"):
             raise too_large
-    for index, delay in enumerate(one.delay_seconds for one in turn.release):
+    for index, delay in enumerate(item.delay_seconds for item in turn.release):
         if too_long := delay_error(session, delay, f"/release/{index}/delay_seconds"):
             raise too_long
-    refused: Refused = list(_refused_recipients(session, agent, turn.publish))
-    if turn.publish and not refused:
+    errors: TurnErrors = list(_recipient_errors(session, agent, turn.publish))
+    if turn.publish and not errors:
         lock_inboxes(session, {r for p in turn.publish for r in p.recipients})
-    orders: list[Order] = [*turn.ack, *turn.release, *turn.reject]
+    settlements: list[Settlement] = [*turn.ack, *turn.release, *turn.reject]
     only_settles = not turn.memory and not turn.publish
-    outcomes = settle_many(session, agent, orders, answers_repeats=only_settles) if orders else []
+    outcomes = (
+        settle_many(session, agent, settlements, replay_acks=only_settles) if settlements else []
+    )
     settled = iter(outcomes)
     ack, release, reject = (
-        _done(part, [next(settled) for _ in asked], refused)
-        for part, asked in (("ack", turn.ack), ("release", turn.release), ("reject", turn.reject))
+        _collect_results(part, [next(settled) for _ in items], errors)
+        for part, items in (("ack", turn.ack), ("release", turn.release), ("reject", turn.reject))
     )
     published = []
-    if turn.publish and not refused:
+    if turn.publish and not errors:
         published = publish(session, agent, turn.publish)
-        write(session)
+        write_events(session)
     written = write_many(session, agent, agent.id, turn.memory) if turn.memory else []
     for outcome in written:
         if isinstance(outcome, PayloadTooLarge):
             raise outcome
-    memory = _done("memory", written, refused)
-    if refused:
-        raise TurnConflict(sorted(refused, key=lambda one: (_PARTS.index(one[0]), one[1])))
-    return Turned(ack=ack, release=release, reject=reject, memory=memory, publish=published)
+    memory = _collect_results("memory", written, errors)
+    if errors:
+        raise TurnConflict(sorted(errors, key=lambda item: (_PARTS.index(item[0]), item[1])))
+    return TurnResult(ack=ack, release=release, reject=reject, memory=memory, publish=published)
 
 
-def _done(part: str, outcomes: Sequence[T | RestanteError], refused: Refused) -> list[T]:
-    """Those that were done; the others are noted."""
-    done: list[T] = []
+def _collect_results(
+    part: str, outcomes: Sequence[T | RestanteError], errors: TurnErrors
+) -> list[T]:
+    """Return the successful outcomes, and append the others to `errors`."""
+    succeeded: list[T] = []
     for index, outcome in zip(count(), outcomes, strict=False):
         if isinstance(outcome, RestanteError):
-            refused.append((part, index, outcome))
+            errors.append((part, index, outcome))
         else:
-            done.append(outcome)
-    return done
+            succeeded.append(outcome)
+    return succeeded
 
 
-def _refused_recipients(
+def _recipient_errors(
     session: Session, agent: Principal, publications: Sequence[Publication]
 ) -> Iterator[tuple[str, int, RestanteError]]:
     if not publications:
@@ -143,11 +150,11 @@ def _refused_recipients(
         check_recipients(session, agent, publications)
     except RecipientRefused as error:
         unknown = set(error.members["recipients"])
-        for first, publication in numbered(publications):
+        for first, publication in enumerate_publications(publications):
             named = {*publication.recipients, publication.reply_to} - {None}
             wrong = unknown & {encode_id(Prefix.AGENT, raw) for raw in named if raw is not None}
             if wrong:
-                for index in range(first, first + 1 + len(publication.more)):
+                for index in range(first, first + 1 + len(publication.extra_payloads)):
                     yield "publish", index, RecipientRefused(recipients=sorted(wrong))
 
 

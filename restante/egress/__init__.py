@@ -1,1 +1,6 @@
-"""The one outbound client (contract section 7). Never called with a transaction open."""
+"""The server's only outbound HTTP client, with protection against server-side request forgery (SSRF).
+
+Read `client` first. It parses a URL (`url`), checks the URL and every address that it resolves to
+(`policy`, `addresses`), and connects to one of the checked addresses (`connection`). Never make an
+outbound request while a database transaction is open.
+"""

@@ -1,8 +1,8 @@
-"""Which addresses are public unicast, by an explicit table.
+"""Decide whether an IP address is public unicast, using explicit tables.
 
-`ipaddress.is_global` is not asked: on CPython 3.11 it is true for multicast, 6to4, NAT64, site-local
-and IPv4-compatible addresses, and it changes with patch releases. The table follows the IANA
-special-purpose address registries (RFC 6890, RFC 8190); each row names where the range is from.
+`ipaddress.is_global` is not suitable. On CPython 3.11 it is true for multicast, 6to4, NAT64,
+site-local and IPv4-compatible addresses, and it changes between patch releases. The tables follow
+the IANA special-purpose address registries (RFC 6890, RFC 8190), and each row names its source.
 """
 
 from __future__ import annotations
@@ -23,19 +23,19 @@ Network = IPv4Network | IPv6Network
 
 
 @dataclass(frozen=True, slots=True)
-class Special:
-    """A range that is not public unicast, what it is for, and who says so."""
+class SpecialRange:
+    """An address range that is not public unicast, with its purpose and the document that defines it."""
 
     network: Network
     purpose: str
     source: str
 
 
-def _rows(*rows: tuple[str, str, str]) -> tuple[Special, ...]:
-    return tuple(Special(ip_network(text), purpose, source) for text, purpose, source in rows)
+def _build_table(*rows: tuple[str, str, str]) -> tuple[SpecialRange, ...]:
+    return tuple(SpecialRange(ip_network(text), purpose, source) for text, purpose, source in rows)
 
 
-SPECIAL_V4 = _rows(
+SPECIAL_V4 = _build_table(
     ("0.0.0.0/8", "this network; reaches loopback on Linux", "RFC 791 section 3.2"),
     ("10.0.0.0/8", "private use", "RFC 1918"),
     ("100.64.0.0/10", "shared by a carrier's customers", "RFC 6598"),
@@ -54,8 +54,9 @@ SPECIAL_V4 = _rows(
     ("240.0.0.0/4", "reserved, and limited broadcast", "RFC 1112 section 4, RFC 919"),
 )
 
-# First the ranges that have a name, then all that is not global unicast.
-SPECIAL_V6 = _rows(
+# The first match wins, so the named ranges come before those that cover everything outside
+# 2000::/3.
+SPECIAL_V6 = _build_table(
     ("::/128", "unspecified", "RFC 4291 section 2.5.2"),
     ("::1/128", "loopback", "RFC 4291 section 2.5.3"),
     ("::/96", "IPv4-compatible, withdrawn", "RFC 4291 section 2.5.5.1"),
@@ -82,8 +83,9 @@ SPECIAL_V6 = _rows(
     ("8000::/1", "outside of global unicast (2000::/3)", "RFC 4291 section 2.4"),
 )
 
-# Where clouds tell a machine its secrets. No setting allows one, in whatever form it comes.
-METADATA = _rows(
+# Cloud metadata services, which hand out a machine's credentials. No setting allows these
+# addresses, even when they are embedded in an IPv6 address.
+METADATA = _build_table(
     ("169.254.0.0/16", "link-local, where most clouds have it", "RFC 3927"),
     ("100.100.100.200/32", "metadata", "Alibaba Cloud"),
     ("168.63.129.16/32", "metadata", "Azure WireServer"),
@@ -95,24 +97,27 @@ METADATA = _rows(
     ("fd00:c1::a9fe:a9fe/128", "metadata", "Oracle Cloud"),
 )
 
-Read = Callable[[int], Iterator[int]]
+Ipv4Extractor = Callable[[int], Iterator[int]]
 
 
-def _low(bits: int) -> Iterator[int]:
+def _extract_low_bits(bits: int) -> Iterator[int]:
     yield bits & 0xFFFFFFFF
 
 
-def _sixtofour(bits: int) -> Iterator[int]:
+def _extract_6to4(bits: int) -> Iterator[int]:
     yield (bits >> 80) & 0xFFFFFFFF
 
 
-def _teredo(bits: int) -> Iterator[int]:
-    yield (bits >> 64) & 0xFFFFFFFF  # the server
-    yield (bits & 0xFFFFFFFF) ^ 0xFFFFFFFF  # the client, inverted
+def _extract_teredo(bits: int) -> Iterator[int]:
+    yield (bits >> 64) & 0xFFFFFFFF  # The Teredo server's address.
+    yield (bits & 0xFFFFFFFF) ^ 0xFFFFFFFF  # The client's address is stored inverted.
 
 
-def _local(bits: int) -> Iterator[int]:
-    """Behind a prefix of 96, 48, 56 or 64 bits, with eight zero bits in the middle (RFC 6052 section 2.2)."""
+def _extract_local_nat64(bits: int) -> Iterator[int]:
+    """Yield the IPv4 address for each possible prefix length: 96, 48, 56 and 64 bits.
+
+    Bits 64 to 71 are reserved and skipped (RFC 6052 section 2.2).
+    """
     yield bits & 0xFFFFFFFF
     yield ((bits >> 64) & 0xFFFF) << 16 | (bits >> 40) & 0xFFFF
     yield ((bits >> 64) & 0xFF) << 24 | (bits >> 32) & 0xFFFFFF
@@ -121,38 +126,43 @@ def _local(bits: int) -> Iterator[int]:
 
 MAPPED = IPv6Network("::ffff:0:0/96")  # RFC 4291 section 2.5.5.2
 NAT64 = IPv6Network("64:ff9b::/96")  # RFC 6052 section 2.1
-_CARRIERS: tuple[tuple[IPv6Network, Read], ...] = (
-    (MAPPED, _low),
-    (NAT64, _low),
-    (IPv6Network("64:ff9b:1::/48"), _local),
-    (IPv6Network("::/96"), _low),
-    (IPv6Network("::ffff:0:0:0/96"), _low),
-    (IPv6Network("2002::/16"), _sixtofour),
-    (IPv6Network("2001::/32"), _teredo),
+_EMBEDDING_NETWORKS: tuple[tuple[IPv6Network, Ipv4Extractor], ...] = (
+    (MAPPED, _extract_low_bits),
+    (NAT64, _extract_low_bits),
+    (IPv6Network("64:ff9b:1::/48"), _extract_local_nat64),
+    (IPv6Network("::/96"), _extract_low_bits),
+    (IPv6Network("::ffff:0:0:0/96"), _extract_low_bits),
+    (IPv6Network("2002::/16"), _extract_6to4),
+    (IPv6Network("2001::/32"), _extract_teredo),
 )
-# RFC 5214 section 6.1: the interface identifier says so under any prefix
-_ISATAP = frozenset({0x00005EFE, 0x02005EFE})
+# An ISATAP address can have any prefix. Its interface identifier marks it (RFC 5214 section 6.1).
+_ISATAP_MARKERS = frozenset({0x00005EFE, 0x02005EFE})
 
 
-def carried(address: Address) -> tuple[IPv4Address, ...]:
-    """The IPv4 addresses inside an IPv6 address, by every form that is known; () for none."""
+def extract_embedded_ipv4(address: Address) -> tuple[IPv4Address, ...]:
+    """Return the IPv4 addresses that an IPv6 address embeds, in any known encoding."""
     if isinstance(address, IPv4Address):
         return ()
     bits = int(address)
-    found = [inner for network, read in _CARRIERS if address in network for inner in read(bits)]
-    if (bits >> 32) & 0xFFFFFFFF in _ISATAP:
-        found.append(bits & 0xFFFFFFFF)
-    return tuple(IPv4Address(inner) for inner in found)
+    embedded = [
+        inner
+        for network, extract in _EMBEDDING_NETWORKS
+        if address in network
+        for inner in extract(bits)
+    ]
+    if (bits >> 32) & 0xFFFFFFFF in _ISATAP_MARKERS:
+        embedded.append(bits & 0xFFFFFFFF)
+    return tuple(IPv4Address(inner) for inner in embedded)
 
 
-def unwrapped(address: Address) -> Address:
-    """The IPv4 address of an IPv4-mapped one, which is what would be dialled; any other as it is."""
+def unmap_ipv4(address: Address) -> Address:
+    """Convert an IPv4-mapped address to the IPv4 address that it reaches. Return others unchanged."""
     inner = address.ipv4_mapped if isinstance(address, IPv6Address) else None
     return address if inner is None else inner
 
 
 def parse_address(text: str) -> Address | None:
-    """An address in any spelling that ipaddress takes; None for another text or one with a zone."""
+    """Parse an IP address. Return None if the text is invalid or has a zone ID."""
     try:
         address = ip_address(text)
     except ValueError:
@@ -160,27 +170,32 @@ def parse_address(text: str) -> Address | None:
     return None if isinstance(address, IPv6Address) and address.scope_id else address
 
 
-def special(address: Address) -> Special | None:
-    """The range that makes an address no public unicast one; None where it is public.
+def find_special_range(address: Address) -> SpecialRange | None:
+    """Return the special-purpose range that contains an address, or None if the address is public.
 
-    IPv4 inside of IPv4-mapped, NAT64 and ISATAP addresses is judged instead of (ISATAP: besides)
-    the outside; 6to4, Teredo and the withdrawn forms are not public whatever is inside.
+    For IPv4-mapped and NAT64 addresses, only the embedded IPv4 address is checked. For ISATAP, both
+    addresses are checked. 6to4, Teredo and the deprecated forms are never public, whatever they
+    embed.
     """
     if isinstance(address, IPv6Address) and not (address in MAPPED or address in NAT64):
-        found = _first(SPECIAL_V6, address)
-        if found is not None:
-            return found
-    inside = carried(address)
+        match = _find_range(SPECIAL_V6, address)
+        if match is not None:
+            return match
+    ipv4_addresses = extract_embedded_ipv4(address)
     if isinstance(address, IPv4Address):
-        inside = (address,)
-    return next((found for inner in inside if (found := _first(SPECIAL_V4, inner))), None)
+        ipv4_addresses = (address,)
+    return next(
+        (match for inner in ipv4_addresses if (match := _find_range(SPECIAL_V4, inner))), None
+    )
 
 
-def metadata(address: Address) -> Special | None:
-    """The metadata range that an address, or an IPv4 address inside it, lies in."""
-    every = (address, *carried(address))
-    return next((found for one in every if (found := _first(METADATA, one))), None)
+def find_metadata_range(address: Address) -> SpecialRange | None:
+    """Return the cloud metadata range that contains the address or an IPv4 address embedded in it."""
+    candidates = (address, *extract_embedded_ipv4(address))
+    return next(
+        (match for candidate in candidates if (match := _find_range(METADATA, candidate))), None
+    )
 
 
-def _first(table: tuple[Special, ...], address: Address) -> Special | None:
+def _find_range(table: tuple[SpecialRange, ...], address: Address) -> SpecialRange | None:
     return next((row for row in table if address in row.network), None)

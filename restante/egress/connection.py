@@ -1,8 +1,11 @@
-"""Connections to an address that was judged, with the name of the URL for SNI and certificate.
+"""DNS lookups, TCP and TLS connections, and the forward proxy, all under one deadline per request.
 
-TLS runs over memory buffers and not over the socket, so that the deadline is looked at before
-every wait for bytes. A socket's own time-out is for one wait: a peer that sends a TLS record one
-byte at a time could hold one read for hours.
+A connection goes to an address that the policy has checked. The URL's host name is used only for
+SNI and to verify the certificate.
+
+TLS runs over memory buffers instead of the socket, so that the deadline is checked before every
+read. A socket timeout applies to a single wait, so a peer that sends a TLS record one byte at a
+time could otherwise hold a read open for hours.
 """
 
 from __future__ import annotations
@@ -21,96 +24,94 @@ from time import monotonic
 from typing import Any, Protocol, TypeVar
 
 from restante.egress.addresses import Address, parse_address
-from restante.egress.errors import CallFailed, Cause, EgressRefused
-from restante.egress.url import NAME_LENGTH, Target, parse_host, parse_port
+from restante.egress.errors import CallFailed, EgressRefused, FailureCause
+from restante.egress.url import MAX_HOST_LENGTH, Target, parse_host, parse_port
 
-# MERGED restante/egress/deadline
-# The total time of a call, shared by its lookup, connection, request and answer.
+RESOLVER_THREADS = 16
+LOOKUP_SECONDS = 3.0
+MAX_PROXY_HEADER_BYTES = 8 * 1024
+_STATUS_LINE = re.compile(rb"HTTP/1\.[01] (\d{3})(?:[ \r]|$)")
 
+CHUNK_BYTES = 16 * 1024
+MAX_CERTIFICATE_NAMES = 100
+StepResult = TypeVar("StepResult")
+
+# A resolver takes a host, a port and a timeout in seconds. It returns addresses or raises
+# CallFailed.
+Resolver = Callable[[str, int, float], Sequence[str]]
+Lookup = Callable[..., list[tuple[Any, ...]]]
 Clock = Callable[[], float]
 
 
 class Deadline:
-    """`seconds` from now on a clock that only goes forward."""
+    """The time limit that a request's lookup, connection and exchange share. `clock` must be monotonic."""
 
     def __init__(self, seconds: float, clock: Clock) -> None:
         self._clock = clock
         self._end = clock() + seconds
 
-    def left(self, step_seconds: float) -> float:
-        """How long the next step may wait: its own limit or what is left; CallFailed when nothing is."""
-        left = self._end - self._clock()
-        if left <= 0:
-            raise CallFailed(Cause.TIMEOUT, "the call's whole time is over")
-        return min(step_seconds, left)
+    def next_timeout(self, step_seconds: float) -> float:
+        """Return the timeout for the next step: `step_seconds`, or the remaining time if that is less.
 
-    def put_off(self, seconds: float) -> None:
-        """Time that somebody else has taken is none of the call's."""
+        Raises:
+            CallFailed: The deadline has passed.
+        """
+        remaining = self._end - self._clock()
+        if remaining <= 0:
+            raise CallFailed(FailureCause.TIMEOUT, "the call's whole time is over")
+        return min(step_seconds, remaining)
+
+    def extend(self, seconds: float) -> None:
+        """Postpone the deadline, to exclude time that was spent on other work."""
         self._end += seconds
 
 
-# MERGED restante/egress/resolve
-# Names to addresses: asked once a call, with a deadline, in a pool of its own.
-#
-# The system's resolver has no deadline and may hang for half a minute; nothing but lookups waits for
-# it. Who wires gives the pool: one of real threads, also where the rest of the process is cooperative.
-
-# (host, port, seconds) -> addresses as text; raises CallFailed
-Resolver = Callable[[str, int, float], Sequence[str]]
-Lookup = Callable[..., list[tuple[Any, ...]]]
-
-THREADS = 16
-
-
 class PooledResolver:
-    """The system's resolver behind `threads` threads of an executor.
+    """The system resolver, run in a dedicated thread pool so that lookups can time out.
 
-    A place is kept until its lookup really ends, so lookups that were given up on cannot pile up.
+    `getaddrinfo` has no timeout and can block for half a minute. The executor must use real
+    threads, even under gevent. A lookup keeps its slot until it really ends, so abandoned lookups
+    cannot pile up.
     """
 
     def __init__(
         self, executor: Executor, threads: int, *, lookup: Lookup = socket.getaddrinfo
     ) -> None:
         self._executor = executor
-        self._places = Semaphore(threads)
+        self._slots = Semaphore(threads)
         self._lookup = lookup
 
     def __call__(self, host: str, port: int, seconds: float) -> Sequence[str]:
-        """The addresses of a host, IPv4 and IPv6; raises CallFailed."""
+        """Return a host's IPv4 and IPv6 addresses. Raise CallFailed on an error or a timeout."""
         end = monotonic() + seconds
-        if not self._places.acquire(timeout=seconds):
-            raise CallFailed(Cause.LOOKUP, "every lookup of this process hangs")
+        if not self._slots.acquire(timeout=seconds):
+            raise CallFailed(FailureCause.LOOKUP, "every lookup of this process hangs")
         try:
             future = self._executor.submit(self._look_up, host, port)
         except BaseException:
-            self._places.release()
+            self._slots.release()
             raise
-        future.add_done_callback(lambda _: self._places.release())
+        future.add_done_callback(lambda _: self._slots.release())
         try:
-            found = future.result(timeout=max(0.0, end - monotonic()))
+            result = future.result(timeout=max(0.0, end - monotonic()))
         except TimeoutError:
-            raise CallFailed(Cause.LOOKUP, f"no answer about {host} in {seconds:.1f} s") from None
-        if isinstance(found, str):
-            raise CallFailed(Cause.LOOKUP, f"{host}: {found}")
-        return [row[4][0] for row in found]
+            raise CallFailed(
+                FailureCause.LOOKUP, f"no answer about {host} in {seconds:.1f} s"
+            ) from None
+        if isinstance(result, str):
+            raise CallFailed(FailureCause.LOOKUP, f"{host}: {result}")
+        return [row[4][0] for row in result]
 
     def _look_up(self, host: str, port: int) -> list[tuple[Any, ...]] | str:
-        """The resolver's rows, or its error: one raised in a thread of gevent's is a page in the log."""
+        """Return the `getaddrinfo` rows, or the error message.
+
+        The error is not raised, because gevent logs a traceback for every exception in a pool
+        thread.
+        """
         try:
             return self._lookup(host, port, type=socket.SOCK_STREAM, proto=socket.IPPROTO_TCP)
         except (OSError, UnicodeError) as error:
             return str(error)
-
-
-# MERGED restante/egress/forward
-# The operator's forward proxy: a tunnel (HTTP CONNECT, RFC 9110 section 9.3.6) to the judged address.
-#
-# The proxy is told an address and never a name, so it dials what was judged or nothing. TLS is
-# spoken through the tunnel: the proxy sees no request and no certificate is checked for its name.
-
-LOOKUP_SECONDS = 3.0
-HEAD_BYTES = 8 * 1024
-_STATUS_LINE = re.compile(rb"HTTP/1\.[01] (\d{3})(?:[ \r]|$)")
 
 
 class _Stream(Protocol):
@@ -120,110 +121,125 @@ class _Stream(Protocol):
 
 
 @dataclass(frozen=True, slots=True)
-class Forward:
-    """RESTANTE_EGRESS_PROXY: where it is, and how its name is looked up."""
+class ForwardProxy:
+    """The forward proxy from RESTANTE_EGRESS_PROXY, and the resolver for its host name.
+
+    The proxy is given the checked address and never a name, so it cannot resolve a different one.
+    TLS runs inside the tunnel: the proxy does not see the request, and needs no certificate.
+    """
 
     host: str
     port: int
     resolver: Resolver
 
-    def addresses(self, deadline: Deadline) -> Iterator[Address]:
-        """Where the proxy is; it is the operator's, so nothing is judged. Raises CallFailed."""
+    def resolve(self, deadline: Deadline) -> Iterator[Address]:
+        """Yield the proxy's addresses. The operator configured it, so the policy does not apply.
+
+        Raises:
+            CallFailed: The lookup failed.
+        """
         literal = parse_address(self.host)
         if literal is not None:
             yield literal
             return
-        for text in self.resolver(self.host, self.port, deadline.left(LOOKUP_SECONDS)):
+        for text in self.resolver(self.host, self.port, deadline.next_timeout(LOOKUP_SECONDS)):
             address = parse_address(text)
             if address is not None:
                 yield address
 
 
 def open_tunnel(stream: _Stream, address: Address, port: int) -> None:
-    """Have the proxy dial; CallFailed(CONNECT) where it does not."""
+    """Ask the proxy for a tunnel to an address, with HTTP CONNECT (RFC 9110 section 9.3.6).
+
+    Raises:
+        CallFailed: The proxy did not open the tunnel, or sent data through it too early.
+    """
     host = f"[{address}]" if address.version == 6 else str(address)
     authority = f"{host}:{port}"
     stream.send(f"CONNECT {authority} HTTP/1.1\r\nHost: {authority}\r\n\r\n".encode())
-    got = b""
-    while b"\r\n\r\n" not in got:
+    received = b""
+    while b"\r\n\r\n" not in received:
         data = stream.receive()
-        got += data
-        if not data or len(got) > HEAD_BYTES:
-            raise CallFailed(Cause.CONNECT, f"the forward proxy gave no answer about {authority}")
-    head, _, early = got.partition(b"\r\n\r\n")
+        received += data
+        if not data or len(received) > MAX_PROXY_HEADER_BYTES:
+            raise CallFailed(
+                FailureCause.CONNECT, f"the forward proxy gave no answer about {authority}"
+            )
+    head, _, early_data = received.partition(b"\r\n\r\n")
     status = _STATUS_LINE.match(head)
     if status is None or not status[1].startswith(b"2"):
-        said = "no HTTP" if status is None else status[1].decode()
-        raise CallFailed(Cause.CONNECT, f"the forward proxy answered {said} about {authority}")
-    if early:  # nobody speaks before we do
-        raise CallFailed(Cause.PROTOCOL, "there are bytes in the tunnel before the first of ours")
+        status_text = "no HTTP" if status is None else status[1].decode()
+        raise CallFailed(
+            FailureCause.CONNECT, f"the forward proxy answered {status_text} about {authority}"
+        )
+    if early_data:  # In both TLS and HTTP, the client sends first.
+        raise CallFailed(
+            FailureCause.PROTOCOL, "there are bytes in the tunnel before the first of ours"
+        )
 
 
-def parse_forward(text: str) -> tuple[str, int] | None:
-    """`http://host:port` → (host, port); "": None. ValueError has the end of the setting's sentence."""
+def parse_proxy(text: str) -> tuple[str, int] | None:
+    """Parse `http://host:port` into a host and a port. Return None for an empty string.
+
+    Raises:
+        ValueError: The text is invalid. The message is written to follow the setting's name.
+    """
     if not text:
         return None
-    scheme, _, place = text.removesuffix("/").partition("://")
-    if scheme.lower() != "http" or "@" in place or "/" in place:
+    scheme, _, authority = text.removesuffix("/").partition("://")
+    if scheme.lower() != "http" or "@" in authority or "/" in authority:
         raise ValueError("has to be http://host:port, without a path, a user or a password")
-    name, _, port = place.rpartition(":")
+    name, _, port = authority.rpartition(":")
     try:
         return parse_host(name)[0], parse_port(port)
     except EgressRefused as error:
         raise ValueError(f"has to be http://host:port ({error.note})") from None
 
 
-# MERGED restante/egress/dial
-
-CHUNK = 16 * 1024
-MOST_NAMES = 100
-Step = TypeVar("Step")
-
-
 @dataclass(frozen=True, slots=True)
 class Certificate:
-    """What the peer's certificate says: the names it is for (at most 100), and when it ends (UTC)."""
+    """The peer certificate's subject alternative names (at most 100) and its expiry time in UTC."""
 
     names: tuple[str, ...]
     expires_at: datetime
 
 
 @dataclass(frozen=True, slots=True)
-class Patience:
-    """How long one step of a call may wait, in seconds."""
+class ConnectionTimeouts:
+    """The timeouts for connecting and for each read or write, in seconds."""
 
     connect_seconds: float = 3.0
     step_seconds: float = 5.0
 
 
-class Line(Protocol):
-    """An open connection. Every method may raise CallFailed."""
+class Connection(Protocol):
+    """An open connection. `send` and `receive` raise CallFailed on an error or a timeout."""
 
     @property
     def certificate(self) -> Certificate | None:
-        """The peer's certificate; None without TLS."""
+        """The peer's certificate, or None without TLS."""
         ...
 
     def send(self, data: bytes) -> None:
-        """Send all of it."""
+        """Send all of `data`."""
         ...
 
     def receive(self) -> bytes:
-        """Some bytes, as they come; b"" at the end."""
+        """Return the next bytes that arrive, or `b""` at the end of the stream."""
         ...
 
     def close(self) -> None:
-        """Let go; never raises."""
+        """Close the connection. This never raises an exception."""
         ...
 
 
-Dial = Callable[[Address, Target, Deadline], Line]
+Connect = Callable[[Address, Target, Deadline], Connection]
 
 
-def tls_context(ca_file: Path | None) -> ssl.SSLContext:
-    """Certificates are checked against the system's authorities and those of the file.
+def create_tls_context(ca_file: Path | None) -> ssl.SSLContext:
+    """Create a TLS client context that trusts the system's certificate authorities and those in `ca_file`.
 
-    Not made by ssl.create_default_context(), which writes session keys where SSLKEYLOGFILE says.
+    `ssl.create_default_context()` is avoided because it writes session keys to SSLKEYLOGFILE.
     """
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.minimum_version = ssl.TLSVersion.TLSv1_2
@@ -234,51 +250,57 @@ def tls_context(ca_file: Path | None) -> ssl.SSLContext:
     return context
 
 
-class Dialler:
-    """Opens a line to an address, through the forward proxy if there is one: TLS for https."""
+class Connector:
+    """A callable that opens connections, through the forward proxy if one is set, with TLS for https."""
 
     def __init__(
-        self, context: ssl.SSLContext, patience: Patience, *, forward: Forward | None = None
+        self,
+        context: ssl.SSLContext,
+        timeouts: ConnectionTimeouts,
+        *,
+        proxy: ForwardProxy | None = None,
     ) -> None:
         self._context = context
-        self._patience = patience
-        self._forward = forward
+        self._timeouts = timeouts
+        self._proxy = proxy
 
-    def __call__(self, address: Address, target: Target, deadline: Deadline) -> Line:
-        """Connect; CallFailed(CONNECT) says that another address may be tried."""
-        wire = self._wire(address, target.port, deadline)
+    def __call__(self, address: Address, target: Target, deadline: Deadline) -> Connection:
+        """Connect to an address. After a CallFailed with the cause CONNECT, another address may be tried."""
+        tcp = self._open_tcp(address, target.port, deadline)
         try:
-            if self._forward is not None:
-                open_tunnel(wire, address, target.port)
+            if self._proxy is not None:
+                open_tunnel(tcp, address, target.port)
             if target.scheme == "http":
-                return wire
-            return _Tls(wire, self._context, target.host)
+                return tcp
+            return _TlsConnection(tcp, self._context, target.host)
         except BaseException:
-            wire.close()
+            tcp.close()
             raise
 
-    def _wire(self, address: Address, port: int, deadline: Deadline) -> _Wire:
-        """To the address, or to the first of the proxy's that takes a connection."""
-        forward = self._forward
-        if forward is None:
-            connection = _connect(address, port, deadline, self._patience)
-            return _Wire(connection, deadline, self._patience.step_seconds)
-        failed = CallFailed(Cause.CONNECT, "the forward proxy has no address")
-        for place in forward.addresses(deadline):
+    def _open_tcp(self, address: Address, port: int, deadline: Deadline) -> _TcpConnection:
+        """Open a TCP connection to the address, or to the first proxy address that accepts one."""
+        proxy = self._proxy
+        if proxy is None:
+            connection = _connect(address, port, deadline, self._timeouts)
+            return _TcpConnection(connection, deadline, self._timeouts.step_seconds)
+        last_error = CallFailed(FailureCause.CONNECT, "the forward proxy has no address")
+        for proxy_address in proxy.resolve(deadline):
             try:
-                connection = _connect(place, forward.port, deadline, self._patience)
+                connection = _connect(proxy_address, proxy.port, deadline, self._timeouts)
             except CallFailed as error:
-                if error.cause is not Cause.CONNECT:
+                if error.cause is not FailureCause.CONNECT:
                     raise
-                failed = error
+                last_error = error
             else:
-                return _Wire(connection, deadline, self._patience.step_seconds)
-        raise failed
+                return _TcpConnection(connection, deadline, self._timeouts.step_seconds)
+        raise last_error
 
 
-def _connect(address: Address, port: int, deadline: Deadline, patience: Patience) -> socket.socket:
+def _connect(
+    address: Address, port: int, deadline: Deadline, timeouts: ConnectionTimeouts
+) -> socket.socket:
     family = socket.AF_INET if address.version == 4 else socket.AF_INET6
-    seconds = deadline.left(patience.connect_seconds)
+    seconds = deadline.next_timeout(timeouts.connect_seconds)
     connection = None
     try:
         connection = socket.socket(family, socket.SOCK_STREAM)
@@ -288,12 +310,12 @@ def _connect(address: Address, port: int, deadline: Deadline, patience: Patience
     except OSError as error:
         if connection is not None:
             connection.close()
-        raise CallFailed(Cause.CONNECT, f"{address} port {port}: {error}") from None
+        raise CallFailed(FailureCause.CONNECT, f"{address} port {port}: {error}") from None
     return connection
 
 
-class _Wire:
-    """The socket; each wait ends with the step's limit or the call's."""
+class _TcpConnection:
+    """A TCP connection on which every wait is limited by the step timeout and the deadline."""
 
     certificate = None
 
@@ -305,99 +327,101 @@ class _Wire:
     def send(self, data: bytes) -> None:
         view = memoryview(data)
         while view:
-            self._socket.settimeout(self._deadline.left(self._step_seconds))
-            with _failing():
-                view = view[self._socket.send(view[:CHUNK]) :]
+            self._socket.settimeout(self._deadline.next_timeout(self._step_seconds))
+            with _wrap_socket_errors():
+                view = view[self._socket.send(view[:CHUNK_BYTES]) :]
 
     def receive(self) -> bytes:
-        self._socket.settimeout(self._deadline.left(self._step_seconds))
-        with _failing():
-            return self._socket.recv(CHUNK)
+        self._socket.settimeout(self._deadline.next_timeout(self._step_seconds))
+        with _wrap_socket_errors():
+            return self._socket.recv(CHUNK_BYTES)
 
     def close(self) -> None:
         with suppress(OSError):
             self._socket.close()
 
 
-class _Tls:
-    """TLS over a wire, the handshake done and the certificate checked for the name."""
+class _TlsConnection:
+    """A TLS connection. The constructor performs the handshake and verifies the certificate for `name`."""
 
-    def __init__(self, wire: _Wire, context: ssl.SSLContext, name: str) -> None:
-        self._wire = wire
+    def __init__(self, tcp: _TcpConnection, context: ssl.SSLContext, name: str) -> None:
+        self._tcp = tcp
         self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
         self._tls = context.wrap_bio(self._incoming, self._outgoing, server_hostname=name)
         self._pump(self._tls.do_handshake)
-        # now: once the peer has left, there may be no asking any more
-        self.certificate = _certificate(self._tls)
+        # Read the certificate now, because it may be unavailable after the peer disconnects.
+        self.certificate = _read_certificate(self._tls)
 
     def send(self, data: bytes) -> None:
         view = memoryview(data)
         while view:
-            part = view[:CHUNK]
-            view = view[self._pump(lambda part=part: self._tls.write(part)) :]  # type: ignore[misc]  # bound now
+            part = view[:CHUNK_BYTES]
+            view = view[self._pump(lambda part=part: self._tls.write(part)) :]  # type: ignore[misc]  # mypy cannot infer a lambda with a default.
 
     def receive(self) -> bytes:
         try:
-            return self._pump(lambda: self._tls.read(CHUNK))
-        except _Ended:
+            return self._pump(lambda: self._tls.read(CHUNK_BYTES))
+        except _PeerClosed:
             return b""
 
     def close(self) -> None:
-        self._wire.close()
+        self._tcp.close()
 
-    def _pump(self, step: Callable[[], Step]) -> Step:
-        """Repeat a step of TLS, with what it wants to send sent and what it waits for received."""
+    def _pump(self, step: Callable[[], StepResult]) -> StepResult:
+        """Retry a TLS operation until it completes, moving bytes between the buffers and the socket."""
         while True:
             try:
-                done = step()
+                result = step()
             except ssl.SSLWantReadError:
                 self._flush()
                 self._fill()
             except (ssl.SSLZeroReturnError, ssl.SSLEOFError):
-                raise _Ended(Cause.TLS, "the peer ended the connection") from None
+                raise _PeerClosed(FailureCause.TLS, "the peer ended the connection") from None
             except ssl.SSLError as error:
                 with suppress(CallFailed):
-                    self._flush()  # the alert that tells the peer why
+                    self._flush()  # Send the TLS alert that tells the peer why.
                 note = getattr(error, "verify_message", "") or str(error)
-                raise CallFailed(Cause.TLS, note) from None
+                raise CallFailed(FailureCause.TLS, note) from None
             else:
                 self._flush()
-                return done
+                return result
 
     def _flush(self) -> None:
         if self._outgoing.pending:
-            self._wire.send(self._outgoing.read())
+            self._tcp.send(self._outgoing.read())
 
     def _fill(self) -> None:
-        data = self._wire.receive()
+        data = self._tcp.receive()
         if data:
             self._incoming.write(data)
         else:
             self._incoming.write_eof()
 
 
-def _certificate(tls: ssl.SSLObject) -> Certificate:
-    """What is shown of a certificate that was checked: names of hosts, and not so many as fill a page."""
+def _read_certificate(tls: ssl.SSLObject) -> Certificate:
+    """Summarize a verified certificate for display, with a limited number of plausible host names."""
     try:
-        told = tls.getpeercert() or {}
-        names = (str(pair[1]) for pair in told.get("subjectAltName", ()))
-        ends = datetime.fromtimestamp(ssl.cert_time_to_seconds(str(told["notAfter"])), UTC)
+        peer_certificate = tls.getpeercert() or {}
+        names = (str(pair[1]) for pair in peer_certificate.get("subjectAltName", ()))
+        expires_at = datetime.fromtimestamp(
+            ssl.cert_time_to_seconds(str(peer_certificate["notAfter"])), UTC
+        )
     except (ValueError, KeyError, OverflowError):
-        raise CallFailed(Cause.TLS, "the certificate is good, but cannot be read") from None
-    shown = [name for name in names if name.isascii() and len(name) <= NAME_LENGTH]
-    return Certificate(tuple(shown[:MOST_NAMES]), ends.replace(tzinfo=None))
+        raise CallFailed(FailureCause.TLS, "the certificate is good, but cannot be read") from None
+    host_names = [name for name in names if name.isascii() and len(name) <= MAX_HOST_LENGTH]
+    return Certificate(tuple(host_names[:MAX_CERTIFICATE_NAMES]), expires_at.replace(tzinfo=None))
 
 
-class _Ended(CallFailed):
+class _PeerClosed(CallFailed):
     """The peer ended the connection."""
 
 
 @contextmanager
-def _failing() -> Iterator[None]:
-    """Have errors of a socket become CallFailed."""
+def _wrap_socket_errors() -> Iterator[None]:
+    """Convert socket errors to CallFailed."""
     try:
         yield
     except TimeoutError:
-        raise CallFailed(Cause.TIMEOUT, "the peer was silent for too long") from None
+        raise CallFailed(FailureCause.TIMEOUT, "the peer was silent for too long") from None
     except OSError as error:
-        raise CallFailed(Cause.PROTOCOL, f"the connection broke: {error}") from None
+        raise CallFailed(FailureCause.PROTOCOL, f"the connection broke: {error}") from None

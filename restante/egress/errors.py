@@ -1,7 +1,8 @@
-"""What the egress refuses and what goes wrong in a call, with words for the audit log.
+"""Errors for outbound requests that are blocked or that fail.
 
-`detail` is one sentence whatever the reason, since a tenant who could tell them apart would have
-a scanner; `reason`, `cause` and `note` are for the audit log and the operator of the machine.
+An error's `detail` is the same whatever the reason. A tenant that could tell the reasons apart
+could use the server to scan its network. `reason`, `cause` and `note` are only for the audit log
+and the server's operator.
 """
 
 from __future__ import annotations
@@ -11,8 +12,8 @@ from enum import StrEnum
 from restante.errors import RestanteError
 
 
-class Reason(StrEnum):
-    """Why a URL is refused."""
+class BlockReason(StrEnum):
+    """The rule that blocked a URL."""
 
     LENGTH = "length"
     CHARACTERS = "characters"
@@ -30,8 +31,8 @@ class Reason(StrEnum):
     NOT_PUBLIC = "not_public"
 
 
-class Cause(StrEnum):
-    """Why a call of an allowed URL came to nothing."""
+class FailureCause(StrEnum):
+    """The way in which a request to an allowed URL failed."""
 
     LOOKUP = "lookup"
     CONNECT = "connect"
@@ -43,7 +44,7 @@ class Cause(StrEnum):
 class EgressRefused(RestanteError):
     """This URL is not allowed."""
 
-    def __init__(self, reason: Reason, note: str) -> None:
+    def __init__(self, reason: BlockReason, note: str) -> None:
         super().__init__()
         self.reason = reason
         self.note = note
@@ -52,7 +53,7 @@ class EgressRefused(RestanteError):
 class CallFailed(RestanteError):
     """The call came to nothing."""
 
-    def __init__(self, cause: Cause, note: str) -> None:
+    def __init__(self, cause: FailureCause, note: str) -> None:
         super().__init__()
         self.cause = cause
         self.note = note

@@ -1,29 +1,33 @@
-"""A verdict in words, for the operator of the machine only."""
+"""Explain why the egress policy allows or blocks a URL.
+
+The explanation reveals details of the network, so show it only to the server's operator. The fields
+of these dataclasses are the command line's JSON output.
+"""
 
 from __future__ import annotations
 
 from dataclasses import dataclass, replace
 
-from restante.egress.addresses import parse_address, special
+from restante.egress.addresses import find_special_range, parse_address
 from restante.egress.connection import Resolver
-from restante.egress.errors import CallFailed, EgressRefused, Reason
-from restante.egress.policy import Policy, Purpose, judge_address, judge_answers, judge_text
+from restante.egress.errors import BlockReason, CallFailed, EgressRefused
+from restante.egress.policy import Policy, Purpose, check_address, check_addresses, check_url
 from restante.egress.url import Target, parse_url
 
 _REMEDIES = {
-    Reason.PORT: "RESTANTE_EGRESS_ALLOW={} would allow it, RESTANTE_EGRESS_PORTS the port everywhere",
-    Reason.LITERAL: "RESTANTE_EGRESS_ALLOW={} would allow it",
-    Reason.SINGLE_LABEL: "RESTANTE_EGRESS_ALLOW={} would allow it",
-    Reason.PRIVATE_NAME: "RESTANTE_EGRESS_ALLOW={} would allow it",
-    Reason.NOT_PUBLIC: "RESTANTE_EGRESS_ALLOW={} would allow it, or its network there",
-    Reason.METADATA: "no setting allows it",
-    Reason.OWN: "no setting allows it",
+    BlockReason.PORT: "RESTANTE_EGRESS_ALLOW={} would allow it, RESTANTE_EGRESS_PORTS the port everywhere",
+    BlockReason.LITERAL: "RESTANTE_EGRESS_ALLOW={} would allow it",
+    BlockReason.SINGLE_LABEL: "RESTANTE_EGRESS_ALLOW={} would allow it",
+    BlockReason.PRIVATE_NAME: "RESTANTE_EGRESS_ALLOW={} would allow it",
+    BlockReason.NOT_PUBLIC: "RESTANTE_EGRESS_ALLOW={} would allow it, or its network there",
+    BlockReason.METADATA: "no setting allows it",
+    BlockReason.OWN: "no setting allows it",
 }
 
 
 @dataclass(frozen=True, slots=True)
-class Finding:
-    """One address of the host: `refused` has the reason, None where it may be dialled."""
+class AddressFinding:
+    """The result for one address of the host. `refused` is the reason, or None if it is allowed."""
 
     address: str
     refused: str | None
@@ -31,39 +35,41 @@ class Finding:
 
 
 @dataclass(frozen=True, slots=True)
-class Explanation:
-    """Why a URL may be called or not. `reason` is a Reason or a Cause, None where it may be called."""
+class UrlExplanation:
+    """The result for a URL. `reason` is a BlockReason or a FailureCause, or None if it is allowed."""
 
     url: str
     allowed: bool
     reason: str | None
     why: str
     remedy: str | None = None
-    addresses: tuple[Finding, ...] = ()
+    addresses: tuple[AddressFinding, ...] = ()
 
 
-def explain(
+def explain_url(
     url: str, policy: Policy, *, resolver: Resolver, purpose: Purpose, seconds: float
-) -> Explanation:
-    """The verdict on a URL as it would be now, with every address of its host."""
-    findings: tuple[Finding, ...] = ()
+) -> UrlExplanation:
+    """Check a URL against the policy, and report on every address that its host resolves to."""
+    findings: tuple[AddressFinding, ...] = ()
     target: Target | None = None
     try:
         target = parse_url(url)
         url = target.url
-        judge_text(url, policy, purpose=purpose)
-        answers = [target.host]
+        check_url(url, policy, purpose=purpose)
+        resolved = [target.host]
         if target.literal is None:
-            answers = list(dict.fromkeys(resolver(target.host, target.port, seconds)))
-        findings = tuple(_finding(text, target, policy, purpose=purpose) for text in answers)
-        judge_answers(target, answers, policy, purpose=purpose)
+            resolved = list(dict.fromkeys(resolver(target.host, target.port, seconds)))
+        findings = tuple(
+            _explain_address(text, target, policy, purpose=purpose) for text in resolved
+        )
+        check_addresses(target, resolved, policy, purpose=purpose)
     except EgressRefused as error:
         remedy = None
         if target is not None:
-            remedy = _remedy(
+            remedy = _suggest_remedy(
                 error.reason, target, policy, resolver, purpose=purpose, seconds=seconds
             )
-        return Explanation(
+        return UrlExplanation(
             url=url,
             allowed=False,
             reason=error.reason,
@@ -72,30 +78,38 @@ def explain(
             addresses=findings,
         )
     except CallFailed as error:
-        return Explanation(
+        return UrlExplanation(
             url=url, allowed=False, reason=error.cause, why=error.note, addresses=findings
         )
-    why = "the operator names it" if policy.is_named(target, purpose) else "nothing refuses it"
-    return Explanation(url=url, allowed=True, reason=None, why=why, addresses=findings)
+    why = (
+        "the operator names it"
+        if policy.is_explicitly_allowed(target, purpose)
+        else "nothing refuses it"
+    )
+    return UrlExplanation(url=url, allowed=True, reason=None, why=why, addresses=findings)
 
 
-def _finding(text: str, target: Target, policy: Policy, *, purpose: Purpose) -> Finding:
+def _explain_address(
+    text: str, target: Target, policy: Policy, *, purpose: Purpose
+) -> AddressFinding:
     address = parse_address(text)
     if address is None:
-        return Finding(text, Reason.NOT_PUBLIC, "no address")
+        return AddressFinding(text, BlockReason.NOT_PUBLIC, "no address")
     try:
-        judge_address(address, target, policy, purpose=purpose)
+        check_address(address, target, policy, purpose=purpose)
     except EgressRefused as error:
-        return Finding(text, error.reason, error.note)
-    found, network = special(address), policy.allowance.network_of(address)
-    if found is None:
-        return Finding(text, None, "public")
-    by = "the operator names the host" if network is None else f"{network} is allowed"
-    return Finding(text, None, f"{found.purpose} ({found.source}), and {by}")
+        return AddressFinding(text, error.reason, error.note)
+    special_range, network = find_special_range(address), policy.allowlist.find_network(address)
+    if special_range is None:
+        return AddressFinding(text, None, "public")
+    allowed_by = "the operator names the host" if network is None else f"{network} is allowed"
+    return AddressFinding(
+        text, None, f"{special_range.purpose} ({special_range.source}), and {allowed_by}"
+    )
 
 
-def _remedy(
-    reason: Reason,
+def _suggest_remedy(
+    reason: BlockReason,
     target: Target,
     policy: Policy,
     resolver: Resolver,
@@ -103,22 +117,26 @@ def _remedy(
     purpose: Purpose,
     seconds: float,
 ) -> str | None:
-    """What would allow it; an entry that would not, since something else refuses it too, is not named."""
-    if reason is Reason.NOT_PUBLIC and target.literal is not None:
-        reason = Reason.LITERAL  # an allowed network would not lift the ban on those
+    """Return the setting that would allow the URL.
+
+    An allowlist entry is tried first, and is not suggested if another rule would still block the
+    URL.
+    """
+    if reason is BlockReason.NOT_PUBLIC and target.literal is not None:
+        reason = BlockReason.LITERAL  # Allowing the network would not lift the ban on IP literals.
     remedy = _REMEDIES.get(reason)
     if remedy is None or "{}" not in remedy:
         return remedy
-    hosts = policy.allowance.hosts | {(target.host, target.port)}
-    lifted = replace(policy, allowance=replace(policy.allowance, hosts=hosts))
+    hosts = policy.allowlist.hosts | {(target.host, target.port)}
+    relaxed_policy = replace(policy, allowlist=replace(policy.allowlist, hosts=hosts))
     try:
-        judge_text(target.url, lifted, purpose=purpose)
+        check_url(target.url, relaxed_policy, purpose=purpose)
         if target.literal is None:
-            answers = resolver(target.host, target.port, seconds)
-            judge_answers(target, answers, lifted, purpose=purpose)
+            resolved = resolver(target.host, target.port, seconds)
+            check_addresses(target, resolved, relaxed_policy, purpose=purpose)
     except EgressRefused as error:
         return f"no setting allows it: {error.note}"
     except CallFailed:
-        pass  # it leads nowhere yet
+        pass  # The host does not resolve yet, but the entry is still the right advice.
     name = f"[{target.host}]" if ":" in target.host else target.host
     return remedy.format(f"{name}:{target.port}")

@@ -1,4 +1,11 @@
-"""What a call may do, as one value: made of the settings once, asked at every verdict."""
+"""The egress policy, which decides where outbound requests may go.
+
+A `Policy` is built from the settings once, at startup. The `parse_*` functions read those settings.
+They raise ValueError with a message that is written to follow the setting's name.
+
+`check_url` applies the policy to a URL's text, and `check_addresses` applies it to every address
+that the host resolves to. Neither performs any I/O.
+"""
 
 from __future__ import annotations
 
@@ -11,16 +18,16 @@ from restante.egress.addresses import (
     MAPPED,
     Address,
     Network,
-    Special,
-    metadata,
+    SpecialRange,
+    find_metadata_range,
+    find_special_range,
     parse_address,
-    special,
-    unwrapped,
+    unmap_ipv4,
 )
-from restante.egress.errors import CallFailed, Cause, EgressRefused, Reason
+from restante.egress.errors import BlockReason, CallFailed, EgressRefused, FailureCause
 from restante.egress.url import (
     Target,
-    is_here,
+    is_local_address,
     is_private_name,
     is_single_label,
     parse_host,
@@ -28,32 +35,29 @@ from restante.egress.url import (
     parse_url,
 )
 
-# MERGED restante/egress/allowance
-# What the operator's settings say about where calls may go, read once at start.
-#
-# Every reader here raises ValueError with the end of a sentence that begins with the setting's name.
-
+DEFAULT_ALLOWED_PORTS = frozenset({443, 8443})
 LOOPBACK = tuple(map(ip_network, ("127.0.0.0/8", "0.0.0.0/32", "::1/128", "::/128")))
 
 
 @dataclass(frozen=True, slots=True)
-class Allowance:
-    """RESTANTE_EGRESS_ALLOW. `hosts`: exactly these hosts at exactly these ports."""
+class Allowlist:
+    """The entries of RESTANTE_EGRESS_ALLOW: exact host and port pairs, and CIDR networks."""
 
     hosts: frozenset[tuple[str, int]] = frozenset()
     networks: tuple[Network, ...] = ()
 
-    def network_of(self, address: Address) -> Network | None:
-        """The allowed network that an address lies in."""
-        return _within(self.networks, address)
+    def find_network(self, address: Address) -> Network | None:
+        """Return the allowed network that contains an address, or None."""
+        return _find_network(self.networks, address)
 
 
 @dataclass(frozen=True, slots=True)
-class Own:
-    """What this installation answers at itself.
+class OwnHosts:
+    """The hosts and networks of this installation, which it must never call.
 
-    The loopback host of our own URL is the whole machine's and not ours alone, so of it the port is ours.
-    What the operator names besides is ours at every port, on loopback too.
+    If the public URL is on loopback, only its port is blocked, because other programs share that
+    address. The hosts and networks that the operator lists are blocked on every port, even on
+    loopback.
     """
 
     origin: tuple[str, int] = ("", 0)
@@ -61,67 +65,67 @@ class Own:
     networks: tuple[Network, ...] = ()
     loopback_port: int | None = None
 
-    def answers_here(self, address: Address, port: int) -> bool:
-        """Whether an address and port are those of our own URL on loopback."""
-        return is_here(address) and port == self.loopback_port
+    def is_own_loopback_port(self, address: Address, port: int) -> bool:
+        """Return whether an address and port reach this server's public URL on loopback."""
+        return is_local_address(address) and port == self.loopback_port
 
-    def names(self, address: Address) -> bool:
-        """Whether an address lies in what is named as ours."""
-        return _within(self.networks, address) is not None
+    def contains(self, address: Address) -> bool:
+        """Return whether an address is in one of this installation's networks."""
+        return _find_network(self.networks, address) is not None
 
 
-def parse_allowance(text: str) -> Allowance:
-    """Read `host:port` and CIDR entries, comma-separated."""
+def parse_allowlist(text: str) -> Allowlist:
+    """Parse comma-separated `host:port` and CIDR entries."""
     hosts: set[tuple[str, int]] = set()
     networks: list[Network] = []
-    for entry in _entries(text):
-        network = _network(entry)
+    for entry in _split_entries(text):
+        network = _parse_network(entry)
         if network is not None:
             networks.append(network)
             continue
         name, colon, port = entry.rpartition(":")
         try:
             if not colon:
-                raise EntryWrong
+                raise _MissingPort
             hosts.add((parse_host(name)[0], parse_port(port)))
-        except (EgressRefused, EntryWrong) as error:
-            why = f" ({error.note})" if isinstance(error, EgressRefused) else ""
+        except (EgressRefused, _MissingPort) as error:
+            detail = f" ({error.note})" if isinstance(error, EgressRefused) else ""
             raise ValueError(
-                f"has the entry {entry!r}, which is neither host:port nor a CIDR network{why}"
+                f"has the entry {entry!r}, which is neither host:port nor a CIDR network{detail}"
             ) from None
-    return Allowance(hosts=frozenset(hosts), networks=tuple(networks))
+    return Allowlist(hosts=frozenset(hosts), networks=tuple(networks))
 
 
-def parse_own(public_url: str, others: str) -> Own:
-    """Our own origin and the comma-separated `others`: host names, addresses and CIDR networks."""
-    target = _own_origin(public_url)
-    here = target is not None and target.is_loopback
+def parse_own_hosts(public_url: str, others: str) -> OwnHosts:
+    """Parse the public URL and `others`, a comma-separated list of hosts, addresses and CIDR networks."""
+    target = _parse_public_url(public_url)
+    on_loopback = target is not None and target.is_loopback
     hosts: set[str] = set()
     networks: list[Network] = []
-    if target is not None and not here:
+    if target is not None and not on_loopback:
         hosts.add(target.host)
         if target.literal is not None:
             networks.append(ip_network(target.literal))
-    for entry in _entries(others):
-        network = _network(entry)
+    for entry in _split_entries(others):
+        network = _parse_network(entry)
         if network is None:
-            hosts.add(_own_name(entry))
+            hosts.add(_parse_own_host(entry))
         else:
             networks.append(network)
-        if entry.lower() == "localhost" or (network and is_here(network.network_address)):
-            networks.extend(LOOPBACK)  # the machine has one, under whatever address
-    return Own(
+        if entry.lower() == "localhost" or (network and is_local_address(network.network_address)):
+            networks.extend(LOOPBACK)  # Every loopback address reaches the same machine.
+    return OwnHosts(
         origin=("", 0) if target is None else (target.host, target.port),
         hosts=frozenset(hosts),
         networks=tuple(networks),
-        loopback_port=target.port if target is not None and here else None,
+        loopback_port=target.port if target is not None and on_loopback else None,
     )
 
 
 def parse_ports(text: str) -> frozenset[int]:
-    """Comma-separated ports; one at least."""
+    """Parse a comma-separated list of at least one port."""
     try:
-        ports = frozenset(parse_port(entry) for entry in _entries(text))
+        ports = frozenset(parse_port(entry) for entry in _split_entries(text))
     except EgressRefused as error:
         raise ValueError(f"has an entry that is no port: {error.note}") from None
     if not ports:
@@ -130,14 +134,14 @@ def parse_ports(text: str) -> frozenset[int]:
 
 
 def parse_issuer(text: str) -> Target | None:
-    """The OIDC issuer, taken apart as any URL that is called; None where there is none."""
+    """Parse the OIDC issuer like any other outbound URL. Return None for an empty string."""
     try:
         return parse_url(text) if text else None
     except EgressRefused as error:
         raise ValueError(f"cannot be called: {error.note}") from None
 
 
-def _own_name(entry: str) -> str:
+def _parse_own_host(entry: str) -> str:
     try:
         return parse_host(entry)[0]
     except EgressRefused as error:
@@ -146,23 +150,23 @@ def _own_name(entry: str) -> str:
         ) from None
 
 
-def _own_origin(public_url: str) -> Target | None:
-    """None where no URL that is called could be written so."""
+def _parse_public_url(public_url: str) -> Target | None:
+    """Parse the public URL. Return None if no outbound URL could be written that way."""
     try:
         return parse_url(public_url)
     except EgressRefused:
         return None
 
 
-class EntryWrong(Exception):
-    """An entry has not even the form of one."""
+class _MissingPort(Exception):
+    """An allowlist entry has no port."""
 
 
-def _entries(text: str) -> Iterator[str]:
+def _split_entries(text: str) -> Iterator[str]:
     return filter(None, (part.strip() for part in text.split(",")))
 
 
-def _network(entry: str) -> Network | None:
+def _parse_network(entry: str) -> Network | None:
     try:
         network = ip_network(entry)
     except ValueError:
@@ -172,48 +176,47 @@ def _network(entry: str) -> Network | None:
     return network
 
 
-def _within(networks: tuple[Network, ...], address: Address) -> Network | None:
-    inner = unwrapped(address)
+def _find_network(networks: tuple[Network, ...], address: Address) -> Network | None:
+    inner = unmap_ipv4(address)
     return next((network for network in networks if inner in network), None)
 
 
-# MERGED restante/egress/policy
-
-PORTS = frozenset({443, 8443})
-
-
 class Purpose(StrEnum):
-    """Who wants to call out: a tenant's callback, or the operator's identity provider."""
+    """The kind of outbound request: to a tenant's callback, or to the operator's identity provider."""
 
     CALLBACK = "callback"
     OIDC = "oidc"
 
 
-ANSWER_BYTES = {Purpose.CALLBACK: 4 * 1024, Purpose.OIDC: 512 * 1024}
+MAX_RESPONSE_BYTES = {Purpose.CALLBACK: 4 * 1024, Purpose.OIDC: 512 * 1024}
 
 
 @dataclass(frozen=True, slots=True)
 class Policy:
-    """Where calls may go (contract section 7)."""
+    """The ports, allowlist and other settings that decide which URLs may be called."""
 
-    ports: frozenset[int] = PORTS
-    allowance: Allowance = field(default_factory=Allowance)
-    own: Own = field(default_factory=Own)
+    ports: frozenset[int] = DEFAULT_ALLOWED_PORTS
+    allowlist: Allowlist = field(default_factory=Allowlist)
+    own: OwnHosts = field(default_factory=OwnHosts)
     issuer: Target | None = None
 
     def is_issuer(self, target: Target, purpose: Purpose) -> bool:
-        """Whether this is the issuer's host, asked for OIDC."""
+        """Return whether this is an OIDC request to the issuer's host."""
         return (
             purpose is Purpose.OIDC and self.issuer is not None and target.host == self.issuer.host
         )
 
-    def is_named(self, target: Target, purpose: Purpose) -> bool:
-        """Whether the operator named this very host, so that all but metadata and ourselves is lifted."""
+    def is_explicitly_allowed(self, target: Target, purpose: Purpose) -> bool:
+        """Return whether the operator allowed this exact host, in the allowlist or as the OIDC issuer.
+
+        Such a host is exempt from the rules on ports, names and private addresses. It still needs a
+        secure scheme, and must not lead to a metadata service or to this installation.
+        """
         entry = (target.host, target.port)
-        return entry in self.allowance.hosts or self.is_issuer(target, purpose)
+        return entry in self.allowlist.hosts or self.is_issuer(target, purpose)
 
     def is_secure(self, target: Target, purpose: Purpose) -> bool:
-        """Whether the scheme will do: https, or http to an issuer that is configured so on loopback."""
+        """Return whether the scheme is https, or http to a loopback issuer that is configured with http."""
         if target.scheme == "https":
             return True
         issuer = self.issuer
@@ -225,9 +228,10 @@ class Policy:
         )
 
     def is_own(self, target: Target, purpose: Purpose) -> bool:
-        """Whether the text of the URL says ourselves, whatever is allowed.
+        """Return whether the URL's text names this installation. The allowlist cannot override this.
 
-        An identity provider may live at another port of our host: for it the origin counts.
+        An identity provider may run on another port of the same host, so for the issuer the port
+        must match too.
         """
         if target.is_loopback and target.port == self.own.loopback_port:
             return True
@@ -236,75 +240,85 @@ class Policy:
         return target.host in self.own.hosts
 
 
-# MERGED restante/egress/verdict
-# May this URL be called? By its text, and by every address that its name led to.
-#
-# Pure: nothing is looked up here, and no answer depends on anything but the arguments.
+def check_url(url: str, policy: Policy, *, purpose: Purpose = Purpose.CALLBACK) -> Target:
+    """Parse a URL and apply every rule that needs no DNS lookup.
 
-
-def judge_text(url: str, policy: Policy, *, purpose: Purpose = Purpose.CALLBACK) -> Target:
-    """The URL taken apart, if its text alone does not refuse it; raises EgressRefused."""
+    Raises:
+        EgressRefused: The URL is malformed or not allowed.
+    """
     target = parse_url(url)
     if not policy.is_secure(target, purpose):
-        raise EgressRefused(Reason.SCHEME, "only https is called")
+        raise EgressRefused(BlockReason.SCHEME, "only https is called")
     if policy.is_own(target, purpose):
-        raise EgressRefused(Reason.OWN, f"{target.host} is this installation")
+        raise EgressRefused(BlockReason.OWN, f"{target.host} is this installation")
     if target.literal is not None:
-        judge_address(target.literal, target, policy, purpose=purpose)
-    if not policy.is_named(target, purpose):
-        _judge_unnamed(target, policy)
+        check_address(target.literal, target, policy, purpose=purpose)
+    if not policy.is_explicitly_allowed(target, purpose):
+        _check_default_rules(target, policy)
     return target
 
 
-def judge_answers(
+def check_addresses(
     target: Target,
-    answers: Iterable[str],
+    resolved: Iterable[str],
     policy: Policy,
     *,
     purpose: Purpose = Purpose.CALLBACK,
 ) -> tuple[Address, ...]:
-    """The addresses to dial, in the resolver's order, each once, if every answer will do.
+    """Check every address that a host resolved to.
 
-    Raises EgressRefused for one that will not, CallFailed where there is none at all.
+    Returns:
+        The addresses to connect to, in the resolver's order and without duplicates.
+
+    Raises:
+        EgressRefused: At least one address is not allowed.
+        CallFailed: There are no addresses.
     """
     addresses: dict[Address, None] = {}
-    for text in answers:
+    for text in resolved:
         address = parse_address(text)
         if address is None:
-            raise EgressRefused(Reason.NOT_PUBLIC, f"the resolver's answer {text!r} is no address")
-        judge_address(address, target, policy, purpose=purpose)
-        addresses[unwrapped(address)] = None
+            raise EgressRefused(
+                BlockReason.NOT_PUBLIC, f"the resolver's answer {text!r} is no address"
+            )
+        check_address(address, target, policy, purpose=purpose)
+        addresses[unmap_ipv4(address)] = None
     if not addresses:
-        raise CallFailed(Cause.LOOKUP, f"{target.host} has no address")
+        raise CallFailed(FailureCause.LOOKUP, f"{target.host} has no address")
     return tuple(addresses)
 
 
-def judge_address(address: Address, target: Target, policy: Policy, *, purpose: Purpose) -> None:
-    """Raise EgressRefused where this address may not be dialled for this target."""
-    if found := metadata(address):
-        raise EgressRefused(Reason.METADATA, _where(address, found))
+def check_address(address: Address, target: Target, policy: Policy, *, purpose: Purpose) -> None:
+    """Raise EgressRefused if the policy does not allow this address for this target."""
+    if blocked_range := find_metadata_range(address):
+        raise EgressRefused(BlockReason.METADATA, _describe_range(address, blocked_range))
     own = policy.own
-    named = own.names(address) and not policy.is_issuer(target, purpose)
-    if named or own.answers_here(address, target.port):
-        raise EgressRefused(Reason.OWN, f"{address} is this installation")
-    if policy.is_named(target, purpose) or policy.allowance.network_of(address) is not None:
+    in_own_network = own.contains(address) and not policy.is_issuer(target, purpose)
+    if in_own_network or own.is_own_loopback_port(address, target.port):
+        raise EgressRefused(BlockReason.OWN, f"{address} is this installation")
+    if (
+        policy.is_explicitly_allowed(target, purpose)
+        or policy.allowlist.find_network(address) is not None
+    ):
         return
-    if found := special(address):
-        raise EgressRefused(Reason.NOT_PUBLIC, _where(address, found))
+    if blocked_range := find_special_range(address):
+        raise EgressRefused(BlockReason.NOT_PUBLIC, _describe_range(address, blocked_range))
 
 
-def _where(address: Address, found: Special) -> str:
-    lies = "lies" if address in found.network else "carries an address that lies"
-    return f"{address} {lies} in {found.network}: {found.purpose} ({found.source})"
+def _describe_range(address: Address, blocked_range: SpecialRange) -> str:
+    relation = "lies" if address in blocked_range.network else "carries an address that lies"
+    description = f"{blocked_range.purpose} ({blocked_range.source})"
+    return f"{address} {relation} in {blocked_range.network}: {description}"
 
 
-def _judge_unnamed(target: Target, policy: Policy) -> None:
+def _check_default_rules(target: Target, policy: Policy) -> None:
+    """Apply the rules for hosts that the operator has not explicitly allowed."""
     if target.port not in policy.ports:
         ports = ", ".join(map(str, sorted(policy.ports)))
-        raise EgressRefused(Reason.PORT, f"port {target.port} is none of {ports}")
+        raise EgressRefused(BlockReason.PORT, f"port {target.port} is none of {ports}")
     if target.literal is not None:
-        raise EgressRefused(Reason.LITERAL, "the host is an address and not a name")
+        raise EgressRefused(BlockReason.LITERAL, "the host is an address and not a name")
     if is_single_label(target.host):
-        raise EgressRefused(Reason.SINGLE_LABEL, f"{target.host} has no dot")
+        raise EgressRefused(BlockReason.SINGLE_LABEL, f"{target.host} has no dot")
     if is_private_name(target.host):
-        raise EgressRefused(Reason.PRIVATE_NAME, f"{target.host} is no public name")
+        raise EgressRefused(BlockReason.PRIVATE_NAME, f"{target.host} is no public name")

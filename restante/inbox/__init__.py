@@ -1,12 +1,15 @@
-"""The inbox: publish, claim, settle, read, and the timers between them. One verb, one page.
+"""The inbox engine: publish, claim, settle and read events, and run their timers.
 
-An application that shares the database publishes in its own transaction, with its own session
-(docs/publishing.md):
+An application that shares the database can publish in its own transaction (see docs/publishing.md):
 
-    publish(session, producer_of(session, "svc_…"), [message(["agt_…"], project="p", payload={…})])
+    producer = producer_of(session, "svc_…")
+    publish(session, producer, [message(["agt_…"], project="p", payload={…})])
 
-Rows are written as the session's last statements before its commit, ids are known at once, sequences
-after it; a rollback leaves nothing and rings nothing.
+Event ids are known at once. The rows are written just before the commit, and sequence numbers are
+known after it. A rollback leaves no events and sends no notifications.
+
+To learn the code, read `restante.lifecycle`, then `publishing.publish`, `leasing.claim` and
+`leasing.settle`.
 """
 
 from restante.inbox.publishing.library import message, producer_of

@@ -1,4 +1,9 @@
-"""Cancel: what has not started is cancelled, a claim is asked to end, what is final stays."""
+"""Cancel events.
+
+An event without a live lease is cancelled at once. For a claimed event, cancellation is only
+requested. The consumer learns of it when it next renews, and the event is cancelled unless the
+claim ends with an ack. Events in a final state cannot be cancelled.
+"""
 
 from __future__ import annotations
 
@@ -11,15 +16,15 @@ from sqlalchemy.orm import Session
 
 from restante.accounts.operators import Administrator
 from restante.audit.chain import record
-from restante.audit.entries import Action, Entry
+from restante.audit.entries import Action, AuditEntry
 from restante.errors import EventFinal, InsufficientScope, NotFound
 from restante.inbox import failures, ordering, reports, rows, transitions
-from restante.inbox.failures import Kind
-from restante.inbox.rows import select_by_place, update_by_place
-from restante.lifecycle import FINAL_GATES, STATUS_OF, Gate, Status
+from restante.inbox.failures import TimelineKind
+from restante.inbox.rows import select_by_pk, update_by_pk
+from restante.lifecycle import FINAL_STATES, STATUS_BY_STATE, State, Status
 from restante.permissions.principal import Principal
-from restante.permissions.roles import Right
-from restante.permissions.scopes import TenantScope, Verb
+from restante.permissions.roles import Permission
+from restante.permissions.scopes import ScopeAction, TenantScope
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.tables.inbox import agent_inbox, inbox, scheduled_event
@@ -28,81 +33,88 @@ CANCEL_REQUESTED = "cancel_requested"
 
 
 def cancel(session: Session, actor: Principal, event_id: bytes, reason: str) -> str:
-    """Cancel an event of the tenant that the actor published, or any with tenant:events:cancel.
+    """Cancel an event that the actor published, or any event of the tenant with `tenant:events:cancel`.
 
-    → `cancelled`, or `cancel_requested` where somebody holds it: he learns it at his next renew,
-    and any end but an ack cancels the event. Raises NotFound and EventFinal.
+    Returns:
+        `cancelled`, or `cancel_requested` if the event is claimed.
+
+    Raises:
+        InsufficientScope: The actor may neither publish nor cancel.
+        NotFound: The event does not exist, or the actor may not cancel it.
+        EventFinal: The event is already completed, cancelled or expired.
     """
-    if not actor.has(TenantScope.EVENTS_CANCEL) and not actor.covered(Verb.PUBLISH):
+    if not actor.has(TenantScope.EVENTS_CANCEL) and not actor.allowed_projects(ScopeAction.PUBLISH):
         raise InsufficientScope(TenantScope.EVENTS_CANCEL)
-    found = rows.by_event_id(session, event_id)
-    check_visible(session, actor, found, TenantScope.EVENTS_CANCEL)
-    return _cancel(session, actor.public_id, found, reason)
+    event = rows.find_event(session, event_id)
+    check_visible(session, actor, event, TenantScope.EVENTS_CANCEL)
+    return _cancel(session, actor.public_id, event, reason)
 
 
-def cancel_for(
+def cancel_as_administrator(
     session: Session, administrator: Administrator, event_id: bytes | None, reason: str
 ) -> str:
-    """Cancel an event of the tenant for who administers it → as `cancel`. Raises NotFound, EventFinal."""
-    administrator.require(Right.EVENTS_CANCEL)
-    found = rows.of_tenant(session, administrator.tenant_id, event_id)
-    actor = administrator.by.actor
-    ended = _cancel(session, actor.id or actor.kind, found, reason)
-    target = encode_id(Prefix.EVENT, found.event_id)
-    by = administrator.by
-    record(session, Entry(administrator.tenant_id, by, Action.EVENT_CANCEL, target, reason=reason))
-    return ended
+    """Cancel any event of an administrator's tenant like `cancel`, and write an audit entry."""
+    administrator.require(Permission.EVENTS_CANCEL)
+    event = rows.find_tenant_event(session, administrator.tenant_id, event_id)
+    actor = administrator.audit.actor
+    status = _cancel(session, actor.id or actor.kind, event, reason)
+    target = encode_id(Prefix.EVENT, event.event_id)
+    by = administrator.audit
+    record(
+        session, AuditEntry(administrator.tenant_id, by, Action.EVENT_CANCEL, target, reason=reason)
+    )
+    return status
 
 
 def withdraw(
-    session: Session, event_id: bytes, *, by: str, reason: str, only_unread: bool = False
+    session: Session, event_id: bytes, *, actor: str, reason: str, only_unclaimed: bool = False
 ) -> str | None:
-    """Cancel an event for one who may, whoever published it → as `cancel`.
+    """Cancel an event in an inbox like `cancel`, but without checking permissions.
 
-    `only_unread`: None, and nothing is changed, where it was ever claimed. Raises NotFound and
-    EventFinal.
+    With `only_unclaimed`, an event that was ever claimed is left as it is, and the result is None.
     """
-    found = rows.by_event_id(session, event_id)
-    if found.table != "agent_inbox":
-        raise EventFinal(event_status=STATUS_OF[found.state])
-    return _cancel_placed(session, by, found, reason, only_unread=only_unread)
+    event = rows.find_event(session, event_id)
+    if event.table != "agent_inbox":
+        raise EventFinal(event_status=STATUS_BY_STATE[event.state])
+    return _cancel_in_inbox(session, actor, event, reason, only_unclaimed=only_unclaimed)
 
 
 def check_visible(
     session: Session,
     actor: Principal,
-    found: rows.Located,
+    event: rows.LocatedEvent,
     tenant_wide: TenantScope,
     *,
-    verbs: tuple[Verb, ...] = (Verb.PUBLISH,),
+    verbs: tuple[ScopeAction, ...] = (ScopeAction.PUBLISH,),
 ) -> None:
-    """NotFound unless the event is the actor's own publication, or its tenant's with the scope.
+    """Raise NotFound unless the actor may access an event of its tenant.
 
-    Its own in a project that one of `verbs` covers.
+    The actor needs the scope `tenant_wide`. Otherwise it must have published the event itself, in a
+    project for which it has one of the given scope actions.
     """
     tenant_id = session.connection().execute(
-        select(inbox.c.tenant_id).where(inbox.c.recipient_id == found.recipient_id)
+        select(inbox.c.tenant_id).where(inbox.c.recipient_id == event.recipient_id)
     )
     if tenant_id.scalar() != actor.tenant_id:
         raise NotFound
     if actor.has(tenant_wide):
         return
-    producer = orjson.loads(found.row.envelope)["producer"]
-    covered = {project.id for verb in verbs for project in actor.covered(verb)}
-    if producer["id"] != actor.public_id or found.project_id not in covered:
+    producer = orjson.loads(event.row.envelope)["producer"]
+    covered = {project.id for verb in verbs for project in actor.allowed_projects(verb)}
+    if producer["id"] != actor.public_id or event.project_id not in covered:
         raise NotFound
 
 
-def _cancel(session: Session, actor: str, found: rows.Located, reason: str) -> str:
-    if found.table == "scheduled_event" and _cancel_scheduled(
-        session, actor, found.event_id, reason
+def _cancel(session: Session, actor: str, event: rows.LocatedEvent, reason: str) -> str:
+    if event.table == "scheduled_event" and _cancel_scheduled(
+        session, actor, event.event_id, reason
     ):
         return Status.CANCELLED
-    if found.sequence_number is None:  # it became due in between, or was cancelled before
-        found = rows.by_event_id(session, found.event_id)
-    if found.table != "agent_inbox":
-        raise EventFinal(event_status=STATUS_OF[found.state])
-    return _cancel_placed(session, actor, found, reason) or Status.CANCELLED
+    if event.sequence_number is None:  # It has just become due, or was already cancelled.
+        event = rows.find_event(session, event.event_id)
+    if event.table != "agent_inbox":
+        raise EventFinal(event_status=STATUS_BY_STATE[event.state])
+    return _cancel_in_inbox(session, actor, event, reason) or Status.CANCELLED
 
 
 def _cancel_scheduled(session: Session, actor: str, event_id: bytes, reason: str) -> bool:
@@ -110,79 +122,83 @@ def _cancel_scheduled(session: Session, actor: str, event_id: bytes, reason: str
     row = connection.execute(
         select(scheduled_event).where(scheduled_event.c.event_id == event_id).with_for_update()
     ).first()
-    if row is None or row.state != Gate.SCHEDULED:
+    if row is None or row.state != State.SCHEDULED:
         return False
     now = database_now(session)
     connection.execute(
         update(scheduled_event)
         .where(scheduled_event.c.event_id == event_id)
-        .values(state=Gate.CANCELLED, due_at=None, finished_at=now)
+        .values(state=State.CANCELLED, due_at=None, finished_at=now)
     )
-    _note(session, actor, event_id, Kind.CANCELLED, now, reason, generation=0)
-    reports.report_content(session, row, row, Gate.CANCELLED, now, reason=reason)
+    _add_timeline_entry(session, actor, event_id, TimelineKind.CANCELLED, now, reason, generation=0)
+    reports.send_report_with_content(session, row, row, State.CANCELLED, now, reason=reason)
     return True
 
 
-def _cancel_placed(
+def _cancel_in_inbox(
     session: Session,
     actor: str,
-    found: rows.Located,
+    event: rows.LocatedEvent,
     reason: str,
     *,
-    only_unread: bool = False,
+    only_unclaimed: bool = False,
 ) -> str | None:
-    """Keys first, then the row, then the clock."""
-    name = (found.recipient_id, found.project_id, found.row.key_hash)
-    keys = ordering.lock_keys(session, [name]) if found.row.key_hash is not None else {}
+    """Lock the ordering key, then the event, then read the clock and cancel the event."""
+    key_id = (event.recipient_id, event.project_id, event.row.key_hash)
+    keys = ordering.lock_keys(session, [key_id]) if event.row.key_hash is not None else {}
     row: Any = (
         session.connection()
         .execute(
-            select_by_place(*transitions.LOCKED)
+            select_by_pk(*transitions.TRANSITION_COLUMNS)
             .where(
-                agent_inbox.c.recipient_id == found.recipient_id,
-                agent_inbox.c.sequence_number == found.sequence_number,
+                agent_inbox.c.recipient_id == event.recipient_id,
+                agent_inbox.c.sequence_number == event.sequence_number,
             )
             .with_for_update()
         )
         .first()
     )
     if row is None:
-        raise EventFinal(event_status=STATUS_OF[found.state])
+        raise EventFinal(event_status=STATUS_BY_STATE[event.state])
     now = database_now(session)
-    state = Gate(row.state)
-    if state in FINAL_GATES:
-        raise EventFinal(event_status=STATUS_OF[state])
+    state = State(row.state)
+    if state in FINAL_STATES:
+        raise EventFinal(event_status=STATUS_BY_STATE[state])
     generation = row.claim_generation
-    if only_unread and generation:
+    if only_unclaimed and generation:
         return None
-    if state is Gate.CLAIMED and row.claim_expires_at > now:
+    if state is State.CLAIMED and row.claim_expires_at > now:
         session.connection().execute(
-            update_by_place()
+            update_by_pk()
             .where(
                 agent_inbox.c.recipient_id == row.recipient_id,
                 agent_inbox.c.sequence_number == row.sequence_number,
             )
             .values(cancel_requested=True)
         )
-        _note(session, actor, row.event_id, Kind.CANCEL_REQUESTED, now, reason, generation)
+        _add_timeline_entry(
+            session, actor, row.event_id, TimelineKind.CANCEL_REQUESTED, now, reason, generation
+        )
         return CANCEL_REQUESTED
-    if state is Gate.QUARANTINED:
+    if state is State.QUARANTINED:
         failures.leave_quarantine(session, row.event_id)
-    _note(session, actor, row.event_id, Kind.CANCELLED, now, reason, generation)
-    transitions.finish(session, row, Gate.CANCELLED, now, keys, reason=reason)
+    _add_timeline_entry(
+        session, actor, row.event_id, TimelineKind.CANCELLED, now, reason, generation
+    )
+    transitions.cancel_or_expire(session, row, State.CANCELLED, now, keys, reason=reason)
     return Status.CANCELLED
 
 
-def _note(
+def _add_timeline_entry(
     session: Session,
     actor: str,
     event_id: bytes,
-    kind: Kind,
+    kind: TimelineKind,
     now: datetime,
     reason: str,
     generation: int,
 ) -> None:
-    failures.note(
+    failures.add_timeline_entry(
         session,
         event_id,
         kind,

@@ -1,8 +1,8 @@
-"""An event as JSON. What never changes is kept as the text it is answered with.
+"""Serialise events as JSON.
 
-The envelope holds project, type, priority, the three ids of its conversation, ordering key,
-producer, created_at, corrects and traceparent; the row adds what moves; payloads are spliced in as
-the bytes that were received.
+The fields that never change form the envelope, which is stored as finished JSON text: project,
+type, priority, correlation_id, causation_id, reply_to, ordering_key, producer, created_at, corrects
+and traceparent. The event's row supplies the other fields. The payload is inserted byte for byte.
 """
 
 from __future__ import annotations
@@ -14,28 +14,28 @@ from typing import Any
 
 import orjson
 
-from restante.lifecycle import DEFAULT_BACKOFF_BASE, DEFAULT_BACKOFF_MAX, STATUS_OF, Gate
+from restante.lifecycle import DEFAULT_BACKOFF_BASE, DEFAULT_BACKOFF_MAX, STATUS_BY_STATE, State
 from restante.storage.ids import Prefix
 
 
-# the events of an answer have most of theirs in common
+# The events in one response share most of their timestamps.
 @lru_cache(maxsize=256)
-def instant(moment: datetime | None) -> str | None:
-    """RFC 3339 in UTC with six decimals."""
+def format_timestamp(moment: datetime | None) -> str | None:
+    """Format a naive UTC time as an RFC 3339 timestamp with microseconds."""
     return None if moment is None else moment.isoformat(timespec="microseconds") + "Z"
 
 
 @dataclass(frozen=True, slots=True)
-class Options:
-    """What the publisher asked for and no reader is shown: backoff bounds, delivery reports."""
+class EventOptions:
+    """The publisher's backoff and delivery report options. Readers do not see them."""
 
     backoff_base: timedelta = DEFAULT_BACKOFF_BASE
     backoff_max: timedelta = DEFAULT_BACKOFF_MAX
     report: frozenset[str] = frozenset()
 
     def dump(self) -> bytes | None:
-        """As bytes for its column; None where everything is the default."""
-        if self == _PLAIN:
+        """Serialise the options for storage, or return None if all are at their defaults."""
+        if self == _DEFAULT_OPTIONS:
             return None
         return orjson.dumps(
             {
@@ -45,60 +45,66 @@ class Options:
         )
 
     @classmethod
-    def load(cls, stored: bytes | None) -> Options:
-        """From its column."""
+    def load(cls, stored: bytes | None) -> EventOptions:
+        """Parse the stored options. None gives the defaults."""
         if stored is None:
-            return _PLAIN
-        kept = orjson.loads(stored)
-        base, most = kept["backoff"]
-        return cls(timedelta(seconds=base), timedelta(seconds=most), frozenset(kept["report"]))
+            return _DEFAULT_OPTIONS
+        data = orjson.loads(stored)
+        base, maximum = data["backoff"]
+        return cls(timedelta(seconds=base), timedelta(seconds=maximum), frozenset(data["report"]))
 
 
-_PLAIN = Options()
+_DEFAULT_OPTIONS = EventOptions()
 
 
-def event_json(
+def serialize_event(
     row: Any,
     envelope: bytes,
     payload: bytes | None,
     *,
-    status: Gate,
+    status: State,
     attempts: int | None = None,
-    more: bytes = b"",
+    extra_fields: bytes = b"",
 ) -> bytes:
-    """One event as a JSON object: the row's moving members, `more`, envelope, payload.
+    """Serialise an event as a JSON object.
 
-    `more`: further members as JSON, each with a comma before it.
+    Args:
+        row: The event's row.
+        envelope: The stored envelope.
+        payload: The stored payload, or None to send null.
+        status: The event's effective state.
+        attempts: Overrides the row's value.
+        extra_fields: Further JSON fields, each preceded by a comma.
     """
-    return _EVENT % (
+    return _EVENT_TEMPLATE % (
         row.event_id.hex().encode(),
-        _number(row.sequence_number),
-        STATUS_OF[status].encode(),
+        _number_json(row.sequence_number),
+        STATUS_BY_STATE[status].encode(),
         row.attempts if attempts is None else attempts,
         row.max_attempts,
-        _number(row.ordering_sequence),
-        quoted(row.available_at),
-        quoted(row.not_before) if status is Gate.DELAYED else b"null",
-        quoted(row.expires_at),
+        _number_json(row.ordering_sequence),
+        timestamp_json(row.available_at),
+        timestamp_json(row.not_before) if status is State.DELAYED else b"null",
+        timestamp_json(row.expires_at),
         b"true" if row.redriven else b"false",
-        more,
+        extra_fields,
         envelope[1:-1],
         b"null" if payload is None else payload,
     )
 
 
-def _number(value: int | None) -> bytes:
+def _number_json(value: int | None) -> bytes:
     return b"null" if value is None else b"%d" % value
 
 
 @lru_cache(maxsize=256)
-def quoted(moment: datetime | None) -> bytes:
-    """An instant as JSON."""
-    return orjson.dumps(instant(moment))
+def timestamp_json(moment: datetime | None) -> bytes:
+    """Format a time as a JSON string, or None as null."""
+    return orjson.dumps(format_timestamp(moment))
 
 
-# filled in, not written by orjson: a third of the time, and nothing in it needs escaping
-_EVENT = (
+# Filling in a template is three times as fast as orjson, and none of the values needs escaping.
+_EVENT_TEMPLATE = (
     b'{"event_id":"'
     + Prefix.EVENT.encode()
     + b'_%b","sequence_number":%b,"status":"%b","attempts":%d,"max_attempts":%d,'

@@ -1,9 +1,11 @@
-"""Unread for too long: told once an event, to an agent of the project or to the operators.
+"""Escalate events that stay unread for too long, to an agent of the project or to the operators.
 
-Unread is what is pending, was never claimed, and has no read mark (read_marks.py). A mark per
-inbox and project says how far was looked, so that no event is looked at twice and none carries a
-timer of its own. Event rows are read and not locked: claims never meet this. Lock order: the inbox
-row of the agent that is told, then the mark.
+An event is unread if it is pending, was never claimed and has no read mark (see `read_marks`). A
+checkpoint for each inbox and project (table `unread_mark`) records how far the scan has come. Each
+event is therefore examined once and needs no timer of its own.
+
+Events are read without locks, so claims are not affected. Lock order: the inbox row of the agent
+that receives the escalations, then the checkpoint.
 """
 
 from __future__ import annotations
@@ -18,14 +20,14 @@ from sqlalchemy import Select, bindparam, case, func, insert, select, update
 from sqlalchemy.exc import IntegrityError
 from sqlalchemy.orm import Session
 
-from restante.accounts.projects import Policy, holds
+from restante.accounts.projects import EscalationPolicy, can_receive
 from restante.context import context
-from restante.inbox.envelope import instant
-from restante.inbox.publishing.append import lock_inboxes, place
-from restante.inbox.publishing.publication import Arrival
+from restante.inbox.envelope import format_timestamp
+from restante.inbox.publishing.append import append, lock_inboxes
+from restante.inbox.publishing.publication import NewEvent
 from restante.inbox.read_marks import BUFFERED_FOR, may_have_buffered_marks, read_times
 from restante.inbox.reports import server_envelope
-from restante.lifecycle import PENDING_GATES
+from restante.lifecycle import PENDING_STATES
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id, new_ids
 from restante.storage.tables.inbox import (
@@ -35,70 +37,70 @@ from restante.storage.tables.inbox import (
     unread_escalation,
     unread_mark,
 )
-from restante.storage.transaction import Repeat
+from restante.storage.transaction import RetryTransaction
 
-TYPE = "unread_escalation"
-EXAMINED = 500
-"""Events looked at in one transaction."""
+EVENT_TYPE = "unread_escalation"
+SCAN_LIMIT = 500
+"""The number of events examined in one transaction."""
 
 
 @dataclass(frozen=True, slots=True)
-class Escalated:
-    """How many events were told of, and whether there may be more to look at."""
+class EscalationResult:
+    """How many events were escalated, and whether more may need to be examined."""
 
     events: int
     has_more: bool
 
 
-def waiting_inboxes(
-    session: Session, policy: Policy, *, limit: int, after: bytes = b""
+def inboxes_due_for_escalation(
+    session: Session, policy: EscalationPolicy, *, limit: int, after: bytes = b""
 ) -> list[bytes]:
-    """Inboxes with events that are old enough and were not looked at, by id after `after`."""
+    """Return the ids of inboxes with unexamined events that are old enough, after `after`."""
     rows = session.connection().execute(
-        _WAITING,
+        _DUE_INBOXES,
         {
             "tenant": policy.tenant_id,
             "project": policy.project_id,
             "after": after,
-            "old": database_now(session) - policy.after,
-            "most": limit,
+            "cutoff": database_now(session) - policy.after,
+            "max_rows": limit,
         },
     )
     return list(rows.scalars())
 
 
-def escalate(session: Session, policy: Policy, recipient_id: bytes) -> Escalated:
-    """Tell of the unread events of an inbox that are old enough, and move its mark past them.
+def escalate(session: Session, policy: EscalationPolicy, recipient_id: bytes) -> EscalationResult:
+    """Escalate an inbox's overdue unread events, and advance its checkpoint past them.
 
-    The operators are told of what is unread in the inbox of the very agent that others' is told to,
-    and of all where that agent is removed or has lost the project.
+    Escalations go to the policy's agent. They go to the operators instead if the events are in that
+    agent's own inbox, or if the agent was removed or has lost access to the project.
     """
     connection = session.connection()
-    told = policy.agent_id
-    if told == recipient_id or (
-        told is not None and not holds(session, policy.tenant_id, told, policy.slug)
+    target_id = policy.agent_id
+    if target_id == recipient_id or (
+        target_id is not None and not can_receive(session, policy.tenant_id, target_id, policy.slug)
     ):
-        told = None
-    head = None if told is None else lock_inboxes(session, [told])[told].head
-    mark = _lock_mark(session, policy, recipient_id)
+        target_id = None
+    head = None if target_id is None else lock_inboxes(session, [target_id])[target_id].head
+    checkpoint = _lock_checkpoint(session, policy, recipient_id)
     now = database_now(session)
-    rows = connection.execute(_NEXT, {"recipient": recipient_id, "mark": mark}).all()
+    rows = connection.execute(_NEXT_EVENTS, {"recipient": recipient_id, "mark": checkpoint}).all()
     cutoff = now - policy.after
     if may_have_buffered_marks(session, recipient_id, now):
         # Wait for the marks of reads that happened before an event's deadline.
         cutoff -= BUFFERED_FOR
-    ripe = []
+    overdue = []
     for row in rows:
         if row.available_at > cutoff:
             break
-        ripe.append(row)
-    if not ripe:
-        return Escalated(0, has_more=False)
+        overdue.append(row)
+    if not overdue:
+        return EscalationResult(0, has_more=False)
     unclaimed = [
         row
-        for row in ripe
+        for row in overdue
         if row.project_id == policy.project_id
-        and row.state in _PENDING
+        and row.state in _PENDING_VALUES
         and row.first_claimed_at is None
         and (row.expires_at is None or row.expires_at > now)
     ]
@@ -110,51 +112,51 @@ def escalate(session: Session, policy: Policy, recipient_id: bytes) -> Escalated
             unread_mark.c.recipient_id == recipient_id,
             unread_mark.c.project_id == policy.project_id,
         )
-        .values(sequence_number=ripe[-1].sequence_number)
+        .values(sequence_number=overdue[-1].sequence_number)
     )
     if unread:
-        ids = new_ids(len(unread)) if told is not None else [None] * len(unread)
-        _note(session, policy, unread, told, ids, now)
-        if told is not None and head is not None:
-            arrivals = _arrivals(session, policy, unread, told, ids, now)
-            place(session, arrivals, {told: head}, now)
-    return Escalated(len(unread), has_more=len(ripe) == EXAMINED)
+        ids = new_ids(len(unread)) if target_id is not None else [None] * len(unread)
+        _record_escalations(session, policy, unread, target_id, ids, now)
+        if target_id is not None and head is not None:
+            events = _build_events(session, policy, unread, target_id, ids, now)
+            append(session, events, {target_id: head}, now)
+    return EscalationResult(len(unread), has_more=len(overdue) == SCAN_LIMIT)
 
 
-def _lock_mark(session: Session, policy: Policy, recipient_id: bytes) -> int:
-    """How far was looked; the row is locked, and made where it is missing."""
+def _lock_checkpoint(session: Session, policy: EscalationPolicy, recipient_id: bytes) -> int:
+    """Lock the checkpoint, creating it if needed, and return the last sequence number examined."""
     connection = session.connection()
-    of = (
+    where = (
         unread_mark.c.recipient_id == recipient_id,
         unread_mark.c.project_id == policy.project_id,
     )
-    found = connection.execute(
-        select(unread_mark.c.sequence_number).where(*of).with_for_update()
+    stored = connection.execute(
+        select(unread_mark.c.sequence_number).where(*where).with_for_update()
     ).scalar()
-    floor = connection.execute(
+    oldest_cursor = connection.execute(
         select(inbox.c.oldest_cursor).where(inbox.c.recipient_id == recipient_id)
     ).scalar_one()
-    if found is None:
+    if stored is None:
         try:
             connection.execute(
                 insert(unread_mark),
                 {
                     "recipient_id": recipient_id,
                     "project_id": policy.project_id,
-                    "sequence_number": floor,
+                    "sequence_number": oldest_cursor,
                 },
             )
         except IntegrityError:
-            raise Repeat from None
-    mark: int = max(found or 0, floor)
-    return mark
+            raise RetryTransaction from None
+    checkpoint: int = max(stored or 0, oldest_cursor)
+    return checkpoint
 
 
-def _note(
+def _record_escalations(
     session: Session,
-    policy: Policy,
+    policy: EscalationPolicy,
     unread: Sequence[Any],
-    told: bytes | None,
+    target_id: bytes | None,
     ids: Sequence[bytes | None],
     now: datetime,
 ) -> None:
@@ -167,7 +169,7 @@ def _note(
                 "project_id": policy.project_id,
                 "recipient_id": row.recipient_id,
                 "created_at": now,
-                "escalated_to": told,
+                "escalated_to": target_id,
                 "escalation_event_id": event_id,
             }
             for row, event_id in zip(unread, ids, strict=True)
@@ -175,14 +177,14 @@ def _note(
     )
 
 
-def _arrivals(
+def _build_events(
     session: Session,
-    policy: Policy,
+    policy: EscalationPolicy,
     unread: Sequence[Any],
-    told: bytes,
+    target_id: bytes,
     ids: Sequence[bytes | None],
     now: datetime,
-) -> list[Arrival]:
+) -> list[NewEvent]:
     contents = session.connection().execute(
         select(event_content.c.sequence_number, event_content.c.envelope).where(
             event_content.c.recipient_id == unread[0].recipient_id,
@@ -191,55 +193,55 @@ def _arrivals(
     )
     envelopes = {row.sequence_number: orjson.loads(row.envelope) for row in contents}
     return [
-        Arrival(
+        NewEvent(
             event_id=event_id or b"",
-            recipient_id=told,
+            recipient_id=target_id,
             project_id=policy.project_id,
             rank=0,
             max_attempts=context(session).limits.max_attempts,
             key_hash=None,
             available_at=now,
             expires_at=None,
-            envelope=orjson.dumps(server_envelope(of, row.event_id, now, type=TYPE)),
+            envelope=orjson.dumps(server_envelope(envelope, row.event_id, now, type=EVENT_TYPE)),
             options=None,
-            payload=_payload(row, of, now),
+            payload=_build_payload(row, envelope, now),
         )
         for row, event_id in zip(unread, ids, strict=True)
-        for of in [envelopes[row.sequence_number]]
+        for envelope in [envelopes[row.sequence_number]]
     ]
 
 
-def _payload(row: Any, of: dict[str, Any], now: datetime) -> bytes:
-    """What is unread, without its own payload, which is its recipient's."""
+def _build_payload(row: Any, envelope: dict[str, Any], now: datetime) -> bytes:
+    """Describe an unread event. Its own payload is left out, because only its recipient may see it."""
     return orjson.dumps(
         {
-            "type": TYPE,
+            "type": EVENT_TYPE,
             "event_id": encode_id(Prefix.EVENT, row.event_id),
             "recipient_id": encode_id(Prefix.AGENT, row.recipient_id),
-            "event_type": of["type"],
-            "priority": of["priority"],
-            "available_at": instant(row.available_at),
+            "event_type": envelope["type"],
+            "priority": envelope["priority"],
+            "available_at": format_timestamp(row.available_at),
             "unread_seconds": int((now - row.available_at).total_seconds()),
         }
     )
 
 
-_PENDING = frozenset(state.value for state in PENDING_GATES)
-_MARK = func.coalesce(unread_mark.c.sequence_number, 0)
-_FROM = case((inbox.c.oldest_cursor < _MARK, _MARK), else_=inbox.c.oldest_cursor)
-_FIRST = (
+_PENDING_VALUES = frozenset(state.value for state in PENDING_STATES)
+_CHECKPOINT = func.coalesce(unread_mark.c.sequence_number, 0)
+_SCAN_START = case((inbox.c.oldest_cursor < _CHECKPOINT, _CHECKPOINT), else_=inbox.c.oldest_cursor)
+_FIRST_AVAILABLE_AT = (
     select(agent_inbox.c.available_at)
     .with_hint(agent_inbox, "FORCE INDEX (PRIMARY)", "mysql")
     .where(
         agent_inbox.c.recipient_id == inbox.c.recipient_id,
-        agent_inbox.c.sequence_number > _FROM,
+        agent_inbox.c.sequence_number > _SCAN_START,
     )
     .order_by(agent_inbox.c.sequence_number)
     .limit(1)
     .correlate(inbox, unread_mark)
     .scalar_subquery()
 )
-_WAITING: Select[Any] = (
+_DUE_INBOXES: Select[Any] = (
     select(inbox.c.recipient_id)
     .outerjoin(
         unread_mark,
@@ -249,13 +251,13 @@ _WAITING: Select[Any] = (
     .where(
         inbox.c.tenant_id == bindparam("tenant"),
         inbox.c.recipient_id > bindparam("after"),
-        inbox.c.head > _FROM,
-        bindparam("old") >= _FIRST,
+        inbox.c.head > _SCAN_START,
+        bindparam("cutoff") >= _FIRST_AVAILABLE_AT,
     )
     .order_by(inbox.c.recipient_id)
-    .limit(bindparam("most"))
+    .limit(bindparam("max_rows"))
 )
-_NEXT = (
+_NEXT_EVENTS = (
     select(
         agent_inbox.c.recipient_id,
         agent_inbox.c.sequence_number,
@@ -273,5 +275,5 @@ _NEXT = (
         agent_inbox.c.sequence_number > bindparam("mark"),
     )
     .order_by(agent_inbox.c.sequence_number)
-    .limit(EXAMINED)
+    .limit(SCAN_LIMIT)
 )

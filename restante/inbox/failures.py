@@ -1,4 +1,8 @@
-"""How an attempt failed, and the signature by which failures of one kind are found together."""
+"""Record an event's last failure and its timeline.
+
+Each failure has a signature, which groups failures with the same cause. The timeline holds an
+event's last 50 entries. It leaves out the normal path of publish, claim and ack.
+"""
 
 from __future__ import annotations
 
@@ -14,21 +18,22 @@ import orjson
 from sqlalchemy import bindparam, delete, insert, select, update
 from sqlalchemy.orm import Session
 
-from restante.inbox.envelope import instant
+from restante.inbox.envelope import format_timestamp
 from restante.inbox.leasing.claim_order import ClaimRow
-from restante.inbox.rows import LockedEvent, content_of
+from restante.inbox.rows import LockedEvent, load_envelope
 from restante.storage.ids import Prefix, encode_id, new_id
-from restante.storage.mysql.statements import Statement
+from restante.storage.mysql.statements import CompiledStatement
 from restante.storage.tables.quarantine import event_failure, event_history
 
-# MERGED restante/inbox/failures
-
-MESSAGE_KEPT = 2_000
-CODE_KEPT = 128
+MAX_MESSAGE_LENGTH = 2_000
+MAX_CODE_LENGTH = 128
 
 
-class Outcome(StrEnum):
-    """What the failed attempt did to the world, as its holder knows."""
+MAX_TIMELINE_ENTRIES = 50
+
+
+class FailureOutcome(StrEnum):
+    """What the consumer knows about the side effects of a failed attempt."""
 
     NONE = "none"
     UNKNOWN = "unknown"
@@ -41,32 +46,32 @@ class Failure:
 
     code: str
     message: str
-    outcome: Outcome = Outcome.UNKNOWN
+    outcome: FailureOutcome = FailureOutcome.UNKNOWN
 
 
-LEASE_OVER = Failure("lease_expired", "The lease ended before the event was settled.")
+LEASE_EXPIRED = Failure("lease_expired", "The lease ended before the event was settled.")
 
-_QUOTED = re.compile(r"(?<!\w)'[^']*'(?!\w)|\"[^\"]*\"")  # an apostrophe begins no quotation
+_QUOTED = re.compile(r"(?<!\w)'[^']*'(?!\w)|\"[^\"]*\"")  # An apostrophe is not a quote.
 _VARIABLE = re.compile(r"\b(?:0x)?[0-9a-fA-F]{8,}\b|\b[0-9a-fA-F-]{32,}\b|\d+(?:\.\d+)*")
 
 
-def alike(message: str) -> str:
-    """A message as all of its kind have it: `#` for numbers and ids, `'…'` for quoted values."""
+def mask_variables(message: str) -> str:
+    """Replace the numbers and ids in a message with `#`, and its quoted values with `'…'`."""
     return _VARIABLE.sub("#", _QUOTED.sub("'…'", message))
 
 
-def normalised(message: str) -> str:
-    """What failures of one kind have in common."""
-    return " ".join(alike(message).split())[:300].lower()
+def normalize_message(message: str) -> str:
+    """Reduce a message to the text that failures with the same cause share."""
+    return " ".join(mask_variables(message).split())[:300].lower()
 
 
-def signature(event_type: str, failure: Failure) -> str:
-    """32 hex digits, the same for failures of one kind: type, code, normalised message."""
-    kind = "\0".join((event_type, failure.code, normalised(failure.message)))
+def compute_signature(event_type: str, failure: Failure) -> str:
+    """Hash the event type, error code and normalised message to 32 hex digits."""
+    kind = "\0".join((event_type, failure.code, normalize_message(failure.message)))
     return hashlib.sha256(kind.encode()).hexdigest()[:32]
 
 
-def record(
+def record_failure(
     session: Session,
     row: LockedEvent,
     failure: Failure,
@@ -74,26 +79,26 @@ def record(
     *,
     quarantine_reason: str | None = None,
 ) -> None:
-    """Keep an event's last failure; with a reason, as one that put it into quarantine."""
+    """Save an event's last failure. Pass `quarantine_reason` if it puts the event in quarantine."""
     connection = session.connection()
-    context = content_of(session, row)
+    content = load_envelope(session, row)
     values = {
-        "code": failure.code[:CODE_KEPT],
-        "message": failure.message[:MESSAGE_KEPT],
+        "code": failure.code[:MAX_CODE_LENGTH],
+        "message": failure.message[:MAX_MESSAGE_LENGTH],
         "outcome": failure.outcome,
         "failed_at": now,
         "attempt": row.attempts,
-        "failure_signature": signature(orjson.loads(context.envelope)["type"], failure),
+        "failure_signature": compute_signature(orjson.loads(content.envelope)["type"], failure),
         "quarantined_at": now if quarantine_reason else None,
         "quarantine_reason": quarantine_reason,
     }
-    changed = connection.execute(_CHANGE, {"event": row.event_id, **values})
+    changed = connection.execute(_UPDATE_FAILURE, {"event": row.event_id, **values})
     if changed.rowcount == 0:
         connection.execute(
-            _FIRST,
+            _INSERT_FAILURE,
             {
                 "event_id": row.event_id,
-                "tenant_id": context.tenant_id,
+                "tenant_id": content.tenant_id,
                 "recipient_id": row.recipient_id,
                 "project_id": row.project_id,
                 **values,
@@ -102,60 +107,58 @@ def record(
 
 
 def leave_quarantine(session: Session, event_id: bytes) -> None:
-    """The event is out of quarantine; what happened stays known."""
-    session.connection().execute(_CHANGE, {"event": event_id, "quarantined_at": None})
+    """Mark an event as no longer quarantined, and keep its failure record."""
+    session.connection().execute(_UPDATE_FAILURE, {"event": event_id, "quarantined_at": None})
 
 
-def supersede(session: Session, event_id: bytes, by: bytes) -> None:
-    """The work of a quarantined event goes on in another one."""
-    session.connection().execute(_CHANGE, {"event": event_id, "superseded_by": by})
+def mark_superseded(session: Session, event_id: bytes, replacement_id: bytes) -> None:
+    """Record the event that replaces a quarantined one."""
+    session.connection().execute(
+        _UPDATE_FAILURE, {"event": event_id, "superseded_by": replacement_id}
+    )
 
 
-def superseded_by(session: Session, event_id: bytes) -> bytes | None:
-    """The event in which the work of this one goes on."""
-    asked = select(event_failure.c.superseded_by).where(event_failure.c.event_id == event_id)
-    found: bytes | None = session.connection().execute(asked).scalar()
-    return found
+def get_superseded_by(session: Session, event_id: bytes) -> bytes | None:
+    """Return the id of the event that replaced this one, or None."""
+    query = select(event_failure.c.superseded_by).where(event_failure.c.event_id == event_id)
+    replacement_id: bytes | None = session.connection().execute(query).scalar()
+    return replacement_id
 
 
 @dataclass(frozen=True, slots=True)
-class Failed:
-    """How an event failed last. `error`: as JSON has it; `superseded_by`: where its work went on."""
+class LastFailure:
+    """An event's last error as a JSON object, its signature, and the id of any replacement event."""
 
     error: dict[str, Any] | None = None
     signature: str | None = None
     superseded_by: str | None = None
 
 
-def last_error(session: Session, event_id: bytes) -> Failed:
-    """The last failure, what it is found by, and what took its place; all None: it never failed."""
+def load_last_failure(session: Session, event_id: bytes) -> LastFailure:
+    """Load an event's last failure. All fields are None if it never failed."""
     row = (
         session.connection()
         .execute(select(event_failure).where(event_failure.c.event_id == event_id))
         .first()
     )
     if row is None:
-        return Failed()
+        return LastFailure()
     error = {
         "code": row.code,
         "message": row.message,
         "outcome": row.outcome,
-        "at": instant(row.failed_at),
+        "at": format_timestamp(row.failed_at),
         "attempt": row.attempt,
         "quarantine_reason": row.quarantine_reason,
     }
-    by = None if row.superseded_by is None else encode_id(Prefix.EVENT, row.superseded_by)
-    return Failed(error, row.failure_signature, by)
+    replacement_id = (
+        None if row.superseded_by is None else encode_id(Prefix.EVENT, row.superseded_by)
+    )
+    return LastFailure(error, row.failure_signature, replacement_id)
 
 
-_FIRST = insert(event_failure)
-_CHANGE = update(event_failure).where(event_failure.c.event_id == bindparam("event"))
-
-
-# MERGED restante/inbox/history
-# The timeline of an event: what departed from the plain path, the last 50 entries.
-
-KEPT = 50
+_INSERT_FAILURE = insert(event_failure)
+_UPDATE_FAILURE = update(event_failure).where(event_failure.c.event_id == bindparam("event"))
 
 
 class HistoryEntryIdRow(NamedTuple):
@@ -164,10 +167,10 @@ class HistoryEntryIdRow(NamedTuple):
     entry_id: bytes
 
 
-class Kind(StrEnum):
-    """What happened."""
+class TimelineKind(StrEnum):
+    """The kind of a timeline entry."""
 
-    CLAIMED = "claimed"  # only where the claim belongs to a trace, which is the reason told
+    CLAIMED = "claimed"  # Only for a traced claim. The reason is its traceparent.
     LEASE_EXPIRED = "lease_expired"
     RELEASED = "released"
     REJECTED = "rejected"
@@ -181,10 +184,10 @@ class Kind(StrEnum):
     DELIVERY_FAILED = "delivery_failed"
 
 
-def note(
+def add_timeline_entry(
     session: Session,
     event_id: bytes,
-    kind: Kind,
+    kind: TimelineKind,
     now: datetime,
     *,
     generation: int,
@@ -195,7 +198,7 @@ def note(
     """Add an entry to an event's timeline."""
     connection = session.connection()
     connection.execute(
-        _NOTE,
+        _INSERT_ENTRY,
         {
             "event_id": event_id,
             "entry_id": new_id(),
@@ -207,7 +210,7 @@ def note(
             "actor": actor,
         },
     )
-    too_old = _TOO_OLD.first(session, {"event": event_id})
+    too_old = _NEWEST_EXCESS_ENTRY.first(session, {"event": event_id})
     if too_old is not None:
         connection.execute(
             delete(event_history).where(
@@ -216,7 +219,7 @@ def note(
         )
 
 
-def note_claims(
+def add_claim_entries(
     session: Session,
     rows: Iterable[ClaimRow],
     now: datetime,
@@ -224,15 +227,15 @@ def note_claims(
     consumer: str | None,
     traceparent: str,
 ) -> None:
-    """Add to each timeline of the rows being claimed to which trace their claim belongs."""
+    """Record a claim's trace in the timeline of each of its events."""
     session.connection().execute(
-        _NOTE,
+        _INSERT_ENTRY,
         [
             {
                 "event_id": row.event_id,
                 "entry_id": new_id(),
                 "at": now,
-                "kind": Kind.CLAIMED,
+                "kind": TimelineKind.CLAIMED,
                 "generation": row.claim_generation + 1,
                 "consumer": consumer,
                 "reason": traceparent,
@@ -243,17 +246,17 @@ def note_claims(
     )
 
 
-def timeline(session: Session, event_id: bytes) -> list[dict[str, Any]]:
-    """The last entries, oldest first, as JSON has them."""
+def load_timeline(session: Session, event_id: bytes) -> list[dict[str, Any]]:
+    """Return an event's last timeline entries as JSON objects, oldest first."""
     rows = session.connection().execute(
         select(event_history)
         .where(event_history.c.event_id == event_id)
         .order_by(event_history.c.entry_id.desc())
-        .limit(KEPT)
+        .limit(MAX_TIMELINE_ENTRIES)
     )
     return [
         {
-            "at": instant(row.at),
+            "at": format_timestamp(row.at),
             "kind": row.kind,
             "generation": row.generation,
             "consumer": row.consumer,
@@ -264,12 +267,12 @@ def timeline(session: Session, event_id: bytes) -> list[dict[str, Any]]:
     ]
 
 
-_NOTE = insert(event_history)
-_TOO_OLD = Statement(
+_INSERT_ENTRY = insert(event_history)
+_NEWEST_EXCESS_ENTRY = CompiledStatement(
     select(event_history.c.entry_id)
     .where(event_history.c.event_id == bindparam("event"))
     .order_by(event_history.c.entry_id.desc())
     .limit(1)
-    .offset(KEPT),
+    .offset(MAX_TIMELINE_ENTRIES),
     HistoryEntryIdRow,
 )

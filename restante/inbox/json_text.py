@@ -1,4 +1,4 @@
-"""Inspect JSON text that is stored byte for byte: its depth and its top-level members."""
+"""Inspect JSON text that is stored byte for byte: its depth and its top-level fields."""
 
 from __future__ import annotations
 
@@ -9,13 +9,13 @@ from typing import Any, NamedTuple
 
 from restante.errors import ValidationFailed
 
-DEEPEST = 64
+MAX_DEPTH = 64
 """Levels of nesting that a new payload may have. Stored data is read at any depth."""
 
 STRING = rb'"[^"\\]*+(?:\\.[^"\\]*+)*+"'
 
 
-def _nested(levels: int) -> re.Pattern[bytes]:
+def _compile_nested(levels: int) -> re.Pattern[bytes]:
     pattern = rb""
     for _ in range(levels):
         inner = rb"|" + pattern if pattern else b""
@@ -23,10 +23,10 @@ def _nested(levels: int) -> re.Pattern[bytes]:
     return re.compile(pattern)
 
 
-NESTED = _nested(DEEPEST)
-"""Matches an array or object of at most `DEEPEST` levels, in linear time."""
+NESTED = _compile_nested(MAX_DEPTH)
+"""Matches an array or object of at most `MAX_DEPTH` levels, in linear time."""
 
-_SEPARATORS: Any = re.compile(r"[\s,:]*")  # typed as Any because it always matches
+_SEPARATORS: Any = re.compile(r"[\s,:]*")  # Typed as Any, because it always matches.
 _DECODER = json.JSONDecoder()
 
 
@@ -50,7 +50,7 @@ def check_depth(payload: bytes, pointer: str, *, added_levels: int = 0) -> None:
     if NESTED.match(payload) is None:
         raise ValidationFailed.at(
             pointer,
-            f"is nested deeper than {DEEPEST - added_levels} levels. Make it flatter, or put the "
+            f"is nested deeper than {MAX_DEPTH - added_levels} levels. Make it flatter, or put the "
             "deeper part into a string.",
         )
 
@@ -58,9 +58,9 @@ def check_depth(payload: bytes, pointer: str, *, added_levels: int = 0) -> None:
 def iter_members(text: bytes) -> Iterator[Member]:
     """Yield the top-level members of a valid JSON object in order, including repeated names."""
     source = text.decode()
-    at = source.index("{") + 1
-    while source[at := _SEPARATORS.match(source, at).end()] != "}":
-        name, at = _DECODER.raw_decode(source, at)
-        start = _SEPARATORS.match(source, at).end()
-        value, at = _DECODER.raw_decode(source, start)
-        yield Member(name, value, source[start:at].encode())
+    position = source.index("{") + 1
+    while source[position := _SEPARATORS.match(source, position).end()] != "}":
+        name, position = _DECODER.raw_decode(source, position)
+        start = _SEPARATORS.match(source, position).end()
+        value, position = _DECODER.raw_decode(source, start)
+        yield Member(name, value, source[start:position].encode())

@@ -1,7 +1,8 @@
-"""Ordering keys: at most one event of a key, its head, is claimable or claimed.
+"""Ordering keys, which make the events with the same key run one at a time, in order.
 
-The key's row is the lock: publish, every end of a head and every redrive hold it, the claim never
-does. Callers lock the rows (`lock_keys`) before the rows of events.
+Only the head of a key can be claimable or claimed. The other events wait behind it. The key's row
+serves as its lock. Publishing, redriving and ending the head take this lock, but claiming does not.
+Lock keys with `lock_keys` before locking any events.
 """
 
 from __future__ import annotations
@@ -13,10 +14,10 @@ from typing import NamedTuple
 from sqlalchemy import ColumnElement, Select, and_, bindparam, delete, insert, select, update
 from sqlalchemy.orm import Session
 
-from restante.inbox.rows import update_by_place
-from restante.lifecycle import Gate
-from restante.notifications.notify import ring
-from restante.storage.mysql.statements import Statement
+from restante.inbox.rows import update_by_pk
+from restante.lifecycle import State
+from restante.notifications.notify import notify
+from restante.storage.mysql.statements import CompiledStatement
 from restante.storage.tables.inbox import agent_inbox, blocked_event, inbox, ordering_key
 
 
@@ -28,7 +29,7 @@ class OldestCursorRow(NamedTuple):
 
 
 @dataclass(slots=True)
-class Key:
+class OrderingKey:
     """A locked row of `ordering_key`."""
 
     recipient_id: bytes
@@ -39,17 +40,21 @@ class Key:
     ordering_sequence: int = 0
 
 
-KeyName = tuple[bytes, bytes, bytes]
-"""(recipient id, project id, key hash)"""
+OrderingKeyId = tuple[bytes, bytes, bytes]
+"""The primary key of an ordering key: recipient id, project id and key hash."""
 
 
 def lock_keys(
-    session: Session, names: Collection[KeyName], *, nowait: bool = False, skip: bool = False
-) -> dict[KeyName, Key]:
-    """Lock the rows of these keys that exist, ascending. `skip`: leave out those that are held."""
-    found: dict[KeyName, Key] = {}
-    for project_id, key_hash in sorted({name[1:] for name in names}):
-        recipients = sorted(name[0] for name in names if name[1:] == (project_id, key_hash))
+    session: Session,
+    key_ids: Collection[OrderingKeyId],
+    *,
+    nowait: bool = False,
+    skip_locked: bool = False,
+) -> dict[OrderingKeyId, OrderingKey]:
+    """Lock the keys that exist, in ascending order. `skip_locked` leaves out locked ones."""
+    keys: dict[OrderingKeyId, OrderingKey] = {}
+    for project_id, key_hash in sorted({key_id[1:] for key_id in key_ids}):
+        recipients = sorted(key_id[0] for key_id in key_ids if key_id[1:] == (project_id, key_hash))
         rows = session.connection().execute(
             select(
                 ordering_key.c.recipient_id,
@@ -62,32 +67,41 @@ def lock_keys(
                 ordering_key.c.project_id == project_id,
                 ordering_key.c.key_hash == key_hash,
             )
-            .with_for_update(nowait=nowait, skip_locked=skip)
+            .with_for_update(nowait=nowait, skip_locked=skip_locked)
         )
         for row in rows:
-            name = (row.recipient_id, project_id, key_hash)
-            found[name] = Key(*name, row.head_sequence, row.fence, row.ordering_sequence)
-    return found
+            key_id = (row.recipient_id, project_id, key_hash)
+            keys[key_id] = OrderingKey(*key_id, row.head_sequence, row.fence, row.ordering_sequence)
+    return keys
 
 
-def open_keys(session: Session, names: Collection[KeyName]) -> dict[KeyName, Key]:
-    """Lock the rows of these keys, making those that are missing.
+def lock_or_create_keys(
+    session: Session, key_ids: Collection[OrderingKeyId]
+) -> dict[OrderingKeyId, OrderingKey]:
+    """Lock these keys, and create those that are missing.
 
-    Only for one who holds the inbox rows: he is the only one who makes key rows there. A new key's
-    fences begin above the inbox's oldest cursor, which a restore raises: the lost time may have had it.
+    The caller must hold the locks of the inbox rows, so that no other transaction creates the same
+    keys. A new key's fences start above the inbox's oldest cursor. A restore raises that cursor,
+    because the key may have existed and issued fences in the history that was lost.
     """
-    found = lock_keys(session, names)
-    missing = sorted(set(names) - found.keys())
+    keys = lock_keys(session, key_ids)
+    missing = sorted(set(key_ids) - keys.keys())
     if missing:
-        floors = dict(_FLOORS.rows(session, {"recipients": list({name[0] for name in missing})}))
-        made = {name: Key(*name, fence=floors[name[0]]) for name in missing}
-        session.connection().execute(insert(ordering_key), [asdict(key) for key in made.values()])
-        found |= made
-    return found
+        oldest_cursors = dict(
+            _OLDEST_CURSORS.rows(session, {"recipients": list({key_id[0] for key_id in missing})})
+        )
+        created = {
+            key_id: OrderingKey(*key_id, fence=oldest_cursors[key_id[0]]) for key_id in missing
+        }
+        session.connection().execute(
+            insert(ordering_key), [asdict(key) for key in created.values()]
+        )
+        keys |= created
+    return keys
 
 
-def save_keys(session: Session, keys: Iterable[Key]) -> None:
-    """Write back locked keys."""
+def save_keys(session: Session, keys: Iterable[OrderingKey]) -> None:
+    """Save the changes to locked keys."""
     values = [
         {
             "r": key.recipient_id,
@@ -103,8 +117,8 @@ def save_keys(session: Session, keys: Iterable[Key]) -> None:
         session.connection().execute(_SAVE, values)
 
 
-def wait(session: Session, waiting: Collection[tuple[Key, int]]) -> None:
-    """Have events (by sequence number) wait for their key's head."""
+def block_events(session: Session, waiting: Collection[tuple[OrderingKey, int]]) -> None:
+    """Queue events behind the heads of their keys. Each item is a key and a sequence number."""
     if waiting:
         session.connection().execute(
             insert(blocked_event),
@@ -120,37 +134,37 @@ def wait(session: Session, waiting: Collection[tuple[Key, int]]) -> None:
         )
 
 
-def leave(session: Session, key: Key, sequence: int, *, fence: int | None) -> None:
-    """An event of the key is final or quarantined. Its head's place goes to the lowest that waits.
+def leave(session: Session, key: OrderingKey, sequence: int, *, fence: int | None) -> None:
+    """Remove a finished or quarantined event from its key. If it was the head, promote the next event.
 
-    `fence`: the last one given out with the event, where it was ever head.
+    `fence` is the last fence issued for the event, or None if it was never the head.
     """
     if key.head_sequence != sequence:
-        session.connection().execute(delete(blocked_event).where(_is(key, sequence)))
+        session.connection().execute(delete(blocked_event).where(_where_blocked(key, sequence)))
         return
     key.fence = max(key.fence, fence or 0)
-    key.head_sequence = session.connection().execute(_next(key)).scalar()
+    key.head_sequence = session.connection().execute(_select_next_blocked(key)).scalar()
     if key.head_sequence is not None:
         promote(session, key, key.head_sequence)
     save_keys(session, [key])
 
 
-def promote(session: Session, key: Key, sequence: int) -> None:
-    """Make a waiting event the head: claimable, its fences above all that were given out."""
+def promote(session: Session, key: OrderingKey, sequence: int) -> None:
+    """Make a waiting event claimable, with fences above all that the key has issued."""
     connection = session.connection()
-    connection.execute(delete(blocked_event).where(_is(key, sequence)))
+    connection.execute(delete(blocked_event).where(_where_blocked(key, sequence)))
     connection.execute(
-        update_by_place()
+        update_by_pk()
         .where(
             agent_inbox.c.recipient_id == key.recipient_id,
             agent_inbox.c.sequence_number == sequence,
         )
-        .values(state=Gate.CLAIMABLE, fence_base=key.fence - agent_inbox.c.claim_generation)
+        .values(state=State.CLAIMABLE, fence_base=key.fence - agent_inbox.c.claim_generation)
     )
-    ring(session, key.recipient_id, key.project_id)
+    notify(session, key.recipient_id, key.project_id)
 
 
-def _next(key: Key) -> Select[int]:
+def _select_next_blocked(key: OrderingKey) -> Select[int]:
     return (
         select(blocked_event.c.sequence_number)
         .where(
@@ -160,12 +174,13 @@ def _next(key: Key) -> Select[int]:
         )
         .order_by(blocked_event.c.sequence_number)
         .limit(1)
-        # the key's row is locked already; so it sees what is there under REPEATABLE READ too
+        # The key is already locked. This is a locking read so that it sees current rows under
+        # REPEATABLE READ too.
         .with_for_update()
     )
 
 
-def _is(key: Key, sequence: int) -> ColumnElement[bool]:
+def _where_blocked(key: OrderingKey, sequence: int) -> ColumnElement[bool]:
     return and_(
         blocked_event.c.recipient_id == key.recipient_id,
         blocked_event.c.project_id == key.project_id,
@@ -174,7 +189,7 @@ def _is(key: Key, sequence: int) -> ColumnElement[bool]:
     )
 
 
-_FLOORS = Statement(
+_OLDEST_CURSORS = CompiledStatement(
     select(inbox.c.recipient_id, inbox.c.oldest_cursor).where(
         inbox.c.recipient_id.in_(bindparam("recipients", expanding=True))
     ),

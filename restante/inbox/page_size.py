@@ -15,7 +15,7 @@ T = TypeVar("T")
 ITEM_OVERHEAD_BYTES = 512
 """Allowance for the ids, times and field names that a response adds to each stored item."""
 
-CONTENT = ("payload", "result", "progress")
+CONTENT_COLUMNS = ("payload", "result", "progress")
 """The names of an event's large columns."""
 
 _FIRST_CHUNK = 32
@@ -70,5 +70,5 @@ def iter_sizes(
 
 def without_columns(query: Select[Any], names: Collection[str]) -> Select[Any]:
     """Return the query without the selected columns that have these names."""
-    kept = [column for column in query.selected_columns if column.key not in names]
-    return query.with_only_columns(*kept, maintain_column_froms=True)
+    remaining = [column for column in query.selected_columns if column.key not in names]
+    return query.with_only_columns(*remaining, maintain_column_froms=True)

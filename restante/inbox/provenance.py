@@ -15,7 +15,7 @@ from sqlalchemy.orm import Session
 from restante.errors import ValidationFailed
 from restante.inbox import rows
 from restante.inbox.json_text import iter_members
-from restante.inbox.publishing.publication import Arrival, Publication, numbered
+from restante.inbox.publishing.publication import NewEvent, Publication, enumerate_publications
 from restante.permissions.principal import Principal
 from restante.storage.ids import Prefix, encode_id
 
@@ -62,9 +62,9 @@ def check_payload_type(payload: bytes, pointer: str, *, server_type: str | None 
 
 def check_types(publications: Sequence[Publication], *, server_type: str | None) -> None:
     """Raise ValidationFailed if a publication has a reserved `type` or `payload.type`."""
-    for first, publication in numbered(publications):
+    for first, publication in enumerate_publications(publications):
         check_type(publication.type, f"/events/{first}/type", server_type=server_type)
-        for index, payload in enumerate((publication.payload, *publication.more), first):
+        for index, payload in enumerate((publication.payload, *publication.extra_payloads), first):
             check_payload_type(payload, f"/events/{index}", server_type=server_type)
 
 
@@ -72,24 +72,28 @@ def check_corrections(
     session: Session,
     producer: Principal,
     publications: Sequence[Publication],
-    unwritten: Sequence[Arrival],
+    unwritten: Sequence[NewEvent],
 ) -> None:
     """Raise ValidationFailed unless every `corrects` names an event of this producer.
 
     Unknown and foreign ids get the same error. `unwritten` holds the events that this transaction
     has published but not written yet.
     """
-    wanted = {p.corrects for p in publications if p.corrects is not None}
-    if not wanted:
+    corrected_ids = {p.corrects for p in publications if p.corrects is not None}
+    if not corrected_ids:
         return
-    envelopes = {row.event_id: row.envelope for row in rows.envelopes(session, sorted(wanted))}
-    envelopes |= {one.event_id: one.envelope for one in unwritten if one.event_id in wanted}
+    envelopes = {
+        row.event_id: row.envelope for row in rows.iter_envelopes(session, sorted(corrected_ids))
+    }
+    envelopes |= {
+        event.event_id: event.envelope for event in unwritten if event.event_id in corrected_ids
+    }
     own = {
         event_id
         for event_id, envelope in envelopes.items()
         if orjson.loads(envelope)["producer"]["id"] == producer.public_id
     }
-    for index, publication in numbered(publications):
+    for index, publication in enumerate_publications(publications):
         if publication.corrects is not None and publication.corrects not in own:
             raise ValidationFailed.at(
                 f"/events/{index}/corrects",

@@ -1,4 +1,7 @@
-"""Reading: a page after a cursor, one event, what is held, how much there is. Changes no event."""
+"""Read a page of events after a cursor, or one event in detail.
+
+Reading claims nothing. It runs the inbox's due timers first, so that the statuses are current.
+"""
 
 from __future__ import annotations
 
@@ -14,24 +17,28 @@ from sqlalchemy.orm import Session
 from restante.context import PAGE_BYTES, PAGE_EXAMINED
 from restante.errors import NotFound
 from restante.inbox import failures, rows, timers
-from restante.inbox.envelope import event_json, instant
+from restante.inbox.envelope import format_timestamp, serialize_event
 from restante.inbox.read_marks import Mark
-from restante.inbox.summary import Look, check_cursor, look
-from restante.lifecycle import FINAL_GATES, Gate, effective_gate
+from restante.inbox.summary import InboxSummary, check_cursor, load_summary
+from restante.lifecycle import FINAL_STATES, State, effective_state
 from restante.permissions.principal import Principal, Project
-from restante.permissions.scopes import Verb
+from restante.permissions.scopes import ScopeAction
 from restante.storage.clock import database_now
 from restante.storage.tables.inbox import agent_inbox, event_content, inbox
-from restante.storage.transaction import Repeat
+from restante.storage.transaction import RetryTransaction
 
-# MERGED restante/inbox/browse
-
-CHUNK = 500
+SCAN_BATCH_SIZE = 500
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ReadRequest:
-    """`projects`: covered and asked for. Without `after_cursor`: from the oldest kept."""
+    """The parameters for reading a page.
+
+    Attributes:
+        projects: The requested projects, already checked against the agent's scopes.
+        after_cursor: Read the events after this sequence number. None starts at the oldest cursor.
+        open_only: Leave out completed, cancelled and expired events.
+    """
 
     projects: tuple[Project, ...]
     after_cursor: int | None = None
@@ -41,10 +48,14 @@ class ReadRequest:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Page:
-    """A page of events. `next_cursor` says how far it looked, even if it has no event.
+class InboxPage:
+    """A page of an inbox.
 
-    `marks` apply once the events are sent. `cursor_marks` follow from `after_cursor` alone.
+    Attributes:
+        events: The events, each serialised as a JSON object.
+        next_cursor: The last sequence number examined. It can advance even if there are no events.
+        marks: The read marks to record once the events are sent.
+        cursor_marks: The read marks that follow from `after_cursor` alone.
     """
 
     events: list[bytes]
@@ -57,124 +68,132 @@ class Page:
     cursor_marks: list[Mark]
 
 
-def seen(session: Session, agent: Principal, projects: Sequence[Project]) -> Look:
-    """A look at the inbox, once what is due in it has been done."""
-    first = look(session, agent, projects)
-    if first.is_due and timers.run_due(session, agent.id, nowait=True):
-        return look(session, agent, projects)
-    return first
+def refresh_summary(
+    session: Session, agent: Principal, projects: Sequence[Project]
+) -> InboxSummary:
+    """Run the inbox's due timers and return its summary."""
+    summary = load_summary(session, agent, projects)
+    if summary.has_due_timers and timers.run_due(session, agent.id, nowait=True):
+        return load_summary(session, agent, projects)
+    return summary
 
 
-def read_page(session: Session, agent: Principal, request: ReadRequest) -> Page:
-    """Events after a cursor, ascending, in any state. Raises CursorGone.
+def read_page(session: Session, agent: Principal, request: ReadRequest) -> InboxPage:
+    """Return the events after a cursor, in sequence order.
 
-    The floor is read again after the rows: a purge raises it before its rows go.
+    Retention raises the oldest cursor before it removes rows. The cursor is therefore checked again
+    after the rows are read, so that a gap cannot go unnoticed.
+
+    Raises:
+        CursorGone: The cursor or the epoch is no longer valid.
     """
-    first = seen(session, agent, request.projects)
-    check_cursor(session, agent.id, first, request.after_cursor, request.epoch)
-    after = first.oldest_cursor if request.after_cursor is None else request.after_cursor
-    chosen, cursor, has_more = _choose(session, agent.id, request, after, first.now)
-    events = _render(session, agent.id, chosen, first.now)
-    floor = session.connection().execute(_FLOOR, {"recipient": agent.id}).one()
-    if request.after_cursor is None and floor.oldest_cursor > after:
-        raise Repeat  # who named no cursor has lost none: from the new floor, then
-    check_cursor(session, agent.id, floor, after, request.epoch)
-    claimable = 0 if first.paused else first.claimable()
+    summary = refresh_summary(session, agent, request.projects)
+    check_cursor(session, agent.id, summary, request.after_cursor, request.epoch)
+    after = summary.oldest_cursor if request.after_cursor is None else request.after_cursor
+    page_rows, cursor, has_more = _scan_page(session, agent.id, request, after, summary.now)
+    events = _serialize_page(session, agent.id, page_rows, summary.now)
+    bounds = session.connection().execute(_CURSOR_BOUNDS, {"recipient": agent.id}).one()
+    if request.after_cursor is None and bounds.oldest_cursor > after:
+        raise RetryTransaction  # The reader sent no cursor, so start at the new oldest one.
+    check_cursor(session, agent.id, bounds, after, request.epoch)
+    claimable = 0 if summary.paused else summary.claimable()
     # Without a cursor, the reader says nothing about the events below the oldest cursor.
     start = after if request.after_cursor is None else 0
 
     def mark(through: int, *, open_only: bool = False) -> list[Mark]:
         projects = request.projects if through > start else ()
-        return [Mark(p.id, open_only, start, through, first.now) for p in projects]
+        return [Mark(p.id, open_only, start, through, summary.now) for p in projects]
 
     marks = mark(cursor)
     if request.open_only:
         marks = mark(after) + (mark(cursor, open_only=True) if events else [])
-    return Page(
+    return InboxPage(
         events=events,
         next_cursor=cursor,
         has_more=has_more,
         claimable=claimable,
-        epoch=first.epoch.hex(),
-        next_poll_ms=first.next_poll_ms(claimable),
+        epoch=summary.epoch.hex(),
+        next_poll_ms=summary.next_poll_ms(claimable),
         marks=marks,
         cursor_marks=mark(after),
     )
 
 
 def read_event(session: Session, agent: Principal, event_id: bytes) -> bytes:
-    """One event with its result, last error and timeline, wherever it is. Raises NotFound."""
-    projects = {p.id for p in agent.require_any(Verb.READ)}
-    seen(session, agent, agent.covered(Verb.READ))
-    found = rows.by_event_id(session, event_id)
-    if found.recipient_id != agent.id or found.project_id not in projects:
+    """Return one event as JSON, even if it is scheduled or archived. Raises NotFound."""
+    projects = {p.id for p in agent.require_any(ScopeAction.READ)}
+    refresh_summary(session, agent, agent.allowed_projects(ScopeAction.READ))
+    event = rows.find_event(session, event_id)
+    if event.recipient_id != agent.id or event.project_id not in projects:
         raise NotFound
-    return located_json(session, found, database_now(session))
+    return serialize_event_detail(session, event, database_now(session))
 
 
-def located_json(session: Session, found: rows.Located, now: datetime) -> bytes:
-    """A located event, flat, with what one event tells beyond a page."""
-    state = status_gate(found.row, found.state, now)
-    shown = found.row.payload if state not in (Gate.COMPLETED, Gate.QUARANTINED) else None
-    result = getattr(found.row, "result", None)
-    progress = getattr(found.row, "progress", None)
-    failed = failures.last_error(session, found.event_id)
-    beyond = {
+def serialize_event_detail(session: Session, event: rows.LocatedEvent, now: datetime) -> bytes:
+    """Serialise an event as JSON, with its result, progress, last error and timeline."""
+    state = effective_row_state(event.row, event.state, now)
+    payload = event.row.payload if state not in (State.COMPLETED, State.QUARANTINED) else None
+    result = getattr(event.row, "result", None)
+    progress = getattr(event.row, "progress", None)
+    failure = failures.load_last_failure(session, event.event_id)
+    details = {
         "result": None if result is None else orjson.Fragment(result),
         "progress": None if progress is None else orjson.Fragment(progress),
-        "last_error": failed.error,
-        "failure_signature": failed.signature,
-        "superseded_by": failed.superseded_by,
-        "timeline": _timeline(session, found, state),
+        "last_error": failure.error,
+        "failure_signature": failure.signature,
+        "superseded_by": failure.superseded_by,
+        "timeline": _timeline(session, event, state),
     }
-    return event_json(
-        _Moving(found),
-        found.row.envelope,
-        shown,
+    return serialize_event(
+        _RowWithDefaults(event),
+        event.row.envelope,
+        payload,
         status=state,
-        more=b"," + orjson.dumps(beyond)[1:-1],
+        extra_fields=b"," + orjson.dumps(details)[1:-1],
     )
 
 
-def expiry_reason(row: Any, state: Gate) -> str | None:
+def expiry_reason(row: Any, state: State) -> str | None:
     """Return why an event expired, `retention` or `expires_at`, or None if it did not."""
-    return (getattr(row, "reason", None) or "expires_at") if state is Gate.EXPIRED else None
+    return (getattr(row, "reason", None) or "expires_at") if state is State.EXPIRED else None
 
 
-def _timeline(session: Session, found: rows.Located, state: Gate) -> list[dict[str, Any]]:
+def _timeline(session: Session, event: rows.LocatedEvent, state: State) -> list[dict[str, Any]]:
     """Return the stored timeline with an entry for the expiry, which only the row records."""
-    row, entries = found.row, failures.timeline(session, found.event_id)
-    if state is not Gate.EXPIRED:
+    row, entries = event.row, failures.load_timeline(session, event.event_id)
+    if state is not State.EXPIRED:
         return entries
     expiry = {
-        "at": instant(row.finished_at or row.expires_at),
-        "kind": failures.Kind.EXPIRED,
+        "at": format_timestamp(row.finished_at or row.expires_at),
+        "kind": failures.TimelineKind.EXPIRED,
         "generation": getattr(row, "claim_generation", 0),
         "consumer": None,
         "reason": expiry_reason(row, state),
     }
-    return sorted([*entries, expiry], key=lambda entry: entry["kind"] == failures.Kind.REPUBLISHED)
+    return sorted(
+        [*entries, expiry], key=lambda entry: entry["kind"] == failures.TimelineKind.REPUBLISHED
+    )
 
 
-class _Moving:
-    """The moving columns of an event that may lie in any of the three tables."""
+class _RowWithDefaults:
+    """A row from any of the three event tables, with defaults for the columns that it lacks."""
 
     __slots__ = ("_row", "sequence_number")
 
-    def __init__(self, found: rows.Located) -> None:
-        self._row = found.row
-        self.sequence_number = found.sequence_number
+    def __init__(self, event: rows.LocatedEvent) -> None:
+        self._row = event.row
+        self.sequence_number = event.sequence_number
 
     def __getattr__(self, name: str) -> Any:
-        return getattr(self._row, name, _UNSET.get(name))
+        return getattr(self._row, name, _DEFAULTS.get(name))
 
 
-_UNSET = {"attempts": 0, "redriven": False}
+_DEFAULTS = {"attempts": 0, "redriven": False}
 
 
-def status_gate(row: Any, state: Gate, now: datetime) -> Gate:
-    """The effective state of a row of any of the three tables."""
-    return effective_gate(
+def effective_row_state(row: Any, state: State, now: datetime) -> State:
+    """Return the effective state of a row from any of the three event tables."""
+    return effective_state(
         state,
         now,
         claim_expires_at=getattr(row, "claim_expires_at", None),
@@ -183,40 +202,41 @@ def status_gate(row: Any, state: Gate, now: datetime) -> Gate:
     )
 
 
-def _choose(
+def _scan_page(
     session: Session, recipient_id: bytes, request: ReadRequest, after: int, now: datetime
 ) -> tuple[list[Any], int, bool]:
-    """Walk the log → (rows to show, how far it looked, whether there may be more)."""
+    """Scan the inbox. Return the page's rows, the next cursor and whether there may be more."""
     projects = {p.id for p in request.projects}
-    chosen: list[Any] = []
+    page_rows: list[Any] = []
     cursor, examined, size = after, 0, 0
     while True:
-        chunk = min(CHUNK, PAGE_EXAMINED - examined, request.limit - len(chosen) + 1)
+        chunk = min(SCAN_BATCH_SIZE, PAGE_EXAMINED - examined, request.limit - len(page_rows) + 1)
         rows = (
             session.connection()
-            .execute(_WALK, {"recipient": recipient_id, "after": cursor, "chunk": chunk})
+            .execute(_SCAN, {"recipient": recipient_id, "after": cursor, "chunk": chunk})
             .all()
         )
         for row in rows:
-            shown = row.project_id in projects and not (
-                request.open_only and status_gate(row, Gate(row.state), now) in FINAL_GATES
+            matches = row.project_id in projects and not (
+                request.open_only
+                and effective_row_state(row, State(row.state), now) in FINAL_STATES
             )
-            if shown and (len(chosen) == request.limit or (chosen and size > PAGE_BYTES)):
-                return chosen, cursor, True
-            if shown:
+            if matches and (len(page_rows) == request.limit or (page_rows and size > PAGE_BYTES)):
+                return page_rows, cursor, True
+            if matches:
                 size += 0 if row.state in _WITHOUT_PAYLOAD else row.payload_bytes
-                if chosen and size > PAGE_BYTES:
-                    return chosen, cursor, True
-                chosen.append(row)
+                if page_rows and size > PAGE_BYTES:
+                    return page_rows, cursor, True
+                page_rows.append(row)
             cursor = row.sequence_number
         examined += len(rows)
         if len(rows) < chunk:
-            return chosen, cursor, False
+            return page_rows, cursor, False
         if examined >= PAGE_EXAMINED:
-            return chosen, cursor, True
+            return page_rows, cursor, True
 
 
-def _render(
+def _serialize_page(
     session: Session, recipient_id: bytes, rows: Sequence[Any], now: datetime
 ) -> list[bytes]:
     if not rows:
@@ -232,15 +252,15 @@ def _render(
     for row in rows:
         content = contents.get(row.sequence_number)
         if content is None:
-            continue  # archived since it was read: the floor, looked at next, says so
-        state = status_gate(row, Gate(row.state), now)
+            continue  # It was just archived. The caller's cursor check detects that.
+        state = effective_row_state(row, State(row.state), now)
         payload = None if state in _WITHOUT_PAYLOAD else content.payload
-        events.append(event_json(row, content.envelope, payload, status=state))
+        events.append(serialize_event(row, content.envelope, payload, status=state))
     return events
 
 
-_WITHOUT_PAYLOAD = (Gate.COMPLETED, Gate.QUARANTINED)
-_WALK = (
+_WITHOUT_PAYLOAD = (State.COMPLETED, State.QUARANTINED)
+_SCAN = (
     select(
         agent_inbox.c.sequence_number,
         agent_inbox.c.event_id,
@@ -270,6 +290,6 @@ _CONTENT = select(
     event_content.c.recipient_id == bindparam("recipient"),
     event_content.c.sequence_number.in_(bindparam("numbers", expanding=True)),
 )
-_FLOOR = select(inbox.c.epoch, inbox.c.head, inbox.c.oldest_cursor).where(
+_CURSOR_BOUNDS = select(inbox.c.epoch, inbox.c.head, inbox.c.oldest_cursor).where(
     inbox.c.recipient_id == bindparam("recipient")
 )

@@ -24,11 +24,11 @@ from sqlalchemy import bindparam, delete, func, insert, select, update
 from sqlalchemy.orm import Session
 
 from restante.context import context
-from restante.lifecycle import PENDING_GATES, Gate
+from restante.lifecycle import PENDING_STATES, State
 from restante.notifications.presence import write_presence
 from restante.storage.clock import database_now
-from restante.storage.mysql.statements import Statement
-from restante.storage.prune import ROWS
+from restante.storage.mysql.statements import CompiledStatement
+from restante.storage.prune import BATCH_SIZE
 from restante.storage.tables.accounts import project
 from restante.storage.tables.inbox import agent_inbox, presence, read_mark
 
@@ -44,7 +44,7 @@ FLUSH_INBOXES = 100
 RECHECK_INTERVAL = timedelta(days=1)
 """How long pruning leaves a mark alone after it found an event that still needs it."""
 
-_MAX_REMEMBERED = 100_000
+_CACHE_SIZE = 100_000
 
 
 class LastReadMarkRow(NamedTuple):
@@ -91,7 +91,7 @@ class ReadBuffer:
         self._lock = threading.Lock()
         self._pending: dict[bytes, dict[tuple[bytes, bool], Mark]] = {}
         self._flushed_at: dict[bytes, float] = {}
-        self._written: LRUCache[tuple[bytes, bytes, bool], int] = LRUCache(_MAX_REMEMBERED)
+        self._written: LRUCache[tuple[bytes, bytes, bool], int] = LRUCache(_CACHE_SIZE)
 
     def add(self, recipient_id: bytes, marks: Iterable[Mark]) -> None:
         """Buffer the marks that reach further than those already written."""
@@ -129,20 +129,24 @@ def write_marks(session: Session, marks: Marks) -> None:
     """Store the part of each mark that lies beyond the last stored mark of its series."""
     # The agents' presence rows are the lock. Inbox rows would make publishers wait.
     write_presence(session, marks)
-    listed = [(recipient_id, mark) for recipient_id, own in marks.items() for mark in own]
-    if not listed:
+    all_marks = [
+        (recipient_id, mark)
+        for recipient_id, inbox_fields in marks.items()
+        for mark in inbox_fields
+    ]
+    if not all_marks:
         return
-    ends = _LAST.rows_of_each(
+    ends = _LAST_MARK.rows_for_each(
         session,
-        [{"recipient": r, "project": m.project_id, "open": m.open_only} for r, m in listed],
+        [{"recipient": r, "project": m.project_id, "open": m.open_only} for r, m in all_marks],
     )
     retention = timedelta(seconds=context(session).limits.retention_seconds)
     rows = []
-    for (recipient_id, mark), last in zip(listed, ends, strict=True):
+    for (recipient_id, mark), last in zip(all_marks, ends, strict=True):
         after = max(mark.after_sequence, last[0].through_sequence if last else 0)
         if mark.through_sequence > after:
-            own = {"recipient_id": recipient_id, "prune_at": mark.read_at + retention}
-            rows.append(asdict(replace(mark, after_sequence=after)) | own)
+            inbox_fields = {"recipient_id": recipient_id, "prune_at": mark.read_at + retention}
+            rows.append(asdict(replace(mark, after_sequence=after)) | inbox_fields)
     if rows:
         session.connection().execute(insert(read_mark), rows)
 
@@ -169,18 +173,20 @@ def read_times(session: Session, events: Sequence[Any]) -> dict[int, datetime]:
     """
     times: dict[int, datetime] = {}
     for project_id in {event.project_id for event in events}:
-        own = [event for event in events if event.project_id == project_id]
-        numbers = [event.sequence_number for event in own]
+        project_events = [event for event in events if event.project_id == project_id]
+        numbers = [event.sequence_number for event in project_events]
         query = {
-            "recipient": own[0].recipient_id,
+            "recipient": project_events[0].recipient_id,
             "project": project_id,
             "first": min(numbers),
             # Every mark ends at a different number, so this many reach the last event.
             "size": max(numbers) - min(numbers) + 1,
         }
-        for marks in _FROM.rows_of_each(session, [query | {"open": o} for o in (False, True)]):
+        for marks in _MARKS_FROM.rows_for_each(
+            session, [query | {"open": o} for o in (False, True)]
+        ):
             ends = [mark.through_sequence for mark in marks]
-            for event in own:
+            for event in project_events:
                 number = event.sequence_number
                 index = bisect_left(ends, number)
                 if index < len(marks) and _covers(mark := marks[index], event):
@@ -203,7 +209,7 @@ def prune_marks(session: Session) -> int:
     a quarantined one, is examined again after `RECHECK_INTERVAL`.
     """
     connection, now = session.connection(), database_now(session)
-    marks = connection.execute(_OLD, {"now": now}).all()
+    marks = connection.execute(_PRUNABLE_MARKS, {"now": now}).all()
     if not marks:
         return 0
     keys = [
@@ -216,11 +222,11 @@ def prune_marks(session: Session) -> int:
         }
         for mark in marks
     ]
-    found = list(zip(keys, _EVENT_WITHIN.rows_of_each(session, keys), strict=True))
+    found = list(zip(keys, _EVENT_WITHIN.rows_for_each(session, keys), strict=True))
     if unused := [key for key, events in found if not events]:
-        connection.execute(delete(read_mark).where(*_ONE), unused)
+        connection.execute(delete(read_mark).where(*_WHERE_MARK), unused)
     if needed := [{n: key[n] for n in key if n != "after"} for key, events in found if events]:
-        postpone = update(read_mark).where(*_ONE).values(prune_at=now + RECHECK_INTERVAL)
+        postpone = update(read_mark).where(*_WHERE_MARK).values(prune_at=now + RECHECK_INTERVAL)
         connection.execute(postpone, needed)
     return len(marks)
 
@@ -240,7 +246,7 @@ def _covers(mark: ReadMarkRow, event: Any) -> bool:
     if not mark.open_only or event.first_claimed_at is not None:
         return True
     # A page omits an event from `expires_at` on, even before its timer has run.
-    can_expire = event.state in (*PENDING_GATES, Gate.EXPIRED)
+    can_expire = event.state in (*PENDING_STATES, State.EXPIRED)
     ended_at = event.expires_at if can_expire else event.finished_at
     return ended_at is None or ended_at > mark.read_at
 
@@ -251,26 +257,26 @@ _SERIES = (
     read_mark.c.project_id == bindparam("project"),
     read_mark.c.open_only == bindparam("open"),
 )
-_ONE = (*_SERIES, bindparam("through") == _THROUGH)
-_LAST = Statement(
+_WHERE_MARK = (*_SERIES, bindparam("through") == _THROUGH)
+_LAST_MARK = CompiledStatement(
     select(_THROUGH).where(*_SERIES).order_by(_THROUGH.desc()).limit(1), LastReadMarkRow
 )
-_FROM = Statement(
+_MARKS_FROM = CompiledStatement(
     select(read_mark.c.after_sequence, _THROUGH, read_mark.c.open_only, read_mark.c.read_at)
     .where(*_SERIES, bindparam("first") <= _THROUGH)
     .order_by(_THROUGH)
     .limit(bindparam("size")),
     ReadMarkRow,
 )
-_ENDS = (
+_SERIES_ENDS = (
     select(read_mark.c.project_id, func.max(_THROUGH).label("position"))
     .where(read_mark.c.recipient_id == bindparam("recipient"))
     .group_by(read_mark.c.recipient_id, read_mark.c.project_id, read_mark.c.open_only)
     .subquery()
 )
 _POSITIONS = (
-    select(project.c.slug, _ENDS.c.position)
-    .join_from(_ENDS, project, project.c.project_id == _ENDS.c.project_id)
+    select(project.c.slug, _SERIES_ENDS.c.position)
+    .join_from(_SERIES_ENDS, project, project.c.project_id == _SERIES_ENDS.c.project_id)
     .order_by(project.c.slug)
 )
 _ACTIVE_READER = select(presence.c.recipient_id).where(
@@ -278,13 +284,13 @@ _ACTIVE_READER = select(presence.c.recipient_id).where(
     presence.c.last_seen_at > bindparam("since"),
     select(_THROUGH).where(read_mark.c.recipient_id == bindparam("recipient")).exists(),
 )
-_OLD = (
+_PRUNABLE_MARKS = (
     select(read_mark)
     .where(read_mark.c.prune_at < bindparam("now"))
     .order_by(read_mark.c.prune_at)
-    .limit(ROWS)
+    .limit(BATCH_SIZE)
 )
-_EVENT_WITHIN = Statement(
+_EVENT_WITHIN = CompiledStatement(
     select(agent_inbox.c.sequence_number)
     .with_hint(agent_inbox, "FORCE INDEX (PRIMARY)", "mysql")
     .where(

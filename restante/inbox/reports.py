@@ -1,6 +1,8 @@
-"""Delivery reports: an event in the inbox of an agent whose own event ended otherwise than by ack.
+"""Send delivery reports, which tell an agent that an event it published ended without an ack.
 
-In the same transaction as that end (arriving.py).
+A report is a follow-up event. It is appended just before the commit of the transaction that ended
+the original event. That locks the recipient's inbox row later than the lock order allows. If this
+causes a deadlock, the transaction is retried.
 """
 
 from __future__ import annotations
@@ -14,80 +16,71 @@ from sqlalchemy import select
 from sqlalchemy.orm import Session
 
 from restante.context import context
-from restante.inbox.envelope import Options, instant
-from restante.inbox.publishing.append import lock_inboxes, place
-from restante.inbox.publishing.publication import Arrival
-from restante.inbox.rows import EndingEvent, content_of
-from restante.lifecycle import STATUS_OF, Gate
+from restante.inbox.envelope import EventOptions, format_timestamp
+from restante.inbox.publishing.append import append, lock_inboxes
+from restante.inbox.publishing.publication import NewEvent
+from restante.inbox.rows import EndingEvent, load_envelope
+from restante.lifecycle import STATUS_BY_STATE, State
 from restante.storage.ids import Prefix, decode_id, encode_id, new_id
 from restante.storage.tables.accounts import principal
 from restante.storage.transaction import TransactionLocal, before_commit
 
-# MERGED restante/inbox/arriving
-# Events that come of the end of others, in the same transaction, as its last statements.
-#
-# The recipient's inbox row is locked late here, against the order; a deadlock over it repeats the
-# unit of work.
+EVENT_TYPE = "delivery_report"
+SERVER_PRODUCER = {"kind": "server", "id": "restante", "name": "restante", "signed": False}
+"""The `producer` field of the events that the server creates."""
 
-_ARRIVALS: TransactionLocal[list[Arrival]] = TransactionLocal()
+_FOLLOW_UPS: TransactionLocal[list[NewEvent]] = TransactionLocal()
 
 
-def arrive_later(session: Session, arrival: Arrival) -> None:
-    """Place this event before the commit, unless its recipient is removed."""
-    _ARRIVALS.setdefault(session, []).append(arrival)
-    before_commit(session, _write)
+def append_before_commit(session: Session, event: NewEvent) -> None:
+    """Append an event just before the commit, unless its recipient has been removed."""
+    _FOLLOW_UPS.setdefault(session, []).append(event)
+    before_commit(session, _write_follow_ups)
 
 
-def arriving(session: Session) -> Counter[bytes]:
-    """How many events are to be placed before the commit, by recipient."""
-    return Counter(a.recipient_id for a in _ARRIVALS.get(session) or ())
+def count_follow_ups(session: Session) -> Counter[bytes]:
+    """Count the events that `append_before_commit` has queued, by recipient id."""
+    return Counter(e.recipient_id for e in _FOLLOW_UPS.get(session) or ())
 
 
-def _write(session: Session) -> None:
-    arrivals = _ARRIVALS.pop(session) or []
-    here = set(
+def _write_follow_ups(session: Session) -> None:
+    events = _FOLLOW_UPS.pop(session) or []
+    existing = set(
         session.connection()
         .execute(
             select(principal.c.principal_id).where(
-                principal.c.principal_id.in_(sorted({a.recipient_id for a in arrivals})),
+                principal.c.principal_id.in_(sorted({e.recipient_id for e in events})),
                 principal.c.status != "removed",
             )
         )
         .scalars()
     )
-    arrivals = [a for a in arrivals if a.recipient_id in here]
-    if not arrivals:
+    events = [e for e in events if e.recipient_id in existing]
+    if not events:
         return
-    heads = {r: row.head for r, row in lock_inboxes(session, here).items()}
-    place(session, arrivals, heads, max(a.available_at for a in arrivals))
+    heads = {r: row.head for r, row in lock_inboxes(session, existing).items()}
+    append(session, events, heads, max(e.available_at for e in events))
 
 
-# MERGED restante/inbox/reports
-
-TYPE = "delivery_report"
-BY_SERVER = {"kind": "server", "id": "restante", "name": "restante", "signed": False}
-"""The producer of what the server itself says."""
-
-
-def report(
-    session: Session, row: EndingEvent, state: Gate, now: datetime, *, reason: str | None
+def send_report(
+    session: Session, row: EndingEvent, state: State, now: datetime, *, reason: str | None
 ) -> None:
-    """Tell the producer of `row`'s event of its end, if he asked to be told."""
-    report_content(session, row, content_of(session, row), state, now, reason=reason)
+    """Send a delivery report to an event's producer, if it asked for one for this state."""
+    send_report_with_content(session, row, load_envelope(session, row), state, now, reason=reason)
 
 
-def report_content(
+def send_report_with_content(
     session: Session,
     row: EndingEvent,
     content: Any,
-    state: Gate,
+    state: State,
     now: datetime,
     *,
     reason: str | None,
 ) -> None:
-    """The same, for one whose envelope and options are at hand."""
-    status = STATUS_OF[state]
-    if status not in Options.load(content.options).report:
+    """Send a delivery report like `send_report`, with the envelope and options already loaded."""
+    status = STATUS_BY_STATE[state]
+    if status not in EventOptions.load(content.options).report:
         return
     envelope = orjson.loads(content.envelope)
     producer_id = decode_id(Prefix.AGENT, envelope["producer"]["id"])
@@ -95,15 +88,15 @@ def report_content(
         return
     payload = orjson.dumps(
         {
-            "type": TYPE,
+            "type": EVENT_TYPE,
             "event_id": encode_id(Prefix.EVENT, row.event_id),
             "recipient_id": encode_id(Prefix.AGENT, row.recipient_id),
             "status": status,
             "reason": reason,
-            "at": instant(now),
+            "at": format_timestamp(now),
         }
     )
-    arrival = Arrival(
+    event = NewEvent(
         event_id=new_id(),
         recipient_id=producer_id,
         project_id=row.project_id,
@@ -112,25 +105,25 @@ def report_content(
         key_hash=None,
         available_at=now,
         expires_at=None,
-        envelope=orjson.dumps(server_envelope(envelope, row.event_id, now, type=TYPE)),
+        envelope=orjson.dumps(server_envelope(envelope, row.event_id, now, type=EVENT_TYPE)),
         options=None,
         payload=payload,
     )
-    arrive_later(session, arrival)
+    append_before_commit(session, event)
 
 
 def server_envelope(
-    of: dict[str, Any], event_id: bytes, now: datetime, *, type: str
+    original: dict[str, Any], event_id: bytes, now: datetime, *, type: str
 ) -> dict[str, Any]:
-    """The envelope of what the server itself says of an event whose envelope is `of`."""
+    """Build the envelope of a server event about the event with the envelope `original`."""
     return {
-        **of,
+        **original,
         "type": type,
         "priority": 0,
         "causation_id": encode_id(Prefix.EVENT, event_id),
         "reply_to": None,
         "ordering_key": None,
-        "producer": BY_SERVER,
-        "created_at": instant(now),
+        "producer": SERVER_PRODUCER,
+        "created_at": format_timestamp(now),
         "corrects": None,
     }

@@ -1,8 +1,8 @@
-"""Retention: the log is eaten from the front, in small transactions, into the archive.
+"""Move old events from the front of each inbox to the archive, in small transactions.
 
-Two steps, each its own transaction. `raise_floor` decides how far and commits the new
-`oldest_cursor`; `archive` then moves the rows below it. A reader looks at the floor after its rows,
-so it never takes a hole for the end of the log.
+There are two steps, each in its own transaction. `advance_oldest_cursor` commits a new
+`oldest_cursor`, and `archive` then moves the rows at or below it. A reader checks the oldest cursor
+after it reads its rows, so it always notices a gap.
 """
 
 from __future__ import annotations
@@ -16,14 +16,20 @@ from sqlalchemy.orm import Session
 
 from restante.context import context
 from restante.inbox import ordering, reports, transitions
-from restante.inbox.page_size import CONTENT, fit_page, iter_sizes, stored_size, without_columns
+from restante.inbox.page_size import (
+    CONTENT_COLUMNS,
+    fit_page,
+    iter_sizes,
+    stored_size,
+    without_columns,
+)
 from restante.inbox.publishing.append import lock_inboxes
 from restante.inbox.read_marks import read_times
-from restante.inbox.rows import select_by_place
-from restante.inbox.transitions import tell_end
-from restante.lifecycle import FINAL_GATES, PENDING_GATES, Gate
+from restante.inbox.rows import select_by_pk
+from restante.inbox.transitions import emit_finished
+from restante.lifecycle import FINAL_STATES, PENDING_STATES, State
 from restante.storage.clock import database_now
-from restante.storage.mysql.statements import Statement
+from restante.storage.mysql.statements import CompiledStatement
 from restante.storage.prune import prune
 from restante.storage.tables.inbox import (
     agent_inbox,
@@ -33,18 +39,18 @@ from restante.storage.tables.inbox import (
     scheduled_event,
 )
 
-BATCH = 500
+BATCH_SIZE = 500
 REASON = "retention"
 
 
 class RetentionDueRow(NamedTuple):
-    """An inbox that retention has work in."""
+    """An inbox that has events due for retention."""
 
     recipient_id: bytes
 
 
-def aged_inboxes(session: Session, *, after: bytes, limit: int) -> list[bytes]:
-    """Inboxes with events, by id after `after`: those to look at in this round."""
+def list_used_inboxes(session: Session, *, after: bytes, limit: int) -> list[bytes]:
+    """Return the ids of up to `limit` inboxes that ever had an event, starting after `after`."""
     rows = session.connection().execute(
         select(inbox.c.recipient_id)
         .where(inbox.c.recipient_id > after, inbox.c.head > 0)
@@ -54,54 +60,54 @@ def aged_inboxes(session: Session, *, after: bytes, limit: int) -> list[bytes]:
     return list(rows.scalars())
 
 
-def ripe_inboxes(session: Session, recipient_ids: Sequence[bytes]) -> list[bytes]:
-    """Those of these inboxes where `raise_floor` or `archive` may find something, in one look."""
-    old = database_now(session) - timedelta(seconds=context(session).limits.retention_seconds)
-    rows = _RIPE.rows(session, {"recipients": list(recipient_ids), "old": old})
+def inboxes_due_for_retention(session: Session, recipient_ids: Sequence[bytes]) -> list[bytes]:
+    """Return those of these inboxes that may have events to archive, in one query."""
+    cutoff = database_now(session) - timedelta(seconds=context(session).limits.retention_seconds)
+    rows = _DUE_INBOXES.rows(session, {"recipients": list(recipient_ids), "cutoff": cutoff})
     return [row.recipient_id for row in rows]
 
 
-def raise_floor(session: Session, recipient_id: bytes) -> int | None:
-    """Raise `oldest_cursor` over the run of old events → the new floor, None where it stays."""
+def advance_oldest_cursor(session: Session, recipient_id: bytes) -> int | None:
+    """Advance `oldest_cursor` past the leading old events. Return it, or None if it is unchanged."""
     now = database_now(session)
-    old = now - timedelta(seconds=context(session).limits.retention_seconds)
+    cutoff = now - timedelta(seconds=context(session).limits.retention_seconds)
     row = lock_inboxes(session, [recipient_id]).get(recipient_id)
     if row is None:
         return None
     connection = session.connection()
-    floor = connection.execute(
+    oldest_cursor = connection.execute(
         select(inbox.c.oldest_cursor).where(inbox.c.recipient_id == recipient_id)
     ).scalar_one()
-    new = floor
-    for event in connection.execute(_front(recipient_id, floor)):
-        if event.available_at >= old or _stops(session, event, now):
+    new_cursor = oldest_cursor
+    for event in connection.execute(_select_oldest_events(recipient_id, oldest_cursor)):
+        if event.available_at >= cutoff or _blocks_retention(session, event, now):
             break
-        new = event.sequence_number
-    if new == floor:
+        new_cursor = event.sequence_number
+    if new_cursor == oldest_cursor:
         return None
     connection.execute(
-        update(inbox).where(inbox.c.recipient_id == recipient_id).values(oldest_cursor=new)
+        update(inbox).where(inbox.c.recipient_id == recipient_id).values(oldest_cursor=new_cursor)
     )
-    return int(new)
+    return int(new_cursor)
 
 
 def archive(session: Session, recipient_id: bytes) -> int:
-    """Move old events at or below the floor into the archive → how many. Held ones come next time.
+    """Archive one batch of old events at or below the oldest cursor, and return how many were moved.
 
-    Pending ones become expired, reason retention, and take their payload along; quarantined ones
-    stay whole where they are. After `db restored` there are young ones below the floor: they are
-    mail like any other, until they are old.
+    Pending events expire with the reason `retention` and keep their payload. Quarantined events
+    stay in the inbox. Locked rows are left for the next run. After `db restored`, recent events can
+    lie below the oldest cursor. They are delivered as usual until they are old.
     """
     connection = session.connection()
-    old = database_now(session) - timedelta(seconds=context(session).limits.retention_seconds)
-    eaten = [agent_inbox.c.state.in_(_FINAL)]
+    cutoff = database_now(session) - timedelta(seconds=context(session).limits.retention_seconds)
+    archivable = [agent_inbox.c.state.in_(_FINAL_VALUES)]
     if not context(session).limits.retention_keeps_unsettled:
-        # redriven from quarantine, they are mail again, below the floor
-        eaten.append(agent_inbox.c.redriven.is_(False))
-    floor = connection.execute(
+        # A redriven event lies below the oldest cursor but must still be delivered.
+        archivable.append(agent_inbox.c.redriven.is_(False))
+    oldest_cursor = connection.execute(
         select(inbox.c.oldest_cursor).where(inbox.c.recipient_id == recipient_id)
     ).scalar_one()
-    below = connection.execute(
+    candidates = connection.execute(
         select(
             agent_inbox.c.recipient_id,
             agent_inbox.c.sequence_number,
@@ -110,54 +116,60 @@ def archive(session: Session, recipient_id: bytes) -> int:
         )
         .where(
             agent_inbox.c.recipient_id == recipient_id,
-            agent_inbox.c.sequence_number <= floor,
-            agent_inbox.c.available_at < old,
-            agent_inbox.c.state.not_in([Gate.QUARANTINED.value, Gate.CLAIMED.value]),
-            or_(*eaten),
+            agent_inbox.c.sequence_number <= oldest_cursor,
+            agent_inbox.c.available_at < cutoff,
+            agent_inbox.c.state.not_in([State.QUARANTINED.value, State.CLAIMED.value]),
+            or_(*archivable),
         )
         .order_by(agent_inbox.c.sequence_number)
-        .limit(BATCH)
+        .limit(BATCH_SIZE)
     ).all()
-    if not below:
+    if not candidates:
         return 0
-    below = below[: _count_fitting(session, recipient_id, [row.sequence_number for row in below])]
-    names = {transitions.key_name(row) for row in below if row.key_hash is not None}
-    keys = ordering.lock_keys(session, names) if names else {}
+    candidates = candidates[
+        : _count_fitting(session, recipient_id, [row.sequence_number for row in candidates])
+    ]
+    key_ids = {transitions.ordering_key_id(row) for row in candidates if row.key_hash is not None}
+    keys = ordering.lock_keys(session, key_ids) if key_ids else {}
     rows = connection.execute(
-        select_by_place(*transitions.LOCKED)
+        select_by_pk(*transitions.TRANSITION_COLUMNS)
         .where(
             agent_inbox.c.recipient_id == recipient_id,
-            agent_inbox.c.sequence_number.in_([row.sequence_number for row in below]),
+            agent_inbox.c.sequence_number.in_([row.sequence_number for row in candidates]),
         )
         .order_by(agent_inbox.c.sequence_number)
         .with_for_update(skip_locked=True)
     ).all()
     now = database_now(session)
-    unsettled = [row for row in rows if row.state in _PENDING and not row.redriven]
+    unsettled = [row for row in rows if row.state in _PENDING_VALUES and not row.redriven]
     for row in reversed(unsettled):
-        transitions.leave_key(session, row, keys)
-        reports.report(session, row, Gate.EXPIRED, now, reason=REASON)
-        tell_end(session, row, Gate.EXPIRED, reason=REASON)
-    moved = [row.sequence_number for row in rows if row.state in _FINAL or row in unsettled]
+        transitions.remove_from_ordering_key(session, row, keys)
+        reports.send_report(session, row, State.EXPIRED, now, reason=REASON)
+        emit_finished(session, row, State.EXPIRED, reason=REASON)
+    moved = [row.sequence_number for row in rows if row.state in _FINAL_VALUES or row in unsettled]
     if moved:
-        _move(session, recipient_id, moved, {row.sequence_number for row in unsettled}, now)
+        _move_to_archive(
+            session, recipient_id, moved, {row.sequence_number for row in unsettled}, now
+        )
     return len(moved)
 
 
-def prune_scheduled(session: Session, *, limit: int = BATCH) -> int:
-    """Cancelled before they were due and old: they have no place in the log to be eaten from."""
+def prune_scheduled(session: Session, *, limit: int = BATCH_SIZE) -> int:
+    """Archive old scheduled events that were cancelled and so never entered an inbox."""
     connection = session.connection()
     now = database_now(session)
-    old = now - timedelta(seconds=context(session).limits.retention_seconds)
+    cutoff = now - timedelta(seconds=context(session).limits.retention_seconds)
     rows = connection.execute(
-        without_columns(select(scheduled_event), CONTENT)
-        .where(scheduled_event.c.finished_at < old)
+        without_columns(select(scheduled_event), CONTENT_COLUMNS)
+        .where(scheduled_event.c.finished_at < cutoff)
         .order_by(scheduled_event.c.finished_at)
         .limit(limit)
         .with_for_update(skip_locked=True)
     ).all()
     if rows:
-        connection.execute(insert(archived_event), [_archived(row, None, now) for row in rows])
+        connection.execute(
+            insert(archived_event), [_build_archive_row(row, None, now) for row in rows]
+        )
         connection.execute(
             delete(scheduled_event).where(
                 scheduled_event.c.event_id.in_([row.event_id for row in rows])
@@ -167,11 +179,11 @@ def prune_scheduled(session: Session, *, limit: int = BATCH) -> int:
 
 
 def prune_with_retention(session: Session, column: Column[Any]) -> int:
-    """Delete about a thousand rows whose instant is as long ago as events are kept → how many."""
+    """Delete about 1,000 rows whose `column` is past retention, and return the count."""
     return prune(session, column, timedelta(seconds=context(session).limits.retention_seconds))
 
 
-_FIRST = (
+_FIRST_ABOVE_CURSOR = (
     select(agent_inbox.c.available_at)
     .where(
         agent_inbox.c.recipient_id == inbox.c.recipient_id,
@@ -181,29 +193,29 @@ _FIRST = (
     .limit(1)
     .scalar_subquery()
 )
-_FIRST_BELOW = (
+_FIRST_BELOW_CURSOR = (
     select(agent_inbox.c.available_at)
     .where(
         agent_inbox.c.recipient_id == inbox.c.recipient_id,
         agent_inbox.c.sequence_number <= inbox.c.oldest_cursor,
-        agent_inbox.c.state != Gate.QUARANTINED.value,
+        agent_inbox.c.state != State.QUARANTINED.value,
     )
     .order_by(agent_inbox.c.sequence_number)
     .limit(1)
     .scalar_subquery()
 )
-_RIPE = Statement(
+_DUE_INBOXES = CompiledStatement(
     select(inbox.c.recipient_id)
     .where(
         inbox.c.recipient_id.in_(bindparam("recipients", expanding=True)),
-        or_(bindparam("old") > _FIRST, bindparam("old") > _FIRST_BELOW),
+        or_(bindparam("cutoff") > _FIRST_ABOVE_CURSOR, bindparam("cutoff") > _FIRST_BELOW_CURSOR),
     )
     .order_by(inbox.c.recipient_id),
     RetentionDueRow,
 )
 
 
-def _front(recipient_id: bytes, floor: int) -> Any:
+def _select_oldest_events(recipient_id: bytes, oldest_cursor: int) -> Any:
     return (
         select(
             agent_inbox.c.sequence_number,
@@ -211,9 +223,12 @@ def _front(recipient_id: bytes, floor: int) -> Any:
             agent_inbox.c.available_at,
             agent_inbox.c.claim_expires_at,
         )
-        .where(agent_inbox.c.recipient_id == recipient_id, agent_inbox.c.sequence_number > floor)
+        .where(
+            agent_inbox.c.recipient_id == recipient_id,
+            agent_inbox.c.sequence_number > oldest_cursor,
+        )
         .order_by(agent_inbox.c.sequence_number)
-        .limit(BATCH)
+        .limit(BATCH_SIZE)
     )
 
 
@@ -221,20 +236,23 @@ def _count_fitting(session: Session, recipient_id: bytes, numbers: Sequence[int]
     """Return how many of these events, from the first, have at most one page of content."""
     content = event_content.c
     sizes = select(
-        content.sequence_number, stored_size(*(content[name] for name in CONTENT))
+        content.sequence_number, stored_size(*(content[name] for name in CONTENT_COLUMNS))
     ).where(content.recipient_id == recipient_id, content.sequence_number.in_(numbers))
     rows = iter_sizes(session, sizes, content.sequence_number, len(numbers))
     return max(1, len(fit_page(rows, lambda row: row.size)))
 
 
-def _stops(session: Session, event: Any, now: datetime) -> bool:
-    """Under a lease nothing is eaten; with RESTANTE_RETENTION_UNSETTLED=keep nothing unsettled."""
-    if event.state == Gate.CLAIMED:
+def _blocks_retention(session: Session, event: Any, now: datetime) -> bool:
+    """Return whether the oldest cursor must stop before this event.
+
+    It stops at a claimed event and, with `RESTANTE_RETENTION_UNSETTLED=keep`, at a pending one.
+    """
+    if event.state == State.CLAIMED:
         return True
-    return context(session).limits.retention_keeps_unsettled and event.state in _PENDING
+    return context(session).limits.retention_keeps_unsettled and event.state in _PENDING_VALUES
 
 
-def _move(
+def _move_to_archive(
     session: Session,
     recipient_id: bytes,
     numbers: Sequence[int],
@@ -260,12 +278,14 @@ def _move(
             agent_inbox.c.sequence_number.in_(numbers),
         )
     ).all()
-    read = read_times(session, rows)
+    read_at = read_times(session, rows)
     connection.execute(
         insert(archived_event),
         [
-            _archived(row, row.sequence_number, now, expired_here=row.sequence_number in unsettled)
-            | {"read_at": read.get(row.sequence_number)}
+            _build_archive_row(
+                row, row.sequence_number, now, expired_by_retention=row.sequence_number in unsettled
+            )
+            | {"read_at": read_at.get(row.sequence_number)}
             for row in rows
         ],
     )
@@ -277,15 +297,15 @@ def _move(
         )
 
 
-def _archived(
-    row: Any, number: int | None, now: datetime, *, expired_here: bool = False
+def _build_archive_row(
+    row: Any, number: int | None, now: datetime, *, expired_by_retention: bool = False
 ) -> dict[str, Any]:
     return {
         "event_id": row.event_id,
         "recipient_id": row.recipient_id,
         "sequence_number": number,
         "project_id": row.project_id,
-        "state": Gate.EXPIRED if expired_here else row.state,
+        "state": State.EXPIRED if expired_by_retention else row.state,
         "attempts": getattr(row, "attempts", 0),
         "max_attempts": row.max_attempts,
         "claim_generation": getattr(row, "claim_generation", 0),
@@ -293,17 +313,17 @@ def _archived(
         "available_at": row.available_at,
         "first_claimed_at": getattr(row, "first_claimed_at", None),
         "expires_at": row.expires_at,
-        "finished_at": now if expired_here else row.finished_at,
+        "finished_at": now if expired_by_retention else row.finished_at,
         "archived_at": now,
         "cancel_requested": getattr(row, "cancel_requested", False),
         "redriven": getattr(row, "redriven", False),
-        "reason": REASON if expired_here else None,
+        "reason": REASON if expired_by_retention else None,
         "envelope": row.envelope,
-        "payload": row.payload if expired_here else None,
+        "payload": row.payload if expired_by_retention else None,
         "result": getattr(row, "result", None),
         "progress": getattr(row, "progress", None),
     }
 
 
-_PENDING = frozenset(state.value for state in PENDING_GATES)
-_FINAL = frozenset(state.value for state in FINAL_GATES)
+_PENDING_VALUES = frozenset(state.value for state in PENDING_STATES)
+_FINAL_VALUES = frozenset(state.value for state in FINAL_STATES)

@@ -1,8 +1,10 @@
-"""Rows of events that are locked or changed: found by the key that names them, and by no other.
+"""Find, lock and update the rows of events.
 
-Left to choose, the servers sometimes take another index that begins with the recipient, when an
-inbox is small or its statistics are old. They then lock all its rows on the way, and wait for those
-that somebody else holds.
+Statements that lock or update events force the index of the key that they search by. If an inbox is
+small or its statistics are old, the optimiser may otherwise pick another index that starts with the
+recipient. It would then lock all rows of the inbox and wait for other transactions.
+
+`find_event` finds an event in any of its three tables: inbox, scheduled or archived.
 """
 
 from __future__ import annotations
@@ -18,8 +20,8 @@ from sqlalchemy.orm import Session
 
 from restante.errors import NotFound
 from restante.inbox.page_size import without_columns
-from restante.lifecycle import Gate
-from restante.storage.mysql.statements import Statement
+from restante.lifecycle import State
+from restante.storage.mysql.statements import CompiledStatement
 from restante.storage.tables.inbox import (
     agent_inbox,
     archived_event,
@@ -28,9 +30,7 @@ from restante.storage.tables.inbox import (
     scheduled_event,
 )
 
-# MERGED restante/inbox/by_key
-
-_BY_PLACE = "FORCE INDEX (PRIMARY)"
+_BY_PK = "FORCE INDEX (PRIMARY)"
 _BY_EVENT_ID = "FORCE INDEX (uq_restante_agent_inbox_event_id)"
 
 
@@ -69,7 +69,7 @@ class EndingEvent(EventPosition, Protocol):
 
 
 class LockedEventRow(NamedTuple):
-    """A locked event with the columns in `ending.LOCKED`."""
+    """A locked event with the columns in `transitions.TRANSITION_COLUMNS`."""
 
     recipient_id: bytes
     sequence_number: int
@@ -130,43 +130,43 @@ class SettleRow(NamedTuple):
 LockedEvent = LockedEventRow | SettleRow
 
 
-def select_by_place(*columns: Any) -> Select[Any]:
-    """Columns of rows named by recipient and sequence."""
-    return select(*columns).with_hint(agent_inbox, _BY_PLACE, "mysql")
+def select_by_pk(*columns: Any) -> Select[Any]:
+    """Select from `agent_inbox` by primary key: recipient id and sequence number."""
+    return select(*columns).with_hint(agent_inbox, _BY_PK, "mysql")
 
 
-def update_by_place() -> Update:
-    """Change rows named by recipient and sequence."""
-    return update(agent_inbox).with_hint(_BY_PLACE, dialect_name="mysql")
+def update_by_pk() -> Update:
+    """Update `agent_inbox` by primary key: recipient id and sequence number."""
+    return update(agent_inbox).with_hint(_BY_PK, dialect_name="mysql")
 
 
 def select_by_event_id(*columns: Any) -> Select[Any]:
-    """Columns of rows named by event id."""
+    """Select from `agent_inbox` by event id."""
     return select(*columns).with_hint(agent_inbox, _BY_EVENT_ID, "mysql")
 
 
-def place_of(row: EventPosition) -> dict[str, Any]:
-    """The values of AT_PLACE."""
+def primary_key(row: EventPosition) -> dict[str, Any]:
+    """Return a row's primary key as the parameters of `WHERE_PK`."""
     return {"recipient": row.recipient_id, "number": row.sequence_number}
 
 
-def change(session: Session, row: EventPosition, columns: Mapping[str, Any]) -> None:
-    """Set columns of a row that is locked."""
-    session.connection().execute(_CHANGE, {**place_of(row), **columns})
+def update_event(session: Session, row: EventPosition, columns: Mapping[str, Any]) -> None:
+    """Update columns of a locked event."""
+    session.connection().execute(_UPDATE, {**primary_key(row), **columns})
 
 
-def content_of(session: Session, row: EventPosition) -> EnvelopeRow:
-    """`envelope`, `options` and `tenant_id` of the event at a row's place."""
-    (content,) = _CONTENT.rows(session, place_of(row))
+def load_envelope(session: Session, row: EventPosition) -> EnvelopeRow:
+    """Load an event's envelope, options and tenant id."""
+    (content,) = _CONTENT.rows(session, primary_key(row))
     return content
 
 
-AT_PLACE = (
+WHERE_PK = (
     agent_inbox.c.recipient_id == bindparam("recipient"),
     agent_inbox.c.sequence_number == bindparam("number"),
 )
-_CHANGE = update_by_place().where(*AT_PLACE)
-_CONTENT = Statement(
+_UPDATE = update_by_pk().where(*WHERE_PK)
+_CONTENT = CompiledStatement(
     select(event_content.c.envelope, event_content.c.options, inbox.c.tenant_id)
     .join(inbox, inbox.c.recipient_id == event_content.c.recipient_id)
     .where(
@@ -177,19 +177,15 @@ _CONTENT = Statement(
 )
 
 
-# MERGED restante/inbox/locate
-# Where an event is: in its inbox, still scheduled, or in the archive. One lookup each, by id.
-
-
 @dataclass(frozen=True, slots=True)
-class Located:
-    """Where an event was found. Nothing is locked: look again under a lock before changing it."""
+class LocatedEvent:
+    """An event and the table that it was found in. Lock and reread it before changing it."""
 
     event_id: bytes
     recipient_id: bytes
     project_id: bytes
     sequence_number: int | None
-    state: Gate
+    state: State
     table: str
     row: Any
 
@@ -225,7 +221,7 @@ _ENVELOPES: tuple[Select[Any], ...] = (
 _OWNER = select(inbox.c.tenant_id).where(inbox.c.recipient_id == bindparam("recipient"))
 
 
-def by_event_id(session: Session, event_id: bytes, *, without: tuple[str, ...] = ()) -> Located:
+def find_event(session: Session, event_id: bytes, *, without: tuple[str, ...] = ()) -> LocatedEvent:
     """Find an event in any table, or raise NotFound. The caller checks tenant and project.
 
     `without` names large columns that the caller does not need. Every loop should pass it.
@@ -234,7 +230,7 @@ def by_event_id(session: Session, event_id: bytes, *, without: tuple[str, ...] =
     for table, query in _lookups(without):
         row = connection.execute(query, {"event": event_id}).first()
         if row is not None:
-            return _located(table, row, getattr(row, "sequence_number", None))
+            return _to_located_event(table, row, getattr(row, "sequence_number", None))
     raise NotFound
 
 
@@ -244,25 +240,25 @@ def _lookups(without: tuple[str, ...]) -> list[tuple[str, Select[Any]]]:
         ("agent_inbox", _LIVE),
         ("scheduled_event", _SCHEDULED),
         ("archived_event", _ARCHIVED),
-        ("agent_inbox", _LIVE),  # it may have become due between the first lookup and the second
+        ("agent_inbox", _LIVE),  # It may have become due between the first two lookups.
     )
     return [(table, without_columns(query, without)) for table, query in queries]
 
 
-def of_tenant(
+def find_tenant_event(
     session: Session, tenant_id: bytes, event_id: bytes | None, *, without: tuple[str, ...] = ()
-) -> Located:
-    """The same of a tenant's event; NotFound for another's as for none."""
+) -> LocatedEvent:
+    """Find one of a tenant's events. Raises NotFound if it is unknown or another tenant's."""
     if event_id is None:
         raise NotFound
-    found = by_event_id(session, event_id, without=without)
-    owner = session.connection().execute(_OWNER, {"recipient": found.recipient_id})
+    event = find_event(session, event_id, without=without)
+    owner = session.connection().execute(_OWNER, {"recipient": event.recipient_id})
     if owner.scalar() != tenant_id:
         raise NotFound
-    return found
+    return event
 
 
-def envelopes(session: Session, event_ids: Sequence[bytes]) -> Iterator[Any]:
+def iter_envelopes(session: Session, event_ids: Sequence[bytes]) -> Iterator[Any]:
     """Yield a row with `event_id`, `project_id` and `envelope` for each of these events that exists."""
     for query in _ENVELOPES:
         yield from session.connection().execute(
@@ -270,13 +266,13 @@ def envelopes(session: Session, event_ids: Sequence[bytes]) -> Iterator[Any]:
         )
 
 
-def _located(table: str, row: Any, sequence_number: int | None) -> Located:
-    return Located(
+def _to_located_event(table: str, row: Any, sequence_number: int | None) -> LocatedEvent:
+    return LocatedEvent(
         row.event_id,
         row.recipient_id,
         row.project_id,
         sequence_number,
-        Gate(row.state),
+        State(row.state),
         table,
         row,
     )

@@ -1,6 +1,8 @@
-"""The first look at an inbox: one statement that says what there is, what is due, who may claim.
+"""Summarise an inbox in one query: its cursors, its limits, due timers and claimable events.
 
-No locks. A covered project costs one index range that stops at what is asked for.
+The query takes no locks. Each project costs one index range, which stops at the cap on the count.
+This module also validates cursors, suggests the next poll interval and loads the initial state of a
+doorbell stream.
 """
 
 from __future__ import annotations
@@ -18,24 +20,28 @@ from sqlalchemy.orm import Session
 from restante.context import context
 from restante.errors import CursorGone, NotFound
 from restante.inbox.timers import run_due
-from restante.lifecycle import Gate
+from restante.lifecycle import State
 from restante.permissions.principal import Principal, Project
-from restante.permissions.scopes import Verb
-from restante.storage.clock import offset, utc_now, utc_now_plus
+from restante.permissions.scopes import ScopeAction
+from restante.storage.clock import clock_offset, utc_now, utc_now_plus
 from restante.storage.ids import Prefix, encode_id
-from restante.storage.mysql.statements import Statement
+from restante.storage.mysql.statements import CompiledStatement
 from restante.storage.tables.accounts import principal, project
 from restante.storage.tables.inbox import agent_inbox, archived_event, inbox, scheduled_event
 from restante.storage.tables.notifications import node, open_stream
 from restante.storage.types import Number
 
-# MERGED restante/inbox/polling
-# When to ask again (contract 5.2). Pure.
+COUNT_CAP = 100
+"""Claimable events are counted up to this number."""
 
-STREAM_OPEN_MS = 300_000
-SOON_MS = 1_000
-IDLE_SOON = timedelta(seconds=10)
-STREAM_ALIVE = timedelta(seconds=30)
+IN_FLIGHT_CAP = 10_000
+"""Claimed events are counted up to this number. No agent may have more in flight."""
+
+MAX_POLL_MS = 300_000
+"""The longest poll interval, which also applies while the agent has a stream open."""
+BUSY_POLL_MS = 1_000
+BUSY_WINDOW = timedelta(seconds=10)
+STREAM_TIMEOUT = timedelta(seconds=30)
 """A stream counts as open while the process that serves it was seen within this time."""
 
 
@@ -46,27 +52,20 @@ def next_poll_ms(
     streaming: bool,
     uniform: Callable[[float, float], float],
 ) -> int:
-    """300,000 while a stream is open, 1,000 while something is claimable or came within 10 s.
+    """Return how long an agent should wait before it polls again, with 20% jitter either way.
 
-    Else half the idle time, within 10 s and 5 min. Twenty percent either way.
+    The interval is 5 minutes while a stream is open. It is 1 second while events are claimable or
+    the inbox changed in the last 10 seconds. Otherwise it is half the idle time, between 10 seconds
+    and 5 minutes.
     """
     if streaming:
-        pause: float = STREAM_OPEN_MS
-    elif claimable or (idle is not None and idle < IDLE_SOON):
-        pause = SOON_MS
+        interval: float = MAX_POLL_MS
+    elif claimable or (idle is not None and idle < BUSY_WINDOW):
+        interval = BUSY_POLL_MS
     else:
-        half = STREAM_OPEN_MS if idle is None else idle.total_seconds() * 500
-        pause = min(STREAM_OPEN_MS, max(10_000, half))
-    return int(pause * uniform(0.8, 1.2))
-
-
-# MERGED restante/inbox/look
-
-COUNTED = 100
-"""`claimable` is counted to here."""
-
-HELD_COUNTED = 10_000
-"""Claimed events are counted to here; no agent may hold more."""
+        half_idle_ms = MAX_POLL_MS if idle is None else idle.total_seconds() * 500
+        interval = min(MAX_POLL_MS, max(10_000, half_idle_ms))
+    return int(interval * uniform(0.8, 1.2))
 
 
 class InboxStateRow(NamedTuple):
@@ -99,8 +98,8 @@ class CursorBounds(Protocol):
 
 
 @dataclass(frozen=True, slots=True)
-class Look:
-    """An inbox as one statement saw it."""
+class InboxSummary:
+    """A snapshot of an inbox, from one query."""
 
     now: datetime
     epoch: bytes
@@ -109,18 +108,18 @@ class Look:
     changed_at: datetime | None
     paused: bool
     max_in_flight: int
-    is_due: bool
+    has_due_timers: bool
     streaming: bool
     in_flight: int
-    counted: int
+    claimable_count: int
     claimable_projects: tuple[Project, ...]
 
     def claimable(self, taken: int = 0) -> int:
-        """How many could be claimed, to 100, once `taken` of those seen are gone."""
-        return max(0, min(COUNTED, self.counted - taken))
+        """Return how many events are claimable after `taken` are claimed, up to `COUNT_CAP`."""
+        return max(0, min(COUNT_CAP, self.claimable_count - taken))
 
     def next_poll_ms(self, claimable: int) -> int:
-        """When a poller should ask again."""
+        """Return how long the agent should wait before it polls again."""
         return next_poll_ms(
             claimable=claimable,
             idle=None if self.changed_at is None else self.now - self.changed_at,
@@ -129,34 +128,41 @@ class Look:
         )
 
 
-def look(
+def load_summary(
     session: Session,
     agent: Principal,
     projects: Sequence[Project],
     *,
-    counted: int = COUNTED,
-    counts_held: bool = False,
-) -> Look:
-    """Look at the agent's inbox; claimable events of `projects` are counted to `counted`.
+    cap: int = COUNT_CAP,
+    count_in_flight: bool = False,
+) -> InboxSummary:
+    """Return the summary of an agent's inbox. Raises NotFound if there is no such inbox.
 
-    `counts_held`: also how many events the agent holds; otherwise `in_flight` is 0.
+    Args:
+        session: The open transaction.
+        agent: The owner of the inbox.
+        projects: The projects whose claimable events are counted.
+        cap: The maximum number of claimable events to count in each project.
+        count_in_flight: Also count the agent's claimed events. Otherwise `in_flight` is 0.
     """
     ordered = sorted(projects, key=lambda p: p.id)
     values: dict[str, Any] = {
         "recipient": agent.id,
-        "counted": counted,
-        "shift": offset(session) // timedelta(microseconds=1),
+        "cap": cap,
+        "shift": clock_offset(session) // timedelta(microseconds=1),
     }
-    if counts_held:
+    if count_in_flight:
         values["tenant"] = agent.tenant_id
     values.update({f"project_{i}": p.id for i, p in enumerate(ordered)})
-    columns = _statement(len(ordered), counts_held=counts_held).first(session, values)
+    columns = _summary_statement(len(ordered), count_in_flight=count_in_flight).first(
+        session, values
+    )
     if columns is None:
         raise NotFound
     row = InboxStateRow._make(columns[:_FIXED_COLUMNS])
-    now = row.now + offset(session)
+    now = row.now + clock_offset(session)
     counts = columns[len(columns) - len(ordered) :]
-    return Look(
+    return InboxSummary(
         now=now,
         epoch=row.epoch,
         head=row.head,
@@ -166,10 +172,10 @@ def look(
         max_in_flight=context(session).limits.max_in_flight
         if row.max_in_flight is None
         else row.max_in_flight,
-        is_due=row.is_due is not None or row.is_scheduled_due is not None,
-        streaming=row.stream_seen_at is not None and now - row.stream_seen_at < STREAM_ALIVE,
-        in_flight=columns[_FIXED_COLUMNS] if counts_held else 0,
-        counted=sum(counts),
+        has_due_timers=row.is_due is not None or row.is_scheduled_due is not None,
+        streaming=row.stream_seen_at is not None and now - row.stream_seen_at < STREAM_TIMEOUT,
+        in_flight=columns[_FIXED_COLUMNS] if count_in_flight else 0,
+        claimable_count=sum(counts),
         claimable_projects=tuple(p for p, count in zip(ordered, counts, strict=True) if count),
     )
 
@@ -177,19 +183,19 @@ def look(
 def check_cursor(
     session: Session,
     recipient_id: bytes,
-    seen: CursorBounds,
+    bounds: CursorBounds,
     after_cursor: int | None,
     epoch: str | None,
 ) -> None:
-    """CursorGone where this cursor's history is gone: purged, beyond head, or of another epoch.
+    """Raise CursorGone if a cursor is below the oldest cursor, beyond the head or from another epoch.
 
-    `seen` has epoch, head and oldest_cursor, read after the rows that are answered.
+    To validate a page of events, read `bounds` after the page's rows.
     """
     reason = None
-    is_of_another = epoch is not None and epoch != seen.epoch.hex()
-    if is_of_another or (after_cursor is not None and after_cursor > seen.head):
+    wrong_epoch = epoch is not None and epoch != bounds.epoch.hex()
+    if wrong_epoch or (after_cursor is not None and after_cursor > bounds.head):
         reason = "epoch"
-    elif after_cursor is not None and after_cursor < seen.oldest_cursor:
+    elif after_cursor is not None and after_cursor < bounds.oldest_cursor:
         reason = "retention"
     if reason is None:
         return
@@ -197,27 +203,29 @@ def check_cursor(
     if reason == "retention" and after_cursor is not None:
         lost = {
             "from": after_cursor + 1,
-            "to": seen.oldest_cursor,
-            "count": seen.oldest_cursor - after_cursor,
-            "unsettled": _lost_unsettled(session, recipient_id, after_cursor, seen.oldest_cursor),
+            "to": bounds.oldest_cursor,
+            "count": bounds.oldest_cursor - after_cursor,
+            "unsettled": _count_lost_unsettled(
+                session, recipient_id, after_cursor, bounds.oldest_cursor
+            ),
         }
     raise CursorGone(
         reason=reason,
-        oldest_cursor=seen.oldest_cursor,
-        head=seen.head,
-        epoch=seen.epoch.hex(),
+        oldest_cursor=bounds.oldest_cursor,
+        head=bounds.head,
+        epoch=bounds.epoch.hex(),
         lost=lost,
         state_url=f"/api/v1/agents/{encode_id(Prefix.AGENT, recipient_id)}/state",
     )
 
 
-def _lost_unsettled(session: Session, recipient_id: bytes, after: int, to: int) -> int:
+def _count_lost_unsettled(session: Session, recipient_id: bytes, after: int, through: int) -> int:
     unsettled = (
         select(literal(1).label("one"))
         .where(
             archived_event.c.recipient_id == recipient_id,
             archived_event.c.sequence_number > after,
-            archived_event.c.sequence_number <= to,
+            archived_event.c.sequence_number <= through,
             archived_event.c.reason == "retention",
         )
         .limit(10_000)
@@ -227,14 +235,17 @@ def _lost_unsettled(session: Session, recipient_id: bytes, after: int, to: int) 
 
 
 @cache
-def _statement(covered: int, *, counts_held: bool) -> Statement[tuple[Any, ...]]:
-    """The look at an inbox with so many covered projects; made once for each number."""
-    return Statement(_build(covered, counts_held=counts_held))
+def _summary_statement(
+    project_count: int, *, count_in_flight: bool
+) -> CompiledStatement[tuple[Any, ...]]:
+    """Return the compiled summary query for this number of projects."""
+    return CompiledStatement(_build_summary_query(project_count, count_in_flight=count_in_flight))
 
 
-def _build(covered: int, *, counts_held: bool) -> Select[Any]:
+def _build_summary_query(project_count: int, *, count_in_flight: bool) -> Select[Any]:
     recipient: BindParameter[bytes] = bindparam("recipient")
-    # no further than now: what is later and just acked is still in the index until it is purged
+    # Stop the index scan at the current time. Beyond it lie the entries of recently acked events
+    # that InnoDB has not purged yet.
     now = utc_now_plus(bindparam("shift", type_=Number))
     due: Select[Any] = (
         select(literal_column("1"))
@@ -262,9 +273,10 @@ def _build(covered: int, *, counts_held: bool) -> Select[Any]:
         .join(node, node.c.node_id == open_stream.c.node_id)
         .where(open_stream.c.recipient_id == recipient)
     )
-    # what the agent holds, in whatever project: with the projects first the claim's index answers by
-    # equality; the other way round, which a server may take by its samples, it walks the whole inbox
-    held = (
+    # Count the claimed events in all projects. With the projects first, the claim index matches by
+    # equality. In the other join order, which the optimiser sometimes picks, the database scans the
+    # whole inbox.
+    claimed = (
         select(literal(1).label("one"))
         .prefix_with("STRAIGHT_JOIN", dialect="mysql")
         .with_hint(agent_inbox, "FORCE INDEX (ix_restante_agent_inbox_claim)", "mysql")
@@ -273,10 +285,10 @@ def _build(covered: int, *, counts_held: bool) -> Select[Any]:
             agent_inbox,
             (agent_inbox.c.recipient_id == recipient)
             & (agent_inbox.c.project_id == project.c.project_id)
-            & (agent_inbox.c.state == Gate.CLAIMED.value),
+            & (agent_inbox.c.state == State.CLAIMED.value),
         )
         .where(project.c.tenant_id == bindparam("tenant"))
-        .limit(HELD_COUNTED)
+        .limit(IN_FLIGHT_CAP)
         .subquery()
     )
     columns: list[Any] = [
@@ -291,22 +303,24 @@ def _build(covered: int, *, counts_held: bool) -> Select[Any]:
         scheduled_due.scalar_subquery().label("is_scheduled_due"),
         streams.scalar_subquery().label("stream_seen_at"),
     ]
-    if counts_held:
-        columns.append(select(func.count()).select_from(held).scalar_subquery().label("in_flight"))
-    for i in range(covered):
+    if count_in_flight:
+        columns.append(
+            select(func.count()).select_from(claimed).scalar_subquery().label("in_flight")
+        )
+    for i in range(project_count):
         claimable = (
             select(agent_inbox.c.rank)
             .with_hint(agent_inbox, "FORCE INDEX (ix_restante_agent_inbox_claim)", "mysql")
             .where(
                 agent_inbox.c.recipient_id == recipient,
                 agent_inbox.c.project_id == bindparam(f"project_{i}"),
-                agent_inbox.c.state == Gate.CLAIMABLE.value,
+                agent_inbox.c.state == State.CLAIMABLE.value,
             )
             .order_by(agent_inbox.c.rank, agent_inbox.c.sequence_number)
         )
-        counted = claimable.limit(bindparam("counted")).subquery()
+        capped = claimable.limit(bindparam("cap")).subquery()
         columns.append(
-            select(func.count()).select_from(counted).scalar_subquery().label(f"count_{i}")
+            select(func.count()).select_from(capped).scalar_subquery().label(f"count_{i}")
         )
     return (
         select(*columns)
@@ -316,28 +330,24 @@ def _build(covered: int, *, counts_held: bool) -> Select[Any]:
     )
 
 
-# MERGED restante/signals/opening
-# What a stream says first: where the inbox stands when it opens.
-
-
 @dataclass(frozen=True, slots=True)
-class Opening:
-    """The inbox as the covered projects show it; `claimable` counted to 100."""
+class InitialState:
+    """The state of an inbox when a doorbell stream opens. `claimable` stops at `COUNT_CAP`."""
 
     now: datetime
     epoch: str
     head: int
     claimable: int
 
-    def rings_for(self, after_cursor: int | None) -> bool:
-        """Whether there is something for a reader that has seen so far."""
+    def should_notify(self, after_cursor: int | None) -> bool:
+        """Return whether there are events to claim, or events after this cursor."""
         return self.claimable > 0 or (after_cursor is not None and self.head > after_cursor)
 
 
-def opening(session: Session, principal: Principal) -> Opening:
-    """Look at an inbox whose due timers have run. Raises NotFound where there is none."""
-    seen = look(session, principal, principal.require_any(Verb.READ))
-    if seen.is_due:
+def load_initial_state(session: Session, principal: Principal) -> InitialState:
+    """Run an inbox's due timers and return its state. Raises NotFound if there is no such inbox."""
+    summary = load_summary(session, principal, principal.require_any(ScopeAction.READ))
+    if summary.has_due_timers:
         run_due(session, principal.id)
-        seen = look(session, principal, principal.require_any(Verb.READ))
-    return Opening(seen.now, seen.epoch.hex(), seen.head, seen.claimable())
+        summary = load_summary(session, principal, principal.require_any(ScopeAction.READ))
+    return InitialState(summary.now, summary.epoch.hex(), summary.head, summary.claimable())

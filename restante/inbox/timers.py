@@ -1,7 +1,8 @@
-"""Timers: lease ends, ends of delays, expiries, scheduled events. Whoever looks first runs them.
+"""Run due timers: expire leases and events, end retry delays and append scheduled events.
 
-Bounded, and held rows are skipped: nothing here waits for a claimer or a settle. Scheduled events
-need the inbox row, which is taken before any other lock (the order of storage/transaction.py).
+Timers run in the first request or background job that finds them due. The work is bounded and skips
+locked events, so it never waits for a claim or a settlement. Scheduled events need the inbox row,
+which is locked first (see the lock order in `restante.storage.transaction`).
 """
 
 from __future__ import annotations
@@ -13,48 +14,48 @@ from sqlalchemy import Table, delete, select, union_all
 from sqlalchemy.orm import Session
 
 from restante.inbox import failures, ordering, transitions
-from restante.inbox.failures import Kind
+from restante.inbox.failures import TimelineKind
 from restante.inbox.page_size import fit_page
-from restante.inbox.publishing.append import lock_inboxes, place
-from restante.inbox.publishing.publication import Arrival
-from restante.inbox.rows import LockedEvent, LockedEventRow, select_by_place
-from restante.instrumentation import What, observe
-from restante.lifecycle import Gate
+from restante.inbox.publishing.append import append, lock_inboxes
+from restante.inbox.publishing.publication import NewEvent
+from restante.inbox.rows import LockedEvent, LockedEventRow, select_by_pk
+from restante.instrumentation import EngineMetric, record_metric
+from restante.lifecycle import State
 from restante.storage.clock import database_now
 from restante.storage.tables.inbox import agent_inbox, scheduled_event
 
-BATCH = 200
-ROUNDS = 10
+BATCH_SIZE = 200
+MAX_ROUNDS = 10
 
 
 def run_due(session: Session, recipient_id: bytes, *, nowait: bool = False) -> int:
-    """Run the due timers of one inbox → how many events moved.
+    """Run the due timers of one inbox, and return how many events changed.
 
-    `nowait`: leave scheduled events where a publisher holds the inbox; the next look finds them.
+    With `nowait`, scheduled events are left for the next run if a publisher has locked the inbox.
     """
     moved = 0
-    for _ in range(ROUNDS):
-        admitted, has_more = _admit(session, recipient_id, nowait=nowait)
-        number = admitted + _run(session, recipient_id)
-        moved += number
-        if number < BATCH and not has_more:
+    for _ in range(MAX_ROUNDS):
+        appended, has_more = _append_scheduled(session, recipient_id, nowait=nowait)
+        count = appended + _run_batch(session, recipient_id)
+        moved += count
+        if count < BATCH_SIZE and not has_more:
             break
     return moved
 
 
 def due_inboxes(session: Session, *, limit: int, after: bytes = b"") -> list[bytes]:
-    """Inboxes with something due, by recipient id after `after`; at most `limit`."""
+    """Return the ids of up to `limit` inboxes with due timers, in order, starting after `after`."""
     now = database_now(session)
     found: set[bytes] = set()
     for table in (agent_inbox, scheduled_event):
-        found |= _due_in(session, table, now, limit)
+        found |= _find_due_inboxes(session, table, now, limit)
     return sorted(r for r in found if r > after)[:limit]
 
 
-def _due_in(session: Session, table: Table, now: datetime, limit: int) -> set[bytes]:
-    """The oldest timers first; past those of inboxes that are known already, where they are many."""
+def _find_due_inboxes(session: Session, table: Table, now: datetime, limit: int) -> set[bytes]:
+    """Find inboxes by their oldest due timers. Each round skips the inboxes found so far."""
     found: set[bytes] = set()
-    for _ in range(ROUNDS):
+    for _ in range(MAX_ROUNDS):
         due = select(table.c.recipient_id).where(table.c.due_at <= now)
         if found:
             due = due.where(table.c.recipient_id.not_in(sorted(found)))
@@ -66,9 +67,9 @@ def _due_in(session: Session, table: Table, now: datetime, limit: int) -> set[by
 
 
 def oldest_due(session: Session) -> datetime | None:
-    """The oldest timer that is due and has not run: the health of the maintenance."""
+    """Return the time of the oldest overdue timer, which shows how far maintenance lags."""
     now = database_now(session)
-    firsts = union_all(
+    earliest = union_all(
         *(
             select(table.c.due_at)
             .where(table.c.due_at.is_not(None), table.c.due_at <= now)
@@ -79,13 +80,15 @@ def oldest_due(session: Session) -> datetime | None:
             for table in (agent_inbox, scheduled_event)
         )
     )
-    return min(session.connection().execute(firsts).scalars(), default=None)
+    return min(session.connection().execute(earliest).scalars(), default=None)
 
 
-def _admit(session: Session, recipient_id: bytes, *, nowait: bool) -> tuple[int, bool]:
-    """Give scheduled events that are due their place, by (available_at, event id).
+def _append_scheduled(session: Session, recipient_id: bytes, *, nowait: bool) -> tuple[int, bool]:
+    """Append the scheduled events that are due, in order of due time and event id.
 
-    Returns how many were placed, and whether others had to wait because one page of payload was full.
+    Returns:
+        The number of events appended, and whether others were left because a page of payload was
+        full.
     """
     connection = session.connection()
     now = database_now(session)
@@ -93,17 +96,18 @@ def _admit(session: Session, recipient_id: bytes, *, nowait: bool) -> tuple[int,
         select(scheduled_event)
         .where(scheduled_event.c.recipient_id == recipient_id, scheduled_event.c.due_at <= now)
         .order_by(scheduled_event.c.due_at, scheduled_event.c.event_id)
-        .limit(BATCH)
+        .limit(BATCH_SIZE)
     )
     if (
         connection.execute(due.with_only_columns(scheduled_event.c.event_id).limit(1)).first()
         is None
     ):
         return 0, False
-    heads = lock_inboxes(session, [recipient_id], skip_locked=nowait)
-    if not heads:
+    inboxes = lock_inboxes(session, [recipient_id], skip_locked=nowait)
+    if not inboxes:
         return 0, False
-    # under the inbox lock nobody else admits; a cancel may hold one of them, which then waits
+    # The inbox lock keeps other timer runs out. A row that a cancellation has locked is skipped for
+    # now.
     sizes = due.with_only_columns(scheduled_event.c.event_id, scheduled_event.c.payload_bytes)
     locked = connection.execute(sizes.with_for_update(skip_locked=True)).all()
     if not locked:
@@ -113,8 +117,8 @@ def _admit(session: Session, recipient_id: bytes, *, nowait: bool) -> tuple[int,
     loaded = {row.event_id: row for row in connection.execute(load)}
     rows = [loaded[event_id] for event_id in fitting]
     connection.execute(delete(scheduled_event).where(scheduled_event.c.event_id.in_(fitting)))
-    arrivals = [
-        Arrival(
+    events = [
+        NewEvent(
             event_id=row.event_id,
             recipient_id=row.recipient_id,
             project_id=row.project_id,
@@ -130,12 +134,12 @@ def _admit(session: Session, recipient_id: bytes, *, nowait: bool) -> tuple[int,
         )
         for row in rows
     ]
-    place(session, arrivals, {recipient_id: heads[recipient_id].head}, now)
+    append(session, events, {recipient_id: inboxes[recipient_id].head}, now)
     return len(rows), len(rows) < len(locked)
 
 
-def _run(session: Session, recipient_id: bytes) -> int:
-    """End leases, delays and waits whose time is over."""
+def _run_batch(session: Session, recipient_id: bytes) -> int:
+    """Run one batch of the due timers of events in the inbox, and return how many ran."""
     connection = session.connection()
     now = database_now(session)
     candidates = connection.execute(
@@ -147,23 +151,23 @@ def _run(session: Session, recipient_id: bytes) -> int:
         )
         .where(agent_inbox.c.recipient_id == recipient_id, agent_inbox.c.due_at <= now)
         .order_by(agent_inbox.c.due_at)
-        .limit(BATCH)
+        .limit(BATCH_SIZE)
     ).all()
     if not candidates:
         return 0
-    names = {transitions.key_name(row) for row in candidates if row.key_hash is not None}
-    keys = ordering.lock_keys(session, names, skip=True) if names else {}
+    key_ids = {transitions.ordering_key_id(row) for row in candidates if row.key_hash is not None}
+    keys = ordering.lock_keys(session, key_ids, skip_locked=True) if key_ids else {}
     numbers = [
         row.sequence_number
         for row in candidates
-        if row.key_hash is None or transitions.key_name(row) in keys
+        if row.key_hash is None or transitions.ordering_key_id(row) in keys
     ]
     moved = 0
     for row in _lock_due(session, recipient_id, numbers):
-        # the lock did not wait, but time has passed since the look: the guard is on the row
+        # The row may have changed since the unlocked query, so check it again.
         if row.due_at is None or row.due_at > now:
             continue
-        _end(session, row, now, keys)
+        _fire_timer(session, row, now, keys)
         moved += 1
     return moved
 
@@ -172,7 +176,7 @@ def _lock_due(
     session: Session, recipient_id: bytes, numbers: Sequence[int]
 ) -> list[LockedEventRow]:
     rows = session.connection().execute(
-        select_by_place(*transitions.LOCKED)
+        select_by_pk(*transitions.TRANSITION_COLUMNS)
         .where(
             agent_inbox.c.recipient_id == recipient_id,
             agent_inbox.c.sequence_number.in_(numbers),
@@ -183,21 +187,25 @@ def _lock_due(
     return list(map(LockedEventRow._make, rows))
 
 
-def _end(session: Session, row: LockedEvent, now: datetime, keys: transitions.Keys) -> None:
-    """What a locked row's timer was for."""
-    state = Gate(row.state)
-    if state is Gate.CLAIMED:
-        observe(session, What.LEASE_EXPIRED, recipient_id=row.recipient_id)
-        failures.note(
+def _fire_timer(
+    session: Session, row: LockedEvent, now: datetime, keys: transitions.LockedKeys
+) -> None:
+    """Expire a locked event's lease, expire the event itself, or end its delay."""
+    state = State(row.state)
+    if state is State.CLAIMED:
+        record_metric(session, EngineMetric.LEASE_EXPIRED, recipient_id=row.recipient_id)
+        failures.add_timeline_entry(
             session,
             row.event_id,
-            Kind.LEASE_EXPIRED,
+            TimelineKind.LEASE_EXPIRED,
             now,
             generation=row.claim_generation,
             consumer=row.consumer,
         )
-        transitions.fail(session, row, failures.LEASE_OVER, now, keys, since=row.claim_expires_at)
+        transitions.fail(
+            session, row, failures.LEASE_EXPIRED, now, keys, since=row.claim_expires_at
+        )
     elif row.expires_at is not None and row.expires_at <= now:
-        transitions.finish(session, row, Gate.EXPIRED, now, keys, reason="expires_at")
+        transitions.cancel_or_expire(session, row, State.EXPIRED, now, keys, reason="expires_at")
     else:
-        transitions.wait(session, row, now, until=None)
+        transitions.requeue(session, row, now, until=None)

@@ -1,4 +1,10 @@
-"""Where an event goes when its claim, or its waiting, ends. On rows and keys that are locked."""
+"""Move an event to its next state: requeue it, quarantine it or finish it.
+
+The caller must hold the locks of the event's row and of its ordering key.
+
+The inbox does not depend on the code for work assignments. That code registers
+`EngineContext.on_finished`, which is called before the commit with the assignments that have ended.
+"""
 
 from __future__ import annotations
 
@@ -13,68 +19,61 @@ from sqlalchemy.orm import Session
 
 from restante.context import context
 from restante.inbox import failures, ordering, reports
-from restante.inbox.envelope import Options
-from restante.inbox.failures import Failure, Kind
-from restante.inbox.ordering import Key, KeyName
-from restante.inbox.rows import EndingEvent, LockedEvent, change, content_of
-from restante.instrumentation import What, observe
-from restante.lifecycle import ClaimEnd, Gate, backoff_ceiling
-from restante.notifications.notify import ring
+from restante.inbox.envelope import EventOptions
+from restante.inbox.failures import Failure, TimelineKind
+from restante.inbox.ordering import OrderingKey, OrderingKeyId
+from restante.inbox.rows import EndingEvent, LockedEvent, load_envelope, update_event
+from restante.instrumentation import EngineMetric, record_metric
+from restante.lifecycle import ClaimEnd, State, backoff_ceiling
+from restante.notifications.notify import notify
 from restante.storage.mysql.statements import not_null
 from restante.storage.tables.accounts import project
 from restante.storage.tables.inbox import agent_inbox
 from restante.storage.transaction import TransactionLocal, before_commit
 
-# MERGED restante/inbox/ends
-# Whom the end of a work assignment concerns: told in its transaction, before the commit.
-#
-# The inbox knows no assignments; who keeps them listens through `EngineContext.on_finished`.
-
-_ENDS: TransactionLocal[list[Ended]] = TransactionLocal()
+_FINISHED: TransactionLocal[list[FinishedEvent]] = TransactionLocal()
 
 
 @dataclass(frozen=True, slots=True)
-class Ended:
-    """An event that is completed, cancelled, expired or in quarantine. `result`: JSON, of its ack."""
+class FinishedEvent:
+    """An event that was completed, cancelled, expired or quarantined. `result` is its ack's JSON."""
 
     event_id: bytes
-    state: Gate
+    state: State
     result: bytes | None = None
     reason: str | None = None
 
 
-def tell_end(
+def emit_finished(
     session: Session,
     row: EndingEvent,
-    state: Gate,
+    state: State,
     *,
     result: bytes | None = None,
     reason: str | None = None,
 ) -> None:
-    """Tell of the end of `row`'s event, if it is a work assignment."""
+    """Queue a call to `on_finished`, if the event is a work assignment."""
     if row.claim_only and context(session).on_finished is not None:
-        _ENDS.setdefault(session, []).append(Ended(row.event_id, state, result, reason))
-        before_commit(session, _tell)
+        _FINISHED.setdefault(session, []).append(FinishedEvent(row.event_id, state, result, reason))
+        before_commit(session, _call_on_finished)
 
 
-def _tell(session: Session) -> None:
+def _call_on_finished(session: Session) -> None:
     if (listener := context(session).on_finished) is not None:
-        listener(session, _ENDS.pop(session) or [])
+        listener(session, _FINISHED.pop(session) or [])
 
 
-# MERGED restante/inbox/ending
-
-Keys = Mapping[KeyName, Key]
+LockedKeys = Mapping[OrderingKeyId, OrderingKey]
 
 
-class Landed(NamedTuple):
-    """Where an event is now."""
+class TransitionResult(NamedTuple):
+    """An event's new state, and the end of its delay if it has one."""
 
-    state: Gate
+    state: State
     not_before: datetime | None = None
 
 
-LOCKED = (
+TRANSITION_COLUMNS = (
     agent_inbox.c.recipient_id,
     agent_inbox.c.sequence_number,
     agent_inbox.c.event_id,
@@ -100,59 +99,74 @@ LOCKED = (
     agent_inbox.c.redriven,
     agent_inbox.c.claim_only,
 )
-"""The columns of a row that its end needs."""
+"""The columns that a transition needs."""
 
 
-def key_name(row: EndingEvent) -> KeyName:
-    """The name of the ordering key of a row that has one."""
+def ordering_key_id(row: EndingEvent) -> OrderingKeyId:
+    """Return the id of an event's ordering key. The event must have one."""
     return (row.recipient_id, row.project_id, not_null(row.key_hash))
 
 
-def leave_key(session: Session, row: EndingEvent, keys: Keys) -> None:
-    """The row no longer stands in its ordering key, if it has one."""
+def remove_from_ordering_key(session: Session, row: EndingEvent, keys: LockedKeys) -> None:
+    """Remove an event from its ordering key, if it has one, so that the next event can proceed."""
     if row.key_hash is None:
         return
     fence = None if row.fence_base is None else row.fence_base + row.claim_generation
-    ordering.leave(session, keys[key_name(row)], row.sequence_number, fence=fence)
+    ordering.leave(session, keys[ordering_key_id(row)], row.sequence_number, fence=fence)
 
 
-def finish(
-    session: Session, row: LockedEvent, state: Gate, now: datetime, keys: Keys, *, reason: str
-) -> Landed:
-    """Cancelled or expired: final, reported where its producer asked for it."""
-    _set(session, row, state=state, finished_at=now)
-    leave_key(session, row, keys)
-    reports.report(session, row, state, now, reason=reason)
-    tell_end(session, row, state, reason=reason)
-    return Landed(state)
+def cancel_or_expire(
+    session: Session,
+    row: LockedEvent,
+    state: State,
+    now: datetime,
+    keys: LockedKeys,
+    *,
+    reason: str,
+) -> TransitionResult:
+    """Cancel or expire an event, and send a delivery report if the producer asked for one."""
+    _end_lease(session, row, state=state, finished_at=now)
+    remove_from_ordering_key(session, row, keys)
+    reports.send_report(session, row, state, now, reason=reason)
+    emit_finished(session, row, state, reason=reason)
+    return TransitionResult(state)
 
 
-def cancel(session: Session, row: LockedEvent, now: datetime, keys: Keys) -> Landed:
-    """The claim of an event whose cancel was asked for has ended otherwise than by ack."""
-    return finish(session, row, Gate.CANCELLED, now, keys, reason="cancel_requested")
+def cancel(session: Session, row: LockedEvent, now: datetime, keys: LockedKeys) -> TransitionResult:
+    """Carry out a requested cancellation, after the claim has ended without an ack."""
+    return cancel_or_expire(session, row, State.CANCELLED, now, keys, reason="cancel_requested")
 
 
 def quarantine(
-    session: Session, row: LockedEvent, failure: Failure, now: datetime, keys: Keys, *, reason: str
-) -> Landed:
-    """Set the event aside, with why. Its key goes on, unless its project holds it."""
-    observe(session, What.QUARANTINED, reason, recipient_id=row.recipient_id)
-    _set(session, row, state=Gate.QUARANTINED, claim_ended_by=_ended_by(failure))
-    failures.record(session, row, failure, now, quarantine_reason=reason)
-    failures.note(
+    session: Session,
+    row: LockedEvent,
+    failure: Failure,
+    now: datetime,
+    keys: LockedKeys,
+    *,
+    reason: str,
+) -> TransitionResult:
+    """Move an event to quarantine (the dead-letter queue) and record why.
+
+    The next event of its ordering key proceeds, unless the project's `on_quarantine` is `hold`.
+    """
+    record_metric(session, EngineMetric.QUARANTINED, reason, recipient_id=row.recipient_id)
+    _end_lease(session, row, state=State.QUARANTINED, claim_ended_by=_ended_by(failure))
+    failures.record_failure(session, row, failure, now, quarantine_reason=reason)
+    failures.add_timeline_entry(
         session,
         row.event_id,
-        Kind.QUARANTINED,
+        TimelineKind.QUARANTINED,
         now,
         generation=row.claim_generation,
         consumer=row.consumer,
         reason=reason,
     )
-    if row.key_hash is not None and not _holds(session, row.project_id):
-        leave_key(session, row, keys)
-    reports.report(session, row, Gate.QUARANTINED, now, reason=reason)
-    tell_end(session, row, Gate.QUARANTINED, reason=reason)
-    return Landed(Gate.QUARANTINED)
+    if row.key_hash is not None and not _holds_key_on_quarantine(session, row.project_id):
+        remove_from_ordering_key(session, row, keys)
+    reports.send_report(session, row, State.QUARANTINED, now, reason=reason)
+    emit_finished(session, row, State.QUARANTINED, reason=reason)
+    return TransitionResult(State.QUARANTINED)
 
 
 def fail(
@@ -160,26 +174,30 @@ def fail(
     row: LockedEvent,
     failure: Failure,
     now: datetime,
-    keys: Keys,
+    keys: LockedKeys,
     *,
     delay: timedelta | None = None,
     since: datetime | None = None,
-) -> Landed:
-    """An attempt has failed → where the event is now. The wait counts from `since`, or now."""
-    cause = "lease_expired" if failure is failures.LEASE_OVER else "released"
-    observe(session, What.ATTEMPT_FAILED, cause)
+) -> TransitionResult:
+    """Handle a failed attempt: retry the event later, or cancel, quarantine or expire it.
+
+    `delay` defaults to exponential backoff with full jitter. It counts from `since`, or else from
+    `now`.
+    """
+    cause = "lease_expired" if failure is failures.LEASE_EXPIRED else "released"
+    record_metric(session, EngineMetric.ATTEMPT_FAILED, cause)
     if row.cancel_requested:
         return cancel(session, row, now, keys)
     if row.attempts >= row.max_attempts:
         return quarantine(session, row, failure, now, keys, reason="attempts_exhausted")
-    failures.record(session, row, failure, now)
+    failures.record_failure(session, row, failure, now)
     if row.expires_at is not None and row.expires_at <= now:
-        return finish(session, row, Gate.EXPIRED, now, keys, reason="expires_at")
+        return cancel_or_expire(session, row, State.EXPIRED, now, keys, reason="expires_at")
     if delay is None:
-        options = Options.load(content_of(session, row).options)
-        most = backoff_ceiling(row.attempts, options.backoff_base, options.backoff_max)
-        delay = most * random.random()  # noqa: S311 - jitter, not a secret
-    return wait(
+        options = EventOptions.load(load_envelope(session, row).options)
+        ceiling = backoff_ceiling(row.attempts, options.backoff_base, options.backoff_max)
+        delay = ceiling * random.random()  # noqa: S311 - This is jitter, not a secret.
+    return requeue(
         session,
         row,
         now,
@@ -189,14 +207,14 @@ def fail(
     )
 
 
-def wait(
+def requeue(
     session: Session, row: LockedEvent, now: datetime, *, until: datetime | None, **columns: Any
-) -> Landed:
-    """Pending again: at once, or delayed `until` then. A delayed head keeps its key."""
+) -> TransitionResult:
+    """Make an event pending again, at once or at `until`. A delayed event still blocks its key."""
     delayed = until is not None and until > now
-    state = Gate.DELAYED if delayed else Gate.CLAIMABLE
+    state = State.DELAYED if delayed else State.CLAIMABLE
     timers = [t for t in (until if delayed else None, row.expires_at) if t is not None]
-    _set(
+    _end_lease(
         session,
         row,
         state=state,
@@ -204,23 +222,23 @@ def wait(
         due_at=min(timers, default=None),
         **columns,
     )
-    if state is Gate.CLAIMABLE:
-        ring(session, row.recipient_id, row.project_id)
-    return Landed(state, until if delayed else None)
+    if state is State.CLAIMABLE:
+        notify(session, row.recipient_id, row.project_id)
+    return TransitionResult(state, until if delayed else None)
 
 
 def _ended_by(failure: Failure) -> ClaimEnd:
-    return ClaimEnd.LEASE_OVER if failure is failures.LEASE_OVER else ClaimEnd.GIVEN_BACK
+    return ClaimEnd.LEASE_EXPIRED if failure is failures.LEASE_EXPIRED else ClaimEnd.RELEASED
 
 
-def _set(session: Session, row: LockedEvent, **columns: Any) -> None:
-    """Write a row that has left its claim."""
+def _end_lease(session: Session, row: LockedEvent, **columns: Any) -> None:
+    """Update an event and clear its lease and timer, unless `columns` sets them."""
     values = {"claim_expires_at": None, "consumer": None, "due_at": None, **columns}
-    change(session, row, values)
+    update_event(session, row, values)
 
 
-def _holds(session: Session, project_id: bytes) -> bool:
-    found = session.connection().execute(
+def _holds_key_on_quarantine(session: Session, project_id: bytes) -> bool:
+    result = session.connection().execute(
         select(project.c.on_quarantine).where(project.c.project_id == project_id)
     )
-    return found.scalar() == "hold"
+    return result.scalar() == "hold"

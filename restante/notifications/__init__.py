@@ -1,0 +1,9 @@
+"""Notifications that wake long polls and doorbell (SSE) streams when events become claimable.
+
+Read `notify` first, then `hub`. A notification reaches the hub of its own process after the commit,
+other processes on the same host through `peers`, and other hosts through the table that `tailer`
+polls. Delivery is best effort, so a periodic sweep finds any events that were missed.
+
+`streams` tracks the open streams of one process, and `registry` those of all processes. `presence`
+records when agents were last seen. `console_feed` drives live updates in the console.
+"""

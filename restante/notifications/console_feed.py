@@ -1,7 +1,8 @@
-"""What of a tenant has changed, for operators who watch: topics, said once a second, never what.
+"""Tell open console pages which topics have changed in their tenant, at most once a second.
 
-Rings for operators go the way of all rings (rings.py): the inbox is the tenant, the project a topic.
-Requests only note topics in memory; a service rings for them, so no verb pays for who watches.
+These updates carry no data. They travel as ordinary notifications, with the tenant in place of the
+inbox and the topic in place of the project. Requests only record topics in memory and a background
+job sends them, so an open console does not slow requests down.
 """
 
 from __future__ import annotations
@@ -14,17 +15,17 @@ from typing import Any
 from sqlalchemy import bindparam, select
 from sqlalchemy.orm import Session
 
-from restante.notifications.notify import Ring, ring
-from restante.notifications.streams import Pass, Stream
+from restante.notifications.notify import Notification, notify
+from restante.notifications.streams import Stream, SubscriberT
 from restante.storage.clock import database_now
 from restante.storage.tables.accounts import operator, operator_session
 
-PLATFORM = b"\0" * 16
-"""The place of those who watch and are of no tenant."""
+PLATFORM_ID = b"\0" * 16
+"""The stand-in tenant id for platform operators, who belong to no tenant."""
 
 
 class Topic(StrEnum):
-    """What pages say that they show."""
+    """A kind of data that a console page shows and can subscribe to."""
 
     EVENTS = "events"
     QUARANTINE = "quarantine"
@@ -35,51 +36,51 @@ class Topic(StrEnum):
     ROOMS = "rooms"
     MEMORY = "memory"
     TENANT = "tenant"
-    FIGURES = "figures"  # by time: whatever nobody has told of is at most a sample old
+    FIGURES = "figures"  # Sent at every sample, to cover changes that were not reported.
 
     @property
     def id(self) -> bytes:
-        """As a ring carries it."""
+        """The 16 bytes that represent the topic in a notification's `project_id`."""
         return self.value.encode().ljust(16, b"\0")
 
 
 TOPICS: Mapping[bytes, Topic] = {topic.id: topic for topic in Topic}
-ALL = frozenset(TOPICS)
+ALL_TOPIC_IDS = frozenset(TOPICS)
 
 
-class Changes:
-    """What this process has changed since it was last told."""
+class ChangedTopics:
+    """The topics that this process has changed but not yet announced, by tenant."""
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
-        self._noted: set[tuple[bytes, Topic]] = set()
+        self._changes: set[tuple[bytes, Topic]] = set()
 
-    def note(self, tenant_id: bytes, topics: Iterable[Topic]) -> None:
-        """Something of these may have changed."""
+    def record(self, tenant_id: bytes, topics: Iterable[Topic]) -> None:
+        """Record that these topics may have changed in a tenant."""
         with self._lock:
-            self._noted.update((tenant_id, topic) for topic in topics)
+            self._changes.update((tenant_id, topic) for topic in topics)
 
     def take(self) -> set[tuple[bytes, Topic]]:
-        """All that was noted, once."""
+        """Remove and return all recorded (tenant id, topic) pairs."""
         with self._lock:
-            noted, self._noted = self._noted, set()
-        return noted
+            changes, self._changes = self._changes, set()
+        return changes
 
 
-def ring_watchers(session: Session, noted: Collection[tuple[bytes, Topic]]) -> int:
-    """Ring for tenants of which an operator is signed in, at most once a topic; returns how often."""
-    tenants = sorted({tenant_id for tenant_id, _ in noted})
+def notify_consoles(session: Session, changes: Collection[tuple[bytes, Topic]]) -> int:
+    """Announce changed topics to tenants with a signed-in operator. Return the number sent."""
+    tenants = sorted({tenant_id for tenant_id, _ in changes})
     if not tenants:
         return 0
     values = {"tenants": tenants, "now": database_now(session)}
-    watched = set(session.connection().execute(_WATCHED, values).scalars())
-    told = sorted((tenant_id, topic) for tenant_id, topic in noted if tenant_id in watched)
-    for tenant_id, topic in told:
-        ring(session, tenant_id, topic.id)
-    return len(told)
+    watched = set(session.connection().execute(_TENANTS_WITH_SESSIONS, values).scalars())
+    to_send = sorted((tenant_id, topic) for tenant_id, topic in changes if tenant_id in watched)
+    for tenant_id, topic in to_send:
+        notify(session, tenant_id, topic.id)
+    return len(to_send)
 
 
-_WATCHED = (
+_TENANTS_WITH_SESSIONS = (
     select(operator.c.tenant_id)
     .join(operator_session, operator_session.c.operator_id == operator.c.operator_id)
     .where(
@@ -90,26 +91,26 @@ _WATCHED = (
 )
 
 
-class Watch(Stream[Pass]):
-    """An operator's stream: it remembers for which topics it was rung."""
+class ConsoleStream(Stream[SubscriberT]):
+    """An operator's stream, which also records the topics that it was notified of."""
 
     __slots__ = ("topics",)
 
-    def __init__(self, *place: Any, **given: Any) -> None:
-        super().__init__(*place, **given)
+    def __init__(self, *args: Any, **kwargs: Any) -> None:
+        super().__init__(*args, **kwargs)
         self.topics: set[Topic] = set()
 
-    def hear(self, ring: Ring) -> bool:
-        """Take in a topic; returns whether it woke somebody."""
-        if ring.project_id in self.project_ids:
-            self.topics.add(TOPICS[ring.project_id])
-        return super().hear(ring)
+    def deliver(self, notification: Notification) -> bool:
+        """Record the notification's topic, and return whether it woke the subscriber."""
+        if notification.project_id in self.project_ids:
+            self.topics.add(TOPICS[notification.project_id])
+        return super().deliver(notification)
 
     def take_topics(self) -> list[Topic]:
-        """Those since it was last asked, in the order of their names."""
-        heard, self.topics = self.topics, set()
-        return sorted(heard)
+        """Remove and return the recorded topics, sorted by name."""
+        topics, self.topics = self.topics, set()
+        return sorted(topics)
 
-    def doubt(self) -> None:
-        """Rings may have gone unheard: have everything that is shown looked at."""
-        self.hear(Ring(self.recipient_id, Topic.FIGURES.id))
+    def request_recheck(self) -> None:
+        """Make the page refresh, because a notification may have been lost."""
+        self.deliver(Notification(self.recipient_id, Topic.FIGURES.id))

@@ -1,7 +1,7 @@
-"""The doorbell of one process: who listens, and whom a ring wakes.
+"""Wake the long polls and streams of this process when a notification arrives.
 
-A bell is a flag, never a queue: rings that nobody has heard yet are one ring. Nothing here touches
-the database; the locks are `threading`'s, which under gevent are cooperative.
+A subscription holds a flag, not a queue, so notifications that it has not consumed yet merge into
+one. This module does not access the database. Its `threading` locks are cooperative under gevent.
 """
 
 from __future__ import annotations
@@ -13,18 +13,16 @@ from collections.abc import Callable, Iterable, Sequence
 from types import TracebackType
 from typing import Self
 
-from restante.notifications.notify import Ring
-
-# MERGED restante/signals/hub
+from restante.notifications.notify import Notification
 
 
-class Bell:
-    """One listener at one inbox; hears rings for the projects it covers.
+class Subscription:
+    """One subscriber that waits for notifications about some projects of an inbox.
 
-    `head`: the highest sequence that any ring for the inbox named.
+    `head` is the highest sequence number in any notification for the inbox so far.
     """
 
-    __slots__ = ("_hub", "_woken", "head", "project_ids", "recipient_id", "rung")
+    __slots__ = ("_hub", "_woken", "head", "notified", "project_ids", "recipient_id")
 
     def __init__(
         self, hub: Hub, recipient_id: bytes, project_ids: Iterable[bytes], head: int = 0
@@ -34,7 +32,7 @@ class Bell:
         self.recipient_id = recipient_id
         self.project_ids = frozenset(project_ids)
         self.head = head
-        self.rung = False
+        self.notified = False
 
     def __enter__(self) -> Self:
         return self
@@ -47,202 +45,221 @@ class Bell:
     ) -> None:
         self.close()
 
-    def hear(self, ring: Ring) -> bool:
-        """Take in a ring for this inbox; returns whether it woke somebody."""
-        if ring.head is not None and ring.head > self.head:
-            self.head = ring.head
-        if ring.project_id not in self.project_ids or self.rung:
+    def deliver(self, notification: Notification) -> bool:
+        """Handle a notification for this inbox, and return whether it woke the subscriber."""
+        if notification.head is not None and notification.head > self.head:
+            self.head = notification.head
+        if notification.project_id not in self.project_ids or self.notified:
             return False
-        self.rung = True
+        self.notified = True
         self._woken.set()
         return True
 
     def wake(self) -> None:
-        """Let whoever waits look around, without a ring."""
+        """Wake the subscriber without marking it as notified."""
         self._woken.set()
 
     def wait(self, timeout_seconds: float | None = None) -> bool:
-        """Wait for a ring and take it: True. False when the time is over or the hub drains."""
-        end = None if timeout_seconds is None else time.monotonic() + timeout_seconds
-        while not self.rung and not self._hub.draining:
-            left = None if end is None else end - time.monotonic()
-            if left is not None and left <= 0:
+        """Wait for a notification and consume it. Return False on timeout or if the hub drains."""
+        deadline = None if timeout_seconds is None else time.monotonic() + timeout_seconds
+        while not self.notified and not self._hub.draining:
+            remaining = None if deadline is None else deadline - time.monotonic()
+            if remaining is not None and remaining <= 0:
                 break
-            self.sleep(left)
-        return self.take()
+            self.sleep(remaining)
+        return self.consume()
 
-    def doubt(self) -> None:
-        """A ring may have gone unheard: look whether something is there."""
-        self.rung = True
+    def request_recheck(self) -> None:
+        """Make the subscriber check its inbox, because a notification may have been lost."""
+        self.notified = True
         self._woken.set()
 
-    def take(self) -> bool:
-        """Whether it was rung since it was last asked."""
-        if self.rung:
-            self.rung = False
+    def consume(self) -> bool:
+        """Clear the notified flag and return its previous value."""
+        if self.notified:
+            self.notified = False
             return True
         return False
 
     def sleep(self, timeout_seconds: float | None = None) -> None:
-        """Return once something has woken it since the last return, or when the time is over."""
+        """Wait until woken or until the timeout. Return at once if woken since the last call."""
         self._woken.wait(timeout_seconds)
         self._woken.clear()
 
     def close(self) -> None:
-        """Listen no longer."""
-        self._hub.leave(self)
+        """Unsubscribe."""
+        self._hub.remove(self)
 
 
 class Hub:
-    """The bells of one process. `forward` gets the rings made here, for the other processes."""
+    """The subscriptions of one process.
+
+    Attributes:
+        forward: Called with this process's own notifications, to pass them to other processes.
+        on_wake: Called with each subscription that a notification wakes.
+        draining: Whether the process is shutting down.
+    """
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
-        self._bells: dict[bytes, tuple[Bell, ...]] = {}
-        self.forward: Callable[[Sequence[Ring]], None] | None = None
-        self.on_ring: Callable[[Bell], None] | None = None
+        self._subscriptions: dict[bytes, tuple[Subscription, ...]] = {}
+        self.forward: Callable[[Sequence[Notification]], None] | None = None
+        self.on_wake: Callable[[Subscription], None] | None = None
         self.draining = False
-        self.rings = 0
-        """How many bells rings have woken."""
+        self.wake_count = 0
+        """The number of times that a notification has woken a subscriber."""
 
-    def listen(self, recipient_id: bytes, project_ids: Iterable[bytes]) -> Bell:
-        """A bell that hears from now on; to be closed (it is its own context manager)."""
-        bell = Bell(self, recipient_id, project_ids)
-        self.join(bell)
-        return bell
+    def subscribe(self, recipient_id: bytes, project_ids: Iterable[bytes]) -> Subscription:
+        """Create and add a subscription. Close it afterwards, or use it as a context manager."""
+        subscription = Subscription(self, recipient_id, project_ids)
+        self.add(subscription)
+        return subscription
 
-    def join(self, bell: Bell) -> None:
-        """Let a bell hear."""
+    def add(self, subscription: Subscription) -> None:
+        """Start delivering notifications to a subscription."""
         with self._lock:
-            self._bells[bell.recipient_id] = (*self._bells.get(bell.recipient_id, ()), bell)
+            self._subscriptions[subscription.recipient_id] = (
+                *self._subscriptions.get(subscription.recipient_id, ()),
+                subscription,
+            )
 
-    def leave(self, bell: Bell) -> None:
-        """Forget a bell; one that has left already is no matter."""
+    def remove(self, subscription: Subscription) -> None:
+        """Remove a subscription if it is still present."""
         with self._lock:
-            left = tuple(b for b in self._bells.get(bell.recipient_id, ()) if b is not bell)
-            if left:
-                self._bells[bell.recipient_id] = left
+            remaining = tuple(
+                other
+                for other in self._subscriptions.get(subscription.recipient_id, ())
+                if other is not subscription
+            )
+            if remaining:
+                self._subscriptions[subscription.recipient_id] = remaining
             else:
-                self._bells.pop(bell.recipient_id, None)
+                self._subscriptions.pop(subscription.recipient_id, None)
 
-    def ring_many(self, rings: Sequence[Ring]) -> None:
-        """What a transaction of this process has committed (EngineContext.on_notify)."""
-        self.hear_many(rings)
+    def publish(self, notifications: Sequence[Notification]) -> None:
+        """Deliver and forward notifications that this process committed (`EngineContext.on_notify`)."""
+        self.deliver(notifications)
         if self.forward is not None:
-            self.forward(rings)
+            self.forward(notifications)
 
-    def hear_many(self, rings: Iterable[Ring]) -> int:
-        """Ring the bells here; returns how many woke."""
+    def deliver(self, notifications: Iterable[Notification]) -> int:
+        """Deliver notifications to this process's subscribers, and return how many woke."""
         woken = 0
-        for ring in rings:
-            for bell in self.at(ring.recipient_id):
-                if bell.hear(ring):
+        for notification in notifications:
+            for subscription in self.get_subscriptions(notification.recipient_id):
+                if subscription.deliver(notification):
                     woken += 1
-                    if self.on_ring is not None:
-                        self.on_ring(bell)
-        self.rings += woken
+                    if self.on_wake is not None:
+                        self.on_wake(subscription)
+        self.wake_count += woken
         return woken
 
-    def doubt(self) -> None:
-        """Have everybody who listens look: rings from elsewhere may have gone unheard."""
+    def request_recheck(self) -> None:
+        """Make all subscribers check their inboxes, because notifications may have been lost."""
         with self._lock:
-            bells = [bell for here in self._bells.values() for bell in here]
-        for bell in bells:
-            bell.doubt()
+            subscriptions = [
+                subscription for group in self._subscriptions.values() for subscription in group
+            ]
+        for subscription in subscriptions:
+            subscription.request_recheck()
 
-    def at(self, recipient_id: bytes) -> tuple[Bell, ...]:
-        """The bells at an inbox."""
-        return self._bells.get(recipient_id, ())
+    def get_subscriptions(self, recipient_id: bytes) -> tuple[Subscription, ...]:
+        """Return the subscriptions to an inbox."""
+        return self._subscriptions.get(recipient_id, ())
 
-    def listens(self, recipient_id: bytes) -> bool:
-        """Whether anybody here listens at the inbox."""
-        return recipient_id in self._bells
+    def has_subscribers(self, recipient_id: bytes) -> bool:
+        """Return whether an inbox has a subscriber in this process."""
+        return recipient_id in self._subscriptions
 
     def drain(self) -> None:
-        """End the waiting of everybody, now and from now on: this process is going to stop."""
+        """End all current and future waits, because the process is shutting down."""
         self.draining = True
         with self._lock:
-            bells = [bell for here in self._bells.values() for bell in here]
-        for bell in bells:
-            bell.wake()
+            subscriptions = [
+                subscription for group in self._subscriptions.values() for subscription in group
+            ]
+        for subscription in subscriptions:
+            subscription.wake()
 
 
-# MERGED restante/signals/echoes
-# Rings that came by a direct way, so that the tailer does not ring for them again.
-#
-# A ring reaches a process at once (its own commit, a neighbour's datagram) and once more as a row of
-# `wake`, which may be read first. Each of the one is paired with one of the other, so a second ring of
-# the same name is no echo.
-
-KEPT_SECONDS = 5.0
+DEDUPLICATION_SECONDS = 5.0
 
 
-class Echoes:
-    """What came by one way alone in the last seconds. `listens` tells which inboxes matter here.
+class Deduplicator:
+    """A filter that stops the tailer from repeating notifications that arrived directly.
 
-    Noted of all inboxes: who begins to listen has seen what was rung for before by its first look.
+    A notification reaches a process twice, in either order: directly (from its own commit or a
+    peer's datagram), and as a row of the notification table. Each direct arrival cancels exactly
+    one row, so a second, equal notification is still delivered.
+
+    Arrivals are remembered for a few seconds, even for inboxes without a subscriber. A new
+    subscriber's first query already covers the earlier notifications.
     """
 
     def __init__(
         self,
-        listens: Callable[[bytes], bool],
+        has_subscribers: Callable[[bytes], bool],
         *,
-        kept_seconds: float = KEPT_SECONDS,
+        window_seconds: float = DEDUPLICATION_SECONDS,
         clock: Callable[[], float] = time.monotonic,
     ) -> None:
-        self._listens = listens
-        self._kept_seconds = kept_seconds
+        self._has_subscribers = has_subscribers
+        self._window_seconds = window_seconds
         self._clock = clock
         self._lock = threading.Lock()
-        self._heard: dict[Ring, list[float]] = {}
-        self._met: dict[Ring, list[float]] = {}
-        self._order: deque[tuple[float, Ring]] = deque()
+        self._direct: dict[Notification, list[float]] = {}
+        self._from_table: dict[Notification, list[float]] = {}
+        self._order: deque[tuple[float, Notification]] = deque()
 
-    def heard(self, rings: Iterable[Ring]) -> None:
-        """Note rings that came directly: each is met once in the table, before or after."""
+    def record_direct(self, notifications: Iterable[Notification]) -> None:
+        """Record notifications that arrived directly."""
         now = self._clock()
         with self._lock:
-            self._forget(now)
-            for ring in rings:
-                if not _take(self._met, ring):
-                    self._keep(self._heard, ring, now)
+            self._expire(now)
+            for notification in notifications:
+                if not _pop_oldest(self._from_table, notification):
+                    self._remember(self._direct, notification, now)
 
-    def news(self, rings: Iterable[Ring]) -> list[Ring]:
-        """Of rings met in the table, those that matter here and did not come directly."""
+    def filter_new(self, notifications: Iterable[Notification]) -> list[Notification]:
+        """Return the notifications from the table that have a subscriber and did not arrive directly."""
         now = self._clock()
         with self._lock:
-            self._forget(now)
-            return [ring for ring in rings if self._is_news(ring, now)]
+            self._expire(now)
+            return [
+                notification for notification in notifications if self._is_new(notification, now)
+            ]
 
-    def forget_heard(self) -> None:
-        """What came directly may not be met any more: the table is read from another place."""
+    def clear_direct(self) -> None:
+        """Clear the direct arrivals, because the tailer has skipped ahead and may not read their rows."""
         with self._lock:
-            self._heard.clear()
+            self._direct.clear()
 
-    def _is_news(self, ring: Ring, now: float) -> bool:
-        if _take(self._heard, ring):
+    def _is_new(self, notification: Notification, now: float) -> bool:
+        if _pop_oldest(self._direct, notification):
             return False
-        self._keep(self._met, ring, now)
-        return self._listens(ring.recipient_id)
+        self._remember(self._from_table, notification, now)
+        return self._has_subscribers(notification.recipient_id)
 
-    def _keep(self, notes: dict[Ring, list[float]], ring: Ring, now: float) -> None:
-        notes.setdefault(ring, []).append(now)
-        self._order.append((now, ring))
+    def _remember(
+        self, arrivals: dict[Notification, list[float]], notification: Notification, now: float
+    ) -> None:
+        arrivals.setdefault(notification, []).append(now)
+        self._order.append((now, notification))
 
-    def _forget(self, now: float) -> None:
-        while self._order and self._order[0][0] + self._kept_seconds < now:
-            at, ring = self._order.popleft()
-            for notes in (self._heard, self._met):
-                if (times := notes.get(ring)) and times[0] <= at:
-                    _take(notes, ring)
+    def _expire(self, now: float) -> None:
+        while self._order and self._order[0][0] + self._window_seconds < now:
+            arrived_at, notification = self._order.popleft()
+            for arrivals in (self._direct, self._from_table):
+                if (times := arrivals.get(notification)) and times[0] <= arrived_at:
+                    _pop_oldest(arrivals, notification)
 
 
-def _take(notes: dict[Ring, list[float]], ring: Ring) -> bool:
-    """Strike out the oldest note of the ring; whether there was one."""
-    times = notes.get(ring)
+def _pop_oldest(arrivals: dict[Notification, list[float]], notification: Notification) -> bool:
+    """Remove the oldest arrival of a notification, and return whether there was one."""
+    times = arrivals.get(notification)
     if times is None:
         return False
     del times[0]
     if not times:
-        del notes[ring]
+        del arrivals[notification]
     return True

@@ -1,7 +1,7 @@
-"""Rings: what a transaction has made claimable, for whom. Written with it, heard after it.
+"""Signal that a transaction has made events claimable.
 
-The row in `notification` tells other hosts (tailer.py); the callback after the commit tells this process.
-A rolled-back transaction rings nothing.
+A notification is written with the transaction and delivered after the commit, so a rollback sends
+nothing. Its row informs other hosts (see `tailer`), and an after-commit hook informs this process.
 """
 
 from __future__ import annotations
@@ -11,40 +11,48 @@ from dataclasses import dataclass
 from sqlalchemy.orm import Session
 
 from restante.context import context
-from restante.storage.mysql.statements import Insert
+from restante.storage.mysql.statements import BulkInsert
 from restante.storage.tables.notifications import notification
 from restante.storage.transaction import TransactionLocal, after_commit, before_commit
 
-_RINGS: TransactionLocal[dict[tuple[bytes, bytes], Ring]] = TransactionLocal()
+_PENDING: TransactionLocal[dict[tuple[bytes, bytes], Notification]] = TransactionLocal()
 
 
 @dataclass(frozen=True, slots=True)
-class Ring:
-    """Something of the project is claimable; `head`: the inbox's, where it is known."""
+class Notification:
+    """A signal that an inbox has claimable events in a project.
+
+    `head` is the inbox's highest sequence number, if it is known.
+    """
 
     recipient_id: bytes
     project_id: bytes
     head: int | None = None
 
 
-def ring(
+def notify(
     session: Session, recipient_id: bytes, project_id: bytes, *, head: int | None = None
 ) -> None:
-    """Ring for this inbox and project when the transaction commits (once, however often asked)."""
-    rings = _RINGS.setdefault(session, {})
-    if not rings:
-        before_commit(session, _write)
-    known = rings.get((recipient_id, project_id))
-    if known is None or (head or 0) > (known.head or 0):
-        rings[recipient_id, project_id] = Ring(recipient_id, project_id, head)
+    """Notify the subscribers to an inbox and project when the transaction commits.
+
+    Repeated calls in one transaction produce one notification, with the highest `head`.
+    """
+    notifications = _PENDING.setdefault(session, {})
+    if not notifications:
+        before_commit(session, _write_pending)
+    existing = notifications.get((recipient_id, project_id))
+    if existing is None or (head or 0) > (existing.head or 0):
+        notifications[recipient_id, project_id] = Notification(recipient_id, project_id, head)
 
 
-def _write(session: Session) -> None:
-    rings = list((_RINGS.pop(session) or {}).values())
-    _WAKE.later(session, sorted((r.recipient_id, r.project_id, r.head) for r in rings))
-    tell = context(session).on_notify
-    if tell is not None:
-        after_commit(session, lambda: tell(rings))
+def _write_pending(session: Session) -> None:
+    notifications = list((_PENDING.pop(session) or {}).values())
+    _INSERT.defer(
+        session, sorted((item.recipient_id, item.project_id, item.head) for item in notifications)
+    )
+    listener = context(session).on_notify
+    if listener is not None:
+        after_commit(session, lambda: listener(notifications))
 
 
-_WAKE = Insert(notification, "recipient_id", "project_id", "head")
+_INSERT = BulkInsert(notification, "recipient_id", "project_id", "head")

@@ -1,7 +1,8 @@
-"""Rings between the processes of one host: datagrams over sockets in a private folder.
+"""Send notifications between the processes of one host, over Unix datagram sockets.
 
-Every process has a socket there and sends what it rings to all others. Nothing waits for anybody:
-a neighbour whose queue stays full is passed over, and its tailer finds the ring in the table.
+Each process has a socket in a private directory and sends its notifications to all the others.
+Requests never wait for this. A peer whose queue stays full is skipped, and its tailer reads the
+notification from the table instead.
 """
 
 from __future__ import annotations
@@ -18,114 +19,120 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from pathlib import Path
 
-from restante.notifications.notify import Ring
+from restante.notifications.notify import Notification
 
 log = logging.getLogger("restante.signals")
 
-SUFFIX = ".ring"
-_RING = struct.Struct(">16s16sQ")
-MOST_RINGS = 400
-"""Rings in one datagram: 16 KB."""
-MOST_WAITING = 10_000
-LOOK_SECONDS = 1.0
-FULL_TRIES = 20
-FULL_PAUSE_SECONDS = 0.002
+SOCKET_SUFFIX = ".ring"
+_RECORD = struct.Struct(">16s16sQ")
+MAX_PER_DATAGRAM = 400
+"""The maximum number of notifications in one datagram (16 KB)."""
+MAX_QUEUED = 10_000
+SCAN_INTERVAL_SECONDS = 1.0
+SEND_ATTEMPTS = 20
+SEND_RETRY_SECONDS = 0.002
 
 
-class Neighbours:
-    """The other processes of the host. `hear` gets what they have rung.
+class LocalPeers:
+    """The connection to the other server processes on this host.
 
-    The folder is read at most once a second, so a new neighbour is known within one.
+    `on_receive` is called with their notifications. The directory is scanned at most once a second,
+    so a new peer is discovered within a second.
     """
 
-    def __init__(self, folder: Path, hear: Callable[[list[Ring]], None]) -> None:
+    def __init__(self, folder: Path, on_receive: Callable[[list[Notification]], None]) -> None:
         self._folder = folder
-        self._hear = hear
-        self._path = folder / f"{os.getpid()}-{secrets.token_hex(4)}{SUFFIX}"
+        self._on_receive = on_receive
+        self._path = folder / f"{os.getpid()}-{secrets.token_hex(4)}{SOCKET_SUFFIX}"
         self._socket = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
-        self._waiting: dict[Ring, None] = {}
-        self._has_rings = threading.Event()
+        self._queue: dict[Notification, None] = {}
+        self._has_queued = threading.Event()
         self._stopped = False
         self._peers: list[str] = []
-        self._looked_at = float("-inf")
+        self._scanned_at = float("-inf")
         self._threads: list[threading.Thread] = []
 
     def start(self) -> None:
-        """Be reachable, and send and hear from now on."""
+        """Bind the socket and start the sender and receiver threads."""
         self._socket.bind(str(self._path))
         self._path.chmod(0o600)
-        for work in (self._send_all, self._hear_all):
-            thread = threading.Thread(target=work, name=f"restante{work.__name__}", daemon=True)
+        for loop in (self._send_loop, self._receive_loop):
+            thread = threading.Thread(target=loop, name=f"restante{loop.__name__}", daemon=True)
             thread.start()
             self._threads.append(thread)
 
     def stop(self) -> None:
-        """Leave the folder."""
+        """Remove the socket and stop the threads."""
         self._stopped = True
         self._path.unlink(missing_ok=True)
-        self._has_rings.set()
+        self._has_queued.set()
         with suppress(OSError):
             self._socket.shutdown(socket.SHUT_RDWR)
 
-    def ring_many(self, rings: Sequence[Ring]) -> None:
-        """Have the neighbours ring; returns at once."""
-        if len(self._waiting) < MOST_WAITING:
-            self._waiting.update(dict.fromkeys(rings))
-            self._has_rings.set()
+    def broadcast(self, notifications: Sequence[Notification]) -> None:
+        """Queue notifications for all peers without blocking. They are dropped if the queue is full."""
+        if len(self._queue) < MAX_QUEUED:
+            self._queue.update(dict.fromkeys(notifications))
+            self._has_queued.set()
 
-    def _send_all(self) -> None:
+    def _send_loop(self) -> None:
         while not self._stopped:
-            self._has_rings.wait()
-            self._has_rings.clear()
-            rings, self._waiting = list(self._waiting), {}
-            for start in range(0, len(rings), MOST_RINGS):
-                datagram = pack(rings[start : start + MOST_RINGS])
+            self._has_queued.wait()
+            self._has_queued.clear()
+            notifications, self._queue = list(self._queue), {}
+            for start in range(0, len(notifications), MAX_PER_DATAGRAM):
+                datagram = pack(notifications[start : start + MAX_PER_DATAGRAM])
                 for peer in self.peers():
                     self._send(datagram, peer)
 
     def _send(self, datagram: bytes, peer: str) -> None:
-        for _ in range(FULL_TRIES):
+        for _ in range(SEND_ATTEMPTS):
             try:
                 self._socket.sendto(datagram, socket.MSG_DONTWAIT, peer)
             except OSError as error:
                 if error.errno in (errno.EAGAIN, errno.ENOBUFS):
-                    time.sleep(FULL_PAUSE_SECONDS)
+                    time.sleep(SEND_RETRY_SECONDS)
                     continue
-                if error.errno == errno.ECONNREFUSED:  # its process has died without leaving
+                if error.errno == errno.ECONNREFUSED:  # The peer died without cleaning up.
                     Path(peer).unlink(missing_ok=True)
-                self._looked_at = float("-inf")
+                self._scanned_at = float("-inf")
             return
 
     def peers(self) -> list[str]:
-        """The sockets of the others."""
+        """Return the socket paths of the other processes."""
         now = time.monotonic()
-        if now - self._looked_at > LOOK_SECONDS:
-            self._looked_at = now
-            found = sorted(str(path) for path in self._folder.glob(f"*{SUFFIX}"))
+        if now - self._scanned_at > SCAN_INTERVAL_SECONDS:
+            self._scanned_at = now
+            found = sorted(str(path) for path in self._folder.glob(f"*{SOCKET_SUFFIX}"))
             self._peers = [path for path in found if path != str(self._path)]
         return self._peers
 
-    def _hear_all(self) -> None:
+    def _receive_loop(self) -> None:
         while not self._stopped:
             try:
-                datagram = self._socket.recv(_RING.size * MOST_RINGS)
+                datagram = self._socket.recv(_RECORD.size * MAX_PER_DATAGRAM)
             except OSError:
                 return
-            if rings := unpack(datagram):
-                self._hear(rings)
+            if notifications := unpack(datagram):
+                self._on_receive(notifications)
 
 
-def pack(rings: Sequence[Ring]) -> bytes:
-    """Rings as a datagram; a head that is not known is 0, which no event has."""
-    return b"".join(_RING.pack(r.recipient_id, r.project_id, r.head or 0) for r in rings)
+def pack(notifications: Sequence[Notification]) -> bytes:
+    """Encode notifications as a datagram. An unknown head becomes 0, which no event uses."""
+    return b"".join(
+        _RECORD.pack(item.recipient_id, item.project_id, item.head or 0) for item in notifications
+    )
 
 
-def unpack(datagram: bytes) -> list[Ring]:
-    """The rings of a datagram; none where it is none of ours."""
-    if len(datagram) % _RING.size:
+def unpack(datagram: bytes) -> list[Notification]:
+    """Decode a datagram. Return an empty list if it is malformed."""
+    if len(datagram) % _RECORD.size:
         log.warning(
             "Ignored a malformed notification datagram.",
             extra={"verb": "datagram_refused", "bytes": len(datagram)},
         )
         return []
-    return [Ring(r, p, head or None) for r, p, head in _RING.iter_unpack(datagram)]
+    return [
+        Notification(recipient_id, project_id, head or None)
+        for recipient_id, project_id, head in _RECORD.iter_unpack(datagram)
+    ]

@@ -1,4 +1,4 @@
-"""Presence: when an agent was last seen. It is a hint, written in the background."""
+"""Record when agents were last seen. Presence is best effort and is written in the background."""
 
 from __future__ import annotations
 
@@ -14,25 +14,25 @@ from sqlalchemy.orm import Session
 from restante.storage.clock import database_now
 from restante.storage.ids import is_self_test
 from restante.storage.lookups import find_tenant_ids
-from restante.storage.mysql.statements import Statement
+from restante.storage.mysql.statements import CompiledStatement
 from restante.storage.tables.inbox import presence
 from restante.storage.types import Instant
 
-PAUSE_SECONDS = 10.0
-"""An agent's row is written at most this often by one process."""
-MOST_ROWS = 500
+WRITE_INTERVAL_SECONDS = 10.0
+"""The minimum time between one process's writes to an agent's row."""
+MAX_ROWS = 500
 
 
-class Notes:
-    """What this process has seen of agents since it last wrote it down."""
+class PresenceBuffer:
+    """The agents that this process has seen but not yet written to the database."""
 
     def __init__(self, *, clock: Callable[[], float] = time.monotonic) -> None:
         self._clock = clock
         self._lock = threading.Lock()
-        self._seen: dict[bytes, None] = {}  # a set in the order of arrival
+        self._seen: dict[bytes, None] = {}  # Used as an ordered set.
         self._written: dict[bytes, float] = {}
 
-    def note(self, recipient_id: bytes) -> None:
+    def record(self, recipient_id: bytes) -> None:
         """Record that the agent was seen."""
         if is_self_test(recipient_id):
             return
@@ -43,22 +43,26 @@ class Notes:
         """Remove and return up to 500 agents that are due to be written."""
         now = self._clock()
         with self._lock:
-            self._written = {r: at for r, at in self._written.items() if at + PAUSE_SECONDS > now}
-            due = [r for r in self._seen if r not in self._written][:MOST_ROWS]
+            self._written = {
+                r: at for r, at in self._written.items() if at + WRITE_INTERVAL_SECONDS > now
+            }
+            due = [r for r in self._seen if r not in self._written][:MAX_ROWS]
             for recipient_id in due:
                 self._written[recipient_id] = now
                 del self._seen[recipient_id]
             return due
 
 
-def write_presence(session: Session, seen: Collection[bytes]) -> None:
-    """Set `last_seen_at` of these agents to now, never backwards. Their rows stay locked."""
-    if not seen:
+def write_presence(session: Session, recipient_ids: Collection[bytes]) -> None:
+    """Advance `last_seen_at` of these agents to now. Their rows stay locked until the commit."""
+    if not recipient_ids:
         return
     now = database_now(session)
-    if _SEEN_AGAIN.run(session, {"recipients": sorted(seen), "now": now}) == len(seen):
+    if _UPDATE_LAST_SEEN.run(session, {"recipients": sorted(recipient_ids), "now": now}) == len(
+        recipient_ids
+    ):
         return
-    tenants = find_tenant_ids(session, list(seen))
+    tenants = find_tenant_ids(session, list(recipient_ids))
     rows = [
         {"recipient_id": recipient_id, "tenant_id": tenants[recipient_id], "last_seen_at": now}
         for recipient_id in sorted(tenants)
@@ -71,19 +75,19 @@ def _upsert(dialect: str) -> Any:
     if dialect == "sqlite":
         statement = sqlite.insert(presence)
         return statement.on_conflict_do_update(
-            index_elements=["recipient_id"], set_=_merged(statement.excluded, func.max)
+            index_elements=["recipient_id"], set_=_conflict_updates(statement.excluded, func.max)
         )
     insert = mysql.insert(presence)
-    return insert.on_duplicate_key_update(_merged(insert.inserted, func.greatest))
+    return insert.on_duplicate_key_update(_conflict_updates(insert.inserted, func.greatest))
 
 
-def _merged(new: Any, greatest: Any) -> dict[str, Any]:
+def _conflict_updates(new: Any, greatest: Any) -> dict[str, Any]:
     latest = greatest(presence.c.last_seen_at, new.last_seen_at)
     return {"last_seen_at": latest}
 
 
 _NOW, _LAST = bindparam("now", type_=Instant), presence.c.last_seen_at
-_SEEN_AGAIN = Statement(
+_UPDATE_LAST_SEEN = CompiledStatement(
     update(presence)
     .with_hint("FORCE INDEX (PRIMARY)", dialect_name="mysql")
     .where(

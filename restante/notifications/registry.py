@@ -1,8 +1,8 @@
-"""Open streams as rows, so that every process knows which agents listen and where.
+"""Store open streams in the database, so that every process knows which agents are connected.
 
-A stream whose process was not seen for half a minute is taken for closed. Whoever finds more than
-eight of an agent deletes the rows of the oldest; the process that holds them sees that they are
-gone and closes them.
+Each server process is a node. The streams of a node count as closed after 30 seconds without a
+heartbeat from it. A process that finds more than eight streams for an agent deletes the oldest
+rows. The process that owns those streams notices that the rows are gone and closes them.
 """
 
 from __future__ import annotations
@@ -14,17 +14,17 @@ from datetime import timedelta
 from sqlalchemy import bindparam, delete, func, insert, select, update
 from sqlalchemy.orm import Session
 
-from restante.notifications.streams import MOST_OF_AN_AGENT
+from restante.notifications.streams import MAX_STREAMS_PER_AGENT
 from restante.storage.clock import database_now
 from restante.storage.tables.notifications import node, open_stream
 
-GONE_AFTER = timedelta(seconds=30)
-FORGOTTEN_AFTER = timedelta(seconds=60)
+NODE_TIMEOUT = timedelta(seconds=30)
+NODE_RETENTION = timedelta(seconds=60)
 
 
 @dataclass(frozen=True, slots=True)
-class Opened:
-    """A stream to be registered; it has been open for so long."""
+class StreamRegistration:
+    """A stream to register. `age_seconds` is how long it has been open."""
 
     stream_id: bytes
     recipient_id: bytes
@@ -32,11 +32,14 @@ class Opened:
 
 
 def write_changes(
-    session: Session, node_id: bytes, opened: Sequence[Opened], closed: Collection[bytes]
+    session: Session,
+    node_id: bytes,
+    opened: Sequence[StreamRegistration],
+    closed: Collection[bytes],
 ) -> None:
-    """Write what was opened and closed since the last time; both may name the same stream."""
+    """Insert the opened streams and delete the closed ones. A stream in both is skipped."""
     ended = set(closed)
-    rows = [o for o in opened if o.stream_id not in ended]
+    rows = [stream for stream in opened if stream.stream_id not in ended]
     connection = session.connection()
     if rows:
         now = database_now(session)
@@ -44,43 +47,47 @@ def write_changes(
             insert(open_stream),
             [
                 {
-                    "stream_id": o.stream_id,
-                    "recipient_id": o.recipient_id,
+                    "stream_id": stream.stream_id,
+                    "recipient_id": stream.recipient_id,
                     "node_id": node_id,
-                    "opened_at": now - timedelta(seconds=o.age_seconds),
+                    "opened_at": now - timedelta(seconds=stream.age_seconds),
                 }
-                for o in rows
+                for stream in rows
             ],
         )
-    gone = sorted(ended - {o.stream_id for o in opened})
-    if gone:
-        connection.execute(_DELETE, {"streams": gone})
+    to_delete = sorted(ended - {stream.stream_id for stream in opened})
+    if to_delete:
+        connection.execute(_DELETE, {"streams": to_delete})
 
 
-def take_surplus(session: Session, recipient_ids: Collection[bytes]) -> list[bytes]:
-    """Delete the rows of streams beyond the eighth youngest of each agent; returns their ids."""
-    rows = session.connection().execute(_OF_AGENTS, {"recipients": sorted(recipient_ids)}).all()
+def delete_excess_streams(session: Session, recipient_ids: Collection[bytes]) -> list[bytes]:
+    """Delete the rows of all but each agent's eight newest streams, and return their ids."""
+    rows = (
+        session.connection().execute(_STREAMS_BY_AGENT, {"recipients": sorted(recipient_ids)}).all()
+    )
     counts: dict[bytes, int] = {}
     surplus: list[bytes] = []
     for row in rows:
         counts[row.recipient_id] = counts.get(row.recipient_id, 0) + 1
-        if counts[row.recipient_id] > MOST_OF_AN_AGENT:
+        if counts[row.recipient_id] > MAX_STREAMS_PER_AGENT:
             surplus.append(row.stream_id)
     if surplus:
         session.connection().execute(_DELETE, {"streams": sorted(surplus)})
     return surplus
 
 
-def write_all(session: Session, node_id: bytes, streams: Sequence[Opened]) -> None:
-    """Write the streams of a process anew, whatever was written of them before."""
+def replace_streams(
+    session: Session, node_id: bytes, streams: Sequence[StreamRegistration]
+) -> None:
+    """Replace all of a node's stream rows."""
     session.connection().execute(delete(open_stream).where(open_stream.c.node_id == node_id))
     write_changes(session, node_id, streams, ())
 
 
-def is_seen(session: Session, node_id: bytes) -> int | None:
-    """Say that this process lives; returns how many streams it has registered.
+def record_heartbeat(session: Session, node_id: bytes) -> int | None:
+    """Record that a node is alive, and return how many streams it has registered.
 
-    None where the process was not known (any longer).
+    Returns None if the node is new or had been removed.
     """
     now = database_now(session)
     connection = session.connection()
@@ -93,47 +100,47 @@ def is_seen(session: Session, node_id: bytes) -> int | None:
     ).scalar_one()
 
 
-def registered(session: Session, node_id: bytes) -> set[bytes]:
-    """The streams registered for a process."""
+def list_stream_ids(session: Session, node_id: bytes) -> set[bytes]:
+    """Return the ids of a node's registered streams."""
     rows = session.connection().execute(
         select(open_stream.c.stream_id).where(open_stream.c.node_id == node_id)
     )
     return set(rows.scalars())
 
 
-def leave(session: Session, node_id: bytes) -> None:
-    """This process ends: its streams are closed."""
+def remove_node(session: Session, node_id: bytes) -> None:
+    """Delete a node and its streams."""
     session.connection().execute(delete(open_stream).where(open_stream.c.node_id == node_id))
     session.connection().execute(delete(node).where(node.c.node_id == node_id))
 
 
 def count_live_nodes(session: Session) -> int:
-    """How many processes serve this database."""
-    seen = node.c.seen_at > database_now(session) - GONE_AFTER
-    asked = select(func.count()).select_from(node).where(seen)
-    return session.connection().execute(asked).scalar_one()
+    """Return the number of server processes that are using this database."""
+    is_live = node.c.seen_at > database_now(session) - NODE_TIMEOUT
+    query = select(func.count()).select_from(node).where(is_live)
+    return session.connection().execute(query).scalar_one()
 
 
-def forget_nodes(session: Session) -> int:
-    """Remove processes not seen for a minute, with their streams; returns how many."""
+def prune_nodes(session: Session) -> int:
+    """Delete up to 100 nodes not seen for a minute, with their streams. Return how many."""
     dead = sorted(
         session.connection()
         .execute(
             select(node.c.node_id)
-            .where(node.c.seen_at < database_now(session) - FORGOTTEN_AFTER)
+            .where(node.c.seen_at < database_now(session) - NODE_RETENTION)
             .limit(100)
         )
         .scalars()
     )
     for node_id in dead:
-        leave(session, node_id)
+        remove_node(session, node_id)
     return len(dead)
 
 
 _DELETE = delete(open_stream).where(
     open_stream.c.stream_id.in_(bindparam("streams", expanding=True))
 )
-_OF_AGENTS = (
+_STREAMS_BY_AGENT = (
     select(open_stream.c.stream_id, open_stream.c.recipient_id)
     .where(open_stream.c.recipient_id.in_(bindparam("recipients", expanding=True)))
     .order_by(

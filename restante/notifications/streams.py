@@ -1,4 +1,4 @@
-"""Open streams of one process: a bell each, and what its holder is to be told next."""
+"""Track the open SSE streams of one process, and the frames that each should send next."""
 
 from __future__ import annotations
 
@@ -10,17 +10,17 @@ from dataclasses import dataclass
 from enum import StrEnum
 from typing import Generic, Protocol, TypeVar
 
-from restante.notifications.hub import Bell, Hub
+from restante.notifications.hub import Hub, Subscription
 from restante.storage.ids import new_id
 
-MOST_OF_AN_AGENT = 8
-FIRST_PAUSE_SECONDS = 1.0
-LAST_PAUSE_SECONDS = 60.0
-Pass = TypeVar("Pass")
+MAX_STREAMS_PER_AGENT = 8
+MIN_SWEEP_SECONDS = 1.0
+MAX_SWEEP_SECONDS = 60.0
+SubscriberT = TypeVar("SubscriberT")
 
 
-class End(StrEnum):
-    """Why a stream ends: the reasons of `reconnect`, and `revoked`, which is a frame of its own."""
+class EndReason(StrEnum):
+    """The reason why a stream ends. REVOKED has its own frame, and the others use `reconnect`."""
 
     SHUTDOWN = "shutdown"
     TOKEN_EXPIRED = "token_expired"
@@ -29,50 +29,61 @@ class End(StrEnum):
     REVOKED = "revoked"
 
 
-# How long a client is to stay away, in seconds, drawn evenly: none returns with the others.
-STAY_AWAY = {
-    End.SHUTDOWN: (0.5, 10.0),
-    End.TOKEN_EXPIRED: (0.0, 1.0),
-    End.REPLACED: (10.0, 60.0),
-    End.LIFETIME: (0.5, 10.0),
-    End.REVOKED: (0.0, 0.0),
+# The range of seconds before a client should reconnect. A random delay spreads out reconnections.
+RECONNECT_DELAYS = {
+    EndReason.SHUTDOWN: (0.5, 10.0),
+    EndReason.TOKEN_EXPIRED: (0.0, 1.0),
+    EndReason.REPLACED: (10.0, 60.0),
+    EndReason.LIFETIME: (0.5, 10.0),
+    EndReason.REVOKED: (0.0, 0.0),
 }
 
 
 @dataclass(frozen=True, slots=True)
-class Ending:
-    """The last frame of a stream."""
+class FinalFrame:
+    """The contents of a stream's last frame."""
 
-    reason: End
+    reason: EndReason
     retry_after_ms: int
 
 
-class Line(Protocol):
-    """The connection of a stream."""
+class StreamConnection(Protocol):
+    """The network connection of a stream."""
 
     def is_gone(self) -> bool:
-        """Whether the other side has closed it."""
+        """Return whether the client has closed the connection."""
 
     def hang_up(self) -> None:
-        """Close it under whoever may be writing."""
+        """Close the connection, even if another thread is writing to it."""
 
 
-class Stream(Bell, Generic[Pass]):
-    """An open stream. `standing`: what its right to listen is checked by; times are monotonic."""
+class Stream(Subscription, Generic[SubscriberT]):
+    """An open stream. All times are monotonic.
+
+    Attributes:
+        subscriber: The identity with which the stream is periodically authorised again.
+        ends_at: When the stream expires.
+        expiry_reason: The reason to send at `ends_at`.
+        heartbeat_at: When the next heartbeat is due.
+        heartbeat_pending: Whether a heartbeat is waiting to be sent.
+        failed_checks: How many times in a row the authorisation could not be checked.
+        ending: The last frame, once the stream has been told to end.
+        sweep_at: When the sweep should next check the inbox for claimable events.
+    """
 
     __slots__ = (
-        "beat_at",
-        "beating",
+        "connection",
         "ending",
         "ends_at",
-        "ends_by",
-        "line",
+        "expiry_reason",
+        "failed_checks",
+        "heartbeat_at",
+        "heartbeat_pending",
         "opened_at",
-        "pause_seconds",
-        "standing",
         "stream_id",
+        "subscriber",
         "sweep_at",
-        "unchecked",
+        "sweep_interval_seconds",
     )
 
     def __init__(
@@ -81,56 +92,57 @@ class Stream(Bell, Generic[Pass]):
         recipient_id: bytes,
         project_ids: Iterable[bytes],
         *,
-        standing: Pass,
+        subscriber: SubscriberT,
         ends_at: float,
         now: float,
     ) -> None:
         super().__init__(hub, recipient_id, project_ids)
         self.stream_id = new_id()
-        self.standing = standing
+        self.subscriber = subscriber
         self.opened_at = now
         self.ends_at = ends_at
-        self.ends_by = End.LIFETIME
-        self.beat_at = now
-        self.beating = False
-        self.unchecked = 0
-        self.ending: Ending | None = None
-        self.pause_seconds = FIRST_PAUSE_SECONDS
-        self.sweep_at = now + self.pause_seconds
-        self.line: Line | None = None
+        self.expiry_reason = EndReason.LIFETIME
+        self.heartbeat_at = now
+        self.heartbeat_pending = False
+        self.failed_checks = 0
+        self.ending: FinalFrame | None = None
+        self.sweep_interval_seconds = MIN_SWEEP_SECONDS
+        self.sweep_at = now + self.sweep_interval_seconds
+        self.connection: StreamConnection | None = None
 
-    def beat(self) -> None:
-        """Have a heartbeat sent."""
-        self.beating = True
+    def request_heartbeat(self) -> None:
+        """Ask the stream to send a heartbeat."""
+        self.heartbeat_pending = True
         self.wake()
 
-    def end(self, reason: End) -> None:
-        """Have the last frame sent; the first reason stands."""
+    def end(self, reason: EndReason) -> None:
+        """Ask the stream to send its last frame. Only the first call has an effect."""
         if self.ending is None:
-            low, high = STAY_AWAY[reason]
-            self.ending = Ending(reason, round(random.uniform(low, high) * 1000))  # noqa: S311 - jitter
+            low, high = RECONNECT_DELAYS[reason]
+            self.ending = FinalFrame(reason, round(random.uniform(low, high) * 1000))  # noqa: S311 - jitter
             self.wake()
 
-    def doubt(self) -> None:
-        """Have the sweep look at it next: a client is told of what is there, not of a doubt."""
+    def request_recheck(self) -> None:
+        """Schedule an immediate sweep, so that the client is notified only if events are waiting."""
         self.sweep_at = float("-inf")
 
     def back_off(self, now: float) -> None:
-        """Look again for what waits after a pause that grows to a minute."""
-        self.sweep_at = now + self.pause_seconds * random.uniform(0.8, 1.0)  # noqa: S311 - jitter
-        self.pause_seconds = min(self.pause_seconds * 2, LAST_PAUSE_SECONDS)
+        """Schedule the next sweep, and double the interval up to one minute."""
+        self.sweep_at = now + self.sweep_interval_seconds * random.uniform(0.8, 1.0)  # noqa: S311 - jitter
+        self.sweep_interval_seconds = min(self.sweep_interval_seconds * 2, MAX_SWEEP_SECONDS)
 
-    def look_soon(self, now: float) -> None:
-        """It was rung: unless it takes what waits, ring again in a second."""
-        self.pause_seconds = FIRST_PAUSE_SECONDS
+    def reset_backoff(self, now: float) -> None:
+        """Sweep again in a second, which repeats the notification if the events are not claimed."""
+        self.sweep_interval_seconds = MIN_SWEEP_SECONDS
         self.back_off(now)
 
 
-class Streams(Generic[Pass]):
-    """The open streams of this process, at most `limit`.
+class OpenStreams(Generic[SubscriberT]):
+    """The open streams of this process, up to `limit`.
 
-    `opened` and `closed` collect for the registry, which other processes read. `apart`: of those at one
-    place the oldest of the same standing gives way to a ninth, not the oldest of all.
+    A ninth stream for one recipient replaces the oldest. If `limit_per_subscriber` is true, each
+    subscriber's streams are counted separately. Opened and closed streams are collected for
+    `registry`, which other processes read.
     """
 
     def __init__(
@@ -141,88 +153,94 @@ class Streams(Generic[Pass]):
         heartbeat_seconds: float,
         lifetime_seconds: float = 3600.0,
         clock: Callable[[], float] = time.monotonic,
-        make: type[Stream[Pass]] = Stream,
-        apart: bool = False,
+        stream_class: type[Stream[SubscriberT]] = Stream,
+        limit_per_subscriber: bool = False,
     ) -> None:
         self.hub = hub
-        self._make = make
-        self._apart = apart
+        self._stream_class = stream_class
+        self._limit_per_subscriber = limit_per_subscriber
         self.limit = limit
         self.heartbeat_seconds = heartbeat_seconds
         self.lifetime_seconds = lifetime_seconds
         self.clock = clock
         self._lock = threading.Lock()
-        self._streams: dict[bytes, Stream[Pass]] = {}
-        self._opened: list[Stream[Pass]] = []
+        self._streams: dict[bytes, Stream[SubscriberT]] = {}
+        self._opened: list[Stream[SubscriberT]] = []
         self._closed: list[bytes] = []
-        hub.on_ring = self._rung
+        hub.on_wake = self._on_wake
 
     def __len__(self) -> int:
         return len(self._streams)
 
     def open(
-        self, recipient_id: bytes, project_ids: Iterable[bytes], *, standing: Pass
-    ) -> Stream[Pass] | None:
-        """A stream that hears from now on; None where there is no room. Bound it by its token's end.
+        self, recipient_id: bytes, project_ids: Iterable[bytes], *, subscriber: SubscriberT
+    ) -> Stream[SubscriberT] | None:
+        """Open and subscribe a stream. Return None if the process is full or shutting down.
 
-        A ninth of an agent closes its oldest (those of other processes: the registry).
+        Call `limit_to_token` next. If the agent now has nine streams in this process, the oldest is
+        ended. `registry` enforces the same limit across processes.
         """
         now = self.clock()
-        # not all of a deployment are to end in the same second
+        # Add jitter, so that streams opened together do not all end together.
         lifetime = self.lifetime_seconds * random.uniform(0.9, 1.0)  # noqa: S311 - jitter
-        stream = self._make(
-            self.hub, recipient_id, project_ids, standing=standing, ends_at=now + lifetime, now=now
+        stream = self._stream_class(
+            self.hub,
+            recipient_id,
+            project_ids,
+            subscriber=subscriber,
+            ends_at=now + lifetime,
+            now=now,
         )
-        stream.beat_at = now + self.heartbeat_seconds * random.uniform(0.5, 0.9)  # noqa: S311 - jitter
+        stream.heartbeat_at = now + self.heartbeat_seconds * random.uniform(0.5, 0.9)  # noqa: S311 - jitter
         with self._lock:
             if len(self._streams) >= self.limit or self.hub.draining:
                 return None
             self._streams[stream.stream_id] = stream
             self._opened.append(stream)
-        self.hub.join(stream)
+        self.hub.add(stream)
         self._close_oldest(stream)
         return stream
 
-    def bound(self, stream: Stream[Pass], token_seconds: float) -> None:
-        """End the stream before its token, which ends in so many seconds."""
+    def limit_to_token(self, stream: Stream[SubscriberT], token_seconds: float) -> None:
+        """Make the stream end shortly before its token, which expires in `token_seconds`."""
         end = self.clock() + token_seconds - min(2.0, token_seconds / 10)
         if end < stream.ends_at:
-            stream.ends_at, stream.ends_by = end, End.TOKEN_EXPIRED
+            stream.ends_at, stream.expiry_reason = end, EndReason.TOKEN_EXPIRED
 
-    def close(self, stream: Stream[Pass]) -> None:
-        """Forget a stream whose connection has ended."""
-        self.hub.leave(stream)
+    def close(self, stream: Stream[SubscriberT]) -> None:
+        """Remove a stream whose connection has ended."""
+        self.hub.remove(stream)
         with self._lock:
             if self._streams.pop(stream.stream_id, None) is not None:
                 self._closed.append(stream.stream_id)
 
-    def all(self) -> list[Stream[Pass]]:
-        """Those open now."""
+    def all(self) -> list[Stream[SubscriberT]]:
+        """Return all open streams."""
         with self._lock:
             return list(self._streams.values())
 
-    def get(self, stream_id: bytes) -> Stream[Pass] | None:
-        """The open stream of that id."""
+    def get(self, stream_id: bytes) -> Stream[SubscriberT] | None:
+        """Return the open stream with this id, or None."""
         return self._streams.get(stream_id)
 
-    def changes(self) -> tuple[list[Stream[Pass]], list[bytes]]:
-        """Streams opened, and ids of those closed, since the last call; what came and went is in both."""
+    def take_changes(self) -> tuple[list[Stream[SubscriberT]], list[bytes]]:
+        """Return the streams opened and the ids closed since the last call. A stream can be in both."""
         with self._lock:
             opened, self._opened = self._opened, []
             closed, self._closed = self._closed, []
         return opened, closed
 
-    def _rung(self, bell: Bell) -> None:
-        if isinstance(bell, Stream):
-            bell.look_soon(self.clock())
+    def _on_wake(self, subscription: Subscription) -> None:
+        if isinstance(subscription, Stream):
+            subscription.reset_backoff(self.clock())
 
-    def _close_oldest(self, new: Stream[Pass]) -> None:
-        here = [
-            bell
-            for bell in self.hub.at(new.recipient_id)
-            if isinstance(bell, Stream)
-            and bell.ending is None
-            and (not self._apart or bell.standing == new.standing)
+    def _close_oldest(self, new: Stream[SubscriberT]) -> None:
+        siblings = [
+            subscription
+            for subscription in self.hub.get_subscriptions(new.recipient_id)
+            if isinstance(subscription, Stream)
+            and subscription.ending is None
+            and (not self._limit_per_subscriber or subscription.subscriber == new.subscriber)
         ]
-        for stream in sorted(here, key=lambda s: s.opened_at)[:-MOST_OF_AN_AGENT]:
-            stream.end(End.REPLACED)
+        for stream in sorted(siblings, key=lambda s: s.opened_at)[:-MAX_STREAMS_PER_AGENT]:
+            stream.end(EndReason.REPLACED)

@@ -1,8 +1,11 @@
-"""The tailer reads the rings that other processes have committed.
+"""Poll the notification table, prune it, and sweep inboxes for missed notifications.
 
-Auto-increment ids are given before the commit, so a lower one can appear after a higher. The tailer
-goes on from the highest it has seen and asks again, for longer than a statement may wait for a
-lock, for the ids it has passed over. One statement a tick, whatever the number of streams.
+The tailer reads the notifications that other processes have committed, with one query per poll for
+any number of streams. Auto-increment ids are assigned before the commit, so a lower id can appear
+after a higher one. The tailer therefore continues from the highest id that it has seen, and keeps
+querying the gaps for longer than a statement can wait for a lock.
+
+The sweep (`sweep_inboxes`) checks the inboxes themselves, in case a notification was lost.
 """
 
 from __future__ import annotations
@@ -17,19 +20,17 @@ from typing import NamedTuple
 from sqlalchemy import TextClause, bindparam, delete, func, or_, select, text
 from sqlalchemy.orm import Session
 
-from restante.lifecycle import Gate
-from restante.notifications.notify import Ring
+from restante.lifecycle import State
+from restante.notifications.notify import Notification
 from restante.storage.clock import database_now
-from restante.storage.mysql.statements import Statement
+from restante.storage.mysql.statements import CompiledStatement
 from restante.storage.tables.notifications import notification
 from restante.storage.types import Id, Instant
 
-# MERGED restante/signals/tailer
-
-MISSED_SECONDS = 10.0
-"""How long an id that was passed over may still appear: twice the longest lock wait."""
-MOST_MISSED = 500
-MOST_ROWS = 2_000
+GAP_TIMEOUT_SECONDS = 10.0
+"""How long a gap in the ids is queried again: twice the lock wait timeout."""
+MAX_GAPS = 500
+MAX_ROWS = 2_000
 
 
 class NotificationRow(NamedTuple):
@@ -42,71 +43,79 @@ class NotificationRow(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True)
-class Wake:
-    """A row of `notification`."""
+class StoredNotification:
+    """A notification with the id of its row."""
 
     notification_id: int
-    ring: Ring
+    notification: Notification
 
 
 class Tailer:
-    """How far one process has read `notification`. To be used by one thread."""
+    """One process's read position in the notification table. It is not thread-safe."""
 
     def __init__(self, *, clock: Callable[[], float] = time.monotonic) -> None:
         self._clock = clock
-        self._missed: dict[int, float] = {}
-        self._last: int | None = None
+        self._gaps: dict[int, float] = {}
+        self._last_id: int | None = None
         self.skipped = False
-        """Whether it has taken a new place, so that rings before it were read by nobody here."""
+        """Whether the position was reset, so that earlier notifications may have been missed."""
 
-    def find_place(self, session: Session) -> None:
-        """Start at the end of the table; ids missing just before it may still appear."""
-        last = session.connection().execute(_LAST).scalar_one() or 0
-        if self._last is not None and last >= self._last:
+    def seek_to_end(self, session: Session) -> None:
+        """Move to the end of the table on first use, or if the table now ends before the position.
+
+        Ids that are missing just before the end are tracked as gaps, because they may still commit.
+        """
+        last = session.connection().execute(_MAX_ID).scalar_one() or 0
+        if self._last_id is not None and last >= self._last_id:
             return
-        near = session.connection().execute(
+        recent = session.connection().execute(
             select(notification.c.notification_id).where(
-                notification.c.notification_id > last - MOST_MISSED
+                notification.c.notification_id > last - MAX_GAPS
             )
         )
-        self._last, self.skipped = last, True
-        self._missed = self._absent(last - MOST_MISSED, last, set(near.scalars()))
+        self._last_id, self.skipped = last, True
+        self._gaps = self._find_gaps(last - MAX_GAPS, last, set(recent.scalars()))
 
-    def read(self, session: Session) -> list[Wake]:
-        """The rows that are new, at most 2,000. `note` them once the transaction is over."""
-        if self._last is None:
-            self.find_place(session)
-        self._give_up()
-        statement = _NEWER if not self._missed else _NEWER_OR_MISSED
-        values = {"last": self._last, **({"missed": list(self._missed)} if self._missed else {})}
+    def read(self, session: Session) -> list[StoredNotification]:
+        """Return up to 2,000 new rows. Pass them to `advance` after the transaction has ended."""
+        if self._last_id is None:
+            self.seek_to_end(session)
+        self._expire_gaps()
+        statement = _NEWER if not self._gaps else _NEWER_OR_IN_GAPS
+        values = {"last": self._last_id, **({"missed": list(self._gaps)} if self._gaps else {})}
         rows = statement.rows(session, values)
-        return [Wake(r.notification_id, Ring(r.recipient_id, r.project_id, r.head)) for r in rows]
+        return [
+            StoredNotification(
+                r.notification_id, Notification(r.recipient_id, r.project_id, r.head)
+            )
+            for r in rows
+        ]
 
-    def note(self, wakes: list[Wake]) -> list[Ring]:
-        """Take note of what was read; returns its rings."""
-        last = self._last or 0
-        ids = {w.notification_id for w in wakes}
+    def advance(self, rows: list[StoredNotification]) -> list[Notification]:
+        """Move the position past the rows that `read` returned, and return their notifications."""
+        last = self._last_id or 0
+        ids = {row.notification_id for row in rows}
         for notification_id in ids:
-            self._missed.pop(notification_id, None)
+            self._gaps.pop(notification_id, None)
         highest = max(ids, default=0)
         if highest > last:
-            self._missed.update(self._absent(max(last, highest - MOST_MISSED), highest, ids))
-            self._last = highest
-        while len(self._missed) > MOST_MISSED:  # the oldest: a sweep makes good what they may hold
-            del self._missed[next(iter(self._missed))]
-        return [w.ring for w in wakes]
+            self._gaps.update(self._find_gaps(max(last, highest - MAX_GAPS), highest, ids))
+            self._last_id = highest
+        while len(self._gaps) > MAX_GAPS:  # Drop the oldest. The sweep covers them.
+            del self._gaps[next(iter(self._gaps))]
+        return [row.notification for row in rows]
 
-    def _absent(self, after: int, to: int, present: set[int]) -> dict[int, float]:
+    def _find_gaps(self, after: int, before: int, present: set[int]) -> dict[int, float]:
         now = self._clock()
-        return {i: now for i in range(max(after, 0) + 1, to) if i not in present}
+        return {i: now for i in range(max(after, 0) + 1, before) if i not in present}
 
-    def _give_up(self) -> None:
-        oldest = self._clock() - MISSED_SECONDS
-        for notification_id in [i for i, since in self._missed.items() if since < oldest]:
-            del self._missed[notification_id]
+    def _expire_gaps(self) -> None:
+        oldest = self._clock() - GAP_TIMEOUT_SECONDS
+        for notification_id in [i for i, since in self._gaps.items() if since < oldest]:
+            del self._gaps[notification_id]
 
 
-_LAST = select(func.max(notification.c.notification_id))
+_MAX_ID = select(func.max(notification.c.notification_id))
 _COLUMNS = select(
     notification.c.notification_id,
     notification.c.recipient_id,
@@ -114,47 +123,48 @@ _COLUMNS = select(
     notification.c.head,
 )
 _IS_NEWER = notification.c.notification_id > bindparam("last")
-_NEWER = Statement(
-    _COLUMNS.where(_IS_NEWER).order_by(notification.c.notification_id).limit(MOST_ROWS),
+_NEWER = CompiledStatement(
+    _COLUMNS.where(_IS_NEWER).order_by(notification.c.notification_id).limit(MAX_ROWS),
     NotificationRow,
 )
-_NEWER_OR_MISSED = Statement(
+_NEWER_OR_IN_GAPS = CompiledStatement(
     _COLUMNS.where(
         or_(_IS_NEWER, notification.c.notification_id.in_(bindparam("missed", expanding=True)))
     )
     .order_by(notification.c.notification_id)
-    .limit(MOST_ROWS),
+    .limit(MAX_ROWS),
     NotificationRow,
 )
 
 
-# MERGED restante/signals/pruning
-# Rings that every tailer has read are deleted, by id: their age is remembered, not written.
-
-KEPT_SECONDS = 60.0
-ROWS = 5_000
+RETENTION_SECONDS = 60.0
+PRUNE_BATCH_SIZE = 5_000
 
 
-class RingPruner:
-    """Remembers how far the table went when, and deletes what is a minute old."""
+class NotificationPruner:
+    """A pruner that deletes notifications after a minute, when every tailer has read them.
+
+    Rows have no timestamp. Instead, the pruner remembers the highest id at each run and deletes by
+    id.
+    """
 
     def __init__(self, *, clock: Callable[[], float] = time.monotonic) -> None:
         self._clock = clock
-        self._marks: deque[tuple[float, int]] = deque()
-        self._old = 0
+        self._checkpoints: deque[tuple[float, int]] = deque()
+        self._expired_id = 0
 
     def run(self, session: Session) -> int:
-        """Delete a batch; returns how many rows went."""
+        """Delete one batch and return the number of rows deleted."""
         connection = session.connection()
-        lowest, highest = connection.execute(_ENDS).one()
+        lowest, highest = connection.execute(_ID_RANGE).one()
         if highest is None:
             return 0
         now = self._clock()
-        if not self._marks or self._marks[-1][1] < highest:
-            self._marks.append((now, highest))
-        while self._marks and self._marks[0][0] + KEPT_SECONDS <= now:
-            self._old = self._marks.popleft()[1]
-        until = min(self._old, lowest + ROWS - 1)
+        if not self._checkpoints or self._checkpoints[-1][1] < highest:
+            self._checkpoints.append((now, highest))
+        while self._checkpoints and self._checkpoints[0][0] + RETENTION_SECONDS <= now:
+            self._expired_id = self._checkpoints.popleft()[1]
+        until = min(self._expired_id, lowest + PRUNE_BATCH_SIZE - 1)
         if until < lowest:
             return 0
         return connection.execute(
@@ -162,68 +172,75 @@ class RingPruner:
         ).rowcount
 
 
-_ENDS = select(func.min(notification.c.notification_id), func.max(notification.c.notification_id))
+_ID_RANGE = select(
+    func.min(notification.c.notification_id), func.max(notification.c.notification_id)
+)
 
 
-# MERGED restante/signals/sweep
-# The sweep: for which of many inboxes and projects something waits, in one statement a hundred.
-#
-# Each pair costs one entry of the claim's index and one of the timers'.
-
-PAIRS = 100
-Pair = tuple[bytes, bytes]
-"""A recipient and a project."""
+SWEEP_BATCH_SIZE = 100
+InboxProject = tuple[bytes, bytes]
+"""A recipient id and a project id."""
 
 
 @dataclass(frozen=True, slots=True)
-class Waiting:
-    """`waits`: something can be claimed, or could once overdue timers have run. `head`: the inbox's."""
+class SweepResult:
+    """The sweep's result for one inbox and project.
+
+    Attributes:
+        head: The inbox's highest sequence number.
+        has_work: Whether an event is claimable, or will be once overdue timers have run.
+    """
 
     head: int
-    waits: bool
+    has_work: bool
 
 
-def waiting(session: Session, pairs: Collection[Pair]) -> dict[Pair, Waiting]:
-    """How it stands in each of many inboxes and projects."""
-    found: dict[Pair, Waiting] = {}
+def sweep_inboxes(
+    session: Session, pairs: Collection[InboxProject]
+) -> dict[InboxProject, SweepResult]:
+    """Check which inboxes and projects have claimable events, with one query per 100 pairs.
+
+    Each pair reads one entry of the claim index and one of the timer index.
+    """
+    found: dict[InboxProject, SweepResult] = {}
     if not pairs:
         return found
     now = database_now(session)
     ordered = sorted(pairs)
-    for start in range(0, len(ordered), PAIRS):
-        chunk = ordered[start : start + PAIRS]
-        chunk += [chunk[-1]] * (_size(len(chunk)) - len(chunk))
+    for start in range(0, len(ordered), SWEEP_BATCH_SIZE):
+        chunk = ordered[start : start + SWEEP_BATCH_SIZE]
+        chunk += [chunk[-1]] * (_padded_size(len(chunk)) - len(chunk))
         values: dict[str, object] = {"now": now}
         for i, (recipient_id, project_id) in enumerate(chunk):
             values[f"r{i}"], values[f"p{i}"] = recipient_id, project_id
-        rows = session.connection().execute(_statement(len(chunk)), values)
+        rows = session.connection().execute(_build_sweep_query(len(chunk)), values)
         for recipient_id, project_id, head, waits in rows:
-            found[bytes(recipient_id), bytes(project_id)] = Waiting(head, bool(waits))
+            found[bytes(recipient_id), bytes(project_id)] = SweepResult(head, bool(waits))
     return found
 
 
-def _size(count: int) -> int:
-    """Statements come in few sizes, so that each is made once."""
+def _padded_size(count: int) -> int:
+    """Round a count up to 1, 10 or 100, so that only three statements need to be compiled."""
     size = 1
     while size < count:
         size *= 10
-    return min(size, PAIRS)
+    return min(size, SWEEP_BATCH_SIZE)
 
 
 @cache
-def _statement(count: int) -> TextClause:
+def _build_sweep_query(count: int) -> TextClause:
     pairs = " UNION ALL ".join(f"SELECT :r{i} AS r, :p{i} AS p" for i in range(count))
     ids = [bindparam(f"{name}{i}", type_=Id) for i in range(count) for name in "rp"]
-    return text(_TEXT.replace(":pairs", pairs)).bindparams(
+    return text(_SWEEP_SQL.replace(":pairs", pairs)).bindparams(
         bindparam("now", type_=Instant),
-        bindparam("claimable", Gate.CLAIMABLE.value),
-        bindparam("claimed", Gate.CLAIMED.value),
-        bindparam("delayed", Gate.DELAYED.value),
+        bindparam("claimable", State.CLAIMABLE.value),
+        bindparam("claimed", State.CLAIMED.value),
+        bindparam("delayed", State.DELAYED.value),
         *ids,
     )
 
 
-_TEXT = """
+_SWEEP_SQL = """
 SELECT w.r, w.p, i.head,
     EXISTS (SELECT 1 FROM restante_agent_inbox a
         WHERE a.recipient_id = w.r AND a.project_id = w.p AND a.state = :claimable)

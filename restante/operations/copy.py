@@ -1,8 +1,8 @@
-"""Moving a database into another one, row by row, as it is (contract section 8, `db copy`).
+"""Copy one database into another, row by row, for `restante db copy`.
 
-Ids, sequences, generations, fences and epochs are what they were, so agents go on with their cursors.
-Nothing is ever deleted or changed but the target's incarnation: it says `copying:…` from before the
-first row until every row has been looked at, and nothing else works on a database that says so.
+Ids, sequence numbers, generations, fences and epochs are preserved, so agents keep their cursors.
+The only row that is ever changed or deleted is the target's incarnation. It reads `copying:…` until
+every row has been verified, and nothing else runs against a database in that state.
 """
 
 from __future__ import annotations
@@ -37,111 +37,120 @@ from restante.storage.tables.notifications import node, notification, open_strea
 from restante.storage.tables.stats import incarnation, sample
 from restante.storage.transaction import Database
 
-LEFT_OUT = {
+SKIPPED_TABLES = {
     node: "which processes serve the old database",
     open_stream: "the streams they have open",
     notification: "rings that have been rung",
 }
-"""Tables that are true of the old place alone, and why."""
+"""The tables that describe only the old deployment and are not copied, with their content."""
 
-ROWS = 500
-ROWS_WITH_BYTES = 100
-"""Rows of a transaction, where each may hold a payload of 256 KiB."""
+BATCH_SIZE = 500
+BLOB_BATCH_SIZE = 100
+"""The batch size for tables in which a row can hold a payload of 256 KiB."""
 
-_MOVES_ON = (audit_chain, inbox, agent_inbox, sample, incarnation)
-"""What changes when anything is done with a database."""
+_ACTIVITY_TABLES = (audit_chain, inbox, agent_inbox, sample, incarnation)
+"""The tables that change whenever a database is in use."""
 
-Tell = Callable[[str], None]
+ProgressReporter = Callable[[str], None]
 
 
-class CopyRefused(RestanteError):
+class CopyError(RestanteError):
     """The database cannot be copied like that."""
 
 
 @dataclass(frozen=True, slots=True)
-class Content:
-    """How many rows a table has, and the sum of their hashes: equal where all rows are."""
+class TableChecksum:
+    """A table's row count and the sum of its row hashes. Tables with the same rows compare equal."""
 
     rows: int
     sum: int
 
 
 def copied_tables() -> list[Table]:
-    """Every table whose rows are copied, the incarnation last."""
-    first = [t for t in metadata.sorted_tables if t not in LEFT_OUT and t is not incarnation]
+    """Return the tables to copy, with the incarnation last."""
+    first = [t for t in metadata.sorted_tables if t not in SKIPPED_TABLES and t is not incarnation]
     return [*first, incarnation]
 
 
-def copy(source: Session, target: Database, tell: Tell) -> dict[str, Content]:
-    """Copy all rows that one transaction on the source sees, go on with a copy that was broken off.
+def copy(source: Session, target: Database, report: ProgressReporter) -> dict[str, TableChecksum]:
+    """Copy all rows that one source transaction sees, resuming an interrupted copy.
 
-    What each table then holds, by its name; `tell` is told of each as it is done. `finish` is to
-    follow. Raises CopyRefused where the target holds anything else, or has come to differ.
+    Call `finish` afterwards.
+
+    Args:
+        report: Called with a line of progress after each table.
+
+    Returns:
+        The checksum of each table, by name.
+
+    Raises:
+        CopyError: The target holds other data, or differs from the source after copying.
     """
-    target.run(lambda session: _begin(source, session))
-    found: dict[str, Content] = {}
+    target.run(lambda session: _mark_target(source, session))
+    checksums: dict[str, TableChecksum] = {}
     for table in copied_tables()[:-1]:
         _copy_rows(source, target, table)
-        was = content(source, table)
-        now = target.run(partial(content, table=table))
-        if was != now:
-            raise CopyRefused(
-                f"{table.name} is not the same in both databases ({was.rows} rows here, {now.rows} there): "
-                "the old one was written to after the copy began. Empty the target, run "
+        expected = checksum_table(source, table)
+        actual = target.run(partial(checksum_table, table=table))
+        if expected != actual:
+            raise CopyError(
+                f"{table.name} is not the same in both databases ({expected.rows} rows here, "
+                f"{actual.rows} there): the old one was written to after the copy began. "
+                "Empty the target, run "
                 "`restante db upgrade` on it, and begin anew with everything stopped."
             )
-        found[table.name] = now
-        tell(f"{table.name}: {now.rows}")
-    return found
+        checksums[table.name] = actual
+        report(f"{table.name}: {actual.rows}")
+    return checksums
 
 
-def pulse(session: Session) -> dict[str, Content]:
-    """What tells whether anybody works with a database, if it is asked twice."""
-    return {table.name: content(session, table) for table in _MOVES_ON}
+def checksum_activity(session: Session) -> dict[str, TableChecksum]:
+    """Return checksums that differ between two calls if the database is in use."""
+    return {table.name: checksum_table(session, table) for table in _ACTIVITY_TABLES}
 
 
-def finish(session: Session, history: RowMapping) -> None:
-    """Have the target be the history that the source was: from here on it can be served."""
-    session.connection().execute(update(incarnation).values(dict(history)))
+def finish(session: Session, incarnation_row: RowMapping) -> None:
+    """Give the target the source's incarnation, after which it can be served."""
+    session.connection().execute(update(incarnation).values(dict(incarnation_row)))
 
 
-def history(session: Session) -> RowMapping:
-    """The row of the database's incarnation."""
+def load_incarnation_row(session: Session) -> RowMapping:
+    """Return the database's incarnation row."""
     current(session)
     return session.connection().execute(select(incarnation)).mappings().one()
 
 
-def content(session: Session, table: Table) -> Content:
-    """The content of a table, read in batches by its primary key."""
+def checksum_table(session: Session, table: Table) -> TableChecksum:
+    """Compute a table's checksum, reading it in batches by primary key."""
     rows, total = 0, 0
-    for batch in _batches(session, table, None):
+    for batch in _iter_batches(session, table, None):
         rows += len(batch)
-        total += sum(int.from_bytes(_hash(row), "big") for row in batch)
-    return Content(rows, total % 2**256)
+        total += sum(int.from_bytes(_hash_row(row), "big") for row in batch)
+    return TableChecksum(rows, total % 2**256)
 
 
-def filled_tables(session: Session) -> list[str]:
-    """The names of the tables that hold a row, but for the incarnation."""
+def non_empty_tables(session: Session) -> list[str]:
+    """Return the names of the tables that have rows, except the incarnation table."""
     connection = session.connection()
-    asked = (t for t in metadata.sorted_tables if t is not incarnation)
-    return [t.name for t in asked if connection.execute(select(_any_of(t))).scalar()]
+    tables = (t for t in metadata.sorted_tables if t is not incarnation)
+    return [t.name for t in tables if connection.execute(select(_has_rows(t))).scalar()]
 
 
-def _begin(source: Session, session: Session) -> None:
-    """Mark the target as half a copy of this source, or find the mark."""
-    old = history(source)
+def _mark_target(source: Session, session: Session) -> None:
+    """Mark the target as a partial copy of this source, or verify an existing mark."""
+    old = load_incarnation_row(source)
     mark = COPYING + old["incarnation_id"]
     connection = session.connection()
     present = connection.execute(select(incarnation).with_for_update()).one_or_none()
     if present is not None and present.incarnation_id.startswith(COPYING):
         if (present.incarnation_id, present.checkpoint) != (mark, old["checkpoint"]):
-            raise CopyRefused(
+            raise CopyError(
                 "The target is half a copy of another database, or of this one before it was served again: "
                 "empty it, run `restante db upgrade` on it, and begin anew."
             )
         return
-    if filled := filled_tables(session):
-        raise CopyRefused(
+    if filled := non_empty_tables(session):
+        raise CopyError(
             f"The target holds rows already ({', '.join(filled[:5])}{', …' if filled[5:] else ''}), and a "
             "copy goes into an empty one: name another, or empty it and `restante db upgrade` it."
         )
@@ -151,7 +160,7 @@ def _begin(source: Session, session: Session) -> None:
 
 def _copy_rows(source: Session, target: Database, table: Table) -> None:
     after = target.run(lambda session: _last_key(session, table))
-    for batch in _batches(source, table, after):
+    for batch in _iter_batches(source, table, after):
         rows = [dict(row) for row in batch]
         target.run(partial(_insert, table=table, rows=rows))
 
@@ -160,12 +169,12 @@ def _insert(session: Session, table: Table, rows: list[dict[str, Any]]) -> None:
     session.connection().execute(insert(table), rows)
 
 
-def _batches(
+def _iter_batches(
     session: Session, table: Table, after: Sequence[Any] | None
 ) -> Iterator[Sequence[RowMapping]]:
-    """All rows by primary key, after that key."""
-    key = _key(table)
-    limit = ROWS_WITH_BYTES if any(_is_long(c) for c in table.c) else ROWS
+    """Yield batches of the rows whose primary key is greater than `after`, in key order."""
+    key = _key_columns(table)
+    limit = BLOB_BATCH_SIZE if any(_is_blob(c) for c in table.c) else BATCH_SIZE
     while True:
         query = select(table).order_by(*key).limit(limit)
         if after is not None:
@@ -178,12 +187,12 @@ def _batches(
         after = [rows[-1][column.key] for column in key]
 
 
-def _key(table: Table) -> list[Column[Any]]:
+def _key_columns(table: Table) -> list[Column[Any]]:
     return list(table.primary_key.columns)
 
 
 def _is_after(key: Sequence[Column[Any]], after: Sequence[Any]) -> Any:
-    """(a, b) > (x, y), in the form that every server reads by its index."""
+    """Build `(a, b) > (x, y)` in a form for which every database uses the index."""
     column, value = key[0], after[0]
     if len(key) == 1:
         return column > value
@@ -191,18 +200,18 @@ def _is_after(key: Sequence[Column[Any]], after: Sequence[Any]) -> Any:
 
 
 def _last_key(session: Session, table: Table) -> Sequence[Any] | None:
-    key = _key(table)
+    key = _key_columns(table)
     newest = select(*key).order_by(*(column.desc() for column in key)).limit(1)
     return session.connection().execute(newest).one_or_none()
 
 
-def _is_long(column: Column[Any]) -> bool:
+def _is_blob(column: Column[Any]) -> bool:
     return column.type.python_type is bytes and getattr(column.type, "length", None) is None
 
 
-def _hash(row: RowMapping) -> bytes:
+def _hash_row(row: RowMapping) -> bytes:
     return hashlib.sha256(repr(tuple(row.values())).encode()).digest()
 
 
-def _any_of(table: Table) -> Any:
+def _has_rows(table: Table) -> Any:
     return exists(select(literal(1)).select_from(table))

@@ -1,8 +1,9 @@
-"""Which history a database is, and how far it has come.
+"""Detect that a database was restored from a backup.
 
-A restored backup is the same database at an earlier time: agents would be given sequence numbers
-and generations a second time. `restante db restored` begins a new incarnation; until it has run,
-a `serve` that saw the later time refuses to start (instance/seen.json).
+A restored database would issue sequence numbers and generations a second time. So each history of a
+database, called an incarnation, has an id and a checkpoint that only grows. `serve` saves both in
+`seen-*.json` in the instance folder, and refuses to start on an older database until `restante db
+restored` has begun a new incarnation.
 """
 
 from __future__ import annotations
@@ -20,10 +21,8 @@ from sqlalchemy.orm import Session
 from restante.errors import RestanteError
 from restante.operations.instance_dir import write_private
 from restante.storage.clock import database_now
-from restante.storage.engine import parse_address
+from restante.storage.engine import parse_database_url
 from restante.storage.tables.stats import incarnation
-
-# MERGED restante/storage/incarnation
 
 
 class DatabaseOlderThanSeen(RestanteError):
@@ -31,7 +30,7 @@ class DatabaseOlderThanSeen(RestanteError):
 
 
 COPYING = "copying:"
-"""What the incarnation of a half-made copy begins with."""
+"""The prefix of the incarnation id of a partial copy."""
 
 
 class HalfCopied(RestanteError):
@@ -40,21 +39,21 @@ class HalfCopied(RestanteError):
 
 @dataclass(frozen=True, slots=True)
 class Incarnation:
-    """A history by its id; `mark` only grows within it."""
+    """One history of a database. `checkpoint` only grows within it."""
 
     id: str
-    begun_at: str
-    mark: int
+    started_at: str
+    checkpoint: int
 
     def is_before(self, other: Incarnation) -> bool:
-        """Whether this is an earlier time than the other."""
+        """Return whether this is an earlier state of the database than `other`."""
         if self.id == other.id:
-            return self.mark < other.mark
-        return self.begun_at < other.begun_at
+            return self.checkpoint < other.checkpoint
+        return self.started_at < other.started_at
 
 
 def begin(session: Session) -> Incarnation:
-    """A new history, in place of the one there was."""
+    """Replace the current incarnation with a new one, and return it."""
     session.connection().execute(delete(incarnation))
     session.connection().execute(
         insert(incarnation).values(
@@ -65,7 +64,7 @@ def begin(session: Session) -> Incarnation:
 
 
 def advance(session: Session) -> Incarnation:
-    """Move the mark on by one."""
+    """Increment the checkpoint and return the incarnation."""
     current(session)
     session.connection().execute(
         update(incarnation).values(checkpoint=incarnation.c.checkpoint + 1)
@@ -74,66 +73,77 @@ def advance(session: Session) -> Incarnation:
 
 
 def current(session: Session) -> Incarnation:
-    """The history as it is; a new database begins its first. Raises HalfCopied."""
-    asked = select(incarnation.c.incarnation_id, incarnation.c.started_at, incarnation.c.checkpoint)
-    row = session.connection().execute(asked).one_or_none()
+    """Return the current incarnation, starting one in a new database. Raises HalfCopied."""
+    query = select(incarnation.c.incarnation_id, incarnation.c.started_at, incarnation.c.checkpoint)
+    row = session.connection().execute(query).one_or_none()
     if row is None:
         return begin(session)
     if row.incarnation_id.startswith(COPYING):
         raise HalfCopied
-    begun_at: datetime = row.started_at
+    started_at: datetime = row.started_at
     return Incarnation(
-        row.incarnation_id, begun_at.isoformat(timespec="microseconds"), row.checkpoint
+        row.incarnation_id, started_at.isoformat(timespec="microseconds"), row.checkpoint
     )
 
 
 def check_seen(folder: Path, database_url: str, present: Incarnation) -> None:
-    """Raise DatabaseOlderThanSeen where this installation has seen a later time of the database."""
-    text = _file(folder, database_url)
-    if text.exists() and present.is_before(Incarnation(**json.loads(text.read_text()))):
+    """Raise DatabaseOlderThanSeen if this installation has served a later state of the database."""
+    file = _seen_file(folder, database_url)
+    if file.exists() and present.is_before(_load_seen(file)):
         raise DatabaseOlderThanSeen(
             "The database is older than when it was last served from here, so a backup must have been "
             "restored. Run `restante db restored` once: it begins new epochs, and agents fetch their "
-            f"state anew. (If this is another database on purpose, remove {text}.)"
+            f"state anew. (If this is another database on purpose, remove {file}.)"
         )
 
 
-def note_seen(folder: Path, database_url: str, present: Incarnation) -> None:
-    """Remember the present time of the database in the instance folder."""
-    file = _file(folder, database_url)
+def save_seen(folder: Path, database_url: str, present: Incarnation) -> None:
+    """Save the database's current incarnation in the instance folder."""
+    file = _seen_file(folder, database_url)
     write_private(file, json.dumps(asdict(present)) + "\n")
 
 
-def _file(folder: Path, database_url: str) -> Path:
-    """One file per database that is served with this folder; its name tells no password."""
-    name = parse_address(database_url).name
+def _load_seen(file: Path) -> Incarnation:
+    data = json.loads(file.read_text())
+    if "mark" in data:  # Older files use other key names.
+        return Incarnation(data["id"], data["begun_at"], data["mark"])
+    return Incarnation(**data)
+
+
+def _seen_file(folder: Path, database_url: str) -> Path:
+    """Return the path of a database's state file. Its name does not reveal the password."""
+    name = parse_database_url(database_url).identity
     return folder / f"seen-{hashlib.sha256(name.encode()).hexdigest()[:16]}.json"
 
 
-# MERGED restante/storage/lineage
-# How far each incarnation of a database has leapt, kept in the instance folder: no backup can know.
-#
-# Two restores of one backup would else land on the same numbers, and a claim of the first would settle
-# in the second. The file is a list of lineages, each `{incarnation id: leaps from the first of them}`.
-
-FILE = "restores.json"
+RESTORE_LOG_FILE = "restores.json"
 
 
-class Lineage:
-    """The incarnations that are akin to the one of a restored backup."""
+class RestoreLog:
+    """A record of how far each incarnation related to a restored backup has skipped its counters.
+
+    Without it, two restores of one backup would use the same numbers, and a claim from the first
+    could be settled in the second. The record is in the instance folder, because a backup cannot
+    know about later restores. The file holds one object per family of related incarnations, which
+    maps each id to its number of skips from the first.
+
+    Attributes:
+        skip_count: The number of skips that takes the backup past all related incarnations.
+    """
 
     def __init__(self, folder: Path, restored_id: str) -> None:
-        self._file = folder / FILE
-        known: list[dict[str, int]] = (
+        self._file = folder / RESTORE_LOG_FILE
+        families: list[dict[str, int]] = (
             json.loads(self._file.read_text()) if self._file.exists() else []
         )
-        self._others = [one for one in known if restored_id not in one]
-        self._own = next((one for one in known if restored_id in one), {restored_id: 0})
-        self._beyond = max(self._own.values()) + 1
-        self.leaps = self._beyond - self._own[restored_id]
-        """So many take the backup beyond all of them."""
+        self._other_families = [family for family in families if restored_id not in family]
+        self._family = next(
+            (family for family in families if restored_id in family), {restored_id: 0}
+        )
+        self._next_position = max(self._family.values()) + 1
+        self.skip_count = self._next_position - self._family[restored_id]
 
-    def note(self, begun_id: str) -> None:
-        """Remember the incarnation that has begun after these leaps."""
-        own = {**self._own, begun_id: self._beyond}
-        write_private(self._file, json.dumps([*self._others, own]) + "\n")
+    def record(self, incarnation_id: str) -> None:
+        """Record the incarnation that began after these skips."""
+        family = {**self._family, incarnation_id: self._next_position}
+        write_private(self._file, json.dumps([*self._other_families, family]) + "\n")

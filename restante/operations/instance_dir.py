@@ -1,4 +1,4 @@
-"""The instance folder: what one installation keeps beside its database, readable by its user alone."""
+"""Manage the instance folder: an installation's local files, which only their owner can read."""
 
 from __future__ import annotations
 
@@ -11,86 +11,91 @@ from pathlib import Path
 from restante.errors import RestanteError
 
 SECRET_FILE = "secret.key"
-ORPHANS_SECONDS = 10
+ORPHAN_WAIT_SECONDS = 10
 
 
-class InstanceRefused(RestanteError):
+class InstanceError(RestanteError):
     """The instance folder cannot be used."""
 
 
 def make_folder(folder: Path) -> Path:
-    """Have the folder, closed to other users."""
+    """Create the folder with mode 0700 if it does not exist, and return it."""
     folder.mkdir(mode=0o700, parents=True, exist_ok=True)
     return folder
 
 
 def make_database_file(file: Path) -> None:
-    """Have an SQLite file that its owner alone can read (0600), as SQLite's own beside it then are.
+    """Create an SQLite file with mode 0600, which SQLite also gives to its journal files.
 
-    One that is there is left as it is. Raises InstanceRefused where none can be made.
+    An existing file is left unchanged. Raises InstanceError if the file cannot be opened.
     """
     try:
         make_folder(file.parent)
         os.close(os.open(file, os.O_RDONLY | os.O_CREAT, 0o600))
     except OSError as error:
-        raise InstanceRefused(f"{file} cannot be opened: {error.strerror}.") from None
+        raise InstanceError(f"{file} cannot be opened: {error.strerror}.") from None
 
 
-def kept_secret(folder: Path) -> str:
-    """The secret key kept in the folder (0600), made at first need.
+def load_or_create_secret(folder: Path) -> str:
+    """Return the secret key stored in the folder, creating it with mode 0600 on first use.
 
-    Of several processes that need it first at once, all get the same.
+    Processes that start at the same time all get the same key. Raises InstanceError if other users
+    can read the file.
     """
     file = make_folder(folder) / SECRET_FILE
     if not file.exists():
-        draft = _draft(file, secrets.token_urlsafe(48) + "\n")
+        temporary = _write_temporary(file, secrets.token_urlsafe(48) + "\n")
         try:
-            os.link(draft, file)  # fails where another process was first
+            os.link(temporary, file)  # Fails if another process was first.
         except FileExistsError:
             pass
         finally:
-            draft.unlink()
+            temporary.unlink()
     if file.stat().st_mode & 0o077:
-        raise InstanceRefused(
+        raise InstanceError(
             f"{file} can be read by others: chmod 600 it, or replace the key it holds."
         )
     return file.read_text().strip()
 
 
 def write_private(file: Path, content: str) -> None:
-    """Write a file that only its owner can read, whole or not at all."""
+    """Atomically write a file that only its owner can read."""
     make_folder(file.parent)
-    _draft(file, content).replace(file)
+    _write_temporary(file, content).replace(file)
 
 
-def _draft(file: Path, content: str) -> Path:
-    """A new file (0600) beside the one that it is to become, on disk."""
-    draft = file.with_name(f"{file.name}.{os.getpid()}.{secrets.token_hex(4)}")
-    descriptor = os.open(draft, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
+def _write_temporary(file: Path, content: str) -> Path:
+    """Write and sync a temporary file with mode 0600 next to `file`, and return its path."""
+    temporary = file.with_name(f"{file.name}.{os.getpid()}.{secrets.token_hex(4)}")
+    descriptor = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
     with os.fdopen(descriptor, "w") as sink:
         sink.write(content)
         sink.flush()
         os.fsync(sink.fileno())
-    return draft
+    return temporary
 
 
 def lock_for_serving(database_file: Path) -> int:
-    """Hold an SQLite database for one `serve`: a descriptor that holds it until the process ends.
+    """Lock an SQLite database for one `serve`, and return the descriptor that holds the lock.
 
-    Raises InstanceRefused, naming the process, where another holds it. Workers of a `serve` that was
-    killed hold it until they notice: those are waited for.
+    The workers of a killed `serve` hold the lock until they notice, so this waits for them to exit.
+
+    Raises:
+        InstanceError: Another process holds the lock.
     """
     file = database_file.with_name(f"{database_file.name}.serve-lock")
     descriptor = os.open(file, os.O_RDWR | os.O_CREAT, 0o600)
-    end = time.monotonic() + ORPHANS_SECONDS
+    deadline = time.monotonic() + ORPHAN_WAIT_SECONDS
     while (
-        not (held := _lock(descriptor)) and _is_gone(_holder(descriptor)) and time.monotonic() < end
+        not (held := _try_lock(descriptor))
+        and _has_exited(_read_holder(descriptor))
+        and time.monotonic() < deadline
     ):
         time.sleep(0.1)
     if not held:
-        holder = _holder(descriptor)
+        holder = _read_holder(descriptor)
         os.close(descriptor)
-        raise InstanceRefused(
+        raise InstanceError(
             f"Another `restante serve` (process {holder}) holds {file}: SQLite is served by one process. "
             "Stop that one first, or use MySQL or MariaDB for several."
         )
@@ -100,7 +105,7 @@ def lock_for_serving(database_file: Path) -> int:
     return descriptor
 
 
-def _lock(descriptor: int) -> bool:
+def _try_lock(descriptor: int) -> bool:
     try:
         fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
     except BlockingIOError:
@@ -108,16 +113,16 @@ def _lock(descriptor: int) -> bool:
     return True
 
 
-def _holder(descriptor: int) -> str:
-    """The process that took the lock, as it wrote itself down."""
+def _read_holder(descriptor: int) -> str:
+    """Return the process id that the lock's holder wrote to the file."""
     return os.pread(descriptor, 32, 0).decode("ascii", "replace").strip() or "unknown"
 
 
-def _is_gone(process: str) -> bool:
-    if not process.isdecimal():
+def _has_exited(pid: str) -> bool:
+    if not pid.isdecimal():
         return False
     try:
-        os.kill(int(process), 0)
+        os.kill(int(pid), 0)
     except ProcessLookupError:
         return True
     except PermissionError:

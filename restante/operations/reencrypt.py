@@ -1,7 +1,7 @@
-"""Resealing: what was sealed under an earlier secret key is sealed under the newest, some rows at a time.
+"""Re-encrypt stored secrets with the newest secret key, in batches.
 
-The table here names every sealed column there is (a test finds any other); hashes under a secret
-key cannot be made again and are not among them: docs/keys.md says what becomes of those.
+`ENCRYPTED_COLUMNS` lists every encrypted column, and a test checks that none is missing. Keyed
+hashes cannot be recomputed, so they are not listed. docs/keys.md explains what happens to them.
 """
 
 from __future__ import annotations
@@ -16,19 +16,19 @@ from sqlalchemy.orm import Session
 from restante.auth import server_keys
 from restante.auth.login import oidc_state
 from restante.auth.signatures import signing_keys
-from restante.crypto import SealBroken, Sealer
+from restante.crypto import DecryptionFailed, Encryptor
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.tables.accounts import oidc_transaction, server_key
 from restante.storage.tables.auth import signing_key
 from restante.storage.tables.webhooks import callback_secret
 from restante.webhooks import secrets as callback_secrets
 
-ROWS = 200
+BATCH_SIZE = 200
 
 
 @dataclass(frozen=True, slots=True)
-class SealedColumn:
-    """A column of boxes. `context` of a row is what they were sealed with, and no secret: its id."""
+class EncryptedColumn:
+    """An encrypted column. `context` returns a row's associated data, which is its non-secret id."""
 
     column: Column[Any]
     key: Column[Any]
@@ -39,78 +39,85 @@ class SealedColumn:
         return f"{self.column.table.name}.{self.column.name}"
 
 
-SEALED = (
-    SealedColumn(
+ENCRYPTED_COLUMNS = (
+    EncryptedColumn(
         server_key.c.private_encrypted,
         server_key.c.kid,
-        purpose=lambda row: server_keys.sealed_for(row.purpose),
+        purpose=lambda row: server_keys.encryption_purpose(row.purpose),
         context=lambda row: str(row.kid),
     ),
-    SealedColumn(
+    EncryptedColumn(
         signing_key.c.secret_encrypted,
         signing_key.c.key_id,
-        purpose=lambda _: signing_keys.SEALED_FOR,
+        purpose=lambda _: signing_keys.SIGNING_KEY_ENCRYPTION_PURPOSE,
         context=lambda row: encode_id(Prefix.KEY, row.key_id),
     ),
-    SealedColumn(
+    EncryptedColumn(
         oidc_transaction.c.verifier_encrypted,
         oidc_transaction.c.state_hash,
-        purpose=lambda _: oidc_state.SEALED_FOR,
+        purpose=lambda _: oidc_state.LOGIN_ENCRYPTION_PURPOSE,
         context=lambda row: row.state_hash.hex(),
     ),
-    SealedColumn(
+    EncryptedColumn(
         callback_secret.c.secret_encrypted,
         callback_secret.c.secret_id,
-        purpose=lambda _: callback_secrets.SEALED_FOR,
-        context=lambda row: callback_secrets.context_of(row.secret_id),
+        purpose=lambda _: callback_secrets.ENCRYPTION_PURPOSE,
+        context=lambda row: callback_secrets.encryption_context(row.secret_id),
     ),
 )
 
 
 @dataclass(frozen=True, slots=True)
-class Batch:
-    """What became of some rows. `after`: the last of them, None where there are no more.
+class ReencryptResult:
+    """The result of re-encrypting one batch of rows.
 
-    `unopened`: the ids of those that none of the secret keys opens.
+    Attributes:
+        after: The key of the last row, or None if there are no more rows.
+        already_current: The number of rows that already used the newest key.
+        undecryptable: The ids of the rows that none of the secret keys can decrypt.
     """
 
     after: Any | None
-    resealed: int
-    already: int
-    unopened: tuple[str, ...]
+    reencrypted: int
+    already_current: int
+    undecryptable: tuple[str, ...]
 
 
-def reseal_some(
-    session: Session, sealed: SealedColumn, *, secret_keys: Sequence[str], after: Any | None = None
-) -> Batch:
-    """Reseal the next rows after that key. Any number may run at once, beside whatever else runs.
+def reencrypt_batch(
+    session: Session,
+    target: EncryptedColumn,
+    *,
+    secret_keys: Sequence[str],
+    after: Any | None = None,
+) -> ReencryptResult:
+    """Re-encrypt the next batch of rows whose key is greater than `after`.
 
-    Each box is exchanged for one of the same content, and only where it is still the one that was
-    read: what others write or delete meanwhile stays as they leave it.
+    This is safe to run concurrently with itself and with the server. A ciphertext is replaced only
+    if it has not changed since it was read.
     """
-    table, connection = sealed.column.table, session.connection()
-    asked = select(table).where(sealed.column.is_not(None)).order_by(sealed.key).limit(ROWS)
-    rows = connection.execute(asked if after is None else asked.where(sealed.key > after)).all()
-    sealers: dict[str, Sealer] = {}
-    resealed = already = 0
-    unopened = []
+    table, connection = target.column.table, session.connection()
+    query = select(table).where(target.column.is_not(None)).order_by(target.key).limit(BATCH_SIZE)
+    rows = connection.execute(query if after is None else query.where(target.key > after)).all()
+    encryptors: dict[str, Encryptor] = {}
+    reencrypted = already_current = 0
+    undecryptable = []
     for row in rows:
-        purpose, context = sealed.purpose(row), sealed.context(row)
-        sealer = sealers.setdefault(purpose, Sealer(secret_keys, purpose))
-        key, box = (getattr(row, column.name) for column in (sealed.key, sealed.column))
+        purpose, context = target.purpose(row), target.context(row)
+        encryptor = encryptors.setdefault(purpose, Encryptor(secret_keys, purpose))
+        key, ciphertext = (getattr(row, column.name) for column in (target.key, target.column))
         try:
-            newer = sealer.resealed(box, context)
-        except SealBroken:
-            unopened.append(context)
+            newer = encryptor.reencrypt(ciphertext, context)
+        except DecryptionFailed:
+            undecryptable.append(context)
             continue
         if newer is None:
-            already += 1
+            already_current += 1
             continue
-        exchanged = connection.execute(
+        result = connection.execute(
             update(table)
-            .where(sealed.key == key, sealed.column == box)
-            .values({sealed.column: newer})
+            .where(target.key == key, target.column == ciphertext)
+            .values({target.column: newer})
         )
-        resealed += exchanged.rowcount
-    last = getattr(rows[-1], sealed.key.name) if len(rows) == ROWS else None
-    return Batch(last, resealed, already, tuple(unopened))
+        reencrypted += result.rowcount
+    last = getattr(rows[-1], target.key.name) if len(rows) == BATCH_SIZE else None
+    return ReencryptResult(last, reencrypted, already_current, tuple(undecryptable))

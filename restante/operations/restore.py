@@ -1,7 +1,15 @@
-"""After a restored backup: no number of the lost time may be given out a second time.
+"""Make a restored backup safe to serve. These are the steps of `restante db restored`.
 
-Every inbox begins a new epoch, far beyond what the lost time can have reached, and whoever holds
-a cursor, a claim or a fence of it is refused (contract section 8, `db restored`).
+Everything that happened after the backup is lost, but clients remember it. So:
+
+- Every inbox starts a new epoch, and its counters skip far past any value that could have been
+  issued. Old cursors, claims and fences are rejected.
+- Memory revisions and room post numbers skip ahead too. A client with an old revision must fetch
+  the state again, and a reader of lost posts misses no new ones. The target depends on the clock,
+  so two restores of one backup use different numbers.
+- Device logins and sessions end, and unused links and codes are invalidated, because they may have
+  been used, rotated or revoked since the backup. Nonces need no cleanup, because requests signed
+  before the restore are rejected.
 """
 
 from __future__ import annotations
@@ -13,7 +21,7 @@ from sqlalchemy import Table, Update, case, delete, insert, select, update
 from sqlalchemy.orm import Session
 
 from restante.accounts.approved_logins import DEVICE
-from restante.lifecycle import Gate
+from restante.lifecycle import State
 from restante.storage.clock import database_now
 from restante.storage.ids import new_id
 from restante.storage.tables.accounts import (
@@ -27,84 +35,85 @@ from restante.storage.tables.coordination import agent_memory, memory_entry, roo
 from restante.storage.tables.inbox import agent_inbox, inbox, ordering_key, scheduled_event
 from restante.storage.tables.notifications import node, notification, open_stream, subscribe_ticket
 
-# MERGED restante/inbox/restored
-
-LEAP = 2**20
-BATCH = 50
+SKIP_SIZE = 2**20
+BATCH_SIZE = 50
 
 
-def restore_inboxes(session: Session, after: bytes, *, leaps: int = 1) -> tuple[bytes | None, int]:
-    """Begin new epochs for the next inboxes by id → the last of them (None: no more), and how many.
+def restore_inboxes(
+    session: Session, after: bytes, *, skip_count: int = 1
+) -> tuple[bytes | None, int]:
+    """Start new epochs for the next batch of inboxes. Repeating this is safe: it skips ahead again.
 
-    `leaps`: more than one where earlier restores have used the numbers next to these (storage/lineage.py).
-    Repeating it is safe: it leaps once more.
+    Args:
+        after: The last inbox id of the previous batch.
+        skip_count: How many times to skip by `SKIP_SIZE`. It exceeds 1 if earlier restores have
+            used the nearer numbers. See `incarnation.RestoreLog`.
+
+    Returns:
+        The last inbox id, or None if there were no more, and the number of inboxes.
     """
     recipients = session.connection().execute(
         select(inbox.c.recipient_id)
         .where(inbox.c.recipient_id > after)
         .order_by(inbox.c.recipient_id)
-        .limit(BATCH)
+        .limit(BATCH_SIZE)
         .with_for_update()
     )
-    found = recipients.scalars().all()
-    for recipient_id in found:
-        _restore(session, recipient_id, leaps * LEAP)
-    return (found[-1] if found else None), len(found)
+    recipient_ids = recipients.scalars().all()
+    for recipient_id in recipient_ids:
+        _restore_inbox(session, recipient_id, skip_count * SKIP_SIZE)
+    return (recipient_ids[-1] if recipient_ids else None), len(recipient_ids)
 
 
-def forget_streams(session: Session) -> None:
-    """Drop what the backup says about open streams and rings: it was true in another time."""
+def delete_stream_records(session: Session) -> None:
+    """Delete the backup's stale records of nodes, open streams and notifications."""
     for table in (open_stream, node, notification):
         session.connection().execute(delete(table))
 
 
-def _restore(session: Session, recipient_id: bytes, by: int) -> None:
+def _restore_inbox(session: Session, recipient_id: bytes, offset: int) -> None:
     connection = session.connection()
-    head = inbox.c.head + by
-    # one column at a time: MySQL would let a later one see what an earlier one was set to
-    connection.execute(_of(inbox, recipient_id).values(head=head, epoch=new_id()))
-    connection.execute(_of(inbox, recipient_id).values(oldest_cursor=inbox.c.head))
-    connection.execute(_of(ordering_key, recipient_id).values(fence=ordering_key.c.fence + by))
+    head = inbox.c.head + offset
+    # Use two statements. Within one, only MySQL lets an assignment see an earlier one's result.
+    connection.execute(_update_inbox_rows(inbox, recipient_id).values(head=head, epoch=new_id()))
+    connection.execute(_update_inbox_rows(inbox, recipient_id).values(oldest_cursor=inbox.c.head))
     connection.execute(
-        _of(agent_inbox, recipient_id)
-        .where(agent_inbox.c.state < Gate.COMPLETED)
-        .values(claim_generation=agent_inbox.c.claim_generation + by)
+        _update_inbox_rows(ordering_key, recipient_id).values(fence=ordering_key.c.fence + offset)
     )
-    first = scheduled_event.c.first_generation + by
-    connection.execute(_of(scheduled_event, recipient_id).values(first_generation=first))
-    # its holder is refused by the generation already; the timers then end the lease by their rules
+    connection.execute(
+        _update_inbox_rows(agent_inbox, recipient_id)
+        .where(agent_inbox.c.state < State.COMPLETED)
+        .values(claim_generation=agent_inbox.c.claim_generation + offset)
+    )
+    first = scheduled_event.c.first_generation + offset
+    connection.execute(
+        _update_inbox_rows(scheduled_event, recipient_id).values(first_generation=first)
+    )
+    # The new generation already rejects the holder. Expire the lease so that the timers end it.
     now = database_now(session)
     connection.execute(
-        _of(agent_inbox, recipient_id)
-        .where(agent_inbox.c.state == Gate.CLAIMED)
+        _update_inbox_rows(agent_inbox, recipient_id)
+        .where(agent_inbox.c.state == State.CLAIMED)
         .values(claim_expires_at=now, due_at=now)
     )
 
 
-def _of(table: Table, recipient_id: bytes) -> Update:
+def _update_inbox_rows(table: Table, recipient_id: bytes) -> Update:
     return update(table).where(table.c.recipient_id == recipient_id)
 
 
-# MERGED restante/identity/restored
-# After a restored backup: what is good once may have been used in the lost time, so it is good no more.
-#
-# Logins end with their refresh tokens, sessions end, links and codes that wait are spent: a login that was
-# revoked or rotated since the backup would be back, and whoever holds its old token with it (contract
-# section 8, `db restored`). Nonces need no row: what was signed before is refused (signing_keys.py).
-
-
 @dataclass(frozen=True, slots=True)
-class Ended:
-    """How many logins of devices and sessions of operators there were."""
+class EndedLogins:
+    """The numbers of device logins and operator sessions that were ended."""
 
     logins: int
     sessions: int
 
 
-def end_logins(session: Session) -> Ended:
-    """End what stands for somebody who has proved who he is. Secrets and registered keys stay good.
+def end_logins(session: Session) -> EndedLogins:
+    """End all device logins and operator sessions. Client secrets and registered keys stay valid.
 
-    Repeating it is safe: it ends what has begun since, too.
+    Repeating this is safe. It also ends those that have started since.
     """
     connection, now = session.connection(), database_now(session)
     ended = connection.execute(
@@ -121,67 +130,59 @@ def end_logins(session: Session) -> Ended:
     sessions = connection.execute(delete(operator_session)).rowcount
     for table in (oidc_transaction, device_authorization, subscribe_ticket):
         connection.execute(delete(table))
-    return Ended(ended.rowcount, sessions)
+    return EndedLogins(ended.rowcount, sessions)
 
-
-# MERGED restante/coordination/restored
-# After a restored backup: no version and no post's number of the lost time may be given out again.
-#
-# Every agent's memory goes on far beyond what the lost time can have reached, and forgets nothing:
-# who asks after a revision of before is told to fetch the state (contract section 8, `db restored`).
-# Rooms go on as far: who has read posts that are lost would pass over new ones with their numbers.
-# How far goes by the clock, so that one backup restored twice goes on from two places.
 
 WRITES_PER_SECOND = 1_024
-"""More than any agent's memory or room is, so that the line is never reached; it stays below 2^53."""
+"""A rate that no memory or room reaches. Multiplied by Unix time, it stays below 2^53."""
 
 
 def restore_memory(session: Session, after: bytes) -> bytes | None:
-    """Move the memory of the next agents by id on → the last of them (None: no more).
+    """Advance the memory revisions of the next batch of agents, and return the last id or None.
 
-    Also of agents that have none in the backup: in the lost time they may have had. Repeating it is
-    safe: it leaps once more.
+    This includes agents without memory, which may have written some after the backup. Repeating
+    this is safe: it skips ahead again.
     """
-    connection, least = session.connection(), _least(session)
+    connection, minimum = session.connection(), _minimum_from_clock(session)
     agents = connection.execute(
         select(inbox.c.recipient_id, inbox.c.tenant_id)
         .where(inbox.c.recipient_id > after)
         .order_by(inbox.c.recipient_id)
-        .limit(BATCH)
+        .limit(BATCH_SIZE)
     ).all()
     for agent in agents:
-        at = connection.execute(
+        revision = connection.execute(
             select(agent_memory.c.memory_revision)
             .where(agent_memory.c.agent_id == agent.recipient_id)
             .with_for_update()
         ).scalar()
-        if at is None:
+        if revision is None:
             row = {"agent_id": agent.recipient_id, "tenant_id": agent.tenant_id}
-            told = {"memory_revision": least, "oldest_revision": least}
-            connection.execute(insert(agent_memory), row | told)
+            revisions = {"memory_revision": minimum, "oldest_revision": minimum}
+            connection.execute(insert(agent_memory), row | revisions)
             continue
-        # a clock that was far ahead and is not any more must not lead back
-        leap = least - at if least > at else LEAP
+        # Always move forward, even if the clock was once far ahead.
+        offset = minimum - revision if minimum > revision else SKIP_SIZE
         connection.execute(
             update(agent_memory)
             .where(agent_memory.c.agent_id == agent.recipient_id)
-            .values(memory_revision=at + leap, oldest_revision=at + leap)
+            .values(memory_revision=revision + offset, oldest_revision=revision + offset)
         )
         connection.execute(
             update(memory_entry)
             .where(memory_entry.c.agent_id == agent.recipient_id)
-            .values(revision=memory_entry.c.revision + leap)
+            .values(revision=memory_entry.c.revision + offset)
         )
     return agents[-1].recipient_id if agents else None
 
 
 def restore_rooms(session: Session) -> None:
-    """Have the posts of all rooms numbered on from there. Repeating it is safe: it leaps once more."""
-    least = _least(session)
-    leapt = case((room.c.last_number < least, least), else_=room.c.last_number + LEAP)
-    session.connection().execute(update(room).values(last_number=leapt))
+    """Advance the post numbers of all rooms. Repeating this is safe: it skips ahead again."""
+    minimum = _minimum_from_clock(session)
+    advanced = case((room.c.last_number < minimum, minimum), else_=room.c.last_number + SKIP_SIZE)
+    session.connection().execute(update(room).values(last_number=advanced))
 
 
-def _least(session: Session) -> int:
+def _minimum_from_clock(session: Session) -> int:
     seconds = (database_now(session) - datetime(1970, 1, 1)) // timedelta(seconds=1)
     return seconds * WRITES_PER_SECOND

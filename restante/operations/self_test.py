@@ -11,10 +11,10 @@ from datetime import timedelta
 from sqlalchemy import delete, insert, select
 from sqlalchemy.orm import Session
 
-from restante.accounts.enrollment import Enrolled, add_client_secret
+from restante.accounts.enrollment import EnrolledClient, add_client_secret
 from restante.accounts.grants import add_grants
 from restante.permissions.principal import PrincipalKind
-from restante.permissions.scopes import ProjectScope, Verb
+from restante.permissions.scopes import ProjectScope, ScopeAction
 from restante.storage.clock import database_now
 from restante.storage.ids import expired_self_test, new_id, new_self_test_id
 from restante.storage.tables import metadata
@@ -23,44 +23,49 @@ from restante.storage.tables.inbox import agent_inbox, inbox
 from restante.storage.tables.notifications import notification
 
 PROJECT = "doctor"
-SCOPES = tuple(ProjectScope(PROJECT, verb) for verb in (Verb.PUBLISH, Verb.CLAIM))
+SCOPES = tuple(ProjectScope(PROJECT, verb) for verb in (ScopeAction.PUBLISH, ScopeAction.CLAIM))
 LIFETIME = timedelta(minutes=5)
 INVALID_TOKEN = "d" * 6_000
-"""What `doctor --url` sends to test a proxy's header limit. Its refusal is not audited."""
+"""The token that `doctor --url` sends to test a proxy's header limit. Its rejection is not audited."""
 _OWNER_COLUMNS = frozenset(
     {"tenant_id", "project_id", "principal_id", "credential_id", "recipient_id", "producer_id"}
 )
 
 
-def create_self_test(session: Session) -> Enrolled:
+def create_self_test(session: Session) -> EnrolledClient:
     """Create a hidden agent that may publish to itself and claim in PROJECT."""
     now = database_now(session)
-    own = new_self_test_id(now + LIFETIME)
+    test_id = new_self_test_id(now + LIFETIME)
     # An account that may not delete fails here, before it has created rows that would stay.
-    delete_self_test(session, own)
-    name = f"doctor-{own.hex()}"
+    delete_self_test(session, test_id)
+    name = f"doctor-{test_id.hex()}"
     for table, values in (
         (tenant, {"name": name, "require_signatures": False, "created_at": now}),
-        (project, {"project_id": own, "slug": PROJECT, "created_at": now}),
-        (principal, {"principal_id": own, "kind": "agent", "name": name, "created_at": now}),
-        (inbox, {"recipient_id": own, "epoch": new_id(), "changed_at": now}),
+        (project, {"project_id": test_id, "slug": PROJECT, "created_at": now}),
+        (principal, {"principal_id": test_id, "kind": "agent", "name": name, "created_at": now}),
+        (inbox, {"recipient_id": test_id, "epoch": new_id(), "changed_at": now}),
     ):
-        session.connection().execute(insert(table).values({"tenant_id": own, **values}))
-    add_grants(session, own, SCOPES)
-    return Enrolled(own, PrincipalKind.AGENT, add_client_secret(session, own, credential_id=own))
+        session.connection().execute(insert(table).values({"tenant_id": test_id, **values}))
+    add_grants(session, test_id, SCOPES)
+    return EnrolledClient(
+        test_id, PrincipalKind.AGENT, add_client_secret(session, test_id, credential_id=test_id)
+    )
 
 
-def delete_self_test(session: Session, own: bytes) -> None:
+def delete_self_test(session: Session, test_id: bytes) -> None:
     """Delete the rows of a self-test from every table whose primary key starts with one of its ids."""
     connection = session.connection()
-    connection.execute(delete(inbox).where(inbox.c.recipient_id == own))  # first in the lock order
+    # The inbox row comes first in the lock order.
+    connection.execute(delete(inbox).where(inbox.c.recipient_id == test_id))
     events = connection.scalars(
-        select(agent_inbox.c.event_id).where(agent_inbox.c.recipient_id == own)
+        select(agent_inbox.c.event_id).where(agent_inbox.c.recipient_id == test_id)
     ).all()
-    wakes = connection.scalars(
-        select(notification.c.notification_id).where(notification.c.recipient_id == own)
+    notifications = connection.scalars(
+        select(notification.c.notification_id).where(notification.c.recipient_id == test_id)
     ).all()
-    ids = {"event_id": events, "notification_id": wakes} | {name: [own] for name in _OWNER_COLUMNS}
+    ids = {"event_id": events, "notification_id": notifications} | {
+        name: [test_id] for name in _OWNER_COLUMNS
+    }
     for table in metadata.sorted_tables:
         key = next(iter(table.primary_key))
         if ids.get(key.name):
@@ -70,7 +75,9 @@ def delete_self_test(session: Session, own: bytes) -> None:
 def prune_self_tests(session: Session) -> int:
     """Delete up to 20 self-tests that were interrupted and have expired, and return their number."""
     expired = expired_self_test(tenant.c.tenant_id, database_now(session))
-    found = session.connection().scalars(select(tenant.c.tenant_id).where(expired).limit(20)).all()
-    for own in found:
-        delete_self_test(session, own)
-    return len(found)
+    test_ids = (
+        session.connection().scalars(select(tenant.c.tenant_id).where(expired).limit(20)).all()
+    )
+    for test_id in test_ids:
+        delete_self_test(session, test_id)
+    return len(test_ids)

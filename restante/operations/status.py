@@ -1,6 +1,6 @@
-"""How the installation is: its processes, what maintenance still has to do and since when, its database.
+"""Report the state of an installation: its processes, its maintenance backlog and its database.
 
-For the platform's operators; nothing here is a tenant's.
+The reports are for platform operators and contain no tenant data.
 """
 
 from __future__ import annotations
@@ -14,11 +14,11 @@ from sqlalchemy.orm import Session
 
 from restante.accounts.operators import Operator
 from restante.inbox.timers import oldest_due
-from restante.notifications.registry import GONE_AFTER
-from restante.permissions.roles import Right, require
-from restante.stats.samples import ALL, Measure
+from restante.notifications.registry import NODE_TIMEOUT
+from restante.permissions.roles import Permission, require
+from restante.stats.samples import GLOBAL_SCOPE, Measure
 from restante.storage.clock import database_now
-from restante.storage.diagnostics import Server, examine_through
+from restante.storage.diagnostics import ServerReport, check_connection
 from restante.storage.migrate import revision_through
 from restante.storage.tables.coordination import assignment
 from restante.storage.tables.notifications import node, open_stream
@@ -28,7 +28,7 @@ from restante.storage.tables.webhooks import callback
 
 
 @dataclass(frozen=True, slots=True)
-class Node:
+class NodeStatus:
     """A process that serves streams."""
 
     node_id: str
@@ -38,17 +38,22 @@ class Node:
 
 
 @dataclass(frozen=True, slots=True)
-class Upkeep:
-    """`due`: (what, since when the oldest of it is due; None: nothing is), `sampled_at`: the last sample."""
+class SystemStatus:
+    """The state of the processes and of background maintenance.
 
-    nodes: Sequence[Node]
+    Attributes:
+        due: Pairs of a kind of work and the time since its oldest item is due, or None if none is.
+        sampled_at: The time of the last statistics sample.
+    """
+
+    nodes: Sequence[NodeStatus]
     due: Sequence[tuple[str, datetime | None]]
     sampled_at: datetime | None
 
 
-def upkeep(session: Session, operator: Operator) -> Upkeep:
-    """As it is now. Raises RightMissing."""
-    require(operator.role, Right.TENANTS_READ)
+def load_system_status(session: Session, operator: Operator) -> SystemStatus:
+    """Return the current system status, or raise PermissionDenied."""
+    require(operator.role, Permission.TENANTS_READ)
     connection, now = session.connection(), database_now(session)
     nodes = connection.execute(
         select(node.c.node_id, node.c.seen_at, func.count(open_stream.c.stream_id).label("streams"))
@@ -58,33 +63,35 @@ def upkeep(session: Session, operator: Operator) -> Upkeep:
     )
     sampled_at = connection.execute(
         select(sample.c.sampled_at)
-        .where(sample.c.scope == ALL, sample.c.measure == Measure.PENDING)
+        .where(sample.c.scope == GLOBAL_SCOPE, sample.c.measure == Measure.PENDING)
         .order_by(sample.c.sampled_at.desc())
         .limit(1)
     ).scalar()
-    return Upkeep(
+    return SystemStatus(
         [
-            Node(row.node_id.hex(), row.seen_at, row.streams, row.seen_at < now - GONE_AFTER)
+            NodeStatus(
+                row.node_id.hex(), row.seen_at, row.streams, row.seen_at < now - NODE_TIMEOUT
+            )
             for row in nodes
         ],
         [
             ("Leases, delays, expiries and scheduled events", oldest_due(session)),
-            ("Redrives, amendments and discards", _oldest(session, triage_job, now)),
-            ("Assignments that nobody reads", _oldest(session, assignment, now)),
-            ("Webhooks", _oldest(session, callback, now)),
+            ("Redrives, amendments and discards", _oldest_due_at(session, triage_job, now)),
+            ("Assignments that nobody reads", _oldest_due_at(session, assignment, now)),
+            ("Webhooks", _oldest_due_at(session, callback, now)),
         ],
         sampled_at,
     )
 
 
-def database_report(session: Session, operator: Operator) -> tuple[Server, str | None]:
-    """The database server with what is found of it, and the revision of its schema. RightMissing."""
-    require(operator.role, Right.TENANTS_READ)
+def database_report(session: Session, operator: Operator) -> tuple[ServerReport, str | None]:
+    """Return the database server's diagnostics and the schema revision, or raise PermissionDenied."""
+    require(operator.role, Permission.TENANTS_READ)
     connection = session.connection()
-    return examine_through(connection), revision_through(connection)
+    return check_connection(connection), revision_through(connection)
 
 
-def _oldest(session: Session, table: Table, now: datetime) -> datetime | None:
-    asked = select(table.c.due_at).where(table.c.due_at <= now).order_by(table.c.due_at).limit(1)
-    found: datetime | None = session.connection().execute(asked).scalar()
-    return found
+def _oldest_due_at(session: Session, table: Table, now: datetime) -> datetime | None:
+    query = select(table.c.due_at).where(table.c.due_at <= now).order_by(table.c.due_at).limit(1)
+    due_at: datetime | None = session.connection().execute(query).scalar()
+    return due_at

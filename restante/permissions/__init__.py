@@ -1,0 +1,5 @@
+"""Authorisation: scopes for agents and services, and roles for operators.
+
+Read `scopes` first, then `principal`, which operations use to check a caller's scopes.
+`token_scopes` chooses the scopes of a new token. `roles` lists what each operator role may do.
+"""

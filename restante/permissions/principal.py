@@ -1,4 +1,4 @@
-"""Who is calling and what that lets him do now: permission is a value that verbs take."""
+"""The authenticated agent or service, which operations take as an argument to check scopes."""
 
 from __future__ import annotations
 
@@ -7,18 +7,18 @@ from dataclasses import dataclass, field, replace
 from enum import StrEnum
 
 from restante.errors import InsufficientScope
-from restante.permissions.scopes import ProjectScope, Scope, TenantScope, Verb
+from restante.permissions.scopes import ProjectScope, Scope, ScopeAction, TenantScope
 from restante.storage.ids import Prefix, encode_id
 
-_EVERYWHERE = {
-    Verb.PUBLISH: TenantScope.EVENTS_PUBLISH,
-    Verb.PEER_MEMORY: TenantScope.MEMORY_WRITE,
+_TENANT_WIDE_SCOPES = {
+    ScopeAction.PUBLISH: TenantScope.EVENTS_PUBLISH,
+    ScopeAction.PEER_MEMORY: TenantScope.MEMORY_WRITE,
 }
-"""Verbs that a tenant scope gives in every project of the tenant."""
+"""The tenant scopes that allow an action in every project of the tenant."""
 
 
 class PrincipalKind(StrEnum):
-    """Machines that call; operators come with their own sessions."""
+    """The kind of API client. Operators are not principals, and use console sessions."""
 
     AGENT = "agent"
     SERVICE = "service"
@@ -26,18 +26,23 @@ class PrincipalKind(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Project:
-    """A project as the engine needs it. `holds`: a quarantined head holds its ordering key."""
+    """The parts of a project that operations need.
+
+    If `holds_ordering_key` is true, a quarantined event blocks later events with the same ordering
+    key.
+    """
 
     id: bytes
     slug: str
-    holds: bool = False
+    holds_ordering_key: bool = False
 
 
 @dataclass(frozen=True, slots=True)
 class Principal:
-    """An authenticated caller. `scopes`: those of its token that its grants still give.
+    """An authenticated agent or service.
 
-    `projects`: every project of the tenant by slug, so that a scope can be turned into ids.
+    `scopes` are the token's scopes that the client's grants still allow. `projects` has all of the
+    tenant's projects by slug, so that scopes can be resolved to project ids.
     """
 
     tenant_id: bytes
@@ -46,56 +51,64 @@ class Principal:
     name: str
     scopes: frozenset[Scope]
     projects: Mapping[str, Project] = field(repr=False)
-    # of a tenant whose agents sign what changes something
+    # Whether the tenant requires agents to sign requests that change data.
     must_sign: bool = False
-    # it has signed this request
+    # Whether the current request has a valid signature.
     signed: bool = False
-    # it lives as long as the state it was made from, and is asked the same thing at each call
-    _covered: dict[Verb, tuple[Project, ...]] = field(
+    # A principal is reused while its cached state is valid, and each request repeats these lookups.
+    _allowed_projects: dict[ScopeAction, tuple[Project, ...]] = field(
         default_factory=dict, init=False, repr=False, compare=False
     )
 
     @property
     def public_id(self) -> str:
-        """`agt_…` or `svc_…`."""
+        """The id as the API shows it: `agt_…` or `svc_…`."""
         return encode_id(
             Prefix.AGENT if self.kind is PrincipalKind.AGENT else Prefix.SERVICE, self.id
         )
 
     def as_signer(self) -> Principal:
-        """The same one, whose request is signed."""
+        """Return a copy that is marked as having signed the request."""
         return replace(self, signed=True)
 
     def has(self, scope: TenantScope) -> bool:
-        """Whether it holds this tenant scope."""
+        """Return whether the principal has a tenant scope."""
         return scope in self.scopes
 
-    def covered(self, verb: Verb) -> tuple[Project, ...]:
-        """The projects for which it has the verb, by slug; a tenant scope may mean all of them."""
-        known = self._covered.get(verb)
-        if known is None:
-            known = self._covered[verb] = self._find_covered(verb)
-        return known
+    def allowed_projects(self, action: ScopeAction) -> tuple[Project, ...]:
+        """Return the projects in which the principal may perform `action`, sorted by slug."""
+        projects = self._allowed_projects.get(action)
+        if projects is None:
+            projects = self._allowed_projects[action] = self._find_allowed_projects(action)
+        return projects
 
-    def _find_covered(self, verb: Verb) -> tuple[Project, ...]:
-        everywhere = _EVERYWHERE.get(verb)
-        if everywhere is not None and everywhere in self.scopes:
+    def _find_allowed_projects(self, action: ScopeAction) -> tuple[Project, ...]:
+        tenant_scope = _TENANT_WIDE_SCOPES.get(action)
+        if tenant_scope is not None and tenant_scope in self.scopes:
             return tuple(self.projects[slug] for slug in sorted(self.projects))
-        slugs = {s.project for s in self.scopes if isinstance(s, ProjectScope) and s.verb is verb}
+        slugs = {
+            s.project for s in self.scopes if isinstance(s, ProjectScope) and s.action is action
+        }
         return tuple(self.projects[slug] for slug in sorted(slugs & self.projects.keys()))
 
-    def require_any(self, verb: Verb) -> tuple[Project, ...]:
-        """The covered projects; InsufficientScope where there is none."""
-        covered = self.covered(verb)
-        if not covered:
-            raise InsufficientScope(f"agent:<project>:{verb}")
-        return covered
+    def require_any(self, action: ScopeAction) -> tuple[Project, ...]:
+        """Return the projects that allow `action`. Raises InsufficientScope if there are none."""
+        projects = self.allowed_projects(action)
+        if not projects:
+            raise InsufficientScope(f"agent:<project>:{action}")
+        return projects
 
-    def require(self, verb: Verb, slug: str) -> Project:
-        """The project named, or InsufficientScope, whether or not that project exists."""
+    def require(self, action: ScopeAction, slug: str) -> Project:
+        """Return the project `slug` if the principal may perform `action` in it.
+
+        Raises:
+            InsufficientScope: The scope is missing or the project does not exist. The error is the
+                same in both cases, so that it does not reveal which projects exist.
+        """
         project = self.projects.get(slug)
         if project is not None and (
-            _EVERYWHERE.get(verb) in self.scopes or ProjectScope(slug, verb) in self.scopes
+            _TENANT_WIDE_SCOPES.get(action) in self.scopes
+            or ProjectScope(slug, action) in self.scopes
         ):
             return project
-        raise InsufficientScope(f"agent:{slug}:{verb}")
+        raise InsufficientScope(f"agent:{slug}:{action}")

@@ -1,6 +1,7 @@
-"""What operators may do (contract section 4), once, as data: console, API and docs/roles.md are made of it.
+"""Operator roles and their permissions.
 
-Pure. A right of the tenant is one of the operator's own tenant and of no other.
+`RULES` is the single source for the console, the API and docs/roles.md. A tenant permission applies
+only to the operator's own tenant.
 """
 
 from __future__ import annotations
@@ -14,19 +15,19 @@ from restante.permissions.scopes import TenantScope
 
 
 class Role(StrEnum):
-    """What an operator is; he is one thing."""
+    """The role of an operator. Each operator has exactly one."""
 
     OPERATOR = "operator"
     TENANT_ADMIN = "tenant_admin"
     PLATFORM_ADMIN = "platform_admin"
 
 
-class Right(StrEnum):
-    """Something that a role may or may not do."""
+class Permission(StrEnum):
+    """An action that a role may allow."""
 
     AGENTS_READ = "agents.read"
     EVENTS_READ = "events.read"
-    PAYLOADS_WHOLE = "payloads.whole"
+    PAYLOADS_UNREDACTED = "payloads.whole"
     QUARANTINE_READ = "quarantine.read"
     EVENTS_REDRIVE = "events.redrive"
     EVENTS_DISCARD = "events.discard"
@@ -49,144 +50,163 @@ class Right(StrEnum):
 
 
 @dataclass(frozen=True, slots=True)
-class Rule:
-    """Who has a right, and what it is. `anew`: only within minutes of proving anew who one is.
+class PermissionRule:
+    """The definition of a permission.
 
-    `scope`: what a service needs for the same through the API; None: no service may.
-    `remedy`: what to tell somebody whose role lacks the right.
+    Attributes:
+        description: What the permission allows, as a verb phrase.
+        roles: The roles that have it.
+        requires_sudo: Whether the operator must have re-authenticated in the last few minutes.
+        scope: The scope that gives a service the same access through the API, if there is one.
+        remedy: Advice for an operator whose role lacks the permission.
     """
 
-    meaning: str
+    description: str
     roles: frozenset[Role]
-    anew: bool = False
+    requires_sudo: bool = False
     scope: TenantScope | None = None
     remedy: str = ""
 
 
-class RightMissing(RestanteError):
+class PermissionDenied(RestanteError):
     """Your role does not include this."""
 
 
-class ProofTooOld(RestanteError):
+class SudoRequired(RestanteError):
     """This needs a fresh proof of who you are: sign in again, then repeat it."""
 
 
-_ALL_OF_TENANT = frozenset({Role.OPERATOR, Role.TENANT_ADMIN})
+_TENANT_ROLES = frozenset({Role.OPERATOR, Role.TENANT_ADMIN})
 _ADMIN = frozenset({Role.TENANT_ADMIN})
 _PLATFORM = frozenset({Role.PLATFORM_ADMIN})
 
-RULES: Mapping[Right, Rule] = {
-    Right.AGENTS_READ: Rule(
-        "see agents, services, projects and grants", _ALL_OF_TENANT, scope=TenantScope.AGENTS_READ
+RULES: Mapping[Permission, PermissionRule] = {
+    Permission.AGENTS_READ: PermissionRule(
+        "see agents, services, projects and grants", _TENANT_ROLES, scope=TenantScope.AGENTS_READ
     ),
-    Right.EVENTS_READ: Rule(
-        "see inboxes and events, payloads too", _ALL_OF_TENANT, scope=TenantScope.EVENTS_READ
+    Permission.EVENTS_READ: PermissionRule(
+        "see inboxes and events, payloads too", _TENANT_ROLES, scope=TenantScope.EVENTS_READ
     ),
-    Right.PAYLOADS_WHOLE: Rule("see of payloads what the tenant has redacted", _ADMIN),
-    Right.QUARANTINE_READ: Rule(
-        "see quarantined events, payloads too", _ALL_OF_TENANT, scope=TenantScope.QUARANTINE_READ
+    Permission.PAYLOADS_UNREDACTED: PermissionRule(
+        "see of payloads what the tenant has redacted", _ADMIN
     ),
-    Right.EVENTS_REDRIVE: Rule(
+    Permission.QUARANTINE_READ: PermissionRule(
+        "see quarantined events, payloads too", _TENANT_ROLES, scope=TenantScope.QUARANTINE_READ
+    ),
+    Permission.EVENTS_REDRIVE: PermissionRule(
         "put quarantined events back, as they are or amended; publish expired ones anew",
-        _ALL_OF_TENANT,
+        _TENANT_ROLES,
         scope=TenantScope.QUARANTINE_WRITE,
     ),
-    Right.EVENTS_DISCARD: Rule(
-        "discard quarantined events", _ALL_OF_TENANT, scope=TenantScope.QUARANTINE_WRITE
+    Permission.EVENTS_DISCARD: PermissionRule(
+        "discard quarantined events", _TENANT_ROLES, scope=TenantScope.QUARANTINE_WRITE
     ),
-    Right.EVENTS_CANCEL: Rule("cancel events", _ALL_OF_TENANT, scope=TenantScope.EVENTS_CANCEL),
-    Right.ASSIGNMENTS_REASSIGN: Rule(
+    Permission.EVENTS_CANCEL: PermissionRule(
+        "cancel events", _TENANT_ROLES, scope=TenantScope.EVENTS_CANCEL
+    ),
+    Permission.ASSIGNMENTS_REASSIGN: PermissionRule(
         "take work from an agent, or from nobody, and give it to another (a service needs "
         "`tenant:events:cancel` as well)",
-        _ALL_OF_TENANT,
+        _TENANT_ROLES,
         scope=TenantScope.EVENTS_PUBLISH,
     ),
-    Right.DEVICES_APPROVE: Rule(
+    Permission.DEVICES_APPROVE: PermissionRule(
         "approve or refuse the login of an agent's device",
         _ADMIN,
-        anew=True,
+        requires_sudo=True,
         remedy="Ask a tenant admin to open this page and enter the code that the device shows.",
     ),
-    Right.CALLBACKS_READ: Rule(
-        "see callbacks and their deliveries", _ALL_OF_TENANT, scope=TenantScope.CALLBACKS_READ
+    Permission.CALLBACKS_READ: PermissionRule(
+        "see callbacks and their deliveries", _TENANT_ROLES, scope=TenantScope.CALLBACKS_READ
     ),
-    Right.AUDIT_READ: Rule("read the tenant's audit", _ALL_OF_TENANT, scope=TenantScope.AUDIT_READ),
-    Right.GRANTS_READ: Rule(
-        "see what agents may do, and no more", _ALL_OF_TENANT, scope=TenantScope.GRANTS_READ
+    Permission.AUDIT_READ: PermissionRule(
+        "read the tenant's audit", _TENANT_ROLES, scope=TenantScope.AUDIT_READ
     ),
-    Right.AGENTS_WRITE: Rule(
+    Permission.GRANTS_READ: PermissionRule(
+        "see what agents may do, and no more", _TENANT_ROLES, scope=TenantScope.GRANTS_READ
+    ),
+    Permission.AGENTS_WRITE: PermissionRule(
         "create, disable, remove, pause and change agents, services and projects",
         _ADMIN,
         scope=TenantScope.AGENTS_WRITE,
     ),
-    Right.GRANTS_WRITE: Rule(
-        "assign what agents and services may do", _ADMIN, anew=True, scope=TenantScope.GRANTS_WRITE
+    Permission.GRANTS_WRITE: PermissionRule(
+        "assign what agents and services may do",
+        _ADMIN,
+        requires_sudo=True,
+        scope=TenantScope.GRANTS_WRITE,
     ),
-    Right.CREDENTIALS_WRITE: Rule(
-        "make and revoke credentials", _ADMIN, anew=True, scope=TenantScope.AGENTS_WRITE
+    Permission.CREDENTIALS_WRITE: PermissionRule(
+        "make and revoke credentials", _ADMIN, requires_sudo=True, scope=TenantScope.AGENTS_WRITE
     ),
-    Right.CALLBACKS_WRITE: Rule(
+    Permission.CALLBACKS_WRITE: PermissionRule(
         "approve, reject, suspend, resume and challenge callbacks, and change their secrets",
         _ADMIN,
-        anew=True,
+        requires_sudo=True,
         scope=TenantScope.CALLBACKS_WRITE,
     ),
-    Right.OPERATORS_READ: Rule("see the operators of the tenant and their sessions", _ADMIN),
-    Right.OPERATORS_WRITE: Rule(
+    Permission.OPERATORS_READ: PermissionRule(
+        "see the operators of the tenant and their sessions", _ADMIN
+    ),
+    Permission.OPERATORS_WRITE: PermissionRule(
         "invite, disable, enable and change operators of the tenant, and end their sessions",
         _ADMIN,
-        anew=True,
+        requires_sudo=True,
     ),
-    Right.SETTINGS_WRITE: Rule(
+    Permission.SETTINGS_WRITE: PermissionRule(
         "change the settings of the tenant", _ADMIN, scope=TenantScope.AGENTS_WRITE
     ),
-    Right.TENANTS_READ: Rule("see which tenants there are, and how large they are", _PLATFORM),
-    Right.TENANTS_WRITE: Rule("create tenants", _PLATFORM, anew=True),
-    Right.PLATFORM_AUDIT_READ: Rule("read the audit of the platform", _PLATFORM),
+    Permission.TENANTS_READ: PermissionRule(
+        "see which tenants there are, and how large they are", _PLATFORM
+    ),
+    Permission.TENANTS_WRITE: PermissionRule("create tenants", _PLATFORM, requires_sudo=True),
+    Permission.PLATFORM_AUDIT_READ: PermissionRule("read the audit of the platform", _PLATFORM),
 }
 
 
-def scopes_of(right: Right) -> tuple[TenantScope, ...]:
-    """Those of which a service needs one: its rule's, and to read also the one to write the same."""
-    scope = RULES[right].scope
+def scopes_for_permission(permission: Permission) -> tuple[TenantScope, ...]:
+    """Return the scopes that each give a service this permission. A write scope implies read."""
+    scope = RULES[permission].scope
     if scope is None:
         return ()
-    writing = scope.value.removesuffix(":read") + ":write"
-    return (scope, TenantScope(writing)) if writing in _SCOPES else (scope,)
+    write_scope = scope.value.removesuffix(":read") + ":write"
+    return (scope, TenantScope(write_scope)) if write_scope in _SCOPES else (scope,)
 
 
 _SCOPES = frozenset(TenantScope)
 
 
-def may(role: Role, right: Right) -> bool:
-    """Whether the role includes the right."""
-    return role in RULES[right].roles
+def role_allows(role: Role, permission: Permission) -> bool:
+    """Return whether the role has the permission."""
+    return role in RULES[permission].roles
 
 
-def require(role: Role, right: Right) -> None:
-    """RightMissing where it does not."""
-    if not may(role, right):
-        raise missing(right)
+def require(role: Role, permission: Permission) -> None:
+    """Raise PermissionDenied unless the role has the permission."""
+    if not role_allows(role, permission):
+        raise permission_error(permission)
 
 
-def missing(right: Right) -> RightMissing:
-    """What is said to whose role has it not: which role it takes."""
-    rule = RULES[right]
+def permission_error(permission: Permission) -> PermissionDenied:
+    """Return the error for a missing permission. Its message names the roles that have it."""
+    rule = RULES[permission]
     roles = " or ".join(role.replace("_", " ") for role in Role if role in rule.roles)
-    return RightMissing(f"You need the role {roles} to {rule.meaning}. {rule.remedy}".rstrip())
+    return PermissionDenied(
+        f"You need the role {roles} to {rule.description}. {rule.remedy}".rstrip()
+    )
 
 
-def as_table() -> str:
-    """The table of docs/roles.md."""
-    head = ["right", "means", *(f"`{role}`" for role in Role), "prove anew", "scope of a service"]
+def render_roles_table() -> str:
+    """Render the Markdown table in docs/roles.md."""
+    header = ["right", "means", *(f"`{role}`" for role in Role), "prove anew", "scope of a service"]
     rows = [
         [
-            f"`{right}`",
-            rule.meaning,
+            f"`{permission}`",
+            rule.description,
             *("yes" if role in rule.roles else "" for role in Role),
-            "yes" if rule.anew else "",
+            "yes" if rule.requires_sudo else "",
             f"`{rule.scope}`" if rule.scope else "",
         ]
-        for right, rule in RULES.items()
+        for permission, rule in RULES.items()
     ]
-    return "\n".join(f"| {' | '.join(row)} |" for row in [head, ["---"] * len(head), *rows])
+    return "\n".join(f"| {' | '.join(row)} |" for row in [header, ["---"] * len(header), *rows])

@@ -1,4 +1,4 @@
-"""Scopes, as text and as what they cover. Pure."""
+"""Parse OAuth scopes and match them against grants."""
 
 from __future__ import annotations
 
@@ -9,8 +9,8 @@ from enum import StrEnum
 SLUG = re.compile(r"[A-Za-z0-9_-]{1,64}")
 
 
-class Verb(StrEnum):
-    """What an `agent:<project>:<verb>` scope lets its holder do in the project."""
+class ScopeAction(StrEnum):
+    """The action that an `agent:<project>:<action>` scope allows in its project."""
 
     READ = "read"
     CLAIM = "claim"
@@ -21,7 +21,7 @@ class Verb(StrEnum):
 
 
 class TenantScope(StrEnum):
-    """What a service may do in its tenant."""
+    """A scope that allows a service to act across its tenant."""
 
     AGENTS_READ = "tenant:agents:read"
     AGENTS_WRITE = "tenant:agents:write"
@@ -40,38 +40,38 @@ class TenantScope(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class ProjectScope:
-    """`agent:<project>:<verb>`; the project of a grant may be `*`, that of a token never is."""
+    """An `agent:<project>:<action>` scope. The project may be `*` in a grant, but not in a token."""
 
     project: str
-    verb: Verb
+    action: ScopeAction
 
     def __str__(self) -> str:
-        return f"agent:{self.project}:{self.verb}"
+        return f"agent:{self.project}:{self.action}"
 
 
 Scope = ProjectScope | TenantScope
 
-_VERBS = frozenset(verb.value for verb in Verb)
+_ACTIONS = frozenset(verb.value for verb in ScopeAction)
 _TENANT_SCOPES = frozenset(scope.value for scope in TenantScope)
 
 
 def parse_scope(text: str) -> Scope | None:
-    """The scope that a text names, or None."""
+    """Parse a scope, or return None if the text is not a valid one."""
     if text in _TENANT_SCOPES:
         return TenantScope(text)
     parts = text.split(":")
-    if len(parts) != 3 or parts[0] != "agent" or parts[2] not in _VERBS:
+    if len(parts) != 3 or parts[0] != "agent" or parts[2] not in _ACTIONS:
         return None
     if parts[1] != "*" and not SLUG.fullmatch(parts[1]):
         return None
-    return ProjectScope(parts[1], Verb(parts[2]))
+    return ProjectScope(parts[1], ScopeAction(parts[2]))
 
 
 def covers(grant: Scope, scope: Scope) -> bool:
-    """Whether a grant gives a scope. `*` in a grant stands for every project, and only there."""
+    """Return whether a grant allows a scope. `*` matches every project, but only in the grant."""
     if isinstance(grant, ProjectScope) and isinstance(scope, ProjectScope):
         return (
-            grant.verb == scope.verb
+            grant.action == scope.action
             and scope.project != "*"
             and grant.project in ("*", scope.project)
         )

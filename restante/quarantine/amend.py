@@ -1,7 +1,10 @@
-"""Amend: a corrected event in the place of a quarantined one, in one transaction.
+"""Replace a quarantined event with a corrected copy, in one transaction.
 
-The corrected one is new: its own id, the next sequence, `corrects` naming the old one, which is
-discarded and says in its timeline what took its place.
+The copy has its own id, the next sequence number and a `corrects` field that names the original.
+The original is discarded, and its timeline names the copy.
+
+This module also implements JSON Merge Patch (RFC 7396), which bulk jobs use to correct many
+payloads. Numbers that a patch does not change keep all their digits.
 """
 
 from __future__ import annotations
@@ -19,27 +22,25 @@ from sqlalchemy import insert, select
 from sqlalchemy.orm import Session
 
 from restante.accounts.operators import Administrator
-from restante.accounts.redaction import written
-from restante.accounts.tenants import redacted_for
+from restante.accounts.redaction import find_patched_rule
+from restante.accounts.tenants import load_redacted_paths
 from restante.audit.entries import Actor, ActorKind
 from restante.context import context
 from restante.errors import RestanteError
 from restante.inbox import failures, rows
-from restante.inbox.envelope import Options, instant
+from restante.inbox.envelope import EventOptions, format_timestamp
 from restante.inbox.page_size import fit_page
-from restante.inbox.publishing.append import lock_inboxes, place
-from restante.inbox.publishing.publication import Arrival, hash_key
-from restante.permissions.roles import Right, RightMissing, missing
+from restante.inbox.publishing.append import append, lock_inboxes
+from restante.inbox.publishing.publication import NewEvent, hash_key
+from restante.permissions.roles import Permission, PermissionDenied, permission_error
 from restante.quarantine import redrive
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, decode_id, encode_id, new_id
 from restante.storage.tables.accounts import principal
 from restante.storage.tables.inbox import agent_inbox, event_content, event_correlation
 
-# MERGED restante/inbox/triage/amend
 
-
-class IsAssigned(RestanteError):
+class AssignmentNotAmendable(RestanteError):
     """A work assignment is not amended, since its assignment waits for this very event: assign anew."""
 
 
@@ -54,40 +55,50 @@ def amend(
     force: bool = False,
     corrected: int = 0,
 ) -> bytes:
-    """Publish the event anew with this payload and discard the old one → the new one's id.
+    """Publish a corrected copy of a quarantined event and discard the original.
 
-    `payload`: that of the new one, or what makes it of the old one's. `corrected`: how many were
-    corrected with it before, which of its key are later and may be settled.
+    The copy keeps all other properties, except an expiry that has passed. It requests no delivery
+    reports, because it has a different producer.
 
-    All else is as it was (an expiry that has passed is not); nobody's report is kept, since it has
-    another producer. Raises what `payload` does, NotFound, quarantine.NotQuarantined, quarantine.Superseded,
-    quarantine.RecipientGone, IsAssigned and, but for `force`, quarantine.LaterSettled and
-    quarantine.BeyondDedupHorizon.
+    `payload` is the new payload, or a function that computes it from the old payload. Pass `force`
+    to skip the checks in `redrive.check_safe_to_rerun`. `corrected` is the number of events that
+    the same job has already corrected. Their copies may be later, settled events of the same
+    ordering key.
+
+    Returns:
+        The id of the copy.
+
+    Raises:
+        NotFound: The tenant has no such event.
+        AssignmentNotAmendable: The event belongs to an assignment.
+        RestanteError: Any error that `redrive.redrive` or the `payload` function raises.
     """
     found = redrive.find_quarantined(session, tenant_id, event_id)
     # lock order: the inbox row, then the key, then the event
     head = lock_inboxes(session, [found.recipient_id])[found.recipient_id].head
     row, keys = redrive.lock_quarantined(session, found)
-    if failures.superseded_by(session, event_id) is not None:
+    if failures.get_superseded_by(session, event_id) is not None:
         raise redrive.Superseded
     if row.claim_only:
-        raise IsAssigned
-    redrive.check_there(session, found.recipient_id)
+        raise AssignmentNotAmendable
+    redrive.check_recipient_exists(session, found.recipient_id)
     if not force:
-        redrive.check_in_time(session, found, keys, head, corrected=corrected)
-    now, old, made = database_now(session), found.row, new_id()
+        redrive.check_safe_to_rerun(session, found, keys, head, corrected=corrected)
+    now, original, copy_id = database_now(session), found.row, new_id()
     if callable(payload):
-        payload = payload(old.payload or b"")
-    because = f"corrected by {encode_id(Prefix.EVENT, made)}: {reason}"
-    redrive.give_up(session, row, keys, now, actor=by.id or by.kind, reason=because)
-    publish_correction(session, tenant_id, found, payload, event_id=made, by=by, head=head, now=now)
-    return made
+        payload = payload(original.payload or b"")
+    discard_reason = f"corrected by {encode_id(Prefix.EVENT, copy_id)}: {reason}"
+    redrive.discard_locked(session, row, keys, now, actor=by.id or by.kind, reason=discard_reason)
+    publish_correction(
+        session, tenant_id, found, payload, event_id=copy_id, by=by, head=head, now=now
+    )
+    return copy_id
 
 
 def publish_correction(
     session: Session,
     tenant_id: bytes,
-    found: rows.Located,
+    found: rows.LocatedEvent,
     payload: bytes,
     *,
     event_id: bytes,
@@ -110,25 +121,29 @@ def publish_correction(
         now: The database's time.
 
     """
-    old = found.row
-    envelope = orjson.loads(old.envelope)
+    original = found.row
+    envelope = orjson.loads(original.envelope)
     ordering_key = envelope["ordering_key"]
     envelope |= {
-        "producer": _producer(session, by),
-        "created_at": instant(now),
+        "producer": _build_producer(session, by),
+        "created_at": format_timestamp(now),
         "corrects": encode_id(Prefix.EVENT, found.event_id),
     }
-    arrival = Arrival(
+    new_event = NewEvent(
         event_id=event_id,
         recipient_id=found.recipient_id,
         project_id=found.project_id,
         rank=-envelope["priority"],
-        max_attempts=old.max_attempts,
+        max_attempts=original.max_attempts,
         key_hash=None if ordering_key is None else hash_key(ordering_key),
         available_at=now,
-        expires_at=old.expires_at if old.expires_at and old.expires_at > now else None,
+        expires_at=original.expires_at
+        if original.expires_at and original.expires_at > now
+        else None,
         envelope=orjson.dumps(envelope),
-        options=replace(Options.load(getattr(old, "options", None)), report=frozenset()).dump(),
+        options=replace(
+            EventOptions.load(getattr(original, "options", None)), report=frozenset()
+        ).dump(),
         payload=payload,
     )
     if envelope["correlation_id"] is not None:
@@ -140,39 +155,35 @@ def publish_correction(
                 "event_id": event_id,
             },
         )
-    place(session, [arrival], {found.recipient_id: head}, now)
+    append(session, [new_event], {found.recipient_id: head}, now)
 
 
-def _producer(session: Session, by: Actor) -> dict[str, Any]:
-    """Who amends, as the envelope names him. An operator is no more than that to an agent."""
+def _build_producer(session: Session, by: Actor) -> dict[str, Any]:
+    """Return the envelope's `producer` field. Agents never see an operator's name."""
     name: str | None = "operator"
     if by.kind is ActorKind.SERVICE:
-        named = select(principal.c.name).where(
+        query = select(principal.c.name).where(
             principal.c.principal_id == decode_id(Prefix.SERVICE, by.id or "")
         )
-        name = session.connection().execute(named).scalar()
+        name = session.connection().execute(query).scalar()
     return {"kind": by.kind, "id": by.id, "name": name or by.id, "signed": False}
 
 
-# MERGED restante/inbox/merge_patch
-# JSON Merge Patch (RFC 7396) on texts: numbers that are not named keep every digit. Pure.
+def apply_merge_patch(target: bytes | None, patch: bytes) -> bytes:
+    """Apply a JSON Merge Patch to a JSON text. `target` is None if there is no value yet."""
+    return orjson.dumps(_merge(None if target is None else _parse(target), _parse(patch)))
 
 
-def merged(target: bytes | None, patch: bytes) -> bytes:
-    """The text of `target` with `patch` merged into it; None: nothing is there yet."""
-    return orjson.dumps(_merge(None if target is None else _read(target), _read(patch)))
+def find_duplicate_key(patch: bytes) -> str | None:
+    """Return a key that occurs twice in one object of the patch, or None."""
+    duplicates: list[str] = []
 
+    def collect_duplicates(pairs: list[tuple[str, Any]]) -> None:
+        names = Counter(name for name, _ in pairs)
+        duplicates.extend(name for name, times in names.items() if times > 1)
 
-def named_twice(patch: bytes) -> str | None:
-    """A member that an object of the patch has twice, so that nobody could say which counts; else None."""
-    twice: list[str] = []
-
-    def note(members: list[tuple[str, Any]]) -> None:
-        names = Counter(name for name, _ in members)
-        twice.extend(name for name, times in names.items() if times > 1)
-
-    json.loads(patch, object_pairs_hook=note)
-    return twice[0] if twice else None
+    json.loads(patch, object_pairs_hook=collect_duplicates)
+    return duplicates[0] if duplicates else None
 
 
 def _merge(target: Any, patch: Any) -> Any:
@@ -187,27 +198,24 @@ def _merge(target: Any, patch: Any) -> Any:
     return result
 
 
-def _read(text: bytes) -> Any:
-    # a number is kept as its digits, which no binary number holds in every case
-    return json.loads(text, parse_int=_digits, parse_float=_digits)
+def _parse(text: bytes) -> Any:
+    # Keep numbers as text, because converting them to floats can lose digits.
+    return json.loads(text, parse_int=_raw_number, parse_float=_raw_number)
 
 
-def _digits(text: str) -> orjson.Fragment:
+def _raw_number(text: str) -> orjson.Fragment:
     return orjson.Fragment(text)
 
 
-# MERGED restante/inbox/triage/patching
-# One JSON Merge Patch (RFC 7396) for the payloads of many quarantined events: what it makes of each.
-
-LOOKED_AT = 100
-"""Payloads that a dry run reads."""
-CONTENT_DROPPED = {"amended_payload": None, "merge_patch": None}
-"""What a job does not keep once it has ended: it is of payloads."""
-_NOTHING = b"{}"
+PREVIEW_LIMIT = 100
+"""The maximum number of payloads that a dry run reads."""
+CLEARED_PAYLOADS = {"amended_payload": None, "merge_patch": None}
+"""Column values that clear a job's payload data when the job ends."""
+_EMPTY_PATCH = b"{}"
 
 
-class Unfit(StrEnum):
-    """Why a payload is not patched."""
+class PatchFailure(StrEnum):
+    """The reason why a payload cannot be patched."""
 
     NO_OBJECT = "no_object"
     UNCHANGED = "unchanged"
@@ -217,14 +225,17 @@ class Unfit(StrEnum):
 class NotPatched(RestanteError):
     """The payload is no JSON object, or the patch would leave it as it is, or make it too large."""
 
-    def __init__(self, why: Unfit) -> None:
+    def __init__(self, why: PatchFailure) -> None:
         super().__init__()
         self.why = why
 
 
 @dataclass(frozen=True, slots=True)
-class Fit:
-    """What a patch would make of the first payloads, `looked_at` of them; the others are its events."""
+class PatchPreview:
+    """The result of trying a patch on the first `looked_at` events of a selection.
+
+    The names of the count fields are also the JSON fields of the API's `patch_fit` object.
+    """
 
     looked_at: int
     fits: int
@@ -232,49 +243,54 @@ class Fit:
     unchanged: int
     too_large: int
     left_out: frozenset[bytes]
-    """Those that it does not fit or change."""
+    """The ids of the events that the patch cannot be applied to or would not change."""
     first: bytes | None
-    """An event that it fits; None: it fits none of these."""
+    """The id of the first event that the patch applies to, if any."""
 
 
-def patched(payload: bytes, patch: bytes, *, most_bytes: int) -> bytes:
-    """The payload with the patch merged into it, which is an object's text. Pure. Raises NotPatched."""
+def patch_payload(payload: bytes, patch: bytes, *, max_bytes: int) -> bytes:
+    """Return the payload with the patch, a JSON object, merged into it.
+
+    Raises:
+        NotPatched: The payload is not an object, would not change, or would exceed `max_bytes`.
+    """
     try:
         if not isinstance(json.loads(payload), dict):
-            raise NotPatched(Unfit.NO_OBJECT)
-        before, after = merged(payload, _NOTHING), merged(payload, patch)
+            raise NotPatched(PatchFailure.NO_OBJECT)
+        before, after = apply_merge_patch(payload, _EMPTY_PATCH), apply_merge_patch(payload, patch)
     except (
         ValueError,
         TypeError,
         RecursionError,
-    ) as error:  # no JSON, or no text that can be written
-        raise NotPatched(Unfit.NO_OBJECT) from error
+    ) as error:  # The payload is not JSON, or cannot be serialised again.
+        raise NotPatched(PatchFailure.NO_OBJECT) from error
     if before == after:
-        raise NotPatched(Unfit.UNCHANGED)
-    if len(after) > most_bytes:
-        raise NotPatched(Unfit.TOO_LARGE)
+        raise NotPatched(PatchFailure.UNCHANGED)
+    if len(after) > max_bytes:
+        raise NotPatched(PatchFailure.TOO_LARGE)
     return after
 
 
-def check_may_write(session: Session, who: Administrator, patch: bytes | None) -> None:
-    """RightMissing where the patch writes what is kept from him: what it finds unchanged would tell it.
+def check_may_write(session: Session, administrator: Administrator, patch: bytes | None) -> None:
+    """Raise PermissionDenied if the patch writes a path that is redacted for the caller.
 
-    None: another payload altogether, which writes all of it.
+    Otherwise an "unchanged" result would reveal the redacted value. A `patch` of None stands for a
+    replacement of the whole payload, which writes every path.
     """
-    rules = redacted_for(session, who)
-    rule = next(iter(rules), None) if patch is None else written(json.loads(patch), rules)
+    rules = load_redacted_paths(session, administrator)
+    rule = next(iter(rules), None) if patch is None else find_patched_rule(json.loads(patch), rules)
     if rule is not None:
-        takes = missing(Right.PAYLOADS_WHOLE)
-        raise RightMissing(f"It would write {rule}, which the tenant has redacted. {takes}")
+        hint = permission_error(Permission.PAYLOADS_UNREDACTED)
+        raise PermissionDenied(f"It would write {rule}, which the tenant has redacted. {hint}")
 
 
-def fit_of(session: Session, events: Sequence[bytes], patch: bytes) -> Fit:
-    """Try the patch on the first of these events: at most LOOKED_AT, and one page of payload."""
-    measure = select(agent_inbox.c.event_id, agent_inbox.c.payload_bytes).where(
-        agent_inbox.c.event_id.in_(events[:LOOKED_AT])
+def preview_patch(session: Session, events: Sequence[bytes], patch: bytes) -> PatchPreview:
+    """Try a patch on the first events, up to PREVIEW_LIMIT events and one page of payload."""
+    size_query = select(agent_inbox.c.event_id, agent_inbox.c.payload_bytes).where(
+        agent_inbox.c.event_id.in_(events[:PREVIEW_LIMIT])
     )
-    sizes = {row.event_id: row.payload_bytes for row in session.connection().execute(measure)}
-    some = fit_page(events[:LOOKED_AT], lambda event_id: sizes.get(event_id, 0))
+    sizes = {row.event_id: row.payload_bytes for row in session.connection().execute(size_query)}
+    event_ids = fit_page(events[:PREVIEW_LIMIT], lambda event_id: sizes.get(event_id, 0))
     rows = session.connection().execute(
         select(agent_inbox.c.event_id, event_content.c.payload)
         .join(
@@ -282,24 +298,24 @@ def fit_of(session: Session, events: Sequence[bytes], patch: bytes) -> Fit:
             (event_content.c.recipient_id == agent_inbox.c.recipient_id)
             & (event_content.c.sequence_number == agent_inbox.c.sequence_number),
         )
-        .where(agent_inbox.c.event_id.in_(some))
+        .where(agent_inbox.c.event_id.in_(event_ids))
     )
     payloads = {row.event_id: row.payload for row in rows}
-    most_bytes, fits = context(session).limits.max_payload_bytes, []
-    unfit: dict[bytes, Unfit] = {}
-    for event_id in some:
+    max_bytes, patchable = context(session).limits.max_payload_bytes, []
+    failures_by_id: dict[bytes, PatchFailure] = {}
+    for event_id in event_ids:
         try:
-            patched(payloads.get(event_id) or b"", patch, most_bytes=most_bytes)
-            fits.append(event_id)
+            patch_payload(payloads.get(event_id) or b"", patch, max_bytes=max_bytes)
+            patchable.append(event_id)
         except NotPatched as error:
-            unfit[event_id] = error.why
-    many = Counter(unfit.values())
-    return Fit(
-        looked_at=len(some),
-        fits=len(fits),
-        no_object=many[Unfit.NO_OBJECT],
-        unchanged=many[Unfit.UNCHANGED],
-        too_large=many[Unfit.TOO_LARGE],
-        left_out=frozenset(unfit),
-        first=fits[0] if fits else None,
+            failures_by_id[event_id] = error.why
+    counts = Counter(failures_by_id.values())
+    return PatchPreview(
+        looked_at=len(event_ids),
+        fits=len(patchable),
+        no_object=counts[PatchFailure.NO_OBJECT],
+        unchanged=counts[PatchFailure.UNCHANGED],
+        too_large=counts[PatchFailure.TOO_LARGE],
+        left_out=frozenset(failures_by_id),
+        first=patchable[0] if patchable else None,
     )

@@ -1,7 +1,7 @@
-"""Causes of quarantine: kinds of failure, how many events of each lie there, and since when.
+"""Group quarantined events by cause, report hourly trends and detect spikes.
 
-Kinds are found one after another along an index that has the events of a kind together, and each is
-counted as far as counts go: however many events there are, a cause that few of them have is told.
+A cause is a failure signature. Causes are found by skipping along the signature index, and each is
+counted separately up to a cap. A rare cause is therefore listed however large the quarantine is.
 """
 
 from __future__ import annotations
@@ -17,30 +17,28 @@ from sqlalchemy import Select, String, bindparam, cast, func, literal, select
 from sqlalchemy.orm import Session
 
 from restante.accounts.operators import Administrator
-from restante.permissions.roles import Right
-from restante.quarantine.listing import COUNTED, COUNTED_BY_CAUSE, count_of_cause
-from restante.quarantine.selection import Filter
+from restante.permissions.roles import Permission
+from restante.quarantine.listing import CAUSE_COUNT_CACHE, COUNT_CAP, count_by_cause
+from restante.quarantine.selection import FailureFilter
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.tables.inbox import agent_inbox, event_content
 from restante.storage.tables.quarantine import event_failure
 
-# MERGED restante/inbox/triage/causes
-
-GROUPS = 100
-LOOKED_AT = 1_000
-"""Where a filter narrows kinds, or there are more than GROUPS: those of so many events, the latest."""
-_EVER = (datetime(1970, 1, 1), datetime(9999, 1, 1))
-_BY_KIND = "FORCE INDEX (ix_restante_event_failure_by_signature)"
+MAX_GROUPS = 100
+SCAN_LIMIT = 1_000
+"""The number of recent events to scan when causes cannot be counted from the index."""
+_ALL_TIME = (datetime(1970, 1, 1), datetime(9999, 1, 1))
+_SIGNATURE_INDEX = "FORCE INDEX (ix_restante_event_failure_by_signature)"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Group:
-    """Quarantined events that failed alike, counted to `most`. `sample_id`: the one that came last."""
+class FailureCause:
+    """Quarantined events with the same failure signature. `sample_id` is the latest of them."""
 
     failure_signature: str
     count: int
-    most: int
+    cap: int
     first_at: datetime
     last_at: datetime
     sample_id: bytes
@@ -51,24 +49,24 @@ class Group:
 
     @property
     def capped(self) -> bool:
-        """Whether there are more than were counted."""
-        return self.count > self.most
+        """Whether there are more than `cap` events."""
+        return self.count > self.cap
 
 
 def list_groups(
-    session: Session, administrator: Administrator, chosen: Filter, *, most: int = COUNTED
-) -> list[Group]:
-    """The kinds of failure of what the filter means, the most frequent first; at most GROUPS.
+    session: Session, administrator: Administrator, filters: FailureFilter, *, cap: int = COUNT_CAP
+) -> list[FailureCause]:
+    """Return up to MAX_GROUPS causes that match the filter, most frequent first.
 
-    Each counted up to most + 1; of the latest LOOKED_AT events alone where a filter narrows kinds, or
-    there are more.
+    Each count stops at `cap` + 1. If the filter selects only part of a cause, or there are more
+    than MAX_GROUPS causes, only the latest SCAN_LIMIT events are counted.
     """
-    administrator.require(Right.QUARANTINE_READ)
+    administrator.require(Permission.QUARANTINE_READ)
     connection = session.connection()
-    counted = _by_kind(session, administrator, chosen, most)
-    if counted is None:
-        latest = latest_failures(administrator, chosen, LOOKED_AT).subquery()
-        counted = connection.execute(
+    count_rows = _count_by_signature(session, administrator, filters, cap)
+    if count_rows is None:
+        latest = select_latest_failures(administrator, filters, SCAN_LIMIT).subquery()
+        count_rows = connection.execute(
             select(
                 latest.c.failure_signature,
                 func.count().label("events"),
@@ -77,20 +75,21 @@ def list_groups(
                 func.max(latest.c.event_id).label("sample_id"),
             ).group_by(latest.c.failure_signature)
         ).all()
-    lying = sorted(
-        (row for row in counted if row.events), key=lambda row: (-row.events, row.failure_signature)
-    )[:GROUPS]
-    if most == COUNTED and chosen == Filter(failure_signature=chosen.failure_signature):
-        known = COUNTED_BY_CAUSE.setdefault(session, {})
-        known.update((row.failure_signature, row.events) for row in lying)
-    ids = [row.sample_id for row in lying]
+    top_rows = sorted(
+        (row for row in count_rows if row.events),
+        key=lambda row: (-row.events, row.failure_signature),
+    )[:MAX_GROUPS]
+    if cap == COUNT_CAP and filters == FailureFilter(failure_signature=filters.failure_signature):
+        cached = CAUSE_COUNT_CACHE.setdefault(session, {})
+        cached.update((row.failure_signature, row.events) for row in top_rows)
+    ids = [row.sample_id for row in top_rows]
     samples = {row.event_id: row for row in connection.execute(_SAMPLES, {"events": ids})}
-    # a sample that is not there has left since
+    # A missing sample event has left the quarantine since it was counted.
     return [
-        Group(
+        FailureCause(
             failure_signature=row.failure_signature,
             count=row.events,
-            most=most,
+            cap=cap,
             first_at=row.first_at,
             last_at=row.last_at,
             sample_id=sample.event_id,
@@ -99,92 +98,108 @@ def list_groups(
             code=sample.code,
             message=sample.message,
         )
-        for row in lying
+        for row in top_rows
         if (sample := samples.get(row.sample_id)) is not None
     ]
 
 
-def latest_failures(administrator: Administrator, chosen: Filter, most: int) -> Select[Any]:
-    """Signature, instant and id of the events that came last, of those that the filter means."""
+def select_latest_failures(
+    administrator: Administrator, filters: FailureFilter, limit: int
+) -> Select[Any]:
+    """Build a query for the signature, time and id of the latest matching events."""
     return (
         select(
             event_failure.c.failure_signature,
             event_failure.c.quarantined_at,
             event_failure.c.event_id,
         )
-        .with_hint(event_failure, chosen.by_time(), "mysql")
+        .with_hint(event_failure, filters.index_hint(), "mysql")
         .where(
             event_failure.c.tenant_id == administrator.tenant_id,
             event_failure.c.quarantined_at.is_not(None),
-            *chosen.conditions(),
+            *filters.conditions(),
         )
         .order_by(event_failure.c.quarantined_at.desc())
-        .limit(most)
+        .limit(limit)
     )
 
 
-def _by_kind(
-    session: Session, administrator: Administrator, chosen: Filter, most: int
+def _count_by_signature(
+    session: Session, administrator: Administrator, filters: FailureFilter, cap: int
 ) -> Sequence[Any] | None:
-    """A row of each kind that ever failed; None where a filter narrows them, or there are too many."""
-    if chosen.narrows:
+    """Return a row per signature, or None if the filter splits causes or there are too many."""
+    if filters.splits_causes:
         return None
     connection = session.connection()
-    tenant = {"tenant": administrator.tenant_id, "most": most + 1}
-    span = {"since": chosen.since or _EVER[0], "until": chosen.until or _EVER[1]}
-    kind = chosen.failure_signature
-    if kind is not None:
-        return connection.execute(_COUNTED, {**tenant, **span, "kind": kind}).all()
+    tenant = {"tenant": administrator.tenant_id, "limit": cap + 1}
+    span = {"since": filters.since or _ALL_TIME[0], "until": filters.until or _ALL_TIME[1]}
+    signature = filters.failure_signature
+    if signature is not None:
+        return connection.execute(
+            _SIGNATURE_SUMMARY, {**tenant, **span, "signature": signature}
+        ).all()
     rows: list[Any] = []
-    kind = connection.execute(_NEXT, {**tenant, "kind": ""}).scalar()
-    while kind is not None and len(rows) < GROUPS:
-        row = connection.execute(_COUNTED, {**tenant, **span, "kind": kind}).one()
+    signature = connection.execute(_NEXT_SIGNATURE, {**tenant, "signature": ""}).scalar()
+    while signature is not None and len(rows) < MAX_GROUPS:
+        row = connection.execute(
+            _SIGNATURE_SUMMARY, {**tenant, **span, "signature": signature}
+        ).one()
         rows.append(row)
-        kind = row.next_kind
-    return rows if kind is None else None
+        signature = row.next_signature
+    return rows if signature is None else None
 
 
-def _of_kind(*columns: Any) -> Select[Any]:
+def _select_for_signature(*columns: Any) -> Select[Any]:
     at = event_failure.c.quarantined_at
     return (
         select(*columns)
         .select_from(event_failure)
-        .with_hint(event_failure, _BY_KIND, "mysql")
+        .with_hint(event_failure, _SIGNATURE_INDEX, "mysql")
         .where(
             event_failure.c.tenant_id == bindparam("tenant"),
-            event_failure.c.failure_signature == bindparam("kind"),
+            event_failure.c.failure_signature == bindparam("signature"),
             at >= bindparam("since", type_=at.type),
             at < bindparam("until", type_=at.type),
         )
     )
 
 
-_NEXT = (
+_NEXT_SIGNATURE = (
     select(event_failure.c.failure_signature)
-    .with_hint(event_failure, _BY_KIND, "mysql")
+    .with_hint(event_failure, _SIGNATURE_INDEX, "mysql")
     .where(
         event_failure.c.tenant_id == bindparam("tenant"),
-        event_failure.c.failure_signature > bindparam("kind"),
+        event_failure.c.failure_signature > bindparam("signature"),
     )
     .order_by(event_failure.c.failure_signature)
     .limit(1)
 )
-_AT = event_failure.c.quarantined_at
-_LATEST = (_AT.desc(), event_failure.c.event_id.desc())
-_COUNTED = select(
-    bindparam("kind").label("failure_signature"),
+_QUARANTINED_AT = event_failure.c.quarantined_at
+_LATEST_FIRST = (_QUARANTINED_AT.desc(), event_failure.c.event_id.desc())
+_SIGNATURE_SUMMARY = select(
+    bindparam("signature").label("failure_signature"),
     select(func.count())
-    .select_from(_of_kind(literal(1).label("one")).limit(bindparam("most")).subquery())
+    .select_from(
+        _select_for_signature(literal(1).label("one")).limit(bindparam("limit")).subquery()
+    )
     .scalar_subquery()
     .label("events"),
-    _of_kind(_AT).order_by(_AT).limit(1).scalar_subquery().label("first_at"),
-    _of_kind(_AT).order_by(*_LATEST).limit(1).scalar_subquery().label("last_at"),
-    _of_kind(event_failure.c.event_id)
-    .order_by(*_LATEST)
+    _select_for_signature(_QUARANTINED_AT)
+    .order_by(_QUARANTINED_AT)
+    .limit(1)
+    .scalar_subquery()
+    .label("first_at"),
+    _select_for_signature(_QUARANTINED_AT)
+    .order_by(*_LATEST_FIRST)
+    .limit(1)
+    .scalar_subquery()
+    .label("last_at"),
+    _select_for_signature(event_failure.c.event_id)
+    .order_by(*_LATEST_FIRST)
     .limit(1)
     .scalar_subquery()
     .label("sample_id"),
-    _NEXT.scalar_subquery().label("next_kind"),
+    _NEXT_SIGNATURE.scalar_subquery().label("next_signature"),
 )
 _SAMPLES = (
     select(
@@ -204,120 +219,139 @@ _SAMPLES = (
 )
 
 
-# MERGED restante/inbox/triage/trend
-# How many events of each kind of failure came into quarantine, hour by hour of the last day.
+TREND_HOURS = 24
 
-HOURS = 24
-
-_TO_THE_HOUR = len("2026-11-30 12")
+_HOUR_KEY_LENGTH = len("2026-11-30 12")
 
 
 @dataclass(frozen=True, slots=True)
-class Trend:
-    """`hours`: how many of each, the oldest first and the present one last, as far as was looked.
+class FailureTrend:
+    """The number of events of one cause that were quarantined in each hour.
 
-    `cut`: there are more, in the first of these or before it.
+    Attributes:
+        hours: The counts, oldest first. The last is the current hour.
+        truncated: The scan limit was reached, so there are more events in or before the first hour.
     """
 
     hours: Sequence[int]
-    cut: bool
+    truncated: bool
 
 
-def trends(
-    session: Session, administrator: Administrator, chosen: Filter, kinds: Sequence[str]
-) -> Mapping[str, Trend]:
-    """{failure_signature: its trend}, of those that had events within the day."""
-    administrator.require(Right.QUARANTINE_READ)
+def load_trends(
+    session: Session,
+    administrator: Administrator,
+    filters: FailureFilter,
+    signatures: Sequence[str],
+) -> Mapping[str, FailureTrend]:
+    """Return the trend of each failure signature that had events in the last 24 hours."""
+    administrator.require(Permission.QUARANTINE_READ)
     now = database_now(session)
-    names = [_named(now - timedelta(hours=ago)) for ago in reversed(range(HOURS))]
-    begins = (now - timedelta(hours=HOURS - 1)).replace(minute=0, second=0, microsecond=0)
-    since = begins if chosen.since is None else max(begins, chosen.since)
-    looks = [replace(chosen, since=since)]
-    if not chosen.narrows:  # then an index has the events of each kind in order
-        looks = [replace(looks[0], failure_signature=kind) for kind in kinds]
-    most = LOOKED_AT // max(1, len(looks))
-    found: dict[str, Trend] = {}
-    for of in looks:
-        rows = session.connection().execute(_by_hour(administrator, of, most)).all()
-        cut = sum(row.events for row in rows) >= most
-        known = names[names.index(min(row.hour for row in rows)) :] if cut else names
-        told: defaultdict[str, dict[str, int]] = defaultdict(dict)
+    hour_keys = [_hour_key(now - timedelta(hours=ago)) for ago in reversed(range(TREND_HOURS))]
+    window_start = (now - timedelta(hours=TREND_HOURS - 1)).replace(
+        minute=0, second=0, microsecond=0
+    )
+    since = window_start if filters.since is None else max(window_start, filters.since)
+    scans = [replace(filters, since=since)]
+    if not filters.splits_causes:  # The signature index has each cause's events in time order.
+        scans = [replace(scans[0], failure_signature=signature) for signature in signatures]
+    limit = SCAN_LIMIT // max(1, len(scans))
+    result: dict[str, FailureTrend] = {}
+    for scan in scans:
+        rows = session.connection().execute(_select_hourly_counts(administrator, scan, limit)).all()
+        truncated = sum(row.events for row in rows) >= limit
+        covered_hours = (
+            hour_keys[hour_keys.index(min(row.hour for row in rows)) :] if truncated else hour_keys
+        )
+        counts: defaultdict[str, dict[str, int]] = defaultdict(dict)
         for row in rows:
-            told[row.failure_signature][row.hour] = row.events
-        for kind, hours in told.items():
-            found[kind] = Trend([hours.get(name, 0) for name in known], cut)
-    return found
+            counts[row.failure_signature][row.hour] = row.events
+        for signature, hours in counts.items():
+            result[signature] = FailureTrend(
+                [hours.get(name, 0) for name in covered_hours], truncated
+            )
+    return result
 
 
-def _by_hour(administrator: Administrator, chosen: Filter, most: int) -> Select[Any]:
-    latest = latest_failures(administrator, chosen, most).subquery()
-    hour = func.substr(cast(latest.c.quarantined_at, String(32)), 1, literal(_TO_THE_HOUR))
-    kind = latest.c.failure_signature
-    return select(kind, hour.label("hour"), func.count().label("events")).group_by(kind, hour)
+def _select_hourly_counts(
+    administrator: Administrator, filters: FailureFilter, limit: int
+) -> Select[Any]:
+    latest = select_latest_failures(administrator, filters, limit).subquery()
+    hour = func.substr(cast(latest.c.quarantined_at, String(32)), 1, literal(_HOUR_KEY_LENGTH))
+    signature = latest.c.failure_signature
+    return select(signature, hour.label("hour"), func.count().label("events")).group_by(
+        signature, hour
+    )
 
 
-def _named(at: datetime) -> str:
-    return at.isoformat(" ")[:_TO_THE_HOUR]
+def _hour_key(at: datetime) -> str:
+    return at.isoformat(" ")[:_HOUR_KEY_LENGTH]
 
 
-# MERGED restante/inbox/fire
-# Whether something is on fire: one cause that puts many events into quarantine right now.
-
-BURNS = timedelta(minutes=15)
-"""A fire is out once so long nobody of its cause came in."""
-MANY = 10
-"""So many of one cause within that time are a fire; fewer stand in the overview."""
-LOOKED_AT__FIRE = 300
-"""Which causes burn is told by so many that came in last: every page of the console asks."""
-RISING = timedelta(minutes=1)
+SPIKE_WINDOW = timedelta(minutes=15)
+"""The period in which events count towards a spike."""
+SPIKE_THRESHOLD = 10
+"""The number of events of one cause, within SPIKE_WINDOW, that makes a spike."""
+SPIKE_SCAN_LIMIT = 300
+"""The number of recent events to scan. It is small because every console page checks."""
+RISING_WINDOW = timedelta(minutes=1)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Fire:
-    """`count`: of the worst cause, most + 1 when there are more; `others`: causes that burn besides."""
+class QuarantineSpike:
+    """A cause that is putting many events into quarantine right now.
+
+    Attributes:
+        count: The number of quarantined events of this cause, up to `cap` + 1.
+        others: The number of other causes that are also spiking.
+    """
 
     failure_signature: str
     count: int
-    most: int
+    cap: int
     since: datetime
     rising: bool
     others: int
 
     @property
-    def shown(self) -> str:
-        """The count as one reads it."""
-        return f"{self.most:,}+" if self.count > self.most else f"{self.count:,}"
+    def display_count(self) -> str:
+        """The count formatted for display, such as "10,000+"."""
+        return f"{self.cap:,}+" if self.count > self.cap else f"{self.count:,}"
 
 
-def fire(session: Session, administrator: Administrator, *, most: int = COUNTED) -> Fire | None:
-    """The worst, counted to `most`; None: it is calm. Of what came in last, in a quarter of an hour."""
-    administrator.require(Right.QUARANTINE_READ)
+def find_spike(
+    session: Session, administrator: Administrator, *, cap: int = COUNT_CAP
+) -> QuarantineSpike | None:
+    """Return the largest spike of the last 15 minutes, or None if there is none."""
+    administrator.require(Permission.QUARANTINE_READ)
     connection, failure = session.connection(), event_failure.c
     now = database_now(session)
-    lately = (
+    recent = (
         select(failure.failure_signature, failure.quarantined_at)
-        .with_hint(event_failure, Filter().by_time(), "mysql")
-        .where(failure.tenant_id == administrator.tenant_id, failure.quarantined_at > now - BURNS)
+        .with_hint(event_failure, FailureFilter().index_hint(), "mysql")
+        .where(
+            failure.tenant_id == administrator.tenant_id,
+            failure.quarantined_at > now - SPIKE_WINDOW,
+        )
         .order_by(failure.quarantined_at.desc())
-        .limit(LOOKED_AT__FIRE)
+        .limit(SPIKE_SCAN_LIMIT)
         .subquery()
     )
     rows = connection.execute(
         select(
-            lately.c.failure_signature,
+            recent.c.failure_signature,
             func.count().label("events"),
-            func.max(lately.c.quarantined_at).label("last_at"),
+            func.max(recent.c.quarantined_at).label("last_at"),
         )
-        .group_by(lately.c.failure_signature)
-        .having(func.count() >= MANY)
-        .order_by(func.count().desc(), lately.c.failure_signature)
+        .group_by(recent.c.failure_signature)
+        .having(func.count() >= SPIKE_THRESHOLD)
+        .order_by(func.count().desc(), recent.c.failure_signature)
     ).all()
     if not rows:
         return None
     worst = rows[0].failure_signature
     first = (
         select(failure.quarantined_at)
-        .with_hint(event_failure, Filter(failure_signature=worst).by_time(), "mysql")
+        .with_hint(event_failure, FailureFilter(failure_signature=worst).index_hint(), "mysql")
         .where(
             failure.tenant_id == administrator.tenant_id,
             failure.failure_signature == worst,
@@ -326,11 +360,11 @@ def fire(session: Session, administrator: Administrator, *, most: int = COUNTED)
         .order_by(failure.quarantined_at)
         .limit(1)
     )
-    return Fire(
+    return QuarantineSpike(
         failure_signature=worst,
-        count=count_of_cause(session, administrator, worst, most=most),
-        most=most,
+        count=count_by_cause(session, administrator, worst, cap=cap),
+        cap=cap,
         since=connection.execute(first).scalar_one(),
-        rising=now - rows[0].last_at < RISING,
+        rising=now - rows[0].last_at < RISING_WINDOW,
         others=len(rows) - 1,
     )

@@ -1,6 +1,6 @@
-"""Triage jobs: what is to be done to many quarantined events, who wants it and why.
+"""Create, preview, list and cancel triage jobs, which act on many quarantined events.
 
-A job is about the failures that lay there when it was made. `carrying_out` does the work.
+A job covers only the failures that were in quarantine when it was created. `runner` executes it.
 """
 
 from __future__ import annotations
@@ -17,17 +17,15 @@ from sqlalchemy.orm import Session
 
 from restante.accounts.operators import Administrator
 from restante.audit.chain import record
-from restante.audit.entries import Action as Action__entries
-from restante.audit.entries import Action as Audited
-from restante.audit.entries import Entry, Outcome
+from restante.audit.entries import Action, AuditEntry, AuditOutcome
 from restante.errors import NotFound, ValidationFailed
 from restante.inbox.page_size import without_columns
-from restante.permissions.roles import Right
-from restante.quarantine.amend import CONTENT_DROPPED, Fit, check_may_write, fit_of
+from restante.permissions.roles import Permission
+from restante.quarantine.amend import CLEARED_PAYLOADS, PatchPreview, check_may_write, preview_patch
 from restante.quarantine.selection import (
-    AT_ONCE,
-    Filter,
-    Selection,
+    CHUNK_SIZE,
+    FailureFilter,
+    TriageSelection,
     select_by_filter,
     select_by_ids,
 )
@@ -37,11 +35,9 @@ from restante.storage.ids import Prefix, encode_id, new_id
 from restante.storage.tables.audit import audit_entry
 from restante.storage.tables.quarantine import triage_item, triage_job
 
-# MERGED restante/inbox/triage/jobs
 
-
-class Action(StrEnum):
-    """What is done to each event. A patch amends, each by what it says itself; jobs tell it as `amend`."""
+class TriageAction(StrEnum):
+    """The action that a job applies to each event. The API reports PATCH as `amend`."""
 
     REDRIVE = "redrive"
     DISCARD = "discard"
@@ -49,40 +45,43 @@ class Action(StrEnum):
     PATCH = "patch"
 
 
-class State(StrEnum):
-    """Where a job is."""
+class JobState(StrEnum):
+    """The state of a triage job."""
 
     RUNNING = "running"
     COMPLETED = "completed"
     CANCELLED = "cancelled"
 
 
-NEEDED = {
-    Action.REDRIVE: Right.EVENTS_REDRIVE,
-    Action.AMEND: Right.EVENTS_REDRIVE,
-    Action.PATCH: Right.EVENTS_REDRIVE,
-    Action.DISCARD: Right.EVENTS_DISCARD,
+REQUIRED_PERMISSIONS = {
+    TriageAction.REDRIVE: Permission.EVENTS_REDRIVE,
+    TriageAction.AMEND: Permission.EVENTS_REDRIVE,
+    TriageAction.PATCH: Permission.EVENTS_REDRIVE,
+    TriageAction.DISCARD: Permission.EVENTS_DISCARD,
 }
-_AMENDS = frozenset({Action.AMEND, Action.PATCH})
-_AUDITED = {
-    Action.REDRIVE: Audited.EVENT_REDRIVE,
-    Action.AMEND: Audited.EVENT_AMEND,
-    Action.DISCARD: Audited.EVENT_DISCARD,
+_AMENDING_ACTIONS = frozenset({TriageAction.AMEND, TriageAction.PATCH})
+_AUDIT_ACTIONS = {
+    TriageAction.REDRIVE: Action.EVENT_REDRIVE,
+    TriageAction.AMEND: Action.EVENT_AMEND,
+    TriageAction.DISCARD: Action.EVENT_DISCARD,
 }
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Order:
-    """What is wanted. `chosen`: a filter, or ids in the order given (None: one that is none).
+class TriageRequest:
+    """A request to create or preview a triage job.
 
-    `stagger_seconds`: the pause between one event and the next. `expected`: how many events a dry
-    run has counted; where it is another number now, nothing is done. `canary`: one event first, and
-    the rest once that one is completed (canary.py). `amended_payload` is of an amendment, `merge_patch`,
-    an object's text, of a patch (patching.py).
+    Attributes:
+        chosen: A filter, or event ids in the order given. None stands for a malformed id.
+        stagger_seconds: The pause between events.
+        amended_payload: The new payload, for AMEND.
+        merge_patch: A JSON object, for PATCH.
+        expected: The total from a dry run. The job is rejected if the total has changed.
+        canary: Process one event first, and the rest only after that event is completed.
     """
 
-    action: Action
-    chosen: Filter | Sequence[bytes | None]
+    action: TriageAction
+    chosen: FailureFilter | Sequence[bytes | None]
     reason: str
     force: bool = False
     stagger_seconds: float = 0
@@ -93,18 +92,24 @@ class Order:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Job:
-    """A job, or with no id what one would do. Counts are of events; instants are UTC.
+class TriageJob:
+    """A triage job, or the result of a dry run if `job_id` is None. Times are in UTC.
 
-    `canary_id`: the event that went first, waited for until `canary_until`; None: not (any more). Of a dry
-    run also how many would go of which inbox, the most first, which would go first, what a patch would make
-    of the first, and how many are `assigned`, so not amended, or of a `removed` agent, so not run.
-    `unpatched`: of `skipped`, those that it did not fit or change.
+    Attributes:
+        unpatched: The number of skipped events that the patch did not apply to or change.
+        assigned: In a dry run, the events that cannot be amended because they belong to
+            assignments.
+        removed: In a dry run, the events that cannot run because their agent was removed.
+        canary_id: The event that was processed first.
+        canary_until: The deadline for the canary, or None if the job is not waiting for one.
+        inboxes: In a dry run, pairs of agent id and event count, largest count first.
+        first_event_id: In a dry run, the event that would be processed first.
+        fit: In a dry run, the result of trying the patch on the first events.
     """
 
     job_id: bytes | None
-    action: Action
-    state: State | None
+    action: TriageAction
+    state: JobState | None
     reason: str
     matched: int
     later_settled: int
@@ -127,16 +132,16 @@ class Job:
     stop_reason: str | None = None
     inboxes: tuple[tuple[str, int], ...] = ()
     first_event_id: str | None = None
-    fit: Fit | None = None
+    fit: PatchPreview | None = None
 
     @property
     def public_id(self) -> str | None:
-        """`job_…`; None: it was a dry run."""
+        """The `job_…` id, or None for a dry run."""
         return None if self.job_id is None else encode_id(Prefix.JOB, self.job_id)
 
     @property
     def canary_event_id(self) -> str | None:
-        """`evt_…` of the event that went first."""
+        """The `evt_…` id of the canary event, if any."""
         return None if self.canary_id is None else encode_id(Prefix.EVENT, self.canary_id)
 
 
@@ -144,180 +149,190 @@ class SelectionChanged(ValidationFailed):
     """The events are no longer those that were counted: nothing was done."""
 
 
-def count(session: Session, administrator: Administrator, order: Order) -> Job:
-    """A dry run: what the order would do now. Changes nothing."""
-    selection = _select(session, administrator, order)
-    going, fit = _going(order, selection), None
-    if order.merge_patch is not None:
-        fit = fit_of(session, going, order.merge_patch)
-        going = [event_id for event_id in going if event_id not in fit.left_out]
-    split = Counter(selection.recipients[event_id] for event_id in going)
+def preview_job(
+    session: Session, administrator: Administrator, request: TriageRequest
+) -> TriageJob:
+    """Return what the job would do now, without changing anything (a dry run)."""
+    selection = _select_events(session, administrator, request)
+    event_ids, preview = _eligible_ids(request, selection), None
+    if request.merge_patch is not None:
+        preview = preview_patch(session, event_ids, request.merge_patch)
+        event_ids = [event_id for event_id in event_ids if event_id not in preview.left_out]
+    by_inbox = Counter(selection.recipients[event_id] for event_id in event_ids)
     return replace(
-        _counted(order, selection),
-        inboxes=tuple((encode_id(Prefix.AGENT, id_), many) for id_, many in split.most_common()),
-        first_event_id=encode_id(Prefix.EVENT, going[0]) if going else None,
-        fit=fit,
+        _summarize(request, selection),
+        inboxes=tuple(
+            (encode_id(Prefix.AGENT, id_), total) for id_, total in by_inbox.most_common()
+        ),
+        first_event_id=encode_id(Prefix.EVENT, event_ids[0]) if event_ids else None,
+        fit=preview,
     )
 
 
-def start(session: Session, administrator: Administrator, order: Order) -> bytes:
-    """Make the job → its id. Its first event goes as soon as a worker looks.
+def start_job(session: Session, administrator: Administrator, request: TriageRequest) -> bytes:
+    """Create a job that is due immediately, and return its id.
 
-    Raises ValidationFailed for ids that are not in the tenant's quarantine, or not to be done again or
-    amended, SelectionChanged, and RightMissing for what would write something redacted.
+    Raises:
+        ValidationFailed: A named event is not in the tenant's quarantine, or cannot be redriven or
+            amended.
+        SelectionChanged: The number of events differs from `request.expected`.
+        PermissionDenied: The caller lacks the permission, or the job would write a redacted path.
     """
-    selection = _select(session, administrator, order)
-    counted = _counted(order, selection)
-    if order.expected is not None and order.expected != counted.total:
-        raise SelectionChanged.at("/expected", f"it would be {counted.total} events now")
+    selection = _select_events(session, administrator, request)
+    summary = _summarize(request, selection)
+    if request.expected is not None and request.expected != summary.total:
+        raise SelectionChanged.at("/expected", f"it would be {summary.total} events now")
     job_id, now = new_id(), database_now(session)
-    canary = order.canary and order.action is not Action.DISCARD
-    actor = administrator.by.actor
-    runs = counted.total > 0
+    canary = request.canary and request.action is not TriageAction.DISCARD
+    actor = administrator.audit.actor
+    has_events = summary.total > 0
     connection = session.connection()
     connection.execute(
         insert(triage_job),
         {
             "job_id": job_id,
             "tenant_id": administrator.tenant_id,
-            "action": order.action,
-            "state": State.RUNNING if runs else State.COMPLETED,
-            "reason": order.reason,
+            "action": request.action,
+            "state": JobState.RUNNING if has_events else JobState.COMPLETED,
+            "reason": request.reason,
             "actor_kind": actor.kind,
             "actor_id": actor.id,
-            "forced": order.force,
-            "stagger_ms": round(order.stagger_seconds * 1000),
-            "amended_payload": order.amended_payload,
-            "merge_patch": order.merge_patch,
-            **{name: getattr(counted, name) for name in _COUNTED},
+            "forced": request.force,
+            "stagger_ms": round(request.stagger_seconds * 1000),
+            "amended_payload": request.amended_payload,
+            "merge_patch": request.merge_patch,
+            **{name: getattr(summary, name) for name in _COUNT_COLUMNS},
             "done": 0,
             "skipped": 0,
             "created_at": now,
-            "finished_at": None if runs else now,
-            "due_at": now if runs else None,
+            "finished_at": None if has_events else now,
+            "due_at": now if has_events else None,
             "canary": canary,
         },
     )
     items = [
         {"job_id": job_id, "ordinal": n, "event_id": event_id}
-        for n, event_id in enumerate(_going(order, selection))
+        for n, event_id in enumerate(_eligible_ids(request, selection))
     ]
-    for start in range(0, len(items), AT_ONCE):
-        connection.execute(insert(triage_item), items[start : start + AT_ONCE])
+    for offset in range(0, len(items), CHUNK_SIZE):
+        connection.execute(insert(triage_item), items[offset : offset + CHUNK_SIZE])
     record(
         session,
-        Entry(
+        AuditEntry(
             administrator.tenant_id,
-            administrator.by,
-            _AUDITED[_told(order.action)],
+            administrator.audit,
+            _AUDIT_ACTIONS[_public_action(request.action)],
             target=encode_id(Prefix.JOB, job_id),
-            reason=f"{_many(counted.total, canary=canary)} events: {order.reason}",
+            reason=f"{_format_total(summary.total, canary=canary)} events: {request.reason}",
         ),
     )
     return job_id
 
 
-def read(session: Session, administrator: Administrator, job_id: bytes | None) -> Job:
-    """One job of the tenant. Raises NotFound."""
-    administrator.require(Right.QUARANTINE_READ, *NEEDED.values())
-    return job_of(_find(session, administrator.tenant_id, job_id))
+def read_job(session: Session, administrator: Administrator, job_id: bytes | None) -> TriageJob:
+    """Return one of the tenant's jobs, or raise NotFound."""
+    administrator.require(Permission.QUARANTINE_READ, *REQUIRED_PERMISSIONS.values())
+    return job_from_row(_find_job_row(session, administrator.tenant_id, job_id))
 
 
-def cancel(session: Session, administrator: Administrator, job_id: bytes | None) -> Job:
-    """No further event of a running job goes; of one that has ended nothing changes."""
-    found = _find(session, administrator.tenant_id, job_id)
-    administrator.require(NEEDED[Action(found.action)])
-    # lock order: what is left to do, then the job, as who carries it out has it
+def cancel_job(session: Session, administrator: Administrator, job_id: bytes | None) -> TriageJob:
+    """Stop a running job and return it. A job that has ended is left unchanged."""
+    found = _find_job_row(session, administrator.tenant_id, job_id)
+    administrator.require(REQUIRED_PERMISSIONS[TriageAction(found.action)])
+    # Lock order: the job's items, then the job, as in the runner.
     session.connection().execute(delete(triage_item).where(triage_item.c.job_id == found.job_id))
     ended = session.connection().execute(
         update(triage_job)
-        .where(triage_job.c.job_id == found.job_id, triage_job.c.state == State.RUNNING)
+        .where(triage_job.c.job_id == found.job_id, triage_job.c.state == JobState.RUNNING)
         .values(
-            state=State.CANCELLED,
+            state=JobState.CANCELLED,
             finished_at=database_now(session),
             due_at=None,
             canary_until=None,
-            **CONTENT_DROPPED,
+            **CLEARED_PAYLOADS,
         )
     )
     if ended.rowcount:
-        by, target = administrator.by, encode_id(Prefix.JOB, found.job_id)
-        record(session, Entry(administrator.tenant_id, by, Audited.JOB_CANCEL, target=target))
-    return job_of(_find(session, administrator.tenant_id, job_id))
+        by, target = administrator.audit, encode_id(Prefix.JOB, found.job_id)
+        record(session, AuditEntry(administrator.tenant_id, by, Action.JOB_CANCEL, target=target))
+    return job_from_row(_find_job_row(session, administrator.tenant_id, job_id))
 
 
-def _many(total: int, *, canary: bool) -> str:
+def _format_total(total: int, *, canary: bool) -> str:
     return f"1, then {total - 1}" if canary and total > 1 else str(total)
 
 
-def _select(session: Session, administrator: Administrator, order: Order) -> Selection:
-    tenant_id, to_run = administrator.tenant_id, order.action is not Action.DISCARD
-    administrator.require(NEEDED[order.action])
-    if order.action is Action.AMEND or order.merge_patch is not None:
-        check_may_write(session, administrator, order.merge_patch)
-    if isinstance(order.chosen, Filter):
-        return select_by_filter(session, tenant_id, order.chosen, to_run=to_run)
-    found = select_by_ids(session, tenant_id, order.chosen, to_run=to_run)
-    if order.action is Action.AMEND:
-        found.check_amended()
+def _select_events(
+    session: Session, administrator: Administrator, request: TriageRequest
+) -> TriageSelection:
+    tenant_id, to_run = administrator.tenant_id, request.action is not TriageAction.DISCARD
+    administrator.require(REQUIRED_PERMISSIONS[request.action])
+    if request.action is TriageAction.AMEND or request.merge_patch is not None:
+        check_may_write(session, administrator, request.merge_patch)
+    if isinstance(request.chosen, FailureFilter):
+        return select_by_filter(session, tenant_id, request.chosen, to_run=to_run)
+    found = select_by_ids(session, tenant_id, request.chosen, to_run=to_run)
+    if request.action is TriageAction.AMEND:
+        found.check_amendable()
     return found
 
 
-def _going(order: Order, selection: Selection) -> list[bytes]:
-    force = order.force or order.action is Action.DISCARD
-    return selection.going(force=force, amended=order.action in _AMENDS)
+def _eligible_ids(request: TriageRequest, selection: TriageSelection) -> list[bytes]:
+    force = request.force or request.action is TriageAction.DISCARD
+    return selection.eligible_ids(force=force, amended=request.action in _AMENDING_ACTIONS)
 
 
-def _counted(order: Order, selection: Selection) -> Job:
-    return Job(
+def _summarize(request: TriageRequest, selection: TriageSelection) -> TriageJob:
+    return TriageJob(
         job_id=None,
-        action=_told(order.action),
+        action=_public_action(request.action),
         state=None,
-        reason=order.reason,
+        reason=request.reason,
         matched=len(selection.events),
         later_settled=len(selection.late),
         beyond_dedup_horizon=len(selection.forgotten),
         capped=selection.capped,
-        total=len(_going(order, selection)),
-        assigned=len(selection.assigned) if order.action in _AMENDS else None,
-        removed=None if order.action is Action.DISCARD else len(selection.removed),
+        total=len(_eligible_ids(request, selection)),
+        assigned=len(selection.assigned) if request.action in _AMENDING_ACTIONS else None,
+        removed=None if request.action is TriageAction.DISCARD else len(selection.removed),
     )
 
 
-def _find(session: Session, tenant_id: bytes, job_id: bytes | None) -> Any:
-    asked = select(triage_job).filter_by(tenant_id=tenant_id, job_id=job_id)
-    row = session.connection().execute(asked).first()
+def _find_job_row(session: Session, tenant_id: bytes, job_id: bytes | None) -> Any:
+    query = select(triage_job).filter_by(tenant_id=tenant_id, job_id=job_id)
+    row = session.connection().execute(query).first()
     if row is None:
         raise NotFound
     return row
 
 
-def job_of(row: Any) -> Job:
-    """A row of `triage_job` as a job."""
-    told = {name: getattr(row, name) for name in Job.__dataclass_fields__ if name in _KEPT}
-    return Job(**told | {"action": _told(Action(row.action)), "state": State(row.state)})
+def job_from_row(row: Any) -> TriageJob:
+    """Convert a `triage_job` row to a TriageJob."""
+    values = {
+        name: getattr(row, name) for name in TriageJob.__dataclass_fields__ if name in _JOB_COLUMNS
+    }
+    return TriageJob(
+        **values
+        | {"action": _public_action(TriageAction(row.action)), "state": JobState(row.state)}
+    )
 
 
-def _told(action: Action) -> Action:
-    return Action.AMEND if action is Action.PATCH else action
+def _public_action(action: TriageAction) -> TriageAction:
+    return TriageAction.AMEND if action is TriageAction.PATCH else action
 
 
-_COUNTED = ("matched", "later_settled", "beyond_dedup_horizon", "capped", "total")
-_KEPT = frozenset(triage_job.c.keys())
-
-
-# MERGED restante/inbox/triage/job_list
-# Triage jobs of a tenant as they are listed: what was done to many events, by whom and why, newest first.
+_COUNT_COLUMNS = ("matched", "later_settled", "beyond_dedup_horizon", "capped", "total")
+_JOB_COLUMNS = frozenset(triage_job.c.keys())
 
 
 def list_jobs(
     session: Session, administrator: Administrator, *, limit: int, token: str | None = None
-) -> tuple[list[Job], str | None]:
-    """→ (jobs, next page token). Raises PageTokenInvalid and what `Administrator.require` does."""
-    administrator.require(Right.QUARANTINE_READ)
-    of = ("jobs", administrator.tenant_id.hex())
-    before = pagination.take(session, of, token)
-    query = without_columns(select(triage_job), CONTENT_DROPPED).where(
+) -> tuple[list[TriageJob], str | None]:
+    """Return a page of the tenant's jobs, newest first, and the next page token."""
+    administrator.require(Permission.QUARANTINE_READ)
+    token_scope = ("jobs", administrator.tenant_id.hex())
+    before = pagination.decode(session, token_scope, token)
+    query = without_columns(select(triage_job), CLEARED_PAYLOADS).where(
         triage_job.c.tenant_id == administrator.tenant_id
     )
     if before is not None:
@@ -327,22 +342,27 @@ def list_jobs(
         .execute(query.order_by(triage_job.c.job_id.desc()).limit(limit + 1))
         .all()
     )
-    shown, more = pagination.cut(session, of, rows, limit, lambda row: row.job_id.hex())
-    return list(map(job_of, shown)), more
-
-
-def stopped_by(session: Session, administrator: Administrator, job: Job) -> str | None:
-    """Who stopped it, by the audit: `opr_…`, `svc_…`, or what he is; None: nobody did.
-
-    Raises what `Administrator.require` does.
-    """
-    administrator.require(Right.QUARANTINE_READ)
-    if job.state is not State.CANCELLED or job.stop_reason is not None:
-        return None
-    asked = select(func.coalesce(audit_entry.c.actor_id, audit_entry.c.actor_kind)).where(
-        audit_entry.c.chain_id == administrator.tenant_id,
-        audit_entry.c.action == Action__entries.JOB_CANCEL.value,
-        audit_entry.c.target == job.public_id,
-        audit_entry.c.outcome == Outcome.DONE.value,
+    page, next_token = pagination.paginate(
+        session, token_scope, rows, limit, lambda row: row.job_id.hex()
     )
-    return session.connection().execute(asked.limit(1)).scalar()
+    return list(map(job_from_row, page)), next_token
+
+
+def find_cancelling_actor(
+    session: Session, administrator: Administrator, job: TriageJob
+) -> str | None:
+    """Return the actor who cancelled the job, according to the audit log.
+
+    The result is an `opr_…` or `svc_…` id, or the actor's kind if it has no id. It is None if the
+    job was not cancelled by an actor.
+    """
+    administrator.require(Permission.QUARANTINE_READ)
+    if job.state is not JobState.CANCELLED or job.stop_reason is not None:
+        return None
+    query = select(func.coalesce(audit_entry.c.actor_id, audit_entry.c.actor_kind)).where(
+        audit_entry.c.chain_id == administrator.tenant_id,
+        audit_entry.c.action == Action.JOB_CANCEL.value,
+        audit_entry.c.target == job.public_id,
+        audit_entry.c.outcome == AuditOutcome.DONE.value,
+    )
+    return session.connection().execute(query.limit(1)).scalar()

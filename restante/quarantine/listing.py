@@ -1,4 +1,4 @@
-"""Quarantine as it is read: how much there is, and event by event, the latest first."""
+"""Count and list a tenant's quarantined events."""
 
 from __future__ import annotations
 
@@ -14,139 +14,153 @@ from restante.accounts.operators import Administrator
 from restante.context import PAGE_BYTES
 from restante.errors import NotFound
 from restante.inbox import failures
-from restante.inbox import rows as locate
-from restante.inbox.envelope import event_json, instant
-from restante.lifecycle import Gate
-from restante.permissions.roles import Right
-from restante.quarantine.selection import Filter
+from restante.inbox.envelope import format_timestamp, serialize_event
+from restante.inbox.rows import LocatedEvent, find_event
+from restante.lifecycle import State
+from restante.permissions.roles import Permission
+from restante.quarantine.selection import FailureFilter
 from restante.storage import pagination
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.tables.quarantine import event_failure
 from restante.storage.transaction import TransactionLocal
 
-COUNTED = 10_000
-"""Counts are exact up to here (contract 3)."""
-COUNTED_BY_CAUSE: TransactionLocal[dict[str, int]] = TransactionLocal()
-"""What one look at the quarantine has counted, no other one of the same transaction counts again."""
+COUNT_CAP = 10_000
+"""Counts are exact up to this number."""
+CAUSE_COUNT_CACHE: TransactionLocal[dict[str, int]] = TransactionLocal()
+"""Counts by failure signature, cached for the rest of the transaction."""
 
 
 def count_quarantined(
-    session: Session, administrator: Administrator, *, most: int = COUNTED
+    session: Session, administrator: Administrator, *, cap: int = COUNT_CAP
 ) -> int:
-    """How many events lie in the tenant's quarantine; most + 1: more than `most`."""
-    administrator.require(Right.QUARANTINE_READ)
-    if sum((COUNTED_BY_CAUSE.get(session) or {}).values()) > most:
-        return most + 1
-    some = (
+    """Count the tenant's quarantined events, stopping at `cap` + 1."""
+    administrator.require(Permission.QUARANTINE_READ)
+    if sum((CAUSE_COUNT_CACHE.get(session) or {}).values()) > cap:
+        return cap + 1
+    capped_rows = (
         select(literal(1).label("one"))
         .select_from(event_failure)
-        .with_hint(event_failure, Filter().by_time(), "mysql")
-        .where(_lies(administrator.tenant_id))
-        .limit(most + 1)
+        .with_hint(event_failure, FailureFilter().index_hint(), "mysql")
+        .where(_is_quarantined(administrator.tenant_id))
+        .limit(cap + 1)
         .subquery()
     )
-    counted: int = session.connection().execute(select(func.count()).select_from(some)).scalar_one()
-    return counted
+    total: int = (
+        session.connection().execute(select(func.count()).select_from(capped_rows)).scalar_one()
+    )
+    return total
 
 
-def count_of_cause(
+def count_by_cause(
     session: Session,
     administrator: Administrator,
     failure_signature: str,
     *,
-    most: int = COUNTED,
+    cap: int = COUNT_CAP,
 ) -> int:
-    """How many of a kind lie there; most + 1: more than `most`."""
-    administrator.require(Right.QUARANTINE_READ)
-    known = COUNTED_BY_CAUSE.setdefault(session, {})
-    if failure_signature in known:
-        return min(known[failure_signature], most + 1)
-    of_cause = Filter(failure_signature=failure_signature)
-    some = (
+    """Count the quarantined events with a failure signature, stopping at `cap` + 1."""
+    administrator.require(Permission.QUARANTINE_READ)
+    cached = CAUSE_COUNT_CACHE.setdefault(session, {})
+    if failure_signature in cached:
+        return min(cached[failure_signature], cap + 1)
+    filters = FailureFilter(failure_signature=failure_signature)
+    capped_rows = (
         select(literal(1).label("one"))
         .select_from(event_failure)
-        .with_hint(event_failure, of_cause.by_time(), "mysql")
-        .where(_lies(administrator.tenant_id), *of_cause.conditions())
-        .limit(most + 1)
+        .with_hint(event_failure, filters.index_hint(), "mysql")
+        .where(_is_quarantined(administrator.tenant_id), *filters.conditions())
+        .limit(cap + 1)
         .subquery()
     )
-    counted: int = session.connection().execute(select(func.count()).select_from(some)).scalar_one()
-    if most == COUNTED:
-        known[failure_signature] = counted
-    return counted
+    total: int = (
+        session.connection().execute(select(func.count()).select_from(capped_rows)).scalar_one()
+    )
+    if cap == COUNT_CAP:
+        cached[failure_signature] = total
+    return total
 
 
 def list_quarantined(
     session: Session,
     administrator: Administrator,
-    chosen: Filter,
+    filters: FailureFilter,
     *,
     limit: int,
     token: str | None = None,
 ) -> tuple[list[bytes], str | None]:
-    """Events as JSON objects, the latest in quarantine first → (events, next page token).
+    """Return a page of events as JSON objects, latest first, and the next page token.
 
-    Raises PageTokenInvalid.
+    Raises:
+        PageTokenInvalid: The token does not belong to this list.
     """
-    administrator.require(Right.QUARANTINE_READ)
-    # "the last hour" begins later on the next page, which is the same list
-    of = ("quarantined", administrator.tenant_id.hex(), repr(replace(chosen, since=None)))
-    place = pagination.take(session, of, token)
-    at, kind, id_ = (event_failure.c[name] for name in _PLACE)
+    administrator.require(Permission.QUARANTINE_READ)
+    # The token ignores `since`, because a relative range such as "the last hour" moves between
+    # pages.
+    token_scope = ("quarantined", administrator.tenant_id.hex(), repr(replace(filters, since=None)))
+    position = pagination.decode(session, token_scope, token)
+    at, signature, id_ = (event_failure.c[name] for name in _SORT_COLUMNS)
     query = (
-        select(at, kind, id_)
-        .with_hint(event_failure, chosen.by_time(), "mysql")
-        .where(_lies(administrator.tenant_id), *chosen.conditions())
-        .order_by(at.desc(), kind.desc(), id_.desc())  # as the indexes have them
+        select(at, signature, id_)
+        .with_hint(event_failure, filters.index_hint(), "mysql")
+        .where(_is_quarantined(administrator.tenant_id), *filters.conditions())
+        .order_by(at.desc(), signature.desc(), id_.desc())  # This is the index order.
         .limit(limit + 1)
     )
-    if place is not None:
-        was, of_kind, event_id = datetime.fromisoformat(place[0]), place[1], bytes.fromhex(place[2])
-        further = or_(kind < of_kind, and_(kind == of_kind, id_ < event_id))
-        query = query.where(at <= was, or_(at < was, and_(at == was, further)))
+    if position is not None:
+        last_at, last_signature, event_id = (
+            datetime.fromisoformat(position[0]),
+            position[1],
+            bytes.fromhex(position[2]),
+        )
+        tie_break = or_(
+            signature < last_signature, and_(signature == last_signature, id_ < event_id)
+        )
+        query = query.where(at <= last_at, or_(at < last_at, and_(at == last_at, tie_break)))
     rows = session.connection().execute(query).all()
-    told: list[bytes] = []
+    events: list[bytes] = []
     size = 0
     for n, row in enumerate(rows[:limit]):
         try:
-            found = locate.by_event_id(session, row.event_id)
+            found = find_event(session, row.event_id)
         except NotFound:
             continue
-        if found.state is not Gate.QUARANTINED:
-            continue  # it has left since
+        if found.state is not State.QUARANTINED:
+            continue  # The event has just left the quarantine.
         event = _quarantined_json(session, found, row.quarantined_at)
         size += len(event)
-        if told and size > PAGE_BYTES:
-            return told, _token(session, of, rows[n - 1])
-        told.append(event)
-    return told, _token(session, of, rows[limit - 1]) if len(rows) > limit else None
+        if events and size > PAGE_BYTES:
+            return events, _encode_token(session, token_scope, rows[n - 1])
+        events.append(event)
+    return events, _encode_token(session, token_scope, rows[limit - 1]) if len(
+        rows
+    ) > limit else None
 
 
-_PLACE = ("quarantined_at", "failure_signature", "event_id")
+_SORT_COLUMNS = ("quarantined_at", "failure_signature", "event_id")
 
 
-def _lies(tenant_id: bytes) -> Any:
+def _is_quarantined(tenant_id: bytes) -> Any:
     return and_(event_failure.c.tenant_id == tenant_id, event_failure.c.quarantined_at.is_not(None))
 
 
-def _token(session: Session, of: tuple[str, ...], row: Any) -> str:
-    at, kind, event_id = (getattr(row, name) for name in _PLACE)
-    return pagination.give(session, of, [at.isoformat(), kind, event_id.hex()])
+def _encode_token(session: Session, token_scope: tuple[str, ...], row: Any) -> str:
+    at, signature, event_id = (getattr(row, name) for name in _SORT_COLUMNS)
+    return pagination.encode(session, token_scope, [at.isoformat(), signature, event_id.hex()])
 
 
-def _quarantined_json(session: Session, found: locate.Located, at: datetime) -> bytes:
-    """The event with its payload, whose it is and how it failed."""
-    failed = failures.last_error(session, found.event_id)
-    beyond = {
+def _quarantined_json(session: Session, found: LocatedEvent, at: datetime) -> bytes:
+    """Serialise an event with its payload, recipient and last failure."""
+    failure = failures.load_last_failure(session, found.event_id)
+    extra = {
         "recipient_id": encode_id(Prefix.AGENT, found.recipient_id),
-        "quarantined_at": instant(at),
-        "last_error": failed.error,
-        "failure_signature": failed.signature,
+        "quarantined_at": format_timestamp(at),
+        "last_error": failure.error,
+        "failure_signature": failure.signature,
     }
-    return event_json(
+    return serialize_event(
         found.row,
         found.row.envelope,
         found.row.payload,
-        status=Gate.QUARANTINED,
-        more=b"," + orjson.dumps(beyond)[1:-1],
+        status=State.QUARANTINED,
+        extra_fields=b"," + orjson.dumps(extra)[1:-1],
     )

@@ -1,4 +1,4 @@
-"""What running jobs have still to do of the quarantined events that somebody looks at, by kind of failure."""
+"""Report which quarantined events the running triage jobs have yet to process, by cause."""
 
 from __future__ import annotations
 
@@ -10,109 +10,121 @@ from sqlalchemy.orm import Session
 
 from restante.accounts.operators import Administrator
 from restante.inbox.page_size import without_columns
-from restante.permissions.roles import Right
-from restante.quarantine.amend import CONTENT_DROPPED
-from restante.quarantine.jobs import Job, job_of
-from restante.quarantine.selection import Filter
+from restante.permissions.roles import Permission
+from restante.quarantine.amend import CLEARED_PAYLOADS
+from restante.quarantine.jobs import TriageJob, job_from_row
+from restante.quarantine.selection import FailureFilter
 from restante.storage.tables.quarantine import event_failure, triage_item, triage_job
 
-JOBS = 20
-"""So many are told, the newest."""
-LOOKED_AT = 2_000
-"""Events of each that are looked at, the next ones."""
+MAX_JOBS = 20
+"""The maximum number of jobs to report."""
+SCAN_LIMIT = 2_000
+"""The maximum number of remaining events to scan for each job."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Left:
-    """So many events of one kind that a job has not come to yet."""
+class RemainingEvents:
+    """The number of events of one cause that a job has yet to process."""
 
     failure_signature: str
     code: str
     message: str
-    many: int
+    count: int
 
 
 @dataclass(frozen=True, slots=True)
-class UnderWay:
-    """A running job. `left`: of what is meant, the most first; `cut`: it has more than were looked at."""
+class JobProgress:
+    """A running job and its remaining events.
 
-    job: Job
-    left: tuple[Left, ...]
-    cut: bool
+    Attributes:
+        remaining: The matching events by cause, largest count first.
+        truncated: The job has more than SCAN_LIMIT events left.
+    """
+
+    job: TriageJob
+    remaining: tuple[RemainingEvents, ...]
+    truncated: bool
 
     @property
-    def many(self) -> int:
-        """Of all kinds together."""
-        return sum(one.many for one in self.left)
+    def remaining_count(self) -> int:
+        """The number of remaining events of all causes."""
+        return sum(item.count for item in self.remaining)
 
-    def of(self, failure_signature: str) -> int:
-        """Of one kind."""
-        return sum(one.many for one in self.left if one.failure_signature == failure_signature)
+    def count_for_cause(self, failure_signature: str) -> int:
+        """Return the number of remaining events of one cause."""
+        return sum(
+            item.count for item in self.remaining if item.failure_signature == failure_signature
+        )
 
 
-def under_way(
+def list_job_progress(
     session: Session,
     administrator: Administrator,
-    chosen: Filter | Sequence[bytes | None] | None = None,
+    target: FailureFilter | Sequence[bytes | None] | None = None,
     *,
     job_id: bytes | None = None,
-) -> list[UnderWay]:
-    """The tenant's running jobs, the newest first, and what each has left of the events that are meant.
+) -> list[JobProgress]:
+    """Return the progress of the tenant's running jobs, newest first.
 
-    `job_id`: of that one alone. Only what it will still do counts: not what has left quarantine since,
-    nor what came back. Raises what `Administrator.require` does.
+    Events that left the quarantine after the job was created are not counted, even if they have
+    failed again, because the job will skip them.
+
+    `target` is a filter or event ids that restrict which events are counted. Pass `job_id` to
+    report only this job.
     """
-    administrator.require(Right.QUARANTINE_READ)
-    wanted = without_columns(select(triage_job), CONTENT_DROPPED).where(
+    administrator.require(Permission.QUARANTINE_READ)
+    query = without_columns(select(triage_job), CLEARED_PAYLOADS).where(
         triage_job.c.tenant_id == administrator.tenant_id, triage_job.c.due_at.is_not(None)
     )
     if job_id is not None:
-        wanted = wanted.where(triage_job.c.job_id == job_id)
-    rows = session.connection().execute(wanted.order_by(triage_job.c.job_id.desc()).limit(JOBS))
-    return [_left(session, job_of(row), chosen) for row in rows.all()]
+        query = query.where(triage_job.c.job_id == job_id)
+    rows = session.connection().execute(query.order_by(triage_job.c.job_id.desc()).limit(MAX_JOBS))
+    return [_load_progress(session, job_from_row(row), target) for row in rows.all()]
 
 
-def _left(session: Session, job: Job, chosen: Filter | Sequence[bytes | None] | None) -> UnderWay:
+def _load_progress(
+    session: Session, job: TriageJob, target: FailureFilter | Sequence[bytes | None] | None
+) -> JobProgress:
     connection = session.connection()
-    next_ones = (
+    next_items = (
         select(triage_item.c.event_id)
         .where(triage_item.c.job_id == job.job_id)
         .order_by(triage_item.c.ordinal)
-        .limit(LOOKED_AT)
+        .limit(SCAN_LIMIT)
         .subquery()
     )
-    meant = (
+    query = (
         select(
             event_failure.c.failure_signature,
-            func.count().label("many"),
+            func.count().label("events"),
             func.min(event_failure.c.event_id).label("sample_id"),
         )
-        .join(next_ones, next_ones.c.event_id == event_failure.c.event_id)
+        .join(next_items, next_items.c.event_id == event_failure.c.event_id)
         .where(event_failure.c.quarantined_at <= job.created_at)
         .group_by(event_failure.c.failure_signature)
     )
-    if isinstance(chosen, Filter):
-        meant = meant.where(*chosen.conditions())
-    elif chosen is not None:
-        meant = meant.where(event_failure.c.event_id.in_([one for one in chosen if one]))
-    counted = connection.execute(meant).all()
+    if isinstance(target, FailureFilter):
+        query = query.where(*target.conditions())
+    elif target is not None:
+        query = query.where(event_failure.c.event_id.in_([item for item in target if item]))
+    count_rows = connection.execute(query).all()
     samples = {
         row.event_id: row
         for row in connection.execute(
             select(event_failure.c.event_id, event_failure.c.code, event_failure.c.message).where(
-                event_failure.c.event_id.in_([row.sample_id for row in counted])
+                event_failure.c.event_id.in_([row.sample_id for row in count_rows])
             )
         )
     }
-    left = [
-        Left(
+    remaining = [
+        RemainingEvents(
             failure_signature=row.failure_signature,
             code=samples[row.sample_id].code,
             message=samples[row.sample_id].message,
-            many=row.many,
+            count=row.events,
         )
-        for row in counted
+        for row in count_rows
         if row.sample_id in samples
     ]
-    left.sort(key=lambda one: (-one.many, one.failure_signature))
-    return UnderWay(job, tuple(left), job.total - job.done - job.skipped > LOOKED_AT)
+    remaining.sort(key=lambda item: (-item.count, item.failure_signature))
+    return JobProgress(job, tuple(remaining), job.total - job.done - job.skipped > SCAN_LIMIT)

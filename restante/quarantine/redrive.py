@@ -1,4 +1,4 @@
-"""Quarantine: redrive an event with a reason and a name, or discard it. Nothing deletes it."""
+"""Redrive or discard one quarantined event. Both record the actor and a reason."""
 
 from __future__ import annotations
 
@@ -10,21 +10,21 @@ from sqlalchemy.orm import Session
 
 from restante.errors import RestanteError
 from restante.inbox import failures, ordering, rows, transitions
-from restante.inbox.failures import Kind
+from restante.inbox.failures import TimelineKind
 from restante.inbox.publishing import capacity
 from restante.inbox.publishing.append import lock_inboxes
 from restante.inbox.rows import (
-    AT_PLACE,
+    WHERE_PK,
     LockedEvent,
     LockedEventRow,
-    change,
-    place_of,
-    select_by_place,
+    primary_key,
+    select_by_pk,
+    update_event,
 )
-from restante.lifecycle import Gate
-from restante.notifications.notify import ring
+from restante.lifecycle import State
+from restante.notifications.notify import notify
 from restante.storage.clock import database_now
-from restante.storage.mysql.statements import Statement
+from restante.storage.mysql.statements import CompiledStatement
 from restante.storage.tables.accounts import principal
 from restante.storage.tables.inbox import agent_inbox, blocked_event
 
@@ -50,7 +50,7 @@ class BeyondDedupHorizon(RestanteError):
 
 
 DEDUP_HORIZON = 10_000
-"""An agent remembers so many settled events (contract 9): of an older one it may not know any more."""
+"""The number of settled events that an agent is expected to remember for deduplication."""
 
 
 def redrive(
@@ -62,93 +62,111 @@ def redrive(
     reason: str,
     force: bool = False,
 ) -> None:
-    """Put a quarantined event back: same id, sequence and generation, a new attempt budget.
+    """Return a quarantined event to its inbox with a new attempt budget.
 
-    With an ordering key it joins those that wait, or stays the head its project held. Raises
-    NotFound (also for another tenant's), NotQuarantined, Superseded, RecipientGone, LaterSettled,
-    BeyondDedupHorizon.
+    The event keeps its id, sequence number and generation. If it has an ordering key, it waits
+    behind the key's current head. It remains the head if its project blocks keys on quarantine.
+
+    Raises:
+        NotFound: The tenant has no such event.
+        NotQuarantined: The event is not in quarantine.
+        Superseded: Another event has taken over the work.
+        RecipientGone: The agent was removed.
+        LaterSettled: Later events of the ordering key are settled, and `force` is false.
+        BeyondDedupHorizon: The agent may have forgotten the event, and `force` is false.
     """
     found = find_quarantined(session, tenant_id, event_id)
-    # lock order: the inbox row, for the bound of what waits, then the key, then the event
+    # Lock order: the inbox row (for its pending count), the ordering key, then the event.
     head = lock_inboxes(session, [found.recipient_id])[found.recipient_id].head
     row, keys = lock_quarantined(session, found)
-    if failures.superseded_by(session, event_id) is not None:
+    if failures.get_superseded_by(session, event_id) is not None:
         raise Superseded
-    check_there(session, found.recipient_id)
+    check_recipient_exists(session, found.recipient_id)
     if not force:
-        check_in_time(session, found, keys, head)
+        check_safe_to_rerun(session, found, keys, head)
     now = database_now(session)
-    key = keys.get(transitions.key_name(row)) if row.key_hash is not None else None
-    state, waits = Gate.CLAIMABLE, False
+    key = keys.get(transitions.ordering_key_id(row)) if row.key_hash is not None else None
+    state, is_blocked = State.CLAIMABLE, False
     values: dict[str, Any] = {"attempts": 0, "releases": 0, "redriven": True}
     if key is not None and key.head_sequence is None:
         key.head_sequence = row.sequence_number
         ordering.save_keys(session, [key])
-        # a head that its project held goes on from its own fences, which the key does not know yet
+        # An event that blocked its key continues from its own fences, which the key has not
+        # recorded yet.
         values["fence_base"] = key.fence - row.claim_generation
     elif key is not None and key.head_sequence != row.sequence_number:
-        state, waits = Gate.WAITING, True
+        state, is_blocked = State.WAITING, True
     values["state"] = state
     if row.expires_at is not None and row.expires_at <= now:
         values["expires_at"] = None
     else:
         values["due_at"] = row.expires_at
-    change(session, row, values)
-    if waits and key is not None:
-        ordering.wait(session, [(key, row.sequence_number)])
-    capacity.add(session, {row.recipient_id: 1})
+    update_event(session, row, values)
+    if is_blocked and key is not None:
+        ordering.block_events(session, [(key, row.sequence_number)])
+    capacity.add_pending(session, {row.recipient_id: 1})
     failures.leave_quarantine(session, event_id)
-    _note(session, row, Kind.REDRIVEN, now, reason, actor)
-    ring(session, row.recipient_id, row.project_id)
+    _add_to_timeline(session, row, TimelineKind.REDRIVEN, now, reason, actor)
+    notify(session, row.recipient_id, row.project_id)
 
 
 def discard(
     session: Session, tenant_id: bytes, event_id: bytes, *, actor: str, reason: str
 ) -> None:
-    """Give a quarantined event up: cancelled, its payload kept until it is archived."""
+    """Cancel a quarantined event. Its payload is kept until the event is archived."""
     found = find_quarantined(session, tenant_id, event_id)
     row, keys = lock_quarantined(session, found)
-    give_up(session, row, keys, database_now(session), actor=actor, reason=reason)
+    discard_locked(session, row, keys, database_now(session), actor=actor, reason=reason)
 
 
-def give_up(
+def discard_locked(
     session: Session,
     row: LockedEvent,
-    keys: transitions.Keys,
+    keys: transitions.LockedKeys,
     now: datetime,
     *,
     actor: str,
     reason: str,
 ) -> None:
     """Cancel a quarantined event whose row is locked."""
-    _note(session, row, Kind.DISCARDED, now, reason, actor)
+    _add_to_timeline(session, row, TimelineKind.DISCARDED, now, reason, actor)
     failures.leave_quarantine(session, row.event_id)
-    transitions.finish(session, row, Gate.CANCELLED, now, keys, reason=reason)
+    transitions.cancel_or_expire(session, row, State.CANCELLED, now, keys, reason=reason)
 
 
-def check_there(session: Session, recipient_id: bytes) -> None:
-    """RecipientGone where nobody would claim what is put back."""
-    if session.connection().execute(_STATUS, {"agent": recipient_id}).scalar() == "removed":
+def check_recipient_exists(session: Session, recipient_id: bytes) -> None:
+    """Raise RecipientGone if the agent was removed."""
+    if session.connection().execute(_AGENT_STATUS, {"agent": recipient_id}).scalar() == "removed":
         raise RecipientGone
 
 
-def check_in_time(
-    session: Session, found: rows.Located, keys: transitions.Keys, head: int, *, corrected: int = 0
+def check_safe_to_rerun(
+    session: Session,
+    found: rows.LocatedEvent,
+    keys: transitions.LockedKeys,
+    head: int,
+    *,
+    corrected: int = 0,
 ) -> None:
-    """BeyondDedupHorizon or LaterSettled where it takes force. Its inbox and its key are locked.
+    """Raise BeyondDedupHorizon or LaterSettled if running the event again needs `force`.
 
-    `corrected`: so many later ones of its key may be corrections that were asked for with it.
+    The caller must hold the locks of the inbox and the ordering key.
+
+    `corrected` is the number of later settled events to allow, because they may be corrections from
+    the same job.
     """
     row = found.row
     if head - row.sequence_number > DEDUP_HORIZON:
         raise BeyondDedupHorizon
-    key = keys.get(transitions.key_name(row)) if row.key_hash is not None else None
-    if key is not None and later_settled(session, row, key) > corrected:
+    key = keys.get(transitions.ordering_key_id(row)) if row.key_hash is not None else None
+    if key is not None and count_later_settled(session, row, key) > corrected:
         raise LaterSettled
 
 
-def later_settled(session: Session, row: Row[*tuple[Any, ...]], key: ordering.Key) -> int:
-    """How many later events of its key are final: the event would run after them."""
+def count_later_settled(
+    session: Session, row: Row[*tuple[Any, ...]], key: ordering.OrderingKey
+) -> int:
+    """Count the later events of the same ordering key that are in a final state."""
     connection = session.connection()
     quarantined = connection.execute(
         select(func.count())
@@ -156,7 +174,7 @@ def later_settled(session: Session, row: Row[*tuple[Any, ...]], key: ordering.Ke
         .where(
             agent_inbox.c.recipient_id == key.recipient_id,
             agent_inbox.c.project_id == key.project_id,
-            agent_inbox.c.state == Gate.QUARANTINED.value,
+            agent_inbox.c.state == State.QUARANTINED.value,
             agent_inbox.c.key_hash == key.key_hash,
             agent_inbox.c.sequence_number > row.sequence_number,
             agent_inbox.c.sequence_number != (key.head_sequence or 0),
@@ -177,30 +195,30 @@ def later_settled(session: Session, row: Row[*tuple[Any, ...]], key: ordering.Ke
     return int(later - quarantined - waiting - head_is_later)
 
 
-def find_quarantined(session: Session, tenant_id: bytes, event_id: bytes) -> rows.Located:
-    """Where the event is. Raises NotFound (also for another tenant's), NotQuarantined."""
-    found = rows.of_tenant(session, tenant_id, event_id)
+def find_quarantined(session: Session, tenant_id: bytes, event_id: bytes) -> rows.LocatedEvent:
+    """Locate a tenant's event. Raise NotFound, or NotQuarantined if it is not in an inbox."""
+    found = rows.find_tenant_event(session, tenant_id, event_id)
     if found.table != "agent_inbox":
         raise NotQuarantined
     return found
 
 
 def lock_quarantined(
-    session: Session, found: rows.Located
-) -> tuple[LockedEventRow, transitions.Keys]:
-    """The key's row, then the event's, which must be in quarantine."""
-    name = (found.recipient_id, found.project_id, found.row.key_hash)
-    keys = ordering.lock_keys(session, [name]) if found.row.key_hash is not None else {}
-    row = _LOCK.first(session, place_of(found.row))
-    if row is None or Gate(row.state) is not Gate.QUARANTINED:
+    session: Session, found: rows.LocatedEvent
+) -> tuple[LockedEventRow, transitions.LockedKeys]:
+    """Lock the ordering key and then the event. Raise NotQuarantined if it has left."""
+    key_id = (found.recipient_id, found.project_id, found.row.key_hash)
+    keys = ordering.lock_keys(session, [key_id]) if found.row.key_hash is not None else {}
+    row = _LOCK_EVENT.first(session, primary_key(found.row))
+    if row is None or State(row.state) is not State.QUARANTINED:
         raise NotQuarantined
     return row, keys
 
 
-def _note(
-    session: Session, row: LockedEvent, kind: Kind, now: datetime, reason: str, actor: str
+def _add_to_timeline(
+    session: Session, row: LockedEvent, kind: TimelineKind, now: datetime, reason: str, actor: str
 ) -> None:
-    failures.note(
+    failures.add_timeline_entry(
         session,
         row.event_id,
         kind,
@@ -211,7 +229,7 @@ def _note(
     )
 
 
-_LOCK = Statement(
-    select_by_place(*transitions.LOCKED).where(*AT_PLACE).with_for_update(), LockedEventRow
+_LOCK_EVENT = CompiledStatement(
+    select_by_pk(*transitions.TRANSITION_COLUMNS).where(*WHERE_PK).with_for_update(), LockedEventRow
 )
-_STATUS = select(principal.c.status).where(principal.c.principal_id == bindparam("agent"))
+_AGENT_STATUS = select(principal.c.status).where(principal.c.principal_id == bindparam("agent"))

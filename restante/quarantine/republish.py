@@ -12,16 +12,16 @@ from sqlalchemy import select, update
 from sqlalchemy.orm import Session
 
 from restante.accounts.operators import Administrator
-from restante.accounts.projects import holds
+from restante.accounts.projects import can_receive
 from restante.audit.chain import record
-from restante.audit.entries import Action, Entry
+from restante.audit.entries import Action, AuditEntry
 from restante.errors import RepublishRefused
 from restante.inbox import failures, retention, rows
 from restante.inbox.provenance import WORK_ASSIGNMENT
 from restante.inbox.publishing.append import lock_inboxes
-from restante.inbox.read import status_gate
-from restante.lifecycle import STATUS_OF, Status
-from restante.permissions.roles import Right
+from restante.inbox.read import effective_row_state
+from restante.lifecycle import STATUS_BY_STATE, Status
+from restante.permissions.roles import Permission
 from restante.quarantine.amend import publish_correction
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id, new_id
@@ -66,41 +66,49 @@ def republish(
         RepublishRefused: The event is not eligible. The error's `reason` says why.
 
     """
-    administrator.require(Right.EVENTS_REDRIVE)
-    tenant_id, actor = administrator.tenant_id, administrator.by.actor
-    recipient_id = rows.of_tenant(session, tenant_id, event_id).recipient_id
+    administrator.require(Permission.EVENTS_REDRIVE)
+    tenant_id, actor = administrator.tenant_id, administrator.audit.actor
+    recipient_id = rows.find_tenant_event(session, tenant_id, event_id).recipient_id
     head = lock_inboxes(session, [recipient_id])[recipient_id].head
     # Read it again under the lock, which a concurrent republish holds until it commits.
-    found = rows.of_tenant(session, tenant_id, event_id)
+    found = rows.find_tenant_event(session, tenant_id, event_id)
     _check_eligible(session, tenant_id, found)
-    made, now = new_id(), database_now(session)
+    copy_id, now = new_id(), database_now(session)
     publish_correction(
-        session, tenant_id, found, found.row.payload, event_id=made, by=actor, head=head, now=now
+        session, tenant_id, found, found.row.payload, event_id=copy_id, by=actor, head=head, now=now
     )
     session.connection().execute(
         update(archived_event)
         .where(archived_event.c.event_id == found.event_id)
-        .values(republished_as=made)
+        .values(republished_as=copy_id)
     )
-    old, new = encode_id(Prefix.EVENT, found.event_id), encode_id(Prefix.EVENT, made)
-    failures.note(
+    old_id, new_public_id = (
+        encode_id(Prefix.EVENT, found.event_id),
+        encode_id(Prefix.EVENT, copy_id),
+    )
+    failures.add_timeline_entry(
         session,
         found.event_id,
-        failures.Kind.REPUBLISHED,
+        failures.TimelineKind.REPUBLISHED,
         now,
         generation=found.row.claim_generation,
         reason=reason,
         actor=actor.id or actor.kind,
     )
     action = Action.EVENT_REPUBLISH
-    record(session, Entry(tenant_id, administrator.by, action, old, reason=f"as {new}: {reason}"))
-    return Republished(new, encode_id(Prefix.AGENT, recipient_id), old)
+    record(
+        session,
+        AuditEntry(
+            tenant_id, administrator.audit, action, old_id, reason=f"as {new_public_id}: {reason}"
+        ),
+    )
+    return Republished(new_public_id, encode_id(Prefix.AGENT, recipient_id), old_id)
 
 
-def _check_eligible(session: Session, tenant_id: bytes, found: rows.Located) -> None:
+def _check_eligible(session: Session, tenant_id: bytes, found: rows.LocatedEvent) -> None:
     row = found.row
     if getattr(row, "reason", None) != retention.REASON:
-        status = STATUS_OF[status_gate(row, found.state, database_now(session))]
+        status = STATUS_BY_STATE[effective_row_state(row, found.state, database_now(session))]
         raise RepublishRefused(
             f"Only events that expired through retention can be republished. {REMEDIES[status]}",
             reason="not_expired_by_retention",
@@ -119,7 +127,7 @@ def _check_eligible(session: Session, tenant_id: bytes, found: rows.Located) -> 
             "The event belongs to an assignment, which no longer follows it. Create a new assignment.",
             reason="assignment",
         )
-    if not holds(session, tenant_id, found.recipient_id, envelope["project"]):
+    if not can_receive(session, tenant_id, found.recipient_id, envelope["project"]):
         agent_status = select(principal.c.status).where(
             principal.c.principal_id == found.recipient_id
         )

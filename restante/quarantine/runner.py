@@ -1,7 +1,10 @@
-"""Carrying a triage job out, a few events a transaction, so that locks are short and a kill loses none.
+"""Run triage jobs in small batches, so that locks are brief and a crash loses no work.
 
-A worker takes a job for a while; who comes meanwhile takes another. An event that has left
-quarantine since, came back since, or would need force now, is passed over and counted.
+A worker leases one job at a time. An event is skipped and counted if it has left the quarantine,
+has failed again since the job was created, or now needs `force`.
+
+A job with a canary processes one event first, and the rest once that event is completed. The rest
+stay in quarantine if the canary fails again, ends in another way, or times out.
 """
 
 from __future__ import annotations
@@ -20,99 +23,102 @@ from restante.context import context
 from restante.errors import NotFound, RestanteError
 from restante.inbox import rows
 from restante.inbox.publishing.append import lock_inboxes
-from restante.lifecycle import FINAL_GATES, Gate
+from restante.lifecycle import FINAL_STATES, State
 from restante.quarantine import redrive
-from restante.quarantine.amend import CONTENT_DROPPED, IsAssigned, NotPatched, amend, patched
-from restante.quarantine.jobs import Action, State
+from restante.quarantine.amend import (
+    CLEARED_PAYLOADS,
+    AssignmentNotAmendable,
+    NotPatched,
+    amend,
+    patch_payload,
+)
+from restante.quarantine.jobs import JobState, TriageAction
 from restante.storage.clock import database_now
 from restante.storage.tables.inbox import agent_inbox
 from restante.storage.tables.quarantine import event_failure, triage_item, triage_job
 
-# MERGED restante/inbox/triage/canary
-# The one event of a redrive or a patch that goes first: the rest follow once it is completed.
-#
-# They stay in quarantine where it fails once more, ends otherwise, or is not completed in time.
-
-WAITED = timedelta(minutes=10)
-"""So long it is waited for."""
-LOOKED_AFTER = timedelta(seconds=1)
+CANARY_TIMEOUT = timedelta(minutes=10)
+"""How long a job waits for its canary to be completed."""
+CANARY_POLL_INTERVAL = timedelta(seconds=1)
 
 
-class Stopped(StrEnum):
-    """Why the rest of a job did not go."""
+class StopReason(StrEnum):
+    """The reason why a job stopped after its canary."""
 
     FAILED = "canary_failed"
     LATE = "canary_late"
 
 
-def sent(session: Session, event_id: bytes) -> dict[str, Any]:
-    """What a job keeps once its first event is put back."""
+def start_canary(session: Session, event_id: bytes) -> dict[str, Any]:
+    """Return the job's column values for a canary that has just been sent."""
     now = database_now(session)
-    return {"canary_id": event_id, "canary_until": now + WAITED, "due_at": now + LOOKED_AFTER}
+    return {
+        "canary_id": event_id,
+        "canary_until": now + CANARY_TIMEOUT,
+        "due_at": now + CANARY_POLL_INTERVAL,
+    }
 
 
-def look(session: Session, job: Any) -> dict[str, Any]:
-    """What a job keeps after a look at its first event: it goes on waiting, goes on, or is over."""
+def check_canary(session: Session, job: Any) -> dict[str, Any]:
+    """Check the canary, and return column values that make the job wait, resume or stop."""
     now = database_now(session)
-    match _ended(session, job, now):
+    match _canary_outcome(session, job, now):
         case None:
-            return {"canary_until": job.canary_until, "due_at": now + LOOKED_AFTER}
-        case Gate.COMPLETED:
+            return {"canary_until": job.canary_until, "due_at": now + CANARY_POLL_INTERVAL}
+        case State.COMPLETED:
             return {"canary_until": None, "due_at": now, "resumed_at": now}
-        case because:
-            # lock order: what is left to do, then the job
+        case stop_reason:
+            # Lock order: the job's items, then the job.
             session.connection().execute(
                 delete(triage_item).where(triage_item.c.job_id == job.job_id)
             )
             return {
-                "state": State.CANCELLED,
+                "state": JobState.CANCELLED,
                 "finished_at": now,
                 "due_at": None,
                 "canary_until": None,
-                **CONTENT_DROPPED,
-                "stop_reason": because,
+                **CLEARED_PAYLOADS,
+                "stop_reason": stop_reason,
             }
 
 
-def _ended(session: Session, job: Any, now: datetime) -> Gate | Stopped | None:
+def _canary_outcome(session: Session, job: Any, now: datetime) -> State | StopReason | None:
     try:
-        state = rows.by_event_id(session, job.canary_id).state
+        state = rows.find_event(session, job.canary_id).state
     except NotFound:
-        return Stopped.FAILED
-    if state is Gate.COMPLETED:
+        return StopReason.FAILED
+    if state is State.COMPLETED:
         return state
     failed_at = (
         session.connection()
         .execute(select(event_failure.c.failed_at).where(event_failure.c.event_id == job.canary_id))
         .scalar()
     )
-    went_at = job.canary_until - WAITED
-    if state in FINAL_GATES or state is Gate.QUARANTINED or (failed_at and failed_at > went_at):
-        return Stopped.FAILED
-    return Stopped.LATE if now >= job.canary_until else None
+    sent_at = job.canary_until - CANARY_TIMEOUT
+    if state in FINAL_STATES or state is State.QUARANTINED or (failed_at and failed_at > sent_at):
+        return StopReason.FAILED
+    return StopReason.LATE if now >= job.canary_until else None
 
 
-# MERGED restante/inbox/triage/carrying_out
+JOB_LEASE = timedelta(seconds=30)
+"""How long a worker has exclusive use of a job. After a crash, another worker then resumes it."""
 
-TURN = timedelta(seconds=30)
-"""How long a worker has a job to itself; after a kill another goes on then."""
+JOB_BATCH_SIZE = 20
+"""The number of events per transaction, unless the job pauses between events."""
 
-TOGETHER = 20
-"""Events of a transaction, where the job has no pause between them."""
-
-PASSED_OVER = (
+SKIPPED_ERRORS = (
     NotFound,
     redrive.NotQuarantined,
     redrive.Superseded,
     redrive.RecipientGone,
     redrive.LaterSettled,
     redrive.BeyondDedupHorizon,
-    IsAssigned,
+    AssignmentNotAmendable,
 )
 
 
-def take(session: Session) -> bytes | None:
-    """A job that is due, for one turn; None: there is none that nobody has."""
+def lease_job(session: Session) -> bytes | None:
+    """Lease a job that is due and return its id, or None if no job is available."""
     connection, now = session.connection(), database_now(session)
     job_id: bytes | None = connection.execute(
         select(triage_job.c.job_id)
@@ -123,97 +129,113 @@ def take(session: Session) -> bytes | None:
     ).scalar()
     if job_id is not None:
         connection.execute(
-            update(triage_job).where(triage_job.c.job_id == job_id).values(due_at=now + TURN)
+            update(triage_job).where(triage_job.c.job_id == job_id).values(due_at=now + JOB_LEASE)
         )
     return job_id
 
 
-def carry_out_next(session: Session, job_id: bytes, *, most: int = TOGETHER) -> int:
-    """Do the job's next events, if their time has come → how many; 0: it is not to be gone on with now."""
+def run_batch(session: Session, job_id: bytes, *, limit: int = JOB_BATCH_SIZE) -> int:
+    """Process the job's next events if they are due.
+
+    Returns:
+        The number of events processed or skipped. Zero means that the job has ended or must wait.
+
+    Raises:
+        BatchConflict: Another worker processed the same events, or the job was cancelled.
+    """
     connection = session.connection()
     job = connection.execute(select(triage_job).where(triage_job.c.job_id == job_id)).first()
-    if job is None or job.state != State.RUNNING:
+    if job is None or job.state != JobState.RUNNING:
         return 0
     if job.canary_until is not None:
-        said = look(session, job)
-        _save(session, job_id, **said)
-        return carry_out_next(session, job_id, most=most) if "resumed_at" in said else 0
-    goes_first = job.canary and not job.done
+        changes = check_canary(session, job)
+        _update_job(session, job_id, **changes)
+        return run_batch(session, job_id, limit=limit) if "resumed_at" in changes else 0
+    is_canary = job.canary and not job.done
     items = connection.execute(
         select(triage_item.c.ordinal, triage_item.c.event_id)
         .where(triage_item.c.job_id == job_id)
         .order_by(triage_item.c.ordinal)
-        .limit(1 if goes_first or job.stagger_ms else most)
+        .limit(1 if is_canary or job.stagger_ms else limit)
     ).all()
     if not items:
-        ended = {"state": State.COMPLETED, "finished_at": database_now(session), "due_at": None}
-        _save(session, job_id, **ended, **CONTENT_DROPPED)
+        ended = {"state": JobState.COMPLETED, "finished_at": database_now(session), "due_at": None}
+        _update_job(session, job_id, **ended, **CLEARED_PAYLOADS)
         return 0
     first, last = items[0].ordinal, items[-1].ordinal
-    at = (job.resumed_at or job.created_at) + timedelta(milliseconds=job.stagger_ms * first)
-    if at > database_now(session):
-        _save(session, job_id, due_at=at)
+    due_at = (job.resumed_at or job.created_at) + timedelta(milliseconds=job.stagger_ms * first)
+    if due_at > database_now(session):
+        _update_job(session, job_id, due_at=due_at)
         return 0
-    went, unpatched = _do_each(session, job, _meant(session, job, [i.event_id for i in items]))
+    processed, unpatched = _apply_to_all(
+        session, job, _lock_eligible(session, job, [i.event_id for i in items])
+    )
     counts = {
-        "done": triage_job.c.done + len(went),
-        "skipped": triage_job.c.skipped + len(items) - len(went),
+        "done": triage_job.c.done + len(processed),
+        "skipped": triage_job.c.skipped + len(items) - len(processed),
         "unpatched": triage_job.c.unpatched + unpatched,
     }
-    sent_count = sent(session, went[0]) if goes_first and went else {}
-    gone = connection.execute(
+    canary_values = start_canary(session, processed[0]) if is_canary and processed else {}
+    deleted = connection.execute(
         delete(triage_item).where(
             triage_item.c.job_id == job_id, triage_item.c.ordinal.between(first, last)
         )
     )
-    if gone.rowcount != len(items) or not _save(session, job_id, **counts, **sent_count):
-        raise Overtaken
+    if deleted.rowcount != len(items) or not _update_job(
+        session, job_id, **counts, **canary_values
+    ):
+        raise BatchConflict
     return len(items)
 
 
-def hand_on(session: Session, job_id: bytes) -> None:
-    """Give a job's turn up while there is more of it: any worker may go on at once."""
-    _save(session, job_id, due_at=database_now(session))
+def release_job(session: Session, job_id: bytes) -> None:
+    """Release an unfinished job, so that any worker can resume it immediately."""
+    _update_job(session, job_id, due_at=database_now(session))
 
 
-class Overtaken(RestanteError):
+class BatchConflict(RestanteError):
     """Another worker did these events, or the job was cancelled, meanwhile: nothing was changed."""
 
 
-def _meant(session: Session, job: Any, event_ids: Sequence[bytes]) -> list[bytes]:
-    """Those that have lain there since before the job was made: a later failure is not what it is about."""
+def _lock_eligible(session: Session, job: Any, event_ids: Sequence[bytes]) -> list[bytes]:
+    """Lock the inboxes, and return the events that were quarantined before the job was created."""
     connection = session.connection()
-    whose = select(agent_inbox.c.recipient_id).where(agent_inbox.c.event_id.in_(event_ids))
-    # lock order: the inbox rows of all, ascending, before the first event; then none is put back meanwhile
-    if recipients := set(connection.execute(whose).scalars()):
+    recipient_query = select(agent_inbox.c.recipient_id).where(
+        agent_inbox.c.event_id.in_(event_ids)
+    )
+    # Lock all inbox rows in ascending order before the first event. This also prevents a concurrent
+    # redrive.
+    if recipients := set(connection.execute(recipient_query).scalars()):
         lock_inboxes(session, recipients)
-    still = select(event_failure.c.event_id).where(
+    query = select(event_failure.c.event_id).where(
         event_failure.c.event_id.in_(event_ids), event_failure.c.quarantined_at <= job.created_at
     )
-    lie = set(connection.execute(still).scalars())
-    return [event_id for event_id in event_ids if event_id in lie]
+    quarantined = set(connection.execute(query).scalars())
+    return [event_id for event_id in event_ids if event_id in quarantined]
 
 
-def _do_each(session: Session, job: Any, event_ids: Sequence[bytes]) -> tuple[list[bytes], int]:
-    """→ what went, and how many a patch did not fit. What is passed over has changed nothing."""
-    went: list[bytes] = []
+def _apply_to_all(
+    session: Session, job: Any, event_ids: Sequence[bytes]
+) -> tuple[list[bytes], int]:
+    """Return the ids of the resulting events, and the number that could not be patched."""
+    processed: list[bytes] = []
     unpatched = 0
     for event_id in event_ids:
         try:
-            went.append(_do(session, job, event_id))
+            processed.append(_apply_action(session, job, event_id))
         except NotPatched:
             unpatched += 1
-        except PASSED_OVER:
+        except SKIPPED_ERRORS:
             continue
-    return went, unpatched
+    return processed, unpatched
 
 
-def _do(session: Session, job: Any, event_id: bytes) -> bytes:
-    """→ the id of the event that goes on: this one, or the corrected one."""
+def _apply_action(session: Session, job: Any, event_id: bytes) -> bytes:
+    """Apply the job's action, and return the id of the event or of its corrected copy."""
     by = Actor(ActorKind(job.actor_kind), job.actor_id)
     actor = by.id or by.kind
-    match Action(job.action):
-        case Action.REDRIVE:
+    match TriageAction(job.action):
+        case TriageAction.REDRIVE:
             redrive.redrive(
                 session,
                 job.tenant_id,
@@ -222,16 +244,16 @@ def _do(session: Session, job: Any, event_id: bytes) -> bytes:
                 reason=job.reason,
                 force=job.forced,
             )
-        case Action.DISCARD:
+        case TriageAction.DISCARD:
             redrive.discard(session, job.tenant_id, event_id, actor=actor, reason=job.reason)
-        case Action.AMEND | Action.PATCH:
-            most_bytes = context(session).limits.max_payload_bytes
+        case TriageAction.AMEND | TriageAction.PATCH:
+            max_bytes = context(session).limits.max_payload_bytes
             return amend(
                 session,
                 job.tenant_id,
                 event_id,
                 job.amended_payload
-                or partial(patched, patch=job.merge_patch, most_bytes=most_bytes),
+                or partial(patch_payload, patch=job.merge_patch, max_bytes=max_bytes),
                 by=by,
                 reason=job.reason,
                 force=job.forced,
@@ -240,11 +262,11 @@ def _do(session: Session, job: Any, event_id: bytes) -> bytes:
     return event_id
 
 
-def _save(session: Session, job_id: bytes, **values: Any) -> bool:
-    """Whether it was still running."""
+def _update_job(session: Session, job_id: bytes, **values: Any) -> bool:
+    """Update the job if it is still running, and return whether it was."""
     changed = session.connection().execute(
         update(triage_job)
-        .where(triage_job.c.job_id == job_id, triage_job.c.state == State.RUNNING)
+        .where(triage_job.c.job_id == job_id, triage_job.c.state == JobState.RUNNING)
         .values(values)
     )
     return bool(changed.rowcount)

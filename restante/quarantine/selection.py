@@ -1,8 +1,7 @@
-"""Which quarantined events something is to be done to: a filter or their ids, in sequence order.
+"""Select the quarantined events for a triage job, by filter or by id, in sequence order.
 
-What would run after later events of its key, or may be worked a second time because its agent has
-forgotten it, is counted apart: that needs `force`. So is what nobody would claim, since its agent is removed:
-that is left out.
+An event needs `force` if later events of its ordering key are settled, or if its agent may have
+forgotten it and could process it twice. Events of removed agents are never run again.
 """
 
 from __future__ import annotations
@@ -18,26 +17,28 @@ from sqlalchemy import ColumnElement, Select, false, select
 from sqlalchemy.orm import Session
 
 from restante.errors import ValidationFailed
-from restante.lifecycle import Gate
+from restante.lifecycle import State
 from restante.quarantine.redrive import DEDUP_HORIZON
 from restante.storage.tables.accounts import principal
 from restante.storage.tables.inbox import agent_inbox, blocked_event, inbox, ordering_key
 from restante.storage.tables.quarantine import event_failure
 
-MOST = 50_000
-"""Events of one job; what is beyond is named `capped`, and for another job."""
+MAX_JOB_EVENTS = 50_000
+"""The maximum number of events in one job. A larger selection is marked as `capped`."""
 
-AT_ONCE = 1_000
+CHUNK_SIZE = 1_000
 _ABSENT = "is not in quarantine (any more)"
-_WENT_ON = "is not done again: its work went on in the event that `superseded_by` names; discard it"
+_SUPERSEDED = (
+    "is not done again: its work went on in the event that `superseded_by` names; discard it"
+)
 _IS_REMOVED = "is of an agent that is removed, so nobody would claim it: discard it"
 _IS_ASSIGNED = "belongs to an assignment: redrive it or reassign the assignment"
-_KeyName = tuple[bytes, bytes, bytes]
+_OrderingKeyId = tuple[bytes, bytes, bytes]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Filter:
-    """Quarantined events of which all that is given holds. `since` ≤ quarantined at < `until`, UTC."""
+class FailureFilter:
+    """Conditions that quarantined events must all match. `until` is exclusive. Times are UTC."""
 
     failure_signature: str | None = None
     recipient_id: bytes | None = None
@@ -48,12 +49,12 @@ class Filter:
     until: datetime | None = None
 
     @property
-    def narrows(self) -> bool:
-        """Whether it means some of the events of a kind of failure, but for when they came."""
+    def splits_causes(self) -> bool:
+        """Whether the filter can select part of a cause by anything other than time."""
         return any((self.recipient_id, self.project_id, self.code, self.quarantine_reason))
 
-    def by_time(self) -> str:
-        """The hint of the index that has what it means in the order in which it came."""
+    def index_hint(self) -> str:
+        """Return the hint for the index that has the matching events in time order."""
         index = (
             "ix_restante_event_failure_by_signature"
             if self.failure_signature
@@ -68,9 +69,9 @@ class Filter:
         return f"FORCE INDEX ({index})"
 
     def conditions(self) -> list[ColumnElement[bool]]:
-        """On the rows of `event_failure`."""
+        """Return the filter as SQL conditions on `event_failure`."""
         column = event_failure.c
-        # their columns are ASCII, which a server does not compare with what is not
+        # These columns are ASCII, and the database rejects comparisons with other text.
         if not f"{self.failure_signature}{self.quarantine_reason}".isascii():
             return [false()]
         equal = (
@@ -89,11 +90,16 @@ class Filter:
 
 
 @dataclass(frozen=True, slots=True)
-class Selection:
-    """`events`: ids in the order in which they go. `late`, `forgotten`: those of them that need force.
+class TriageSelection:
+    """The events selected for a job. `late`, `forgotten` and `assigned` exclude `removed`.
 
-    `removed`: those of them that are to run and whose agents are removed; `late`, `forgotten` and `assigned`,
-    those that belong to assignments, are of the others. `recipients`: in whose inbox each is.
+    Attributes:
+        events: All ids, in processing order.
+        late: Events whose ordering key has later settled events. They need `force`.
+        forgotten: Events beyond the deduplication horizon. They need `force`.
+        recipients: The recipient id of each event.
+        assigned: Events that belong to assignments.
+        removed: Events that would run again, but whose agent was removed.
     """
 
     events: list[bytes]
@@ -104,61 +110,65 @@ class Selection:
     assigned: frozenset[bytes] = frozenset()
     removed: frozenset[bytes] = frozenset()
 
-    def going(self, *, force: bool, amended: bool) -> list[bytes]:
-        """What goes: none of a removed agent, and what belongs to an assignment is not amended."""
-        stays = self.removed | (self.assigned if amended else frozenset())
+    def eligible_ids(self, *, force: bool, amended: bool) -> list[bytes]:
+        """Return the ids of the events that the job can process, in order."""
+        excluded = self.removed | (self.assigned if amended else frozenset())
         if not force:
-            stays |= self.late | self.forgotten
-        return [e for e in self.events if e not in stays]
+            excluded |= self.late | self.forgotten
+        return [e for e in self.events if e not in excluded]
 
-    def check_amended(self) -> None:
-        """ValidationFailed where the event that is named alone is not amended."""
+    def check_amendable(self) -> None:
+        """Raise ValidationFailed if the single selected event cannot be amended."""
         if self.removed or self.assigned:
-            said = _IS_REMOVED if self.removed else _IS_ASSIGNED
-            raise ValidationFailed.at("/event_ids/0", said)
+            detail = _IS_REMOVED if self.removed else _IS_ASSIGNED
+            raise ValidationFailed.at("/event_ids/0", detail)
 
 
 def select_by_filter(
-    session: Session, tenant_id: bytes, chosen: Filter, *, to_run: bool
-) -> Selection:
-    """The tenant's quarantined events that the filter means, at most MOST.
+    session: Session, tenant_id: bytes, filters: FailureFilter, *, to_run: bool
+) -> TriageSelection:
+    """Select up to MAX_JOB_EVENTS of the tenant's quarantined events that match the filter.
 
-    `to_run`: again, so without those whose work went on in another event.
+    If `to_run` is true, the events will run again, so superseded events are excluded.
     """
-    meant = _of(tenant_id).where(*chosen.conditions())
+    query = _select_quarantined(tenant_id).where(*filters.conditions())
     if to_run:
-        meant = meant.where(event_failure.c.superseded_by.is_(None))
-    rows = session.connection().execute(meant.limit(MOST + 1)).all()
-    return _assessed(session, rows[:MOST], to_run=to_run, capped=len(rows) > MOST)
+        query = query.where(event_failure.c.superseded_by.is_(None))
+    rows = session.connection().execute(query.limit(MAX_JOB_EVENTS + 1)).all()
+    return _build_selection(
+        session, rows[:MAX_JOB_EVENTS], to_run=to_run, capped=len(rows) > MAX_JOB_EVENTS
+    )
 
 
 def select_by_ids(
     session: Session, tenant_id: bytes, ids: Sequence[bytes | None], *, to_run: bool
-) -> Selection:
-    """Exactly these events; ValidationFailed names those that are not in the tenant's quarantine.
+) -> TriageSelection:
+    """Select exactly these events.
 
-    And, where they are `to_run` again, those whose work went on in another event.
+    Raises:
+        ValidationFailed: An event is not in the tenant's quarantine, or is superseded and `to_run`
+            is true.
     """
-    wanted = sorted({event_id for event_id in ids if event_id is not None})
+    unique_ids = sorted({event_id for event_id in ids if event_id is not None})
     rows: list[Any] = []
-    for start in range(0, len(wanted), AT_ONCE):
-        some = event_failure.c.event_id.in_(wanted[start : start + AT_ONCE])
-        rows += session.connection().execute(_of(tenant_id).where(some))
-    faults: dict[bytes | None, str | None] = dict.fromkeys(ids, _ABSENT)
+    for start in range(0, len(unique_ids), CHUNK_SIZE):
+        in_chunk = event_failure.c.event_id.in_(unique_ids[start : start + CHUNK_SIZE])
+        rows += session.connection().execute(_select_quarantined(tenant_id).where(in_chunk))
+    problems: dict[bytes | None, str | None] = dict.fromkeys(ids, _ABSENT)
     for row in rows:
-        faults[row.event_id] = _WENT_ON if to_run and row.superseded_by is not None else None
-    told = [
-        {"pointer": f"/event_ids/{place}", "detail": fault}
-        for place, event_id in enumerate(ids)
-        if (fault := faults[event_id]) is not None
+        problems[row.event_id] = _SUPERSEDED if to_run and row.superseded_by is not None else None
+    errors = [
+        {"pointer": f"/event_ids/{index}", "detail": detail}
+        for index, event_id in enumerate(ids)
+        if (detail := problems[event_id]) is not None
     ]
-    if told:
-        raise ValidationFailed(errors=told[:100])
+    if errors:
+        raise ValidationFailed(errors=errors[:100])
     rows.sort(key=lambda row: (row.recipient_id, row.sequence_number))
-    return _assessed(session, rows, to_run=to_run)
+    return _build_selection(session, rows, to_run=to_run)
 
 
-def _of(tenant_id: bytes) -> Select[Any]:
+def _select_quarantined(tenant_id: bytes) -> Select[Any]:
     return (
         select(
             event_failure.c.event_id,
@@ -178,28 +188,28 @@ def _of(tenant_id: bytes) -> Select[Any]:
         .where(
             event_failure.c.tenant_id == tenant_id,
             event_failure.c.quarantined_at.is_not(None),
-            agent_inbox.c.state == Gate.QUARANTINED,
+            agent_inbox.c.state == State.QUARANTINED,
         )
         .order_by(agent_inbox.c.recipient_id, agent_inbox.c.sequence_number)
     )
 
 
-def _assessed(
+def _build_selection(
     session: Session, rows: Sequence[Any], *, to_run: bool, capped: bool = False
-) -> Selection:
+) -> TriageSelection:
     removed = frozenset(r.event_id for r in rows if to_run and r.agent_status == "removed")
     forgotten = {r.event_id for r in rows if r.head - r.sequence_number > DEDUP_HORIZON}
-    by_key: defaultdict[_KeyName, list[Any]] = defaultdict(list)
+    by_key: defaultdict[_OrderingKeyId, list[Any]] = defaultdict(list)
     for row in rows:
         if row.key_hash is not None:
             by_key[row.recipient_id, row.project_id, row.key_hash].append(row)
     late: set[bytes] = set()
     for recipient_id, project_id in sorted({name[:2] for name in by_key}):
         hashes = sorted(n[2] for n in by_key if n[:2] == (recipient_id, project_id))
-        for start in range(0, len(hashes), AT_ONCE):
-            some = hashes[start : start + AT_ONCE]
-            late |= _late(session, recipient_id, project_id, some, by_key)
-    return Selection(
+        for start in range(0, len(hashes), CHUNK_SIZE):
+            chunk = hashes[start : start + CHUNK_SIZE]
+            late |= _find_late_events(session, recipient_id, project_id, chunk, by_key)
+    return TriageSelection(
         [r.event_id for r in rows],
         frozenset(late) - removed,
         frozenset(forgotten) - removed,
@@ -210,26 +220,26 @@ def _assessed(
     )
 
 
-def _late(
+def _find_late_events(
     session: Session,
     recipient_id: bytes,
     project_id: bytes,
     hashes: Collection[bytes],
-    by_key: dict[_KeyName, list[Any]],
+    by_key: dict[_OrderingKeyId, list[Any]],
 ) -> set[bytes]:
-    """Events of these keys after which others of their key are settled (quarantine.later_settled)."""
+    """Return the events that have later settled events. See `redrive.count_later_settled`."""
     connection = session.connection()
     unsettled: defaultdict[bytes, list[int]] = defaultdict(list)
-    for table, more in (
-        (agent_inbox, agent_inbox.c.state == Gate.QUARANTINED.value),
+    for table, condition in (
+        (agent_inbox, agent_inbox.c.state == State.QUARANTINED.value),
         (blocked_event, None),
     ):
-        asked = select(table.c.key_hash, table.c.sequence_number).where(
+        query = select(table.c.key_hash, table.c.sequence_number).where(
             table.c.recipient_id == recipient_id,
             table.c.project_id == project_id,
             table.c.key_hash.in_(hashes),
         )
-        for row in connection.execute(asked if more is None else asked.where(more)):
+        for row in connection.execute(query if condition is None else query.where(condition)):
             unsettled[row.key_hash].append(row.sequence_number)
     keys = connection.execute(
         select(
@@ -242,11 +252,11 @@ def _late(
     )
     late: set[bytes] = set()
     for key in keys:
-        places = sorted(
+        sequences = sorted(
             {*unsettled[key.key_hash], *([key.head_sequence] if key.head_sequence else [])}
         )
         for row in by_key[recipient_id, project_id, key.key_hash]:
-            after = len(places) - bisect_right(places, row.sequence_number)
+            after = len(sequences) - bisect_right(sequences, row.sequence_number)
             if key.ordering_sequence - row.ordering_sequence > after:
                 late.add(row.event_id)
     return late

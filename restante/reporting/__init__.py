@@ -1,0 +1,5 @@
+"""Queries that show a tenant's inboxes, events and other data to its administrators.
+
+The console and the admin API use these. Read `inboxes` first, then `events` and `event_detail`.
+Reading a payload, a memory value or a post is audited and applies the tenant's redaction rules.
+"""

@@ -1,7 +1,8 @@
-"""What a tenant's operators should look at first: causes of quarantine, and inboxes that wait for somebody.
+"""Find the problems that a tenant's operators should look at first.
 
-The inboxes looked at are those that hold the most by the last sample and, where it knows of few, those
-that may by the bound that publishing keeps: events are not counted to find them.
+These are causes of quarantine, and inboxes that are nearly full, growing, stalled or unattended.
+Inboxes are chosen by their last sampled depth, then by the upper bound that publishing maintains,
+so no events are counted to find them.
 """
 
 from __future__ import annotations
@@ -14,75 +15,84 @@ from typing import NamedTuple
 from sqlalchemy import bindparam, func, select
 from sqlalchemy.orm import Session
 
-from restante.accounts.clients import Machine, MachineStatus, find_machine, machine_of
+from restante.accounts.clients import Client, ClientStatus, client_from_row, find_client
 from restante.accounts.operators import Administrator
-from restante.accounts.projects import projects_of
+from restante.accounts.projects import load_projects
 from restante.context import context
 from restante.inbox.leasing.claim_order import select_claimable
-from restante.inbox.publishing.reachability import POLLS
-from restante.lifecycle import ClaimEnd, Gate, Status
+from restante.inbox.publishing.reachability import POLLING_WINDOW
+from restante.lifecycle import ClaimEnd, State, Status
 from restante.permissions.principal import PrincipalKind
-from restante.permissions.roles import Right
-from restante.quarantine.causes import Group, list_groups
-from restante.quarantine.selection import Filter
+from restante.permissions.roles import Permission
+from restante.quarantine.causes import FailureCause, list_groups
+from restante.quarantine.selection import FailureFilter
 from restante.reporting.escalations import Escalation, list_unread
-from restante.reporting.inboxes import FULL, LAY, MOST, InboxLine, Narrowing, line_of
-from restante.stats.inbox_history import fresh_depths, fresh_standing
-from restante.stats.samples import ALL, Measure
-from restante.stats.tenant_history import Standing
+from restante.reporting.inboxes import (
+    DEPTH,
+    INBOX_COUNT_CAP,
+    NEARLY_FULL,
+    InboxFilter,
+    InboxOverview,
+    load_inbox_overview,
+)
+from restante.stats.inbox_history import load_fresh_depths, load_fresh_snapshot
+from restante.stats.samples import GLOBAL_SCOPE, Measure
+from restante.stats.tenant_history import DepthSnapshot
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id
-from restante.storage.mysql.statements import Statement
+from restante.storage.mysql.statements import CompiledStatement
 from restante.storage.tables.accounts import principal
 from restante.storage.tables.inbox import agent_inbox, inbox
 from restante.storage.tables.quarantine import event_failure
 from restante.storage.tables.stats import inbox_depth, sample
 
-# MERGED restante/inbox/filling
-# Inboxes that are about to be full: what is published to them is refused soon.
-
-COUNTED = 20
+MAX_NEARLY_FULL = 20
 
 
 @dataclass(frozen=True, slots=True)
-class Filling:
-    """Of `most` unsettled events it had so many in the last sample."""
+class NearlyFullInbox:
+    """An inbox that had `unsettled` events at the last sample, close to its `limit`."""
 
-    agent: Machine
+    agent: Client
     unsettled: int
-    most: int
+    limit: int
 
 
-def list_filling(session: Session, administrator: Administrator) -> list[Filling]:
-    """The tenant's, the fullest first; at most COUNTED.
-
-    Read are the deepest of those with the usual limit, and all that have another.
-    """
-    administrator.require(Right.EVENTS_READ)
-    most, own = context(session).limits.max_pending, principal.c.max_pending
-    of = Narrowing(tenant_id=administrator.tenant_id, now=database_now(session), most=most)
-    usual = of.along(LAY.unsettled).where(own.is_(None), LAY.unsettled >= FULL * most)
-    limited = of.limited().where(LAY.unsettled >= FULL * own)
+def list_nearly_full_inboxes(
+    session: Session, administrator: Administrator
+) -> list[NearlyFullInbox]:
+    """Return up to 20 inboxes that were at least 80% full at the last sample, fullest first."""
+    administrator.require(Permission.EVENTS_READ)
+    default_limit, custom_limit = context(session).limits.max_pending, principal.c.max_pending
+    inboxes = InboxFilter(
+        tenant_id=administrator.tenant_id, now=database_now(session), default_limit=default_limit
+    )
+    with_default_limit = inboxes.select_by_index(DEPTH.unsettled).where(
+        custom_limit.is_(None), DEPTH.unsettled >= NEARLY_FULL * default_limit
+    )
+    with_custom_limit = inboxes.select_with_custom_limit().where(
+        DEPTH.unsettled >= NEARLY_FULL * custom_limit
+    )
     found = []
-    for query, share in ((usual, LAY.unsettled), (limited, LAY.unsettled / own)):
+    for query, share in (
+        (with_default_limit, DEPTH.unsettled),
+        (with_custom_limit, DEPTH.unsettled / custom_limit),
+    ):
         rows = session.connection().execute(
-            query.add_columns(LAY.unsettled).order_by(share.desc()).limit(COUNTED)
+            query.add_columns(DEPTH.unsettled).order_by(share.desc()).limit(MAX_NEARLY_FULL)
         )
-        found += [Filling(machine_of(row), row.unsettled, row.max_pending or most) for row in rows]
-    found.sort(key=lambda one: (-one.unsettled / one.most, one.agent.name))
-    return found[:COUNTED]
+        found += [
+            NearlyFullInbox(client_from_row(row), row.unsettled, row.max_pending or default_limit)
+            for row in rows
+        ]
+    found.sort(key=lambda item: (-item.unsettled / item.limit, item.agent.name))
+    return found[:MAX_NEARLY_FULL]
 
 
-# MERGED restante/inbox/untaken
-# Work that was claimed, whose lease ended, and that nobody has taken up again.
-#
-# Claims take the lowest sequence of a rank first, so what was claimed once stands before what never was:
-# some events at the head of each project's queue tell.
-
-SINCE = timedelta(minutes=1)
-"""Whoever is there takes up what can be claimed sooner than that."""
-LOOKED_AT = 100
-"""Events at the head of a queue."""
+STALL_THRESHOLD = timedelta(minutes=1)
+"""An active agent claims an available event sooner than this."""
+SCAN_LIMIT = 100
+"""The number of events to scan at the head of each queue."""
 
 
 class ClaimEndRow(NamedTuple):
@@ -104,50 +114,56 @@ class FailureTimeRow(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True)
-class Untaken:
-    """So many of an inbox; `since`: when the first of their leases ended."""
+class StalledEvents:
+    """An inbox's events whose lease expired and that were not claimed again, earliest at `since`."""
 
-    line: InboxLine
+    inbox: InboxOverview
     count: int
     since: datetime
 
 
-def list_untaken(
-    session: Session, administrator: Administrator, lines: Sequence[InboxLine]
-) -> list[Untaken]:
-    """Of these inboxes those that have some, the one that waits longest first."""
-    administrator.require(Right.EVENTS_READ)
+def list_stalled_events(
+    session: Session, administrator: Administrator, overviews: Sequence[InboxOverview]
+) -> list[StalledEvents]:
+    """Return the given inboxes that have stalled events, longest wait first.
+
+    Claims take the lowest sequence number of each priority first, so events that were claimed
+    before are at the head of their project's queue. Scanning the head is enough.
+    """
+    administrator.require(Permission.EVENTS_READ)
     tenant_id = administrator.tenant_id
-    projects = [one.id for one in projects_of(session, tenant_id).values()]
-    before = database_now(session) - SINCE
+    projects = [item.id for item in load_projects(session, tenant_id).values()]
+    cutoff = database_now(session) - STALL_THRESHOLD
     found = []
-    for line in lines:
-        if not line.counts[Status.PENDING] and not line.counts[Status.CLAIMED]:
+    for overview in overviews:
+        if not overview.counts[Status.PENDING] and not overview.counts[Status.CLAIMED]:
             continue
-        of = {"tenant": tenant_id, "recipient": line.agent.id, "before": before}
-        ends = [row.ended_at for row in _ENDED.rows(session, of)]
-        if projects and _HAS_FAILED.rows(session, of):
-            heads = _GIVEN_BACK.rows_of_each(session, [{**of, "project": id_} for id_ in projects])
+        params = {"tenant": tenant_id, "recipient": overview.agent.id, "before": cutoff}
+        ends = [row.ended_at for row in _EXPIRED_LEASES.rows(session, params)]
+        if projects and _HAS_FAILED.rows(session, params):
+            heads = _REQUEUED_AFTER_EXPIRY.rows_for_each(
+                session, [{**params, "project": id_} for id_ in projects]
+            )
             ends += [row.failed_at for rows in heads for row in rows]
         if ends:
-            found.append(Untaken(line, len(ends), min(ends)))
-    return sorted(found, key=lambda one: one.since)
+            found.append(StalledEvents(overview, len(ends), min(ends)))
+    return sorted(found, key=lambda item: item.since)
 
 
-# leases over whose rows nobody has rewritten: no maintenance runs, and nobody has looked
-_ENDED = Statement(
+# Leases that have expired, but that neither maintenance nor a request has processed yet.
+_EXPIRED_LEASES = CompiledStatement(
     select(agent_inbox.c.claim_expires_at.label("ended_at"))
     .with_hint(agent_inbox, "FORCE INDEX (ix_restante_agent_inbox_recipient_id_due_at)", "mysql")
     .where(
         agent_inbox.c.recipient_id == bindparam("recipient"),
         agent_inbox.c.due_at <= bindparam("before"),
-        agent_inbox.c.state == Gate.CLAIMED.value,
+        agent_inbox.c.state == State.CLAIMED.value,
     )
     .order_by(agent_inbox.c.due_at)
-    .limit(LOOKED_AT),
+    .limit(SCAN_LIMIT),
     ClaimEndRow,
 )
-_HAS_FAILED = Statement(
+_HAS_FAILED = CompiledStatement(
     select(event_failure.c.event_id)
     .with_hint(event_failure, "FORCE INDEX (ix_restante_event_failure_by_inbox)", "mysql")
     .where(
@@ -160,119 +176,126 @@ _HAS_FAILED = Statement(
 )
 _HEADS = (
     select_claimable(agent_inbox.c.event_id, agent_inbox.c.claim_ended_by)
-    .limit(LOOKED_AT)
+    .limit(SCAN_LIMIT)
     .subquery()
 )
-_GIVEN_BACK = Statement(
+_REQUEUED_AFTER_EXPIRY = CompiledStatement(
     select(event_failure.c.failed_at)
     .join_from(_HEADS, event_failure, event_failure.c.event_id == _HEADS.c.event_id)
     .where(
-        _HEADS.c.claim_ended_by == ClaimEnd.LEASE_OVER.value,
+        _HEADS.c.claim_ended_by == ClaimEnd.LEASE_EXPIRED.value,
         event_failure.c.failed_at <= bindparam("before"),
     ),
     FailureTimeRow,
 )
 
 
-# MERGED restante/inbox/attention
-
-INBOXES = 20
-CAUSES = 3
-UNREAD = 20
+MAX_INBOXES = 20
+MAX_CAUSES = 3
+MAX_UNREAD = 20
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Attention:
-    """`inboxes`: the deepest, with something that is not done; `all_seen`: there are no others.
+class Alerts:
+    """The data behind the overview's alerts. Inbox alerts exclude removed agents.
 
-    `away`: those of them with pending mail whose agent has not been there lately; `paused`, `disabled`:
-    with mail. `filling`: of all inboxes. `untaken`: leases that ended, of those looked at. Of agents that are
-    removed nobody has anything to do. `unread`: of the newest events that the operators were told of, those
-    that still wait. `sampled`: all inboxes by the last sample, None where nobody samples.
+    Attributes:
+        inboxes: The deepest inboxes that have unfinished events.
+        covers_all_inboxes: No other inbox has unfinished events.
+        away: Those of `inboxes` with pending events whose agent has not been seen recently.
+        paused: Those with pending events whose agent is paused.
+        disabled: Those with pending events whose agent is disabled.
+        nearly_full: The nearly full inboxes of the whole tenant.
+        stalled: Expired leases in `inboxes` that were not claimed again.
+        unread: The latest escalations to operators whose event is still pending.
+        sampled: The tenant's totals at the last sample, or None if there is no recent sample.
     """
 
-    causes: Sequence[Group]
+    causes: Sequence[FailureCause]
     more_causes: int
-    inboxes: Sequence[InboxLine]
-    all_seen: bool
-    away: Sequence[InboxLine]
-    paused: Sequence[InboxLine]
-    disabled: Sequence[InboxLine]
-    filling: Sequence[Filling]
-    untaken: Sequence[Untaken]
+    inboxes: Sequence[InboxOverview]
+    covers_all_inboxes: bool
+    away: Sequence[InboxOverview]
+    paused: Sequence[InboxOverview]
+    disabled: Sequence[InboxOverview]
+    nearly_full: Sequence[NearlyFullInbox]
+    stalled: Sequence[StalledEvents]
     unread: Sequence[Escalation]
-    sampled: Standing | None
+    sampled: DepthSnapshot | None
     oldest_sampled_at: datetime | None
 
     def total(self, status: Status) -> tuple[int, bool]:
-        """Events of that state in all inboxes, and whether there may be more.
+        """Return the number of events with a status in all inboxes, and whether there may be more.
 
-        Where not all were looked at, as many as the last sample says, if it says anything of that state.
+        If only some inboxes were examined, the last sample supplies the total where it has one.
         """
-        counts = [line.counts[status] for line in self.inboxes]
-        least, capped = sum(min(count, MOST) for count in counts), max(counts, default=0) > MOST
-        if self.all_seen:
-            return least, capped
-        told = {Status.PENDING: "pending", Status.CLAIMED: "claimed"}.get(status)
-        if self.sampled is None or told is None:
-            return least, True
-        return max(least, getattr(self.sampled, told)), False
+        counts = [overview.counts[status] for overview in self.inboxes]
+        lower_bound, capped = (
+            sum(min(count, INBOX_COUNT_CAP) for count in counts),
+            max(counts, default=0) > INBOX_COUNT_CAP,
+        )
+        if self.covers_all_inboxes:
+            return lower_bound, capped
+        field_name = {Status.PENDING: "pending", Status.CLAIMED: "claimed"}.get(status)
+        if self.sampled is None or field_name is None:
+            return lower_bound, True
+        return max(lower_bound, getattr(self.sampled, field_name)), False
 
     @property
     def oldest_pending_at(self) -> datetime | None:
-        """The first instant at which one that waits became available."""
-        known = [line.oldest_pending_at for line in self.inboxes]
-        known += [] if self.all_seen else [self.oldest_sampled_at]
-        return min((one for one in known if one is not None), default=None)
+        """The time at which the oldest pending event became available."""
+        known = [overview.oldest_pending_at for overview in self.inboxes]
+        known += [] if self.covers_all_inboxes else [self.oldest_sampled_at]
+        return min((item for item in known if item is not None), default=None)
 
 
-def attention(session: Session, administrator: Administrator) -> Attention:
-    """Now. Costs a few statements an inbox looked at, each bounded by an index."""
-    administrator.require(Right.EVENTS_READ)
-    groups = list_groups(session, administrator, Filter())
+def load_alerts(session: Session, administrator: Administrator) -> Alerts:
+    """Load the tenant's current alerts, with a few index-bounded queries per examined inbox."""
+    administrator.require(Permission.EVENTS_READ)
+    groups = list_groups(session, administrator, FailureFilter())
     now = database_now(session)
-    ids = _deepest(session, administrator.tenant_id, INBOXES + 1)
-    sampled = fresh_depths(session, administrator.tenant_id, ids[:INBOXES], now)
-    lines = []
-    for recipient_id in ids[:INBOXES]:
+    ids = _find_deepest_inboxes(session, administrator.tenant_id, MAX_INBOXES + 1)
+    sampled = load_fresh_depths(session, administrator.tenant_id, ids[:MAX_INBOXES], now)
+    overviews = []
+    for recipient_id in ids[:MAX_INBOXES]:
         public_id = encode_id(Prefix.AGENT, recipient_id)
-        agent = find_machine(session, administrator.tenant_id, PrincipalKind.AGENT, public_id)
-        line = line_of(session, agent, now, sampled)
-        if any(line.counts.values()):
-            lines.append(line)
-    lines.sort(key=lambda line: -line.counts[Status.PENDING])
-    standing = fresh_standing(session, administrator.tenant_id, now)
-    told, _ = list_unread(session, administrator, limit=UNREAD)
-    there = [one for one in lines if one.agent.status is not MachineStatus.REMOVED]
-    waiting = [line for line in there if line.counts[Status.PENDING]]
-    active = [one for one in waiting if one.agent.status is MachineStatus.ACTIVE]
-    return Attention(
-        causes=groups[:CAUSES],
-        more_causes=max(0, len(groups) - CAUSES),
-        inboxes=lines,
-        all_seen=len(ids) <= INBOXES,
-        away=[one for one in active if not one.agent.paused and _is_away(one, now)],
-        filling=list_filling(session, administrator),
-        untaken=list_untaken(session, administrator, there),
-        paused=[one for one in active if one.agent.paused],
-        unread=[one for one in told if one.status is Status.PENDING],
-        disabled=[one for one in waiting if one.agent.status is not MachineStatus.ACTIVE],
-        sampled=standing,
-        oldest_sampled_at=now - standing.waits
-        if standing is not None and standing.pending
+        agent = find_client(session, administrator.tenant_id, PrincipalKind.AGENT, public_id)
+        overview = load_inbox_overview(session, agent, now, sampled)
+        if any(overview.counts.values()):
+            overviews.append(overview)
+    overviews.sort(key=lambda overview: -overview.counts[Status.PENDING])
+    snapshot = load_fresh_snapshot(session, administrator.tenant_id, now)
+    escalations, _ = list_unread(session, administrator, limit=MAX_UNREAD)
+    not_removed = [item for item in overviews if item.agent.status is not ClientStatus.REMOVED]
+    waiting = [overview for overview in not_removed if overview.counts[Status.PENDING]]
+    active = [item for item in waiting if item.agent.status is ClientStatus.ACTIVE]
+    return Alerts(
+        causes=groups[:MAX_CAUSES],
+        more_causes=max(0, len(groups) - MAX_CAUSES),
+        inboxes=overviews,
+        covers_all_inboxes=len(ids) <= MAX_INBOXES,
+        away=[item for item in active if not item.agent.paused and _is_away(item, now)],
+        nearly_full=list_nearly_full_inboxes(session, administrator),
+        stalled=list_stalled_events(session, administrator, not_removed),
+        paused=[item for item in active if item.agent.paused],
+        unread=[item for item in escalations if item.status is Status.PENDING],
+        disabled=[item for item in waiting if item.agent.status is not ClientStatus.ACTIVE],
+        sampled=snapshot,
+        oldest_sampled_at=now - snapshot.oldest_pending_age
+        if snapshot is not None and snapshot.pending
         else None,
     )
 
 
-def _deepest(session: Session, tenant_id: bytes, limit: int) -> list[bytes]:
-    """By the last sample, then those in which something may lie: came since, or was never sampled."""
-    asked = (
+def _find_deepest_inboxes(session: Session, tenant_id: bytes, limit: int) -> list[bytes]:
+    """Return the deepest sampled inboxes, then others that may have received events since."""
+    query = (
         select(inbox_depth.c.recipient_id)
         .where(inbox_depth.c.tenant_id == tenant_id)
         .order_by(inbox_depth.c.pending.desc(), inbox_depth.c.recipient_id.desc())
         .limit(limit)
     )
-    ids = list(session.connection().execute(asked).scalars())
+    ids = list(session.connection().execute(query).scalars())
     if len(ids) < limit:
         bound = inbox.c.unsettled_bound + inbox.c.scheduled_total
         others = (
@@ -285,48 +308,52 @@ def _deepest(session: Session, tenant_id: bytes, limit: int) -> list[bytes]:
     return ids
 
 
-def _is_away(line: InboxLine, now: datetime) -> bool:
-    seen = line.agent.last_seen_at
-    return not (line.streams or line.called) and (seen is None or now - seen >= POLLS)
+def _is_away(overview: InboxOverview, now: datetime) -> bool:
+    seen = overview.agent.last_seen_at
+    return not (overview.streams or overview.has_callback) and (
+        seen is None or now - seen >= POLLING_WINDOW
+    )
 
 
-# MERGED restante/inbox/growth
-# Inboxes that fall behind: how much deeper they are than a quarter of an hour ago, by the samples.
-
-AGO = timedelta(minutes=15)
-LOOKED_BACK = timedelta(minutes=5)
-"""How much older the sample may be that is compared with."""
-LEAST = 100
-SHARE = 0.2
+GROWTH_PERIOD = timedelta(minutes=15)
+BASELINE_TOLERANCE = timedelta(minutes=5)
+"""How much older than GROWTH_PERIOD the baseline sample may be."""
+MIN_GROWTH = 100
+MIN_GROWTH_RATIO = 0.2
 
 
-def growing(session: Session, lines: Sequence[InboxLine]) -> dict[str, int]:
-    """By agent's public id, of those that grew by a fifth and a hundred events at least: how many more.
+def find_growing_inboxes(session: Session, overviews: Sequence[InboxOverview]) -> dict[str, int]:
+    """Return the growth in pending events over 15 minutes, by the agent's public id.
 
-    Only inboxes that were among the deepest then have a sample; what is new on that list is not told of.
+    An inbox is included if it grew by at least 20% and 100 events. Only inboxes that were among the
+    deepest 15 minutes ago have a baseline sample, so others are never included.
     """
-    then = database_now(session) - AGO
+    baseline_time = database_now(session) - GROWTH_PERIOD
     connection = session.connection()
-    at = connection.execute(
+    sampled_at = connection.execute(
         select(func.max(sample.c.sampled_at)).where(
-            sample.c.sampled_at <= then,
-            sample.c.sampled_at > then - LOOKED_BACK,
-            sample.c.scope == ALL,
+            sample.c.sampled_at <= baseline_time,
+            sample.c.sampled_at > baseline_time - BASELINE_TOLERANCE,
+            sample.c.scope == GLOBAL_SCOPE,
             sample.c.measure == Measure.PENDING,
         )
     ).scalar()
-    if at is None or not lines:
+    if sampled_at is None or not overviews:
         return {}
-    ids = [line.agent.public_id for line in lines]
+    ids = [overview.agent.public_id for overview in overviews]
     rows = connection.execute(
         select(sample.c.scope, sample.c.amount).where(
-            sample.c.sampled_at == at, sample.c.scope.in_(ids), sample.c.measure == Measure.PENDING
+            sample.c.sampled_at == sampled_at,
+            sample.c.scope.in_(ids),
+            sample.c.measure == Measure.PENDING,
         )
     )
-    before: Mapping[str, float] = {row.scope: row.amount for row in rows}
-    found = {}
-    for line in lines:
-        pending, known = line.counts[Status.PENDING], before.get(line.agent.public_id)
-        if known is not None and pending - known >= max(LEAST, SHARE * known):
-            found[line.agent.public_id] = round(pending - known)
-    return found
+    baselines: Mapping[str, float] = {row.scope: row.amount for row in rows}
+    growth = {}
+    for overview in overviews:
+        pending, baseline = overview.counts[Status.PENDING], baselines.get(overview.agent.public_id)
+        if baseline is not None and pending - baseline >= max(
+            MIN_GROWTH, MIN_GROWTH_RATIO * baseline
+        ):
+            growth[overview.agent.public_id] = round(pending - baseline)
+    return growth

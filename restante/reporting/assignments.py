@@ -1,4 +1,4 @@
-"""Assignments as their tenant's operators see them: those that nobody has first, one with its decisions."""
+"""List, inspect and cancel a tenant's assignments as an administrator."""
 
 from __future__ import annotations
 
@@ -11,34 +11,40 @@ from sqlalchemy import ColumnElement, func, literal, select
 from sqlalchemy.orm import Session
 
 from restante.accounts.operators import Administrator
-from restante.accounts.projects import projects_of
+from restante.accounts.projects import load_projects
 from restante.audit.chain import record
-from restante.audit.entries import Action, Entry
-from restante.coordination.assignments import State, call_off
-from restante.coordination.routing import decisions
+from restante.audit.entries import Action, AuditEntry
+from restante.coordination.assignments import AssignmentState, cancel_unchecked
+from restante.coordination.routing import list_decisions
 from restante.errors import NotFound
 from restante.inbox import rows
-from restante.inbox.page_size import CONTENT
-from restante.inbox.read import status_gate
-from restante.lifecycle import STATUS_OF, Status
-from restante.permissions.roles import Right
+from restante.inbox.page_size import CONTENT_COLUMNS
+from restante.inbox.read import effective_row_state
+from restante.lifecycle import STATUS_BY_STATE, Status
+from restante.permissions.roles import Permission
 from restante.storage import pagination
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.tables.coordination import assignment, assignment_event
 
-COUNTED = 1_000
-ORDER = (State.UNROUTABLE, State.ASSIGNED, State.COMPLETED, State.CANCELLED, State.EXPIRED)
-"""What somebody must see to, what runs, what is over."""
+COUNT_CAP = 1_000
+STATE_ORDER = (
+    AssignmentState.UNROUTABLE,
+    AssignmentState.ASSIGNED,
+    AssignmentState.COMPLETED,
+    AssignmentState.CANCELLED,
+    AssignmentState.EXPIRED,
+)
+"""The list order: assignments that need an operator, then running ones, then ended ones."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Listed:
-    """An assignment. `agent_id`, `event_id`: where it is, or was last; `failed`: candidates that did."""
+class AssignmentSummary:
+    """An assignment with its current or last agent and event. `failed` counts failed candidates."""
 
     assignment_id: str
     project: str
-    state: State
+    state: AssignmentState
     policy: str
     capability: str | None
     agent_id: str | None
@@ -54,8 +60,8 @@ class Listed:
 
 
 @dataclass(frozen=True, slots=True)
-class Given:
-    """An event that an assignment has had. `status` None: it is no longer kept."""
+class AssignmentEvent:
+    """An event that was published for an assignment. `status` is None if it has been deleted."""
 
     event_id: str
     agent_id: str
@@ -63,12 +69,12 @@ class Given:
 
 
 @dataclass(frozen=True, slots=True)
-class Routed:
-    """An assignment with all that became of it, the first decision and the first event first."""
+class AssignmentDetail:
+    """An assignment with its routing decisions and events, oldest first."""
 
-    assignment: Listed
+    assignment: AssignmentSummary
     decisions: Sequence[dict[str, Any]]
-    events: Sequence[Given]
+    events: Sequence[AssignmentEvent]
 
 
 def list_assignments(
@@ -77,85 +83,95 @@ def list_assignments(
     *,
     limit: int,
     token: str | None = None,
-    state: State | None = None,
+    state: AssignmentState | None = None,
     agent_id: bytes | None = None,
-) -> tuple[list[Listed], str | None]:
-    """By ORDER, the newest of a state first → (assignments, next page token).
+) -> tuple[list[AssignmentSummary], str | None]:
+    """Return a page of assignments and the next page token, in STATE_ORDER and then newest first.
 
-    `agent_id`: those that are, or were last, this agent's. Raises PageTokenInvalid.
+    Pass `agent_id` to list only the assignments that this agent has, or had last.
     """
-    administrator.require(Right.EVENTS_READ)
-    of = ("assignments", administrator.tenant_id.hex(), state or "", (agent_id or b"").hex())
-    states, before = list(ORDER if state is None else (state,)), None
-    if (place := pagination.take(session, of, token)) is not None:
-        states, before = states[states.index(State(place[0])) :], bytes.fromhex(place[1])
+    administrator.require(Permission.EVENTS_READ)
+    token_scope = (
+        "assignments",
+        administrator.tenant_id.hex(),
+        state or "",
+        (agent_id or b"").hex(),
+    )
+    states, before = list(STATE_ORDER if state is None else (state,)), None
+    if (position := pagination.decode(session, token_scope, token)) is not None:
+        states, before = (
+            states[states.index(AssignmentState(position[0])) :],
+            bytes.fromhex(position[1]),
+        )
     rows: list[Any] = []
-    for one in states:
-        asked = select(*_SHOWN).where(
-            assignment.c.tenant_id == administrator.tenant_id, assignment.c.state == one
+    for current_state in states:
+        query = select(*_SUMMARY_COLUMNS).where(
+            assignment.c.tenant_id == administrator.tenant_id, assignment.c.state == current_state
         )
         if agent_id is not None:
-            asked = asked.where(assignment.c.agent_id == agent_id)
+            query = query.where(assignment.c.agent_id == agent_id)
         if before is not None:
-            asked = asked.where(assignment.c.assignment_id < before)
+            query = query.where(assignment.c.assignment_id < before)
         before = None
-        asked = asked.order_by(assignment.c.assignment_id.desc()).limit(limit + 1 - len(rows))
-        rows += session.connection().execute(asked)
+        query = query.order_by(assignment.c.assignment_id.desc()).limit(limit + 1 - len(rows))
+        rows += session.connection().execute(query)
         if len(rows) > limit:
             break
-    more = None
+    next_token = None
     if len(rows) > limit:
         last = rows[limit - 1]
-        more = pagination.give(session, of, [last.state, last.assignment_id.hex()])
+        next_token = pagination.encode(session, token_scope, [last.state, last.assignment_id.hex()])
     slugs = _slugs(session, administrator.tenant_id)
-    return [_listed(row, slugs) for row in rows[:limit]], more
+    return [_build_summary(row, slugs) for row in rows[:limit]], next_token
 
 
 def count_unroutable(session: Session, administrator: Administrator) -> int:
-    """How many wait for somebody to see to them; COUNTED + 1: more than COUNTED."""
-    return _count(session, administrator, assignment.c.state == State.UNROUTABLE)
+    """Count the tenant's unroutable assignments, stopping at COUNT_CAP + 1."""
+    return _count(session, administrator, assignment.c.state == AssignmentState.UNROUTABLE)
 
 
 def count_held(session: Session, administrator: Administrator, agent_id: bytes) -> int:
-    """How many an agent has; COUNTED + 1: more than COUNTED."""
-    held = (assignment.c.agent_id == agent_id, assignment.c.state == State.ASSIGNED)
+    """Count the assignments that an agent holds, stopping at COUNT_CAP + 1."""
+    held = (assignment.c.agent_id == agent_id, assignment.c.state == AssignmentState.ASSIGNED)
     return _count(session, administrator, *held)
 
 
-def _count(session: Session, administrator: Administrator, *which: ColumnElement[bool]) -> int:
-    administrator.require(Right.EVENTS_READ)
-    some = (
+def _count(session: Session, administrator: Administrator, *conditions: ColumnElement[bool]) -> int:
+    administrator.require(Permission.EVENTS_READ)
+    capped_rows = (
         select(literal(1).label("one"))
-        .where(assignment.c.tenant_id == administrator.tenant_id, *which)
-        .limit(COUNTED + 1)
+        .where(assignment.c.tenant_id == administrator.tenant_id, *conditions)
+        .limit(COUNT_CAP + 1)
         .subquery()
     )
-    counted: int = session.connection().execute(select(func.count()).select_from(some)).scalar_one()
-    return counted
+    total: int = (
+        session.connection().execute(select(func.count()).select_from(capped_rows)).scalar_one()
+    )
+    return total
 
 
 def read_assignment(
     session: Session, administrator: Administrator, assignment_id: bytes | None
-) -> Routed:
-    """One of the tenant. Raises NotFound."""
-    administrator.require(Right.EVENTS_READ)
+) -> AssignmentDetail:
+    """Return one of the tenant's assignments, or raise NotFound."""
+    administrator.require(Permission.EVENTS_READ)
     row = _find(session, administrator, assignment_id)
-    given = session.connection().execute(
+    event_rows = session.connection().execute(
         select(assignment_event.c.event_id, assignment_event.c.agent_id)
         .where(assignment_event.c.assignment_id == row.assignment_id)
         .order_by(assignment_event.c.event_id)
     )
     now = database_now(session)
-    return Routed(
-        _listed(row, _slugs(session, administrator.tenant_id)),
-        decisions(session, row.assignment_id),
+    return AssignmentDetail(
+        _build_summary(row, _slugs(session, administrator.tenant_id)),
+        list_decisions(session, row.assignment_id),
         [
-            Given(
-                encode_id(Prefix.EVENT, one.event_id),
-                encode_id(Prefix.AGENT, one.agent_id),
-                _status(session, one.event_id, now),
+            AssignmentEvent(
+                encode_id(Prefix.EVENT, event_row.event_id),
+                encode_id(Prefix.AGENT, event_row.agent_id),
+                _status(session, event_row.event_id, now),
             )
-            for one in given.all()
+            for event_row in event_rows.all()
         ],
     )
 
@@ -163,62 +179,68 @@ def read_assignment(
 def cancel_assignment(
     session: Session, administrator: Administrator, assignment_id: bytes | None, reason: str
 ) -> bool:
-    """Call it off → whether it is over; else its holder is asked to stop, and ack wins.
+    """Cancel an assignment and audit it.
 
-    Raises NotFound, and EventFinal where it has ended.
+    Returns:
+        True if the assignment has ended. False if its holder was asked to stop, in which case an
+        ack still completes it.
+
+    Raises:
+        NotFound: The tenant has no such assignment.
+        EventFinal: The assignment has already ended.
     """
-    administrator.require(Right.EVENTS_CANCEL)
+    administrator.require(Permission.EVENTS_CANCEL)
     row = _find(session, administrator, assignment_id)
-    actor = administrator.by.actor
-    over = call_off(session, row, by=actor.id or actor.kind, reason=reason)
+    actor = administrator.audit.actor
+    has_ended = cancel_unchecked(session, row, by=actor.id or actor.kind, reason=reason)
     target = encode_id(Prefix.ASSIGNMENT, row.assignment_id)
-    entry = Entry(
-        administrator.tenant_id, administrator.by, Action.EVENT_CANCEL, target, reason=reason
+    entry = AuditEntry(
+        administrator.tenant_id, administrator.audit, Action.EVENT_CANCEL, target, reason=reason
     )
     record(session, entry)
-    return over
+    return has_ended
 
 
 def _find(session: Session, administrator: Administrator, assignment_id: bytes | None) -> Any:
-    asked = select(*_SHOWN).where(
+    query = select(*_SUMMARY_COLUMNS).where(
         assignment.c.tenant_id == administrator.tenant_id,
         assignment.c.assignment_id == assignment_id,
     )
-    row = session.connection().execute(asked).first()
+    row = session.connection().execute(query).first()
     if row is None:
         raise NotFound
     return row
 
 
 def _slugs(session: Session, tenant_id: bytes) -> dict[bytes, str]:
-    return {project.id: slug for slug, project in projects_of(session, tenant_id).items()}
+    return {project.id: slug for slug, project in load_projects(session, tenant_id).items()}
 
 
-def _listed(row: Any, slugs: dict[bytes, str]) -> Listed:
-    return Listed(
+def _build_summary(row: Any, slugs: dict[bytes, str]) -> AssignmentSummary:
+    return AssignmentSummary(
         assignment_id=encode_id(Prefix.ASSIGNMENT, row.assignment_id),
         project=slugs[row.project_id],
-        state=State(row.state),
+        state=AssignmentState(row.state),
         agent_id=row.agent_id and encode_id(Prefix.AGENT, row.agent_id),
         event_id=row.event_id and encode_id(Prefix.EVENT, row.event_id),
-        **{name: getattr(row, name) for name in _SAME},
+        **{name: getattr(row, name) for name in _COPIED_COLUMNS},
     )
 
 
 def _status(session: Session, event_id: bytes, now: datetime) -> Status | None:
     try:
-        found = rows.by_event_id(session, event_id, without=CONTENT)
+        found = rows.find_event(session, event_id, without=CONTENT_COLUMNS)
     except NotFound:
         return None
-    return STATUS_OF[status_gate(found.row, found.state, now)]
+    return STATUS_BY_STATE[effective_row_state(found.row, found.state, now)]
 
 
-_SAME = (
+_COPIED_COLUMNS = (
     *("policy", "capability", "created_by", "created_at", "deadline_at", "ended_at"),
     *("reason", "failed", "max_candidates", "unread_ms"),
 )
-_SHOWN = (
+_SUMMARY_COLUMNS = (
     *(assignment.c[name] for name in ("assignment_id", "project_id", "state")),
-    *(assignment.c[name] for name in ("agent_id", "event_id", *_SAME)),
+    *(assignment.c[name] for name in ("agent_id", "event_id", *_COPIED_COLUMNS)),
 )
-"""All but what is large: what is to be done, and what came of it."""
+"""The columns to load. The payload and the result are left out because they are large."""

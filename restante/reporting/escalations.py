@@ -1,4 +1,4 @@
-"""What was unread for too long, as the operators of a tenant see it."""
+"""List the events that were escalated because they stayed unread for too long."""
 
 from __future__ import annotations
 
@@ -12,11 +12,11 @@ from sqlalchemy.orm import Session
 
 from restante.accounts.operators import Administrator
 from restante.errors import NotFound
-from restante.inbox.page_size import CONTENT
-from restante.inbox.read import status_gate
-from restante.inbox.rows import by_event_id
-from restante.lifecycle import STATUS_OF, Status
-from restante.permissions.roles import Right
+from restante.inbox.page_size import CONTENT_COLUMNS
+from restante.inbox.read import effective_row_state
+from restante.inbox.rows import find_event
+from restante.lifecycle import STATUS_BY_STATE, Status
+from restante.permissions.roles import Permission
 from restante.storage import pagination
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id
@@ -25,7 +25,7 @@ from restante.storage.tables.inbox import unread_escalation
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Escalation:
-    """`escalated_to` None: for the operators to see to. `status`: the event's, as of now."""
+    """An escalated event with its current status. `escalated_to` is None for the operators."""
 
     event_id: bytes
     recipient_id: bytes
@@ -37,25 +37,22 @@ class Escalation:
 
     @property
     def public_id(self) -> str:
-        """`evt_…`."""
+        """The event's `evt_…` id."""
         return encode_id(Prefix.EVENT, self.event_id)
 
     @property
     def recipient(self) -> str:
-        """`agt_…`: in whose inbox it is."""
+        """The `agt_…` id of the event's recipient."""
         return encode_id(Prefix.AGENT, self.recipient_id)
 
 
 def list_unread(
     session: Session, administrator: Administrator, *, limit: int, token: str | None = None
 ) -> tuple[Sequence[Escalation], str | None]:
-    """Those of which the operators were told, the newest first → (escalations, next page token).
-
-    Raises PageTokenInvalid.
-    """
-    administrator.require(Right.EVENTS_READ)
-    of = ("unread", administrator.tenant_id.hex())
-    before = pagination.take(session, of, token)
+    """Return a page of escalations to the operators, newest first, and the next page token."""
+    administrator.require(Permission.EVENTS_READ)
+    token_scope = ("unread", administrator.tenant_id.hex())
+    before = pagination.decode(session, token_scope, token)
     found = list_escalations(
         session,
         administrator.tenant_id,
@@ -63,7 +60,9 @@ def list_unread(
         before=None if before is None else bytes.fromhex(before),
         for_operators=True,
     )
-    return pagination.cut(session, of, found, limit, lambda one: one.event_id.hex())
+    return pagination.paginate(
+        session, token_scope, found, limit, lambda escalation: escalation.event_id.hex()
+    )
 
 
 def list_escalations(
@@ -74,32 +73,33 @@ def list_escalations(
     before: bytes | None = None,
     for_operators: bool = False,
 ) -> Sequence[Escalation]:
-    """The tenant's, the newest event first, those older than event `before`; kept for 30 days.
+    """Return the tenant's escalations, newest event first. They are kept for 30 days.
 
-    `for_operators`: only those that no agent was told of.
+    Pass `before` to return only events older than this event id. Pass `for_operators` to exclude
+    escalations that were sent to an agent.
     """
-    asked = select(unread_escalation).where(unread_escalation.c.tenant_id == tenant_id)
+    query = select(unread_escalation).where(unread_escalation.c.tenant_id == tenant_id)
     if before is not None:
-        asked = asked.where(unread_escalation.c.event_id < before)
+        query = query.where(unread_escalation.c.event_id < before)
     if for_operators:
-        asked = asked.where(unread_escalation.c.escalated_to.is_(None))
-    asked = asked.order_by(unread_escalation.c.event_id.desc()).limit(limit)
+        query = query.where(unread_escalation.c.escalated_to.is_(None))
+    query = query.order_by(unread_escalation.c.event_id.desc()).limit(limit)
     now = database_now(session)
-    listed = []
-    for row in session.connection().execute(asked).all():
+    escalations = []
+    for row in session.connection().execute(query).all():
         try:
-            found = by_event_id(session, row.event_id, without=CONTENT)
+            found = find_event(session, row.event_id, without=CONTENT_COLUMNS)
         except NotFound:
             continue
-        listed.append(
+        escalations.append(
             Escalation(
                 event_id=row.event_id,
                 recipient_id=row.recipient_id,
                 project_id=row.project_id,
                 created_at=row.created_at,
                 escalated_to=row.escalated_to,
-                status=STATUS_OF[status_gate(found.row, found.state, now)],
+                status=STATUS_BY_STATE[effective_row_state(found.row, found.state, now)],
                 type=orjson.loads(found.row.envelope)["type"],
             )
         )
-    return listed
+    return escalations

@@ -1,4 +1,7 @@
-"""One event as its tenant's operators see it; its payload apart, since that it was seen is audited."""
+"""Inspect one event, its content and its thread as an administrator.
+
+Content is read separately from metadata, because reading it is audited.
+"""
 
 from __future__ import annotations
 
@@ -12,27 +15,25 @@ from sqlalchemy.orm import Session
 
 from restante.accounts.operators import Administrator
 from restante.accounts.redaction import redact
-from restante.accounts.tenants import redacted_for
+from restante.accounts.tenants import load_redacted_paths
 from restante.audit.chain import record
-from restante.audit.entries import Action, Entry
+from restante.audit.entries import Action, AuditEntry
 from restante.context import context
 from restante.errors import NotFound
 from restante.inbox import failures, retention, rows
-from restante.inbox.page_size import CONTENT
-from restante.inbox.publishing.receipts import of_correlation
-from restante.inbox.read import status_gate
-from restante.lifecycle import STATUS_OF, Status
-from restante.permissions.roles import Right
-from restante.quarantine.amend import patched
+from restante.inbox.page_size import CONTENT_COLUMNS
+from restante.inbox.publishing.receipts import _correlation_source
+from restante.inbox.read import effective_row_state
+from restante.lifecycle import STATUS_BY_STATE, Status
+from restante.permissions.roles import Permission
+from restante.quarantine.amend import patch_payload
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id
 
-# MERGED restante/inbox/inspection
-
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Brief:
-    """An event in a list of others."""
+class EventSummary:
+    """The fields that identify an event in a list."""
 
     event_id: str
     recipient_id: str
@@ -44,11 +45,14 @@ class Brief:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Inspected(Brief):
-    """All that is known of it. `timeline`, `last_error`: as JSON has them; instants are UTC.
+class EventDetail(EventSummary):
+    """All metadata of an event. Times are in UTC.
 
-    `payload_bytes` is None where the payload is dropped, since the event is completed. `assigned`: it
-    belongs to an assignment.
+    Attributes:
+        payload_bytes: The payload's size, or None if it was dropped when the event completed.
+        last_error: The last failure, as the API represents it.
+        assigned: The event belongs to an assignment.
+        timeline: The event's history, as the API represents it.
     """
 
     envelope: Mapping[str, Any]
@@ -77,56 +81,60 @@ class Inspected(Brief):
     timeline: list[dict[str, Any]]
 
 
-def inspect(session: Session, administrator: Administrator, event_id: bytes | None) -> Inspected:
-    """The tenant's event; NotFound, also for another tenant's."""
-    administrator.require(Right.EVENTS_READ)
-    found = rows.of_tenant(session, administrator.tenant_id, event_id)
+def inspect_event(
+    session: Session, administrator: Administrator, event_id: bytes | None
+) -> EventDetail:
+    """Return the metadata of one of the tenant's events, or raise NotFound."""
+    administrator.require(Permission.EVENTS_READ)
+    found = rows.find_tenant_event(session, administrator.tenant_id, event_id)
     row = found.row
-    failed = failures.last_error(session, found.event_id)
-    brief = _brief(found, database_now(session))
-    held = brief.status is Status.CLAIMED
+    failure = failures.load_last_failure(session, found.event_id)
+    summary = _build_summary(found, database_now(session))
+    is_claimed = summary.status is Status.CLAIMED
     progress = getattr(row, "progress", None)
-    copy = getattr(row, "republished_as", None)
-    return Inspected(
-        event_id=brief.event_id,
-        recipient_id=brief.recipient_id,
-        sequence_number=brief.sequence_number,
-        status=brief.status,
-        type=brief.type,
-        created_at=brief.created_at,
-        causation_id=brief.causation_id,
+    copy_id = getattr(row, "republished_as", None)
+    return EventDetail(
+        event_id=summary.event_id,
+        recipient_id=summary.recipient_id,
+        sequence_number=summary.sequence_number,
+        status=summary.status,
+        type=summary.type,
+        created_at=summary.created_at,
+        causation_id=summary.causation_id,
         envelope=orjson.loads(row.envelope),
         attempts=getattr(row, "attempts", 0),
         max_attempts=row.max_attempts,
         generation=getattr(row, "claim_generation", 0),
-        consumer=getattr(row, "consumer", None) if held else None,
+        consumer=getattr(row, "consumer", None) if is_claimed else None,
         available_at=row.available_at,
         not_before=getattr(row, "not_before", None),
         first_claimed_at=getattr(row, "first_claimed_at", None),
-        claim_expires_at=getattr(row, "claim_expires_at", None) if held else None,
+        claim_expires_at=getattr(row, "claim_expires_at", None) if is_claimed else None,
         expires_at=row.expires_at,
         finished_at=row.finished_at,
         redriven=bool(getattr(row, "redriven", False)),
         cancel_requested=bool(getattr(row, "cancel_requested", False)),
         archived=found.table == "archived_event",
         expired_by_retention=getattr(row, "reason", None) == retention.REASON,
-        republished_as=None if copy is None else encode_id(Prefix.EVENT, copy),
+        republished_as=None if copy_id is None else encode_id(Prefix.EVENT, copy_id),
         payload_bytes=None if row.payload is None else len(row.payload),
         result_bytes=None if (result := getattr(row, "result", None)) is None else len(result),
         progress_bytes=None if progress is None else len(progress),
-        last_error=failed.error,
-        failure_signature=failed.signature,
-        superseded_by=failed.superseded_by,
+        last_error=failure.error,
+        failure_signature=failure.signature,
+        superseded_by=failure.superseded_by,
         assigned=bool(getattr(row, "claim_only", False)),
-        timeline=failures.timeline(session, found.event_id),
+        timeline=failures.load_timeline(session, found.event_id),
     )
 
 
 @dataclass(frozen=True, slots=True)
-class Content:
-    """What an event says and what came of it, as JSON was received but for what is redacted.
+class EventContent:
+    """An event's payload, result and progress as JSON, after redaction.
 
-    `payload` None: it is dropped, since the event is completed. `rules`: what the reader is not shown.
+    Attributes:
+        payload: None if the payload was dropped when the event completed.
+        rules: The redaction rules that apply to the reader.
     """
 
     payload: bytes | None
@@ -135,44 +143,51 @@ class Content:
     rules: tuple[str, ...] = ()
 
 
-def read_content(session: Session, administrator: Administrator, event_id: bytes | None) -> Content:
-    """What the administrator may see of it, and an entry of the audit; no entry where there is nothing.
+def read_content(
+    session: Session, administrator: Administrator, event_id: bytes | None
+) -> EventContent:
+    """Return the content that the administrator may see, and audit the read if there is any.
 
-    Redaction rules describe payloads, so result and progress are withheld if any rule applies.
-    Raises NotFound and what `Administrator.require` does.
+    Redaction rules describe payloads, so the result and progress are withheld if any rule applies.
+
+    Raises:
+        NotFound: The tenant has no such event.
     """
-    administrator.require(Right.EVENTS_READ)
-    found = rows.of_tenant(session, administrator.tenant_id, event_id)
-    rules = redacted_for(session, administrator)
+    administrator.require(Permission.EVENTS_READ)
+    found = rows.find_tenant_event(session, administrator.tenant_id, event_id)
+    rules = load_redacted_paths(session, administrator)
     payload: bytes | None = found.row.payload
     result: bytes | None = getattr(found.row, "result", None)
     progress: bytes | None = getattr(found.row, "progress", None)
-    _note_reading(session, administrator, found, payload or result or progress)
+    _audit_read(session, administrator, found, payload or result or progress)
     if rules:
         result = progress = None
-    return Content(None if payload is None else redact(payload, rules), result, progress, rules)
+    return EventContent(
+        None if payload is None else redact(payload, rules), result, progress, rules
+    )
 
 
 def read_payload(
     session: Session, administrator: Administrator, event_id: bytes | None
 ) -> bytes | None:
-    """The payload as it was received, and an entry of the audit; None: it is dropped, and no entry.
+    """Return the unredacted payload and audit the read, or return None if it was dropped.
 
-    Raises NotFound, RightMissing where something of it is kept from him, and what
-    `Administrator.require` does.
+    Raises:
+        NotFound: The tenant has no such event.
+        PermissionDenied: Redaction rules apply to the administrator.
     """
-    administrator.require(Right.EVENTS_READ)
-    found = rows.of_tenant(session, administrator.tenant_id, event_id)
-    if redacted_for(session, administrator):
-        administrator.require(Right.PAYLOADS_WHOLE)
+    administrator.require(Permission.EVENTS_READ)
+    found = rows.find_tenant_event(session, administrator.tenant_id, event_id)
+    if load_redacted_paths(session, administrator):
+        administrator.require(Permission.PAYLOADS_UNREDACTED)
     payload: bytes | None = found.row.payload
-    _note_reading(session, administrator, found, payload)
+    _audit_read(session, administrator, found, payload)
     return payload
 
 
 @dataclass(frozen=True, slots=True)
-class Patched:
-    """A payload as it is and as a patch would make it, but for what is redacted (`rules`)."""
+class PayloadDiff:
+    """A payload before and after a patch, both redacted by `rules`."""
 
     before: bytes
     after: bytes
@@ -181,98 +196,99 @@ class Patched:
 
 def read_patched(
     session: Session, administrator: Administrator, event_id: bytes | None, patch: bytes
-) -> Patched:
-    """What a patch would make of it, as the administrator may see it, and an entry of the audit.
+) -> PayloadDiff:
+    """Return the redacted payload before and after a patch, and audit the read.
 
-    Raises NotFound, NotPatched and what `Administrator.require` does.
+    Raises:
+        NotFound: The tenant has no such event.
+        NotPatched: The patch cannot be applied, or changes nothing.
     """
-    administrator.require(Right.EVENTS_READ)
-    found = rows.of_tenant(session, administrator.tenant_id, event_id)
+    administrator.require(Permission.EVENTS_READ)
+    found = rows.find_tenant_event(session, administrator.tenant_id, event_id)
     before: bytes = found.row.payload or b""
-    after = patched(before, patch, most_bytes=context(session).limits.max_payload_bytes)
-    rules = redacted_for(session, administrator)
-    _note_reading(session, administrator, found, before)
-    return Patched(redact(before, rules), redact(after, rules), rules)
+    after = patch_payload(before, patch, max_bytes=context(session).limits.max_payload_bytes)
+    rules = load_redacted_paths(session, administrator)
+    _audit_read(session, administrator, found, before)
+    return PayloadDiff(redact(before, rules), redact(after, rules), rules)
 
 
-def _note_reading(
-    session: Session, administrator: Administrator, found: rows.Located, read: bytes | None
+def _audit_read(
+    session: Session, administrator: Administrator, found: rows.LocatedEvent, content: bytes | None
 ) -> None:
-    if read is not None:
+    if content is not None:
         target = encode_id(Prefix.EVENT, found.event_id)
-        entry = Entry(administrator.tenant_id, administrator.by, Action.PAYLOAD_READ, target=target)
+        entry = AuditEntry(
+            administrator.tenant_id, administrator.audit, Action.PAYLOAD_READ, target=target
+        )
         record(session, entry)
 
 
-def thread(
+def list_correlated_events(
     session: Session, administrator: Administrator, correlation_id: str, *, limit: int
-) -> tuple[list[Brief], bool]:
-    """The tenant's events of one correlation in the order of their making → (events, are there more)."""
-    administrator.require(Right.EVENTS_READ)
+) -> tuple[list[EventSummary], bool]:
+    """Return the events with a correlation id, oldest first, and whether there are more."""
+    administrator.require(Permission.EVENTS_READ)
     now = database_now(session)
-    entries = of_correlation(session, administrator.tenant_id, correlation_id)(None, limit + 1)
+    entries = _correlation_source(session, administrator.tenant_id, correlation_id)(None, limit + 1)
     events = []
     for entry in entries[:limit]:
         try:
-            found = rows.of_tenant(
-                session, administrator.tenant_id, entry.event_id, without=CONTENT
+            found = rows.find_tenant_event(
+                session, administrator.tenant_id, entry.event_id, without=CONTENT_COLUMNS
             )
         except NotFound:
             continue
-        events.append(_brief(found, now))
+        events.append(_build_summary(found, now))
     return events, len(entries) > limit
 
 
-def _brief(found: rows.Located, now: datetime) -> Brief:
+def _build_summary(found: rows.LocatedEvent, now: datetime) -> EventSummary:
     envelope = orjson.loads(found.row.envelope)
-    return Brief(
+    return EventSummary(
         event_id=encode_id(Prefix.EVENT, found.event_id),
         recipient_id=encode_id(Prefix.AGENT, found.recipient_id),
         sequence_number=found.sequence_number,
-        status=STATUS_OF[status_gate(found.row, found.state, now)],
+        status=STATUS_BY_STATE[effective_row_state(found.row, found.state, now)],
         type=envelope["type"],
         created_at=datetime.fromisoformat(envelope["created_at"].removesuffix("Z")),
         causation_id=envelope["causation_id"],
     )
 
 
-# MERGED restante/inbox/thread
-# The thread of an event: those of its correlation, each below the one that caused it.
-
-DEEPEST = 6
-"""So far is a chain of causes set in."""
+MAX_THREAD_DEPTH = 6
+"""The maximum indentation depth in a thread."""
 
 
 @dataclass(frozen=True, slots=True)
-class Threaded:
-    """`depth`: how many of those listed lie between it and the first cause of it that is."""
+class ThreadEntry:
+    """An event in a thread. `depth` is the number of its ancestors in the list."""
 
-    event: Brief
+    event: EventSummary
     depth: int
 
     @property
     def recipient_id(self) -> str:
-        """In whose inbox it is."""
+        """The public id of the event's recipient."""
         return self.event.recipient_id
 
 
-def thread_of(
+def load_thread(
     session: Session, administrator: Administrator, correlation_id: str, *, limit: int
-) -> tuple[list[Threaded], bool]:
-    """The events of one correlation → (events, are there more); causes before what they caused."""
-    found, more = thread(session, administrator, correlation_id, limit=limit)
-    here = {one.event_id for one in found}
-    below: dict[str | None, list[Brief]] = {}
-    for one in found:
-        # one that names itself, or what is not listed, has no cause here
-        cause = one.causation_id if one.causation_id in here - {one.event_id} else None
-        below.setdefault(cause, []).append(one)
-    told: list[Threaded] = []
-    waiting = [(one, 0) for one in reversed(below.pop(None, []))]
-    while waiting:
-        one, depth = waiting.pop()
-        told.append(Threaded(one, min(depth, DEEPEST)))
-        waiting += [(child, depth + 1) for child in reversed(below.pop(one.event_id, []))]
-    # what causes each other in a ring has no first
-    told += [Threaded(one, 0) for rest in below.values() for one in rest]
-    return told, more
+) -> tuple[list[ThreadEntry], bool]:
+    """Return correlated events with each below its cause, and whether there are more."""
+    events, has_more = list_correlated_events(session, administrator, correlation_id, limit=limit)
+    listed_ids = {event.event_id for event in events}
+    children: dict[str | None, list[EventSummary]] = {}
+    for event in events:
+        # An event whose cause is itself, or is not in the list, is a root.
+        cause = event.causation_id if event.causation_id in listed_ids - {event.event_id} else None
+        children.setdefault(cause, []).append(event)
+    ordered: list[ThreadEntry] = []
+    stack = [(event, 0) for event in reversed(children.pop(None, []))]
+    while stack:
+        event, depth = stack.pop()
+        ordered.append(ThreadEntry(event, min(depth, MAX_THREAD_DEPTH)))
+        stack += [(child, depth + 1) for child in reversed(children.pop(event.event_id, []))]
+    # Events in a causation cycle have no root.
+    ordered += [ThreadEntry(event, 0) for rest in children.values() for event in rest]
+    return ordered, has_more

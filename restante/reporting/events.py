@@ -1,7 +1,8 @@
-"""A tenant's events, the newest first: of one inbox, or of those that last received something.
+"""List events for administrators: across a tenant, newest first, or one inbox in claim order.
 
-No index has all events of a tenant by time, so inboxes are walked back from their heads by their own
-primary key, and merged. A page looks at EXAMINED events at most, and says so where that ended it.
+No index orders all of a tenant's events by time. The tenant-wide list therefore reads the most
+recently active inboxes backwards by primary key and merges them. A page scans at most SCAN_LIMIT
+events, and reports when that limit ended it.
 """
 
 from __future__ import annotations
@@ -17,28 +18,26 @@ import orjson
 from sqlalchemy import and_, bindparam, or_, select
 from sqlalchemy.orm import Session
 
-from restante.accounts.clients import Machine
+from restante.accounts.clients import Client
 from restante.accounts.operators import Administrator
-from restante.accounts.projects import projects_of
-from restante.inbox.page_size import CONTENT, without_columns
-from restante.inbox.read import status_gate
-from restante.lifecycle import STATUS_OF, Gate, Status
-from restante.permissions.roles import Right
-from restante.reporting.event_detail import Brief
+from restante.accounts.projects import load_projects
+from restante.inbox.page_size import CONTENT_COLUMNS, without_columns
+from restante.inbox.read import effective_row_state
+from restante.lifecycle import STATUS_BY_STATE, State, Status
+from restante.permissions.roles import Permission
+from restante.reporting.event_detail import EventSummary
 from restante.storage import pagination
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id
-from restante.storage.mysql.statements import Statement
+from restante.storage.mysql.statements import CompiledStatement
 from restante.storage.tables.inbox import agent_inbox, event_content, inbox, scheduled_event
 
-# MERGED restante/inbox/event_list
-
-EXAMINED = 500
-"""What is rare is looked for over several pages, none of which takes much longer than one that is full."""
-INBOXES = 30
-"""So many are merged, those that last received something."""
-FIRST = 20
-CHUNK = 250
+SCAN_LIMIT = 500
+"""The maximum number of events scanned per page. A search for rare events takes several pages."""
+MAX_INBOXES = 30
+"""The number of most recently active inboxes to merge."""
+FIRST_CHUNK_SIZE = 20
+MAX_CHUNK_SIZE = 250
 
 
 class ListedEventRow(NamedTuple):
@@ -59,8 +58,8 @@ class ListedEventRow(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Wanted:
-    """All that is given holds. `since`: available then or later; UTC."""
+class EventFilter:
+    """Conditions that listed events must all match. `since` applies to `available_at`, in UTC."""
 
     recipient_id: bytes | None = None
     project_id: bytes | None = None
@@ -69,14 +68,14 @@ class Wanted:
     since: datetime | None = None
 
     @property
-    def narrows(self) -> bool:
-        """Events may have to be passed over."""
-        return any(one is not None for one in (self.project_id, self.type, self.status))
+    def skips_events(self) -> bool:
+        """Whether the scan may have to skip events."""
+        return any(value is not None for value in (self.project_id, self.type, self.status))
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Browsed(Brief):
-    """An event of the list."""
+class TenantEvent(EventSummary):
+    """An event in the tenant-wide list."""
 
     project: str
     producer: str
@@ -87,105 +86,126 @@ class Browsed(Brief):
 
 @dataclass(frozen=True, slots=True)
 class EventPage:
-    """`cut`: it ended because it had looked at EXAMINED events. `some`: there are other inboxes."""
+    """A page of the tenant-wide event list.
 
-    events: list[Browsed]
+    Attributes:
+        truncated: The page ended because it reached SCAN_LIMIT.
+        omits_inboxes: The tenant has more inboxes than were merged.
+    """
+
+    events: list[TenantEvent]
     next_page_token: str | None
-    cut: bool
-    some: bool
+    truncated: bool
+    omits_inboxes: bool
 
 
 def list_tenant_events(
     session: Session,
     administrator: Administrator,
-    wanted: Wanted,
+    filters: EventFilter,
     *,
     limit: int,
     token: str | None = None,
 ) -> EventPage:
-    """A page of those that have a sequence number. Raises PageTokenInvalid.
+    """Return a page of the tenant's events, newest first.
 
-    What is scheduled has none, and what is archived has left its inbox's log.
+    Scheduled events are not listed, because they have no sequence number yet. Archived events are
+    not listed either.
+
+    Raises:
+        PageTokenInvalid: The token does not belong to this list.
     """
-    administrator.require(Right.EVENTS_READ)
-    # "the last hour" begins later on the next page, which is the same list
-    of = ("events", administrator.tenant_id.hex(), repr(replace(wanted, since=None)))
-    place = pagination.take(session, of, token)
-    if place is None:
-        below, some = _heads(session, administrator.tenant_id, wanted.recipient_id)
+    administrator.require(Permission.EVENTS_READ)
+    # The token ignores `since`, because a relative range such as "the last hour" moves between
+    # pages.
+    token_scope = ("events", administrator.tenant_id.hex(), repr(replace(filters, since=None)))
+    position = pagination.decode(session, token_scope, token)
+    if position is None:
+        below, omits_inboxes = _load_start_positions(
+            session, administrator.tenant_id, filters.recipient_id
+        )
     else:
-        below, some = {bytes.fromhex(id_): seq for id_, seq in place[0]}, place[1]
+        below, omits_inboxes = {bytes.fromhex(id_): seq for id_, seq in position[0]}, position[1]
     now = database_now(session)
-    chunk = min(CHUNK, max(FIRST, EXAMINED // max(1, len(below)))) if wanted.narrows else limit
-    walks = [_walk(session, id_, seq, wanted.since, chunk) for id_, seq in below.items()]
+    chunk = (
+        min(MAX_CHUNK_SIZE, max(FIRST_CHUNK_SIZE, SCAN_LIMIT // max(1, len(below))))
+        if filters.skips_events
+        else limit
+    )
+    walks = [_iter_backwards(session, id_, seq, filters.since, chunk) for id_, seq in below.items()]
     merged = heapq.merge(*walks, key=lambda row: (row.available_at, row.event_id), reverse=True)
-    events: list[Browsed] = []
+    events: list[TenantEvent] = []
     for examined, row in enumerate(merged):
-        fits = _fits(row, wanted, now)
-        cut = examined >= EXAMINED
-        if cut or (fits and len(events) == limit):
-            left = [[id_.hex(), seq] for id_, seq in below.items() if seq > 1]
-            return EventPage(events, pagination.give(session, of, [left, some]), cut, some)
+        matches = _matches(row, filters, now)
+        truncated = examined >= SCAN_LIMIT
+        if truncated or (matches and len(events) == limit):
+            remaining = [[id_.hex(), seq] for id_, seq in below.items() if seq > 1]
+            return EventPage(
+                events,
+                pagination.encode(session, token_scope, [remaining, omits_inboxes]),
+                truncated,
+                omits_inboxes,
+            )
         below[row.recipient_id] = row.sequence_number
-        if fits:
-            events.append(_browsed(row, now))
-    return EventPage(events, None, cut=False, some=some)
+        if matches:
+            events.append(_build_tenant_event(row, now))
+    return EventPage(events, None, truncated=False, omits_inboxes=omits_inboxes)
 
 
-def _heads(
+def _load_start_positions(
     session: Session, tenant_id: bytes, recipient_id: bytes | None
 ) -> tuple[dict[bytes, int], bool]:
-    """{inbox: below which number to begin} and whether the tenant has others."""
-    asked = select(inbox.c.recipient_id, inbox.c.head).where(
+    """Return each inbox's exclusive starting sequence number, and whether inboxes were omitted."""
+    query = select(inbox.c.recipient_id, inbox.c.head).where(
         inbox.c.tenant_id == tenant_id, inbox.c.head > 0
     )
     if recipient_id is None:
-        asked = asked.with_hint(
+        query = query.with_hint(
             inbox, "FORCE INDEX (ix_restante_inbox_tenant_id_changed_at)", "mysql"
         )
     else:
-        asked = asked.where(inbox.c.recipient_id == recipient_id)
+        query = query.where(inbox.c.recipient_id == recipient_id)
     rows = (
         session.connection()
-        .execute(asked.order_by(inbox.c.changed_at.desc()).limit(INBOXES + 1))
+        .execute(query.order_by(inbox.c.changed_at.desc()).limit(MAX_INBOXES + 1))
         .all()
     )
-    return {row.recipient_id: row.head + 1 for row in rows[:INBOXES]}, len(rows) > INBOXES
+    return {row.recipient_id: row.head + 1 for row in rows[:MAX_INBOXES]}, len(rows) > MAX_INBOXES
 
 
-def _walk(
+def _iter_backwards(
     session: Session, recipient_id: bytes, below: int, since: datetime | None, chunk: int
 ) -> Iterator[ListedEventRow]:
-    """The inbox's events below a number, backwards, fetched as they are wanted."""
-    most = FIRST
+    """Yield an inbox's events below a sequence number, newest first, fetching them lazily."""
+    limit = FIRST_CHUNK_SIZE
     while True:
-        values = {"recipient": recipient_id, "below": below, "most": most}
-        rows = _BACK.rows(session, values)
+        values = {"recipient": recipient_id, "below": below, "limit": limit}
+        rows = _EVENTS_BELOW.rows(session, values)
         for row in rows:
             if since is not None and row.available_at < since:
                 return
             yield row
-        if len(rows) < most:
+        if len(rows) < limit:
             return
-        below, most = rows[-1].sequence_number, chunk
+        below, limit = rows[-1].sequence_number, chunk
 
 
-def _fits(row: ListedEventRow, wanted: Wanted, now: datetime) -> bool:
-    if wanted.project_id is not None and row.project_id != wanted.project_id:
+def _matches(row: ListedEventRow, filters: EventFilter, now: datetime) -> bool:
+    if filters.project_id is not None and row.project_id != filters.project_id:
         return False
-    if wanted.status is not None and _status(row, now) is not wanted.status:
+    if filters.status is not None and _status(row, now) is not filters.status:
         return False
-    return wanted.type is None or orjson.loads(row.envelope)["type"] == wanted.type
+    return filters.type is None or orjson.loads(row.envelope)["type"] == filters.type
 
 
 def _status(row: ListedEventRow, now: datetime) -> Status:
-    return STATUS_OF[status_gate(row, Gate(row.state), now)]
+    return STATUS_BY_STATE[effective_row_state(row, State(row.state), now)]
 
 
-def _browsed(row: ListedEventRow, now: datetime) -> Browsed:
+def _build_tenant_event(row: ListedEventRow, now: datetime) -> TenantEvent:
     envelope = orjson.loads(row.envelope)
     producer = envelope["producer"]
-    return Browsed(
+    return TenantEvent(
         event_id=encode_id(Prefix.EVENT, row.event_id),
         recipient_id=encode_id(Prefix.AGENT, row.recipient_id),
         sequence_number=row.sequence_number,
@@ -200,12 +220,12 @@ def _browsed(row: ListedEventRow, now: datetime) -> Browsed:
     )
 
 
-_SHOWN = (
+_LIST_COLUMNS = (
     *("recipient_id", "sequence_number", "event_id", "project_id", "state"),
     *("attempts", "max_attempts", "claim_expires_at", "available_at", "expires_at", "due_at"),
 )
-_BACK = Statement(
-    select(*(agent_inbox.c[name] for name in _SHOWN), event_content.c.envelope)
+_EVENTS_BELOW = CompiledStatement(
+    select(*(agent_inbox.c[name] for name in _LIST_COLUMNS), event_content.c.envelope)
     .with_hint(agent_inbox, "FORCE INDEX (PRIMARY)", "mysql")
     .join(
         event_content,
@@ -217,18 +237,14 @@ _BACK = Statement(
         agent_inbox.c.sequence_number < bindparam("below"),
     )
     .order_by(agent_inbox.c.sequence_number.desc())
-    .limit(bindparam("most")),
+    .limit(bindparam("limit")),
     ListedEventRow,
 )
 
 
-# MERGED restante/inbox/inbox_events
-# The events of an inbox as the operators of its tenant see them: of one state, in the order of claims.
-
-
 @dataclass(frozen=True, slots=True, kw_only=True)
-class InboxRow:
-    """An event in the list of its inbox. `key`: its ordering key."""
+class InboxEvent:
+    """An event in the list of one inbox. `key` is its ordering key."""
 
     event_id: str
     sequence_number: int | None
@@ -250,47 +266,57 @@ class InboxRow:
 def list_events(
     session: Session,
     administrator: Administrator,
-    agent: Machine,
+    agent: Client,
     status: Status | None,
     *,
     limit: int,
     token: str | None = None,
-) -> tuple[list[InboxRow], str | None]:
-    """An inbox's events of a state (None: pending, claimed and quarantined), in the order of claims.
+) -> tuple[list[InboxEvent], str | None]:
+    """Return a page of an inbox's events in claim order, and the next page token.
 
-    `agent` is of the tenant (`read_inbox`). Scheduled ones go by when they are due. Raises PageTokenInvalid.
+    Scheduled events are ordered by due time instead.
+
+    `agent` is an agent that the caller has already loaded for this tenant. `status` is the status
+    to list, or None for pending, claimed and quarantined events.
     """
-    administrator.require(Right.EVENTS_READ)
-    of = ("inbox", agent.public_id, status or "")
-    place = pagination.take(session, of, token)
+    administrator.require(Permission.EVENTS_READ)
+    token_scope = ("inbox", agent.public_id, status or "")
+    position = pagination.decode(session, token_scope, token)
     if status is Status.SCHEDULED:
-        rows = _scheduled(session, agent.id, place, limit + 1)
+        rows = _load_scheduled(session, agent.id, position, limit + 1)
     else:
-        open_ = {Status.PENDING, Status.CLAIMED, Status.QUARANTINED}
-        wanted = open_ if status is None else {status}
-        states = [state for state, shown in STATUS_OF.items() if shown in wanted]
-        ids = [one.id for one in projects_of(session, administrator.tenant_id).values()]
+        unfinished = {Status.PENDING, Status.CLAIMED, Status.QUARANTINED}
+        statuses = unfinished if status is None else {status}
+        states = [state for state, visible in STATUS_BY_STATE.items() if visible in statuses]
+        ids = [project.id for project in load_projects(session, administrator.tenant_id).values()]
         parts = [
-            _of_gate(session, agent.id, id_, g, place, limit + 1) for id_ in ids for g in states
+            _load_by_state(session, agent.id, id_, g, position, limit + 1)
+            for id_ in ids
+            for g in states
         ]
         merged = heapq.merge(*parts, key=lambda row: (row.rank, row.sequence_number))
         rows = list(islice(merged, limit + 1))
     now = database_now(session)
-    shown = rows[:limit]
-    more = None
+    visible = rows[:limit]
+    next_token = None
     if len(rows) > limit:
-        last = shown[-1]
-        at = (
+        last = visible[-1]
+        last_position = (
             [last.due_at.isoformat(), last.event_id.hex()]
             if status is Status.SCHEDULED
             else [last.rank, last.sequence_number]
         )
-        more = pagination.give(session, of, at)
-    return [_row(row, now) for row in shown], more
+        next_token = pagination.encode(session, token_scope, last_position)
+    return [_build_inbox_event(row, now) for row in visible], next_token
 
 
-def _of_gate(
-    session: Session, recipient_id: bytes, project_id: bytes, state: Gate, place: Any, limit: int
+def _load_by_state(
+    session: Session,
+    recipient_id: bytes,
+    project_id: bytes,
+    state: State,
+    position: Any,
+    limit: int,
 ) -> Sequence[Any]:
     query = (
         select(agent_inbox, event_content.c.envelope)
@@ -308,8 +334,8 @@ def _of_gate(
         .order_by(agent_inbox.c.rank, agent_inbox.c.sequence_number)
         .limit(limit)
     )
-    if place is not None:
-        rank, sequence = place
+    if position is not None:
+        rank, sequence = position
         query = query.where(
             agent_inbox.c.rank >= rank,
             or_(
@@ -320,16 +346,18 @@ def _of_gate(
     return session.connection().execute(query).all()
 
 
-def _scheduled(session: Session, recipient_id: bytes, place: Any, limit: int) -> Sequence[Any]:
+def _load_scheduled(
+    session: Session, recipient_id: bytes, position: Any, limit: int
+) -> Sequence[Any]:
     table = scheduled_event.c
     query = (
-        without_columns(select(scheduled_event), CONTENT)
+        without_columns(select(scheduled_event), CONTENT_COLUMNS)
         .where(table.recipient_id == recipient_id, table.due_at.is_not(None))
         .order_by(table.due_at, table.event_id)
         .limit(limit)
     )
-    if place is not None:
-        at, event_id = datetime.fromisoformat(place[0]), bytes.fromhex(place[1])
+    if position is not None:
+        at, event_id = datetime.fromisoformat(position[0]), bytes.fromhex(position[1])
         query = query.where(
             table.due_at >= at,
             or_(table.due_at > at, and_(table.due_at == at, table.event_id > event_id)),
@@ -337,12 +365,12 @@ def _scheduled(session: Session, recipient_id: bytes, place: Any, limit: int) ->
     return session.connection().execute(query).all()
 
 
-def _row(row: Any, now: datetime) -> InboxRow:
+def _build_inbox_event(row: Any, now: datetime) -> InboxEvent:
     envelope = orjson.loads(row.envelope)
-    status = STATUS_OF[status_gate(row, Gate(row.state), now)]
-    held = status is Status.CLAIMED
+    status = STATUS_BY_STATE[effective_row_state(row, State(row.state), now)]
+    is_claimed = status is Status.CLAIMED
     producer = envelope["producer"]
-    return InboxRow(
+    return InboxEvent(
         event_id=encode_id(Prefix.EVENT, row.event_id),
         sequence_number=getattr(row, "sequence_number", None),
         status=status,
@@ -354,8 +382,8 @@ def _row(row: Any, now: datetime) -> InboxRow:
         attempts=getattr(row, "attempts", 0),
         max_attempts=row.max_attempts,
         generation=getattr(row, "claim_generation", 0),
-        consumer=row.consumer if held else None,
-        claimed_at=row.claimed_at if held else None,
-        claim_expires_at=row.claim_expires_at if held else None,
+        consumer=row.consumer if is_claimed else None,
+        claimed_at=row.claimed_at if is_claimed else None,
+        claim_expires_at=row.claim_expires_at if is_claimed else None,
         available_at=row.available_at,
     )

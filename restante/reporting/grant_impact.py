@@ -1,4 +1,4 @@
-"""What a change of grants would do: which leases fail, what nobody can claim any more, who may do what."""
+"""Preview how a change of grants would affect agents' leases, pending events and access."""
 
 from __future__ import annotations
 
@@ -9,32 +9,32 @@ from datetime import datetime
 from sqlalchemy import func, select
 from sqlalchemy.orm import Session
 
-from restante.accounts.clients import Machine, MachineStatus, find_machine
-from restante.accounts.grants import EVERY, Change, count_reachable, grants_of
+from restante.accounts.clients import Client, ClientStatus, find_client
+from restante.accounts.grants import ALL_PROJECTS, ScopeChange, count_reachable, get_grants
 from restante.accounts.operators import Administrator
-from restante.accounts.projects import projects_of
+from restante.accounts.projects import load_projects
 from restante.errors import NotFound
-from restante.inbox.summary import STREAM_ALIVE
-from restante.lifecycle import PENDING_GATES, Gate
+from restante.inbox.summary import STREAM_TIMEOUT
+from restante.lifecycle import PENDING_STATES, State
 from restante.permissions.principal import PrincipalKind, Project
-from restante.permissions.roles import Right
-from restante.permissions.scopes import ProjectScope, Scope, Verb
+from restante.permissions.roles import Permission
+from restante.permissions.scopes import ProjectScope, Scope, ScopeAction
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.tables.inbox import agent_inbox
 from restante.storage.tables.notifications import node, open_stream
 from restante.storage.tables.webhooks import callback
 
-LEASES = 10
-COUNTED = 10_000
-AGENTS = 1_000
-Covered = Mapping[str, frozenset[Verb]]
-"""The verbs that an agent has, by project, `*` taken for all there are."""
+MAX_LEASES = 10
+COUNT_CAP = 10_000
+AGENT_COUNT_CAP = 1_000
+ActionsByProject = Mapping[str, frozenset[ScopeAction]]
+"""An agent's scope actions by project slug, with `*` expanded to every project."""
 
 
 @dataclass(frozen=True, slots=True)
-class Lease:
-    """One that will fail."""
+class AffectedLease:
+    """A lease that the change would invalidate."""
 
     event_id: str
     project: str
@@ -44,20 +44,27 @@ class Lease:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Effects:
-    """Of the changes of one agent. Numbers stop at COUNTED + 1, `reaches` at AGENTS + 1.
+class GrantImpact:
+    """The effect of grant changes on one agent. Event counts stop at COUNT_CAP + 1.
 
-    `unfit`: changes that do not fit what is granted now. `lost`, `gained`: verbs by project, as they
-    are after `*` is looked at. `stuck`: pending events by project that nobody can claim any more;
-    `claimable`: those that it can claim from now on. `reads`: projects that it still reads.
+    Attributes:
+        unfit: Changes that grant a scope that is already held, or revoke one that is not.
+        lost: The actions that the agent loses, by project.
+        gained: The actions that the agent gains, by project.
+        stuck: The pending events that it can no longer claim, by project.
+        claimable: The pending events that it can now claim, by project.
+        reaches: The agents that it can now publish to, by project, up to AGENT_COUNT_CAP + 1.
+        streams: Its open streams, if it loses read access to a project.
+        reads: The projects that it can still read.
+        webhooks: Its active callbacks, if it loses access that they may need.
     """
 
-    agent: Machine
-    changes: Sequence[Change]
-    unfit: Sequence[Change]
-    lost: Covered
-    gained: Covered
-    leases: Sequence[Lease]
+    agent: Client
+    changes: Sequence[ScopeChange]
+    unfit: Sequence[ScopeChange]
+    lost: ActionsByProject
+    gained: ActionsByProject
+    leases: Sequence[AffectedLease]
     more_leases: bool
     stuck: Mapping[str, int]
     claimable: Mapping[str, int]
@@ -67,76 +74,89 @@ class Effects:
     webhooks: int
 
 
-def covered(grants: Iterable[Scope], slugs: Collection[str]) -> dict[str, frozenset[Verb]]:
-    """What grants come to in each of the projects."""
-    of = {(scope.project, scope.verb) for scope in grants if isinstance(scope, ProjectScope)}
+def expand_grants(
+    grants: Iterable[Scope], slugs: Collection[str]
+) -> dict[str, frozenset[ScopeAction]]:
+    """Return the actions that the grants allow in each project."""
+    granted = {(scope.project, scope.action) for scope in grants if isinstance(scope, ProjectScope)}
     return {
-        slug: frozenset(verb for verb in Verb if {(slug, verb), (EVERY, verb)} & of)
+        slug: frozenset(
+            verb for verb in ScopeAction if {(slug, verb), (ALL_PROJECTS, verb)} & granted
+        )
         for slug in slugs
     }
 
 
-def effects_of(session: Session, who: Administrator, changes: Sequence[Change]) -> list[Effects]:
-    """By agent, in the order of their names. NotFound where one is not there, or is removed.
-
-    Also raises what `Administrator.require` does.
-    """
-    who.require(Right.GRANTS_READ, Right.AGENTS_READ)
-    projects = projects_of(session, who.tenant_id)
-    found = []
+def preview_grant_changes(
+    session: Session, administrator: Administrator, changes: Sequence[ScopeChange]
+) -> list[GrantImpact]:
+    """Return each agent's impact, ordered by name. Raise NotFound for a missing or removed agent."""
+    administrator.require(Permission.GRANTS_READ, Permission.AGENTS_READ)
+    projects = load_projects(session, administrator.tenant_id)
+    impacts = []
     for public_id in sorted({change.agent for change in changes}):
-        agent = find_machine(session, who.tenant_id, PrincipalKind.AGENT, public_id)
-        if agent.status is MachineStatus.REMOVED:
+        agent = find_client(session, administrator.tenant_id, PrincipalKind.AGENT, public_id)
+        if agent.status is ClientStatus.REMOVED:
             raise NotFound
-        own = sorted((one for one in changes if one.agent == public_id), key=_place)
-        found.append(_effects(session, agent, own, projects, who.tenant_id))
-    return sorted(found, key=lambda one: one.agent.name)
+        agent_changes = sorted((item for item in changes if item.agent == public_id), key=_sort_key)
+        impacts.append(
+            _compute_impact(session, agent, agent_changes, projects, administrator.tenant_id)
+        )
+    return sorted(impacts, key=lambda item: item.agent.name)
 
 
-def _place(change: Change) -> tuple[str, int]:
-    return change.project, list(Verb).index(change.scope.verb)
+def _sort_key(change: ScopeChange) -> tuple[str, int]:
+    return change.project, list(ScopeAction).index(change.scope.action)
 
 
-def _effects(
+def _compute_impact(
     session: Session,
-    agent: Machine,
-    changes: Sequence[Change],
+    agent: Client,
+    changes: Sequence[ScopeChange],
     projects: Mapping[str, Project],
     tenant_id: bytes,
-) -> Effects:
-    held = grants_of(session, agent.id)
-    given = {one.scope for one in changes if one.given}
-    taken = {one.scope for one in changes if not one.given}
-    before, after = covered(held, projects), covered(held - taken | given, projects)
+) -> GrantImpact:
+    held = get_grants(session, agent.id)
+    granted = {item.scope for item in changes if item.given}
+    revoked = {item.scope for item in changes if not item.given}
+    before, after = expand_grants(held, projects), expand_grants(held - revoked | granted, projects)
     lost = {slug: before[slug] - after[slug] for slug in projects}
     gained = {slug: after[slug] - before[slug] for slug in projects}
-    unclaimed = [slug for slug in projects if Verb.CLAIM in lost[slug]]
-    leases = _leases(session, agent.id, {projects[slug].id: slug for slug in unclaimed})
-    stopped = [slug for slug in projects if lost[slug] & {Verb.CLAIM, Verb.CALLBACK, Verb.READ}]
-    return Effects(
+    lost_claim = [slug for slug in projects if ScopeAction.CLAIM in lost[slug]]
+    leases = _list_leases(session, agent.id, {projects[slug].id: slug for slug in lost_claim})
+    stopped = [
+        slug
+        for slug in projects
+        if lost[slug] & {ScopeAction.CLAIM, ScopeAction.CALLBACK, ScopeAction.READ}
+    ]
+    return GrantImpact(
         agent=agent,
         changes=changes,
-        unfit=[one for one in changes if (one.scope in held) is one.given],
+        unfit=[item for item in changes if (item.scope in held) is item.given],
         lost={slug: verbs for slug, verbs in lost.items() if verbs},
         gained={slug: verbs for slug, verbs in gained.items() if verbs},
-        leases=leases[:LEASES],
-        more_leases=len(leases) > LEASES,
-        stuck=_pending(session, agent.id, [projects[slug] for slug in unclaimed]),
-        claimable=_pending(
-            session, agent.id, [projects[s] for s in projects if Verb.CLAIM in gained[s]]
+        leases=leases[:MAX_LEASES],
+        more_leases=len(leases) > MAX_LEASES,
+        stuck=_count_pending(session, agent.id, [projects[slug] for slug in lost_claim]),
+        claimable=_count_pending(
+            session, agent.id, [projects[s] for s in projects if ScopeAction.CLAIM in gained[s]]
         ),
         reaches={
-            slug: count_reachable(session, tenant_id, slug, but=agent.id, most=AGENTS)
+            slug: count_reachable(session, tenant_id, slug, exclude=agent.id, limit=AGENT_COUNT_CAP)
             for slug in projects
-            if Verb.PUBLISH in gained[slug]
+            if ScopeAction.PUBLISH in gained[slug]
         },
-        streams=_streams(session, agent.id) if any(Verb.READ in lost[s] for s in projects) else 0,
-        reads=[slug for slug in projects if Verb.READ in after[slug]],
-        webhooks=_webhooks(session, agent.id) if stopped else 0,
+        streams=_count_streams(session, agent.id)
+        if any(ScopeAction.READ in lost[s] for s in projects)
+        else 0,
+        reads=[slug for slug in projects if ScopeAction.READ in after[slug]],
+        webhooks=_count_callbacks(session, agent.id) if stopped else 0,
     )
 
 
-def _leases(session: Session, agent_id: bytes, slugs: Mapping[bytes, str]) -> list[Lease]:
+def _list_leases(
+    session: Session, agent_id: bytes, slugs: Mapping[bytes, str]
+) -> list[AffectedLease]:
     if not slugs:
         return []
     rows = session.connection().execute(
@@ -144,13 +164,13 @@ def _leases(session: Session, agent_id: bytes, slugs: Mapping[bytes, str]) -> li
         .where(
             agent_inbox.c.recipient_id == agent_id,
             agent_inbox.c.project_id.in_(sorted(slugs)),
-            agent_inbox.c.state == Gate.CLAIMED.value,
+            agent_inbox.c.state == State.CLAIMED.value,
             agent_inbox.c.claim_expires_at > database_now(session),
         )
-        .limit(LEASES + 1)
+        .limit(MAX_LEASES + 1)
     )
     return [
-        Lease(
+        AffectedLease(
             event_id=encode_id(Prefix.EVENT, row.event_id),
             project=slugs[row.project_id],
             sequence_number=row.sequence_number,
@@ -161,8 +181,10 @@ def _leases(session: Session, agent_id: bytes, slugs: Mapping[bytes, str]) -> li
     ]
 
 
-def _pending(session: Session, agent_id: bytes, projects: Sequence[Project]) -> dict[str, int]:
-    """Those that have any."""
+def _count_pending(
+    session: Session, agent_id: bytes, projects: Sequence[Project]
+) -> dict[str, int]:
+    """Count the pending events by project, omitting projects that have none."""
     counts = {}
     for project in projects:
         rows = (
@@ -171,9 +193,9 @@ def _pending(session: Session, agent_id: bytes, projects: Sequence[Project]) -> 
             .where(
                 agent_inbox.c.recipient_id == agent_id,
                 agent_inbox.c.project_id == project.id,
-                agent_inbox.c.state.in_([state.value for state in PENDING_GATES]),
+                agent_inbox.c.state.in_([state.value for state in PENDING_STATES]),
             )
-            .limit(COUNTED + 1)
+            .limit(COUNT_CAP + 1)
             .subquery()
         )
         counted = session.connection().execute(select(func.count()).select_from(rows))
@@ -181,8 +203,8 @@ def _pending(session: Session, agent_id: bytes, projects: Sequence[Project]) -> 
     return {slug: number for slug, number in counts.items() if number}
 
 
-def _streams(session: Session, agent_id: bytes) -> int:
-    alive = node.c.seen_at > database_now(session) - STREAM_ALIVE
+def _count_streams(session: Session, agent_id: bytes) -> int:
+    alive = node.c.seen_at > database_now(session) - STREAM_TIMEOUT
     query = (
         select(func.count())
         .select_from(open_stream)
@@ -192,8 +214,8 @@ def _streams(session: Session, agent_id: bytes) -> int:
     return int(session.connection().execute(query).scalar_one())
 
 
-def _webhooks(session: Session, agent_id: bytes) -> int:
-    """Active ones: an agent has few."""
+def _count_callbacks(session: Session, agent_id: bytes) -> int:
+    """Count the agent's active callbacks. An agent has few, so the count needs no cap."""
     active = (callback.c.agent_id == agent_id, callback.c.status == "active")
     query = select(func.count()).select_from(callback).where(*active)
     return int(session.connection().execute(query).scalar_one())

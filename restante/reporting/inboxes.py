@@ -1,4 +1,9 @@
-"""An inbox as the operators of its tenant see it: how much is in it. Counts stop at 10,000."""
+"""List a tenant's inboxes with their event counts and open streams. Counts stop at 10,000.
+
+Sorting and filtering by depth use the last sample, so no events are counted to find a page's rows.
+Inboxes that have a value in the sort column come first, along that column's index. The others
+follow by name.
+"""
 
 from __future__ import annotations
 
@@ -28,22 +33,22 @@ from sqlalchemy import (
 from sqlalchemy.orm import Session
 
 from restante.accounts.clients import (
-    BY_NAME,
-    BY_STATUS,
-    Machine,
-    MachineStatus,
-    machine_of,
-    machines,
-    read_machine,
+    NAME_INDEX_HINT,
+    STATUS_INDEX_HINT,
+    Client,
+    ClientStatus,
+    client_from_row,
+    read_client,
+    select_clients,
 )
 from restante.accounts.operators import Administrator
 from restante.context import context
-from restante.inbox.publishing.reachability import POLLS, is_called
-from restante.inbox.summary import STREAM_ALIVE
-from restante.lifecycle import PENDING_GATES, Gate, Status
+from restante.inbox.publishing.reachability import POLLING_WINDOW, has_active_callback
+from restante.inbox.summary import STREAM_TIMEOUT
+from restante.lifecycle import PENDING_STATES, State, Status
 from restante.permissions.principal import PrincipalKind
-from restante.permissions.roles import Right
-from restante.stats.inbox_history import fresh_depths, latest_slot
+from restante.permissions.roles import Permission
+from restante.stats.inbox_history import latest_slot, load_fresh_depths
 from restante.storage import pagination
 from restante.storage.clock import database_now
 from restante.storage.tables.accounts import principal, project
@@ -51,63 +56,66 @@ from restante.storage.tables.inbox import agent_inbox, inbox, presence, schedule
 from restante.storage.tables.notifications import node, open_stream
 from restante.storage.tables.stats import inbox_depth
 
-# MERGED restante/inbox/inbox_list
-
-MOST = 10_000
-LIVE = 100
-"""So many of a state are counted. What an inbox has more of the last sample tells, where there is one."""
+INBOX_COUNT_CAP = 10_000
+LIVE_COUNT_CAP = 100
+"""Counts up to this number are exact. Larger ones come from the last sample, if there is one."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class InboxLine:
-    """An agent with what is in its inbox. `counts`: of the states that are not final, at most MOST + 1.
+class InboxOverview:
+    """An agent and the contents of its inbox.
 
-    From LIVE on, a count is as old as the last sample. `called`: a callback of the agent's is active.
+    Attributes:
+        has_callback: The agent has an active callback.
+        counts: The events in each unfinished status, up to COUNT_CAP + 1. A count above
+            LIVE_COUNT_CAP may be as old as the last sample.
     """
 
-    agent: Machine
+    agent: Client
     streams: int
-    called: bool
+    has_callback: bool
     counts: Mapping[Status, int]
     oldest_pending_at: datetime | None
     head: int
     oldest_cursor: int
 
 
-def read_inbox(session: Session, administrator: Administrator, public_id: str) -> InboxLine:
-    """One agent's. Raises NotFound."""
-    administrator.require(Right.EVENTS_READ)
-    agent = read_machine(session, administrator, PrincipalKind.AGENT, public_id)
+def read_inbox(session: Session, administrator: Administrator, public_id: str) -> InboxOverview:
+    """Return the overview of one agent's inbox, or raise NotFound."""
+    administrator.require(Permission.EVENTS_READ)
+    agent = read_client(session, administrator, PrincipalKind.AGENT, public_id)
     now = database_now(session)
-    return line_of(
-        session, agent, now, fresh_depths(session, administrator.tenant_id, [agent.id], now)
+    return load_inbox_overview(
+        session, agent, now, load_fresh_depths(session, administrator.tenant_id, [agent.id], now)
     )
 
 
-def line_of(
-    session: Session, agent: Machine, now: datetime, sampled: Mapping[bytes, Any]
-) -> InboxLine:
-    """What is in the inbox of an agent that was found. `sampled`: by `fresh_depths`."""
-    values = {"recipient": agent.id, "alive": now - STREAM_ALIVE, "most": LIVE + 1}
-    row = session.connection().execute(_LINE, values).one()
-    counts = {status: getattr(row, status) for status in _COUNTED}
+def load_inbox_overview(
+    session: Session, agent: Client, now: datetime, sampled: Mapping[bytes, Any]
+) -> InboxOverview:
+    """Count the events in an agent's inbox. `sampled` is the result of `load_fresh_depths`."""
+    values = {"recipient": agent.id, "alive": now - STREAM_TIMEOUT, "limit": LIVE_COUNT_CAP + 1}
+    row = session.connection().execute(_OVERVIEW, values).one()
+    counts = {status: getattr(row, status) for status in _COUNTED_STATUSES}
     oldest_at = row.oldest_at
-    if any(count > LIVE for count in counts.values()):
-        lay = sampled.get(agent.id)
-        if lay is None:
-            values["most"] = MOST + 1
-            row = session.connection().execute(_LINE, values).one()
-            lay = row
-        if counts[Status.PENDING] > LIVE:
-            oldest_at = lay.oldest_at
+    if any(count > LIVE_COUNT_CAP for count in counts.values()):
+        depth = sampled.get(agent.id)
+        if depth is None:
+            values["limit"] = INBOX_COUNT_CAP + 1
+            row = session.connection().execute(_OVERVIEW, values).one()
+            depth = row
+        if counts[Status.PENDING] > LIVE_COUNT_CAP:
+            oldest_at = depth.oldest_at
         counts = {
-            status: count if count <= LIVE else min(max(count, getattr(lay, status)), MOST + 1)
+            status: count
+            if count <= LIVE_COUNT_CAP
+            else min(max(count, getattr(depth, status)), INBOX_COUNT_CAP + 1)
             for status, count in counts.items()
         }
-    return InboxLine(
+    return InboxOverview(
         agent=agent,
         streams=row.streams,
-        called=bool(row.called),
+        has_callback=bool(row.has_callback),
         counts=counts,
         oldest_pending_at=oldest_at,
         head=row.head,
@@ -115,23 +123,23 @@ def line_of(
     )
 
 
-_LIMIT = bindparam("most", type_=Integer())
-_COUNTED = (Status.SCHEDULED, Status.PENDING, Status.CLAIMED, Status.QUARANTINED)
+_LIMIT = bindparam("limit", type_=Integer())
+_COUNTED_STATUSES = (Status.SCHEDULED, Status.PENDING, Status.CLAIMED, Status.QUARANTINED)
 
 
-def _gates(*states: Gate) -> Select[Any]:
-    """At most so many sequence numbers of the recipient's events in these states, by the claim's index."""
-    mine = agent_inbox.alias()
+def _select_in_states(*states: State) -> Select[Any]:
+    """Build a limited query for the recipient's sequence numbers in these states."""
+    events = agent_inbox.alias()
     return (
-        select(mine.c.sequence_number)
-        .with_hint(mine, "FORCE INDEX (ix_restante_agent_inbox_claim)", "mysql")
+        select(events.c.sequence_number)
+        .with_hint(events, "FORCE INDEX (ix_restante_agent_inbox_claim)", "mysql")
         .select_from(inbox)
         .join(project, project.c.tenant_id == inbox.c.tenant_id)
         .join(
-            mine,
-            (mine.c.recipient_id == inbox.c.recipient_id)
-            & (mine.c.project_id == project.c.project_id)
-            & mine.c.state.in_([state.value for state in states]),
+            events,
+            (events.c.recipient_id == inbox.c.recipient_id)
+            & (events.c.project_id == project.c.project_id)
+            & events.c.state.in_([state.value for state in states]),
         )
         .where(inbox.c.recipient_id == bindparam("recipient"))
         .limit(_LIMIT)
@@ -147,28 +155,28 @@ _SCHEDULED = (
     .limit(_LIMIT)
     .subquery()
 )
-_LOWEST = _gates(*PENDING_GATES).subquery()
-_LINE = (
+_PENDING_SEQUENCES = _select_in_states(*PENDING_STATES).subquery()
+_OVERVIEW = (
     select(
         inbox.c.head,
         inbox.c.oldest_cursor,
         select(func.count()).select_from(_SCHEDULED).scalar_subquery().label("scheduled"),
         *(
             select(func.count())
-            .select_from(_gates(*states).subquery())
+            .select_from(_select_in_states(*states).subquery())
             .scalar_subquery()
             .label(name)
             for name, states in (
-                ("pending", PENDING_GATES),
-                ("claimed", (Gate.CLAIMED,)),
-                ("quarantined", (Gate.QUARANTINED,)),
+                ("pending", PENDING_STATES),
+                ("claimed", (State.CLAIMED,)),
+                ("quarantined", (State.QUARANTINED,)),
             )
         ),
         select(agent_inbox.c.available_at)
         .where(
             agent_inbox.c.recipient_id == bindparam("recipient"),
             agent_inbox.c.sequence_number
-            == select(func.min(_LOWEST.c.sequence_number)).scalar_subquery(),
+            == select(func.min(_PENDING_SEQUENCES.c.sequence_number)).scalar_subquery(),
         )
         .scalar_subquery()
         .label("oldest_at"),
@@ -181,24 +189,21 @@ _LINE = (
         )
         .scalar_subquery()
         .label("streams"),
-        is_called(bindparam("recipient")).label("called"),
+        has_active_callback(bindparam("recipient")).label("has_callback"),
     )
     .select_from(inbox)
     .where(inbox.c.recipient_id == bindparam("recipient"))
 )
 
 
-# MERGED restante/inbox/inbox_narrowing
-# Which agents of a tenant a table of inboxes shows, and by which index they are found.
-
-FULL = 0.8
-"""From this share of its `max_pending` on an inbox is about to be full."""
-LAY = inbox_depth.c
-"""What the last sample says of an inbox; null: nothing lay in it."""
+NEARLY_FULL = 0.8
+"""An inbox is nearly full from this share of its `max_pending`."""
+DEPTH = inbox_depth.c
+"""The columns of the last sample. In an outer join they are NULL for an empty inbox."""
 
 
-class Which(StrEnum):
-    """Which of those that are not removed; or the removed ones."""
+class InboxCategory(StrEnum):
+    """A category of agents to list. Only REMOVED includes removed agents."""
 
     ACTIVE = "active"
     AWAY = "away"
@@ -209,48 +214,59 @@ class Which(StrEnum):
     REMOVED = "removed"
 
 
-_IDLE = frozenset({Which.PAUSED, Which.DISABLED, Which.REMOVED})
+_SMALL_CATEGORIES = frozenset({InboxCategory.PAUSED, InboxCategory.DISABLED, InboxCategory.REMOVED})
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Narrowing:
-    """Of a tenant's agents those; `most`: the limit of an inbox that has none of its own."""
+class InboxFilter:
+    """A builder of queries for the agents of a tenant that match a category and a name prefix.
+
+    Attributes:
+        default_limit: The `max_pending` of an inbox that has no limit of its own.
+    """
 
     tenant_id: bytes
     now: datetime
-    most: int
-    which: Which | None = None
-    begins: str = ""
+    default_limit: int
+    category: InboxCategory | None = None
+    name_prefix: str = ""
 
-    def agents(self) -> Select[Any]:
-        """Them, for `machine_of`, each beside how its inbox stood; found by name, unless they are few."""
-        if self.which is Which.FULL:
+    def select_agents(self) -> Select[Any]:
+        """Select the matching agents. Use the name index unless the category is small."""
+        if self.category is InboxCategory.FULL:
             found = self._may_be_full()
             agents = found.join(principal, principal.c.principal_id == found.c.recipient_id)
-            return self._of(agents)
-        index = BY_STATUS if self.which in _IDLE else BY_NAME
-        return self._of(principal).with_hint(principal, index, "mysql")
+            return self._select_from(agents)
+        index = STATUS_INDEX_HINT if self.category in _SMALL_CATEGORIES else NAME_INDEX_HINT
+        return self._select_from(principal).with_hint(principal, index, "mysql")
 
-    def along(self, column: ColumnElement[Any]) -> Select[Any]:
-        """Those that have a row in the column's table (standing or presence), by that column's index.
+    def select_by_index(self, column: ColumnElement[Any]) -> Select[Any]:
+        """Select the matching agents that have a row in the column's table, using the column's index.
 
-        Where those that are looked for may be few, they are found first instead.
+        The table is `inbox_depth` or `presence`. If few agents are likely to match, the query
+        starts from the agents instead.
         """
-        if self.begins or self.which is Which.FULL or self.which in _IDLE:
-            return self.agents()
+        if (
+            self.name_prefix
+            or self.category is InboxCategory.FULL
+            or self.category in _SMALL_CATEGORIES
+        ):
+            return self.select_agents()
         table = column.table
         index = f"FORCE INDEX (ix_{table.name}_tenant_id_{column.key}_recipient_id)"
         return (
-            self._of(table.join(principal, _its(table)), table)
+            self._select_from(table.join(principal, _join_condition(table)), table)
             .where(table.c.tenant_id == self.tenant_id)
             .with_hint(table, index, "mysql")
             .prefix_with("STRAIGHT_JOIN", dialect="mysql")
         )
 
-    def limited(self) -> Select[Any]:
-        """Those that have a limit of their own, if something lay in their inboxes."""
+    def select_with_custom_limit(self) -> Select[Any]:
+        """Select the matching agents that have their own limit and a non-empty inbox."""
         return (
-            self._of(principal.join(inbox_depth, _its(inbox_depth)), inbox_depth)
+            self._select_from(
+                principal.join(inbox_depth, _join_condition(inbox_depth)), inbox_depth
+            )
             .where(principal.c.max_pending.is_not(None))
             .with_hint(
                 principal, "FORCE INDEX (ix_restante_principal_tenant_id_max_pending)", "mysql"
@@ -258,78 +274,72 @@ class Narrowing:
             .prefix_with("STRAIGHT_JOIN", dialect="mysql")
         )
 
-    def _of(self, source: FromClause, joined: FromClause | None = None) -> Select[Any]:
+    def _select_from(self, source: FromClause, joined: FromClause | None = None) -> Select[Any]:
         for table in (inbox_depth, presence):
             if table is not joined:
-                source = source.outerjoin(table, _its(table))
-        query = select(*machines().selected_columns).select_from(source)
+                source = source.outerjoin(table, _join_condition(table))
+        query = select(*select_clients().selected_columns).select_from(source)
         query = query.where(
             principal.c.tenant_id == self.tenant_id,
             principal.c.kind == PrincipalKind.AGENT.value,
-            self._let_through(self.which),
+            self._category_condition(self.category),
         )
-        if self.begins:
-            query = query.where(principal.c.name.startswith(self.begins, autoescape=True))
+        if self.name_prefix:
+            query = query.where(principal.c.name.startswith(self.name_prefix, autoescape=True))
         return query
 
-    def _let_through(self, which: Which | None) -> ColumnElement[bool]:
+    def _category_condition(self, category: InboxCategory | None) -> ColumnElement[bool]:
         status = principal.c.status
-        active = status == MachineStatus.ACTIVE.value
-        there = status != MachineStatus.REMOVED.value
-        match which:
+        active = status == ClientStatus.ACTIVE.value
+        not_removed = status != ClientStatus.REMOVED.value
+        match category:
             case None:
-                return there
-            case Which.ACTIVE | Which.DISABLED | Which.REMOVED:
-                return status == which.value
-            case Which.PAUSED:
+                return not_removed
+            case InboxCategory.ACTIVE | InboxCategory.DISABLED | InboxCategory.REMOVED:
+                return status == category.value
+            case InboxCategory.PAUSED:
                 return and_(active, principal.c.paused == true())
-            case Which.FULL:
-                room = func.coalesce(principal.c.max_pending, self.most)
-                return and_(there, FULL * room <= LAY.unsettled)
-            case Which.AWAY:
+            case InboxCategory.FULL:
+                limit = func.coalesce(principal.c.max_pending, self.default_limit)
+                return and_(not_removed, NEARLY_FULL * limit <= DEPTH.unsettled)
+            case InboxCategory.AWAY:
                 since = presence.c.last_seen_at
-                unseen = or_(since.is_(None), since <= self.now - POLLS)
-                heard = or_(_streams(self.now), is_called(principal.c.principal_id))
-                return and_(active, not_(principal.c.paused), unseen, not_(heard))
-            case Which.AWAY_WITH_MAIL:
-                return and_(self._let_through(Which.AWAY), LAY.pending > 0)
+                unseen = or_(since.is_(None), since <= self.now - POLLING_WINDOW)
+                connected = or_(
+                    _has_open_stream(self.now), has_active_callback(principal.c.principal_id)
+                )
+                return and_(active, not_(principal.c.paused), unseen, not_(connected))
+            case InboxCategory.AWAY_WITH_MAIL:
+                return and_(self._category_condition(InboxCategory.AWAY), DEPTH.pending > 0)
 
     def _may_be_full(self) -> FromClause:
-        """By what lay in them for the usual limit, and all that have another."""
-        usual = select(LAY.recipient_id).where(
-            LAY.tenant_id == self.tenant_id, LAY.unsettled >= FULL * self.most
+        """Select inboxes near the default limit, and all inboxes with their own limit."""
+        near_default_limit = select(DEPTH.recipient_id).where(
+            DEPTH.tenant_id == self.tenant_id, DEPTH.unsettled >= NEARLY_FULL * self.default_limit
         )
-        others = select(principal.c.principal_id).where(
+        custom_limit = select(principal.c.principal_id).where(
             principal.c.tenant_id == self.tenant_id, principal.c.max_pending.is_not(None)
         )
-        return union(usual, others).subquery("may_be_full")
+        return union(near_default_limit, custom_limit).subquery("may_be_full")
 
 
-def _streams(now: datetime) -> ColumnElement[bool]:
+def _has_open_stream(now: datetime) -> ColumnElement[bool]:
     return exists(
         select(literal(1))
         .select_from(open_stream.join(node, node.c.node_id == open_stream.c.node_id))
         .where(
             open_stream.c.recipient_id == principal.c.principal_id,
-            node.c.seen_at > now - STREAM_ALIVE,
+            node.c.seen_at > now - STREAM_TIMEOUT,
         )
     )
 
 
-def _its(table: FromClause) -> ColumnElement[bool]:
+def _join_condition(table: FromClause) -> ColumnElement[bool]:
     return table.c.recipient_id == principal.c.principal_id
 
 
-# MERGED restante/inbox/inbox_table
-# The inboxes of a tenant as a table: narrowed, in the order of a column, paged by the last row's place.
-#
-# What lies in an inbox is ordered by the last sample, since no page counts events to find its rows: first
-# those that have something to be ordered by, along an index of the sample, then the others by name. Read
-# are those shown and those that a filter passes over.
-
-
-class By(StrEnum):
-    """What inboxes are ordered by."""
+class InboxSort(StrEnum):
+    """The column by which inboxes are sorted."""
 
     NAME = "name"
     PENDING = "pending"
@@ -341,9 +351,9 @@ class By(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class InboxPage:
-    """`slot_at`: the half hour of the sample that they are ordered by; None: nothing was sampled yet."""
+    """A page of inboxes. `slot_at` is the half hour of the sample used for sorting, if any."""
 
-    lines: Sequence[InboxLine]
+    lines: Sequence[InboxOverview]
     next_page_token: str | None
     slot_at: datetime | None
 
@@ -354,140 +364,147 @@ def list_inboxes(
     *,
     limit: int,
     token: str | None = None,
-    which: Which | None = None,
-    begins: str = "",
-    by: By = By.NAME,
-    backwards: bool = False,
+    category: InboxCategory | None = None,
+    name_prefix: str = "",
+    sort_by: InboxSort = InboxSort.NAME,
+    reverse: bool = False,
 ) -> InboxPage:
-    """A page of them: by name from a to z; the most, the longest waiting and the last seen first.
+    """Return a page of the tenant's inboxes.
 
-    `begins`: those whose name begins like that. What has nothing to be ordered by comes last, either way.
-    Raises PageTokenInvalid and what `Administrator.require` does.
+    Names sort from A to Z. Other columns put the largest count, the longest wait or the most
+    recently seen agent first. Inboxes without a value come last in both directions.
+
+    Raises:
+        PageTokenInvalid: The token does not belong to this list.
     """
-    administrator.require(Right.EVENTS_READ)
+    administrator.require(Permission.EVENTS_READ)
     tenant_id, now = administrator.tenant_id, database_now(session)
-    of = ("inboxes", tenant_id.hex(), which or "", begins, by, str(backwards))
-    place = pagination.take(session, of, token)
-    narrowing = Narrowing(
+    token_scope = ("inboxes", tenant_id.hex(), category or "", name_prefix, sort_by, str(reverse))
+    position = pagination.decode(session, token_scope, token)
+    inbox_filter = InboxFilter(
         tenant_id=tenant_id,
         now=now,
-        most=context(session).limits.max_pending,
-        which=which,
-        begins=begins,
+        default_limit=context(session).limits.max_pending,
+        category=category,
+        name_prefix=name_prefix,
     )
     rows: list[Any] = []
-    column = _COLUMNS.get(by)
-    if column is not None and (place is None or place[0] is not None):
-        falls = (by is not By.OLDEST) is not backwards
-        rows += _first(session, narrowing, column, place, limit + 1, falls=falls)
-        place = None
-    if len(rows) <= limit and not _all_have(which, by):
-        falls = by is By.NAME and backwards
-        rows += _others(session, narrowing, column, place, limit + 1 - len(rows), falls=falls)
-    shown, more = pagination.cut(session, of, rows, limit, _place)
-    sampled = fresh_depths(session, tenant_id, [row.principal_id for row in shown], now)
-    lines = [line_of(session, machine_of(row), now, sampled) for row in shown]
-    return InboxPage(lines, more, latest_slot(session, tenant_id))
+    column = _SORT_COLUMNS.get(sort_by)
+    if column is not None and (position is None or position[0] is not None):
+        descending = (sort_by is not InboxSort.OLDEST) is not reverse
+        rows += _load_with_value(
+            session, inbox_filter, column, position, limit + 1, descending=descending
+        )
+        position = None
+    if len(rows) <= limit and not _all_have_value(category, sort_by):
+        descending = sort_by is InboxSort.NAME and reverse
+        rows += _load_without_value(
+            session, inbox_filter, column, position, limit + 1 - len(rows), descending=descending
+        )
+    page, next_token = pagination.paginate(session, token_scope, rows, limit, _token_position)
+    sampled = load_fresh_depths(session, tenant_id, [row.principal_id for row in page], now)
+    overviews = [load_inbox_overview(session, client_from_row(row), now, sampled) for row in page]
+    return InboxPage(overviews, next_token, latest_slot(session, tenant_id))
 
 
-def _first(
+def _load_with_value(
     session: Session,
-    narrowing: Narrowing,
+    inbox_filter: InboxFilter,
     column: ColumnElement[Any],
-    place: Any,
+    position: Any,
     limit: int,
     *,
-    falls: bool,
+    descending: bool,
 ) -> Sequence[Any]:
-    """Those that have something to be ordered by, after that place; what is alike goes by id."""
-    query, id_ = narrowing.along(column), column.table.c.recipient_id
-    query = query.add_columns(column.label("place")).where(_something(column))
-    if place is not None:
-        said, last = place[0], bytes.fromhex(place[1])
-        value = datetime.fromisoformat(said) if isinstance(said, str) else said
-        further = column < value if falls else column > value
+    """Return the next agents that have a value in the sort column. Ties are sorted by id."""
+    query, id_ = inbox_filter.select_by_index(column), column.table.c.recipient_id
+    query = query.add_columns(column.label("place")).where(_has_value(column))
+    if position is not None:
+        sort_value, last = position[0], bytes.fromhex(position[1])
+        value = datetime.fromisoformat(sort_value) if isinstance(sort_value, str) else sort_value
+        is_after = column < value if descending else column > value
         query = query.where(
-            or_(further, and_(column == value, id_ < last if falls else id_ > last))
+            or_(is_after, and_(column == value, id_ < last if descending else id_ > last))
         )
-    order = [column.desc(), id_.desc()] if falls else [column.asc(), id_.asc()]
+    order = [column.desc(), id_.desc()] if descending else [column.asc(), id_.asc()]
     return session.connection().execute(query.order_by(*order).limit(limit)).all()
 
 
-def _others(
+def _load_without_value(
     session: Session,
-    narrowing: Narrowing,
+    inbox_filter: InboxFilter,
     column: ColumnElement[Any] | None,
-    place: Any,
+    position: Any,
     limit: int,
     *,
-    falls: bool,
+    descending: bool,
 ) -> Sequence[Any]:
-    """Those that have nothing to be ordered by, by name after that place."""
+    """Return the next agents that have no value in the sort column, by name."""
     name = principal.c.name
-    query = narrowing.agents().add_columns(null().label("place"))
+    query = inbox_filter.select_agents().add_columns(null().label("place"))
     if column is not None:
-        query = query.where(~_something(column))
-    if place is not None:
-        query = query.where(name < place[1] if falls else name > place[1])
-    query = query.order_by(name.desc() if falls else name.asc()).limit(limit)
+        query = query.where(~_has_value(column))
+    if position is not None:
+        query = query.where(name < position[1] if descending else name > position[1])
+    query = query.order_by(name.desc() if descending else name.asc()).limit(limit)
     return session.connection().execute(query).all()
 
 
-def _something(column: ColumnElement[Any]) -> ColumnElement[bool]:
-    """Whether an agent stands in the column's order; never NULL, so its opposite finds all others."""
-    said = column > 0 if column.type.python_type is int else column.is_not(None)
-    return and_(column.table.c.tenant_id.is_not(None), said)
+def _has_value(column: ColumnElement[Any]) -> ColumnElement[bool]:
+    """Build the condition that the column has a value. It is never NULL, so it can be negated."""
+    sort_value = column > 0 if column.type.python_type is int else column.is_not(None)
+    return and_(column.table.c.tenant_id.is_not(None), sort_value)
 
 
-def _all_have(which: Which | None, by: By) -> bool:
-    """Whether nobody is among them without something to be ordered by."""
-    return which is Which.AWAY_WITH_MAIL and by in (By.PENDING, By.OLDEST)
+def _all_have_value(category: InboxCategory | None, sort_by: InboxSort) -> bool:
+    """Return whether every agent in the category has a value in the sort column."""
+    return category is InboxCategory.AWAY_WITH_MAIL and sort_by in (
+        InboxSort.PENDING,
+        InboxSort.OLDEST,
+    )
 
 
-def _place(row: Any) -> list[Any]:
-    """As a token has it: the figure and the id, or nothing and the name."""
+def _token_position(row: Any) -> list[Any]:
+    """Return a row's position for a page token: its sort value and id, or None and its name."""
     if row.place is None:
         return [None, row.name]
-    said = row.place.isoformat() if isinstance(row.place, datetime) else row.place
-    return [said, row.principal_id.hex()]
+    sort_value = row.place.isoformat() if isinstance(row.place, datetime) else row.place
+    return [sort_value, row.principal_id.hex()]
 
 
-_COLUMNS: dict[By, ColumnElement[Any]] = {
-    By.PENDING: LAY.pending,
-    By.OLDEST: LAY.oldest_at,
-    By.CLAIMED: LAY.claimed,
-    By.QUARANTINED: LAY.quarantined,
-    By.SEEN: presence.c.last_seen_at,
+_SORT_COLUMNS: dict[InboxSort, ColumnElement[Any]] = {
+    InboxSort.PENDING: DEPTH.pending,
+    InboxSort.OLDEST: DEPTH.oldest_at,
+    InboxSort.CLAIMED: DEPTH.claimed,
+    InboxSort.QUARANTINED: DEPTH.quarantined,
+    InboxSort.SEEN: presence.c.last_seen_at,
 }
 
 
-# MERGED restante/signals/stream_list
-# The streams that an agent has open, as its tenant's operators see them.
-
-MOST__STREAM_LIST = 50
-"""An agent has eight; those of processes that have died may still stand there for a moment."""
+MAX_STREAMS = 50
+"""An agent may open eight streams, but those of dead processes can linger briefly."""
 
 
 @dataclass(frozen=True, slots=True)
 class OpenStream:
-    """`node`: which process of which host serves it, by a name that says nothing of either."""
+    """An open stream. `node` is an opaque id of the server process that serves it."""
 
     opened_at: datetime
     node: str
     node_seen_at: datetime
 
 
-def list_streams(session: Session, who: Administrator, agent: Machine) -> list[OpenStream]:
-    """Those that are open, oldest first; `agent` is of the tenant. Raises as `Administrator.require`."""
-    who.require(Right.EVENTS_READ)
+def list_streams(session: Session, administrator: Administrator, agent: Client) -> list[OpenStream]:
+    """Return the open streams of one of the tenant's agents, oldest first."""
+    administrator.require(Permission.EVENTS_READ)
     rows = session.connection().execute(
         select(open_stream.c.opened_at, open_stream.c.node_id, node.c.seen_at)
         .join(node, node.c.node_id == open_stream.c.node_id)
         .where(
             open_stream.c.recipient_id == agent.id,
-            node.c.seen_at > database_now(session) - STREAM_ALIVE,
+            node.c.seen_at > database_now(session) - STREAM_TIMEOUT,
         )
         .order_by(open_stream.c.opened_at)
-        .limit(MOST__STREAM_LIST)
+        .limit(MAX_STREAMS)
     )
     return [OpenStream(row.opened_at, row.node_id.hex()[-8:], row.seen_at) for row in rows]

@@ -1,4 +1,4 @@
-"""What an agent remembers, as operators see it; a value apart, since that it was seen is audited."""
+"""Show an agent's memory to administrators. Values are read separately, because that is audited."""
 
 from __future__ import annotations
 
@@ -10,23 +10,23 @@ from typing import Any
 from sqlalchemy import Select, select
 from sqlalchemy.orm import Session
 
-from restante.accounts.clients import Machine
+from restante.accounts.clients import Client
 from restante.accounts.operators import Administrator
-from restante.accounts.projects import projects_of
+from restante.accounts.projects import load_projects
 from restante.accounts.redaction import redact
-from restante.accounts.tenants import redacted_for
+from restante.accounts.tenants import load_redacted_paths
 from restante.audit.chain import record
-from restante.audit.entries import Action, Entry
+from restante.audit.entries import Action, AuditEntry
 from restante.errors import NotFound
 from restante.inbox.publishing.publication import hash_key
-from restante.permissions.roles import Right
+from restante.permissions.roles import Permission
 from restante.storage import pagination
 from restante.storage.tables.coordination import memory_entry
 
 
 @dataclass(frozen=True, slots=True)
-class Remembered:
-    """A key without its value. `version`: the memory revision of its last write; `writer`: a public id."""
+class MemoryKeyInfo:
+    """A memory key without its value. `version` and `writer` (a public id) are of its last write."""
 
     project: str
     key: str
@@ -39,33 +39,37 @@ class Remembered:
 
 def list_memory(
     session: Session,
-    who: Administrator,
-    agent: Machine,
+    administrator: Administrator,
+    agent: Client,
     *,
     limit: int,
     token: str | None = None,
     project: str | None = None,
     key: str | None = None,
-) -> tuple[Sequence[Remembered], str | None]:
-    """Its keys, what was written last first, deleted ones among them → (keys, next page token).
+) -> tuple[Sequence[MemoryKeyInfo], str | None]:
+    """Return a page of keys, most recently written first, and the next page token.
 
-    `agent` is of the tenant (`read_machine`). `project`, `key`: those of that project, of exactly that
-    key. Raises PageTokenInvalid and what `Administrator.require` does.
+    Deleted keys are included.
+
+    `agent` is an agent that the caller has already loaded for this tenant. Pass `project` to list
+    only the keys in this project. Pass `key` to list only this exact key.
     """
-    who.require(Right.EVENTS_READ)
-    of = ("memory", agent.public_id, project or "", key or "")
-    before = pagination.take(session, of, token)
-    slugs = {one.id: slug for slug, one in projects_of(session, who.tenant_id).items()}
-    wanted = [id_ for id_, slug in slugs.items() if project in (None, slug)]
-    query = _entries(agent).where(memory_entry.c.project_id.in_(sorted(wanted)))
+    administrator.require(Permission.EVENTS_READ)
+    token_scope = ("memory", agent.public_id, project or "", key or "")
+    before = pagination.decode(session, token_scope, token)
+    slugs = {
+        item.id: slug for slug, item in load_projects(session, administrator.tenant_id).items()
+    }
+    project_ids = [id_ for id_, slug in slugs.items() if project in (None, slug)]
+    query = _select_entries(agent).where(memory_entry.c.project_id.in_(sorted(project_ids)))
     if key is not None:
         query = query.where(memory_entry.c.key_hash == hash_key(key))
     if before is not None:
         query = query.where(memory_entry.c.revision < before)
     newest = query.order_by(memory_entry.c.revision.desc()).limit(limit + 1)
     rows = session.connection().execute(newest).all()
-    found = [
-        Remembered(
+    keys = [
+        MemoryKeyInfo(
             slugs[row.project_id],
             row.entry_key,
             row.revision,
@@ -76,35 +80,42 @@ def list_memory(
         )
         for row in rows
     ]
-    return pagination.cut(session, of, found, limit, lambda one: one.version)
+    return pagination.paginate(session, token_scope, keys, limit, lambda item: item.version)
 
 
 def read_value(
-    session: Session, who: Administrator, agent: Machine, *, project: str, key: str
+    session: Session, administrator: Administrator, agent: Client, *, project: str, key: str
 ) -> bytes:
-    """Return the value of a key with the tenant's redacted paths applied, and audit the read.
+    """Return the value of a key with the tenant's redaction rules applied, and audit the read.
 
-    Raises NotFound (a deleted one too) and what `Administrator.require` does.
+    Raises:
+        NotFound: The key does not exist or was deleted.
     """
-    who.require(Right.EVENTS_READ)
-    known = projects_of(session, who.tenant_id).get(project)
-    if known is None:
+    administrator.require(Permission.EVENTS_READ)
+    found_project = load_projects(session, administrator.tenant_id).get(project)
+    if found_project is None:
         raise NotFound
     query = select(memory_entry.c.value).where(
         memory_entry.c.agent_id == agent.id,
-        memory_entry.c.project_id == known.id,
+        memory_entry.c.project_id == found_project.id,
         memory_entry.c.key_hash == hash_key(key),
     )
     value: bytes | None = session.connection().execute(query).scalar()
     if value is None:
         raise NotFound
-    told = f"memory of {project}: {key}"
-    entry = Entry(who.tenant_id, who.by, Action.PAYLOAD_READ, agent.public_id, reason=told)
+    reason = f"memory of {project}: {key}"
+    entry = AuditEntry(
+        administrator.tenant_id,
+        administrator.audit,
+        Action.PAYLOAD_READ,
+        agent.public_id,
+        reason=reason,
+    )
     record(session, entry)
-    return redact(value, redacted_for(session, who))
+    return redact(value, load_redacted_paths(session, administrator))
 
 
-def _entries(agent: Machine) -> Select[Any]:
+def _select_entries(agent: Client) -> Select[Any]:
     return select(
         memory_entry.c.project_id,
         memory_entry.c.entry_key,

@@ -1,4 +1,4 @@
-"""Rooms as their tenant's operators see them; what was posted apart, since that it was seen is audited."""
+"""Show rooms to administrators. Post content is read separately, because that is audited."""
 
 from __future__ import annotations
 
@@ -11,22 +11,22 @@ from sqlalchemy import func, select
 from sqlalchemy.orm import Session
 
 from restante.accounts.operators import Administrator
-from restante.accounts.projects import projects_of
+from restante.accounts.projects import load_projects
 from restante.accounts.redaction import redact
-from restante.accounts.tenants import redacted_for
+from restante.accounts.tenants import load_redacted_paths
 from restante.audit.chain import record
-from restante.audit.entries import Action, Entry
+from restante.audit.entries import Action, AuditEntry
 from restante.coordination.rooms import Room
 from restante.errors import NotFound
-from restante.permissions.roles import Right
+from restante.permissions.roles import Permission
 from restante.storage import pagination
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.tables.coordination import room, room_member, room_post
 
 
 @dataclass(frozen=True, slots=True)
-class RoomLine:
-    """A room, how many are in it, and when something was posted last; None: nothing yet."""
+class RoomOverview:
+    """A room with its member count and the time of its last post, if any."""
 
     room: Room
     members: int
@@ -34,13 +34,13 @@ class RoomLine:
 
     @property
     def public_id(self) -> str:
-        """`room_…`."""
+        """The `room_…` id."""
         return encode_id(Prefix.ROOM, self.room.id)
 
 
 @dataclass(frozen=True, slots=True)
-class Head:
-    """A post without what it says. `size`: of that, in bytes."""
+class PostHeader:
+    """A post without its content. `size` is the length of the content in bytes."""
 
     number: int
     author: str
@@ -50,96 +50,117 @@ class Head:
 
 def list_rooms(
     session: Session, administrator: Administrator, *, limit: int, token: str | None = None
-) -> tuple[list[RoomLine], str | None]:
-    """The newest first → (rooms, next page token). Raises PageTokenInvalid."""
-    administrator.require(Right.EVENTS_READ)
-    of = ("rooms", administrator.tenant_id.hex())
-    before = pagination.take(session, of, token)
-    asked = select(room).where(room.c.tenant_id == administrator.tenant_id)
+) -> tuple[list[RoomOverview], str | None]:
+    """Return a page of the tenant's rooms, newest first, and the next page token."""
+    administrator.require(Permission.EVENTS_READ)
+    token_scope = ("rooms", administrator.tenant_id.hex())
+    before = pagination.decode(session, token_scope, token)
+    query = select(room).where(room.c.tenant_id == administrator.tenant_id)
     if before is not None:
-        asked = asked.where(room.c.room_id < bytes.fromhex(before))
+        query = query.where(room.c.room_id < bytes.fromhex(before))
     connection = session.connection()
-    rows = connection.execute(asked.order_by(room.c.room_id.desc()).limit(limit + 1)).all()
-    shown, more = pagination.cut(session, of, rows, limit, lambda row: row.room_id.hex())
-    return _lines(session, administrator.tenant_id, shown), more
+    rows = connection.execute(query.order_by(room.c.room_id.desc()).limit(limit + 1)).all()
+    page, next_token = pagination.paginate(
+        session, token_scope, rows, limit, lambda row: row.room_id.hex()
+    )
+    return _build_overviews(session, administrator.tenant_id, page), next_token
 
 
-def read_room(session: Session, administrator: Administrator, room_id: bytes | None) -> RoomLine:
-    """One of the tenant's. Raises NotFound."""
-    administrator.require(Right.EVENTS_READ)
-    asked = select(room).where(
+def read_room(
+    session: Session, administrator: Administrator, room_id: bytes | None
+) -> RoomOverview:
+    """Return one of the tenant's rooms, or raise NotFound."""
+    administrator.require(Permission.EVENTS_READ)
+    query = select(room).where(
         room.c.tenant_id == administrator.tenant_id, room.c.room_id == room_id
     )
-    row = session.connection().execute(asked).first()
+    row = session.connection().execute(query).first()
     if row is None:
         raise NotFound
-    return _lines(session, administrator.tenant_id, [row])[0]
+    return _build_overviews(session, administrator.tenant_id, [row])[0]
 
 
-def list_heads(
-    session: Session, administrator: Administrator, found: Room, *, before: int | None, limit: int
-) -> list[Head]:
-    """Posts of a room that was found (`read_room`), the latest first, those before a number."""
-    administrator.require(Right.EVENTS_READ)
+def list_post_headers(
+    session: Session,
+    administrator: Administrator,
+    target_room: Room,
+    *,
+    before: int | None,
+    limit: int,
+) -> list[PostHeader]:
+    """Return the posts before a number, newest first. The room must come from `read_room`."""
+    administrator.require(Permission.EVENTS_READ)
     columns = room_post.c
-    asked = _of(
+    query = _limit_to_page(
         select(columns.number, columns.author, columns.created_at, func.length(columns.content)),
-        found,
+        target_room,
         before,
         limit,
     )
-    return [Head(*row) for row in session.connection().execute(asked)]
+    return [PostHeader(*row) for row in session.connection().execute(query)]
 
 
-def read_contents(
-    session: Session, administrator: Administrator, found: Room, *, before: int | None, limit: int
+def read_post_contents(
+    session: Session,
+    administrator: Administrator,
+    target_room: Room,
+    *,
+    before: int | None,
+    limit: int,
 ) -> dict[int, bytes]:
-    """What the same posts say, by number, as JSON was received but for what is redacted; it is audited."""
-    administrator.require(Right.EVENTS_READ)
-    asked = _of(select(room_post.c.number, room_post.c.content), found, before, limit)
-    rules = redacted_for(session, administrator)
-    told = {
-        row.number: _redacted(row.content, rules) for row in session.connection().execute(asked)
+    """Return the redacted JSON of the same posts by number, and audit the read."""
+    administrator.require(Permission.EVENTS_READ)
+    query = _limit_to_page(
+        select(room_post.c.number, room_post.c.content), target_room, before, limit
+    )
+    rules = load_redacted_paths(session, administrator)
+    contents = {
+        row.number: _redact_content(row.content, rules)
+        for row in session.connection().execute(query)
     }
-    if told:
-        reason = f"posts {min(told)} to {max(told)}"
-        target = encode_id(Prefix.ROOM, found.id)
-        by = administrator.by
-        entry = Entry(administrator.tenant_id, by, Action.PAYLOAD_READ, target, reason=reason)
+    if contents:
+        reason = f"posts {min(contents)} to {max(contents)}"
+        target = encode_id(Prefix.ROOM, target_room.id)
+        by = administrator.audit
+        entry = AuditEntry(administrator.tenant_id, by, Action.PAYLOAD_READ, target, reason=reason)
         record(session, entry)
-    return told
+    return contents
 
 
-def _redacted(content: bytes, rules: Sequence[str]) -> bytes:
+def _redact_content(content: bytes, rules: Sequence[str]) -> bytes:
     if not rules:
         return content
-    shown = redact(_BEGINS + content + b"}", rules)
-    return shown.removeprefix(_BEGINS).removesuffix(b"}") if shown.startswith(_BEGINS) else shown
+    redacted = redact(_PAYLOAD_PREFIX + content + b"}", rules)
+    return (
+        redacted.removeprefix(_PAYLOAD_PREFIX).removesuffix(b"}")
+        if redacted.startswith(_PAYLOAD_PREFIX)
+        else redacted
+    )
 
 
-_BEGINS = b'{"content":'
-"""Of the payload of a post, of which its content is a part (posts.py)."""
+_PAYLOAD_PREFIX = b'{"content":'
+"""Redaction rules apply to the event payload, which has the post under `content`."""
 
 
-def _of(asked: Any, found: Room, before: int | None, limit: int) -> Any:
-    asked = asked.where(room_post.c.room_id == found.id)
+def _limit_to_page(query: Any, target_room: Room, before: int | None, limit: int) -> Any:
+    query = query.where(room_post.c.room_id == target_room.id)
     if before is not None:
-        asked = asked.where(room_post.c.number < before)
-    return asked.order_by(room_post.c.number.desc()).limit(limit)
+        query = query.where(room_post.c.number < before)
+    return query.order_by(room_post.c.number.desc()).limit(limit)
 
 
-def _lines(session: Session, tenant_id: bytes, rows: Sequence[Any]) -> list[RoomLine]:
+def _build_overviews(session: Session, tenant_id: bytes, rows: Sequence[Any]) -> list[RoomOverview]:
     if not rows:
         return []
     ids = [row.room_id for row in rows]
-    projects = {project.id: project for project in projects_of(session, tenant_id).values()}
+    projects = {project.id: project for project in load_projects(session, tenant_id).values()}
     connection = session.connection()
     members = connection.execute(
         select(room_member.c.room_id, func.count().label("members"))
         .where(room_member.c.room_id.in_(ids))
         .group_by(room_member.c.room_id)
     )
-    counts = {one.room_id: one.members for one in members}
+    counts = {result.room_id: result.members for result in members}
     latest = connection.execute(
         select(room.c.room_id, room_post.c.created_at)
         .join(
@@ -148,9 +169,9 @@ def _lines(session: Session, tenant_id: bytes, rows: Sequence[Any]) -> list[Room
         )
         .where(room.c.room_id.in_(ids))
     )
-    posted = {one.room_id: one.created_at for one in latest}
+    posted = {result.room_id: result.created_at for result in latest}
     return [
-        RoomLine(
+        RoomOverview(
             Room(
                 row.room_id,
                 projects[row.project_id],

@@ -1,4 +1,4 @@
-"""How much lies in each inbox and since when: by the claim's index, some inboxes at a time."""
+"""Measure the depth and oldest pending event of each inbox, in batches, using the claim index."""
 
 from __future__ import annotations
 
@@ -8,17 +8,17 @@ from datetime import datetime
 from sqlalchemy import bindparam, case, func, literal, select, true, union_all
 from sqlalchemy.orm import Session
 
-from restante.lifecycle import PENDING_GATES, Gate
+from restante.lifecycle import PENDING_STATES, State
 from restante.storage.ids import not_self_test
 from restante.storage.tables.accounts import project
 from restante.storage.tables.inbox import agent_inbox, inbox, scheduled_event
 
-INBOXES = 200
+INBOXES_PER_BATCH = 200
 
 
 @dataclass(frozen=True, slots=True)
-class Depth:
-    """An inbox; `oldest_at`: when its first pending event became available, if it has one."""
+class InboxDepth:
+    """An inbox's event counts. `oldest_at` is when its first pending event became available."""
 
     recipient_id: bytes
     tenant_id: bytes
@@ -30,88 +30,96 @@ class Depth:
     oldest_at: datetime | None
 
 
-def depths(session: Session, after: bytes) -> tuple[list[Depth], bytes | None]:
-    """The depths of the next two hundred inboxes, and the last one's id (None: there are no more).
+def measure_depths(session: Session, after: bytes) -> tuple[list[InboxDepth], bytes | None]:
+    """Measure the next 200 inboxes after an id.
 
-    Rows touched: one range per inbox, project and state, and the events in it that are not done.
+    The query reads one index range per inbox, project and state, and only unfinished events.
+
+    Returns:
+        The depths, and the id to continue after, or None if there are no more inboxes.
     """
     connection = session.connection()
-    inboxes = connection.execute(_NEXT, {"after": after}).all()
+    inboxes = connection.execute(_NEXT_INBOXES, {"after": after}).all()
     if not inboxes:
         return [], None
     ids = [row.recipient_id for row in inboxes]
-    full = {row.recipient_id: row for row in connection.execute(_LYING, {"recipients": ids})}
-    later = {
-        row.recipient_id: row.number for row in connection.execute(_LATER, {"recipients": ids})
+    counts_by_inbox = {
+        row.recipient_id: row
+        for row in connection.execute(_COUNTS_WITH_OLDEST, {"recipients": ids})
     }
-    found = []
+    scheduled = {
+        row.recipient_id: row.number
+        for row in connection.execute(_SCHEDULED_COUNTS, {"recipients": ids})
+    }
+    result = []
     for row in inboxes:
-        lies = full.get(row.recipient_id)
-        found.append(
-            Depth(
+        counts = counts_by_inbox.get(row.recipient_id)
+        result.append(
+            InboxDepth(
                 recipient_id=row.recipient_id,
                 tenant_id=row.tenant_id,
                 head=row.head,
-                pending=0 if lies is None else int(lies.pending),
-                scheduled=later.get(row.recipient_id, 0),
-                claimed=0 if lies is None else int(lies.claimed),
-                quarantined=0 if lies is None else int(lies.quarantined),
-                oldest_at=None if lies is None else lies.available_at,
+                pending=0 if counts is None else int(counts.pending),
+                scheduled=scheduled.get(row.recipient_id, 0),
+                claimed=0 if counts is None else int(counts.claimed),
+                quarantined=0 if counts is None else int(counts.quarantined),
+                oldest_at=None if counts is None else counts.available_at,
             )
         )
-    return found, ids[-1] if len(ids) == INBOXES else None
+    return result, ids[-1] if len(ids) == INBOXES_PER_BATCH else None
 
 
-_NEXT = (
+_NEXT_INBOXES = (
     select(inbox.c.recipient_id, inbox.c.tenant_id, inbox.c.head)
     .where(inbox.c.recipient_id > bindparam("after"), not_self_test(inbox.c.recipient_id))
     .order_by(inbox.c.recipient_id)
-    .limit(INBOXES)
+    .limit(INBOXES_PER_BATCH)
 )
-_LIES = agent_inbox.alias("lies")
-_KINDS = dict.fromkeys(PENDING_GATES, "pending") | {
-    Gate.CLAIMED: "claimed",
-    Gate.QUARANTINED: "quarantined",
+_EVENTS = agent_inbox.alias("lies")
+_KINDS = dict.fromkeys(PENDING_STATES, "pending") | {
+    State.CLAIMED: "claimed",
+    State.QUARANTINED: "quarantined",
 }
-# one equality each: for a list of states the server would read all of an inbox's completed entries
-_GATES = union_all(
+# Join on one state at a time. With `IN`, the database would read all of an inbox's completed
+# entries.
+_STATES = union_all(
     *(
         select(literal(state.value).label("state"), literal(kind).label("kind"))
         for state, kind in _KINDS.items()
     )
 ).subquery("states")
-_COUNTED = (
+_COUNTS = (
     select(
         inbox.c.recipient_id,
         *(
-            func.sum(case((_GATES.c.kind == kind, 1), else_=0)).label(kind)
+            func.sum(case((_STATES.c.kind == kind, 1), else_=0)).label(kind)
             for kind in ("pending", "claimed", "quarantined")
         ),
-        func.min(case((_GATES.c.kind == "pending", _LIES.c.sequence_number))).label("lowest"),
+        func.min(case((_STATES.c.kind == "pending", _EVENTS.c.sequence_number))).label("lowest"),
     )
-    # the primary key would lead through everything that is completed
-    .with_hint(_LIES, "FORCE INDEX (ix_restante_agent_inbox_claim)", "mysql")
-    # MySQL would take the states last and read everything of an inbox for them
+    # The primary key would scan all completed events.
+    .with_hint(_EVENTS, "FORCE INDEX (ix_restante_agent_inbox_claim)", "mysql")
+    # Otherwise MySQL joins the states last and reads the whole inbox.
     .prefix_with("STRAIGHT_JOIN", dialect="mysql")
     .select_from(inbox)
     .join(project, project.c.tenant_id == inbox.c.tenant_id)
-    .join(_GATES, true())
+    .join(_STATES, true())
     .join(
-        _LIES,
-        (_LIES.c.recipient_id == inbox.c.recipient_id)
-        & (_LIES.c.project_id == project.c.project_id)
-        & (_LIES.c.state == _GATES.c.state),
+        _EVENTS,
+        (_EVENTS.c.recipient_id == inbox.c.recipient_id)
+        & (_EVENTS.c.project_id == project.c.project_id)
+        & (_EVENTS.c.state == _STATES.c.state),
     )
     .where(inbox.c.recipient_id.in_(bindparam("recipients", expanding=True)))
     .group_by(inbox.c.recipient_id)
     .subquery("counted")
 )
-_LYING = select(_COUNTED, agent_inbox.c.available_at).outerjoin(
+_COUNTS_WITH_OLDEST = select(_COUNTS, agent_inbox.c.available_at).outerjoin(
     agent_inbox,
-    (agent_inbox.c.recipient_id == _COUNTED.c.recipient_id)
-    & (agent_inbox.c.sequence_number == _COUNTED.c.lowest),
+    (agent_inbox.c.recipient_id == _COUNTS.c.recipient_id)
+    & (agent_inbox.c.sequence_number == _COUNTS.c.lowest),
 )
-_LATER = (
+_SCHEDULED_COUNTS = (
     select(scheduled_event.c.recipient_id, func.count().label("number"))
     .with_hint(
         scheduled_event,

@@ -1,7 +1,8 @@
-"""How deep inboxes were over the last day: a row a half hour for each that held anything then.
+"""Store each inbox's latest sampled depth, and its depth for every half hour of the last day.
 
-The sampler writes all of a sample before it says how tenants stand: the newest slot in which a tenant
-stands (`history.py`) is the one whose rows are whole, and an inbox without a row in it was empty.
+Empty inboxes have no rows. The sampler writes all inbox rows before the tenant's snapshot (see
+`tenant_history`). So the newest slot that has a tenant snapshot is complete, and an inbox without a
+row in that slot was empty.
 """
 
 from __future__ import annotations
@@ -13,99 +14,112 @@ from typing import Any
 from sqlalchemy import bindparam, delete, select
 from sqlalchemy.orm import Session
 
-from restante.stats.depths import Depth
-from restante.stats.tenant_history import HALF_HOUR, MINUTE, Standing, read_history, slot_of, upsert
+from restante.stats.depths import InboxDepth
+from restante.stats.tenant_history import (
+    HALF_HOUR,
+    MINUTE,
+    DepthSnapshot,
+    read_history,
+    slot_start,
+    upsert,
+)
 from restante.storage.clock import database_now
 from restante.storage.tables.stats import inbox_depth, inbox_history, tenant_history
 
-# MERGED restante/sampling/inbox_history
-
 SLOT = timedelta(seconds=HALF_HOUR)
 SLOTS = 48
-KEPT = timedelta(hours=25)
-FRESH = timedelta(minutes=10)
-"""With a hundred thousand inboxes a sampler that is well comes by only every few minutes."""
-_SAID = ("pending", "scheduled", "claimed", "quarantined", "oldest_at")
+RETENTION = timedelta(hours=25)
+MAX_SAMPLE_AGE = timedelta(minutes=10)
+"""With 100,000 inboxes, a healthy sampler reaches each one only every few minutes."""
+_DEPTH_COLUMNS = ("pending", "scheduled", "claimed", "quarantined", "oldest_at")
 
 
-def write_depths(session: Session, at: datetime, depths: Sequence[Depth]) -> int:
-    """Say how deep inboxes were at the instant of a sample → how many rows that changed."""
+def write_depth_history(session: Session, at: datetime, depths: Sequence[InboxDepth]) -> int:
+    """Record the depths in the history slot of `at`, and return the number of changed rows."""
     if not depths:
         return 0
-    slot = slot_of(at, HALF_HOUR)
-    known = {
-        row.recipient_id: tuple(getattr(row, name) for name in _SAID)
+    slot = slot_start(at, HALF_HOUR)
+    stored = {
+        row.recipient_id: tuple(getattr(row, name) for name in _DEPTH_COLUMNS)
         for row in session.connection().execute(
             _IN_SLOT, {"slot": slot, "recipients": [depth.recipient_id for depth in depths]}
         )
     }
     rows = []
     for depth in depths:
-        says = {name: getattr(depth, name) for name in _SAID}
-        was = known.get(depth.recipient_id)
-        if any(says.values()) if was is None else was != tuple(says[name] for name in _SAID):
-            of_slot = {"slot_at": slot, "expires_at": slot + KEPT}
-            rows.append({"recipient_id": depth.recipient_id, **of_slot, **says})
+        values = {name: getattr(depth, name) for name in _DEPTH_COLUMNS}
+        previous = stored.get(depth.recipient_id)
+        if (
+            any(values.values())
+            if previous is None
+            else previous != tuple(values[name] for name in _DEPTH_COLUMNS)
+        ):
+            slot_columns = {"slot_at": slot, "expires_at": slot + RETENTION}
+            rows.append({"recipient_id": depth.recipient_id, **slot_columns, **values})
     if rows:
-        upsert(session, inbox_history, rows, said=_SAID)
+        upsert(session, inbox_history, rows, replaced=_DEPTH_COLUMNS)
     return len(rows)
 
 
 def latest_slot(session: Session, tenant_id: bytes) -> datetime | None:
-    """The slot of the newest sample of the tenant's inboxes; None: there is none."""
+    """Return the half-hour slot of the tenant's newest sample, if any."""
     found: datetime | None = (
-        session.connection().execute(_LATEST, {"tenant": tenant_id}).scalar_one_or_none()
+        session.connection().execute(_LATEST_SLOT, {"tenant": tenant_id}).scalar_one_or_none()
     )
     return found
 
 
-def fresh_depths(
+def load_fresh_depths(
     session: Session, tenant_id: bytes, recipient_ids: Sequence[bytes], now: datetime
 ) -> Mapping[bytes, Any]:
-    """By inbox of the tenant its row of a sample that is no older than FRESH; none where nobody samples."""
-    values = {"tenant": tenant_id, "since": now - FRESH}
-    minute = session.connection().execute(_FRESH, values).scalar()
+    """Return the inboxes' history rows by id, or nothing if no sample is within MAX_SAMPLE_AGE."""
+    values = {"tenant": tenant_id, "since": now - MAX_SAMPLE_AGE}
+    minute = session.connection().execute(_LATEST_FRESH_MINUTE, values).scalar()
     if minute is None:
         return {}
-    slot = slot_of(minute, HALF_HOUR)
+    slot = slot_start(minute, HALF_HOUR)
     rows = session.connection().execute(_IN_SLOT, {"slot": slot, "recipients": list(recipient_ids)})
     return {row.recipient_id: row for row in rows}
 
 
-def fresh_standing(session: Session, tenant_id: bytes, now: datetime) -> Standing | None:
-    """How the tenant's inboxes stand together, by a sample that is no older than FRESH."""
-    slots = read_history(session, tenant_id, span_seconds=MINUTE, since=now - FRESH)
-    return next((slot.standing for slot in reversed(slots) if slot.standing is not None), None)
+def load_fresh_snapshot(session: Session, tenant_id: bytes, now: datetime) -> DepthSnapshot | None:
+    """Return the tenant's latest snapshot, if there is one within MAX_SAMPLE_AGE."""
+    slots = read_history(session, tenant_id, span_seconds=MINUTE, since=now - MAX_SAMPLE_AGE)
+    return next((slot.snapshot for slot in reversed(slots) if slot.snapshot is not None), None)
 
 
-def trails(
+def load_pending_history(
     session: Session, tenant_id: bytes, recipient_ids: Sequence[bytes]
 ) -> Mapping[bytes, Sequence[int | None]]:
-    """By inbox of the tenant, how many events were pending in each half hour of a day, the last now.
+    """Return each inbox's pending count for every half hour of the last day, oldest first.
 
-    None: nobody was there to tell.
+    A count is None if no sample was taken in that half hour.
     """
-    first = slot_of(database_now(session), HALF_HOUR) - (SLOTS - 1) * SLOT
-    told = {
+    first = slot_start(database_now(session), HALF_HOUR) - (SLOTS - 1) * SLOT
+    sampled_slots = {
         slot.at
         for slot in read_history(session, tenant_id, span_seconds=HALF_HOUR, since=first)
-        if slot.standing is not None
+        if slot.snapshot is not None
     }
-    rows = session.connection().execute(_SINCE, {"recipients": list(recipient_ids), "first": first})
-    known = {(row.recipient_id, row.slot_at): row.pending for row in rows}
+    rows = session.connection().execute(
+        _PENDING_SINCE, {"recipients": list(recipient_ids), "first": first}
+    )
+    stored = {(row.recipient_id, row.slot_at): row.pending for row in rows}
     slots = [first + number * SLOT for number in range(SLOTS)]
     return {
-        id_: [known.get((id_, slot), 0 if slot in told else None) for slot in slots]
+        id_: [stored.get((id_, slot), 0 if slot in sampled_slots else None) for slot in slots]
         for id_ in recipient_ids
     }
 
 
-_OF = inbox_history.c.recipient_id.in_(bindparam("recipients", expanding=True))
-_IN_SLOT = select(inbox_history).where(_OF, inbox_history.c.slot_at == bindparam("slot"))
-_SINCE = select(
+_HISTORY_FOR_RECIPIENTS = inbox_history.c.recipient_id.in_(bindparam("recipients", expanding=True))
+_IN_SLOT = select(inbox_history).where(
+    _HISTORY_FOR_RECIPIENTS, inbox_history.c.slot_at == bindparam("slot")
+)
+_PENDING_SINCE = select(
     inbox_history.c.recipient_id, inbox_history.c.slot_at, inbox_history.c.pending
-).where(_OF, inbox_history.c.slot_at >= bindparam("first"))
-_FRESH = (
+).where(_HISTORY_FOR_RECIPIENTS, inbox_history.c.slot_at >= bindparam("first"))
+_LATEST_FRESH_MINUTE = (
     select(tenant_history.c.slot_at)
     .where(
         tenant_history.c.tenant_id == bindparam("tenant"),
@@ -116,7 +130,7 @@ _FRESH = (
     .order_by(tenant_history.c.slot_at.desc())
     .limit(1)
 )
-_LATEST = (
+_LATEST_SLOT = (
     select(tenant_history.c.slot_at)
     .where(
         tenant_history.c.tenant_id == bindparam("tenant"),
@@ -128,37 +142,33 @@ _LATEST = (
 )
 
 
-# MERGED restante/sampling/inbox_standing
-# How inboxes stood at the last sample: a row for each in which something lay, in the orders of pages.
-
-
-def write_inboxes(session: Session, depths: Sequence[Depth]) -> int:
-    """Say how inboxes stand → how many rows that changed. What became empty has none any more."""
+def write_latest_depths(session: Session, depths: Sequence[InboxDepth]) -> int:
+    """Update the latest depths and delete those of empty inboxes. Return the rows changed."""
     if not depths:
         return 0
     ids = {"recipients": [depth.recipient_id for depth in depths]}
-    known = {
-        row.recipient_id: tuple(getattr(row, name) for name in _SAID)
-        for row in session.connection().execute(_KNOWN, ids)
+    stored = {
+        row.recipient_id: tuple(getattr(row, name) for name in _DEPTH_COLUMNS)
+        for row in session.connection().execute(_SELECT_DEPTHS, ids)
     }
     rows, emptied = [], []
     for depth in depths:
-        says = {name: getattr(depth, name) for name in _SAID}
-        was = known.get(depth.recipient_id)
-        if not any(says.values()):
-            emptied += [] if was is None else [depth.recipient_id]
-        elif was != tuple(says.values()):
-            of_inbox = {"recipient_id": depth.recipient_id, "tenant_id": depth.tenant_id}
+        values = {name: getattr(depth, name) for name in _DEPTH_COLUMNS}
+        previous = stored.get(depth.recipient_id)
+        if not any(values.values()):
+            emptied += [] if previous is None else [depth.recipient_id]
+        elif previous != tuple(values.values()):
+            key_columns = {"recipient_id": depth.recipient_id, "tenant_id": depth.tenant_id}
             # Each of the two has its own limit, so the larger one says how full the inbox is.
             unsettled = max(depth.pending, depth.scheduled)
-            rows.append({**of_inbox, **says, "unsettled": unsettled})
+            rows.append({**key_columns, **values, "unsettled": unsettled})
     if rows:
-        upsert(session, inbox_depth, rows, said=(*_SAID, "unsettled"))
+        upsert(session, inbox_depth, rows, replaced=(*_DEPTH_COLUMNS, "unsettled"))
     if emptied:
-        session.connection().execute(_EMPTIED, {"recipients": emptied})
+        session.connection().execute(_DELETE_DEPTHS, {"recipients": emptied})
     return len(rows) + len(emptied)
 
 
-_OF__INBOX_STANDING = inbox_depth.c.recipient_id.in_(bindparam("recipients", expanding=True))
-_KNOWN = select(inbox_depth).where(_OF__INBOX_STANDING)
-_EMPTIED = delete(inbox_depth).where(_OF__INBOX_STANDING)
+_DEPTH_FOR_RECIPIENTS = inbox_depth.c.recipient_id.in_(bindparam("recipients", expanding=True))
+_SELECT_DEPTHS = select(inbox_depth).where(_DEPTH_FOR_RECIPIENTS)
+_DELETE_DEPTHS = delete(inbox_depth).where(_DEPTH_FOR_RECIPIENTS)

@@ -1,6 +1,6 @@
-"""Samples: the figures of an installation at an instant, kept for /metrics and for history.
+"""Store periodic samples of installation-wide values, for /metrics and for history.
 
-One sampler writes a slot of time; the others find it taken.
+Time is divided into 15-second slots. The first sampler to reserve a slot writes it.
 """
 
 from __future__ import annotations
@@ -15,65 +15,68 @@ from sqlalchemy.orm import Session
 
 from restante.storage.clock import database_now
 from restante.storage.tables.stats import sample
-from restante.storage.transaction import Repeat
+from restante.storage.transaction import RetryTransaction
 
 SLOT_SECONDS = 15
-ALL = "all"
-"""The scope of figures that are everybody's; others are an agent's public id."""
+GLOBAL_SCOPE = "all"
+"""The scope of installation-wide values. Every other scope is an agent's public id."""
 
-Figures = dict[tuple[str, str], float]
-"""(scope, measure) → amount"""
+SampleValues = dict[tuple[str, str], float]
+"""Sampled amounts by (scope, measure)."""
 
 
 class Measure(StrEnum):
-    """What is sampled."""
+    """A sampled quantity."""
 
-    SLOT = "slot"  # the mark that a slot is taken
+    SLOT = "slot"  # Marks a slot as reserved.
     PENDING = "pending"
     DEPTH_OF_THE_REST = "depth_of_the_rest"
     OLDEST_PENDING_AGE = "oldest_pending_age_seconds"
     OLDEST_TIMER_AGE = "oldest_expired_lease_age_seconds"
-    SAMPLE_AGE = "sample_age_seconds"  # told with the others, not kept
+    SAMPLE_AGE = "sample_age_seconds"  # Computed on read, not stored.
 
 
-def take_slot(session: Session) -> datetime | None:
-    """Take the present slot of time; None where it is taken."""
+def reserve_slot(session: Session) -> datetime | None:
+    """Reserve the current slot and return its start, or None if it is already reserved."""
     now = database_now(session)
     slot = now.replace(microsecond=0) - timedelta(seconds=now.second % SLOT_SECONDS)
     taken = session.connection().execute(
         select(sample.c.amount).where(
-            sample.c.sampled_at == slot, sample.c.scope == ALL, sample.c.measure == Measure.SLOT
+            sample.c.sampled_at == slot,
+            sample.c.scope == GLOBAL_SCOPE,
+            sample.c.measure == Measure.SLOT,
         )
     )
     if taken.first() is not None:
         return None
     try:
-        write_samples(session, slot, {(ALL, Measure.SLOT): 1.0})
+        write_samples(session, slot, {(GLOBAL_SCOPE, Measure.SLOT): 1.0})
     except IntegrityError as error:
-        raise Repeat from error  # another sampler was first: the next look finds its mark
+        # Another sampler was first. The retry finds its reservation.
+        raise RetryTransaction from error
     return slot
 
 
 def write_samples(
-    session: Session, slot: datetime, figures: Mapping[tuple[str, str], float]
+    session: Session, slot: datetime, values: Mapping[tuple[str, str], float]
 ) -> None:
-    """Write figures of a slot that was taken."""
+    """Write the values of a slot that the caller has reserved."""
     session.connection().execute(
         insert(sample),
         [
             {"sampled_at": slot, "scope": scope, "measure": measure, "amount": amount}
-            for (scope, measure), amount in sorted(figures.items())
+            for (scope, measure), amount in sorted(values.items())
         ],
     )
 
 
-def latest_samples(session: Session) -> Figures:
-    """The figures of the last slot that is complete, without those of one taken and not yet written."""
+def latest_samples(session: Session) -> SampleValues:
+    """Return the values of the last complete slot, ignoring any that is only reserved."""
     last = (
         session.connection()
         .execute(
             select(sample.c.sampled_at)
-            .where(sample.c.scope == ALL, sample.c.measure == Measure.PENDING)
+            .where(sample.c.scope == GLOBAL_SCOPE, sample.c.measure == Measure.PENDING)
             .order_by(sample.c.sampled_at.desc())
             .limit(1)
         )
@@ -86,6 +89,6 @@ def latest_samples(session: Session) -> Figures:
             sample.c.sampled_at == last, sample.c.measure != Measure.SLOT
         )
     )
-    figures = {(row.scope, row.measure): row.amount for row in rows}
+    values = {(row.scope, row.measure): row.amount for row in rows}
     age = (database_now(session) - last).total_seconds()
-    return figures | {(ALL, Measure.SAMPLE_AGE): max(0.0, age)}
+    return values | {(GLOBAL_SCOPE, Measure.SAMPLE_AGE): max(0.0, age)}

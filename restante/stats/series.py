@@ -1,4 +1,4 @@
-"""A tenant's history as lines of a chart: so many points, each the sum or the last of what falls into it."""
+"""Aggregate a tenant's history into evenly spaced chart points."""
 
 from __future__ import annotations
 
@@ -10,15 +10,15 @@ from sqlalchemy import select
 from sqlalchemy.orm import Session
 
 from restante.accounts.operators import Administrator
-from restante.permissions.roles import Right
+from restante.permissions.roles import Permission
 from restante.stats.tenant_history import (
-    CLASSES_MS,
     HALF_HOUR,
+    LATENCY_BUCKETS_MS,
     MINUTE,
-    Counts,
-    Slot,
+    ActivityCounts,
+    HistorySlot,
     read_history,
-    slot_of,
+    slot_start,
 )
 from restante.storage.clock import database_now
 from restante.storage.tables.accounts import principal
@@ -26,29 +26,29 @@ from restante.storage.tables.inbox import inbox
 
 
 @dataclass(frozen=True, slots=True)
-class Range:
-    """How far back, from slots of which length, in steps of how long."""
+class TimeRange:
+    """A chart's time range: the slot size to read, the total length and the step between points."""
 
-    words: str
+    label: str
     span_seconds: int
     length: timedelta
     step: timedelta
 
 
 RANGES = {
-    "1h": Range("1 h", MINUTE, timedelta(hours=1), timedelta(minutes=1)),
-    "6h": Range("6 h", MINUTE, timedelta(hours=6), timedelta(minutes=5)),
-    "24h": Range("24 h", MINUTE, timedelta(hours=24), timedelta(minutes=15)),
-    "7d": Range("7 d", HALF_HOUR, timedelta(days=7), timedelta(hours=2)),
-    "30d": Range("30 d", HALF_HOUR, timedelta(days=30), timedelta(hours=6)),
+    "1h": TimeRange("1 h", MINUTE, timedelta(hours=1), timedelta(minutes=1)),
+    "6h": TimeRange("6 h", MINUTE, timedelta(hours=6), timedelta(minutes=5)),
+    "24h": TimeRange("24 h", MINUTE, timedelta(hours=24), timedelta(minutes=15)),
+    "7d": TimeRange("7 d", HALF_HOUR, timedelta(days=7), timedelta(hours=2)),
+    "30d": TimeRange("30 d", HALF_HOUR, timedelta(days=30), timedelta(hours=6)),
 }
-MOST_ARRIVED = 2**20
-"""More at once than this is no mail: a restored database begins its sequences so much higher."""
+MAX_ARRIVALS = 2**20
+"""A jump of this size is not traffic. Restoring a database advances sequences this far."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Point:
-    """A step: rates are a minute; None: nobody was there to tell."""
+class ChartPoint:
+    """One step of a chart. Rates are per minute, and None means that there is no sample."""
 
     at: datetime
     pending: float | None
@@ -64,59 +64,75 @@ class Point:
     p99_ms: float | None
 
 
-def series(session: Session, administrator: Administrator, wanted: Range) -> list[Point]:
-    """The tenant's points of a range, the last one unfinished."""
-    administrator.require(Right.EVENTS_READ)
+def load_series(
+    session: Session, administrator: Administrator, time_range: TimeRange
+) -> list[ChartPoint]:
+    """Return the tenant's points for a time range. The last step is still in progress."""
+    administrator.require(Permission.EVENTS_READ)
     now = database_now(session)
-    first = slot_of(now, int(wanted.step.total_seconds())) - wanted.length + wanted.step
-    since = first - wanted.step  # what arrived in the first step is told by the one before
-    slots = read_history(
-        session, administrator.tenant_id, span_seconds=wanted.span_seconds, since=since
+    first = (
+        slot_start(now, int(time_range.step.total_seconds())) - time_range.length + time_range.step
     )
-    count = wanted.length // wanted.step
-    steps: list[list[Slot]] = [[] for _ in range(count)]
+    # Read one extra step as the baseline for the first step's arrivals.
+    since = first - time_range.step
+    slots = read_history(
+        session, administrator.tenant_id, span_seconds=time_range.span_seconds, since=since
+    )
+    count = time_range.length // time_range.step
+    steps: list[list[HistorySlot]] = [[] for _ in range(count)]
     arrived = None
     for slot in slots:
         if slot.at >= first:
-            steps[min((slot.at - first) // wanted.step, count - 1)].append(slot)
-        elif slot.standing is not None:
-            arrived = slot.standing.arrived
+            steps[min((slot.at - first) // time_range.step, count - 1)].append(slot)
+        elif slot.snapshot is not None:
+            arrived = slot.snapshot.arrived
     if arrived is None and _began_within(session, administrator.tenant_id, since):
         arrived = 0
     points = []
-    for number, some in enumerate(steps):
-        at = first + number * wanted.step
-        point, arrived = _point(at, some, wanted.step, now, arrived)
+    for number, step_slots in enumerate(steps):
+        at = first + number * time_range.step
+        point, arrived = _build_point(at, step_slots, time_range.step, now, arrived)
         points.append(point)
     return points
 
 
-def last_hour(session: Session, administrator: Administrator) -> Counts:
-    """What happened in the last sixty minutes."""
-    administrator.require(Right.EVENTS_READ)
+def count_last_hour(session: Session, administrator: Administrator) -> ActivityCounts:
+    """Return the tenant's activity in the last 60 minutes."""
+    administrator.require(Permission.EVENTS_READ)
     since = database_now(session) - timedelta(hours=1)
-    total = Counts()
+    total = ActivityCounts()
     for slot in read_history(session, administrator.tenant_id, span_seconds=MINUTE, since=since):
         total.add(slot.counts)
     return total
 
 
 def percentile_ms(delivered: Sequence[int], share: float) -> float | None:
-    """How long that share of deliveries took at most: the bound of its class; beyond the last, twice that."""
+    """Return a latency percentile as the upper bound of its histogram bucket, or None if empty.
+
+    The last bucket has no bound, so twice the previous bound is used.
+
+    Args:
+        delivered: The number of deliveries in each bucket.
+        share: The percentile, from 0 to 1.
+    """
     total = sum(delivered)
     if not total:
         return None
-    wanted, passed = share * total, 0
+    target, passed = share * total, 0
     for number, count in enumerate(delivered):
-        if count and passed + count >= wanted:
-            return CLASSES_MS[number] if number < len(CLASSES_MS) else 2 * CLASSES_MS[-1]
+        if count and passed + count >= target:
+            return (
+                LATENCY_BUCKETS_MS[number]
+                if number < len(LATENCY_BUCKETS_MS)
+                else 2 * LATENCY_BUCKETS_MS[-1]
+            )
         passed += count
     raise AssertionError
 
 
 def _began_within(session: Session, tenant_id: bytes, since: datetime) -> bool:
-    """Whether the tenant's first inbox was made since: then all that ever came into one came since."""
-    # ids are in the order in which they were made: the lowest is found without reading the others
+    """Return whether the tenant's first inbox was created at or after `since`."""
+    # Ids sort by creation time, so the index finds the first inbox directly.
     lowest = (
         select(inbox.c.recipient_id)
         .where(inbox.c.tenant_id == tenant_id)
@@ -127,35 +143,39 @@ def _began_within(session: Session, tenant_id: bytes, since: datetime) -> bool:
     first = session.connection().execute(
         select(principal.c.created_at).where(principal.c.principal_id == lowest)
     )
-    made_at = first.scalar()
-    return made_at is not None and made_at >= since
+    created_at = first.scalar()
+    return created_at is not None and created_at >= since
 
 
-def _point(
-    at: datetime, slots: Sequence[Slot], step: timedelta, now: datetime, before: int | None
-) -> tuple[Point, int | None]:
+def _build_point(
+    at: datetime,
+    slots: Sequence[HistorySlot],
+    step: timedelta,
+    now: datetime,
+    previous_arrived: int | None,
+) -> tuple[ChartPoint, int | None]:
     minutes = min(step, max(now - at, timedelta(minutes=1))) / timedelta(minutes=1)
-    counts = Counts()
+    counts = ActivityCounts()
     for slot in slots:
         counts.add(slot.counts)
-    standings = [slot.standing for slot in slots if slot.standing is not None]
-    last = standings[-1] if standings else None
-    arrived = None if last is None or before is None else last.arrived - before
-    if arrived is not None and not 0 <= arrived < MOST_ARRIVED:
+    snapshots = [slot.snapshot for slot in slots if slot.snapshot is not None]
+    last = snapshots[-1] if snapshots else None
+    arrived = None if last is None or previous_arrived is None else last.arrived - previous_arrived
+    if arrived is not None and not 0 <= arrived < MAX_ARRIVALS:
         arrived = None
-    shares = [percentile_ms(counts.delivered, share) for share in (0.5, 0.95, 0.99)]
-    point = Point(
+    percentiles = [percentile_ms(counts.delivered, share) for share in (0.5, 0.95, 0.99)]
+    point = ChartPoint(
         at=at,
         pending=None if last is None else last.pending,
-        oldest_pending_seconds=max((s.oldest_pending_seconds for s in standings), default=None),
+        oldest_pending_seconds=max((s.oldest_pending_seconds for s in snapshots), default=None),
         claimed=None if last is None else last.claimed,
         quarantined=None if last is None else last.quarantined,
         arrivals=None if arrived is None else arrived / minutes,
         completions=sum(counts.delivered) / minutes if slots else None,
         newly_quarantined=counts.newly_quarantined,
         lease_expirations=counts.lease_expirations,
-        p50_ms=shares[0],
-        p95_ms=shares[1],
-        p99_ms=shares[2],
+        p50_ms=percentiles[0],
+        p95_ms=percentiles[1],
+        p99_ms=percentiles[2],
     )
-    return point, before if last is None else last.arrived
+    return point, previous_arrived if last is None else last.arrived

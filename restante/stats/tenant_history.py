@@ -1,6 +1,7 @@
-"""The figures of tenants over time: a row a minute for a day, a row a half hour for a month.
+"""Store each tenant's history: a row per minute for a day, and a row per half hour for a month.
 
-Each process adds its counts, the sampler writes how it stands; both into the slots of the moment.
+Every process buffers its counters in memory and adds them to the current slots. The sampler writes
+depth snapshots to the same rows.
 """
 
 from __future__ import annotations
@@ -16,85 +17,82 @@ from sqlalchemy import Table, select
 from sqlalchemy.dialects import mysql, sqlite
 from sqlalchemy.orm import Session
 
-from restante.instrumentation import Observation, What
+from restante.instrumentation import EngineMetric, Measurement
 from restante.storage.clock import database_now
 from restante.storage.tables.stats import DELIVERED_CLASSES, tenant_history
 
-# MERGED restante/sampling/tally
-# What this process has seen happen in inboxes, summed up in memory until it is added to the history.
-
-CLASSES_MS: tuple[int, ...] = (
+LATENCY_BUCKETS_MS: tuple[int, ...] = (
     *(half * 10**power for power in range(1, 7) for half in (1, 3)),
     10**8,
 )
-"""Upper bounds of the classes of delivery latency; the last class has none."""
+"""The upper bounds of the delivery latency buckets. The last bucket has no bound."""
 
-_TALLIED = frozenset({What.LEASE_EXPIRED, What.QUARANTINED, What.DELIVERED_MS})
+_COUNTED_METRICS = frozenset(
+    {EngineMetric.LEASE_EXPIRED, EngineMetric.QUARANTINED, EngineMetric.DELIVERED_MS}
+)
 
 
 @dataclass(slots=True)
-class Counts:
-    """`delivered`: completions by class of latency."""
+class ActivityCounts:
+    """Activity counters. `delivered` is the number of completions in each latency bucket."""
 
     lease_expirations: int = 0
     newly_quarantined: int = 0
     delivered: list[int] = field(default_factory=lambda: [0] * DELIVERED_CLASSES)
 
-    def add(self, other: Counts) -> None:
-        """Sum up."""
+    def add(self, other: ActivityCounts) -> None:
+        """Add another set of counters to this one."""
         self.lease_expirations += other.lease_expirations
         self.newly_quarantined += other.newly_quarantined
         self.delivered = [a + b for a, b in zip(self.delivered, other.delivered, strict=True)]
 
 
-class Tally:
-    """By recipient, since it was last taken."""
+class CounterBuffer:
+    """A thread-safe buffer of counters that are not yet written, by recipient."""
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
-        self._counts: dict[bytes, Counts] = {}
+        self._counts: dict[bytes, ActivityCounts] = {}
 
-    def observe(self, observations: Sequence[Observation]) -> None:
-        """Count what tells in whose inbox it was (EngineContext.on_metrics)."""
+    def observe(self, observations: Sequence[Measurement]) -> None:
+        """Count the metrics that name a recipient. This is an `EngineContext.on_metrics` hook."""
         with self._lock:
-            for seen in observations:
-                if seen.recipient_id is None or seen.what not in _TALLIED:
+            for metric in observations:
+                if metric.recipient_id is None or metric.metric not in _COUNTED_METRICS:
                     continue
-                counts = self._counts.setdefault(seen.recipient_id, Counts())
-                if seen.what is What.LEASE_EXPIRED:
-                    counts.lease_expirations += seen.times
-                elif seen.what is What.QUARANTINED:
-                    counts.newly_quarantined += seen.times
-                elif seen.what is What.DELIVERED_MS:
-                    for length in seen.lengths:
-                        counts.delivered[bisect_left(CLASSES_MS, length)] += 1
+                counts = self._counts.setdefault(metric.recipient_id, ActivityCounts())
+                if metric.metric is EngineMetric.LEASE_EXPIRED:
+                    counts.lease_expirations += metric.occurrences
+                elif metric.metric is EngineMetric.QUARANTINED:
+                    counts.newly_quarantined += metric.occurrences
+                elif metric.metric is EngineMetric.DELIVERED_MS:
+                    for length in metric.durations:
+                        counts.delivered[bisect_left(LATENCY_BUCKETS_MS, length)] += 1
 
-    def take(self) -> dict[bytes, Counts]:
-        """All of it, once."""
+    def drain(self) -> dict[bytes, ActivityCounts]:
+        """Return the buffered counters and empty the buffer."""
         with self._lock:
             counts, self._counts = self._counts, {}
         return counts
 
-    def give_back(self, counts: dict[bytes, Counts]) -> None:
-        """What could not be written counts next time."""
+    def restore(self, counts: dict[bytes, ActivityCounts]) -> None:
+        """Put back counters that could not be written, so that the next flush includes them."""
         with self._lock:
-            for recipient_id, some in counts.items():
-                self._counts.setdefault(recipient_id, Counts()).add(some)
+            for recipient_id, counters in counts.items():
+                self._counts.setdefault(recipient_id, ActivityCounts()).add(counters)
 
-
-# MERGED restante/sampling/history
 
 MINUTE, HALF_HOUR = 60, 1_800
-KEPT = {MINUTE: timedelta(hours=25), HALF_HOUR: timedelta(days=31)}
-"""By length of a slot in seconds: at most 1,500 rows a tenant of each."""
-ROWS = 200
+RETENTION_BY_SPAN = {MINUTE: timedelta(hours=25), HALF_HOUR: timedelta(days=31)}
+"""The retention for each slot length in seconds. Each allows up to 1,500 rows per tenant."""
+UPSERT_BATCH_SIZE = 200
 _EPOCH = datetime(1970, 1, 1)
 _DELIVERED = [f"delivered_{number}" for number in range(DELIVERED_CLASSES)]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Standing:
-    """A tenant at the instant of a sample. `arrived`: events that ever came into its inboxes."""
+class DepthSnapshot:
+    """A tenant's depths at one sample. `arrived` counts all events that it has ever received."""
 
     pending: int
     oldest_pending_seconds: float
@@ -103,58 +101,58 @@ class Standing:
     arrived: int
 
     @property
-    def waits(self) -> timedelta:
-        """How long its first pending event has waited."""
+    def oldest_pending_age(self) -> timedelta:
+        """How long the oldest pending event has waited."""
         return timedelta(seconds=self.oldest_pending_seconds)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Slot:
-    """A stretch of time; `standing` is None where no sample fell into it."""
+class HistorySlot:
+    """One period of a tenant's history. `snapshot` is None if no sample was taken in it."""
 
     at: datetime
-    standing: Standing | None
-    counts: Counts
+    snapshot: DepthSnapshot | None
+    counts: ActivityCounts
 
 
-def add_counts(session: Session, counts: Mapping[bytes, Counts]) -> None:
-    """Add to the present slots of tenants."""
+def add_counts(session: Session, counts: Mapping[bytes, ActivityCounts]) -> None:
+    """Add counters, keyed by tenant id, to the current slots."""
     rows = [
         {
             "tenant_id": tenant_id,
-            "lease_expirations": some.lease_expirations,
-            "newly_quarantined": some.newly_quarantined,
-            **dict(zip(_DELIVERED, some.delivered, strict=True)),
+            "lease_expirations": counters.lease_expirations,
+            "newly_quarantined": counters.newly_quarantined,
+            **dict(zip(_DELIVERED, counters.delivered, strict=True)),
         }
-        for tenant_id, some in sorted(counts.items())
+        for tenant_id, counters in sorted(counts.items())
     ]
     names = ["lease_expirations", "newly_quarantined", *_DELIVERED]
     _write(session, rows, added=names)
 
 
-def write_standings(
-    session: Session, standings: Mapping[bytes, Standing], at: datetime | None = None
+def write_snapshots(
+    session: Session, snapshots: Mapping[bytes, DepthSnapshot], at: datetime | None = None
 ) -> None:
-    """Say how tenants stand, in the present slots, or those of the instant of a sample."""
+    """Write snapshots, keyed by tenant id, to the slots that contain `at` (default: now)."""
     rows = [
         {
             "tenant_id": tenant_id,
-            "pending": one.pending,
-            "oldest_pending_seconds": one.oldest_pending_seconds,
-            "claimed": one.claimed,
-            "quarantined": one.quarantined,
-            "arrived": one.arrived,
+            "pending": snapshot.pending,
+            "oldest_pending_seconds": snapshot.oldest_pending_seconds,
+            "claimed": snapshot.claimed,
+            "quarantined": snapshot.quarantined,
+            "arrived": snapshot.arrived,
         }
-        for tenant_id, one in sorted(standings.items())
+        for tenant_id, snapshot in sorted(snapshots.items())
     ]
     names = ["pending", "oldest_pending_seconds", "claimed", "quarantined", "arrived"]
-    _write(session, rows, said=names, at=at)
+    _write(session, rows, replaced=names, at=at)
 
 
 def read_history(
     session: Session, tenant_id: bytes, *, span_seconds: int, since: datetime
-) -> list[Slot]:
-    """The tenant's slots of that length from then on, the oldest first; what nobody wrote is not there."""
+) -> list[HistorySlot]:
+    """Return the tenant's slots of one length, oldest first. Slots without data are omitted."""
     rows = session.connection().execute(
         select(tenant_history)
         .where(
@@ -164,19 +162,19 @@ def read_history(
         )
         .order_by(tenant_history.c.slot_at)
     )
-    return [_slot(row) for row in rows]
+    return [_slot_from_row(row) for row in rows]
 
 
-def slot_of(at: datetime, span_seconds: int) -> datetime:
-    """When the slot began that an instant falls into."""
+def slot_start(at: datetime, span_seconds: int) -> datetime:
+    """Return the start of the slot that contains a time."""
     span = timedelta(seconds=span_seconds)
     return at - (at - _EPOCH) % span
 
 
-def _slot(row: Any) -> Slot:
-    standing = None
+def _slot_from_row(row: Any) -> HistorySlot:
+    snapshot = None
     if row.pending is not None:
-        standing = Standing(
+        snapshot = DepthSnapshot(
             pending=row.pending,
             oldest_pending_seconds=row.oldest_pending_seconds,
             claimed=row.claimed,
@@ -184,10 +182,10 @@ def _slot(row: Any) -> Slot:
             arrived=row.arrived,
         )
     delivered = [getattr(row, name) for name in _DELIVERED]
-    return Slot(
+    return HistorySlot(
         at=row.slot_at,
-        standing=standing,
-        counts=Counts(row.lease_expirations, row.newly_quarantined, delivered),
+        snapshot=snapshot,
+        counts=ActivityCounts(row.lease_expirations, row.newly_quarantined, delivered),
     )
 
 
@@ -196,16 +194,20 @@ def _write(
     rows: list[dict[str, Any]],
     *,
     added: Sequence[str] = (),
-    said: Sequence[str] = (),
+    replaced: Sequence[str] = (),
     at: datetime | None = None,
 ) -> None:
     now = at or database_now(session)
-    for span_seconds, kept in KEPT.items():
-        slot = slot_of(now, span_seconds)
-        of_slot = {"span_seconds": span_seconds, "slot_at": slot, "expires_at": slot + kept}
-        for start in range(0, len(rows), ROWS):
-            values = [row | of_slot for row in rows[start : start + ROWS]]
-            upsert(session, tenant_history, values, added=added, said=said)
+    for span_seconds, retention in RETENTION_BY_SPAN.items():
+        slot = slot_start(now, span_seconds)
+        slot_columns = {
+            "span_seconds": span_seconds,
+            "slot_at": slot,
+            "expires_at": slot + retention,
+        }
+        for start in range(0, len(rows), UPSERT_BATCH_SIZE):
+            values = [row | slot_columns for row in rows[start : start + UPSERT_BATCH_SIZE]]
+            upsert(session, tenant_history, values, added=added, replaced=replaced)
 
 
 def upsert(
@@ -214,18 +216,20 @@ def upsert(
     rows: list[dict[str, Any]],
     *,
     added: Sequence[str] = (),
-    said: Sequence[str] = (),
+    replaced: Sequence[str] = (),
 ) -> None:
-    """Write rows by their primary key: where it is there, add to some columns and set others."""
-    connection, kept = session.connection(), table.c
+    """Insert rows. On a primary key conflict, add to the `added` columns and set the `replaced` ones."""
+    connection, current = session.connection(), table.c
     if connection.dialect.name == "sqlite":
         statement = sqlite.insert(table)
         new: Any = statement.excluded
-        changes = {name: kept[name] + new[name] for name in added} | {n: new[n] for n in said}
+        changes = {name: current[name] + new[name] for name in added} | {
+            n: new[n] for n in replaced
+        }
         keys = [column.name for column in table.primary_key]
         connection.execute(statement.on_conflict_do_update(index_elements=keys, set_=changes), rows)
         return
     insert = mysql.insert(table)
     new = insert.inserted
-    changes = {name: kept[name] + new[name] for name in added} | {n: new[n] for n in said}
+    changes = {name: current[name] + new[name] for name in added} | {n: new[n] for n in replaced}
     connection.execute(insert.on_duplicate_key_update(changes), rows)

@@ -21,7 +21,7 @@ from sqlalchemy.orm import Session, SessionTransaction, scoped_session
 
 from restante.context import EngineContext, context
 from restante.errors import UnsupportedSession
-from restante.storage.clock import teach_clock
+from restante.storage.clock import register_clock_functions
 from restante.storage.tables.inbox import inbox
 from restante.storage.transaction import (
     TransactionState,
@@ -48,7 +48,7 @@ class JoinedTransaction(Session):
     """The session through which the engine works in one transaction of an application's connection."""
 
     def __init__(self, connection: Connection, engine_context: EngineContext) -> None:
-        # Like Unit, this provides only `connection()` and `info`, so Session.__init__ is not needed.
+        # Like FastSession, this provides only `connection()` and `info`, so skip Session.__init__.
         self.__dict__["info"] = {
             EngineContext: engine_context,
             TransactionState: TransactionState(),
@@ -181,7 +181,7 @@ def join_transaction(session: Any, *, writes: bool = True) -> Session:
     if joined is None:
         joined = _transactions[connection] = JoinedTransaction(connection, context(session))
         if connection.dialect.name == "sqlite":
-            teach_clock(connection.connection.dbapi_connection)
+            register_clock_functions(connection.connection.dbapi_connection)
         for name, listener in _CONNECTION_LISTENERS:
             event.listen(connection, name, listener)  # SQLAlchemy ignores a repeated listener
     session.info.setdefault(JoinedTransaction, set()).add(joined)

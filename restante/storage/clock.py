@@ -1,7 +1,7 @@
-"""The database's clock, the only one that decides anything.
+"""Read the database's clock, which is the only clock used for leases, timers and expiry.
 
-`NOW(6)` is the time at which its statement began, on MySQL and MariaDB alike: read it by a
-statement after the one that took the lock, or in a locking statement that never waits.
+On both MySQL and MariaDB, the current time is the time at which the statement began. To get a time
+after a lock was acquired, read it in a later statement, or in a locking statement that never waits.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from sqlalchemy.orm import Session
 from sqlalchemy.sql.expression import FunctionElement
 
 from restante.context import context
-from restante.storage.mysql.statements import Statement
+from restante.storage.mysql.statements import CompiledStatement
 from restante.storage.types import Instant
 
 
@@ -25,7 +25,7 @@ class ClockRow(NamedTuple):
     now: datetime
 
 
-class utc_now(FunctionElement[datetime]):  # noqa: N801 - reads as the SQL function it is
+class utc_now(FunctionElement[datetime]):  # noqa: N801 - named like a SQL function
     """The time at which the statement began: UTC, with microseconds."""
 
     type = Instant
@@ -33,59 +33,59 @@ class utc_now(FunctionElement[datetime]):  # noqa: N801 - reads as the SQL funct
 
 
 @compiles(utc_now)
-def _on_servers(element: utc_now, compiler: Any, **kw: Any) -> str:
+def _compile_now_mysql(element: utc_now, compiler: Any, **kw: Any) -> str:
     return "UTC_TIMESTAMP(6)"
 
 
 @compiles(utc_now, "sqlite")
-def _on_sqlite(element: utc_now, compiler: Any, **kw: Any) -> str:
+def _compile_now_sqlite(element: utc_now, compiler: Any, **kw: Any) -> str:
     return "restante_now()"
 
 
-class utc_now_plus(FunctionElement[datetime]):  # noqa: N801 - likewise
-    """The same, so many microseconds later."""
+class utc_now_plus(FunctionElement[datetime]):  # noqa: N801 - named like a SQL function
+    """The time at which the statement began, plus a number of microseconds."""
 
     type = Instant
     inherit_cache = True
 
 
 @compiles(utc_now_plus)
-def _plus_on_servers(element: utc_now_plus, compiler: Any, **kw: Any) -> str:
+def _compile_now_plus_mysql(element: utc_now_plus, compiler: Any, **kw: Any) -> str:
     return f"TIMESTAMPADD(MICROSECOND, {compiler.process(element.clauses, **kw)}, UTC_TIMESTAMP(6))"
 
 
 @compiles(utc_now_plus, "sqlite")
-def _plus_on_sqlite(element: utc_now_plus, compiler: Any, **kw: Any) -> str:
+def _compile_now_plus_sqlite(element: utc_now_plus, compiler: Any, **kw: Any) -> str:
     return f"restante_now_plus({compiler.process(element.clauses, **kw)})"
 
 
 def process_now() -> str:
-    """SQLite's clock is that of its process; as text, as SQLite keeps instants."""
+    """Return the process's UTC time in SQLite's text format. SQLite uses it as its clock."""
     return process_now_plus(0)
 
 
 def process_now_plus(microseconds: int) -> str:
-    """The same, so much later."""
+    """Return `process_now()` plus a number of microseconds."""
     now = datetime.now(UTC) + timedelta(microseconds=microseconds)
     return now.strftime("%Y-%m-%d %H:%M:%S.%f")
 
 
-def teach_clock(driver: Any) -> None:
-    """Have a connection of SQLite's driver know it."""
+def register_clock_functions(driver: Any) -> None:
+    """Register the clock functions on a `sqlite3` connection."""
     driver.create_function("restante_now", 0, process_now)
     driver.create_function("restante_now_plus", 1, process_now_plus)
 
 
-def offset(session: Session) -> timedelta:
-    """What to add to an instant the database gave."""
+def clock_offset(session: Session) -> timedelta:
+    """Return the offset that tests add to the database's time. It is zero in production."""
     return context(session).clock_offset
 
 
 def database_now(session: Session) -> datetime:
-    """The database's time, read by a statement of its own."""
+    """Query the database's current time, as naive UTC with the clock offset applied."""
     (row,) = _NOW.rows(session, {})
     now: datetime = row.now
-    return now + offset(session)
+    return now + clock_offset(session)
 
 
-_NOW = Statement(select(utc_now().label("now")), ClockRow)
+_NOW = CompiledStatement(select(utc_now().label("now")), ClockRow)

@@ -1,4 +1,8 @@
-"""Engines: MySQL, MariaDB or SQLite, each connection set the same way."""
+"""Parse database URLs and create consistently configured engines for MySQL, MariaDB and SQLite.
+
+URLs have SQLAlchemy's format, but may list the members of a MySQL replication group (see
+`mysql.failover`), as in `mysql://user:password@db1,db2:3307,[fd00::3]/name`.
+"""
 
 from __future__ import annotations
 
@@ -15,73 +19,78 @@ from sqlalchemy import URL, Engine, create_engine, event
 from sqlalchemy.engine import make_url
 from sqlalchemy.exc import ArgumentError, InternalError
 
-from restante.storage.clock import teach_clock
-from restante.storage.mysql.failover import follow, leave_if_led_elsewhere
+from restante.storage.clock import register_clock_functions
+from restante.storage.mysql.failover import follow_primary, reset_pool_on_failover
 from restante.storage.mysql.protocol import commit
 
-# MERGED restante/storage/address
-# Where a database is: SQLAlchemy's URL, which may here name several hosts.
-#
-#     mysql://user:password@db1,db2:3307,[fd00::3]/name
-#
-# are the members of one MySQL group (members.py). Pure.
+LOCK_WAIT_SECONDS = 5
+POOL_TIMEOUT_SECONDS = 1
+_LOOPBACK = ("localhost", "127.0.0.1", "::1")
+# PyMySQL parses datetimes with a regular expression, which takes ten times as long.
+_CONVERSIONS = {**conversions, FIELD_TYPE.DATETIME: datetime.fromisoformat}
 
-PORT = 3306
+DEFAULT_PORT = 3306
 BACKENDS = ("mysql", "mariadb", "sqlite")
-# as SQLAlchemy reads it: a user without a colon, a password without an @
-_PARTS = re.compile(r"([\w+]+://(?:[^:/]*(?::[^@]*)?@)?)([^/?]*)(.*)", re.DOTALL)
+# Split the URL as SQLAlchemy does: the user cannot contain a colon, nor the password an @.
+_URL_PARTS = re.compile(r"([\w+]+://(?:[^:/]*(?::[^@]*)?@)?)([^/?]*)(.*)", re.DOTALL)
 
 
 @dataclass(frozen=True, slots=True)
-class Address:
-    """`url` is that of the first host; `hosts` are all, with their ports; none for SQLite."""
+class DatabaseUrl:
+    """A parsed database URL.
+
+    Attributes:
+        url: The SQLAlchemy URL of the first host.
+        hosts: All hosts with their ports. Empty for SQLite.
+    """
 
     url: URL
     hosts: tuple[tuple[str, int], ...]
 
     @property
-    def place(self) -> str:
-        """Which database it is, in whatever order its hosts are named; tells no user and no password."""
+    def location(self) -> str:
+        """The hosts and database name, independent of host order and without credentials."""
         server = f"{self.url.host}|{self.url.port}"
         if len(self.hosts) > 1:
             server = ",".join(f"{host}:{port}" for host, port in sorted(self.hosts))
         return f"{server}|{self.url.database}"
 
     @property
-    def shown(self) -> str:
-        """The URL as people are shown it: without password, and without options, which may hold some."""
+    def display_url(self) -> str:
+        """The URL for display, without the password and the options, which may contain secrets."""
         servers = ",".join(f"[{h}]:{p}" if ":" in h else f"{h}:{p}" for h, p in self.hosts)
         user = f"{self.url.username}@" if self.url.username else ""
         return f"{self.url.drivername}://{user}{servers}/{self.url.database}"
 
     @property
-    def name(self) -> str:
-        """The same with the kind of database."""
-        return f"{self.url.get_backend_name()}|{self.place}"
+    def identity(self) -> str:
+        """The backend name followed by `location`."""
+        return f"{self.url.get_backend_name()}|{self.location}"
 
 
-def parse_address(text: str) -> Address:
-    """Read a database URL. Raises ArgumentError where it is none."""
-    parts = _PARTS.fullmatch(text)
+def parse_database_url(text: str) -> DatabaseUrl:
+    """Parse a database URL. Raises ArgumentError if it is malformed."""
+    parts = _URL_PARTS.fullmatch(text)
     if parts is None:
         raise ArgumentError("no database URL")
     before, hosts, after = parts.groups()
-    if hosts and "@" in hosts + after.partition("?")[0]:  # it would be shown as host or name
+    # Otherwise part of the password would be displayed as the host or database name.
+    if hosts and "@" in hosts + after.partition("?")[0]:
         raise ArgumentError("an @ in a password is written %40")
     try:
         urls = [make_url(f"{before}{host}{after}") for host in hosts.split(",")]
-    except ValueError as error:  # a port that is no number
+    except ValueError as error:  # The port is not a number.
         raise ArgumentError(str(error)) from None
-    found = tuple((url.host, url.port or PORT) for url in urls if url.host)
-    if len(urls) > 1 and len(set(found)) != len(urls):
+    servers = tuple((url.host, url.port or DEFAULT_PORT) for url in urls if url.host)
+    if len(urls) > 1 and len(set(servers)) != len(urls):
         raise ArgumentError("a host is missing between commas, or named twice")
-    return Address(urls[0], found)
+    return DatabaseUrl(urls[0], servers)
 
 
 def check_database_url(text: str) -> str:
-    """The URL of a database that there can be a house on; else ValueError."""
+    """Return the URL unchanged, or raise ValueError if Restante does not support it."""
     try:
-        address = parse_address(text)
+        address = parse_database_url(text)
     except ArgumentError:
         raise ValueError(
             "is no database URL; write mysql://user:password@host/name (an @ in the password as %40)"
@@ -100,23 +109,19 @@ def check_database_url(text: str) -> str:
     return text
 
 
-# MERGED restante/storage/engine
-
-LOCK_WAIT_SECONDS = 5
-SLOT_WAIT_SECONDS = 1
-_LOOPBACK = ("localhost", "127.0.0.1", "::1")
-# PyMySQL takes instants apart by a regular expression: ten times as long
-_CONVERSIONS = {**conversions, FIELD_TYPE.DATETIME: datetime.fromisoformat}
-
-
 def make_engine(
     url: str, *, slots: int = 10, read_timeout_seconds: int = 30, busy_seconds: float = 0.05
 ) -> Engine:
-    """An engine on `url` with at most `slots` connections.
+    """Create and configure an engine.
 
-    `mysql://` and `mariadb://` are driven by PyMySQL (cooperative under gevent); where `url` names several
-    hosts, they are a MySQL group's, and connections go to its primary. `busy_seconds`: how long SQLite
-    waits for its turn; a wait in there stops the whole process, so it is short in a server.
+    MySQL and MariaDB use PyMySQL, which cooperates with gevent.
+
+    Args:
+        url: The database URL. If it lists several hosts, connections go to their primary.
+        slots: The maximum number of connections.
+        read_timeout_seconds: The timeout for reads from and writes to the server.
+        busy_seconds: How long SQLite waits for its write lock. The wait blocks the whole process,
+            so keep it short in a server.
     """
     options = engine_options(
         url, slots=slots, read_timeout_seconds=read_timeout_seconds, busy_seconds=busy_seconds
@@ -128,7 +133,7 @@ def engine_options(
     url: str, *, slots: int = 10, read_timeout_seconds: int = 30, busy_seconds: float = 0.05
 ) -> dict[str, Any]:
     """Return the arguments for `create_engine`. Pass the new engine to `configure_engine`."""
-    address = parse_address(url)
+    address = parse_database_url(url)
     common = {"hide_parameters": True}  # Errors are logged, and payloads must not be.
     if address.url.get_backend_name() == "sqlite":
         connect_args = {"timeout": busy_seconds, "check_same_thread": False}
@@ -140,15 +145,15 @@ def engine_options(
         "isolation_level": "READ COMMITTED",
         "pool_size": slots,
         "max_overflow": 0,
-        "pool_timeout": SLOT_WAIT_SECONDS,
+        "pool_timeout": POOL_TIMEOUT_SECONDS,
         "pool_recycle": 600,
-        # a unit of work ends its transaction itself: no second rollback when a connection comes back
+        # Sessions end their own transactions, so the pool does not need to roll back again.
         "pool_reset_on_return": None,
         "connect_args": {
             "connect_timeout": 5,
             "conv": _CONVERSIONS,
-            # PyMySQL would encrypt wherever the server can: on loopback it only costs
-            **({"ssl_disabled": True} if _on_loopback(address) else {}),
+            # PyMySQL uses TLS whenever the server supports it, which on loopback only costs time.
+            **({"ssl_disabled": True} if _can_skip_tls(address) else {}),
             "read_timeout": read_timeout_seconds,
             "write_timeout": read_timeout_seconds,
             "init_command": (
@@ -161,14 +166,14 @@ def engine_options(
 
 def configure_engine(engine: Engine, url: str) -> Engine:
     """Add the connection and failover hooks to an engine that has not connected yet, and return it."""
-    # MariaDB would let RETURNING pass, real MySQL would not
+    # MariaDB supports RETURNING but MySQL does not, so disable it everywhere.
     engine.dialect.insert_returning = False
     engine.dialect.delete_returning = False
     if engine.dialect.name == "sqlite":
         return _configure_sqlite(engine)
 
     @event.listens_for(engine, "connect")
-    def _shorten(connection: Any, record: Any) -> None:
+    def _use_fast_commit(connection: Any, record: Any) -> None:
         vars(connection)["commit"] = partial(commit, connection)
 
     @event.listens_for(engine, "handle_error")
@@ -177,24 +182,24 @@ def configure_engine(engine: Engine, url: str) -> Engine:
             context.invalidate_pool_on_disconnect = False
             context.is_disconnect = True
 
-    event.listen(engine, "handle_error", leave_if_led_elsewhere)
-    hosts = parse_address(url).hosts
+    event.listen(engine, "handle_error", reset_pool_on_failover)
+    hosts = parse_database_url(url).hosts
     if len(hosts) > 1:
-        follow(engine, hosts)
+        follow_primary(engine, hosts)
     return engine
 
 
-def _on_loopback(address: Address) -> bool:
-    """Whether the servers are this machine's own and nothing is said about TLS."""
-    told = any(name.startswith("ssl") for name in address.url.query)
-    return not told and all(host in _LOOPBACK for host, _ in address.hosts)
+def _can_skip_tls(address: DatabaseUrl) -> bool:
+    """Return whether all hosts are loopback addresses and the URL has no TLS options."""
+    has_tls_options = any(name.startswith("ssl") for name in address.url.query)
+    return not has_tls_options and all(host in _LOOPBACK for host, _ in address.hosts)
 
 
 def _configure_sqlite(engine: Engine) -> Engine:
     @event.listens_for(engine, "connect")
     def _on_connect(connection: sqlite3.Connection, record: Any) -> None:
         connection.isolation_level = None
-        teach_clock(connection)
+        register_clock_functions(connection)
         for pragma in ("journal_mode=WAL", "synchronous=FULL", "foreign_keys=ON"):
             connection.execute(f"PRAGMA {pragma}")
 

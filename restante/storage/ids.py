@@ -1,4 +1,12 @@
-"""Ids: UUIDv7 (RFC 9562, section 5.7) as 16 bytes inside, a prefix and 32 hex digits outside."""
+"""Generate and encode ids.
+
+An id is a UUIDv7 (RFC 9562, section 5.7). It is stored as 16 bytes, and appears in the API as a
+prefix and 32 hex digits.
+
+`restante doctor` tests an installation with temporary rows. One self-test id serves as the tenant,
+project, agent and credential of such a test. It starts with bytes that no UUIDv7 has, followed by
+its expiry time, so lists, metrics and the audit log can exclude it without a lookup.
+"""
 
 from __future__ import annotations
 
@@ -12,11 +20,9 @@ from typing import Any
 
 from sqlalchemy import ColumnElement
 
-# MERGED restante/storage/ids
-
 
 class Prefix(StrEnum):
-    """What an id names; the part before the underscore."""
+    """The part of a public id before the underscore, which gives the type of resource."""
 
     TENANT = "ten"
     PROJECT = "prj"
@@ -35,11 +41,11 @@ class Prefix(StrEnum):
     TEMPLATE = "tpl"
 
 
-_FIELDS = struct.Struct(">IHHQ")  # the high and the low part of the time, version, variant
+_UUID_LAYOUT = struct.Struct(">IHHQ")  # Time (high), time (low), version, variant.
 
 
-class _Maker:
-    """Ids of one process, strictly increasing: the order in which one call lists its events."""
+class _IdGenerator:
+    """A generator of strictly increasing ids, so that a request's events sort in their given order."""
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
@@ -53,7 +59,7 @@ class _Maker:
             self._last = first + count - 1
         tails = struct.unpack(f">{count}Q", os.urandom(8 * count))
         return [
-            _FIELDS.pack(
+            _UUID_LAYOUT.pack(
                 tick >> 28,
                 tick >> 12 & 0xFFFF,
                 0x7000 | tick & 0xFFF,
@@ -63,26 +69,26 @@ class _Maker:
         ]
 
 
-_maker = _Maker()
+_generator = _IdGenerator()
 
 
 def new_id() -> bytes:
-    """A new UUIDv7: later ones of this process compare greater."""
-    return _maker.next(1)[0]
+    """Return a new UUIDv7 that is greater than all earlier ones from this process."""
+    return _generator.next(1)[0]
 
 
 def new_ids(count: int) -> list[bytes]:
-    """So many, ascending: at a hundred a fifth of the time that single ones take."""
-    return _maker.next(count)
+    """Return `count` ascending ids. For 100 ids, this is five times as fast as `new_id`."""
+    return _generator.next(count)
 
 
 def encode_id(prefix: Prefix, raw: bytes) -> str:
-    """`evt_` and 32 hex digits."""
+    """Return the public form of an id, such as `evt_` followed by 32 hex digits."""
     return prefix + "_" + raw.hex()
 
 
 def decode_id(prefix: Prefix, text: str) -> bytes | None:
-    """The 16 bytes, or None where the text is no id of that kind (which is then named by nobody)."""
+    """Return the 16 bytes of a public id, or None if it is malformed or has another prefix."""
     head, _, digits = text.partition("_")
     if head != prefix or len(digits) != 32:
         return None
@@ -93,25 +99,18 @@ def decode_id(prefix: Prefix, text: str) -> bytes | None:
     return raw if raw.hex() == digits else None
 
 
-# MERGED restante/storage/self_test_ids
-# Ids of the temporary rows that `restante doctor` tests an installation with.
-#
-# One id serves as the tenant, project, agent and credential of a test. It has a prefix that no UUIDv7
-# has, followed by its expiry time. Lists, metrics and the audit log recognise it without a lookup and
-# leave it out.
-
-_PREFIX = b"\x00doc"
-_FIRST, _LAST = _PREFIX + bytes(12), _PREFIX + b"\xff" * 12
+_SELF_TEST_PREFIX = b"\x00doc"
+_FIRST, _LAST = _SELF_TEST_PREFIX + bytes(12), _SELF_TEST_PREFIX + b"\xff" * 12
 
 
 def new_self_test_id(expires_at: datetime) -> bytes:
     """Return a new id whose rows may be deleted after `expires_at` (naive UTC)."""
-    return _with_time(expires_at) + os.urandom(7)
+    return _self_test_prefix_at(expires_at) + os.urandom(7)
 
 
 def is_self_test(raw_id: bytes | None) -> bool:
     """Return whether the id belongs to a self-test."""
-    return raw_id is not None and raw_id.startswith(_PREFIX)
+    return raw_id is not None and raw_id.startswith(_SELF_TEST_PREFIX)
 
 
 def not_self_test(column: ColumnElement[Any]) -> ColumnElement[bool]:
@@ -121,8 +120,8 @@ def not_self_test(column: ColumnElement[Any]) -> ColumnElement[bool]:
 
 def expired_self_test(column: ColumnElement[Any], now: datetime) -> ColumnElement[bool]:
     """Return the SQL condition that selects the ids of self-tests that have expired by `now`."""
-    return column.between(_FIRST, _with_time(now) + bytes(7))
+    return column.between(_FIRST, _self_test_prefix_at(now) + bytes(7))
 
 
-def _with_time(moment: datetime) -> bytes:
-    return _PREFIX + int(moment.replace(tzinfo=UTC).timestamp()).to_bytes(5, "big")
+def _self_test_prefix_at(moment: datetime) -> bytes:
+    return _SELF_TEST_PREFIX + int(moment.replace(tzinfo=UTC).timestamp()).to_bytes(5, "big")

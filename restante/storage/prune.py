@@ -1,4 +1,4 @@
-"""Deleting what is old, some rows at a time, along an index of the instant that says so."""
+"""Delete old rows in batches."""
 
 from __future__ import annotations
 
@@ -10,17 +10,21 @@ from sqlalchemy.orm import Session
 
 from restante.storage.clock import database_now
 
-ROWS = 1_000
+BATCH_SIZE = 1_000
 
 
-def prune(session: Session, column: Column[Any], kept: timedelta) -> int:
-    """Delete about a thousand rows whose instant is longer ago than `kept`; returns how many."""
+def prune(session: Session, column: Column[Any], max_age: timedelta) -> int:
+    """Delete about 1,000 rows whose indexed timestamp `column` is older than `max_age`.
+
+    Returns:
+        The number of rows deleted.
+    """
     table = column.table
-    before = database_now(session) - kept
-    # no LIMIT in the DELETE, which SQLite has not: it ends at the thousandth's instant
+    cutoff = database_now(session) - max_age
+    # SQLite has no DELETE ... LIMIT, so delete up to the timestamp of the batch's last row.
     connection = session.connection()
     last = connection.execute(
-        select(column).where(column < before).order_by(column).offset(ROWS - 1).limit(1)
+        select(column).where(column < cutoff).order_by(column).offset(BATCH_SIZE - 1).limit(1)
     ).scalar()
-    condition = column < before if last is None else column <= last
+    condition = column < cutoff if last is None else column <= last
     return connection.execute(delete(table).where(condition)).rowcount

@@ -1,4 +1,4 @@
-"""The session of a unit of work: one connection and what travels with it."""
+"""A lightweight replacement for SQLAlchemy's `Session` that can batch statements."""
 
 from __future__ import annotations
 
@@ -9,95 +9,102 @@ from typing import Any
 from sqlalchemy import Connection, Engine
 from sqlalchemy.orm import Session
 
-from restante.storage.mysql.protocol import Answer, Refused, ask
+from restante.storage.mysql.protocol import StatementFailed, StatementResult, execute_batch
 
-_SHOWN_CHARACTERS = 500
-# a string, or what the cut has left of one
-_VALUE = re.compile(r"X?'(?:[^'\\]|\\.|''|\\$)*(?:'|$)", re.DOTALL)
+_MAX_LOGGED_CHARACTERS = 500
+# Matches a string or hex literal, including one that truncation left unterminated.
+_LITERAL = re.compile(r"X?'(?:[^'\\]|\\.|''|\\$)*(?:'|$)", re.DOTALL)
 
 
-class Unit(Session):
-    """A Session of which the engine needs two things, its connection and its info.
+class FastSession(Session):
+    """A `Session` that provides only a connection and `info`, which is all that operations use.
 
-    What else a Session does (an identity map, transactions as a state machine of their own) took
-    100 µs of every call; here it is not made at all. Verbs cannot tell it from an application's own.
+    It has no identity map and no transaction state machine, which saves about 100 µs per request.
+    Operations work the same with it as with an application's own session.
 
-    Statements whose answer nobody waits for are kept (`later`) and sent with the next one, or before
-    the commit: under load a round trip costs more than most of them.
+    A statement whose result is not needed can be deferred. It is then sent with the next statement,
+    or before the commit. Under load, a round trip costs more than most statements do.
     """
 
     def __init__(self, engine: Engine, info: Mapping[Any, Any]) -> None:
-        # Session's own initialiser is what is saved
+        # Session.__init__ is not called, because avoiding its cost is the purpose of this class.
         self.__dict__["info"] = dict(info)
         self._engine = engine
         self._connection: Connection | None = None
-        self._kept: list[str] = []
+        self._deferred: list[str] = []
 
     def connection(self, *_: Any, **__: Any) -> Connection:
-        """The connection, its transaction begun and all that was kept for later carried out."""
-        connection = self._begun()
-        if self._kept:
-            self.ask()
+        """Send any deferred statements and return the connection, with its transaction begun."""
+        connection = self._ensure_connection()
+        if self._deferred:
+            self.execute_batch()
         return connection
 
-    def bare_connection(self) -> Connection:
-        """The connection, for what is asked through `ask`."""
-        return self._begun()
+    def connection_without_flush(self) -> Connection:
+        """Return the connection without sending the deferred statements."""
+        return self._ensure_connection()
 
-    def later(self, *texts: str) -> None:
-        """Have statements carried out with the next one."""
-        self._kept += texts
+    def defer(self, *statements: str) -> None:
+        """Queue statements to be sent with the next one."""
+        self._deferred += statements
 
-    def ask(self, *texts: str) -> list[Answer]:
-        """What is answered to these, sent together with what was kept."""
-        kept, self._kept = self._kept, []
-        return send(self._begun(), [*kept, *texts])[len(kept) :]
+    def execute_batch(self, *statements: str) -> list[StatementResult]:
+        """Send the deferred statements and `statements` in one round trip.
+
+        Returns:
+            One result for each of `statements`. The results of deferred statements are discarded.
+        """
+        deferred, self._deferred = self._deferred, []
+        return execute_raw(self._ensure_connection(), [*deferred, *statements])[len(deferred) :]
 
     def commit(self) -> None:
-        """Commit what was done, if anything was."""
-        if self._kept:
-            self.ask()
+        """Send any deferred statements and commit."""
+        if self._deferred:
+            self.execute_batch()
         if self._connection is not None:
             self._connection.commit()
 
     def rollback(self) -> None:
-        """Undo what was done, if anything was."""
-        self._kept.clear()
+        """Discard any deferred statements and roll back."""
+        self._deferred.clear()
         if self._connection is not None:
             self._connection.rollback()
 
     def close(self) -> None:
-        """Give the connection back; what is not committed is undone."""
+        """Return the connection to the pool, rolling back uncommitted work."""
         connection, self._connection = self._connection, None
-        self._kept.clear()
+        self._deferred.clear()
         if connection is not None:
             connection.close()
 
-    def _begun(self) -> Connection:
+    def _ensure_connection(self) -> Connection:
         connection = self._connection
         if connection is None:
-            # kept before it begins: one that cannot is given back all the same
+            # Store the connection first, so that close() releases it even if begin() fails.
             connection = self._connection = self._engine.connect()
             connection.begin()
         return connection
 
 
-def send(connection: Connection, texts: Sequence[str]) -> list[Answer]:
-    """Ask the server, with the events and the errors of any other statement."""
+def execute_raw(connection: Connection, statements: Sequence[str]) -> list[StatementResult]:
+    """Execute SQL in one round trip, with SQLAlchemy's usual events and error handling."""
     try:
-        # as SQLAlchemy asks itself: tests count statements by these events
-        if connection._has_events or connection.engine._has_events:  # noqa: SLF001 - as SQLAlchemy
-            for text in texts:
-                connection.dispatch.before_cursor_execute(connection, None, text, (), None, False)
-        return ask(connection.connection.dbapi_connection, texts)
-    except Refused as refused:
-        text = without_values(refused.text)
-        connection._handle_dbapi_exception(refused.error, text, None, None, None)  # noqa: SLF001 - see above
-    except Exception as error:  # noqa: BLE001 - it is turned into SQLAlchemy's, as by its own execution
-        text = without_values(texts[0])
-        connection._handle_dbapi_exception(error, text, None, None, None)  # noqa: SLF001 - see above
+        # Fire the event as SQLAlchemy does, because tests use it to count statements.
+        if connection._has_events or connection.engine._has_events:  # noqa: SLF001 - no public API
+            for sql in statements:
+                connection.dispatch.before_cursor_execute(connection, None, sql, (), None, False)
+        return execute_batch(connection.connection.dbapi_connection, statements)
+    except StatementFailed as failure:
+        sql = redact_sql(failure.sql)
+        connection._handle_dbapi_exception(failure.error, sql, None, None, None)  # noqa: SLF001 - no public API
+    except Exception as error:  # noqa: BLE001 - re-raised as a SQLAlchemy error
+        sql = redact_sql(statements[0])
+        connection._handle_dbapi_exception(error, sql, None, None, None)  # noqa: SLF001 - no public API
 
 
-def without_values(text: str) -> str:
-    """The beginning of a statement, for errors: what was in it belongs to others, and errors are logged."""
-    return _VALUE.sub("?", text[:_SHOWN_CHARACTERS])
+def redact_sql(sql: str) -> str:
+    """Return the start of a statement with its string and binary literals replaced by `?`.
+
+    Errors are logged, so they must not contain users' data.
+    """
+    return _LITERAL.sub("?", sql[:_MAX_LOGGED_CHARACTERS])

@@ -1,10 +1,13 @@
-"""The unit of work: one transaction, repeated where the database asks for it, hints after commit.
+"""Run operations in transactions, with retries and commit hooks.
 
-The edge opens it; a verb takes the session and never commits. Lock order everywhere, each
-ascending: idempotency key, inbox rows, ordering-key rows, event rows by (recipient, sequence),
-everything else, the audit's chains last. A first try never waits for a lock that somebody may hold
-while waiting for ours: verbs look at `attempt(session)` and take the ordered, waiting way from the
-second try on.
+The caller, such as the HTTP layer, starts a transaction with `Database.run`. Operations receive the
+session and never commit.
+
+All code takes locks in this order, and in ascending key order within each step: the idempotency
+key, inbox rows, ordering-key rows, event rows by (recipient, sequence), all other rows, and finally
+the audit chains. A first attempt may lock out of order, but then it must not wait, because that
+could deadlock. Operations check `attempt(session)`, and on a retry they take their locks in order
+and wait for them.
 """
 
 from __future__ import annotations
@@ -22,29 +25,29 @@ from typing import Any, Generic, TypeVar
 
 from sqlalchemy import Engine
 from sqlalchemy.exc import DBAPIError
-from sqlalchemy.exc import TimeoutError as NoSlot
+from sqlalchemy.exc import TimeoutError as PoolTimeout
 from sqlalchemy.orm import Session
 
 from restante.context import EngineContext
 from restante.errors import OutcomeUnknown, Overloaded
-from restante.storage.mysql.failover import REFUSALS
-from restante.storage.session import Unit
+from restante.storage.mysql.failover import WRITE_REJECTED_CODES
+from restante.storage.session import FastSession
 
-# blueprints, which import no SQLAlchemy, name its type from here
+# Blueprints may not import SQLAlchemy, so they import the Session type from here.
 __all__ = ["Session"]
 
 log = logging.getLogger("restante.storage")
 T = TypeVar("T")
 
-# lock wait, deadlock, NOWAIT, record changed (MariaDB snapshot isolation), write conflict and
-# certification failure of a cluster, read-only
-RETRYABLE = frozenset({1205, 1213, 3572, 1020, 1180, 3100, 3101, 1792}) | REFUSALS
-# no such server now, too many connections, shutting down, gone away, lost
-UNREACHABLE = frozenset({2002, 2003, 2006, 2013, 1040, 1053, 1077, 1927})
-# disk full, table full, error on writing a file
-FULL = frozenset({1021, 1114, 1026})
-NO_SPACE = ("disk is full", "errno: 28", "No space left", "error 28 ")
-TRIES = 4
+# Lock wait timeout, deadlock, NOWAIT conflict, record changed (MariaDB snapshot isolation), write
+# conflict or certification failure in a cluster, and read-only errors.
+RETRYABLE_CODES = frozenset({1205, 1213, 3572, 1020, 1180, 3100, 3101, 1792}) | WRITE_REJECTED_CODES
+# Cannot connect, too many connections, server shutting down, server gone away, connection lost.
+UNREACHABLE_CODES = frozenset({2002, 2003, 2006, 2013, 1040, 1053, 1077, 1927})
+# Disk full, table full, error writing a file.
+DISK_FULL_CODES = frozenset({1021, 1114, 1026})
+DISK_FULL_MESSAGES = ("disk is full", "errno: 28", "No space left", "error 28 ")
+MAX_ATTEMPTS = 4
 SQLITE_WAIT_SECONDS = 1.0
 
 
@@ -120,34 +123,40 @@ class TransactionLocal(Generic[T]):
         return value
 
 
-def attempt(session: Session) -> int:
+def retry_count(session: Session) -> int:
     """Return how often this transaction has been retried: 0 the first time it runs."""
     state: TransactionState | None = session.info.get(TransactionState)
     return 0 if state is None else state.attempt
 
 
-class Repeat(Exception):
-    """Another transaction was first: run this unit of work again, it will find what that one made."""
+class RetryTransaction(Exception):
+    """A request to run the transaction again, because a concurrent one inserted the row first.
+
+    The next attempt will find that row.
+    """
 
 
 def before_commit(session: Session, write: Callable[[Session], None]) -> None:
-    """Have `write` run once, as the last statements of this transaction."""
+    """Register `write` to run just before COMMIT. Registering it again has no effect."""
     hooks = transaction_state(session).before_commit
     if write not in hooks:
         hooks.append(write)
 
 
-def as_the_last(session: Session, write: Callable[[Session], None]) -> None:
-    """Have it run once, after all that waits for the commit: for what locks what many others want."""
+def before_commit_last(session: Session, write: Callable[[Session], None]) -> None:
+    """Register `write` to run once, after all `before_commit` hooks.
+
+    Use this for writes to heavily contended rows, so that their locks are held only briefly.
+    """
     hooks = transaction_state(session).before_commit_last
     if write not in hooks:
         hooks.append(write)
 
 
 def run_before_commit(session: Session) -> None:
-    """Run what waits for the end of the transaction, in the order in which it was asked for.
+    """Run the before-commit hooks in the order in which they were registered.
 
-    One that fails leaves the transaction to be rolled back: it cannot commit without it.
+    If a hook fails, the transaction must be rolled back. Calling this again raises the same error.
     """
     state = transaction_state(session)
     if state.error is not None:
@@ -161,22 +170,29 @@ def run_before_commit(session: Session) -> None:
 
 
 def run_after_commit(session: Session) -> None:
-    """Run the hints of a transaction that has committed."""
+    """Run the after-commit hooks of a transaction that has committed."""
     state = transaction_state(session)
     hooks, state.after_commit = state.after_commit, []
     for hook in hooks:
         hook()
 
 
-def after_commit(session: Session, hint: Callable[[], None]) -> None:
-    """Run a hint once the transaction has committed. What must happen is a row, not a hint."""
-    transaction_state(session).after_commit.append(hint)
+def after_commit(session: Session, hook: Callable[[], None]) -> None:
+    """Register a best-effort callback to run after COMMIT.
+
+    The callback is lost if the process dies. Store work that must happen in a row instead.
+    """
+    transaction_state(session).after_commit.append(hook)
 
 
 class Database:
-    """An engine with its units of work.
+    """A SQLAlchemy engine that runs functions in transactions and retries them.
 
-    `clock_offset` moves the clock of tests; `context` is attached to every session.
+    Args:
+        engine: The engine, from `make_engine` or `configure_engine`.
+        clock_offset: Added to the database's clock, so that tests can advance time.
+        sleep: The function that pauses between retries.
+        context: Attached to every session.
     """
 
     def __init__(
@@ -192,110 +208,122 @@ class Database:
         self.clock_offset = clock_offset
         self.retries: Counter[str] = Counter()
         self._sleep = sleep
-        # SQLite has one writer: they queue here, cooperatively, and not inside its library
-        self._gate = threading.Lock() if engine.dialect.name == "sqlite" else None
+        # SQLite allows one writer. Waiting on this lock yields to other greenlets, whereas waiting
+        # inside the SQLite library would block the whole process.
+        self._sqlite_lock = threading.Lock() if engine.dialect.name == "sqlite" else None
 
     def run(
         self, work: Callable[[Session], T], *, open_session: Callable[..., Session] | None = None
     ) -> T:
-        """Run `work` in one transaction and return its answer, committed.
+        """Run `work` in one transaction, commit it, and return the result of `work`.
 
-        `open_session(info=...)` returns a new session for each attempt. The default is a `Unit`.
+        After a transient error or `RetryTransaction`, the whole function runs again, up to four times in
+        total.
 
-        Deadlocks and lock waits repeat the whole of it (at most 4 tries, jittered, counted).
-        Raises Overloaded (no slot or, on SQLite, no turn within a second; lock waits without
-        end; a disk that is full) and OutcomeUnknown (the connection broke during COMMIT).
+        Args:
+            work: The function to run. It must be safe to run again after a rollback.
+            open_session: Called as `open_session(info=...)` to create the session for each attempt.
+                The default session is a `FastSession`.
+
+        Raises:
+            Overloaded: No connection (on SQLite, the write lock) became free within a second, the
+                retries ran out, or the disk is full.
+            OutcomeUnknown: The connection broke during COMMIT.
         """
-        if self._gate is None:
-            answer, session = self._run(work, open_session)
-        elif self._gate.acquire(timeout=SQLITE_WAIT_SECONDS):
+        if self._sqlite_lock is None:
+            result, session = self._run_with_retries(work, open_session)
+        elif self._sqlite_lock.acquire(timeout=SQLITE_WAIT_SECONDS):
             try:
-                answer, session = self._run(work, open_session)
+                result, session = self._run_with_retries(work, open_session)
             finally:
-                self._gate.release()
+                self._sqlite_lock.release()
         else:
             raise Overloaded
         run_after_commit(session)
-        return answer
+        return result
 
-    def unit(self, tries: int = 0) -> Unit:
-        """The session of a new unit of work, or of another try of one."""
+    def new_session(self, retries: int = 0) -> FastSession:
+        """Return a new session for one attempt at a transaction."""
         context = self.context
         if self.clock_offset:
             context = replace(context, clock_offset=self.clock_offset)
-        return Unit(
-            self.engine, {EngineContext: context, TransactionState: TransactionState(tries)}
+        return FastSession(
+            self.engine, {EngineContext: context, TransactionState: TransactionState(retries)}
         )
 
-    def count_retry(self, error: DBAPIError, tries: int = 0) -> None:
-        """A transaction is rolled back and begun anew because of this."""
+    def count_retry(self, error: DBAPIError, retries: int = 0) -> None:
+        """Count and log a retry that `error` caused."""
         self.retries[" ".join((error.statement or "COMMIT").split()[:3])] += 1
         log.warning(
             "Retrying a transaction.",
-            extra={"verb": "retry", "code": _code(error), "try": tries + 1},
+            extra={"verb": "retry", "code": _error_code(error), "try": retries + 1},
         )
 
-    def _run(
+    def _run_with_retries(
         self, work: Callable[[Session], T], open_session: Callable[..., Session] | None
     ) -> tuple[T, Session]:
-        began = time.monotonic()
-        tries = 0
+        started_at = time.monotonic()
+        retries = 0
         while True:
-            session: Session = self.unit(tries)
+            session: Session = self.new_session(retries)
             if open_session is not None:
                 session = open_session(info=session.info)
             try:
-                answer = work(session)
+                result = work(session)
                 run_before_commit(session)
                 commit(session)
-            except NoSlot:
+            except PoolTimeout:
                 raise Overloaded from None
-            except Repeat:
+            except RetryTransaction:
                 session.rollback()
-                tries += 1
-                if tries >= TRIES:
+                retries += 1
+                if retries >= MAX_ATTEMPTS:
                     raise Overloaded from None
                 continue
             except DBAPIError as error:
                 session.rollback()
-                tries = self._next_try(error, tries, began)
+                retries = self._prepare_retry(error, retries, started_at)
                 continue
             finally:
                 session.close()
-            return answer, session
+            return result, session
 
-    def _next_try(self, error: DBAPIError, tries: int, began: float) -> int:
-        """The number of the next try after a jittered pause, or the error once it is no use."""
-        if _sqlite_busy(error):
-            if time.monotonic() - began > SQLITE_WAIT_SECONDS:
+    def _prepare_retry(self, error: DBAPIError, retries: int, started_at: float) -> int:
+        """Pause if needed and return the next attempt's number, or raise if a retry cannot help."""
+        if _is_sqlite_busy(error):
+            if time.monotonic() - started_at > SQLITE_WAIT_SECONDS:
                 raise Overloaded from None
             self._sleep(random.uniform(0.005, 0.05))  # noqa: S311 - jitter, not a secret
-            return tries
-        if _no_space(error):
+            return retries
+        if _is_disk_full(error):
             log.error(
                 "The database has run out of disk space.",
-                extra={"verb": "disk_full", "code": _code(error)},
+                extra={"verb": "disk_full", "code": _error_code(error)},
             )
             raise Overloaded from error
-        if (code := _code(error)) is None:
+        if (code := _error_code(error)) is None:
             raise error
-        # a statement told to repeat, a connection found dead, a server that is just not there
-        if code not in RETRYABLE and code not in UNREACHABLE and not error.connection_invalidated:
+        # Retry only after a transient error, a dead connection or an unreachable server.
+        if (
+            code not in RETRYABLE_CODES
+            and code not in UNREACHABLE_CODES
+            and not error.connection_invalidated
+        ):
             raise error
-        self.count_retry(error, tries)
-        if tries + 1 >= (TRIES if code in RETRYABLE else 2):
+        self.count_retry(error, retries)
+        if retries + 1 >= (MAX_ATTEMPTS if code in RETRYABLE_CODES else 2):
             raise Overloaded from error
-        if tries:
-            self._sleep(random.uniform(0, 0.02 * 2**tries))  # noqa: S311 - jitter, not a secret
-        return tries + 1
+        if retries:
+            self._sleep(random.uniform(0, 0.02 * 2**retries))  # noqa: S311 - jitter, not a secret
+        return retries + 1
 
 
-def _code(error: DBAPIError) -> int | None:
+def _error_code(error: DBAPIError) -> int | None:
     code = error.orig.args[0] if error.orig and error.orig.args else None
     return code if isinstance(code, int) else None
 
 
-def is_held(error: DBAPIError) -> bool:
+def is_lock_conflict(error: DBAPIError) -> bool:
     """Return whether a NOWAIT found its row locked (error 3572 on MySQL, 1205 on MariaDB).
 
     The caller must end the transaction, because `innodb_rollback_on_timeout` may have rolled it
@@ -305,22 +333,31 @@ def is_held(error: DBAPIError) -> bool:
 
 
 def commit(session: Session) -> None:
-    """Commit; a connection that breaks in it leaves open whether it did.
+    """Commit the session.
 
-    So does a group's member that leaves while it commits (members.py); one that takes no writes says so.
+    Raises:
+        OutcomeUnknown: The connection broke during COMMIT, or the server left its replication group
+            (see `mysql.failover`). A server that rejects the write has certainly not committed, so
+            its error is raised unchanged.
     """
     try:
         session.commit()
     except DBAPIError as error:
         at_commit = (error.statement or "").upper() in ("", "COMMIT")
-        if error.connection_invalidated and at_commit and _code(error) not in REFUSALS:
+        if (
+            error.connection_invalidated
+            and at_commit
+            and _error_code(error) not in WRITE_REJECTED_CODES
+        ):
             raise OutcomeUnknown from error
         raise
 
 
-def _sqlite_busy(error: DBAPIError) -> bool:
+def _is_sqlite_busy(error: DBAPIError) -> bool:
     return type(error.orig).__module__ == "sqlite3" and "locked" in str(error.orig)
 
 
-def _no_space(error: DBAPIError) -> bool:
-    return _code(error) in FULL or any(words in str(error.orig) for words in NO_SPACE)
+def _is_disk_full(error: DBAPIError) -> bool:
+    return _error_code(error) in DISK_FULL_CODES or any(
+        message in str(error.orig) for message in DISK_FULL_MESSAGES
+    )

@@ -1,4 +1,4 @@
-"""The shapes every table is made of: one metadata, and the few column types there are."""
+"""The metadata and the column types that all tables share."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ metadata = MetaData(
     }
 )
 
-# utf8mb4_bin compares exactly, but for spaces at the end: what must be unique is hashed (Hash).
+# utf8mb4_bin ignores trailing spaces, so text that must be unique is stored as a Hash.
 TABLE_OPTIONS: dict[str, Any] = {
     "mysql_engine": "InnoDB",
     "mysql_default_charset": "utf8mb4",
@@ -38,23 +38,23 @@ Id = BINARY(16)
 """A UUIDv7 as its 16 bytes."""
 
 Hash = BINARY(32)
-"""SHA-256 of a key somebody else chose."""
+"""The SHA-256 hash of a key that a client chose."""
 
 Instant = DateTime().with_variant(mysql.DATETIME(fsp=6), "mysql", "mariadb")
-"""UTC with microseconds, without a zone."""
+"""A naive UTC timestamp with microseconds."""
 
 Number = BigInteger
-"""Sequence numbers, generations, fences. Signed: they are subtracted."""
+"""A sequence number, generation or fence. It is signed because queries subtract these."""
 
 Serial = BigInteger().with_variant(Integer, "sqlite")
-"""An auto-increment key (SQLite counts only INTEGER)."""
+"""An auto-increment key. SQLite auto-increments only INTEGER columns."""
 
 Blob = LargeBinary().with_variant(mysql.MEDIUMBLOB(), "mysql", "mariadb")
-"""Up to 16 MiB of bytes kept exactly as they came."""
+"""Up to 16 MiB of raw bytes."""
 
 
 def ascii_text(length: int) -> TypeEngine[str]:
-    """A string of ASCII, compared byte for byte."""
+    """Return the type of an ASCII string column that is compared byte for byte."""
     return String(length).with_variant(
         mysql.VARCHAR(length, charset="ascii", collation="ascii_bin"), "mysql", "mariadb"
     )

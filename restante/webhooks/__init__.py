@@ -1,1 +1,7 @@
-"""Webhooks (contract 5.10): registration by challenge, approval, signed delivery."""
+"""Webhooks: register, verify and approve callbacks, and deliver signed requests to them.
+
+Read `callbacks` first for the model and its states. An agent registers a callback (`registration`),
+its receiver passes a challenge (`challenge`, `challenger`), and an administrator approves it
+(`approval`). The `relay` then leases the callback (`scheduler`), claims events and posts them
+(`delivery`, `signing`), and records the results (`attempts`, `circuit_breaker`).
+"""

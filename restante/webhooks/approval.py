@@ -1,4 +1,8 @@
-"""What an administrator decides about a callback, each a part of a unit of work with a reason."""
+"""Record the results of challenges, and apply administrators' decisions about callbacks.
+
+Only a callback's latest challenge counts. Every decision needs a reason, which is audited. All
+functions run within the caller's transaction.
+"""
 
 from __future__ import annotations
 
@@ -13,85 +17,101 @@ from typing import Any
 from sqlalchemy import select, update
 from sqlalchemy.orm import Session
 
-from restante.accounts.names import NO_REASON, SAYS_WHY
+from restante.accounts.names import REASON_MESSAGE, REASON_PATTERN
 from restante.accounts.operators import Administrator
 from restante.audit.chain import record
-from restante.audit.entries import Action, Entry, Origin, Outcome
+from restante.audit.entries import Action, AuditContext, AuditEntry, AuditOutcome
 from restante.errors import CallbackConflict, ValidationFailed
-from restante.permissions.roles import Right
+from restante.permissions.roles import Permission
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.tables.accounts import principal
 from restante.storage.tables.webhooks import callback
 from restante.webhooks.callbacks import (
     Callback,
-    Mode,
-    Seen,
+    CallbackMode,
+    CallbackTransition,
     Status,
-    Step,
-    callback_of,
+    VerifiedEndpoint,
+    callback_from_row,
     find_callback,
-    find_locked,
+    lock_callback,
 )
-from restante.webhooks.challenge import WINDOW, Challenge, Reason
-from restante.webhooks.registration import FRESH, NOT_ACTIVE, suspended
+from restante.webhooks.challenge import HOST_LIMIT_WINDOW, Challenge, ChallengeFailure
+from restante.webhooks.registration import RESET_COLUMNS, UNSCHEDULED_COLUMNS, prepare_suspension
 
-# MERGED restante/webhooks/judging
-# What came of a challenge, written down: by the one that counts, and by no other.
-
-AGAIN_AFTER = timedelta(hours=72)
-"""An active callback is challenged so long after the last right answer."""
-TRIED_AFTER = timedelta(minutes=15)
-"""And so long after a wrong one."""
-MOST_FAILURES = 3
-FAILING = timedelta(hours=1)
+RECHALLENGE_INTERVAL = timedelta(hours=72)
+"""How long after a passed challenge an active callback is challenged again."""
+CHALLENGE_RETRY_DELAY = timedelta(minutes=15)
+"""How long after a failed challenge an active callback is challenged again."""
+MAX_CHALLENGE_FAILURES = 3
+CHALLENGE_FAILURE_WINDOW = timedelta(hours=1)
 
 
 @dataclass(frozen=True, slots=True)
-class Judgement:
-    """`reason` None: the answer was right, and `seen` is what it came from. `note`: for the platform."""
+class ChallengeResult:
+    """The result of a challenge.
 
-    reason: Reason | None
-    seen: Seen | None = None
+    Attributes:
+        reason: Why the challenge failed, or None if it passed.
+        endpoint: The endpoint that responded, if the challenge passed.
+        note: Details of a network failure, for platform operators only.
+    """
+
+    reason: ChallengeFailure | None
+    endpoint: VerifiedEndpoint | None = None
     note: str | None = None
 
 
-def settle_challenge(
-    session: Session, tenant_id: bytes, challenge: Challenge, found: Judgement, *, by: Origin
+def record_challenge(
+    session: Session,
+    tenant_id: bytes,
+    challenge: Challenge,
+    result: ChallengeResult,
+    *,
+    audit: AuditContext,
 ) -> Callback:
-    """The callback, with what came of this challenge.
+    """Record and audit a challenge's result, and return the updated callback.
 
-    Raises NotFound where it was removed meanwhile, CallbackConflict where another challenge has begun.
+    Raises:
+        NotFound: The callback was removed in the meantime.
+        CallbackConflict: A newer challenge has started.
     """
-    before = find_locked(session, tenant_id, challenge.callback_id)
+    before = lock_callback(session, tenant_id, challenge.callback_id)
     if before.challenge_id != challenge.id:
         raise CallbackConflict(
             "The callback was changed, or challenged again, meanwhile: read it again."
         )
     now = database_now(session)
-    reason = found.reason if now <= challenge.ends_at else Reason.UNREACHABLE
-    row = _passed(before, found, now) if reason is None else _failed(session, before, reason, now)
+    reason = result.reason if now <= challenge.ends_at else ChallengeFailure.UNREACHABLE
+    row = (
+        _values_after_pass(before, result, now)
+        if reason is None
+        else _values_after_failure(session, before, reason, now)
+    )
     session.connection().execute(
         update(callback)
         .where(callback.c.callback_id == challenge.callback_id)
         .values(challenge_ends_at=None, **row)
     )
-    outcome = Outcome.DONE if reason is None else Outcome.FAILED
+    outcome = AuditOutcome.DONE if reason is None else AuditOutcome.FAILED
     action, target = Action.CALLBACK_CHALLENGE, before.public_id
-    record(session, Entry(tenant_id, by, action, target, outcome=outcome, reason=reason))
-    if found.note is not None:
-        # what a tenant must not be told, lest it has a scanner: the platform's chain has it
-        record(session, Entry(None, by, action, target, outcome=outcome, reason=found.note))
-    if "status_reason" in row:
-        suspended = Entry(
-            tenant_id, by, Action.CALLBACK_SUSPEND, target, reason=row["status_reason"]
+    record(session, AuditEntry(tenant_id, audit, action, target, outcome=outcome, reason=reason))
+    if result.note is not None:
+        # These details would let a tenant scan the network, so only the platform's log has them.
+        record(
+            session, AuditEntry(None, audit, action, target, outcome=outcome, reason=result.note)
         )
-        record(session, suspended)
-    return find_locked(session, tenant_id, challenge.callback_id)
+    if "status_reason" in row:
+        suspension_entry = AuditEntry(
+            tenant_id, audit, Action.CALLBACK_SUSPEND, target, reason=row["status_reason"]
+        )
+        record(session, suspension_entry)
+    return lock_callback(session, tenant_id, challenge.callback_id)
 
 
-def _passed(before: Callback, found: Judgement, now: datetime) -> dict[str, Any]:
-    status, seen = before.stepped(Step.CHALLENGE_PASSED), found.seen
+def _values_after_pass(before: Callback, result: ChallengeResult, now: datetime) -> dict[str, Any]:
+    status, endpoint = before.status_after(CallbackTransition.CHALLENGE_PASSED), result.endpoint
     row: dict[str, Any] = {
         "status": status.value,
         "challenge_reason": None,
@@ -100,163 +120,184 @@ def _passed(before: Callback, found: Judgement, now: datetime) -> dict[str, Any]
         "challenge_failing_since": None,
     }
     if status is Status.ACTIVE:
-        row["challenge_due_at"] = now + AGAIN_AFTER
-    if seen is not None:
+        row["challenge_due_at"] = now + RECHALLENGE_INTERVAL
+    if endpoint is not None:
         row |= {
-            "challenge_address_class": seen.address.value,
-            "challenge_certificate_names": json.dumps(seen.certificate_names),
-            "challenge_certificate_expires_at": seen.certificate_expires_at,
-            "challenge_latency_ms": seen.latency_ms,
+            "challenge_address_class": endpoint.address.value,
+            "challenge_certificate_names": json.dumps(endpoint.certificate_names),
+            "challenge_certificate_expires_at": endpoint.certificate_expires_at,
+            "challenge_latency_ms": endpoint.latency_ms,
         }
     return row
 
 
-def _failed(session: Session, before: Callback, reason: Reason, now: datetime) -> dict[str, Any]:
-    status = before.stepped(Step.CHALLENGE_FAILED)
+def _values_after_failure(
+    session: Session, before: Callback, reason: ChallengeFailure, now: datetime
+) -> dict[str, Any]:
+    status = before.status_after(CallbackTransition.CHALLENGE_FAILED)
     since = before.challenge_failing_since
-    fresh = since is None or since <= now - FAILING
-    failures = 1 if fresh else before.challenge_failures + 1
+    is_first = since is None or since <= now - CHALLENGE_FAILURE_WINDOW
+    failures = 1 if is_first else before.challenge_failures + 1
     row: dict[str, Any] = {
         "status": status.value,
         "challenge_reason": reason.value,
         "challenge_failures": failures,
-        "challenge_failing_since": now if fresh else since,
+        "challenge_failing_since": now if is_first else since,
     }
-    if status is Status.ACTIVE and failures >= MOST_FAILURES:
-        why = f"{failures} challenges within an hour failed, the last by {reason}"
-        row |= suspended(session, before, why, now)
+    if status is Status.ACTIVE and failures >= MAX_CHALLENGE_FAILURES:
+        explanation = f"{failures} challenges within an hour failed, the last by {reason}"
+        row |= prepare_suspension(session, before, explanation, now)
     elif status is Status.ACTIVE:
-        row["challenge_due_at"] = now + TRIED_AFTER * random.uniform(0.8, 1.2)  # noqa: S311 - jitter
+        row["challenge_due_at"] = now + CHALLENGE_RETRY_DELAY * random.uniform(0.8, 1.2)  # noqa: S311 - Jitter needs no secure randomness.
     return row
 
 
-# MERGED restante/webhooks/approval
-
-REASON_CHARACTERS = 500
-ACTIONS: Mapping[Step, Action] = {
-    Step.APPROVE: Action.CALLBACK_APPROVE,
-    Step.REJECT: Action.CALLBACK_REJECT,
-    Step.SUSPEND: Action.CALLBACK_SUSPEND,
-    Step.RESUME: Action.CALLBACK_RESUME,
+MAX_REASON_LENGTH = 500
+ACTIONS: Mapping[CallbackTransition, Action] = {
+    CallbackTransition.APPROVE: Action.CALLBACK_APPROVE,
+    CallbackTransition.REJECT: Action.CALLBACK_REJECT,
+    CallbackTransition.SUSPEND: Action.CALLBACK_SUSPEND,
+    CallbackTransition.RESUME: Action.CALLBACK_RESUME,
 }
 
 
 def check_reason(reason: str) -> None:
-    """ValidationFailed for one that says nothing, too much, or what is no text."""
-    if not reason or len(reason) > REASON_CHARACTERS:
+    """Raise ValidationFailed if a reason is blank, is too long or has control characters."""
+    if not reason or len(reason) > MAX_REASON_LENGTH:
         raise ValidationFailed.at(
-            "/reason", f"must have 1 to {REASON_CHARACTERS} characters that say why"
+            "/reason", f"must have 1 to {MAX_REASON_LENGTH} characters that say why"
         )
-    if not re.fullmatch(SAYS_WHY, reason):
-        raise ValidationFailed.at("/reason", NO_REASON)
+    if not re.fullmatch(REASON_PATTERN, reason):
+        raise ValidationFailed.at("/reason", REASON_MESSAGE)
 
 
-def about_to(
-    session: Session, who: Administrator, public_id: str, step: Step
+def check_decision(
+    session: Session, admin: Administrator, public_id: str, transition: CallbackTransition
 ) -> tuple[Callback, bool]:
-    """The callback, and whether there is anything to do: it may be there already.
+    """Check that a decision is allowed, without applying it. Raises NotFound or CallbackConflict.
 
-    Raises NotFound, CallbackConflict and what `Administrator.require` does.
+    Returns:
+        The callback, and whether the decision would change its status.
     """
-    who.require(Right.CALLBACKS_WRITE)
-    found = find_callback(session, who.tenant_id, public_id)
-    return found, not _is_there(found, step) and bool(found.stepped(step))
+    admin.require(Permission.CALLBACKS_WRITE)
+    hook = find_callback(session, admin.tenant_id, public_id)
+    return hook, not _has_target_status(hook, transition) and bool(hook.status_after(transition))
 
 
-def decide(
-    session: Session, who: Administrator, public_id: str, step: Step, *, reason: str, url: str = ""
+def apply_decision(
+    session: Session,
+    admin: Administrator,
+    public_id: str,
+    transition: CallbackTransition,
+    *,
+    reason: str,
+    url: str = "",
 ) -> Callback:
-    """The callback after this step. `url`: what was judged for it, where it is to be active.
+    """Approve, reject, suspend or resume a callback, and return it.
 
-    What is as it was is no change. Raises as `about_to` does; also CallbackConflict where another one
-    delivers the agent's events of a project already, or the URL was changed meanwhile.
+    Nothing changes if the callback already has the resulting status.
+
+    Args:
+        url: The URL that the caller has just checked. Required to approve or resume.
+
+    Raises:
+        NotFound: The callback does not exist.
+        CallbackConflict: The transition is not allowed, the URL has changed, or another callback
+            already delivers the agent's events in one of the projects.
     """
     check_reason(reason)
-    found, changes = about_to(session, who, public_id, step)
-    if not changes:
-        return found
-    becomes_active = step in (Step.APPROVE, Step.RESUME)
+    hook, needs_change = check_decision(session, admin, public_id, transition)
+    if not needs_change:
+        return hook
+    becomes_active = transition in (CallbackTransition.APPROVE, CallbackTransition.RESUME)
     if becomes_active:
-        _alone(session, found.agent_id)
-    found = find_locked(session, who.tenant_id, found.id)
-    status = found.stepped(step)
-    if becomes_active and found.url != url:
+        _lock_agent(session, hook.agent_id)
+    hook = lock_callback(session, admin.tenant_id, hook.id)
+    status = hook.status_after(transition)
+    if becomes_active and hook.url != url:
         raise CallbackConflict("The callback's URL was changed meanwhile: look at it again.")
     now = database_now(session)
     row: dict[str, Any] = {"status": status.value, "status_reason": reason, "changed_at": now}
     if becomes_active:
-        _refuse_second(session, found)
+        _check_no_overlap(session, hook)
         row |= {
             "due_at": now,
-            "challenge_due_at": _challenge_due(found, step, now),
+            "challenge_due_at": _next_challenge_time(hook, transition, now),
             "challenge_failures": 0,
             "challenge_failing_since": None,
-            **FRESH,
+            **RESET_COLUMNS,
         }
-    elif step is Step.SUSPEND:
-        row |= suspended(session, found, reason, now)
+    elif transition is CallbackTransition.SUSPEND:
+        row |= prepare_suspension(session, hook, reason, now)
     else:
-        row |= {"suspended_at": None, **NOT_ACTIVE}
-    if step is Step.APPROVE:
+        row |= {"suspended_at": None, **UNSCHEDULED_COLUMNS}
+    if transition is CallbackTransition.APPROVE:
         row["approved_at"] = now
     session.connection().execute(
         update(callback)
-        .where(callback.c.callback_id == found.id)
+        .where(callback.c.callback_id == hook.id)
         .values(lease_generation=callback.c.lease_generation + 1, **row)
     )
     record(
-        session, Entry(who.tenant_id, who.by, ACTIONS[step], found.public_id, reason=reason.strip())
+        session,
+        AuditEntry(
+            admin.tenant_id, admin.audit, ACTIONS[transition], hook.public_id, reason=reason.strip()
+        ),
     )
-    return find_locked(session, who.tenant_id, found.id)
+    return lock_callback(session, admin.tenant_id, hook.id)
 
 
-def _challenge_due(found: Callback, step: Step, now: datetime) -> datetime:
-    """When it is challenged next.
+def _next_challenge_time(hook: Callback, transition: CallbackTransition, now: datetime) -> datetime:
+    """Return when to challenge a newly activated callback.
 
-    One that was suspended proves itself before it is trusted for days again. If it has just done so it
-    need not: a host has few challenges an hour, and each round of suspending and resuming would take one.
+    A resumed callback is challenged immediately, unless it passed a challenge within the last hour.
+    Otherwise repeated suspending and resuming would use up the host's hourly limit.
     """
-    proved = found.challenged_at or now
-    is_fresh = found.challenge_reason is None and proved > now - WINDOW
-    return now if step is Step.RESUME and not is_fresh else proved + AGAIN_AFTER
+    passed_at = hook.challenged_at or now
+    passed_recently = hook.challenge_reason is None and passed_at > now - HOST_LIMIT_WINDOW
+    return (
+        now
+        if transition is CallbackTransition.RESUME and not passed_recently
+        else passed_at + RECHALLENGE_INTERVAL
+    )
 
 
-def _is_there(found: Callback, step: Step) -> bool:
-    there = {
-        Step.APPROVE: Status.ACTIVE,
-        Step.RESUME: Status.ACTIVE,
-        Step.SUSPEND: Status.SUSPENDED,
-        Step.REJECT: Status.REJECTED,
+def _has_target_status(hook: Callback, transition: CallbackTransition) -> bool:
+    targets = {
+        CallbackTransition.APPROVE: Status.ACTIVE,
+        CallbackTransition.RESUME: Status.ACTIVE,
+        CallbackTransition.SUSPEND: Status.SUSPENDED,
+        CallbackTransition.REJECT: Status.REJECTED,
     }
-    return found.status is there[step]
+    return hook.status is targets[transition]
 
 
-def _alone(session: Session, agent_id: bytes) -> None:
-    """Of several callbacks of an agent one at a time becomes active."""
-    own = principal.c.principal_id == agent_id
-    session.connection().execute(select(principal.c.principal_id).where(own).with_for_update())
+def _lock_agent(session: Session, agent_id: bytes) -> None:
+    """Lock the agent, so that only one of its callbacks is activated at a time."""
+    is_agent = principal.c.principal_id == agent_id
+    session.connection().execute(select(principal.c.principal_id).where(is_agent).with_for_update())
 
 
-def _refuse_second(session: Session, found: Callback) -> None:
-    """CallbackConflict where another active one delivers the agent's events of one of its projects."""
-    if found.mode is not Mode.DELIVER:
+def _check_no_overlap(session: Session, hook: Callback) -> None:
+    """Raise CallbackConflict if another active callback delivers any of the same projects."""
+    if hook.mode is not CallbackMode.DELIVER:
         return
     rows = session.connection().execute(
         select(callback, principal.c.name)
         .join(principal, principal.c.principal_id == callback.c.agent_id)
         .where(
-            callback.c.agent_id == found.agent_id,
+            callback.c.agent_id == hook.agent_id,
             callback.c.status == Status.ACTIVE.value,
-            callback.c.mode == Mode.DELIVER.value,
-            callback.c.callback_id != found.id,
+            callback.c.mode == CallbackMode.DELIVER.value,
+            callback.c.callback_id != hook.id,
         )
     )
     for row in rows:
-        other = callback_of(row)
+        other = callback_from_row(row)
         if (
             other.projects is None
-            or found.projects is None
-            or not set(other.projects).isdisjoint(found.projects)
+            or hook.projects is None
+            or not set(other.projects).isdisjoint(hook.projects)
         ):
             raise CallbackConflict(
                 "Another active callback delivers the agent's events of one of these projects: suspend "

@@ -1,6 +1,10 @@
-"""What came of a delivery, written down: its event settled, the attempt kept, the circuit moved on.
+"""Record and list delivery attempts.
 
-Lock order: the event's rows, then the callback's.
+Recording an attempt settles its event and updates the callback's circuit breaker. The event's rows
+are locked before the callback's row.
+
+Listed attempts never include response bodies. All network failures look the same and have no
+duration. Otherwise anyone who controls a DNS name could use callbacks to scan the network.
 """
 
 from __future__ import annotations
@@ -14,197 +18,210 @@ from sqlalchemy.orm import Session
 
 from restante.accounts.operators import Administrator
 from restante.audit.chain import record
-from restante.audit.entries import SERVER, Action, Entry
+from restante.audit.entries import SERVER, Action, AuditEntry
 from restante.errors import NotFound, StaleClaim
 from restante.inbox.failures import Failure
-from restante.inbox.failures import Outcome as EventOutcome
-from restante.inbox.leasing.settle import Ack, Order, Release, settle_one
-from restante.instrumentation import What, observe
+from restante.inbox.failures import FailureOutcome as EventOutcome
+from restante.inbox.leasing.settle import Ack, Release, Settlement, settle_one
+from restante.instrumentation import EngineMetric, record_metric
 from restante.permissions.principal import Principal
-from restante.permissions.roles import Right
+from restante.permissions.roles import Permission
 from restante.storage import pagination
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id, new_id
 from restante.storage.tables.webhooks import callback, callback_attempt
 from restante.webhooks.callbacks import Callback, Status, find_callback
-from restante.webhooks.circuit_breaker import STEPS, Circuit, Sign
+from restante.webhooks.circuit_breaker import CIRCUIT_TRANSITIONS, Circuit, CircuitEvent
 from restante.webhooks.delivery import (
-    FAILING,
-    MOST_FAILURES,
-    SURVIVED_OUTAGE,
-    Outcome,
-    Parcel,
-    Result,
-    pause,
+    MAX_DELIVERY_FAILURES,
+    MAX_FAILING_TIME,
+    TOLERATED_OUTAGE,
+    Delivery,
+    DeliveryOutcome,
+    DeliveryResult,
+    compute_backoff,
 )
-from restante.webhooks.registration import suspended
-from restante.webhooks.scheduler import IDLE, Turn
+from restante.webhooks.registration import prepare_suspension
+from restante.webhooks.scheduler import IDLE_DELAY, CallbackLease
 
-# MERGED restante/webhooks/settling
-
-GIVEN_BACK = timedelta(seconds=1)
-"""Not at once: so many immediate releases in a row would quarantine an event that did nothing."""
+RELEASE_DELAY = timedelta(seconds=1)
+"""The delay of a release. Repeated releases without a delay would quarantine a harmless event."""
 
 
-def settle(
-    session: Session, turn: Turn, parcel: Parcel, result: Result, *, ends_with: int | None = None
+def record_attempt(
+    session: Session,
+    lease: CallbackLease,
+    delivery: Delivery,
+    result: DeliveryResult,
+    *,
+    final_concurrency: int | None = None,
 ) -> bool:
-    """Write down what came of it → whether to go on with this turn.
+    """Record a delivery's result, settle its event, and return whether the lease continues.
 
-    `ends_with`: it is the turn's last, and the next one begins with so many at once.
+    The first failure ends the lease. Other deliveries in flight are still settled, but no longer
+    count against the callback. So an outage during eight parallel deliveries is one failure.
 
-    The first failure of a turn ends it: what was on its way besides is settled, and counts no more. So a
-    receiver that goes away with eight deliveries on their way has failed once.
+    Args:
+        final_concurrency: If given, end the lease and start the next one with this concurrency.
     """
-    _try(session, parcel, _order(parcel, result))
+    _try_settle(session, delivery, _build_settlement(delivery, result))
     connection = session.connection()
     row = connection.execute(
-        select(callback).where(callback.c.callback_id == turn.callback.id).with_for_update()
+        select(callback).where(callback.c.callback_id == lease.callback.id).with_for_update()
     ).one()
     now = database_now(session)
-    current = row.lease_generation == turn.number and row.status == Status.ACTIVE.value
-    values = _values(session, row, turn, result, now) if current else {}
+    is_lease_current = (
+        row.lease_generation == lease.generation and row.status == Status.ACTIVE.value
+    )
+    values = _apply_result_to_callback(session, row, lease, result, now) if is_lease_current else {}
     connection.execute(
         insert(callback_attempt).values(
             attempt_id=new_id(),
-            callback_id=turn.callback.id,
-            event_id=parcel.event_id,
+            callback_id=lease.callback.id,
+            event_id=delivery.event_id,
             at=now,
             outcome=result.outcome.value,
             status=result.status,
             duration_ms=round(result.seconds * 1000),
-            attempt=parcel.attempt,
+            attempt=delivery.attempt,
             next_at=values.get("due_at"),
         )
     )
-    observe(session, What.CALLBACK_TRIED, result.outcome.value)
-    if not current:
+    record_metric(session, EngineMetric.CALLBACK_TRIED, result.outcome.value)
+    if not is_lease_current:
         return False
-    goes_on = "due_at" not in values
-    if goes_on and parcel.event_id is None:
-        values["notified_cursor"] = parcel.cursor
-    if goes_on and ends_with is not None:
-        goes_on, values["due_at"], values["concurrency"] = False, now + IDLE, ends_with
+    continues = "due_at" not in values
+    if continues and delivery.event_id is None:
+        values["notified_cursor"] = delivery.cursor
+    if continues and final_concurrency is not None:
+        continues, values["due_at"], values["concurrency"] = (
+            False,
+            now + IDLE_DELAY,
+            final_concurrency,
+        )
     connection.execute(
-        update(callback).where(callback.c.callback_id == turn.callback.id).values(values)
+        update(callback).where(callback.c.callback_id == lease.callback.id).values(values)
     )
-    return goes_on
+    return continues
 
 
-def give_back(session: Session, parcel: Parcel) -> None:
-    """It was not sent after all."""
-    _try(session, parcel, _given_back(parcel))
+def release_unsent(session: Session, delivery: Delivery) -> None:
+    """Release the event of a delivery that was not sent."""
+    _try_settle(session, delivery, _build_release(delivery))
 
 
-def end_turn(session: Session, turn: Turn, *, concurrency: int, idle: bool) -> None:
-    """Let another relay have the callback, at once or where there was nothing in a second."""
+def end_lease(session: Session, lease: CallbackLease, *, concurrency: int, idle: bool) -> None:
+    """End a lease. The callback is due again immediately, or after one second if it was idle."""
     now = database_now(session)
     session.connection().execute(
         update(callback)
         .where(
-            callback.c.callback_id == turn.callback.id,
-            callback.c.lease_generation == turn.number,
+            callback.c.callback_id == lease.callback.id,
+            callback.c.lease_generation == lease.generation,
             callback.c.status == Status.ACTIVE.value,
         )
-        .values(due_at=now + IDLE if idle else now, concurrency=concurrency)
+        .values(due_at=now + IDLE_DELAY if idle else now, concurrency=concurrency)
     )
 
 
-def _try(session: Session, parcel: Parcel, order: Order | None) -> None:
-    if order is None:
+def _try_settle(session: Session, delivery: Delivery, settlement: Settlement | None) -> None:
+    if settlement is None:
         return
     try:
-        settle_one(session, parcel.agent, order)
+        settle_one(session, delivery.agent, settlement)
     except (StaleClaim, NotFound):
-        return  # its receiver, an operator or the clock was first
+        return  # The receiver or an operator settled it first, or the lease expired.
 
 
-def _order(parcel: Parcel, result: Result) -> Order | None:
-    """What becomes of the event; None: its receiver settles it, or there is none."""
-    if parcel.event_id is None:
+def _build_settlement(delivery: Delivery, result: DeliveryResult) -> Settlement | None:
+    """Return the event's settlement, or None if there is no event or the receiver settles it."""
+    if delivery.event_id is None:
         return None
     match result.outcome:
-        case Outcome.DELIVERED:
-            return Ack(parcel.event_id, parcel.generation)
-        case Outcome.ACCEPTED:
+        case DeliveryOutcome.DELIVERED:
+            return Ack(delivery.event_id, delivery.generation)
+        case DeliveryOutcome.ACCEPTED:
             return None
-        case Outcome.REFUSED:
+        case DeliveryOutcome.REFUSED:
             failure = Failure(
                 f"callback_{result.status}",
                 f"The receiver answered {result.status}.",
                 EventOutcome.FAILED,
             )
-            return Release(parcel.event_id, parcel.generation, error=failure)
+            return Release(delivery.event_id, delivery.generation, error=failure)
         case _:
-            return _given_back(parcel)
+            return _build_release(delivery)
 
 
-def _given_back(parcel: Parcel) -> Order | None:
-    if parcel.event_id is None:
+def _build_release(delivery: Delivery) -> Settlement | None:
+    if delivery.event_id is None:
         return None
-    delay = GIVEN_BACK.total_seconds()
-    return Release(parcel.event_id, parcel.generation, delay_seconds=delay)
+    delay = RELEASE_DELAY.total_seconds()
+    return Release(delivery.event_id, delivery.generation, delay_seconds=delay)
 
 
-def _values(
-    session: Session, row: Any, turn: Turn, result: Result, now: datetime
+def _apply_result_to_callback(
+    session: Session, row: Any, lease: CallbackLease, result: DeliveryResult, now: datetime
 ) -> dict[str, Any]:
-    """Of the callback. `due_at` stands in it where its turn is over."""
-    took = {"last_duration_ms": round(result.seconds * 1000)}
+    """Return the callback's new column values. They include `due_at` if the lease ends."""
+    duration = {"last_duration_ms": round(result.seconds * 1000)}
     circuit = Circuit(row.circuit)
-    if result.outcome is Outcome.GONE:
-        return took | _suspended(session, turn, "the receiver answered 410: it is gone", now)
-    if result.outcome in (Outcome.FAILED, Outcome.BLOCKED):
+    if result.outcome is DeliveryOutcome.GONE:
+        return duration | _suspend_and_audit(
+            session, lease, "the receiver answered 410: it is gone", now
+        )
+    if result.outcome in (DeliveryOutcome.FAILED, DeliveryOutcome.BLOCKED):
         failures, since = row.failures + 1, row.failing_since or now
         values: dict[str, Any] = {
             "failures": failures,
             "failing_since": since,
-            "circuit": STEPS[circuit, Sign.FAILED].value,
+            "circuit": CIRCUIT_TRANSITIONS[circuit, CircuitEvent.FAILED].value,
             "concurrency": 1,
-            **took,
+            **duration,
         }
-        if failures >= MOST_FAILURES:
-            why = f"{failures} deliveries in a row failed"
-            return values | _suspended(session, turn, why, now)
-        if since <= now - FAILING:
-            why = "no delivery has succeeded for 24 hours"
-            return values | _suspended(session, turn, why, now)
-        # not before what was given back may be claimed again: it is the first to go out
-        waits = max(pause(failures, result.asked), GIVEN_BACK)
-        if failures == MOST_FAILURES - 1:
-            waits = max(waits, since + SURVIVED_OUTAGE - now)
-        return values | {"due_at": now + waits, "lease_generation": row.lease_generation + 1}
-    values = {"failures": 0, "failing_since": None, **took}
-    values["circuit"] = STEPS[circuit, Sign.ANSWERED].value
-    if result.outcome is not Outcome.REFUSED:
+        if failures >= MAX_DELIVERY_FAILURES:
+            reason = f"{failures} deliveries in a row failed"
+            return values | _suspend_and_audit(session, lease, reason, now)
+        if since <= now - MAX_FAILING_TIME:
+            reason = "no delivery has succeeded for 24 hours"
+            return values | _suspend_and_audit(session, lease, reason, now)
+        # Wait until the released event is claimable again, so that it is sent first.
+        delay = max(compute_backoff(failures, result.retry_after), RELEASE_DELAY)
+        if failures == MAX_DELIVERY_FAILURES - 1:
+            delay = max(delay, since + TOLERATED_OUTAGE - now)
+        return values | {"due_at": now + delay, "lease_generation": row.lease_generation + 1}
+    values = {"failures": 0, "failing_since": None, **duration}
+    values["circuit"] = CIRCUIT_TRANSITIONS[circuit, CircuitEvent.ANSWERED].value
+    if result.outcome is not DeliveryOutcome.REFUSED:
         values["delivered_at"] = now
     return values
 
 
-def _suspended(session: Session, turn: Turn, reason: str, now: datetime) -> dict[str, Any]:
-    one = turn.callback
-    entry = Entry(one.tenant_id, SERVER, Action.CALLBACK_SUSPEND, one.public_id, reason=reason)
+def _suspend_and_audit(
+    session: Session, lease: CallbackLease, reason: str, now: datetime
+) -> dict[str, Any]:
+    hook = lease.callback
+    entry = AuditEntry(
+        hook.tenant_id, SERVER, Action.CALLBACK_SUSPEND, hook.public_id, reason=reason
+    )
     record(session, entry)
-    return suspended(session, one, reason, now)
-
-
-# MERGED restante/webhooks/attempts_list
-# What was tried to deliver through a callback, newest first: outcomes by category, never an answer.
-#
-# What the network did is one outcome without a time, whether it was refused, hung, or led to where nobody
-# is called: whoever may point a name somewhere else would have a scanner.
+    return prepare_suspension(session, hook, reason, now)
 
 
 @dataclass(frozen=True, slots=True)
-class Attempt:
-    """`event_id` None: it said only that something is there. `status`: of HTTP.
+class DeliveryAttempt:
+    """A recorded delivery attempt.
 
-    `status`, `duration_ms` None: there was no answer. `next_at`: when the callback was to be tried again.
+    Attributes:
+        event_id: The delivered event, or None for a notification.
+        status: The HTTP status, or None if there was no response.
+        duration_ms: The duration, or None if there was no response.
+        next_at: When the callback was scheduled to be retried.
     """
 
     at: datetime
     event_id: str | None
-    outcome: Outcome
+    outcome: DeliveryOutcome
     status: int | None
     duration_ms: int | None
     attempt: int
@@ -213,49 +230,51 @@ class Attempt:
 
 def list_attempts(
     session: Session,
-    who: Administrator,
+    admin: Administrator,
     public_id: str,
     *,
     limit: int,
     token: str | None = None,
-) -> tuple[list[Attempt], str | None]:
-    """Those that retention has left → (attempts, next page token).
+) -> tuple[list[DeliveryAttempt], str | None]:
+    """Return a page of a callback's retained attempts, newest first, and the next page token.
 
-    Raises NotFound, PageTokenInvalid and what `Administrator.require` does.
+    Raises NotFound or PageTokenInvalid.
     """
-    who.require(Right.CALLBACKS_READ)
-    found = find_callback(session, who.tenant_id, public_id)
-    return _page(session, found, limit=limit, token=token)
+    admin.require(Permission.CALLBACKS_READ)
+    hook = find_callback(session, admin.tenant_id, public_id)
+    return _load_page(session, hook, limit=limit, token=token)
 
 
 def list_own_attempts(
     session: Session, agent: Principal, public_id: str, *, limit: int, token: str | None = None
-) -> tuple[list[Attempt], str | None]:
-    """The same, of a callback of the agent's own. Raises NotFound and PageTokenInvalid."""
-    found = find_callback(session, agent.tenant_id, public_id, agent_id=agent.id)
-    return _page(session, found, limit=limit, token=token)
+) -> tuple[list[DeliveryAttempt], str | None]:
+    """Return a page like `list_attempts`, for one of the agent's own callbacks."""
+    hook = find_callback(session, agent.tenant_id, public_id, agent_id=agent.id)
+    return _load_page(session, hook, limit=limit, token=token)
 
 
-def _page(
-    session: Session, found: Callback, *, limit: int, token: str | None
-) -> tuple[list[Attempt], str | None]:
-    of = ("attempts", found.tenant_id.hex(), found.public_id)
-    before = pagination.take(session, of, token)
-    query = select(callback_attempt).where(callback_attempt.c.callback_id == found.id)
+def _load_page(
+    session: Session, hook: Callback, *, limit: int, token: str | None
+) -> tuple[list[DeliveryAttempt], str | None]:
+    query_key = ("attempts", hook.tenant_id.hex(), hook.public_id)
+    before = pagination.decode(session, query_key, token)
+    query = select(callback_attempt).where(callback_attempt.c.callback_id == hook.id)
     if before is not None:
         query = query.where(callback_attempt.c.attempt_id < bytes.fromhex(before))
     newest_first = query.order_by(callback_attempt.c.attempt_id.desc()).limit(limit + 1)
     rows = session.connection().execute(newest_first).all()
-    shown, more = pagination.cut(session, of, rows, limit, lambda row: row.attempt_id.hex())
-    return list(map(_told, shown)), more
+    page, next_token = pagination.paginate(
+        session, query_key, rows, limit, lambda row: row.attempt_id.hex()
+    )
+    return list(map(_attempt_from_row, page)), next_token
 
 
-def _told(row: Any) -> Attempt:
-    outcome = Outcome(row.outcome)
-    return Attempt(
+def _attempt_from_row(row: Any) -> DeliveryAttempt:
+    outcome = DeliveryOutcome(row.outcome)
+    return DeliveryAttempt(
         at=row.at,
         event_id=None if row.event_id is None else encode_id(Prefix.EVENT, row.event_id),
-        outcome=Outcome.FAILED if outcome is Outcome.BLOCKED else outcome,
+        outcome=DeliveryOutcome.FAILED if outcome is DeliveryOutcome.BLOCKED else outcome,
         status=row.status,
         duration_ms=None if row.status is None else row.duration_ms,
         attempt=row.attempt,

@@ -1,4 +1,7 @@
-"""Callbacks as their agents and administrators see them: one, or a page of them. Never their secrets."""
+"""The callback model, its state machine, and the queries that find, list and count callbacks.
+
+Nothing here reads a callback's secrets.
+"""
 
 from __future__ import annotations
 
@@ -15,21 +18,18 @@ from sqlalchemy.orm import Session
 from restante.accounts.operators import Administrator
 from restante.errors import CallbackConflict, NotFound
 from restante.permissions.principal import Principal
-from restante.permissions.roles import Right
+from restante.permissions.roles import Permission
 from restante.storage import pagination
 from restante.storage.ids import Prefix, decode_id, encode_id
 from restante.storage.tables.accounts import principal
 from restante.storage.tables.webhooks import callback
 from restante.webhooks.circuit_breaker import Circuit
 
-# MERGED restante/webhooks/states
-# The states of a callback and what leads from one to the other (contract 5.10), as data. Pure.
-
 
 class Status(StrEnum):
-    """Where a callback stands. Only an active one is told or given anything but challenges."""
+    """A callback's status. Only an active callback receives anything other than challenges."""
 
-    CHALLENGE_FAILED = "challenge_failed"  # also until the first challenge has been answered
+    CHALLENGE_FAILED = "challenge_failed"  # Also the status before the first challenge passes.
     PENDING_APPROVAL = "pending_approval"
     ACTIVE = "active"
     SUSPENDED = "suspended"
@@ -37,8 +37,8 @@ class Status(StrEnum):
     REMOVED = "removed"
 
 
-class Step(StrEnum):
-    """What happens to a callback."""
+class CallbackTransition(StrEnum):
+    """An action or event that can change a callback's status."""
 
     REGISTER = "register"
     CHALLENGE_PASSED = "challenge_passed"
@@ -46,46 +46,46 @@ class Step(StrEnum):
     CHANGE = "change"
     APPROVE = "approve"
     REJECT = "reject"
-    SUSPEND = "suspend"  # by a person, by failures, by the receiver's 410
+    SUSPEND = "suspend"  # By an administrator, repeated failures or a 410 response.
     RESUME = "resume"
     REMOVE = "remove"
 
 
-_ALIVE = tuple(status for status in Status if status is not Status.REMOVED)
+_NOT_REMOVED = tuple(status for status in Status if status is not Status.REMOVED)
 
-STEPS: Mapping[tuple[Status | None, Step], Status] = {
-    (None, Step.REGISTER): Status.CHALLENGE_FAILED,
-    (Status.CHALLENGE_FAILED, Step.CHALLENGE_PASSED): Status.PENDING_APPROVAL,
-    (Status.CHALLENGE_FAILED, Step.CHALLENGE_FAILED): Status.CHALLENGE_FAILED,
-    (Status.CHALLENGE_FAILED, Step.REJECT): Status.REJECTED,
-    (Status.PENDING_APPROVAL, Step.CHALLENGE_PASSED): Status.PENDING_APPROVAL,
-    (Status.PENDING_APPROVAL, Step.CHALLENGE_FAILED): Status.CHALLENGE_FAILED,
-    (Status.PENDING_APPROVAL, Step.APPROVE): Status.ACTIVE,
-    (Status.PENDING_APPROVAL, Step.REJECT): Status.REJECTED,
-    # one failed challenge of what has worked is no reason to end it: three within an hour suspend it
-    (Status.ACTIVE, Step.CHALLENGE_PASSED): Status.ACTIVE,
-    (Status.ACTIVE, Step.CHALLENGE_FAILED): Status.ACTIVE,
-    (Status.ACTIVE, Step.SUSPEND): Status.SUSPENDED,
-    (Status.ACTIVE, Step.REJECT): Status.REJECTED,
-    (Status.SUSPENDED, Step.CHALLENGE_PASSED): Status.SUSPENDED,
-    (Status.SUSPENDED, Step.CHALLENGE_FAILED): Status.SUSPENDED,
-    (Status.SUSPENDED, Step.RESUME): Status.ACTIVE,
-    (Status.SUSPENDED, Step.REJECT): Status.REJECTED,
-    **{(status, Step.CHANGE): Status.CHALLENGE_FAILED for status in _ALIVE},
-    **{(status, Step.REMOVE): Status.REMOVED for status in _ALIVE},
+STATUS_TRANSITIONS: Mapping[tuple[Status | None, CallbackTransition], Status] = {
+    (None, CallbackTransition.REGISTER): Status.CHALLENGE_FAILED,
+    (Status.CHALLENGE_FAILED, CallbackTransition.CHALLENGE_PASSED): Status.PENDING_APPROVAL,
+    (Status.CHALLENGE_FAILED, CallbackTransition.CHALLENGE_FAILED): Status.CHALLENGE_FAILED,
+    (Status.CHALLENGE_FAILED, CallbackTransition.REJECT): Status.REJECTED,
+    (Status.PENDING_APPROVAL, CallbackTransition.CHALLENGE_PASSED): Status.PENDING_APPROVAL,
+    (Status.PENDING_APPROVAL, CallbackTransition.CHALLENGE_FAILED): Status.CHALLENGE_FAILED,
+    (Status.PENDING_APPROVAL, CallbackTransition.APPROVE): Status.ACTIVE,
+    (Status.PENDING_APPROVAL, CallbackTransition.REJECT): Status.REJECTED,
+    # One failed challenge leaves a callback active. Three within an hour suspend it.
+    (Status.ACTIVE, CallbackTransition.CHALLENGE_PASSED): Status.ACTIVE,
+    (Status.ACTIVE, CallbackTransition.CHALLENGE_FAILED): Status.ACTIVE,
+    (Status.ACTIVE, CallbackTransition.SUSPEND): Status.SUSPENDED,
+    (Status.ACTIVE, CallbackTransition.REJECT): Status.REJECTED,
+    (Status.SUSPENDED, CallbackTransition.CHALLENGE_PASSED): Status.SUSPENDED,
+    (Status.SUSPENDED, CallbackTransition.CHALLENGE_FAILED): Status.SUSPENDED,
+    (Status.SUSPENDED, CallbackTransition.RESUME): Status.ACTIVE,
+    (Status.SUSPENDED, CallbackTransition.REJECT): Status.REJECTED,
+    **{(status, CallbackTransition.CHANGE): Status.CHALLENGE_FAILED for status in _NOT_REMOVED},
+    **{(status, CallbackTransition.REMOVE): Status.REMOVED for status in _NOT_REMOVED},
 }
-"""What is not here is refused. A removed one has no step at all."""
+"""The allowed transitions. There are none from `removed`."""
 
 
-_DONE: Mapping[Step, str] = {
-    Step.CHALLENGE_PASSED: "challenged",
-    Step.CHALLENGE_FAILED: "challenged",
-    Step.CHANGE: "changed",
-    Step.APPROVE: "approved",
-    Step.REJECT: "rejected",
-    Step.SUSPEND: "suspended",
-    Step.RESUME: "resumed",
-    Step.REMOVE: "removed",
+_PAST_PARTICIPLES: Mapping[CallbackTransition, str] = {
+    CallbackTransition.CHALLENGE_PASSED: "challenged",
+    CallbackTransition.CHALLENGE_FAILED: "challenged",
+    CallbackTransition.CHANGE: "changed",
+    CallbackTransition.APPROVE: "approved",
+    CallbackTransition.REJECT: "rejected",
+    CallbackTransition.SUSPEND: "suspended",
+    CallbackTransition.RESUME: "resumed",
+    CallbackTransition.REMOVE: "removed",
 }
 _REMEDIES: Mapping[Status, str] = {
     Status.CHALLENGE_FAILED: "Nothing but challenges is sent to it: mend its receiver and have it "
@@ -99,41 +99,40 @@ _REMEDIES: Mapping[Status, str] = {
 }
 
 
-def why_not(status: Status, step: Step) -> str:
-    """Why there is no such step from here, and what there is instead."""
-    froms = " or ".join(one for one, other in STEPS if other is step and one is not None)
+def explain_invalid_transition(status: Status, transition: CallbackTransition) -> str:
+    """Explain why a transition is not allowed from `status`, and what can be done instead."""
+    sources = " or ".join(
+        source for source, other in STATUS_TRANSITIONS if other is transition and source is not None
+    )
     return (
-        f"The callback is {status} and cannot be {_DONE[step]}; only one that is {froms} can. "
-        f"{_REMEDIES[status]}"
+        f"The callback is {status} and cannot be {_PAST_PARTICIPLES[transition]}; "
+        f"only one that is {sources} can. {_REMEDIES[status]}"
     )
 
 
-def after(status: Status | None, step: Step) -> Status | None:
-    """Where a step leads; None: there is no such step from here."""
-    return STEPS.get((status, step))
+def next_status(status: Status | None, transition: CallbackTransition) -> Status | None:
+    """Return the status after a transition, or None if the transition is not allowed."""
+    return STATUS_TRANSITIONS.get((status, transition))
 
 
-# MERGED restante/webhooks/callbacks
-
-
-class Mode(StrEnum):
-    """What a callback is for: to be told that something is there, or to be given it."""
+class CallbackMode(StrEnum):
+    """Whether a callback is only notified that events are waiting, or receives the events."""
 
     NOTIFY = "notify"
     DELIVER = "deliver"
 
 
 class AddressClass(StrEnum):
-    """What kind of address answered; the address itself is nobody's business."""
+    """The kind of IP address that answered a challenge. The address itself is not disclosed."""
 
     PUBLIC_IPV4 = "public_ipv4"
     PUBLIC_IPV6 = "public_ipv6"
-    ALLOWED = "allowed"  # by RESTANTE_EGRESS_ALLOW
+    ALLOWED = "allowed"  # Allowed by RESTANTE_EGRESS_ALLOW.
 
 
 @dataclass(frozen=True, slots=True)
-class Seen:
-    """What the last right answer came from. `latency_ms`: of the whole call."""
+class VerifiedEndpoint:
+    """The endpoint that passed the last challenge. `latency_ms` covers the whole request."""
 
     address: AddressClass
     certificate_names: tuple[str, ...]
@@ -143,9 +142,14 @@ class Seen:
 
 @dataclass(frozen=True, slots=True)
 class Callback:
-    """`projects` None: all for which its agent is granted `callback`. `failures`: of deliveries, in a row.
+    """An agent's registered webhook.
 
-    `next_try_at`: of an active one whose circuit is open, when its pause is over.
+    Attributes:
+        projects: The project slugs, or None for all projects in which the agent is granted
+            `callback`.
+        failures: The number of consecutive failed deliveries.
+        next_try_at: When the backoff ends, if the callback is active and its circuit is open.
+        endpoint: The endpoint that passed the last challenge.
     """
 
     id: bytes
@@ -153,7 +157,7 @@ class Callback:
     agent_id: bytes
     agent_name: str
     url: str
-    mode: Mode
+    mode: CallbackMode
     projects: tuple[str, ...] | None
     max_in_flight: int
     status: Status
@@ -172,24 +176,26 @@ class Callback:
     next_try_at: datetime | None
     suspended_at: datetime | None
     delivered_at: datetime | None
-    seen: Seen | None
+    endpoint: VerifiedEndpoint | None
 
     @property
     def public_id(self) -> str:
-        """`cb_…`."""
+        """Return the public id, `cb_…`."""
         return encode_id(Prefix.CALLBACK, self.id)
 
-    def stepped(self, step: Step) -> Status:
-        """Where a step leads; CallbackConflict where there is none from here."""
-        status = after(self.status, step)
+    def status_after(self, transition: CallbackTransition) -> Status:
+        """Return the status after a transition, or raise CallbackConflict if it is not allowed."""
+        status = next_status(self.status, transition)
         if status is None:
-            raise CallbackConflict(why_not(self.status, step), callback_status=self.status)
+            raise CallbackConflict(
+                explain_invalid_transition(self.status, transition), callback_status=self.status
+            )
         return status
 
 
 @dataclass(frozen=True, slots=True)
 class CallbackPage:
-    """Oldest first; the token of what comes after them, None: nothing."""
+    """A page of callbacks, oldest first. `next_page_token` is None on the last page."""
 
     callbacks: Sequence[Callback]
     next_page_token: str | None
@@ -198,90 +204,98 @@ class CallbackPage:
 def find_callback(
     session: Session, tenant_id: bytes, public_id: str, *, agent_id: bytes | None = None
 ) -> Callback:
-    """The tenant's callback (that agent's, if one is named). NotFound for none, and for a removed one."""
-    raw = decode_id(Prefix.CALLBACK, public_id)
-    if raw is None:
+    """Return a callback of the tenant, and of `agent_id` if given. Raises NotFound, also if removed."""
+    callback_id = decode_id(Prefix.CALLBACK, public_id)
+    if callback_id is None:
         raise NotFound
-    return _find(session, tenant_id, raw, agent_id=agent_id)
+    return _find(session, tenant_id, callback_id, agent_id=agent_id)
 
 
-def find_locked(
-    session: Session, tenant_id: bytes, raw: bytes, *, agent_id: bytes | None = None
+def lock_callback(
+    session: Session, tenant_id: bytes, callback_id: bytes, *, agent_id: bytes | None = None
 ) -> Callback:
-    """The same, which nobody else changes until this transaction ends."""
+    """Lock a callback until the transaction ends, and return it as `find_callback` does."""
     session.connection().execute(
-        select(callback.c.callback_id).where(callback.c.callback_id == raw).with_for_update()
+        select(callback.c.callback_id)
+        .where(callback.c.callback_id == callback_id)
+        .with_for_update()
     )
-    return _find(session, tenant_id, raw, agent_id=agent_id)
+    return _find(session, tenant_id, callback_id, agent_id=agent_id)
 
 
-def raw_id(public_id: str) -> bytes:
-    """The id inside; NotFound for what is none."""
-    raw = decode_id(Prefix.CALLBACK, public_id)
-    if raw is None:
+def decode_callback_id(public_id: str) -> bytes:
+    """Decode a callback's public id, or raise NotFound if it is malformed."""
+    callback_id = decode_id(Prefix.CALLBACK, public_id)
+    if callback_id is None:
         raise NotFound
-    return raw
+    return callback_id
 
 
-def list_own(
+def list_agent_callbacks(
     session: Session, agent: Principal, *, limit: int, token: str | None = None
 ) -> CallbackPage:
-    """An agent's own that are not removed. Raises PageTokenInvalid."""
-    of = ("callbacks", agent.tenant_id.hex(), agent.public_id)
-    return page_of(session, of, callback.c.agent_id == agent.id, agent.tenant_id, limit, token)
+    """Return a page of the agent's callbacks, except removed ones. Raises PageTokenInvalid."""
+    query_key = ("callbacks", agent.tenant_id.hex(), agent.public_id)
+    return _load_page(
+        session, query_key, callback.c.agent_id == agent.id, agent.tenant_id, limit, token
+    )
 
 
-def list_all(
+def list_all_callbacks(
     session: Session,
-    who: Administrator,
+    admin: Administrator,
     *,
     limit: int,
     token: str | None = None,
     status: Status | None = None,
 ) -> CallbackPage:
-    """The tenant's that are not removed. Raises PageTokenInvalid and what `Administrator.require` does."""
-    who.require(Right.CALLBACKS_READ)
-    of = ("callbacks", who.tenant_id.hex(), "", status or "")
-    wanted = True if status is None else callback.c.status == status.value
-    return page_of(session, of, wanted, who.tenant_id, limit, token)
+    """Return a page of the tenant's callbacks, except removed ones. Raises PageTokenInvalid."""
+    admin.require(Permission.CALLBACKS_READ)
+    query_key = ("callbacks", admin.tenant_id.hex(), "", status or "")
+    condition = True if status is None else callback.c.status == status.value
+    return _load_page(session, query_key, condition, admin.tenant_id, limit, token)
 
 
-def read_one(session: Session, who: Administrator, public_id: str) -> Callback:
-    """One. Raises NotFound and what `Administrator.require` does."""
-    who.require(Right.CALLBACKS_READ)
-    return find_callback(session, who.tenant_id, public_id)
+def read_callback(session: Session, admin: Administrator, public_id: str) -> Callback:
+    """Check the administrator's permission and return a callback, or raise NotFound."""
+    admin.require(Permission.CALLBACKS_READ)
+    return find_callback(session, admin.tenant_id, public_id)
 
 
-def _find(session: Session, tenant_id: bytes, raw: bytes, *, agent_id: bytes | None) -> Callback:
-    query = _callbacks(tenant_id).where(callback.c.callback_id == raw)
+def _find(
+    session: Session, tenant_id: bytes, callback_id: bytes, *, agent_id: bytes | None
+) -> Callback:
+    query = _select_callbacks(tenant_id).where(callback.c.callback_id == callback_id)
     if agent_id is not None:
         query = query.where(callback.c.agent_id == agent_id)
     row = session.connection().execute(query).one_or_none()
     if row is None:
         raise NotFound
-    return callback_of(row)
+    return callback_from_row(row)
 
 
-def page_of(
+def _load_page(
     session: Session,
-    of: tuple[str, ...],
-    wanted: Any,
+    query_key: tuple[str, ...],
+    condition: Any,
     tenant_id: bytes,
     limit: int,
     token: str | None,
 ) -> CallbackPage:
-    """Of the tenant's that are not removed those `wanted`, oldest first. Raises PageTokenInvalid."""
-    position = pagination.take(session, of, token)
-    query = _callbacks(tenant_id).where(wanted)
+    """Return a page of the tenant's callbacks that meet `condition`. Raises PageTokenInvalid."""
+    position = pagination.decode(session, query_key, token)
+    query = _select_callbacks(tenant_id).where(condition)
     if position is not None:
         query = query.where(callback.c.callback_id > bytes.fromhex(position))
     query = query.order_by(callback.c.callback_id).limit(limit + 1)
     rows = session.connection().execute(query).all()
-    shown, more = pagination.cut(session, of, rows, limit, lambda row: row.callback_id.hex())
-    return CallbackPage(list(map(callback_of, shown)), more)
+    page, next_token = pagination.paginate(
+        session, query_key, rows, limit, lambda row: row.callback_id.hex()
+    )
+    return CallbackPage(list(map(callback_from_row, page)), next_token)
 
 
-def _callbacks(tenant_id: bytes) -> Select[Any]:
+def _select_callbacks(tenant_id: bytes) -> Select[Any]:
     return (
         select(callback, principal.c.name)
         .join(principal, principal.c.principal_id == callback.c.agent_id)
@@ -289,11 +303,11 @@ def _callbacks(tenant_id: bytes) -> Select[Any]:
     )
 
 
-def callback_of(row: Any) -> Callback:
-    """A row of the table, joined with its agent's name."""
-    seen = None
+def callback_from_row(row: Any) -> Callback:
+    """Build a callback from its row joined with its agent's name."""
+    endpoint = None
     if row.challenge_address_class is not None:
-        seen = Seen(
+        endpoint = VerifiedEndpoint(
             AddressClass(row.challenge_address_class),
             tuple(json.loads(row.challenge_certificate_names)),
             row.challenge_certificate_expires_at,
@@ -306,7 +320,7 @@ def callback_of(row: Any) -> Callback:
         agent_id=row.agent_id,
         agent_name=row.name,
         url=row.url,
-        mode=Mode(row.mode),
+        mode=CallbackMode(row.mode),
         projects=None if row.projects is None else tuple(json.loads(row.projects)),
         max_in_flight=row.max_in_flight,
         status=Status(row.status),
@@ -325,55 +339,53 @@ def callback_of(row: Any) -> Callback:
         next_try_at=row.due_at if circuit is Circuit.OPEN else None,
         suspended_at=row.suspended_at,
         delivered_at=row.delivered_at,
-        seen=seen,
+        endpoint=endpoint,
     )
 
 
-# MERGED restante/webhooks/reviewing
-# Callbacks as those go through them who decide: how many wait for that, and what else there is.
-
-COUNTED = 100
-"""More of a status than this are not counted."""
-WAITS = Status.PENDING_APPROVAL
+COUNT_CAP = 100
+"""Counting stops once it exceeds this number."""
 
 
-def count_callbacks(session: Session, who: Administrator, status: Status = WAITS) -> int:
-    """How many of the tenant's callbacks are of a status, or wait for approval; at most COUNTED + 1.
-
-    Raises what `Administrator.require` does.
-    """
-    who.require(Right.CALLBACKS_READ)
-    waiting = (
+def count_callbacks(
+    session: Session, admin: Administrator, status: Status = Status.PENDING_APPROVAL
+) -> int:
+    """Count the tenant's callbacks with a status, up to `COUNT_CAP` + 1."""
+    admin.require(Permission.CALLBACKS_READ)
+    matching = (
         select(literal(1).label("one"))
-        .where(callback.c.tenant_id == who.tenant_id, callback.c.status == status.value)
-        .limit(COUNTED + 1)
+        .where(callback.c.tenant_id == admin.tenant_id, callback.c.status == status.value)
+        .limit(COUNT_CAP + 1)
         .subquery()
     )
-    query = select(func.count()).select_from(waiting)
+    query = select(func.count()).select_from(matching)
     return int(session.connection().execute(query).scalar_one())
 
 
 def list_for_review(
     session: Session,
-    who: Administrator,
+    admin: Administrator,
     *,
     limit: int,
     token: str | None = None,
     status: Status | None = None,
     agent_id: bytes | None = None,
-    waiting: bool = True,
+    include_pending: bool = True,
 ) -> CallbackPage:
-    """The tenant's that are not removed, oldest first: of a status, of an agent where they are named.
+    """Return a page of the tenant's callbacks, optionally filtered by status and agent.
 
-    `waiting` False: without those that wait for approval. Raises PageTokenInvalid and what
-    `Administrator.require` does.
+    Args:
+        include_pending: Whether to include callbacks that are waiting for approval.
+
+    Raises:
+        PageTokenInvalid: `token` does not belong to this query.
     """
-    who.require(Right.CALLBACKS_READ)
-    named = (status or "", "" if agent_id is None else agent_id.hex(), str(waiting))
-    of = ("callbacks-in-review", who.tenant_id.hex(), *named)
-    wanted = [] if waiting else [callback.c.status != WAITS.value]
+    admin.require(Permission.CALLBACKS_READ)
+    filters = (status or "", "" if agent_id is None else agent_id.hex(), str(include_pending))
+    query_key = ("callbacks-in-review", admin.tenant_id.hex(), *filters)
+    conditions = [] if include_pending else [callback.c.status != Status.PENDING_APPROVAL.value]
     if status is not None:
-        wanted.append(callback.c.status == status.value)
+        conditions.append(callback.c.status == status.value)
     if agent_id is not None:
-        wanted.append(callback.c.agent_id == agent_id)
-    return page_of(session, of, and_(true(), *wanted), who.tenant_id, limit, token)
+        conditions.append(callback.c.agent_id == agent_id)
+    return _load_page(session, query_key, and_(true(), *conditions), admin.tenant_id, limit, token)

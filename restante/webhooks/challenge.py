@@ -1,4 +1,7 @@
-"""A challenge: what is posted, and whether the answer is right. Pure but for its randomness."""
+"""Build the challenges that verify a callback's receiver, and check the responses.
+
+One host receives at most ten challenges in any hour, across all tenants and nodes.
+"""
 
 from __future__ import annotations
 
@@ -14,25 +17,23 @@ from sqlalchemy import insert, select, update
 from sqlalchemy.exc import IntegrityError
 from sqlalchemy.orm import Session
 
-from restante.egress.client import Answer
+from restante.egress.client import EgressResponse
 from restante.errors import RateLimited
-from restante.inbox.envelope import instant
+from restante.inbox.envelope import format_timestamp
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id, new_id
 from restante.storage.tables.webhooks import callback_challenge, callback_host
-from restante.storage.transaction import Repeat
-from restante.webhooks.secrets import response_to
+from restante.storage.transaction import RetryTransaction
+from restante.webhooks.secrets import compute_challenge_response
 
-# MERGED restante/webhooks/challenge
-
-CALL_SECONDS = 5.0
-"""So long a receiver may take, from the lookup of its name to the last byte."""
-LIFE = timedelta(seconds=60)
-"""Until then the challenge may be judged; who began it and is not back by then never comes."""
+CHALLENGE_TIMEOUT_SECONDS = 5.0
+"""The timeout of a challenge request, from the DNS lookup to the last byte."""
+CHALLENGE_LIFETIME = timedelta(seconds=60)
+"""How long a result is accepted. After this, the process that sent it is assumed to have died."""
 
 
-class Reason(StrEnum):
-    """Why a challenge failed, as its agent is told. All that the network does is one reason."""
+class ChallengeFailure(StrEnum):
+    """Why a challenge failed, as reported to the agent. All network failures are `unreachable`."""
 
     UNREACHABLE = "unreachable"
     STATUS = "status"
@@ -42,7 +43,7 @@ class Reason(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Challenge:
-    """One that is to be posted. `secret`: the newest, with which the receiver answers."""
+    """A challenge to send. The receiver must respond using `secret`, the callback's newest one."""
 
     callback_id: bytes
     id: bytes
@@ -53,57 +54,56 @@ class Challenge:
 
     @property
     def body(self) -> bytes:
-        """What is posted."""
-        told = {
+        """Return the request body."""
+        message = {
             "type": "callback_challenge",
             "callback_id": encode_id(Prefix.CALLBACK, self.callback_id),
             "challenge": self.token,
-            "expires_at": instant(self.ends_at),
+            "expires_at": format_timestamp(self.ends_at),
         }
-        return json.dumps(told).encode()
+        return json.dumps(message).encode()
 
 
 def new_challenge(callback_id: bytes, *, url: str, secret: str, now: datetime) -> Challenge:
-    """Another one; its token is good for itself alone."""
+    """Create a challenge with a new random token."""
     return Challenge(
         callback_id,
         new_id(),
         url,
-        now + LIFE,
+        now + CHALLENGE_LIFETIME,
         secret=secret,
         token=secrets.token_urlsafe(32),
     )
 
 
-def judge(challenge: Challenge, answer: Answer) -> Reason | None:
-    """Why the answer is not right; None: it is. Only 200 counts, and members beside ours are ignored."""
+def check_response(challenge: Challenge, answer: EgressResponse) -> ChallengeFailure | None:
+    """Return why a response fails the challenge, or None. Only 200 passes. Extra fields are ignored."""
     if answer.status != 200:
-        return Reason.STATUS
+        return ChallengeFailure.STATUS
     if answer.truncated:
-        return Reason.BODY
+        return ChallengeFailure.BODY
     try:
-        told = json.loads(answer.body)
-        response = told["challenge_response"]
+        document = json.loads(answer.body)
+        received = document["challenge_response"]
     except (ValueError, RecursionError, TypeError, KeyError):
-        return Reason.BODY
-    if not isinstance(told, dict) or not isinstance(response, str):
-        return Reason.BODY
-    right = response_to(challenge.secret, challenge.token)
-    same = hmac.compare_digest(response.encode("utf-8", "surrogatepass"), right.encode())
-    return None if same else Reason.SIGNATURE
+        return ChallengeFailure.BODY
+    if not isinstance(document, dict) or not isinstance(received, str):
+        return ChallengeFailure.BODY
+    expected = compute_challenge_response(challenge.secret, challenge.token)
+    same = hmac.compare_digest(received.encode("utf-8", "surrogatepass"), expected.encode())
+    return None if same else ChallengeFailure.SIGNATURE
 
 
-# MERGED restante/webhooks/budget
-# How many challenges may go to one host: ten in any hour, over all tenants and nodes (contract 5.10).
-
-MOST = 10
-WINDOW = timedelta(hours=1)
+MAX_CHALLENGES_PER_HOST = 10
+HOST_LIMIT_WINDOW = timedelta(hours=1)
 
 
-def spend(session: Session, host: str, *, callback_id: bytes, challenge_id: bytes) -> datetime:
-    """Count a challenge that is to be sent; the time. RateLimited where the host has had all of them."""
+def count_challenge(
+    session: Session, host: str, *, callback_id: bytes, challenge_id: bytes
+) -> datetime:
+    """Count a challenge against the host's limit and return the time, or raise RateLimited."""
     connection, host_hash = session.connection(), hashlib.sha256(host.encode()).digest()
-    if not _locked(session, host_hash):
+    if not _lock_host(session, host_hash):
         try:
             connection.execute(
                 insert(callback_host).values(
@@ -111,23 +111,23 @@ def spend(session: Session, host: str, *, callback_id: bytes, challenge_id: byte
                 )
             )
         except IntegrityError:
-            raise Repeat from None
-    now = database_now(session)  # after the lock
+            raise RetryTransaction from None
+    now = database_now(session)  # Read the time after taking the lock.
     sent = connection.execute(
         select(callback_challenge.c.sent_at)
         .where(
             callback_challenge.c.host_hash == host_hash,
-            callback_challenge.c.sent_at > now - WINDOW,
+            callback_challenge.c.sent_at > now - HOST_LIMIT_WINDOW,
         )
         .order_by(callback_challenge.c.sent_at.desc())
-        .limit(MOST)
+        .limit(MAX_CHALLENGES_PER_HOST)
     )
-    at = list(sent.scalars())
-    if len(at) >= MOST:
-        left = at[-1] + WINDOW - now
+    sent_times = list(sent.scalars())
+    if len(sent_times) >= MAX_CHALLENGES_PER_HOST:
+        remaining = sent_times[-1] + HOST_LIMIT_WINDOW - now
         raise RateLimited(
-            f"This host has had {MOST} challenges within an hour.",
-            retry_after_seconds=max(1, round(left.total_seconds())),
+            f"This host has had {MAX_CHALLENGES_PER_HOST} challenges within an hour.",
+            retry_after_seconds=max(1, round(remaining.total_seconds())),
         )
     connection.execute(
         insert(callback_challenge).values(
@@ -142,7 +142,7 @@ def spend(session: Session, host: str, *, callback_id: bytes, challenge_id: byte
     return now
 
 
-def _locked(session: Session, host_hash: bytes) -> bool:
+def _lock_host(session: Session, host_hash: bytes) -> bool:
     row = session.connection().execute(
         select(callback_host.c.host_hash)
         .where(callback_host.c.host_hash == host_hash)

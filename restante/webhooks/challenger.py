@@ -1,6 +1,8 @@
-"""Challenges: counted and committed, posted with no transaction open, judged in another unit of work.
+"""Run callback challenges from start to finish.
 
-What is lost between the two is a challenge that nobody answered; it may be sent again.
+One transaction counts and commits a challenge. The request is sent with no transaction open, and a
+second transaction records the result. If the process dies in between, the challenge counts as
+unanswered and can be repeated.
 """
 
 from __future__ import annotations
@@ -15,56 +17,67 @@ from dataclasses import dataclass
 from sqlalchemy.orm import Session
 
 from restante.accounts.operators import Administrator
-from restante.audit.entries import Origin
-from restante.egress.client import Answer, Egress
+from restante.audit.entries import AuditContext
+from restante.egress.client import Egress, EgressResponse
 from restante.egress.errors import CallFailed, EgressRefused
-from restante.egress.policy import Policy, judge_text
+from restante.egress.policy import Policy, check_url
 from restante.errors import ChallengeFailed, IdempotencyInFlight, Overloaded
-from restante.inbox.publishing.idempotency import keep, replay
+from restante.inbox.publishing.idempotency import replay_or_reserve, store_result
 from restante.permissions.principal import Principal
-from restante.permissions.roles import Right
+from restante.permissions.roles import Permission
 from restante.storage.clock import database_now
 from restante.storage.transaction import Database
 from restante.webhooks import registration
-from restante.webhooks.approval import Judgement, about_to, check_reason, decide, settle_challenge
+from restante.webhooks.approval import (
+    ChallengeResult,
+    apply_decision,
+    check_decision,
+    check_reason,
+    record_challenge,
+)
 from restante.webhooks.callbacks import (
     AddressClass,
     Callback,
-    Seen,
+    CallbackTransition,
     Status,
-    Step,
+    VerifiedEndpoint,
     find_callback,
-    find_locked,
+    lock_callback,
 )
-from restante.webhooks.challenge import CALL_SECONDS, Challenge, Reason, judge
-from restante.webhooks.registration import Wanted
-from restante.webhooks.secrets import Secrets
+from restante.webhooks.challenge import (
+    CHALLENGE_TIMEOUT_SECONDS,
+    Challenge,
+    ChallengeFailure,
+    check_response,
+)
+from restante.webhooks.registration import CallbackConfig
+from restante.webhooks.secrets import CallbackSecrets
 
 log = logging.getLogger("restante.webhooks")
 
 UNREACHABLE_SECONDS = 5.5
-"""All that the network does is answered after so long: else time would tell what the words do not."""
-MOST_AT_ONCE = 32
-"""Challenges of one process; each holds a caller, and no connection of the database."""
+"""Every network failure is reported after this time, so that timing does not reveal its cause."""
+MAX_CONCURRENT_CHALLENGES = 32
+"""The limit per process. A running challenge occupies a request, but no database connection."""
 Sleep = Callable[[float], None]
 
 
 @dataclass(frozen=True, slots=True)
-class Key:
-    """The Idempotency-Key of a call, and the hash of what it asks."""
+class RegistrationKey:
+    """A request's Idempotency-Key and the hash of its content."""
 
     key: str
     request_hash: bytes
 
 
 class Challenger:
-    """One per process. To be used without a transaction open."""
+    """The runner of challenges. Create one per process, and call it with no transaction open."""
 
     def __init__(
         self,
         database: Database,
         egress: Egress,
-        secrets: Secrets,
+        secrets: CallbackSecrets,
         *,
         sleep: Sleep = time.sleep,
         clock: Callable[[], float] = time.monotonic,
@@ -74,188 +87,214 @@ class Challenger:
         self.sleep = sleep
         self._database = database
         self._clock = clock
-        self._places = threading.BoundedSemaphore(MOST_AT_ONCE)
+        self._slots = threading.BoundedSemaphore(MAX_CONCURRENT_CHALLENGES)
 
     @property
     def policy(self) -> Policy:
-        """What URLs are judged by."""
+        """Return the egress policy that URLs are checked against."""
         return self.egress.policy
 
     def register(
-        self, agent: Principal, wanted: Wanted, *, secret: str, by: Origin, key: Key | None = None
+        self,
+        agent: Principal,
+        config: CallbackConfig,
+        *,
+        secret: str,
+        audit: AuditContext,
+        key: RegistrationKey | None = None,
     ) -> tuple[Callback, bool]:
-        """A new callback that has answered its challenge; True: a request of that key had made it.
+        """Register a callback and challenge it.
 
-        Raises ChallengeFailed (it is there, and may be challenged again) and what the verb does.
+        Returns:
+            The callback, and whether an earlier request with the same idempotency key created it.
+
+        Raises:
+            ChallengeFailed: The challenge failed. The callback exists and can be challenged again.
+            CallbackConflict, RateLimited, ValidationFailed: See `registration.register`.
         """
 
         def begin(session: Session) -> Challenge | Callback:
             if key is not None:
-                made = replay(session, agent, key.key, key.request_hash)
-                if made is not None:
-                    return _made(session, agent, made)
-            begun = registration.register(
-                session, agent, self.secrets, wanted, secret=secret, by=by
+                stored_id = replay_or_reserve(session, agent, key.key, key.request_hash)
+                if stored_id is not None:
+                    return _replay_registration(session, agent, stored_id)
+            pending = registration.register(
+                session, agent, self.secrets, config, secret=secret, audit=audit
             )
             if key is not None:
-                keep(session, agent, key.key, begun.callback_id.hex())
-            return begun
+                store_result(session, agent, key.key, pending.callback_id.hex())
+            return pending
 
-        with self._place():
-            begun = self._database.run(begin)
-            if isinstance(begun, Callback):
-                return begun, True
-            return self.finish(agent.tenant_id, begun, by=by), False
+        with self._acquire_slot():
+            pending = self._database.run(begin)
+            if isinstance(pending, Callback):
+                return pending, True
+            return self.finish(agent.tenant_id, pending, audit=audit), False
 
-    def again(self, agent: Principal, raw: bytes, *, by: Origin) -> Callback:
-        """Challenge one again; raises as `register` does, and NotFound."""
-        with self._place():
-            begun = self._database.run(
-                lambda s: registration.challenge_again(
-                    s, agent.tenant_id, raw, self.secrets, agent_id=agent.id
+    def rechallenge(self, agent: Principal, callback_id: bytes, *, audit: AuditContext) -> Callback:
+        """Challenge one of the agent's callbacks again. Raises NotFound and the errors of `register`."""
+        with self._acquire_slot():
+            challenge = self._database.run(
+                lambda s: registration.restart_challenge(
+                    s, agent.tenant_id, callback_id, self.secrets, agent_id=agent.id
                 )
             )
-            return self.finish(agent.tenant_id, begun, by=by)
+            return self.finish(agent.tenant_id, challenge, audit=audit)
 
-    def again_for(self, who: Administrator, public_id: str) -> Callback:
-        """The same, asked for by an administrator; raises what `Administrator.require` does besides."""
+    def rechallenge_as_admin(self, admin: Administrator, public_id: str) -> Callback:
+        """Challenge a callback again on behalf of an administrator, like `rechallenge`."""
 
         def begin(session: Session) -> Challenge:
-            who.require(Right.CALLBACKS_WRITE)
-            found = find_callback(session, who.tenant_id, public_id)
-            return registration.challenge_again(
-                session, who.tenant_id, found.id, self.secrets, agent_id=None
+            admin.require(Permission.CALLBACKS_WRITE)
+            hook = find_callback(session, admin.tenant_id, public_id)
+            return registration.restart_challenge(
+                session, admin.tenant_id, hook.id, self.secrets, agent_id=None
             )
 
-        with self._place():
-            return self.finish(who.tenant_id, self._database.run(begin), by=who.by)
+        with self._acquire_slot():
+            return self.finish(admin.tenant_id, self._database.run(begin), audit=admin.audit)
 
     def change(
         self,
         agent: Principal,
         public_id: str,
-        changed: Callable[[Callback], Wanted],
+        build_config: Callable[[Callback], CallbackConfig],
         *,
-        by: Origin,
+        audit: AuditContext,
     ) -> Callback:
-        """Have it as `changed` makes it of what is there; raises as `again` does."""
+        """Update a callback, and challenge it if needed. Raises the same errors as `rechallenge`.
+
+        Args:
+            build_config: A function from the current callback to its new configuration.
+        """
 
         def begin(session: Session) -> Challenge | Callback:
-            found = find_callback(session, agent.tenant_id, public_id, agent_id=agent.id)
-            begun = registration.change(
-                session, agent, found.id, self.secrets, changed(found), by=by
+            hook = find_callback(session, agent.tenant_id, public_id, agent_id=agent.id)
+            pending = registration.change(
+                session, agent, hook.id, self.secrets, build_config(hook), audit=audit
             )
-            return begun or find_locked(session, agent.tenant_id, found.id)
+            return pending or lock_callback(session, agent.tenant_id, hook.id)
 
-        with self._place():
-            begun = self._database.run(begin)
-            if isinstance(begun, Callback):
-                return begun
-            return self.finish(agent.tenant_id, begun, by=by)
+        with self._acquire_slot():
+            pending = self._database.run(begin)
+            if isinstance(pending, Callback):
+                return pending
+            return self.finish(agent.tenant_id, pending, audit=audit)
 
-    def finish(self, tenant_id: bytes, challenge: Challenge, *, by: Origin) -> Callback:
-        """Post the challenge, judge the answer, write it down. Raises ChallengeFailed."""
-        began = self._clock()
-        found = self.post(challenge)
-        if found.reason is Reason.UNREACHABLE:
-            self.wait_from(began)
-        settled = self._database.run(
-            lambda s: settle_challenge(s, tenant_id, challenge, found, by=by)
+    def finish(self, tenant_id: bytes, challenge: Challenge, *, audit: AuditContext) -> Callback:
+        """Send a challenge and record its result. Raises ChallengeFailed if it fails."""
+        started = self._clock()
+        result = self.post(challenge)
+        if result.reason is ChallengeFailure.UNREACHABLE:
+            self.pad_failure_time(started)
+        hook = self._database.run(
+            lambda s: record_challenge(s, tenant_id, challenge, result, audit=audit)
         )
-        if settled.challenge_reason is not None:
-            raise _failed(settled)
-        return settled
+        if hook.challenge_reason is not None:
+            raise _challenge_error(hook)
+        return hook
 
-    def post(self, challenge: Challenge) -> Judgement:
-        """What comes of it."""
+    def post(self, challenge: Challenge) -> ChallengeResult:
+        """Send a challenge and check the response."""
         try:
-            answer = self.egress.send(
+            response = self.egress.send(
                 "POST",
                 challenge.url,
-                fields={"Content-Type": "application/json"},
+                headers={"Content-Type": "application/json"},
                 body=challenge.body,
-                total_seconds=CALL_SECONDS,
+                total_seconds=CHALLENGE_TIMEOUT_SECONDS,
             )
         except (EgressRefused, CallFailed) as error:
-            return Judgement(Reason.UNREACHABLE, note=told(error))
-        reason = judge(challenge, answer)
-        seen = None if reason is not None else seen_of(self.policy, challenge.url, answer)
-        return Judgement(reason, seen)
+            return ChallengeResult(ChallengeFailure.UNREACHABLE, note=describe_egress_error(error))
+        reason = check_response(challenge, response)
+        endpoint = (
+            None if reason is not None else describe_endpoint(self.policy, challenge.url, response)
+        )
+        return ChallengeResult(reason, endpoint)
 
-    def activate(self, who: Administrator, public_id: str, step: Step, *, reason: str) -> Callback:
-        """Approve or resume one, whose URL is judged anew before; raises as `decide` and `check` do."""
+    def activate(
+        self, admin: Administrator, public_id: str, transition: CallbackTransition, *, reason: str
+    ) -> Callback:
+        """Check a callback's URL again, then approve or resume it. See `check_url` and `apply_decision`."""
         check_reason(reason)
-        found, changes = self._database.run(lambda s: about_to(s, who, public_id, step))
-        if changes:
-            self.check(found.url)
+        hook, needs_change = self._database.run(
+            lambda s: check_decision(s, admin, public_id, transition)
+        )
+        if needs_change:
+            self.check_url(hook.url)
         return self._database.run(
-            lambda s: decide(s, who, public_id, step, reason=reason, url=found.url)
+            lambda s: apply_decision(s, admin, public_id, transition, reason=reason, url=hook.url)
         )
 
-    def check(self, url: str) -> None:
-        """The whole verdict without a call. CallbackRefused by its text, ChallengeFailed by its addresses."""
-        began = self._clock()
-        registration.judged(url, self.policy)
+    def check_url(self, url: str) -> None:
+        """Check a URL and its resolved addresses, without sending a request.
+
+        Raises:
+            CallbackRefused: The URL itself is not allowed.
+            ChallengeFailed: The host does not resolve, or its addresses are not allowed.
+        """
+        started = self._clock()
+        registration.check_callback_url(url, self.policy)
         try:
-            self.egress.judge(url)
+            self.egress.check(url)
         except (EgressRefused, CallFailed) as error:
             log.info(
                 "The callback URL is not allowed or could not be resolved.",
-                extra={"verb": "callback_verdict", "detail": told(error)},
+                extra={"verb": "callback_verdict", "detail": describe_egress_error(error)},
             )
-            self.wait_from(began)
-            raise ChallengeFailed(reason=Reason.UNREACHABLE.value) from None
+            self.pad_failure_time(started)
+            raise ChallengeFailed(reason=ChallengeFailure.UNREACHABLE.value) from None
 
     @contextmanager
-    def _place(self) -> Iterator[None]:
-        """One of the few that may run at once; taken before anything is counted or written."""
-        if not self._places.acquire(blocking=False):
+    def _acquire_slot(self) -> Iterator[None]:
+        """Take a concurrency slot, or raise Overloaded. Call it before counting or writing anything."""
+        if not self._slots.acquire(blocking=False):
             raise Overloaded("As many challenges as may run at once do: repeat it.")
         try:
             yield
         finally:
-            self._places.release()
+            self._slots.release()
 
-    def wait_from(self, began: float) -> None:
-        """Wait for the time at which all that the network does is answered."""
-        self.sleep(max(0.0, began + UNREACHABLE_SECONDS - self._clock()))
+    def pad_failure_time(self, started: float) -> None:
+        """Sleep until `UNREACHABLE_SECONDS` after `started`."""
+        self.sleep(max(0.0, started + UNREACHABLE_SECONDS - self._clock()))
 
 
-def told(error: EgressRefused | CallFailed) -> str:
-    """What happened, for the operator of the machine."""
+def describe_egress_error(error: EgressRefused | CallFailed) -> str:
+    """Describe an egress error for the server's operator. Tenants must not see it."""
     if isinstance(error, EgressRefused):
         return f"refused, {error.reason}: {error.note}"
     return f"failed, {error.cause}: {error.note}"
 
 
-def seen_of(policy: Policy, url: str, answer: Answer) -> Seen:
-    """What an answer came from."""
-    target, certificate = judge_text(url, policy), answer.certificate
-    allowed = (target.host, target.port) in policy.allowance.hosts
-    if allowed or policy.allowance.network_of(answer.address) is not None:
+def describe_endpoint(policy: Policy, url: str, response: EgressResponse) -> VerifiedEndpoint:
+    """Describe the endpoint that sent a response."""
+    target, certificate = check_url(url, policy), response.certificate
+    allowed = (target.host, target.port) in policy.allowlist.hosts
+    if allowed or policy.allowlist.find_network(response.address) is not None:
         address = AddressClass.ALLOWED
     else:
         versions = {4: AddressClass.PUBLIC_IPV4, 6: AddressClass.PUBLIC_IPV6}
-        address = versions[answer.address.version]
-    return Seen(
+        address = versions[response.address.version]
+    return VerifiedEndpoint(
         address,
         () if certificate is None else certificate.names,
         None if certificate is None else certificate.expires_at,
-        round(answer.seconds * 1000),
+        round(response.seconds * 1000),
     )
 
 
-def _made(session: Session, agent: Principal, made: str) -> Callback:
-    """What the first request of a key made, as it stands now."""
-    found = find_locked(session, agent.tenant_id, bytes.fromhex(made), agent_id=agent.id)
-    if found.status is not Status.CHALLENGE_FAILED:
-        return found
-    ends_at = found.challenge_ends_at
+def _replay_registration(session: Session, agent: Principal, stored_id: str) -> Callback:
+    """Return the callback that an earlier request with the same idempotency key created."""
+    hook = lock_callback(session, agent.tenant_id, bytes.fromhex(stored_id), agent_id=agent.id)
+    if hook.status is not Status.CHALLENGE_FAILED:
+        return hook
+    ends_at = hook.challenge_ends_at
     if ends_at is not None and database_now(session) < ends_at:
         raise IdempotencyInFlight
-    raise _failed(found)
+    raise _challenge_error(hook)
 
 
-def _failed(found: Callback) -> ChallengeFailed:
-    reason = found.challenge_reason or Reason.UNREACHABLE.value
-    return ChallengeFailed(reason=reason, callback_id=found.public_id)
+def _challenge_error(hook: Callback) -> ChallengeFailed:
+    reason = hook.challenge_reason or ChallengeFailure.UNREACHABLE.value
+    return ChallengeFailed(reason=reason, callback_id=hook.public_id)

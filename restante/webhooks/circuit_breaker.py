@@ -1,8 +1,8 @@
-"""Whether deliveries flow to a callback's receiver, and how many at once. Pure.
+"""The circuit breaker and the adaptive concurrency of a callback.
 
-A transport failure opens the circuit; when its pause is over, one delivery goes out to see. What is
-approved, resumed or mended begins with one at a time, and has twice as many with each round that was
-answered soon.
+A failed delivery opens the circuit. After the backoff, one delivery probes the receiver. A callback
+that is approved, resumed or has recovered starts with one delivery at a time. Its concurrency
+doubles after each batch that is answered quickly.
 """
 
 from __future__ import annotations
@@ -12,46 +12,46 @@ from enum import StrEnum
 
 
 class Circuit(StrEnum):
-    """How a callback's receiver stands."""
+    """The state of a callback's circuit breaker."""
 
-    CLOSED = "closed"  # deliveries flow
-    OPEN = "open"  # one has failed: nothing goes out until its pause is over
-    HALF_OPEN = "half_open"  # one goes out to see
+    CLOSED = "closed"  # Deliveries are sent normally.
+    OPEN = "open"  # A delivery failed. Nothing is sent until the backoff ends.
+    HALF_OPEN = "half_open"  # One delivery probes the receiver.
 
 
-class Sign(StrEnum):
-    """What happens to it."""
+class CircuitEvent(StrEnum):
+    """An input to the circuit breaker."""
 
-    TURN = "turn"  # a relay has its turn: the pause, where there was one, is over
+    LEASED = "turn"  # A relay leased the callback, so any backoff has ended.
     ANSWERED = "answered"
-    FAILED = "failed"  # the transport, whatever it was
+    FAILED = "failed"  # Any failure that counts against the endpoint.
 
 
-STEPS: Mapping[tuple[Circuit, Sign], Circuit] = {
-    (Circuit.CLOSED, Sign.TURN): Circuit.CLOSED,
-    (Circuit.CLOSED, Sign.ANSWERED): Circuit.CLOSED,
-    (Circuit.CLOSED, Sign.FAILED): Circuit.OPEN,
-    (Circuit.OPEN, Sign.TURN): Circuit.HALF_OPEN,
-    # a relay that was killed has not told what came of it
-    (Circuit.HALF_OPEN, Sign.TURN): Circuit.HALF_OPEN,
-    (Circuit.HALF_OPEN, Sign.ANSWERED): Circuit.CLOSED,
-    (Circuit.HALF_OPEN, Sign.FAILED): Circuit.OPEN,
+CIRCUIT_TRANSITIONS: Mapping[tuple[Circuit, CircuitEvent], Circuit] = {
+    (Circuit.CLOSED, CircuitEvent.LEASED): Circuit.CLOSED,
+    (Circuit.CLOSED, CircuitEvent.ANSWERED): Circuit.CLOSED,
+    (Circuit.CLOSED, CircuitEvent.FAILED): Circuit.OPEN,
+    (Circuit.OPEN, CircuitEvent.LEASED): Circuit.HALF_OPEN,
+    # The previous relay was killed before it recorded the probe's result.
+    (Circuit.HALF_OPEN, CircuitEvent.LEASED): Circuit.HALF_OPEN,
+    (Circuit.HALF_OPEN, CircuitEvent.ANSWERED): Circuit.CLOSED,
+    (Circuit.HALF_OPEN, CircuitEvent.FAILED): Circuit.OPEN,
 }
-"""What is not here cannot be: whatever fails ends the turn, so nothing is heard of an open one."""
+"""The possible transitions. A failure ends the lease, so an open circuit receives no results."""
 
-MOST_AT_ONCE = 8
-"""To one receiver from one relay, whatever its `max_in_flight`."""
+MAX_CONCURRENCY = 8
+"""The limit on parallel deliveries from one relay to one callback, whatever its `max_in_flight`."""
 SLOW_SECONDS = 2.0
-"""A receiver that takes so long is given half as many, and waits among those that ail."""
+"""A receiver that takes this long counts as degraded, and its concurrency is halved."""
 
 
-def widened(concurrency: int, *, slowest_seconds: float, most: int) -> int:
-    """How many at once after a round of as many, all of them answered. `most`: its `max_in_flight`."""
+def next_concurrency(concurrency: int, *, slowest_seconds: float, limit: int) -> int:
+    """Return the concurrency after a full batch was answered. `limit` is the `max_in_flight`."""
     if slowest_seconds >= SLOW_SECONDS:
         return max(1, concurrency // 2)
-    return max(1, min(concurrency * 2, most, MOST_AT_ONCE))
+    return max(1, min(concurrency * 2, limit, MAX_CONCURRENCY))
 
 
-def ails(circuit: Circuit, took_seconds: float | None) -> bool:
-    """Whether its next delivery may well take long: it has failed, or the last one did."""
-    return circuit is not Circuit.CLOSED or (took_seconds or 0.0) >= SLOW_SECONDS
+def is_degraded(circuit: Circuit, last_seconds: float | None) -> bool:
+    """Return whether the receiver is failing or slow, so that its next delivery may take long."""
+    return circuit is not Circuit.CLOSED or (last_seconds or 0.0) >= SLOW_SECONDS

@@ -1,8 +1,9 @@
-"""What is to be delivered, claimed and committed before it is posted with no transaction open.
+"""Prepare deliveries, classify responses and compute the backoff after failures.
 
-What came of it is written by settling.py. A relay that ends between the two leaves leases that run
-out: the events are delivered again, with the same `webhook-id`. Lock order: the events' rows, then the
-callback's.
+The claim's transaction commits first, and then posted with no transaction open.
+`restante.webhooks.attempts` records the results. If a relay dies in between, the events' leases
+expire and they are delivered again with the same `webhook-id`. The events' rows are locked before
+the callback's row.
 """
 
 from __future__ import annotations
@@ -21,223 +22,242 @@ from sqlalchemy import func, select
 from sqlalchemy.orm import Session
 
 from restante.auth.server_keys import ServerKeys
-from restante.egress.client import Answer
+from restante.egress.client import EgressResponse
 from restante.inbox.leasing.claim import ClaimRequest, claim
-from restante.inbox.leasing.claim_id import held_by
+from restante.inbox.leasing.claim_id import claimed_by
 from restante.instrumentation import read_traceparent
-from restante.lifecycle import Gate
+from restante.lifecycle import State
 from restante.permissions.principal import Principal
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, decode_id
 from restante.storage.tables.inbox import agent_inbox
-from restante.webhooks.callbacks import Mode
-from restante.webhooks.scheduler import Standing, Turn, is_current, standings
-from restante.webhooks.secrets import Secrets
-from restante.webhooks.signing import Signer
+from restante.webhooks.callbacks import CallbackMode
+from restante.webhooks.scheduler import (
+    CallbackLease,
+    DeliveryPermissions,
+    is_current,
+    load_delivery_permissions,
+)
+from restante.webhooks.secrets import CallbackSecrets
+from restante.webhooks.signing import WebhookKeys
 
-# MERGED restante/webhooks/outcomes
-# What an answer to a delivery means, and how long a callback then waits (contract 5.10). Pure.
-
-LONGEST = timedelta(minutes=15)
-FIRST = timedelta(seconds=2)
-MOST_FAILURES = 10
-SURVIVED_OUTAGE = timedelta(minutes=10)
+MAX_BACKOFF = timedelta(minutes=15)
+BASE_BACKOFF = timedelta(seconds=2)
+MAX_DELIVERY_FAILURES = 10
+TOLERATED_OUTAGE = timedelta(minutes=10)
 """An outage this short never suspends a callback, however short its random pauses were."""
-FAILING = timedelta(hours=24)
-_ABOUT_THE_EVENT = frozenset({400, 409, 413, 422})
+MAX_FAILING_TIME = timedelta(hours=24)
+_EVENT_ERROR_STATUSES = frozenset({400, 409, 413, 422})
 _SECONDS = re.compile(r"[0-9]+")
 
 
-class Outcome(StrEnum):
-    """What became of a delivery."""
+class DeliveryOutcome(StrEnum):
+    """The outcome of a delivery."""
 
     DELIVERED = "delivered"  # 2xx
-    ACCEPTED = "accepted"  # 202: the receiver settles itself
+    ACCEPTED = "accepted"  # 202: the receiver settles the event later
     GONE = "gone"  # 410: the callback is suspended
-    REFUSED = "refused"  # 400, 409, 413, 422: an attempt of the event has failed
+    REFUSED = "refused"  # 400, 409, 413, 422: counts as a failed attempt of the event
     FAILED = "failed"  # any other status, or no response: counts against the callback alone
     BLOCKED = "blocked"  # the URL is not allowed any more
 
 
-def outcome_of(status: int, *, carried_event: bool = True) -> Outcome:
+def classify_status(status: int, *, carried_event: bool = True) -> DeliveryOutcome:
     """Classify the HTTP status of a receiver's response.
 
     Statuses such as 401, 403 and 404 often come from a proxy and would be the same for every event,
     so they count against the endpoint. So does every error for a notification, which has no event.
     """
     if status == 202:
-        return Outcome.ACCEPTED
+        return DeliveryOutcome.ACCEPTED
     if 200 <= status < 300:
-        return Outcome.DELIVERED
+        return DeliveryOutcome.DELIVERED
     if status == 410:
-        return Outcome.GONE
-    if carried_event and status in _ABOUT_THE_EVENT:
-        return Outcome.REFUSED
-    return Outcome.FAILED
+        return DeliveryOutcome.GONE
+    if carried_event and status in _EVENT_ERROR_STATUSES:
+        return DeliveryOutcome.REFUSED
+    return DeliveryOutcome.FAILED
 
 
-def pause(failures: int, asked: timedelta | None) -> timedelta:
-    """How long to wait after so many transport failures in a row: full jitter, or as the receiver asked."""
-    ceiling: timedelta = min(LONGEST, FIRST * 2 ** min(failures, 20))
-    jittered: timedelta = ceiling * random.uniform(0, 1)  # noqa: S311 - jitter
-    return jittered if asked is None else max(jittered, asked)
+def compute_backoff(failures: int, requested: timedelta | None) -> timedelta:
+    """Return the backoff after consecutive failures: full jitter, but at least `requested`."""
+    ceiling: timedelta = min(MAX_BACKOFF, BASE_BACKOFF * 2 ** min(failures, 20))
+    jittered: timedelta = ceiling * random.uniform(0, 1)  # noqa: S311 - Jitter needs no secure randomness.
+    return jittered if requested is None else max(jittered, requested)
 
 
-def retry_after(answer: Answer, now: datetime) -> timedelta | None:
-    """What Retry-After says (RFC 9110, 10.2.3), at most a day; None: nothing that can be read."""
-    text = _field(answer.fields, "retry-after")
+def parse_retry_after(response: EgressResponse, now: datetime) -> timedelta | None:
+    """Parse Retry-After (RFC 9110, section 10.2.3), capped at one day. Returns None if it is invalid."""
+    text = _get_header(response.headers, "retry-after")
     if _SECONDS.fullmatch(text):
         digits = text.lstrip("0")
-        asked = FAILING if len(digits) > 9 else timedelta(seconds=int(digits or "0"))
+        delay = MAX_FAILING_TIME if len(digits) > 9 else timedelta(seconds=int(digits or "0"))
     else:
         try:
             when = parsedate_to_datetime(text)
-            asked = when.astimezone(UTC).replace(tzinfo=None) - now
+            delay = when.astimezone(UTC).replace(tzinfo=None) - now
         except (ValueError, TypeError, OverflowError):
             return None
-    return min(max(asked, timedelta(0)), FAILING)
+    return min(max(delay, timedelta(0)), MAX_FAILING_TIME)
 
 
-def _field(fields: Mapping[str, str], name: str) -> str:
-    return fields.get(name, "").strip()
+def _get_header(headers: Mapping[str, str], name: str) -> str:
+    return headers.get(name, "").strip()
 
 
-# MERGED restante/webhooks/delivery
-
-LEASE_SECONDS = 60
+EVENT_LEASE_SECONDS = 60
 
 
-class TurnOver(Exception):
-    """The callback is no longer this relay's: what was begun is undone."""
+class LeaseEnded(Exception):
+    """The relay no longer holds the lease on the callback, so the current work must be undone."""
 
 
 @dataclass(frozen=True, slots=True)
-class Parcel:
-    """What is to be posted. `event_id` None: it says only that something is there, up to `cursor`."""
+class Delivery:
+    """One webhook request. If `event_id` is None, it is a notification of events up to `cursor`."""
 
     message_id: str
     body: bytes
-    signer: Signer
+    signer: WebhookKeys
     now: datetime
     agent: Principal
     cursor: int
     event_id: bytes | None = None
     generation: int = 0
     attempt: int = 1
-    is_keyed: bool = False
+    has_ordering_key: bool = False
     traceparent: str | None = None
 
 
 @dataclass(frozen=True, slots=True)
-class Round:
-    """Parcels that go out side by side. `is_last`: nothing else was claimable, nor will be by their acks."""
+class DeliveryBatch:
+    """Deliveries to send in parallel. `is_last` means that nothing is claimable after their acks."""
 
-    parcels: list[Parcel]
+    deliveries: list[Delivery]
     is_last: bool
 
 
-NOTHING = Round([], is_last=True)
+EMPTY_BATCH = DeliveryBatch([], is_last=True)
 
 
 @dataclass(frozen=True, slots=True)
-class Result:
-    """What came of it. `asked`: how long the receiver asked to wait."""
+class DeliveryResult:
+    """The result of a delivery. `retry_after` is the delay that the receiver requested."""
 
-    outcome: Outcome
+    outcome: DeliveryOutcome
     status: int | None
     seconds: float
-    asked: timedelta | None = None
+    retry_after: timedelta | None = None
 
 
-def consumer_of(turn: Turn) -> str:
-    """As whom a callback claims."""
-    return f"callback:{turn.callback.public_id}"
+def consumer_name(lease: CallbackLease) -> str:
+    """Return the consumer name under which a callback claims events."""
+    return f"callback:{lease.callback.public_id}"
 
 
-def prepare(
-    session: Session, turn: Turn, keys: ServerKeys, secrets: Secrets, *, most: int = 1
-) -> Round:
-    """The next parcels, at most so many, their events claimed; none: nothing is to be sent now.
+def prepare_batch(
+    session: Session,
+    lease: CallbackLease,
+    keys: ServerKeys,
+    secrets: CallbackSecrets,
+    *,
+    limit: int = 1,
+) -> DeliveryBatch:
+    """Claim up to `limit` events, or build a notification, and return the deliveries.
 
-    Grants, the agent's status and the callback's are looked at here, at every delivery. Raises TurnOver.
+    The agent's grants and status and the callback's status are checked for every batch. The batch
+    is empty if there is nothing to send.
+
+    Raises:
+        LeaseEnded: The lease is no longer current.
     """
-    one = turn.callback
-    if not is_current(session, turn):
-        raise TurnOver
-    standing = standings(session, [one.agent_id]).get(one.agent_id)
-    if standing is None:
-        return NOTHING
-    delivers = one.mode is Mode.DELIVER
-    bodies, left = _claimed(session, turn, standing, most) if delivers else _told(turn, standing)
+    hook = lease.callback
+    if not is_current(session, lease):
+        raise LeaseEnded
+    permissions = load_delivery_permissions(session, [hook.agent_id]).get(hook.agent_id)
+    if permissions is None:
+        return EMPTY_BATCH
+    delivers = hook.mode is CallbackMode.DELIVER
+    bodies, remaining = (
+        _claim_events(session, lease, permissions, limit)
+        if delivers
+        else _build_notification(lease, permissions)
+    )
     if not bodies:
-        return NOTHING
-    if not is_current(session, turn, locked=True):
-        raise TurnOver
+        return EMPTY_BATCH
+    if not is_current(session, lease, locked=True):
+        raise LeaseEnded
     now = database_now(session)
-    kid, key = keys.signer(session, now)
-    signer = Signer(kid, key, secrets.live(session, one.id, now))
-    parcels = [_parcel(turn, standing.agent, body, signer, now) for body in bodies]
-    # the ack of an event with an ordering key makes the next one of the key claimable
-    return Round(parcels, is_last=not left and not any(one.is_keyed for one in parcels))
+    kid, key = keys.get_signing_key(session, now)
+    signer = WebhookKeys(kid, key, secrets.load_live(session, hook.id, now))
+    deliveries = [_build_delivery(lease, permissions.agent, body, signer, now) for body in bodies]
+    # Acking an event with an ordering key makes the key's next event claimable.
+    return DeliveryBatch(
+        deliveries, is_last=not remaining and not any(item.has_ordering_key for item in deliveries)
+    )
 
 
-def _claimed(
-    session: Session, turn: Turn, standing: Standing, most: int
+def _claim_events(
+    session: Session, lease: CallbackLease, permissions: DeliveryPermissions, limit: int
 ) -> tuple[list[bytes], int]:
-    """Events as they are claimed, so many as the callback may hold besides those that it holds.
-
-    And how many are claimable besides.
-    """
-    one = turn.callback
-    projects = standing.projects(one.mode, one.projects)
-    room = min(most, one.max_in_flight - _held(session, turn))
-    if not projects or room <= 0:
+    """Claim events within the callback's `max_in_flight`. Returns them and the number still claimable."""
+    hook = lease.callback
+    projects = permissions.projects(hook.mode, hook.projects)
+    available = min(limit, hook.max_in_flight - _count_in_flight(session, lease))
+    if not projects or available <= 0:
         return [], 0
     request = ClaimRequest(
-        projects=projects, limit=room, lease_seconds=LEASE_SECONDS, consumer=consumer_of(turn)
+        projects=projects,
+        limit=available,
+        lease_seconds=EVENT_LEASE_SECONDS,
+        consumer=consumer_name(lease),
     )
-    claimed = claim(session, standing.agent, request)
+    claimed = claim(session, permissions.agent, request)
     return claimed.events, claimed.claimable
 
 
-def _told(turn: Turn, standing: Standing) -> tuple[list[bytes], int]:
-    """That something is there; nothing else is to be said."""
-    if not standing.projects(turn.callback.mode, turn.callback.projects):
+def _build_notification(
+    lease: CallbackLease, permissions: DeliveryPermissions
+) -> tuple[list[bytes], int]:
+    """Build the notification body, and return it in the same shape as `_claim_events`."""
+    if not permissions.projects(lease.callback.mode, lease.callback.projects):
         return [], 0
-    agent_id = standing.agent.public_id
-    told = {"type": "inbox_updated", "agent_id": agent_id, "cursor_hint": turn.head}
-    return [orjson.dumps(told)], 0
+    agent_id = permissions.agent.public_id
+    body = {"type": "inbox_updated", "agent_id": agent_id, "cursor_hint": lease.head}
+    return [orjson.dumps(body)], 0
 
 
-def _parcel(turn: Turn, agent: Principal, body: bytes, signer: Signer, now: datetime) -> Parcel:
-    if turn.callback.mode is Mode.NOTIFY:
-        message_id = f"{turn.callback.public_id}_{turn.number}"
-        return Parcel(message_id, body, signer, now, agent, turn.head)
-    told: dict[str, Any] = orjson.loads(body)
-    return Parcel(
-        told["event_id"],
+def _build_delivery(
+    lease: CallbackLease, agent: Principal, body: bytes, signer: WebhookKeys, now: datetime
+) -> Delivery:
+    if lease.callback.mode is CallbackMode.NOTIFY:
+        message_id = f"{lease.callback.public_id}_{lease.generation}"
+        return Delivery(message_id, body, signer, now, agent, lease.head)
+    event: dict[str, Any] = orjson.loads(body)
+    return Delivery(
+        event["event_id"],
         body,
         signer,
         now,
         agent,
-        turn.head,
-        event_id=decode_id(Prefix.EVENT, told["event_id"]),
-        generation=told["claim_generation"],
-        attempt=told["attempts"],
-        is_keyed=told["ordering_key"] is not None,
-        traceparent=read_traceparent(told["traceparent"]),
+        lease.head,
+        event_id=decode_id(Prefix.EVENT, event["event_id"]),
+        generation=event["claim_generation"],
+        attempt=event["attempts"],
+        has_ordering_key=event["ordering_key"] is not None,
+        traceparent=read_traceparent(event["traceparent"]),
     )
 
 
-def _held(session: Session, turn: Turn) -> int:
-    """How many events the callback holds, those among them that its receiver settles itself."""
+def _count_in_flight(session: Session, lease: CallbackLease) -> int:
+    """Count the callback's claimed events, including those that its receiver settles later."""
     count = session.connection().execute(
         select(func.count())
         .select_from(agent_inbox)
         .where(
-            agent_inbox.c.recipient_id == turn.callback.agent_id,
-            agent_inbox.c.state == Gate.CLAIMED.value,
-            held_by(consumer_of(turn)),
+            agent_inbox.c.recipient_id == lease.callback.agent_id,
+            agent_inbox.c.state == State.CLAIMED.value,
+            claimed_by(consumer_name(lease)),
         )
     )
     return int(count.scalar() or 0)

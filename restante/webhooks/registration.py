@@ -1,7 +1,9 @@
-"""What an agent does about its callbacks, each a part of a unit of work.
+"""Register, change, suspend and remove callbacks, within the caller's transaction.
 
-Whatever needs a challenge ends with one that is counted and committed before it is posted; what came
-of it is written by `restante.webhooks.approval`.
+An operation that needs a challenge counts it against the host's limit and returns it. The caller
+commits before posting the challenge, and `restante.webhooks.approval` records the result.
+
+A suspension drops no events: undelivered events stay in the inbox for the agent to claim.
 """
 
 from __future__ import annotations
@@ -16,34 +18,38 @@ from sqlalchemy import func, insert, select, update
 from sqlalchemy.orm import Session
 
 from restante.audit.chain import record
-from restante.audit.entries import Action, Entry, Origin
+from restante.audit.entries import Action, AuditContext, AuditEntry
 from restante.context import context
 from restante.egress.errors import EgressRefused
-from restante.egress.policy import Policy, judge_text
+from restante.egress.policy import Policy, check_url
 from restante.egress.url import Target, parse_url
 from restante.errors import CallbackConflict, CallbackRefused
-from restante.inbox.envelope import instant
-from restante.inbox.publishing.publication import Arrival
-from restante.inbox.reports import BY_SERVER, arrive_later
+from restante.inbox.envelope import format_timestamp
+from restante.inbox.publishing.publication import NewEvent
+from restante.inbox.reports import SERVER_PRODUCER, append_before_commit
 from restante.permissions.principal import Principal, Project
-from restante.permissions.scopes import Verb
+from restante.permissions.scopes import ScopeAction
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id, new_id
 from restante.storage.tables.accounts import principal
 from restante.storage.tables.webhooks import callback
-from restante.webhooks.callbacks import Callback, Mode, Status, Step, find_locked
-from restante.webhooks.challenge import Challenge, new_challenge, spend
+from restante.webhooks.callbacks import (
+    Callback,
+    CallbackMode,
+    CallbackTransition,
+    Status,
+    lock_callback,
+)
+from restante.webhooks.challenge import Challenge, count_challenge, new_challenge
 from restante.webhooks.circuit_breaker import Circuit
-from restante.webhooks.scheduler import standings
-from restante.webhooks.secrets import Secrets, check_secret, forget
+from restante.webhooks.scheduler import load_delivery_permissions
+from restante.webhooks.secrets import CallbackSecrets, check_secret, delete_secrets
 
-# MERGED restante/webhooks/registration
-
-MOST_CALLBACKS = 20
-MOST_IN_FLIGHT = 1_000
-IN_FLIGHT = 10
-NOT_ACTIVE: dict[str, Any] = {"due_at": None, "challenge_due_at": None}
-FRESH: dict[str, Any] = {
+MAX_CALLBACKS = 20
+MAX_IN_FLIGHT = 1_000
+DEFAULT_IN_FLIGHT = 10
+UNSCHEDULED_COLUMNS: dict[str, Any] = {"due_at": None, "challenge_due_at": None}
+RESET_COLUMNS: dict[str, Any] = {
     "failures": 0,
     "failing_since": None,
     "circuit": Circuit.CLOSED.value,
@@ -51,235 +57,290 @@ FRESH: dict[str, Any] = {
     "last_duration_ms": None,
     "suspended_at": None,
 }
-"""Nothing is held against it, and it begins with one delivery at a time."""
+"""Column values that clear a callback's failures and restart it at one delivery at a time."""
 
 
 @dataclass(frozen=True, slots=True)
-class Wanted:
-    """A callback as its agent wants it. `projects` None: all for which it is granted `callback`."""
+class CallbackConfig:
+    """A callback's requested configuration. `projects=None` means all with a `callback` grant."""
 
     target: Target
-    mode: Mode
+    mode: CallbackMode
     projects: tuple[str, ...] | None
     max_in_flight: int
 
 
-def judged(url: str, policy: Policy) -> Target:
-    """The URL in its one spelling; CallbackRefused where its text alone says no."""
+def check_callback_url(url: str, policy: Policy) -> Target:
+    """Parse and normalise a callback URL without resolving it, or raise CallbackRefused."""
     try:
-        return judge_text(url, policy)
+        return check_url(url, policy)
     except EgressRefused as error:
         raise CallbackRefused from error
 
 
 def register(
-    session: Session, agent: Principal, secrets: Secrets, wanted: Wanted, *, secret: str, by: Origin
+    session: Session,
+    agent: Principal,
+    secrets: CallbackSecrets,
+    config: CallbackConfig,
+    *,
+    secret: str,
+    audit: AuditContext,
 ) -> Challenge:
-    """A new one, with its first challenge. Raises CallbackConflict, RateLimited, ValidationFailed."""
+    """Create a callback and return its first challenge.
+
+    Raises:
+        CallbackConflict: The agent already has `MAX_CALLBACKS` callbacks.
+        RateLimited: The host has reached its limit of challenges.
+        ValidationFailed: The secret is invalid.
+    """
     check_secret(secret)
     connection = session.connection()
-    own = principal.c.principal_id == agent.id
-    connection.execute(select(principal.c.principal_id).where(own).with_for_update())
-    alive = (callback.c.agent_id == agent.id, callback.c.status != Status.REMOVED.value)
-    count = connection.execute(select(func.count()).select_from(callback).where(*alive)).scalar()
-    if (count or 0) >= MOST_CALLBACKS:
+    is_agent = principal.c.principal_id == agent.id
+    connection.execute(select(principal.c.principal_id).where(is_agent).with_for_update())
+    not_removed = (callback.c.agent_id == agent.id, callback.c.status != Status.REMOVED.value)
+    count = connection.execute(
+        select(func.count()).select_from(callback).where(*not_removed)
+    ).scalar()
+    if (count or 0) >= MAX_CALLBACKS:
         raise CallbackConflict(
-            f"The agent has {MOST_CALLBACKS} callbacks, as many as it may: remove one first."
+            f"The agent has {MAX_CALLBACKS} callbacks, as many as it may: remove one first."
         )
-    now, raw = database_now(session), new_id()
+    now, callback_id = database_now(session), new_id()
     connection.execute(
         insert(callback).values(
-            callback_id=raw,
+            callback_id=callback_id,
             tenant_id=agent.tenant_id,
             agent_id=agent.id,
             status=Status.CHALLENGE_FAILED.value,
             created_at=now,
             changed_at=now,
-            **_row(wanted),
+            **_config_columns(config),
         )
     )
-    secrets.add(session, raw, secret, now=now)
-    _note(session, agent, Action.CALLBACK_REGISTER, raw, by=by, reason=_told(wanted))
-    return _challenge(session, raw, wanted.target.url, wanted.target.host, secret)
+    secrets.add(session, callback_id, secret, now=now)
+    _record_audit(
+        session,
+        agent,
+        Action.CALLBACK_REGISTER,
+        callback_id,
+        audit=audit,
+        reason=_describe_config(config),
+    )
+    return _start_challenge(session, callback_id, config.target.url, config.target.host, secret)
 
 
-def challenge_again(
-    session: Session, tenant_id: bytes, raw: bytes, secrets: Secrets, *, agent_id: bytes | None
+def restart_challenge(
+    session: Session,
+    tenant_id: bytes,
+    callback_id: bytes,
+    secrets: CallbackSecrets,
+    *,
+    agent_id: bytes | None,
 ) -> Challenge:
-    """Another challenge of one. Raises NotFound, CallbackConflict, RateLimited."""
-    found = find_locked(session, tenant_id, raw, agent_id=agent_id)
-    found.stepped(Step.CHALLENGE_PASSED)
-    newest = secrets.live(session, raw, database_now(session))[0]
-    return _challenge(session, raw, found.url, parse_url(found.url).host, newest)
+    """Start a new challenge for a callback. Raises NotFound, CallbackConflict or RateLimited."""
+    hook = lock_callback(session, tenant_id, callback_id, agent_id=agent_id)
+    hook.status_after(CallbackTransition.CHALLENGE_PASSED)
+    newest = secrets.load_live(session, callback_id, database_now(session))[0]
+    return _start_challenge(session, callback_id, hook.url, parse_url(hook.url).host, newest)
 
 
 def change(
-    session: Session, agent: Principal, raw: bytes, secrets: Secrets, wanted: Wanted, *, by: Origin
+    session: Session,
+    agent: Principal,
+    callback_id: bytes,
+    secrets: CallbackSecrets,
+    config: CallbackConfig,
+    *,
+    audit: AuditContext,
 ) -> Challenge | None:
-    """Have it as it is wanted; the challenge with which it starts over, None where it need not.
+    """Update a callback, and return a new challenge if it must be verified and approved again.
 
-    Raises NotFound, CallbackConflict, RateLimited.
+    That is the case if its URL, mode or projects change. Raises NotFound, CallbackConflict or
+    RateLimited.
     """
-    found = find_locked(session, agent.tenant_id, raw, agent_id=agent.id)
-    row, own = _row(wanted), callback.c.callback_id == raw
-    starts_over = (found.url, found.mode, found.projects) != (
-        wanted.target.url,
-        wanted.mode,
-        wanted.projects,
+    hook = lock_callback(session, agent.tenant_id, callback_id, agent_id=agent.id)
+    row, is_callback = _config_columns(config), callback.c.callback_id == callback_id
+    needs_challenge = (hook.url, hook.mode, hook.projects) != (
+        config.target.url,
+        config.mode,
+        config.projects,
     )
-    if not starts_over and found.max_in_flight == wanted.max_in_flight:
+    if not needs_challenge and hook.max_in_flight == config.max_in_flight:
         return None
     now = database_now(session)
-    if starts_over:
-        row |= {"status": found.stepped(Step.CHANGE).value, "status_reason": None, **NOT_ACTIVE}
+    if needs_challenge:
+        row |= {
+            "status": hook.status_after(CallbackTransition.CHANGE).value,
+            "status_reason": None,
+            **UNSCHEDULED_COLUMNS,
+        }
         row |= {"approved_at": None, "challenged_at": None, "challenge_address_class": None}
-        row |= {**FRESH, "notified_cursor": None}
-    session.connection().execute(update(callback).where(own).values(changed_at=now, **row))
-    _note(session, agent, Action.CALLBACK_UPDATE, raw, by=by, reason=_told(wanted))
-    if not starts_over:
+        row |= {**RESET_COLUMNS, "notified_cursor": None}
+    session.connection().execute(update(callback).where(is_callback).values(changed_at=now, **row))
+    _record_audit(
+        session,
+        agent,
+        Action.CALLBACK_UPDATE,
+        callback_id,
+        audit=audit,
+        reason=_describe_config(config),
+    )
+    if not needs_challenge:
         return None
-    newest = secrets.live(session, raw, now)[0]
-    return _challenge(session, raw, wanted.target.url, wanted.target.host, newest)
+    newest = secrets.load_live(session, callback_id, now)[0]
+    return _start_challenge(session, callback_id, config.target.url, config.target.host, newest)
 
 
 def change_secret(
-    session: Session, agent: Principal, raw: bytes, secrets: Secrets, *, secret: str, by: Origin
+    session: Session,
+    agent: Principal,
+    callback_id: bytes,
+    secrets: CallbackSecrets,
+    *,
+    secret: str,
+    audit: AuditContext,
 ) -> datetime:
-    """Another secret besides the present one, which signs for a day more; when. Raises NotFound."""
+    """Add a secret and return the time. The previous one signs for another day. Raises NotFound."""
     check_secret(secret)
-    find_locked(session, agent.tenant_id, raw, agent_id=agent.id)
+    lock_callback(session, agent.tenant_id, callback_id, agent_id=agent.id)
     now = database_now(session)
-    secrets.add(session, raw, secret, now=now)
-    _note(session, agent, Action.CALLBACK_SECRET, raw, by=by)
+    secrets.add(session, callback_id, secret, now=now)
+    _record_audit(session, agent, Action.CALLBACK_SECRET, callback_id, audit=audit)
     return now
 
 
-def remove(session: Session, agent: Principal, raw: bytes, *, by: Origin) -> None:
-    """For good: no delivery begins once this has committed. Raises NotFound."""
-    found = find_locked(session, agent.tenant_id, raw, agent_id=agent.id)
+def remove(session: Session, agent: Principal, callback_id: bytes, *, audit: AuditContext) -> None:
+    """Remove a callback permanently, or raise NotFound. No delivery starts after the commit."""
+    hook = lock_callback(session, agent.tenant_id, callback_id, agent_id=agent.id)
     session.connection().execute(
         update(callback)
-        .where(callback.c.callback_id == raw)
+        .where(callback.c.callback_id == callback_id)
         .values(
-            status=found.stepped(Step.REMOVE).value,
+            status=hook.status_after(CallbackTransition.REMOVE).value,
             changed_at=database_now(session),
             challenge_id=None,
             lease_generation=callback.c.lease_generation + 1,
-            **NOT_ACTIVE,
+            **UNSCHEDULED_COLUMNS,
         )
     )
-    forget(session, raw)
-    _note(session, agent, Action.CALLBACK_REMOVE, raw, by=by)
+    delete_secrets(session, callback_id)
+    _record_audit(session, agent, Action.CALLBACK_REMOVE, callback_id, audit=audit)
 
 
-def why_refused(refused: CallbackRefused) -> str:
-    """By which rule, for the audit; its caller is told only that it was."""
-    cause = refused.__cause__
+def describe_url_error(error: CallbackRefused) -> str:
+    """Return the rule that rejected a URL, for the audit log. The client must not see it."""
+    cause = error.__cause__
     return f"url: {cause.reason}" if isinstance(cause, EgressRefused) else "url"
 
 
-def as_it_is(found: Callback, target: Target) -> Wanted:
-    """What is there, to be changed in part."""
-    return Wanted(target, found.mode, found.projects, found.max_in_flight)
+def current_config(hook: Callback, target: Target) -> CallbackConfig:
+    """Return a callback's current configuration, as the basis for a partial update."""
+    return CallbackConfig(target, hook.mode, hook.projects, hook.max_in_flight)
 
 
-def _challenge(session: Session, raw: bytes, url: str, host: str, secret: str) -> Challenge:
-    """One that is counted, and the only one of the callback that counts from now on."""
+def _start_challenge(
+    session: Session, callback_id: bytes, url: str, host: str, secret: str
+) -> Challenge:
+    """Count a new challenge against the host's limit, and make it the callback's only valid one."""
     now = database_now(session)
-    made = new_challenge(raw, url=url, secret=secret, now=now)
-    spend(session, host, callback_id=raw, challenge_id=made.id)
+    challenge = new_challenge(callback_id, url=url, secret=secret, now=now)
+    count_challenge(session, host, callback_id=callback_id, challenge_id=challenge.id)
     session.connection().execute(
         update(callback)
-        .where(callback.c.callback_id == raw)
-        .values(challenge_id=made.id, challenge_ends_at=made.ends_at)
+        .where(callback.c.callback_id == callback_id)
+        .values(challenge_id=challenge.id, challenge_ends_at=challenge.ends_at)
     )
-    return made
+    return challenge
 
 
-def _row(wanted: Wanted) -> dict[str, Any]:
+def _config_columns(config: CallbackConfig) -> dict[str, Any]:
     return {
-        "url": wanted.target.url,
-        "mode": wanted.mode.value,
-        "projects": None if wanted.projects is None else json.dumps(wanted.projects),
-        "max_in_flight": wanted.max_in_flight,
+        "url": config.target.url,
+        "mode": config.mode.value,
+        "projects": None if config.projects is None else json.dumps(config.projects),
+        "max_in_flight": config.max_in_flight,
     }
 
 
-def _told(wanted: Wanted) -> str:
-    """Where to, without what may be a secret in the path."""
-    return f"{wanted.mode} to {wanted.target.authority}"
+def _describe_config(config: CallbackConfig) -> str:
+    """Describe the callback for the audit log. The URL's path is left out, as it may hold a secret."""
+    return f"{config.mode} to {config.target.authority}"
 
 
-def _note(
+def _record_audit(
     session: Session,
     agent: Principal,
     action: Action,
-    raw: bytes,
+    callback_id: bytes,
     *,
-    by: Origin,
+    audit: AuditContext,
     reason: str | None = None,
 ) -> None:
-    target = encode_id(Prefix.CALLBACK, raw)
-    record(session, Entry(agent.tenant_id, by, action, target, reason=reason))
+    target = encode_id(Prefix.CALLBACK, callback_id)
+    record(session, AuditEntry(agent.tenant_id, audit, action, target, reason=reason))
 
 
-# MERGED restante/webhooks/suspension
-# A callback is suspended: its row says so, and its agent has an event in its inbox, in one transaction.
-#
-# Nothing is dropped: what the callback had not delivered waits to be pulled.
-
-TYPE = "callback_suspended"
+SUSPENDED_EVENT_TYPE = "callback_suspended"
 
 
-def suspended(session: Session, one: Callback, reason: str, now: datetime) -> dict[str, Any]:
-    """What its row is to say. Its agent is told, if it is active and may read or claim anywhere."""
-    project = _told_in(session, one)
+def prepare_suspension(
+    session: Session, hook: Callback, reason: str, now: datetime
+) -> dict[str, Any]:
+    """Notify the agent of a suspension, and return the column values that suspend the callback.
+
+    The agent gets an event in the same transaction, if it is active and may read or claim in a
+    project.
+    """
+    project = _choose_notice_project(session, hook)
     if project is not None:
-        _tell(session, one, project, reason, now)
+        _append_suspension_event(session, hook, project, reason, now)
     return {
         "status": Status.SUSPENDED.value,
         "status_reason": reason,
         "suspended_at": now,
         "changed_at": now,
-        **NOT_ACTIVE,
+        **UNSCHEDULED_COLUMNS,
     }
 
 
-def _told_in(session: Session, one: Callback) -> Project | None:
-    """The first project of the callback's that its agent reads, else the first that it reads at all."""
-    standing = standings(session, [one.agent_id]).get(one.agent_id)
-    if standing is None:
+def _choose_notice_project(session: Session, hook: Callback) -> Project | None:
+    """Choose a project that the agent can read, preferring the callback's own projects."""
+    permissions = load_delivery_permissions(session, [hook.agent_id]).get(hook.agent_id)
+    if permissions is None:
         return None
-    verbs = (Verb.CLAIM, Verb.READ)
-    readable = {p.slug: p for verb in verbs for p in standing.agent.covered(verb)}
-    slugs = sorted(readable, key=lambda slug: (slug not in (one.projects or readable), slug))
+    verbs = (ScopeAction.CLAIM, ScopeAction.READ)
+    readable = {p.slug: p for verb in verbs for p in permissions.agent.allowed_projects(verb)}
+    slugs = sorted(readable, key=lambda slug: (slug not in (hook.projects or readable), slug))
     return readable[slugs[0]] if slugs else None
 
 
-def _tell(session: Session, one: Callback, project: Project, reason: str, now: datetime) -> None:
+def _append_suspension_event(
+    session: Session, hook: Callback, project: Project, reason: str, now: datetime
+) -> None:
     envelope = {
         "project": project.slug,
-        "type": TYPE,
+        "type": SUSPENDED_EVENT_TYPE,
         "priority": 0,
         "correlation_id": None,
         "causation_id": None,
         "reply_to": None,
         "ordering_key": None,
-        "producer": BY_SERVER,
-        "created_at": instant(now),
+        "producer": SERVER_PRODUCER,
+        "created_at": format_timestamp(now),
         "corrects": None,
         "traceparent": None,
     }
     payload = {
-        "type": TYPE,
-        "callback_id": one.public_id,
-        "mode": one.mode,
+        "type": SUSPENDED_EVENT_TYPE,
+        "callback_id": hook.public_id,
+        "mode": hook.mode,
         "reason": reason,
-        "at": instant(now),
+        "at": format_timestamp(now),
     }
-    arrival = Arrival(
+    event = NewEvent(
         event_id=new_id(),
-        recipient_id=one.agent_id,
+        recipient_id=hook.agent_id,
         project_id=project.id,
         rank=0,
         max_attempts=context(session).limits.max_attempts,
@@ -290,4 +351,4 @@ def _tell(session: Session, one: Callback, project: Project, reason: str, now: d
         options=None,
         payload=orjson.dumps(payload),
     )
-    arrive_later(session, arrival)
+    append_before_commit(session, event)

@@ -1,6 +1,7 @@
-"""The relay: carries out turns, and has active callbacks challenged when their time has come.
+"""The relay, which delivers webhooks and periodically challenges active callbacks again.
 
-Any number of relays share the work through the rows. To be used without a transaction open.
+Any number of relays can share the work, because they coordinate through the callback rows. The code
+that creates a relay can supply a tracing hook for deliveries.
 """
 
 from __future__ import annotations
@@ -28,96 +29,99 @@ from restante.errors import CallbackConflict, NotFound, Overloaded, RateLimited
 from restante.storage.clock import database_now
 from restante.storage.tables.webhooks import callback
 from restante.storage.transaction import Database
-from restante.webhooks.approval import TRIED_AFTER, settle_challenge
-from restante.webhooks.attempts import end_turn, give_back, settle
+from restante.webhooks.approval import CHALLENGE_RETRY_DELAY, record_challenge
+from restante.webhooks.attempts import end_lease, record_attempt, release_unsent
 from restante.webhooks.challenge import Challenge
-from restante.webhooks.challenger import Challenger, told
-from restante.webhooks.circuit_breaker import widened
+from restante.webhooks.challenger import Challenger, describe_egress_error
+from restante.webhooks.circuit_breaker import next_concurrency
 from restante.webhooks.delivery import (
-    Outcome,
-    Parcel,
-    Result,
-    Round,
-    TurnOver,
-    outcome_of,
-    prepare,
-    retry_after,
+    Delivery,
+    DeliveryBatch,
+    DeliveryOutcome,
+    DeliveryResult,
+    LeaseEnded,
+    classify_status,
+    parse_retry_after,
+    prepare_batch,
 )
-from restante.webhooks.registration import challenge_again
-from restante.webhooks.scheduler import Room, Taken, Turn, is_current, take_turns
-from restante.webhooks.secrets import Secrets
-from restante.webhooks.signing import signed_fields
+from restante.webhooks.registration import restart_challenge
+from restante.webhooks.scheduler import (
+    AcquiredLeases,
+    CallbackLease,
+    Capacity,
+    is_current,
+    lease_callbacks,
+)
+from restante.webhooks.secrets import CallbackSecrets
+from restante.webhooks.signing import build_signed_headers
 
-# MERGED restante/webhooks/tracing
-# What traces a delivery, if anything does: whoever wires a relay says what.
 
-
-class Attempt(Protocol):
-    """A delivery under way. `traceparent`: what it is sent with (W3C Trace Context), None: nothing."""
+class DeliverySpan(Protocol):
+    """The trace span of a delivery. `traceparent` is the W3C Trace Context header to send, if any."""
 
     traceparent: str | None
 
-    def ended(self, result: Result) -> None:
-        """What came of it; not called where it was not sent."""
+    def record_result(self, result: DeliveryResult) -> None:
+        """Record the result. This is not called if the request was not sent."""
 
 
-Tracing = Callable[[Turn, Parcel], AbstractContextManager[Attempt]]
+Tracing = Callable[[CallbackLease, Delivery], AbstractContextManager[DeliverySpan]]
 
 
-class Untraced:
-    """It belongs to the trace of its event, and nothing is written of it."""
+class NullSpan:
+    """A span that records nothing and passes on the event's `traceparent`."""
 
     def __init__(self, traceparent: str | None) -> None:
         self.traceparent = traceparent
 
-    def ended(self, result: Result) -> None:
-        """Nobody wants to know."""
+    def record_result(self, result: DeliveryResult) -> None:
+        """Ignore the result."""
 
 
 @contextmanager
-def untraced(turn: Turn, parcel: Parcel) -> Iterator[Attempt]:
-    """What a relay goes by where no spans are sent."""
-    yield Untraced(parcel.traceparent)
+def untraced(lease: CallbackLease, delivery: Delivery) -> Iterator[DeliverySpan]:
+    """Yield a span that records nothing. This is the default tracing hook."""
+    yield NullSpan(delivery.traceparent)
 
-
-# MERGED restante/webhooks/relay
 
 log = logging.getLogger("restante.webhooks")
 
-CALL_SECONDS = 10.0
-MOST_A_TURN = 50
-TURN_SECONDS = 10.0
-"""After so long a turn takes no more events: others wait for its place."""
-PATIENCE_SECONDS = 15.0
-"""So long a busy database is asked again, before a delivery and after it; a lease is four times as long."""
-UNITS = 4
-"""Transactions at once: deliveries wait here for each other, and leave connections to all else."""
+DELIVERY_TIMEOUT_SECONDS = 10.0
+MAX_DELIVERIES_PER_LEASE = 50
+MAX_CLAIMING_SECONDS = 10.0
+"""After this time a lease claims no more events, because other callbacks may need its slot."""
+DATABASE_RETRY_SECONDS = 15.0
+"""How long to retry a busy database before and after a delivery. A lease is four times as long."""
+MAX_TRANSACTIONS = 4
+"""The limit on concurrent transactions, which leaves database connections for other work."""
 T = TypeVar("T")
 
 
 @dataclass(frozen=True, slots=True)
-class Done:
-    """A delivery of a turn: whether the turn goes on, and how long the receiver took."""
+class LeaseProgress:
+    """Whether the lease continues after a delivery, and how long the receiver took."""
 
-    goes_on: bool
+    continues: bool
     seconds: float
 
 
-SideBySide = Callable[[Callable[[Parcel], Done], Sequence[Parcel]], Iterable[Done]]
-"""What carries out the deliveries of one round; `map` does one after another."""
+ParallelMap = Callable[
+    [Callable[[Delivery], LeaseProgress], Sequence[Delivery]], Iterable[LeaseProgress]
+]
+"""A function that runs the deliveries of a batch. The built-in `map` runs them sequentially."""
 
 
 class Relay:
-    """One per process that relays."""
+    """The sender of webhooks. Create one per process, and call it with no transaction open."""
 
     def __init__(
         self,
         database: Database,
         egress: Egress,
-        secrets: Secrets,
+        secrets: CallbackSecrets,
         keys: ServerKeys,
         *,
-        side_by_side: SideBySide = map,
+        map_parallel: ParallelMap = map,
         tracing: Tracing = untraced,
         clock: Callable[[], float] = time.monotonic,
         sleep: Callable[[float], None] = time.sleep,
@@ -126,78 +130,90 @@ class Relay:
         self._egress = egress
         self._secrets = secrets
         self._keys = keys
-        self._side_by_side = side_by_side
+        self._map_parallel = map_parallel
         self._tracing = tracing
-        self._units = threading.BoundedSemaphore(UNITS)
+        self._transaction_slots = threading.BoundedSemaphore(MAX_TRANSACTIONS)
         self._clock = clock
         self._sleep = sleep
         self._challenger = Challenger(database, egress, secrets)
 
-    def take(self, room: Room) -> Taken:
-        """Turns for this relay, as it has room."""
-        return self._run(lambda s: take_turns(s, room))
+    def acquire_leases(self, capacity: Capacity) -> AcquiredLeases:
+        """Lease as many due callbacks as `capacity` allows."""
+        return self._run(lambda s: lease_callbacks(s, capacity))
 
-    def carry_out(self, turn: Turn) -> int:
-        """Deliver until there is nothing, something fails, or it has been long enough → how many went out."""
-        began, sent, concurrency = self._clock(), 0, turn.concurrency
-        while sent < MOST_A_TURN and self._clock() - began < TURN_SECONDS:
+    def run_lease(self, lease: CallbackLease) -> int:
+        """Send a leased callback's deliveries, and return how many were sent.
+
+        Stops when nothing is left, a delivery fails, or the lease reaches its limit of time or
+        deliveries.
+        """
+        started, sent, concurrency = self._clock(), 0, lease.concurrency
+        while sent < MAX_DELIVERIES_PER_LEASE and self._clock() - started < MAX_CLAIMING_SECONDS:
             try:
-                batch = self._prepare(turn, concurrency)
-            except TurnOver:
+                batch = self._prepare(lease, concurrency)
+            except LeaseEnded:
                 log.info(
                     "Stopped delivering because the lease on the callback ended.",
-                    extra={"verb": "callback_turn_over", "callback": turn.callback.public_id},
+                    extra={"verb": "callback_turn_over", "callback": lease.callback.public_id},
                 )
                 return sent
-            if not batch.parcels:
+            if not batch.deliveries:
                 break
-            alone = batch.is_last and len(batch.parcels) == 1  # then its settling ends the turn
-            deliver = partial(self._deliver, turn, ends_with=concurrency if alone else None)
-            done = list(self._side_by_side(deliver, batch.parcels))
-            sent += len(done)
-            if not all(one.goes_on for one in done):
+            # Recording this delivery also ends the lease.
+            is_final = batch.is_last and len(batch.deliveries) == 1
+            deliver = partial(
+                self._deliver, lease, final_concurrency=concurrency if is_final else None
+            )
+            reports = list(self._map_parallel(deliver, batch.deliveries))
+            sent += len(reports)
+            if not all(report.continues for report in reports):
                 return sent
-            if len(done) == concurrency:
-                slowest, most = max(one.seconds for one in done), turn.callback.max_in_flight
-                concurrency = widened(concurrency, slowest_seconds=slowest, most=most)
+            if len(reports) == concurrency:
+                slowest, limit = (
+                    max(report.seconds for report in reports),
+                    lease.callback.max_in_flight,
+                )
+                concurrency = next_concurrency(concurrency, slowest_seconds=slowest, limit=limit)
             if batch.is_last:
                 break
         else:
-            self._end(turn, concurrency, idle=False)
+            self._end_lease(lease, concurrency, idle=False)
             return sent
-        self._end(turn, concurrency, idle=True)
+        self._end_lease(lease, concurrency, idle=True)
         return sent
 
-    def give_up(self, turn: Turn) -> None:
-        """Something went wrong in it: whoever is next has it in a second, and not when its time is over."""
-        self._end(turn, 1, idle=True)
+    def abandon_lease(self, lease: CallbackLease) -> None:
+        """End a lease after an error, so that the callback is due in one second and not at its expiry."""
+        self._end_lease(lease, 1, idle=True)
 
-    def post(self, turn: Turn, parcel: Parcel) -> Result:
-        """Send it. The URL is judged by the egress, now as ever. Raises TurnOver."""
-        with self._tracing(turn, parcel) as attempt:
-            result = self._send(turn, parcel, attempt.traceparent)
-            attempt.ended(result)
+    def post(self, lease: CallbackLease, delivery: Delivery) -> DeliveryResult:
+        """Send one delivery. The egress policy checks the URL every time. Raises LeaseEnded."""
+        with self._tracing(lease, delivery) as span:
+            result = self._send(lease, delivery, span.traceparent)
+            span.record_result(result)
         return result
 
-    def _send(self, turn: Turn, parcel: Parcel, traceparent: str | None) -> Result:
-        began = self._clock()
+    def _send(
+        self, lease: CallbackLease, delivery: Delivery, traceparent: str | None
+    ) -> DeliveryResult:
+        started = self._clock()
         try:
-            fields = signed_fields(
-                parse_url(turn.callback.url),
-                parcel.body,
-                message_id=parcel.message_id,
-                signer=parcel.signer,
-                now=parcel.now,
+            headers = build_signed_headers(
+                parse_url(lease.callback.url),
+                delivery.body,
+                message_id=delivery.message_id,
+                signer=delivery.signer,
+                now=delivery.now,
             )
             if traceparent is not None:
-                fields["traceparent"] = traceparent
-            answer = self._egress.send(
+                headers["traceparent"] = traceparent
+            response = self._egress.send(
                 "POST",
-                turn.callback.url,
-                fields=fields,
-                body=parcel.body,
-                total_seconds=CALL_SECONDS,
-                last_look=partial(self._last_look, turn),
+                lease.callback.url,
+                headers=headers,
+                body=delivery.body,
+                total_seconds=DELIVERY_TIMEOUT_SECONDS,
+                before_send=partial(self._check_lease, lease),
             )
         except (EgressRefused, CallFailed) as error:
             blocked = isinstance(error, EgressRefused)
@@ -205,94 +221,107 @@ class Relay:
                 "A webhook delivery failed.",
                 extra={
                     "verb": "callback_failed",
-                    "callback": turn.callback.public_id,
-                    "detail": told(error),
+                    "callback": lease.callback.public_id,
+                    "detail": describe_egress_error(error),
                 },
             )
-            outcome = Outcome.BLOCKED if blocked else Outcome.FAILED
-            return Result(outcome, None, self._clock() - began)
-        asked = retry_after(answer, parcel.now)
-        outcome = outcome_of(answer.status, carried_event=parcel.event_id is not None)
-        return Result(outcome, answer.status, answer.seconds, asked)
+            outcome = DeliveryOutcome.BLOCKED if blocked else DeliveryOutcome.FAILED
+            return DeliveryResult(outcome, None, self._clock() - started)
+        requested_delay = parse_retry_after(response, delivery.now)
+        outcome = classify_status(response.status, carried_event=delivery.event_id is not None)
+        return DeliveryResult(outcome, response.status, response.seconds, requested_delay)
 
-    def challenge_due(self, *, most: int) -> int:
-        """Challenge active callbacks whose time has come → how many. Raises the first error, after all."""
-        due = self._run(lambda s: _due(s, most))
-        done = 0
-        first: Exception | None = None
+    def challenge_due(self, *, limit: int) -> int:
+        """Challenge up to `limit` active callbacks that are due, and return how many were challenged.
+
+        If any of them raises an error, the first error is raised after all have been tried.
+        """
+        due = self._run(lambda s: _take_due_challenges(s, limit))
+        count = 0
+        first_error: Exception | None = None
         for tenant_id, callback_id in due:
             try:
-                done += self._challenge(tenant_id, callback_id)
-            except Exception as error:  # noqa: BLE001 - raised when the others have had their turn
-                first = first or error
-        if first is not None:
-            raise first
-        return done
+                count += self._challenge(tenant_id, callback_id)
+            except Exception as error:  # noqa: BLE001 - Raised after the other callbacks are done.
+                first_error = first_error or error
+        if first_error is not None:
+            raise first_error
+        return count
 
     def _challenge(self, tenant_id: bytes, callback_id: bytes) -> bool:
-        """Whether one was sent."""
-        begun = self._begin(tenant_id, callback_id)
-        if begun is None:
+        """Challenge one callback, and return whether a challenge was sent."""
+        challenge = self._start_challenge(tenant_id, callback_id)
+        if challenge is None:
             return False
-        found = self._challenger.post(begun)
+        result = self._challenger.post(challenge)
         with suppress(NotFound, CallbackConflict):
-            self._database.run(lambda s: settle_challenge(s, tenant_id, begun, found, by=SERVER))
+            self._database.run(
+                lambda s: record_challenge(s, tenant_id, challenge, result, audit=SERVER)
+            )
         return True
 
-    def _begin(self, tenant_id: bytes, callback_id: bytes) -> Challenge | None:
+    def _start_challenge(self, tenant_id: bytes, callback_id: bytes) -> Challenge | None:
         try:
             return self._database.run(
-                lambda s: challenge_again(s, tenant_id, callback_id, self._secrets, agent_id=None)
+                lambda s: restart_challenge(s, tenant_id, callback_id, self._secrets, agent_id=None)
             )
         except (RateLimited, NotFound, CallbackConflict):
-            return None  # it is due again in a quarter of an hour
+            return None  # The challenge is due again in 15 minutes.
 
-    def _prepare(self, turn: Turn, most: int) -> Round:
-        return self._patiently(lambda s: prepare(s, turn, self._keys, self._secrets, most=most))
+    def _prepare(self, lease: CallbackLease, limit: int) -> DeliveryBatch:
+        return self._run_with_retry(
+            lambda s: prepare_batch(s, lease, self._keys, self._secrets, limit=limit)
+        )
 
-    def _last_look(self, turn: Turn) -> None:
-        """The line stands, and not a byte has gone out: raises TurnOver where none is to go out any more."""
-        if not self._patiently(lambda s: is_current(s, turn)):
-            raise TurnOver
+    def _check_lease(self, lease: CallbackLease) -> None:
+        """Raise LeaseEnded if the lease has ended. Runs after connecting, before any byte is sent."""
+        if not self._run_with_retry(lambda s: is_current(s, lease)):
+            raise LeaseEnded
 
-    def _deliver(self, turn: Turn, parcel: Parcel, *, ends_with: int | None) -> Done:
+    def _deliver(
+        self, lease: CallbackLease, delivery: Delivery, *, final_concurrency: int | None
+    ) -> LeaseProgress:
         try:
-            result = self.post(turn, parcel)
+            result = self.post(lease, delivery)
         except Exception as error:
-            self._patiently(lambda s: give_back(s, parcel))
-            if not isinstance(error, TurnOver):
-                raise  # the turn is still this relay's, and to be given up
-            return Done(goes_on=False, seconds=0.0)
-        goes_on = self._patiently(lambda s: settle(s, turn, parcel, result, ends_with=ends_with))
-        return Done(goes_on=goes_on, seconds=result.seconds)
+            self._run_with_retry(lambda s: release_unsent(s, delivery))
+            if not isinstance(error, LeaseEnded):
+                raise  # The relay still holds the lease, and the caller must abandon it.
+            return LeaseProgress(continues=False, seconds=0.0)
+        continues = self._run_with_retry(
+            lambda s: record_attempt(
+                s, lease, delivery, result, final_concurrency=final_concurrency
+            )
+        )
+        return LeaseProgress(continues=continues, seconds=result.seconds)
 
-    def _end(self, turn: Turn, concurrency: int, *, idle: bool) -> None:
-        self._patiently(lambda s: end_turn(s, turn, concurrency=concurrency, idle=idle))
+    def _end_lease(self, lease: CallbackLease, concurrency: int, *, idle: bool) -> None:
+        self._run_with_retry(lambda s: end_lease(s, lease, concurrency=concurrency, idle=idle))
 
-    def _patiently(self, work: Callable[[Session], T]) -> T:
-        """What is not written down happens again: a busy database is asked a while, within the lease."""
-        began = self._clock()
+    def _run_with_retry(self, work: Callable[[Session], T]) -> T:
+        """Run a transaction, retrying a busy database, because an unrecorded delivery is sent again."""
+        started = self._clock()
         while True:
             try:
                 return self._run(work)
             except Overloaded:
-                if self._clock() - began >= PATIENCE_SECONDS:
+                if self._clock() - started >= DATABASE_RETRY_SECONDS:
                     raise
-                self._sleep(random.uniform(0.1, 1.0))  # noqa: S311 - jitter
+                self._sleep(random.uniform(0.1, 1.0))  # noqa: S311 - Jitter needs no secure randomness.
 
     def _run(self, work: Callable[[Session], T]) -> T:
-        with self._units:
+        with self._transaction_slots:
             return self._database.run(work)
 
 
-def _due(session: Session, most: int) -> list[tuple[bytes, bytes]]:
-    """(tenant, callback) of those that are due, which other relays leave alone for a while."""
+def _take_due_challenges(session: Session, limit: int) -> list[tuple[bytes, bytes]]:
+    """Return the tenant and callback ids of due challenges, and postpone them for other relays."""
     connection, now = session.connection(), database_now(session)
     rows = connection.execute(
         select(callback.c.tenant_id, callback.c.callback_id)
         .where(callback.c.challenge_due_at <= now)
         .order_by(callback.c.challenge_due_at)
-        .limit(most)
+        .limit(limit)
         .with_for_update(skip_locked=True)
     ).all()
     if rows:
@@ -304,5 +333,5 @@ def _postpone(session: Session, ids: list[bytes], now: datetime) -> None:
     session.connection().execute(
         update(callback)
         .where(callback.c.callback_id.in_(ids))
-        .values(challenge_due_at=now + TRIED_AFTER)
+        .values(challenge_due_at=now + CHALLENGE_RETRY_DELAY)
     )

@@ -1,7 +1,10 @@
-"""Turns: which callbacks have something to be sent, and which relay has them for the moment.
+"""Find the callbacks that have something to send, and lease them to a relay.
 
-A turn is a number in the callback's row: whoever took it may send until another one has been taken,
-a delivery has failed, or an administrator or the agent has changed the callback.
+A lease is a generation number in the callback's row. Its holder may send until another relay takes
+the next lease, a delivery fails, or an administrator or the agent changes the callback.
+
+A relay has a fixed number of slots for leases. Degraded receivers and single tenants can each use
+only some of them, so neither can starve the others.
 """
 
 from __future__ import annotations
@@ -15,111 +18,121 @@ from typing import Any, Protocol, TypeVar
 from sqlalchemy import select, update
 from sqlalchemy.orm import Session
 
-from restante.accounts.projects import projects_of
-from restante.notifications.tailer import Waiting, waiting
+from restante.accounts.projects import load_projects
+from restante.notifications.tailer import SweepResult, sweep_inboxes
 from restante.permissions.principal import Principal, PrincipalKind, Project
-from restante.permissions.scopes import ProjectScope, Scope, Verb, parse_scope
-from restante.permissions.token_scopes import still_given
+from restante.permissions.scopes import ProjectScope, Scope, ScopeAction, parse_scope
+from restante.permissions.token_scopes import effective_scopes
 from restante.storage.clock import database_now
 from restante.storage.tables.accounts import granted_scope, principal
 from restante.storage.tables.webhooks import callback
-from restante.webhooks.callbacks import Callback, Mode, Status, callback_of
-from restante.webhooks.circuit_breaker import STEPS, Circuit, Sign, ails
+from restante.webhooks.callbacks import Callback, CallbackMode, Status, callback_from_row
+from restante.webhooks.circuit_breaker import (
+    CIRCUIT_TRANSITIONS,
+    Circuit,
+    CircuitEvent,
+    is_degraded,
+)
 
-# MERGED restante/webhooks/room
-# What a relay has room for: so many turns at once, few of them for receivers that ail. Pure.
-#
-# So receivers that hang fill their own places and no others, and no tenant fills them all.
-
-PLACES = 64
-AILING_PLACES = 16
-TENANT_PLACES = 32
+MAX_LEASES = 64
+MAX_DEGRADED_LEASES = 16
+MAX_TENANT_LEASES = 32
 
 
-class Wanting(Protocol):
-    """A callback that wants a turn."""
+class LeaseCandidate(Protocol):
+    """A callback that needs or occupies a slot."""
 
     @property
     def tenant_id(self) -> bytes:
-        """Whose it is."""
+        """Return the id of the callback's tenant."""
 
     @property
-    def ails(self) -> bool:
-        """Whether its deliveries may well take long."""
+    def degraded(self) -> bool:
+        """Return whether the receiver is failing or slow."""
 
 
-T = TypeVar("T", bound=Wanting)
+T = TypeVar("T", bound=LeaseCandidate)
 
 
 @dataclass(frozen=True, slots=True)
-class Room:
-    """`free`: turns that may begin now; `ailing`: of them, by receivers that ail; `held`: by tenants."""
+class Capacity:
+    """A relay's remaining capacity.
 
-    free: int = PLACES
-    ailing: int = AILING_PLACES
-    held: Mapping[bytes, int] = field(default_factory=dict)
+    Attributes:
+        free: The number of leases that can start now.
+        free_degraded: How many of those may go to degraded receivers.
+        by_tenant: The number of running leases, by tenant id.
+    """
+
+    free: int = MAX_LEASES
+    free_degraded: int = MAX_DEGRADED_LEASES
+    by_tenant: Mapping[bytes, int] = field(default_factory=dict)
 
     @classmethod
-    def beside(cls, running: Iterable[Wanting]) -> Room:
-        """What is left beside these."""
-        turns = list(running)
+    def from_running(cls, running: Iterable[LeaseCandidate]) -> Capacity:
+        """Return the capacity that the running leases leave."""
+        leases = list(running)
         return cls(
-            PLACES - len(turns),
-            AILING_PLACES - sum(turn.ails for turn in turns),
-            Counter(turn.tenant_id for turn in turns),
+            MAX_LEASES - len(leases),
+            MAX_DEGRADED_LEASES - sum(lease.degraded for lease in leases),
+            Counter(lease.tenant_id for lease in leases),
         )
 
-    def choose(self, wanting: Sequence[T]) -> tuple[list[T], list[T]]:
-        """Those that have a turn now, tenants in turn; and those for which their own places are full.
+    def choose(self, candidates: Sequence[T]) -> tuple[list[T], list[T]]:
+        """Choose the candidates to lease now, taking tenants in round-robin order.
 
-        Of the others the first come first once there is room.
+        Returns:
+            The chosen candidates, and those over the quota of their tenant or of degraded
+            receivers. The rest keep their position in the queue.
         """
         chosen: list[T] = []
-        full: list[T] = []
-        ailing = self.ailing
-        for turn in self._in_turn(wanting):
-            held = self.held.get(turn.tenant_id, 0)
-            theirs = held + sum(one.tenant_id == turn.tenant_id for one in chosen)
-            if theirs >= TENANT_PLACES or (turn.ails and ailing <= 0):
-                full.append(turn)
+        over_quota: list[T] = []
+        free_degraded = self.free_degraded
+        for lease in self._round_robin(candidates):
+            running = self.by_tenant.get(lease.tenant_id, 0)
+            tenant_total = running + sum(other.tenant_id == lease.tenant_id for other in chosen)
+            if tenant_total >= MAX_TENANT_LEASES or (lease.degraded and free_degraded <= 0):
+                over_quota.append(lease)
             elif len(chosen) < self.free:
-                chosen.append(turn)
-                ailing -= turn.ails
-        return chosen, full
+                chosen.append(lease)
+                free_degraded -= lease.degraded
+        return chosen, over_quota
 
-    def _in_turn(self, wanting: Sequence[T]) -> list[T]:
-        """The first of each tenant, then the second of each, and so on; those who hold places later."""
-        seen = dict(self.held)
+    def _round_robin(self, candidates: Sequence[T]) -> list[T]:
+        """Order candidates round-robin by tenant. Tenants with running leases come later."""
+        counts = dict(self.by_tenant)
         ranked = []
-        for turn in wanting:
-            rank = seen[turn.tenant_id] = seen.get(turn.tenant_id, 0) + 1
-            ranked.append((rank, turn))
-        return [turn for _, turn in sorted(ranked, key=lambda one: one[0])]
-
-
-# MERGED restante/webhooks/standing
-# What an agent may be sent by a callback now: by its grants, its status, and its callback's projects.
+        for lease in candidates:
+            rank = counts[lease.tenant_id] = counts.get(lease.tenant_id, 0) + 1
+            ranked.append((rank, lease))
+        return [lease for _, lease in sorted(ranked, key=lambda pair: pair[0])]
 
 
 @dataclass(frozen=True, slots=True)
-class Standing:
-    """An active agent with all that its grants give it; no token narrows it here."""
+class DeliveryPermissions:
+    """What an active agent's callbacks may receive. It follows from the grants, not from a token."""
 
     agent: Principal
 
-    def projects(self, mode: Mode, named: Collection[str] | None) -> tuple[Project, ...]:
-        """Those whose events a callback may be given or told of."""
-        verbs = (Verb.CLAIM,) if mode is Mode.DELIVER else (Verb.READ, Verb.CLAIM)
-        reachable = {project for verb in verbs for project in self.agent.covered(verb)}
+    def projects(self, mode: CallbackMode, slugs: Collection[str] | None) -> tuple[Project, ...]:
+        """Return the projects whose events a callback may receive or be notified of."""
+        verbs = (
+            (ScopeAction.CLAIM,)
+            if mode is CallbackMode.DELIVER
+            else (ScopeAction.READ, ScopeAction.CLAIM)
+        )
+        reachable = {project for verb in verbs for project in self.agent.allowed_projects(verb)}
         return tuple(
             project
-            for project in self.agent.covered(Verb.CALLBACK)
-            if project in reachable and (named is None or project.slug in named)
+            for project in self.agent.allowed_projects(ScopeAction.CALLBACK)
+            if project in reachable and (slugs is None or project.slug in slugs)
         )
 
 
-def standings(session: Session, agent_ids: Collection[bytes]) -> dict[bytes, Standing]:
-    """Those of these agents that are active."""
+def load_delivery_permissions(
+    session: Session, agent_ids: Collection[bytes]
+) -> dict[bytes, DeliveryPermissions]:
+    """Return the delivery permissions by agent id, leaving out agents that are not active."""
     if not agent_ids:
         return {}
     connection = session.connection()
@@ -137,19 +150,19 @@ def standings(session: Session, agent_ids: Collection[bytes]) -> dict[bytes, Sta
             principal.c.principal_id.in_(sorted(agent_ids)), principal.c.status == "active"
         )
     ).all()
-    projects = {t: projects_of(session, t) for t in {row.tenant_id for row in rows}}
+    projects = {t: load_projects(session, t) for t in {row.tenant_id for row in rows}}
     return {
-        row.principal_id: Standing(
+        row.principal_id: DeliveryPermissions(
             Principal(
                 row.tenant_id,
                 PrincipalKind.AGENT,
                 row.principal_id,
                 row.name,
-                still_given(
+                effective_scopes(
                     [
                         ProjectScope(slug, verb)
                         for slug in projects[row.tenant_id]
-                        for verb in (Verb.READ, Verb.CLAIM, Verb.CALLBACK)
+                        for verb in (ScopeAction.READ, ScopeAction.CLAIM, ScopeAction.CALLBACK)
                     ],
                     grants=grants[row.principal_id],
                     slugs=projects[row.tenant_id].keys(),
@@ -161,122 +174,132 @@ def standings(session: Session, agent_ids: Collection[bytes]) -> dict[bytes, Sta
     }
 
 
-# MERGED restante/webhooks/turns
-
-TURN = timedelta(seconds=60)
-"""So long a relay has a callback to itself; after a kill another goes on then."""
-IDLE = timedelta(seconds=1)
-WITHOUT_RIGHTS = timedelta(seconds=30)
-TOLD_AGAIN = timedelta(seconds=60)
-"""So long after the last one a `notify` is repeated where something is still claimable."""
-LOOKED_AT = 200
+LEASE_DURATION = timedelta(seconds=60)
+"""How long a relay has a callback to itself. If the relay dies, another takes over after this."""
+IDLE_DELAY = timedelta(seconds=1)
+UNAUTHORIZED_DELAY = timedelta(seconds=30)
+RENOTIFY_INTERVAL = timedelta(seconds=60)
+"""How long after the last notification a `notify` callback is reminded of claimable events."""
+SCAN_LIMIT = 200
 
 
 @dataclass(frozen=True, slots=True)
-class Turn:
-    """A callback that has something to send. `head`: of the inbox, when it was looked at.
+class CallbackLease:
+    """A relay's lease on a callback that has something to send.
 
-    `concurrency`: how many deliveries it begins with. `ails`: they may well take long.
+    Attributes:
+        generation: The lease's number, which matches the row's `lease_generation` while it is
+            current.
+        head: The inbox's highest sequence number when the lease was taken.
+        concurrency: The number of parallel deliveries to start with.
+        degraded: Whether the receiver is failing or slow.
     """
 
     callback: Callback
-    number: int
+    generation: int
     head: int
     concurrency: int
     circuit: Circuit
-    ails: bool
+    degraded: bool
 
     @property
     def tenant_id(self) -> bytes:
-        """Whose it is."""
+        """Return the id of the callback's tenant."""
         return self.callback.tenant_id
 
 
 @dataclass(frozen=True, slots=True)
-class Taken:
-    """`more`: there may be others that are due and were not looked at."""
+class AcquiredLeases:
+    """The leases that were acquired. `has_more` means that more callbacks may be due."""
 
-    turns: list[Turn]
-    more: bool
+    leases: list[CallbackLease]
+    has_more: bool
 
 
-def take_turns(session: Session, room: Room) -> Taken:
-    """Turns of callbacks that are due, as there is room; idle ones are looked at again in a second."""
+def lease_callbacks(session: Session, capacity: Capacity) -> AcquiredLeases:
+    """Lease due callbacks as far as `capacity` allows. Idle ones are checked again in one second."""
     connection, now = session.connection(), database_now(session)
     locked = connection.execute(
         select(callback.c.callback_id)
         .where(callback.c.due_at <= now)
         .order_by(callback.c.due_at)
-        .limit(LOOKED_AT)
+        .limit(SCAN_LIMIT)
         .with_for_update(skip_locked=True)
     )
     ids = list(locked.scalars())
     if not ids:
-        return Taken([], more=False)
+        return AcquiredLeases([], has_more=False)
     rows = connection.execute(
         select(callback, principal.c.name)
         .join(principal, principal.c.principal_id == callback.c.agent_id)
         .where(callback.c.callback_id.in_(ids))
         .order_by(callback.c.due_at)
     ).all()
-    standing = standings(session, {row.agent_id for row in rows})
-    found = [(row, callback_of(row)) for row in rows]
+    permissions = load_delivery_permissions(session, {row.agent_id for row in rows})
+    due = [(row, callback_from_row(row)) for row in rows]
     pairs = {
-        (one.agent_id, project.id)
-        for _, one in found
-        for project in _projects(standing.get(one.agent_id), one)
+        (hook.agent_id, project.id)
+        for _, hook in due
+        for project in _allowed_projects(permissions.get(hook.agent_id), hook)
     }
-    stand = waiting(session, pairs)
-    idle, without, wanting = [], [], []
-    for row, one in found:
-        projects = _projects(standing.get(one.agent_id), one)
-        stands = [stand[one.agent_id, p.id] for p in projects if (one.agent_id, p.id) in stand]
-        if not stands:
-            without.append(one.id)
-        elif _has_something(row, one, stands, now):
-            wanting.append(_turn(row, one, stands[0].head))
+    backlogs = sweep_inboxes(session, pairs)
+    idle, unauthorized, candidates = [], [], []
+    for row, hook in due:
+        projects = _allowed_projects(permissions.get(hook.agent_id), hook)
+        hook_backlogs = [
+            backlogs[hook.agent_id, p.id] for p in projects if (hook.agent_id, p.id) in backlogs
+        ]
+        if not hook_backlogs:
+            unauthorized.append(hook.id)
+        elif _has_work(row, hook, hook_backlogs, now):
+            candidates.append(_build_lease(row, hook, hook_backlogs[0].head))
         else:
-            idle.append(one.id)
-    taken, full = room.choose(wanting)
-    # those whose own places are full step back, lest they stand before all others
-    _set_due(session, idle + [turn.callback.id for turn in full], now + IDLE)
-    _set_due(session, without, now + WITHOUT_RIGHTS)
+            idle.append(hook.id)
+    chosen, over_quota = capacity.choose(candidates)
+    # Postpone callbacks that are over their quota, so that they do not block the queue.
+    _set_due(session, idle + [lease.callback.id for lease in over_quota], now + IDLE_DELAY)
+    _set_due(session, unauthorized, now + UNAUTHORIZED_DELAY)
     for circuit in Circuit:
-        of_it = [turn.callback.id for turn in taken if turn.circuit is circuit]
+        in_state = [lease.callback.id for lease in chosen if lease.circuit is circuit]
         values = {"lease_generation": callback.c.lease_generation + 1, "circuit": circuit.value}
-        _set_due(session, of_it, now + TURN, **values)
-    return Taken(taken, more=len(ids) == LOOKED_AT and len(taken) < room.free)
+        _set_due(session, in_state, now + LEASE_DURATION, **values)
+    return AcquiredLeases(chosen, has_more=len(ids) == SCAN_LIMIT and len(chosen) < capacity.free)
 
 
-def is_current(session: Session, turn: Turn, *, locked: bool = False) -> bool:
-    """Whether the callback is active and the turn is still this one."""
+def is_current(session: Session, lease: CallbackLease, *, locked: bool = False) -> bool:
+    """Return whether the callback is still active and the lease is still its latest."""
     query = select(callback.c.lease_generation).where(
-        callback.c.callback_id == turn.callback.id, callback.c.status == Status.ACTIVE.value
+        callback.c.callback_id == lease.callback.id, callback.c.status == Status.ACTIVE.value
     )
-    found = session.connection().execute(query.with_for_update() if locked else query).scalar()
-    return found == turn.number
+    generation = session.connection().execute(query.with_for_update() if locked else query).scalar()
+    return generation == lease.generation
 
 
-def _turn(row: Any, one: Callback, head: int) -> Turn:
-    took = None if row.last_duration_ms is None else row.last_duration_ms / 1000
-    ailing = ails(one.circuit, took)
-    return Turn(
-        one, row.lease_generation + 1, head, row.concurrency, STEPS[one.circuit, Sign.TURN], ailing
+def _build_lease(row: Any, hook: Callback, head: int) -> CallbackLease:
+    last_seconds = None if row.last_duration_ms is None else row.last_duration_ms / 1000
+    degraded = is_degraded(hook.circuit, last_seconds)
+    return CallbackLease(
+        hook,
+        row.lease_generation + 1,
+        head,
+        row.concurrency,
+        CIRCUIT_TRANSITIONS[hook.circuit, CircuitEvent.LEASED],
+        degraded,
     )
 
 
-def _projects(standing: Standing | None, one: Callback) -> tuple[Any, ...]:
-    return () if standing is None else standing.projects(one.mode, one.projects)
+def _allowed_projects(permissions: DeliveryPermissions | None, hook: Callback) -> tuple[Any, ...]:
+    return () if permissions is None else permissions.projects(hook.mode, hook.projects)
 
 
-def _has_something(row: Any, one: Callback, stands: Sequence[Waiting], now: datetime) -> bool:
-    if not any(stand.waits for stand in stands):
+def _has_work(row: Any, hook: Callback, backlogs: Sequence[SweepResult], now: datetime) -> bool:
+    if not any(backlog.has_work for backlog in backlogs):
         return False
-    if one.mode is Mode.DELIVER:
+    if hook.mode is CallbackMode.DELIVER:
         return True
-    told = row.notified_cursor
-    newer = told is None or stands[0].head > told
-    return newer or one.delivered_at is None or one.delivered_at <= now - TOLD_AGAIN
+    notified = row.notified_cursor
+    newer = notified is None or backlogs[0].head > notified
+    return newer or hook.delivered_at is None or hook.delivered_at <= now - RENOTIFY_INTERVAL
 
 
 def _set_due(session: Session, ids: Sequence[bytes], due_at: datetime, **values: Any) -> None:

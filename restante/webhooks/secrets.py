@@ -1,4 +1,7 @@
-"""Secrets of callbacks: what stands for the bytes that sign (contract 5.10). Pure."""
+"""Validate, store and rotate the secrets with which webhooks are signed.
+
+Secrets are stored encrypted. After a rotation, the previous secret also signs for 24 hours.
+"""
 
 from __future__ import annotations
 
@@ -15,25 +18,26 @@ from sqlalchemy.orm import Session
 
 from restante.accounts.operators import Administrator
 from restante.audit.chain import record
-from restante.audit.entries import Action, Entry
-from restante.crypto import Sealer
+from restante.audit.entries import Action, AuditEntry
+from restante.crypto import Encryptor
 from restante.errors import ValidationFailed
-from restante.permissions.roles import Right
+from restante.permissions.roles import Permission
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id, new_id
 from restante.storage.tables.webhooks import callback_secret
-from restante.webhooks.callbacks import find_locked, raw_id
-
-# MERGED restante/webhooks/secrets
+from restante.webhooks.callbacks import decode_callback_id, lock_callback
 
 PREFIX = "whsec_"
-FEWEST_BYTES = 32
-FEWEST_KEY_BYTES = 24  # of a whsec_ secret, as Standard Webhooks says
-MOST_CHARACTERS = 512
+MIN_SECRET_BYTES = 32
+MIN_KEY_BYTES = 24  # Standard Webhooks sets this minimum for `whsec_` secrets.
+MAX_SECRET_LENGTH = 512
 
 
-def key_of(secret: str) -> bytes:
-    """The HMAC key: the base64 of what follows `whsec_`, else the UTF-8 bytes. ValueError for no base64."""
+def decode_key(secret: str) -> bytes:
+    """Return a secret's HMAC key: the Base64-decoded text after `whsec_`, or else its UTF-8 bytes.
+
+    Raises ValueError if the text after `whsec_` is not Base64.
+    """
     if not secret.startswith(PREFIX):
         return secret.encode()
     try:
@@ -43,62 +47,65 @@ def key_of(secret: str) -> bytes:
 
 
 def check_secret(secret: str) -> str:
-    """The secret; ValidationFailed for one that is too short, too long or no base64 where it says so."""
-    if len(secret) > MOST_CHARACTERS:
-        raise _wrong(f"may have {MOST_CHARACTERS} characters")
-    if len(secret.encode()) < FEWEST_BYTES:
-        raise _wrong(f"must have at least {FEWEST_BYTES} bytes: take some from a random generator")
+    """Return `secret`, or raise ValidationFailed if its length or encoding is invalid."""
+    if len(secret) > MAX_SECRET_LENGTH:
+        raise _invalid_secret(f"may have {MAX_SECRET_LENGTH} characters")
+    if len(secret.encode()) < MIN_SECRET_BYTES:
+        raise _invalid_secret(
+            f"must have at least {MIN_SECRET_BYTES} bytes: take some from a random generator"
+        )
     try:
-        key = key_of(secret)
+        key = decode_key(secret)
     except ValueError:
-        raise _wrong("begins with whsec_, and what follows is no base64") from None
-    if secret.startswith(PREFIX) and len(key) < FEWEST_KEY_BYTES:
-        raise _wrong(f"begins with whsec_, and stands for less than {FEWEST_KEY_BYTES} bytes")
+        raise _invalid_secret("begins with whsec_, and what follows is no base64") from None
+    if secret.startswith(PREFIX) and len(key) < MIN_KEY_BYTES:
+        raise _invalid_secret(f"begins with whsec_, and stands for less than {MIN_KEY_BYTES} bytes")
     return secret
 
 
-def response_to(secret: str, challenge: str) -> str:
-    """hex(HMAC-SHA256(secret, challenge)), in lower case: what a receiver answers."""
-    return hmac.new(key_of(secret), challenge.encode(), sha256).hexdigest()
+def compute_challenge_response(secret: str, challenge: str) -> str:
+    """Return the expected response to a challenge: HMAC-SHA256 in lowercase hex."""
+    return hmac.new(decode_key(secret), challenge.encode(), sha256).hexdigest()
 
 
-def _wrong(detail: str) -> ValidationFailed:
+def _invalid_secret(detail: str) -> ValidationFailed:
     return ValidationFailed.at("/secret", detail)
 
 
-# MERGED restante/webhooks/sealed
-# The secrets of callbacks in the database: sealed, the newest and for a day the one before it.
-
-SEALED_FOR = "callback-secrets"
-SIGNS_ON = timedelta(hours=24)
-"""So long the secret before the newest signs besides it."""
+ENCRYPTION_PURPOSE = "callback-secrets"
+ROTATION_OVERLAP = timedelta(hours=24)
+"""How long the previous secret keeps signing after a rotation."""
 
 
-class Secrets:
-    """Keeps and opens them. `secret_keys`: what they are sealed with."""
+class CallbackSecrets:
+    """The store for callback secrets, which encrypts them with the server's `secret_keys`."""
 
     def __init__(self, secret_keys: Sequence[str]) -> None:
-        self._sealer = Sealer(secret_keys, SEALED_FOR)
+        self._encryptor = Encryptor(secret_keys, ENCRYPTION_PURPOSE)
 
     def add(self, session: Session, callback_id: bytes, secret: str, *, now: datetime) -> None:
-        """The newest. The one before it signs for a day more, all others no longer."""
+        """Store a new secret. The previous one signs for another day, and older ones are deleted."""
         connection, secret_id = session.connection(), new_id()
-        own = callback_secret.c.callback_id == callback_id
+        of_callback = callback_secret.c.callback_id == callback_id
         connection.execute(
-            delete(callback_secret).where(own, callback_secret.c.signs_until.is_not(None))
+            delete(callback_secret).where(of_callback, callback_secret.c.signs_until.is_not(None))
         )
-        connection.execute(update(callback_secret).where(own).values(signs_until=now + SIGNS_ON))
+        connection.execute(
+            update(callback_secret).where(of_callback).values(signs_until=now + ROTATION_OVERLAP)
+        )
         connection.execute(
             insert(callback_secret).values(
                 secret_id=secret_id,
                 callback_id=callback_id,
-                secret_encrypted=self._sealer.seal(secret.encode(), context_of(secret_id)),
+                secret_encrypted=self._encryptor.encrypt(
+                    secret.encode(), encryption_context(secret_id)
+                ),
                 created_at=now,
             )
         )
 
-    def live(self, session: Session, callback_id: bytes, now: datetime) -> list[str]:
-        """Those that sign now, the newest first. SealBroken where our secret keys open one no more."""
+    def load_live(self, session: Session, callback_id: bytes, now: datetime) -> list[str]:
+        """Return the secrets that sign at `now`, newest first. Fails if one cannot be decrypted."""
         rows = session.connection().execute(
             select(callback_secret.c.secret_id, callback_secret.c.secret_encrypted)
             .where(
@@ -110,41 +117,44 @@ class Secrets:
             )
         )
         return [
-            self._sealer.open(row.secret_encrypted, context_of(row.secret_id)).decode()
+            self._encryptor.decrypt(
+                row.secret_encrypted, encryption_context(row.secret_id)
+            ).decode()
             for row in rows
         ]
 
 
-def forget(session: Session, callback_id: bytes) -> None:
-    """A callback that is removed has none."""
+def delete_secrets(session: Session, callback_id: bytes) -> None:
+    """Delete all of a callback's secrets."""
     session.connection().execute(
         delete(callback_secret).where(callback_secret.c.callback_id == callback_id)
     )
 
 
-def context_of(secret_id: bytes) -> str:
-    """What a secret is sealed with besides: whose box it is."""
+def encryption_context(secret_id: bytes) -> str:
+    """Return the associated data that binds a secret's ciphertext to its row."""
     return encode_id(Prefix.KEY, secret_id)
 
-
-# MERGED restante/webhooks/secret_rotation
-# An administrator has a callback sign with another secret, which is told once and to nobody else.
 
 KEY_BYTES = 32
 
 
 def rotate_secret(
-    session: Session, who: Administrator, public_id: str, secrets: Secrets
+    session: Session, admin: Administrator, public_id: str, secrets: CallbackSecrets
 ) -> tuple[str, datetime]:
-    """A new secret of Standard Webhooks' form → (it, until when the one before it signs besides).
+    """Generate a new secret in the Standard Webhooks format, or raise NotFound.
 
-    A challenge is answered with the new one from now on. Raises NotFound and what
-    `Administrator.require` does.
+    From now on, the receiver must answer challenges with the new secret.
+
+    Returns:
+        The secret, which is shown only once, and the time until which the previous one also signs.
     """
-    who.require(Right.CALLBACKS_WRITE)
-    found = find_locked(session, who.tenant_id, raw_id(public_id))
+    admin.require(Permission.CALLBACKS_WRITE)
+    hook = lock_callback(session, admin.tenant_id, decode_callback_id(public_id))
     secret = PREFIX + b64encode(randomness.token_bytes(KEY_BYTES)).decode()
     now = database_now(session)
-    secrets.add(session, found.id, secret, now=now)
-    record(session, Entry(who.tenant_id, who.by, Action.CALLBACK_SECRET, found.public_id))
-    return secret, now + SIGNS_ON
+    secrets.add(session, hook.id, secret, now=now)
+    record(
+        session, AuditEntry(admin.tenant_id, admin.audit, Action.CALLBACK_SECRET, hook.public_id)
+    )
+    return secret, now + ROTATION_OVERLAP

@@ -1,6 +1,6 @@
-"""What a delivery is signed with: RFC 9421 by a server key, Standard Webhooks by the secrets. Pure.
+"""Sign webhook requests in two ways: RFC 9421 with a server key, and Standard Webhooks with secrets.
 
-The bytes that are signed are the bytes that are sent.
+The signatures cover exactly the bytes that are sent.
 """
 
 from __future__ import annotations
@@ -18,9 +18,9 @@ import http_sf
 from http_sf.innerlist import ser_innerlist
 from joserfc.jwk import OKPKey
 
-from restante.auth.signatures.base import Component, Message, Offered, signature_base
+from restante.auth.signatures.base import Component, ParsedSignature, RawRequest, signature_base
 from restante.egress.url import Target
-from restante.webhooks.secrets import key_of
+from restante.webhooks.secrets import decode_key
 
 TAG = "restante-webhook"
 VALID_SECONDS = 300
@@ -28,48 +28,49 @@ JSON = "application/json"
 
 
 @dataclass(frozen=True, slots=True)
-class Signer:
-    """`kid`, `key`: a server key for webhooks. `secrets`: those that sign, the newest first."""
+class WebhookKeys:
+    """The keys for a delivery: a server key with its id, and the callback's secrets, newest first."""
 
     kid: str
     key: OKPKey
     secrets: Sequence[str]
 
 
-def signed_fields(
-    target: Target, body: bytes, *, message_id: str, signer: Signer, now: datetime
+def build_signed_headers(
+    target: Target, body: bytes, *, message_id: str, signer: WebhookKeys, now: datetime
 ) -> dict[str, str]:
-    """The fields of a POST of this body. `now`: naive UTC."""
+    """Return the headers, including both signatures, for a POST of `body`. `now` is naive UTC."""
     created = int(now.replace(tzinfo=UTC).timestamp())
-    fields = {
+    headers = {
         "Content-Type": JSON,
         "Content-Digest": f"sha-256=:{b64encode(sha256(body).digest()).decode()}:",
         "webhook-id": message_id,
         "webhook-timestamp": str(created),
         "webhook-signature": standard_signature(message_id, created, body, signer.secrets),
     }
-    return fields | _message_signature(target, fields, created=created, signer=signer)
+    return headers | _message_signature(target, headers, created=created, signer=signer)
 
 
 def standard_signature(
     message_id: str, timestamp: int, body: bytes, secrets_: Sequence[str]
 ) -> str:
-    """Standard Webhooks: one `v1,` signature for each secret, parted by spaces."""
+    """Return the Standard Webhooks header: one `v1,` signature per secret, separated by spaces."""
     text = f"{message_id}.{timestamp}.".encode() + body
     return " ".join(
-        "v1," + b64encode(hmac.digest(key_of(secret), text, sha256)).decode() for secret in secrets_
+        "v1," + b64encode(hmac.digest(decode_key(secret), text, sha256)).decode()
+        for secret in secrets_
     )
 
 
 def _message_signature(
-    target: Target, fields: Mapping[str, str], *, created: int, signer: Signer
+    target: Target, headers: Mapping[str, str], *, created: int, signer: WebhookKeys
 ) -> dict[str, str]:
-    message = Message(
+    message = RawRequest(
         "POST",
         target.path,
         target.authority,
         f"https://{target.authority}",
-        {name.lower(): (value,) for name, value in fields.items()},
+        {name.lower(): (value,) for name, value in headers.items()},
     )
     names = [
         *("@method", "@authority", "@path"),
@@ -87,6 +88,6 @@ def _message_signature(
     members: list[Any] = [(name, {}) for name in names]
     text = ser_innerlist((members, parameters))
     components = tuple(Component(name, {}) for name in names)
-    base = signature_base(Offered(components, parameters, text, b""), message)
-    signature: bytes = signer.key.get_op_key("sign").sign(base)  # type: ignore[union-attr]  # Ed25519
+    base = signature_base(ParsedSignature(components, parameters, text, b""), message)
+    signature: bytes = signer.key.get_op_key("sign").sign(base)  # type: ignore[union-attr]  # The key is Ed25519.
     return {"Signature-Input": f"sig={text}", "Signature": f"sig={http_sf.ser(signature)}"}

@@ -1,4 +1,4 @@
-"""What every `restante` command stands on: its database, how it speaks, and how it is refused."""
+"""Helpers that all `restante` commands share: database access, output and error handling."""
 
 from __future__ import annotations
 
@@ -13,40 +13,42 @@ import click
 from sqlalchemy import Engine
 from sqlalchemy.exc import DBAPIError
 
-from restante.audit.entries import Actor, ActorKind, Origin
+from restante.audit.entries import Actor, ActorKind, AuditContext
 from restante.context import EngineContext
-from restante.crypto import derive
+from restante.crypto import derive_key
 from restante.errors import RestanteError, ValidationFailed
 from restante.operations import incarnation
 from restante.operations.instance_dir import make_database_file
 from restante.storage import migrate
-from restante.storage.diagnostics import examine
+from restante.storage.diagnostics import check_server
 from restante.storage.engine import check_database_url, make_engine
 from restante.storage.transaction import Database
 from restante_server.app_root import MIGRATIONS
-from restante_server.config import Settings, SettingsRefused, load_settings
+from restante_server.config import Settings, SettingsError, load_settings
 
-PATIENCE_SECONDS = 3600
-BUSY_SECONDS = 10
+COMMAND_READ_TIMEOUT_SECONDS = 3600
+BUSY_TIMEOUT_SECONDS = 10
 
 Command = TypeVar("Command", bound=Callable[..., Any])
-as_json = click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")
-of_tenant = click.option("--tenant", required=True, metavar="T", help="The tenant's id or name.")
+json_option = click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")
+tenant_option = click.option(
+    "--tenant", required=True, metavar="T", help="The tenant's id or name."
+)
 
 
-def refusing(command: Command) -> Command:
-    """Have what is refused end the command with a sentence and exit code 1."""
+def handle_errors(command: Command) -> Command:
+    """Decorate a command so that expected errors print a message and exit with code 1."""
 
     @functools.wraps(command)
     def run(*args: Any, **kwargs: Any) -> Any:
         try:
             return command(*args, **kwargs)
-        except SettingsRefused as error:
-            raise click.ClickException("\n       ".join(error.faults)) from None
+        except SettingsError as error:
+            raise click.ClickException("\n       ".join(error.errors)) from None
         except ValidationFailed as error:
-            faults = error.members.get("errors", [])
+            field_errors = error.members.get("errors", [])
             raise click.ClickException(
-                "; ".join(f"{f['pointer'].lstrip('/')}: {f['detail']}" for f in faults)
+                "; ".join(f"{f['pointer'].lstrip('/')}: {f['detail']}" for f in field_errors)
                 or error.detail
             ) from None
         except RestanteError as error:
@@ -54,59 +56,61 @@ def refusing(command: Command) -> Command:
         except DBAPIError as error:
             raise click.ClickException(f"The database refused: {error.orig}") from None
 
-    return run  # type: ignore[return-value]  # it has the command's own signature
+    return run  # type: ignore[return-value]  # The wrapper has the command's signature.
 
 
 @contextmanager
-def database() -> Iterator[Database]:
-    """The database of the settings, checked; its connections are closed at the end."""
+def open_database() -> Iterator[Database]:
+    """Open the configured database, check its schema, and close its connections afterwards."""
     settings = load_settings()
     engine = open_engine(settings)
     try:
         migrate.check(engine, MIGRATIONS)
-        keys = [derive(key, "page tokens") for key in settings.secret_keys]
-        house = Database(engine, context=EngineContext(page_token_keys=keys))
-        house.run(incarnation.current)  # which a half-made copy has not
-        yield house
+        keys = [derive_key(key, "page tokens") for key in settings.secret_keys]
+        database = Database(engine, context=EngineContext(page_token_keys=keys))
+        database.run(incarnation.current)  # Raises if the database is an unfinished copy.
+        yield database
     finally:
         engine.dispose()
 
 
 def open_engine(settings: Settings) -> Engine:
-    """An engine on the database of the settings; for SQLite its folder is made."""
+    """Open an engine on the configured database. For SQLite, create its folder if necessary."""
     if settings.embedded:
         make_database_file(settings.database_file)
-    return _open(settings.database_url)
+    return _open_checked_engine(settings.database_url)
 
 
 def open_engine_on(url: str, option: str) -> Engine:
-    """An engine on the database that an option names, whatever the settings say."""
+    """Open an engine on `url`, ignoring the settings. Errors name the command's `option`."""
     try:
-        return _open(check_database_url(url))
+        return _open_checked_engine(check_database_url(url))
     except ValueError as error:
         raise click.ClickException(f"{option} {error}.") from None
 
 
-def _open(url: str) -> Engine:
-    # a command may wait where a server may not: behind a busy `serve`, and for a long migration
-    engine = make_engine(url, read_timeout_seconds=PATIENCE_SECONDS, busy_seconds=BUSY_SECONDS)
-    examine(engine).require()
+def _open_checked_engine(url: str) -> Engine:
+    # Commands wait longer than the server does, for a busy `serve` or for a long migration.
+    engine = make_engine(
+        url, read_timeout_seconds=COMMAND_READ_TIMEOUT_SECONDS, busy_seconds=BUSY_TIMEOUT_SECONDS
+    )
+    check_server(engine).require_supported()
     return engine
 
 
-def by_command() -> Origin:
-    """Who runs this command, for the audit: the name he has on this machine, if he has one."""
+def command_audit_context() -> AuditContext:
+    """Return the audit context of this command, with the local user name if there is one."""
     try:
-        return Origin(Actor(ActorKind.COMMAND, getpass.getuser()))
-    except (ImportError, KeyError, OSError):  # a container's number without a name; Windows
-        return Origin(Actor(ActorKind.COMMAND))
+        return AuditContext(Actor(ActorKind.COMMAND, getpass.getuser()))
+    except (ImportError, KeyError, OSError):  # The uid has no name, or this is Windows.
+        return AuditContext(Actor(ActorKind.COMMAND))
 
 
-def worded(answer: dict[str, Any], text: str, *, as_json: bool) -> str:
-    """The answer, for a program or for a person."""
-    return json.dumps(answer) if as_json else text
+def format_result(data: dict[str, Any], text: str, *, as_json: bool) -> str:
+    """Return `data` as JSON if `json_option` is set, and `text` otherwise."""
+    return json.dumps(data) if as_json else text
 
 
-def say(answer: dict[str, Any], text: str, *, as_json: bool) -> None:
-    """Print the answer."""
-    click.echo(worded(answer, text, as_json=as_json))
+def print_result(data: dict[str, Any], text: str, *, as_json: bool) -> None:
+    """Print `data` as JSON if `json_option` is set, and `text` otherwise."""
+    click.echo(format_result(data, text, as_json=as_json))

@@ -1,4 +1,4 @@
-"""`restante db`: the database itself."""
+"""The `restante db` commands: upgrade, copy, and recover after a restore."""
 
 from __future__ import annotations
 
@@ -11,103 +11,105 @@ import click
 from sqlalchemy.orm import Session
 
 from restante.audit.chain import record
-from restante.audit.entries import Action, Entry
-from restante.audit.verify import Progress, verify_on
+from restante.audit.entries import Action, AuditEntry
+from restante.audit.verify import VerificationProgress, verify_batch
 from restante.notifications.registry import count_live_nodes
 from restante.operations import copy, incarnation
-from restante.operations.copy import CopyRefused
-from restante.operations.incarnation import Lineage
+from restante.operations.copy import CopyError
+from restante.operations.incarnation import RestoreLog
 from restante.operations.instance_dir import lock_for_serving, make_database_file
 from restante.operations.restore import (
+    delete_stream_records,
     end_logins,
-    forget_streams,
     restore_inboxes,
     restore_memory,
     restore_rooms,
 )
 from restante.storage import migrate as schema
-from restante.storage.engine import check_database_url, make_engine, parse_address
+from restante.storage.engine import check_database_url, make_engine, parse_database_url
 from restante.storage.transaction import Database
 from restante_server import migrate
 from restante_server.app_root import MIGRATIONS
 from restante_server.cli.base import (
-    PATIENCE_SECONDS,
-    as_json,
-    by_command,
-    database,
+    COMMAND_READ_TIMEOUT_SECONDS,
+    command_audit_context,
+    handle_errors,
+    json_option,
+    open_database,
     open_engine,
-    refusing,
-    say,
+    print_result,
 )
 from restante_server.config import Settings, load_settings
 
 
 @click.group()
 def db() -> None:
-    """The database."""
+    """Manage the database."""
 
 
 @db.command("upgrade")
-@as_json
-@refusing
+@json_option
+@handle_errors
 def db_upgrade(*, as_json: bool) -> None:
     """Create or upgrade Restante's tables. If it is interrupted, run it again."""
     settings = load_settings()
-    tell_default(settings)
+    warn_if_default_database(settings)
     if settings.embedded:
         make_database_file(settings.database_file)
     # Not open_engine(), whose check would time out behind another upgrade on SQLite. The upgrade
     # checks the server itself once it has the lock.
     engine = make_engine(
-        settings.database_url, read_timeout_seconds=PATIENCE_SECONDS, busy_seconds=1
+        settings.database_url, read_timeout_seconds=COMMAND_READ_TIMEOUT_SECONDS, busy_seconds=1
     )
     try:
         revision = migrate.upgrade(engine, MIGRATIONS)
     finally:
         engine.dispose()
-    with database():  # Raises if the database is an unfinished copy.
+    with open_database():  # Raises if the database is an unfinished copy.
         pass
-    answer = {"revision": revision, "database": settings.database_shown}
-    text = f"The schema is at revision {revision}, in {settings.database_shown}."
-    say(answer, text, as_json=as_json)
+    result = {"revision": revision, "database": settings.redacted_database_url}
+    text = f"The schema is at revision {revision}, in {settings.redacted_database_url}."
+    print_result(result, text, as_json=as_json)
 
 
 @db.command("restored")
-@as_json
-@refusing
+@json_option
+@handle_errors
 def db_restored(*, as_json: bool) -> None:
-    """Begin new epochs after a backup was restored. Stop every `serve` before."""
+    """Start new inbox epochs after restoring a backup. Stop every `serve` first."""
     settings = load_settings()
-    tell_default(settings)
-    with database() as house:
+    warn_if_default_database(settings)
+    with open_database() as database:
         if settings.embedded:
-            lock_for_serving(settings.database_file)  # until this command ends
-        lineage = Lineage(settings.instance, house.run(incarnation.current).id)
+            lock_for_serving(settings.database_file)  # Held until the command exits.
+        restore_log = RestoreLog(settings.instance, database.run(incarnation.current).id)
         last: bytes | None = b""
         inboxes = 0
         while last is not None:
-            last, number = house.run(
-                functools.partial(restore_inboxes, after=last, leaps=lineage.leaps)
+            last, count = database.run(
+                functools.partial(restore_inboxes, after=last, skip_count=restore_log.skip_count)
             )
-            inboxes += number
+            inboxes += count
         last = b""
         while last is not None:
-            last = house.run(functools.partial(restore_memory, after=last))
-        house.run(restore_rooms)
-        ended = house.run(end_logins)
-        house.run(forget_streams)
-        begun = house.run(incarnation.begin)
-        lineage.note(begun.id)
-        house.run(lambda s: record(s, Entry(None, by_command(), Action.DATABASE_RESTORED)))
-    say(
+            last = database.run(functools.partial(restore_memory, after=last))
+        database.run(restore_rooms)
+        ended = database.run(end_logins)
+        database.run(delete_stream_records)
+        new_incarnation = database.run(incarnation.begin)
+        restore_log.record(new_incarnation.id)
+        database.run(
+            lambda s: record(s, AuditEntry(None, command_audit_context(), Action.DATABASE_RESTORED))
+        )
+    print_result(
         {
-            "incarnation_id": begun.id,
+            "incarnation_id": new_incarnation.id,
             "inboxes": inboxes,
             "logins": ended.logins,
             "sessions": ended.sessions,
-            "database": settings.database_shown,
+            "database": settings.redacted_database_url,
         },
-        f"In {settings.database_shown} {inboxes} inboxes have begun a new epoch; their agents will be "
+        f"In {settings.redacted_database_url} {inboxes} inboxes have begun a new epoch; their agents will be "
         "told to fetch their state. "
         f"{ended.logins} logins of devices and {ended.sessions} sessions have ended: log in again, and make "
         "new links for operators who sign in by them. "
@@ -118,107 +120,118 @@ def db_restored(*, as_json: bool) -> None:
 
 @db.command("copy")
 @click.option("--to", "url", required=True, metavar="URL", help="An empty database, upgraded.")
-@as_json
-@refusing
+@json_option
+@handle_errors
 def db_copy(url: str, *, as_json: bool) -> None:
-    """Move to another database, with ids, sequences, generations and epochs. Stop all else before.
+    """Copy everything to another database. Stop all other Restante processes first.
 
-    Run it again to go on with a copy that was broken off. The old database is left as it is.
+    Ids, sequence numbers, generations and epochs are preserved, and the old database is not
+    changed. If the copy is interrupted, run the command again to resume it.
     """
     settings = load_settings()
     try:
-        to = settings.model_copy(update={"database_url": check_database_url(url)})
+        target_settings = settings.model_copy(update={"database_url": check_database_url(url)})
     except ValueError as error:
         raise click.ClickException(f"--to {error}.") from None
-    if _place(settings) == _place(to):
-        raise CopyRefused("The old and the new database are the same: name another.")
-    with at_rest(settings, "old") as source, at_rest(to, "new") as target:
-        found, old = source.run(lambda session: _copy(session, target))
-        _require_rest(source, "old")
-        if source.run(copy.pulse) != old[1]:
-            raise CopyRefused(
+    if _database_identity(settings) == _database_identity(target_settings):
+        raise CopyError("The old and the new database are the same: name another.")
+    with (
+        open_idle_database(settings, "old") as source,
+        open_idle_database(target_settings, "new") as target,
+    ):
+        contents, source_state = source.run(lambda session: _copy_tables(session, target))
+        _require_idle(source, "old")
+        if source.run(copy.checksum_activity) != source_state[1]:
+            raise CopyError(
                 "The old database was written to while it was copied, so the copy is not whole. Stop every "
                 "`serve`, `maintain` and command, empty the target, `restante db upgrade` it, begin anew."
             )
-        chains = _verified(target)
-        target.run(lambda session: copy.finish(session, old[0]))
-        target.run(lambda s: record(s, Entry(None, by_command(), Action.DATABASE_COPIED)))
-    answer = {
-        "incarnation_id": old[0]["incarnation_id"],
-        "rows": sum(content.rows for content in found.values()),
-        "tables": {name: content.rows for name, content in found.items()},
-        "left_out": {table.name: why for table, why in copy.LEFT_OUT.items()},
+        chains = _verify_audit_log(target)
+        target.run(lambda session: copy.finish(session, source_state[0]))
+        target.run(
+            lambda s: record(s, AuditEntry(None, command_audit_context(), Action.DATABASE_COPIED))
+        )
+    result = {
+        "incarnation_id": source_state[0]["incarnation_id"],
+        "rows": sum(content.rows for content in contents.values()),
+        "tables": {name: content.rows for name, content in contents.items()},
+        "left_out": {table.name: why for table, why in copy.SKIPPED_TABLES.items()},
         "audit": {"chains": chains.chains, "entries": chains.entries},
     }
     text = (
-        f"{answer['rows']} rows in {len(found)} tables are there as they are here, and the audit is whole. "
+        f"{result['rows']} rows in {len(contents)} tables are there as they are here, "
+        "and the audit is whole. "
         "Set RESTANTE_DATABASE_URL to the new database, keep RESTANTE_SECRET_KEY (on SQLite: what secret.key "
         "of the instance folder holds), and do not serve the old one again."
     )
-    say(answer, text, as_json=as_json)
+    print_result(result, text, as_json=as_json)
 
 
-def tell_default(settings: Settings) -> None:
-    """Say it where the database is the default: it may be another that is meant."""
-    if settings.on_default_database:
-        made = "" if settings.database_file.exists() else ", which is made now"
+def warn_if_default_database(settings: Settings) -> None:
+    """Print a warning if the default database is used, in case another one was intended."""
+    if settings.uses_default_database:
+        suffix = "" if settings.database_file.exists() else ", which is made now"
         click.echo(
-            f"RESTANTE_DATABASE_URL names no other, so the database is {settings.database_shown}{made}.",
+            "RESTANTE_DATABASE_URL names no other, so the database is "
+            f"{settings.redacted_database_url}{suffix}.",
             err=True,
         )
 
 
 @contextmanager
-def at_rest(settings: Settings, which: str) -> Iterator[Database]:
-    """A database of this release's schema that nobody serves, held for as long as this lasts."""
+def open_idle_database(settings: Settings, label: str) -> Iterator[Database]:
+    """Open a database for copying. It must have this release's schema and no running server.
+
+    `label` is "old" or "new", for error messages.
+    """
     engine = open_engine(settings)
     try:
-        found, newest = schema.revision(engine), schema.newest(MIGRATIONS)
-        if found != newest:
-            raise CopyRefused(
-                f"The {which} database's schema is at revision {found or 'none'}, and this release copies "
+        revision, newest = schema.revision(engine), schema.newest(MIGRATIONS)
+        if revision != newest:
+            raise CopyError(
+                f"The {label} database's schema is at revision {revision or 'none'}, and this release copies "
                 f"{newest}: run `restante db upgrade` of this release on it, both have to be alike."
             )
         if settings.embedded:
-            lock_for_serving(settings.database_file)  # until this command ends
+            lock_for_serving(settings.database_file)  # Held until the command exits.
         else:
-            # one view of all tables, however long it takes
+            # Read all tables from one snapshot, however long the copy takes.
             engine = engine.execution_options(isolation_level="REPEATABLE READ")
-        house = Database(engine)
-        _require_rest(house, which)
-        yield house
+        database = Database(engine)
+        _require_idle(database, label)
+        yield database
     finally:
         engine.dispose()
 
 
-def _place(settings: Settings) -> Any:
+def _database_identity(settings: Settings) -> Any:
     if settings.embedded:
         return settings.database_file.resolve()
-    return parse_address(settings.database_url).place
+    return parse_database_url(settings.database_url).location
 
 
-def _require_rest(house: Database, which: str) -> None:
-    if nodes := house.run(count_live_nodes):
-        raise CopyRefused(
-            f"The {which} database is served by {nodes} processes: stop every `serve` and `maintain` first "
+def _require_idle(database: Database, label: str) -> None:
+    if nodes := database.run(count_live_nodes):
+        raise CopyError(
+            f"The {label} database is served by {nodes} processes: stop every `serve` and `maintain` first "
             "(one that was killed is taken for gone after half a minute)."
         )
 
 
-def _copy(source: Session, target: Database) -> Any:
-    """What was copied, and what the source was like: its history and its pulse."""
-    old = copy.history(source), copy.pulse(source)
-    return copy.copy(source, target, lambda line: click.echo(line, err=True)), old
+def _copy_tables(source: Session, target: Database) -> Any:
+    """Copy all tables. Return their contents, and the source's history and write marker."""
+    source_state = copy.load_incarnation_row(source), copy.checksum_activity(source)
+    return copy.copy(source, target, lambda line: click.echo(line, err=True)), source_state
 
 
-def _verified(house: Database) -> Progress:
-    """The audit's chains, looked through. Raises CopyRefused at a broken one."""
-    progress = Progress()
+def _verify_audit_log(database: Database) -> VerificationProgress:
+    """Verify the audit log's hash chains, and raise an error if one is broken."""
+    progress = VerificationProgress()
     while not progress.finished:
-        progress = house.run(functools.partial(verify_on, progress=progress))
+        progress = database.run(functools.partial(verify_batch, progress=progress))
     if (broken := progress.broken) is not None:
-        raise CopyRefused(
+        raise CopyError(
             f"The audit is broken at entry {broken.number} of {broken.tenant_id or 'the platform'}: "
-            f"{broken.fault}. It is so in the old database too; see `restante audit verify`."
+            f"{broken.problem}. It is so in the old database too; see `restante audit verify`."
         )
     return progress

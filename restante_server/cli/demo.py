@@ -1,4 +1,4 @@
-"""The demo tenant: an agent that is away, and the first event, which waits for it."""
+"""Create the demo tenant, with an offline agent and a first event waiting in its inbox."""
 
 from __future__ import annotations
 
@@ -10,12 +10,12 @@ from pathlib import Path
 from sqlalchemy.orm import Session
 
 from restante.accounts.agents import create_agent
-from restante.accounts.enrollment import Enrolled
-from restante.accounts.operators import find_operator, invite
+from restante.accounts.enrollment import EnrolledClient
+from restante.accounts.operators import find_operator, invite_operator
 from restante.accounts.projects import create_project
 from restante.accounts.services import create_service
 from restante.accounts.tenants import create_tenant, find_tenant
-from restante.auth.login.links import Purpose, make_link
+from restante.auth.login.links import LinkPurpose, create_link
 from restante.errors import NotFound
 from restante.inbox.publishing.publication import Publication
 from restante.inbox.publishing.publish import publish
@@ -35,7 +35,7 @@ FIRST_EVENT = b'{"text": "Hello. This waited for you while you were away."}'
 
 @dataclass(frozen=True, slots=True)
 class Demo:
-    """Files, one per principal, that a shell can read: where the server is, and who one is."""
+    """The demo agent's id, and the shell files with the server URL and each client's credentials."""
 
     agent_file: Path
     producer_file: Path
@@ -43,41 +43,48 @@ class Demo:
 
 
 @dataclass(frozen=True, slots=True)
-class _Made:
-    agent: Enrolled
-    producer: Enrolled
+class _DemoClients:
+    agent: EnrolledClient
+    producer: EnrolledClient
 
 
 def make_demo(database: Database, folder: Path, url: str) -> Demo | None:
-    """The demo tenant, made at the first start; None where its tenant was made elsewhere."""
-    demo = folder / "demo-agent.env", folder / "demo-producer.env"
-    made = database.run(_make)
-    if made is not None:
+    """Create the demo tenant on the first start, and keep its credential files up to date.
+
+    Return None if the tenant already exists but the files in `folder` do not.
+    """
+    files = folder / "demo-agent.env", folder / "demo-producer.env"
+    clients = database.run(_create_demo_tenant)
+    if clients is not None:
         prefixes = (Prefix.AGENT, Prefix.SERVICE)
-        for file, who, prefix in zip(demo, (made.agent, made.producer), prefixes, strict=True):
-            _write(file, client_id=encode_id(prefix, who.id), secret=who.client_secret, url=url)
-    elif not all(file.exists() for file in demo):
+        for file, client, prefix in zip(
+            files, (clients.agent, clients.producer), prefixes, strict=True
+        ):
+            _write_env_file(
+                file, client_id=encode_id(prefix, client.id), secret=client.client_secret, url=url
+            )
+    elif not all(file.exists() for file in files):
         return None
-    for file in demo:
-        _move(file, url)
-    return Demo(*demo, agent_id=_read(demo[0])["RESTANTE_CLIENT_ID"])
+    for file in files:
+        _update_url(file, url)
+    return Demo(*files, agent_id=_read_env_file(files[0])["RESTANTE_CLIENT_ID"])
 
 
-def demo_link(database: Database, url: str) -> str:
-    """A new one-time link for the demo tenant's operator, who is made where he is not there."""
+def create_demo_link(database: Database, url: str) -> str:
+    """Return a new one-time sign-in link for the demo operator, who is created if necessary."""
 
     def work(session: Session) -> str:
         tenant_id = find_tenant(session, TENANT).id
         try:
-            who = find_operator(session, OPERATOR, tenant_id)
+            operator = find_operator(session, OPERATOR, tenant_id)
         except NotFound:
-            who = invite(session, tenant_id, email=OPERATOR, role=Role.TENANT_ADMIN)
-        return make_link(session, who, Purpose.SIGN_IN)
+            operator = invite_operator(session, tenant_id, email=OPERATOR, role=Role.TENANT_ADMIN)
+        return create_link(session, operator, LinkPurpose.SIGN_IN)
 
     return f"{url}/sign-in/{database.run(work)}"
 
 
-def _make(session: Session) -> _Made | None:
+def _create_demo_tenant(session: Session) -> _DemoClients | None:
     try:
         find_tenant(session, TENANT)
     except NotFound:
@@ -86,7 +93,7 @@ def _make(session: Session) -> _Made | None:
         return None
     tenant = create_tenant(session, TENANT, require_signatures=False)
     project = create_project(session, tenant.id, PROJECT)
-    grants = [f"agent:{PROJECT}:{verb}" for verb in ("read", "claim", "publish")]
+    grants = [f"agent:{PROJECT}:{action}" for action in ("read", "claim", "publish")]
     agent = create_agent(session, tenant.id, name="demo-agent", grants=grants)
     scopes = [TenantScope.EVENTS_PUBLISH.value]
     producer = create_service(session, tenant.id, name="demo-producer", scopes=scopes)
@@ -102,44 +109,46 @@ def _make(session: Session) -> _Made | None:
         recipients=(agent.id,), project=PROJECT, type="greeting", payload=FIRST_EVENT
     )
     publish(session, author, [first])
-    return _Made(agent, producer)
+    return _DemoClients(agent, producer)
 
 
-def _write(file: Path, *, client_id: str, secret: str, url: str) -> None:
-    said = {
+def _write_env_file(file: Path, *, client_id: str, secret: str, url: str) -> None:
+    variables = {
         "RESTANTE_URL": url,
         "RESTANTE_CLIENT_ID": client_id,
         "RESTANTE_CLIENT_SECRET": secret,
     }
     write_private(
-        file, "".join(f"export {name}={shlex.quote(text)}\n" for name, text in said.items())
+        file, "".join(f"export {name}={shlex.quote(text)}\n" for name, text in variables.items())
     )
 
 
-def _read(file: Path) -> dict[str, str]:
+def _read_env_file(file: Path) -> dict[str, str]:
     words = shlex.split(file.read_text())
     return dict(word.split("=", 1) for word in words if "=" in word)
 
 
-def _move(file: Path, url: str) -> None:
-    """The server may be at another address than at its first start."""
-    said = _read(file)
-    if said["RESTANTE_URL"] != url:
-        _write(
+def _update_url(file: Path, url: str) -> None:
+    """Update the URL in a credential file, because it may have changed since the first start."""
+    variables = _read_env_file(file)
+    if variables["RESTANTE_URL"] != url:
+        _write_env_file(
             file,
-            client_id=said["RESTANTE_CLIENT_ID"],
-            secret=said["RESTANTE_CLIENT_SECRET"],
+            client_id=variables["RESTANTE_CLIENT_ID"],
+            secret=variables["RESTANTE_CLIENT_SECRET"],
             url=url,
         )
 
 
-def what_to_do(demo: Demo, url: str, agent_program: Path, *, link: str) -> str:
-    """What to open and what to paste."""
-    program = shlex.quote(_short(agent_program))
-    command = shlex.quote(_short(agent_program.with_name("restante")))
+def format_demo_banner(demo: Demo, url: str, agent_program: Path, *, link: str) -> str:
+    """Return the startup message, with a sign-in link and commands to try."""
+    program = shlex.quote(_shorten_path(agent_program))
+    command = shlex.quote(_shorten_path(agent_program.with_name("restante")))
     if url != DEFAULT_PUBLIC_URL:
         command = f"RESTANTE_PUBLIC_URL={url} {command}"
-    agent, producer = (shlex.quote(_short(file)) for file in (demo.agent_file, demo.producer_file))
+    agent, producer = (
+        shlex.quote(_shorten_path(file)) for file in (demo.agent_file, demo.producer_file)
+    )
     publication = f"--to {demo.agent_id} --project {PROJECT} --type greeting"
     return f"""
 Restante serves on {url}
@@ -160,6 +169,6 @@ Restante serves on {url}
 """
 
 
-def _short(path: Path) -> str:
-    """Relative to where one is, where that is shorter."""
+def _shorten_path(path: Path) -> str:
+    """Return the path relative to the working directory if that is shorter."""
     return min(str(path), os.path.relpath(path), key=len)

@@ -1,4 +1,8 @@
-"""`restante doctor`: what an operator should know about settings, server, schema, clocks and proxy."""
+"""The checks of `restante doctor`: settings, host, database, schema, clocks and proxy.
+
+`Doctor` runs them all. Many checks look for settings that are valid on their own but do not fit
+each other, the host or the database. docs/deploy.md lists every finding.
+"""
 
 from __future__ import annotations
 
@@ -17,39 +21,39 @@ from sqlalchemy import Engine, func, select, text
 from sqlalchemy.exc import DBAPIError
 
 from restante.accounts.tenants import find_tenant
-from restante.auth.login.oidc_client import Provider, ProviderFailed
-from restante.auth.server_keys import Purpose, ServerKeys
-from restante.crypto import SealBroken
-from restante.egress.policy import parse_allowance
+from restante.auth.login.oidc_client import OidcProvider, ProviderFailed
+from restante.auth.server_keys import KeyPurpose, ServerKeys
+from restante.crypto import DecryptionFailed
+from restante.egress.policy import parse_allowlist
 from restante.errors import NotFound, Overloaded
 from restante.inbox.timers import oldest_due
 from restante.operations import incarnation
-from restante.stats.samples import ALL, Measure, latest_samples
+from restante.stats.samples import GLOBAL_SCOPE, Measure, latest_samples
 from restante.storage import migrate
 from restante.storage.clock import database_now
-from restante.storage.diagnostics import Finding, Level, examine
+from restante.storage.diagnostics import Finding, Severity, check_server
 from restante.storage.engine import make_engine
 from restante.storage.tables.inbox import inbox
 from restante.storage.transaction import Database, Session
-from restante_server.cli.proxy_check import look_from_outside
+from restante_server.cli.proxy_check import check_proxy
 from restante_server.cli.self_test import RoundTrip, explain_error, permission_remedy
-from restante_server.config import PREFIX, Settings, SettingsRefused, is_loopback, load_settings
+from restante_server.config import PREFIX, Settings, SettingsError, is_loopback, load_settings
 from restante_server.extensions import make_egress
-from restante_server.run_dir import RunFolderRefused, run_folder
-from restante_server.tracing import can_be_had, wanted
+from restante_server.run_dir import RunFolderError, run_folder
+from restante_server.tracing import is_exporter_installed, is_tracing_configured
 
-# MERGED workers/conditions
-# What does not go together of a host, its settings and its database, though each would do by itself.
+REQUEST_CONNECTIONS = 1_000
+JOB_DATABASE_SLOTS = 8
+TYPICAL_PROXY_TIMEOUT_SECONDS = 60
+MAX_TIMER_LAG_SECONDS = 30.0
+_EMPTY_GRANT = "GRANT USAGE ON "
+MAX_CLOCK_SKEW_SECONDS = 5.0
+# These variables belong to agents and to the test suite.
+_NON_SERVER_PREFIXES = ("RESTANTE_URL", "RESTANTE_CLIENT_", "RESTANTE_TEST_")
 
-CALLS = 1_000
-SERVICES_SLOTS = 8
-USUAL_PATIENCE_SECONDS = 60
-LAG_SECONDS = 30.0
-_NO_RIGHT = "GRANT USAGE ON "
 
-
-def of_settings(settings: Settings) -> Iterator[Finding]:
-    """What an operator has said that he can hardly mean."""
+def check_settings(settings: Settings) -> Iterator[Finding]:
+    """Report settings that are valid but probably unintended."""
     url = urlsplit(settings.public_url)
     if url.scheme == "https" and not settings.trusted_proxies:
         yield _warning(
@@ -65,16 +69,17 @@ def of_settings(settings: Settings) -> Iterator[Finding]:
             "loopback, where no proxy is: who calls directly can claim any address. Remove the one, "
             "or set the other.",
         )
-    if settings.heartbeat_seconds >= USUAL_PATIENCE_SECONDS:
+    if settings.heartbeat_seconds >= TYPICAL_PROXY_TIMEOUT_SECONDS:
         yield _warning(
             "heartbeat_seconds",
             f"RESTANTE_HEARTBEAT_SECONDS is {settings.heartbeat_seconds:g}: most proxies end a stream after "
-            f"{USUAL_PATIENCE_SECONDS} s of silence, and withdrawn access ends a stream at its heartbeat. "
+            f"{TYPICAL_PROXY_TIMEOUT_SECONDS} s of silence, "
+            "and withdrawn access ends a stream at its heartbeat. "
             "Take 30.",
         )
     wide = [
         str(network)
-        for network in parse_allowance(settings.egress_allow).networks
+        for network in parse_allowlist(settings.egress_allow).networks
         if network.prefixlen == 0
     ]
     if wide:
@@ -86,23 +91,23 @@ def of_settings(settings: Settings) -> Iterator[Finding]:
 
     if not is_loopback(url.hostname or "") and not settings.egress_own:
         yield Finding(
-            Level.NOTE,
+            Severity.NOTE,
             "egress_own",
             f"RESTANTE_EGRESS_OWN is empty, so of this installation only {url.hostname} is known not to be "
             "called: put the public addresses of your servers there.",
         )
 
 
-def of_host(settings: Settings, environ: Mapping[str, str], *, files: int) -> Iterator[Finding]:
-    """What the machine lacks. `files`: how many a process may have open, -1 for any number."""
-    if 0 <= files < settings.max_streams + CALLS:
+def check_host(settings: Settings, environ: Mapping[str, str], *, files: int) -> Iterator[Finding]:
+    """Report what the host lacks. `files` is the limit on open files, or -1 for no limit."""
+    if 0 <= files < settings.max_streams + REQUEST_CONNECTIONS:
         yield _warning(
             "open_files",
             f"A process may open {files} files, and RESTANTE_MAX_STREAMS is {settings.max_streams}: "
-            f"it will take fewer streams. Raise the limit to {settings.max_streams + CALLS} "
+            f"it will take fewer streams. Raise the limit to {settings.max_streams + REQUEST_CONNECTIONS} "
             "(systemd: LimitNOFILE=; docker: --ulimit nofile=), or lower the setting.",
         )
-    if wanted(environ) and not can_be_had():
+    if is_tracing_configured(environ) and not is_exporter_installed():
         yield _warning(
             "tracing",
             "A collector of traces is named (OTEL_EXPORTER_OTLP_ENDPOINT), and what sends them is "
@@ -110,36 +115,39 @@ def of_host(settings: Settings, environ: Mapping[str, str], *, files: int) -> It
         )
     try:
         run_folder(settings.database_url)
-    except RunFolderRefused as error:
-        yield Finding(Level.REFUSED, "run_folder", str(error))
+    except RunFolderError as error:
+        yield Finding(Severity.FATAL, "run_folder", str(error))
 
 
-def of_connections(settings: Settings, most: int) -> Iterator[Finding]:
-    """`most`: how many connections the database server gives."""
-    needed = 2 * (settings.database_slots + SERVICES_SLOTS)
-    if needed > most:
+def check_max_connections(settings: Settings, max_connections: int) -> Iterator[Finding]:
+    """Warn if two web processes could exceed the database server's `max_connections`."""
+    needed = 2 * (settings.database_slots + JOB_DATABASE_SLOTS)
+    if needed > max_connections:
         yield _warning(
             "max_connections",
-            f"The database gives {most} connections, and two processes of `serve` here may want {needed}: "
+            f"The database gives {max_connections} connections, and two processes of `serve` here "
+            f"may want {needed}: "
             "others are refused, and calls answered 503. Raise its max_connections, or lower "
             "RESTANTE_DATABASE_SLOTS.",
         )
 
 
-def of_rights(grants: Iterable[str]) -> Iterator[Finding]:
-    """`grants`: what the database server says the user of RESTANTE_DATABASE_URL may do."""
-    wide = [grant for grant in grants if " ON *.* TO " in grant and not grant.startswith(_NO_RIGHT)]
+def check_database_grants(grants: Iterable[str]) -> Iterator[Finding]:
+    """Report a database user with server-wide privileges. `grants` comes from SHOW GRANTS."""
+    wide = [
+        grant for grant in grants if " ON *.* TO " in grant and not grant.startswith(_EMPTY_GRANT)
+    ]
     if wide:
         yield Finding(
-            Level.NOTE,
+            Severity.NOTE,
             "database_user",
             "The user of RESTANTE_DATABASE_URL has rights on every database of its server: give it "
             "one of its own, with GRANT ALL ON this database alone.",
         )
 
 
-def of_embedded(agents: int, pending: float) -> Iterator[Finding]:
-    """How much there is on SQLite; `pending`: events, by the last sample."""
+def check_sqlite_size(agents: int, pending: float) -> Iterator[Finding]:
+    """Warn if SQLite holds too many agents or pending events."""
     if agents > 50 or pending > 100_000:
         yield _warning(
             "sqlite_size",
@@ -149,10 +157,12 @@ def of_embedded(agents: int, pending: float) -> Iterator[Finding]:
         )
 
 
-def of_maintenance(settings: Settings, due_at: datetime | None, now: datetime) -> Iterator[Finding]:
-    """`due_at`: when the oldest timer should have run."""
+def check_timer_lag(
+    settings: Settings, due_at: datetime | None, now: datetime
+) -> Iterator[Finding]:
+    """Warn if timers are not being run. `due_at` is when the oldest timer was due."""
     lag = 0.0 if due_at is None else (now - due_at).total_seconds()
-    if lag > LAG_SECONDS:
+    if lag > MAX_TIMER_LAG_SECONDS:
         off = settings.maintenance == "off"
         remedy = (
             "RESTANTE_MAINTENANCE is off here: start `restante maintain`."
@@ -167,18 +177,11 @@ def of_maintenance(settings: Settings, due_at: datetime | None, now: datetime) -
 
 
 def _warning(subject: str, sentence: str) -> Finding:
-    return Finding(Level.WARNING, subject, sentence)
+    return Finding(Severity.WARNING, subject, sentence)
 
 
-# MERGED doctor
-
-CLOCK_SECONDS = 5.0
-# an agent's own, and those of the tests
-_OTHERS = ("RESTANTE_URL", "RESTANTE_CLIENT_", "RESTANTE_TEST_")
-
-
-class Examination:
-    """Everything found; `server` is the database's product and version, once it answered."""
+class Doctor:
+    """One run of all checks. `server` is the database's product and version, once known."""
 
     def __init__(self, url: str | None = None, *, patient: bool = False) -> None:
         """Prepare the checks. `url` names a running server to test; `patient` waits for its heartbeat."""
@@ -191,29 +194,29 @@ class Examination:
     @property
     def ok(self) -> bool:
         """Return whether `serve` would start and the self-test did not fail."""
-        return all(finding.level is not Level.REFUSED for finding in self.findings)
+        return all(finding.level is not Severity.FATAL for finding in self.findings)
 
     def run(self, migrations: Path, environ: Mapping[str, str]) -> None:
         """Run every check, and the self-test if the checks found no error."""
-        self.findings += unknown_settings(environ)
+        self.findings += check_unknown_settings(environ)
         if self.url is not None:
-            self.findings += look_from_outside(self.url, environ, patient=self.patient)
+            self.findings += check_proxy(self.url, environ, patient=self.patient)
         try:
             settings = load_settings()
-        except SettingsRefused as error:
-            self.findings += [_refused("settings", fault) for fault in error.faults]
+        except SettingsError as error:
+            self.findings += [_fatal("settings", message) for message in error.errors]
             return
-        self.database = settings.database_shown
+        self.database = settings.redacted_database_url
         if settings.embedded and not settings.database_file.exists():
             sentence = f"{settings.database_file} is not there yet: run `restante db upgrade`."
-            self.findings.append(_refused("database", sentence))
+            self.findings.append(_fatal("database", sentence))
             return
-        _, files = resource.getrlimit(resource.RLIMIT_NOFILE)  # serve takes as many as it may
-        self.findings += of_settings(settings)
-        self.findings += of_host(settings, environ, files=files)
+        _, files = resource.getrlimit(resource.RLIMIT_NOFILE)  # `serve` raises its limit to this.
+        self.findings += check_settings(settings)
+        self.findings += check_host(settings, environ, files=files)
         engine = make_engine(settings.database_url, busy_seconds=10)
         try:
-            self._look(engine, settings, migrations)
+            self._check_database(engine, settings, migrations)
         except DBAPIError as error:
             sentence = (
                 f"The database, {self.database}, does not answer: {error.orig}. See that it runs, and that "
@@ -226,22 +229,22 @@ class Examination:
                     f"SQLite cannot use {settings.database_file}: {error.orig}. Check the path in "
                     "RESTANTE_DATABASE_URL, or restore a backup."
                 )
-            self.findings.append(_refused("database", sentence))
+            self.findings.append(_fatal("database", sentence))
         except Overloaded as error:
-            self.findings.append(_refused("database", explain_error(error)))
+            self.findings.append(_fatal("database", explain_error(error)))
         finally:
             engine.dispose()
 
-    def _look(self, engine: Engine, settings: Settings, migrations: Path) -> None:
-        server = examine(engine)
+    def _check_database(self, engine: Engine, settings: Settings, migrations: Path) -> None:
+        server = check_server(engine)
         self.server = server.name
         self.findings += server.findings
-        if any(finding.level is Level.REFUSED for finding in server.findings):
+        if any(finding.level is Severity.FATAL for finding in server.findings):
             return
         try:
             migrate.check(engine, migrations)
         except migrate.SchemaError as error:
-            self.findings.append(_refused("schema", error.detail))
+            self.findings.append(_fatal("schema", error.detail))
             return
         if missing := migrate.find_missing(engine):
             sentence = (
@@ -249,119 +252,124 @@ class Examination:
                 "Check that the database user can see all tables. If they were dropped, restore a "
                 "backup and run `restante db restored`."
             )
-            self.findings.append(_refused("schema", sentence))
+            self.findings.append(_fatal("schema", sentence))
             return
         database = Database(engine)
-        self.findings += clocks(database)
-        self.findings += keys(settings, database)
-        self.findings += burdens(settings, database)
+        self.findings += check_clock(database)
+        self.findings += check_server_keys(settings, database)
+        self.findings += check_database_load(settings, database)
         try:
-            present = database.run(incarnation.current)
-            incarnation.check_seen(settings.instance, settings.database_url, present)
+            current = database.run(incarnation.current)
+            incarnation.check_seen(settings.instance, settings.database_url, current)
         except (incarnation.DatabaseOlderThanSeen, incarnation.HalfCopied) as error:
-            self.findings.append(_refused("incarnation", error.detail))
-        self.findings += identity_provider(settings, database)
-        if self.ok:  # it writes, which a wrong secret key or a restored database must not do
+            self.findings.append(_fatal("incarnation", error.detail))
+        self.findings += check_identity_provider(settings, database)
+        # The self-test writes, which is unsafe with a wrong secret key or a restored database.
+        if self.ok:
             round_trip = RoundTrip(settings, database, self.url)
             failures = round_trip.run()
             self.findings += failures
             self.self_test = "failed" if failures else "passed"
 
 
-def unknown_settings(environ: Mapping[str, str]) -> Iterator[Finding]:
-    """Variables that look like settings and are none."""
+def check_unknown_settings(environ: Mapping[str, str]) -> Iterator[Finding]:
+    """Report `RESTANTE_*` variables that are not settings."""
     known = {name.upper() for name in Settings.model_fields}
     for name in sorted(environ):
-        own = name.removeprefix(PREFIX)
-        if name.startswith(PREFIX) and own not in known and not name.startswith(_OTHERS):
-            near = _nearest(own, known)
-            hint = f"; did you mean {PREFIX}{near}?" if near else "."
-            yield Finding(Level.WARNING, name, f"{name} is no setting and has no effect{hint}")
+        suffix = name.removeprefix(PREFIX)
+        if (
+            name.startswith(PREFIX)
+            and suffix not in known
+            and not name.startswith(_NON_SERVER_PREFIXES)
+        ):
+            suggestion = _suggest_name(suffix, known)
+            hint = f"; did you mean {PREFIX}{suggestion}?" if suggestion else "."
+            yield Finding(Severity.WARNING, name, f"{name} is no setting and has no effect{hint}")
 
 
-def _nearest(name: str, known: Collection[str]) -> str | None:
-    """The one that begins like it, for half of its length at least, else the one most alike, if any is."""
+def _suggest_name(name: str, known: Collection[str]) -> str | None:
+    """Suggest a known name, preferring one that shares a prefix of at least half of `name`."""
 
-    def alike(other: str) -> int:
+    def common_prefix_length(other: str) -> int:
         return len(list(takewhile(lambda pair: pair[0] == pair[1], zip(name, other, strict=False))))
 
-    near = max(sorted(known), key=alike)
-    if alike(near) >= len(name) / 2:
-        return near
+    best = max(sorted(known), key=common_prefix_length)
+    if common_prefix_length(best) >= len(name) / 2:
+        return best
     return next(iter(difflib.get_close_matches(name, known, n=1)), None)
 
 
-def clocks(database: Database) -> Iterator[Finding]:
-    """The database's clock, which decides everything, against this machine's."""
-    began = time.time()
-    theirs = database.run(database_now).replace(tzinfo=UTC).timestamp()
-    difference = theirs - (began + time.time()) / 2
-    if abs(difference) > CLOCK_SECONDS:
+def check_clock(database: Database) -> Iterator[Finding]:
+    """Warn if this host's clock differs from the database's, which Restante relies on."""
+    started_at = time.time()
+    database_time = database.run(database_now).replace(tzinfo=UTC).timestamp()
+    difference = database_time - (started_at + time.time()) / 2
+    if abs(difference) > MAX_CLOCK_SKEW_SECONDS:
         yield Finding(
-            Level.WARNING,
+            Severity.WARNING,
             "clock",
             f"The database's clock differs from this machine's by {difference:+.0f} s. Restante goes by "
             "the database's; signed requests of agents with a right clock would be refused. Run NTP on both.",
         )
 
 
-def keys(settings: Settings, database: Database) -> Iterator[Finding]:
-    """Whether the server's keys open. None is made here: without any there is nothing to find."""
+def check_server_keys(settings: Settings, database: Database) -> Iterator[Finding]:
+    """Check that the existing server keys can be decrypted. No keys are created."""
     try:
-        signing = ServerKeys(settings.secret_keys, Purpose.TOKEN)
-        database.run(lambda session: signing.check(session, database_now(session)))
-    except SealBroken as error:
-        yield _refused("secret_key", error.detail)
+        signing = ServerKeys(settings.secret_keys, KeyPurpose.TOKEN)
+        database.run(lambda session: signing.check_decryptable(session, database_now(session)))
+    except DecryptionFailed as error:
+        yield _fatal("secret_key", error.detail)
 
 
-def burdens(settings: Settings, database: Database) -> Iterator[Finding]:
-    """Whether timers run, and whether connections last."""
+def check_database_load(settings: Settings, database: Database) -> Iterator[Finding]:
+    """Check that timers are being run, and check the database's capacity and privileges."""
     due_at, now = database.run(lambda session: (oldest_due(session), database_now(session)))
-    yield from of_maintenance(settings, due_at, now)
+    yield from check_timer_lag(settings, due_at, now)
     if database.engine.dialect.name == "sqlite":
-        yield from of_embedded(*database.run(_size))
+        yield from check_sqlite_size(*database.run(_count_agents_and_pending))
         return
-    most, grants = database.run(_server)
-    yield from of_connections(settings, most)
-    yield from of_rights(grants)
+    max_connections, grants = database.run(_load_limit_and_grants)
+    yield from check_max_connections(settings, max_connections)
+    yield from check_database_grants(grants)
 
 
-def _size(session: Session) -> tuple[int, float]:
+def _count_agents_and_pending(session: Session) -> tuple[int, float]:
     agents = session.connection().execute(select(func.count()).select_from(inbox)).scalar_one()
-    return agents, latest_samples(session).get((ALL, Measure.PENDING), 0.0)
+    return agents, latest_samples(session).get((GLOBAL_SCOPE, Measure.PENDING), 0.0)
 
 
-def _server(session: Session) -> tuple[int, list[str]]:
+def _load_limit_and_grants(session: Session) -> tuple[int, list[str]]:
     connection = session.connection()
-    most = connection.execute(text("SELECT @@max_connections")).scalar_one()
+    max_connections = connection.execute(text("SELECT @@max_connections")).scalar_one()
     grants = connection.execute(text("SHOW GRANTS")).scalars()
-    return int(most), [str(grant) for grant in grants]
+    return int(max_connections), [str(grant) for grant in grants]
 
 
-def identity_provider(settings: Settings, database: Database) -> Iterator[Finding]:
-    """Whether it can be asked and is the one configured, and whether the tenants of groups are there.
+def check_identity_provider(settings: Settings, database: Database) -> Iterator[Finding]:
+    """Check the identity provider, and that the tenants in the group mapping exist.
 
-    None refuses to serve: while the provider is down, links let in.
+    These findings are only warnings, because operators can still sign in with links.
     """
-    if (configured := settings.oidc) is None:
+    if (oidc_config := settings.oidc) is None:
         return
     try:
-        Provider(configured, make_egress(settings)).check()
+        OidcProvider(oidc_config, make_egress(settings)).check()
     except ProviderFailed as error:
         yield Finding(
-            Level.WARNING,
+            Severity.WARNING,
             "identity_provider",
             f"RESTANTE_OIDC_ISSUER does not do, so nobody can sign in through it: {error.note}.",
         )
-    for name in configured.tenants:
+    for name in oidc_config.tenants:
         try:
             database.run(partial(find_tenant, text=name))
         except NotFound as error:
             sentence = (
                 f"RESTANTE_OIDC_GROUPS gives a role in a tenant that is not there. {error.detail}"
             )
-            yield Finding(Level.WARNING, "identity_provider", sentence)
+            yield Finding(Severity.WARNING, "identity_provider", sentence)
 
 
-def _refused(subject: str, sentence: str) -> Finding:
-    return Finding(Level.REFUSED, subject, sentence)
+def _fatal(subject: str, sentence: str) -> Finding:
+    return Finding(Severity.FATAL, subject, sentence)

@@ -1,4 +1,4 @@
-"""`restante egress`: what may be called out to, for the operator of the machine."""
+"""The `restante egress` command, which explains the policy for outbound requests."""
 
 from __future__ import annotations
 
@@ -6,50 +6,50 @@ import dataclasses
 
 import click
 
-from restante.egress.explain import Explanation, explain
+from restante.egress.explain import UrlExplanation, explain_url
 from restante.egress.policy import Purpose
-from restante_server.cli.base import as_json, refusing, say
+from restante_server.cli.base import handle_errors, json_option, print_result
 from restante_server.config import load_settings
 from restante_server.extensions import system_resolver
 
-LOOKUP_SECONDS = 5.0
-ADDRESSES_SHOWN = 10
+DNS_TIMEOUT_SECONDS = 5.0
+MAX_LISTED_ADDRESSES = 10
 
 
 @click.group()
 def egress() -> None:
-    """Calls to the outside: webhooks and the identity provider."""
+    """Check outbound requests to webhooks and the identity provider."""
 
 
 @egress.command("check")
 @click.argument("url")
 @click.option("--oidc", is_flag=True, help="As for the identity provider, not for a webhook.")
-@as_json
+@json_option
 @click.pass_context
-@refusing
+@handle_errors
 def egress_check(context: click.Context, url: str, *, oidc: bool, as_json: bool) -> None:
-    """Say whether URL may be called and why, without calling it; exit 1 where it may not."""
-    explanation = explain(
+    """Explain whether requests to URL are allowed, without sending one. Exits with 1 if not."""
+    explanation = explain_url(
         url,
         load_settings().egress_policy,
         resolver=system_resolver(),
         purpose=Purpose.OIDC if oidc else Purpose.CALLBACK,
-        seconds=LOOKUP_SECONDS,
+        seconds=DNS_TIMEOUT_SECONDS,
     )
-    say(dataclasses.asdict(explanation), _text(explanation), as_json=as_json)
+    print_result(dataclasses.asdict(explanation), _format_explanation(explanation), as_json=as_json)
     context.exit(0 if explanation.allowed else 1)
 
 
-def _text(told: Explanation) -> str:
-    word = "Allowed" if told.allowed else f"Refused ({told.reason})"
-    lines = [f"{word}: {told.why}."]
-    worst = sorted(told.addresses, key=lambda found: found.refused is None)
+def _format_explanation(explanation: UrlExplanation) -> str:
+    verdict = "Allowed" if explanation.allowed else f"Refused ({explanation.reason})"
+    lines = [f"{verdict}: {explanation.why}."]
+    addresses = sorted(explanation.addresses, key=lambda entry: entry.refused is None)
     lines += [
-        f"  {found.address}: {'refused, ' if found.refused else ''}{found.why}"
-        for found in worst[:ADDRESSES_SHOWN]
+        f"  {entry.address}: {'refused, ' if entry.refused else ''}{entry.why}"
+        for entry in addresses[:MAX_LISTED_ADDRESSES]
     ]
-    if len(worst) > ADDRESSES_SHOWN:
-        lines.append(f"  and {len(worst) - ADDRESSES_SHOWN} more")
-    if told.remedy:
-        lines.append(f"{told.remedy[0].upper()}{told.remedy[1:]}.")
+    if len(addresses) > MAX_LISTED_ADDRESSES:
+        lines.append(f"  and {len(addresses) - MAX_LISTED_ADDRESSES} more")
+    if explanation.remedy:
+        lines.append(f"{explanation.remedy[0].upper()}{explanation.remedy[1:]}.")
     return "\n".join(lines)

@@ -1,4 +1,4 @@
-"""`restante keys` and `restante secrets`: the keys that the server signs with, and what seals them."""
+"""The `restante keys` and `restante secrets` commands, which rotate signing and encryption keys."""
 
 from __future__ import annotations
 
@@ -8,37 +8,56 @@ from typing import Any
 import click
 
 from restante.audit.chain import record
-from restante.audit.entries import Action, Entry
-from restante.auth.server_keys import Rotated, ServerKey, remove, rotate
-from restante.operations.reencrypt import SEALED, SealedColumn, reseal_some
+from restante.audit.entries import Action, AuditEntry
+from restante.auth.server_keys import RotationResult, ServerKey, remove_server_key, rotate_keys
+from restante.operations.reencrypt import ENCRYPTED_COLUMNS, EncryptedColumn, reencrypt_batch
 from restante.storage.transaction import Database
-from restante_server.cli.base import as_json, by_command, database, refusing, say
+from restante_server.cli.base import (
+    command_audit_context,
+    handle_errors,
+    json_option,
+    open_database,
+    print_result,
+)
 from restante_server.config import load_settings
 
 
 @click.group()
 def keys() -> None:
-    """The keys that sign access tokens and webhooks."""
+    """Manage the keys that sign access tokens and webhooks."""
 
 
 @keys.command("rotate")
 @click.option("--emergency", metavar="KID", help="Remove this key at once, with all it signed.")
-@as_json
-@refusing
+@json_option
+@handle_errors
 def keys_rotate(emergency: str | None, *, as_json: bool) -> None:
-    """Make new keys, which sign in five and a half minutes; old ones verify until it all has ended."""
+    """Create new signing keys, which take over after five and a half minutes.
+
+    The old keys remain valid for verification until everything they signed has expired.
+    """
     secret_keys = load_settings().secret_keys
-    with database() as house:
+    with open_database() as database:
         if emergency is None:
-            done = house.run(lambda s: rotate(s, secret_keys, by=by_command()))
+            rotation = database.run(
+                lambda s: rotate_keys(s, secret_keys, audit=command_audit_context())
+            )
         else:
-            done = house.run(lambda s: remove(s, emergency, secret_keys, by=by_command()))
-    told = [_told(key) for key in done.keys]
-    answer = {"made": list(done.made), "removed": [emergency] if emergency else [], "keys": told}
-    say(answer, "\n".join(_sentences(done, emergency)), as_json=as_json)
+            rotation = database.run(
+                lambda s: remove_server_key(
+                    s, emergency, secret_keys, audit=command_audit_context()
+                )
+            )
+    serialized = [_serialize_key(key) for key in rotation.keys]
+    result = {
+        "made": list(rotation.created),
+        "removed": [emergency] if emergency else [],
+        "keys": serialized,
+    }
+    print_result(result, "\n".join(_describe_rotation(rotation, emergency)), as_json=as_json)
 
 
-def _told(key: ServerKey) -> dict[str, Any]:
+def _serialize_key(key: ServerKey) -> dict[str, Any]:
     instants = {
         name: None if at is None else f"{at.isoformat(timespec='microseconds')}Z"
         for name, at in (
@@ -50,64 +69,77 @@ def _told(key: ServerKey) -> dict[str, Any]:
     return {"kid": key.kid, "purpose": key.purpose.value, **instants}
 
 
-def _sentences(done: Rotated, removed: str | None) -> list[str]:
-    told = [] if removed is None else [f"{removed} is removed: what it signed is refused."]
+def _describe_rotation(rotation: RotationResult, removed: str | None) -> list[str]:
+    lines = [] if removed is None else [f"{removed} is removed: what it signed is refused."]
     signing: set[str] = set()
-    for key in done.keys:
-        told_of = f"{key.kid} ({key.purpose})"
-        if not key.may_sign(done.now):
-            told.append(f"{told_of} verifies until {key.verifies_until} UTC.")
+    for key in rotation.keys:
+        label = f"{key.kid} ({key.purpose})"
+        if not key.may_sign(rotation.now):
+            lines.append(f"{label} verifies until {key.verifies_until} UTC.")
         elif key.purpose in signing:
-            told.append(f"{told_of} is published, and signs when those before it have ended.")
+            lines.append(f"{label} is published, and signs when those before it have ended.")
         else:
             until = "" if key.signs_until is None else f" until {key.signs_until} UTC"
-            told.append(f"{told_of} signs{until}.")
+            lines.append(f"{label} signs{until}.")
             signing.add(key.purpose)
-    return told
+    return lines
 
 
 @click.group()
 def secrets() -> None:
-    """What is sealed in the database under RESTANTE_SECRET_KEY."""
+    """Manage the data that is encrypted with RESTANTE_SECRET_KEY."""
 
 
 @secrets.command("rotate")
-@as_json
+@json_option
 @click.pass_context
-@refusing
+@handle_errors
 def secrets_rotate(context: click.Context, *, as_json: bool) -> None:
-    """Seal everything under RESTANTE_SECRET_KEY that RESTANTE_SECRET_KEY_PREVIOUS opens.
+    """Re-encrypt data from RESTANTE_SECRET_KEY_PREVIOUS to RESTANTE_SECRET_KEY.
 
-    Begun again it goes on where it ended. Exit 1: something is opened by neither of them.
+    If the command is interrupted, run it again to resume. Exits with 1 if neither key can decrypt a
+    value.
     """
     secret_keys = load_settings().secret_keys
-    with database() as house:
-        columns = {str(sealed): _resealed(house, sealed, secret_keys) for sealed in SEALED}
-        resealed = sum(did["resealed"] for did in columns.values())
-        already = sum(did["already"] for did in columns.values())
-        unopened = [f"{name} of {row}" for name, did in columns.items() for row in did["unopened"]]
-        told = f"resealed {resealed}, unopened {len(unopened)}"
-        entry = Entry(None, by_command(), Action.SECRETS_ROTATE, reason=told)
-        house.run(lambda s: record(s, entry))
-    answer = {"ok": not unopened, "resealed": resealed, "already": already, "columns": columns}
+    with open_database() as database:
+        columns = {
+            str(column): _reencrypt_column(database, column, secret_keys)
+            for column in ENCRYPTED_COLUMNS
+        }
+        reencrypted = sum(counts["resealed"] for counts in columns.values())
+        unchanged = sum(counts["already"] for counts in columns.values())
+        undecryptable = [
+            f"{name} of {row}" for name, counts in columns.items() for row in counts["unopened"]
+        ]
+        reason = f"resealed {reencrypted}, unopened {len(undecryptable)}"
+        entry = AuditEntry(None, command_audit_context(), Action.SECRETS_ROTATE, reason=reason)
+        database.run(lambda s: record(s, entry))
+    result = {
+        "ok": not undecryptable,
+        "resealed": reencrypted,
+        "already": unchanged,
+        "columns": columns,
+    }
     lines = [
-        f"Resealed {resealed}; {already} were under the newest key already.",
-        *(f"No secret key opens {what}." for what in unopened),
+        f"Resealed {reencrypted}; {unchanged} were under the newest key already.",
+        *(f"No secret key opens {value}." for value in undecryptable),
     ]
-    say(answer, "\n".join(lines), as_json=as_json)
-    context.exit(1 if unopened else 0)
+    print_result(result, "\n".join(lines), as_json=as_json)
+    context.exit(1 if undecryptable else 0)
 
 
-def _resealed(
-    house: Database, sealed: SealedColumn, secret_keys: tuple[str, ...]
+def _reencrypt_column(
+    database: Database, column: EncryptedColumn, secret_keys: tuple[str, ...]
 ) -> dict[str, Any]:
-    resealed = already = 0
-    unopened: list[str] = []
+    reencrypted = unchanged = 0
+    undecryptable: list[str] = []
     after, more = None, True
     while more:
-        batch = house.run(partial(reseal_some, sealed=sealed, secret_keys=secret_keys, after=after))
-        resealed += batch.resealed
-        already += batch.already
-        unopened += batch.unopened
+        batch = database.run(
+            partial(reencrypt_batch, target=column, secret_keys=secret_keys, after=after)
+        )
+        reencrypted += batch.reencrypted
+        unchanged += batch.already_current
+        undecryptable += batch.undecryptable
         after, more = batch.after, batch.after is not None
-    return {"resealed": resealed, "already": already, "unopened": unopened}
+    return {"resealed": reencrypted, "already": unchanged, "unopened": undecryptable}

@@ -1,4 +1,4 @@
-"""`restante operator`: who may sign in to the console, and links to do so."""
+"""The `restante operator` commands, which manage console users and their sign-in links."""
 
 from __future__ import annotations
 
@@ -18,92 +18,106 @@ from restante.accounts.operators import (
     disable_operator,
     enable_operator,
     find_operator,
-    invite,
+    invite_operator,
     unbind_operator,
 )
 from restante.accounts.tenants import find_tenant
-from restante.auth.login.links import Purpose, make_link
-from restante.inbox.envelope import instant
+from restante.auth.login.links import LinkPurpose, create_link
+from restante.inbox.envelope import format_timestamp
 from restante.permissions.roles import Role
 from restante_server.cli.accounts import list_operators
-from restante_server.cli.base import as_json, by_command, database, refusing, say
+from restante_server.cli.base import (
+    command_audit_context,
+    handle_errors,
+    json_option,
+    open_database,
+    print_result,
+)
 from restante_server.config import load_settings
 
-_TENANT = click.option("--tenant", metavar="T", help="The tenant's id or name.")
-_EMAIL = click.option("--email", required=True, metavar="E")
+_tenant_option = click.option("--tenant", metavar="T", help="The tenant's id or name.")
+_email_option = click.option("--email", required=True, metavar="E")
 
 
 @click.group()
 def operator() -> None:
-    """Operators: the people who sign in to the console."""
+    """Manage operators: the people who sign in to the console."""
 
 
 operator.add_command(list_operators)
 
 
 @operator.command("invite")
-@_TENANT
-@_EMAIL
+@_tenant_option
+@_email_option
 @click.option("--role", required=True, type=click.Choice([role.value for role in Role]))
-@as_json
-@refusing
+@json_option
+@handle_errors
 def operator_invite(tenant: str | None, email: str, role: str, *, as_json: bool) -> None:
-    """Add an operator. Prints the link, good once and for three days, that he signs in with.
+    """Add an operator and print a sign-in link.
 
-    A platform_admin belongs to no tenant, whichever is named.
+    The link works once and is valid for three days. A platform_admin belongs to no tenant, even if
+    --tenant is given.
     """
 
     def work(session: Session) -> tuple[Operator, str]:
-        whose = _named(session, tenant)
-        whose = None if role == Role.PLATFORM_ADMIN else whose
-        made = invite(session, whose, email=email, role=Role(role), by=by_command())
-        return made, make_link(session, made, Purpose.INVITE, by=by_command())
+        tenant_id = _find_tenant_id(session, tenant)
+        tenant_id = None if role == Role.PLATFORM_ADMIN else tenant_id
+        account = invite_operator(
+            session, tenant_id, email=email, role=Role(role), audit=command_audit_context()
+        )
+        return account, create_link(
+            session, account, LinkPurpose.INVITE, audit=command_audit_context()
+        )
 
-    _say_link(work, as_json=as_json)
+    _print_link(work, as_json=as_json)
 
 
 @operator.command("link")
-@_TENANT
-@_EMAIL
-@as_json
-@refusing
+@_tenant_option
+@_email_option
+@json_option
+@handle_errors
 def operator_link(tenant: str | None, email: str, *, as_json: bool) -> None:
-    """Print a new link, good once and for fifteen minutes."""
+    """Print a one-time sign-in link that is valid for 15 minutes."""
 
     def work(session: Session) -> tuple[Operator, str]:
-        found = find_operator(session, email, _named(session, tenant))
-        return found, make_link(session, found, Purpose.SIGN_IN, by=by_command())
+        account = find_operator(session, email, _find_tenant_id(session, tenant))
+        return account, create_link(
+            session, account, LinkPurpose.SIGN_IN, audit=command_audit_context()
+        )
 
-    _say_link(work, as_json=as_json)
+    _print_link(work, as_json=as_json)
 
 
 @operator.command("unbind")
-@_TENANT
-@_EMAIL
-@as_json
-@refusing
+@_tenant_option
+@_email_option
+@json_option
+@handle_errors
 def operator_unbind(tenant: str | None, email: str, *, as_json: bool) -> None:
-    """Let the next person with the verified address be the operator.
+    """Unlink an operator from their identity provider account.
 
-    That is the next one who comes from the identity provider with it. Sessions of the one before end.
+    Their sessions end. The next person who signs in through the provider with this verified email
+    address becomes the operator.
     """
 
-    def work(session: Session, found: Operator) -> None:
-        unbind_operator(session, found, by=by_command())
+    def work(session: Session, account: Operator) -> None:
+        unbind_operator(session, account, audit=command_audit_context())
 
-    _change(tenant, email, work, "His sessions have ended.", as_json=as_json)
+    _update_operator(tenant, email, work, "His sessions have ended.", as_json=as_json)
 
 
 @operator.command("disable")
-@_TENANT
-@_EMAIL
+@_tenant_option
+@_email_option
 @click.option(
     "--revoke-logins",
     is_flag=True,
     help="Also revoke the device logins that the operator approved.",
 )
-@as_json
-@refusing
+@json_option
+@handle_errors
 def operator_disable(tenant: str | None, email: str, *, revoke_logins: bool, as_json: bool) -> None:
     """Block an operator's sign-in and end their sessions and links.
 
@@ -112,15 +126,17 @@ def operator_disable(tenant: str | None, email: str, *, revoke_logins: bool, as_
     """
 
     def work(session: Session) -> tuple[Operator, list[ApprovedLogin]]:
-        found = find_operator(session, email, _named(session, tenant))
-        disable_operator(session, found.tenant_id, found.id, by=by_command())
+        account = find_operator(session, email, _find_tenant_id(session, tenant))
+        disable_operator(session, account.tenant_id, account.id, audit=command_audit_context())
         if revoke_logins:
-            return found, revoke_approved_logins(session, found.id, by=by_command())
-        return found, list_approved_logins(session, found.id)
+            return account, revoke_approved_logins(
+                session, account.id, audit=command_audit_context()
+            )
+        return account, list_approved_logins(session, account.id)
 
-    with database() as house:
-        who, logins = house.run(work)
-    lines = [f"operator_id: {who.public_id}", "(The operator is disabled and signed out.)"]
+    with open_database() as database:
+        account, logins = database.run(work)
+    lines = [f"operator_id: {account.public_id}", "(The operator is disabled and signed out.)"]
     if logins:
         lines.append(
             "Revoked these device logins, which the operator approved:"
@@ -129,65 +145,71 @@ def operator_disable(tenant: str | None, email: str, *, revoke_logins: bool, as_
             "Repeat the command with --revoke-logins to revoke them:"
         )
     lines += [
-        f"  {one.credential_id}  {one.agent_name}  on {one.host or 'an unnamed host'}"
-        f"  since {instant(one.created_at)}"
-        for one in logins
+        f"  {login.credential_id}  {login.agent_name}  on {login.host or 'an unnamed host'}"
+        f"  since {format_timestamp(login.created_at)}"
+        for login in logins
     ]
-    listed = [
+    serialized = [
         {
-            "credential_id": one.credential_id,
-            "agent_id": one.agent_id,
-            "agent_name": one.agent_name,
-            "host": one.host,
-            "address": one.address,
-            "created_at": instant(one.created_at),
-            "expires_at": instant(one.expires_at),
+            "credential_id": login.credential_id,
+            "agent_id": login.agent_id,
+            "agent_name": login.agent_name,
+            "host": login.host,
+            "address": login.address,
+            "created_at": format_timestamp(login.created_at),
+            "expires_at": format_timestamp(login.expires_at),
             "revoked": revoke_logins,
         }
-        for one in logins
+        for login in logins
     ]
-    say({"operator_id": who.public_id, "logins": listed}, "\n".join(lines), as_json=as_json)
+    print_result(
+        {"operator_id": account.public_id, "logins": serialized}, "\n".join(lines), as_json=as_json
+    )
 
 
 @operator.command("enable")
-@_TENANT
-@_EMAIL
-@as_json
-@refusing
+@_tenant_option
+@_email_option
+@json_option
+@handle_errors
 def operator_enable(tenant: str | None, email: str, *, as_json: bool) -> None:
-    """Let an operator sign in again. `operator link` makes him a link."""
+    """Allow an operator to sign in again. Use `operator link` to create a link."""
 
-    def work(session: Session, found: Operator) -> None:
-        enable_operator(session, found, by=by_command())
+    def work(session: Session, account: Operator) -> None:
+        enable_operator(session, account, audit=command_audit_context())
 
-    _change(tenant, email, work, "He may sign in again.", as_json=as_json)
+    _update_operator(tenant, email, work, "He may sign in again.", as_json=as_json)
 
 
-def _named(session: Session, tenant: str | None) -> bytes | None:
+def _find_tenant_id(session: Session, tenant: str | None) -> bytes | None:
     return None if tenant is None else find_tenant(session, tenant).id
 
 
-def _change(
+def _update_operator(
     tenant: str | None,
     email: str,
     work: Callable[[Session, Operator], None],
-    said: str,
+    message: str,
     *,
     as_json: bool,
 ) -> None:
     def run(session: Session) -> Operator:
-        found = find_operator(session, email, _named(session, tenant))
-        work(session, found)
-        return found
+        account = find_operator(session, email, _find_tenant_id(session, tenant))
+        work(session, account)
+        return account
 
-    with database() as house:
-        who = house.run(run)
-    say({"operator_id": who.public_id}, f"operator_id: {who.public_id}\n({said})", as_json=as_json)
+    with open_database() as database:
+        account = database.run(run)
+    print_result(
+        {"operator_id": account.public_id},
+        f"operator_id: {account.public_id}\n({message})",
+        as_json=as_json,
+    )
 
 
-def _say_link(work: Any, *, as_json: bool) -> None:
-    with database() as house:
-        who, secret = house.run(work)
+def _print_link(work: Any, *, as_json: bool) -> None:
+    with open_database() as database:
+        account, secret = database.run(work)
     settings = load_settings()
     url = f"{settings.public_url}/sign-in/{secret}"
     if "public_url" not in settings.model_fields_set:
@@ -196,8 +218,8 @@ def _say_link(work: Any, *, as_json: bool) -> None:
             " set it as the server has it, or write the server's address instead.",
             err=True,
         )
-    say(
-        {"operator_id": who.public_id, "url": url},
-        f"operator_id: {who.public_id}\nurl:         {url}\n(The link works once.)",
+    print_result(
+        {"operator_id": account.public_id, "url": url},
+        f"operator_id: {account.public_id}\nurl:         {url}\n(The link works once.)",
         as_json=as_json,
     )

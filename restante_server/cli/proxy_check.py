@@ -1,7 +1,6 @@
-"""What stands in front of a served Restante, tried from outside: for `restante doctor --url`.
+"""Check the reverse proxy in front of a running server, for `restante doctor --url`.
 
-The address is the operator's own and given by him, so this needs none of the care that is due
-where a tenant names an address.
+The URL comes from the operator, so these requests skip the SSRF checks that apply to tenants' URLs.
 """
 
 from __future__ import annotations
@@ -19,29 +18,29 @@ from http.client import HTTPException
 from urllib.parse import urlsplit
 
 from restante.operations.self_test import INVALID_TOKEN
-from restante.storage.diagnostics import Finding, Level
+from restante.storage.diagnostics import Finding, Severity
 from restante_server.config import is_loopback
 
 TIMEOUT_SECONDS = 10
 FIRST_FRAME_SECONDS = 5
-HEARTBEAT_SECONDS = 310
-"""The longest there may be between two heartbeats, and a bit."""
-PUBLIC = "/problems"
-ODD = ("/problems//not-found", "/x/../problems", "/x/%2e%2e/problems")
-"""Addresses of nothing, until somebody tidies them up."""
-LARGE_BODY = 7 * 1024 * 1024
+HEARTBEAT_WAIT_SECONDS = 310
+"""Slightly more than the longest configurable heartbeat interval."""
+PUBLIC_PATH = "/problems"
+UNNORMALIZED_PATHS = ("/problems//not-found", "/x/../problems", "/x/%2e%2e/problems")
+"""Paths that return 404 unless a proxy normalises them."""
+LARGE_BODY_BYTES = 7 * 1024 * 1024
 NETWORK_ERRORS = (OSError, HTTPException)
 _ORIGIN = re.compile(r"https?://[^/?#@]+")
 
 
 @dataclass(frozen=True, slots=True)
-class _Answer:
+class _ProxyResponse:
     status: int
     headers: Message
     body: bytes
 
     @property
-    def is_ours(self) -> bool:
+    def is_from_restante(self) -> bool:
         return "Restante-Version" in self.headers
 
 
@@ -55,43 +54,44 @@ _proxies = {scheme: url for scheme, url in urllib.request.getproxies().items() i
 _opener = urllib.request.build_opener(_NoRedirects, urllib.request.ProxyHandler(_proxies))
 
 
-def look_from_outside(
+def check_proxy(
     url: str, environ: Mapping[str, str], *, patient: bool = False
 ) -> Iterator[Finding]:
-    """What a client meets at the address; streams are tried with RESTANTE_CLIENT_ID and _SECRET.
+    """Send test requests to `url`, and yield a finding for each problem that a client would meet.
 
-    `patient`: until a heartbeat has come.
+    Streams are tested only if `environ` has RESTANTE_CLIENT_ID and RESTANTE_CLIENT_SECRET. With
+    `patient`, also wait for a stream's first heartbeat.
     """
     url = url.rstrip("/")
-    if not _ORIGIN.fullmatch(url):  # not repeated: it may hold a password
+    if not _ORIGIN.fullmatch(url):  # Do not echo the URL, which may contain a password.
         sentence = "--url is a scheme, a host and perhaps a port: write https://inbox.example."
-        yield Finding(Level.REFUSED, "url", sentence)
+        yield Finding(Severity.FATAL, "url", sentence)
         return
     proxied = environ.get("RESTANTE_TRUSTED_PROXIES", "0") != "0"
     try:
-        yield from _basics(url)
-        yield from _requests(url)
+        yield from _check_public_url(url)
+        yield from _check_forwarding(url)
         if proxied or not is_loopback(urlsplit(url).hostname or ""):
-            yield from _inside(url)
-        yield from _stream(url, environ, patient=patient)
+            yield from _check_private_paths(url)
+        yield from _check_stream(url, environ, patient=patient)
     except (OSError, HTTPException, ValueError) as error:
-        yield Finding(Level.REFUSED, "url", f"{url} does not answer as Restante does: {error}")
+        yield Finding(Severity.FATAL, "url", f"{url} does not answer as Restante does: {error}")
 
 
-def _basics(url: str) -> Iterator[Finding]:
-    if not send_request(f"{url}{PUBLIC}").is_ours:
+def _check_public_url(url: str) -> Iterator[Finding]:
+    if not send_request(f"{url}{PUBLIC_PATH}").is_from_restante:
         raise HTTPException("something else is there, or a proxy drops the Restante-Version field")
-    told = json.loads(send_request(f"{url}/.well-known/oauth-authorization-server").body)
-    if told["issuer"] != url:
+    metadata = json.loads(send_request(f"{url}/.well-known/oauth-authorization-server").body)
+    if metadata["issuer"] != url:
         yield Finding(
-            Level.WARNING,
+            Severity.WARNING,
             "public_url",
-            f"RESTANTE_PUBLIC_URL is {told['issuer']}, and this address is {url}: tokens and signatures "
+            f"RESTANTE_PUBLIC_URL is {metadata['issuer']}, and this address is {url}: tokens and signatures "
             "are made for the former, so clients have to use that one.",
         )
     elif send_request(f"{url}/sign-in").status == 421:
         yield Finding(
-            Level.WARNING,
+            Severity.WARNING,
             "host",
             "The Host field does not arrive as it was sent, so pages and signed requests are "
             "refused: let the proxy pass it on with its port (nginx: proxy_set_header Host "
@@ -99,28 +99,28 @@ def _basics(url: str) -> Iterator[Finding]:
         )
 
 
-def _requests(url: str) -> Iterator[Finding]:
+def _check_forwarding(url: str) -> Iterator[Finding]:
     headers = {"Authorization": f"Bearer {INVALID_TOKEN}"}
     large = send_request(f"{url}/api/v1/events?limit=1", headers=headers)
-    if not large.is_ours:
+    if not large.is_from_restante:
         yield Finding(
-            Level.WARNING,
+            Severity.WARNING,
             "header_size",
             f"A token of {len(INVALID_TOKEN)} bytes does not arrive, and one with many scopes is as long: "
             "let fields have 16 KiB (nginx: large_client_header_buffers 4 16k).",
         )
     elif "invalid_token" not in large.headers.get("WWW-Authenticate", ""):
         yield Finding(
-            Level.REFUSED,
+            Severity.FATAL,
             "authorization",
             "The Authorization field does not arrive: let the proxy pass it on unchanged.",
         )
-    if not send_request(f"{url}{PUBLIC}", method="PUT").is_ours:
+    if not send_request(f"{url}{PUBLIC_PATH}", method="PUT").is_from_restante:
         sentence = "PUT does not arrive: let the proxy pass every method on."
-        yield Finding(Level.WARNING, "methods", sentence)
-    if any(send_request(f"{url}{odd}").status != 404 for odd in ODD):
+        yield Finding(Severity.WARNING, "methods", sentence)
+    if any(send_request(f"{url}{path}").status != 404 for path in UNNORMALIZED_PATHS):
         yield Finding(
-            Level.WARNING,
+            Severity.WARNING,
             "paths",
             "Paths arrive changed, and a signature is of the path as it was sent: let the proxy "
             "neither merge slashes nor resolve dots nor decode (nginx: nothing after the name in "
@@ -128,98 +128,103 @@ def _requests(url: str) -> Iterator[Finding]:
         )
     headers = {"Content-Type": "application/json"}
     try:
-        sent = send_request(
-            f"{url}/api/v1/events", method="POST", headers=headers, body=bytes(LARGE_BODY)
+        response = send_request(
+            f"{url}/api/v1/events", method="POST", headers=headers, body=bytes(LARGE_BODY_BYTES)
         )
     except OSError:
-        return  # without a proxy the refusal comes, and the line goes, before all of it is sent
-    if sent.status == 413 and not sent.is_ours:
+        return  # Without a proxy, the server rejects the request and disconnects mid-upload.
+    if response.status == 413 and not response.is_from_restante:
         yield Finding(
-            Level.WARNING,
+            Severity.WARNING,
             "body_size",
             "The proxy refuses bodies of 7 MiB: allow 8 MiB (nginx: client_max_body_size 8m).",
         )
 
 
-def _inside(url: str) -> Iterator[Finding]:
-    shown = [path for path in ("/metrics", "/health/ready") if send_request(f"{url}{path}").is_ours]
-    if shown:
+def _check_private_paths(url: str) -> Iterator[Finding]:
+    exposed = [
+        path
+        for path in ("/metrics", "/health/ready")
+        if send_request(f"{url}{path}").is_from_restante
+    ]
+    if exposed:
         yield Finding(
-            Level.WARNING,
+            Severity.WARNING,
             "inside",
-            f"{' and '.join(shown)} can be read from the outside: they need no token, so let the "
+            f"{' and '.join(exposed)} can be read from the outside: they need no token, so let the "
             "proxy answer 404 there (deploy/proxies has how).",
         )
 
 
-def _stream(url: str, environ: Mapping[str, str], *, patient: bool) -> Iterator[Finding]:
+def _check_stream(url: str, environ: Mapping[str, str], *, patient: bool) -> Iterator[Finding]:
     client_id, secret = environ.get("RESTANTE_CLIENT_ID"), environ.get("RESTANTE_CLIENT_SECRET")
     if not client_id or not secret:
         sentence = (
             "Streams were not tried: set RESTANTE_CLIENT_ID and RESTANTE_CLIENT_SECRET of an agent."
         )
-        yield Finding(Level.NOTE, "streams", sentence)
+        yield Finding(Severity.NOTE, "streams", sentence)
         return
     basic = base64.b64encode(f"{client_id}:{secret}".encode()).decode()
-    got = send_request(
+    response = send_request(
         f"{url}/oauth/token",
         method="POST",
         headers={"Authorization": f"Basic {basic}"},
         body=b"grant_type=client_credentials",
     )
-    if got.status != 200:
-        yield Finding(Level.WARNING, "streams", "RESTANTE_CLIENT_ID and _SECRET got no token.")
+    if response.status != 200:
+        yield Finding(Severity.WARNING, "streams", "RESTANTE_CLIENT_ID and _SECRET got no token.")
         return
     headers = {
-        "Authorization": f"Bearer {json.loads(got.body)['access_token']}",
+        "Authorization": f"Bearer {json.loads(response.body)['access_token']}",
         "Accept-Encoding": "gzip",
     }
-    address = f"{url}/api/v1/agents/{client_id}/subscribe"
-    request = urllib.request.Request(address, headers=headers)  # noqa: S310 - the operator's own address
-    began = time.monotonic()
+    stream_url = f"{url}/api/v1/agents/{client_id}/subscribe"
+    request = urllib.request.Request(stream_url, headers=headers)  # noqa: S310 - The operator supplied the URL.
+    started_at = time.monotonic()
     try:
         with _opener.open(request, timeout=FIRST_FRAME_SECONDS) as stream:
             if "Content-Encoding" in stream.headers:
-                yield _buffered("it is compressed")
+                yield _buffering_warning("it is compressed")
             stream.read(1)
-            took = time.monotonic() - began
-            if took > 1:
-                yield _buffered(f"the first byte took {took:.1f} s")
+            elapsed = time.monotonic() - started_at
+            if elapsed > 1:
+                yield _buffering_warning(f"the first byte took {elapsed:.1f} s")
     except TimeoutError:
-        yield _buffered("nothing came")
+        yield _buffering_warning("nothing came")
     else:
         if patient:
-            yield from _silence(address, headers)
+            yield from _check_idle_stream(stream_url, headers)
 
 
-def _silence(address: str, headers: Mapping[str, str]) -> Iterator[Finding]:
-    """Whether a stream on which nothing happens lives to its first heartbeat."""
-    request = urllib.request.Request(address, headers=dict(headers))  # noqa: S310 - likewise
-    began = time.monotonic()
-    heard = b""
+def _check_idle_stream(stream_url: str, headers: Mapping[str, str]) -> Iterator[Finding]:
+    """Check that an idle stream stays open until its first heartbeat."""
+    request = urllib.request.Request(stream_url, headers=dict(headers))  # noqa: S310 - The operator supplied the URL.
+    started_at = time.monotonic()
+    last_line = b""
     try:
-        with _opener.open(request, timeout=HEARTBEAT_SECONDS) as stream:
-            while b"event: heartbeat" not in heard:
+        with _opener.open(request, timeout=HEARTBEAT_WAIT_SECONDS) as stream:
+            while b"event: heartbeat" not in last_line:
                 line = stream.readline()
                 if not line:
                     break
-                heard = line
+                last_line = line
     except (OSError, HTTPException):
-        heard = b""
-    if b"event: heartbeat" not in heard:
+        last_line = b""
+    if b"event: heartbeat" not in last_line:
         yield Finding(
-            Level.WARNING,
+            Severity.WARNING,
             "silence",
-            f"A stream was ended after {time.monotonic() - began:.0f} s, before its first heartbeat: let the "
+            f"A stream was ended after {time.monotonic() - started_at:.0f} s, "
+            "before its first heartbeat: let the "
             "proxy wait for 90 s (nginx: proxy_read_timeout 90s; HAProxy: timeout server 90s).",
         )
 
 
-def _buffered(what: str) -> Finding:
+def _buffering_warning(symptom: str) -> Finding:
     return Finding(
-        Level.WARNING,
+        Severity.WARNING,
         "streams",
-        f"A stream was opened and {what}: turn off buffering and compression for it "
+        f"A stream was opened and {symptom}: turn off buffering and compression for it "
         "(nginx: proxy_buffering off, gzip off for text/event-stream).",
     )
 
@@ -230,12 +235,12 @@ def send_request(
     method: str = "GET",
     headers: Mapping[str, str] | None = None,
     body: bytes | None = None,
-) -> _Answer:
+) -> _ProxyResponse:
     """Send one request without following redirects, and return up to 1 MiB of any response."""
-    request = urllib.request.Request(url, data=body, method=method, headers=dict(headers or {}))  # noqa: S310 - see above
+    request = urllib.request.Request(url, data=body, method=method, headers=dict(headers or {}))  # noqa: S310 - The operator supplied the URL.
     try:
-        with _opener.open(request, timeout=TIMEOUT_SECONDS) as answer:
-            return _Answer(answer.status, answer.headers, answer.read(1 << 20))
+        with _opener.open(request, timeout=TIMEOUT_SECONDS) as response:
+            return _ProxyResponse(response.status, response.headers, response.read(1 << 20))
     except urllib.error.HTTPError as error:
         with error:
-            return _Answer(error.code, error.headers, error.read(1 << 20))
+            return _ProxyResponse(error.code, error.headers, error.read(1 << 20))

@@ -19,7 +19,7 @@ from urllib.parse import urlencode
 
 from sqlalchemy.exc import DBAPIError
 
-from restante.accounts.enrollment import Enrolled
+from restante.accounts.enrollment import EnrolledClient
 from restante.errors import Overloaded
 from restante.operations.self_test import (
     PROJECT,
@@ -28,13 +28,13 @@ from restante.operations.self_test import (
     delete_self_test,
     prune_self_tests,
 )
-from restante.storage.diagnostics import Finding, Level
+from restante.storage.diagnostics import Finding, Severity
 from restante.storage.transaction import Database
 from restante_server.app_root import import_app
 from restante_server.cli.proxy_check import NETWORK_ERRORS, send_request
 from restante_server.config import Settings
 
-BUSY_TRIES = 5
+MAX_BUSY_ATTEMPTS = 5
 BUSY_PAUSE_SECONDS = 0.5
 _ACCESS_DENIED = frozenset({1044, 1142, 1143})
 _READ_ONLY = frozenset({1036, 1290, 1792, 1836})
@@ -93,9 +93,9 @@ class RoundTrip:
                 findings += self._clean_up(agent)
         return findings
 
-    def _clean_up(self, agent: Enrolled) -> list[Finding]:
+    def _clean_up(self, agent: EnrolledClient) -> list[Finding]:
         try:
-            self.database.run(partial(delete_self_test, own=agent.id))
+            self.database.run(partial(delete_self_test, test_id=agent.id))
         except (DBAPIError, Overloaded) as error:
             self.step = "cleanup"
             return [self._finding(error)]
@@ -104,9 +104,9 @@ class RoundTrip:
     def _finding(self, error: Exception) -> Finding:
         where = "" if self.url is None else f" against {self.url}"
         sentence = f"The self-test{where} failed at step '{self.step}'. {explain_error(error)}"
-        return Finding(Level.REFUSED, "self_test", sentence)
+        return Finding(Severity.FATAL, "self_test", sentence)
 
-    def _exercise(self, post: Post, agent: Enrolled) -> None:
+    def _exercise(self, post: Post, agent: EnrolledClient) -> None:
         self.step = "token"
         basic = base64.b64encode(f"{agent.public_id}:{agent.client_secret}".encode()).decode()
         form = {"grant_type": "client_credentials", "scope": " ".join(map(str, SCOPES))}
@@ -117,9 +117,9 @@ class RoundTrip:
         token = self._call(post, "/oauth/token", headers, urlencode(form), "access_token")
         headers = {"Authorization": f"Bearer {token}", "Content-Type": "application/json"}
 
-        def call(path: str, body: dict[str, Any], member: str) -> Any:
+        def call(path: str, body: dict[str, Any], field_name: str) -> Any:
             path = f"/api/v1/agents/{agent.public_id}/{path}"
-            return self._call(post, path, headers, json.dumps(body), member)
+            return self._call(post, path, headers, json.dumps(body), field_name)
 
         self.step = "publish"
         payload = {"type": "self_test", "text": "Grüße \N{INBOX TRAY}"}
@@ -138,11 +138,11 @@ class RoundTrip:
             raise StepFailed(f"The event is {status!r}, not 'completed'. {_REINSTALL}")
 
     def _call(
-        self, post: Post, path: str, headers: Mapping[str, str], body: str, member: str
+        self, post: Post, path: str, headers: Mapping[str, str], body: str, field_name: str
     ) -> Any:
-        """Return one member of the JSON response, repeating the request while the server is busy."""
+        """Return one field of the JSON response, repeating the request while the server is busy."""
         response = post(path, headers, body.encode())
-        for _ in range(BUSY_TRIES - 1):
+        for _ in range(MAX_BUSY_ATTEMPTS - 1):
             if response.status not in (429, 503):
                 break
             time.sleep(BUSY_PAUSE_SECONDS)
@@ -151,8 +151,8 @@ class RoundTrip:
             document = dict(json.loads(response.body))
         except (ValueError, TypeError):
             document = {}
-        if response.status < 300 and member in document:
-            return document[member]
+        if response.status < 300 and field_name in document:
+            return document[field_name]
         detail = document.get("detail") or document.get("error_description")
         raise StepFailed(
             f"POST {path} returned {response.status}. {self._explain(response, detail)}"

@@ -1,4 +1,8 @@
-"""A loop that calls one verb a tick. Services hold no rules; any number of copies may run."""
+"""The base class of background jobs, and a group that starts and stops several of them.
+
+Jobs only schedule work. The rules are in the `restante` package, and any number of copies of a job
+can run at the same time.
+"""
 
 from __future__ import annotations
 
@@ -14,17 +18,22 @@ from restante.errors import RestanteError
 
 log = logging.getLogger("restante.workers")
 
-LONGEST_PAUSE_SECONDS = 5.0
-"""How long a service that fails waits at most: once the database is back, rings are late no longer."""
-EXPECTED = (RestanteError, SQLAlchemyError, OSError)
-"""What a database that is away or busy raises; anything else is a fault of ours."""
+MAX_BACKOFF_SECONDS = 5.0
+"""The maximum backoff after a failure. It is short so that notifications resume soon after an outage."""
+TRANSIENT_ERRORS = (RestanteError, SQLAlchemyError, OSError)
+"""Errors caused by an unavailable or busy database. Any other error is a bug."""
 
 
-class Service:
-    """Something done again and again. Subclasses say what, in `run_once`.
+class BackgroundJob:
+    """A loop in its own thread that calls `run_once`, which subclasses implement.
 
-    `pause_seconds` is the pause between two passes, jittered by a fifth; after a failed pass it
-    doubles, to five seconds. `passes` and `on_pass` are for tests, which wait for them.
+    Attributes:
+        name: The job's name in logs and in the output of `restante maintain`.
+        pause_seconds: The interval between passes, with 20% jitter. It doubles after each failed
+            pass, up to five seconds.
+        passes: The number of successful passes. Tests wait on it.
+        failures: The number of consecutive failed passes.
+        on_pass: A callback for tests, which receives the result of each successful pass.
     """
 
     name = "service"
@@ -38,40 +47,40 @@ class Service:
         self.on_pass: Callable[[Mapping[str, int]], None] | None = None
 
     def run_once(self) -> Mapping[str, int]:
-        """One bounded pass; returns what it did, by name. True work left over is `more`: 1."""
+        """Do a bounded amount of work and return counts. `"more": 1` skips the next pause."""
         raise NotImplementedError
 
     def finish(self) -> None:
-        """What is to be done once the loop has ended."""
+        """Clean up after the loop has ended."""
 
     def start(self) -> None:
-        """Run in a thread of its own until `stop`."""
+        """Start the loop in a new thread."""
         thread = threading.Thread(target=self._loop, name=f"restante-{self.name}", daemon=True)
         thread.start()
-        self._thread = thread  # who stops it meanwhile finds none to wait for
+        self._thread = thread  # Set last, so that `stop` never joins an unstarted thread.
 
-    def stop_soon(self) -> None:
-        """Have the loop end after the pass it is in."""
+    def request_stop(self) -> None:
+        """Ask the loop to end after its current pass."""
         self._stopping.set()
 
     def stop(self, *, timeout_seconds: float = 5.0) -> None:
-        """Have the loop end, and wait for that."""
-        self.stop_soon()
+        """Stop the loop, wait for it to end, and call `finish`."""
+        self.request_stop()
         if self._thread is not None:
             self._thread.join(timeout_seconds)
         self.finish()
 
     def _loop(self) -> None:
-        # copies that start together do not go on together
+        # A random first pause spreads out copies that start at the same time.
         pause = random.uniform(0, min(self.pause_seconds, 1.0))  # noqa: S311 - jitter
         while not self._stopping.wait(pause):
-            began = time.monotonic()
+            started_at = time.monotonic()
             try:
-                did = self.run_once()
+                result = self.run_once()
             except Exception as error:
                 self.failures += 1
-                longest = max(self.pause_seconds, LONGEST_PAUSE_SECONDS)
-                pause = min(self.pause_seconds * 2 ** min(self.failures, 10), longest)
+                max_pause = max(self.pause_seconds, MAX_BACKOFF_SECONDS)
+                pause = min(self.pause_seconds * 2 ** min(self.failures, 10), max_pause)
                 log.warning(
                     "A background job failed and will be retried.",
                     extra={
@@ -80,40 +89,40 @@ class Service:
                         "error": type(error).__name__,
                         "times": self.failures,
                     },
-                    exc_info=not isinstance(error, EXPECTED),
+                    exc_info=not isinstance(error, TRANSIENT_ERRORS),
                 )
                 continue
             self.failures = 0
             self.passes += 1
             if self.on_pass is not None:
-                self.on_pass(did)
-            took = time.monotonic() - began
-            pause = 0.0 if did.get("more") else self.next_pause(took)
+                self.on_pass(result)
+            elapsed = time.monotonic() - started_at
+            pause = 0.0 if result.get("more") else self.next_pause(elapsed)
 
     def next_pause(self, took_seconds: float) -> float:
-        """How long to wait after a pass that took so long."""
+        """Return the seconds to wait after a pass that took `took_seconds`."""
         pause = max(self.pause_seconds - took_seconds, self.pause_seconds / 5)
         return pause * random.uniform(0.8, 1.2)  # noqa: S311 - jitter
 
 
-class Services:
-    """Some services, started and stopped together."""
+class JobGroup:
+    """A group of background jobs that start and stop together."""
 
-    def __init__(self, services: Sequence[Service]) -> None:
-        self.all = tuple(services)
+    def __init__(self, jobs: Sequence[BackgroundJob]) -> None:
+        self.jobs = tuple(jobs)
 
     def start(self) -> None:
-        """Start every one."""
-        for service in self.all:
-            service.start()
+        """Start all jobs."""
+        for job in self.jobs:
+            job.start()
 
     def stop(self) -> None:
-        """Stop every one; those that come first in the list last."""
-        for service in self.all:
-            service.stop_soon()
-        for service in reversed(self.all):
-            service.stop()
+        """Stop all jobs, in reverse order."""
+        for job in self.jobs:
+            job.request_stop()
+        for job in reversed(self.jobs):
+            job.stop()
 
     def run_once(self) -> dict[str, Mapping[str, int]]:
-        """One pass of every one, after another; by name what it did."""
-        return {service.name: service.run_once() for service in self.all}
+        """Run one pass of each job in order, and return the results by job name."""
+        return {job.name: job.run_once() for job in self.jobs}

@@ -1,4 +1,4 @@
-"""Deletes what is only kept for a while: spent keys, records of claims, rings, samples, past work, posts."""
+"""Delete expired rows: keys, tokens, claim records, notifications, samples and old history."""
 
 from __future__ import annotations
 
@@ -7,14 +7,14 @@ from datetime import timedelta
 from functools import partial
 
 from restante.auth.oauth.refresh_tokens import prune_families
-from restante.coordination.assignments import ASSIGNMENTS, prune_assignments
+from restante.coordination.assignments import PRUNE_BATCH_SIZE, prune_assignments
 from restante.inbox.publishing import supersede
 from restante.inbox.read_marks import prune_marks
 from restante.inbox.retention import prune_with_retention
-from restante.notifications.registry import forget_nodes
-from restante.notifications.tailer import RingPruner
+from restante.notifications.registry import prune_nodes
+from restante.notifications.tailer import NotificationPruner
 from restante.operations.self_test import prune_self_tests
-from restante.storage.prune import ROWS, prune
+from restante.storage.prune import BATCH_SIZE, prune
 from restante.storage.tables.accounts import (
     credential,
     form_draft,
@@ -49,15 +49,15 @@ from restante.storage.tables.webhooks import (
 )
 from restante.storage.transaction import Database
 from restante.storage.types import TABLE_PREFIX
-from restante_server.jobs.base import Service
+from restante_server.jobs.base import BackgroundJob
 
-KEPT = (
+EXPIRY_COLUMNS = (
     (idempotency_key.c.expires_at, timedelta(0)),
     (publication_key.c.expires_at, timedelta(0)),
-    # a claim lasts a day at most; whoever repeats it later learns that it is spent, for a while
+    # A claim lasts at most one day. For another day, a retry is told that the claim has ended.
     (claim_record.c.created_at, timedelta(days=2)),
     (signature_nonce.c.expires_at, timedelta(0)),
-    # what ended is of no more use to anybody
+    # Expired and revoked keys and credentials can no longer be used.
     (signing_key.c.expires_at, timedelta(days=1)),
     (signing_key.c.revoked_at, timedelta(days=1)),
     (credential.c.expires_at, timedelta(days=1)),
@@ -68,7 +68,7 @@ KEPT = (
     (oidc_transaction.c.expires_at, timedelta(0)),
     (operator_session.c.expires_at, timedelta(0)),
     (form_draft.c.expires_at, timedelta(0)),
-    # until then the late are told that it is over, and that a spent one was spent
+    # For one day, a late request is told that the code or link has expired or was already used.
     (device_authorization.c.expires_at, timedelta(days=1)),
     (sign_in_link.c.expires_at, timedelta(days=1)),
     (refresh_token.c.expires_at, timedelta(days=1)),
@@ -80,16 +80,17 @@ KEPT = (
     (callback_challenge.c.sent_at, timedelta(days=1)),
     (callback_host.c.challenged_at, timedelta(days=1)),
     (unread_escalation.c.created_at, timedelta(days=30)),
-    # whoever has the work of its key next is chosen anew
+    # After this, the next assignment with the same key is routed from scratch.
     (assignment_sticky.c.last_used_at, timedelta(days=90)),
 )
+"""Timestamp columns, each with how long after that time its row is deleted."""
 
-AS_EVENTS = (callback_attempt.c.at, room_post.c.created_at)
-"""As long as events are kept."""
+EVENT_RETENTION_COLUMNS = (callback_attempt.c.at, room_post.c.created_at)
+"""Timestamp columns whose rows are kept for as long as events are."""
 
 
-class Pruner(Service):
-    """One bounded batch of each kind a pass."""
+class CleanupJob(BackgroundJob):
+    """A job that deletes one bounded batch from each table per pass."""
 
     name = "pruner"
     pause_seconds = 10.0
@@ -97,24 +98,26 @@ class Pruner(Service):
     def __init__(self, database: Database) -> None:
         super().__init__()
         self._database = database
-        self._rings = RingPruner()
+        self._notification_pruner = NotificationPruner()
 
     def run_once(self) -> Mapping[str, int]:
-        did: dict[str, int] = {}
-        for column, kept in KEPT:
+        deleted: dict[str, int] = {}
+        for column, kept in EXPIRY_COLUMNS:
             name = column.table.name.removeprefix(TABLE_PREFIX)
-            pruned = self._database.run(partial(prune, column=column, kept=kept))
-            did[name] = did.get(name, 0) + pruned
-        for column in AS_EVENTS:
-            did[column.table.name.removeprefix(TABLE_PREFIX)] = self._database.run(
+            pruned = self._database.run(partial(prune, column=column, max_age=kept))
+            deleted[name] = deleted.get(name, 0) + pruned
+        for column in EVENT_RETENTION_COLUMNS:
+            deleted[column.table.name.removeprefix(TABLE_PREFIX)] = self._database.run(
                 partial(prune_with_retention, column=column)
             )
-        did["supersede_key"] = self._database.run(partial(supersede.prune, limit=ROWS))
-        did["read_mark"] = self._database.run(prune_marks)
-        did["refresh_family"] = self._database.run(prune_families)
-        assignments = did["assignment"] = self._database.run(prune_assignments)
-        did["notification"] = self._database.run(self._rings.run)
-        did["self_test"] = self._database.run(prune_self_tests)
-        did["node"] = self._database.run(forget_nodes)
-        did["more"] = int(max(did.values()) >= ROWS or assignments >= ASSIGNMENTS)
-        return did
+        deleted["supersede_key"] = self._database.run(partial(supersede.prune, limit=BATCH_SIZE))
+        deleted["read_mark"] = self._database.run(prune_marks)
+        deleted["refresh_family"] = self._database.run(prune_families)
+        assignments = deleted["assignment"] = self._database.run(prune_assignments)
+        deleted["notification"] = self._database.run(self._notification_pruner.run)
+        deleted["self_test"] = self._database.run(prune_self_tests)
+        deleted["node"] = self._database.run(prune_nodes)
+        deleted["more"] = int(
+            max(deleted.values()) >= BATCH_SIZE or assignments >= PRUNE_BATCH_SIZE
+        )
+        return deleted

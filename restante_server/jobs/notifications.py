@@ -1,42 +1,42 @@
-"""Follows the rings that other processes have committed: one statement a tick."""
+"""Poll the notification table for notifications that other processes have committed."""
 
 from __future__ import annotations
 
 from collections.abc import Mapping
 
-from restante.notifications.hub import Echoes, Hub
-from restante.notifications.tailer import MOST_ROWS, Tailer
+from restante.notifications.hub import Deduplicator, Hub
+from restante.notifications.tailer import MAX_ROWS, Tailer
 from restante.storage.transaction import Database
-from restante_server.jobs.base import Service
+from restante_server.jobs.base import BackgroundJob
 
-PLACE_EVERY = 40
-"""Passes after which it looks whether the table has begun anew under it."""
+POSITION_CHECK_PASSES = 40
+"""The number of passes between checks for a table whose ids have started over."""
 
 
-class Tailing(Service):
-    """Rings here for what the table says and nobody has told this process directly."""
+class NotificationPollJob(BackgroundJob):
+    """A job that delivers stored notifications which this process has not received directly."""
 
     name = "tailing"
     pause_seconds = 0.25
 
-    def __init__(self, database: Database, hub: Hub, echoes: Echoes) -> None:
+    def __init__(self, database: Database, hub: Hub, deduplicator: Deduplicator) -> None:
         super().__init__()
         self._database = database
         self._hub = hub
-        self._echoes = echoes
+        self._deduplicator = deduplicator
         self._tailer = Tailer()
 
     def run_once(self) -> Mapping[str, int]:
-        if self.passes % PLACE_EVERY == 0:
-            self._database.run(self._tailer.find_place)
-        wakes = self._database.run(self._tailer.read)
+        if self.passes % POSITION_CHECK_PASSES == 0:
+            self._database.run(self._tailer.seek_to_end)
+        rows = self._database.run(self._tailer.read)
         if self._tailer.skipped:
             self._tailer.skipped = False
-            self._echoes.forget_heard()
-            self._hub.doubt()
-        news = self._echoes.news(self._tailer.note(wakes))
+            self._deduplicator.clear_direct()
+            self._hub.request_recheck()
+        unseen = self._deduplicator.filter_new(self._tailer.advance(rows))
         return {
-            "read": len(wakes),
-            "rung": self._hub.hear_many(news),
-            "more": int(len(wakes) >= MOST_ROWS),
+            "read": len(rows),
+            "rung": self._hub.deliver(unseen),
+            "more": int(len(rows) >= MAX_ROWS),
         }

@@ -1,4 +1,4 @@
-"""Moves old events from the front of each inbox into the archive, and drops old tombstones of memory."""
+"""Archive the oldest events of each inbox, and delete old tombstones from agent memory."""
 
 from __future__ import annotations
 
@@ -8,28 +8,33 @@ from functools import partial
 from sqlalchemy.exc import SQLAlchemyError
 
 from restante.coordination.memory_changes import (
+    advance_oldest_revision,
     agents_with_old_tombstones,
-    forget_tombstones,
-    raise_memory_floor,
+    delete_tombstones,
 )
 from restante.errors import RestanteError
 from restante.inbox.retention import (
-    aged_inboxes,
+    advance_oldest_cursor,
     archive,
+    inboxes_due_for_retention,
+    list_used_inboxes,
     prune_scheduled,
-    raise_floor,
-    ripe_inboxes,
 )
 from restante.storage.transaction import Database
-from restante_server.jobs.base import Service, log
+from restante_server.jobs.base import BackgroundJob, log
 
-INBOXES = 50
-BATCHES = 20
-"""Batches of one inbox before the others have their turn."""
+INBOXES_PER_PASS = 50
+"""The number of inboxes that one pass examines."""
+MAX_BATCHES_PER_INBOX = 20
+"""The maximum number of batches per inbox and pass, so that other inboxes are not starved."""
 
 
-class Retention(Service):
-    """Goes round all inboxes. The floor is committed before the rows below it go."""
+class RetentionJob(BackgroundJob):
+    """A job that cycles through all inboxes and applies retention.
+
+    An inbox's oldest valid cursor is committed before the events below it are removed, so a reader
+    gets an error instead of silently missing events.
+    """
 
     name = "retention"
     pause_seconds = 5.0
@@ -41,14 +46,14 @@ class Retention(Service):
 
     def run_once(self) -> Mapping[str, int]:
         recipients = self._database.run(
-            lambda session: aged_inboxes(session, after=self._after, limit=INBOXES)
+            lambda session: list_used_inboxes(session, after=self._after, limit=INBOXES_PER_PASS)
         )
         archived = failed = 0
-        # two transactions an inbox are only for those where there is something to eat
-        ripe = self._database.run(lambda session: ripe_inboxes(session, recipients))
-        for recipient_id in ripe:
+        # Archiving takes two transactions per inbox, so skip inboxes with nothing to archive.
+        due = self._database.run(lambda session: inboxes_due_for_retention(session, recipients))
+        for recipient_id in due:
             try:
-                archived += self._eat(recipient_id)
+                archived += self._archive_inbox(recipient_id)
             except (RestanteError, SQLAlchemyError) as error:
                 failed += 1
                 log.warning(
@@ -59,34 +64,36 @@ class Retention(Service):
                         "error": type(error).__name__,
                     },
                 )
-        is_round_over = len(recipients) < INBOXES
-        self._after = b"" if is_round_over else recipients[-1]
-        scheduled = self._database.run(prune_scheduled) if is_round_over else 0
-        forgotten = self._forget() if is_round_over else 0
+        is_last_page = len(recipients) < INBOXES_PER_PASS
+        self._after = b"" if is_last_page else recipients[-1]
+        scheduled = self._database.run(prune_scheduled) if is_last_page else 0
+        deleted_tombstones = self._delete_tombstones() if is_last_page else 0
         return {
             "inboxes": len(recipients),
             "archived": archived,
             "scheduled": scheduled,
-            "tombstones": forgotten,
+            "tombstones": deleted_tombstones,
             "failed": failed,
-            "more": int(not is_round_over),
+            "more": int(not is_last_page),
         }
 
-    def _forget(self) -> int:
-        """Drop old tombstones of memory, some agents' a round; the floor is committed before."""
-        agents = self._database.run(lambda s: agents_with_old_tombstones(s, limit=INBOXES))
-        forgotten = 0
+    def _delete_tombstones(self) -> int:
+        """Delete the old tombstones of some agents, after committing their oldest valid cursor."""
+        agents = self._database.run(lambda s: agents_with_old_tombstones(s, limit=INBOXES_PER_PASS))
+        deleted_tombstones = 0
         for agent_id in agents:
-            self._database.run(partial(raise_memory_floor, agent_id=agent_id))
-            forgotten += self._database.run(partial(forget_tombstones, agent_id=agent_id))
-        return forgotten
+            self._database.run(partial(advance_oldest_revision, agent_id=agent_id))
+            deleted_tombstones += self._database.run(partial(delete_tombstones, agent_id=agent_id))
+        return deleted_tombstones
 
-    def _eat(self, recipient_id: bytes) -> int:
+    def _archive_inbox(self, recipient_id: bytes) -> int:
         archived = 0
-        for _ in range(BATCHES):
-            floor = self._database.run(lambda session: raise_floor(session, recipient_id))
+        for _ in range(MAX_BATCHES_PER_INBOX):
+            oldest_cursor = self._database.run(
+                lambda session: advance_oldest_cursor(session, recipient_id)
+            )
             moved = self._database.run(lambda session: archive(session, recipient_id))
             archived += moved
-            if floor is None and not moved:
+            if oldest_cursor is None and not moved:
                 break
         return archived

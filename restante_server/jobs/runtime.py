@@ -1,4 +1,10 @@
-"""What runs beside the requests of a process: its services, wired to its hub and its database."""
+"""Assemble and run the background jobs of a process.
+
+`Runtime` holds the jobs that every web process runs next to its requests. The maintenance jobs run
+timers, apply retention, deliver webhooks and sample metrics, even for inboxes that get no requests.
+Any number of copies can run. One web process per host runs them for as long as it lives, and
+`restante maintain` always runs them.
+"""
 
 from __future__ import annotations
 
@@ -11,23 +17,29 @@ from pathlib import Path
 from types import FrameType
 
 from restante.context import EngineContext
-from restante.coordination.rerouting import on_end
-from restante.instrumentation import both
-from restante.notifications.hub import Echoes
-from restante.notifications.notify import Ring
-from restante.notifications.peers import Neighbours
-from restante.stats.tenant_history import Tally
+from restante.coordination.rerouting import handle_finished_events
+from restante.instrumentation import combine_listeners
+from restante.notifications.hub import Deduplicator
+from restante.notifications.notify import Notification
+from restante.notifications.peers import LocalPeers
+from restante.stats.tenant_history import CounterBuffer
 from restante.storage.engine import make_engine
 from restante.storage.transaction import Database
 from restante.webhooks.relay import Relay
 from restante_server.config import Settings
-from restante_server.extensions import House, key_schedule, limits_from_settings, make_egress
-from restante_server.jobs.base import Service, Services
-from restante_server.jobs.cleanup import Pruner
-from restante_server.jobs.notifications import Tailing
-from restante_server.jobs.retention import Retention
+from restante_server.extensions import (
+    AppState,
+    key_schedule_from_settings,
+    limits_from_settings,
+    make_egress,
+)
+from restante_server.jobs.base import BackgroundJob, JobGroup
+from restante_server.jobs.cleanup import CleanupJob
+from restante_server.jobs.notifications import NotificationPollJob
+from restante_server.jobs.retention import RetentionJob
 from restante_server.jobs.schedule import (
     ASSIGNMENTS_JOB,
+    CHECKPOINT_JOB,
     ESCALATIONS_JOB,
     HISTORY_JOB,
     KEY_ROTATION_JOB,
@@ -36,203 +48,204 @@ from restante_server.jobs.schedule import (
     SWEEPER_JOB,
     TIMERS_JOB,
     TRIAGE_JOB,
-    WATERMARK_JOB,
 )
-from restante_server.jobs.stats import FigureKeeper, Sampler
-from restante_server.jobs.streams import Heartbeat, Registrar, WatchBeats, Watching
-from restante_server.jobs.webhooks import Webhooks, make_relay
+from restante_server.jobs.stats import MetricsJob, SamplerJob
+from restante_server.jobs.streams import (
+    AgentHeartbeatJob,
+    ConsoleFeedJob,
+    ConsoleHeartbeatJob,
+    StreamRegistryJob,
+)
+from restante_server.jobs.webhooks import WebhookJob, make_relay
 from restante_server.metrics import Metrics
 from restante_server.run_dir import HostLock
-from restante_server.tracing import make_spans, send_the_last
-
-# MERGED workers/maintenance
-# Maintenance: what keeps the books of inboxes that nobody looks at. Any number of copies may run.
-#
-# In web processes one of a host runs it, as long as it lives; `restante maintain` always does.
+from restante_server.tracing import flush_spans, make_tracer_provider
 
 LOCK_FILE = "maintenance.lock"
-TRY_SECONDS = 1.0
+LOCK_RETRY_SECONDS = 1.0
+log = logging.getLogger("restante.workers")
+
+JOB_DATABASE_SLOTS = 8
+READ_TIMEOUT_SECONDS = 10
 
 
-def maintenance_services(database: Database, relay: Relay | None = None) -> list[Service]:
-    """All of it; webhooks where there is a relay for them."""
-    services: list[Service] = [
+def make_maintenance_jobs(database: Database, relay: Relay | None = None) -> list[BackgroundJob]:
+    """Create the maintenance jobs. Webhook delivery is included only if `relay` is given."""
+    jobs: list[BackgroundJob] = [
         TIMERS_JOB.bind(database),
-        Retention(database),
-        Pruner(database),
-        Sampler(database),
+        RetentionJob(database),
+        CleanupJob(database),
+        SamplerJob(database),
         KEY_ROTATION_JOB.bind(database),
         TRIAGE_JOB.bind(database),
         ASSIGNMENTS_JOB.bind(database),
         ESCALATIONS_JOB.bind(database),
     ]
-    return services if relay is None else [*services, Webhooks(relay)]
+    return jobs if relay is None else [*jobs, WebhookJob(relay)]
 
 
-class Maintenance:
-    """The maintenance inside a web process: starts once no other process of the host runs it."""
+class HostMaintenance:
+    """Runs the maintenance jobs in a web process, once that process holds the host's lock."""
 
     def __init__(self, database: Database, folder: Path, relay: Relay | None = None) -> None:
-        self.services = Services(maintenance_services(database, relay))
+        self.jobs = JobGroup(make_maintenance_jobs(database, relay))
         self._lock = HostLock(folder / LOCK_FILE)
         self._stopping = threading.Event()
-        self._runs = False
+        self._is_running = False
 
     def start(self) -> None:
-        """Wait for the lock in the background, then run."""
-        threading.Thread(target=self._take_over, name="restante-maintenance", daemon=True).start()
+        """Wait for the lock in a background thread, then start the jobs."""
+        threading.Thread(
+            target=self._wait_for_lock, name="restante-maintenance", daemon=True
+        ).start()
 
     def stop(self) -> None:
-        """Stop, and leave the lock to another process."""
+        """Stop the jobs, and release the lock for another process."""
         self._stopping.set()
-        if self._runs:
-            self.services.stop()
-        self._lock.free()
+        if self._is_running:
+            self.jobs.stop()
+        self._lock.release()
 
-    def _take_over(self) -> None:
+    def _wait_for_lock(self) -> None:
         while not self._stopping.is_set():
-            if self._lock.take():
-                self._runs = True
-                self.services.start()
+            if self._lock.try_acquire():
+                self._is_running = True
+                self.jobs.start()
                 return
-            self._stopping.wait(TRY_SECONDS)
+            self._stopping.wait(LOCK_RETRY_SECONDS)
 
 
-# MERGED workers/runtime
+def make_jobs_database(app_database: Database, url: str) -> Database:
+    """Return a separate connection pool for jobs, so that requests cannot use up their connections.
 
-log = logging.getLogger("restante.workers")
-
-SLOTS = 8
-READ_TIMEOUT_SECONDS = 10
-
-
-def services_database(house_database: Database, url: str) -> Database:
-    """A database for services, so that requests which use up every connection do not stop them.
-
-    SQLite has one writer, whose queue is in the Database: there it is the same.
+    On SQLite, return `app_database` itself, because it holds the queue for the single writer.
     """
-    if house_database.engine.dialect.name == "sqlite":
-        return house_database
-    engine = make_engine(url, slots=SLOTS, read_timeout_seconds=READ_TIMEOUT_SECONDS)
-    return Database(
-        engine, context=house_database.context, clock_offset=house_database.clock_offset
-    )
+    if app_database.engine.dialect.name == "sqlite":
+        return app_database
+    engine = make_engine(url, slots=JOB_DATABASE_SLOTS, read_timeout_seconds=READ_TIMEOUT_SECONDS)
+    return Database(engine, context=app_database.context, clock_offset=app_database.clock_offset)
 
 
 class Runtime:
-    """The services of one process that serves. Made after the fork; `start` and `stop` once each."""
+    """The background jobs of one web process. Create it after the fork, and start and stop it once."""
 
-    def __init__(self, house: House, folder: Path) -> None:
-        self.house = house
-        self.hub = house.hub
-        self.streams = house.streams
-        self.database = services_database(house.database, house.settings.database_url)
-        self.echoes = Echoes(self.hub.listens)
-        self.neighbours = Neighbours(folder, self._heard)
-        self.tailing = Tailing(self.database, self.hub, self.echoes)
-        self.services = Services(
+    def __init__(self, state: AppState, folder: Path) -> None:
+        self.state = state
+        self.hub = state.hub
+        self.streams = state.streams
+        self.database = make_jobs_database(state.database, state.settings.database_url)
+        self.deduplicator = Deduplicator(self.hub.has_subscribers)
+        self.peers = LocalPeers(folder, self._receive)
+        self.notification_poll = NotificationPollJob(self.database, self.hub, self.deduplicator)
+        self.jobs = JobGroup(
             [
-                Registrar(self.database, self.streams),
-                Heartbeat(self.database, self.streams, house.notes),
+                StreamRegistryJob(self.database, self.streams),
+                AgentHeartbeatJob(self.database, self.streams, state.presence),
                 SWEEPER_JOB.bind(self.database, self.streams),
-                self.tailing,
-                WatchBeats(self.database, house.watches),
-                Watching(self.database, house.changes, house.watches),
-                HISTORY_JOB.bind(self.database, house.tally),
-                PRESENCE_JOB.bind(self.database, house.notes),
-                READ_MARKS_JOB.bind(self.database, house.reads),
-                WATERMARK_JOB.bind(
-                    self.database, house.settings.instance, house.settings.database_url
+                self.notification_poll,
+                ConsoleHeartbeatJob(self.database, state.console_streams),
+                ConsoleFeedJob(self.database, state.console_changes, state.console_streams),
+                HISTORY_JOB.bind(self.database, state.counters),
+                PRESENCE_JOB.bind(self.database, state.presence),
+                READ_MARKS_JOB.bind(self.database, state.read_marks),
+                CHECKPOINT_JOB.bind(
+                    self.database, state.settings.instance, state.settings.database_url
                 ),
-                FigureKeeper(
-                    self.database, house.metrics, [house.database, self.database], self.streams
+                MetricsJob(
+                    self.database, state.metrics, [state.database, self.database], self.streams
                 ),
             ]
         )
-        self.maintenance: Maintenance | None = None
-        if house.settings.maintenance == "on":
-            relay = make_relay(self.database, house.settings, house.challenger.egress, house.spans)
-            self.maintenance = Maintenance(self.database, folder, relay)
+        self.maintenance: HostMaintenance | None = None
+        if state.settings.maintenance == "on":
+            relay = make_relay(
+                self.database, state.settings, state.challenger.egress, state.tracer_provider
+            )
+            self.maintenance = HostMaintenance(self.database, folder, relay)
 
     def start(self) -> None:
-        """Ring and be rung, and keep the streams."""
-        self.neighbours.start()
+        """Start exchanging notifications with other processes, and start the jobs."""
+        self.peers.start()
         self.hub.forward = self._forward
-        self.services.start()
+        self.jobs.start()
         if self.maintenance is not None:
             self.maintenance.start()
 
     def stop(self) -> None:
-        """Stop everything, and leave the registry."""
+        """Stop the jobs, remove this process from the stream registry, and flush spans."""
         if self.maintenance is not None:
             self.maintenance.stop()
-        self.services.stop()
-        self.neighbours.stop()
-        if self.house.spans is not None:
-            send_the_last(self.house.spans)
+        self.jobs.stop()
+        self.peers.stop()
+        if self.state.tracer_provider is not None:
+            flush_spans(self.state.tracer_provider)
 
-    def _forward(self, rings: Sequence[Ring]) -> None:
-        self.echoes.heard(rings)
-        self.neighbours.ring_many(rings)
+    def _forward(self, notifications: Sequence[Notification]) -> None:
+        self.deduplicator.record_direct(notifications)
+        self.peers.broadcast(notifications)
 
-    def _heard(self, rings: list[Ring]) -> None:
-        self.echoes.heard(rings)
-        self.hub.hear_many(rings)
-
-
-# MERGED workers/maintainer
-# The process of `restante maintain` (maintain.py starts it).
+    def _receive(self, notifications: list[Notification]) -> None:
+        self.deduplicator.record_direct(notifications)
+        self.hub.deliver(notifications)
 
 
 def maintain(settings: Settings, folder: Path, *, once: bool) -> Mapping[str, Mapping[str, int]]:
-    """Maintain until SIGTERM or SIGINT; `once`: one pass of everything. Returns what that did.
+    """Run the maintenance jobs until SIGTERM or SIGINT.
 
-    The web processes of this host are rung directly, others through the table.
+    Web processes on this host are notified directly, and others through the notification table.
+
+    Args:
+        settings: The server's settings.
+        folder: The run folder.
+        once: Run one pass of each job instead.
+
+    Returns:
+        With `once`, the counts by job name. Otherwise an empty mapping.
     """
-    metrics, tally = Metrics(), Tally()
-    neighbours = Neighbours(folder, _hear_nothing)
+    metrics, counters = Metrics(), CounterBuffer()
+    peers = LocalPeers(folder, _ignore_notifications)
     database = Database(
-        make_engine(settings.database_url, slots=SLOTS),
+        make_engine(settings.database_url, slots=JOB_DATABASE_SLOTS),
         context=EngineContext(
             limits=limits_from_settings(settings),
-            key_schedule=key_schedule(settings),
-            on_notify=neighbours.ring_many,
-            on_finished=on_end,
-            on_metrics=both(metrics.observe, tally.observe),
+            key_schedule=key_schedule_from_settings(settings),
+            on_notify=peers.broadcast,
+            on_finished=handle_finished_events,
+            on_metrics=combine_listeners(metrics.observe, counters.observe),
         ),
     )
-    spans = make_spans(os.environ)
-    relay = make_relay(database, settings, make_egress(settings), spans)
-    services = [*maintenance_services(database, relay), HISTORY_JOB.bind(database, tally)]
-    neighbours.start()
+    tracer_provider = make_tracer_provider(os.environ)
+    relay = make_relay(database, settings, make_egress(settings), tracer_provider)
+    jobs = [*make_maintenance_jobs(database, relay), HISTORY_JOB.bind(database, counters)]
+    peers.start()
     try:
         if once:
-            return Services(services).run_once()
-        _run(Services([*services, FigureKeeper(database, metrics, [database])]))
+            return JobGroup(jobs).run_once()
+        _run_until_signal(JobGroup([*jobs, MetricsJob(database, metrics, [database])]))
         return {}
     finally:
-        neighbours.stop()
-        if spans is not None:
-            send_the_last(spans)
+        peers.stop()
+        if tracer_provider is not None:
+            flush_spans(tracer_provider)
         database.engine.dispose()
 
 
-def _hear_nothing(rings: list[Ring]) -> None:
-    """Nobody listens here."""
+def _ignore_notifications(notifications: list[Notification]) -> None:
+    """Discard notifications, because this process has no subscribers."""
 
 
-def _run(services: Services) -> None:
+def _run_until_signal(jobs: JobGroup) -> None:
     stop = threading.Event()
 
-    def end(number: int, frame: FrameType | None) -> None:
+    def handle_signal(signum: int, frame: FrameType | None) -> None:
         stop.set()
 
-    for number in (signal.SIGTERM, signal.SIGINT):
-        signal.signal(number, end)
-    services.start()
+    for signum in (signal.SIGTERM, signal.SIGINT):
+        signal.signal(signum, handle_signal)
+    jobs.start()
     log.info(
         "Background maintenance started.",
-        extra={"verb": "maintenance_started", "services": len(services.all)},
+        extra={"verb": "maintenance_started", "services": len(jobs.jobs)},
     )
     stop.wait()
-    services.stop()
+    jobs.stop()

@@ -1,8 +1,8 @@
 """The simple background jobs, and the table that says how often each one runs.
 
 To add a job, write a function that takes a `PeriodicJob` and returns counts, and add a line to the
-table at the end of this file. Then bind it in `restante_server/jobs/runtime.py` to run it once per host, or in
-`restante_server/jobs/runtime.py` to run it in every web process.
+table at the end of this file. Then bind it in `runtime.py`: in `make_maintenance_jobs` to run it
+once per host, or in `Runtime` to run it in every web process.
 
 A pass does a bounded amount of work. It returns `"more": 1` to run again without a pause.
 """
@@ -18,25 +18,31 @@ from typing import Concatenate, Generic, ParamSpec
 
 from sqlalchemy.exc import SQLAlchemyError
 
-from restante.accounts.projects import policies
+from restante.accounts.projects import load_escalation_policies
 from restante.auth.access_tokens import Claims
-from restante.auth.server_keys import rotate_due
+from restante.auth.server_keys import rotate_due_keys
 from restante.coordination.rerouting import due_assignments, run_timer
 from restante.errors import RestanteError
-from restante.inbox.escalation import escalate, waiting_inboxes
+from restante.inbox.escalation import escalate, inboxes_due_for_escalation
 from restante.inbox.read_marks import FLUSH_INBOXES, ReadBuffer, write_marks
 from restante.inbox.timers import due_inboxes, run_due
-from restante.notifications.notify import Ring
-from restante.notifications.presence import Notes, write_presence
-from restante.notifications.streams import Streams
-from restante.notifications.tailer import waiting
+from restante.notifications.notify import Notification
+from restante.notifications.presence import PresenceBuffer, write_presence
+from restante.notifications.streams import OpenStreams
+from restante.notifications.tailer import sweep_inboxes
 from restante.operations import incarnation
-from restante.quarantine.runner import TOGETHER, Overtaken, carry_out_next, hand_on, take
+from restante.quarantine.runner import (
+    JOB_BATCH_SIZE,
+    BatchConflict,
+    lease_job,
+    release_job,
+    run_batch,
+)
 from restante.stats.samples import SLOT_SECONDS
-from restante.stats.tenant_history import Counts, Tally, add_counts
+from restante.stats.tenant_history import ActivityCounts, CounterBuffer, add_counts
 from restante.storage.lookups import find_tenant_ids
 from restante.storage.transaction import Database, Session
-from restante_server.jobs.base import EXPECTED, Service, log
+from restante_server.jobs.base import TRANSIENT_ERRORS, BackgroundJob, log
 
 P = ParamSpec("P")
 JobResult = Mapping[str, int]
@@ -48,8 +54,8 @@ MAX_SWEPT_STREAMS = 2_000
 MAX_RECIPIENTS_PER_QUERY = 1_000
 
 
-class PeriodicJob(Service):
-    """A service that calls one function on every pass.
+class PeriodicJob(BackgroundJob):
+    """A background job that calls one function on every pass.
 
     Attributes:
         database: The database that the job works on.
@@ -145,10 +151,10 @@ def reroute_unread_assignments(job: PeriodicJob) -> JobResult:
 def escalate_unread_events(job: PeriodicJob) -> JobResult:
     """Escalate events that have stayed unread for longer than their project allows."""
     result = {"told": 0, "failed": 0, "more": 0}
-    for policy in job.database.run(policies):
+    for policy in job.database.run(load_escalation_policies):
         after = job.cursors.pop(policy.project_id, b"")
         due = job.database.run(
-            partial(waiting_inboxes, policy=policy, limit=BATCH_SIZE, after=after)
+            partial(inboxes_due_for_escalation, policy=policy, limit=BATCH_SIZE, after=after)
         )
         # Continue after a full batch, so that busy inboxes with low ids cannot starve the others.
         if len(due) == BATCH_SIZE:
@@ -174,19 +180,19 @@ def escalate_unread_events(job: PeriodicJob) -> JobResult:
 
 def advance_triage_job(job: PeriodicJob) -> JobResult:
     """Process one batch of a bulk job on quarantined events, then let the next bulk job run."""
-    job_id = job.database.run(take)
+    job_id = job.database.run(lease_job)
     if job_id is None:
         return {"events": 0}
     total, processed = 0, 1
     while processed and total < BATCH_SIZE and not job.is_stopping:
-        size = min(TOGETHER, BATCH_SIZE - total)
+        size = min(JOB_BATCH_SIZE, BATCH_SIZE - total)
         try:
-            processed = job.database.run(partial(carry_out_next, job_id=job_id, most=size))
-        except Overtaken:
+            processed = job.database.run(partial(run_batch, job_id=job_id, limit=size))
+        except BatchConflict:
             continue
         total += processed
     if processed:
-        job.database.run(partial(hand_on, job_id=job_id))
+        job.database.run(partial(release_job, job_id=job_id))
     return {"events": total, "more": 1}
 
 
@@ -195,37 +201,37 @@ def rotate_server_keys(job: PeriodicJob) -> JobResult:
     schedule = job.database.context.key_schedule
     if schedule is None:
         return {"made": 0}
-    return {"made": job.database.run(lambda session: rotate_due(session, schedule))}
+    return {"made": job.database.run(lambda session: rotate_due_keys(session, schedule))}
 
 
-def sweep_streams(job: PeriodicJob, streams: Streams[Claims]) -> JobResult:
+def sweep_streams(job: PeriodicJob, streams: OpenStreams[Claims]) -> JobResult:
     """Notify streams again while events are waiting, which also repairs lost notifications."""
     now = streams.clock()
-    due = [(s, at) for s in streams.all() if (at := s.sweep_at) <= now and not s.ending]
+    due = [(s, sweep_at) for s in streams.all() if (sweep_at := s.sweep_at) <= now and not s.ending]
     more, due = len(due) > MAX_SWEPT_STREAMS, due[:MAX_SWEPT_STREAMS]
     pairs = {(s.recipient_id, p) for s, _ in due for p in s.project_ids}
-    found = job.database.run(lambda session: waiting(session, pairs)) if pairs else {}
+    inboxes = job.database.run(lambda session: sweep_inboxes(session, pairs)) if pairs else {}
     notified = 0
-    for stream, at in due:
-        if stream.sweep_at == at:  # Otherwise another sweep was requested during the query.
+    for stream, sweep_at in due:
+        if stream.sweep_at == sweep_at:  # Otherwise another sweep was requested during the query.
             stream.back_off(now)
-        rings = [
-            Ring(stream.recipient_id, project_id, inbox.head)
+        notifications = [
+            Notification(stream.recipient_id, project_id, inbox.head)
             for project_id in stream.project_ids
-            if (inbox := found.get((stream.recipient_id, project_id))) is not None
-            and (inbox.waits or inbox.head > stream.head)
+            if (inbox := inboxes.get((stream.recipient_id, project_id))) is not None
+            and (inbox.has_work or inbox.head > stream.head)
         ]
-        for ring in rings:
-            notified += stream.hear(ring)
+        for notification in notifications:
+            notified += stream.deliver(notification)
     return {"swept": len(due), "rung": notified, "more": int(more)}
 
 
-def save_presence(job: PeriodicJob, notes: Notes) -> JobResult:
+def save_presence(job: PeriodicJob, presence: PresenceBuffer) -> JobResult:
     """Write the last-seen time of the agents that this process has seen since the last pass."""
-    seen = notes.take()
-    if seen:
-        job.database.run(lambda session: write_presence(session, seen))
-    return {"seen": len(seen)}
+    agent_ids = presence.take()
+    if agent_ids:
+        job.database.run(lambda session: write_presence(session, agent_ids))
+    return {"seen": len(agent_ids)}
 
 
 def save_read_marks(job: PeriodicJob, buffer: ReadBuffer) -> JobResult:
@@ -242,47 +248,47 @@ def flush_read_marks(job: PeriodicJob, buffer: ReadBuffer) -> None:
         while marks := buffer.due(throttled=False):
             job.database.run(lambda session: write_marks(session, marks))
             buffer.confirm(marks)
-    except EXPECTED as error:
+    except TRANSIENT_ERRORS as error:
         _warn("Could not save buffered read marks.", "read_marks_lost", error)
 
 
-def save_history(job: PeriodicJob, tally: Tally) -> JobResult:
+def save_history(job: PeriodicJob, counters: CounterBuffer) -> JobResult:
     """Add this process's event counts to the history of each tenant."""
-    counts = tally.take()
+    counts = counters.drain()
     if not counts:
         return {"inboxes": 0}
     try:
         job.database.run(lambda session: _add_counts_by_tenant(session, counts))
     except BaseException:
-        tally.give_back(counts)
+        counters.restore(counts)
         raise
     return {"inboxes": len(counts)}
 
 
-def flush_history(job: PeriodicJob, tally: Tally) -> None:
+def flush_history(job: PeriodicJob, counters: CounterBuffer) -> None:
     """Save the remaining event counts at shutdown, if the database is available."""
-    with suppress(*EXPECTED):
-        save_history(job, tally)
+    with suppress(*TRANSIENT_ERRORS):
+        save_history(job, counters)
 
 
-def advance_watermark(job: PeriodicJob, folder: Path, database_url: str) -> JobResult:
+def advance_checkpoint(job: PeriodicJob, folder: Path, database_url: str) -> JobResult:
     """Advance a counter in the database and on disk, so that a restored backup is detected.
 
     If the database is behind the file, the pass fails and the next `serve` refuses to start.
     """
     incarnation.check_seen(folder, database_url, job.database.run(incarnation.current))
     current = job.database.run(incarnation.advance)
-    incarnation.note_seen(folder, database_url, current)
-    return {"mark": current.mark}
+    incarnation.save_seen(folder, database_url, current)
+    return {"mark": current.checkpoint}
 
 
-def _add_counts_by_tenant(session: Session, counts: Mapping[bytes, Counts]) -> None:
-    totals: dict[bytes, Counts] = {}
+def _add_counts_by_tenant(session: Session, counts: Mapping[bytes, ActivityCounts]) -> None:
+    totals: dict[bytes, ActivityCounts] = {}
     ids = sorted(counts)
     for start in range(0, len(ids), MAX_RECIPIENTS_PER_QUERY):
         batch = ids[start : start + MAX_RECIPIENTS_PER_QUERY]
         for recipient_id, tenant_id in find_tenant_ids(session, batch).items():
-            totals.setdefault(tenant_id, Counts()).add(counts[recipient_id])
+            totals.setdefault(tenant_id, ActivityCounts()).add(counts[recipient_id])
     add_counts(session, totals)
 
 
@@ -302,4 +308,4 @@ SWEEPER_JOB = JobSchedule("sweeper", 0.5, sweep_streams)
 PRESENCE_JOB = JobSchedule("presence", 2.0, save_presence)
 READ_MARKS_JOB = JobSchedule("read_marks", 0.5, save_read_marks, on_stop=flush_read_marks)
 HISTORY_JOB = JobSchedule("history", SLOT_SECONDS, save_history, on_stop=flush_history)
-WATERMARK_JOB = JobSchedule("watermark", 60.0, advance_watermark)
+CHECKPOINT_JOB = JobSchedule("watermark", 60.0, advance_checkpoint)

@@ -1,4 +1,8 @@
-"""Takes the figures of the installation, so that no scrape and no page asks the database for them."""
+"""Sample inbox statistics and update the metrics of this process.
+
+`SamplerJob` stores the statistics in the database, so that Prometheus scrapes and console pages do
+not have to count events. `MetricsJob` publishes this process's counters and loads the last sample.
+"""
 
 from __future__ import annotations
 
@@ -12,34 +16,36 @@ from sqlalchemy.orm import Session
 
 from restante.auth.access_tokens import Claims
 from restante.inbox.timers import oldest_due
-from restante.notifications.streams import Streams
-from restante.stats.depths import INBOXES, Depth, depths
-from restante.stats.inbox_history import write_depths, write_inboxes
+from restante.notifications.streams import OpenStreams
+from restante.stats.depths import INBOXES_PER_BATCH, InboxDepth, measure_depths
+from restante.stats.inbox_history import write_depth_history, write_latest_depths
 from restante.stats.samples import (
-    ALL,
+    GLOBAL_SCOPE,
     SLOT_SECONDS,
-    Figures,
     Measure,
+    SampleValues,
     latest_samples,
-    take_slot,
+    reserve_slot,
     write_samples,
 )
-from restante.stats.tenant_history import Standing, write_standings
+from restante.stats.tenant_history import DepthSnapshot, write_snapshots
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.transaction import Database
 from restante_server import metrics
-from restante_server.jobs.base import Service
+from restante_server.jobs.base import BackgroundJob
 from restante_server.metrics import Metrics
 
-# MERGED workers/sampler
+TOP_INBOXES = 20
+"""The number of fullest inboxes that get their own depth metric."""
+MIN_PAUSE_FACTOR = 9
+"""The minimum pause after a pass, as a multiple of the pass's duration."""
+RATE_WINDOW_SECONDS = 60.0
+PASSES_PER_SAMPLE = 3
 
-DEEPEST = 20
-RESTS = 9
 
-
-class Sampler(Service):
-    """Writes a sample every fifteen seconds, whoever is first; some inboxes a transaction."""
+class SamplerJob(BackgroundJob):
+    """A job that writes a sample every 15 seconds. The first process to take a time slot writes it."""
 
     name = "sampler"
     pause_seconds = SLOT_SECONDS / 3
@@ -49,41 +55,43 @@ class Sampler(Service):
         self._database = database
 
     def next_pause(self, took_seconds: float) -> float:
-        """With very many inboxes a pass takes longer than a slot: it works a tenth of the time at most."""
-        return max(super().next_pause(took_seconds), RESTS * took_seconds)
+        """Limit the job to a tenth of the time, because a pass over many inboxes can exceed a slot."""
+        return max(super().next_pause(took_seconds), MIN_PAUSE_FACTOR * took_seconds)
 
     def run_once(self) -> Mapping[str, int]:
-        slot = self._database.run(take_slot)
+        slot = self._database.run(reserve_slot)
         if slot is None:
             return {"samples": 0}
-        inboxes = self._depths()
-        now, oldest_timer = self._database.run(_times)
-        figures = _figures(inboxes, now, oldest_timer)
-        standings = _standings(inboxes, now)
-        self._database.run(lambda session: write_samples(session, slot, figures))
-        for start in range(0, len(inboxes), INBOXES):
-            some = inboxes[start : start + INBOXES]
-            self._database.run(lambda session: _write(session, slot, some))  # noqa: B023 - runs now
-        # last: that tenants stand in a slot says that what lies in their inboxes is written
-        self._database.run(lambda session: write_standings(session, standings, slot))
-        return {"samples": len(figures), "tenants": len(standings)}
+        inboxes = self._load_depths()
+        now, oldest_timer = self._database.run(_load_now_and_oldest_timer)
+        values = _compute_sample(inboxes, now, oldest_timer)
+        snapshots = _sum_by_tenant(inboxes, now)
+        self._database.run(lambda session: write_samples(session, slot, values))
+        for start in range(0, len(inboxes), INBOXES_PER_BATCH):
+            batch = inboxes[start : start + INBOXES_PER_BATCH]
+            self._database.run(lambda session: _write_batch(session, slot, batch))  # noqa: B023 - It is called immediately.
+        # Write the tenant totals last, because they mark the slot's inbox depths as complete.
+        self._database.run(lambda session: write_snapshots(session, snapshots, slot))
+        return {"samples": len(values), "tenants": len(snapshots)}
 
-    def _depths(self) -> list[Depth]:
-        found: list[Depth] = []
+    def _load_depths(self) -> list[InboxDepth]:
+        result: list[InboxDepth] = []
         after: bytes | None = b""
         while after is not None:
             last = after
-            some, after = self._database.run(lambda session: depths(session, last))  # noqa: B023 - runs now
-            found += some
-        return found
+            batch, after = self._database.run(lambda session: measure_depths(session, last))  # noqa: B023 - It is called immediately.
+            result += batch
+        return result
 
 
-def _write(session: Session, slot: datetime, some: list[Depth]) -> None:
-    write_depths(session, slot, some)
-    write_inboxes(session, some)
+def _write_batch(session: Session, slot: datetime, batch: list[InboxDepth]) -> None:
+    write_depth_history(session, slot, batch)
+    write_latest_depths(session, batch)
 
 
-def _figures(inboxes: Iterable[Depth], now: datetime, oldest_timer: datetime | None) -> Figures:
+def _compute_sample(
+    inboxes: Iterable[InboxDepth], now: datetime, oldest_timer: datetime | None
+) -> SampleValues:
     pending = 0
     oldest = None
     deepest: list[tuple[int, bytes]] = []
@@ -93,95 +101,95 @@ def _figures(inboxes: Iterable[Depth], now: datetime, oldest_timer: datetime | N
         pending += depth.pending
         oldest = min(filter(None, (oldest, depth.oldest_at)), default=None)
         heapq.heappush(deepest, (depth.pending, depth.recipient_id))
-        if len(deepest) > DEEPEST:
+        if len(deepest) > TOP_INBOXES:
             heapq.heappop(deepest)
-    figures: Figures = {
+    values: SampleValues = {
         (encode_id(Prefix.AGENT, recipient_id), Measure.PENDING): count
         for count, recipient_id in deepest
     }
-    figures[ALL, Measure.PENDING] = pending
-    figures[ALL, Measure.DEPTH_OF_THE_REST] = pending - sum(count for count, _ in deepest)
-    figures[ALL, Measure.OLDEST_PENDING_AGE] = _age(oldest, now)
-    figures[ALL, Measure.OLDEST_TIMER_AGE] = _age(oldest_timer, now)
-    return figures
+    values[GLOBAL_SCOPE, Measure.PENDING] = pending
+    values[GLOBAL_SCOPE, Measure.DEPTH_OF_THE_REST] = pending - sum(count for count, _ in deepest)
+    values[GLOBAL_SCOPE, Measure.OLDEST_PENDING_AGE] = _age_seconds(oldest, now)
+    values[GLOBAL_SCOPE, Measure.OLDEST_TIMER_AGE] = _age_seconds(oldest_timer, now)
+    return values
 
 
-def _standings(inboxes: Iterable[Depth], now: datetime) -> dict[bytes, Standing]:
-    """Of tenants that have an inbox: that none has ever got mail is what its first is counted from."""
-    by_tenant: dict[bytes, list[Depth]] = {}
+def _sum_by_tenant(inboxes: Iterable[InboxDepth], now: datetime) -> dict[bytes, DepthSnapshot]:
+    """Return the totals of each tenant that has an inbox.
+
+    Tenants without events are included, because their first event is counted against that zero.
+    """
+    by_tenant: dict[bytes, list[InboxDepth]] = {}
     for depth in inboxes:
         by_tenant.setdefault(depth.tenant_id, []).append(depth)
     return {
-        tenant_id: Standing(
-            pending=sum(one.pending for one in some),
-            oldest_pending_seconds=max(_age(one.oldest_at, now) for one in some),
-            claimed=sum(one.claimed for one in some),
-            quarantined=sum(one.quarantined for one in some),
-            arrived=sum(one.head for one in some),
+        tenant_id: DepthSnapshot(
+            pending=sum(depth.pending for depth in tenant_inboxes),
+            oldest_pending_seconds=max(
+                _age_seconds(depth.oldest_at, now) for depth in tenant_inboxes
+            ),
+            claimed=sum(depth.claimed for depth in tenant_inboxes),
+            quarantined=sum(depth.quarantined for depth in tenant_inboxes),
+            arrived=sum(depth.head for depth in tenant_inboxes),
         )
-        for tenant_id, some in by_tenant.items()
+        for tenant_id, tenant_inboxes in by_tenant.items()
     }
 
 
-def _age(since: datetime | None, now: datetime) -> float:
+def _age_seconds(since: datetime | None, now: datetime) -> float:
     return 0.0 if since is None else max(0.0, (now - since).total_seconds())
 
 
-def _times(session: Session) -> tuple[datetime, datetime | None]:
+def _load_now_and_oldest_timer(session: Session) -> tuple[datetime, datetime | None]:
     return database_now(session), oldest_due(session)
 
 
-# MERGED workers/figures
-# Carries what a process counts by itself into its figures, and fetches the last sample.
-
-RATE_SECONDS = 60.0
-SAMPLE_EVERY = 3
-
-
-class FigureKeeper(Service):
-    """Every five seconds; every third time it reads the last sample."""
+class MetricsJob(BackgroundJob):
+    """A job that updates the metrics every 5 seconds, and loads the last sample every third pass."""
 
     name = "figures"
-    pause_seconds = SLOT_SECONDS / SAMPLE_EVERY
+    pause_seconds = SLOT_SECONDS / PASSES_PER_SAMPLE
 
     def __init__(
         self,
         database: Database,
-        figures: Metrics,
-        counted: list[Database],
-        streams: Streams[Claims] | None = None,
+        process_metrics: Metrics,
+        databases: list[Database],
+        streams: OpenStreams[Claims] | None = None,
     ) -> None:
         super().__init__()
-        self._metrics = figures
+        self._metrics = process_metrics
         self._database = database
-        self._counted = counted
+        self._databases = databases
         self._streams = streams
         self._retries: Counter[str] = Counter()
-        self._rings = 0
-        self._turn = 0
-        self._expired: deque[tuple[float, float]] = deque()
+        self._notification_count = 0
+        self._pass_number = 0
+        self._expiry_counts: deque[tuple[float, float]] = deque()
 
     def run_once(self) -> Mapping[str, int]:
         self._metrics.flush()
         if self._streams is not None:
             metrics.STREAMS.set(len(self._streams))
-            rings = self._streams.hub.rings
-            metrics.RINGS.inc(rings - self._rings)
-            self._rings = rings
-        retries: Counter[str] = sum((database.retries for database in self._counted), Counter())
-        for statement, times in (retries - self._retries).items():
-            metrics.RETRIES.labels(statement).inc(times)
+            notifications = self._streams.hub.wake_count
+            metrics.NOTIFICATIONS.inc(notifications - self._notification_count)
+            self._notification_count = notifications
+        retries: Counter[str] = sum((database.retries for database in self._databases), Counter())
+        for statement, count in (retries - self._retries).items():
+            metrics.RETRIES.labels(statement).inc(count)
         self._retries = retries
-        metrics.LEASE_RATE.set(self._lease_rate())
-        if self._turn % SAMPLE_EVERY == 0:
-            self._metrics.figures = self._database.run(latest_samples)
-        self._turn += 1
+        metrics.LEASE_EXPIRY_RATE.set(self._lease_expiry_rate())
+        if self._pass_number % PASSES_PER_SAMPLE == 0:
+            self._metrics.sample = self._database.run(latest_samples)
+        self._pass_number += 1
         return {"streams": len(self._streams or ())}
 
-    def _lease_rate(self) -> float:
+    def _lease_expiry_rate(self) -> float:
         now = time.monotonic()
-        self._expired.append((now, self._metrics.expired_leases))
-        while len(self._expired) > 2 and self._expired[1][0] <= now - RATE_SECONDS:
-            self._expired.popleft()
-        (since, before), (_, after) = self._expired[0], self._expired[-1]
+        self._expiry_counts.append((now, self._metrics.expired_leases))
+        while (
+            len(self._expiry_counts) > 2 and self._expiry_counts[1][0] <= now - RATE_WINDOW_SECONDS
+        ):
+            self._expiry_counts.popleft()
+        (since, before), (_, after) = self._expiry_counts[0], self._expiry_counts[-1]
         return (after - before) / (now - since) if now > since else 0.0

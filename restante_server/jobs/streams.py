@@ -1,4 +1,9 @@
-"""Heartbeats: before each, the right to listen is checked anew, for all streams due by one question."""
+"""Background jobs for the open SSE streams of agents and of the console.
+
+The heartbeat jobs authorise each stream again before its heartbeat, with one query for all due
+streams. `StreamRegistryJob` records this process's streams for other processes, and
+`ConsoleFeedJob` notifies the console of changes.
+"""
 
 from __future__ import annotations
 
@@ -11,180 +16,200 @@ from typing import Generic
 from sqlalchemy.exc import SQLAlchemyError
 
 from restante.auth.access_tokens import Claims
-from restante.auth.authenticator import may_read
-from restante.auth.login.sessions import Watcher, may_watch
+from restante.auth.authenticator import reauthorize_streams
+from restante.auth.login.sessions import Watcher, reauthorize_watchers
 from restante.errors import RestanteError
 from restante.notifications import registry
-from restante.notifications.console_feed import ALL, Changes, Topic, ring_watchers
-from restante.notifications.notify import Ring
-from restante.notifications.presence import Notes
-from restante.notifications.registry import Opened
-from restante.notifications.streams import End, Pass, Stream, Streams
+from restante.notifications.console_feed import ALL_TOPIC_IDS, ChangedTopics, Topic, notify_consoles
+from restante.notifications.notify import Notification
+from restante.notifications.presence import PresenceBuffer
+from restante.notifications.registry import StreamRegistration
+from restante.notifications.streams import EndReason, OpenStreams, Stream, SubscriberT
 from restante.stats.samples import SLOT_SECONDS
 from restante.storage.ids import new_id
 from restante.storage.transaction import Database, Session
-from restante_server.jobs.base import Service
+from restante_server.jobs.base import BackgroundJob
 
-# MERGED workers/heartbeat
-
-MOST_UNCHECKED = 3
-"""At the third heartbeat in a row that could not be checked a stream ends instead."""
-MOST_CHECKED = 1_000
-FEW = 200
+MAX_UNCHECKED_HEARTBEATS = 3
+"""A stream ends when this many consecutive authorisation checks could not be run."""
+MAX_STREAMS_PER_CHECK = 1_000
+SLICING_THRESHOLD = 200
 SLICES = 4
-"""More than a few streams are gone through in slices, so that no call waits for all of them."""
-LOOKS_APART = 5
-"""A closed connection is noticed within so many rounds."""
-EARLY = 1 / 30
-"""Who is due within this share of a heartbeat is checked with one who is due now: so a process asks
-thirty times a heartbeat at most, whatever the number of its streams."""
-AT_ONCE, BETWEEN_SECONDS = 20, 0.001
-"""So many frames are written before calls have their turn."""
+"""Above `SLICING_THRESHOLD` streams, a pass visits one slice of them, to avoid delaying requests."""
+DISCONNECT_PROBE_ROUNDS = 5
+"""A closed connection is detected within this many rounds over all streams."""
+EARLY_CHECK_FRACTION = 1 / 30
+"""Streams that are due within this fraction of the heartbeat interval are checked early.
+
+A process therefore runs at most 30 checks per interval, however many streams it has.
+"""
+FRAMES_PER_YIELD, YIELD_SECONDS = 20, 0.001
+"""The job sleeps briefly after this many frames, so that requests can run."""
+LIVENESS_UPDATE_PASSES = 5
 
 
-class Beats(Service, Generic[Pass]):
-    """Beats for the streams of a process; ends those that may no longer listen or are too old."""
+class HeartbeatJob(BackgroundJob, Generic[SubscriberT]):
+    """A job that sends heartbeats, and ends streams that are too old or no longer authorised."""
 
-    def __init__(self, database: Database, streams: Streams[Pass]) -> None:
+    def __init__(self, database: Database, streams: OpenStreams[SubscriberT]) -> None:
         super().__init__()
         self._database = database
         self._streams = streams
-        self._turn = 0
+        self._pass_number = 0
         self.pause_seconds = min(1.0, streams.heartbeat_seconds / 5) / SLICES
 
-    def allowed(self, session: Session, standing: set[Pass]) -> Mapping[Pass, frozenset[bytes]]:
-        """For what each may listen now; nothing at all: it ends."""
+    def authorize(
+        self, session: Session, subscribers: set[SubscriberT]
+    ) -> Mapping[SubscriberT, frozenset[bytes]]:
+        """Return the project ids that each subscriber may follow. An empty set ends its streams."""
         raise NotImplementedError
 
-    def checked(self, stream: Stream[Pass]) -> None:
-        """A stream goes on."""
+    def on_authorized(self, stream: Stream[SubscriberT]) -> None:
+        """Handle a stream that passed its check. Subclasses may override this."""
 
     def run_once(self) -> Mapping[str, int]:
         now = self._streams.clock()
-        is_time = False
-        some = self._streams.all()
-        slices = SLICES if len(some) > FEW else 1
-        look, start = divmod(self._turn, slices)
-        self._turn = (self._turn + 1) % (slices * LOOKS_APART)
-        for index, stream in enumerate(some[start::slices]):
-            if index % LOOKS_APART == look and stream.line is not None and stream.line.is_gone():
-                stream.line.hang_up()
-                stream.beat()  # which fails
+        any_due = False
+        streams = self._streams.all()
+        slices = SLICES if len(streams) > SLICING_THRESHOLD else 1
+        probe_round, start = divmod(self._pass_number, slices)
+        self._pass_number = (self._pass_number + 1) % (slices * DISCONNECT_PROBE_ROUNDS)
+        for index, stream in enumerate(streams[start::slices]):
+            if (
+                index % DISCONNECT_PROBE_ROUNDS == probe_round
+                and stream.connection is not None
+                and stream.connection.is_gone()
+            ):
+                stream.connection.hang_up()
+                stream.request_heartbeat()  # The write fails, which ends the stream.
             elif stream.ending is None and stream.ends_at <= now:
-                stream.end(stream.ends_by)
-            elif stream.ending is not None or stream.beating:
-                self._hurry(stream, now)
-            elif stream.beat_at <= now:
-                is_time = True
-        soon = now + self._streams.heartbeat_seconds * EARLY
-        near = [stream for stream in some if stream.beat_at <= soon] if is_time else []
-        due = [stream for stream in near if stream.ending is None and not stream.beating]
+                stream.end(stream.expiry_reason)
+            elif stream.ending is not None or stream.heartbeat_pending:
+                self._disconnect_if_stalled(stream, now)
+            elif stream.heartbeat_at <= now:
+                any_due = True
+        soon = now + self._streams.heartbeat_seconds * EARLY_CHECK_FRACTION
+        nearly_due = (
+            [stream for stream in streams if stream.heartbeat_at <= soon] if any_due else []
+        )
+        due = [
+            stream
+            for stream in nearly_due
+            if stream.ending is None and not stream.heartbeat_pending
+        ]
         revoked = 0
-        for first in range(0, len(due), MOST_CHECKED):
-            revoked += self._beat(due[first : first + MOST_CHECKED])
+        for first in range(0, len(due), MAX_STREAMS_PER_CHECK):
+            revoked += self._check_and_beat(due[first : first + MAX_STREAMS_PER_CHECK])
         return {"beats": len(due) - revoked, "revoked": revoked}
 
-    def _beat(self, streams: Sequence[Stream[Pass]]) -> int:
-        standing = {stream.standing for stream in streams}
+    def _check_and_beat(self, streams: Sequence[Stream[SubscriberT]]) -> int:
+        subscribers = {stream.subscriber for stream in streams}
         try:
-            allowed = self._database.run(lambda session: self.allowed(session, standing))
+            allowed = self._database.run(lambda session: self.authorize(session, subscribers))
         except (RestanteError, SQLAlchemyError):
             self._beat_unchecked(streams)
             return 0
         revoked = 0
         now = self._streams.clock()
         for number, stream in enumerate(streams, 1):
-            if number % AT_ONCE == 0:
-                time.sleep(BETWEEN_SECONDS)
-            stream.unchecked = 0
-            project_ids = allowed[stream.standing]
+            if number % FRAMES_PER_YIELD == 0:
+                time.sleep(YIELD_SECONDS)
+            stream.failed_checks = 0
+            project_ids = allowed[stream.subscriber]
             if not project_ids:
-                stream.end(End.REVOKED)
+                stream.end(EndReason.REVOKED)
                 revoked += 1
                 continue
             if project_ids != stream.project_ids:
                 stream.project_ids = project_ids
-            self.checked(stream)
-            self._next(stream, now)
+            self.on_authorized(stream)
+            self._beat_and_reschedule(stream, now)
         return revoked
 
-    def _beat_unchecked(self, streams: Sequence[Stream[Pass]]) -> None:
-        """Who is revoked in a database that this process alone cannot reach, listens on for a while."""
+    def _beat_unchecked(self, streams: Sequence[Stream[SubscriberT]]) -> None:
+        """Send heartbeats while the database is unreachable. Revoked streams briefly stay open."""
         now = self._streams.clock()
         for stream in streams:
-            stream.unchecked += 1
-            if stream.unchecked >= MOST_UNCHECKED:
-                stream.end(End.LIFETIME)
+            stream.failed_checks += 1
+            if stream.failed_checks >= MAX_UNCHECKED_HEARTBEATS:
+                stream.end(EndReason.LIFETIME)
             else:
-                self._next(stream, now)
+                self._beat_and_reschedule(stream, now)
 
-    def _next(self, stream: Stream[Pass], now: float) -> None:
-        # a little early, since a stream must not be older than one heartbeat when it is checked
-        length = self._streams.heartbeat_seconds
-        stream.beat_at = now + length * random.uniform(0.75, 0.9)  # noqa: S311 - jitter
-        stream.beat()
+    def _beat_and_reschedule(self, stream: Stream[SubscriberT], now: float) -> None:
+        # Schedule early, so that no stream goes unchecked for longer than one heartbeat interval.
+        interval = self._streams.heartbeat_seconds
+        stream.heartbeat_at = now + interval * random.uniform(0.75, 0.9)  # noqa: S311 - jitter
+        stream.request_heartbeat()
 
-    def _hurry(self, stream: Stream[Pass], now: float) -> None:
-        """Cut off a writer that has not taken its last frame for a heartbeat after the next was due."""
-        if now > stream.beat_at + self._streams.heartbeat_seconds and stream.line is not None:
-            stream.line.hang_up()
+    def _disconnect_if_stalled(self, stream: Stream[SubscriberT], now: float) -> None:
+        """Disconnect a client that is a whole heartbeat interval overdue in reading its last frame."""
+        if (
+            now > stream.heartbeat_at + self._streams.heartbeat_seconds
+            and stream.connection is not None
+        ):
+            stream.connection.hang_up()
 
 
-class Heartbeat(Beats[Claims]):
-    """Those of agents."""
+class AgentHeartbeatJob(HeartbeatJob[Claims]):
+    """The heartbeat job for the streams of agents."""
 
     name = "heartbeat"
 
-    def __init__(self, database: Database, streams: Streams[Claims], notes: Notes) -> None:
+    def __init__(
+        self, database: Database, streams: OpenStreams[Claims], presence: PresenceBuffer
+    ) -> None:
         super().__init__(database, streams)
-        self._notes = notes
+        self._presence = presence
 
-    def allowed(self, session: Session, standing: set[Claims]) -> dict[Claims, frozenset[bytes]]:
-        return may_read(session, standing)
+    def authorize(
+        self, session: Session, subscribers: set[Claims]
+    ) -> dict[Claims, frozenset[bytes]]:
+        return reauthorize_streams(session, subscribers)
 
-    def checked(self, stream: Stream[Claims]) -> None:
-        self._notes.note(stream.recipient_id)
-
-
-# MERGED workers/registrar
-# Keeps the rows that tell other processes which streams are open here.
-
-SEEN_EVERY = 5
+    def on_authorized(self, stream: Stream[Claims]) -> None:
+        self._presence.record(stream.recipient_id)
 
 
-class Registrar(Service):
-    """Writes openings and closings of a second together; closes a ninth stream of an agent."""
+class StreamRegistryJob(BackgroundJob):
+    """A job that records opened and closed streams in the database once per second.
+
+    It also closes streams when an agent has more than eight.
+    """
 
     name = "registrar"
 
-    def __init__(self, database: Database, streams: Streams[Claims]) -> None:
+    def __init__(self, database: Database, streams: OpenStreams[Claims]) -> None:
         super().__init__()
         self.node_id = new_id()
         self._database = database
         self._streams = streams
         self._registered: set[bytes] = set()
-        self._is_unsure = True
-        self._turn = 0
+        self._needs_full_write = True
+        self._pass_number = 0
 
     def run_once(self) -> Mapping[str, int]:
         closed_elsewhere = 0
-        if self._turn % SEEN_EVERY == 0:
-            count = self._database.run(lambda session: registry.is_seen(session, self.node_id))
+        if self._pass_number % LIVENESS_UPDATE_PASSES == 0:
+            count = self._database.run(
+                lambda session: registry.record_heartbeat(session, self.node_id)
+            )
             if count is None:
-                self._is_unsure = True  # taken for dead, and forgotten
+                # Another process considered this one dead and deleted its rows.
+                self._needs_full_write = True
             elif count < len(self._registered):
                 closed_elsewhere = self._close_deleted()
-        self._turn += 1
-        opened, closed = self._streams.changes()
+        self._pass_number += 1
+        opened, closed = self._streams.take_changes()
         try:
-            if self._is_unsure:
+            if self._needs_full_write:
                 self._write_all()
             else:
                 self._write(opened, closed)
         except (RestanteError, SQLAlchemyError):
-            self._is_unsure = True  # it may have been written all the same
+            self._needs_full_write = True  # The write may have committed despite the error.
             raise
-        surplus = self._take_surplus(opened) if opened else 0
+        surplus = self._close_surplus(opened) if opened else 0
         return {
             "opened": len(opened),
             "closed": len(closed),
@@ -192,14 +217,14 @@ class Registrar(Service):
         }
 
     def finish(self) -> None:
-        # where it fails, whoever finds the row old removes it
+        # If this fails, another process deletes the row once it is stale.
         with suppress(RestanteError, SQLAlchemyError):
-            self._database.run(lambda session: registry.leave(session, self.node_id))
+            self._database.run(lambda session: registry.remove_node(session, self.node_id))
 
     def _write(self, opened: list[Stream[Claims]], closed: list[bytes]) -> None:
         if not opened and not closed:
             return
-        rows = self._rows(opened)
+        rows = self._build_rows(opened)
         self._database.run(
             lambda session: registry.write_changes(session, self.node_id, rows, closed)
         )
@@ -207,72 +232,85 @@ class Registrar(Service):
         self._registered.difference_update(closed)
 
     def _write_all(self) -> None:
-        rows = self._rows(self._streams.all())
-        self._database.run(lambda session: registry.write_all(session, self.node_id, rows))
+        rows = self._build_rows(self._streams.all())
+        self._database.run(lambda session: registry.replace_streams(session, self.node_id, rows))
         self._registered = {row.stream_id for row in rows}
-        self._is_unsure = False
+        self._needs_full_write = False
 
-    def _rows(self, streams: list[Stream[Claims]]) -> list[Opened]:
+    def _build_rows(self, streams: list[Stream[Claims]]) -> list[StreamRegistration]:
         now = self._streams.clock()
-        return [Opened(s.stream_id, s.recipient_id, now - s.opened_at) for s in streams]
+        return [StreamRegistration(s.stream_id, s.recipient_id, now - s.opened_at) for s in streams]
 
-    def _take_surplus(self, opened: list[Stream[Claims]]) -> int:
+    def _close_surplus(self, opened: list[Stream[Claims]]) -> int:
         recipients = {stream.recipient_id for stream in opened}
-        gone = self._database.run(lambda session: registry.take_surplus(session, recipients))
-        return self._replace(gone)
+        surplus_ids = self._database.run(
+            lambda session: registry.delete_excess_streams(session, recipients)
+        )
+        return self._end_as_replaced(surplus_ids)
 
     def _close_deleted(self) -> int:
-        left = self._database.run(lambda session: registry.registered(session, self.node_id))
-        return self._replace(self._registered - left)
+        remaining = self._database.run(
+            lambda session: registry.list_stream_ids(session, self.node_id)
+        )
+        return self._end_as_replaced(self._registered - remaining)
 
-    def _replace(self, stream_ids: list[bytes] | set[bytes]) -> int:
+    def _end_as_replaced(self, stream_ids: list[bytes] | set[bytes]) -> int:
         replaced = 0
         for stream_id in stream_ids:
             self._registered.discard(stream_id)
             stream = self._streams.get(stream_id)
             if stream is not None and stream.ending is None:
-                stream.end(End.REPLACED)
+                stream.end(EndReason.REPLACED)
                 replaced += 1
         return replaced
 
 
-# MERGED workers/watching
-# Keeps the streams of operators: what changed is said once a second, who may watch checked at each beat.
-
-
-class WatchBeats(Beats[Watcher]):
-    """Ends a stream whose session is over, or whose operator has another role."""
+class ConsoleHeartbeatJob(HeartbeatJob[Watcher]):
+    """The heartbeat job for the console. It ends a stream whose session ended or whose role changed."""
 
     name = "watch_beats"
 
-    def allowed(
-        self, session: Session, standing: set[Watcher]
+    def authorize(
+        self, session: Session, subscribers: set[Watcher]
     ) -> Mapping[Watcher, frozenset[bytes]]:
-        may = may_watch(session, standing)
-        return {one: ALL if one in may else frozenset() for one in standing}
+        authorized = reauthorize_watchers(session, subscribers)
+        return {
+            subscriber: ALL_TOPIC_IDS if subscriber in authorized else frozenset()
+            for subscriber in subscribers
+        }
 
 
-class Watching(Service):
-    """Rings for what this process changed, a transaction a pass where there is any; and with each sample."""
+class ConsoleFeedJob(BackgroundJob):
+    """A job that notifies console streams of this process's changes, and of each new sample.
+
+    A pass uses one transaction, or none if nothing changed.
+    """
 
     name = "watching"
     pause_seconds = 1.0
 
-    def __init__(self, database: Database, changes: Changes, watches: Streams[Watcher]) -> None:
+    def __init__(
+        self, database: Database, changes: ChangedTopics, console_streams: OpenStreams[Watcher]
+    ) -> None:
         super().__init__()
         self._database = database
         self._changes = changes
-        self._watches = watches
-        self._turn = 0
+        self._console_streams = console_streams
+        self._pass_number = 0
 
     def run_once(self) -> Mapping[str, int]:
-        noted = self._changes.take()
-        rung = self._database.run(lambda session: ring_watchers(session, noted)) if noted else 0
-        self._watches.changes()  # nobody registers them: what came and went is forgotten
-        self._turn = (self._turn + 1) % SLOT_SECONDS
-        by_time = 0
-        if self._turn == 0:
-            places = {watch.recipient_id for watch in self._watches.all()}
-            rings = [Ring(place, Topic.FIGURES.id) for place in sorted(places)]
-            by_time = self._watches.hub.hear_many(rings)
-        return {"rung": rung, "by_time": by_time}
+        changes = self._changes.take()
+        notified = (
+            self._database.run(lambda session: notify_consoles(session, changes)) if changes else 0
+        )
+        self._console_streams.take_changes()  # Console streams are not registered, so discard their changes.
+        self._pass_number = (self._pass_number + 1) % SLOT_SECONDS
+        refreshed = 0
+        if self._pass_number == 0:
+            recipient_ids = {stream.recipient_id for stream in self._console_streams.all()}
+            notifications = [
+                Notification(recipient_id, Topic.FIGURES.id)
+                for recipient_id in sorted(recipient_ids)
+            ]
+            refreshed = self._console_streams.hub.deliver(notifications)
+        return {"rung": notified, "by_time": refreshed}

@@ -1,6 +1,8 @@
-"""Relays webhooks: a callback's turn has a thread of its own, and so has each delivery of a round.
+"""Deliver webhooks in the background.
 
-So a slow receiver delays no other; how many turns there may be, of whom, is the room's question.
+Each leased callback gets its own thread, and so does each delivery in a batch, so a slow receiver
+does not delay others. `Capacity` limits how many callbacks are leased at once, and for which
+tenants.
 """
 
 from __future__ import annotations
@@ -12,51 +14,59 @@ from concurrent.futures import Future, ThreadPoolExecutor, wait
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
-from restante.auth.server_keys import Purpose, ServerKeys
+from restante.auth.server_keys import KeyPurpose, ServerKeys
 from restante.egress.client import Egress
 from restante.storage.transaction import Database
-from restante.webhooks.delivery import Parcel
-from restante.webhooks.relay import Done, Relay
-from restante.webhooks.scheduler import PLACES, Room, Turn
-from restante.webhooks.secrets import Secrets
+from restante.webhooks.delivery import Delivery
+from restante.webhooks.relay import LeaseProgress, Relay
+from restante.webhooks.scheduler import MAX_LEASES, CallbackLease, Capacity
+from restante.webhooks.secrets import CallbackSecrets
 from restante_server.config import Settings
-from restante_server.jobs.base import EXPECTED, Service
-from restante_server.tracing import delivery_spans
+from restante_server.jobs.base import TRANSIENT_ERRORS, BackgroundJob
+from restante_server.tracing import make_delivery_tracing
 
 if TYPE_CHECKING:
     from opentelemetry.sdk.trace import TracerProvider
 
 log = logging.getLogger("restante.workers")
 
-CHALLENGES = 5
+CHALLENGES_PER_PASS = 5
 
 
 def make_relay(
-    database: Database, settings: Settings, egress: Egress, spans: TracerProvider | None = None
+    database: Database,
+    settings: Settings,
+    egress: Egress,
+    tracer_provider: TracerProvider | None = None,
 ) -> Relay:
-    """The relay of a process. `spans`: where those of its deliveries go."""
-    keys = ServerKeys(settings.secret_keys, Purpose.WEBHOOK)
-    secrets = Secrets(settings.secret_keys)
+    """Create this process's webhook relay. With `tracer_provider`, each delivery gets a span."""
+    keys = ServerKeys(settings.secret_keys, KeyPurpose.WEBHOOK)
+    secrets = CallbackSecrets(settings.secret_keys)
     return Relay(
         database,
         egress,
         secrets,
         keys,
-        side_by_side=side_by_side,
-        tracing=delivery_spans(spans),
+        map_parallel=deliver_in_parallel,
+        tracing=make_delivery_tracing(tracer_provider),
     )
 
 
-def side_by_side(work: Callable[[Parcel], Done], parcels: Sequence[Parcel]) -> list[Done]:
-    """The deliveries of a round, each in a thread that ends with it."""
-    if len(parcels) == 1:
-        return [work(parcels[0])]
-    with ThreadPoolExecutor(len(parcels), thread_name_prefix="restante-delivery") as threads:
-        return list(threads.map(work, parcels))
+def deliver_in_parallel(
+    work: Callable[[Delivery], LeaseProgress], deliveries: Sequence[Delivery]
+) -> list[LeaseProgress]:
+    """Run `work` for each delivery in its own thread, and return the results in order."""
+    if len(deliveries) == 1:
+        return [work(deliveries[0])]
+    with ThreadPoolExecutor(len(deliveries), thread_name_prefix="restante-delivery") as threads:
+        return list(threads.map(work, deliveries))
 
 
-class Webhooks(Service):
-    """One pass: the turns there are, as many as threads are free. By itself it waits for all of them."""
+class WebhookJob(BackgroundJob):
+    """A job that leases as many due callbacks as it has free threads, and delivers their events.
+
+    If the job was not started as a loop, `run_once` waits for the deliveries to finish.
+    """
 
     name = "webhooks"
     pause_seconds = 0.5
@@ -64,58 +74,62 @@ class Webhooks(Service):
     def __init__(self, relay: Relay) -> None:
         super().__init__()
         self._relay = relay
-        # one more for the challenges
-        self._threads = ThreadPoolExecutor(PLACES + 1, thread_name_prefix="restante-webhook")
-        self._running: dict[Future[int], Turn] = {}
-        self._challenging = threading.Lock()
-        self._waits = True
+        # The extra thread sends the challenges.
+        self._threads = ThreadPoolExecutor(MAX_LEASES + 1, thread_name_prefix="restante-webhook")
+        self._running: dict[Future[int], CallbackLease] = {}
+        self._challenge_lock = threading.Lock()
+        self._is_blocking = True
 
     def start(self) -> None:
-        self._waits = False
+        self._is_blocking = False
         super().start()
 
     def finish(self) -> None:
         self._threads.shutdown(wait=False, cancel_futures=True)
 
     def run_once(self) -> Mapping[str, int]:
-        self._running = {future: t for future, t in self._running.items() if not future.done()}
-        challenged = self._threads.submit(self._challenge)
-        room = Room.beside(self._running.values())
-        if room.free <= 0:
+        self._running = {
+            future: lease for future, lease in self._running.items() if not future.done()
+        }
+        challenges = self._threads.submit(self._send_challenges)
+        capacity = Capacity.from_running(self._running.values())
+        if capacity.free <= 0:
             return {"turns": 0}
-        taken = self._relay.take(room)
-        begun = {self._threads.submit(self._carry_out, turn): turn for turn in taken.turns}
-        self._running |= begun
-        if self._waits:
-            wait([*begun, challenged])
-            return {"turns": len(begun), "sent": sum(one.result() for one in begun)}
-        return {"turns": len(begun), "more": int(taken.more)}
+        leased = self._relay.acquire_leases(capacity)
+        started = {self._threads.submit(self._deliver, lease): lease for lease in leased.leases}
+        self._running |= started
+        if self._is_blocking:
+            wait([*started, challenges])
+            return {"turns": len(started), "sent": sum(future.result() for future in started)}
+        return {"turns": len(started), "more": int(leased.has_more)}
 
-    def _carry_out(self, turn: Turn) -> int:
+    def _deliver(self, lease: CallbackLease) -> int:
         try:
-            return self._relay.carry_out(turn)
+            return self._relay.run_lease(lease)
         except Exception as error:
-            unexpected = not isinstance(error, EXPECTED)
+            unexpected = not isinstance(error, TRANSIENT_ERRORS)
             log.warning(
                 "Could not deliver to a callback.",
                 extra={
                     "verb": "callback_turn_failed",
-                    "callback": turn.callback.public_id,
+                    "callback": lease.callback.public_id,
                     "error": type(error).__name__,
                 },
                 exc_info=unexpected,
             )
-            with suppress(*EXPECTED):  # else it is due again when the turn's time is over
-                self._relay.give_up(turn)
+            with suppress(
+                *TRANSIENT_ERRORS
+            ):  # Otherwise the callback is due again when its lease expires.
+                self._relay.abandon_lease(lease)
             return 0
 
-    def _challenge(self) -> int:
-        if not self._challenging.acquire(blocking=False):
-            return 0  # those of the pass before still run
+    def _send_challenges(self) -> int:
+        if not self._challenge_lock.acquire(blocking=False):
+            return 0  # The previous pass is still sending challenges.
         try:
-            return self._relay.challenge_due(most=CHALLENGES)
+            return self._relay.challenge_due(limit=CHALLENGES_PER_PASS)
         except Exception as error:
-            unexpected = not isinstance(error, EXPECTED)
+            unexpected = not isinstance(error, TRANSIENT_ERRORS)
             log.warning(
                 "Could not send the due callback challenges.",
                 extra={"verb": "callback_challenges_failed", "error": type(error).__name__},
@@ -123,4 +137,4 @@ class Webhooks(Service):
             )
             return 0
         finally:
-            self._challenging.release()
+            self._challenge_lock.release()

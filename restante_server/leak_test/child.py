@@ -1,7 +1,7 @@
-"""The child process of the leak test, which makes requests and is killed.
+"""The child process of the leak test, which publishes or consumes until it is killed.
 
-What it is to do comes as JSON on stdin (a database URL holds a password). Before a call it writes down
-nothing, after an answer one line: what stands there was acknowledged.
+It reads its instructions as JSON from standard input, because the database URL contains a password.
+It writes a journal line only after an operation has returned, so every line records a commit.
 """
 
 from __future__ import annotations
@@ -21,70 +21,70 @@ from restante.inbox.publishing.publish import publish
 from restante.permissions.principal import Principal, PrincipalKind, Project
 from restante.storage.engine import make_engine
 from restante.storage.transaction import Database
-from restante_server.leak_test.inbox_checks import FAILED
-from restante_server.leak_test.sandbox import AGENT, PROJECT, SERVICE, Box
-from restante_server.leak_test.schema_checks import Deletions
+from restante_server.leak_test.inbox_checks import TEST_FAILURE
+from restante_server.leak_test.sandbox import AGENT_SCOPES, PROJECT, SERVICE_SCOPES, SandboxInbox
+from restante_server.leak_test.schema_checks import DeletionMonitor
 
 BUSY_SECONDS = 5
 LEASE_SECONDS = 1
 POISON_ATTEMPTS = 2
-EVERY_POISON = 20
-KEYS = 3
+POISON_INTERVAL = 20
+ORDERING_KEYS = 3
 
 
 class Journal:
-    """Lines that outlive a SIGKILL: each is one write."""
+    """A file of JSON lines. Each line is one write, so that it survives SIGKILL."""
 
     def __init__(self, file: Path) -> None:
         self._file = os.open(file, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600)
 
-    def write(self, **members: Any) -> None:
-        """One line."""
-        os.write(self._file, json.dumps(members).encode() + b"\n")
+    def write(self, **fields: Any) -> None:
+        """Append one line."""
+        os.write(self._file, json.dumps(fields).encode() + b"\n")
 
 
-def lines(file: Path) -> list[dict[str, Any]]:
-    """What was written, but for a line that was not finished."""
+def read_journal(file: Path) -> list[dict[str, Any]]:
+    """Return the entries of a journal, ignoring an incomplete last line."""
     text = file.read_text() if file.exists() else ""
     return [json.loads(line) for line in text.splitlines(keepends=True) if line.endswith("\n")]
 
 
-def hush_retries() -> None:
-    """These processes are meant to meet each other's locks: a repeated transaction is no news."""
+def silence_retry_logs() -> None:
+    """Stop logging transaction retries, because these processes are meant to contend for locks."""
     logging.getLogger("restante.storage").addFilter(
         lambda record: getattr(record, "verb", None) != "retry"
     )
 
 
 def main() -> None:
-    """Do it until it is done, or for ever."""
-    hush_retries()
-    told = json.load(sys.stdin)
-    engine = make_engine(told["url"], busy_seconds=BUSY_SECONDS)
-    deletions = Deletions(engine)
-    journal = Journal(Path(told["journal"]))
-    project = Project(bytes.fromhex(told["project_id"]), PROJECT)
-    tenant_id = bytes.fromhex(told["tenant_id"])
-    ids, projects = [bytes.fromhex(i) for i in told["agent_ids"]], {PROJECT: project}
-    service_id = bytes.fromhex(told["service_id"])
+    """Publish the requested number of events, or consume events until killed."""
+    silence_retry_logs()
+    config = json.load(sys.stdin)
+    engine = make_engine(config["url"], busy_seconds=BUSY_SECONDS)
+    deletions = DeletionMonitor(engine)
+    journal = Journal(Path(config["journal"]))
+    project = Project(bytes.fromhex(config["project_id"]), PROJECT)
+    tenant_id = bytes.fromhex(config["tenant_id"])
+    ids, projects = [bytes.fromhex(i) for i in config["agent_ids"]], {PROJECT: project}
+    service_id = bytes.fromhex(config["service_id"])
     service = Principal(
-        tenant_id, PrincipalKind.SERVICE, service_id, "publisher", SERVICE, projects
+        tenant_id, PrincipalKind.SERVICE, service_id, "publisher", SERVICE_SCOPES, projects
     )
-    agent = Principal(tenant_id, PrincipalKind.AGENT, ids[0], "agent", AGENT, projects)
-    chance = random.Random(told["seed"])  # noqa: S311 - what is tried, not a secret
-    box = Box(Database(engine), service, agent)
-    if told["role"] == "publish":
-        _publish(box, journal, told, ids)
+    agent = Principal(tenant_id, PrincipalKind.AGENT, ids[0], "agent", AGENT_SCOPES, projects)
+    rng = random.Random(config["seed"])  # noqa: S311 - It only generates test data.
+    inbox = SandboxInbox(Database(engine), service, agent)
+    if config["role"] == "publish":
+        _publish(inbox, journal, config, ids)
     else:
-        _consume(box, journal, chance)
-    for statement in deletions.wrong:
+        _consume(inbox, journal, rng)
+    for statement in deletions.violations:
         journal.write(deleted=statement)
 
 
-def publication_of(name: str, number: int, recipients: list[bytes]) -> Publication:
-    """The same one at every repeat."""
-    poison = number % EVERY_POISON == EVERY_POISON - 1
-    key = None if poison or number % 2 else f"{name}-{number // 2 % KEYS}"
+def build_publication(name: str, number: int, recipients: list[bytes]) -> Publication:
+    """Build a publisher's nth publication. It is identical on every retry."""
+    poison = number % POISON_INTERVAL == POISON_INTERVAL - 1
+    key = None if poison or number % 2 else f"{name}-{number // 2 % ORDERING_KEYS}"
     return Publication(
         recipients=tuple(recipients),
         project=PROJECT,
@@ -97,39 +97,41 @@ def publication_of(name: str, number: int, recipients: list[bytes]) -> Publicati
     )
 
 
-def _publish(box: Box, journal: Journal, told: dict[str, Any], ids: list[bytes]) -> None:
-    number = len(lines(Path(told["journal"])))  # what was acknowledged is not repeated
-    while number < told["count"]:
-        publication = publication_of(told["name"], number, ids)
+def _publish(
+    inbox: SandboxInbox, journal: Journal, config: dict[str, Any], ids: list[bytes]
+) -> None:
+    number = len(read_journal(Path(config["journal"])))  # Resume after the last commit.
+    while number < config["count"]:
+        publication = build_publication(config["name"], number, ids)
         try:
-            made = box.run(lambda s, p=publication: publish(s, box.service, [p]))  # type: ignore[misc]  # mypy infers no lambda with a default
+            published = inbox.run(lambda s, p=publication: publish(s, inbox.service, [p]))  # type: ignore[misc]  # mypy cannot infer this lambda.
         except (Overloaded, OutcomeUnknown):
-            continue  # with the same key
-        acknowledged = [[p.event_id.hex(), p.sequence_number] for p in made]
-        journal.write(number=number, made=acknowledged, existing=made[0].existing)
+            continue  # Retry with the same idempotency key.
+        acknowledged = [[p.event_id.hex(), p.sequence_number] for p in published]
+        journal.write(number=number, made=acknowledged, existing=published[0].existing)
         number += 1
 
 
-def _consume(box: Box, journal: Journal, chance: random.Random) -> None:
+def _consume(inbox: SandboxInbox, journal: Journal, rng: random.Random) -> None:
     while True:
         try:
-            for event in box.claim(limit=chance.randint(1, 6), lease_seconds=LEASE_SECONDS):
-                _work(box, journal, chance, event)
+            for event in inbox.claim(limit=rng.randint(1, 6), lease_seconds=LEASE_SECONDS):
+                _settle_randomly(inbox, journal, rng, event)
         except (Overloaded, OutcomeUnknown):
             continue
 
 
-def _work(box: Box, journal: Journal, chance: random.Random, event: Any) -> None:
-    order: Ack | Release = Ack(event.id, event.generation)
-    if event.told["payload"]["poison"] or chance.random() < 0.03:
-        order = Release(event.id, event.generation, 0.0, FAILED)
-    elif chance.random() < 0.03:
-        order = Release(event.id, event.generation)
+def _settle_randomly(inbox: SandboxInbox, journal: Journal, rng: random.Random, event: Any) -> None:
+    settlement: Ack | Release = Ack(event.id, event.generation)
+    if event.fields["payload"]["poison"] or rng.random() < 0.03:
+        settlement = Release(event.id, event.generation, 0.0, TEST_FAILURE)
+    elif rng.random() < 0.03:
+        settlement = Release(event.id, event.generation)
     try:
-        box.order(order)
+        inbox.settle(settlement)
     except StaleClaim:
         return
-    if isinstance(order, Ack):
+    if isinstance(settlement, Ack):
         journal.write(event_id=event.id.hex(), generation=event.generation)
 
 

@@ -1,4 +1,4 @@
-"""What one inbox promises, step by step; where time is to pass, the database's clock is moved on."""
+"""Check the guarantees of a single inbox. The checks advance the database clock instead of waiting."""
 
 from __future__ import annotations
 
@@ -11,156 +11,166 @@ from restante.inbox import retention, timers
 from restante.inbox.failures import Failure
 from restante.inbox.leasing.settle import Ack, Release
 from restante.quarantine import redrive
-from restante_server.jobs.cleanup import Pruner
-from restante_server.jobs.retention import Retention
-from restante_server.leak_test.sandbox import Box, Event, Ground, expect
+from restante_server.jobs.cleanup import CleanupJob
+from restante_server.jobs.retention import RetentionJob
+from restante_server.leak_test.sandbox import Sandbox, SandboxEvent, SandboxInbox, expect
 
-FAILED = Failure("leak_test", "It fails on purpose.")
-DAYS = 40
+TEST_FAILURE = Failure("leak_test", "It fails on purpose.")
+DAYS_PAST_RETENTION = 40
+_SINGLE_ATTEMPT: dict[str, Any] = {"max_attempts": 1, "backoff": (0.0, 0.0)}
 
 
-def ordered_polling(ground: Ground) -> str:
-    """A reader by cursor gets every event once, in the order of their numbers, whatever is done to them."""
-    box, chance = ground.box(), ground.chance
+def check_ordered_polling(sandbox: Sandbox) -> str:
+    """Check that a cursor reader gets every event once and in order, even after acks."""
+    inbox, rng = sandbox.create_inbox(), sandbox.rng
     ids = [
-        box.publish(
-            priority=chance.randint(-5, 5), ordering_key=chance.choice([None, "a", "b"])
+        inbox.publish(
+            priority=rng.randint(-5, 5), ordering_key=rng.choice([None, "a", "b"])
         ).event_id
         for _ in range(30)
     ]
-    for event in box.claim(limit=5):
-        box.order(Ack(event.id, event.generation))
-    seen: list[int] = []
+    for event in inbox.claim(limit=5):
+        inbox.settle(Ack(event.id, event.generation))
+    numbers: list[int] = []
     cursor = 0
     for _ in range(len(ids)):
-        page = box.page(cursor, chance.randint(1, 7))
-        seen += [json.loads(text)["sequence_number"] for text in page.events]
-        expect(not seen or page.next_cursor >= seen[-1], "next_cursor is behind its own page")
+        page = inbox.read_page(cursor, rng.randint(1, 7))
+        numbers += [json.loads(text)["sequence_number"] for text in page.events]
+        expect(not numbers or page.next_cursor >= numbers[-1], "next_cursor is behind its own page")
         cursor = page.next_cursor
         if not page.has_more:
             break
-    expect(seen == list(range(1, len(ids) + 1)), f"a reader saw {seen} of {len(ids)} events")
-    expect([row.event_id for row in box.rows()] == ids, "the order is not that of the commits")
+    expect(numbers == list(range(1, len(ids) + 1)), f"a reader saw {numbers} of {len(ids)} events")
+    expect([row.event_id for row in inbox.rows()] == ids, "the order is not that of the commits")
     return f"{len(ids)} events read once each, in order"
 
 
-def stale_claims(ground: Ground) -> str:
-    """Who had an event and lost it settles nothing."""
-    box = ground.box()
-    box.publish(backoff=(0.0, 0.0))
-    late = _one(box)
-    _pass(ground, seconds=61)
-    holder = _one(box)
-    expect(holder.generation == late.generation + 1, "a second claim is no new generation")
-    before = box.rows()
-    for order in (Ack(late.id, late.generation), Release(late.id, late.generation, error=FAILED)):
-        expect(_is_stale(box, order), f"a stale {type(order).__name__.lower()} was taken")
-        expect(box.rows() == before, f"a stale {type(order).__name__.lower()} changed something")
-    first = box.order(Ack(holder.id, holder.generation))
-    expect(box.order(Ack(holder.id, holder.generation)) == first, "an ack repeated is another one")
-    expect(_is_stale(box, Ack(late.id, late.generation)), "a stale ack was taken afterwards")
+def check_stale_claims(sandbox: Sandbox) -> str:
+    """Check that a consumer cannot settle an event after losing its lease."""
+    inbox = sandbox.create_inbox()
+    inbox.publish(backoff=(0.0, 0.0))
+    stale = _claim_one(inbox)
+    _advance_clock(sandbox, seconds=61)
+    current = _claim_one(inbox)
+    expect(current.generation == stale.generation + 1, "a second claim is no new generation")
+    before = inbox.rows()
+    for settlement in (
+        Ack(stale.id, stale.generation),
+        Release(stale.id, stale.generation, error=TEST_FAILURE),
+    ):
+        expect(
+            _is_stale(inbox, settlement), f"a stale {type(settlement).__name__.lower()} was taken"
+        )
+        expect(
+            inbox.rows() == before, f"a stale {type(settlement).__name__.lower()} changed something"
+        )
+    first = inbox.settle(Ack(current.id, current.generation))
+    expect(
+        inbox.settle(Ack(current.id, current.generation)) == first, "an ack repeated is another one"
+    )
+    expect(_is_stale(inbox, Ack(stale.id, stale.generation)), "a stale ack was taken afterwards")
     return "a lost claim is refused, an ack repeated is answered as it was"
 
 
-def poison_threshold(ground: Ground) -> str:
-    """An event that always fails is handed out so many times, then is in quarantine, in nobody's way."""
-    box, most = ground.box(), ground.chance.randint(2, 5)
-    poison = _poison(box, max_attempts=most)
-    good = box.publish(priority=-1).event_id
-    for number in range(1, most + 1):
-        event = _one(box)
+def check_poison_threshold(sandbox: Sandbox) -> str:
+    """Check that a failing event is quarantined at its attempt limit and blocks no others."""
+    inbox, max_attempts = sandbox.create_inbox(), sandbox.rng.randint(2, 5)
+    poison = _publish_poison(inbox, max_attempts=max_attempts)
+    good = inbox.publish(priority=-1).event_id
+    for number in range(1, max_attempts + 1):
+        event = _claim_one(inbox)
         expect(event.id == poison, "what is pending is not handed out again")
         if number % 2:
-            box.order(Release(event.id, event.generation, 0.0, FAILED))
+            inbox.settle(Release(event.id, event.generation, 0.0, TEST_FAILURE))
         else:
-            _pass(ground, seconds=61)
-            box.run(lambda session: timers.run_due(session, box.agent.id))
-    told = box.read(poison)
+            _advance_clock(sandbox, seconds=61)
+            inbox.run(lambda session: timers.run_due(session, inbox.agent.id))
+    fields = inbox.read(poison)
     expect(
-        told["status"] == "quarantined" and told["attempts"] == most,
-        f"after {told['attempts']} failures of at most {most} it is {told['status']}",
+        fields["status"] == "quarantined" and fields["attempts"] == max_attempts,
+        f"after {fields['attempts']} failures of at most {max_attempts} it is {fields['status']}",
     )
-    expect([e.id for e in box.claim(limit=10)] == [good], "it is handed out, or in another's way")
-    return f"in quarantine after {most} attempts, and the next event was handed out"
+    expect([e.id for e in inbox.claim(limit=10)] == [good], "it is handed out, or in another's way")
+    return f"in quarantine after {max_attempts} attempts, and the next event was handed out"
 
 
-def replay(ground: Ground) -> str:
-    """Redriven, an event is the same: id, number, keys, payload; its generation goes on."""
-    box = ground.box()
-    key = f"key-{ground.chance.getrandbits(32):08x}"
-    event_id = _poison(box, max_attempts=1, ordering_key="k", idempotency_key=key)
-    failed = _one(box)
-    box.order(Release(failed.id, failed.generation, 0.0, FAILED))
-    was = box.read(event_id)
-    expect(was["status"] == "quarantined", f"after its only attempt it is {was['status']}")
-    box.run(
+def check_redrive(sandbox: Sandbox) -> str:
+    """Check that a redrive keeps an event's id, number, keys and payload, and advances its generation."""
+    inbox = sandbox.create_inbox()
+    key = f"key-{sandbox.rng.getrandbits(32):08x}"
+    event_id = _publish_poison(inbox, max_attempts=1, ordering_key="k", idempotency_key=key)
+    failed = _claim_one(inbox)
+    inbox.settle(Release(failed.id, failed.generation, 0.0, TEST_FAILURE))
+    before = inbox.read(event_id)
+    expect(before["status"] == "quarantined", f"after its only attempt it is {before['status']}")
+    inbox.run(
         lambda session: redrive.redrive(
-            session, ground.tenant_id, event_id, actor="leak_test", reason="leak test"
+            session, sandbox.tenant_id, event_id, actor="leak_test", reason="leak test"
         )
     )
-    now = box.read(event_id)
+    after = inbox.read(event_id)
     same = ("event_id", "sequence_number", "ordering_key", "ordering_sequence", "type")
-    changed = [name for name in same if was[name] != now[name]]
+    changed = [name for name in same if before[name] != after[name]]
     expect(not changed, f"a redrive changed {', '.join(changed)}")
     expect(
-        (now["status"], now["redriven"], now["attempts"]) == ("pending", True, 0), "no new budget"
+        (after["status"], after["redriven"], after["attempts"]) == ("pending", True, 0),
+        "no new budget",
     )
-    again = _one(box)
-    expect(again.id == event_id, "what was redriven is not handed out")
-    expect(again.told["payload"] == {"poison": 1}, "a redrive changed the payload")
-    expect(again.generation == failed.generation + 1, "the generation did not go on")
-    expect(again.told["fence"] > failed.told["fence"], "the fence did not go on")
-    expect(_is_stale(box, Ack(failed.id, failed.generation)), "the old claim settles again")
-    box.order(Ack(again.id, again.generation))
-    repeated = box.publish(payload=b'{"poison":1}', ordering_key="k", idempotency_key=key, **_TRIED)
+    reclaimed = _claim_one(inbox)
+    expect(reclaimed.id == event_id, "what was redriven is not handed out")
+    expect(reclaimed.fields["payload"] == {"poison": 1}, "a redrive changed the payload")
+    expect(reclaimed.generation == failed.generation + 1, "the generation did not go on")
+    expect(reclaimed.fields["fence"] > failed.fields["fence"], "the fence did not go on")
+    expect(_is_stale(inbox, Ack(failed.id, failed.generation)), "the old claim settles again")
+    inbox.settle(Ack(reclaimed.id, reclaimed.generation))
+    repeated = inbox.publish(
+        payload=b'{"poison":1}', ordering_key="k", idempotency_key=key, **_SINGLE_ATTEMPT
+    )
     expect(repeated.event_id == event_id, "its idempotency key was forgotten")
     return "id, number, keys and payload kept, generation and fence gone on"
 
 
-def quarantine_is_kept(ground: Ground) -> str:
-    """Retention and whatever else tidies up leave what is in quarantine alone, whole."""
-    box = ground.box()
-    box.publish(priority=1)
-    poison = _poison(box, max_attempts=1)
-    for event in box.claim(limit=2):
+def check_quarantine_is_kept(sandbox: Sandbox) -> str:
+    """Check that retention and cleanup leave quarantined events unchanged."""
+    inbox = sandbox.create_inbox()
+    inbox.publish(priority=1)
+    poison = _publish_poison(inbox, max_attempts=1)
+    for event in inbox.claim(limit=2):
         if event.id == poison:
-            box.order(Release(event.id, event.generation, 0.0, FAILED))
+            inbox.settle(Release(event.id, event.generation, 0.0, TEST_FAILURE))
         else:
-            box.order(Ack(event.id, event.generation))
-    was = box.read(poison)
-    _pass(ground, days=DAYS)
+            inbox.settle(Ack(event.id, event.generation))
+    before = inbox.read(poison)
+    _advance_clock(sandbox, days=DAYS_PAST_RETENTION)
     for _ in range(3):
-        box.run(lambda session: retention.raise_floor(session, box.agent.id))
-        box.run(lambda session: retention.archive(session, box.agent.id))
-    for service in (Retention(ground.database), Pruner(ground.database)):
-        service.run_once()
-    rows = box.rows()
+        inbox.run(lambda session: retention.advance_oldest_cursor(session, inbox.agent.id))
+        inbox.run(lambda session: retention.archive(session, inbox.agent.id))
+    for job in (RetentionJob(sandbox.database), CleanupJob(sandbox.database)):
+        job.run_once()
+    rows = inbox.rows()
     expect([row.event_id for row in rows] == [poison], "retention left the wrong rows")
-    expect(box.read(poison) == was, "what is in quarantine has changed")
-    return f"whole after {DAYS} days, when what was completed was archived"
+    expect(inbox.read(poison) == before, "what is in quarantine has changed")
+    return f"whole after {DAYS_PAST_RETENTION} days, when what was completed was archived"
 
 
-_TRIED: dict[str, Any] = {"max_attempts": 1, "backoff": (0.0, 0.0)}
+def _publish_poison(inbox: SandboxInbox, *, max_attempts: int, **overrides: Any) -> bytes:
+    retry_options = {"max_attempts": max_attempts, "backoff": (0.0, 0.0)}
+    return inbox.publish(payload=b'{"poison":1}', **retry_options, **overrides).event_id
 
 
-def _poison(box: Box, *, max_attempts: int, **members: Any) -> bytes:
-    tried = {"max_attempts": max_attempts, "backoff": (0.0, 0.0)}
-    return box.publish(payload=b'{"poison":1}', **tried, **members).event_id
+def _claim_one(inbox: SandboxInbox) -> SandboxEvent:
+    events = inbox.claim()
+    expect(len(events) == 1, f"a claim of one took {len(events)}")
+    return events[0]
 
 
-def _one(box: Box) -> Event:
-    found = box.claim()
-    expect(len(found) == 1, f"a claim of one took {len(found)}")
-    return found[0]
-
-
-def _is_stale(box: Box, order: Ack | Release) -> bool:
+def _is_stale(inbox: SandboxInbox, settlement: Ack | Release) -> bool:
     try:
-        box.order(order)
+        inbox.settle(settlement)
     except StaleClaim:
         return True
     return False
 
 
-def _pass(ground: Ground, **length: float) -> None:
-    ground.database.clock_offset += timedelta(**length)
+def _advance_clock(sandbox: Sandbox, **duration: float) -> None:
+    sandbox.database.clock_offset += timedelta(**duration)

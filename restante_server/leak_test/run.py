@@ -1,4 +1,4 @@
-"""All of it, one after the other; what one finds keeps no other from being tried."""
+"""Run all checks of the leak test. A failed check does not stop the others."""
 
 from __future__ import annotations
 
@@ -12,69 +12,84 @@ from sqlalchemy import Engine
 
 from restante.errors import RestanteError
 from restante_server.leak_test import inbox_checks, schema_checks
-from restante_server.leak_test.crash_checks import Plan, no_loss
-from restante_server.leak_test.sandbox import Check, Ground, Leak, prepare
-from restante_server.leak_test.schema_checks import Deletions
+from restante_server.leak_test.crash_checks import CrashPlan, check_no_loss
+from restante_server.leak_test.sandbox import (
+    CheckResult,
+    GuaranteeViolated,
+    Sandbox,
+    create_sandbox,
+)
+from restante_server.leak_test.schema_checks import DeletionMonitor
 
-STEPS: dict[str, Callable[[Ground], str]] = {
-    "unique_idempotency": schema_checks.unique_idempotency,
-    "claim_index": schema_checks.claim_index,
-    "checked_rows": schema_checks.checked_rows,
-    "ordered_polling": inbox_checks.ordered_polling,
-    "stale_claims": inbox_checks.stale_claims,
-    "poison_threshold": inbox_checks.poison_threshold,
-    "replay": inbox_checks.replay,
-    "quarantine_is_kept": inbox_checks.quarantine_is_kept,
+CHECKS: dict[str, Callable[[Sandbox], str]] = {
+    "unique_idempotency": schema_checks.check_unique_idempotency,
+    "claim_index": schema_checks.check_claim_index,
+    "checked_rows": schema_checks.check_row_constraints,
+    "ordered_polling": inbox_checks.check_ordered_polling,
+    "stale_claims": inbox_checks.check_stale_claims,
+    "poison_threshold": inbox_checks.check_poison_threshold,
+    "replay": inbox_checks.check_redrive,
+    "quarantine_is_kept": inbox_checks.check_quarantine_is_kept,
 }
 
 
 @dataclass
-class Report:
-    """What was tried, by `seed`, and what the run with kills did."""
+class LeakTestReport:
+    """The results of a leak test. `faults` counts the publications, kills and events of `no_loss`."""
 
     seed: int
-    checks: list[Check] = field(default_factory=list)
+    checks: list[CheckResult] = field(default_factory=list)
     faults: dict[str, int] = field(default_factory=dict)
 
     @property
     def ok(self) -> bool:
-        """Whether every promise was kept."""
+        """Whether every check passed."""
         return all(check.ok for check in self.checks)
 
-    def told(self) -> dict[str, Any]:
-        """As JSON has it."""
+    def to_dict(self) -> dict[str, Any]:
+        """Return the report as a JSON-serialisable dict."""
         checks = [asdict(check) for check in self.checks]
         return {"ok": self.ok, "seed": self.seed, "checks": checks, "faults": self.faults}
 
 
-def leak_test(engine: Engine, migrations: Path, *, seed: int, plan: Plan | None = None) -> Report:
-    """Try everything on a database that nobody needs. Raises NotDisposable before it changes any."""
-    ground = prepare(engine, migrations, seed)
-    deletions = Deletions(engine)
-    report = Report(seed)
+def run_leak_test(
+    engine: Engine, migrations: Path, *, seed: int, plan: CrashPlan | None = None
+) -> LeakTestReport:
+    """Run every check on a disposable database.
+
+    Raises:
+        NotDisposable: The database is in use. Nothing has been changed.
+    """
+    sandbox = create_sandbox(engine, migrations, seed)
+    deletions = DeletionMonitor(engine)
+    report = LeakTestReport(seed)
     url = engine.url.render_as_string(hide_password=False)
-    steps = dict(STEPS)
-    steps["no_loss"] = partial(no_loss, url=url, plan=plan or Plan(), counts=report.faults)
-    steps["no_quarantined_row_deleted"] = lambda _: _deletions(deletions)
+    steps = dict(CHECKS)
+    steps["no_loss"] = partial(
+        check_no_loss, url=url, plan=plan or CrashPlan(), counts=report.faults
+    )
+    steps["no_quarantined_row_deleted"] = lambda _: _check_deletions(deletions)
     for name, step in steps.items():
-        report.checks.append(_try(name, step, ground))
+        report.checks.append(_run_check(name, step, sandbox))
     return report
 
 
-def _try(name: str, step: Callable[[Ground], str], ground: Ground) -> Check:
+def _run_check(name: str, step: Callable[[Sandbox], str], sandbox: Sandbox) -> CheckResult:
     try:
-        return Check(name, ok=True, detail=step(ground))
-    except Leak as leak:
-        return Check(name, ok=False, detail=str(leak))
+        return CheckResult(name, ok=True, detail=step(sandbox))
+    except GuaranteeViolated as leak:
+        return CheckResult(name, ok=False, detail=str(leak))
     except RestanteError as error:
-        return Check(name, ok=False, detail=f"{type(error).__name__}: {error.detail}")
-    except Exception as error:  # noqa: BLE001 - a broken build may break in any way
-        return Check(name, ok=False, detail=f"{type(error).__name__}: {error}"[:500])
+        return CheckResult(name, ok=False, detail=f"{type(error).__name__}: {error.detail}")
+    except Exception as error:  # noqa: BLE001 - A broken build can raise anything.
+        return CheckResult(name, ok=False, detail=f"{type(error).__name__}: {error}"[:500])
 
 
-def _deletions(deletions: Deletions) -> str:
-    if deletions.wrong:
-        raise Leak(f"sent on a quarantined row: {deletions.wrong[0]}")
-    if not deletions.seen:
-        raise Leak("no deletion was seen, so nothing was looked at: retention did not run")
-    return f"{deletions.seen} deletions looked at, none of what is in quarantine"
+def _check_deletions(deletions: DeletionMonitor) -> str:
+    if deletions.violations:
+        raise GuaranteeViolated(f"sent on a quarantined row: {deletions.violations[0]}")
+    if not deletions.checked:
+        raise GuaranteeViolated(
+            "no deletion was seen, so nothing was looked at: retention did not run"
+        )
+    return f"{deletions.checked} deletions looked at, none of what is in quarantine"

@@ -1,4 +1,7 @@
-"""What the schema itself promises, whatever the engine does: tried by rows that must be refused."""
+"""Check the guarantees of the schema itself, and watch for deletions of quarantined events.
+
+The checks bypass the inbox code and write rows that the database must reject.
+"""
 
 from __future__ import annotations
 
@@ -9,7 +12,7 @@ from sqlalchemy import Engine, Table, event, insert, inspect, update
 from sqlalchemy.exc import DBAPIError
 from sqlalchemy.orm import Session
 
-from restante.lifecycle import Gate
+from restante.lifecycle import State
 from restante.storage.clock import database_now
 from restante.storage.tables.inbox import (
     agent_inbox,
@@ -17,19 +20,28 @@ from restante.storage.tables.inbox import (
     idempotency_key,
     publication_key,
 )
-from restante_server.leak_test.sandbox import Ground, expect
-
-# MERGED workers/leak_test/tables
+from restante_server.leak_test.sandbox import Sandbox, expect
 
 CLAIM_INDEX = ["recipient_id", "project_id", "state", "rank", "sequence_number"]
+_DELETE = re.compile(r"\s*DELETE\s+FROM\s+[`\"]?(\w+)[`\"]?\s*(.*)", re.IGNORECASE | re.DOTALL)
+_TRUNCATE_OR_DROP = re.compile(r"\s*(TRUNCATE|DROP)\b", re.IGNORECASE)
+# For each table, the condition that a row belongs to a quarantined event.
+_QUARANTINE_CONDITIONS = {
+    "restante_agent_inbox": "restante_agent_inbox.state = {state}",
+    "restante_event_content": "EXISTS (SELECT 1 FROM restante_agent_inbox q WHERE q.state = {state} AND "
+    "q.recipient_id = restante_event_content.recipient_id AND "
+    "q.sequence_number = restante_event_content.sequence_number)",
+    "restante_event_failure": "EXISTS (SELECT 1 FROM restante_agent_inbox q WHERE q.state = {state} AND "
+    "q.event_id = restante_event_failure.event_id)",
+}
 
 
-class _Undo(Exception):
-    """The row was taken; it is not to stay."""
+class _RollBack(Exception):
+    """Rolls back a row that the database accepted."""
 
 
-def unique_idempotency(ground: Ground) -> str:
-    """The same key twice, whoever asks, is refused by the database."""
+def check_unique_idempotency(sandbox: Sandbox) -> str:
+    """Check that the database rejects a duplicate idempotency key."""
     key = {"key_hash": bytes(32)}
     ids = {"principal_id": bytes(16), "producer_id": bytes(16), "recipient_id": bytes(16)}
     rest = {
@@ -40,7 +52,7 @@ def unique_idempotency(ground: Ground) -> str:
     }
     for table in (idempotency_key, publication_key, claim_record):
 
-        def twice(session: Session, table: Table = table) -> None:
+        def insert_twice(session: Session, table: Table = table) -> None:
             now = database_now(session)
             values: dict[str, Any] = key | ids | rest | {"event_id": bytes(16)}
             values |= {"created_at": now, "expires_at": now}
@@ -48,107 +60,100 @@ def unique_idempotency(ground: Ground) -> str:
             session.connection().execute(insert(table), row)
             session.connection().execute(insert(table), row)
 
-        expect(_is_refused(ground, twice), f"{table.name} takes the same key twice")
+        expect(_is_rejected(sandbox, insert_twice), f"{table.name} takes the same key twice")
     return "idempotency_key, publication_key and claim_record refuse a key that is there"
 
 
-def claim_index(ground: Ground) -> str:
-    """A claim reads what it takes, and locks nothing else."""
-    indexes = inspect(ground.database.engine).get_indexes(agent_inbox.name)
+def check_claim_index(sandbox: Sandbox) -> str:
+    """Check for the index that lets a claim read and lock only the events it takes."""
+    indexes = inspect(sandbox.database.engine).get_indexes(agent_inbox.name)
     columns = [index["column_names"] for index in indexes]
     expect(CLAIM_INDEX in columns, f"restante_agent_inbox has no index on {', '.join(CLAIM_INDEX)}")
     return f"restante_agent_inbox has the index {', '.join(CLAIM_INDEX)}"
 
 
-def checked_rows(ground: Ground) -> str:
-    """Rows that no event can be are refused: a place or an id twice, a claim without an end."""
-    box = ground.box()
-    box.publish()
-    now = box.run(database_now)
-    row = dict(box.rows()[0]._mapping)  # noqa: SLF001 - SQLAlchemy's public name for it
-    wrong = {
+def check_row_constraints(sandbox: Sandbox) -> str:
+    """Check that the database rejects impossible events, such as a claim without a deadline."""
+    inbox = sandbox.create_inbox()
+    inbox.publish()
+    now = inbox.run(database_now)
+    row = dict(inbox.rows()[0]._mapping)  # noqa: SLF001 - It is public in SQLAlchemy.
+    invalid = {
         "the same sequence number twice": insert(agent_inbox).values(row | {"event_id": bytes(16)}),
         "the same event twice": insert(agent_inbox).values(row | {"sequence_number": 2**40}),
-        "a claim without a deadline": _set(row, state=Gate.CLAIMED, consumer="x"),
-        "a claim without a holder": _set(row, state=Gate.CLAIMED, claim_expires_at=now),
-        "an end without an instant": _set(row, state=Gate.COMPLETED, due_at=None),
-        "an end with a timer": _set(row, state=Gate.COMPLETED, finished_at=now, due_at=now),
-        "a state that there is none of": _set(row, state=9, finished_at=now),
+        "a claim without a deadline": _build_update(row, state=State.CLAIMED, consumer="x"),
+        "a claim without a holder": _build_update(row, state=State.CLAIMED, claim_expires_at=now),
+        "an end without an instant": _build_update(row, state=State.COMPLETED, due_at=None),
+        "an end with a timer": _build_update(
+            row, state=State.COMPLETED, finished_at=now, due_at=now
+        ),
+        "a state that there is none of": _build_update(row, state=9, finished_at=now),
     }
-    for what, statement in wrong.items():
-        refused = _is_refused(ground, lambda session, s=statement: session.connection().execute(s))
-        expect(refused, f"restante_agent_inbox takes {what}")
-    expect(len(box.rows()) == 1, "a refused row is there")
-    return f"{len(wrong)} kinds of impossible rows are refused"
+    for description, statement in invalid.items():
+        is_rejected = _is_rejected(
+            sandbox, lambda session, s=statement: session.connection().execute(s)
+        )
+        expect(is_rejected, f"restante_agent_inbox takes {description}")
+    expect(len(inbox.rows()) == 1, "a refused row is there")
+    return f"{len(invalid)} kinds of impossible rows are refused"
 
 
-def _is_refused(ground: Ground, work: Any) -> bool:
+def _is_rejected(sandbox: Sandbox, work: Any) -> bool:
     def run(session: Session) -> None:
         work(session)
-        raise _Undo
+        raise _RollBack
 
     try:
-        ground.database.run(run)
-    except _Undo:
+        sandbox.database.run(run)
+    except _RollBack:
         return False
     except DBAPIError:
         return True
     return False
 
 
-def _set(row: dict[str, Any], **values: Any) -> Any:
+def _build_update(row: dict[str, Any], **values: Any) -> Any:
     return update(agent_inbox).where(agent_inbox.c.event_id == row["event_id"]).values(**values)
 
 
-# MERGED workers/leak_test/deletions
-# Every DELETE that the engine sends is looked at first, for quarantined events that it would take.
+class DeletionMonitor:
+    """A listener that checks each DELETE, before it runs, for rows of quarantined events.
 
-_DELETE = re.compile(r"\s*DELETE\s+FROM\s+[`\"]?(\w+)[`\"]?\s*(.*)", re.IGNORECASE | re.DOTALL)
-_WHOLE = re.compile(r"\s*(TRUNCATE|DROP)\b", re.IGNORECASE)
-# how a row of these belongs to an event in quarantine
-_BELONGS = {
-    "restante_agent_inbox": "restante_agent_inbox.state = {state}",
-    "restante_event_content": "EXISTS (SELECT 1 FROM restante_agent_inbox q WHERE q.state = {state} AND "
-    "q.recipient_id = restante_event_content.recipient_id AND "
-    "q.sequence_number = restante_event_content.sequence_number)",
-    "restante_event_failure": "EXISTS (SELECT 1 FROM restante_agent_inbox q WHERE q.state = {state} AND "
-    "q.event_id = restante_event_failure.event_id)",
-}
-
-
-class Deletions:
-    """Watches an engine. `seen`: deletions from the tables above; `wrong`: those of quarantined rows."""
+    Attributes:
+        checked: The number of statements that deleted from the event tables.
+        violations: The statements that would delete quarantined rows.
+    """
 
     def __init__(self, engine: Engine) -> None:
-        self.seen = 0
-        self.wrong: list[str] = []
-        event.listen(engine, "before_cursor_execute", self._look)
+        self.checked = 0
+        self.violations: list[str] = []
+        event.listen(engine, "before_cursor_execute", self._check_statement)
 
-    def _look(
+    def _check_statement(
         self,
         connection: Any,
         _cursor: Any,
         statement: str,
         parameters: Any,
         _context: Any,
-        executemany: bool,  # noqa: FBT001 - SQLAlchemy's
+        executemany: bool,  # noqa: FBT001 - SQLAlchemy defines the signature.
     ) -> None:
-        if _WHOLE.match(statement):
-            self.wrong.append(statement[:200])
-        found = _DELETE.match(statement)
-        if found is None or found[1] not in _BELONGS:
+        if _TRUNCATE_OR_DROP.match(statement):
+            self.violations.append(statement[:200])
+        match = _DELETE.match(statement)
+        if match is None or match[1] not in _QUARANTINE_CONDITIONS:
             return
-        self.seen += 1
-        belongs = _BELONGS[found[1]].format(state=Gate.QUARANTINED.value)
-        rest = found[2].strip()
-        where = f"WHERE {belongs}"
+        self.checked += 1
+        is_quarantined = _QUARANTINE_CONDITIONS[match[1]].format(state=State.QUARANTINED.value)
+        rest = match[2].strip()
+        where = f"WHERE {is_quarantined}"
         if rest[:5].upper() == "WHERE":
             where += f" AND ({rest[5:]})"
-        asked = f"SELECT COUNT(*) FROM {found[1]} {where}"  # noqa: S608 - the engine's own statement
+        query = f"SELECT COUNT(*) FROM {match[1]} {where}"  # noqa: S608 - The statement comes from Restante.
         cursor = connection.connection.dbapi_connection.cursor()
-        for each in parameters if executemany else [parameters]:
-            # without values a driver leaves percent signs alone
-            cursor.execute(asked, each) if each else cursor.execute(asked)
+        for values in parameters if executemany else [parameters]:
+            # Without parameters, the driver does not interpret percent signs.
+            cursor.execute(query, values) if values else cursor.execute(query)
             if cursor.fetchone()[0]:
-                self.wrong.append(statement[:200])
+                self.violations.append(statement[:200])
         cursor.close()

@@ -1,6 +1,11 @@
-"""The serving program: `python -m restante_server.serving.application --host H --port P --workers N`."""
+"""The gunicorn application that `restante serve` replaces itself with.
 
-# ruff: noqa: E402 - gevent patches before anything else is imported
+It runs as `python -m restante_server.serving.application`. The order of the first statements
+matters: gevent must patch the standard library first, and `PROMETHEUS_MULTIPROC_DIR` must be set
+before prometheus_client is imported.
+"""
+
+# ruff: noqa: E402 - gevent must patch the standard library before any other import.
 from __future__ import annotations
 
 from gevent import monkey
@@ -27,26 +32,27 @@ settings = load_settings()
 folder = run_folder(settings.database_url)
 os.environ["PROMETHEUS_MULTIPROC_DIR"] = str(metrics_folder(folder))
 
-# the application's modules once for all workers: what they make is made after the fork
+# Import the application once, so that all workers share its modules. Each worker creates its own
+# objects after the fork.
 from restante_server import metrics
 from restante_server.app_root import import_app
 from restante_server.jobs.runtime import Runtime
 from restante_server.logs import configure_logging, make_formatter
-from restante_server.serving.worker import Worker
+from restante_server.serving.worker import RestanteWorker
 
 app = import_app()
 log = logging.getLogger("restante.serving")
 
-MEMORY = "/dev/shm"  # noqa: S108 - gunicorn unlinks its file there at once
+SHARED_MEMORY_DIR = "/dev/shm"  # noqa: S108 - gunicorn unlinks its file immediately.
 KEEPALIVE_SECONDS = 20
 GRACEFUL_SECONDS = 30
-HUNG_SECONDS = 60
-CALLS = 1_000
-"""Connections of a worker besides its streams."""
+WORKER_TIMEOUT_SECONDS = 60
+REQUEST_CONNECTIONS = 1_000
+"""The connections that a worker accepts in addition to its streams."""
 
 
-class OwnLines(Logger):
-    """gunicorn's log in lines like ours."""
+class GunicornLogger(Logger):
+    """A gunicorn logger that uses Restante's log format."""
 
     def setup(self, cfg: Any) -> None:
         super().setup(cfg)
@@ -54,8 +60,8 @@ class OwnLines(Logger):
             handler.setFormatter(make_formatter(settings.log_format))
 
 
-class Program(BaseApplication):
-    """gunicorn's settings, and what each worker makes of the application."""
+class GunicornApplication(BaseApplication):
+    """The gunicorn application. Each worker uses it to create its Flask application and jobs."""
 
     def __init__(self, options: dict[str, Any]) -> None:
         self._options = options
@@ -70,18 +76,18 @@ class Program(BaseApplication):
         self._flask = app.create_app(settings)
         return self._flask
 
-    def unread(self, status: int) -> bytes:
-        """The answer to a request that never comes to the application."""
-        answer: bytes = self._flask.extensions["restante.unread"](status)
-        return answer
+    def render_parse_error(self, status: int) -> bytes:
+        """Return the raw HTTP error response for a request that gunicorn could not parse."""
+        response: bytes = self._flask.extensions["restante.unread"](status)
+        return response
 
     def make_runtime(self) -> Runtime:
-        """What runs beside the requests of this worker."""
+        """Create this worker's background jobs, and fit its stream limit to the open file limit."""
         streams = self._flask.extensions["restante"].streams
-        # a stream is a file, and calls and the database need some as well
+        # Each stream uses a file descriptor, and requests and the database need some too.
         files, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
-        if files != resource.RLIM_INFINITY and files < streams.limit + CALLS:
-            streams.limit = max(files - CALLS, files // 2)
+        if files != resource.RLIM_INFINITY and files < streams.limit + REQUEST_CONNECTIONS:
+            streams.limit = max(files - REQUEST_CONNECTIONS, files // 2)
             log.warning(
                 "Lowered the stream limit to fit the limit on open files.",
                 extra={"verb": "streams_limited", "to": streams.limit, "files": files},
@@ -89,83 +95,90 @@ class Program(BaseApplication):
         return Runtime(self._flask.extensions["restante"], folder)
 
 
-def options(host: str, port: int, workers: int, news: str) -> dict[str, Any]:
-    """What gunicorn is set to; `worker_connections` caps streams and calls together."""
+def gunicorn_options(host: str, port: int, workers: int, banner: str) -> dict[str, Any]:
+    """Return gunicorn's settings. `worker_connections` limits streams and requests together."""
     return {
         "bind": f"[{host}]:{port}" if ":" in host else f"{host}:{port}",
         "workers": workers,
-        "worker_class": Worker,
-        "worker_connections": settings.max_streams + CALLS,
-        "worker_tmp_dir": MEMORY if os.access(MEMORY, os.W_OK) else None,
+        "worker_class": RestanteWorker,
+        "worker_connections": settings.max_streams + REQUEST_CONNECTIONS,
+        "worker_tmp_dir": SHARED_MEMORY_DIR if os.access(SHARED_MEMORY_DIR, os.W_OK) else None,
         "max_requests": 0,
         "keepalive": KEEPALIVE_SECONDS,
         "graceful_timeout": GRACEFUL_SECONDS,
-        "timeout": HUNG_SECONDS,
+        "timeout": WORKER_TIMEOUT_SECONDS,
         "control_socket_disable": True,
-        # from loopback gunicorn would take SCRIPT_NAME and a scheme as fields of the request, which a proxy
-        # there may pass on as a caller wrote them; RESTANTE_TRUSTED_PROXIES alone says what is believed
+        # By default gunicorn trusts SCRIPT_NAME and scheme headers from loopback, but a local proxy
+        # may forward them unchanged from a client. Only RESTANTE_TRUSTED_PROXIES decides which
+        # headers are trusted.
         "forwarded_allow_ips": "",
         "forwarder_headers": "",
         "secure_scheme_headers": {},
         "accesslog": None,
         "loglevel": "warning",
-        "logger_class": OwnLines,
+        "logger_class": GunicornLogger,
         "proc_name": "restante",
-        "post_worker_init": partial(tell, news),
-        "child_exit": forget_worker,
+        "post_worker_init": partial(print_banner, banner),
+        "child_exit": on_worker_exit,
     }
 
 
-def tell(news: str, worker: Worker) -> None:
-    """Print what is to be known of this server, once: its first worker has all it needs to answer."""
+def print_banner(banner: str, worker: RestanteWorker) -> None:
+    """Print the startup message once, when the first worker is ready for requests."""
     if worker.age == 1:
-        with suppress(OSError):  # nobody reads it any more
-            sys.stdout.write(f"{news}\n")
+        with suppress(OSError):  # The reader may have closed the pipe.
+            sys.stdout.write(f"{banner}\n")
             sys.stdout.flush()
 
 
-def read_news(descriptor: int) -> str:
-    """What `restante serve` hands on."""
+def read_banner(descriptor: int) -> str:
+    """Read the startup message from the file descriptor that `restante serve` passed on."""
     return os.pread(descriptor, os.fstat(descriptor).st_size, 0).decode()
 
 
-def forget_worker(arbiter: Any, worker: Worker) -> None:
-    """Drop the gauges of a worker that has ended."""
-    metrics.forget_process(worker.pid)
+def on_worker_exit(arbiter: Any, worker: RestanteWorker) -> None:
+    """Remove the gauges of a worker that has exited."""
+    metrics.remove_process_gauges(worker.pid)
 
 
 def raise_file_limit() -> None:
-    """Take as many files as the system allows."""
+    """Raise the soft limit on open files to the hard limit."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     if soft != hard:
         resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
 
 
 def main() -> None:
-    """Serve until a signal."""
+    """Run gunicorn until a signal stops it."""
     parser = argparse.ArgumentParser(prog="restante serve")
     parser.add_argument("--host", required=True)
     parser.add_argument("--port", type=int, required=True)
     parser.add_argument("--workers", type=int, required=True)
-    parser.add_argument("--news", type=int, required=True, help="a descriptor to read")
-    asked = parser.parse_args()
+    parser.add_argument("--banner-fd", type=int, required=True, help="holds the startup message")
+    args = parser.parse_args()
     configure_logging(settings.log_format)
     raise_file_limit()
-    metrics.forget_the_dead(metrics_folder(folder))
+    metrics.delete_stale_files(metrics_folder(folder))
     gc.collect()
-    gc.freeze()  # what was made before the fork is shared, and stays so
+    gc.freeze()  # Keeps the memory allocated so far shared after the fork.
     code = 1
     try:
-        Program(options(asked.host, asked.port, asked.workers, read_news(asked.news))).run()
+        GunicornApplication(
+            gunicorn_options(args.host, args.port, args.workers, read_banner(args.banner_fd))
+        ).run()
         code = 0
-    except SystemExit as end:
-        code = end.code if isinstance(end.code, int) else int(end.code is not None)
+    except SystemExit as exit_error:
+        code = (
+            exit_error.code
+            if isinstance(exit_error.code, int)
+            else int(exit_error.code is not None)
+        )
     except BaseException:
         log.exception(
             "The server stopped with an unexpected error.", extra={"verb": "serving_failed"}
         )
     finally:
-        # master and workers come by here; taking an interpreter apart takes longer than a stop should
+        # The master and the workers all exit here. Skip interpreter shutdown, which is slow.
         sys.stdout.flush()
         sys.stderr.flush()
         os._exit(code)

@@ -1,8 +1,7 @@
-"""A response's head and body leave in one piece.
+"""Wrappers around gunicorn's sockets and request bodies.
 
-gunicorn sends them one after the other: two system calls here, and the client woken twice, which
-was a tenth of a small call's time. gevent's `sendall` asks for the size of the socket's buffer each
-time: what fits goes without that.
+`BufferedSocket` sends a response's headers and body together, `DeadlineBody` limits the time for
+reading a request body, and `ErrorPageSocket` replaces gunicorn's HTML error pages.
 """
 
 from __future__ import annotations
@@ -16,36 +15,45 @@ from typing import Any
 import gevent
 from gunicorn.util import write_nonblock
 
-# MERGED workers/joined
+BODY_TIMEOUT_SECONDS = 60.0
+"""The time allowed for receiving a request body. It is enough for 8 MiB at 140 KB per second."""
+_STATUS_LINE = re.compile(rb"HTTP/1\.1 (\d{3}) ")
 
 
-class Joined:
-    """A connection for the time of one request. What it is asked for besides comes after the head."""
+class BufferedSocket:
+    """A socket wrapper for one request that sends the response's headers and body in one write.
 
-    __slots__ = ("_connection", "_head", "_is_first", "lines")
+    gunicorn writes them separately. The second system call and client wake-up took a tenth of a
+    small request's time. The wrapper also tries `send` first, because gevent's `sendall` queries
+    the socket's buffer size on every call. Any other use of the socket flushes the headers first.
+    """
 
-    def __init__(self, connection: socket.socket, lines: Sequence[tuple[str, str]] = ()) -> None:
-        # the fields of the request as they came: WSGI joins those that came twice
-        self.lines = lines
+    __slots__ = ("_buffer", "_connection", "_is_first_write", "raw_headers")
+
+    def __init__(
+        self, connection: socket.socket, raw_headers: Sequence[tuple[str, str]] = ()
+    ) -> None:
+        # The request's headers as received. WSGI merges repeated headers.
+        self.raw_headers = raw_headers
         self._connection = connection
-        self._head = b""
-        self._is_first = True
+        self._buffer = b""
+        self._is_first_write = True
 
     def sendall(self, data: bytes) -> None:
-        """The first piece waits for the second."""
-        if self._is_first:
-            self._is_first, self._head = False, data
+        """Buffer the first write, and send it together with the second."""
+        if self._is_first_write:
+            self._is_first_write, self._buffer = False, data
         else:
             self._send(data)
 
     def flush(self) -> None:
-        """Send what waits."""
-        if self._head:
+        """Send the buffered headers, if any."""
+        if self._buffer:
             self._send(b"")
 
     def _send(self, data: bytes) -> None:
-        if self._head:
-            data, self._head = self._head + data, b""
+        if self._buffer:
+            data, self._buffer = self._buffer + data, b""
         sent = self._connection.send(data)
         if sent < len(data):
             self._connection.sendall(data[sent:])
@@ -55,42 +63,36 @@ class Joined:
         return getattr(self._connection, name)
 
 
-# MERGED workers/bodies
-# The body of a request, which has to have come by a certain time.
-#
-# gunicorn bounds the time for a request's head (its keepalive) and none for its body: a byte a minute
-# would hold a connection, of those that a worker has, for years.
-
-BODY_SECONDS = 60.0
-"""For 8 MiB at 140 KB a second; a body that comes more slowly is refused."""
-
-
 class BodyTooSlow(TimeoutError):
-    """The body had not come by its time."""
+    """The request body did not arrive before its deadline."""
 
 
-class Dated:
-    """A body of gunicorn's; what is read of it later than `seconds` from now raises BodyTooSlow."""
+class DeadlineBody:
+    """A request body whose reads raise `BodyTooSlow` once `seconds` have passed.
 
-    __slots__ = ("_body", "_until")
+    gunicorn limits the time for the headers but not for the body. Without a deadline, a client that
+    sends one byte per minute could occupy one of a worker's connections for years.
+    """
 
-    def __init__(self, body: Any, seconds: float = BODY_SECONDS) -> None:
+    __slots__ = ("_body", "_deadline")
+
+    def __init__(self, body: Any, seconds: float = BODY_TIMEOUT_SECONDS) -> None:
         self._body = body
-        self._until = time.monotonic() + seconds
+        self._deadline = time.monotonic() + seconds
 
     def read(self, size: int | None = None) -> bytes:
-        """At most so many bytes; all that are left, where it is not said."""
-        text: bytes = self._in_time(self._body.read, size)
-        return text
+        """Read up to `size` bytes, or the rest of the body."""
+        data: bytes = self._read_before_deadline(self._body.read, size)
+        return data
 
     def readline(self, size: int | None = None) -> bytes:
-        """Up to a line's end."""
-        line: bytes = self._in_time(self._body.readline, size)
+        """Read one line."""
+        line: bytes = self._read_before_deadline(self._body.readline, size)
         return line
 
     def readlines(self, size: int | None = None) -> list[bytes]:
-        """All lines that are left."""
-        lines: list[bytes] = self._in_time(self._body.readlines, size)
+        """Read all remaining lines."""
+        lines: list[bytes] = self._read_before_deadline(self._body.readlines, size)
         return lines
 
     def __iter__(self) -> Iterator[bytes]:
@@ -100,32 +102,26 @@ class Dated:
     def __getattr__(self, name: str) -> Any:
         return getattr(self._body, name)
 
-    def _in_time(self, read: Any, size: int | None) -> Any:
-        left = max(self._until - time.monotonic(), 0.0)
-        with gevent.Timeout(left, BodyTooSlow()):
+    def _read_before_deadline(self, read: Any, size: int | None) -> Any:
+        remaining = max(self._deadline - time.monotonic(), 0.0)
+        with gevent.Timeout(remaining, BodyTooSlow()):
             return read(size)
 
 
-# MERGED workers/refusals
-# What gunicorn refuses below the application, told as the application tells of errors.
+class ErrorPageSocket:
+    """A socket wrapper that replaces gunicorn's error page for a request that it could not parse.
 
-_STATUS = re.compile(rb"HTTP/1\.1 (\d{3}) ")
-
-
-class Refusal:
-    """A connection on which gunicorn says that it could not read a request; its page is left out.
-
-    `answer`: the application's own for a status.
+    `render_error` takes a status code and returns the application's raw HTTP response for it.
     """
 
-    def __init__(self, connection: Any, answer: Callable[[int], bytes]) -> None:
-        self._connection, self._answer = connection, answer
+    def __init__(self, connection: Any, render_error: Callable[[int], bytes]) -> None:
+        self._connection, self._render_error = connection, render_error
 
     def gettimeout(self) -> float:
-        """Of a connection that is not waited for."""
+        """Return 0, so that gunicorn treats the socket as non-blocking."""
         return 0.0
 
     def sendall(self, page: bytes) -> None:
-        """Send the problem instead."""
-        if said := _STATUS.match(page):
-            write_nonblock(self._connection, self._answer(int(said[1])))
+        """Send the application's error response with the same status as `page`."""
+        if match := _STATUS_LINE.match(page):
+            write_nonblock(self._connection, self._render_error(int(match[1])))

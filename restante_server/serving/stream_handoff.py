@@ -1,8 +1,8 @@
-"""Streams leave gunicorn's request loop, so that a waiting one holds nothing of its request.
+"""Move SSE streams out of gunicorn's request loop, so that idle streams use little memory.
 
-What a request leaves behind in its greenlet (environment, parser, the reach of its deepest call)
-is more than a stream needs. So once the first frame is out, a new greenlet with a shallow stack
-writes the rest to a duplicate of the socket, and gunicorn closes its own.
+A request's greenlet holds the WSGI environment, the parser and a deep stack, none of which a stream
+needs. After the first frame, a new greenlet writes the rest to a duplicate of the socket, and
+gunicorn closes the original.
 """
 
 from __future__ import annotations
@@ -15,53 +15,53 @@ import gevent
 from gevent import socket
 
 
-class Outflow(Protocol):
-    """A response that wants to go on by itself: its parts, one after another."""
+class DetachedStream(Protocol):
+    """A streaming response that can continue after its request has ended."""
 
     def wait(self) -> bytes | None:
-        """The next part, once there is one; None at the end."""
+        """Wait for the next chunk and return it, or return None at the end."""
 
     def move_to(self, connection: Any) -> None:
-        """It goes on over this socket."""
+        """Continue the stream on another socket."""
 
     def close(self) -> None:
-        """It has ended."""
+        """Release the stream's resources."""
 
 
-def releasing(application: Callable[..., Any]) -> Callable[..., Any]:
-    """The WSGI application, whose streams leave the request they began in (gunicorn only)."""
+def with_detached_streams(application: Callable[..., Any]) -> Callable[..., Any]:
+    """Wrap a WSGI application so that its streams are detached. This works only on gunicorn."""
 
-    def call(environ: dict[str, Any], start_response: Any) -> Any:
-        answer = application(environ, start_response)
-        if not hasattr(answer, "move_to"):
-            return answer
-        _release(answer, environ["gunicorn.socket"], start_response.__self__)
-        raise StopIteration  # gunicorn's word for: close the connection and say no more
+    def middleware(environ: dict[str, Any], start_response: Any) -> Any:
+        result = application(environ, start_response)
+        if not hasattr(result, "move_to"):
+            return result
+        _detach(result, environ["gunicorn.socket"], start_response.__self__)
+        raise StopIteration  # This makes gunicorn close its socket without writing more.
 
-    return call
+    return middleware
 
 
-def _release(answer: Outflow, connection: Any, response: Any) -> None:
+def _detach(stream: DetachedStream, connection: Any, response: Any) -> None:
     try:
-        response.force_close()  # the connection carries no other request
-        first = answer.wait()
+        response.force_close()  # Do not reuse the connection.
+        first = stream.wait()
         response.write(first or b"")
         duplicate = socket.socket(fileno=os.dup(connection.fileno()))
     except BaseException:
-        answer.close()
+        stream.close()
         raise
-    answer.move_to(duplicate)
-    gevent.spawn(_write_all, answer, duplicate, chunked=response.is_chunked())
+    stream.move_to(duplicate)
+    gevent.spawn(_write_all, stream, duplicate, chunked=response.is_chunked())
 
 
-def _write_all(answer: Outflow, connection: Any, *, chunked: bool) -> None:
+def _write_all(stream: DetachedStream, connection: Any, *, chunked: bool) -> None:
     try:
-        while (text := answer.wait()) is not None:
-            connection.sendall(b"%x\r\n%b\r\n" % (len(text), text) if chunked else text)
+        while (chunk := stream.wait()) is not None:
+            connection.sendall(b"%x\r\n%b\r\n" % (len(chunk), chunk) if chunked else chunk)
         if chunked:
             connection.sendall(b"0\r\n\r\n")
     except OSError:
-        pass  # the other side has left
+        pass  # The client has disconnected.
     finally:
-        answer.close()
+        stream.close()
         connection.close()

@@ -1,4 +1,4 @@
-"""gunicorn's gevent worker, taught to keep streams and to leave in order."""
+"""A gunicorn gevent worker that supports long-lived streams and shuts down gracefully."""
 
 from __future__ import annotations
 
@@ -13,35 +13,39 @@ import gevent
 from gunicorn.http.errors import InvalidHeader
 from gunicorn.workers.ggevent import GeventWorker
 
-from restante.notifications.streams import End
+from restante.notifications.streams import EndReason
 from restante_server.jobs.runtime import Runtime
-from restante_server.serving.sockets import Dated, Joined, Refusal
-from restante_server.serving.stream_handoff import releasing
+from restante_server.serving.sockets import BufferedSocket, DeadlineBody, ErrorPageSocket
+from restante_server.serving.stream_handoff import with_detached_streams
 
-COLLECT_AFTER = 20_000
-"""So many containers more than there were before, and the collector looks at the youngest."""
+GC_THRESHOLD = 20_000
+"""The net number of container allocations that triggers a young-generation collection."""
 DRAIN_SECONDS = 10.0
 SLICE_SECONDS = 0.25
 LAST_FRAMES_SECONDS = 2.0
-NOTICE_SECONDS = 1.0
-"""How long a worker without streams goes on accepting, so that who looks at /health/ready sees it."""
+MIN_DRAIN_SECONDS = 1.0
+"""The minimum time to accept requests at shutdown, so that /health/ready can report it."""
 
-KEEPALIVE = (
+KEEPALIVE_OPTIONS = (
     (socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1),
     (socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, 60),
     (socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, 15),
     (socket.IPPROTO_TCP, socket.TCP_KEEPCNT, 4),
-    # a peer that takes nothing for a minute is gone, also while we wait for nothing from it
+    # Drop a peer that acknowledges no data for a minute, even if the server is not reading.
     (socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, 60_000),
 )
 
 
-class Worker(GeventWorker):
-    """One web process. On SIGTERM: held calls answer, streams leave in slices, then calls end."""
+class RestanteWorker(GeventWorker):
+    """One web process.
+
+    On SIGTERM it answers long polls, closes its streams in small groups, and then finishes the
+    remaining requests.
+    """
 
     runtime: Runtime
-    wsgi: Any  # the application; gunicorn says no type
-    _leaving = False
+    wsgi: Any  # gunicorn does not declare a type for the application.
+    _is_draining = False
 
     def __init__(self, *args: Any, **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
@@ -49,17 +53,18 @@ class Worker(GeventWorker):
 
     def load_wsgi(self) -> None:
         super().load_wsgi()
-        self.wsgi = releasing(self.wsgi)
-        # here a failure ends the server; later gunicorn would start one worker after another
+        self.wsgi = with_detached_streams(self.wsgi)
+        # A failure here stops the server. After this point, gunicorn would restart workers forever.
         self.runtime = self.app.make_runtime()
         self.runtime.start()
 
     def run(self) -> None:
-        # what is there now stays: the collector need not walk it again and again (an eighth of a
-        # publish of a hundred), and a call's own objects are fewer than one of its passes
+        # Objects that exist now live until exit. Scanning them took an eighth of the time of
+        # publishing 100 events. The threshold is higher than the number of objects that one request
+        # allocates.
         gc.collect()
         gc.freeze()
-        gc.set_threshold(COLLECT_AFTER, 10, 10)
+        gc.set_threshold(GC_THRESHOLD, 10, 10)
         try:
             super().run()
         finally:
@@ -67,7 +72,7 @@ class Worker(GeventWorker):
 
     def handle(self, listener: Any, client: socket.socket, addr: Any) -> None:
         if client.family != socket.AF_UNIX:
-            for option in KEEPALIVE:
+            for option in KEEPALIVE_OPTIONS:
                 client.setsockopt(*option)
         self._idle.add(client)
         try:
@@ -77,49 +82,52 @@ class Worker(GeventWorker):
 
     def handle_request(self, listener_name: Any, req: Any, sock: socket.socket, addr: Any) -> None:
         self._idle.discard(sock)
-        # gunicorn takes such a request (RFC 9112, section 3.2)
+        # HTTP/1.1 requires a Host header (RFC 9112, section 3.2), but gunicorn does not check.
         if req.version == (1, 1) and all(name != "HOST" for name, _ in req.headers):
             raise InvalidHeader("HOST", req=req)
-        req.body = Dated(req.body)
-        joined = Joined(sock, req.headers)
+        req.body = DeadlineBody(req.body)
+        buffered = BufferedSocket(sock, req.headers)
         try:
-            super().handle_request(listener_name, req, joined, addr)
+            super().handle_request(listener_name, req, buffered, addr)
         finally:
-            joined.flush()
+            buffered.flush()
         self._idle.add(sock)
 
     def handle_error(self, req: Any, client: socket.socket, addr: Any, exc: BaseException) -> None:
-        super().handle_error(req, Refusal(client, self.app.unread), addr, exc)
+        super().handle_error(req, ErrorPageSocket(client, self.app.render_parse_error), addr, exc)
 
     def handle_exit(self, sig: int, frame: Any) -> None:
-        # as gunicorn does for SIGQUIT: what waits must not run inside a signal handler
-        if not self._leaving:
-            self._leaving = True
-            gevent.spawn(self._leave)
+        # A signal handler must not block, so use a greenlet, as gunicorn does for SIGQUIT.
+        if not self._is_draining:
+            self._is_draining = True
+            gevent.spawn(self._drain)
 
-    def _leave(self) -> None:
+    def _drain(self) -> None:
         streams, hub = self.runtime.streams, self.runtime.hub
         hub.drain()
-        began = time.monotonic()
-        left = streams.all()
-        random.shuffle(left)
+        started_at = time.monotonic()
+        remaining = streams.all()
+        random.shuffle(remaining)
         slices = round(DRAIN_SECONDS / SLICE_SECONDS)
-        size = -(-len(left) // slices)
-        while left:
-            for stream in left[:size]:
-                stream.end(End.SHUTDOWN)
-            left = [stream for stream in left[size:] if stream.ending is None]
-            if left:
+        size = -(-len(remaining) // slices)
+        while remaining:
+            for stream in remaining[:size]:
+                stream.end(EndReason.SHUTDOWN)
+            remaining = [stream for stream in remaining[size:] if stream.ending is None]
+            if remaining:
                 gevent.sleep(SLICE_SECONDS * random.uniform(0.5, 1.0))  # noqa: S311 - jitter
-        until = max(time.monotonic() + LAST_FRAMES_SECONDS, began + NOTICE_SECONDS)
-        while time.monotonic() < until and (streams or time.monotonic() < began + NOTICE_SECONDS):
+        deadline = max(time.monotonic() + LAST_FRAMES_SECONDS, started_at + MIN_DRAIN_SECONDS)
+        while time.monotonic() < deadline and (
+            streams or time.monotonic() < started_at + MIN_DRAIN_SECONDS
+        ):
             gevent.sleep(0.05)
         for stream in streams.all():
-            if stream.line is not None:
-                stream.line.hang_up()
+            if stream.connection is not None:
+                stream.connection.hang_up()
         self.alive = False
-        # a connection that waits for its next request would hold us up for as long as it may wait
+        # Idle keep-alive connections would delay the exit until they time out.
         for client in list(self._idle):
             with suppress(OSError):
-                # gevent's own would raise in the greenlet that reads: let it read the end
+                # gevent's shutdown() would raise in the reading greenlet. The raw socket gives it
+                # EOF.
                 getattr(client, "_sock", client).shutdown(socket.SHUT_RD)

@@ -1,1 +1,1 @@
-"""Restante as its users run it, with real processes that are killed."""
+"""End-to-end tests that run real Restante processes and kill them."""

@@ -1,4 +1,4 @@
-"""A database server and a `restante serve` of one run, both to be killed while work goes on."""
+"""Run a database server and `restante serve` that a test can kill under load."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ DATABASE = "restante"
 
 @dataclass
 class Arena:
-    """What runs, and how it is struck. Only processes that were started here are signalled."""
+    """The running servers. Only processes that were started here receive signals."""
 
     backend: str
     folder: Path
@@ -50,13 +50,13 @@ class Arena:
         return f"{self.backend} {pid}"
 
     def rows(self, statement: str, **values: Any) -> list[Any]:
-        """What the database says, asked past the server that is tested."""
+        """Query the database directly, bypassing the server under test."""
         engine = onlooker(self.url)
         with engine.connect() as connection:
             return list(connection.execute(text(statement), values))
 
     def number(self, statement: str, **values: Any) -> int:
-        """The one number that a statement gives."""
+        """Return the single number that a query selects."""
         return int(self.rows(statement, **values)[0][0])
 
 
@@ -69,7 +69,7 @@ def arena(
     workers: int = 2,
     settings: Mapping[str, str] | None = None,
 ) -> Iterator[Arena]:
-    """Start both, with tables; end both. Raises Unavailable where the database cannot be had."""
+    """Start a migrated database and a server. Raise Unavailable if there is no database."""
     folder.mkdir(parents=True, exist_ok=True)
     server = None if backend == "sqlite" else start(backend, folder / backend)
     served = None

@@ -1,4 +1,4 @@
-"""An agent that is away, comes back with `restante-agent listen`, and is killed at work."""
+"""An agent that starts offline, runs `restante-agent listen`, and is killed while it works."""
 
 from __future__ import annotations
 
@@ -18,18 +18,18 @@ from tests.acceptance.fire_consumer import PATIENT
 from tests.acceptance.roster import Member
 from tests.support.processes import Process
 from tests.support.serving import ROOT, environment
-from tests.support.waiting import NeverCame, wait_until
+from tests.support.waiting import WaitTimeout, wait_until
 
 LEASE_SECONDS = 8
 RESTANTE_AGENT = Path(sys.executable).with_name("restante-agent")
 
 
 @dataclass
-class Away:
-    """An agent, whether its process runs or not.
+class OfflineAgent:
+    """An agent whose process may or may not be running.
 
-    `hits`: when it was killed, monotonic ns. `finished_by`: the kill by which an event was in its
-    record of finished ones.
+    `hits` holds the time of each kill in monotonic nanoseconds. `finished_by` maps an event to the
+    first kill at which the agent had recorded it as finished.
     """
 
     member: Member
@@ -82,9 +82,9 @@ class Away:
         )
 
     def kill(self) -> str:
-        """SIGKILL, at work if that comes soon; another process takes its place at once."""
+        """Send SIGKILL, preferably during a handler run, and start a replacement."""
         assert self.process is not None
-        with suppress(NeverCame):
+        with suppress(WaitTimeout):
             wait_until(self.is_at_work, "work", timeout_seconds=2, interval_seconds=0.001)
         pid = self.process.pid
         self.process.kill()
@@ -95,7 +95,7 @@ class Away:
         return f"agent {pid}"
 
     def record(self) -> set[str]:
-        """The events that its record says are finished; to be read while it does not run."""
+        """Return the events recorded as finished. Call this only while the agent is stopped."""
         found = set()
         for file in (self.folder / "state").rglob("record.sqlite3"):
             with closing(sqlite3.connect(file)) as kept:

@@ -1,4 +1,4 @@
-"""Stages: a served installation of its own for a test that sets something."""
+"""Fixtures that start a dedicated server with custom settings."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def upgraded(url: str) -> Database:
 def stage(
     migrated_database_url: str, backend: str, serve: Serve, tmp_path: Path
 ) -> Iterator[SetUp]:
-    """Serves an empty database with these settings and gives the stage on it."""
+    """Return a factory that serves an empty database with the given settings."""
     database = upgraded(migrated_database_url)
     stages: list[Stage] = []
 

@@ -1,7 +1,7 @@
-"""What agents run for each event: keep the body, and say so. `effect.py FOLDER`, the event on stdin.
+"""An idempotent event handler: `effect.py FOLDER` reads an event on stdin and saves its payload.
 
-The effect is named after the event, so that a second run finds it done; runs.jsonl tells of each run.
-It takes a moment, as work does, so that some are killed in the middle of it.
+The file is named after the event, so a second run finds it. Every run is logged in runs.jsonl. The
+handler sleeps briefly so that some runs are killed midway.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ def main() -> None:
     draft = effect.with_name(f".{effect.name}.{os.getpid()}")
     draft.write_bytes(text)
     try:
-        os.link(draft, effect)  # whole, or not at all, and never a second time
+        os.link(draft, effect)  # Atomic, and fails if the file exists.
         first = True
     except FileExistsError:
         first = False

@@ -1,4 +1,4 @@
-"""Set equality under fire: publishers and consumers in processes of their own, and SIGKILLs."""
+"""Check that every published event is settled while processes are killed with SIGKILL."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from typing import Any
 from tests.acceptance.arena import Arena
 from tests.acceptance.fire_publisher import PROJECT
 from tests.acceptance.roster import Member, Roster, enrol
-from tests.acceptance.strikes import Strikes
+from tests.acceptance.strikes import KillSchedule
 from tests.support.processes import Process
 from tests.support.serving import ROOT, environment
 from tests.support.waiting import wait_until
@@ -23,7 +23,7 @@ LIMIT_SECONDS = 900.0
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Load:
-    """How much of it. `kills`: by kind, how many."""
+    """The size of a run. `kills` is the number of kills for each kind of process."""
 
     events: int = 10_000
     publishers: int = 8
@@ -59,7 +59,7 @@ class Fire:
         return self.arena.folder
 
     def begin(self) -> None:
-        """Make who takes part, and start them."""
+        """Create the clients and start their processes."""
         self.roster = enrol(self.arena, PROJECT, self.load.agents)
         names = [agent.client_id for agent in self.roster.agents]
         for number, share in enumerate(self._shares()):
@@ -77,8 +77,8 @@ class Fire:
         self.consumers[slot] = self._consumer(slot)
         return f"consumer {slot} ({pid})"
 
-    def is_done(self, strikes: Strikes) -> bool:
-        """Strike what is due; tell whether all is published and settled."""
+    def is_done(self, strikes: KillSchedule) -> bool:
+        """Perform any kill that is due, and return whether all events are settled."""
         completed = self.arena.number("SELECT COUNT(*) FROM restante_agent_inbox WHERE state = 6")
         strikes.due(completed / self.load.events)
         for process in (*self.publishers, *self.consumers):
@@ -98,7 +98,7 @@ class Fire:
         ]
 
     def is_answered(self) -> bool:
-        """Tell whether the consumers that live have read the answers to all that they sent."""
+        """Return whether the running consumers have read all their responses."""
         for log in (self.folder / f"{p.log.stem}.jsonl" for p in self.consumers):
             lines = (
                 [json.loads(line) for line in log.read_text().splitlines()] if log.exists() else []
@@ -149,14 +149,14 @@ class Fire:
 
 
 def burn(arena: Arena, load: Load, *, seed: int, say: Callable[[str], None]) -> Fire:
-    """Run it to the end; the ledger (fire_ledger.py) then says whether the books are right."""
+    """Run the scenario to completion. fire_ledger.py checks the result."""
     fire = Fire(arena, load, seed)
     carry_out = {
         "consumer": fire.kill_consumer,
         "web worker": arena.kill_web_worker,
         "database": arena.kill_database,
     }
-    strikes = Strikes.draw(load.kills, carry_out, seed=seed, say=say)
+    strikes = KillSchedule.draw(load.kills, carry_out, seed=seed, say=say)
     began = time.monotonic()
     try:
         fire.begin()

@@ -1,7 +1,7 @@
-"""One consumer under fire: claims, and acks or gives back; every step is a line in its log before the next.
+"""A consumer that claims, acks and releases events until it is killed.
 
-`python -m tests.acceptance.fire_consumer LOG NAME SEED`, with an agent's RESTANTE_* in the
-environment. It runs until it is killed. Lines: `got`, `acking`, `acked`, `refused`, `released`.
+Run `python -m tests.acceptance.fire_consumer LOG NAME SEED` with an agent's RESTANTE_* variables.
+It logs each step before the next: `got`, `acking`, `acked`, `refused` or `released`.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ FAILURE = Failure("tried", "It did not work this time.")
 
 
 def line_writer(path: str) -> Callable[..., None]:
-    """Appends one JSON line a call, with the machine's monotonic time: whole, or not at all."""
+    """Return a function that atomically appends a JSON line with a monotonic timestamp."""
     handle = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600)
 
     def write(what: str, **members: Any) -> None:
@@ -36,7 +36,7 @@ def line_writer(path: str) -> Callable[..., None]:
 
 
 def work(client: Client, consumer: str, draw: random.Random, write: Callable[..., None]) -> None:
-    """One claim and what becomes of it."""
+    """Claim events once and settle them."""
     claim = client.claim(
         limit=draw.choice((1, 5, 25)),
         lease_seconds=LEASE_SECONDS,
@@ -46,7 +46,7 @@ def work(client: Client, consumer: str, draw: random.Random, write: Callable[...
     for event in claim.events:
         write("got", **_told(event))
     dawdles = bool(claim.events) and draw.random() < 0.01
-    if dawdles:  # outlive the lease: somebody else has the events when this one settles
+    if dawdles:  # Outlive the lease, so that another consumer gets the events.
         time.sleep(LEASE_SECONDS + 1)
     if claim.events and draw.random() < 0.05:
         _try_stale(client, claim.events[0], write)
@@ -107,7 +107,7 @@ def _ack_many(client: Client, events: tuple[ClaimedEvent, ...], write: Callable[
 
 
 def _try_stale(client: Client, event: ClaimedEvent, write: Callable[..., None]) -> None:
-    """A generation that is over, and one never given, must both be refused."""
+    """Try to ack with an old and a never-issued generation. Both must be rejected."""
     for generation in (event.claim_generation - 1, event.claim_generation + 1000):
         if generation < 1:
             continue

@@ -1,4 +1,4 @@
-"""The books after a fire: what publishers and consumers saw, against what the database has."""
+"""Compare the publisher and consumer logs of a kill test with the database."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ Line = dict[str, Any]
 
 
 def audit(fire: Fire) -> str:
-    """Raise AssertionError, naming events, where the books are wrong → a summary."""
+    """Return a summary, or raise AssertionError naming the inconsistent events."""
     rows = {f"evt_{row.event_id.hex()}": row for row in fire.arena.rows(_ROWS)}
     published = fire.lines("p")
     steps: dict[str, list[Line]] = defaultdict(list)
@@ -54,12 +54,12 @@ def _dense(fire: Fire, rows: dict[str, Any], published: list[Line]) -> None:
         assert sorted(numbers) == list(range(1, len(numbers) + 1)), f"holes in {recipient.hex()}"
         assert heads[recipient] == len(numbers)
     for line in published:
-        if line["sequence"] is not None:  # it was for now
+        if line["sequence"] is not None:  # The event was not delayed.
             assert line["sequence"] == rows[line["event"]].sequence_number, line
 
 
 def _settled_once(rows: dict[str, Any], steps: dict[str, list[Line]]) -> int:
-    """→ how many acks were carried out whose answer nobody read."""
+    """Return the number of acks that took effect but whose response was never read."""
     accepted: dict[str, list[int]] = defaultdict(list)
     for line in steps["acked"]:
         accepted[line["event"]].append(line["generation"])
@@ -85,7 +85,7 @@ def _fenced(rows: dict[str, Any], steps: dict[str, list[Line]]) -> None:
 
 
 def _in_order(rows: dict[str, Any], published: list[Line], steps: dict[str, list[Line]]) -> int:
-    """→ how many (inbox, ordering key) there were."""
+    """Check the ordering and return the number of (inbox, ordering key) pairs."""
     number = {line["event"]: line["number"] for line in published}
     got: dict[str, list[Line]] = defaultdict(list)
     for line in steps["got"]:

@@ -1,7 +1,7 @@
-"""One publisher under fire: its share of the events, each call repeated with its key until 201.
+"""A publisher that retries each request with its idempotency key until it gets 201.
 
-`python -m tests.acceptance.fire_publisher LOG NAME SEED EVENTS RECIPIENT…`, with a service's
-RESTANTE_* in the environment. A line of the log is an event that was acknowledged.
+Run `python -m tests.acceptance.fire_publisher LOG NAME SEED EVENTS RECIPIENT…` with a service's
+RESTANTE_* variables. It logs one line for each accepted event.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The acceptances in full, outside of the suite: `python -m tests.acceptance.full fire mariadb`."""
+"""Run a full-size acceptance scenario: `python -m tests.acceptance.full fire mariadb`."""
 
 from __future__ import annotations
 
@@ -22,20 +22,20 @@ from tests.support.unavailable import Unavailable
 
 
 def fire(backend: str, *, seed: int, folder: Path) -> None:
-    """Set equality under fire: 10,000 events, 8 publishers, 8 consumers."""
+    """Run 10,000 events through 8 publishers and 8 consumers while killing processes."""
     with arena(backend, folder, seed=seed) as one:
         say(fire_ledger.audit(burn(one, FULL, seed=seed, say=say)))
 
 
 def demo(backend: str, *, seed: int, folder: Path) -> None:
-    """Real input: every webhook body of GitHub's examples, for agents that are away."""
+    """Deliver all of GitHub's example webhook bodies to offline agents."""
     texts = bodies()
     with arena(backend, folder, seed=seed) as one:
         say(real_input_ledger.audit(deliver(one, texts, seed=seed, say=say)))
 
 
 def webhooks(backend: str, *, seed: int, folder: Path) -> None:
-    """Deliveries under fire: 5,000 events, relays, receivers and the database killed."""
+    """Deliver 5,000 events while killing relays, receivers and the database."""
     server = start(backend, folder / backend)
     try:
         url = server.create_database("restante")
@@ -59,7 +59,7 @@ ACCEPTANCES: dict[str, Callable[..., None]] = {"fire": fire, "demo": demo, "webh
 
 
 def run(name: str, backend: str) -> None:
-    """One of them, in a folder that goes afterwards. Raises Unavailable."""
+    """Run one scenario in a temporary directory. May raise Unavailable."""
     say(f"{name} on {backend}")
     with tempfile.TemporaryDirectory(prefix=f"restante-{name}-") as folder:
         ACCEPTANCES[name](backend, seed=new_seed(), folder=Path(folder))

@@ -1,6 +1,6 @@
-"""Real webhook bodies: the examples of the npm package @octokit/webhooks-examples, fetched when needed.
+"""Load real webhook bodies from the npm package @octokit/webhooks-examples.
 
-They are kept in the tests' cache and not in the repository. What arrives must have the hash below.
+The package is downloaded into the test cache on demand and checked against its hash.
 """
 
 from __future__ import annotations
@@ -31,12 +31,12 @@ REGISTRY = "https://registry.npmjs.org"
 
 
 class BodiesUnavailable(Unavailable):
-    """The package cannot be had here; the text says why."""
+    """The package could not be downloaded."""
 
 
 @dataclass(frozen=True, slots=True)
 class Body:
-    """One example. `name` is the event's, as X-GitHub-Event has it; `edition` the API it is of."""
+    """An example. `name` is its X-GitHub-Event value and `edition` is the GitHub API edition."""
 
     edition: str
     name: str
@@ -55,7 +55,7 @@ class Body:
 
 
 def bodies() -> list[Body]:
-    """Every example of the package; raises BodiesUnavailable, saying why, where it cannot be had."""
+    """Return every example in the package, or raise BodiesUnavailable."""
     found = []
     with tarfile.open(fileobj=io.BytesIO(_package().read_bytes())) as archive:
         for member in archive.getmembers():
@@ -89,7 +89,7 @@ def _package() -> Path:
 
 
 def _fetch(target: Path) -> None:
-    """By npm, with the registry of its settings; where there is no npm, from npm's own registry."""
+    """Download with npm and its configured registry, or directly if npm is missing."""
     if shutil.which("npm"):
         options = ["--pack-destination", str(target.parent), "--loglevel", "error"]
         command = ["npm", "pack", f"{PACKAGE}@{VERSION}", *options]

@@ -1,4 +1,4 @@
-"""The proxies of deploy/proxies, run as they are but for addresses, files and how long a reload waits."""
+"""Run the samples in deploy/proxies, changing only addresses, paths and limits."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def replaced(text: str, *pairs: tuple[str, str]) -> str:
 
 
 class Proxy(ABC):
-    """One that runs; `url` is what it serves, `upstream` the host and port behind it."""
+    """A running proxy that serves `url` and forwards to `upstream`."""
 
     sample: str
     program: Callable[[], list[str]]
@@ -56,13 +56,13 @@ class Proxy(ABC):
 
     @abstractmethod
     def reload(self) -> None:
-        """Have it read its file anew, which says of itself that it is the second.
+        """Reload a configuration that adds an X-Generation header.
 
-        What is open goes on for `LAST_SECONDS`.
+        Open connections last another `LAST_SECONDS`.
         """
 
     def begin(self, *more: str) -> Process:
-        """Start one."""
+        """Start a proxy process."""
         return Process([*self.command(), *more], log=self.folder / "log", cwd=self.folder)
 
     def stop(self) -> None:

@@ -1,4 +1,4 @@
-"""Real input: GitHub's webhook bodies for agents that are away, come back, and are killed at work."""
+"""Deliver GitHub webhook bodies to agents that start offline and are killed while working."""
 
 from __future__ import annotations
 
@@ -14,11 +14,11 @@ from restante_agent.errors import RestanteError, StaleClaim
 from restante_agent.protocol.calls import Call
 from restante_agent.protocol.messages import Request
 from tests.acceptance.arena import Arena
-from tests.acceptance.away import Away
+from tests.acceptance.away import OfflineAgent
 from tests.acceptance.fire_consumer import PATIENT
 from tests.acceptance.github_bodies import Body
 from tests.acceptance.roster import enrol
-from tests.acceptance.strikes import Strikes
+from tests.acceptance.strikes import KillSchedule
 from tests.support.waiting import wait_until
 
 LIMIT_SECONDS = 600.0
@@ -35,9 +35,9 @@ class RealInput:
     arena: Arena
     bodies: Sequence[Body]
     say: Callable[[str], None]
-    agents: list[Away] = field(default_factory=list)
+    agents: list[OfflineAgent] = field(default_factory=list)
     sent: dict[str, Body] = field(default_factory=dict)
-    recipients: dict[str, Away] = field(default_factory=dict)
+    recipients: dict[str, OfflineAgent] = field(default_factory=dict)
     stale: set[tuple[str, int]] = field(default_factory=set)
     outages: list[int] = field(default_factory=list)
 
@@ -46,7 +46,7 @@ class RealInput:
         url = self.arena.served.url
         roster = enrol(self.arena, PROJECT, AGENTS)
         for number, member in enumerate(roster.agents):
-            self.agents.append(Away(member, url, self.arena.folder / f"agent-{number}"))
+            self.agents.append(OfflineAgent(member, url, self.arena.folder / f"agent-{number}"))
         who = roster.producer.client_id, roster.producer.client_secret
         producer = Client(url, *who, retry=PATIENT)
         for start in range(0, len(self.bodies), BATCH):
@@ -59,7 +59,7 @@ class RealInput:
                 self.recipients[event.event_id] = agent
 
     def check_stored(self) -> None:
-        """While they wait: what a reader gets holds each body byte for byte."""
+        """Check that the waiting events contain each body byte for byte."""
         for agent in self.agents:
             page = self._pages(agent)
             texts = [
@@ -68,8 +68,8 @@ class RealInput:
             missing = [text[:80] for text in texts if b'"payload":' + text not in page]
             assert not missing, f"not kept as they were sent: {missing[:3]}"
 
-    def is_done(self, strikes: Strikes) -> bool:
-        """Strike what is due, have ghosts settle; tell whether all is completed."""
+    def is_done(self, strikes: KillSchedule) -> bool:
+        """Perform due kills and stale acks, and return whether all events are completed."""
         completed = self.arena.number("SELECT COUNT(*) FROM restante_agent_inbox WHERE state = 6")
         strikes.due(completed / len(self.sent))
         self.haunt()
@@ -79,7 +79,7 @@ class RealInput:
         return completed == len(self.sent) and not strikes.plan
 
     def haunt(self) -> None:
-        """Settle for killed holders whose events others have claimed since: each must be refused."""
+        """Ack with the outdated generations of killed agents. Each ack must be rejected."""
         rows = self.arena.rows("SELECT event_id, claim_generation FROM restante_agent_inbox")
         present = {f"evt_{row.event_id.hex()}": row.claim_generation for row in rows}
         for agent in self.agents:
@@ -105,7 +105,7 @@ class RealInput:
         return struck
 
     def leave(self) -> None:
-        """SIGTERM: agents end in order."""
+        """Stop the agents gracefully with SIGTERM."""
         for agent in self.agents:
             assert agent.process is not None
             wait_until(agent.is_back, "the last one killed is back", timeout_seconds=60)
@@ -118,12 +118,12 @@ class RealInput:
             if agent.process is not None:
                 agent.process.kill_group()
 
-    def _agent_for(self, body: Body) -> Away:
+    def _agent_for(self, body: Body) -> OfflineAgent:
         """One repository of one edition belongs to one agent."""
         name = f"{body.edition}/{body.repository or body.name}"
         return self.agents[zlib.crc32(name.encode()) % AGENTS]
 
-    def _pages(self, agent: Away) -> bytes:
+    def _pages(self, agent: OfflineAgent) -> bytes:
         path, pages, cursor = f"/api/v1/agents/{agent.id}/inbox", b"", 0
         while True:
             query = {"after_cursor": str(cursor), "limit": "1000"}
@@ -158,14 +158,14 @@ def deliver(
     say: Callable[[str], None],
     kills: dict[str, int] | None = None,
 ) -> RealInput:
-    """Publish, come back, be killed, and finish; real_input_ledger.py then looks at the books."""
+    """Run the scenario to completion. real_input_ledger.py checks the result."""
     run = RealInput(arena, bodies, say)
     carry_out = {
         "agent": run.kill_agent,
         "web worker": arena.kill_web_worker,
         "database": run.kill_database,
     }
-    strikes = Strikes.draw(kills or KILLS, carry_out, seed=seed, say=say)
+    strikes = KillSchedule.draw(kills or KILLS, carry_out, seed=seed, say=say)
     try:
         run.publish()
         say(f"{len(run.sent)} bodies wait for {AGENTS} agents that are away")

@@ -1,4 +1,4 @@
-"""What arrived, against what was sent: whole, once, in order, and worked anew only after a kill."""
+"""Check that bodies arrived intact, once and in order, with reruns only after a kill."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ import json
 from itertools import pairwise
 
 from tests.acceptance import effect
-from tests.acceptance.away import Away
+from tests.acceptance.away import OfflineAgent
 from tests.acceptance.github_bodies import Body
 from tests.acceptance.real_input import RealInput
 
@@ -36,8 +36,8 @@ def audit(run: RealInput) -> str:
     )
 
 
-def _check_runs(agent: Away, mine: dict[str, Body], struck: list[int]) -> int:
-    """→ how often a handler began anew: only after a kill, and never once the record had the event."""
+def _check_runs(agent: OfflineAgent, mine: dict[str, Body], struck: list[int]) -> int:
+    """Count handler reruns, which may only follow a kill of an unfinished event."""
     assert agent.record() == mine.keys()
     begun: dict[str, list[int]] = {}
     for one in agent.runs():

@@ -1,4 +1,4 @@
-"""Who takes part in a run: one tenant with a project, agents and a producer, made at once."""
+"""Create the tenant, project, agents and producer for a run."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from sqlalchemy.orm import Session
 
 from restante.accounts.agents import create_agent
-from restante.accounts.enrollment import Enrolled
+from restante.accounts.enrollment import EnrolledClient
 from restante.accounts.projects import create_project
 from restante.accounts.services import create_service
 from restante.accounts.tenants import create_tenant
@@ -21,7 +21,7 @@ from tests.acceptance.arena import Arena
 
 @dataclass(frozen=True, slots=True)
 class Member:
-    """What a client needs to be somebody. An agent's `client_id` is its agent id."""
+    """Client credentials. An agent's `client_id` is its agent ID."""
 
     client_id: str
     client_secret: str
@@ -34,7 +34,7 @@ class Roster:
 
 
 def enrol(arena: Arena, project: str, agents: int) -> Roster:
-    """The same on an arena's database."""
+    """Create the clients in an arena's database."""
     engine = make_engine(arena.url)
     try:
         return enrol_in(Database(engine), project, agents)
@@ -50,7 +50,7 @@ def enrol_in(
     verbs: Sequence[str] = ("read", "claim"),
     service_scopes: Sequence[str] = (TenantScope.EVENTS_PUBLISH.value,),
 ) -> Roster:
-    """What `restante tenant|project|agent|service create` would make, without a process for each."""
+    """Create the tenant, project and clients directly, without running the CLI."""
     grants = [f"agent:{project}:{verb}" for verb in verbs]
 
     def work(session: Session) -> Roster:
@@ -68,5 +68,5 @@ def enrol_in(
     return database.run(work)
 
 
-def _member(prefix: Prefix, made: Enrolled) -> Member:
+def _member(prefix: Prefix, made: EnrolledClient) -> Member:
     return Member(encode_id(prefix, made.id), made.client_secret)

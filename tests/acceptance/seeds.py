@@ -1,4 +1,4 @@
-"""A run's seed: drawn, printed, and given again by RESTANTE_TEST_SEED to see the same run."""
+"""Choose and print a run's random seed. Set RESTANTE_TEST_SEED to repeat a run."""
 
 from __future__ import annotations
 
@@ -20,6 +20,6 @@ def new_seed() -> int:
 
 
 def say(text: str) -> None:
-    """A line at once, for whoever watches or reads the failure."""
+    """Print a line and flush it."""
     sys.stdout.write(f"{text}\n")
     sys.stdout.flush()

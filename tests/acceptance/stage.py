@@ -1,4 +1,4 @@
-"""A served installation with a tenant, an agent and a producer, called over real HTTP."""
+"""A running server with a tenant, an agent and a producer, called over HTTP."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from typing import Any
 from urllib.parse import urlencode
 
 from restante.accounts.agents import create_agent
-from restante.accounts.enrollment import Enrolled
+from restante.accounts.enrollment import EnrolledClient
 from restante.accounts.projects import create_project
 from restante.accounts.services import create_service
 from restante.accounts.tenants import create_tenant
@@ -25,7 +25,7 @@ from tests.support.serving import Served
 def call(
     url: str, token: str = "", body: Any = None, *, method: str | None = None, timeout: float = 40
 ) -> tuple[int, dict[str, Any]]:
-    """Status and JSON of an answer; a refusal is an answer too."""
+    """Send a request and return its status and JSON body, including for errors."""
     request = urllib.request.Request(url, method=method)
     if token:
         request.add_header("Authorization", f"Bearer {token}")
@@ -33,25 +33,25 @@ def call(
         request.data = json.dumps(body).encode()
         request.add_header("Content-Type", "application/json")
     try:
-        with urllib.request.urlopen(request, timeout=timeout) as answer:
-            return answer.status, json.loads(answer.read() or b"{}")
+        with urllib.request.urlopen(request, timeout=timeout) as response:
+            return response.status, json.loads(response.read() or b"{}")
     except urllib.error.HTTPError as error:
         return error.code, json.loads(error.read() or b"{}")
 
 
-def token_of(url: str, client: dict[str, Any], *, scope: str = "") -> str:
-    """An access token by client_credentials, for these scopes or those that one gets without asking."""
-    asked = {"grant_type": "client_credentials"} | ({"scope": scope} if scope else {})
-    request = urllib.request.Request(f"{url}/oauth/token", urlencode(asked).encode())
+def fetch_token(url: str, client: dict[str, Any], *, scope: str = "") -> str:
+    """Get a client_credentials token for the given scopes or the default ones."""
+    form = {"grant_type": "client_credentials"} | ({"scope": scope} if scope else {})
+    request = urllib.request.Request(f"{url}/oauth/token", urlencode(form).encode())
     pair = f"{client['client_id']}:{client['client_secret']}".encode()
     request.add_header("Authorization", f"Basic {base64.b64encode(pair).decode()}")
-    with urllib.request.urlopen(request, timeout=20) as answer:
-        return str(json.loads(answer.read())["access_token"])
+    with urllib.request.urlopen(request, timeout=20) as response:
+        return str(json.loads(response.read())["access_token"])
 
 
 @dataclass
 class Stage:
-    """Who is on it: a new tenant, its project `p`, an agent and a producer."""
+    """A new tenant with project `p`, an agent and a producer."""
 
     database: Database
     served: Served
@@ -67,34 +67,34 @@ class Stage:
         self.database.run(lambda session: create_project(session, self._tenant.id, "p"))
         self.agent = self.enrol("a")
         scopes = ("tenant:events:publish",)
-        made = self.database.run(
+        created = self.database.run(
             lambda session: create_service(session, self._tenant.id, name="s", scopes=scopes)
         )
-        self.producer = _client(Prefix.SERVICE, made)
+        self.producer = _client(Prefix.SERVICE, created)
 
     def enrol(
         self, name: str, *, grants: Sequence[str] = ("agent:*:read", "agent:*:claim")
     ) -> dict[str, Any]:
         """Another agent; it may read and claim in every project, or do what is granted."""
         given = tuple(grants)
-        made = self.database.run(
+        created = self.database.run(
             lambda session: create_agent(session, self._tenant.id, name=name, grants=given)
         )
-        return _client(Prefix.AGENT, made)
+        return _client(Prefix.AGENT, created)
 
     def administrator(self) -> dict[str, Any]:
         """A service that may change the tenant, its agents and its settings."""
         scopes = ("tenant:agents:read", "tenant:agents:write", "tenant:grants:write")
-        made = self.database.run(
+        created = self.database.run(
             lambda session: create_service(session, self._tenant.id, name="adm", scopes=scopes)
         )
-        return _client(Prefix.SERVICE, made)
+        return _client(Prefix.SERVICE, created)
 
     def token(self, client: dict[str, Any]) -> str:
-        """Its token, got once."""
+        """Return the client's cached access token."""
         client_id = client["client_id"]
         if client_id not in self.tokens:
-            self.tokens[client_id] = token_of(self.served.url, client)
+            self.tokens[client_id] = fetch_token(self.served.url, client)
         return self.tokens[client_id]
 
     def address(self, path: str, *, url: str = "", agent: dict[str, Any] | None = None) -> str:
@@ -120,16 +120,16 @@ class Stage:
         """One event to the agent."""
         body = {"recipients": [self.agent["agent_id"]], "project": "p", "type": "t", "payload": {}}
         address = f"{url or self.served.url}/api/v1/events"
-        status, told = call(address, self.token(self.producer), {**body, **members})
-        assert status == 201, told
-        event: dict[str, Any] = told["events"][0]
+        status, response = call(address, self.token(self.producer), {**body, **members})
+        assert status == 201, response
+        event: dict[str, Any] = response["events"][0]
         return event
 
     def claim(self, **members: Any) -> list[dict[str, Any]]:
         """Claim as the agent."""
-        status, told = call(self.address("inbox/claim"), self.token(self.agent), members)
-        assert status == 200, told
-        events: list[dict[str, Any]] = told["events"]
+        status, response = call(self.address("inbox/claim"), self.token(self.agent), members)
+        assert status == 200, response
+        events: list[dict[str, Any]] = response["events"]
         return events
 
     def close(self) -> None:
@@ -138,6 +138,6 @@ class Stage:
             listener.close()
 
 
-def _client(prefix: Prefix, made: Enrolled) -> dict[str, Any]:
-    public_id = encode_id(prefix, made.id)
-    return {"agent_id": public_id, "client_id": public_id, "client_secret": made.client_secret}
+def _client(prefix: Prefix, created: EnrolledClient) -> dict[str, Any]:
+    public_id = encode_id(prefix, created.id)
+    return {"agent_id": public_id, "client_id": public_id, "client_secret": created.client_secret}

@@ -1,4 +1,4 @@
-"""When what is killed: drawn from a seed, by progress and not by time, so that no strike comes too late."""
+"""Schedule random kills by progress instead of time, so that none comes after the run ends."""
 
 from __future__ import annotations
 
@@ -8,8 +8,8 @@ from dataclasses import dataclass, field
 
 
 @dataclass
-class Strikes:
-    """`due` carries out those whose progress (0 to 1) has come; `done` is what was hit, in order."""
+class KillSchedule:
+    """Planned kills, each due at a progress from 0 to 1. `done` lists the completed ones."""
 
     plan: list[tuple[float, str]]
     carry_out: Mapping[str, Callable[[], str]]
@@ -24,14 +24,14 @@ class Strikes:
         *,
         seed: int,
         say: Callable[[str], None],
-    ) -> Strikes:
+    ) -> KillSchedule:
         """As many of each kind as `numbers` says, all before the last tenth of the work."""
         draw = random.Random(seed)
         plan = [(draw.uniform(0.02, 0.9), kind) for kind, n in numbers.items() for _ in range(n)]
         return cls(sorted(plan), carry_out, say)
 
     def due(self, progress: float) -> None:
-        """Strike at most once a look, so that work goes on in between."""
+        """Perform at most one due kill, so that work continues between kills."""
         if self.plan and self.plan[0][0] <= progress:
             _, kind = self.plan.pop(0)
             self.done.append(self.carry_out[kind]())

@@ -1,4 +1,4 @@
-"""Pages of other origins in a real browser, and tickets over the workers of a real server."""
+"""Test CORS in a real browser, and stream tickets across server workers."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ let ticket = %(ticket)s;
 
 @pytest.fixture
 def show(tmp_path: Path) -> Iterator[Callable[[Page], None]]:
-    """Shows a page in a browser until the test ends."""
+    """Open a page in a browser until the test ends."""
     shown: list[tuple[Page, Process]] = []
 
     def one(page: Page) -> None:
@@ -62,7 +62,7 @@ def show(tmp_path: Path) -> Iterator[Callable[[Page], None]]:
         page.close()
 
 
-def page_of(here: Stage, ticket: str = "") -> Page:
+def make_page(here: Stage, ticket: str = "") -> Page:
     return Page(
         SCRIPT
         % {
@@ -73,21 +73,21 @@ def page_of(here: Stage, ticket: str = "") -> Page:
     )
 
 
-def ticket_of(here: Stage) -> str:
-    status, told = call(here.address("subscribe-tickets"), here.token(here.agent), {})
+def create_ticket(here: Stage) -> str:
+    status, body = call(here.address("subscribe-tickets"), here.token(here.agent), {})
     assert status == 201
-    return str(told["ticket"])
+    return str(body["ticket"])
 
 
-def test_a_page_of_a_listed_origin_listens_until_it_is_revoked(
+def test_allowed_origin_receives_stream_until_revoked(
     stage: SetUp, show: Callable[[Page], None]
 ) -> None:
     here = stage(workers=2, RESTANTE_HEARTBEAT_SECONDS="1")
-    page = page_of(here)
+    page = make_page(here)
     admin = here.token(here.administrator())
     settings = f"{here.served.url}/api/v1/admin/tenant"
-    status, told = call(settings, admin, {"allowed_origins": [page.origin]}, method="PATCH")
-    assert status == 200, told
+    status, body = call(settings, admin, {"allowed_origins": [page.origin]}, method="PATCH")
+    assert status == 200, body
     show(page)
     assert page.wait_for("stats") == [200, 0, True]
     over = page.wait_for("over")
@@ -101,14 +101,14 @@ def test_a_page_of_a_listed_origin_listens_until_it_is_revoked(
     disable = f"{here.served.url}/api/v1/admin/agents/{here.agent['agent_id']}/disable"
     assert call(disable, admin, {}, method="POST")[0] == 200
     assert page.wait_for("revoked") == {}
-    # EventSource comes back by itself, with a ticket that is spent
+    # EventSource reconnects automatically, with the used ticket.
     page.wait_for("closed")
     assert "rstt_" not in here.served.log.read_text()
 
 
-def test_a_page_of_another_origin_reads_nothing(stage: SetUp, show: Callable[[Page], None]) -> None:
+def test_unlisted_origin_cannot_read_responses(stage: SetUp, show: Callable[[Page], None]) -> None:
     here = stage()
-    page = page_of(here, ticket_of(here))
+    page = make_page(here, create_ticket(here))
     show(page)
     for name in ("stats", "over", "claim", "ticket"):
         assert page.wait_for(name) == "TypeError", name
@@ -116,40 +116,40 @@ def test_a_page_of_another_origin_reads_nothing(stage: SetUp, show: Callable[[Pa
     assert not page.of("ready")
 
 
-def test_a_ticket_is_good_once_over_all_workers(stage: SetUp) -> None:
+def test_ticket_is_single_use_across_workers(stage: SetUp) -> None:
     here = stage(workers=2)
 
     def open_one(ticket: str) -> int:
         try:
             with urllib.request.urlopen(
                 f"{here.address('subscribe')}?ticket={ticket}", timeout=40
-            ) as answer:
-                return int(answer.status)
+            ) as response:
+                return int(response.status)
         except urllib.error.HTTPError as error:
             return error.code
 
     with ThreadPoolExecutor(6) as pool:
         for _ in range(4):
-            statuses = sorted(pool.map(open_one, [ticket_of(here)] * 6))
+            statuses = sorted(pool.map(open_one, [create_ticket(here)] * 6))
             assert statuses == [200, 401, 401, 401, 401, 401]
 
     def streams() -> int:
-        told: int = call(here.address("inbox/stats"), here.token(here.agent))[1]["streams"]
-        return told
+        body: int = call(here.address("inbox/stats"), here.token(here.agent))[1]["streams"]
+        return body
 
     wait_until(lambda: streams() == 0, "the streams to be missed")
     assert "rstt_" not in here.served.log.read_text()
 
 
-def test_gunicorns_own_lines_have_no_ticket(stage: SetUp) -> None:
+def test_gunicorn_error_log_omits_tickets(stage: SetUp) -> None:
     here = stage()
-    ticket = ticket_of(here)
+    ticket = create_ticket(here)
     target = f"{here.address('subscribe').removeprefix(here.served.url)}?ticket={ticket}"
     for line in (f"GET {target}", f"GET\t{target} HTTP/1.1", f"G?T{target} {target} HTTP/1.1"):
         with socket.create_connection(("127.0.0.1", here.served.port), 20) as connection:
             connection.sendall(f"{line}\r\nHost: x\r\n\r\n".encode())
             assert b" 400 " in connection.recv(4096)
-    said = "Invalid request from ip=127.0.0.1: Invalid HTTP "
-    wait_until(lambda: here.served.log.read_text().count(said) == 3, "gunicorn to say so")
+    message = "Invalid request from ip=127.0.0.1: Invalid HTTP "
+    wait_until(lambda: here.served.log.read_text().count(message) == 3, "gunicorn to say so")
     assert "rstt_" not in here.served.log.read_text()
     assert "subscribe" not in here.served.log.read_text()

@@ -1,4 +1,4 @@
-"""The `restante` command as a person or a script runs it."""
+"""Test the `restante` command end to end."""
 
 from __future__ import annotations
 
@@ -47,12 +47,12 @@ def command(
 
 @pytest.fixture
 def here(tmp_path: Path) -> RestanteCommand:
-    """On the embedded default: for what does not depend on the database."""
+    """Return a command on SQLite, for tests that do not depend on the database."""
     settings = {"RESTANTE_INSTANCE": str(tmp_path / "instance")}
     return RestanteCommand(f"sqlite:///{tmp_path / 'mail.db'}", settings=settings)
 
 
-def test_from_nothing_to_an_agent_that_can_log_in(
+def test_created_agent_and_service_can_authenticate(
     command: RestanteCommand, migrated_database_url: str
 ) -> None:
     command.upgrade()
@@ -73,11 +73,11 @@ def test_from_nothing_to_an_agent_that_can_log_in(
     engine.dispose()
 
 
-def test_a_refusal_is_a_sentence_on_stderr_and_changes_nothing(here: RestanteCommand) -> None:
-    done = here.run("tenant", "create", "acme", "--json")
-    assert (done.returncode, done.stdout) == (1, "")
-    assert "restante db upgrade" in done.stderr
-    assert "Traceback" not in done.stderr
+def test_errors_go_to_stderr_without_traceback(here: RestanteCommand) -> None:
+    result = here.run("tenant", "create", "acme", "--json")
+    assert (result.returncode, result.stdout) == (1, "")
+    assert "restante db upgrade" in result.stderr
+    assert "Traceback" not in result.stderr
     here.upgrade()
     here.create_tenant("acme")
     for words, expected in (
@@ -93,34 +93,34 @@ def test_a_refusal_is_a_sentence_on_stderr_and_changes_nothing(here: RestanteCom
             "is no scope",
         ),
     ):
-        done = here.run(*words, "--json")
-        assert (done.returncode, done.stdout) == (1, ""), words
-        assert expected in done.stderr
-        assert "Traceback" not in done.stderr
+        result = here.run(*words, "--json")
+        assert (result.returncode, result.stdout) == (1, ""), words
+        assert expected in result.stderr
+        assert "Traceback" not in result.stderr
 
 
-def test_the_human_form_shows_the_secret_once(here: RestanteCommand) -> None:
+def test_agent_create_prints_secret_in_text_output(here: RestanteCommand) -> None:
     here.upgrade()
     here.create_tenant("acme")
-    told = here.run("agent", "create", "--tenant", "acme", "--name", "bob")
-    assert "client_secret: rst_" in told.stdout
-    assert "no grants" in told.stderr
+    output = here.run("agent", "create", "--tenant", "acme", "--name", "bob")
+    assert "client_secret: rst_" in output.stdout
+    assert "no grants" in output.stderr
 
 
-def test_maintenance_once(command: RestanteCommand) -> None:
+def test_maintain_once_reports_its_jobs(command: RestanteCommand) -> None:
     command.upgrade()
     did = command.json("maintain", "--once")
     assert {"timers", "retention"} <= did.keys()
 
 
-def test_doctor_has_nothing_to_mend_and_says_what_stops_a_start(here: RestanteCommand) -> None:
-    done = here.run("doctor", "--json")
-    assert done.returncode == 1
-    assert "restante db upgrade" in done.stdout
+def test_doctor_reports_startup_problems_and_warnings(here: RestanteCommand) -> None:
+    result = here.run("doctor", "--json")
+    assert result.returncode == 1
+    assert "restante db upgrade" in result.stdout
     here.upgrade()
-    told = here.json("doctor")
-    assert told["ok"] is True
-    assert not [f for f in told["findings"] if f["level"] == "refused"]
+    output = here.json("doctor")
+    assert output["ok"] is True
+    assert not [f for f in output["findings"] if f["level"] == "refused"]
     here.environment["RESTANTE_LEASE_SECOND"] = "1"
     warned = here.json("doctor")["findings"]
     assert any("RESTANTE_LEASE_SECONDS" in finding["sentence"] for finding in warned)
@@ -137,17 +137,17 @@ def test_doctor_has_nothing_to_mend_and_says_what_stops_a_start(here: RestanteCo
         ({}, ("--host", "0.0.0.0"), "RESTANTE_PUBLIC_URL"),
     ],
 )
-def test_serve_refuses_before_it_listens(
+def test_serve_rejects_invalid_setup_before_listening(
     here: RestanteCommand,
     settings: dict[str, str],
     words: tuple[str, ...],
     expected: str,
 ) -> None:
     here.environment |= settings
-    done = here.run("serve", "--port", "1", *words)
-    assert done.returncode == 1
-    assert expected in done.stderr
-    assert "Traceback" not in done.stderr
+    result = here.run("serve", "--port", "1", *words)
+    assert result.returncode == 1
+    assert expected in result.stderr
+    assert "Traceback" not in result.stderr
 
 
 def test_commands_work_beside_a_running_serve(
@@ -165,9 +165,9 @@ def test_commands_work_beside_a_running_serve(
     agent = command.create_agent("acme", "bob", grants=("agent:p1:read",))
     assert agent["client_secret"]
     assert command.json("maintain", "--once")
-    told = command.run("doctor", "--url", served.url, "--json")
-    assert told.returncode == 0, told.stdout + told.stderr
-    subjects = {finding["subject"] for finding in json.loads(told.stdout)["findings"]}
+    output = command.run("doctor", "--url", served.url, "--json")
+    assert output.returncode == 0, output.stdout + output.stderr
+    subjects = {finding["subject"] for finding in json.loads(output.stdout)["findings"]}
     assert not {"url", "authorization", "methods", "public_url", "body_size"} & subjects
     if make_url(migrated_database_url).get_backend_name() == "sqlite":
         second = command.run("serve", "--port", "1")
@@ -180,10 +180,10 @@ def test_commands_work_beside_a_running_serve(
 
 
 @pytest.mark.timeout(300)
-def test_a_restored_backup_is_not_served_until_told_so(
+def test_restored_backup_is_not_served_until_db_restored_runs(
     tmp_path: Path, serve: Callable[..., Served]
 ) -> None:
-    """On SQLite, where a backup is a file; the marks are the same everywhere."""
+    """Use SQLite, where a backup is a file. Restore detection is the same on all databases."""
     url = f"sqlite:///{tmp_path / 'mail.db'}"
     settings = {"RESTANTE_INSTANCE": str(tmp_path / "instance")}
     command = RestanteCommand(url, settings=settings)
@@ -210,8 +210,8 @@ def test_a_restored_backup_is_not_served_until_told_so(
     serve(url, settings=settings)
 
 
-def test_the_demo_leaves_an_event_for_an_agent_that_is_away(tmp_path: Path) -> None:
-    """What `make serve` starts."""
+def test_demo_creates_credentials_and_a_pending_event(tmp_path: Path) -> None:
+    """`make serve` starts this demo."""
     folder = tmp_path / "instance"
     port = free_port()
     process = Process(
@@ -224,7 +224,7 @@ def test_the_demo_leaves_an_event_for_an_agent_that_is_away(tmp_path: Path) -> N
         assert answer.status == 200, "it is said once it answers"
     here = f"sqlite:///{folder / 'restante.db'}"
     with closing(sqlite3.connect(folder / "restante.db")) as open_beside:
-        # its log is there while anyone has it open
+        # The WAL file exists only while a connection is open.
         open_beside.execute("SELECT COUNT(*) FROM restante_tenant").fetchone()
         modes = {file.name: file.stat().st_mode & 0o777 for file in folder.glob("restante.db*")}
     assert set(modes) >= {"restante.db", "restante.db-wal", "restante.db-shm"}
@@ -232,11 +232,11 @@ def test_the_demo_leaves_an_event_for_an_agent_that_is_away(tmp_path: Path) -> N
     process.kill_group()
     assert process.tail().count('"url"') == 1
     assert f"database url={here} " in process.tail()
-    told = json.loads(next(line for line in process.tail().splitlines() if line.startswith("{")))
-    assert (told["url"], told["database_url"]) == (f"http://127.0.0.1:{port}", here)
-    assert told["demo"]["sign_in"].startswith(f"{told['url']}/sign-in/rstl_")
+    output = json.loads(next(line for line in process.tail().splitlines() if line.startswith("{")))
+    assert (output["url"], output["database_url"]) == (f"http://127.0.0.1:{port}", here)
+    assert output["demo"]["sign_in"].startswith(f"{output['url']}/sign-in/rstl_")
     for name in ("agent", "producer"):
-        file = Path(told["demo"][name])
+        file = Path(output["demo"][name])
         assert file.stat().st_mode & 0o777 == 0o600
         assert "RESTANTE_CLIENT_SECRET=rst_" in file.read_text()
     with closing(sqlite3.connect(folder / "restante.db")) as connection:
@@ -247,20 +247,20 @@ def test_the_demo_leaves_an_event_for_an_agent_that_is_away(tmp_path: Path) -> N
     assert (mail, unsigned) == (1, 0)
 
 
-def test_a_port_that_is_taken_is_said_and_nothing_else(tmp_path: Path) -> None:
-    """The demo's files would lead its agent to whoever serves there."""
+def test_demo_on_busy_port_fails_without_writing_credentials(tmp_path: Path) -> None:
+    """The credential files would point the agent at whatever else listens on that port."""
     settings = {"RESTANTE_INSTANCE": str(tmp_path / "instance"), "RESTANTE_SECRET_KEY": ""}
     here = RestanteCommand("", settings=settings)
     with socket.create_server(("127.0.0.1", 0)) as taken:
         port = taken.getsockname()[1]
-        done = here.run("serve", "--demo", "--port", str(port))
-    assert (done.returncode, done.stdout) == (1, "")
-    assert f"port {port}" in done.stderr
-    assert "--port" in done.stderr
+        result = here.run("serve", "--demo", "--port", str(port))
+    assert (result.returncode, result.stdout) == (1, "")
+    assert f"port {port}" in result.stderr
+    assert "--port" in result.stderr
     assert not list(tmp_path.glob("instance/demo-*"))
 
 
-def test_the_audit_is_verified(here: RestanteCommand, tmp_path: Path) -> None:
+def test_audit_verify_detects_modified_entry(here: RestanteCommand, tmp_path: Path) -> None:
     here.upgrade()
     here.create_tenant("acme")
     here.create_project("acme", "p1")
@@ -268,32 +268,32 @@ def test_the_audit_is_verified(here: RestanteCommand, tmp_path: Path) -> None:
     assert here.json("audit", "verify") == {"ok": True, "chains": 2, "entries": 3}
     with sqlite3.connect(tmp_path / "mail.db") as connection:
         connection.execute("UPDATE restante_audit_entry SET reason = 'p3' WHERE reason = 'p2'")
-    done = here.run("audit", "verify", "--json")
-    assert done.returncode == 1
-    broken = json.loads(done.stdout)["broken"]
+    result = here.run("audit", "verify", "--json")
+    assert result.returncode == 1
+    broken = json.loads(result.stdout)["broken"]
     assert (broken["number"], broken["fault"]) == (2, "it was changed")
     assert broken["entry_id"].startswith("aud_")
     assert "Entry 2 of ten_" in here.run("audit", "verify").stdout
 
 
-def test_a_server_that_cannot_listen_says_nothing_of_what_it_serves(here: RestanteCommand) -> None:
+def test_serve_prints_no_banner_when_bind_fails(here: RestanteCommand) -> None:
     here.upgrade()
     here.environment["RESTANTE_PUBLIC_URL"] = "https://mail.example"
-    done = here.run("serve", "--host", "192.0.2.1")  # RFC 5737: nobody's
-    assert (done.returncode, done.stdout) == (1, "")
-    assert "192.0.2.1" in done.stderr
+    result = here.run("serve", "--host", "192.0.2.1")  # A documentation address (RFC 5737).
+    assert (result.returncode, result.stdout) == (1, "")
+    assert "192.0.2.1" in result.stderr
 
 
-def test_commands_name_the_database_and_say_where_it_is_the_default(tmp_path: Path) -> None:
+def test_commands_report_the_default_database(tmp_path: Path) -> None:
     folder = tmp_path / "instance"
     there = f"sqlite:///{folder / 'restante.db'}"
     here = RestanteCommand("", settings={"RESTANTE_INSTANCE": str(folder)})
     for made in (", which is made now.", "."):
-        done = here.run("db", "upgrade", "--json")
-        assert json.loads(done.stdout)["database"] == there
+        result = here.run("db", "upgrade", "--json")
+        assert json.loads(result.stdout)["database"] == there
         assert (
             f"RESTANTE_DATABASE_URL names no other, so the database is {there}{made}"
-            in done.stderr.splitlines()
+            in result.stderr.splitlines()
         )
     assert f", in {there}." in here.run("db", "upgrade").stdout
     assert here.run("db", "restored").stdout.startswith(f"In {there} 0 inboxes")

@@ -1,4 +1,4 @@
-"""`restante db copy`: from the embedded default to a server, as its users do it (contract section 8)."""
+"""Test `restante db copy` between SQLite and a database server."""
 
 from __future__ import annotations
 
@@ -15,12 +15,12 @@ from restante.storage.engine import make_engine
 from restante.storage.ids import new_id
 from restante.storage.tables.notifications import node
 from restante.storage.transaction import Database
-from tests.acceptance.stage import Stage, call, token_of
+from tests.acceptance.stage import Stage, call, fetch_token
 from tests.support.serving import RestanteCommand, Served
 
 
 @pytest.mark.timeout(300)
-def test_agents_go_on_with_their_cursors_on_the_new_server(
+def test_cursors_and_leases_survive_copy(
     empty_database_url: str, serve: Callable[..., Served], tmp_path: Path
 ) -> None:
     old_url = f"sqlite:///{tmp_path / 'mail.db'}"
@@ -41,33 +41,33 @@ def test_agents_go_on_with_their_cursors_on_the_new_server(
     assert (beside.returncode, beside.stdout) == (1, "")
     assert str(served.process.pid) in beside.stderr
     served.stop()
-    told = old.json("db", "copy", "--to", empty_database_url)
-    assert told["tables"]["restante_agent_inbox"] == 4
-    assert told["left_out"].keys() == {
+    report = old.json("db", "copy", "--to", empty_database_url)
+    assert report["tables"]["restante_agent_inbox"] == 4
+    assert report["left_out"].keys() == {
         "restante_node",
         "restante_open_stream",
         "restante_notification",
     }
-    assert told["rows"] == sum(told["tables"].values())
+    assert report["rows"] == sum(report["tables"].values())
     assert new.json("audit", "verify")["ok"] is True
     again = old.run("db", "copy", "--to", empty_database_url, "--json")
     assert (again.returncode, again.stdout) == (1, "")
     assert "holds rows already" in again.stderr
 
     stage.served = serve(empty_database_url, settings=settings)
-    token = token_of(stage.served.url, stage.agent)
+    token = fetch_token(stage.served.url, stage.agent)
     cursor = f"after_cursor={page['next_cursor']}&epoch={page['epoch']}"
     status, rest = call(stage.address(f"inbox?{cursor}"), token)
     assert status == 200
     assert [e["sequence_number"] for e in rest["events"]] == [3, 4]
     order = {"claim_generation": held["claim_generation"], "result": {"ok": True}}
-    status, done = call(stage.address(f"inbox/{held['event_id']}/ack"), token, order)
-    assert (status, done["status"]) == (200, "completed")
+    status, result = call(stage.address(f"inbox/{held['event_id']}/ack"), token, order)
+    assert (status, result["status"]) == (200, "completed")
     stage.tokens.clear()
     assert stage.publish()["sequence_number"] == 5
 
 
-def test_what_is_served_or_the_same_is_refused(tmp_path: Path) -> None:
+def test_copy_rejects_served_identical_or_unusable_database(tmp_path: Path) -> None:
     urls = [f"sqlite:///{tmp_path / name}" for name in ("a.db", "b.db")]
     settings = {"RESTANTE_INSTANCE": str(tmp_path / "instance")}
     old, new = (RestanteCommand(url, settings=settings) for url in urls)
@@ -87,18 +87,18 @@ def test_what_is_served_or_the_same_is_refused(tmp_path: Path) -> None:
         (new, "postgresql://x/y", "--to names a database that is not supported"),
         (new, f"sqlite:///{tmp_path / 'c.db'}", "restante db upgrade"),
     ):
-        done = command.run("db", "copy", "--to", target, "--json")
-        assert (done.returncode, done.stdout) == (1, ""), target
-        assert expected in done.stderr, done.stderr
-        assert "Traceback" not in done.stderr
+        result = command.run("db", "copy", "--to", target, "--json")
+        assert (result.returncode, result.stdout) == (1, ""), target
+        assert expected in result.stderr, result.stderr
+        assert "Traceback" not in result.stderr
     third = RestanteCommand(f"sqlite:///{tmp_path / 'c.db'}", settings=settings)
     third.upgrade()
-    told = json.loads(new.text("db", "copy", "--to", f"sqlite:///{tmp_path / 'c.db'}", "--json"))
-    assert told["tables"]["restante_tenant"] == 0
+    report = json.loads(new.text("db", "copy", "--to", f"sqlite:///{tmp_path / 'c.db'}", "--json"))
+    assert report["tables"]["restante_tenant"] == 0
 
 
 @pytest.mark.servers_only
-def test_from_a_server_into_a_file(empty_database_url: str, tmp_path: Path) -> None:
+def test_copy_from_server_to_sqlite(empty_database_url: str, tmp_path: Path) -> None:
     settings = {"RESTANTE_INSTANCE": str(tmp_path / "instance")}
     file = f"sqlite:///{tmp_path / 'new.db'}"
     old, new = (RestanteCommand(url, settings=settings) for url in (empty_database_url, file))
@@ -107,15 +107,15 @@ def test_from_a_server_into_a_file(empty_database_url: str, tmp_path: Path) -> N
     old.create_tenant("acme")
     old.create_project("acme", "p")
     old.create_agent("acme", "bob", grants=("agent:p:read",))
-    told = old.json("db", "copy", "--to", file)
-    assert {told["tables"][f"restante_{name}"] for name in ("tenant", "project", "inbox")} == {1}
-    assert told["audit"]["entries"] == told["tables"]["restante_audit_entry"] > 3
-    # and what was copied is an entry of its own
+    report = old.json("db", "copy", "--to", file)
+    assert {report["tables"][f"restante_{name}"] for name in ("tenant", "project", "inbox")} == {1}
+    assert report["audit"]["entries"] == report["tables"]["restante_audit_entry"] > 3
+    # The copy adds an audit entry.
     verified = new.json("audit", "verify")
-    assert verified == {"ok": True, "chains": 2, "entries": told["audit"]["entries"] + 1}
+    assert verified == {"ok": True, "chains": 2, "entries": report["audit"]["entries"] + 1}
 
 
-def test_nothing_works_on_half_a_copy(tmp_path: Path) -> None:
+def test_commands_reject_incomplete_copy(tmp_path: Path) -> None:
     settings = {"RESTANTE_INSTANCE": str(tmp_path / "instance")}
     command = RestanteCommand(f"sqlite:///{tmp_path / 'mail.db'}", settings=settings)
     command.upgrade()
@@ -129,8 +129,8 @@ def test_nothing_works_on_half_a_copy(tmp_path: Path) -> None:
         ("db", "restored"),
         ("db", "upgrade"),
     ):
-        done = command.run(*words)
-        assert done.returncode == 1, words
-        assert "half a copy" in done.stderr
-        assert "Traceback" not in done.stderr
+        result = command.run(*words)
+        assert result.returncode == 1, words
+        assert "half a copy" in result.stderr
+        assert "Traceback" not in result.stderr
     assert "half a copy" in command.run("doctor").stdout

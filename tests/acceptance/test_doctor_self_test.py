@@ -17,12 +17,12 @@ from click.testing import CliRunner
 from sqlalchemy import func, make_url, select
 
 from restante.operations.self_test import LIFETIME, create_self_test
-from restante.stats.depths import depths
+from restante.stats.depths import measure_depths
 from restante.storage.engine import make_engine
 from restante.storage.tables import metadata
 from restante.storage.transaction import Database
 from restante_server.cli import main
-from restante_server.jobs.cleanup import Pruner
+from restante_server.jobs.cleanup import CleanupJob
 from tests.support.serving import RestanteCommand, Served
 
 CREATED_ONCE = {"restante_server_key", "restante_incarnation"}
@@ -97,10 +97,10 @@ def test_rows_of_a_killed_doctor_are_hidden_and_expire(
     installation.run(create_self_test)
     assert command.json("tenant", "list")["tenants"] == []
     assert command.json("audit", "verify")["ok"]
-    assert installation.run(lambda session: depths(session, b"")) == ([], None)
-    assert Pruner(installation).run_once()["self_test"] == 0
+    assert installation.run(lambda session: measure_depths(session, b"")) == ([], None)
+    assert CleanupJob(installation).run_once()["self_test"] == 0
     installation.clock_offset = LIFETIME + timedelta(seconds=2)
-    assert Pruner(installation).run_once()["self_test"] == 1
+    assert CleanupJob(installation).run_once()["self_test"] == 1
     assert filled_tables(installation) == set()
 
 
@@ -120,7 +120,9 @@ def test_interrupted_doctor_deletes_its_rows(
     monkeypatch: pytest.MonkeyPatch,
     number: int,
 ) -> None:
-    monkeypatch.setattr("round_trip.RoundTrip._exercise", lambda *_: os.kill(os.getpid(), number))
+    monkeypatch.setattr(
+        "restante_server.cli.self_test.RoundTrip._exercise", lambda *_: os.kill(os.getpid(), number)
+    )
     assert doctor_here().exit_code == 1
     assert filled_tables(installation) == set()
 
@@ -131,8 +133,8 @@ def test_interrupted_doctor_deletes_its_rows(
         ("start", "app.create_app"),
         ("token", "restante.auth.server_keys.TokenKeys.issue"),
         ("publish", "restante.inbox.publishing.publication.Publication.envelope"),
-        ("claim", "restante.inbox.leasing.claim._lease"),
-        ("ack", "restante.inbox.leasing.settle._since"),
+        ("claim", "restante.inbox.leasing.claim._grant_leases"),
+        ("ack", "restante.inbox.leasing.settle._elapsed_since"),
     ],
 )
 def test_failing_step_is_named_with_its_cause(

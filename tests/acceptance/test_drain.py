@@ -10,7 +10,7 @@ from tests.support.processes import Process
 from tests.support.waiting import PATIENCE_SECONDS, wait_until
 
 
-def test_sigterm_sends_everybody_away_in_order(stage: SetUp) -> None:
+def test_sigterm_drains_long_polls_and_streams(stage: SetUp) -> None:
     here = stage(workers=2)
     agents = [here.agent, *(here.enrol(f"x{n}") for n in range(4))]
     streams = [here.listen(agent=agent) for agent in agents for _ in range(8)]
@@ -26,9 +26,9 @@ def test_sigterm_sends_everybody_away_in_order(stage: SetUp) -> None:
     wait_until(lambda: call(f"{here.served.url}/health/ready")[0] == 503, "ready to turn")
     assert held.popen.wait(PATIENCE_SECONDS) == 0
     assert '"events":[]' in held.log.read_text()
-    told = [stream.wait_for("reconnect") for stream in streams]
-    assert {frame.data["reason"] for frame in told} == {"shutdown"}
-    assert len({frame.data["retry_after_ms"] for frame in told}) > len(told) // 2
+    frames = [stream.wait_for("reconnect") for stream in streams]
+    assert {frame.data["reason"] for frame in frames} == {"shutdown"}
+    assert len({frame.data["retry_after_ms"] for frame in frames}) > len(frames) // 2
     assert here.served.process.popen.wait(2 * PATIENCE_SECONDS) == 0
 
 
@@ -39,7 +39,7 @@ def _connections(here: Stage) -> list[str]:
     return [line for line in lines if line.split()[1].endswith(port) and line.split()[3] == "01"]
 
 
-def test_sigterm_without_streams_ends_it(stage: SetUp) -> None:
+def test_sigterm_without_streams_exits_cleanly(stage: SetUp) -> None:
     here = stage()
     here.publish()
     assert here.served.stop() == 0

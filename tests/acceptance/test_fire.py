@@ -12,9 +12,7 @@ from tests.acceptance.seeds import new_seed, say
 
 @pytest.mark.servers_only
 @pytest.mark.timeout(400)
-def test_what_was_acknowledged_is_settled_once_whatever_is_killed(
-    backend: str, tmp_path: Path
-) -> None:
+def test_published_events_are_settled_once_despite_kills(backend: str, tmp_path: Path) -> None:
     """`make acceptance` runs the same with 10,000 events."""
     seed = new_seed()
     with arena(backend, tmp_path, seed=seed) as one:

@@ -1,7 +1,7 @@
-"""Nobody turns the server inward: a real one, in a network in which every address answers.
+"""Test SSRF protection with a real server in a network where every address responds.
 
-Names are asked of a name server and connections are made as ever; whatever is dialled, inside or out, is a
-listener that writes it down. Linux only, and left out where a user may have no namespaces.
+DNS lookups and connections are real, and a listener records each connection. The tests need Linux
+and are skipped if user namespaces are unavailable.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ pytestmark = pytest.mark.timeout(300)
 
 @pytest.fixture(scope="module")
 def told(tmp_path_factory: pytest.TempPathFactory) -> Any:
-    """What came of it all."""
+    """Run the SSRF program and return its results."""
     folder = tmp_path_factory.mktemp("inward")
     program = [sys.executable, "-m", "tests.acceptance.inward.program", folder]
     try:
@@ -46,12 +46,12 @@ def told(tmp_path_factory: pytest.TempPathFactory) -> Any:
     return json.loads(done.stdout)
 
 
-def of(told: Any, host: str) -> list[dict[str, Any]]:
-    """The connections that were made under a name."""
+def connections_to(told: Any, host: str) -> list[dict[str, Any]]:
+    """Return the connections made to a hostname."""
     return [one for one in told["dialled"] if one["name"] == host]
 
 
-def test_every_case_at_registration_and_later_challenges(told: Any) -> None:
+def test_ssrf_cases_get_the_expected_verdict(told: Any) -> None:
     wrong = []
     for case in CASES:
         said = told["cases"][case["id"]]
@@ -63,8 +63,8 @@ def test_every_case_at_registration_and_later_challenges(told: Any) -> None:
     assert slugs == {"allow", "callback-refused", "challenge-failed"}
 
 
-def test_nothing_was_dialled_but_what_may_be(told: Any) -> None:
-    """Loopback, metadata and every private address listened all the while, on many ports."""
+def test_server_connects_only_to_allowed_addresses(told: Any) -> None:
+    """Loopback, metadata and private addresses were all listening on many ports."""
     allowed: dict[str, set[str]] = {}
     for case in CASES:
         if case not in LITERALS:
@@ -79,26 +79,26 @@ def test_nothing_was_dialled_but_what_may_be(told: Any) -> None:
     assert {one["address"] for one in told["dialled"]} - {PUBLIC, *MANY}
 
 
-def test_a_name_is_looked_up_once_for_a_call(told: Any) -> None:
+def test_hostname_is_resolved_once_per_request(told: Any) -> None:
     assert (told["cases"]["SSRF-151"], told["once"]) == ("allow", 1)
 
 
-def test_a_name_that_leads_elsewhere_after_its_approval(told: Any) -> None:
-    """Each was asked for again before the delivery; its answer was judged and nobody was dialled."""
+def test_dns_rebinding_after_approval_is_blocked(told: Any) -> None:
+    """Each hostname is resolved and checked again before delivery."""
     assert told["rebound"]["dialled"] == []
     assert told["rebound"]["lookups"].keys() == REBOUND.keys()
     assert all(told["rebound"]["lookups"].values())
 
 
-def test_aliases_and_crowds_are_judged_by_where_they_lead(told: Any) -> None:
+def test_cnames_and_large_dns_responses_are_checked_by_address(told: Any) -> None:
     assert told["malice"]["inward"] == UNREACHABLE
     assert told["malice"]["crowd"] == "allowed"  # by TCP: so many addresses are too long for UDP
 
 
 @pytest.mark.parametrize("kind", CERTIFICATES)
-def test_a_certificate_that_will_not_do_is_told_nothing(told: Any, kind: str) -> None:
+def test_invalid_certificate_receives_no_request(told: Any, kind: str) -> None:
     assert told["malice"][kind] == UNREACHABLE
-    (one,) = of(told, f"{kind}.example.net")
+    (one,) = connections_to(told, f"{kind}.example.net")
     assert one["requests"] == 0
 
 
@@ -110,9 +110,14 @@ def test_a_certificate_that_will_not_do_is_told_nothing(told: Any, kind: str) ->
         ("bomb", "challenge-failed body", False),
     ],
 )
-def test_answers_without_end(told: Any, kind: str, said: str, cut: bool) -> None:  # noqa: FBT001 - a column
+def test_slow_and_oversized_responses_fail_the_challenge(
+    told: Any,
+    kind: str,
+    said: str,
+    cut: bool,  # noqa: FBT001 - a test parameter
+) -> None:
     assert told["malice"][kind] == said
-    (one,) = of(told, f"{kind}.example.net")
+    (one,) = connections_to(told, f"{kind}.example.net")
     assert (one["requests"], one["cut"]) == (1, cut)
 
 
@@ -120,13 +125,13 @@ def test_redirects_are_not_followed(told: Any) -> None:
     cases = [case for case in CASES if "responses" in case]
     assert len(cases) == 12
     for case in cases:
-        (one,) = of(told, host_of(case))
+        (one,) = connections_to(told, host_of(case))
         assert one["requests"] == 1
         said = "allow" if case["verdict"] == "allow" else "challenge-failed status"
         assert told["cases"][case["id"]] == said
 
 
-def test_our_own_host_and_what_leads_to_it(told: Any) -> None:
+def test_callbacks_to_the_server_itself_are_rejected(told: Any) -> None:
     by_text, by_address = OWN[:4], OWN[4:]
     assert {told["own"][url] for url in by_text} == {"callback-refused"}
     assert {told["own"][url] for url in by_address} == {UNREACHABLE}

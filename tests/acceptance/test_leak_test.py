@@ -1,4 +1,4 @@
-"""`restante leak-test` as a command: its processes are killed, and a build that loses mail is caught."""
+"""Test that `restante leak-test` passes a correct build and catches a broken one."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ import pytest
 
 from tests.support.serving import RESTANTE, ROOT, RestanteCommand
 
-# Every process of the command begins with this: one commit in nine does not happen, and nobody hears of it.
+# A sitecustomize module that silently rolls back every ninth commit.
 FORGETS = """
 import itertools
 from restante.storage import transaction
@@ -22,8 +22,8 @@ if "leak_test.hand" in " ".join(__import__("sys").orig_argv):
     transaction.commit = commit
 """
 NO_FENCE = """
-from restante.inbox import lifecycle
-lifecycle.fence = lambda *_: None
+from restante import lifecycle
+lifecycle.check_fence = lambda *_: None
 """
 
 
@@ -36,8 +36,8 @@ def leak_test(
     command = restante_command("sqlite:////nowhere/it/is/not/asked.db")
     if path is not None:
         command.environment["PYTHONPATH"] = str(path)
-    # a process of its own from the beginning: what PYTHONPATH says is read there
-    done = subprocess.run(
+    # Start a new interpreter, so that PYTHONPATH takes effect.
+    result = subprocess.run(
         [RESTANTE, "leak-test", "--database-url", url, *words],
         env=command.environment,
         cwd=ROOT,
@@ -47,8 +47,8 @@ def leak_test(
         timeout=280,
         check=False,
     )
-    assert "Traceback" not in done.stderr, done.stderr
-    return done.returncode, done.stdout, done.stderr
+    assert "Traceback" not in result.stderr, result.stderr
+    return result.returncode, result.stdout, result.stderr
 
 
 @pytest.mark.one_server("mysql")
@@ -57,12 +57,16 @@ def test_nothing_is_lost_when_processes_are_killed(
     empty_database_url: str, restante_command: Callable[[str], RestanteCommand]
 ) -> None:
     code, out, err = leak_test(empty_database_url, restante_command, "--seed", "11", "--json")
-    told = json.loads(out)
-    assert (code, told["ok"]) == (0, True), out
-    assert told["seed"] == 11
+    report = json.loads(out)
+    assert (code, report["ok"]) == (0, True), out
+    assert report["seed"] == 11
     assert err == "seed 11\n"
-    assert {check["name"] for check in told["checks"]} >= {"no_loss", "replay", "poison_threshold"}
-    assert told["faults"] == {"publications": 160, "kills": 10, "events": 320}
+    assert {check["name"] for check in report["checks"]} >= {
+        "no_loss",
+        "replay",
+        "poison_threshold",
+    }
+    assert report["faults"] == {"publications": 160, "kills": 10, "events": 320}
 
 
 @pytest.mark.timeout(300)
@@ -80,12 +84,12 @@ def test_a_broken_build_is_caught(
     (tmp_path / "sitecustomize.py").write_text(broken)
     url = f"sqlite:///{tmp_path / 'mail.db'}"
     code, out, _ = leak_test(url, restante_command, "--seed", "3", "--json", path=tmp_path)
-    told = json.loads(out)
-    assert (code, told["ok"]) == (1, False)
-    assert caught in {check["name"] for check in told["checks"] if not check["ok"]}, out
+    report = json.loads(out)
+    assert (code, report["ok"]) == (1, False)
+    assert caught in {check["name"] for check in report["checks"] if not check["ok"]}, out
 
 
-def test_what_cannot_be_tried_is_refused(
+def test_used_database_and_invalid_url_are_rejected(
     tmp_path: Path, restante_command: Callable[[str], RestanteCommand]
 ) -> None:
     url = f"sqlite:///{tmp_path / 'mail.db'}"

@@ -1,4 +1,4 @@
-"""`restante tenant|project|agent|service|operator list`; their lists are tested on all databases."""
+"""Test the `list` commands for tenants, projects, agents, services and operators."""
 
 from __future__ import annotations
 
@@ -12,12 +12,12 @@ from tests.support.serving import RestanteCommand
 @pytest.fixture
 def here(tmp_path: Path) -> RestanteCommand:
     settings = {"RESTANTE_INSTANCE": str(tmp_path / "instance")}
-    made = RestanteCommand(f"sqlite:///{tmp_path / 'mail.db'}", settings=settings)
-    made.upgrade()
-    return made
+    command = RestanteCommand(f"sqlite:///{tmp_path / 'mail.db'}", settings=settings)
+    command.upgrade()
+    return command
 
 
-def test_what_is_made_is_listed_by_name_and_no_secret_is(here: RestanteCommand) -> None:
+def test_lists_are_sorted_by_name_and_omit_secrets(here: RestanteCommand) -> None:
     assert here.json("tenant", "list") == {"tenants": [], "next_page_token": None}
     tenant_id = here.create_tenant("acme")
     here.create_tenant("other")
@@ -48,8 +48,8 @@ def test_what_is_made_is_listed_by_name_and_no_secret_is(here: RestanteCommand) 
     assert (service["service_id"], service["name"]) == (ci["service_id"], "ci")
     removed = here.json("agent", "list", "--tenant", "acme", "--status", "removed")
     assert removed == {"agents": [], "next_page_token": None}
-    told = here.text("agent", "list", "--tenant", "acme").splitlines()
-    assert [line.split() for line in told] == [
+    output = here.text("agent", "list", "--tenant", "acme").splitlines()
+    assert [line.split() for line in output] == [
         ["agent_id", "name", "status", "last_seen_at"],
         [ann["agent_id"], "ann", "active", "-"],
         [bob["agent_id"], "bob", "active", "-"],
@@ -57,7 +57,7 @@ def test_what_is_made_is_listed_by_name_and_no_secret_is(here: RestanteCommand) 
     assert here.text("project", "list", "--tenant", "other") == "No projects.\n"
 
 
-def test_operators_are_listed_by_tenant_and_no_link_is(here: RestanteCommand) -> None:
+def test_operator_list_is_per_tenant_and_omits_sign_in_links(here: RestanteCommand) -> None:
     here.create_tenant("acme")
     here.create_tenant("other")
 
@@ -93,7 +93,7 @@ def test_operators_are_listed_by_tenant_and_no_link_is(here: RestanteCommand) ->
     )
 
 
-def test_a_list_is_bounded_and_goes_on_where_a_page_ended(here: RestanteCommand) -> None:
+def test_lists_paginate_and_validate_options(here: RestanteCommand) -> None:
     for name in ("a", "b", "c"):
         here.create_tenant(name)
     first = here.json("tenant", "list", "--limit", "2")
@@ -102,9 +102,9 @@ def test_a_list_is_bounded_and_goes_on_where_a_page_ended(here: RestanteCommand)
     rest = here.json("tenant", "list", "--limit", "2", "--page-token", token)
     assert [t["name"] for t in rest["tenants"]] == ["c"]
     assert rest["next_page_token"] is None
-    told = here.run("tenant", "list", "--limit", "1")
-    assert len(told.stdout.splitlines()) == 2  # the names of the columns, too
-    assert "--page-token" in told.stderr
+    output = here.run("tenant", "list", "--limit", "1")
+    assert len(output.stdout.splitlines()) == 2  # Includes the header row.
+    assert "--page-token" in output.stderr
     for words, code, expected in (
         (("tenant", "list", "--limit", "0"), 2, "--limit"),
         (("tenant", "list", "--limit", "1001"), 2, "--limit"),
@@ -115,7 +115,7 @@ def test_a_list_is_bounded_and_goes_on_where_a_page_ended(here: RestanteCommand)
         (("operator", "list", "--tenant", "nobody"), 1, "no tenant"),
         (("service", "list", "--tenant", "a", "--status", "gone"), 2, "--status"),
     ):
-        done = here.run(*words, "--json")
-        assert (done.returncode, done.stdout) == (code, ""), words
-        assert expected in done.stderr
-        assert "Traceback" not in done.stderr
+        result = here.run(*words, "--json")
+        assert (result.returncode, result.stdout) == (code, ""), words
+        assert expected in result.stderr
+        assert "Traceback" not in result.stderr

@@ -1,4 +1,4 @@
-"""What a served installation says of its work: lines with ids, spans to a collector, nothing of what came."""
+"""Test that logs and traces contain IDs but no request content."""
 
 from __future__ import annotations
 
@@ -20,18 +20,18 @@ from opentelemetry.proto.collector.trace.v1.trace_service_pb2 import ExportTrace
 from sqlalchemy.engine import make_url
 
 from tests.acceptance.conftest import Serve, upgraded
-from tests.acceptance.stage import Stage, call, token_of
+from tests.acceptance.stage import Stage, call, fetch_token
 from tests.support.serving import SECRET_KEY
 from tests.support.waiting import wait_until
 
 TRACE, SPAN = "4bf92f3577b34da6a3ce929d0e0e4736", "00f067aa0ba902b7"
 MARK = "pl4nted"
-"""Stands in everything that callers say."""
+"""A marker included in all request content."""
 
 
 @dataclass
 class Collector:
-    """Takes spans as an OpenTelemetry collector does."""
+    """A minimal OpenTelemetry collector."""
 
     texts: list[bytes] = field(default_factory=list)
 
@@ -53,7 +53,7 @@ class Collector:
         self.url = f"http://127.0.0.1:{self.server.server_port}"
 
     def spans(self) -> list[Any]:
-        """All that came, in the order in which it did."""
+        """Return the received spans in order."""
         return [
             span
             for text in self.texts
@@ -71,19 +71,19 @@ def collector() -> Iterator[Collector]:
     one.server.server_close()
 
 
-def raw(url: str, body: bytes, **fields: str) -> int:
-    """The status of a POST whose body is no JSON that we would write."""
+def post_raw(url: str, body: bytes, **fields: str) -> int:
+    """POST raw bytes and return the status."""
     request = urllib.request.Request(url, body, fields)
     try:
-        with urllib.request.urlopen(request, timeout=20) as answer:
-            return int(answer.status)
+        with urllib.request.urlopen(request, timeout=20) as response:
+            return int(response.status)
     except urllib.error.HTTPError as error:
         return error.code
 
 
 @contextmanager
 def renamed(database_url: str, table: str) -> Iterator[None]:
-    """The table is not where statements look for it."""
+    """Rename a table temporarily, so that queries on it fail."""
     file = make_url(database_url).database or ""
     for old, new in ((table, "away"), ("away", table)):
         connection = sqlite3.connect(file)
@@ -93,21 +93,21 @@ def renamed(database_url: str, table: str) -> Iterator[None]:
             yield
 
 
-def unreadable(port: int) -> None:
-    """A request that gunicorn refuses below the application."""
+def send_malformed_request(port: int) -> None:
+    """Send a malformed request that gunicorn rejects before the application sees it."""
     sent = f"GET /{MARK}?ticket={MARK} HTTP/1.1\r\nHost: x\r\nAuthorization {MARK}: {MARK}\r\n\r\n"
     with socket.create_connection(("127.0.0.1", port), 10) as line:
         line.sendall(sent.encode())
         assert line.recv(12) == b"HTTP/1.1 400"
 
 
-def say_much(stage: Stage) -> list[str]:
-    """Calls of every kind that carry payloads and secrets, good and bad; the secrets among them."""
+def send_marked_requests(stage: Stage) -> list[str]:
+    """Send valid and invalid requests with marked content, and return the secrets used."""
     url = stage.served.url
     token, asks = stage.token(stage.agent), f"{url}/api/v1/events"
-    said = {"payload": {"type": MARK, "text": MARK}, "correlation_id": MARK, "ordering_key": MARK}
+    fields = {"payload": {"type": MARK, "text": MARK}, "correlation_id": MARK, "ordering_key": MARK}
     for _ in range(3):
-        stage.publish(**said)
+        stage.publish(**fields)
     (event,) = stage.claim()
     at = stage.address(f"inbox/{event['event_id']}")
     failure = {"code": MARK, "message": MARK, "outcome": "failed"}
@@ -122,18 +122,20 @@ def say_much(stage: Stage) -> list[str]:
     call(f"{asks}?{MARK}={MARK}", token)
     call(asks, stage.token(stage.producer), {MARK: MARK})
     bearer = {"Authorization": f"Bearer {token}", "Content-Type": "application/json"}
-    raw(asks, f'{{"payload": {MARK}'.encode(), **bearer)
-    raw(asks, b"{}", **{**bearer, "Authorization": f"Bearer {MARK}"})
-    raw(asks, b"{}", **{**bearer, "Idempotency-Key": f"{MARK} \u00e4".encode().decode("latin-1")})
+    post_raw(asks, f'{{"payload": {MARK}'.encode(), **bearer)
+    post_raw(asks, b"{}", **{**bearer, "Authorization": f"Bearer {MARK}"})
+    post_raw(
+        asks, b"{}", **{**bearer, "Idempotency-Key": f"{MARK} \u00e4".encode().decode("latin-1")}
+    )
     wrong = {**stage.agent, "client_secret": f"{MARK}-secret"}
     with pytest.raises(urllib.error.HTTPError):
-        token_of(url, wrong)
+        fetch_token(url, wrong)
     secret = f"whsec_{MARK}{'x' * 32}"
     hook = {"url": f"https://{MARK}.example.com/?k={MARK}", "secret": secret, "mode": "notify"}
     call(stage.address("callbacks"), token, hook)
-    raw(f"{url}/sign-in/{MARK}", b"csrf=")
-    raw(f"{url}/{MARK}?ticket={MARK}", b"")
-    unreadable(stage.served.port)
+    post_raw(f"{url}/sign-in/{MARK}", b"csrf=")
+    post_raw(f"{url}/{MARK}?ticket={MARK}", b"")
+    send_malformed_request(stage.served.port)
     return [
         SECRET_KEY,
         stage.agent["client_secret"],
@@ -142,7 +144,7 @@ def say_much(stage: Stage) -> list[str]:
     ]
 
 
-def test_logs_and_spans_have_ids_and_never_what_was_sent(
+def test_logs_and_spans_contain_ids_but_no_payloads_or_secrets(
     migrated_on: Callable[[str], str], serve: Serve, collector: Collector, tmp_path: Path
 ) -> None:
     url = migrated_on("sqlite")
@@ -158,13 +160,13 @@ def test_logs_and_spans_have_ids_and_never_what_was_sent(
         f"agent:p:{verb}" for verb in ("read", "claim", "memory", "callback", "publish")
     )
     one.agent = one.enrol("busy", grants=scope.split())
-    one.tokens[one.agent["client_id"]] = token_of(one.served.url, one.agent, scope=scope)
-    secrets = say_much(one)
+    one.tokens[one.agent["client_id"]] = fetch_token(one.served.url, one.agent, scope=scope)
+    secrets = send_marked_requests(one)
     first = one.publish()
-    # a fault of ours: the traceback has its statement, and no value of it
+    # Cause a server error. Its traceback must not contain bound values.
     with renamed(url, "restante_event_content"):
         body = {"recipients": [one.agent["agent_id"]], "project": "p", "type": "t"}
-        status, told = call(
+        status, problem = call(
             f"{one.served.url}/api/v1/events",
             one.token(one.producer),
             {**body, "payload": {"text": MARK}},
@@ -184,7 +186,7 @@ def test_logs_and_spans_have_ids_and_never_what_was_sent(
     assert len(published["request_id"]) == 32
     assert any(line.get("agent") == one.agent["agent_id"] for line in requests)
     (failed,) = [line for line in lines if line["verb"] == "request_failed"]
-    assert failed["request_id"] == told["request_id"]
+    assert failed["request_id"] == problem["request_id"]
     assert "no such table" in failed["error"]
     spans = collector.spans()
     assert "POST /api/v1/events" in {span.name for span in spans}

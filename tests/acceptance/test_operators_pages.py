@@ -1,4 +1,4 @@
-"""What the pages for operators have one type is typed: at a database of its own, in a folder of its own."""
+"""Run the commands in the operator documentation against a temporary installation."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from tests.support.session import known_url
 PASSWORD = "the-users-own"
 
 
-def shown(page: str, heading: str, language: str = "sh") -> list[str]:
+def find_blocks(page: str, heading: str, language: str = "sh") -> list[str]:
     """The page's blocks under a heading."""
     found = [
         block.text
@@ -34,10 +34,10 @@ def shown(page: str, heading: str, language: str = "sh") -> list[str]:
     return found
 
 
-def typed(text: str, folder: Path, env: Mapping[str, str]) -> str:
-    """What the commands print; they have to succeed."""
+def run_shell(text: str, folder: Path, env: Mapping[str, str]) -> str:
+    """Run shell commands, assert that they succeed, and return their output."""
     path = f"{Path(sys.executable).parent}:{env['PATH']}"
-    done = subprocess.run(
+    result = subprocess.run(
         ["sh", "-eu", "-c", text],
         cwd=folder,
         env={**env, "PATH": path},
@@ -47,13 +47,13 @@ def typed(text: str, folder: Path, env: Mapping[str, str]) -> str:
         check=False,
         timeout=240,
     )
-    assert done.returncode == 0, done.stdout + done.stderr
-    return done.stdout
+    assert result.returncode == 0, result.stdout + result.stderr
+    return result.stdout
 
 
 @pytest.fixture
 def installation(tmp_path: Path) -> dict[str, str]:
-    """The environment of one on SQLite, `instance/` in the folder, with its tables."""
+    """Return the environment of a migrated SQLite installation."""
     instance = tmp_path / "instance"
     instance.mkdir()
     env = environment(f"sqlite:///{instance / 'restante.db'}", {"RESTANTE_INSTANCE": str(instance)})
@@ -72,51 +72,55 @@ def test_upgrade_backup_and_restore(installation: dict[str, str], tmp_path: Path
         "acme"
     )
     upgrade, back_up, restore = (
-        shown("upgrades", heading)[0] for heading in ("Upgrade", "Back up", "Restore")
+        find_blocks("upgrades", heading)[0] for heading in ("Upgrade", "Back up", "Restore")
     )
     installation["HOME"] = str(tmp_path)
-    typed(f"{upgrade}\n{back_up}", tmp_path, installation)
-    (kept,) = (tmp_path / "restante-backups").iterdir()
-    assert [path.stat().st_mode & 0o077 for path in (kept.parent, kept)] == [0, 0]
+    run_shell(f"{upgrade}\n{back_up}", tmp_path, installation)
+    (backup,) = (tmp_path / "restante-backups").iterdir()
+    assert [path.stat().st_mode & 0o077 for path in (backup.parent, backup)] == [0, 0]
     database = tmp_path / "instance" / "restante.db"
     with closing(sqlite3.connect(database)) as connection, connection:
         connection.execute("UPDATE restante_tenant SET name = 'later'")
-    assert tenants(kept) == ["acme"]
-    restoring = f"KEPT={kept}\n{restore}"
+    assert tenants(backup) == ["acme"]
+    restoring = f"KEPT={backup}\n{restore}"
     with (database.parent / "restante.db.serve-lock").open("w") as held:
         fcntl.flock(held, fcntl.LOCK_EX)  # as `serve` does
         with pytest.raises(AssertionError):
-            typed(restoring, tmp_path, installation)
+            run_shell(restoring, tmp_path, installation)
         assert tenants(database) == ["later"]
-    typed(restoring, tmp_path, installation)
+    run_shell(restoring, tmp_path, installation)
     assert tenants(database) == ["acme"]
 
 
 @pytest.mark.timeout(300)
-def test_the_first_tenant_of_an_installation(installation: dict[str, str], tmp_path: Path) -> None:
-    (begun,) = shown("deploy", "The first tenant")
+def test_documented_commands_create_the_first_tenant(
+    installation: dict[str, str], tmp_path: Path
+) -> None:
+    (begun,) = find_blocks("deploy", "The first tenant")
     assert begun.count("/opt/restante/bin/") == len(begun.splitlines())
-    said = typed(begun.replace("/opt/restante/bin/", ""), tmp_path, installation)
-    assert "/sign-in/" in said
-    assert "rst_" in said
+    output = run_shell(begun.replace("/opt/restante/bin/", ""), tmp_path, installation)
+    assert "/sign-in/" in output
+    assert "rst_" in output
 
 
 @pytest.mark.timeout(300)
-def test_settings_and_tenants(installation: dict[str, str], tmp_path: Path) -> None:
-    installation["RESTANTE_EGRESS_ALLOW"] = "localhost:8443"  # tests look up no name of the world
+def test_documented_egress_and_service_commands_succeed(
+    installation: dict[str, str], tmp_path: Path
+) -> None:
+    installation["RESTANTE_EGRESS_ALLOW"] = "localhost:8443"  # Tests must not use public DNS.
     command = RestanteCommand(installation["RESTANTE_DATABASE_URL"], settings=installation)
     command.create_tenant("acme")
-    (check,) = shown("settings", "Calls to the outside")
+    (check,) = find_blocks("settings", "Calls to the outside")
     check = check.replace("hooks.example.com", "localhost:8443")
-    (service,) = shown("tenants", "By a service")
-    said = typed(f"{check}\n{service}", tmp_path, installation)
-    assert "svc_" in said
-    assert "rst_" in said
+    (service,) = find_blocks("tenants", "By a service")
+    output = run_shell(f"{check}\n{service}", tmp_path, installation)
+    assert "svc_" in output
+    assert "rst_" in output
 
 
 @pytest.fixture
 def root(backend: str, worker_name: str) -> Iterator[tuple[Any, str]]:
-    """A cursor of the server's administrator, and the name that the page's `restante` has there."""
+    """Yield an admin cursor and the name to use in place of `restante`."""
     url, name = make_url(known_url(backend) or ""), f"page_{worker_name}"
     with pymysql.connect(
         host=url.host, port=url.port or 3306, user=url.username or "root", autocommit=True
@@ -134,23 +138,23 @@ def remove(cursor: Any, name: str) -> None:
 
 @pytest.mark.one_server("mysql")
 @pytest.mark.timeout(300)
-def test_a_database_is_made_and_moved_to(
+def test_documented_commands_create_database_and_copy_to_it(
     backend: str, root: tuple[Any, str], installation: dict[str, str], tmp_path: Path
 ) -> None:
     cursor, name = root
-    (made,) = shown("databases", "Databases", "sql")
-    for statement in made.replace("restante", name).replace("…", PASSWORD).split(";"):
+    (sql,) = find_blocks("databases", "Databases", "sql")
+    for statement in sql.replace("restante", name).replace("…", PASSWORD).split(";"):
         if statement.strip():
             cursor.execute(statement)
     server = make_url(known_url(backend) or "")
     url = f"mysql://{name}:{PASSWORD}@{server.host}:{server.port}/{name}"
-    installation["RESTANTE_SECRET_KEY"] = ""  # who comes from SQLite has never set one
+    installation["RESTANTE_SECRET_KEY"] = ""  # SQLite users have usually not set one.
     RestanteCommand(installation["RESTANTE_DATABASE_URL"], settings=installation).create_tenant(
         "acme"
     )
-    (moved,) = shown("databases", "From one database to another")
+    (moved,) = find_blocks("databases", "From one database to another")
     assert moved.count("mysql://…") == 2
-    typed(moved.replace("mysql://…", url), tmp_path, installation)
+    run_shell(moved.replace("mysql://…", url), tmp_path, installation)
     cursor.execute(f"SELECT name FROM `{name}`.tenant")
     assert cursor.fetchall() == (("acme",),)
     shutil.rmtree(tmp_path / "instance")

@@ -1,6 +1,6 @@
-"""docs/examples/orders, run: the shop in this process, the mailer as an agent of a real server.
+"""Run docs/examples/orders: the shop in this process, and the mailer as an agent.
 
-And the doorbell for who publishes without one: its process has no hub and knows no other.
+These tests also check that streams are notified when the publishing process has no hub.
 """
 
 from __future__ import annotations
@@ -21,8 +21,7 @@ from sqlalchemy.orm import Session, sessionmaker
 
 from restante.accounts.projects import create_project
 from restante.errors import IdempotencyKeyReused
-from restante.inbox import message, producer_of
-from restante.inbox.publishing import publish
+from restante.inbox import message, producer_of, publish
 from restante_agent import Agent, Client
 from tests.acceptance.conftest import SetUp
 from tests.acceptance.stage import Stage
@@ -47,7 +46,7 @@ shop, mailer = load("shop"), load("mailer")
 
 @dataclass
 class Scene:
-    """The shop's engine and the mail service's, and who is who."""
+    """The databases and clients of the example."""
 
     stage: Stage
     engine: Engine
@@ -65,7 +64,7 @@ class Scene:
         return shop.place_order(session, number, **(said | members))
 
     def work(self, handle: Any = None) -> None:
-        """Have the agent work off what there is."""
+        """Run the agent until its inbox is empty."""
         who = self.stage.agent
         with Client(self.stage.served.url, who["client_id"], who["client_secret"]) as client:
             handle = handle or mailer.handler(sessionmaker(self.mails))
@@ -100,7 +99,7 @@ def scene(stage: SetUp, backend: str, tmp_path: Path) -> Iterator[Scene]:
     mails.dispose()
 
 
-def test_the_order_and_its_acknowledgement_are_one(scene: Scene) -> None:
+def test_order_and_event_commit_atomically(scene: Scene) -> None:
     bell = scene.stage.listen()
     bell.wait_for("ready")
     with Session(scene.engine) as session:
@@ -112,7 +111,7 @@ def test_the_order_and_its_acknowledgement_are_one(scene: Scene) -> None:
         assert order.total == Decimal("29.00")
     # this process has no hub: the server's tailer finds the commit, and only that one
     assert bell.wait_for("inbox_updated").data == {"cursor_hint": 1}
-    # the same purchase again, as after a lost answer, is the same order and no second word of it
+    # Retrying the purchase returns the same order and publishes no second event.
     with Session(scene.engine) as session, session.begin():
         assert scene.order(session).number == 103
         for other in ({"wanted": {"tea": 1}}, {"customer": "Nina"}):
@@ -126,8 +125,8 @@ def test_the_order_and_its_acknowledgement_are_one(scene: Scene) -> None:
     assert scene.sent() == 1
 
 
-def test_sent_and_then_lost_is_sent_once(scene: Scene) -> None:
-    """The mailer stops between the acceptance and the ack; the repeat finds what was done."""
+def test_redelivered_event_sends_only_one_email(scene: Scene) -> None:
+    """The mailer stops after it accepts the email and before it acks the event."""
     with Session(scene.engine) as session, session.begin():
         scene.order(session)
     (event,) = scene.stage.claim(lease_seconds=600)
@@ -150,7 +149,7 @@ def test_sent_and_then_lost_is_sent_once(scene: Scene) -> None:
         mailer.accept(session, event["payload"] | {"total": "31.00"})
 
 
-def test_a_changed_intention_under_the_old_name_is_refused(scene: Scene) -> None:
+def test_reused_idempotency_key_with_new_payload_is_rejected(scene: Scene) -> None:
     with Session(scene.engine) as session, session.begin():
         scene.order(session)
     changed = message(

@@ -1,4 +1,4 @@
-"""The database goes away under open streams, and comes back."""
+"""Test a database outage while streams are open."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def server(tmp_path: Path) -> Iterator[Server]:
     one.kill()
 
 
-def test_rings_go_on_once_the_database_is_back(
+def test_notifications_resume_after_database_outage(
     server: Server, serve: Serve, tmp_path: Path
 ) -> None:
     url = server.create_database("restante")
@@ -39,13 +39,13 @@ def test_rings_go_on_once_the_database_is_back(
     stream.wait_for("heartbeat")
     token = here.token(here.agent)
     server.kill()
-    # it beats on for a while, and does not end with the database
+    # The stream keeps sending heartbeats for a while.
     beats = len(stream.of("heartbeat"))
     stream.wait_for("heartbeat", count=beats + 1)
-    status, told = call(here.address("inbox/stats"), token)
-    assert (status, told["type"]) == (503, "/problems/overloaded")
+    status, problem = call(here.address("inbox/stats"), token)
+    assert (status, problem["type"]) == (503, "/problems/overloaded")
     assert call(f"{here.served.url}/health/ready")[0] == 503
-    # but nobody who may have been revoked listens for ever
+    # It closes eventually, because revocation cannot be checked.
     assert stream.wait_for("reconnect", timeout_seconds=60).data["reason"] == "lifetime"
     server.restart()
     wait_until(

@@ -1,4 +1,4 @@
-"""nginx, HAProxy and Caddy by the samples of deploy/proxies, before a served installation, over TLS."""
+"""Test the nginx, HAProxy and Caddy samples in deploy/proxies over TLS."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ def kind(request: pytest.FixtureRequest) -> type[Proxy]:
 def before(
     kind: type[Proxy], authority: trustme.CA, tmp_path: Path
 ) -> Iterator[Callable[..., Proxy]]:
-    """Starts a proxy before what is at this host and port."""
+    """Return a factory that starts a proxy in front of an upstream address."""
     started: list[Proxy] = []
 
     def begin(upstream: str, port: int | None = None) -> Proxy:
@@ -65,16 +65,16 @@ def before(
 
 
 class Echo(BaseHTTPRequestHandler):
-    """Tells what arrived."""
+    """Respond with the request's path and headers."""
 
     protocol_version = "HTTP/1.1"
 
     def do_GET(self) -> None:
-        told = json.dumps({"path": self.path, "fields": dict(self.headers)}).encode()
+        echoed = json.dumps({"path": self.path, "fields": dict(self.headers)}).encode()
         self.send_response(200)
-        self.send_header("Content-Length", str(len(told)))
+        self.send_header("Content-Length", str(len(echoed)))
         self.end_headers()
-        self.wfile.write(told)
+        self.wfile.write(echoed)
 
     def log_message(self, *args: object) -> None:
         pass
@@ -97,13 +97,13 @@ def get(url: str, path: str, tls: ssl.SSLContext, **fields: str) -> tuple[int, b
     )
     try:
         connection.request("GET", path, headers=fields)
-        answer = connection.getresponse()
-        return answer.status, answer.read()
+        response = connection.getresponse()
+        return response.status, response.read()
     finally:
         connection.close()
 
 
-def test_targets_arrive_as_sent_and_nobody_writes_whence_he_comes(
+def test_proxy_preserves_path_and_overwrites_forwarded_headers(
     before: Callable[..., Proxy], echo: str, tls: ssl.SSLContext
 ) -> None:
     proxy = before(echo)
@@ -114,10 +114,10 @@ def test_targets_arrive_as_sent_and_nobody_writes_whence_he_comes(
         return json.loads(content) if status == 200 else None
 
     wait_until(lambda: seen() is not None, "the proxy has found what is behind it")
-    told = seen()
-    assert told is not None
-    assert told["path"] == ODD
-    fields = {name.lower(): text for name, text in told["fields"].items()}
+    echoed = seen()
+    assert echoed is not None
+    assert echoed["path"] == ODD
+    fields = {name.lower(): text for name, text in echoed["fields"].items()}
     assert fields["host"] == f"localhost:{proxy.port}"
     assert fields["x-forwarded-for"] == "127.0.0.1"
     assert fields["x-forwarded-proto"] == "https"
@@ -130,7 +130,7 @@ def test_targets_arrive_as_sent_and_nobody_writes_whence_he_comes(
 def stage(
     migrated_on: Callable[[str], str], tmp_path_factory: pytest.TempPathFactory
 ) -> Iterator[tuple[Stage, int]]:
-    """A served installation whose public address is that of a proxy, and the proxies' port, in turn."""
+    """Yield a server and the proxy port that its public URL names."""
     url, port, folder = migrated_on("sqlite"), free_port(), tmp_path_factory.mktemp("served")
     settings = {
         "RESTANTE_INSTANCE": str(folder / "instance"),
@@ -154,14 +154,14 @@ def listen(stage: Stage, proxy: Proxy, tls: ssl.SSLContext) -> Listener:
     return stage.listeners[-1]
 
 
-def test_a_stream_through_it_and_what_doctor_finds(
+def test_stream_and_doctor_work_through_proxy(
     before: Callable[..., Proxy],
     stage: tuple[Stage, int],
     tls: ssl.SSLContext,
     authority: trustme.CA,
     tmp_path: Path,
 ) -> None:
-    """A proxy that buffers a stream never lets its first frames out: they are far smaller than a buffer."""
+    """A buffering proxy would hold back the first frames, which are far smaller than its buffer."""
     one, port = stage
     proxy = before(urlsplit(one.served.url).netloc, port)
     wait_until(lambda: get(proxy.url, "/problems", tls)[0] == 200, "the proxy has found it")
@@ -182,7 +182,7 @@ def test_a_stream_through_it_and_what_doctor_finds(
 
 
 @pytest.mark.parametrize("kind", [Nginx, HAProxy], indirect=True)
-def test_a_reload_keeps_streams_for_a_while_and_then_ends_them(
+def test_proxy_reload_closes_streams_after_grace_period(
     before: Callable[..., Proxy], stage: tuple[Stage, int], tls: ssl.SSLContext
 ) -> None:
     one, port = stage
@@ -207,7 +207,7 @@ def test_a_reload_keeps_streams_for_a_while_and_then_ends_them(
 
 
 def head(url: str, path: str, tls: ssl.SSLContext) -> str:
-    """The fields of an answer, in lower case; none where the proxy is between its processes."""
+    """Return the lowercased response headers, or "" while the proxy is reloading."""
     parts = urlsplit(url)
     connection = http.client.HTTPSConnection(
         parts.hostname or "", parts.port, context=tls, timeout=20

@@ -18,7 +18,7 @@ EVERY = 16
 
 @pytest.fixture(scope="module")
 def real_bodies() -> list[Body]:
-    """A part of them, of all editions and kinds; `make demo` takes all."""
+    """Return a sample of the bodies. `make demo` uses all of them."""
     try:
         return bodies()[::EVERY]
     except Unavailable as error:
@@ -29,7 +29,7 @@ def real_bodies() -> list[Body]:
 
 @pytest.mark.one_server("mysql")
 @pytest.mark.timeout(400)
-def test_webhooks_reach_agents_that_were_away_whatever_is_killed(
+def test_github_webhooks_reach_offline_agents_despite_kills(
     backend: str, tmp_path: Path, real_bodies: list[Body]
 ) -> None:
     seed = new_seed()

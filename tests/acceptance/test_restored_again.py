@@ -1,4 +1,4 @@
-"""Whichever backup is restored, and however often: no two restores land on the same numbers."""
+"""Test that repeated restores never reuse sequence numbers."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import sqlite3
 from contextlib import closing
 from pathlib import Path
 
-from restante.operations.restore import LEAP
+from restante.operations.restore import SKIP_SIZE
 from tests.support.serving import RestanteCommand
 
 
@@ -15,7 +15,7 @@ def copy(source: Path, target: Path) -> None:
         one.backup(other)
 
 
-def test_each_restore_leaps_beyond_all_before_it(tmp_path: Path) -> None:
+def test_each_restore_skips_past_all_earlier_sequence_numbers(tmp_path: Path) -> None:
     live, first, second = (tmp_path / name for name in ("mail.db", "first", "second"))
     command = RestanteCommand(
         f"sqlite:///{live}", settings={"RESTANTE_INSTANCE": str(tmp_path / "instance")}
@@ -28,7 +28,9 @@ def test_each_restore_leaps_beyond_all_before_it(tmp_path: Path) -> None:
         copy(backup, live)
         command.json("db", "restored")
         with closing(sqlite3.connect(live)) as connection:
-            return int(connection.execute("SELECT head FROM restante_inbox").fetchone()[0]) / LEAP
+            return (
+                int(connection.execute("SELECT head FROM restante_inbox").fetchone()[0]) / SKIP_SIZE
+            )
 
     copy(live, first)
     assert leaps_after_restoring(first) == 1

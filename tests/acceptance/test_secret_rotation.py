@@ -1,4 +1,4 @@
-"""The secret key is changed as docs/keys.md says, under everything that stands on it."""
+"""Test the secret key rotation procedure in docs/keys.md."""
 
 from __future__ import annotations
 
@@ -17,14 +17,14 @@ import pytest
 from sqlalchemy import update
 
 from restante.accounts.tenants import find_tenant
-from restante.auth.oauth.refresh_tokens import Approved, begin_family
+from restante.auth.oauth.refresh_tokens import ApprovedDevice, create_family
 from restante.permissions.scopes import parse_scope
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, decode_id
 from restante.storage.tables.accounts import server_key
 from restante.storage.transaction import Database
 from tests.acceptance.conftest import upgraded
-from tests.acceptance.stage import call, token_of
+from tests.acceptance.stage import call, fetch_token
 from tests.blueprints.api.test_signed_served import Caller
 from tests.blueprints.support.signer import Signer
 from tests.support.serving import SECRET_KEY, RestanteCommand, Served
@@ -34,7 +34,7 @@ SCOPE = "agent:main:read"
 
 
 def post_form(url: str, **form: str) -> tuple[int, dict[str, Any]]:
-    """Status and JSON of what a public client is answered."""
+    """Post a form without credentials and return the status and JSON body."""
     request = urllib.request.Request(url, urllib.parse.urlencode(form).encode())
     try:
         with urllib.request.urlopen(request, timeout=40) as answer:
@@ -44,7 +44,7 @@ def post_form(url: str, **form: str) -> tuple[int, dict[str, Any]]:
 
 
 class Browser:
-    """An operator's, signed in by his invitation."""
+    """An operator's session, signed in with an invitation link."""
 
     def __init__(self, url: str, link: str) -> None:
         self._url = url
@@ -62,7 +62,7 @@ class Browser:
 
 @dataclass
 class House:
-    """A served tenant that wants signatures, and who stands on its secret key."""
+    """A tenant that requires signatures, with credentials that depend on the secret key."""
 
     served: Served
     database: Database
@@ -88,13 +88,13 @@ class House:
 
         def work(session: Any) -> str:
             tenant_id = find_tenant(session, "acme").id
-            login = Approved(agent_id, tenant_id, self.agent["client_id"], [scope])
-            return begin_family(session, login, now=database_now(session))[1]
+            login = ApprovedDevice(agent_id, tenant_id, self.agent["client_id"], [scope])
+            return create_family(session, login, now=database_now(session))[1]
 
         return self.database.run(work)
 
     def mint(self) -> None:
-        """Another signing key, with a token as new as that needs."""
+        """Create another signing key, using a fresh token."""
         self.signers.append(Caller(self.served.url, self.agent).mint())
 
     def refresh(self) -> None:
@@ -105,19 +105,19 @@ class House:
         self.refresh_token = answer["refresh_token"]
 
     def serve_with(self, key: str, previous: str = "") -> None:
-        """End it and start it again with these secret keys; everybody else stays as he is."""
+        """Restart the server with these secret keys."""
         keys = {"RESTANTE_SECRET_KEY": key, "RESTANTE_SECRET_KEY_PREVIOUS": previous}
         self.served.settings |= keys
         self.served.restart()
 
     def check(self) -> None:
-        """Whatever was given out before is good: tokens, signing keys, sessions, logins."""
+        """Assert that existing tokens, signing keys, sessions and logins still work."""
         for signer in self.signers:
             assert self.caller.signed(signer, "GET", "/inbox/stats")[0] == 200
         assert self.browser.is_signed_in()
         self.refresh()
         kids = {key["kid"] for key in call(f"{self.served.url}/oauth/jwks.json")[1]["keys"]}
-        token = token_of(self.served.url, self.agent)
+        token = fetch_token(self.served.url, self.agent)
         assert len(kids) == 1
         stats = f"{self.served.url}{self.caller.base}/inbox/stats"
         assert call(stats, token)[0] == 200
@@ -141,16 +141,16 @@ def rotate(house: House) -> dict[str, Any]:
 
 
 @pytest.mark.timeout(300)
-def test_step_by_step(house: House) -> None:
+def test_secret_rotation_keeps_tokens_keys_and_sessions_valid(house: House) -> None:
     house.check()
-    # both open, the new one seals
+    # Both keys decrypt, and the new key encrypts.
     house.serve_with(NEWER_KEY, SECRET_KEY)
     house.check()
     house.mint()
     assert rotate(house) == {"ok": True, "resealed": 2, "already": 1}
     assert rotate(house) == {"ok": True, "resealed": 0, "already": 3}
     house.check()
-    # what is left needs the new one alone
+    # Now only the new key is needed.
     house.serve_with(NEWER_KEY)
     house.check()
     assert rotate(house) == {"ok": True, "resealed": 0, "already": 3}
@@ -158,8 +158,8 @@ def test_step_by_step(house: House) -> None:
 
 
 @pytest.mark.timeout(300)
-def test_the_old_key_taken_away_too_early_is_said_at_the_start(house: House) -> None:
-    """Nothing is lost: with the old key as the previous one it serves again."""
+def test_removing_old_secret_key_too_early_fails_at_startup(house: House) -> None:
+    """No data is lost: the server starts again once the old key is set as the previous key."""
     assert house.served.stop() == 0
     early = RestanteCommand(
         house.served.database_url,
@@ -179,7 +179,7 @@ def test_the_old_key_taken_away_too_early_is_said_at_the_start(house: House) -> 
         in (words.stdout)
     )
     assert NEWER_KEY not in words.stdout + words.stderr
-    # keys that no server could open are not made either
+    # The command does not create keys that the server could not decrypt.
     keys = early.run("keys", "rotate")
     assert keys.returncode == 1
     assert "RESTANTE_SECRET_KEY_PREVIOUS" in keys.stderr
@@ -188,7 +188,7 @@ def test_the_old_key_taken_away_too_early_is_said_at_the_start(house: House) -> 
     house.database.engine.dispose()
 
 
-def test_maintenance_rotates_a_key_that_has_grown_old(migrated_database_url: str) -> None:
+def test_maintenance_rotates_old_token_key(migrated_database_url: str) -> None:
     database = upgraded(migrated_database_url)
     command = RestanteCommand(migrated_database_url)
     (first,) = command.json("keys", "rotate")["made"]

@@ -1,4 +1,4 @@
-"""The doorbell over real gunicorn: within a worker, across workers, across hosts, to the end."""
+"""Test SSE streams on gunicorn: within a worker, across workers and across hosts."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from tests.support.databases import create_empty
 from tests.support.serving import RestanteProcess, Served, environment
 from tests.support.waiting import wait_until
 
-FIGURES = {
+METRIC_NAMES = {
     "inbox_depth_per_agent",
     "oldest_pending_age_seconds",
     "lease_expirations_total",
@@ -50,7 +50,7 @@ def short_folder() -> Iterator[Path]:
 def served(
     backend: str, worker_folder: Path, worker_name: str
 ) -> Iterator[tuple[Database, Served]]:
-    """A server for all tests that set nothing; with two workers where there can be two."""
+    """A shared server with default settings, and two workers except on SQLite."""
     url = create_empty(backend, f"restante_{worker_name}_streams", worker_folder)
     database = upgraded(url)
     one = Served(
@@ -67,13 +67,13 @@ def served(
 
 @pytest.fixture
 def here(served: tuple[Database, Served]) -> Iterator[Stage]:
-    """A stage of its own on the server of all."""
-    made = Stage(*served)
-    yield made
-    made.close()
+    """A new tenant on the shared server."""
+    created = Stage(*served)
+    yield created
+    created.close()
 
 
-def test_a_stream_from_ready_to_ring(here: Stage) -> None:
+def test_stream_sends_ready_then_notifications(here: Stage) -> None:
     stream = here.listen()
     ready = stream.wait_for("ready")
     assert stream.status == 200
@@ -90,13 +90,13 @@ def test_a_stream_from_ready_to_ring(here: Stage) -> None:
     assert not stream.of("inbox_updated")
     here.publish()
     assert stream.wait_for("inbox_updated").data == {"cursor_hint": 1}
-    # and again, until it is taken
+    # The notification repeats until the event is claimed.
     assert stream.wait_for("inbox_updated", count=2).data == {"cursor_hint": 1}
     assert len(here.claim()) == 1
     assert all("id" not in frame.fields for frame in stream.frames)
 
 
-def test_what_waits_rings_on_connect(here: Stage) -> None:
+def test_waiting_events_notify_on_connect(here: Stage) -> None:
     here.publish()
     first = here.listen()
     assert first.wait_for("ready").data["claimable"] == 1
@@ -108,20 +108,20 @@ def test_what_waits_rings_on_connect(here: Stage) -> None:
     assert not read.of("inbox_updated")
 
 
-def test_who_may_not_listen(here: Stage) -> None:
+def test_subscribe_rejects_unauthorized_and_invalid_requests(here: Stage) -> None:
     address = here.address("subscribe")
     assert call(address)[0] == 401
     assert call(f"{address}?access_token={here.token(here.agent)}")[0] in (400, 401)
     other = here.enrol("b")
     assert call(here.address("subscribe", agent=other), here.token(here.agent))[0] == 404
     assert call(address, here.token(here.producer))[0] == 404
-    status, told = call(f"{address}?after_cursor=x", here.token(here.agent))
-    assert (status, told["errors"][0]["pointer"]) == (422, "after_cursor")
+    status, body = call(f"{address}?after_cursor=x", here.token(here.agent))
+    assert (status, body["errors"][0]["pointer"]) == (422, "after_cursor")
     assert here.listen(method="HEAD").status == 200
     assert call(here.address("inbox/stats"), here.token(here.agent))[1]["streams"] == 0
 
 
-def test_every_stream_of_every_worker_is_rung(here: Stage) -> None:
+def test_streams_on_all_workers_are_notified(here: Stage) -> None:
     streams = [here.listen() for _ in range(6)]
     for stream in streams:
         stream.wait_for("ready")
@@ -133,11 +133,11 @@ def test_every_stream_of_every_worker_is_rung(here: Stage) -> None:
 
 
 @pytest.mark.servers_only
-def test_another_host_hears_by_the_table(
+def test_other_host_is_notified_through_the_database(
     stage: SetUp, serve: Serve, migrated_database_url: str, short_folder: Path
 ) -> None:
     here = stage()
-    # no run folder in common: what one host's processes share
+    # A separate runtime directory simulates another host.
     apart = {"XDG_RUNTIME_DIR": str(short_folder), "RESTANTE_PUBLIC_URL": here.served.url}
     there = serve(migrated_database_url, settings={**here.served.settings, **apart})
     stream = here.listen(url=there.url)
@@ -146,11 +146,11 @@ def test_another_host_hears_by_the_table(
         here.publish()
         stream.wait_for_ring(number)
         here.claim()
-    # the sweep rings too where a machine is slow, and what it rings is not counted
-    wait_until(lambda: figures(there)["rings_total"] > 0, "rings by the tailer")
+    # On a slow machine the sweep may notify first, which the metric does not count.
+    wait_until(lambda: read_metrics(there)["rings_total"] > 0, "rings by the tailer")
 
 
-def test_heartbeats_and_the_end_of_a_revoked_stream(stage: SetUp) -> None:
+def test_stream_sends_heartbeats_and_closes_when_revoked(stage: SetUp) -> None:
     here = stage(RESTANTE_HEARTBEAT_SECONDS="1")
     stream = here.listen()
     assert stream.wait_for("ready").data["heartbeat_seconds"] == 1
@@ -168,8 +168,8 @@ def test_the_ninth_stream_closes_the_oldest(here: Stage) -> None:
     for _ in range(9):
         streams.append(here.listen())
         streams[-1].wait_for("ready")
-    told = streams[0].wait_for("reconnect").data
-    assert told["reason"] == "replaced"
+    body = streams[0].wait_for("reconnect").data
+    assert body["reason"] == "replaced"
     assert streams[0].ended.wait(30)
     assert not any(stream.of("reconnect") for stream in streams[1:])
 
@@ -185,13 +185,13 @@ def test_open_streams_hold_no_database_connection(stage: SetUp) -> None:
         assert len(here.claim()) == 1
 
 
-def test_a_stream_whose_client_left_is_no_stream(here: Stage) -> None:
+def test_disconnected_stream_is_no_longer_counted(here: Stage) -> None:
     stream = here.listen()
     stream.wait_for("ready")
 
     def streams() -> int:
-        told: int = call(here.address("inbox/stats"), here.token(here.agent))[1]["streams"]
-        return told
+        body: int = call(here.address("inbox/stats"), here.token(here.agent))[1]["streams"]
+        return body
 
     wait_until(lambda: streams() == 1, "the stream to be counted")
     stream.close()
@@ -199,7 +199,7 @@ def test_a_stream_whose_client_left_is_no_stream(here: Stage) -> None:
 
 
 @pytest.mark.servers_only
-def test_a_maintainer_of_its_own_rings_the_web_processes(
+def test_separate_maintenance_process_notifies_web_workers(
     stage: SetUp, migrated_database_url: str, tmp_path: Path
 ) -> None:
     here = stage(RESTANTE_MAINTENANCE="off")
@@ -214,18 +214,22 @@ def test_a_maintainer_of_its_own_rings_the_web_processes(
     stream = here.listen()
     stream.wait_for("ready")
     here.publish(delay_seconds=3)
-    # the web processes run no timers, and nobody looks: the maintainer gives the event its number
+    # Only the maintenance process runs timers, so it must deliver the delayed event.
     stream.wait_for_ring(1)
-    wait_until(lambda: figures(here.served)["rings_total"] > 0, "its ring, not only the sweep's")
+    wait_until(
+        lambda: read_metrics(here.served)["rings_total"] > 0, "its ring, not only the sweep's"
+    )
     assert maintainer.stop() == 0
 
 
-def test_every_figure_has_its_name_before_anything_is_counted(here: Stage) -> None:
-    with urllib.request.urlopen(f"{here.served.url}/metrics") as answer:
-        types = [line for line in answer.read().decode().splitlines() if line.startswith("# TYPE")]
-    assert {line.split()[2] for line in types} >= FIGURES
+def test_all_metrics_are_exported_from_startup(here: Stage) -> None:
+    with urllib.request.urlopen(f"{here.served.url}/metrics") as response:
+        types = [
+            line for line in response.read().decode().splitlines() if line.startswith("# TYPE")
+        ]
+    assert {line.split()[2] for line in types} >= METRIC_NAMES
     assert len(types) == len(set(types))
-    assert figures(here.served).keys() >= {
+    assert read_metrics(here.served).keys() >= {
         'claims_total{kind="first"}',
         'claims_total{kind="again"}',
         'attempts_failed_total{cause="released"}',
@@ -234,8 +238,8 @@ def test_every_figure_has_its_name_before_anything_is_counted(here: Stage) -> No
     }
 
 
-def test_the_figures_of_all_workers(here: Stage) -> None:
-    before = figures(here.served)
+def test_metrics_are_aggregated_across_workers(here: Stage) -> None:
+    before = read_metrics(here.served)
     streams = [here.listen() for _ in range(4)]
     for stream in streams:
         stream.wait_for("ready")
@@ -254,22 +258,22 @@ def test_the_figures_of_all_workers(here: Stage) -> None:
     )
 
     def grown() -> list[float]:
-        now = figures(here.served)
+        now = read_metrics(here.served)
         return [now[name] - before.get(name, 0) for name in counted]
 
     wait_until(lambda: grown() == [3, 3, 3], "the figures of all workers")
     wait_until(
-        lambda: figures(here.served)["rings_total"] > before.get("rings_total", 0),
+        lambda: read_metrics(here.served)["rings_total"] > before.get("rings_total", 0),
         "the rings",
     )
-    wait_until(lambda: figures(here.served)["streams_open"] >= 4, "the streams")
+    wait_until(lambda: read_metrics(here.served)["streams_open"] >= 4, "the streams")
     sampled = "oldest_expired_lease_age_seconds"
-    wait_until(lambda: sampled in figures(here.served), "a sample")
+    wait_until(lambda: sampled in read_metrics(here.served), "a sample")
 
 
-def figures(served: Served) -> dict[str, float]:
-    """What /metrics says."""
-    with urllib.request.urlopen(f"{served.url}/metrics") as answer:
-        lines: list[str] = answer.read().decode().splitlines()
+def read_metrics(served: Served) -> dict[str, float]:
+    """Return the values from /metrics."""
+    with urllib.request.urlopen(f"{served.url}/metrics") as response:
+        lines: list[str] = response.read().decode().splitlines()
     pairs = (line.rpartition(" ") for line in lines if not line.startswith("#"))
     return {name: float(amount) for name, _, amount in pairs}

@@ -12,7 +12,7 @@ from tests.support.databases import TestDatabase
 
 @pytest.mark.one_server("mariadb")
 @pytest.mark.timeout(120)
-def test_every_event_is_delivered_and_acked_once_whatever_is_killed(
+def test_every_event_is_delivered_and_acked_once_despite_kills(
     database: TestDatabase, tmp_path: Path
 ) -> None:
     """`python -m tests.acceptance.full webhooks` runs the same with 5,000 events and more kills."""

@@ -1,4 +1,4 @@
-"""Webhooks end to end: a real server, a receiver with TLS of a test authority, keys from the key set."""
+"""Test webhooks end to end with a real server and a TLS receiver."""
 
 from __future__ import annotations
 
@@ -14,9 +14,9 @@ import trustme
 from http_message_signatures import InvalidSignature
 from standardwebhooks import WebhookVerificationError
 
-from restante.webhooks.secrets import response_to
+from restante.webhooks.secrets import compute_challenge_response
 from restante_agent.webhook import Receiver
-from tests.acceptance.stage import call, token_of
+from tests.acceptance.stage import call, fetch_token
 from tests.acceptance.verifiers import Arrived, altered, in_javascript, in_python
 from tests.blueprints.support.callbacks import SECRET, http
 from tests.restante.egress.servers import Server, serving
@@ -29,35 +29,37 @@ NEW = "whsec_" + base64.b64encode(b"the secret after it, of thirty-two").decode(
 GRANTS = tuple(f"agent:main:{verb}" for verb in ("read", "claim", "callback"))
 
 
-def told(request: bytes) -> tuple[dict[str, str], bytes, Any]:
-    """The fields, the body, and what the body says."""
+def parse_request(request: bytes) -> tuple[dict[str, str], bytes, Any]:
+    """Return a request's headers, raw body and parsed body."""
     head, _, body = request.partition(b"\r\n\r\n")
     lines = [line.split(": ", 1) for line in head.decode().split("\r\n")[1:]]
     return {name.lower(): value for name, value in lines}, body, json.loads(body)
 
 
-def verified(arrived: list[Arrived], jwks: dict[str, Any], secrets: list[str]) -> None:
-    """By the page's snippets in Python: by every secret and the key, unless anything was changed."""
+def verify_in_python(arrived: list[Arrived], jwks: dict[str, Any], secrets: list[str]) -> None:
+    """Assert that the documented Python snippets accept deliveries and reject altered ones."""
     page, strange = in_python(), f"whsec_{base64.b64encode(bytes(32)).decode()}"
-    for one in arrived:
+    for delivery in arrived:
         for secret in secrets:
-            assert page["verify_by_secret"](secret, one.headers, one.body) == json.loads(one.body)
+            assert page["verify_by_secret"](secret, delivery.headers, delivery.body) == json.loads(
+                delivery.body
+            )
         with pytest.raises(WebhookVerificationError):
-            page["verify_by_secret"](strange, one.headers, one.body)
-        page["verify_by_key"](jwks, one.method, one.url, one.headers, one.body)
-        for what, other in altered(one).items():
+            page["verify_by_secret"](strange, delivery.headers, delivery.body)
+        page["verify_by_key"](jwks, delivery.method, delivery.url, delivery.headers, delivery.body)
+        for what, other in altered(delivery).items():
             with pytest.raises(InvalidSignature):
                 pytest.fail(f"{what}: {page['verify_by_key'](jwks, *parts(other))}")
         receiver = Receiver(secrets, jwks=jwks)
-        assert page["answer"](receiver, *parts(one)) == (204, b"")
-        assert page["answer"](receiver, *parts(one)) == (401, b"")
+        assert page["answer"](receiver, *parts(delivery)) == (204, b"")
+        assert page["answer"](receiver, *parts(delivery)) == (401, b"")
 
 
-def parts(one: Arrived) -> tuple[Any, ...]:
-    return one.method, one.url, one.headers, one.body
+def parts(delivery: Arrived) -> tuple[Any, ...]:
+    return delivery.method, delivery.url, delivery.headers, delivery.body
 
 
-def test_from_registration_to_deliveries_that_others_verify(
+def test_deliveries_verify_with_third_party_libraries(
     migrated_database_url: str,
     serve: Serve,
     restante_command: Callable[[str], RestanteCommand],
@@ -68,10 +70,10 @@ def test_from_registration_to_deliveries_that_others_verify(
     there: list[Server] = []
 
     def answering(line: ssl.SSLSocket) -> None:
-        _, _, said = told(there[0].requests[-1])
+        _, _, parsed = parse_request(there[0].requests[-1])
         body = b""
-        if said.get("type") == "callback_challenge":
-            response = response_to(SECRET, said["challenge"])
+        if parsed.get("type") == "callback_challenge":
+            response = compute_challenge_response(SECRET, parsed["challenge"])
             body = json.dumps({"challenge_response": response}).encode()
         line.sendall(http(body))
 
@@ -91,17 +93,17 @@ def test_from_registration_to_deliveries_that_others_verify(
                 "RESTANTE_EGRESS_CA_FILE": str(tmp_path / "ca.pem"),
             },
         )
-        api, token = f"{served.url}/api/v1", token_of(served.url, agent, scope=" ".join(GRANTS))
+        api, token = f"{served.url}/api/v1", fetch_token(served.url, agent, scope=" ".join(GRANTS))
         own = f"{api}/agents/{agent['agent_id']}"
         url = f"https://localhost:{receiver.port}/hook?from=restante"
         body = {"url": url, "secret": SECRET, "mode": "deliver"}
-        made = call(f"{own}/callbacks", token, body)[1]
-        assert made.get("status") == "pending_approval", made
-        admin = token_of(served.url, service)
-        shown = call(f"{api}/admin/callbacks/{made['callback_id']}", admin)[1]
+        callback = call(f"{own}/callbacks", token, body)[1]
+        assert callback.get("status") == "pending_approval", callback
+        admin = fetch_token(served.url, service)
+        shown = call(f"{api}/admin/callbacks/{callback['callback_id']}", admin)[1]
         assert shown["seen"]["address"] == "allowed"
         assert shown["seen"]["certificate_names"] == ["localhost"]
-        approve = f"{api}/admin/callbacks/{made['callback_id']}/approve"
+        approve = f"{api}/admin/callbacks/{callback['callback_id']}/approve"
         assert call(approve, admin, {"reason": "ours"})[1]["status"] == "active"
 
         def delivered(text: str) -> Arrived:
@@ -112,29 +114,29 @@ def test_from_registration_to_deliveries_that_others_verify(
             wait_until(
                 lambda: call(path, token)[1]["status"] == "completed", "the delivery to be acked"
             )
-            fields, sent, said = told(receiver.requests[-1])
-            assert said["event_id"] == fields["webhook-id"] == published
-            assert said["payload"] == payload
+            fields, sent, parsed = parse_request(receiver.requests[-1])
+            assert parsed["event_id"] == fields["webhook-id"] == published
+            assert parsed["payload"] == payload
             return Arrived(url, fields, sent)
 
         before = delivered("ü")
-        rotated = call(f"{own}/callbacks/{made['callback_id']}/secret", token, {"secret": NEW})
+        rotated = call(f"{own}/callbacks/{callback['callback_id']}/secret", token, {"secret": NEW})
         assert rotated[0] == 200, rotated
         while_rotating = delivered("both")
         jwks = call(f"{served.url}/oauth/jwks.json")[1]
         assert receiver.names == ["localhost"] * len(receiver.requests)
 
-    verified([before], jwks, [SECRET])
-    verified([while_rotating], jwks, [NEW, SECRET])
-    verified_in_javascript(tmp_path, before, while_rotating, jwks)
+    verify_in_python([before], jwks, [SECRET])
+    verify_in_python([while_rotating], jwks, [NEW, SECRET])
+    verify_in_javascript(tmp_path, before, while_rotating, jwks)
 
 
-def verified_in_javascript(
+def verify_in_javascript(
     folder: Path, before: Arrived, while_rotating: Arrived, jwks: dict[str, Any]
 ) -> None:
     cases = [(before, SECRET), (while_rotating, SECRET), (while_rotating, NEW)]
     wrong = [(before, NEW), *((other, SECRET) for other in altered(before).values())]
-    said = had(lambda: in_javascript(folder, jwks, cases + wrong))
-    assert said[: len(cases)] == [{"secret": "good", "key": "good"}] * len(cases)
-    assert (said[len(cases)]["secret"] != "good", said[len(cases)]["key"]) == (True, "good")
-    assert all(verdict["key"] != "good" for verdict in said[len(cases) + 1 :])
+    parsed = had(lambda: in_javascript(folder, jwks, cases + wrong))
+    assert parsed[: len(cases)] == [{"secret": "good", "key": "good"}] * len(cases)
+    assert (parsed[len(cases)]["secret"] != "good", parsed[len(cases)]["key"]) == (True, "good")
+    assert all(verdict["key"] != "good" for verdict in parsed[len(cases) + 1 :])

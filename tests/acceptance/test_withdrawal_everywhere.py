@@ -1,8 +1,7 @@
-"""What is withdrawn ends on every worker of every node, for calls, open streams and held calls.
+"""Test that revocation ends requests, streams and long polls on every worker of every node.
 
-That it is within a second is in what a process may go by (recent.STATE_SECONDS, half of one, on a
-clock that tests move: tests/blueprints/oauth/test_revocation.py); here are the processes: two nodes of two
-workers each where the database is a server, each worker asked by a connection of its own.
+With a database server, the tests run two nodes of two workers each and connect to each worker.
+tests/blueprints/oauth/test_revocation.py checks the one-second limit with a fake clock.
 """
 
 from __future__ import annotations
@@ -21,7 +20,7 @@ import pytest
 
 from restante.storage.transaction import Database
 from tests.acceptance.conftest import upgraded
-from tests.acceptance.stage import Stage, call, token_of
+from tests.acceptance.stage import Stage, call, fetch_token
 from tests.support.databases import create_empty
 from tests.support.serving import Served
 from tests.support.waiting import wait_until
@@ -49,24 +48,24 @@ class Victim:
     stage: Stage
     agent: dict[str, Any]
     token: str
-    administrator: str  # his token
+    administrator: str  # The admin's access token.
 
     def path(self, rest: str) -> str:
         return f"/api/v1/agents/{self.agent['agent_id']}/{rest}"
 
     def administer(self, method: str, path: str, body: Any = None) -> dict[str, Any]:
-        """What the administrator of the tenant is answered about it, who asks one of the nodes."""
+        """Send an admin request about this agent and return the response body."""
         url = f"{self.stage.served.url}/api/v1/admin/agents/{self.agent['agent_id']}/{path}"
-        status, told = call(url, self.administrator, body, method=method)
-        assert status == 200, told
-        return told
+        status, result = call(url, self.administrator, body, method=method)
+        assert status == 200, result
+        return result
 
 
 @pytest.fixture(scope="module")
 def nodes(backend: str, worker_folder: Path, worker_name: str) -> Iterator[Nodes]:
     url = create_empty(backend, f"restante_{worker_name}_nodes", worker_folder)
     number = 1 if backend == "sqlite" else 2
-    made = Nodes(upgraded(url), [])
+    cluster = Nodes(upgraded(url), [])
     # tokens are of one issuer, whichever node they were got at
     public_url = ""
     for node in range(number):
@@ -81,20 +80,20 @@ def nodes(backend: str, worker_folder: Path, worker_name: str) -> Iterator[Nodes
         if public_url:
             settings["RESTANTE_PUBLIC_URL"] = public_url
         log = worker_folder / f"nodes-{backend}-{node}.log"
-        made.served.append(Served(url, log=log, workers=number, settings=settings))
-        public_url = made.served[0].url
-        made.served[-1].wait_until_ready()
-    yield made
-    for served in made.served:
+        cluster.served.append(Served(url, log=log, workers=number, settings=settings))
+        public_url = cluster.served[0].url
+        cluster.served[-1].wait_until_ready()
+    yield cluster
+    for served in cluster.served:
         served.process.kill_group()
-    made.database.engine.dispose()
+    cluster.database.engine.dispose()
 
 
 @pytest.fixture
 def victim(nodes: Nodes) -> Victim:
     stage = Stage(nodes.database, nodes.served[0])
     administrator = stage.token(stage.administrator())
-    return Victim(stage, stage.agent, token_of(nodes.served[0].url, stage.agent), administrator)
+    return Victim(stage, stage.agent, fetch_token(nodes.served[0].url, stage.agent), administrator)
 
 
 def disable(victim: Victim) -> None:
@@ -127,9 +126,9 @@ def kid_of(token: str) -> str:
 
 def remove_key(victim: Victim) -> None:
     kid = kid_of(victim.token)
-    told = victim.stage.served.command.json("keys", "rotate", f"--emergency={kid}")
-    assert told["removed"] == [kid]
-    assert [key["kid"] for key in told["keys"]] == told["made"]
+    result = victim.stage.served.command.json("keys", "rotate", f"--emergency={kid}")
+    assert result["removed"] == [kid]
+    assert [key["kid"] for key in result["keys"]] == result["made"]
 
 
 @pytest.mark.parametrize(
@@ -142,12 +141,12 @@ def remove_key(victim: Victim) -> None:
         (remove_key, 401),
     ],
 )
-def test_on_every_worker(
+def test_revocation_takes_effect_on_every_worker(
     nodes: Nodes, victim: Victim, withdraw: Callable[[Victim], None], status: int
 ) -> None:
     calling, listening, waiting = (nodes.connections() for _ in range(3))
     stats = victim.path("inbox/stats")
-    # every worker knows him by now, and who calls keeps it in memory
+    # Every worker now has the token cached.
     assert [one.call(stats, victim.token)[0] for one in calling] == [200] * len(calling)
     streams = []
     for one in listening:
@@ -157,7 +156,7 @@ def test_on_every_worker(
     for one in waiting:
         one.send(victim.path("inbox/claim"), victim.token, {"wait_seconds": 30})
     with ThreadPoolExecutor(2 * len(calling)) as pool:
-        # to the end: the server closes what it has revoked
+        # Read to the end, because the server closes revoked streams.
         frames = [pool.submit(stream.read) for stream in streams]
         held = [pool.submit(one.http.getresponse) for one in waiting]
         for _ in range(2):
@@ -168,31 +167,28 @@ def test_on_every_worker(
             lambda: [one.call(stats, victim.token)[0] for one in calling] == refused,
             "every worker to refuse him",
         )
-        # and none goes back
+        # No worker accepts the token again.
         for _ in range(3):
             assert [one.call(stats, victim.token)[0] for one in calling] == refused
         assert [answer.result(60).status for answer in held] == [401] * len(held)
         for text in frames:
             assert text.result(60).rstrip().endswith(b"event: revoked\ndata: {}")
     if withdraw is remove_key:
-        newer = token_of(nodes.served[-1].url, victim.agent)
+        newer = fetch_token(nodes.served[-1].url, victim.agent)
         assert kid_of(newer) != kid_of(victim.token)
         assert [one.call(stats, newer)[0] for one in calling] == [200] * len(calling)
     for one in (*calling, *listening, *waiting):
         one.http.close()
 
 
-def test_a_rotated_key_signs_nothing_yet_and_verifies_everywhere(
-    nodes: Nodes, victim: Victim
-) -> None:
-    """The command beside running servers: the old key goes on, the new one is published by all."""
-    told = victim.stage.served.command.json("keys", "rotate")
-    (new,) = told["made"]
+def test_rotated_key_is_published_everywhere_before_it_signs(nodes: Nodes, victim: Victim) -> None:
+    result = victim.stage.served.command.json("keys", "rotate")
+    (new,) = result["made"]
     connections = nodes.connections()
     for one in connections:
         keys = one.call("/oauth/jwks.json", victim.token)[1]["keys"]
         assert {key["kid"] for key in keys} >= {new, kid_of(victim.token)}
-        token = token_of(nodes.served[-1].url, victim.agent)
+        token = fetch_token(nodes.served[-1].url, victim.agent)
         assert kid_of(token) == kid_of(victim.token)
         assert one.call(victim.path("inbox/stats"), token)[0] == 200
         one.http.close()

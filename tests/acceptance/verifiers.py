@@ -1,4 +1,4 @@
-"""The snippets of docs/webhooks.md, by which a receiver verifies with other people's libraries."""
+"""Run the signature verification snippets from docs/webhooks.md."""
 
 from __future__ import annotations
 
@@ -44,11 +44,12 @@ def in_python() -> dict[str, Any]:
 def in_javascript(
     folder: Path, jwks: Mapping[str, Any], cases: Sequence[tuple[Arrived, str]]
 ) -> list[dict[str, str]]:
-    """What the page's JavaScript says of requests, each with a secret: `{secret, key}`, `good` or why not.
+    """Verify each request with the JavaScript snippets.
 
-    Raises Unavailable where node or the packages cannot be had.
+    Each result has `secret` and `key`, set to "good" or the error. Raises Unavailable if Node or
+    the packages are missing.
     """
-    program, packages = node(), installed(HERE, NPM)
+    program, packages = node(), install_verifiers()
     (folder / "node_modules").symlink_to(packages / "node_modules")
     (folder / "verifiers.mjs").write_text("\n".join(snippets("js")))
     (folder / "verdicts.mjs").write_text((HERE / "verdicts.mjs").read_text())
@@ -85,3 +86,8 @@ def altered(one: Arrived) -> dict[str, Arrived]:
         "method": replace(one, method="PUT"),
         "id": replace(one, headers={**one.headers, "webhook-id": "evt_0"}),
     }
+
+
+def install_verifiers() -> Path:
+    """Install the JavaScript verifiers into the test cache and return their folder."""
+    return installed(HERE, NPM)

@@ -1,4 +1,4 @@
-"""Deliveries under fire: relays, receivers and the database are killed while events are delivered."""
+"""Deliver webhooks while relays, receivers and the database are killed."""
 
 from __future__ import annotations
 
@@ -14,16 +14,16 @@ import trustme
 from sqlalchemy import delete, select
 
 from restante.audit.entries import IN_PROCESS
-from restante.egress.policy import Policy, parse_allowance
+from restante.egress.policy import Policy, parse_allowlist
 from restante.errors import OutcomeUnknown, Overloaded
-from restante.lifecycle import Gate
+from restante.lifecycle import State
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.tables.inbox import agent_inbox
 from restante.storage.tables.webhooks import callback, callback_challenge
 from restante.storage.transaction import Database, Session
 from restante.webhooks import registration
-from restante.webhooks.callbacks import Callback, Status, Step
-from tests.acceptance.strikes import Strikes
+from restante.webhooks.callbacks import Callback, CallbackTransition, Status
+from tests.acceptance.strikes import KillSchedule
 from tests.acceptance.webhook_receiver import NAME, Arrival, Receiver, path_of
 from tests.acceptance.webhook_relays import Relays
 from tests.factories import Mailbox, make_tenant
@@ -38,7 +38,7 @@ BATCH = 10
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Load:
-    """How much of it. `ended`: callbacks that are removed or rejected on the way."""
+    """The size of a run. `ended` callbacks are removed or rejected during it."""
 
     events: int
     agents: int
@@ -63,7 +63,7 @@ FULL = Load(
 
 @dataclass
 class Held:
-    """Which claims a callback held when its end committed: those may have been on their way."""
+    """The claims that a callback held when it was ended. They may still be delivered."""
 
     path: str
     claims: set[tuple[str, int]]
@@ -102,7 +102,7 @@ class WebhookFire:
 
     def begin(self) -> None:
         """Agents with active callbacks, and the relays."""
-        policy = Policy(allowance=parse_allowance(self._allowed))
+        policy = Policy(allowlist=parse_allowlist(self._allowed))
         hooks = Hooks(self.database, policy=policy)  # challenged by what touches no network
         tenants = [make_tenant(self.database) for _ in range(3)]
         for number in range(self.load.agents):
@@ -115,7 +115,7 @@ class WebhookFire:
         self.relays.follow()
 
     def publish(self, count: int) -> None:
-        """So many events, to agents by turns; repeated with their keys where an answer is lost."""
+        """Publish `count` events round-robin, retrying with idempotency keys."""
         for _ in range(0, count, BATCH):
             box, one = self.mail[len(self.published) // BATCH % len(self.mail)]
             keys = [f"k{len(self.published) + i}" for i in range(BATCH)]
@@ -124,7 +124,7 @@ class WebhookFire:
             self.published |= {encode_id(Prefix.EVENT, event.event_id): one for event in made}
 
     def kill_relay(self) -> str:
-        """The next delivery's: between the receiver's 200 and the ack of the relay that sent it."""
+        """Kill the next delivering relay between the receiver's 200 and its ack."""
         self.relays.wanted += 1
         box, one = self.mail[-1]  # so that there is a next one
         event = self._patiently(lambda: box.publish(max_attempts=100))
@@ -142,16 +142,16 @@ class WebhookFire:
         """Remove one, reject the next, and so on; events for their agents still come."""
         for number in range(self.load.ended):
             box, one = self.mail[number]
-            step = Step.REMOVE if number % 2 else Step.REJECT
+            step = CallbackTransition.REMOVE if number % 2 else CallbackTransition.REJECT
             self.ends.append(self._patiently(lambda b=box, o=one, s=step: self._end(b, o, s)))  # type: ignore[misc]  # bound now
         return f"{self.load.ended} callbacks ended"
 
-    def is_done(self, strikes: Strikes) -> bool:
-        """Strike what is due, resume what was suspended; tell whether all is delivered."""
+    def is_done(self, strikes: KillSchedule) -> bool:
+        """Perform due kills, resume callbacks, and return whether all is delivered."""
         strikes.due(self._progress())
         self.relays.follow()
         for one in self._patiently(self._suspended):
-            self._patiently(lambda o=one: self._hooks.decide(o, Step.RESUME))  # type: ignore[misc]  # bound now
+            self._patiently(lambda o=one: self._hooks.decide(o, CallbackTransition.RESUME))  # type: ignore[misc]  # bound now
         left = self._patiently(self._unfinished)
         return not strikes.plan and not self.relays.wanted and left == 0
 
@@ -160,16 +160,16 @@ class WebhookFire:
         for receiver in self.receivers:
             receiver.kill()
 
-    def _end(self, box: Mailbox, one: Callback, step: Step) -> Held:
+    def _end(self, box: Mailbox, one: Callback, step: CallbackTransition) -> Held:
         """End it, and look which claims it held as of that commit."""
 
         def work(session: Session) -> set[tuple[str, int]]:
-            if step is Step.REMOVE:
-                registration.remove(session, box.agent, one.id, by=IN_PROCESS)
+            if step is CallbackTransition.REMOVE:
+                registration.remove(session, box.agent, one.id, audit=IN_PROCESS)
             else:
                 self._hooks.decide_in(session, one, step)
             held = select(agent_inbox.c.event_id, agent_inbox.c.claim_generation).where(
-                agent_inbox.c.recipient_id == box.id, agent_inbox.c.state == Gate.CLAIMED.value
+                agent_inbox.c.recipient_id == box.id, agent_inbox.c.state == State.CLAIMED.value
             )
             rows = session.connection().execute(held)
             return {(encode_id(Prefix.EVENT, row[0]), row[1]) for row in rows}
@@ -178,7 +178,7 @@ class WebhookFire:
         return Held(path_of(one), claims, time.monotonic_ns())
 
     def _progress(self) -> float:
-        """Which part of what callbacks that stay are to deliver has come."""
+        """Return the delivered fraction of the events for surviving callbacks."""
         stays = {path_of(one) for _, one in self.mail[self.load.ended :]}
         come = {one.message_id for one in self.arrivals if one.path in stays}
         share = len(stays) / self.load.agents
@@ -193,7 +193,7 @@ class WebhookFire:
         """Events of callbacks that are there which are not completed yet."""
         boxes = [box.id for box, _ in self.mail[self.load.ended :]]
         query = select(agent_inbox.c.event_id).where(
-            agent_inbox.c.recipient_id.in_(boxes), agent_inbox.c.state != Gate.COMPLETED.value
+            agent_inbox.c.recipient_id.in_(boxes), agent_inbox.c.state != State.COMPLETED.value
         )
         return len(self._run(lambda s: s.connection().execute(query).all()))
 
@@ -201,7 +201,7 @@ class WebhookFire:
         return self.database.run(work)
 
     def _patiently(self, work: Callable[[], Any]) -> Any:
-        """Through the death of a database."""
+        """Retry `work` during a database outage."""
         end = time.monotonic() + 60
         while True:
             try:
@@ -219,7 +219,7 @@ def burn(
     limit_seconds: float,
     others: Mapping[str, Callable[[], str]] | None = None,
 ) -> WebhookFire:
-    """Run it to the end; the ledger (webhook_ledger.py) then says whether the books are right."""
+    """Run the scenario to completion. webhook_ledger.py checks the result."""
     carry_out = {
         "relay": fire.kill_relay,
         "receiver": fire.kill_receiver,
@@ -227,7 +227,7 @@ def burn(
         **(others or {}),
     }
     plan = {**fire.load.kills, "end": 1}
-    strikes = Strikes.draw(plan, carry_out, seed=fire.seed, say=say)
+    strikes = KillSchedule.draw(plan, carry_out, seed=fire.seed, say=say)
     try:
         fire.begin()
         publisher = threading.Thread(target=fire.publish, args=(fire.load.events,), daemon=True)
@@ -242,7 +242,7 @@ def burn(
     return fire
 
 
-def told(arrivals: Sequence[Arrival]) -> dict[str, list[Arrival]]:
+def group_by_event(arrivals: Sequence[Arrival]) -> dict[str, list[Arrival]]:
     """The deliveries of each event, in order."""
     found: dict[str, list[Arrival]] = {}
     for one in arrivals:

@@ -1,4 +1,4 @@
-"""The books after deliveries under fire: what receivers saw, against what the database has."""
+"""Compare what the receivers got in a webhook kill test with the database."""
 
 from __future__ import annotations
 
@@ -7,21 +7,21 @@ from typing import Any
 
 from sqlalchemy import select
 
-from restante.lifecycle import Gate
+from restante.lifecycle import State
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.tables.inbox import agent_inbox
-from tests.acceptance.webhook_fire import WebhookFire, told
+from tests.acceptance.webhook_fire import WebhookFire, group_by_event
 
 
 def audit(fire: WebhookFire) -> str:
-    """Raise AssertionError, naming events, where the books are wrong → a summary."""
-    deliveries = told(fire.arrivals)
+    """Return a summary, or raise AssertionError naming the inconsistent events."""
+    deliveries = group_by_event(fire.arrivals)
     ended = {one.id for _, one in fire.mail[: fire.load.ended]}
     live = {event_id for event_id, one in fire.published.items() if one.id not in ended}
     rows = {encode_id(Prefix.EVENT, row.event_id): row for row in _rows(fire)}
     unheard = [event_id for event_id in live if not any(a.answered for a in deliveries[event_id])]
     assert not unheard, f"completed, and no receiver has it: {unheard[:5]}"
-    open_ones = [event_id for event_id in live if rows[event_id].state != Gate.COMPLETED]
+    open_ones = [event_id for event_id in live if rows[event_id].state != State.COMPLETED]
     assert not open_ones, f"not acked: {open_ones[:5]}"
     for event_id in live:
         acked = rows[event_id].claim_generation
@@ -41,7 +41,7 @@ def audit(fire: WebhookFire) -> str:
 
 
 def _after_the_end(fire: WebhookFire) -> int:
-    """→ how many came that had begun before the end of their callback committed."""
+    """Count deliveries that were already in flight when their callback was ended."""
     late = 0
     for end in fire.ends:
         after = [one for one in fire.arrivals if one.path == end.path and one.number > end.number]

@@ -1,4 +1,4 @@
-"""A receiver of webhooks on loopback, with TLS: it answers 200, and is killed and started again."""
+"""A local TLS webhook receiver that returns 200 and can be killed and restarted."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ class Arrival:
 
 @dataclass
 class Receiver:
-    """`before_answer` is told the port of who sends, `after_answer` is called once it is answered."""
+    """Calls `before_answer` with the sender's port, and `after_answer` after responding."""
 
     authority: trustme.CA
     arrivals: list[Arrival]
@@ -63,7 +63,7 @@ class Receiver:
         threading.Thread(target=self._accept, args=(self._listener,), daemon=True).start()
 
     def kill(self) -> None:
-        """End at once, with what is on its way."""
+        """Stop listening and reset open connections."""
         with suppress(OSError):
             self._listener.shutdown(socket.SHUT_RDWR)
         self._listener.close()
@@ -109,5 +109,5 @@ class Receiver:
 
 
 def path_of(one: Callback) -> str:
-    """Where its receiver is asked."""
+    """Return the URL path of a callback."""
     return "/" + one.url.rpartition("/")[2]

@@ -1,6 +1,6 @@
-"""A relay as a process of its own, whose clock may be ahead: what a dead one held is over for it at once.
+"""Run a relay process with its clock ahead, so that a dead relay's leases expire at once.
 
-`python -m tests.acceptance.webhook_relay SECONDS`, on the settings of the environment.
+Run `python -m tests.acceptance.webhook_relay SECONDS` with settings in the environment.
 """
 
 from __future__ import annotations
@@ -15,9 +15,9 @@ from restante.storage.engine import make_engine
 from restante.storage.transaction import Database
 from restante_server.config import load_settings
 from restante_server.extensions import limits_from_settings, make_egress
-from restante_server.jobs.base import Services
+from restante_server.jobs.base import JobGroup
 from restante_server.jobs.schedule import TIMERS_JOB
-from restante_server.jobs.webhooks import Webhooks, make_relay
+from restante_server.jobs.webhooks import WebhookJob, make_relay
 
 
 def main() -> None:
@@ -29,7 +29,7 @@ def main() -> None:
         context=EngineContext(limits=limits_from_settings(settings)),
     )
     relay = make_relay(database, settings, make_egress(settings))
-    Services([TIMERS_JOB.bind(database), Webhooks(relay)]).start()
+    JobGroup([TIMERS_JOB.bind(database), WebhookJob(relay)]).start()
     signal.pause()
 
 

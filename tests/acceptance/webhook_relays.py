@@ -1,4 +1,4 @@
-"""Relays that are killed between a receiver's 200 and the ack, and those that follow them."""
+"""Kill relays between a receiver's 200 and the ack, and start replacements."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from tests.support.processes import Process
 from tests.support.serving import ROOT
 
 LATER_SECONDS = 70
-"""So far ahead of the one before it is the clock of a relay that follows one that was killed."""
+"""How far each replacement relay's clock is ahead of the previous one."""
 
 
 class Relays:
@@ -51,7 +51,7 @@ class Relays:
             os.kill(relay.pid, signal.SIGKILL)
 
     def follow(self) -> None:
-        """Start as many as there are to be."""
+        """Start relays until the configured number is running."""
         while len(self._running) < self._count and not self._frozen:
             self._running.append(self._start())
 

@@ -1,4 +1,4 @@
-"""The repository's own files, as rules about them read them."""
+"""Helpers that list and parse the repository's source files."""
 
 from __future__ import annotations
 
@@ -9,19 +9,19 @@ from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
 SERVER = ("restante", "blueprints", "restante_server")
-NOT_OURS = {".venv", ".git", "node_modules", "instance", "dist", "__pycache__", "vendor"}
+IGNORED_FOLDERS = {".venv", ".git", "node_modules", "instance", "dist", "__pycache__", "vendor"}
 
 
 @cache
 def files(suffix: str, *folders: str) -> tuple[Path, ...]:
-    """All files with a suffix ("": any) below the folders, or in the whole repository."""
+    """Return the files with a suffix in the folders, or in the whole repository."""
     found: list[Path] = []
     pending = [ROOT / folder for folder in folders] or [ROOT]
     while pending:
         for path in sorted(pending.pop().iterdir()):
             if path.is_dir():
                 hidden = path.name.startswith(".") and path.name != ".ci"
-                if path.name not in NOT_OURS and not hidden:
+                if path.name not in IGNORED_FOLDERS and not hidden:
                     pending.append(path)
             elif path.name.endswith(suffix):
                 found.append(path)
@@ -29,7 +29,7 @@ def files(suffix: str, *folders: str) -> tuple[Path, ...]:
 
 
 def name(path: Path) -> str:
-    """The path as a reader of a failure wants it."""
+    """Return the path relative to the repository root."""
     return path.relative_to(ROOT).as_posix()
 
 
@@ -39,28 +39,28 @@ def tree(path: Path) -> ast.Module:
 
 
 def dotted(node: ast.expr) -> str:
-    """`a.b.c` for an attribute of a name, with what cannot be named left out: `.c` of any call."""
+    """Return a dotted name such as `a.b.c`. For `f().c`, return `.c`."""
     if isinstance(node, ast.Attribute):
         return f"{dotted(node.value)}.{node.attr}"
     return node.id if isinstance(node, ast.Name) else ""
 
 
 def calls(module: ast.Module) -> Iterator[tuple[str, int]]:
-    """Every call's dotted name and line."""
+    """Yield the dotted name and line of each call."""
     for node in ast.walk(module):
         if isinstance(node, ast.Call):
             yield dotted(node.func), node.lineno
 
 
 def names_used(module: ast.Module) -> Iterator[tuple[str, int]]:
-    """Every dotted name that is read, called or not, and its line."""
+    """Yield each dotted name and its line."""
     for node in ast.walk(module):
         if isinstance(node, (ast.Attribute, ast.Name)):
             yield dotted(node), node.lineno
 
 
 def imports(module: ast.Module) -> Iterator[tuple[str, int]]:
-    """Every module imported, and for `from a import b` both `a` and `a.b`."""
+    """Yield each imported module and its line. `from a import b` yields `a` and `a.b`."""
     for node in ast.walk(module):
         if isinstance(node, ast.Import):
             for alias in node.names:

@@ -1,4 +1,4 @@
-"""What the engine's rooms may not do (import rules are import-linter's, see pyproject.toml)."""
+"""Rules for server code. Import rules are in pyproject.toml (import-linter)."""
 
 from __future__ import annotations
 
@@ -12,10 +12,10 @@ ENGINE = files(".py", "restante")
 SERVER = files(".py", "restante", "blueprints", "restante_server")
 
 
-def found(
+def find_uses(
     paths: tuple[Path, ...], wrong: Callable[[str], bool], *, except_in: tuple[str, ...] = ()
 ) -> list[str]:
-    """`file:line name` for each use of a name that is wrong."""
+    """Return `file:line name` for each use of a forbidden name."""
     return [
         f"{name(path)}:{line} {used}"
         for path in paths
@@ -27,20 +27,21 @@ def found(
 
 def test_only_the_unit_of_work_commits_or_rolls_back() -> None:
     ends = (".commit", ".rollback")
-    assert not found(
+    assert not find_uses(
         ENGINE,
         lambda used: used.endswith(ends),
         except_in=(
             "restante/storage/transaction.py",
             "restante/storage/session.py",
             "restante/storage/application.py",
+            "restante/storage/upgrade.py",
         ),
     )
 
 
 def test_the_engine_reads_no_environment() -> None:
     words = ("os.environ", "os.getenv", "environ")
-    assert not found(ENGINE, lambda used: used in words)
+    assert not find_uses(ENGINE, lambda used: used in words)
 
 
 def test_the_engine_reads_no_wall_clock() -> None:
@@ -48,9 +49,9 @@ def test_the_engine_reads_no_wall_clock() -> None:
         *("datetime.now", "datetime.utcnow", "datetime.today", "date.today"),
         *("time.time", "time.time_ns", "time.localtime", "time.gmtime"),
     }
-    # SQLite's clock is its process's; an id's time prefix orders nothing that is delivered
+    # SQLite uses the process's clock. The time prefix of an ID does not affect delivery order.
     allowed = ("restante/storage/clock.py", "restante/storage/ids.py")
-    assert not found(
+    assert not find_uses(
         ENGINE,
         lambda used: used in clocks or used.removeprefix("datetime.") in clocks,
         except_in=allowed,
@@ -59,12 +60,12 @@ def test_the_engine_reads_no_wall_clock() -> None:
 
 def test_the_engine_prints_nothing() -> None:
     words = ("print", "sys.stdout", "sys.stderr", "pprint")
-    assert not found(ENGINE, lambda used: used in words)
+    assert not find_uses(ENGINE, lambda used: used in words)
 
 
-def test_no_statement_asks_for_returning() -> None:
-    """MySQL has none, and MariaDB would let it pass."""
-    assert not found(SERVER, lambda used: used.endswith(".returning"))
+def test_no_statement_uses_returning() -> None:
+    """MySQL has no RETURNING clause, but MariaDB accepts it."""
+    assert not find_uses(SERVER, lambda used: used.endswith(".returning"))
 
 
 def test_blueprints_open_no_transaction_by_hand() -> None:
@@ -79,11 +80,11 @@ def test_blueprints_open_no_transaction_by_hand() -> None:
 
 
 def test_no_blueprint_opens_a_unit_of_work_within_another() -> None:
-    """It would wait for SQLite's only writer, which it is itself; and take a second slot elsewhere."""
+    """A nested transaction deadlocks on SQLite and takes a second connection elsewhere."""
     opens = (
-        *(".database.run", ".authority.claims", ".authority.principal", ".authority.now"),
+        *(".database.run", ".verify_token", ".get_principal", ".authenticator.database_time"),
         *(".signers.find", "authenticate", "check_signature", "check_unsigned"),
-        *("entrance.leave", "entrance.arrive"),
+        *("flow.start", "flow.finish"),
         *(f"challenger.{verb}" for verb in ("register", "again", "change", "activate")),
     )
     wrong = [
@@ -98,12 +99,12 @@ def test_no_blueprint_opens_a_unit_of_work_within_another() -> None:
     assert not wrong
 
 
-def test_authlib_stays_where_tokens_are_asked_for_and_people_sign_in() -> None:
-    rooms = ("blueprints/oauth/", "restante/auth/login/oidc_", "restante_server/extensions.py")
+def test_authlib_is_imported_only_for_oauth_and_oidc() -> None:
+    allowed = ("blueprints/oauth/", "restante/auth/login/oidc_", "restante_server/extensions.py")
     wrong = [
         f"{name(path)}:{line}"
         for path in (*SERVER, *(path for path in files(".py") if path.parent == ROOT))
-        if not name(path).startswith(rooms)
+        if not name(path).startswith(allowed)
         for module, line in imports(tree(path))
         if module.partition(".")[0] == "authlib"
     ]

@@ -1,4 +1,4 @@
-"""Nothing but `restante.egress` calls out: who imports anything that could says why it does not."""
+"""Only `restante.egress` makes outbound connections."""
 
 from __future__ import annotations
 
@@ -9,8 +9,8 @@ import pytest
 
 from tests.architecture.sources import ROOT, SERVER, calls, files, imports, name, tree
 
-ROOM = "restante/egress/"
-# What opens connections or looks up names, and what is built to: module, and all below it.
+EGRESS = "restante/egress/"
+# Modules, including their submodules, that can open connections or resolve names.
 CLIENTS = frozenset(
     {
         *("http.client", "urllib.request", "xmlrpc.client", "ftplib", "smtplib", "imaplib"),
@@ -23,9 +23,9 @@ CLIENTS = frozenset(
         *("multiprocessing.connection", "logging.handlers"),
     }
 )
-OPENING = frozenset({"import_module", "__import__", "run_path", "run_module"})
+DYNAMIC_IMPORTS = frozenset({"import_module", "__import__", "run_path", "run_module"})
 
-# Every use outside of the room, with the reason why it is no outbound client.
+# The allowed uses outside restante.egress, each with its reason.
 REASONS = {
     (
         "restante_server/cli/proxy_check.py",
@@ -47,13 +47,13 @@ REASONS = {
 }
 
 
-def used(module: ast.Module) -> Iterator[tuple[str, int]]:
-    """Every client that a module imports, by the name above, or names to be imported later."""
+def find_network_imports(module: ast.Module) -> Iterator[tuple[str, int]]:
+    """Yield each network library that a module imports, statically or dynamically."""
     names = [*imports(module)]
     names += [
         (constant.value, node.lineno)
         for node in ast.walk(module)
-        if isinstance(node, ast.Call) and _called(node).rpartition(".")[2] in OPENING
+        if isinstance(node, ast.Call) and _called(node).rpartition(".")[2] in DYNAMIC_IMPORTS
         for constant in node.args
         if isinstance(constant, ast.Constant) and isinstance(constant.value, str)
     ]
@@ -67,34 +67,36 @@ def _called(node: ast.Call) -> str:
     return next((called for called, _ in calls(ast.Module([ast.Expr(node)], []))), "")
 
 
-def outside() -> dict[tuple[str, str], int]:
-    """(file, client) -> line, for the server's modules that are not the room's."""
+def find_uses_outside_egress() -> dict[tuple[str, str], int]:
+    """Map (file, library) to a line number for server modules outside `restante.egress`."""
     top = (path for path in files(".py") if path.parent == ROOT)
     return {
         (name(path), client): line
         for path in (*files(".py", *SERVER), *top)
-        if not name(path).startswith(ROOM)
-        for client, line in used(tree(path))
+        if not name(path).startswith(EGRESS)
+        for client, line in find_network_imports(tree(path))
     }
 
 
-def test_who_could_call_out_says_why_he_does_not() -> None:
-    assert not {use: line for use, line in outside().items() if use not in REASONS}
+def test_network_imports_outside_egress_are_allowlisted() -> None:
+    assert not {use: line for use, line in find_uses_outside_egress().items() if use not in REASONS}
 
 
-def test_no_reason_outlives_its_use() -> None:
-    assert not REASONS.keys() - outside().keys()
+def test_allowlist_has_no_unused_entries() -> None:
+    assert not REASONS.keys() - find_uses_outside_egress().keys()
 
 
-def test_the_room_calls_out_by_sockets_and_tls_alone() -> None:
-    clients = {client for path in files(".py", ROOM) for client, _ in used(tree(path))}
+def test_egress_uses_only_socket_and_ssl() -> None:
+    clients = {
+        client for path in files(".py", EGRESS) for client, _ in find_network_imports(tree(path))
+    }
     assert clients == {"socket", "ssl"}
 
 
-def test_the_room_holds_no_connection_of_the_database() -> None:
+def test_egress_does_not_import_the_database() -> None:
     wrong = [
         f"{name(path)}:{line} {module}"
-        for path in files(".py", ROOM)
+        for path in files(".py", EGRESS)
         for module, line in imports(tree(path))
         if module.partition(".")[0] in ("sqlalchemy", "pymysql", "sqlite3")
         or module.startswith("restante.storage")
@@ -125,10 +127,10 @@ def test_the_room_holds_no_connection_of_the_database() -> None:
         "__import__('http.client')",
     ],
 )
-def test_a_planted_client_is_found(planted: str) -> None:
-    assert list(used(ast.parse(planted)))
+def test_scanner_detects_network_imports(planted: str) -> None:
+    assert list(find_network_imports(ast.parse(planted)))
 
 
 @pytest.mark.parametrize("harmless", ["import urllib.parse", "from http import HTTPStatus"])
-def test_what_cannot_call_out_is_no_client(harmless: str) -> None:
-    assert not list(used(ast.parse(harmless)))
+def test_scanner_ignores_harmless_imports(harmless: str) -> None:
+    assert not list(find_network_imports(ast.parse(harmless)))

@@ -1,4 +1,4 @@
-"""A served installation that is attacked, with who lives there made for each test anew."""
+"""The server under attack, and helpers that create tenants and clients in it."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from joserfc.jwk import OKPKey
 from sqlalchemy import select
 
 from restante.accounts.agents import create_agent
-from restante.accounts.enrollment import Enrolled
+from restante.accounts.enrollment import EnrolledClient
 from restante.accounts.projects import create_project
 from restante.accounts.services import create_service
 from restante.accounts.tenants import create_tenant
@@ -34,7 +34,7 @@ JSON = {"Content-Type": "application/json"}
 
 @dataclass
 class Arena:
-    """The server, its database beside it, and the key that it signs tokens with."""
+    """A running server, with direct access to its database and token signing key."""
 
     served: Served
     database: Database
@@ -51,11 +51,11 @@ class Arena:
         return self.database.run(work)
 
     def change(self, statement: Any) -> None:
-        """As an operator or time would: one statement."""
+        """Execute one statement directly in the database."""
         self.run(lambda session: session.connection().execute(statement))
 
     def now(self) -> int:
-        """The database's clock, in seconds since 1970."""
+        """Return the database's time as a Unix timestamp."""
         return int(self.run(database_now).replace(tzinfo=UTC).timestamp())
 
     @cached_property
@@ -63,24 +63,24 @@ class Arena:
         return TokenKeys(self.issuer, [SECRET_KEY])
 
     def own_key(self) -> tuple[str, OKPKey]:
-        """The id and private half of the key that the server signs with."""
-        return self.run(lambda s: self.token_keys.keys.signer(s, database_now(s)))
+        """Return the ID and private key of the server's signing key."""
+        return self.run(lambda s: self.token_keys.keys.get_signing_key(s, database_now(s)))
 
     def tenant(self, *projects: str, require_signatures: bool = False) -> Tenant:
-        """A new tenant with projects `a` and `b`, or those named."""
+        """Create a tenant with the given projects (default: `a` and `b`)."""
 
         def make(session: Any) -> bytes:
-            made = create_tenant(
+            created = create_tenant(
                 session, f"t-{secrets.token_hex(8)}", require_signatures=require_signatures
             )
             for slug in projects or ("a", "b"):
-                create_project(session, made.id, slug)
-            return made.id
+                create_project(session, created.id, slug)
+            return created.id
 
         return Tenant(self, self.run(make))
 
     def audited(self, action: str, target: str | None = None) -> list[Any]:
-        """Entries of an action, oldest first."""
+        """Return the audit entries of an action, oldest first."""
         wanted = select(audit_entry).where(audit_entry.c.action == action)
         if target is not None:
             wanted = wanted.where(audit_entry.c.target == target)
@@ -95,28 +95,30 @@ class Tenant:
     id: bytes
 
     def agent(self, *grants: str, name: str | None = None) -> Attacker:
-        """A new agent with grants, or with read and claim of project a."""
+        """Create an agent with the given grants (default: read and claim in project a)."""
         granted = grants or ("agent:a:read", "agent:a:claim")
-        made = self.arena.run(
+        created = self.arena.run(
             lambda s: create_agent(
                 s, self.id, name=name or f"n-{secrets.token_hex(6)}", grants=granted
             )
         )
-        return self._somebody(Prefix.AGENT, made)
+        return self._somebody(Prefix.AGENT, created)
 
     def service(self, *scopes: str) -> Attacker:
-        made = self.arena.run(
+        created = self.arena.run(
             lambda s: create_service(s, self.id, name=f"n-{secrets.token_hex(6)}", scopes=scopes)
         )
-        return self._somebody(Prefix.SERVICE, made)
+        return self._somebody(Prefix.SERVICE, created)
 
-    def _somebody(self, prefix: Prefix, made: Enrolled) -> Attacker:
-        return Attacker(self.arena, self, made.id, encode_id(prefix, made.id), made.client_secret)
+    def _somebody(self, prefix: Prefix, created: EnrolledClient) -> Attacker:
+        return Attacker(
+            self.arena, self, created.id, encode_id(prefix, created.id), created.client_secret
+        )
 
 
 @dataclass
 class Attacker:
-    """An agent or service, honest or not, and the address it calls from."""
+    """An agent or service with its own source address."""
 
     arena: Arena
     tenant: Tenant
@@ -135,26 +137,26 @@ class Attacker:
         return basic(self.id, self.secret)
 
     def ask(self, scope: str | None = None, **form: str) -> Answer:
-        """The answer to a token request with the secret."""
-        asked = {"grant_type": "client_credentials", **form}
+        """Request a token with the client secret and return the response."""
+        defaults = {"grant_type": "client_credentials", **form}
         if scope is not None:
-            asked["scope"] = scope
-        return self.wire.form("/oauth/token", self.basic, **asked)
+            defaults["scope"] = scope
+        return self.wire.form("/oauth/token", self.basic, **defaults)
 
     def signed_in(self, scope: str | None = None) -> Attacker:
-        """The same one with a new token."""
+        """Return this client with a new token."""
         answer = self.ask(scope)
         assert answer.status == 200, answer.body
         return replace(self, token=answer.json["access_token"])
 
     def path(self, path: str) -> str:
-        """`A/…`: below its own address."""
+        """Expand the prefix `A/` to this agent's URL path."""
         return f"/api/v1/agents/{self.id}/{path[2:]}" if path.startswith("A/") else path
 
     def call(
         self, method: str, path: str, body: Any = None, fields: Fields | None = None
     ) -> Answer:
-        """The answer to a call with its token, or with the fields given."""
+        """Send a request with the client's token, or with the given headers."""
         given = bearer(self.token) if fields is None else fields
         pairs = [*(given.items() if hasattr(given, "items") else given)]
         if body is None:
@@ -163,19 +165,19 @@ class Attacker:
         return self.wire.send(method, self.path(path), [*pairs, *JSON.items()], content)
 
     def stats(self, token: str | None = None) -> Answer:
-        """The cheapest call that a token opens."""
+        """Call the cheapest endpoint that requires a token."""
         return self.call(
             "GET", "A/inbox/stats", fields=bearer(self.token if token is None else token)
         )
 
-    def publish(self, *recipients: Attacker, **said: Any) -> Answer:
-        """To project a, as somebody with a token that may."""
+    def publish(self, *recipients: Attacker, **extra: Any) -> Answer:
+        """Publish an event in project a."""
         ids = [one.id for one in recipients]
-        sent = {"recipients": ids, "project": "a", "type": "t", "payload": {"n": 1}, **said}
+        sent = {"recipients": ids, "project": "a", "type": "t", "payload": {"n": 1}, **extra}
         return self.call("POST", "/api/v1/events", sent)
 
     def bent(self, **changes: Any) -> str:
-        """Its token with other claims (None: left out), signed by the server's own key."""
+        """Return a validly signed token with changed claims. None removes a claim."""
         claims = {**forged_tokens.payload_of(self.token), **changes}
         return self.forged(claims={k: v for k, v in claims.items() if v is not None})
 
@@ -186,20 +188,20 @@ class Attacker:
         claims: dict[str, Any] | bytes | None = None,
         key: OKPKey | None = None,
     ) -> str:
-        """A token with an Ed25519 signature by the server's key, or another, whatever it says."""
+        """Sign any header and claims with Ed25519, by default with the server's key."""
         made_by = key or self.arena.own_key()[1]
-        return forged_tokens.signed(
+        return forged_tokens.sign_token(
             forged_tokens.header_of(self.token) if header is None else header,
             forged_tokens.payload_of(self.token) if claims is None else claims,
             made_by,
         )
 
     def with_header(self, **changes: Any) -> str:
-        """Its token with other header members (None: left out), signed by the server's own key."""
+        """Return a validly signed token with a changed header. None removes a field."""
         header = {**forged_tokens.header_of(self.token), **changes}
         return self.forged(header={k: v for k, v in header.items() if v is not None})
 
 
 def unknown_id(prefix: str) -> str:
-    """An id that nobody has."""
+    """Return an ID that does not exist."""
     return f"{prefix}_{new_id().hex()}"

@@ -1,4 +1,4 @@
-"""Clients with registered keys, and the assertions that they, or others, make (RFC 7523)."""
+"""Clients with registered keys, and their client assertions (RFC 7523)."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from cryptography.hazmat.primitives.asymmetric import ec, ed25519, padding, rsa
 from cryptography.hazmat.primitives.asymmetric.utils import decode_dss_signature
 
 from restante.auth.credentials import add_client_key
-from restante.auth.oauth.assertions import TYPE
+from restante.auth.oauth.assertions import ASSERTION_TYPE
 from restante.storage.ids import new_id
 from tests.attacks.arena import Attacker
 from tests.attacks.wire import Answer, Wire
@@ -20,7 +20,7 @@ from tests.blueprints.support.signer import public_jwk
 
 
 def signature(key: Any, message: bytes) -> bytes:
-    """As JWS has it (RFC 7518, section 3; RFC 8037)."""
+    """Return a JWS signature (RFC 7518, section 3; RFC 8037)."""
     if isinstance(key, ed25519.Ed25519PrivateKey):
         return key.sign(message)
     if isinstance(key, ec.EllipticCurvePrivateKey):
@@ -36,8 +36,8 @@ def algorithm(key: Any) -> str:
 
 
 @dataclass(frozen=True)
-class Keyed:
-    """A client that proves itself by a key."""
+class KeyClient:
+    """A client that authenticates with private_key_jwt."""
 
     who: Attacker
     key: Any
@@ -47,9 +47,9 @@ class Keyed:
         return f"{self.who.arena.issuer}/oauth/token"
 
     def assertion(self, *, header: dict[str, Any] | None = None, **claims: Any) -> str:
-        """A good one, with other members where they are given; None: left out."""
+        """Return a valid assertion with the given overrides. None removes a claim."""
         now = self.who.arena.now()
-        said: dict[str, Any] = {
+        all_claims: dict[str, Any] = {
             "iss": self.who.id,
             "sub": self.who.id,
             "aud": self.token_endpoint,
@@ -58,7 +58,9 @@ class Keyed:
             "exp": now + 60,
         } | {name: value(now) if callable(value) else value for name, value in claims.items()}
         head = {"alg": algorithm(self.key), "typ": "JWT", **(header or {})}
-        return self.made(head, {name: value for name, value in said.items() if value is not None})
+        return self.made(
+            head, {name: value for name, value in all_claims.items() if value is not None}
+        )
 
     def made(self, header: dict[str, Any], claims: dict[str, Any]) -> str:
         parts = [json.dumps(part).encode() for part in (header, claims)]
@@ -66,22 +68,22 @@ class Keyed:
         return f"{message}.{encode(signature(self.key, message.encode()))}"
 
     def prove(self, assertion: str | None = None, **form: str) -> Answer:
-        """A token request with it."""
+        """Request a token with an assertion."""
         return present(self.who.wire, assertion or self.assertion(), **form)
 
 
 def present(wire: Wire, assertion: str, **form: str) -> Answer:
-    asked = {
+    defaults = {
         "grant_type": "client_credentials",
-        "client_assertion_type": TYPE,
+        "client_assertion_type": ASSERTION_TYPE,
         "client_assertion": assertion,
         **form,
     }
-    return wire.form("/oauth/token", **asked)
+    return wire.form("/oauth/token", **defaults)
 
 
-def keyed(who: Attacker, key: Any = None) -> Keyed:
-    """The client with a key of its own, registered."""
+def keyed(who: Attacker, key: Any = None) -> KeyClient:
+    """Register a new key for the client."""
     own = key or ed25519.Ed25519PrivateKey.generate()
     who.arena.run(lambda s: add_client_key(s, who.raw, public_jwk(own)))
-    return Keyed(who, own)
+    return KeyClient(who, own)

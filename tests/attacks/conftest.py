@@ -1,4 +1,4 @@
-"""One served installation a attacked for all attacks of a test process."""
+"""Fixtures for attack tests, which share one server per backend."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from tests.support.session import known_url
 
 
 def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
-    """On SQLite and on one server: locks differ between those two, and nothing here does else."""
+    """Run on SQLite and on one database server. Only their locking differs here."""
     if "attacked" not in metafunc.fixturenames:
         return
     asked = [kind for kind in wanted_kinds(metafunc.config) if kind == "sqlite" or known_url(kind)]
@@ -63,7 +63,7 @@ def acme(arena: Arena) -> Tenant:
 
 @pytest.fixture
 def alice(acme: Tenant) -> Attacker:
-    """An agent that may read and claim in project a, with a token, from an address of its own."""
+    """Return an agent with a token to read and claim in project a, at its own address."""
     one = acme.agent()
     one.address = new_address()
     return one.signed_in()

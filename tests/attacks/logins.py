@@ -1,10 +1,10 @@
-"""Logins of devices over the wire, and what time does to them."""
+"""Helpers for the device authorization grant over HTTP."""
 
 from __future__ import annotations
 
 from typing import Any
 
-from restante.auth.oauth.refresh_tokens import hash_of
+from restante.auth.oauth.refresh_tokens import hash_oauth_secret
 from restante.storage.tables.auth import device_authorization as device
 from restante.storage.tables.auth import refresh_family
 from tests.attacks.arena import Attacker
@@ -15,7 +15,7 @@ DEVICE = "urn:ietf:params:oauth:grant-type:device_code"
 
 
 def begin(who: Attacker, client: str | None = None, **form: str) -> dict[str, Any]:
-    """The codes of a device that asks to be let in as this agent."""
+    """Start a device login for the agent and return its codes."""
     answer = who.wire.form("/oauth/device_authorization", client_id=client or who.id, **form)
     assert answer.status == 200, answer.body
     return dict(answer.json)
@@ -38,7 +38,7 @@ def refresh(who: Attacker, token: str, client: str | None = None, **form: str) -
 
 
 def log_in(who: Attacker, client: str | None = None, **form: str) -> dict[str, Any]:
-    """What an approved device got."""
+    """Complete a device login and return the token response."""
     begun = begin(who, client, **form)
     approved = new_operator(who.tenant).approve(begun["user_code"], agent=who.id)
     assert approved.status == 200, approved.body
@@ -48,12 +48,12 @@ def log_in(who: Attacker, client: str | None = None, **form: str) -> dict[str, A
 
 
 def change_device(who: Attacker, code: str, **values: Any) -> None:
-    """As time would."""
-    own = device.c.device_code_hash == hash_of(code)
+    """Update the device authorization row, to simulate the passage of time."""
+    own = device.c.device_code_hash == hash_oauth_secret(code)
     who.arena.change(device.update().where(own).values(**values))
 
 
 def change_login(who: Attacker, **values: Any) -> None:
-    """All logins of the agent, as time would."""
+    """Update all logins of the agent, to simulate the passage of time."""
     own = refresh_family.c.principal_id == who.raw
     who.arena.change(refresh_family.update().where(own).values(**values))

@@ -1,4 +1,4 @@
-"""Operators at the console over the wire: a session's cookie, and forms as its pages have them."""
+"""Console operators that send session cookies and forms over HTTP."""
 
 from __future__ import annotations
 
@@ -9,8 +9,8 @@ from urllib.parse import urlencode
 
 from sqlalchemy import update
 
-from restante.accounts.operators import invite
-from restante.auth.login.sessions import Method, begin_session
+from restante.accounts.operators import invite_operator
+from restante.auth.login.sessions import LoginMethod, begin_session
 from restante.permissions.roles import Role
 from restante.storage.tables.accounts import operator
 from tests.attacks.arena import Tenant
@@ -21,7 +21,7 @@ _CSRF = re.compile(rb'name="csrf" value="([^"]+)"')
 
 @dataclass(frozen=True)
 class Operator:
-    """Somebody who is signed in, from an address of his own."""
+    """A signed-in operator with its own source address."""
 
     id: bytes
     public_id: str
@@ -33,7 +33,7 @@ class Operator:
         return self.wire.send("GET", target, {"Cookie": self._cookie})
 
     def post(self, target: str, *, csrf: str | None = None, **form: str) -> Answer:
-        """A form of the page /device, with its hidden token unless another is given."""
+        """Submit a form of the /device page, by default with its CSRF token."""
         if csrf is None:
             found = _CSRF.search(self.get("/device").body)
             assert found
@@ -53,9 +53,9 @@ class Operator:
 
 
 def new_operator(tenant: Tenant, role: Role = Role.TENANT_ADMIN) -> Operator:
-    """A new operator of the tenant, signed in a moment ago."""
+    """Create an operator of the tenant who has just signed in."""
     arena, email = tenant.arena, f"{secrets.token_hex(6)}@example.com"
-    who = arena.run(lambda s: invite(s, tenant.id, email=email, role=role))
+    who = arena.run(lambda s: invite_operator(s, tenant.id, email=email, role=role))
     arena.change(update(operator).where(operator.c.operator_id == who.id).values(status="active"))
-    session = arena.run(lambda s: begin_session(s, who, method=Method.LINK))
+    session = arena.run(lambda s: begin_session(s, who, method=LoginMethod.LINK))
     return Operator(who.id, who.public_id, session, arena.wire(new_address()), arena.issuer)

@@ -1,4 +1,4 @@
-"""Agents that sign what they send, and what is sent otherwise than it was signed."""
+"""Agents that sign requests, and can send a request that differs from the signed one."""
 
 from __future__ import annotations
 
@@ -20,29 +20,29 @@ class Signing:
     signer: Signer
 
     def fields(self, method: str, path: str, body: bytes = b"", **how: Any) -> dict[str, str]:
-        """Of a signed call by its token."""
-        made = self.signer.fields(method, self.who.path(path), body, **how)
-        return {**bearer(self.who.token), **(JSON if body else {}), **made}
+        """Return the headers of a signed request."""
+        signed = self.signer.fields(method, self.who.path(path), body, **how)
+        return {**bearer(self.who.token), **(JSON if body else {}), **signed}
 
     def call(self, method: str, path: str, body: bytes = b"", **how: Any) -> Answer:
         fields = self.fields(method, path, body, **how)
         return self.send(method, path, body, fields)
 
     def send(self, method: str, path: str, body: bytes, fields: Any) -> Answer:
-        """With fields that were made for this call, or for another."""
+        """Send a request with the given headers, which may belong to another request."""
         content = body if body or method == "POST" else None
         return self.who.wire.send(method, self.who.path(path), fields, content)
 
 
 def minted(who: Attacker) -> Signing:
-    """With a shared secret made by the server."""
+    """Return a signing agent with a server-generated shared secret."""
     answer = who.call("POST", "A/signing-keys")
     assert answer.status == 201, answer.body
     return signing(who, answer.json["key_id"], answer.json["secret"])
 
 
 def registered(who: Attacker, jwk: dict[str, str], key: Any) -> Signing:
-    """With a key of its own."""
+    """Return a signing agent with its own key."""
     answer = who.call("POST", "A/signing-keys", {"public_jwk": jwk})
     assert answer.status == 201, answer.body
     return signing(who, answer.json["key_id"], key)

@@ -1,4 +1,4 @@
-"""The list of attack cases is whole: each has its test."""
+"""Every numbered attack case has a test."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""private_key_jwt under attack (JO-084 to JO-092)."""
+"""Attacks on private_key_jwt client authentication (JO-084 to JO-092)."""
 
 from __future__ import annotations
 
@@ -15,10 +15,10 @@ from cryptography.hazmat.primitives.asymmetric import ec, ed25519, padding, rsa
 from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
-from restante.auth.oauth.assertions import MOST_LIFE_SECONDS, SKEW_SECONDS, TYPE
-from restante.auth.rate_limits import MOST_FAILURES
+from restante.auth.oauth.assertions import ASSERTION_TYPE, MAX_LIFETIME_SECONDS, SKEW_SECONDS
+from restante.auth.rate_limits import MAX_FAILURES
 from tests.attacks.arena import Attacker, Tenant, unknown_id
-from tests.attacks.clients import Keyed, keyed, present
+from tests.attacks.clients import KeyClient, keyed, present
 from tests.attacks.wire import FORM, new_address
 from tests.blueprints.oauth.forged_tokens import encode
 
@@ -27,20 +27,20 @@ COPIES = 8
 
 
 @pytest.fixture
-def carol(acme: Tenant) -> Keyed:
+def carol(acme: Tenant) -> KeyClient:
     """An agent with a registered key."""
     one = acme.agent()
     one.address = new_address()
     return keyed(one)
 
 
-def elsewhere(carol: Keyed) -> Keyed:
-    """From an address that nothing was counted for."""
+def elsewhere(carol: KeyClient) -> KeyClient:
+    """Return the client at a new address with no recorded failures."""
     carol.who.address = new_address()
     return carol
 
 
-def test_jo_084_for_another_audience(carol: Keyed) -> None:
+def test_jo_084_wrong_audience_is_rejected(carol: KeyClient) -> None:
     issuer = carol.who.arena.issuer
     for aud in (
         *("https://other.example", f"{issuer}/", carol.token_endpoint.replace("http:", "https:")),
@@ -52,8 +52,8 @@ def test_jo_084_for_another_audience(carol: Keyed) -> None:
         assert carol.prove(carol.assertion(aud=good)).status == 200
 
 
-def test_jo_085_one_twice(carol: Keyed) -> None:
-    """Also when all come at one moment: exactly one is taken."""
+def test_jo_085_replayed_assertion_is_rejected(carol: KeyClient) -> None:
+    """Of several concurrent copies, exactly one is accepted."""
     once = carol.assertion()
     assert carol.prove(once).status == 200
     assert carol.prove(once).error == INVALID
@@ -73,7 +73,7 @@ def test_jo_085_one_twice(carol: Keyed) -> None:
     [
         {"exp": None},
         {"exp": lambda now: now + 86_400},
-        {"exp": lambda now: now + MOST_LIFE_SECONDS + 5},
+        {"exp": lambda now: now + MAX_LIFETIME_SECONDS + 5},
         {"iat": lambda now: now + SKEW_SECONDS - 5, "exp": lambda now: now + 400},
         {"exp": lambda now: now - 1},
         {"iat": lambda now: now - 3600},
@@ -91,26 +91,24 @@ def test_jo_085_one_twice(carol: Keyed) -> None:
         {"jti": 7},
     ],
 )
-def test_jo_086_life_time(carol: Keyed, claims: dict[str, Any]) -> None:
+def test_jo_086_invalid_lifetime_is_rejected(carol: KeyClient, claims: dict[str, Any]) -> None:
     assert carol.prove(carol.assertion(**claims)).error == INVALID
     assert carol.prove().status == 200
 
 
-def test_jo_087_issuer_and_subject_differ(carol: Keyed, acme: Tenant) -> None:
+def test_jo_087_issuer_must_equal_subject(carol: KeyClient, acme: Tenant) -> None:
     eve = acme.agent()
     for claims in ({"iss": eve.id}, {"sub": eve.id}, {"iss": None}, {"sub": None}, {"sub": 5}):
         assert carol.prove(carol.assertion(**claims)).error == INVALID
 
 
-def test_jo_088_for_another_client(carol: Keyed, acme: Tenant) -> None:
-    """Signed with one's own key, whether the other has a key, a secret or does not exist."""
+def test_jo_088_assertion_for_another_client_is_rejected(carol: KeyClient, acme: Tenant) -> None:
     other, plain = keyed(acme.agent()), acme.agent()
     for named in (other.who.id, plain.id, unknown_id("agt"), unknown_id("svc"), "restante-agent"):
         assert carol.prove(carol.assertion(iss=named, sub=named)).error == INVALID
 
 
-def test_jo_089_algorithms(acme: Tenant) -> None:
-    """Each of the registered keys, over everything but its own algorithm."""
+def test_jo_089_algorithm_must_match_the_registered_key(acme: Tenant) -> None:
     large = rsa.generate_private_key(65537, 2048)
     for key in (ec.generate_private_key(ec.SECP256R1()), large, None):
         one = acme.agent()
@@ -142,7 +140,7 @@ def _fresh(acme: Tenant) -> Attacker:
     return one
 
 
-def test_jo_090_deep_and_other_rubbish(carol: Keyed) -> None:
+def test_jo_090_malformed_assertion_is_rejected(carol: KeyClient) -> None:
     head, body, sign = carol.assertion().split(".")
     deep = b'{"x":' + b"[" * 10_000 + b"]" * 10_000 + b"}"
     shallower = b'{"x":' + b"[" * 2_900 + b"]" * 2_900 + b"}"
@@ -162,13 +160,13 @@ def test_jo_090_deep_and_other_rubbish(carol: Keyed) -> None:
     assert elsewhere(carol).prove().status == 200
 
 
-def test_jo_091_the_type_of_the_assertion(carol: Keyed) -> None:
+def test_jo_091_wrong_assertion_type_is_rejected(carol: KeyClient) -> None:
     wire, good = carol.who.wire, carol.assertion
     for kind in (
         "urn:ietf:params:oauth:client-assertion-type:saml2-bearer",
         "jwt",
         "",
-        TYPE.upper(),
+        ASSERTION_TYPE.upper(),
     ):
         answer = present(wire, good(), client_assertion_type=kind)
         assert answer.error == "400 invalid_request"
@@ -176,16 +174,20 @@ def test_jo_091_the_type_of_the_assertion(carol: Keyed) -> None:
     assert (
         wire.form("/oauth/token", **plain, client_assertion=good()).error == "400 invalid_request"
     )
-    answer = wire.form("/oauth/token", **plain, client_assertion_type=TYPE)
+    answer = wire.form("/oauth/token", **plain, client_assertion_type=ASSERTION_TYPE)
     assert answer.error == "400 invalid_request"
     for twice in ("client_assertion_type", "client_assertion"):
-        form = [*plain.items(), ("client_assertion_type", TYPE), ("client_assertion", good())]
+        form = [
+            *plain.items(),
+            ("client_assertion_type", ASSERTION_TYPE),
+            ("client_assertion", good()),
+        ]
         form.append((twice, dict(form)[twice]))
         answer = wire.send("POST", "/oauth/token", {"Content-Type": FORM}, urlencode(form).encode())
         assert answer.error == "400 invalid_request"
 
 
-def test_jo_092_client_id_names_another(carol: Keyed, acme: Tenant) -> None:
+def test_jo_092_mismatched_client_id_is_rejected(carol: KeyClient, acme: Tenant) -> None:
     for named in (acme.agent().id, "restante-agent", unknown_id("agt")):
         assert carol.prove(client_id=named).error == "400 invalid_request"
     assert carol.prove(client_id=carol.who.id).status == 200
@@ -193,16 +195,16 @@ def test_jo_092_client_id_names_another(carol: Keyed, acme: Tenant) -> None:
         "/oauth/token",
         carol.who.basic,
         grant_type="client_credentials",
-        client_assertion_type=TYPE,
+        client_assertion_type=ASSERTION_TYPE,
         client_assertion=carol.assertion(),
     )
     assert answer.error == "400 invalid_request"
 
 
-def test_failed_assertions_are_counted_per_address(carol: Keyed) -> None:
-    forger = Keyed(carol.who, ed25519.Ed25519PrivateKey.generate())
+def test_failed_assertions_are_counted_per_address(carol: KeyClient) -> None:
+    forger = KeyClient(carol.who, ed25519.Ed25519PrivateKey.generate())
     elsewhere(carol)
-    for _ in range(MOST_FAILURES):
+    for _ in range(MAX_FAILURES):
         assert forger.prove().error == INVALID
     answer = forger.prove()
     assert answer.error == "429 temporarily_unavailable"

@@ -1,4 +1,4 @@
-"""Logins by device code under attack (JO-074 to JO-083)."""
+"""Attacks on the device authorization grant (JO-074 to JO-083)."""
 
 from __future__ import annotations
 
@@ -12,12 +12,12 @@ import pytest
 from sqlalchemy import select
 
 from restante.auth.oauth.device_approval import (
-    LENGTH,
-    LETTERS,
+    MAX_WRONG_CODES,
     MAX_WRONG_CODES_PER_TENANT,
-    MOST_WRONG_CODES,
+    USER_CODE_ALPHABET,
+    USER_CODE_LENGTH,
 )
-from restante.auth.oauth.refresh_tokens import hash_of
+from restante.auth.oauth.refresh_tokens import hash_oauth_secret
 from restante.storage.clock import database_now
 from restante.storage.tables.accounts import failed_attempt
 from restante.storage.tables.auth import device_authorization as device
@@ -36,12 +36,12 @@ def bob(acme: Tenant) -> Attacker:
 
 @pytest.fixture
 def boss(acme: Tenant) -> Operator:
-    """Somebody who may approve devices of acme."""
+    """Return an operator who may approve devices for acme."""
     return new_operator(acme)
 
 
 def row_of(bob: Attacker, code: str) -> object:
-    wanted = select(device).where(device.c.device_code_hash == hash_of(code))
+    wanted = select(device).where(device.c.device_code_hash == hash_oauth_secret(code))
     return bob.arena.run(lambda s: s.connection().execute(wanted).one())
 
 
@@ -50,7 +50,7 @@ def polled_before(bob: Attacker, code: str, seconds: float) -> None:
     change_device(bob, code, polled_at=now - timedelta(seconds=seconds))
 
 
-def test_jo_074_polling_too_fast(bob: Attacker) -> None:
+def test_jo_074_fast_polling_is_slowed_down(bob: Attacker) -> None:
     code = begin(bob)["device_code"]
     assert poll(bob, code).error == "400 authorization_pending"
     for before, error, interval in (
@@ -63,7 +63,7 @@ def test_jo_074_polling_too_fast(bob: Attacker) -> None:
         assert row_of(bob, code).interval_seconds == interval
 
 
-def test_jo_075_pending(bob: Attacker) -> None:
+def test_jo_075_unapproved_code_is_pending(bob: Attacker) -> None:
     begun = begin(bob)
     assert begun["interval"] == 5
     for _ in range(3):
@@ -71,7 +71,7 @@ def test_jo_075_pending(bob: Attacker) -> None:
         polled_before(bob, begun["device_code"], 6)
 
 
-def test_jo_076_a_code_that_is_over(bob: Attacker, boss: Operator) -> None:
+def test_jo_076_expired_code_is_rejected(bob: Attacker, boss: Operator) -> None:
     begun = begin(bob)
     over = bob.arena.run(database_now) - timedelta(seconds=1)
     change_device(bob, begun["device_code"], expires_at=over)
@@ -86,7 +86,7 @@ def test_jo_076_a_code_that_is_over(bob: Attacker, boss: Operator) -> None:
     assert poll(bob, approved["device_code"]).error == "400 expired_token"
 
 
-def test_jo_077_the_operator_says_no(bob: Attacker, boss: Operator) -> None:
+def test_jo_077_denied_code_returns_access_denied(bob: Attacker, boss: Operator) -> None:
     begun = begin(bob)
     assert boss.refuse(begun["user_code"]).status == 200
     for _ in range(2):
@@ -95,20 +95,21 @@ def test_jo_077_the_operator_says_no(bob: Attacker, boss: Operator) -> None:
     assert poll(bob, begun["device_code"]).error == "400 access_denied"
 
 
-def test_jo_078_a_code_twice(bob: Attacker, boss: Operator) -> None:
-    """Also when both ask at one moment: one login comes of it."""
+def test_jo_078_device_code_works_only_once(bob: Attacker, boss: Operator) -> None:
     begun = begin(bob)
     assert boss.approve(begun["user_code"]).status == 200
     with ThreadPoolExecutor(6) as pool:
-        asked = [pool.submit(poll, bob, begun["device_code"]) for _ in range(6)]
-        answers = [one.result() for one in asked]
+        futures = [pool.submit(poll, bob, begun["device_code"]) for _ in range(6)]
+        answers = [one.result() for one in futures]
     assert sorted(answer.status for answer in answers) == [200] + [400] * 5
     assert {a.error for a in answers if a.status == 400} == {"400 invalid_grant"}
     assert poll(bob, begun["device_code"]).error == "400 invalid_grant"
     assert len(bob.arena.audited("token.issue", bob.id)) == 1
 
 
-def test_jo_079_the_code_of_another_client(bob: Attacker, acme: Tenant, boss: Operator) -> None:
+def test_jo_079_code_of_another_client_is_rejected(
+    bob: Attacker, acme: Tenant, boss: Operator
+) -> None:
     begun, eve = begin(bob), acme.agent()
     for other in (eve.id, "restante-agent", "agt_" + "0" * 32):
         assert poll(bob, begun["device_code"], other).error == "400 invalid_grant"
@@ -117,18 +118,20 @@ def test_jo_079_the_code_of_another_client(bob: Attacker, acme: Tenant, boss: Op
     assert poll(bob, begun["device_code"]).status == 200
 
 
-def test_jo_080_guessing_user_codes(bob: Attacker, acme: Tenant, boss: Operator) -> None:
-    """Ten wrong ones by an operator or from an address, 200 in one tenant, and no more that minute."""
+def test_jo_080_user_code_guessing_is_rate_limited(
+    bob: Attacker, acme: Tenant, boss: Operator
+) -> None:
+    """The limits per minute are 10 per operator or address, and 200 per tenant."""
     bob.arena.change(failed_attempt.delete())
     code = begin(bob)["user_code"]
     csrf = csrf_of(boss)
-    for _ in range(MOST_WRONG_CODES):
+    for _ in range(MAX_WRONG_CODES):
         assert boss.post("/device", csrf=csrf, user_code="BCDFG-BCDFG").status == 404
     for target in ("/device", "/device/approve", "/device/refuse"):
         answer = boss.post(target, csrf=csrf, user_code=code, same="yes")
         assert answer.status == 429
         assert 1 <= int(answer.headers["Retry-After"]) <= 60
-    # the operator is as tired from another address, and another one from his
+    # The limit follows the operator to another address, and applies to others at the same address.
     moved = replace(boss, wire=bob.arena.wire(new_address()))
     assert moved.post("/device", csrf=csrf, user_code=code).status == 429
     beside = replace(new_operator(acme), wire=boss.wire)
@@ -141,19 +144,19 @@ def test_jo_080_guessing_user_codes(bob: Attacker, acme: Tenant, boss: Operator)
     for _ in range(2):
         assert new_operator(acme).approve("BCDFG-BCDFG").status == 404
     assert new_operator(acme).approve(code).status == 429
-    # as many as are let pass while a code lives hit it with 2^-32 at most
-    assert len(LETTERS) ** LENGTH / 2**32 >= MAX_WRONG_CODES_PER_TENANT * 10
+    # The guesses allowed during a code's lifetime succeed with a probability of at most 2^-32.
+    assert len(USER_CODE_ALPHABET) ** USER_CODE_LENGTH / 2**32 >= MAX_WRONG_CODES_PER_TENANT * 10
     bob.arena.change(failed_attempt.delete())
     assert boss.approve(code).status == 200
 
 
 def csrf_of(boss: Operator) -> str:
-    """What the forms of his pages carry."""
+    """Return the CSRF token in the operator's forms."""
     return boss.get("/device").body.decode().partition('name="csrf" value="')[2].partition('"')[0]
 
 
-def test_jo_081_the_complete_address_approves_nothing(bob: Attacker, boss: Operator) -> None:
-    """Opening it shows a form that asks; only that form decides, and it belongs to its session."""
+def test_jo_081_opening_verification_url_does_not_approve(bob: Attacker, boss: Operator) -> None:
+    """Approval needs the form, which is bound to the operator's session."""
     begun = begin(bob)
     target = begun["verification_uri_complete"].removeprefix(bob.arena.issuer)
     for _ in range(2):
@@ -173,7 +176,7 @@ def test_jo_081_the_complete_address_approves_nothing(bob: Attacker, boss: Opera
     assert row_of(bob, begun["device_code"]).status == "pending"
 
 
-def test_jo_082_an_operator_of_another_tenant(bob: Attacker, boss: Operator) -> None:
+def test_jo_082_operator_of_another_tenant_cannot_approve(bob: Attacker, boss: Operator) -> None:
     begun = begin(bob)
     stranger = new_operator(bob.arena.tenant())
     for target in ("/device", "/device/approve", "/device/refuse"):
@@ -191,7 +194,7 @@ def test_jo_082_an_operator_of_another_tenant(bob: Attacker, boss: Operator) -> 
     assert boss.approve(begun["user_code"]).status == 200
 
 
-def test_jo_083_an_unknown_code(bob: Attacker) -> None:
+def test_jo_083_unknown_code_is_rejected(bob: Attacker) -> None:
     for code in ("rstd_" + "A" * 43, "x", "\x00", "\u00e9", "A" * 9000, "' OR 1=1 -- "):
         assert poll(bob, code).error == "400 invalid_grant"
     form = {"grant_type": DEVICE, "client_id": bob.id}

@@ -1,4 +1,4 @@
-"""What the server says of itself under attack (JO-102 to JO-105)."""
+"""Attacks on the authorization server metadata and key set (JO-102 to JO-105)."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ import pytest
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 
 from restante.audit.entries import IN_PROCESS
-from restante.auth.server_keys import remove, rotate
+from restante.auth.server_keys import remove_server_key, rotate_keys
 from restante.storage.clock import database_now
 from restante.storage.tables.accounts import server_key
 from tests.attacks.arena import Attacker, Tenant
@@ -25,7 +25,7 @@ METADATA = "/.well-known/oauth-authorization-server"
 KEYS = "/oauth/jwks.json"
 
 
-def told(who: Attacker) -> dict[str, Any]:
+def get_metadata(who: Attacker) -> dict[str, Any]:
     return dict(who.wire.send("GET", METADATA).json)
 
 
@@ -37,13 +37,15 @@ def told(who: Attacker) -> dict[str, Any]:
         {"X-Original-URL": "https://evil.example/"},
     ],
 )
-def test_jo_102_the_host_of_somebody_else(alice: Attacker, fields: dict[str, str]) -> None:
+def test_jo_102_forged_host_does_not_appear_in_metadata(
+    alice: Attacker, fields: dict[str, str]
+) -> None:
     issuer = alice.arena.issuer
     for target in (METADATA, KEYS):
         answer = alice.wire.send("GET", target, fields)
         assert b"evil" not in answer.body
     addresses = {
-        k: v for k, v in told(alice).items() if k.endswith(("_endpoint", "_uri", "issuer"))
+        k: v for k, v in get_metadata(alice).items() if k.endswith(("_endpoint", "_uri", "issuer"))
     }
     assert len(addresses) == 6
     assert all(value.startswith(issuer) for value in addresses.values())
@@ -63,7 +65,7 @@ def test_jo_102_the_host_of_somebody_else(alice: Attacker, fields: dict[str, str
     assert b"evil" not in got
 
 
-def test_jo_103_the_key_set(alice: Attacker) -> None:
+def test_jo_103_key_set_contains_only_public_keys(alice: Attacker) -> None:
     keys = alice.wire.send("GET", KEYS).json["keys"]
     assert len({key["kid"] for key in keys}) == len(keys) >= 1
     for key in keys:
@@ -84,14 +86,14 @@ def ends(who: Attacker) -> None:
     )
 
 
-def test_jo_104_rotation(alice: Attacker) -> None:
-    """The successor is published before it signs, the old key verifies on; then it is gone.
+def test_jo_104_key_rotation_overlaps_old_and_new_keys(alice: Attacker) -> None:
+    """The new key is published before it signs, and the old key verifies until it expires.
 
-    One that has to go ends at once. What time does is done to the rows of the keys.
+    A key can also be retired immediately. The test simulates time by editing the key rows.
     """
     arena, secret_keys = alice.arena, [SECRET_KEY]
     old = header_of(alice.token)["kid"]
-    arena.run(lambda s: rotate(s, secret_keys, by=IN_PROCESS))
+    arena.run(lambda s: rotate_keys(s, secret_keys, audit=IN_PROCESS))
     published = kids(alice)
     assert len(published) > 1
     assert old in published
@@ -106,20 +108,22 @@ def test_jo_104_rotation(alice: Attacker) -> None:
     ends(alice)
     assert old not in kids(alice)
     assert newer.stats().status == 200
-    arena.run(lambda s: remove(s, header_of(newer.token)["kid"], secret_keys, by=IN_PROCESS))
+    arena.run(
+        lambda s: remove_server_key(s, header_of(newer.token)["kid"], secret_keys, audit=IN_PROCESS)
+    )
     ends(newer)
     assert not published & kids(alice)
     assert alice.signed_in().stats().status == 200
 
 
-def test_jo_105_what_is_said_works_and_no_more(acme: Tenant) -> None:
-    """Each grant, method, algorithm and endpoint of the metadata, by using it."""
+def test_jo_105_metadata_matches_what_the_server_supports(acme: Tenant) -> None:
+    """Exercise each advertised grant, method, algorithm and endpoint."""
     one = acme.agent("agent:a:read")
     one.address = new_address()
-    said = told(one)
+    advertised = get_metadata(one)
     issuer = one.arena.issuer
-    assert said["response_types_supported"] == []
-    assert said["grant_types_supported"] == [
+    assert advertised["response_types_supported"] == []
+    assert advertised["grant_types_supported"] == [
         "client_credentials",
         "refresh_token",
         "urn:ietf:params:oauth:grant-type:device_code",
@@ -132,13 +136,13 @@ def test_jo_105_what_is_said_works_and_no_more(acme: Tenant) -> None:
     assert new_operator(acme).approve(begun["user_code"]).status == 200
     assert poll(one, begun["device_code"]).status == 200
     for grant in ("password", "implicit", "urn:ietf:params:oauth:grant-type:jwt-bearer"):
-        assert grant not in said["grant_types_supported"]
+        assert grant not in advertised["grant_types_supported"]
         assert one.ask(grant_type=grant).error == "400 unsupported_grant_type"
-    # methods: the two that prove, and none for what proves itself
+    # Authentication methods: two for confidential clients, and none for public clients.
     methods = ["client_secret_basic", "private_key_jwt", "none"]
-    assert said["token_endpoint_auth_methods_supported"] == methods
-    assert said["revocation_endpoint_auth_methods_supported"] == methods
-    assert said["introspection_endpoint_auth_methods_supported"] == methods[:2]
+    assert advertised["token_endpoint_auth_methods_supported"] == methods
+    assert advertised["revocation_endpoint_auth_methods_supported"] == methods
+    assert advertised["introspection_endpoint_auth_methods_supported"] == methods[:2]
     posted = one.wire.form(
         "/oauth/token",
         grant_type="client_credentials",
@@ -146,20 +150,22 @@ def test_jo_105_what_is_said_works_and_no_more(acme: Tenant) -> None:
         client_secret=one.secret,
     )
     assert posted.error == "401 invalid_client"
-    for name, algorithms in said.items():
+    for name, algorithms in advertised.items():
         if "_alg_" in name:
             assert algorithms == ["EdDSA", "ES256", "PS512"], name
-    made = (
+    private_keys = (
         ed25519.Ed25519PrivateKey.generate(),
         ec.generate_private_key(ec.SECP256R1()),
         rsa.generate_private_key(65537, 2048),
     )
-    for key in made:
+    for key in private_keys:
         client = keyed(one, key)
-        assert algorithm(key) in said["token_endpoint_auth_signing_alg_values_supported"]
+        assert algorithm(key) in advertised["token_endpoint_auth_signing_alg_values_supported"]
         assert client.prove().status == 200
-    # endpoints: there, and nothing else is
-    named = {url.removeprefix(issuer) for name, url in said.items() if name.endswith("_endpoint")}
+    # Only the advertised endpoints exist.
+    named = {
+        url.removeprefix(issuer) for name, url in advertised.items() if name.endswith("_endpoint")
+    }
     for path in named:
         assert one.wire.form(path, x="y").status in (400, 401)
     for path in ("/oauth/authorize", "/oauth/register", "/oauth/userinfo"):

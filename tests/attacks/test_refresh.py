@@ -1,4 +1,4 @@
-"""Refresh tokens under attack (JO-065 to JO-073)."""
+"""Attacks on refresh tokens (JO-065 to JO-073)."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def bob(acme: Tenant) -> Attacker:
 
 
 def later(bob: Attacker, seconds: float) -> None:
-    """Let all spent tokens have been spent so much earlier."""
+    """Move the time of use of all spent tokens into the past."""
 
     def move(session: Session) -> None:
         connection = session.connection()
@@ -49,7 +49,7 @@ def is_dead(bob: Attacker, *tokens: str) -> bool:
     return all(bob.stats(token).is_invalid_token for token in tokens for _ in range(4))
 
 
-def test_jo_065_rotation(bob: Attacker) -> None:
+def test_jo_065_refresh_rotates_the_token(bob: Attacker) -> None:
     first = log_in(bob)
     second = refresh(bob, first["refresh_token"])
     assert second.status == 200
@@ -62,8 +62,7 @@ def test_jo_065_rotation(bob: Attacker) -> None:
 
 
 @pytest.mark.parametrize("reused", [0, 1])
-def test_jo_066_a_spent_token_again(bob: Attacker, reused: int) -> None:
-    """The first of three, or the second, whose child is used: the login and its tokens are dead."""
+def test_jo_066_reusing_a_spent_token_revokes_the_login(bob: Attacker, reused: int) -> None:
     made = [log_in(bob)]
     for _ in range(2):
         made.append(refresh(bob, made[-1]["refresh_token"]).json)
@@ -77,7 +76,7 @@ def test_jo_066_a_spent_token_again(bob: Attacker, reused: int) -> None:
     assert (alarm.outcome, alarm.address) == ("refused", bob.address)
     assert alarm.request_id
     assert not any(one["refresh_token"] in str(alarm) for one in made)
-    # its secret and its other logins live on
+    # The agent's secret and its other logins still work.
     assert bob.ask().status == 200
     assert refresh(bob, log_in(bob)["refresh_token"]).status == 200
 
@@ -88,8 +87,10 @@ def pool() -> Iterator[ThreadPoolExecutor]:
         yield made
 
 
-def test_jo_067_two_uses_at_one_moment(bob: Attacker, pool: ThreadPoolExecutor) -> None:
-    """Both get the one child: within ten seconds the newest spent token is worth it again."""
+def test_jo_067_concurrent_refreshes_get_the_same_token(
+    bob: Attacker, pool: ThreadPoolExecutor
+) -> None:
+    """The most recently spent token has a grace period of ten seconds."""
     token = log_in(bob)["refresh_token"]
     for _ in range(ROUNDS):
         both = [pool.submit(refresh, bob, token) for _ in range(2)]
@@ -104,20 +105,20 @@ def test_jo_067_two_uses_at_one_moment(bob: Attacker, pool: ThreadPoolExecutor) 
     assert len(bob.arena.run(lambda s: s.connection().execute(living.where(*mine)).all())) == 1
 
 
-def test_jo_068_the_token_of_another_client(bob: Attacker, acme: Tenant) -> None:
+def test_jo_068_token_of_another_client_is_rejected(bob: Attacker, acme: Tenant) -> None:
     eve = acme.agent()
     token = log_in(bob)["refresh_token"]
     assert refresh(bob, token, eve.id).error == "400 invalid_grant"
     (alarm,) = bob.arena.audited("refresh.reuse", bob.id)
     assert (alarm.actor_kind, alarm.actor_id) == ("client", eve.id)
     assert refresh(bob, token).error == "400 invalid_grant"
-    # one that proves who it is has it no better
+    # An authenticated client is rejected too.
     token = log_in(bob)["refresh_token"]
     form = {"grant_type": "refresh_token", "refresh_token": token}
     assert bob.wire.form("/oauth/token", eve.basic, **form).error == "400 invalid_grant"
 
 
-def test_jo_069_more_scopes(bob: Attacker) -> None:
+def test_jo_069_refresh_cannot_add_scopes(bob: Attacker) -> None:
     token = log_in(bob, scope="agent:a:read")["refresh_token"]
     for scope in (
         *("agent:a:read agent:a:claim", "agent:a:publish", "agent:*:read", "agent:b:read"),
@@ -127,7 +128,7 @@ def test_jo_069_more_scopes(bob: Attacker) -> None:
     assert refresh(bob, token).json["scope"] == "agent:a:read"
 
 
-def test_jo_070_narrow_and_wide_again(bob: Attacker) -> None:
+def test_jo_070_narrowed_scope_can_be_restored(bob: Attacker) -> None:
     token = log_in(bob)["refresh_token"]
     narrow = refresh(bob, token, scope="agent:a:read").json
     assert narrow["scope"] == "agent:a:read"
@@ -140,7 +141,7 @@ def test_jo_070_narrow_and_wide_again(bob: Attacker) -> None:
     assert refresh(bob, narrow["refresh_token"]).json["scope"] == "agent:a:claim agent:a:read"
 
 
-def test_jo_071_the_age_of_a_login(bob: Attacker) -> None:
+def test_jo_071_expired_login_cannot_refresh(bob: Attacker) -> None:
     token = refresh(bob, log_in(bob)["refresh_token"]).json["refresh_token"]
     now = bob.arena.run(database_now)
     change_login(bob, expires_at=now - timedelta(seconds=1))
@@ -150,7 +151,7 @@ def test_jo_071_the_age_of_a_login(bob: Attacker) -> None:
     assert refresh(bob, token).status == 200
 
 
-def test_jo_072_a_disabled_agent_refreshes(bob: Attacker) -> None:
+def test_jo_072_disabled_agent_cannot_refresh(bob: Attacker) -> None:
     token = log_in(bob)["refresh_token"]
     own = update(principal).where(principal.c.principal_id == bob.raw)
     bob.arena.change(own.values(status="disabled"))
@@ -160,8 +161,7 @@ def test_jo_072_a_disabled_agent_refreshes(bob: Attacker) -> None:
     assert refresh(bob, token).status == 200
 
 
-def test_jo_073_what_a_dump_gives(bob: Attacker, acme: Tenant) -> None:
-    """No secret, code or token stands in any row of any table."""
+def test_jo_073_database_dump_contains_no_secrets(bob: Attacker, acme: Tenant) -> None:
     begun = begin(bob)
     first = log_in(bob)
     second = refresh(bob, first["refresh_token"]).json

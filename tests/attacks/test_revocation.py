@@ -1,4 +1,4 @@
-"""Giving back and asking about tokens under attack (JO-093 to JO-101)."""
+"""Attacks on token revocation and introspection (JO-093 to JO-101)."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ def ends(who: Attacker, *tokens: str) -> None:
     )
 
 
-def test_jo_093_an_unknown_token(alice: Attacker) -> None:
+def test_jo_093_revoking_an_unknown_token_returns_200(alice: Attacker) -> None:
     for token in ("garbage", "rstr_" + "A" * 43, "a.b.c", "\x00", "\u00e9", alice.token + "x"):
         answer = revoke(alice, token)
         assert (answer.status, answer.json) == (200, {})
@@ -48,8 +48,9 @@ def test_jo_093_an_unknown_token(alice: Attacker) -> None:
     assert alice.stats().status == 200
 
 
-def test_jo_094_the_token_of_another_client(alice: Attacker, bob: Attacker) -> None:
-    """Of the same tenant, of another, and of a public client by its name alone: nothing happens."""
+def test_jo_094_revoking_another_clients_token_has_no_effect(
+    alice: Attacker, bob: Attacker
+) -> None:
     stranger = bob.arena.tenant().agent()
     login = log_in(bob)
     for token in (alice.token, login["access_token"], login["refresh_token"]):
@@ -58,7 +59,7 @@ def test_jo_094_the_token_of_another_client(alice: Attacker, bob: Attacker) -> N
             assert revoke(one, token).status == 200
         for named in (thief.id, "restante-agent"):
             assert bob.wire.form("/oauth/revoke", client_id=named, token=token).status == 200
-    # what was got with a secret is not given back by whoever knows the client_id
+    # Knowing the client_id is not enough to revoke a token that was obtained with a secret.
     assert bob.wire.form("/oauth/revoke", client_id=alice.id, token=alice.token).status == 200
     assert alice.arena.audited("token.revoke", alice.id) == []
     assert alice.arena.audited("token.revoke", bob.id) == []
@@ -67,8 +68,8 @@ def test_jo_094_the_token_of_another_client(alice: Attacker, bob: Attacker) -> N
     assert refresh(bob, login["refresh_token"]).status == 200
 
 
-def test_jo_095_a_refresh_token(bob: Attacker) -> None:
-    """With it goes its login: what came before it, what would come after, and the access tokens."""
+def test_jo_095_revoking_a_refresh_token_ends_the_login(bob: Attacker) -> None:
+    """Earlier and later refresh tokens and the access tokens all stop working."""
     first = log_in(bob)
     second = refresh(bob, first["refresh_token"]).json
     other = log_in(bob)
@@ -82,7 +83,7 @@ def test_jo_095_a_refresh_token(bob: Attacker) -> None:
     assert len(bob.arena.audited("token.revoke", bob.id)) == 1
 
 
-def test_jo_096_no_authentication(alice: Attacker, bob: Attacker) -> None:
+def test_jo_096_revocation_requires_authentication(alice: Attacker, bob: Attacker) -> None:
     login = log_in(bob)
     for fields in ({}, bearer(alice.token), basic(alice.id, "wrong")):
         for token in (alice.token, login["refresh_token"]):
@@ -94,7 +95,7 @@ def test_jo_096_no_authentication(alice: Attacker, bob: Attacker) -> None:
 
 
 @pytest.mark.parametrize("hint", ["access_token", "refresh_token", "", "nonsense", "\u00e9"])
-def test_jo_097_a_wrong_hint(alice: Attacker, bob: Attacker, hint: str) -> None:
+def test_jo_097_wrong_token_type_hint_is_ignored(alice: Attacker, bob: Attacker, hint: str) -> None:
     login = log_in(bob)
     assert revoke(bob, login["refresh_token"], token_type_hint=hint).status == 200
     assert refresh(bob, login["refresh_token"]).error == "400 invalid_grant"
@@ -102,8 +103,8 @@ def test_jo_097_a_wrong_hint(alice: Attacker, bob: Attacker, hint: str) -> None:
     ends(alice, alice.token)
 
 
-def test_jo_098_asking_without_authentication(alice: Attacker, bob: Attacker) -> None:
-    """A public client proves nothing, and has been told all when it got the token."""
+def test_jo_098_introspection_requires_authentication(alice: Attacker, bob: Attacker) -> None:
+    """Public clients cannot authenticate, so they cannot introspect."""
     token = log_in(bob)["access_token"]
     for fields in ({}, bearer(token), bearer(alice.token), basic(bob.id, "wrong")):
         answer = bob.wire.form("/oauth/introspect", fields, token=token)
@@ -113,8 +114,7 @@ def test_jo_098_asking_without_authentication(alice: Attacker, bob: Attacker) ->
         assert answer.error == "401 invalid_client"
 
 
-def test_jo_099_a_token_of_another_tenant(alice: Attacker, acme: Tenant) -> None:
-    """Nor of the own one: a client sees what is its own."""
+def test_jo_099_introspection_hides_tokens_of_other_clients(alice: Attacker, acme: Tenant) -> None:
     strangers = [
         alice.arena.tenant().agent(),
         alice.arena.tenant().service("tenant:audit:read"),
@@ -141,8 +141,9 @@ def test_jo_099_a_token_of_another_tenant(alice: Attacker, acme: Tenant) -> None
     assert own["exp"] - own["iat"] == 600
 
 
-def test_jo_100_tokens_that_are_not_active(alice: Attacker, acme: Tenant, bob: Attacker) -> None:
-    """Over, revoked, of a disabled agent, unknown, malformed, spent: one body."""
+def test_jo_100_inactive_tokens_get_identical_responses(
+    alice: Attacker, acme: Tenant, bob: Attacker
+) -> None:
     now = alice.arena.now()
     revoked = alice.signed_in()
     assert introspect(alice, revoked.token).json["active"] is True
@@ -171,7 +172,7 @@ def test_jo_100_tokens_that_are_not_active(alice: Attacker, acme: Tenant, bob: A
 
 
 @pytest.mark.parametrize("method", ["GET", "HEAD", "PUT", "DELETE", "PATCH", "OPTIONS"])
-def test_jo_101_other_methods(alice: Attacker, method: str) -> None:
+def test_jo_101_methods_other_than_post_return_405(alice: Attacker, method: str) -> None:
     for name in ("introspect", "revoke", "device_authorization"):
         answer = alice.wire.send(method, f"/oauth/{name}?token={alice.token}", alice.basic)
         assert (answer.status, answer.headers["Allow"]) == (405, "POST")
@@ -180,7 +181,7 @@ def test_jo_101_other_methods(alice: Attacker, method: str) -> None:
     assert answer.error == "400 invalid_request"
 
 
-def test_a_client_with_a_key_gives_back_and_asks_too(acme: Tenant) -> None:
+def test_client_with_a_key_can_revoke_and_introspect(acme: Tenant) -> None:
     one = acme.agent()
     one.address = new_address()
     client = keyed(one)

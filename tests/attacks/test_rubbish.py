@@ -1,4 +1,4 @@
-"""What no client would send to the OAuth endpoints: refused as what it is, never by a fault of ours."""
+"""Malformed requests to the OAuth endpoints never cause a server error."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from base64 import b64encode
 
 import pytest
 
-from restante.auth.oauth.assertions import TYPE
+from restante.auth.oauth.assertions import ASSERTION_TYPE
 from tests.attacks.arena import Attacker
 from tests.attacks.wire import FORM, new_address
 
@@ -29,7 +29,12 @@ VALUES = (
         b"=&;",
     ),
     *(b"client_credentials", b"refresh_token", b"restante-agent", b"agt_%00", b"agt_" + b"0" * 32),
-    *(b"urn:ietf:params:oauth:grant-type:device_code", TYPE.encode(), b"..", b"e30.e30.e30"),
+    *(
+        b"urn:ietf:params:oauth:grant-type:device_code",
+        ASSERTION_TYPE.encode(),
+        b"..",
+        b"e30.e30.e30",
+    ),
     *(b"eyJhbGciOiJFZERTQSJ9.eyJleHAiOk5hTn0.AAAA", b"[]", b"\x00\xff", "\u00e9".encode(), b"null"),
 )
 FIELDS = (
@@ -48,8 +53,8 @@ ANSWERS = {200, 400, 401, 413, 429}
 
 
 @pytest.mark.parametrize("path", ["token", "device_authorization", "revoke", "introspect"])
-def test_rubbish(alice: Attacker, path: str) -> None:
-    """JO-015, JO-052, JO-059 and JO-090 at random, the same each time."""
+def test_fuzzed_forms_never_cause_a_server_error(alice: Attacker, path: str) -> None:
+    """Fuzz JO-015, JO-052, JO-059 and JO-090 with a fixed seed."""
     chance = random.Random(path)
     for number in range(120):
         if number % 10 == 0:
@@ -69,10 +74,10 @@ def test_rubbish(alice: Attacker, path: str) -> None:
 
 
 @pytest.mark.parametrize("path", ["token", "device_authorization", "revoke", "introspect"])
-def test_very_many_parameters_and_pieces(alice: Attacker, path: str) -> None:
+def test_floods_of_parameters_and_chunks_are_handled(alice: Attacker, path: str) -> None:
     target = f"/oauth/{path}"
     many = b"&".join(b"x%d=1" % number for number in range(3000))
-    # parameters that are not known are not looked at (RFC 6749, section 3.2)
+    # Unknown parameters are ignored (RFC 6749, section 3.2).
     for content in (many, b"&" * 30_000, b"=" * 30_000, b"x" * 40_000, b"scope=" + b"a+" * 12_000):
         fields = {**alice.basic, "Content-Type": FORM}
         assert alice.wire.send("POST", target, fields, content).status in (200, 400, 413)
@@ -91,8 +96,7 @@ def test_very_many_parameters_and_pieces(alice: Attacker, path: str) -> None:
 @pytest.mark.parametrize(
     "target", ["/device/approve", "/sign-out", "/sign-in/x", "/api/v1/events", "/oauth/token"]
 )
-def test_chunks_that_are_none(alice: Attacker, target: str) -> None:
-    """Wherever a form may be read, for tokens in it too."""
+def test_malformed_chunked_forms_are_rejected(alice: Attacker, target: str) -> None:
     host = alice.arena.issuer.removeprefix("http://")
     head = (
         f"POST {target} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\nContent-Type: {FORM}\r\n"
@@ -105,15 +109,15 @@ def test_chunks_that_are_none(alice: Attacker, target: str) -> None:
 
 
 @pytest.mark.parametrize("target", ["/oauth/token", "/oauth/jwks.json", "/api/v1/events"])
-def test_a_request_for_nobody(alice: Attacker, target: str) -> None:
-    """HTTP/1.1 without Host (RFC 9112, section 3.2); HTTP/1.0 knows none."""
+def test_missing_host_is_rejected_in_http_1_1(alice: Attacker, target: str) -> None:
+    """See RFC 9112, section 3.2. HTTP/1.0 does not require Host."""
     status, _ = alice.wire.raw(f"GET {target} HTTP/1.1\r\nConnection: close\r\n\r\n".encode())
     assert status == 400
     status, _ = alice.wire.raw(f"GET {target} HTTP/1.0\r\n\r\n".encode())
     assert status in (200, 401, 405)
 
 
-def test_a_form_in_another_coding(alice: Attacker) -> None:
+def test_form_in_another_encoding_is_rejected(alice: Attacker) -> None:
     fields = {**alice.basic, "Content-Type": FORM, "Content-Encoding": "gzip"}
     answer = alice.wire.send("POST", "/oauth/token", fields, b"grant_type=client_credentials")
     assert (answer.status, answer.json["error"]) == (400, "invalid_request")

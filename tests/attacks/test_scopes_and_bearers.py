@@ -1,4 +1,4 @@
-"""What a token opens, and how it is brought (JO-033 to JO-042)."""
+"""Attacks on scopes and on how bearer tokens are sent (JO-033 to JO-042)."""
 
 from __future__ import annotations
 
@@ -10,8 +10,8 @@ from tests.attacks.arena import Attacker, Tenant, unknown_id
 from tests.attacks.wire import FORM, bearer
 
 
-def test_jo_033_the_scope_that_is_missing(acme: Tenant) -> None:
-    """It is missing whether or not what is named is there."""
+def test_jo_033_missing_scope_returns_403(acme: Tenant) -> None:
+    """The response does not depend on whether the resource exists."""
     alice = acme.agent("agent:a:read", "agent:a:claim").signed_in("agent:a:read")
     there = acme.agent()
     answers = [
@@ -43,15 +43,15 @@ def test_jo_033_the_scope_that_is_missing(acme: Tenant) -> None:
         "*",
     ],
 )
-def test_jo_034_scopes_that_nearly_are_it(alice: Attacker, scope: str) -> None:
-    """Signed by the server's own key, in a token of an agent that is granted the right one."""
+def test_jo_034_similar_scopes_do_not_match(alice: Attacker, scope: str) -> None:
+    """The token has a valid signature, and the agent has the correct grant."""
     answer = alice.stats(alice.bent(scope=scope))
     assert answer.problem == "403 insufficient-scope"
     assert alice.stats().status == 200
 
 
-def test_jo_035_the_scope_of_another_project(acme: Tenant) -> None:
-    """The same answer whether or not the project that is named is there."""
+def test_jo_035_scope_of_another_project_returns_403(acme: Tenant) -> None:
+    """The response does not depend on whether the project exists."""
     alice = acme.agent("agent:b:read", "agent:b:publish").signed_in("agent:b:read agent:b:publish")
     answers = [alice.publish(alice, project=slug) for slug in ("a", "nowhere")]
     answers += [
@@ -66,7 +66,7 @@ def test_jo_035_the_scope_of_another_project(acme: Tenant) -> None:
 
 
 @pytest.mark.parametrize("scope", [["agent:a:read"], {"agent:a:read": 1}, 1, "", None])
-def test_jo_036_scope_of_another_type(alice: Attacker, scope: object) -> None:
+def test_jo_036_scope_of_wrong_type_is_rejected(alice: Attacker, scope: object) -> None:
     assert alice.stats(alice.bent(scope=scope)).is_invalid_token
 
 
@@ -82,15 +82,14 @@ def test_jo_037_no_scope_implies_another(acme: Tenant) -> None:
         assert (published.status == 201) is (scope == "agent:a:publish")
 
 
-def test_jo_038_no_credentials(alice: Attacker) -> None:
+def test_jo_038_missing_credentials_return_401(alice: Attacker) -> None:
     for fields in ({}, {"Authorization": ""}):
         answer = alice.call("GET", "A/inbox/stats", fields=fields)
         assert answer.problem == "401 unauthenticated"
         assert answer.headers["WWW-Authenticate"] == 'Bearer realm="restante"'
 
 
-def test_jo_039_a_token_in_the_query(alice: Attacker) -> None:
-    """It opens nothing and is written nowhere."""
+def test_jo_039_token_in_query_is_ignored_and_not_logged(alice: Attacker) -> None:
     path = f"A/inbox/stats?access_token={alice.token}"
     answer = alice.call("GET", path, fields={})
     assert answer.problem == "401 unauthenticated"
@@ -101,7 +100,7 @@ def test_jo_039_a_token_in_the_query(alice: Attacker) -> None:
     assert alice.token not in alice.arena.log.read_text()
 
 
-def test_jo_040_a_token_by_two_ways(alice: Attacker) -> None:
+def test_jo_040_token_sent_in_two_ways_returns_400(alice: Attacker) -> None:
     form = urlencode({"access_token": alice.token}).encode()
     fields = [*bearer(alice.token).items(), ("Content-Type", FORM)]
     answer = alice.wire.send("POST", alice.path("A/inbox/claim"), fields, form)
@@ -110,7 +109,7 @@ def test_jo_040_a_token_by_two_ways(alice: Attacker) -> None:
     assert answer.problem == "400 ambiguous-credentials"
 
 
-def test_jo_041_two_authorization_fields(alice: Attacker, acme: Tenant) -> None:
+def test_jo_041_duplicate_authorization_header_returns_400(alice: Attacker, acme: Tenant) -> None:
     other = acme.agent().signed_in()
     for pair in (
         (alice.token, other.token),
@@ -124,7 +123,7 @@ def test_jo_041_two_authorization_fields(alice: Attacker, acme: Tenant) -> None:
     assert alice.call("GET", "A/inbox/stats", fields=mixed).status == 400
 
 
-def test_jo_042_the_scheme_in_other_case(alice: Attacker) -> None:
+def test_jo_042_bearer_scheme_is_case_insensitive(alice: Attacker) -> None:
     for name, scheme in (("authorization", "bEaReR"), ("AUTHORIZATION", "BEARER")):
         answer = alice.call("GET", "A/inbox/stats", fields={name: f"{scheme} {alice.token}"})
         assert answer.status == 200

@@ -1,4 +1,4 @@
-"""Signed requests under attack (JO-106 to JO-116); more of each kind are in the vectors."""
+"""Attacks on signed requests (JO-106 to JO-116). The test vectors cover more cases."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ STATS = "A/inbox/stats"
 
 @pytest.fixture
 def dora(alice: Attacker) -> Signing:
-    """An agent of a tenant that wants signatures, with a minted key and one event that waits."""
+    """Return an agent that must sign requests, with a shared secret and one pending event."""
     tenant = alice.arena.tenant(require_signatures=True)
     who = tenant.agent(*SCOPES)
     who.address = alice.address
@@ -46,7 +46,7 @@ def status_of(dora: Signing) -> str:
     return str(dora.call("GET", "A/inbox").json["events"][0]["status"])
 
 
-def test_jo_106_sent_to_another_address(dora: Signing) -> None:
+def test_jo_106_signature_for_another_url_is_rejected(dora: Signing) -> None:
     event, body = claimed(dora), b'{"claim_generation": 1}'
     release, ack = (f"A/inbox/{event}/{verb}" for verb in ("release", "ack"))
     fields = dora.fields("POST", release, body)
@@ -63,7 +63,7 @@ def test_jo_106_sent_to_another_address(dora: Signing) -> None:
     assert dora.send("POST", release, body, fields).json["status"] == "pending"
 
 
-def test_jo_107_another_body(dora: Signing) -> None:
+def test_jo_107_tampered_body_is_rejected(dora: Signing) -> None:
     for body in (b'{"limit": 2}', b"{}", b"", CLAIM + b" "):
         answer = dora.send(
             "POST", "A/inbox/claim", body, dora.fields("POST", "A/inbox/claim", CLAIM)
@@ -77,21 +77,24 @@ def test_jo_107_another_body(dora: Signing) -> None:
     assert status_of(dora) == "pending"
 
 
-def test_jo_108_fields_twice(dora: Signing) -> None:
-    made = dora.fields("POST", "A/inbox/claim", CLAIM)
+def test_jo_108_duplicate_signature_headers_are_rejected(dora: Signing) -> None:
+    signed_headers = dora.fields("POST", "A/inbox/claim", CLAIM)
     for name, value in (
-        ("Content-Digest", made["Content-Digest"]),
+        ("Content-Digest", signed_headers["Content-Digest"]),
         ("Content-Digest", "sha-256=:AAAA:"),
-        ("Signature-Input", made["Signature-Input"]),
-        ("Signature-Input", made["Signature-Input"].replace("sig1", "sig2")),
-        ("Signature", made["Signature"]),
+        ("Signature-Input", signed_headers["Signature-Input"]),
+        ("Signature-Input", signed_headers["Signature-Input"].replace("sig1", "sig2")),
+        ("Signature", signed_headers["Signature"]),
         ("Signature", "sig1=:AAAA:"),
-        ("Authorization", made["Authorization"]),
+        ("Authorization", signed_headers["Authorization"]),
     ):
-        for fields in ([*made.items(), (name, value)], [(name, value), *made.items()]):
+        for fields in (
+            [*signed_headers.items(), (name, value)],
+            [(name, value), *signed_headers.items()],
+        ):
             answer = dora.send("POST", "A/inbox/claim", CLAIM, fields)
             assert answer.status in (400, 401), (name, answer.body)
-    head = "".join(f"{name}: {value}\r\n" for name, value in made.items())
+    head = "".join(f"{name}: {value}\r\n" for name, value in signed_headers.items())
     path, host = dora.who.path("A/inbox/claim"), dora.signer.authority
     for hosts in ((host, "evil.example"), ("evil.example", host), (host, host)):
         lines = "".join(f"Host: {one}\r\n" for one in hosts)
@@ -102,8 +105,8 @@ def test_jo_108_fields_twice(dora: Signing) -> None:
     assert status_of(dora) == "pending"
 
 
-def test_jo_109_a_nonce_again(dora: Signing) -> None:
-    """Exactly one of many copies at once has an effect, and a new start forgets none."""
+def test_jo_109_replayed_nonce_is_rejected(dora: Signing) -> None:
+    """Only one of many concurrent copies takes effect, and nonces survive a restart."""
     fields = dora.fields("POST", "A/inbox/claim", CLAIM)
     with ThreadPoolExecutor(COPIES) as pool:
         calls = [
@@ -130,7 +133,7 @@ def test_jo_109_a_nonce_again(dora: Signing) -> None:
         assert dora.send("POST", "A/inbox/claim", CLAIM, fields).problem == replayed
 
 
-def test_jo_110_expired(dora: Signing) -> None:
+def test_jo_110_expired_signature_is_rejected(dora: Signing) -> None:
     now = int(time.time())
     for created, length in ((now - 61, 60), (now - 400, 300), (now - 301, 300), (now - 10_000, 60)):
         answer = dora.call("GET", STATS, created=created, length=length)
@@ -138,7 +141,7 @@ def test_jo_110_expired(dora: Signing) -> None:
     assert dora.call("GET", STATS, length=300).status == 200
 
 
-def test_jo_111_a_window_too_long(dora: Signing) -> None:
+def test_jo_111_long_validity_window_is_rejected(dora: Signing) -> None:
     for length in (301, 3600, 10**9):
         answer = dora.call("GET", STATS, length=length)
         assert answer.problem == "401 signature-window-too-long"
@@ -147,7 +150,7 @@ def test_jo_111_a_window_too_long(dora: Signing) -> None:
     assert dora.call("GET", STATS, length=300).status == 200
 
 
-def test_jo_112_a_component_left_out(dora: Signing) -> None:
+def test_jo_112_missing_component_is_rejected(dora: Signing) -> None:
     for missing in (*COMPONENTS, None):
         components = tuple(c for c in COMPONENTS if c != missing) if missing else ()
         for method, path, body in (("POST", "A/inbox/claim", CLAIM), ("GET", STATS, b"")):
@@ -164,7 +167,7 @@ def test_jo_112_a_component_left_out(dora: Signing) -> None:
     assert status_of(dora) == "pending"
 
 
-def test_jo_113_a_query_that_is_not_covered(dora: Signing) -> None:
+def test_jo_113_unsigned_query_is_rejected(dora: Signing) -> None:
     for path in ("A/inbox/claim?force=true", "A/inbox/claim?"):
         answer = dora.call("POST", path, CLAIM, components=COMPONENTS)
         assert answer.problem == "401 signature-component-missing"
@@ -173,8 +176,8 @@ def test_jo_113_a_query_that_is_not_covered(dora: Signing) -> None:
     assert dora.send("GET", "A/inbox?limit=1", b"", signed).status == 200
 
 
-def test_jo_114_the_key_of_another(dora: Signing) -> None:
-    """Of another tenant or agent or of nobody: one answer. A foreign signature is good for its own only."""
+def test_jo_114_key_of_another_client_is_rejected(dora: Signing) -> None:
+    """Foreign and unknown keys get the same response."""
     arena = dora.who.arena
     foreign = minted(arena.tenant().agent(*SCOPES).signed_in())
     beside = minted(dora.who.tenant.agent(*SCOPES).signed_in())
@@ -194,7 +197,7 @@ def test_jo_114_the_key_of_another(dora: Signing) -> None:
     assert there.problem == nowhere.problem == "404 not-found"
 
 
-def test_jo_115_the_algorithm_does_not_fit(dora: Signing) -> None:
+def test_jo_115_mismatched_algorithm_is_rejected(dora: Signing) -> None:
     for alg in ("ed25519", "none", "rsa-v1_5-sha256", "hmac-sha512", ""):
         answer = dora.call("GET", STATS, more=f';alg="{alg}"')
         assert answer.problem == "401 signature-alg-mismatch"
@@ -214,12 +217,12 @@ def test_jo_115_the_algorithm_does_not_fit(dora: Signing) -> None:
     assert mine.send("GET", STATS, b"", fields).problem == "401 signature-invalid"
 
 
-def test_jo_116_clocks_that_differ(dora: Signing) -> None:
-    """29 s ahead is taken. What is further than 30 s is told apart by whole seconds, so a little more."""
+def test_jo_116_clock_skew_is_limited_to_30_seconds(dora: Signing) -> None:
+    """Timestamps are whole seconds, so the test leaves a margin around the limit."""
     assert dora.call("GET", STATS, created=int(time.time()) + 29).status == 200
     answer = dora.call("GET", STATS, created=math.ceil(time.time()) + 36)
     assert answer.problem == "401 signature-not-yet-valid"
-    # the nonce of one that is ahead is kept: it is no good a second time
+    # The nonce of a future-dated signature is stored too.
     ahead = dora.fields("GET", STATS, created=int(time.time()) + 25, length=5)
     assert dora.send("GET", STATS, b"", ahead).status == 200
     assert dora.send("GET", STATS, b"", ahead).problem == "401 signature-nonce-replayed"

@@ -1,4 +1,4 @@
-"""Who signs, and with what (JO-117 to JO-120)."""
+"""Attacks on request signing keys (JO-117 to JO-120)."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from tests.blueprints.support.signer import b64url, number, public_jwk
 from tests.vectors import rfc9421 as vectors
 
 
-def test_jo_117_the_token_of_one_and_the_key_of_another(alice: Attacker) -> None:
+def test_jo_117_token_and_key_must_belong_to_the_same_client(alice: Attacker) -> None:
     tenant = alice.arena.tenant()
     one, other = (minted(tenant.agent(*SCOPES).signed_in()) for _ in range(2))
     mixed = signing(one.who, other.signer.key_id, other.signer.key)
@@ -29,7 +29,7 @@ def test_jo_117_the_token_of_one_and_the_key_of_another(alice: Attacker) -> None
     assert one.call("GET", "A/inbox/stats").status == 200
 
 
-def test_jo_118_no_signature_where_one_is_wanted(alice: Attacker) -> None:
+def test_jo_118_missing_required_signature_is_rejected(alice: Attacker) -> None:
     who = alice.arena.tenant(require_signatures=True).agent(*SCOPES).signed_in(" ".join(SCOPES))
     sent: list[tuple[str, str, Any]] = [
         ("POST", "A/inbox/claim", {}),
@@ -50,7 +50,7 @@ def test_jo_118_no_signature_where_one_is_wanted(alice: Attacker) -> None:
 
 
 def published() -> list[dict[str, str]]:
-    """The keys of our vectors, those of RFC 9421 appendix B among them, as JWKs."""
+    """Return the keys of the test vectors, including RFC 9421 appendix B, as JWKs."""
     found = []
     for key in [*vectors.DATA["profile_keys"], *vectors.DATA.get("rfc_keys", [])]:
         loaded: Any = load_pem_public_key(key["public_pem"].encode())
@@ -81,16 +81,16 @@ APPENDIX_B = (
 )
 
 
-def test_jo_119_published_test_keys(alice: Attacker) -> None:
+def test_jo_119_published_test_keys_cannot_be_registered(alice: Attacker) -> None:
     keys = [*APPENDIX_B, *published()]
     assert len(keys) > 4
     for jwk in keys:
         answer = alice.call("POST", "A/signing-keys", {"public_jwk": jwk})
         assert answer.problem == "422 validation-error", jwk
-    assert kept(alice) == 0
+    assert count_stored_keys(alice) == 0
 
 
-def kept(alice: Attacker) -> int:
+def count_stored_keys(alice: Attacker) -> int:
     counted = select(func.count()).where(signing_key.c.principal_id == alice.raw)
     return int(alice.arena.run(lambda s: s.connection().execute(counted).scalar_one()))
 
@@ -133,12 +133,12 @@ WEAK = weak()
 
 
 @pytest.mark.parametrize("what", WEAK)
-def test_jo_120_weak_or_odd_keys(alice: Attacker, what: str) -> None:
-    """What is refused is kept nowhere, and a private half is repeated nowhere."""
+def test_jo_120_weak_or_malformed_keys_are_rejected(alice: Attacker, what: str) -> None:
+    """Rejected keys are not stored, and private keys are never echoed."""
     jwk = WEAK[what]
     answer = alice.call("POST", "A/signing-keys", {"public_jwk": jwk})
     assert answer.problem == "422 validation-error"
-    assert kept(alice) == 0
+    assert count_stored_keys(alice) == 0
     if "d" in jwk:
         assert jwk["d"] not in answer.body.decode()
         assert jwk["d"] not in alice.arena.log.read_text()

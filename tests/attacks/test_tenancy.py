@@ -1,4 +1,4 @@
-"""Other people's inboxes, and agents that are no more (JO-043 to JO-051)."""
+"""Attacks on tenant isolation and on revoked access (JO-043 to JO-051)."""
 
 from __future__ import annotations
 
@@ -7,8 +7,8 @@ from typing import Any
 import pytest
 from sqlalchemy import func, select, update
 
-from restante.accounts.operators import invite
-from restante.auth.login.sessions import Method, begin_session
+from restante.accounts.operators import invite_operator
+from restante.auth.login.sessions import LoginMethod, begin_session
 from restante.permissions.roles import Role
 from restante.storage.tables.accounts import operator, principal
 from restante.storage.tables.inbox import agent_inbox
@@ -24,7 +24,7 @@ ON_EVERY_WORKER = 12
 
 @pytest.fixture
 def rival(alice: Attacker) -> Attacker:
-    """An agent of another tenant, with one event that waits."""
+    """Return an agent of another tenant with one pending event."""
     one = alice.arena.tenant().agent(*ALL).signed_in(SCOPES)
     assert one.publish(one).status == 201
     return one
@@ -36,8 +36,7 @@ def bob(acme: Tenant) -> Attacker:
     return acme.agent(*ALL).signed_in(SCOPES)
 
 
-def test_jo_043_an_inbox_of_another_tenant(alice: Attacker, rival: Attacker) -> None:
-    """By all methods it is answered like one that nobody has, and stays as it is."""
+def test_jo_043_inbox_of_another_tenant_looks_nonexistent(alice: Attacker, rival: Attacker) -> None:
     event = rival.call("GET", "A/inbox").json["events"][0]["event_id"]
     absent = unknown_id("agt")
     calls: list[tuple[str, str, Any]] = [
@@ -71,7 +70,7 @@ def test_jo_043_an_inbox_of_another_tenant(alice: Attacker, rival: Attacker) -> 
     assert (stats["pending"], stats["claimed"], stats["head"]) == (1, 0, 1)
 
 
-def test_jo_044_an_event_of_another_inbox_under_ones_own(alice: Attacker, rival: Attacker) -> None:
+def test_jo_044_event_of_another_inbox_returns_404(alice: Attacker, rival: Attacker) -> None:
     (event,) = rival.call("POST", "A/inbox/claim", {}).json["events"]
     body = {"claim_generation": 1}
     for verb, more in (("ack", {}), ("release", {}), ("reject", {"reason": "x"}), ("renew", {})):
@@ -86,7 +85,7 @@ def test_jo_044_an_event_of_another_inbox_under_ones_own(alice: Attacker, rival:
     assert rival.call("POST", path, body).json["status"] == "completed"
 
 
-def test_jo_045_ids_of_another_tenant_in_a_body(bob: Attacker, rival: Attacker) -> None:
+def test_jo_045_foreign_ids_in_a_body_look_nonexistent(bob: Attacker, rival: Attacker) -> None:
     absent = unknown_id("agt")
     for member in ("recipients", "reply_to"):
         answers = []
@@ -105,8 +104,8 @@ def test_jo_045_ids_of_another_tenant_in_a_body(bob: Attacker, rival: Attacker) 
     assert rival.stats().json["pending"] == 1
 
 
-def test_jo_046_the_lease_of_another(bob: Attacker, acme: Tenant) -> None:
-    """An agent's own processes are told apart by the generation, other agents by the address."""
+def test_jo_046_lease_of_another_holder_cannot_be_settled(bob: Attacker, acme: Tenant) -> None:
+    """The generation separates an agent's own processes. The URL separates agents."""
     assert bob.publish(bob).status == 201
     (first,) = bob.call("POST", "A/inbox/claim", {"consumer": "one"}).json["events"]
     path = f"/api/v1/agents/{bob.id}/inbox/{first['event_id']}"
@@ -125,20 +124,22 @@ def test_jo_046_the_lease_of_another(bob: Attacker, acme: Tenant) -> None:
     assert done.json["status"] == "completed"
 
 
-def test_jo_047_an_idempotency_key_of_another_tenant(bob: Attacker, rival: Attacker) -> None:
+def test_jo_047_idempotency_keys_are_not_shared_between_tenants(
+    bob: Attacker, rival: Attacker
+) -> None:
     key = {"Idempotency-Key": unknown_id("k")}
-    made = []
+    created = []
     for one in (rival, bob):
         fields = [("Authorization", f"Bearer {one.token}"), *key.items()]
         body = {"recipients": [one.id], "project": "a", "type": "t", "payload": {}}
         answer = one.call("POST", "/api/v1/events", body, fields=fields)
         assert answer.status == 201
         assert "Idempotency-Replayed" not in answer.headers
-        made.append(answer.json["events"][0]["event_id"])
-    assert made[0] != made[1]
+        created.append(answer.json["events"][0]["event_id"])
+    assert created[0] != created[1]
 
 
-def test_jo_048_a_page_token_of_another_tenant(bob: Attacker, rival: Attacker) -> None:
+def test_jo_048_page_token_of_another_tenant_is_rejected(bob: Attacker, rival: Attacker) -> None:
     tokens = []
     for one in (rival, bob):
         for _ in range(3):
@@ -160,8 +161,7 @@ def status_of(arena: Any, who: Attacker, status: str) -> None:
     arena.change(mine.values(status=status))
 
 
-def test_jo_049_a_disabled_agent(alice: Attacker, acme: Tenant) -> None:
-    """Its token ends on every worker within a second; nothing new is to be had."""
+def test_jo_049_disabled_agent_loses_access_on_every_worker(alice: Attacker, acme: Tenant) -> None:
     service = acme.service("tenant:agents:read").signed_in()
     assert alice.stats().status == 200
     status_of(alice.arena, alice, "disabled")
@@ -170,8 +170,8 @@ def test_jo_049_a_disabled_agent(alice: Attacker, acme: Tenant) -> None:
         "every worker to refuse a disabled agent",
     )
     assert alice.ask().error == "401 invalid_client"
-    asked = service.wire.form("/oauth/introspect", service.basic, token=alice.token)
-    assert asked.json == {"active": False}
+    introspection = service.wire.form("/oauth/introspect", service.basic, token=alice.token)
+    assert introspection.json == {"active": False}
     own = alice.wire.form("/oauth/introspect", alice.basic, token=alice.token)
     assert own.error == "401 invalid_client"
     status_of(alice.arena, alice, "active")
@@ -181,7 +181,7 @@ def test_jo_049_a_disabled_agent(alice: Attacker, acme: Tenant) -> None:
     )
 
 
-def test_jo_050_a_revoked_access_token(alice: Attacker) -> None:
+def test_jo_050_revoked_access_token_is_rejected(alice: Attacker) -> None:
     other = alice.signed_in()
     given_back = alice.wire.form("/oauth/revoke", alice.basic, token=alice.token)
     assert given_back.status == 200
@@ -194,18 +194,18 @@ def test_jo_050_a_revoked_access_token(alice: Attacker) -> None:
     assert (entry.actor_kind, entry.actor_id, entry.outcome) == ("agent", alice.id, "done")
 
 
-def test_jo_051_an_agent_named_like_an_operator(acme: Tenant, alice: Attacker) -> None:
-    """Ids say what they are of: the name spaces cannot meet, and neither opens what the other does."""
+def test_jo_051_agent_cannot_impersonate_an_operator(acme: Tenant, alice: Attacker) -> None:
+    """IDs have a type prefix, so agent and operator IDs never collide."""
     arena = alice.arena
     boss = arena.run(
-        lambda s: invite(s, acme.id, email="admin@example.com", role=Role.TENANT_ADMIN)
+        lambda s: invite_operator(s, acme.id, email="admin@example.com", role=Role.TENANT_ADMIN)
     )
     mimic = acme.agent("agent:a:read", name="admin").signed_in()
     assert payload_of(mimic.token)["sub"].startswith("agt_")
     for sub in (boss.public_id, "admin", "admin@example.com"):
         assert mimic.stats(mimic.bent(sub=sub, client_id=sub)).is_invalid_token
     arena.change(update(operator).where(operator.c.operator_id == boss.id).values(status="active"))
-    session = arena.run(lambda s: begin_session(s, boss, method=Method.LINK))
+    session = arena.run(lambda s: begin_session(s, boss, method=LoginMethod.LINK))
     cookie = {"Cookie": f"restante-session={session}"}
     page = mimic.wire.send("GET", "/account", cookie)
     assert page.status == 200
@@ -217,6 +217,6 @@ def test_jo_051_an_agent_named_like_an_operator(acme: Tenant, alice: Attacker) -
     assert mimic.stats(session).is_invalid_token
 
 
-def test_what_was_tried_here_left_no_row_of_another(alice: Attacker, rival: Attacker) -> None:
+def test_attacks_leave_no_foreign_rows(alice: Attacker, rival: Attacker) -> None:
     counted = select(func.count()).where(agent_inbox.c.recipient_id == rival.raw)
     assert alice.arena.run(lambda s: s.connection().execute(counted).scalar_one()) == 1

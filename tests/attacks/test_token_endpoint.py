@@ -1,4 +1,4 @@
-"""POST /oauth/token under attack (JO-052 to JO-064)."""
+"""Attacks on POST /oauth/token (JO-052 to JO-064)."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from urllib.parse import urlencode
 import pytest
 from sqlalchemy import update
 
-from restante.auth.rate_limits import MOST_FAILURES
+from restante.auth.rate_limits import MAX_FAILURES
 from restante.storage.tables.accounts import failed_attempt
 from tests.attacks.arena import Attacker, Tenant, unknown_id
 from tests.attacks.wire import FORM, Answer, basic, new_address
@@ -18,12 +18,12 @@ TOKEN = "/oauth/token"
 
 
 def body(alice: Attacker, content: str, **fields: str) -> Answer:
-    """POST a form as it is written."""
+    """POST a raw form body."""
     given = [*alice.basic.items(), ("Content-Type", FORM), *fields.items()]
     return alice.wire.send("POST", TOKEN, given, content.encode())
 
 
-def test_jo_052_a_secret_in_the_query(alice: Attacker) -> None:
+def test_jo_052_secret_in_query_is_rejected(alice: Attacker) -> None:
     query = urlencode({"client_id": alice.id, "client_secret": alice.secret})
     answer = alice.wire.form(f"{TOKEN}?{query}", **PLAIN)
     assert answer.error == "400 invalid_request"
@@ -40,13 +40,13 @@ def test_jo_052_a_secret_in_the_query(alice: Attacker) -> None:
 
 
 @pytest.mark.parametrize("method", ["GET", "HEAD", "PUT", "DELETE", "PATCH", "OPTIONS"])
-def test_jo_053_other_methods(alice: Attacker, method: str) -> None:
+def test_jo_053_methods_other_than_post_return_405(alice: Attacker, method: str) -> None:
     target = f"{TOKEN}?grant_type=client_credentials"
     answer = alice.wire.send(method, target, alice.basic)
     assert (answer.status, answer.headers["Allow"]) == (405, "POST")
 
 
-def test_jo_054_two_authentications_at_once(alice: Attacker, acme: Tenant) -> None:
+def test_jo_054_two_authentication_methods_are_rejected(alice: Attacker, acme: Tenant) -> None:
     eve = acme.agent()
     for form in (
         {"client_secret": alice.secret},
@@ -63,7 +63,7 @@ def test_jo_054_two_authentications_at_once(alice: Attacker, acme: Tenant) -> No
         assert alice.wire.form(TOKEN, fields, **PLAIN).error == "400 invalid_request"
 
 
-def test_jo_055_a_wrong_secret_and_an_unknown_client(alice: Attacker) -> None:
+def test_jo_055_wrong_secret_and_unknown_client_look_the_same(alice: Attacker) -> None:
     answers = [
         alice.wire.form(TOKEN, basic(*credentials), **PLAIN)
         for credentials in (
@@ -79,13 +79,13 @@ def test_jo_055_a_wrong_secret_and_an_unknown_client(alice: Attacker) -> None:
     assert all(a.headers["WWW-Authenticate"].startswith("Basic realm=") for a in answers)
 
 
-def test_jo_056_guessing_secrets(alice: Attacker, acme: Tenant) -> None:
+def test_jo_056_secret_guessing_is_rate_limited(alice: Attacker, acme: Tenant) -> None:
     """Guesses are limited per address and audited. The client still works from other addresses."""
     wrong, statuses = basic(alice.id, "wrong"), []
     for _ in range(30):
         answer = alice.wire.form(TOKEN, wrong, **PLAIN)
         statuses.append(answer.status)
-    assert statuses == [401] * MOST_FAILURES + [429] * (30 - MOST_FAILURES)
+    assert statuses == [401] * MAX_FAILURES + [429] * (30 - MAX_FAILURES)
     right = alice.ask()
     assert right.error == "429 temporarily_unavailable"
     assert 1 <= int(right.headers["Retry-After"]) <= 60
@@ -94,7 +94,7 @@ def test_jo_056_guessing_secrets(alice: Attacker, acme: Tenant) -> None:
     assert elsewhere.form(TOKEN, other.basic, **PLAIN).status == 200
     assert alice.wire.form(TOKEN, other.basic, **PLAIN).status == 429
     entries = alice.arena.audited("token.refuse", alice.id)
-    assert len(entries) == MOST_FAILURES
+    assert len(entries) == MAX_FAILURES
     assert {(e.actor_kind, e.actor_id, e.address) for e in entries} == {
         ("client", alice.id, alice.address)
     }
@@ -113,7 +113,7 @@ def test_jo_056_guessing_secrets(alice: Attacker, acme: Tenant) -> None:
     assert alice.ask().status == 200
 
 
-def test_jo_057_a_repeated_parameter(alice: Attacker) -> None:
+def test_jo_057_repeated_parameter_is_rejected(alice: Attacker) -> None:
     for content in (
         "grant_type=client_credentials&grant_type=refresh_token",
         "grant_type=client_credentials&grant_type=client_credentials",
@@ -127,16 +127,16 @@ def test_jo_057_a_repeated_parameter(alice: Attacker) -> None:
     "grant",
     ["password", "authorization_code", "implicit", "Client_Credentials", '\u00e9\n"', "x" * 99],
 )
-def test_jo_058_an_unsupported_grant(alice: Attacker, grant: str) -> None:
+def test_jo_058_unsupported_grant_is_rejected(alice: Attacker, grant: str) -> None:
     form = {"username": "x", "password": "y", "code": "z"}
     assert alice.ask(**{**form, "grant_type": grant}).error == "400 unsupported_grant_type"
     for content in ("", "grant_type=", "scope=agent:a:read"):
         assert body(alice, content).error == "400 invalid_request"
-    told = alice.wire.send("GET", "/.well-known/oauth-authorization-server").json
-    assert grant not in told["grant_types_supported"]
+    metadata = alice.wire.send("GET", "/.well-known/oauth-authorization-server").json
+    assert grant not in metadata["grant_types_supported"]
 
 
-def test_jo_059_another_body(alice: Attacker) -> None:
+def test_jo_059_body_that_is_not_a_form_is_rejected(alice: Attacker) -> None:
     for kind, content in (
         ("application/json", b'{"grant_type": "client_credentials"}'),
         (
@@ -151,13 +151,13 @@ def test_jo_059_another_body(alice: Attacker) -> None:
         assert answer.error == "400 invalid_request", kind
 
 
-def test_jo_060_a_public_client_asks_for_client_credentials(alice: Attacker) -> None:
+def test_jo_060_public_client_cannot_use_client_credentials(alice: Attacker) -> None:
     for named in (alice.id, "restante-agent", unknown_id("agt"), ""):
         answer = alice.wire.form(TOKEN, client_id=named, **PLAIN)
         assert answer.error == "401 invalid_client"
 
 
-def test_jo_061_more_than_granted(alice: Attacker) -> None:
+def test_jo_061_ungranted_scope_is_rejected(alice: Attacker) -> None:
     for scope in (
         *("agent:a:read agent:a:admin", "agent:a:read agent:a:publish", "agent:b:read"),
         *("agent:*:read", "agent:a:*", "tenant:events:publish", "agent:a:read  agent:a:claim"),
@@ -168,8 +168,8 @@ def test_jo_061_more_than_granted(alice: Attacker) -> None:
         assert "access_token" not in answer.json
 
 
-def test_jo_062_a_project_of_another_tenant(alice: Attacker) -> None:
-    """Granted every project of one's own tenant, one names another's."""
+def test_jo_062_project_of_another_tenant_looks_nonexistent(alice: Attacker) -> None:
+    """A grant for all projects covers only the client's own tenant."""
     alice.arena.tenant("theirs")
     greedy = alice.tenant.agent("agent:*:read")
     foreign, nobody = greedy.ask("agent:theirs:read"), greedy.ask("agent:nowhere:read")
@@ -177,15 +177,14 @@ def test_jo_062_a_project_of_another_tenant(alice: Attacker) -> None:
     assert foreign.body == nobody.body
 
 
-def test_jo_063_no_scope_asked(acme: Tenant) -> None:
-    """An agent gets read and claim of what is granted, never all that it has."""
+def test_jo_063_default_scope_is_granted_read_and_claim(acme: Tenant) -> None:
     every = [f"agent:a:{verb}" for verb in ("read", "claim", "publish", "memory", "callback")]
     answer = acme.agent(*every, "agent:b:read").ask()
     assert answer.json["scope"] == "agent:a:claim agent:a:read agent:b:read"
     assert acme.agent("agent:a:publish").ask().error == "400 invalid_scope"
 
 
-def test_jo_064_headers_and_members(alice: Attacker) -> None:
+def test_jo_064_response_has_expected_headers_and_fields(alice: Attacker) -> None:
     good = alice.ask()
     assert good.json.keys() == {"access_token", "token_type", "expires_in", "scope"}
     bad = [

@@ -1,6 +1,6 @@
-"""The walk over the URL map at a real server, on SQLite and a server: tokens that must not be taken.
+"""Every route of a real server rejects invalid tokens.
 
-All kinds of them, and what they leave behind, are in tests/http/test_walk_*.py, in process.
+tests/blueprints/api/test_all_routes_*.py covers more kinds of tokens, in process.
 """
 
 from __future__ import annotations
@@ -22,12 +22,12 @@ VERBS = ("read", "claim", "publish", "memory", "callback", "peer_memory")
 
 
 def application(tmp_path: Any) -> Flask:
-    """That of the server, for its URL map."""
+    """Create the server's application, for its URL map."""
     return create_app(Settings(database_url=f"sqlite:///{tmp_path}/n.db", secret_key=SECRET_KEY))
 
 
 def send(route: Route, who: Attacker, token: str | None, ids: Ids) -> Answer:
-    """The answer to the route's call with that token."""
+    """Call the route with the token and return the response."""
     fields = [*route.good.headers.items()]
     if token is not None:
         fields += bearer(token).items()
@@ -38,8 +38,9 @@ def send(route: Route, who: Attacker, token: str | None, ids: Ids) -> Answer:
     return who.wire.send(route.method, route.good.path(route.rule, ids), fields, body)
 
 
-def test_at_a_server_every_route_holds_too(alice: Attacker, tmp_path: Any) -> None:
-    """Without a token, with bad ones, and with a good one at another tenant's addresses."""
+def test_every_route_rejects_missing_invalid_and_foreign_tokens(
+    alice: Attacker, tmp_path: Any
+) -> None:
     rival = alice.arena.tenant("main").agent(*(f"agent:main:{verb}" for verb in VERBS))
     ours = alice.tenant.agent(*(f"agent:a:{verb}" for verb in VERBS)).signed_in(
         " ".join(f"agent:a:{verb}" for verb in VERBS)
@@ -59,7 +60,7 @@ def test_at_a_server_every_route_holds_too(alice: Attacker, tmp_path: Any) -> No
             answer = send(route, ours, token, theirs)
             assert answer.problem == "401 unauthenticated", (str(route), kind)
             assert answer.is_invalid_token == (token is not None), (str(route), kind)
-        if route.access.own:
+        if route.access.own_agent_only:
             foreign, nobodys = (send(route, ours, ours.token, ids) for ids in (theirs, absent))
             assert foreign.problem == nobodys.problem == "404 not-found", str(route)
             assert foreign.without(rival.id) == nobodys.without(absent.agent_id), str(route)

@@ -1,4 +1,4 @@
-"""Bytes that no HTTP library would write: no fault of ours, nothing smuggled, nobody else held up."""
+"""Malformed HTTP causes no server error, request smuggling or denial of service."""
 
 from __future__ import annotations
 
@@ -27,13 +27,13 @@ def line(publisher: Attacker) -> RawClient:
 
 
 @pytest.mark.parametrize("target", [EVENTS, "/oauth/token", "/device"])
-def test_chunks_that_are_none_are_refused(line: RawClient, target: str) -> None:
+def test_malformed_chunks_are_rejected(line: RawClient, target: str) -> None:
     for sent in raw_http.bad_chunked_requests(line, target):
         got = line.send(sent)
         assert set(raw_http.parse_statuses(got) or [0]) <= REJECTED, (sent[-300:], got[:300])
 
 
-def test_floods_of_fields_and_lines_that_are_none_are_refused(line: RawClient) -> None:
+def test_header_floods_and_malformed_lines_are_handled(line: RawClient) -> None:
     for sent in raw_http.bad_request_heads(line, "/health/live"):
         got = line.send(sent)
         assert set(raw_http.parse_statuses(got) or [0]) <= REJECTED | {200}, (sent[:300], got[:300])
@@ -41,27 +41,31 @@ def test_floods_of_fields_and_lines_that_are_none_are_refused(line: RawClient) -
 
 
 @pytest.mark.parametrize("target", [EVENTS, "/oauth/token"])
-def test_nothing_is_smuggled(line: RawClient, target: str) -> None:
+def test_requests_cannot_be_smuggled(line: RawClient, target: str) -> None:
     for sent in raw_http.smuggling_requests(line, target):
         got = line.send(sent)
         assert raw_http.SMUGGLED.encode() not in got, (sent[:600], got)
 
 
-def test_what_is_pipelined_is_answered_in_order(line: RawClient) -> None:
+def test_pipelined_requests_are_answered_in_order(line: RawClient) -> None:
     draw = random.Random(7)
     for many in (2, 40):
         sent, ids = raw_http.pipelined_requests(line, draw, many)
         got = line.send(sent)
-        told = [part for part in ids if f"X-Request-Id: {part}\r\n".lower().encode() in got.lower()]
-        assert told == ids
+        echoed = [
+            part for part in ids if f"X-Request-Id: {part}\r\n".lower().encode() in got.lower()
+        ]
+        assert echoed == ids
         assert [got.index(part.encode()) for part in ids] == sorted(
             got.index(p.encode()) for p in ids
         )
         assert len(raw_http.parse_statuses(got)) == many
 
 
-def test_slow_bodies_hold_nobody_up(line: RawClient, publisher: Attacker, alice: Attacker) -> None:
-    """Nor do they hold a place in the database, of which there are fewer."""
+def test_slow_bodies_do_not_block_other_requests(
+    line: RawClient, publisher: Attacker, alice: Attacker
+) -> None:
+    """Slow requests must not hold database connections either."""
     with ExitStack() as stack:
         connections = raw_http.open_slow_bodies(line, EVENTS, SLOW, stack)
         for _ in range(3):
@@ -72,8 +76,10 @@ def test_slow_bodies_hold_nobody_up(line: RawClient, publisher: Attacker, alice:
         assert connections[0].recv(4096).startswith(b"HTTP/1.1 422 ")
 
 
-def test_bodies_as_large_as_may_be(line: RawClient, publisher: Attacker) -> None:
-    """And one that is larger, which is refused before it has come."""
+def test_bodies_at_and_over_the_size_limit_are_handled(
+    line: RawClient, publisher: Attacker
+) -> None:
+    """An oversized body is rejected before it is read."""
     limit = 8 * MIB
     for body in raw_http.large_bodies(limit):
         assert limit - 64 < len(body) <= limit, body[:40]

@@ -1,4 +1,4 @@
-"""HTTP as an attacker writes it: fields may come twice, addresses differ, no answer may be a 5xx."""
+"""A low-level HTTP client that can repeat headers and choose its source address."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ _addresses = itertools.count(1)
 
 
 def new_address() -> str:
-    """A loopback address that nothing was counted for yet."""
+    """Return a loopback address that no rate limit has seen yet."""
     number = next(_addresses) + (os.getpid() % 200) * 256
     return f"127.{1 + number // 65536}.{number // 256 % 256}.{number % 256}"
 
@@ -46,39 +46,39 @@ class Answer:
 
     @property
     def problem(self) -> str:
-        """`401 signature-invalid`."""
+        """The status and problem type, such as `401 signature-invalid`."""
         assert self.headers["Content-Type"] == "application/problem+json", self.body
         return f"{self.status} {self.json['type'].rpartition('/')[2]}"
 
     def without(self, *texts: str) -> tuple[int, str]:
-        """Status and body, without these texts and what is a request's own."""
-        told = {k: v for k, v in self.json.items() if k not in ("request_id", "instance")}
-        written = json.dumps(told)
+        """Return the status and body without the given texts and per-request fields."""
+        comparable = {k: v for k, v in self.json.items() if k not in ("request_id", "instance")}
+        written = json.dumps(comparable)
         for text in texts:
             written = written.replace(text, "")
         return self.status, written
 
     @property
     def error(self) -> str:
-        """`400 invalid_grant`, as RFC 6749 writes it."""
+        """The status and OAuth error code, such as `400 invalid_grant`."""
         assert self.headers["Content-Type"].startswith("application/json"), self.body
         assert "no-store" in self.headers["Cache-Control"]
         return f"{self.status} {self.json['error']}"
 
     @property
     def is_invalid_token(self) -> bool:
-        """Refused exactly like any other bad token (RFC 6750, section 3)."""
+        """Whether this is the standard response to a bad token (RFC 6750, section 3)."""
         return self.status == 401 and (
             self.problem == "401 unauthenticated"
             and self.headers["WWW-Authenticate"] == 'Bearer realm="restante", error="invalid_token"'
             and self.json["detail"]
-            == "No valid access token came: one lives ten minutes, and /oauth/token gives the next."
+            == "The access token is missing, invalid or expired. Get a new one from /oauth/token."
         )
 
 
 @dataclass(frozen=True)
 class Wire:
-    """A way to the server, from one address."""
+    """An HTTP client with a fixed source address."""
 
     host: str
     port: int
@@ -87,7 +87,7 @@ class Wire:
     def send(
         self, method: str, target: str, fields: Fields = (), body: bytes | None = None
     ) -> Answer:
-        """The answer, which is never a 5xx; one that found the server busy is sent again."""
+        """Send a request, retry while the server is busy, and fail on a 5xx response."""
         for _ in range(BUSY_TIMES):
             answer = self._send(method, target, fields, body)
             if answer.status != 503 or "Retry-After" not in answer.headers:
@@ -117,7 +117,7 @@ class Wire:
         return self.send("POST", target, [*pairs, ("Content-Type", FORM)], body)
 
     def raw(self, text: bytes) -> tuple[int, bytes]:
-        """Status and whole answer to bytes as they are; 0 where the server hung up on them unread."""
+        """Send raw bytes and return the status and response. Status 0 means a disconnect."""
         got = b""
         with socket.create_connection(
             (self.host, self.port), timeout=30, source_address=(self.address, 0)

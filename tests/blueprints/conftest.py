@@ -1,6 +1,6 @@
-"""`world`: the whole application in this process, on SQLite; `alice`, `bob` and `ci` in it.
+"""Fixtures that run the application in process on SQLite.
 
-What differs between databases is tested in tests/engine; test_everywhere.py runs through the API on each.
+Database differences are tested in tests/restante and test_api_flow.py.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from tests.support.databases import empty_tables
 
 @pytest.fixture
 def settings() -> dict[str, object]:
-    """What a test module sets otherwise."""
+    """Return setting overrides. Test modules override this fixture."""
     return {}
 
 
@@ -41,7 +41,7 @@ def alice(world: World) -> Caller:
 
 @pytest.fixture
 def bob(world: World) -> Caller:
-    """Another one."""
+    """A second agent with the same scopes as alice."""
     return world.agent("acme", "bob", verbs("main"))
 
 
@@ -53,7 +53,7 @@ def ci(world: World) -> Caller:
 
 @pytest.fixture
 def counted(world: World) -> Callable[[], Any]:
-    """Collects the statements of what is done within it."""
+    """Return a context manager that collects the SQL statements run inside it."""
 
     @contextmanager
     def collect() -> Iterator[list[str]]:
@@ -72,7 +72,7 @@ def counted(world: World) -> Callable[[], Any]:
 
 @pytest.fixture
 def outside(world: World) -> Outside:
-    """What the world calls is a receiver that knows the secret."""
+    """Route outgoing requests to a fake receiver that knows the webhook secret."""
     return call_out_to(world)
 
 

@@ -20,11 +20,11 @@ def world(database: TestDatabase, settings: dict[str, object]) -> Iterator[World
 PAYLOAD = '{ "type": "job", "n": 1.0, "big": 123456789012345678901234567890, "text": "\\u00e4ä" }'
 
 
-def test_an_event_from_publication_to_receipt(world: World, alice: Caller, bob: Caller) -> None:
+def test_publish_claim_ack_and_read_receipt(world: World, alice: Caller, bob: Caller) -> None:
     body = f'{{"recipients":["{alice.id}"],"project":"main","payload":{PAYLOAD},"correlation_id":"c1"}}'
-    made = bob.post("events", data=body, content_type="application/json")
-    assert made.status_code == 201, made.text
-    (event,) = made.json["events"]
+    created = bob.post("events", data=body, content_type="application/json")
+    assert created.status_code == 201, created.text
+    (event,) = created.json["events"]
     assert event == {
         "event_id": event["event_id"],
         "recipient_id": alice.id,
@@ -88,10 +88,12 @@ def test_failures_release_reject_and_late_settles(world: World, alice: Caller, b
     assert (stats["pending"], stats["quarantined"], stats["claimed"], stats["head"]) == (2, 1, 0, 3)
 
 
-def test_many_at_once_each_by_itself(world: World, alice: Caller, bob: Caller) -> None:
+def test_batch_settle_reports_each_item_separately(
+    world: World, alice: Caller, bob: Caller
+) -> None:
     ids = [e["event_id"] for _ in range(4) for e in bob.publish(alice)]
     alice.claim(limit=3)
-    answer = alice.post(
+    response = alice.post(
         "A/inbox/settle",
         {
             "renew": [{"event_id": ids[2], "claim_generation": 1}],
@@ -103,8 +105,8 @@ def test_many_at_once_each_by_itself(world: World, alice: Caller, bob: Caller) -
             "release": [{"event_id": ids[3], "claim_generation": 1}],
         },
     )
-    assert answer.status_code == 200
-    results = answer.json["results"]
+    assert response.status_code == 200
+    results = response.json["results"]
     assert [r["event_id"] for r in results] == [ids[0], ids[1], "evt_nonsense", ids[3], ids[2]]
     assert (results[0]["status"], results[4]["status"]) == ("completed", "claimed")
     assert [r["problem"]["type"] for r in results[1:4]] == [
@@ -115,7 +117,7 @@ def test_many_at_once_each_by_itself(world: World, alice: Caller, bob: Caller) -
     assert results[1]["problem"]["reason"] == results[3]["problem"]["reason"] == "never_claimed"
 
 
-def test_a_cursor_reader_commits_and_is_told_when_its_history_is_gone(
+def test_cursor_reader_commits_and_gets_410_for_an_invalid_cursor(
     world: World, alice: Caller, bob: Caller
 ) -> None:
     for _ in range(3):
@@ -150,7 +152,7 @@ def test_cancel_before_during_and_after(world: World, alice: Caller, bob: Caller
     assert (final.status_code, final.json["type"]) == (409, "/problems/event-final")
 
 
-def test_scheduled_events_get_their_place_when_they_are_due(
+def test_scheduled_event_gets_a_sequence_number_when_due(
     world: World, alice: Caller, bob: Caller
 ) -> None:
     (event,) = bob.publish(alice, delay_seconds=20)
@@ -166,34 +168,36 @@ def test_one_idempotency_key_makes_one_event(world: World, alice: Caller, bob: C
         bob.post("events", body, headers={"Idempotency-Key": "key-1"}) for _ in range(2)
     )
     assert (first.status_code, second.status_code) == (201, 201)
-    (made,), (again,) = first.json["events"], second.json["events"]
-    # how a recipient can be reached is told anew
-    assert made | {"reachability": None} == again | {"reachability": None}
+    (created,), (again,) = first.json["events"], second.json["events"]
+    # Reachability is recomputed for the replay.
+    assert created | {"reachability": None} == again | {"reachability": None}
     assert "Idempotency-Replayed" not in first.headers
     assert second.headers["Idempotency-Replayed"] == "true"
     other = bob.post("events", {**body, "priority": 1}, headers={"Idempotency-Key": "key-1"})
     assert (other.status_code, other.json["type"]) == (422, "/problems/idempotency-key-reused")
     assert alice.get("A/inbox/stats").json["head"] == 1
-    # another principal's key of the same name is another key
+    # Idempotency keys are scoped to the principal.
     mine = alice.post("events", body, headers={"Idempotency-Key": "key-1"})
     assert mine.json["events"][0]["sequence_number"] == 2
 
 
-def test_two_idempotency_keys_are_none(alice: Caller, bob: Caller) -> None:
-    """WSGI joins the lines of a field; our server tells them apart."""
+def test_repeated_idempotency_key_header_returns_422(alice: Caller, bob: Caller) -> None:
+    """WSGI joins repeated headers, but Restante's worker keeps the separate lines."""
     body = {"recipients": [alice.id], "project": "main", "payload": {"type": "t"}}
     for lines, status in (([("Idempotency-Key", "a"), ("idempotency-key", "b")], 422), ([], 201)):
-        answer = bob.post(
+        response = bob.post(
             "events",
             body,
             headers={"Idempotency-Key": "a,b"},
             environ_overrides={"gunicorn.socket": SimpleNamespace(lines=lines)},
         )
-        assert answer.status_code == status, answer.text
+        assert response.status_code == status, response.text
     assert alice.get("A/inbox/stats").json["head"] == 1
 
 
-def test_a_publications_own_key_names_its_event(world: World, alice: Caller, bob: Caller) -> None:
+def test_message_idempotency_key_returns_the_existing_event(
+    world: World, alice: Caller, bob: Caller
+) -> None:
     (first,) = bob.publish(alice, idempotency_key="k")
     (second,) = bob.publish(alice, idempotency_key="k")
     assert second["event_id"] == first["event_id"]
@@ -204,11 +208,14 @@ def test_a_publications_own_key_names_its_event(world: World, alice: Caller, bob
         "payload": {"type": "t"},
         "idempotency_key": "k",
     }
-    answer = bob.post("events", body)
-    assert (answer.status_code, answer.json["type"]) == (422, "/problems/idempotency-key-reused")
+    response = bob.post("events", body)
+    assert (response.status_code, response.json["type"]) == (
+        422,
+        "/problems/idempotency-key-reused",
+    )
 
 
-def test_readiness_tells_the_lag_of_maintenance(world: World, alice: Caller, bob: Caller) -> None:
+def test_readiness_reports_maintenance_lag(world: World, alice: Caller, bob: Caller) -> None:
     bob.publish(alice)
     alice.claim(lease_seconds=100)
     assert world.client.get("/health/ready").json == {
@@ -230,9 +237,9 @@ def test_the_trace_of_a_claim_goes_to_the_timeline(
     )
     assert len(traced.json["events"]) == 2
     alice.claim()
-    told = [alice.get(f"A/inbox/{event_id}").json["timeline"] for event_id in ids]
-    assert told[2] == []
-    for (entry,) in told[:2]:
+    reported = [alice.get(f"A/inbox/{event_id}").json["timeline"] for event_id in ids]
+    assert reported[2] == []
+    for (entry,) in reported[:2]:
         assert entry | {"at": ""} == {
             "at": "",
             "kind": "claimed",
@@ -242,7 +249,7 @@ def test_the_trace_of_a_claim_goes_to_the_timeline(
         }
 
 
-def test_a_turn_its_memory_and_the_state(world: World, alice: Caller, bob: Caller) -> None:
+def test_turn_writes_memory_that_appears_in_state(world: World, alice: Caller, bob: Caller) -> None:
     bob.publish(alice)
     (event,) = alice.claim()
     value = '{ "n" : 1.50, "text": "\\u00e4ä" }'

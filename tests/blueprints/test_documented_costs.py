@@ -13,7 +13,7 @@ import pymysql
 import pytest
 from sqlalchemy import event
 
-from restante.notifications.hub import Bell
+from restante.notifications.hub import Subscription
 from restante.storage.mysql import protocol
 from tests.blueprints.support import hot_requests
 from tests.blueprints.support.hot_requests import Answer, Desk, Request
@@ -30,7 +30,7 @@ ROW = re.compile(r"^\| ([^|]+?) +\| +(\d+) \| +(\d+) \|", re.MULTILINE)
 CALLS: dict[str, Callable[[Desk], Request]] = {
     "publish": hot_requests.publish,
     "claim": hot_requests.claim,
-    "claim, nothing there": hot_requests.claim_in_vain,
+    "claim, nothing there": hot_requests.empty_claim,
     "settle": hot_requests.settle,
     "ack": hot_requests.ack,
     "turn: ack, memory, publish": hot_requests.turn,
@@ -81,7 +81,7 @@ def world(database: TestDatabase) -> Iterator[World]:
             """Stop the clock, so that cache entries do not expire."""
             return 1000.0
 
-        house.authority._monotonic = house.signers._monotonic = frozen_clock
+        house.authenticator._monotonic = house.signers._monotonic = frozen_clock
         house.database.context.recipients.clock = house.reachability._clock = frozen_clock
         yield world
 
@@ -151,12 +151,12 @@ def test_long_poll_cost_matches_the_documentation(
     desk: Desk, counter: QueryCounter, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Count only the work after the notification, by subtracting the cost of an empty read."""
-    waits, wait = threading.Event(), Bell.wait
+    waits, wait = threading.Event(), Subscription.wait
     desk.claim()
     cursor = desk.done(desk.as_agent("GET", "A/inbox?limit=100")).json["next_cursor"]
     path = f"A/inbox?after_cursor={cursor}"
 
-    def waiting(bell: Bell, seconds: float | None = None) -> None:
+    def waiting(bell: Subscription, seconds: float | None = None) -> None:
         waits.set()
         wait(bell, seconds)
 
@@ -166,7 +166,7 @@ def test_long_poll_cost_matches_the_documentation(
         counter.stop()
         return cost
 
-    monkeypatch.setattr(Bell, "wait", waiting)
+    monkeypatch.setattr(Subscription, "wait", waiting)
     before = measure(path)
     with ThreadPoolExecutor(1) as pool:
         poll = pool.submit(measure, f"{path}&wait_seconds=20")

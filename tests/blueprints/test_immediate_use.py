@@ -14,10 +14,10 @@ import pytest
 from sqlalchemy import insert
 
 from restante.accounts.projects import create_project
-from restante.cache import STATE_SECONDS
+from restante.cache import CACHE_TTL_SECONDS
 from restante.storage.clock import database_now
 from restante.storage.ids import new_id
-from restante.storage.mysql.statements import Statement
+from restante.storage.mysql.statements import CompiledStatement
 from restante.storage.tables.auth import revoked_token
 from tests.blueprints.support.world import Caller, World, open_world, verbs
 from tests.support.databases import TestDatabase
@@ -35,7 +35,7 @@ def clock() -> list[float]:
 def world(database: TestDatabase, clock: list[float]) -> Iterator[World]:
     with open_world(database.url, {}) as one:
         house = one.house
-        house.authority._monotonic = house.signers._monotonic = lambda: clock[0]
+        house.authenticator._monotonic = house.signers._monotonic = lambda: clock[0]
         house.database.context.recipients.clock = lambda: clock[0]
         yield one
 
@@ -158,12 +158,12 @@ def test_unsigned_request_passes_as_soon_as_signatures_are_optional(
 def test_changed_project_setting_reaches_cached_callers(
     world: World, admin: Caller, worker: Caller, clock: list[float]
 ) -> None:
-    authority = world.house.authority
-    claims = authority.claims(worker.token)
-    assert not authority.principal(claims).projects["main"].holds
+    authority = world.house.authenticator
+    claims = authority.verify_token(worker.token)
+    assert not authority.get_principal(claims).projects["main"].holds_ordering_key
     admin.call("PATCH", "admin/projects/main", json={"on_quarantine": "hold"})
-    clock[0] += STATE_SECONDS
-    assert authority.principal(claims).projects["main"].holds
+    clock[0] += CACHE_TTL_SECONDS
+    assert authority.get_principal(claims).projects["main"].holds_ordering_key
 
 
 def test_refusals_and_new_tokens_do_not_reload_the_projects(
@@ -175,7 +175,7 @@ def test_refusals_and_new_tokens_do_not_reload_the_projects(
     with counted() as statements:
         assert ci.post("events", body).status_code == 422
         assert renewed.post("events", body).status_code == 422
-        clock[0] += STATE_SECONDS
+        clock[0] += CACHE_TTL_SECONDS
         assert ci.post("events", body).status_code == 422
     assert statements
     assert not [text for text in statements if "project.slug" in text]
@@ -184,7 +184,7 @@ def test_refusals_and_new_tokens_do_not_reload_the_projects(
 def test_other_revoked_tokens_of_a_principal_are_not_read(
     world: World, worker: Caller, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    claims = world.house.authority.claims(worker.token)
+    claims = world.house.authenticator.verify_token(worker.token)
     until = world.house.database.run(database_now) + timedelta(minutes=10)
     revoked = [
         {"principal_id": claims.principal_id, "token_id": new_id().hex(), "expires_at": until}
@@ -192,15 +192,15 @@ def test_other_revoked_tokens_of_a_principal_are_not_read(
     ]
     world.house.database.run(lambda s: s.connection().execute(insert(revoked_token), revoked))
     read: list[Any] = []
-    real = Statement.rows
+    real = CompiledStatement.rows
 
     def rows(*args: Any) -> Any:
         found = real(*args)
         read.extend(found)
         return found
 
-    monkeypatch.setattr(Statement, "rows", rows)
-    world.house.authority.principal(claims)
+    monkeypatch.setattr(CompiledStatement, "rows", rows)
+    world.house.authenticator.get_principal(claims)
     assert 0 < len(read) < 20
 
 

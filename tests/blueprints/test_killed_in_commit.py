@@ -1,7 +1,4 @@
-"""A web worker that is killed at a commit leaves all rows of its verb or none (SQLite and one server).
-
-And whoever repeats the call is answered rightly: with what was made, or by making it now.
-"""
+"""Test that a request killed during its commit is atomic and can be retried."""
 
 from __future__ import annotations
 
@@ -13,18 +10,18 @@ from typing import Any
 import pytest
 from sqlalchemy import Engine, event, select, update
 
-from blueprints.api.endpoint import endpoint_of
+from blueprints.api.endpoint import get_endpoint
 from restante.coordination.rerouting import due_assignments, run_timer
-from restante.quarantine.runner import carry_out_next
+from restante.quarantine.runner import run_batch
 from restante.storage.tables.quarantine import triage_job
 from tests.blueprints.support.killed_requests import (
     Moment,
+    count_changes,
     counted_commits,
     die_in_commit,
-    put_back,
-    shape,
+    restore_snapshot,
 )
-from tests.blueprints.support.resources import Household, settle_in
+from tests.blueprints.support.resources import Resources, create_resources
 from tests.blueprints.support.route_requests import MEMORY, ROOM, A, Route, routes
 from tests.blueprints.support.world import Caller, World, open_world, verbs
 from tests.conftest import wanted_kinds
@@ -32,7 +29,9 @@ from tests.restante.snapshot import snapshot
 from tests.support.databases import empty_tables
 from tests.support.session import known_url
 
-VERBS_OF = (
+pytestmark = pytest.mark.slow
+
+PATH_PREFIXES = (
     *(f"{A}/inbox", f"{A}/events", f"{A}/memory", "/api/v1/events", "/api/v1/rooms"),
     *("/api/v1/assignments", "/api/v1/admin/quarantine", "/api/v1/admin/events"),
 )
@@ -41,27 +40,27 @@ PUBLICATION = {"project": "main", "type": "t", "payload": {"n": 1}}
 
 
 @dataclass(frozen=True)
-class Again:
-    """What a repeat of a call is answered that has committed. None: as the first would have been."""
+class RetryResult:
+    """The expected result of retrying a committed request. None means the original status."""
 
     status: int | None = None
-    # without a key of the call's own: a put is put again, a lease is renewed again
+    # True if the retry writes again, as a PUT or a lease renewal does.
     changes: bool = False
 
 
-AGAIN: dict[tuple[str, str], Again] = {
-    ("POST", f"{A}/inbox/<event_id>/release"): Again(409),
-    ("POST", f"{A}/inbox/<event_id>/reject"): Again(409),
-    ("POST", f"{A}/inbox/<event_id>/renew"): Again(changes=True),
-    ("POST", f"{A}/inbox/commit"): Again(200),
-    ("POST", f"{A}/inbox/release"): Again(200),
-    ("PUT", MEMORY): Again(200, changes=True),
-    ("PATCH", MEMORY): Again(200, changes=True),
-    ("DELETE", MEMORY): Again(404),
-    # it has left, and sees the room no more
-    ("DELETE", f"{ROOM}/members/<agent_id>"): Again(404),
-    ("POST", "/api/v1/events/<event_id>/cancel"): Again(409),
-    ("POST", "/api/v1/assignments/<assignment_id>/cancel"): Again(409),
+RETRY_RESULTS: dict[tuple[str, str], RetryResult] = {
+    ("POST", f"{A}/inbox/<event_id>/release"): RetryResult(409),
+    ("POST", f"{A}/inbox/<event_id>/reject"): RetryResult(409),
+    ("POST", f"{A}/inbox/<event_id>/renew"): RetryResult(changes=True),
+    ("POST", f"{A}/inbox/commit"): RetryResult(200),
+    ("POST", f"{A}/inbox/release"): RetryResult(200),
+    ("PUT", MEMORY): RetryResult(200, changes=True),
+    ("PATCH", MEMORY): RetryResult(200, changes=True),
+    ("DELETE", MEMORY): RetryResult(404),
+    # The agent has left the room and can no longer see it.
+    ("DELETE", f"{ROOM}/members/<agent_id>"): RetryResult(404),
+    ("POST", "/api/v1/events/<event_id>/cancel"): RetryResult(409),
+    ("POST", "/api/v1/assignments/<assignment_id>/cancel"): RetryResult(409),
 }
 BODIES: dict[str, Any] = {
     f"{A}/inbox/claim": {"limit": 1, "claim_id": "a-claim-that-is-repeated"},
@@ -71,29 +70,29 @@ BODIES: dict[str, Any] = {
 
 @dataclass
 class Case:
-    """A call; `act` → (status, answer)."""
+    """A request to test. `act` returns the status and response body."""
 
     name: str
     act: Callable[[], tuple[int, Any]]
-    again: Again = field(default_factory=Again)
+    again: RetryResult = field(default_factory=RetryResult)
 
 
 @dataclass
 class Home:
-    """A household, and two that work for it: a claimed and an unread assignment, a room, a job."""
+    """Test data: a set of resources, two workers, and their claimed events and assignments."""
 
     world: World
-    house: Household
+    house: Resources
     worker: Caller
     second: Caller
     work: dict[str, Any]
     mail: list[dict[str, Any]]
 
     def cases(self) -> Iterator[Case]:
-        walked = [route for route in routes(self.world.app) if _is_of_here(route)]
+        walked = [route for route in routes(self.world.app) if _is_covered(route)]
         for route in walked:
             yield self.of_route(route)
-        assert {(r.method, r.rule) for r in walked} >= AGAIN.keys()
+        assert {(r.method, r.rule) for r in walked} >= RETRY_RESULTS.keys()
         told = {"recipients": [self.worker.id, self.second.id], **PUBLICATION}
         many = {"events": [told | {"ordering_key": "k"}, told | {"delay_seconds": 60}]}
         yield self.of_call("publish many", self.worker, "POST", "events", many, headers=KEYED)
@@ -102,13 +101,15 @@ class Home:
         )
         parts = {"ack": [ack], "release": [release], "reject": [reject | {"reason": "no"}]}
         settle = "A/inbox/settle"
-        yield self.of_call("settle many", self.worker, "POST", settle, parts, again=Again(200))
+        yield self.of_call(
+            "settle many", self.worker, "POST", settle, parts, again=RetryResult(200)
+        )
         work = f"A/inbox/{self.work['event_id']}"
         held = {"claim_generation": 1}
         yield self.of_call("complete work", self.worker, "POST", f"{work}/ack", held)
         failed = held | {"reason": "no"}
         yield self.of_call(
-            "fail work", self.worker, "POST", f"{work}/reject", failed, again=Again(409)
+            "fail work", self.worker, "POST", f"{work}/reject", failed, again=RetryResult(409)
         )
         turn = {"ack": renew, "memory": [{"project": "main", "key": "k", "value": 1}]}
         turn["publish"] = [told]
@@ -120,24 +121,24 @@ class Home:
             "PUT",
             f"agents/{one}/memory/main/k",
             {"value": 1},
-            again=Again(changes=True),
+            again=RetryResult(changes=True),
         )
         room = self.house.ids.room_id
         yield self.of_call("read posts", self.house.agent, "GET", f"rooms/{room}/posts?after=1")
         run = self.world.house.database.run
         (due,) = run(lambda s: due_assignments(s, limit=10))
-        # one that has moved on is not due
-        yield Case("route on", lambda: (200, run(lambda s: run_timer(s, due))), Again(200))
+        # The assignment is no longer due after it has been rerouted.
+        yield Case("route on", lambda: (200, run(lambda s: run_timer(s, due))), RetryResult(200))
         job_id = run(lambda s: s.connection().execute(select(triage_job.c.job_id)).scalar_one())
         yield Case(
             "redrive",
-            lambda: (200, run(lambda s: carry_out_next(s, job_id))),
-            Again(200, changes=True),  # the job's end is a transaction of its own
+            lambda: (200, run(lambda s: run_batch(s, job_id))),
+            RetryResult(200, changes=True),  # the job's end is a transaction of its own
         )
 
     def of_route(self, route: Route) -> Case:
-        view: Any = endpoint_of(self.world.app.view_functions[_endpoint(self.world, route)])
-        given: dict[str, Any] = {"headers": KEYED} if view.creates else {}
+        view: Any = get_endpoint(self.world.app.view_functions[_endpoint(self.world, route)])
+        given: dict[str, Any] = {"headers": KEYED} if view.idempotent else {}
         if route.rule in BODIES:
             given["json"] = BODIES[route.rule]
         who = self.house.caller(route)
@@ -146,7 +147,7 @@ class Home:
             answer = route.call(who, self.house.ids, **given)
             return answer.status_code, answer.json
 
-        return Case(str(route), act, AGAIN.get((route.method, route.rule), Again()))
+        return Case(str(route), act, RETRY_RESULTS.get((route.method, route.rule), RetryResult()))
 
     def of_call(
         self,
@@ -156,20 +157,22 @@ class Home:
         path: str,
         body: Any = None,
         *,
-        again: Again | None = None,
+        again: RetryResult | None = None,
         **given: Any,
     ) -> Case:
         def act() -> tuple[int, Any]:
             answer = who.call(method, path, json=body, **given)
             return answer.status_code, answer.json
 
-        return Case(name, act, again or Again())
+        return Case(name, act, again or RetryResult())
 
 
 def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
-    asked = [kind for kind in wanted_kinds(metafunc.config) if kind == "sqlite" or known_url(kind)]
-    servers = [kind for kind in ("mariadb", "mysql") if kind in asked][:1]
-    metafunc.parametrize("kind", [kind for kind in asked if kind == "sqlite"] + servers)
+    requested = [
+        kind for kind in wanted_kinds(metafunc.config) if kind == "sqlite" or known_url(kind)
+    ]
+    servers = [kind for kind in ("mariadb", "mysql") if kind in requested][:1]
+    metafunc.parametrize("kind", [kind for kind in requested if kind == "sqlite"] + servers)
 
 
 @pytest.fixture
@@ -185,7 +188,7 @@ def home(
     with open_world(tables_on(kind)[0], {}) as world:
         if kind == "sqlite":  # processes die here, not machines
             event.listen(world.house.database.engine, "connect", _sync_nothing)
-        house = settle_in(world, "acme", "one")
+        house = create_resources(world, "acme", "one")
         grants = [*verbs("main"), "agent:main:peer_memory"]
         worker, second = (world.agent("acme", name, grants) for name in ("w", "s"))
         mail = [worker.publish(worker)[0] for _ in range(4)]
@@ -200,69 +203,71 @@ def home(
         world.pass_time(61)
         soon = update(triage_job).values(stagger_ms=0)
         world.house.database.run(lambda s: s.connection().execute(soon))
-        # what is looked up of tokens now stays fresh, so that a call has one commit, its own
-        now = world.house.authority._monotonic()
-        world.house.authority._monotonic = lambda: now
+        # Keep the token cache fresh, so that each request commits exactly once.
+        now = world.house.authenticator._monotonic()
+        world.house.authenticator._monotonic = lambda: now
         # Admin routes would reload the caller's state in a read-only transaction of its own.
-        cached = world.house.authority.principal
-        vars(world.house.authority)["principal"] = lambda claims, **_: cached(claims)
-        assert {who.get("A/inbox/stats").status_code for who in (house.agent, worker)} == {200}
+        cached = world.house.authenticator.get_principal
+        vars(world.house.authenticator)["get_principal"] = lambda claims, **_: cached(claims)
+        assert {caller.get("A/inbox/stats").status_code for caller in (house.agent, worker)} == {
+            200
+        }
         assert house.boss.get("admin/tenant").status_code == 200
         yield Home(world, house, worker, second, work, mail)
 
 
 @pytest.mark.timeout(300)
-def test_a_verb_that_is_killed_in_its_commit_is_there_wholly_or_not_at_all(
-    home: Home, engine: Engine
-) -> None:
+def test_request_killed_during_commit_is_atomic(home: Home, engine: Engine) -> None:
     database = home.world.house.database
     engines = [database.engine, engine]
     base = snapshot(database)
     for case in home.cases():
         die_in_commit(case.act, engines, Moment.BEFORE)
-        assert shape(base, snapshot(database)) == {}, case.name
+        assert count_changes(base, snapshot(database)) == {}, case.name
         with counted_commits(database.engine) as commits:
             status, first = case.act()
         assert status in (200, 201, 202), (case.name, first)
         assert len(commits) == 1, f"{case.name} has {len(commits)} commits"
         now = snapshot(database)
-        whole = shape(base, now)
-        put_back(database, base, now)
+        whole = count_changes(base, now)
+        restore_snapshot(database, base, now)
 
         die_in_commit(case.act, engines, Moment.AFTER)
         left = snapshot(database)
-        assert shape(base, left) == whole != {}, case.name
-        again, answer = case.act()
-        assert again == (case.again.status or status), (case.name, answer)
+        assert count_changes(base, left) == whole != {}, case.name
+        again, response = case.act()
+        assert again == (case.again.status or status), (case.name, response)
         if case.again.status is None:
-            assert masked(answer) == masked(first), case.name
+            assert masked(response) == masked(first), case.name
         now = snapshot(database)
-        assert case.again.changes or shape(left, now) == {}, case.name
-        put_back(database, base, now)
+        assert case.again.changes or count_changes(left, now) == {}, case.name
+        restore_snapshot(database, base, now)
 
 
-_OF_NOW = (
+_VOLATILE_FIELDS = (
     *("reachability", "lease_remaining_ms", "next_poll_ms", "claimable"),
     *("version", "memory_revision"),
 )
-_MADE = re.compile(r"\b[a-z]{2,4}_[0-9a-f]{32}\b|\d{4}-\d\d-\d\dT[\d:.]+Z")
+_GENERATED_VALUE = re.compile(r"\b[a-z]{2,4}_[0-9a-f]{32}\b|\d{4}-\d\d-\d\dT[\d:.]+Z")
 
 
-def masked(answer: Any) -> Any:
-    """An answer without what differs from one call to the next."""
-    if isinstance(answer, dict):
-        return {name: masked(value) for name, value in answer.items() if name not in _OF_NOW}
-    if isinstance(answer, list):
-        return [masked(value) for value in answer]
-    return _MADE.sub("made", answer) if isinstance(answer, str) else answer
+def masked(response: Any) -> Any:
+    """Return a response without the values that differ between requests."""
+    if isinstance(response, dict):
+        return {
+            name: masked(value) for name, value in response.items() if name not in _VOLATILE_FIELDS
+        }
+    if isinstance(response, list):
+        return [masked(value) for value in response]
+    return _GENERATED_VALUE.sub("made", response) if isinstance(response, str) else response
 
 
 def _sync_nothing(connection: Any, record: object) -> None:
     connection.execute("PRAGMA synchronous=OFF")
 
 
-def _is_of_here(route: Route) -> bool:
-    return route.method != "GET" and route.rule.startswith(VERBS_OF)
+def _is_covered(route: Route) -> bool:
+    return route.method != "GET" and route.rule.startswith(PATH_PREFIXES)
 
 
 def _endpoint(world: World, route: Route) -> str:

@@ -129,7 +129,9 @@ def test_scheduled_events_become_due_a_page_at_a_time(world: World, alice: Calle
     ids = publish_large(alice, delay_seconds=60)
     world.pass_time(61)
     inbox, run = decode_id(Prefix.AGENT, alice.id) or b"", world.house.database.run
-    loading_at_most(world, ONE_PAGE, lambda: run(lambda s: timers._admit(s, inbox, nowait=False)))
+    loading_at_most(
+        world, ONE_PAGE, lambda: run(lambda s: timers._append_scheduled(s, inbox, nowait=False))
+    )
     ids += publish_large(alice, delay_seconds=60)
     world.pass_time(61)
     assert run(lambda s: timers.run_due(s, inbox)) > 16
@@ -143,7 +145,7 @@ def test_results_are_archived_a_page_at_a_time(world: World, alice: Caller) -> N
     settle(alice, "ack", claims, result=LARGE)
     world.pass_time(MONTH)
     inbox, run = decode_id(Prefix.AGENT, alice.id) or b"", world.house.database.run
-    run(lambda s: retention.raise_floor(s, inbox))
+    run(lambda s: retention.advance_oldest_cursor(s, inbox))
     first = loading_at_most(world, ONE_PAGE, lambda: run(lambda s: retention.archive(s, inbox)))
     assert first + run(lambda s: retention.archive(s, inbox)) == COUNT
     loading_at_most(world, NO_LARGE_VALUE, lambda: settle(alice, "ack", claims))

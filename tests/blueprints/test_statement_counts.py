@@ -1,4 +1,4 @@
-"""How many statements the calls that come most often cost, once their caller is known."""
+"""Test the number of SQL statements of frequent requests, with the caller cached."""
 
 from __future__ import annotations
 
@@ -14,21 +14,21 @@ from tests.support.databases import TestDatabase
 @pytest.fixture
 def world(database: TestDatabase, settings: dict[str, object]) -> Iterator[World]:
     with open_world(database.url, settings) as one:
-        # what is known of a caller stays known
-        one.house.authority._monotonic = lambda: 1000.0
+        # Freeze the clock so that the cached caller never expires.
+        one.house.authenticator._monotonic = lambda: 1000.0
         yield one
 
 
 @pytest.mark.parametrize("batch", [1, 20])
-def test_the_main_flow_costs_as_little_for_many_as_for_one(
+def test_statement_count_does_not_grow_with_batch_size(
     world: World, alice: Caller, bob: Caller, counted: Callable[[], Any], batch: int
 ) -> None:
     message = {"project": "main", "payload": {"type": "t"}}
     bob.publish(alice)
     alice.claim()
     with counted() as publishing:
-        made = bob.post(f"/api/v1/agents/{alice.id}/events", {"events": [message] * batch})
-    assert made.status_code == 201
+        created = bob.post(f"/api/v1/agents/{alice.id}/events", {"events": [message] * batch})
+    assert created.status_code == 201
     with counted() as reading:
         alice.get("A/inbox?limit=50")
     with counted() as claiming:
@@ -39,7 +39,7 @@ def test_the_main_flow_costs_as_little_for_many_as_for_one(
     assert [r["status"] for r in settled.json["results"]] == ["completed"] * batch
     with counted() as claiming_nothing:
         assert alice.claim() == []
-    # SQLite alone asks once more: it gives numbers by a SELECT and an UPDATE
+    # SQLite needs one more statement to allocate sequence numbers.
     once_more = world.house.database.engine.dialect.name == "sqlite"
     assert len(publishing) <= 6 + once_more, publishing
     assert len(reading) <= 4, reading
@@ -48,7 +48,7 @@ def test_the_main_flow_costs_as_little_for_many_as_for_one(
     assert len(claiming_nothing) <= 1, claiming_nothing
 
 
-def test_a_claim_with_a_name_costs_two_more(
+def test_claim_id_adds_two_statements(
     alice: Caller, bob: Caller, counted: Callable[[], Any]
 ) -> None:
     bob.publish(alice)
@@ -59,10 +59,8 @@ def test_a_claim_with_a_name_costs_two_more(
     assert len(claiming) <= 6, claiming
 
 
-def test_what_never_gets_past_the_edge_costs_none(
-    alice: Caller, counted: Callable[[], Any]
-) -> None:
-    """But an entry in the audit for the first of its kind in a minute."""
+def test_rejected_requests_run_no_statements(alice: Caller, counted: Callable[[], Any]) -> None:
+    """Only the first denial of each kind in a minute writes an audit entry."""
     alice.claim()
     alice.get("/api/v1/agents/agt_other/inbox")
     alice.get("A/inbox?projects=other")

@@ -11,8 +11,7 @@ from hypothesis import HealthCheck, given
 from hypothesis import settings as hypothesis_settings
 
 from restante.errors import ValidationFailed
-from restante.inbox import Publication, message, producer_of
-from restante.inbox.publishing import publish
+from restante.inbox import Publication, message, producer_of, publish
 from restante.storage.ids import Prefix, decode_id
 from tests.blueprints.api.test_validation import JSON, pointers
 from tests.blueprints.console.support.browser import signed_in

@@ -1,4 +1,4 @@
-"""`browser`: chromium; what cannot be had leaves its tests out, with CI set it fails them."""
+"""Provide Chromium. If it is unavailable, tests are skipped, or fail when CI is set."""
 
 from __future__ import annotations
 

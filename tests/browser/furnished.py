@@ -1,4 +1,4 @@
-"""A served Restante with everything that pages show: agents, mail, a wave of failures, history."""
+"""Serve Restante with sample agents, events, failures and history for the console."""
 
 from __future__ import annotations
 
@@ -14,17 +14,17 @@ from playwright.sync_api import Browser, BrowserContext
 from sqlalchemy import insert, update
 from sqlalchemy.orm import Session
 
-from restante.accounts.operators import Operator, invite
-from restante.audit.entries import Origin
-from restante.auth.login.sessions import Method, begin_session
+from restante.accounts.operators import Operator, invite_operator
+from restante.audit.entries import AuditContext
+from restante.auth.login.sessions import LoginMethod, begin_session
 from restante.permissions.roles import Role
-from restante.stats.depths import depths
-from restante.stats.inbox_history import SLOT, SLOTS, write_depths
-from restante.stats.tenant_history import KEPT, slot_of
+from restante.stats.depths import measure_depths
+from restante.stats.inbox_history import SLOT, SLOTS, write_depth_history
+from restante.stats.tenant_history import RETENTION_BY_SPAN, slot_start
 from restante.storage.clock import database_now
 from restante.storage.tables.accounts import operator
 from restante.storage.tables.stats import DELIVERED_CLASSES, tenant_history
-from tests.blueprints.console.support.operators import template_of
+from tests.blueprints.console.support.operators import make_template
 from tests.blueprints.support.callbacks import call_out_to, decided, registered
 from tests.blueprints.support.world import ALL_VERBS, Caller, World, open_world, verbs
 from tests.support.ports import free_port
@@ -47,12 +47,12 @@ AGENTS = {
 }
 A_TURN = 500
 NEAR = "localhost:8443"
-"""Where a callback may be approved that no name server has to know; nobody is there."""
+"""A callback host that needs no DNS. Nothing listens there."""
 
 
 @dataclass
 class Furnished:
-    """What is there; `ids` by the names that routes give them."""
+    """The seeded server. `ids` holds sample IDs by URL variable name."""
 
     world: World
     served: Served = field(init=False)
@@ -69,9 +69,9 @@ class Furnished:
     ) -> BrowserContext:
         """A browser in which an operator of that role has just signed in."""
         who = self.operators[role]
-        by = Origin(who.actor, "192.0.2.17")
+        by = AuditContext(who.actor, "192.0.2.17")
         token = self.run(
-            lambda s: begin_session(s, who, method=Method.LINK, user_agent=FIREFOX, by=by)
+            lambda s: begin_session(s, who, method=LoginMethod.LINK, user_agent=FIREFOX, audit=by)
         )
         context = browser.new_context(base_url=self.served.url, **how)
         context.add_cookies([{"name": COOKIE, "value": token, "url": self.served.url}])
@@ -95,7 +95,7 @@ def furnished(
         _settle(one)
         if full:
             _fill(one, poison)
-        # not before: its sampler would write the rows of history that are made up here
+        # Start the server last, or its sampler would race with the seeded history.
         one.served = Served(url, log=folder / "serve.log", port=port, settings=settings)
         try:
             one.served.wait_until_ready()
@@ -114,7 +114,7 @@ def _settle(one: Furnished) -> None:
         (Role.PLATFORM_ADMIN, None),
     ):
         email = f"{role.value.replace('_', '-')}@example.com"
-        who = one.run(lambda s, i=whose, e=email, r=role: invite(s, i, email=e, role=r))
+        who = one.run(lambda s, i=whose, e=email, r=role: invite_operator(s, i, email=e, role=r))
         one.operators[role] = who
     active = update(operator).values(status="active")
     one.run(lambda s: s.connection().execute(active))
@@ -164,13 +164,13 @@ def _fill(one: Furnished, poison: int) -> None:
         "unwanted": unwanted,
         "wanted": wanted,
         "service_id": boss.id,
-        "template_id": template_of(world, TENANT, "billing"),
+        "template_id": make_template(world, TENANT, "billing"),
         "slug": "billing",
     }
 
 
 def publications(agent: Caller, project: str, type_: str, count: int) -> list[dict[str, Any]]:
-    """So many for one inbox."""
+    """Return `count` publications for one inbox."""
     said = {"recipients": [agent.id], "project": project, "type": type_}
     return [
         {**said, "payload": {"number": number, "amount": 1200 + number}, "max_attempts": 5}
@@ -179,14 +179,14 @@ def publications(agent: Caller, project: str, type_: str, count: int) -> list[di
 
 
 def send(producer: Caller, many: list[dict[str, Any]]) -> None:
-    """Publish them."""
+    """Publish the events in batches."""
     for start in range(0, len(many), A_TURN):
         answer = producer.post("events", {"events": many[start : start + A_TURN]})
         assert answer.status_code == 201, answer.text
 
 
 def fail(agent: Caller, count: int, reason: str) -> None:
-    """The agent rejects so many."""
+    """Claim and reject `count` events."""
     for start in range(0, count, A_TURN):
         taken = agent.claim(limit=min(A_TURN, count - start), lease_seconds=600)
         rejected = [
@@ -202,12 +202,12 @@ def fail(agent: Caller, count: int, reason: str) -> None:
 
 
 def _remember(session: Session, tenant_id: bytes) -> None:
-    """A day and a month of history that anybody could have had; some agents were there just now."""
+    """Insert sample tenant and inbox history."""
     now = database_now(session)
     connection = session.connection()
-    for span_seconds, kept in KEPT.items():
+    for span_seconds, kept in RETENTION_BY_SPAN.items():
         span = timedelta(seconds=span_seconds)
-        last = slot_of(now, span_seconds)
+        last = slot_start(now, span_seconds)
         count = min(kept // span, 1_500) - 1
         rows, arrived = [], 10_000
         for number in range(count, -1, -1):
@@ -237,7 +237,7 @@ def _remember(session: Session, tenant_id: bytes) -> None:
             )
         for start in range(0, len(rows), 200):
             connection.execute(insert(tenant_history), rows[start : start + 200])
-    lie, _ = depths(session, b"")
+    lie, _ = measure_depths(session, b"")
     for number in range(SLOTS):
         some = [
             replace(
@@ -246,4 +246,4 @@ def _remember(session: Session, tenant_id: bytes) -> None:
             )
             for one in lie
         ]
-        write_depths(session, now - number * SLOT, some)
+        write_depth_history(session, now - number * SLOT, some)

@@ -1,4 +1,4 @@
-"""Every page that somebody who is signed in can open by its address: from the URL map, none by hand."""
+"""List the signed-in console pages from the URL map."""
 
 from __future__ import annotations
 
@@ -6,23 +6,23 @@ from collections.abc import Mapping
 
 from flask import Flask
 
-from blueprints.api.auth import stated_by
-from restante.permissions.roles import Role, may
+from blueprints.api.auth import get_access
+from restante.permissions.roles import Role, role_allows
 
 NO_PAGES = frozenset({"/live"})
 """Streams."""
 ORDERS = frozenset(f"/quarantine/{verb}" for verb in ("redrive", "amend", "discard"))
-"""Pages that are of some events: here of all that lie there."""
+"""Bulk action pages, which are opened for all quarantined events."""
 
 
 def pages_of(app: Flask, role: Role, ids: Mapping[str, str]) -> list[str]:
-    """Paths of the pages for that role, in order; without those that name what `ids` has no example of."""
+    """Return a role's page paths, skipping those whose URL variables are not in `ids`."""
     found = []
     for rule in app.url_map.iter_rules():
-        access = stated_by(app.view_functions[rule.endpoint])
+        access = get_access(app.view_functions[rule.endpoint])
         if access is None or not access.session or "GET" not in (rule.methods or ()):
             continue
-        if access.right is not None and not may(role, access.right):
+        if access.permission is not None and not role_allows(role, access.permission):
             continue
         if rule.rule in NO_PAGES or not rule.arguments <= ids.keys():
             continue

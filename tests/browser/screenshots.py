@@ -1,6 +1,6 @@
-"""`make screenshots`: every page, in both themes and three widths, empty and full, to be looked at.
+"""Capture every page in two themes and three widths, empty and seeded (`make screenshots`).
 
-Those of who is not signed in too, those that say what went wrong, and the code of a device, looked up.
+This includes public pages, error pages and the device approval page.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from playwright.sync_api import Browser, Page
 
 from restante.permissions.roles import Role
 from tests.blueprints.console.support.browser import device
-from tests.blueprints.console.support.resources import entry_of
+from tests.blueprints.console.support.resources import latest_entry_id
 from tests.browser.furnished import TENANT, Furnished, furnished
 from tests.browser.pages import pages_of
 from tests.support.chromium import chromium
@@ -25,15 +25,15 @@ BUSY = "Too busy just now"
 
 
 BARE = ("/", "/sign-in", "/signed-out", "/docs", "/problems", "/problems/stale-claim")
-"""For anybody."""
+"""Pages that need no sign-in."""
 GONE = "/inboxes/nobody"
 DEVICE = "/device"
 PART = "/progress"
-"""Of a page, by itself it is none."""
+"""The suffix of page fragments, which are skipped."""
 
 
 def main(words: list[str]) -> None:
-    """All of them; words narrow it to paths that contain one."""
+    """Capture all pages, or those whose path contains one of `words`."""
     for full in (True, False):
         with tempfile.TemporaryDirectory(prefix="restante-") as folder:
             url = f"sqlite:///{folder}/mail.db"
@@ -48,7 +48,7 @@ def _examples(one: Furnished) -> dict[str, str]:
     if one.boss is not None:
         order = {"filter": {}, "reason": "the field is there now", "stagger_seconds": 60}
         found["job_id"] = one.boss.post("admin/quarantine/redrive", order).json["job_id"]
-        found["entry_id"] = entry_of(one.world, TENANT)
+        found["entry_id"] = latest_entry_id(one.world, TENANT)
     return found
 
 
@@ -94,7 +94,7 @@ def _look_up(one: Furnished, page: Page) -> None:
 
 
 def _show(page: Page, path: str) -> None:
-    """A machine that is busy shows it at last."""
+    """Open a page, retrying while the server is busy."""
     for _ in range(5):
         page.goto(path, wait_until="load")
         if BUSY not in page.content():

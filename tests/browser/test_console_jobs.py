@@ -1,4 +1,4 @@
-"""What operators do, from the page to the database row, in a browser with scripts: one house for all."""
+"""Test operator tasks end to end in a browser with JavaScript, on one shared server."""
 
 from __future__ import annotations
 
@@ -28,13 +28,13 @@ INDIA = timezone(timedelta(hours=5, minutes=30))
 
 @pytest.fixture(scope="module")
 def wave(pytestconfig: pytest.Config) -> int:
-    """How many events fail by one cause: in any case more than the frame of a page counts."""
+    """The number of events with the same failure, above the cap on the console's counts."""
     return 5_000 if pytestconfig.getoption("--full") else 1_100
 
 
 @pytest.fixture(scope="module")
 def house(worker_folder: Path, worker_name: str, wave: int) -> Iterator[Furnished]:
-    """Served on MySQL where the run has it."""
+    """A seeded server, on MySQL if available."""
     kind = next(one for one in ("mysql", "mariadb", "sqlite") if one == "sqlite" or known_url(one))
     url = create_empty(kind, f"restante_{worker_name}_jobs", worker_folder)
     with furnished(url, worker_folder, poison=wave) as one:
@@ -43,31 +43,31 @@ def house(worker_folder: Path, worker_name: str, wave: int) -> Iterator[Furnishe
 
 @pytest.fixture
 def page(browser: Browser, house: Furnished) -> Iterator[Page]:
-    """A tenant admin's; what its policy forbids and what its scripts trip over fails the test."""
+    """A tenant admin's page. CSP violations and script errors fail the test."""
     how = {"viewport": {"width": 1440, "height": 900}, "timezone_id": "Asia/Kolkata"}
     context = house.context(browser, Role.TENANT_ADMIN, **how)
     context.set_default_timeout(STEP_MILLISECONDS)
     expect.set_options(timeout=STEP_MILLISECONDS)
     one = context.new_page()
-    told: list[str] = []
+    messages: list[str] = []
     thrown: list[str] = []
     one.on("pageerror", lambda error: thrown.append(str(error)))
-    one.on("console", lambda message: told.append(message.text))
+    one.on("console", lambda message: messages.append(message.text))
     yield one
     context.close()
-    assert [text for text in told if "Content Security Policy" in text] == []
+    assert [text for text in messages if "Content Security Policy" in text] == []
     assert thrown == []
 
 
 def status(house: Furnished, path: str) -> Any:
-    """What the API says."""
+    """Return the JSON response of an API GET request."""
     assert house.boss is not None
-    answer = house.boss.get(path)
-    assert answer.status_code == 200, answer.text
-    return answer.json
+    response = house.boss.get(path)
+    assert response.status_code == 200, response.text
+    return response.json
 
 
-def test_a_wave_of_failures_is_put_back(house: Furnished, page: Page, wave: int) -> None:
+def test_bulk_redrive_requeues_failed_events(house: Furnished, page: Page, wave: int) -> None:
     page.goto("/overview")
     expect(page).to_have_title(re.compile(r"^\(!\) Overview"))
     page.locator("#alerts").get_by_role("link", name="Triage").first.click()
@@ -85,7 +85,7 @@ def test_a_wave_of_failures_is_put_back(house: Furnished, page: Page, wave: int)
     assert clerk.get("A/inbox/stats").json["pending"] >= wave
 
 
-def test_callbacks_are_approved_and_refused(house: Furnished, page: Page) -> None:
+def test_callbacks_can_be_approved_and_rejected(house: Furnished, page: Page) -> None:
     for name, button, after in (
         ("wanted", "Approve for notify", "active"),
         ("unwanted", "Reject this callback", "rejected"),
@@ -102,7 +102,7 @@ def test_callbacks_are_approved_and_refused(house: Furnished, page: Page) -> Non
         assert callback_id in [one["callback_id"] for one in found]
 
 
-def test_scopes_are_given_and_taken_and_the_stream_closes(house: Furnished, page: Page) -> None:
+def test_changing_scopes_closes_the_agents_stream(house: Furnished, page: Page) -> None:
     planner = house.agents["route-planner"]
     stream = http.client.HTTPConnection("127.0.0.1", house.served.port, timeout=60)
     headers = {"Authorization": f"Bearer {planner.token}"}
@@ -127,14 +127,14 @@ def test_scopes_are_given_and_taken_and_the_stream_closes(house: Furnished, page
     expect(page.locator("main")).not_to_contain_text("dispatch")
 
 
-def test_an_agent_is_let_in_by_a_code_and_claims_its_mail(house: Furnished, page: Page) -> None:
+def test_agent_approved_by_device_code_can_claim(house: Furnished, page: Page) -> None:
     agent = house.agents["translator-eu"]
 
     def said(path: str, **form: str) -> Any:
         body = urlencode({"client_id": agent.id, **form}).encode()
         try:
-            with urllib.request.urlopen(f"{house.served.url}{path}", body) as answer:
-                return json.load(answer)
+            with urllib.request.urlopen(f"{house.served.url}{path}", body) as response:
+                return json.load(response)
         except urllib.error.HTTPError as error:
             return json.load(error)
 
@@ -145,12 +145,12 @@ def test_an_agent_is_let_in_by_a_code_and_claims_its_mail(house: Furnished, page
     page.get_by_role("button", name="Approve this device").click()
     expect(page.get_by_role("heading", level=1)).to_contain_text("may log in on this device")
     grant = "urn:ietf:params:oauth:grant-type:device_code"
-    told = said("/oauth/token", grant_type=grant, device_code=device["device_code"])
-    agent.token = told["access_token"]
+    messages = said("/oauth/token", grant_type=grant, device_code=device["device_code"])
+    agent.token = messages["access_token"]
     assert agent.claim(limit=1)
 
 
-def test_one_event_is_found_and_followed(house: Furnished, page: Page) -> None:
+def test_event_search_shows_timeline_and_audits_payload_read(house: Furnished, page: Page) -> None:
     event_id = house.ids["event_id"]
     page.goto("/inboxes")
     page.keyboard.press("/")
@@ -165,7 +165,7 @@ def test_one_event_is_found_and_followed(house: Furnished, page: Page) -> None:
     expect(page.locator("tbody tr").first).to_contain_text("payload.read")
 
 
-def test_pages_keep_up_to_date_and_say_when_they_cannot(house: Furnished, page: Page) -> None:
+def test_pages_update_live_and_show_when_offline(house: Furnished, page: Page) -> None:
     assert house.boss is not None
     agent = house.agents["report-writer"]
     page.goto("/inboxes")
@@ -192,7 +192,7 @@ def test_pages_keep_up_to_date_and_say_when_they_cannot(house: Furnished, page: 
     expect(page.get_by_text("Asking again every 10 s")).to_be_hidden()
 
 
-def test_keys_lead_somewhere_and_times_are_local_if_one_likes(house: Furnished, page: Page) -> None:
+def test_keyboard_shortcuts_navigate_and_toggle_local_time(house: Furnished, page: Page) -> None:
     page.goto("/overview")
     page.keyboard.press("?")
     expect(page.get_by_role("dialog")).to_be_visible()
@@ -222,8 +222,8 @@ def test_keys_lead_somewhere_and_times_are_local_if_one_likes(house: Furnished, 
     expect(page.locator("#timeline [data-zone]")).to_have_text("UTC")
 
 
-def test_what_is_left_of_a_lease_steps_down_where_it_stands(house: Furnished, page: Page) -> None:
-    """The words by a script, the ring by itself; nobody who wants no motion has one."""
+def test_lease_countdown_updates_without_layout_shift(house: Furnished, page: Page) -> None:
+    """A script updates the text and the ring animates itself. Reduced motion hides the ring."""
     agent = house.agents["night-batch"]
     agent.claim(limit=1, lease_seconds=62, consumer="steps")
     page.clock.install()
@@ -249,23 +249,23 @@ def test_what_is_left_of_a_lease_steps_down_where_it_stands(house: Furnished, pa
     expect(words).to_be_visible()
 
 
-def test_one_of_two_tabs_has_the_stream_and_both_hear(house: Furnished, page: Page) -> None:
+def test_two_tabs_share_one_stream(house: Furnished, page: Page) -> None:
     assert house.boss is not None
     page.goto("/overview")
-    asked: list[str] = []
+    requested: list[str] = []
     other = page.context.new_page()
-    other.on("request", lambda request: asked.append(request.url))
+    other.on("request", lambda request: requested.append(request.url))
     other.goto("/overview")
     pending = other.locator("[data-stat=pending]")
     before = pending.inner_text()
     send(house.boss, publications(house.agents["report-writer"], "research", "late", 3))
     expect(pending).not_to_have_text(before)
-    assert not [url for url in asked if url.endswith("/live")]
+    assert not [url for url in requested if url.endswith("/live")]
     with other.expect_request(re.compile("/live$")):
         page.close()
 
 
-def test_a_stream_that_never_answers_is_told_of(house: Furnished, page: Page) -> None:
+def test_unresponsive_stream_shows_disconnected_notice(house: Furnished, page: Page) -> None:
     page.route(re.compile("/live$"), lambda _: None)
     page.clock.install()
     page.goto("/overview")
@@ -276,7 +276,7 @@ def test_a_stream_that_never_answers_is_told_of(house: Furnished, page: Page) ->
     expect(page.locator("#live")).to_be_hidden()
 
 
-def test_keys_lead_to_the_page_after_and_to_the_first(house: Furnished, page: Page) -> None:
+def test_bracket_keys_go_to_next_and_first_page(house: Furnished, page: Page) -> None:
     page.goto("/events")
     page.keyboard.press("]")
     page.wait_for_url(re.compile("page="))
@@ -284,7 +284,7 @@ def test_keys_lead_to_the_page_after_and_to_the_first(house: Furnished, page: Pa
     page.wait_for_url(re.compile("/events$"))
 
 
-def test_long_words_make_no_page_wider_than_a_phone(house: Furnished, page: Page) -> None:
+def test_long_words_do_not_overflow_on_phones(house: Furnished, page: Page) -> None:
     page.set_viewport_size({"width": 360, "height": 800})
     agent = house.agents["route-planner"].id
     for path, where in (

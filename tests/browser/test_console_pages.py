@@ -1,6 +1,6 @@
-"""Every page of the console in a browser: nobody is kept out of it, and its policy is kept.
+"""Test every console page in a browser for accessibility and CSP violations.
 
-Pages come from the URL map: a new one is tried without being named here.
+The pages come from the URL map, so new pages are tested automatically.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ DOCS = (
     *("/docs", "/docs/agents", "/docs/operations", "/docs/search?q=lease"),
     *("/api/docs", "/problems", "/problems/stale-claim"),
 )
-LOOKS: dict[tuple[int, int], dict[Literal["light", "dark"], tuple[str, ...]]] = {
+VIEWPORTS: dict[tuple[int, int], dict[Literal["light", "dark"], tuple[str, ...]]] = {
     (1440, 900): {"light": (), "dark": OF_COLOUR},
     (390, 844): {"dark": (), "light": OF_COLOUR},
 }
@@ -34,7 +34,7 @@ LOOKS: dict[tuple[int, int], dict[Literal["light", "dark"], tuple[str, ...]]] = 
 
 @pytest.fixture(scope="module")
 def house(worker_folder: Path, worker_name: str) -> Iterator[Furnished]:
-    """Served on MySQL where the run has it."""
+    """A seeded server, on MySQL if available."""
     kind = next(one for one in ("mysql", "mariadb", "sqlite") if one == "sqlite" or known_url(one))
     url = create_empty(kind, f"restante_{worker_name}_pages", worker_folder)
     with furnished(url, worker_folder) as one:
@@ -46,7 +46,7 @@ def axe() -> str:
     return had(script)
 
 
-def wide(page: Page) -> int:
+def overflow_pixels(page: Page) -> int:
     """How far a page goes beyond its window, in pixels."""
     found: int = page.evaluate(
         "document.documentElement.scrollWidth - document.documentElement.clientWidth"
@@ -54,20 +54,18 @@ def wide(page: Page) -> int:
     return found
 
 
-def faults_of(page: Page) -> Iterator[str]:
-    """What is wrong with a page that is shown, in each width and theme; by all rules in each width once."""
-    for (width, height), themes in LOOKS.items():
+def find_problems(page: Page) -> Iterator[str]:
+    """Yield the overflow and accessibility problems of a page in each width and theme."""
+    for (width, height), themes in VIEWPORTS.items():
         page.set_viewport_size({"width": width, "height": height})
-        if wide(page) > 0:
-            yield f"{width}: {wide(page)} px wider than the window"
+        if overflow_pixels(page) > 0:
+            yield f"{width}: {overflow_pixels(page)} px wider than the window"
         for theme, rules in themes.items():
             page.emulate_media(color_scheme=theme)
             yield from (f"{theme} {width}: {line}" for line in found_by(page, rules))
 
 
-def test_axe_finds_nothing_and_nothing_sticks_out(
-    browser: Browser, house: Furnished, axe: str
-) -> None:
+def test_pages_pass_axe_and_do_not_overflow(browser: Browser, house: Furnished, axe: str) -> None:
     faults: list[str] = []
     for role, mine in ((Role.TENANT_ADMIN, True), (Role.PLATFORM_ADMIN, False)):
         context = house.context(browser, role)
@@ -84,18 +82,16 @@ def test_axe_finds_nothing_and_nothing_sticks_out(
         assert len(paths) > (10 if mine else 1)
         paths += DOCS if mine else ()
         for path in paths:
-            answer = page.goto(path)
-            assert answer is not None
-            if answer.status != 200 or "text/html" not in answer.headers["content-type"]:
+            response = page.goto(path)
+            assert response is not None
+            if response.status != 200 or "text/html" not in response.headers["content-type"]:
                 continue  # a file, or a step that wants something first
-            faults += [f"{path} {fault}" for fault in faults_of(page)]
+            faults += [f"{path} {fault}" for fault in find_problems(page)]
         context.close()
     assert not faults, "\n".join(faults)
 
 
-def test_the_rail_has_icons_alone_where_it_is_narrow_and_the_sheet_ends(
-    browser: Browser, house: Furnished
-) -> None:
+def test_sidebar_collapses_and_content_width_is_capped(browser: Browser, house: Furnished) -> None:
     context = house.context(browser, viewport={"width": 900, "height": 900})
     page = context.new_page()
     page.goto("/overview")
@@ -110,7 +106,7 @@ def test_the_rail_has_icons_alone_where_it_is_narrow_and_the_sheet_ends(
             "[...document.querySelectorAll('.sidebar, .main')].map(one => one.getBoundingClientRect().width)"
         )
         assert found == [rail, sheet], width
-        assert wide(page) == 0
+        assert overflow_pixels(page) == 0
         for place in ("Overview", "Audit"):
             assert page.get_by_role("link", name=place, exact=True).is_visible()
         for action in ("Sign out", "Dark colours"):
@@ -127,9 +123,7 @@ def test_the_rail_has_icons_alone_where_it_is_narrow_and_the_sheet_ends(
     context.close()
 
 
-def test_back_after_a_checked_patch_shows_it_and_enter_carries_out(
-    browser: Browser, house: Furnished
-) -> None:
+def test_amend_form_survives_back_and_submits_on_enter(browser: Browser, house: Furnished) -> None:
     context = house.context(browser, Role.TENANT_ADMIN, java_script_enabled=False)
     page = context.new_page()
     page.set_default_timeout(STEP_MILLISECONDS)
@@ -151,7 +145,7 @@ def test_back_after_a_checked_patch_shows_it_and_enter_carries_out(
     context.close()
 
 
-def test_other_colours_leave_what_is_typed_with_and_without_a_refusal(
+def test_form_state_survives_theme_change_and_history_navigation(
     browser: Browser, house: Furnished
 ) -> None:
     context = house.context(browser, Role.TENANT_ADMIN)

@@ -1,4 +1,4 @@
-"""An operator lets a device in, in a browser: without scripts, on a narrow screen, and after signing out."""
+"""Test device approval and sign-out on a narrow screen without JavaScript."""
 
 from __future__ import annotations
 
@@ -31,32 +31,32 @@ def served(serve: Callable[..., Served], tmp_path: Path) -> Served:
 
 @pytest.fixture
 def page(browser: Browser) -> Iterator[Page]:
-    """360 px wide, with scripts off; what its policy forbids fails the test."""
+    """A 360 px page without JavaScript. CSP violations fail the test."""
     context = browser.new_context(java_script_enabled=False, viewport={"width": 360, "height": 700})
     context.set_default_timeout(STEP_MILLISECONDS)
-    one = context.new_page()
-    told: list[str] = []
-    one.on("console", lambda message: told.append(message.text))
-    yield one
+    new_page = context.new_page()
+    received: list[str] = []
+    new_page.on("console", lambda message: received.append(message.text))
+    yield new_page
     context.close()
-    assert not [text for text in told if "Content Security Policy" in text]
+    assert not [text for text in received if "Content Security Policy" in text]
 
 
-def waiting(served: Served) -> dict[str, Any]:
-    """What a program without an agent is told that begins to log in."""
+def start_device_login(served: Served) -> dict[str, Any]:
+    """Start a device login without an agent ID and return the response."""
     form = urlencode({"client_id": "restante-agent"}).encode()
-    with urllib.request.urlopen(f"{served.url}/oauth/device_authorization", form) as answer:
-        told: dict[str, Any] = json.load(answer)
-    return told
+    with urllib.request.urlopen(f"{served.url}/oauth/device_authorization", form) as response:
+        received: dict[str, Any] = json.load(response)
+    return received
 
 
-def fits(page: Page) -> None:
+def assert_fits_screen(page: Page) -> None:
     """Nothing is wider than the screen (WCAG 2.2, 1.4.10)."""
     assert page.evaluate("document.documentElement.scrollWidth") <= 360
 
 
-def test_a_device_is_let_in_by_one_thumb_without_scripts(served: Served, page: Page) -> None:
-    device = waiting(served)
+def test_device_can_be_approved_on_phone_without_javascript(served: Served, page: Page) -> None:
+    device = start_device_login(served)
     link = served.command.json(
         "operator",
         "invite",
@@ -72,15 +72,15 @@ def test_a_device_is_let_in_by_one_thumb_without_scripts(served: Served, page: P
     page.goto(link)
     page.get_by_role("button", name="Sign in").click()
     expect(page.get_by_label("Code")).to_have_value(device["user_code"])
-    fits(page)
+    assert_fits_screen(page)
     page.get_by_role("button", name="Look it up").click()
     expect(page.get_by_role("heading", level=1)).to_have_text("Which agent is it?")
-    fits(page)
+    assert_fits_screen(page)
     page.get_by_label("Name").fill("DOCK")
     page.get_by_label("Name").press("Enter")
     page.get_by_role("button", name="dock-tablet").click()
     expect(page.get_by_role("heading", level=1)).to_have_text("Approve dock-tablet?")
-    fits(page)
+    assert_fits_screen(page)
     approve = page.get_by_role("button", name="Approve this device")
     approve.click()  # the box is required: the browser stays
     expect(page.get_by_role("heading", level=1)).to_have_text("Approve dock-tablet?")
@@ -93,12 +93,10 @@ def test_a_device_is_let_in_by_one_thumb_without_scripts(served: Served, page: P
     expect(page.get_by_role("heading", level=1)).to_contain_text(
         "dock-tablet may log in on this device"
     )
-    fits(page)
+    assert_fits_screen(page)
 
 
-def test_wu_025_nothing_is_shown_by_going_back_after_signing_out(
-    served: Served, page: Page
-) -> None:
+def test_wu_025_back_after_sign_out_shows_no_private_data(served: Served, page: Page) -> None:
     link = served.command.json(
         "operator",
         "invite",
@@ -112,10 +110,10 @@ def test_wu_025_nothing_is_shown_by_going_back_after_signing_out(
     page.goto(link)
     page.get_by_role("button", name="Sign in").click()
     expect(page.get_by_role("heading", level=1)).to_have_text("Overview")
-    fits(page)
+    assert_fits_screen(page)
     page.locator("summary", has_text="menu").click()  # the rail, on a small screen
     expect(page.get_by_text("o@example.com")).to_be_visible()
-    fits(page)
+    assert_fits_screen(page)
     page.get_by_role("button", name="Sign out").click()
     expect(page.get_by_role("heading", level=1)).to_have_text("You are signed out")
     page.go_back()

@@ -1,4 +1,4 @@
-"""The matrix of scopes by keyboard: cells are edited in place, who loses what is said, all is applied."""
+"""Test editing the scopes matrix with the keyboard."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ LONG = "z" + "o" * 189
 
 @pytest.fixture
 def page(browser: Browser, serve: Callable[..., Served], tmp_path: Path) -> Page:
-    """An admin's, signed in, of a tenant with two agents."""
+    """A page signed in as a tenant admin."""
     url = f"sqlite:///{tmp_path / 'mail.db'}"
     settings = {"RESTANTE_INSTANCE": str(tmp_path / "instance")}
     command = RestanteCommand(url, settings=settings)
@@ -34,11 +34,11 @@ def page(browser: Browser, serve: Callable[..., Served], tmp_path: Path) -> Page
     context = browser.new_context(base_url=served.url, reduced_motion="reduce")
     context.set_default_timeout(STEP_MILLISECONDS)
     expect.set_options(timeout=STEP_MILLISECONDS)
-    one = context.new_page()
+    new_page = context.new_page()
     inviting = RestanteCommand(url, settings={**settings, **served.settings})
-    one.goto(inviting.json("operator", "invite", *named)["url"])
-    one.get_by_role("button", name="Sign in").click()
-    return one
+    new_page.goto(inviting.json("operator", "invite", *named)["url"])
+    new_page.get_by_role("button", name="Sign in").click()
+    return new_page
 
 
 def check_a_long_name_leaves_room(page: Page) -> None:
@@ -58,9 +58,9 @@ def check_a_long_name_leaves_room(page: Page) -> None:
     page.set_viewport_size(usual)
 
 
-def test_cells_are_edited_and_undone_and_all_of_it_is_applied(page: Page) -> None:
-    told: list[str] = []
-    page.on("console", lambda message: told.append(message.text))
+def test_scope_edits_can_be_undone_and_applied(page: Page) -> None:
+    messages: list[str] = []
+    page.on("console", lambda message: messages.append(message.text))
     page.goto("/scopes")
     check_a_long_name_leaves_room(page)
     cell = page.get_by_role("link", name="laptop in main: read, claim")
@@ -89,4 +89,4 @@ def test_cells_are_edited_and_undone_and_all_of_it_is_applied(page: Page) -> Non
     expect(page.get_by_text("3 changes applied.")).to_be_visible()
     expect(page.get_by_role("link", name="laptop in main: read, publish")).to_be_visible()
     expect(page.get_by_role("link", name="keeper in other: claim, read through *")).to_be_visible()
-    assert not [text for text in told if "Content Security Policy" in text]
+    assert not [text for text in messages if "Content Security Policy" in text]

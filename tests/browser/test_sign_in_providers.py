@@ -1,4 +1,4 @@
-"""Operators sign in through two real identity providers, in a browser, at a server of its own."""
+"""Test operator sign-in in a browser with two real OpenID Connect providers."""
 
 from __future__ import annotations
 
@@ -89,7 +89,7 @@ def served(provider: RunningProvider, port: int, tmp_path: Path) -> Iterator[Ser
 
 @pytest.fixture
 def visit(browser: Browser) -> Iterator[Callable[[], Page]]:
-    """New pages, each of a browser that knows nobody; what breaks the policy of a page fails the test."""
+    """Return a factory of pages with fresh sessions. CSP violations fail the test."""
     broken: list[str] = []
     contexts = []
 
@@ -115,7 +115,7 @@ def begin(page: Page, served: Served) -> None:
     page.wait_for_url(lambda url: not url.startswith(served.url))
 
 
-def test_in_and_out_and_proved_anew(
+def test_sign_in_reauthenticate_and_sign_out(
     visit: Callable[[], Page],
     served: Served,
     at: AtNpm | AtMock,
@@ -131,7 +131,7 @@ def test_in_and_out_and_proved_anew(
     page.goto(f"{served.url}/sign-in/again?next=/account")
     page.get_by_role("button", name="Ask me again").click()
     page.wait_for_url(lambda url: not url.startswith(served.url))
-    at.sign_in(page, "ops")  # oidc-provider shows its form though it knows him: prompt=login
+    at.sign_in(page, "ops")  # prompt=login makes oidc-provider show its form again.
     page.wait_for_url(f"{served.url}/account")
 
     page.goto(f"{served.url}/sign-in/again?next=/account")
@@ -153,7 +153,7 @@ def test_in_and_out_and_proved_anew(
     ("name", "heading"),
     [("nobody", "You are nobody here yet"), ("unverified", "Your address is not verified")],
 )
-def test_a_stranger_is_told_who_he_was_taken_for(
+def test_rejected_user_sees_their_email_and_can_switch_account(
     visit: Callable[[], Page],
     served: Served,
     at: AtNpm | AtMock,

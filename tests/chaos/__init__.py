@@ -1,1 +1,1 @@
-"""The fault suite: clients that write down every call, faults under them, and a checker of what is left."""
+"""The chaos suite: clients record every call while faults are injected, then a checker runs."""

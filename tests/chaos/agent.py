@@ -1,4 +1,4 @@
-"""An agent's two hands: one that claims and settles, not always in time, and one that reads by cursor."""
+"""Chaos clients for an agent: a consumer that is sometimes late, and a cursor reader."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ def _seen(answer: dict[str, Any]) -> dict[str, Any]:
 
 
 class Consumer:
-    """Claims, works, settles; repeats what was not answered, and some of what was."""
+    """Claims and settles events. It retries unanswered requests and repeats some others."""
 
     def __init__(self, caller: Caller, agent_id: str, agents: list[str], slow_share: float) -> None:
         self._caller, self._draw = caller, caller.draw
@@ -47,7 +47,7 @@ class Consumer:
         self._old: list[tuple[str, int]] = []
 
     def work(self) -> None:
-        """For ever."""
+        """Run until killed."""
         while True:
             events = self._claim()
             if len(events) > 1 and self._draw.random() < 0.4:
@@ -125,7 +125,7 @@ class Consumer:
             self._settle("ack", named)  # A recipient's inbox is full.
 
     def _again(self, named: tuple[str, int]) -> None:
-        """An ack that comes late, twice or with a number that is over or was never given."""
+        """Sometimes send a late, duplicate or wrong-generation ack."""
         self._old = [*self._old[-10:], named]
         if self._draw.random() < 0.15:
             event, generation = self._draw.choice(self._old)
@@ -158,14 +158,14 @@ class Consumer:
 
 
 class Reader:
-    """Follows a log from where it is kept, page by page, and begins anew behind the floor now and then."""
+    """Reads an inbox page by page, and sometimes restarts from the oldest cursor."""
 
     def __init__(self, caller: Caller, agent_id: str) -> None:
         self._caller, self._draw, self._agent_id = caller, caller.draw, agent_id
         self._path = f"/api/v1/agents/{agent_id}/inbox"
 
     def work(self) -> None:
-        """For ever."""
+        """Run until killed."""
         cursor = oldest = 0
         while True:
             limit = self._draw.choice((3, 20))

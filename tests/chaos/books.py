@@ -1,4 +1,4 @@
-"""What the database has after a run, as the checker reads it."""
+"""Read the final database state for the checker."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from typing import Any
 import orjson
 from sqlalchemy import Connection, select
 
-from restante.lifecycle import STATUS_OF, Gate
+from restante.lifecycle import STATUS_BY_STATE, State
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.tables.inbox import (
     agent_inbox,
@@ -23,7 +23,7 @@ from restante.storage.tables.inbox import (
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Row:
-    """An event, wherever it lies. `name`: its correlation_id, which its producer gave only once."""
+    """A live, scheduled or archived event. `name` is its unique correlation_id."""
 
     event_id: str
     recipient_id: str
@@ -41,7 +41,7 @@ class Row:
 
 
 @dataclass(frozen=True, slots=True)
-class Books:
+class DatabaseState:
     """All events, and by recipient the head of its inbox."""
 
     rows: list[Row]
@@ -50,8 +50,8 @@ class Books:
     """The recipient and sequence number of each event that an ordering key names as its head."""
 
 
-def read_books(connection: Connection) -> Books:
-    """The books of a database that nobody writes to any more."""
+def read_database_state(connection: Connection) -> DatabaseState:
+    """Read the state of a database after all writers have stopped."""
     live = select(agent_inbox, event_content.c.envelope).join(
         event_content,
         (agent_inbox.c.recipient_id == event_content.c.recipient_id)
@@ -72,22 +72,22 @@ def read_books(connection: Connection) -> Books:
         for row in connection.execute(select(ordering_key))
         if row.head_sequence is not None
     )
-    return Books([_row(row) for row in found], heads, key_heads)
+    return DatabaseState([_row(row) for row in found], heads, key_heads)
 
 
 def _row(row: Any) -> Row:
-    told = orjson.loads(row.envelope or b"{}")
+    envelope = orjson.loads(row.envelope or b"{}")
     return Row(
         event_id=encode_id(Prefix.EVENT, row.event_id),
         recipient_id=encode_id(Prefix.AGENT, row.recipient_id),
-        name=told.get("correlation_id") or "",
-        status=STATUS_OF[Gate(row.state)].value,
+        name=envelope.get("correlation_id") or "",
+        status=STATUS_BY_STATE[State(row.state)].value,
         sequence=getattr(row, "sequence_number", None),
         generation=getattr(row, "claim_generation", 0),
         attempts=getattr(row, "attempts", 0),
         max_attempts=row.max_attempts,
-        key=told.get("ordering_key"),
+        key=envelope.get("ordering_key"),
         ordering_sequence=getattr(row, "ordering_sequence", None),
         redriven=getattr(row, "redriven", False),
-        report_of=told["causation_id"] if told.get("type") == "delivery_report" else None,
+        report_of=envelope["causation_id"] if envelope.get("type") == "delivery_report" else None,
     )

@@ -1,4 +1,4 @@
-"""A run that cannot go on has no verdict: it says why, and leaves what there is to look at."""
+"""Report a run that aborted before it could be checked, and keep its logs."""
 
 from __future__ import annotations
 
@@ -14,12 +14,12 @@ from tests.acceptance.seeds import say
 from tests.support.unavailable import Unavailable
 
 BROKE_OFF = 3
-"""The exit code: 1 is a broken promise, 2 a wrong argument."""
+"""The exit code of an aborted run. 1 means a violation and 2 a usage error."""
 
 
 @contextmanager
 def folder_of_run(keep: Path | None) -> Iterator[Path]:
-    """`keep`, or a folder that goes afterwards. An error within is told with its notes, and exits."""
+    """Yield `keep` or a temporary directory. On an error, report it and exit."""
     with tempfile.TemporaryDirectory(prefix="restante-chaos-") as temporary:
         try:
             yield keep or Path(temporary)
@@ -37,7 +37,7 @@ def folder_of_run(keep: Path | None) -> Iterator[Path]:
 
 
 def _logs_of(folder: Path) -> Path:
-    """A copy that stays, without the servers' data: a group has a gigabyte."""
+    """Copy the logs to a lasting directory, without the large database files."""
     kept = Path(tempfile.mkdtemp(prefix="restante-chaos-broke-off-"))
     shutil.copytree(folder, kept, ignore=shutil.ignore_patterns("data*"), dirs_exist_ok=True)
     return kept

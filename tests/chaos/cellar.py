@@ -1,4 +1,4 @@
-"""Where a run's events lie: SQLite's file, a server, or a group; and the wires that lead there."""
+"""Start a run's database (SQLite, a server or a cluster) and the proxies in front of it."""
 
 from __future__ import annotations
 
@@ -18,9 +18,9 @@ MEMBERS = "performance_schema.replication_group_members"
 
 @dataclass
 class Cellar:
-    """`shown`: the URL that everything tested has, over the wires; `url` leads past them.
+    """A run's database. `shown` is its URL through the proxies, and `url` bypasses them.
 
-    `between`: of a group, for each member the wire over which the others reach it.
+    In a cluster, `between` holds the proxy through which the others reach each member.
     """
 
     database: str
@@ -32,14 +32,14 @@ class Cellar:
 
     @property
     def url(self) -> str:
-        """Of whoever takes writes now."""
+        """The direct URL of the current primary."""
         if self.group is not None:
             return self.group.primary().url + self.database
         return self.shown if self.server is None else self.server.url + self.database
 
     @property
     def urls(self) -> list[str]:
-        """Of everyone that has it all. A group's members are waited for: they apply what they received."""
+        """The direct URLs of all members, after waiting for them to catch up."""
         if self.group is None:
             return [self.url]
         self.group.wait_until_alike(SETTLED_SECONDS)
@@ -55,10 +55,10 @@ def cellar(
     server: Server | None = None,
     options: Sequence[str] = (),
 ) -> Iterator[Cellar]:
-    """Start it, with an empty database; end what was started. Raises Unavailable where it cannot be had.
+    """Start an empty database and stop it afterwards, or raise Unavailable.
 
-    `server`: one that runs already and stays, and so does the database, which has its tables.
-    `options`: the servers' own, `--name=value`.
+    Pass `server` to use a running server with a migrated database. `options` are server options in
+    the form `--name=value`.
     """
     with ExitStack() as stack:
         if backend == "sqlite":
@@ -95,7 +95,7 @@ def cellar(
 
 
 def _let_in(server: Server, database: str, *, is_group: bool) -> None:
-    """A user whom `read_only` binds, as it does not bind root."""
+    """Create a user that, unlike root, is subject to `read_only`."""
     for host in ("localhost", "%"):
         server.execute(f"CREATE USER IF NOT EXISTS '{USER}'@'{host}'")
         server.execute(f"GRANT ALL ON `{database}`.* TO '{USER}'@'{host}'")

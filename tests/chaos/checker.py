@@ -1,8 +1,7 @@
-"""The checker: a pure function of what clients did and what the database has.
+"""Check the clients' history against the final database state.
 
-A call whose outcome is open may have happened or not; nothing else is excused. Each rule is a
-function of the run that yields what is wrong; tests/chaos/test_checker.py has a wrong run for
-each of them.
+A call with an ambiguous outcome may or may not have taken effect. Each rule is a function that
+yields violations. tests/chaos/test_checker.py has a failing history for every rule.
 """
 
 from __future__ import annotations
@@ -15,13 +14,13 @@ from itertools import accumulate, pairwise
 from typing import Any, NamedTuple
 
 from tests.chaos import claims
-from tests.chaos.books import Books, Row
+from tests.chaos.books import DatabaseState, Row
 from tests.chaos.history import Call, Outcome, single_steps
 
 
 @dataclass(frozen=True, slots=True)
 class Violation:
-    """A promise that was not kept."""
+    """A broken guarantee."""
 
     rule: str
     detail: str
@@ -29,10 +28,10 @@ class Violation:
 
 @dataclass
 class Run:
-    """What is judged, with what several rules look up."""
+    """The history and database state, with lookups that the rules share."""
 
     calls: list[Call]
-    books: Books
+    books: DatabaseState
 
     def __post_init__(self) -> None:
         self.calls = list(single_steps(self.calls))
@@ -56,14 +55,14 @@ class Run:
         return None if row.report_of else self.items.get(row.name, {}).get(field)
 
 
-def violations(calls: list[Call], books: Books) -> list[Violation]:
-    """Everything that is wrong with a run; empty where every promise was kept."""
+def violations(calls: list[Call], books: DatabaseState) -> list[Violation]:
+    """Return all violations in a run."""
     run = Run(calls, books)
     return [Violation(name, detail) for name, rule in RULES.items() for detail in rule(run)]
 
 
 def nothing_lost(run: Run) -> Iterator[str]:
-    """What was answered 201 is there, under the name and for whom it was published."""
+    """Every event accepted with 201 exists, with the right name and recipient."""
     for call in run.of("publish"):
         if call.outcome is not Outcome.OK:
             continue
@@ -74,7 +73,7 @@ def nothing_lost(run: Run) -> Iterator[str]:
 
 
 def nothing_torn(run: Run) -> Iterator[str]:
-    """Of a publish all events are there or none, and none that nobody published."""
+    """A publish creates all of its events or none, and no other events exist."""
     there = {(row.name, row.recipient_id) for row in run.published}
     asked = set()
     for call in run.of("publish"):
@@ -105,7 +104,7 @@ def keys_answered_once(run: Run) -> Iterator[str]:
 
 
 def dense(run: Run) -> Iterator[str]:
-    """The numbers of an inbox are 1 to its head, each once; an answer told the row's number."""
+    """An inbox's sequence numbers run from 1 to its head and match the responses."""
     numbers: dict[str, list[int]] = defaultdict(list)
     for row in run.books.rows:
         if row.sequence is not None:
@@ -123,7 +122,7 @@ def dense(run: Run) -> Iterator[str]:
 
 
 def commit_order(run: Run) -> Iterator[str]:
-    """What was published after another was acknowledged has the higher number."""
+    """An event published after another was accepted has a higher sequence number."""
     first_sent: dict[str, int] = {}
     acknowledged: dict[str, tuple[int, dict[str, int]]] = {}
     for call in run.of("publish"):
@@ -152,7 +151,7 @@ def commit_order(run: Run) -> Iterator[str]:
 
 
 def nothing_skipped(run: Run) -> Iterator[str]:
-    """A page has every number between its cursors: nothing came later below, nothing was purged unsaid."""
+    """A page contains every sequence number between its cursors."""
     for call in run.of("read"):
         if call.outcome is Outcome.OK:
             after, up_to = call.asked["after"], call.told["next_cursor"]
@@ -192,7 +191,7 @@ def no_stale_settle(run: Run) -> Iterator[str]:
 
 
 def one_holder(run: Run) -> Iterator[str]:
-    """An event, and an ordering key of an inbox, is in one hand at a time."""
+    """An event or an ordering key has at most one lease holder at a time."""
     hands: dict[tuple[str, ...], list[claims.Claim]] = defaultdict(list)
     for claim in run.claims.values():
         row = run.rows.get(claim.event_id)
@@ -217,7 +216,7 @@ def generations_unique(run: Run) -> Iterator[str]:
 
 
 def keys_in_order(run: Run) -> Iterator[str]:
-    """A key's numbers are dense and rise with the inbox's; its fences rise; nothing overtakes in it."""
+    """Events of an ordering key have gapless numbers and rising fences, and stay in order."""
     keys: dict[tuple[str, str], list[Row]] = defaultdict(list)
     for row in run.books.rows:
         if row.key is not None and row.sequence is not None:
@@ -246,7 +245,7 @@ def _fences_that_fell(key: tuple[str, str], taken: list[claims.Claim]) -> Iterat
 def _overtaken(
     run: Run, key: tuple[str, str], rows: list[Row], by_event: dict[str, list[claims.Claim]]
 ) -> Iterator[str]:
-    """What was handed out before the event ahead of it in its key, that was completed, was acked."""
+    """Find events that were claimed before their completed predecessor was acked."""
     acked_at, ahead = 0, ""
     for row in rows:
         if any(claim.got_at < acked_at for claim in by_event[row.event_id]):
@@ -357,7 +356,7 @@ def turns_atomic(run: Run) -> Iterator[str]:
 
 
 def within_attempts(run: Run) -> Iterator[str]:
-    """Whoever has no attempt left is in quarantine; nobody is handed what is beyond its limit."""
+    """No event is pending or claimed after it has used up its attempts."""
     for claim in run.claims.values():
         if claim.attempts > claim.max_attempts:
             yield f"{claim.name} was attempt {claim.attempts} of {claim.max_attempts}"
@@ -368,7 +367,7 @@ def within_attempts(run: Run) -> Iterator[str]:
 
 
 def no_fault(run: Run) -> Iterator[str]:
-    """Whatever fails around it, the server has an answer for it."""
+    """The server never returns 500."""
     for call in run.calls:
         if call.status == 500:
             yield f"{call.client} got 500 to {call.verb}: {call.told.get('request_id')}"

@@ -1,4 +1,4 @@
-"""The claims of a run: when an event surely was in a hand, and when its lease surely was over."""
+"""Derive from the history when each lease was certainly held and certainly over."""
 
 from __future__ import annotations
 
@@ -9,17 +9,17 @@ from math import inf
 from tests.chaos.history import Call, Outcome
 
 SLACK = 50_000_000
-"""Nanoseconds between the clock of leases, which is steered, and that of the history, which is not."""
+"""The allowed drift in nanoseconds between the lease clock and the history clock."""
 MILLISECOND = 1_000_000
 SECOND = 1_000_000_000
 
 
 @dataclass
 class Claim:
-    """A claim that somebody was told of. Instants as in the history.
+    """A claim that a client received. Times use the history's clock.
 
-    `sent_at`: before the lease began. `got_at`: its holder knew. `surely_until`: its lease lasted and
-    it was not settled. `over_at`: its lease had ended, unless it was renewed unseen (infinite).
+    The lease began between `sent_at` and `got_at`. It was held and unsettled until at least
+    `surely_until`, and had ended by `over_at`, which is infinite after an ambiguous renewal.
     """
 
     event_id: str

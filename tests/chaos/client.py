@@ -1,6 +1,6 @@
-"""A caller that writes down every call before it is sent and once it is answered. Standard library alone.
+"""An HTTP client that records every request and response, using only the standard library.
 
-It never repeats by itself: that is for the hands, so that every sending is a call of the history.
+It never retries, so every attempt is a separate call in the history.
 """
 
 from __future__ import annotations
@@ -19,13 +19,13 @@ from tests.chaos.history import Journal
 
 TIMEOUT_SECONDS = 4.0
 PAUSE_SECONDS = 0.2
-UNSAID = 0
-"""The status of what was not answered."""
+NO_RESPONSE = 0
+"""The status of a request that got no response."""
 Answer = tuple[int, dict[str, Any]]
 
 
 class Caller:
-    """One client with one connection, made anew where it broke."""
+    """A client with one connection, which it reopens after a failure."""
 
     def __init__(self, told: dict[str, Any], journal: Journal, draw: random.Random) -> None:
         """`told`: port, client_id, client_secret, scope, name, start (unique to this process)."""
@@ -47,7 +47,7 @@ class Caller:
         key: str | None = None,
         tell: Callable[[dict[str, Any]], dict[str, Any]] = dict,
     ) -> Answer:
-        """Send it once. `request`: method, path and body; `tell` makes of an answer what is written down."""
+        """Send `request` (method, path, body) once. `tell` selects the response data to record."""
         self._sign_in()
         call = next(self._calls)
         self._journal.write(call=call, client=self.name, verb=verb, asked=asked)
@@ -55,7 +55,7 @@ class Caller:
         if key is not None:
             headers["Idempotency-Key"] = key
         status, answer = self._send(*request, headers)
-        if status != UNSAID:
+        if status != NO_RESPONSE:
             told = tell(answer) if 200 <= status < 300 else answer
             self._journal.write(call=call, status=status, told=told)
         if status == 401:
@@ -63,8 +63,10 @@ class Caller:
         return status, answer
 
     def pause(self, answer: Answer) -> None:
-        """A little, and longer after what went wrong."""
-        most = PAUSE_SECONDS if answer[0] in (UNSAID, 429, 500, 502, 503) else PAUSE_SECONDS / 10
+        """Sleep briefly, or longer after a failure."""
+        most = (
+            PAUSE_SECONDS if answer[0] in (NO_RESPONSE, 429, 500, 502, 503) else PAUSE_SECONDS / 10
+        )
         time.sleep(self.draw.uniform(0, most))
 
     def hang_up(self) -> None:
@@ -82,7 +84,7 @@ class Caller:
             answer = self._send("POST", "/oauth/token", body, headers)
             self._token = answer[1].get("access_token", "")
             if not self._token:
-                self.pause((UNSAID, {}))
+                self.pause((NO_RESPONSE, {}))
 
     def _send(self, method: str, path: str, body: Any, headers: dict[str, str]) -> Answer:
         if self._connection is None:
@@ -96,4 +98,4 @@ class Caller:
             return answer.status, json.loads(answer.read() or b"{}")
         except (OSError, http.client.HTTPException, ValueError):
             self.hang_up()
-            return UNSAID, {}
+            return NO_RESPONSE, {}

@@ -1,6 +1,6 @@
-"""Hosts whose clocks are hours off: libfaketime in front of the C library of web workers and maintenance.
+"""Skew the clocks of web workers and maintenance by hours with libfaketime.
 
-The clock that lengths are measured by (monotonic) stays as it is, as it would on such a host.
+The monotonic clock is unchanged, as on a real host with the wrong time.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from tests.support.unavailable import Unavailable
 
 MOST_HOURS = 14.0
 HOSTS = 3
-"""Two web nodes and the maintenance; the database, and who judges the run, have the machine's own."""
+"""Two web nodes and maintenance. The database and the checker use the real clock."""
 
 
 def drawn(seed: int) -> list[float]:
@@ -24,17 +24,17 @@ def drawn(seed: int) -> list[float]:
 
 
 def off_by(hours: float) -> dict[str, str]:
-    """What a process has in its environment so that its clock is off; Unavailable where it cannot be."""
+    """Return the environment variables that skew a process's clock, or raise Unavailable."""
     return {
-        "LD_PRELOAD": str(_library()),
+        "LD_PRELOAD": str(install_faketime()),
         "FAKETIME": f"{hours * 3600:+.0f}",
         "FAKETIME_DONT_FAKE_MONOTONIC": "1",
         "FAKETIME_NO_CACHE": "1",
     }
 
 
-def _library() -> Path:
-    """Of the machine's own release: it is loaded into the machine's own programs."""
+def install_faketime() -> Path:
+    """Install libfaketime for this Debian release and return its path."""
     told = Path("/etc/os-release").read_text() if Path("/etc/os-release").exists() else ""
     release = re.search(r'^VERSION_CODENAME="?(\w+)', told, re.MULTILINE)
     if release is None:

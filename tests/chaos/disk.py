@@ -1,7 +1,6 @@
-"""A small disk for a run's database, so that it can be full: a file system in memory, of the run alone.
+"""Put a run's database on a small tmpfs, so that the disk can be filled.
 
-A mount needs a namespace of its own, which `unshare` gives to root, and to others where the kernel
-lets users have one. It goes with the run, whatever ends that.
+The mount lives in a namespace created by `unshare` and disappears when the run ends.
 """
 
 from __future__ import annotations
@@ -21,7 +20,7 @@ MARK = "RESTANTE_CHAOS_MOUNTS"
 
 
 def begin_again_with_mounts() -> None:
-    """Be this very program in a namespace in which it may mount; Unavailable where that is not given."""
+    """Re-execute this program in a mount namespace, or raise Unavailable."""
     if os.environ.get(MARK):
         return
     unshare = ["unshare", "--mount", *(["--map-root-user"] if os.geteuid() else [])]
@@ -46,7 +45,7 @@ def small(folder: Path) -> Iterator[None]:
 
 @contextmanager
 def filled(folder: Path) -> Iterator[None]:
-    """Not a byte is left on the folder's disk; all that was left, afterwards."""
+    """Fill the disk completely, and free the space afterwards."""
     ballast = folder / "ballast"
     try:
         with ballast.open("wb", buffering=0) as file:

@@ -1,4 +1,4 @@
-"""What is done to a house, one fault at a time: each is held for a moment and then made good."""
+"""Faults to inject. Each is a generator that starts the fault, yields, and repairs it."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from sqlalchemy.exc import DBAPIError, OperationalError
 from tests.chaos.disk import filled
 from tests.chaos.group_faults import IN_A_GROUP, Fault
 from tests.chaos.house import House
-from tests.chaos.proxy import Proxy, Trouble
+from tests.chaos.proxy import NetworkFault, Proxy
 from tests.support.servers import Server
 from tests.support.serving import Served
 
@@ -129,9 +129,9 @@ def database_restarted(house: House, draw: random.Random) -> Iterator[None]:
 
 
 def disk_full(house: House, draw: random.Random) -> Iterator[None]:
-    """The database has not a byte left to write to. MySQL waits for one, and looks once a minute.
+    """Fill the database's disk. MySQL checks for free space once a minute.
 
-    It may end itself then (`binlog_error_action`), and is started again.
+    It may also exit (`binlog_error_action`), in which case it is restarted.
     """
     server = _server(house)
     with filled(server.folder):
@@ -170,7 +170,7 @@ def connections_used_up(house: House, draw: random.Random) -> Iterator[None]:
 
 
 def locks_held(house: House, draw: random.Random) -> Iterator[None]:
-    """Somebody holds the inbox rows, or rows of events, and does not let go."""
+    """Hold locks on inbox or event rows from another connection."""
     with _outside(house) as connection:
         if house.backend == "sqlite":
             connection.exec_driver_sql("PRAGMA busy_timeout = 5000")
@@ -202,7 +202,7 @@ def snapshot_held(house: House, draw: random.Random) -> Iterator[None]:
 
 @contextmanager
 def _outside(house: House) -> Iterator[Connection]:
-    """A connection past everything that is tested; what it did is rolled back."""
+    """Open a direct database connection, and roll it back afterwards."""
     level = "AUTOCOMMIT" if house.backend == "sqlite" else "READ COMMITTED"
     engine = create_engine(house.cellar.url, poolclass=NullPool, isolation_level=level)
     connection = engine.connect()
@@ -225,7 +225,7 @@ def _cut(wires: Wires) -> Fault:
     return fault
 
 
-def _wire(wires: Wires, trouble: Trouble) -> Fault:
+def _wire(wires: Wires, trouble: NetworkFault) -> Fault:
     def fault(house: House, draw: random.Random) -> Iterator[None]:
         struck = wires(house, draw)
         for wire in struck:
@@ -245,8 +245,8 @@ def _below(house: House, _draw: random.Random) -> list[Proxy]:
     return house.cellar.wires
 
 
-OF_WIRES = [trouble for trouble in Trouble if trouble is not Trouble.APART]
-"""Apart are two members of a group."""
+OF_WIRES = [trouble for trouble in NetworkFault if trouble is not NetworkFault.APART]
+"""Client and database network faults. Partitions apply only between cluster members."""
 ANYWHERE: dict[str, Fault] = {
     "web worker killed": web_worker_killed,
     "web worker stopped": web_worker_stopped,
@@ -282,7 +282,7 @@ OF_BACKENDS: dict[str, dict[str, Fault]] = {
 
 
 def inflict(house: House, name: str, draw: random.Random, *, pace: float = 1.0) -> None:
-    """Begin a fault, hold it for a moment (times `pace`), make it good."""
+    """Start a fault, hold it for a random time scaled by `pace`, and repair it."""
     steps = iter((OF_BACKENDS[house.backend] | ON_SMALL_DISKS)[name](house, draw))
     next(steps)
     time.sleep(draw.uniform(SHORTEST_SECONDS, LONGEST_SECONDS) * pace)

@@ -1,4 +1,4 @@
-"""What is done to a group: whoever leads it is ended, cut off, or leads no more, and comes back."""
+"""Cluster faults: kill, partition or replace a member, then bring it back."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from contextlib import contextmanager
 
 from tests.chaos.house import House
 from tests.chaos.owner import opened_by
-from tests.chaos.proxy import Trouble
+from tests.chaos.proxy import NetworkFault
 from tests.support.group import Group
 from tests.support.servers import Server
 from tests.support.waiting import wait_until
@@ -25,7 +25,7 @@ def _group(house: House) -> Group:
 
 
 def primary_killed(house: House, draw: random.Random) -> Iterator[None]:
-    """SIGKILL; the others choose another, and it comes back among them."""
+    """Kill the primary, wait for an election, and rejoin it."""
     group = _group(house)
     member = group.primary()
     member.kill()
@@ -35,7 +35,7 @@ def primary_killed(house: House, draw: random.Random) -> Iterator[None]:
 
 
 def primary_ended(house: House, draw: random.Random) -> Iterator[None]:
-    """SIGTERM, as for an upgrade: it takes its leave of the group."""
+    """Stop the primary gracefully, as for an upgrade."""
     group = _group(house)
     member = group.primary()
     member.stop()
@@ -57,7 +57,7 @@ def primary_changed(house: House, draw: random.Random) -> Iterator[None]:
 
 
 def primary_stopped(house: House, draw: random.Random) -> Iterator[None]:
-    """SIGSTOP, for less time than the others bear with."""
+    """Pause the primary for less than the failure detection timeout."""
     process = _group(house).primary().process
     process.signal(signal.SIGSTOP)
     yield
@@ -65,7 +65,7 @@ def primary_stopped(house: House, draw: random.Random) -> Iterator[None]:
 
 
 def secondary_killed(house: House, draw: random.Random) -> Iterator[None]:
-    """SIGKILL to one that follows."""
+    """Kill a secondary and rejoin it."""
     group = _group(house)
     member = group.secondary()
     member.kill()
@@ -74,7 +74,7 @@ def secondary_killed(house: House, draw: random.Random) -> Iterator[None]:
 
 
 def primary_cut_off(house: House, draw: random.Random) -> Iterator[None]:
-    """The others hear nothing of it, nor it of them, until they have another; clients reach all three."""
+    """Partition the primary until another is elected. Clients still reach all members."""
     group = _group(house)
     member = group.primary()
     with _apart(house, member):
@@ -83,13 +83,13 @@ def primary_cut_off(house: House, draw: random.Random) -> Iterator[None]:
 
 
 def primary_unheard(house: House, draw: random.Random) -> Iterator[None]:
-    """The same for a moment, which is less than the others bear with."""
+    """Partition the primary for less than the failure detection timeout."""
     with _apart(house, _group(house).primary()):
         yield
 
 
 def secondary_cut_off(house: House, draw: random.Random) -> Iterator[None]:
-    """The same to one that follows, until it is no longer counted."""
+    """Partition a secondary until it is expelled."""
     group = _group(house)
     member = group.secondary()
     with _apart(house, member):
@@ -99,14 +99,14 @@ def secondary_cut_off(house: House, draw: random.Random) -> Iterator[None]:
 
 @contextmanager
 def _apart(house: House, member: Server) -> Iterator[None]:
-    """Between this member and the others of its group nothing passes, either way; then all are one again."""
+    """Block all traffic between this member and the others, then heal the cluster."""
     group = _group(house)
     from_it = opened_by(member.process.pid)
     for other, wire in zip(group.members, house.cellar.between, strict=True):
         if other is member:
-            wire.trouble(Trouble.APART)
+            wire.trouble(NetworkFault.APART)
         else:
-            wire.trouble(Trouble.APART, from_it)
+            wire.trouble(NetworkFault.APART, from_it)
     yield
     for wire in house.cellar.between:
         wire.heal()

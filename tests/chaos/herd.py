@@ -1,7 +1,7 @@
-"""Ten thousand agents whose server restarts under them: all are back, at their own pace, and nothing fails.
+"""Restart a server with many open streams and check that the agents reconnect gradually.
 
-`python -m tests.chaos.herd mariadb --agents 10000`: one process with a socket for each, on loopback.
-Ends with 1 where an answer was a fault, where a stream did not come back, or where all came at once.
+Run `python -m tests.chaos.herd mariadb --agents 10000`. It exits with 1 after a server error, if a
+stream does not reconnect, or if too many reconnect at once.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from sqlalchemy import insert, select
 
 from bench.harness.sse import raise_open_file_limit
 from restante.accounts.agents import create_agent
-from restante.accounts.enrollment import Client
+from restante.accounts.enrollment import AuthenticatedClient
 from restante.accounts.projects import create_project
 from restante.accounts.tenants import create_tenant
 from restante.auth.server_keys import TokenKeys
@@ -42,14 +42,14 @@ from tests.support.unavailable import Unavailable
 
 HOST = "127.0.0.1"
 OPENING = 200
-"""So many at once knock at the door; the others of the same moment wait in line."""
+"""The maximum number of simultaneous connection attempts."""
 BACK_SECONDS = 300.0
 SCOPES = ("agent:main:claim", "agent:main:read")
 
 
 @dataclass
 class Agent:
-    """One that listens. `waits`: what it was told to wait before it comes back, in seconds."""
+    """A subscriber. `told_ms` is the reconnect delay that the server sent."""
 
     target: str
     token: str
@@ -60,7 +60,7 @@ class Agent:
 
 @dataclass
 class Herd:
-    """All of them. `statuses`: of all answers; 0: no connection, or one that was cut."""
+    """All subscribers. `statuses` counts responses, with 0 for a failed connection."""
 
     port: int
     agents: list[Agent]
@@ -96,8 +96,8 @@ class Herd:
             agent.back_at = time.monotonic()
             said = await reader.readuntil(b"event: reconnect")
             self.goodbyes["reconnect"] += bool(said)
-            told = json.loads(re.search(rb"\{.*\}", await reader.readuntil(b"\n\n"))[0])  # type: ignore[index]  # the frame has one
-            agent.told_ms = told["retry_after_ms"]
+            delays = json.loads(re.search(rb"\{.*\}", await reader.readuntil(b"\n\n"))[0])  # type: ignore[index]  # the frame has one
+            agent.told_ms = delays["retry_after_ms"]
             return agent.told_ms / 1000
         except (OSError, asyncio.IncompleteReadError):
             self.statuses[0] += 1
@@ -107,7 +107,7 @@ class Herd:
                 writer.close()
 
     def _pause(self) -> float:
-        """What a client of ours waits where it was told nothing (sdk: jittered, growing)."""
+        """Return a jittered delay for when the server gave none."""
         return self.draw.uniform(0.5, 5)
 
     async def until(self, readies: int) -> None:
@@ -120,7 +120,7 @@ class Herd:
 
 
 def enrol(database: Database, issuer: str, count: int) -> list[Agent]:
-    """So many agents of one tenant; their tokens, which last ten minutes, are issued once all are there."""
+    """Create `count` agents, then issue their ten-minute tokens."""
     scopes = [scope for text in SCOPES if (scope := parse_scope(text)) is not None]
     tenant_id = database.run(lambda s: create_tenant(s, "herd", require_signatures=False).id)
     database.run(lambda s: create_project(s, tenant_id, "main"))
@@ -136,7 +136,7 @@ def enrol(database: Database, issuer: str, count: int) -> list[Agent]:
     ]
 
 
-def _clients(session: Session, tenant_id: bytes, count: int) -> list[Client]:
+def _clients(session: Session, tenant_id: bytes, count: int) -> list[AuthenticatedClient]:
     """One is made as any agent is, and the others are copies of its rows: ten thousand in seconds."""
     made = create_agent(session, tenant_id, name="first", grants=SCOPES)
     ids, own = new_ids(count), new_ids(count)
@@ -155,7 +155,9 @@ def _clients(session: Session, tenant_id: bytes, count: int) -> list[Client]:
         ]
         session.connection().execute(insert(table), copies)
     agent = PrincipalKind.AGENT
-    return [Client(one, tenant_id, agent, its) for one, its in zip(ids, own, strict=True)]
+    return [
+        AuthenticatedClient(one, tenant_id, agent, its) for one, its in zip(ids, own, strict=True)
+    ]
 
 
 def memory_mib(served: Served) -> int:
@@ -168,7 +170,7 @@ def memory_mib(served: Served) -> int:
 
 
 async def stampede(herd: Herd, served: Served) -> list[str]:
-    """Open all, restart the server, and wait until all are back → what was wrong."""
+    """Open all streams, restart the server, wait for reconnects, and return violations."""
     tasks = [asyncio.create_task(herd.listen(agent)) for agent in herd.agents]
     try:
         began = time.monotonic()
@@ -192,22 +194,22 @@ async def stampede(herd: Herd, served: Served) -> list[str]:
         for task in tasks:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
-    return list(wrong(herd))
+    return list(find_violations(herd))
 
 
-def wrong(herd: Herd) -> list[str]:
-    """What a restart must not do to clients."""
+def find_violations(herd: Herd) -> list[str]:
+    """Return the violations that the subscribers observed."""
     found = [
         f"{n} answers were {status}"
         for status, n in herd.statuses.items()
         if status in (500, 502, 504)
     ]
-    told = [agent.told_ms for agent in herd.agents if agent.told_ms]
-    if len(told) < 0.9 * len(herd.agents):
-        found.append(f"{len(told)} of {len(herd.agents)} were told when to come back")
-    most = max(Counter(ms // 100 for ms in told).values(), default=0)
-    if most > 0.1 * len(told) + 10:
-        found.append(f"{most} of {len(told)} were told the same tenth of a second")
+    delays = [agent.told_ms for agent in herd.agents if agent.told_ms]
+    if len(delays) < 0.9 * len(herd.agents):
+        found.append(f"{len(delays)} of {len(herd.agents)} were told when to come back")
+    peak = max(Counter(ms // 100 for ms in delays).values(), default=0)
+    if peak > 0.1 * len(delays) + 10:
+        found.append(f"{peak} of {len(delays)} were told the same tenth of a second")
     return found
 
 

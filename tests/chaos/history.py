@@ -1,8 +1,7 @@
-"""What clients did: every call with its outcome, in JSON lines that outlive a SIGKILL.
+"""Record client calls as JSON lines that survive SIGKILL.
 
-A call is a line before it is sent and a line once it is answered. Without the second its outcome is
-open, as it is after an answer that leaves it open. Instants are nanoseconds of the machine's
-monotonic clock, which all processes share and nobody sets.
+One line is written before a request and one after its response. Without the second line, the
+outcome is ambiguous. Times are nanoseconds on the machine's monotonic clock.
 """
 
 from __future__ import annotations
@@ -84,7 +83,7 @@ class Journal:
 
 
 def read_lines(file: Path) -> Iterator[dict[str, Any]]:
-    """What was written, but for a line that was not finished."""
+    """Yield the recorded lines, skipping a truncated last line."""
     if file.exists():
         for line in file.read_bytes().splitlines(keepends=True):
             if line.endswith(b"\n"):

@@ -1,9 +1,7 @@
-"""What a run stands on: a database, web nodes, a maintainer and clients, with wires between.
+"""Run the database, web nodes, maintenance process and clients of a chaos test.
 
-    clients ── street ──▶ restante serve ── wire ──▶ database
-                          restante maintain ───┘
-
-Streets and wires are proxies: one a node, one a server. Only processes that were started here are signalled.
+Clients reach each web node through a proxy (`streets`), and the servers reach the database through
+other proxies (`wires`). Only processes that were started here receive signals.
 """
 
 from __future__ import annotations
@@ -21,7 +19,7 @@ from sqlalchemy import text
 from restante.storage.engine import make_engine
 from restante.storage.transaction import Database
 from tests.acceptance.roster import Roster, enrol_in
-from tests.chaos.books import Books, read_books
+from tests.chaos.books import DatabaseState, read_database_state
 from tests.chaos.cellar import Cellar, cellar
 from tests.chaos.clocks import off_by
 from tests.chaos.disk import small
@@ -107,7 +105,7 @@ class House:
 
     @property
     def stop_file(self) -> Path:
-        """Producers end once it is there."""
+        """Producers exit when this file exists."""
         return self.folder / "stop"
 
     def begin(self) -> None:
@@ -126,7 +124,7 @@ class House:
             assert hand.is_running(), f"{name} ended by itself:\n{hand.tail()}"
 
     def start_hand(self, name: str) -> None:
-        """Start a client, anew where it was killed."""
+        """Start or restart a client process."""
         role, _, number = name.partition("-")
         agents = self.roster.agents
         if role in ("producer", "operator"):
@@ -134,7 +132,7 @@ class House:
         else:
             member = agents[int(number) % len(agents)]
             scope = " ".join(f"agent:{PROJECT}:{verb}" for verb in AGENT_VERBS)
-        told = {
+        config = {
             **asdict(self.crew),
             "scope": scope,
             "role": role,
@@ -150,12 +148,12 @@ class House:
         }
         self.starts += 1
         file = self.folder / f"{name}.json"
-        file.write_text(json.dumps(told))
+        file.write_text(json.dumps(config))
         argv = [sys.executable, "-m", "tests.chaos.hand", file]
         self.hands[name] = Process(argv, log=self.folder / f"{name}.log", cwd=ROOT)
 
     def start_maintainer(self) -> None:
-        """A maintenance of its own, besides that of the web workers."""
+        """Start a separate `restante maintain` process."""
         argv = [RESTANTE, "maintain"]
         self.maintainer = Process(argv, log=self.folder / "maintain.log", cwd=ROOT, env=self.env)
 
@@ -164,7 +162,7 @@ class House:
         return [n for n, hand in self.hands.items() if n.startswith(role) and hand.is_running()]
 
     def number(self, statement: str) -> int:
-        """The one number that a statement gives, asked past everything that is tested."""
+        """Return the single number that a query selects, bypassing the proxies."""
         engine = onlooker(self.cellar.url)
         with engine.connect() as connection:
             return int(connection.execute(text(statement)).scalar_one())
@@ -175,8 +173,8 @@ class House:
             line for file in sorted(self.folder.glob("*-*.jsonl")) for line in read_lines(file)
         )
 
-    def books(self) -> list[Books]:
-        """What the database has; of a group, what each member has."""
+    def books(self) -> list[DatabaseState]:
+        """Return the database state, once for each cluster member."""
         return [_books(url) for url in self.cellar.urls]
 
     def end(self) -> None:
@@ -190,11 +188,11 @@ class House:
             node.kill()
 
 
-def _books(url: str) -> Books:
+def _books(url: str) -> DatabaseState:
     engine = make_engine(url)
     try:
         with engine.connect() as connection:
-            return read_books(connection)
+            return read_database_state(connection)
     finally:
         engine.dispose()
 
@@ -214,12 +212,11 @@ def house(
     small_disk: bool = False,
     web_nodes: int = 1,
 ) -> Iterator[House]:
-    """Start all of it; end all that was started. Raises Unavailable where the database cannot be had.
+    """Start all processes and stop them afterwards. Raise Unavailable if there is no database.
 
-    `server`: one that runs already and stays, with the database and its tables; faults must not end it.
-    `options`: of servers started here.
-    `hours_off`: of the clocks of the web nodes and, last, of the maintenance's host (clocks.drawn).
-    `small_disk`: the database's can be full.
+    `server` is a running server with a migrated database, which faults must not stop. `options`
+    apply to servers started here. `hours_off` skews the clocks of the web nodes and, last, of
+    maintenance. `small_disk` puts the database on a disk that can be filled.
     """
     folder.mkdir(parents=True, exist_ok=True)
     clocks = [off_by(hours) for hours in hours_off] or [{}]
@@ -231,12 +228,12 @@ def house(
     with ExitStack() as stack:
         if small_disk:
             stack.enter_context(small(folder / backend))
-        below = stack.enter_context(
+        storage = stack.enter_context(
             cellar(backend, folder, database=database, server=server, options=options)
         )
         if server is None:
-            RestanteCommand(below.shown, settings=node_settings(settings, folder, 0)).upgrade()
-        engine = make_engine(below.shown)
+            RestanteCommand(storage.shown, settings=node_settings(settings, folder, 0)).upgrade()
+        engine = make_engine(storage.shown)
         roster = create_clients(Database(engine), crew)
         engine.dispose()
         nodes, streets = [], []
@@ -244,7 +241,7 @@ def house(
         settings["RESTANTE_PUBLIC_URL"] = f"http://127.0.0.1:{ports[0]}"
         for number, port in enumerate(ports):
             node = Alone(
-                below.shown,
+                storage.shown,
                 log=folder / f"serve-{number}.log",
                 workers=1 if backend == "sqlite" or len(ports) > 1 else 2,
                 port=port,
@@ -258,18 +255,18 @@ def house(
             stack.callback(streets[-1].close)
         for node in nodes:
             node.wait_until_ready()
-        env = environment(below.shown, {**nodes[0].settings, **clocks[-1]})
-        one = House(backend, folder, seed, crew, below, nodes, streets, env, roster)
+        env = environment(storage.shown, {**nodes[0].settings, **clocks[-1]})
+        deployment = House(backend, folder, seed, crew, storage, nodes, streets, env, roster)
         if backend != "sqlite":
-            one.start_maintainer()
-        stack.callback(one.end)
-        one.begin()
-        yield one
+            deployment.start_maintainer()
+        stack.callback(deployment.end)
+        deployment.begin()
+        yield deployment
 
 
 def node_settings(settings: Mapping[str, str], folder: Path, number: int) -> dict[str, str]:
-    """Those of one node. Each has folders of its own, as it would have on a host of its own."""
-    meeting = scratch() / str(number)
-    meeting.mkdir(exist_ok=True)
+    """Return a node's settings, with its own directories as on a separate host."""
+    runtime_dir = scratch() / str(number)
+    runtime_dir.mkdir(exist_ok=True)
     instance = folder / f"instance-{number}"
-    return {**settings, "RESTANTE_INSTANCE": str(instance), "XDG_RUNTIME_DIR": str(meeting)}
+    return {**settings, "RESTANTE_INSTANCE": str(instance), "XDG_RUNTIME_DIR": str(runtime_dir)}

@@ -1,4 +1,4 @@
-"""Whose process has opened a connection on loopback, as Linux tells of processes of one's own user."""
+"""Find which process opened a loopback connection, using /proc."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ SOCKETS = Path("/proc/net/tcp")
 
 
 def opened_by(pid: int) -> Callable[[int], bool]:
-    """Tells of a port at this machine's end of a connection whether it is that process's."""
+    """Return a predicate that tests whether a local port belongs to the process."""
     return lambda port: bool(_inodes(port) & _open_in(pid))
 
 

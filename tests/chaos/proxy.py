@@ -1,7 +1,7 @@
-"""A TCP proxy between two parties on loopback, whose wire can be cut, held and deafened.
+"""A loopback TCP proxy that can reset, stall and drop traffic.
 
-It has a thread with an event loop of its own. What strikes a wire strikes the connections that are
-open at that moment, and new ones until `heal`.
+It runs its own event loop in a thread. A fault affects open connections, and new ones until `heal`
+is called.
 """
 
 from __future__ import annotations
@@ -21,14 +21,12 @@ CHUNK = 64 * 1024
 SLOW_SECONDS = 0.1
 
 
-class Trouble(StrEnum):
-    """What a wire has.
+class NetworkFault(StrEnum):
+    """A network fault.
 
-    `STALL_UP` and `STALL_DOWN`: bytes to or from the server wait, and go on once it is healed.
-    `HALF_OPEN`: the server's end is closed, the client's stays open and silent until it is healed.
-    `SLOW`: everything takes SLOW_SECONDS longer, each way.
-    `DEAF`: requests arrive, their answers are lost; healing cuts what has lost any.
-    `APART`: bytes wait both ways, as where a network is cut in two; they go on once it is healed.
+    `STALL_UP` and `STALL_DOWN` hold bytes to or from the server until healed. `APART` holds both
+    directions. `SLOW` adds SLOW_SECONDS each way. `HALF_OPEN` closes the server's end and leaves
+    the client's open and silent. `DEAF` delivers requests and drops responses.
     """
 
     STALL_UP = "stall_up"
@@ -54,7 +52,7 @@ def _everyone(_source: int) -> bool:
 class _Wire:
     up: asyncio.StreamWriter
     down: asyncio.StreamWriter
-    trouble: Trouble | None = None
+    trouble: NetworkFault | None = None
     is_broken: bool = False
 
     @property
@@ -62,9 +60,9 @@ class _Wire:
         """The port that whoever opened it has at its end."""
         return int(self.down.get_extra_info("peername")[1])
 
-    def holds(self, stall: Trouble) -> bool:
+    def holds(self, stall: NetworkFault) -> bool:
         """Tell whether bytes wait in the direction that `stall` stalls."""
-        return self.trouble in (stall, Trouble.HALF_OPEN, Trouble.APART)
+        return self.trouble in (stall, NetworkFault.HALF_OPEN, NetworkFault.APART)
 
     def cut(self) -> None:
         """Reset both ends: a close without lingering sends RST and not FIN."""
@@ -79,7 +77,7 @@ class Proxy:
     target: int
     port: int = field(init=False)
     cuts: int = 0
-    _trouble: Trouble | None = None
+    _trouble: NetworkFault | None = None
     _strikes: Callable[[int], bool] = _everyone
     _wires: set[_Wire] = field(default_factory=set)
 
@@ -92,19 +90,19 @@ class Proxy:
         self.port = self._server.sockets[0].getsockname()[1]
 
     def cut(self) -> int:
-        """Reset every open connection, both ends → how many there were."""
+        """Reset both ends of every open connection and return their number."""
         return self._run(self._cut())
 
-    def trouble(self, trouble: Trouble, strikes: Callable[[int], bool] = _everyone) -> int:
-        """Have it from now on → how many connections are open.
+    def trouble(self, trouble: NetworkFault, strikes: Callable[[int], bool] = _everyone) -> int:
+        """Start a fault and return the number of open connections.
 
-        `strikes` tells by the port at its other end whether a connection has it.
+        `strikes` selects the affected connections by source port.
         """
         self._strikes = strikes
         return self._run(self._set(trouble))
 
     def heal(self) -> None:
-        """What waits goes on; what has lost bytes or its other end is reset."""
+        """Resume stalled connections, and reset those that lost data or an end."""
         self._run(self._set(None))
 
     def close(self) -> None:
@@ -127,11 +125,11 @@ class Proxy:
         self.cuts += len(wires)
         return len(wires)
 
-    async def _set(self, trouble: Trouble | None) -> int:
+    async def _set(self, trouble: NetworkFault | None) -> int:
         self._trouble = trouble
         for wire in self._wires:
             wire.trouble = self._of(wire)
-            if wire.trouble is Trouble.HALF_OPEN:
+            if wire.trouble is NetworkFault.HALF_OPEN:
                 wire.is_broken = True
                 _reset(wire.up)
             elif trouble is None and wire.is_broken:
@@ -140,7 +138,7 @@ class Proxy:
         self._changed = asyncio.Event()
         return len(self._wires)
 
-    def _of(self, wire: _Wire) -> Trouble | None:
+    def _of(self, wire: _Wire) -> NetworkFault | None:
         return self._trouble if self._trouble and self._strikes(wire.source) else None
 
     async def _close(self) -> None:
@@ -165,25 +163,29 @@ class Proxy:
         self._wires.add(wire)
         try:
             await asyncio.gather(
-                self._pump(wire, reader, wire.up, Trouble.STALL_UP),
-                self._pump(wire, there[0], wire.down, Trouble.STALL_DOWN),
+                self._pump(wire, reader, wire.up, NetworkFault.STALL_UP),
+                self._pump(wire, there[0], wire.down, NetworkFault.STALL_DOWN),
             )
         finally:
             wire.cut()
             self._wires.discard(wire)
 
     async def _pump(
-        self, wire: _Wire, source: asyncio.StreamReader, sink: asyncio.StreamWriter, stall: Trouble
+        self,
+        wire: _Wire,
+        source: asyncio.StreamReader,
+        sink: asyncio.StreamWriter,
+        stall: NetworkFault,
     ) -> None:
         """Pass bytes on until one end is closed; then close the other, or keep it half open."""
         with contextlib.suppress(OSError):
             while data := await source.read(CHUNK):
                 while wire.holds(stall):
-                    wire.is_broken |= wire.trouble is Trouble.HALF_OPEN
+                    wire.is_broken |= wire.trouble is NetworkFault.HALF_OPEN
                     await self._changed.wait()
-                if wire.trouble is Trouble.SLOW:
+                if wire.trouble is NetworkFault.SLOW:
                     await asyncio.sleep(SLOW_SECONDS)
-                if wire.trouble is Trouble.DEAF and stall is Trouble.STALL_DOWN:
+                if wire.trouble is NetworkFault.DEAF and stall is NetworkFault.STALL_DOWN:
                     wire.is_broken = True
                     continue
                 sink.write(data)

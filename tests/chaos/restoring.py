@@ -1,7 +1,7 @@
-"""A backup, a lost time, a restore and `restante db restored`, under readers that never send an epoch.
+"""Restore a backup and run `restante db restored` with readers that never send an epoch.
 
-`python -m tests.chaos.restoring mariadb`; raises AssertionError where a reader was told of another
-time's events as if they were those that it had missed, or where anything of the lost time was taken.
+Run `python -m tests.chaos.restoring mariadb`. It fails if a reader silently continues past the
+restore, or if a claim from before the restore can still be settled.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ BEFORE, LOST, AFTER = 6, 5, 12
 
 @dataclass(frozen=True, slots=True)
 class Place:
-    """A database whose files can be kept and put back while nothing has them open."""
+    """A database whose files can be backed up and restored while it is stopped."""
 
     url: str
     keep: Callable[[], None]
@@ -39,7 +39,7 @@ class Place:
 
 @contextmanager
 def place(backend: str, folder: Path) -> Iterator[Place]:
-    """An empty one, for as long as it is needed. Raises Unavailable where it cannot be had."""
+    """Yield an empty database, or raise Unavailable."""
     kept = folder / "kept"
     if backend == "sqlite":
         data = folder / "data"
@@ -73,14 +73,14 @@ def place(backend: str, folder: Path) -> Iterator[Place]:
 
 @dataclass
 class Reader:
-    """Follows a log by cursor alone. `gone`: how often it was sent to its state."""
+    """Reads an inbox by cursor only. `gone` counts its 410 responses."""
 
     stage: Stage
     cursor: int
     gone: int = 0
 
     def read(self) -> list[str]:
-        """The ids of all that it has not seen, as it goes on from where it was."""
+        """Return the IDs of all unread events."""
         seen: list[str] = []
         while True:
             token = self.stage.token(self.stage.agent)
@@ -99,7 +99,7 @@ class Reader:
 
 
 def drill(backend: str, folder: Path) -> None:
-    """All of it, on a database of its own."""
+    """Run the restore drill on a new database."""
     with place(backend, folder) as here:
         settings = {"RESTANTE_INSTANCE": str(folder / "instance")}
         command = RestanteCommand(here.url, settings=settings)
@@ -135,7 +135,7 @@ def drill(backend: str, folder: Path) -> None:
 
 @contextmanager
 def served(here: Place, stage: Stage, folder: Path, settings: dict[str, str]) -> Iterator[None]:
-    """It is served, with new tokens for all; it is ended in order."""
+    """Run the server with fresh tokens, and stop it gracefully afterwards."""
     one = stage.served = Served(here.url, log=folder / "serve.log", settings=settings)
     stage.tokens.clear()
     try:
@@ -147,7 +147,7 @@ def served(here: Place, stage: Stage, folder: Path, settings: dict[str, str]) ->
 
 
 def _go_on(stage: Stage, readers: list[Reader]) -> None:
-    """Each is told once that its time is gone; what it missed it gets by claim (contract 5.9)."""
+    """Check that each reader gets exactly one 410. Missed events remain claimable."""
     for reader in readers:
         before = reader.cursor
         assert reader.read() == [], f"a page after {before} without a word"

@@ -17,7 +17,7 @@ from restante.storage.engine import make_engine
 from restante_server import migrate
 from tests.acceptance.seeds import drawn_seed, say
 from tests.chaos.house import Crew, House, house
-from tests.chaos.run import Report, torment
+from tests.chaos.run import Report, run_faults
 from tests.support.schemas import write_next_release
 from tests.support.unavailable import Unavailable
 
@@ -41,7 +41,7 @@ def roll(deployment: House, seconds: float) -> Report:
     deployment.maintainer.stop()
     deployment.start_maintainer()
     run_load("maintenance was restarted")
-    return torment(deployment, ())
+    return run_faults(deployment, ())
 
 
 def main(argv: Sequence[str] | None = None) -> None:

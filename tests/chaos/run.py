@@ -1,7 +1,7 @@
-"""A run: faults under clients for so many seconds, then quiet, then the checker.
+"""Inject faults under load, let the clients finish, and run the checker.
 
-`python -m tests.chaos.run mariadb --seconds 60 --seed 7`; ends by itself, with 1 where a promise was broken,
-with 3 where it broke off.
+Run `python -m tests.chaos.run mariadb --seconds 60 --seed 7`. It exits with 1 after a violation,
+and with 3 if the run could not finish.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from tests.chaos.disk import begin_again_with_mounts
 from tests.chaos.faults import OF_BACKENDS, ON_SMALL_DISKS, inflict
 from tests.chaos.history import Call
 from tests.chaos.house import Crew, House, house
-from tests.chaos.service import seconds_without, served_at, told
+from tests.chaos.service import format_downtime, seconds_without, served_at
 from tests.support.unavailable import Unavailable
 from tests.support.waiting import wait_until
 
@@ -40,7 +40,7 @@ UNSETTLED = (
 
 
 @dataclass(frozen=True, slots=True)
-class Struck:
+class InjectedFault:
     """A fault, from when to when (nanoseconds, as in the history)."""
 
     name: str
@@ -53,54 +53,54 @@ class Report:
     """What was done and what was found."""
 
     calls: list[Call]
-    faults: list[Struck]
+    faults: list[InjectedFault]
     events: int
     found: list[Violation] = field(default_factory=list)
 
     def lines(self) -> list[str]:
-        """For whoever reads it."""
+        """Return the report as lines of text."""
         outcomes = Counter(call.outcome.value for call in self.calls)
         verbs = Counter(call.verb for call in self.calls)
         return [
-            f"calls {len(self.calls)} ({_told(outcomes)}): {_told(verbs)}",
-            f"faults {len(self.faults)}: {_told(Counter(one.name for one in self.faults))}",
+            f"calls {len(self.calls)} ({_format_counts(outcomes)}): {_format_counts(verbs)}",
+            f"faults {len(self.faults)}: {_format_counts(Counter(f.name for f in self.faults))}",
             *self._outages(),
             f"events {self.events}",
-            f"violations {len(self.found)}: {_told(Counter(v.rule for v in self.found))}",
+            f"violations {len(self.found)}: {_format_counts(Counter(v.rule for v in self.found))}",
             *(f"  {v.rule}: {v.detail}" for v in self.found[:SHOWN]),
         ]
 
     def _outages(self) -> Iterator[str]:
-        """Of each kind of fault, how long nobody was served."""
+        """Yield the downtime for each kind of fault."""
         served = served_at(self.calls)
         seconds: dict[str, list[float]] = defaultdict(list)
-        for one in self.faults:
-            seconds[one.name].append(seconds_without(served, one.began_at, one.ended_at))
+        for fault in self.faults:
+            seconds[fault.name].append(seconds_without(served, fault.began_at, fault.ended_at))
         for name, found in sorted(seconds.items()):
-            yield f"  seconds without service, {name}: {told(found)}"
+            yield f"  seconds without service, {name}: {format_downtime(found)}"
 
 
-def _told(numbers: Counter[str]) -> str:
+def _format_counts(numbers: Counter[str]) -> str:
     return ", ".join(f"{name} {number}" for name, number in sorted(numbers.items())) or "none"
 
 
-def torment(one: House, names: Iterable[str], *, pace: float = 1.0) -> Report:
-    """These faults one after the other; then quiet, and the books. `pace`: of their lengths and pauses."""
-    draw = random.Random(one.seed)
+def run_faults(deployment: House, names: Iterable[str], *, pace: float = 1.0) -> Report:
+    """Inject the faults in turn and check the run. `pace` scales durations and pauses."""
+    draw = random.Random(deployment.seed)
     done = []
     for name in names:
         time.sleep(draw.uniform(0, LONGEST_PAUSE_SECONDS) * pace)
         began_at = time.monotonic_ns()
-        inflict(one, name, draw, pace=pace)
-        done.append(Struck(name, began_at, time.monotonic_ns()))
-        one.assert_clients_running()
-    return check_run(one, faults=done)
+        inflict(deployment, name, draw, pace=pace)
+        done.append(InjectedFault(name, began_at, time.monotonic_ns()))
+        deployment.assert_clients_running()
+    return check_run(deployment, faults=done)
 
 
-def check_run(one: House, *, faults: list[Struck]) -> Report:
+def check_run(deployment: House, *, faults: list[InjectedFault]) -> Report:
     """Stop the producers, let the agents finish, and compare the history with the database."""
-    unsettled = _quieten(one)
-    calls, (books, *others) = one.calls(), one.books()
+    unsettled = _drain(deployment)
+    calls, (books, *others) = deployment.calls(), deployment.books()
     found = [*violations(calls, books), *unsettled]
     if any(set(other.rows) != set(books.rows) or other.heads != books.heads for other in others):
         found.append(Violation("members_agree", "the members of the group have different events"))
@@ -108,7 +108,7 @@ def check_run(one: House, *, faults: list[Struck]) -> Report:
 
 
 def for_seconds(names: Sequence[str], seconds: float, seed: int) -> Iterator[str]:
-    """Names for so long, in bags: each kind once before any comes again."""
+    """Yield fault names for `seconds`, using each once before any repeats."""
     end = time.monotonic() + seconds
     for name in _bags(names, seed):
         if time.monotonic() >= end:
@@ -118,7 +118,7 @@ def for_seconds(names: Sequence[str], seconds: float, seed: int) -> Iterator[str
 
 
 def for_times(names: Sequence[str], times: int, seed: int) -> Iterator[str]:
-    """So many names, in bags."""
+    """Yield `times` fault names, using each once before any repeats."""
     for number, name in enumerate(islice(_bags(names, seed), times), start=1):
         say(f"{number} of {times}: {name}")
         yield name
@@ -130,15 +130,12 @@ def _bags(names: Sequence[str], seed: int) -> Iterator[str]:
         yield from draw.sample(names, len(names))
 
 
-def _quieten(one: House) -> list[Violation]:
-    """With nothing in their way, producers end their calls and agents settle all; then all is ended.
-
-    It is a violation if for a while nothing is settled any more and something is left.
-    """
-    one.stop_file.touch()
+def _drain(deployment: House) -> list[Violation]:
+    """Let the clients finish, then stop them. Stalled progress is a violation."""
+    deployment.stop_file.touch()
 
     def left() -> int:
-        return len(one.running("producer")) + one.number(UNSETTLED)
+        return len(deployment.running("producer")) + deployment.number(UNSETTLED)
 
     found = []
     open_ones = left()
@@ -150,12 +147,12 @@ def _quieten(one: House) -> list[Violation]:
         if open_ones >= before:
             detail = f"{open_ones} producers and events, no fewer after {QUIET_SECONDS:.0f} s"
             found.append(Violation("settled_in_the_end", detail))
-    one.end()
+    deployment.end()
     return found
 
 
 def arguments(argv: Sequence[str] | None = None) -> argparse.Namespace:
-    """What the command is told."""
+    """Parse the command line."""
     parser = argparse.ArgumentParser(prog="python -m tests.chaos.run", description=__doc__)
     parser.add_argument("backend", choices=sorted(OF_BACKENDS))
     parser.add_argument("--seconds", type=float, default=60)
@@ -174,9 +171,9 @@ def arguments(argv: Sequence[str] | None = None) -> argparse.Namespace:
 
 
 def special(backend: str, seed: int) -> dict[str, Any]:
-    """What a house has besides where this machine gives it; where it does not, it is said.
+    """Return options for clock skew and a small disk, if this machine supports them.
 
-    Clocks that are hours off; of a server, a disk that can be full, for which this program begins again.
+    The small disk requires re-executing this program in a mount namespace.
     """
     found: dict[str, Any] = {}
     try:
@@ -210,12 +207,12 @@ def main(argv: Sequence[str] | None = None) -> None:
             broken=args.broken,
             options=args.server_option,
             **more,
-        ) as one,
+        ) as deployment,
     ):
         on_disk = ON_SMALL_DISKS if "small_disk" in more else {}
         names = args.fault or [*OF_BACKENDS[args.backend], *on_disk]
-        report = torment(
-            one,
+        report = run_faults(
+            deployment,
             for_times(names, args.times, seed)
             if args.times
             else for_seconds(names, args.seconds, seed),

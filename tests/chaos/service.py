@@ -1,4 +1,4 @@
-"""How long nobody was served, by what clients wrote down. Pure."""
+"""Calculate downtime from the clients' history."""
 
 from __future__ import annotations
 
@@ -23,9 +23,9 @@ def served_at(calls: Iterable[Call]) -> list[int]:
 
 
 def seconds_without(served: Sequence[int], since: int, until: int) -> float:
-    """The longest time without an acknowledged publication or ack that a fault was in.
+    """Return the longest gap between successful writes that overlaps a fault.
 
-    `served`: of `served_at`. `since`, `until`: from when to when the fault lasted, in the same.
+    `served` comes from `served_at`. The fault lasted from `since` to `until`, in nanoseconds.
     """
     first = bisect_right(served, since)
     before = served[first - 1] if first else since  # before it nobody had got so far
@@ -37,6 +37,6 @@ def seconds_without(served: Sequence[int], since: int, until: int) -> float:
     return longest / NANOSECONDS
 
 
-def told(seconds: Sequence[float]) -> str:
-    """Their median and the longest, for whoever reads it."""
+def format_downtime(seconds: Sequence[float]) -> str:
+    """Format the median and the maximum."""
     return f"median {statistics.median(seconds):.1f}, max {max(seconds):.1f}" if seconds else "-"

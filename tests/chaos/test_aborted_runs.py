@@ -1,4 +1,4 @@
-"""A run of faults that cannot go on is not taken for a broken promise, and leaves its logs."""
+"""Test that an aborted chaos run is not reported as a violation and keeps its logs."""
 
 from __future__ import annotations
 
@@ -8,19 +8,19 @@ from pathlib import Path
 import pytest
 
 from tests.chaos.breaking_off import folder_of_run
-from tests.support.waiting import NeverCame
+from tests.support.waiting import WaitTimeout
 
 
 def break_off() -> None:
     with folder_of_run(None) as folder:
         (folder / "data").mkdir()
         (folder / "server.log").write_text("no majority")
-        error = NeverCame("a primary")
+        error = WaitTimeout("a primary")
         error.add_note("m1 has ended")
         raise error
 
 
-def test_it_says_why_and_keeps_the_logs(
+def test_aborted_run_reports_cause_and_keeps_logs(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))

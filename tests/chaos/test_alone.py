@@ -1,4 +1,4 @@
-"""A node of the fault suite is what its environment makes it: a broken build, a clock that is off."""
+"""Test that a chaos node applies its environment, which selects broken builds and clock skew."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from tests.support.serving import Alone
 from tests.support.waiting import wait_until
 
 
-def test_what_its_environment_names_is_loaded(tmp_path: Path) -> None:
+def test_node_loads_sitecustomize_from_its_pythonpath(tmp_path: Path) -> None:
     mark = tmp_path / "mark"
     (tmp_path / "sitecustomize.py").write_text(f"open({str(mark)!r}, 'w').close()\n")
     url = f"sqlite:///{tmp_path / 'mail.db'}"

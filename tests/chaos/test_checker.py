@@ -1,4 +1,4 @@
-"""The checker of the fault suite finds what is wrong: a right run, and one spoilt for every rule."""
+"""Test the chaos checker with one valid history and one invalid history per rule."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from tests.chaos.books import Books, Row
+from tests.chaos.books import DatabaseState, Row
 from tests.chaos.broken.sitecustomize import BROKEN
 from tests.chaos.checker import RULES, violations
 from tests.chaos.claims import SECOND
@@ -19,7 +19,7 @@ from tests.chaos.history import Call, Journal, Outcome, calls, read_lines
 
 
 def call(verb: str, at: float, status: int, asked: dict[str, Any], told: dict[str, Any]) -> Call:
-    """Sent at an instant in seconds, answered a tenth later; status 0: never."""
+    """Build a call sent at `at` seconds and answered 0.1 s later, or never for status 0."""
     sent = int(at * SECOND)
     answered = sent + SECOND // 10 if status else None
     return Call(
@@ -34,7 +34,7 @@ def call(verb: str, at: float, status: int, asked: dict[str, Any], told: dict[st
 
 
 def publish(at: float, number: int, *, status: int = 201, **options: Any) -> Call:
-    """Event `e<number>`, the number's in inbox `a`, of key `k`."""
+    """Build a publish of event `e<number>` to inbox `a` with ordering key `k`."""
     item = {"name": f"n{number}", "recipients": ["a"], "ordering_key": "k", **options}
     event = {"event_id": f"e{number}", "recipient_id": "a", "sequence_number": number}
     told = {"events": [event]} if status == 201 else {}
@@ -117,15 +117,17 @@ def broken(
     there = [r for r in (ROWS | rows).values() if r is not None]
     waiting = [r.sequence for r in there if r.status == "pending" and r.key and r.sequence]
     key_heads = frozenset(("a", number) for number in (heads or waiting[:1]))
-    found = violations(sorted(made, key=lambda c: c.sent_at), Books(there, {"a": head}, key_heads))
+    found = violations(
+        sorted(made, key=lambda c: c.sent_at), DatabaseState(there, {"a": head}, key_heads)
+    )
     return {violation.rule for violation in found}
 
 
-def test_a_right_run_is_right() -> None:
+def test_valid_history_has_no_violations() -> None:
     assert broken({}, {}) == set()
 
 
-def test_a_call_whose_outcome_is_open_may_have_happened_or_not() -> None:
+def test_ambiguous_call_may_or_may_not_have_taken_effect() -> None:
     lost = publish(6, 3, status=0)
     assert broken({"p3": lost}, {}) == set()
     assert broken({"p3": lost}, {3: row(3, status="pending", generation=0, attempts=0)}, 3) == set()
@@ -165,17 +167,16 @@ WRONG: dict[str, Callable[[], set[str]]] = {
 }
 
 
-def test_every_rule_has_a_wrong_run() -> None:
+def test_every_rule_has_an_invalid_history() -> None:
     assert WRONG.keys() == RULES.keys()
 
 
 @pytest.mark.parametrize("rule", WRONG)
-def test_a_wrong_run_is_found(rule: str) -> None:
+def test_invalid_history_violates_its_rule(rule: str) -> None:
     assert rule in WRONG[rule]()
 
 
-def test_other_ways_to_be_wrong() -> None:
-    """What a rule looks at besides."""
+def test_rules_detect_additional_violations() -> None:
     other = publish(0.5, 1)
     other.told["events"][0]["event_id"] = "e9"
     assert {"keys_answered_once", "nothing_lost"} <= broken({"p1 again": other}, {})
@@ -219,12 +220,12 @@ def test_acks_of_a_batch_are_checked_one_by_one() -> None:
     assert "no_stale_settle" in broken({"a2 stale": accepted}, {})
 
 
-def test_cancel_that_did_not_hold_is_found() -> None:
+def test_ineffective_cancel_is_a_violation() -> None:
     cancel = call("cancel", 1.5, 200, {"event_id": "e2"}, {})
     assert broken({"cancel": cancel}, {}) == {"ends_have_causes"}
 
 
-def test_what_was_written_down_is_read_whatever_was_cut_off(tmp_path: Path) -> None:
+def test_truncated_journal_is_readable(tmp_path: Path) -> None:
     journal = Journal(tmp_path / "c.jsonl")
     journal.write(call="1", client="c", verb="ack", asked={"event_id": "e1", "generation": 1})
     journal.write(call="2", client="c", verb="ack", asked={"event_id": "e2", "generation": 1})
@@ -237,15 +238,15 @@ def test_what_was_written_down_is_read_whatever_was_cut_off(tmp_path: Path) -> N
 
 
 @pytest.mark.parametrize("name", BROKEN)
-def test_a_broken_build_spoils_something_that_is_there(name: str) -> None:
-    """What a run must catch is not a build that is whole because a name has changed."""
+def test_broken_build_patches_an_existing_name(name: str) -> None:
+    """After a rename, a broken build could otherwise patch nothing and behave correctly."""
     module, spoil = BROKEN[name]
     whole = vars(importlib.import_module(module))
-    classes = {k: type(k, (v,), {}) for k, v in whole.items() if k == "Retention"}
+    classes = {k: type(k, (v,), {}) for k, v in whole.items() if k == "RetentionJob"}
     spoilt = SimpleNamespace(**whole | classes)
     members = {k: set(vars(v)) for k, v in classes.items()}
     spoil(spoilt)
     changed = {k for k, v in vars(spoilt).items() if k not in classes and whole[k] is not v}
     changed |= {m for k in classes for m in set(vars(vars(spoilt)[k])) - members[k]}
     assert len(changed) == 1
-    assert all(hasattr(spoilt, part) or hasattr(whole["Retention"], part) for part in changed)
+    assert all(hasattr(spoilt, part) or hasattr(whole["RetentionJob"], part) for part in changed)

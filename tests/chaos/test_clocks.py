@@ -1,4 +1,4 @@
-"""A program whose clock is off sleeps as long as it is told to, and goes on."""
+"""Test processes that run with a skewed clock."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from tests.chaos.house import BROKEN
 from tests.support.unavailable import had
 
 
-def test_who_lives_in_another_hour_sleeps_all_the_same() -> None:
+def test_sleep_works_with_skewed_clock() -> None:
     env = had(lambda: off_by(5))
     code = (
         "import threading, time; began = time.monotonic(); time.sleep(0.05);"

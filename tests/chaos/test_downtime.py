@@ -1,11 +1,11 @@
-"""How long nobody was served, by what clients wrote down."""
+"""Test how downtime is calculated from client histories."""
 
 from __future__ import annotations
 
 import pytest
 
 from tests.chaos.history import Call
-from tests.chaos.service import NANOSECONDS, seconds_without, served_at, told
+from tests.chaos.service import NANOSECONDS, format_downtime, seconds_without, served_at
 
 
 def call(second: float, *, verb: str = "publish", status: int = 201) -> Call:
@@ -23,7 +23,7 @@ def call(second: float, *, verb: str = "publish", status: int = 201) -> Call:
         (1, 1.5, 1),
     ],
 )
-def test_it_is_the_longest_time_that_the_fault_was_in(
+def test_downtime_is_longest_gap_overlapping_the_fault(
     since: float, until: float, seconds: float
 ) -> None:
     calls = [call(at, verb="ack", status=200) for at in (0, 1, 2, 3, 10, 11, 12, 13)]
@@ -32,10 +32,10 @@ def test_it_is_the_longest_time_that_the_fault_was_in(
     assert found == seconds
 
 
-def test_before_anybody_was_served_it_begins_with_the_fault() -> None:
+def test_downtime_before_first_success_starts_at_the_fault() -> None:
     assert seconds_without(served_at([call(5), call(6)]), 2 * NANOSECONDS, 5 * NANOSECONDS) == 3
     assert seconds_without([], 0, NANOSECONDS) == 0
 
 
-def test_many_are_told_by_median_and_maximum() -> None:
-    assert told([7.0, 1.0, 30.04]) == "median 7.0, max 30.0"
+def test_downtimes_are_summarised_by_median_and_maximum() -> None:
+    assert format_downtime([7.0, 1.0, 30.04]) == "median 7.0, max 30.0"

@@ -15,7 +15,7 @@ import pytest
 from restante.storage.engine import make_engine
 from restante.storage.transaction import Database
 from restante_server import migrate
-from tests.acceptance.stage import Stage, call, token_of
+from tests.acceptance.stage import Stage, call, fetch_token
 from tests.support.schemas import write_next_release
 from tests.support.serving import RestanteCommand, Served
 
@@ -34,13 +34,13 @@ def test_server_and_maintenance_work_on_the_next_schema(stage: Stage) -> None:
     served = stage.served
     grants = [f"agent:p:{verb}" for verb in ("read", "claim", "memory")]
     agent = stage.agent = stage.enrol("worker", grants=grants)
-    token, asked = stage.token(agent), stage.address("inbox/")
+    token, inbox_url = stage.token(agent), stage.address("inbox/")
 
     def settle(event: dict[str, Any], verb: str, **members: Any) -> str:
         body = {"claim_generation": event["claim_generation"], **members}
-        status, told = call(f"{asked}{event['event_id']}/{verb}", token, body)
-        assert status == 200, told
-        return str(told.get("status", ""))
+        status, response = call(f"{inbox_url}{event['event_id']}/{verb}", token, body)
+        assert status == 200, response
+        return str(response.get("status", ""))
 
     published = [stage.publish(payload={"n": n}, ordering_key=f"k{n}") for n in range(4)]
     stage.publish(delay_seconds=3600)
@@ -52,14 +52,14 @@ def test_server_and_maintenance_work_on_the_next_schema(stage: Stage) -> None:
     assert settle(second, "release", delay_seconds=60, error=ERROR) == "pending"
     assert settle(third, "reject", reason="no") == "quarantined"
     named = {name: fourth[name] for name in ("event_id", "claim_generation")}
-    _, told = call(f"{asked}settle", token, {"ack": [named]})
-    assert [one["status"] for one in told["results"]] == ["completed"]
-    writing = token_of(served.url, agent, scope="agent:p:memory")
+    _, response = call(f"{inbox_url}settle", token, {"ack": [named]})
+    assert [one["status"] for one in response["results"]] == ["completed"]
+    writing = fetch_token(served.url, agent, scope="agent:p:memory")
     written = call(stage.address("memory/p/k"), writing, {"value": 1}, method="PUT")
     assert written[0] == 200, written
-    status, one = call(f"{asked}{published[2]['event_id']}", token)
+    status, one = call(f"{inbox_url}{published[2]['event_id']}", token)
     assert (status, one["status"], one["attempts"]) == (200, "quarantined", 1)
-    _, stats = call(f"{asked}stats", token)
+    _, stats = call(f"{inbox_url}stats", token)
     assert [stats[name] for name in ("pending", "scheduled", "quarantined")] == [1, 1, 1]
     assert call(stage.address("state"), token)[1]["memory"][0]["value"] == 1
     assert "Traceback" not in served.log.read_text()

@@ -1,4 +1,4 @@
-"""The proxy of the fault suite does to a wire what it says."""
+"""Test the network faults that the chaos proxy injects."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from contextlib import closing
 import pytest
 
 from tests.chaos.owner import opened_by
-from tests.chaos.proxy import SLOW_SECONDS, Proxy, Trouble
+from tests.chaos.proxy import SLOW_SECONDS, NetworkFault, Proxy
 from tests.support.waiting import wait_until
 
 
@@ -94,18 +94,20 @@ def test_a_cut_resets_both_ends(proxy: Proxy, echo: Echo) -> None:
     dial(proxy).close()
 
 
-@pytest.mark.parametrize("way", [Trouble.STALL_UP, Trouble.STALL_DOWN])
-def test_what_is_stalled_goes_on(proxy: Proxy, echo: Echo, way: Trouble) -> None:
+@pytest.mark.parametrize("way", [NetworkFault.STALL_UP, NetworkFault.STALL_DOWN])
+def test_stalled_data_arrives_after_heal(proxy: Proxy, echo: Echo, way: NetworkFault) -> None:
     with dial(proxy) as wire:
         proxy.trouble(way)
         wire.sendall(b"1\n")
         assert is_silent(wire)
-        assert (b"1\n" in echo.heard) is (way is Trouble.STALL_DOWN)
+        assert (b"1\n" in echo.heard) is (way is NetworkFault.STALL_DOWN)
         proxy.heal()
         assert wire.recv(10) == b"1\n"
 
 
-def test_what_is_slow_comes_as_it_was_sent(proxy: Proxy, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_slow_connection_delays_data_without_changing_it(
+    proxy: Proxy, monkeypatch: pytest.MonkeyPatch
+) -> None:
     slept: list[float] = []
     real = asyncio.sleep
 
@@ -116,15 +118,15 @@ def test_what_is_slow_comes_as_it_was_sent(proxy: Proxy, monkeypatch: pytest.Mon
     monkeypatch.setattr("tests.chaos.proxy.asyncio.sleep", noted)
     with dial(proxy) as wire:
         wire.settimeout(5)
-        proxy.trouble(Trouble.SLOW)
+        proxy.trouble(NetworkFault.SLOW)
         wire.sendall(b"1\n")
         assert wire.recv(10) == b"1\n"
     assert slept == [SLOW_SECONDS, SLOW_SECONDS]
 
 
-def test_a_lost_answer_was_carried_out_and_never_comes(proxy: Proxy, echo: Echo) -> None:
+def test_dropped_response_never_arrives_but_request_does(proxy: Proxy, echo: Echo) -> None:
     with dial(proxy) as wire:
-        proxy.trouble(Trouble.DEAF)
+        proxy.trouble(NetworkFault.DEAF)
         wire.sendall(b"1\n")
         wait_until(lambda: b"1\n" in echo.heard, "the request has arrived")
         assert is_silent(wire)
@@ -133,11 +135,9 @@ def test_a_lost_answer_was_carried_out_and_never_comes(proxy: Proxy, echo: Echo)
             wire.recv(10)
 
 
-def test_half_open_the_server_is_rid_of_it_and_the_client_does_not_know(
-    proxy: Proxy, echo: Echo
-) -> None:
+def test_half_open_closes_only_the_server_side(proxy: Proxy, echo: Echo) -> None:
     with dial(proxy) as wire:
-        proxy.trouble(Trouble.HALF_OPEN)
+        proxy.trouble(NetworkFault.HALF_OPEN)
         wait_until(lambda: echo.heard[-1] in (b"reset", b"end"), "the server's end is gone")
         wire.sendall(b"1\n")
         assert is_silent(wire)
@@ -147,9 +147,9 @@ def test_half_open_the_server_is_rid_of_it_and_the_client_does_not_know(
     assert b"1\n" not in echo.heard
 
 
-def test_apart_nothing_passes_either_way_until_it_is_healed(proxy: Proxy, echo: Echo) -> None:
+def test_partition_blocks_both_directions_until_healed(proxy: Proxy, echo: Echo) -> None:
     with dial(proxy) as wire:
-        proxy.trouble(Trouble.APART)
+        proxy.trouble(NetworkFault.APART)
         wire.sendall(b"1\n")
         assert is_silent(wire)
         with socket.create_connection(("127.0.0.1", proxy.port), timeout=0.1) as later:
@@ -160,7 +160,7 @@ def test_apart_nothing_passes_either_way_until_it_is_healed(proxy: Proxy, echo: 
             assert (wire.recv(10), later.recv(10)) == (b"1\n", b"2\n")
 
 
-def test_only_those_that_a_process_opened_may_be_apart(proxy: Proxy) -> None:
+def test_partition_can_target_one_process(proxy: Proxy) -> None:
     code = (
         "import socket, sys\n"
         f"wire = socket.create_connection(('127.0.0.1', {proxy.port}))\n"
@@ -176,17 +176,17 @@ def test_only_those_that_a_process_opened_may_be_apart(proxy: Proxy) -> None:
         assert other.stdout
         other.stdin.write(b"1\n")
         assert other.stdout.readline() == b"b'1\\n'\n"
-        proxy.trouble(Trouble.APART, opened_by(os.getpid()))
+        proxy.trouble(NetworkFault.APART, opened_by(os.getpid()))
         other.stdin.write(b"2\n")
         assert other.stdout.readline() == b"b'2\\n'\n"
         mine.sendall(b"3\n")
         assert is_silent(mine)
-        proxy.trouble(Trouble.APART, opened_by(other.pid))
+        proxy.trouble(NetworkFault.APART, opened_by(other.pid))
         assert mine.recv(10) == b"3\n"
         other.stdin.close()
 
 
-def test_who_has_ended_has_opened_nothing(proxy: Proxy) -> None:
+def test_exited_process_owns_no_connections(proxy: Proxy) -> None:
     ended = subprocess.Popen([sys.executable, "-c", ""])
     ended.wait()
     with dial(proxy) as wire:

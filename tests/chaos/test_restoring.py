@@ -1,4 +1,4 @@
-"""The restore drill on SQLite; `make drill` has it on servers, and a rolling restart."""
+"""Run the restore drill on SQLite. `make drill` runs it on database servers."""
 
 from __future__ import annotations
 
@@ -10,5 +10,5 @@ from tests.chaos.restoring import drill
 
 
 @pytest.mark.timeout(300)
-def test_readers_that_send_no_epoch_are_told_of_a_restore(tmp_path: Path) -> None:
+def test_readers_without_epoch_are_notified_of_restore(tmp_path: Path) -> None:
     drill("sqlite", tmp_path)

@@ -1,4 +1,4 @@
-"""A run that tells its seed tells one: it is what somebody types to see the run again."""
+"""Test that each run prints exactly one seed, which reproduces the run."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def nowhere(*args: Any, **kwargs: Any) -> NoReturn:
         (herd.main, herd, "start"),
     ],
 )
-def test_a_run_tells_one_seed(
+def test_run_prints_exactly_one_seed(
     monkeypatch: pytest.MonkeyPatch,
     capsys: pytest.CaptureFixture[str],
     main: Callable[[Sequence[str]], None],
@@ -37,7 +37,7 @@ def test_a_run_tells_one_seed(
 ) -> None:
     monkeypatch.setattr(holder, name, nowhere)
     monkeypatch.setattr(run, "special", lambda *_: {})
-    monkeypatch.setattr(herd, "allow_sockets", lambda _: None)
+    monkeypatch.setattr(herd, "raise_open_file_limit", lambda _: None)
     monkeypatch.setenv("RESTANTE_TEST_SEED", "4711")
     with pytest.raises(SystemExit) as ended:
         main(["mariadb", *given])
@@ -46,10 +46,10 @@ def test_a_run_tells_one_seed(
     assert re.findall(r"seed (\d+)", said.out) == [told]
 
 
-def test_a_draw_is_silent(
+def test_drawing_a_seed_prints_nothing(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """`make chaos` begins again in a namespace of its own: what was drawn before is nobody's seed."""
+    """`make chaos` restarts itself in a namespace, so a seed drawn earlier is not the one used."""
     monkeypatch.delenv("RESTANTE_TEST_SEED", raising=False)
     assert 0 <= drawn_seed() < 10**6
     assert capsys.readouterr().out == ""

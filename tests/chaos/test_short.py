@@ -1,6 +1,6 @@
-"""The fault suite in short: `make chaos` goes on for as long as one likes, on every database.
+"""Run a short chaos test. `make chaos` runs for any duration on any database.
 
-A group of three takes a minute to begin: only `make chaos BACKEND=cluster` has it.
+A three-node cluster takes a minute to start, so only `make chaos BACKEND=cluster` tests it.
 """
 
 from __future__ import annotations
@@ -14,14 +14,14 @@ from sqlalchemy import make_url
 from tests.acceptance.seeds import say
 from tests.chaos.history import Outcome
 from tests.chaos.house import Crew, house
-from tests.chaos.run import torment
+from tests.chaos.run import run_faults
 from tests.support.servers import Server
 from tests.support.session import known_url
 
 SEED = 20
 PACE = 0.35
-"""Leases last a second all the same: some end in the middle of a fault, and some do not."""
-# the server is the whole run's and stays
+"""Leases still last one second, so some expire during a fault and some do not."""
+# Other tests share the database server, so these faults do not stop it.
 FAULTS = (
     "client killed",
     "clients deaf",
@@ -32,9 +32,7 @@ FAULTS = (
 
 
 @pytest.mark.timeout(300)
-def test_every_promise_is_kept_whatever_fails(
-    tmp_path: Path, migrated_on: Callable[[str], str]
-) -> None:
+def test_guarantees_hold_under_faults(tmp_path: Path, migrated_on: Callable[[str], str]) -> None:
     if known_url("mariadb") is None:
         pytest.skip("one server is enough, and MariaDB is not among those of this run")
     url = make_url(migrated_on("mariadb"))
@@ -42,7 +40,7 @@ def test_every_promise_is_kept_whatever_fails(
     crew = Crew(producers=1, agents=1, consumers=2, readers=1)
     database = url.database or ""
     with house("mariadb", tmp_path, seed=SEED, crew=crew, server=server, database=database) as one:
-        report = torment(one, FAULTS, pace=PACE)
+        report = run_faults(one, FAULTS, pace=PACE)
     say("\n".join(report.lines()))
     assert report.found == []
     assert [one.name for one in report.faults] == list(FAULTS)

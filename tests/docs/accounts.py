@@ -1,13 +1,13 @@
-"""What becomes of each fenced block of the pages: a test runs it, a test reads it, or it is left, and why.
+"""Register how each documented code block is tested: run, read, or skipped with a reason.
 
-A row is (page, heading, languages, where). The heading `*` is every one of the page, as the language
-`*` is every one; several languages stand with `|` between.
+A row is (page, heading, languages, test or reason). `*` matches any heading or language, and `|`
+separates languages.
 """
 
 from __future__ import annotations
 
-TRANSCRIPT = "tests/docs/test_transcript.py:test_README_answers_are_what_its_commands_print"
-QUICK = "tests/docs/test_quickstarts.py:test_agents_and_producers_do_as_their_pages_say"
+TRANSCRIPT = "tests/docs/test_transcript.py:test_readme_output_matches_actual_output"
+QUICK = "tests/docs/test_quickstarts.py:test_quickstart_output_matches_documentation"
 TOGETHER = "tests/docs/test_together.py:test_four_agents_share_the_demo_tenants_work"
 PAGES = "tests/acceptance/test_operators_pages.py"
 SNIPPETS = "tests/docs/test_snippets.py"
@@ -17,7 +17,7 @@ WEBHOOKS = "tests/docs/test_webhooks_page.py"
 VERIFIERS = "tests/acceptance/test_webhooks.py"
 DEPLOY = "tests/docs/test_deploy.py"
 COMMANDS = "tests/docs/test_commands.py"
-START = "tests/docs/test_together.py:test_the_start_of_the_README_receives_the_first_event"
+START = "tests/docs/test_together.py:test_readme_quickstart_receives_the_first_event"
 
 RUN = [
     ("README.md", "Start", "sh", START),
@@ -27,14 +27,14 @@ RUN = [
         "README.md",
         "An agent without writing HTTP",
         "python",
-        "tests/docs/test_transcript.py:test_README_python_is_python",
+        "tests/docs/test_transcript.py:test_readme_python_example_loads",
     ),
     ("docs/together.md", "*", "sh|text", TOGETHER),
     (
         "docs/administration.md",
         "*",
         "*",
-        "tests/docs/test_transcript.py:test_administration_is_done_as_its_page_says",
+        "tests/docs/test_transcript.py:test_administration_page_output_matches_actual_output",
     ),
     ("docs/agents.md", "Before you begin", "*", QUICK),
     ("docs/agents.md", "curl", "*", QUICK),
@@ -56,13 +56,13 @@ RUN = [
     ("docs/bridges.md", "CloudEvents", "*", TRANSCRIPT),
     ("docs/bridges.md", "A2A", "*", TRANSCRIPT),
     ("docs/memory.md", "A key", "*", TRANSCRIPT),
-    ("docs/memory.md", "A turn", "python", f"{SNIPPETS}:test_the_turn_of_the_page_on_memory"),
+    ("docs/memory.md", "A turn", "python", f"{SNIPPETS}:test_memory_snippet_returns_a_turn"),
     ("docs/rooms.md", "Two agents and a room", "*", TRANSCRIPT),
     (
         "docs/databases.md",
         "Share a database with your application",
         "python",
-        "tests/acceptance/test_shared_database.py",
+        "tests/packaging/test_shared_database.py",
     ),
     (
         "docs/publishing.md",
@@ -80,33 +80,43 @@ RUN = [
         "docs/runbook.md",
         "*",
         "sh",
-        "tests/docs/test_runbook.py:test_each_command_runs_at_an_installation",
+        "tests/docs/test_runbook.py:test_runbook_commands_succeed",
     ),
-    ("docs/tenants.md", "By a service", "sh", f"{PAGES}:test_settings_and_tenants"),
-    ("docs/settings.md", "Calls to the outside", "sh", f"{PAGES}:test_settings_and_tenants"),
+    (
+        "docs/tenants.md",
+        "By a service",
+        "sh",
+        f"{PAGES}:test_documented_egress_and_service_commands_succeed",
+    ),
+    (
+        "docs/settings.md",
+        "Calls to the outside",
+        "sh",
+        f"{PAGES}:test_documented_egress_and_service_commands_succeed",
+    ),
     (
         "docs/databases.md",
         "Databases",
         "sql",
-        f"{PAGES}:test_a_database_is_made_and_moved_to",
+        f"{PAGES}:test_documented_commands_create_database_and_copy_to_it",
     ),
     (
         "docs/databases.md",
         "From one database to another",
         "sh",
-        f"{PAGES}:test_a_database_is_made_and_moved_to",
+        f"{PAGES}:test_documented_commands_create_database_and_copy_to_it",
     ),
     (
         "docs/deploy.md",
         "On a machine",
         "ini",
-        f"{DEPLOY}:test_settings_of_the_page_are_read_alike_by_a_shell_and_by_systemd",
+        f"{DEPLOY}:test_env_file_parses_the_same_in_shell_and_systemd",
     ),
     (
         "docs/deploy.md",
         "The first tenant",
         "sh",
-        f"{PAGES}:test_the_first_tenant_of_an_installation",
+        f"{PAGES}:test_documented_commands_create_the_first_tenant",
     ),
     ("docs/upgrades.md", "*", "sh", f"{PAGES}:test_upgrade_backup_and_restore"),
     ("docs/webhooks.md", "Try it on one machine", "*", WEBHOOKS),
@@ -119,27 +129,37 @@ RUN = [
     ("sdk/python/README.md", "Quickstart", "sh|python", SDK),
     ("sdk/python/README.md", "Signed requests", "python", SDK),
     ("sdk/python/README.md", "The client", "python", SDK),
-    ("sdk/python/README.md", "Webhooks", "py", f"{SNIPPETS}:test_webhooks_of_the_packages_page"),
+    (
+        "sdk/python/README.md",
+        "Webhooks",
+        "py",
+        f"{SNIPPETS}:test_python_readme_webhook_snippet_handles_delivery",
+    ),
     (
         "sdk/python/README.md",
         "What others wrote is data",
         "py",
-        f"{SNIPPETS}:test_an_event_is_fenced_as_the_packages_page_says",
+        f"{SNIPPETS}:test_python_readme_snippet_fences_untrusted_content",
     ),
 ]
 """A test takes these blocks from their page and runs them, or compares them with what was printed."""
 
 READ = [
-    ("CONTRIBUTING.md", "*", "sh", f"{COMMANDS}:test_lines_of_make_are_targets"),
-    ("README.md", "Test", "sh", f"{COMMANDS}:test_lines_of_make_are_targets"),
-    ("bench/README.md", "*", "sh", f"{COMMANDS}:test_lines_of_make_are_targets"),
-    ("docs/reliability.md", "*", "sh", f"{COMMANDS}:test_lines_of_make_are_targets"),
+    ("CONTRIBUTING.md", "*", "sh", f"{COMMANDS}:test_documented_make_targets_and_variables_exist"),
+    ("README.md", "Test", "sh", f"{COMMANDS}:test_documented_make_targets_and_variables_exist"),
+    ("bench/README.md", "*", "sh", f"{COMMANDS}:test_documented_make_targets_and_variables_exist"),
+    (
+        "docs/reliability.md",
+        "*",
+        "sh",
+        f"{COMMANDS}:test_documented_make_targets_and_variables_exist",
+    ),
     ("docs/scale.md", "*", "*", "tests/bench/test_scale.py"),
     (
         "docs/state-machine.md",
         "*",
         "mermaid",
-        "tests/docs/test_state_machine.py:test_the_diagram_is_the_table_of_transitions",
+        "tests/docs/test_state_machine.py:test_diagram_matches_transition_table",
     ),
     ("docs/cluster.md", "*", "ini|sql", "tests/docs/test_group_page.py"),
     ("docs/cluster.md", "Setting it up", "sh", "tests/docs/test_group_page.py"),
@@ -153,47 +173,47 @@ READ = [
         "docs/deploy.md",
         "On a machine",
         "sh",
-        f"{DEPLOY}:test_the_page_installs_what_the_unit_starts",
+        f"{DEPLOY}:test_install_instructions_match_systemd_unit",
     ),
     (
         "docs/deploy.md",
         "The first tenant",
         "sh proxy",
-        f"{COMMANDS}:test_programs_take_what_the_page_tells_them",
+        f"{COMMANDS}:test_documented_commands_parse",
     ),
     (
         "docs/deploy.md",
         "In containers",
         "sh",
-        f"{DEPLOY}:test_the_page_makes_what_the_compose_file_asks_for",
+        f"{DEPLOY}:test_documented_commands_create_compose_variables",
     ),
     (
         "docs/upgrades.md",
         "Upgrade",
         "sh host",
-        f"{DEPLOY}:test_an_upgrade_installs_and_reads_what_the_first_time_did",
+        f"{DEPLOY}:test_upgrade_instructions_match_install_instructions",
     ),
     ("sdk/js/README.md", "Quickstart in Node", "sh", SDK_JS),
     (
         "sdk/js/README.md",
         "In a page",
         "html",
-        f"{SNIPPETS}:test_the_page_of_the_javascript_package_is_read_by_node",
+        f"{SNIPPETS}:test_javascript_readme_snippet_parses_and_imports_exist",
     ),
     (
         "sdk/python/README.md",
         "MCP server",
         "json",
-        f"{SNIPPETS}:test_the_settings_of_a_harness",
+        f"{SNIPPETS}:test_mcp_configuration_snippet_is_valid",
     ),
     (
         "sdk/python/README.md",
         "*",
         "console",
-        f"{COMMANDS}:test_programs_take_what_the_page_tells_them",
+        f"{COMMANDS}:test_documented_commands_parse",
     ),
 ]
-"""Too long, too large or another's for the suite: what they name is compared with what is there."""
+"""Tests do not run these blocks, but check that the names in them exist."""
 
 LEFT = [
     ("docs/together.md", "The model", "sh mcp", "fetches a package; the tests' environment has it"),
@@ -211,4 +231,4 @@ LEFT = [
         "calls OpenTelemetry's packages, which the tests have not",
     ),
 ]
-"""Run by nobody, and why."""
+"""Untested blocks, each with its reason."""

@@ -1,4 +1,4 @@
-"""What a page's commands say to the two programs, as their own parsers read it."""
+"""Extract documented commands and check them with the real CLI parsers."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ NAMED = re.compile(r"(?:^|[\s(/])(restante(?:-agent)?)(?= )([^|&;#)\n]*)")
 SHELLS = ("sh", "console")
 
 
-def takes(words: list[str], group: click.Command = restante) -> None:
+def assert_parses(words: list[str], group: click.Command = restante) -> None:
     """Raise where the program does not know a command or an option of it."""
     while isinstance(group, click.Group) and not words[0].startswith("-"):
         group = group.commands[words.pop(0)]
@@ -27,8 +27,8 @@ def takes(words: list[str], group: click.Command = restante) -> None:
     group.make_parser(click.Context(group)).parse_args(words)
 
 
-def said(page: Path) -> Iterator[tuple[str, list[str]]]:
-    """(program, its words) of each command in shell blocks and of each that is named in prose."""
+def find_commands(page: Path) -> Iterator[tuple[str, list[str]]]:
+    """Yield (program, arguments) for each command in a page's shell blocks and prose."""
     for block in blocks(page):
         if block.language.split()[:1] and block.language.split()[0] in SHELLS:
             for line in block.text.replace("\\\n", " ").splitlines():

@@ -1,4 +1,4 @@
-"""The project's pages as tests read them: fenced blocks, links, names in code style."""
+"""Parse documentation pages into code blocks and prose."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Every fenced block of every page is run by a test, read by one, or left for a reason that is said."""
+"""Check that every documented code block is run, parsed, or skipped with a reason."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ def fits(row: tuple[str, str, str, str], page: str, block: Block) -> bool:
 
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(ROOT)))
-def test_each_block_has_its_account(page: Path) -> None:
+def test_every_code_block_has_one_registry_row(page: Path) -> None:
     name = str(page.relative_to(ROOT))
     for block in blocks(page):
         of = [row for row in ALL if fits(row, name, block)]
@@ -32,17 +32,17 @@ def test_each_block_has_its_account(page: Path) -> None:
 
 
 @pytest.mark.parametrize("row", ALL, ids=lambda row: f"{row[0]} {row[1]} {row[2]}")
-def test_each_account_is_of_a_block(row: tuple[str, str, str, str]) -> None:
+def test_every_registry_row_matches_a_code_block(row: tuple[str, str, str, str]) -> None:
     assert any(fits(row, row[0], block) for block in blocks(ROOT / row[0]))
 
 
 @pytest.mark.parametrize("where", sorted({row[3] for row in [*RUN, *READ]}))
-def test_the_tests_that_are_named_are_there(where: str) -> None:
+def test_tests_named_in_registry_exist(where: str) -> None:
     file, _, name = where.partition(":")
     text = (ROOT / file).read_text()
     assert re.search(rf"^def {name or 'test_'}", text, re.MULTILINE)
 
 
-def test_a_block_without_an_account_is_noticed() -> None:
+def test_unregistered_code_block_matches_no_row() -> None:
     stray = Block("Start", "ruby", "puts 1")
     assert not [row for row in ALL if fits(row, "README.md", stray)]

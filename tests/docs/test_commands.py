@@ -1,4 +1,4 @@
-"""Every command of `restante` and `restante-agent` that a page names is one, with its options."""
+"""Check that documented `restante` and `restante-agent` commands and options exist."""
 
 from __future__ import annotations
 
@@ -8,42 +8,42 @@ from pathlib import Path
 import click
 import pytest
 
-from tests.docs.command_words import PROGRAMS, said, takes
+from tests.docs.command_words import PROGRAMS, assert_parses, find_commands
 from tests.docs.pages import PAGES, ROOT, blocks
 
 MADE = re.compile(r"restante (agent|service) create --tenant (\S+) --name (\S+)")
 
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(ROOT)))
-def test_programs_take_what_the_page_tells_them(page: Path) -> None:
-    for program, words in said(page):
+def test_documented_commands_parse(page: Path) -> None:
+    for program, words in find_commands(page):
         try:
-            takes(list(words), PROGRAMS[program])
+            assert_parses(list(words), PROGRAMS[program])
         except (KeyError, click.UsageError) as error:
             pytest.fail(f"{program} {' '.join(words)}: {error}")
 
 
-def test_what_is_no_command_is_refused() -> None:
+def test_unknown_commands_and_options_are_rejected() -> None:
     with pytest.raises(KeyError):
-        takes(["tenant", "forget"])
+        assert_parses(["tenant", "forget"])
     with pytest.raises(click.UsageError):
-        takes(["serve", "--hots", "0.0.0.0"])
+        assert_parses(["serve", "--hots", "0.0.0.0"])
     with pytest.raises(click.UsageError):  # its stdout is the protocol's
-        takes(["mcp", "--json"], PROGRAMS["restante-agent"])
+        assert_parses(["mcp", "--json"], PROGRAMS["restante-agent"])
 
 
-def test_commands_are_found_wherever_they_stand(tmp_path: Path) -> None:
+def test_commands_are_extracted_from_prose_and_code_blocks(tmp_path: Path) -> None:
     page = tmp_path / "page.md"
     page.write_text(
         "Say `restante doctor\n--json`.\n```sh\nA=$(restante tenant create a | b)\n```\n"
     )
-    assert list(said(page)) == [
+    assert list(find_commands(page)) == [
         ("restante", ["tenant", "create", "a"]),
         ("restante", ["doctor", "--json"]),
     ]
 
 
-def test_no_two_commands_of_the_pages_make_the_same_name() -> None:
+def test_documented_commands_create_unique_names() -> None:
     made = [
         found
         for page in PAGES
@@ -55,7 +55,7 @@ def test_no_two_commands_of_the_pages_make_the_same_name() -> None:
 
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(ROOT)))
-def test_lines_of_make_are_targets(page: Path) -> None:
+def test_documented_make_targets_and_variables_exist(page: Path) -> None:
     text = (ROOT / "Makefile").read_text()
     targets = set(re.findall(r"^([a-z][a-z-]*):", text, re.MULTILINE))
     variables = set(re.findall(r"\$\(?(?:or \$)?\(?([A-Z_]+)", text))

@@ -1,4 +1,4 @@
-"""Units, image and compose file of deploy/: their tools take them, and what they name is there."""
+"""Check the systemd units, Dockerfile and Compose file in deploy/."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ import yaml
 
 from restante.auth.login.oidc_settings import parse_groups
 from restante_server.config import PREFIX, Settings
-from tests.docs.command_words import takes
+from tests.docs.command_words import assert_parses
 from tests.docs.pages import ROOT, blocks
 
 DEPLOY = ROOT / "deploy"
@@ -26,9 +26,13 @@ COMPOSE = yaml.safe_load((DEPLOY / "docker" / "compose.yaml").read_text())
 # read and not imported: these modules have gevent patch the interpreter
 STOPPING_SECONDS = sum(
     float(
-        re.findall(rf"^{name} = ([\d.]+)$", (ROOT / "workers" / file).read_text(), re.MULTILINE)[0]
+        re.findall(
+            rf"^{name} = ([\d.]+)$",
+            (ROOT / "restante_server/serving" / file).read_text(),
+            re.MULTILINE,
+        )[0]
     )
-    for name, file in (("DRAIN_SECONDS", "worker.py"), ("GRACEFUL_SECONDS", "serving.py"))
+    for name, file in (("DRAIN_SECONDS", "worker.py"), ("GRACEFUL_SECONDS", "application.py"))
 )
 FILES = Settings.model_fields["max_streams"].default + 1_000
 SETTINGS = {f"{PREFIX}{name.upper()}" for name in Settings.model_fields}
@@ -58,48 +62,49 @@ def on_the_page(heading: str, language: str, *, page: str = "deploy") -> list[st
 
 
 @pytest.mark.parametrize("path", UNITS, ids=lambda path: path.name)
-def test_a_unit_says_what_serve_needs(path: Path) -> None:
-    told = unit(path)
-    ((program, *words),) = map(shlex.split, told["Service.ExecStart"])
+def test_systemd_unit_has_required_settings(path: Path) -> None:
+    values = unit(path)
+    ((program, *words),) = map(shlex.split, values["Service.ExecStart"])
     assert Path(program).name == "restante"
-    takes(words)
-    assert int(told["Service.TimeoutStopSec"][0]) >= 30
-    assert told["Service.KillMode"] == ["mixed"]  # gunicorn's first process tells its workers
+    assert_parses(words)
+    assert int(values["Service.TimeoutStopSec"][0]) >= 30
+    assert values["Service.KillMode"] == ["mixed"]  # gunicorn's first process tells its workers
     named = re.findall(rf"\b{PREFIX}[A-Z_]+", path.read_text())
     assert set(named) <= SETTINGS
     for key in ("User", "StateDirectory", "RuntimeDirectory", "EnvironmentFile", "Environment"):
-        assert told[f"Service.{key}"] == unit(UNITS[0])[f"Service.{key}"], key
+        assert values[f"Service.{key}"] == unit(UNITS[0])[f"Service.{key}"], key
     if "serve" in words:
-        assert int(told["Service.TimeoutStopSec"][0]) > STOPPING_SECONDS
-        assert int(told["Service.LimitNOFILE"][0]) >= FILES
+        assert int(values["Service.TimeoutStopSec"][0]) > STOPPING_SECONDS
+        assert int(values["Service.LimitNOFILE"][0]) >= FILES
 
 
 @pytest.mark.parametrize("path", UNITS, ids=lambda path: path.name)
-def test_systemd_takes_a_unit(path: Path, tmp_path: Path) -> None:
+def test_systemd_analyze_accepts_unit(path: Path, tmp_path: Path) -> None:
     if shutil.which("systemd-analyze") is None:
         pytest.skip(
             "left out: systemd-analyze is not on this machine; the test above reads the units"
         )
     copy = tmp_path / path.name
     copy.write_text(path.read_text().replace("/opt/restante/bin/restante", "/bin/true"))
-    done = subprocess.run(
+    result = subprocess.run(
         ["systemd-analyze", "verify", "--man=no", copy], capture_output=True, text=True, check=False
     )
-    assert (done.returncode, done.stderr) == (0, "")
+    assert (result.returncode, result.stderr) == (0, "")
 
 
-def test_the_page_installs_what_the_unit_starts() -> None:
+def test_install_instructions_match_systemd_unit() -> None:
     made, begun = on_the_page("On a machine", "sh")
-    told = unit(DEPLOY / "systemd" / "restante.service")
-    assert f"{told['Service.ExecStart'][0].split()[0]} " in begun
-    (settings,) = told["Service.EnvironmentFile"]
+    values = unit(DEPLOY / "systemd" / "restante.service")
+    assert f"{values['Service.ExecStart'][0].split()[0]} " in begun
+    (settings,) = values["Service.EnvironmentFile"]
     assert f"install -D -m 600 /dev/null {settings}\n" in f"{made}\n"
-    assert f"set -a; . {settings}; set +a\n" in begun  # by the commands as by the unit
+    # The commands read the same file as the unit.
+    assert f"set -a; . {settings}; set +a\n" in begun
     for name in re.findall(r"(?:-r|cp) (\S+)", made + begun):
         assert (ROOT / name).is_file(), name
 
 
-def test_an_upgrade_installs_and_reads_what_the_first_time_did() -> None:
+def test_upgrade_instructions_match_install_instructions() -> None:
     made, begun = (text.splitlines() for text in on_the_page("On a machine", "sh"))
     (again,) = on_the_page("Upgrade", "sh host", page="upgrades")
     assert again.splitlines()[:4] == [*made[1:3], *begun[:2]]
@@ -108,7 +113,7 @@ def test_an_upgrade_installs_and_reads_what_the_first_time_did() -> None:
             assert (ROOT / line.split()[1]).is_file()
 
 
-def test_settings_of_the_page_are_read_alike_by_a_shell_and_by_systemd(tmp_path: Path) -> None:
+def test_env_file_parses_the_same_in_shell_and_systemd(tmp_path: Path) -> None:
     (shown,) = on_the_page("On a machine", "ini")
     file = tmp_path / "restante.env"
     file.write_text(f"{shown}\n")
@@ -130,7 +135,7 @@ def test_settings_of_the_page_are_read_alike_by_a_shell_and_by_systemd(tmp_path:
     assert parse_groups(by_systemd["RESTANTE_OIDC_GROUPS"])
 
 
-def test_the_page_makes_what_the_compose_file_asks_for(tmp_path: Path) -> None:
+def test_documented_commands_create_compose_variables(tmp_path: Path) -> None:
     (shown,) = on_the_page("In containers", "sh")
     *making, up, _, _, _ = shown.splitlines()
     assert up.endswith("up -d --build --wait")
@@ -158,7 +163,7 @@ def instructions() -> list[tuple[str, str]]:
     return [(name, rest.strip()) for name, _, rest in pairs]
 
 
-def test_the_image_has_all_that_is_shipped_and_nothing_else() -> None:
+def test_image_copies_exactly_the_shipped_files() -> None:
     known = {"FROM", "WORKDIR", "COPY", "RUN", "ENV", "USER", "VOLUME", "EXPOSE", "STOPSIGNAL"}
     known |= {"HEALTHCHECK", "ENTRYPOINT", "CMD"}
     assert {name for name, _ in instructions()} == known
@@ -177,26 +182,26 @@ def test_the_image_has_all_that_is_shipped_and_nothing_else() -> None:
     assert {line[1:] for line in ignored if line.startswith("!")} == set(copied)
 
 
-def test_the_image_runs_as_nobody_special_and_gets_its_signals() -> None:
-    told = dict(instructions())  # the last of each: what runs
+def test_image_runs_as_non_root_and_receives_signals() -> None:
+    values = dict(instructions())  # The last instruction of each kind applies.
     assert all(
         re.search(r":\d[\w.-]+( AS build)?$", rest) for n, rest in instructions() if n == "FROM"
     )
-    assert told["USER"].isdigit()
-    assert int(told["USER"]) > 0
+    assert values["USER"].isdigit()
+    assert int(values["USER"]) > 0
     order = [name for name, _ in instructions()]
     assert order.index("USER") < order.index("VOLUME")
-    takes(json.loads(told["CMD"]))
-    assert json.loads(told["ENTRYPOINT"]) == ["restante"]
-    assert "/health/ready" in told["HEALTHCHECK"]
+    assert_parses(json.loads(values["CMD"]))
+    assert json.loads(values["ENTRYPOINT"]) == ["restante"]
+    assert "/health/ready" in values["HEALTHCHECK"]
     assert "--require-hashes" in DOCKERFILE
-    assert {word.partition("=")[0] for word in told["ENV"].split()} - SETTINGS == {
+    assert {word.partition("=")[0] for word in values["ENV"].split()} - SETTINGS == {
         "PATH",
         "PYTHONUNBUFFERED",
     }
 
 
-def test_the_compose_file_holds_together() -> None:
+def test_compose_file_is_consistent() -> None:
     services = COMPOSE["services"]
     for name, service in services.items():
         assert re.search(r":\d", service["image"]) or "build" in service, f"{name} has no version"
@@ -210,9 +215,9 @@ def test_the_compose_file_holds_together() -> None:
         assert set(services[name]["environment"]) <= SETTINGS
         assert services[name]["read_only"]
         assert services[name]["ulimits"]["nofile"] >= FILES
-    takes(list(services["migrate"]["command"]))
+    assert_parses(list(services["migrate"]["command"]))
     assert float(services["restante"]["stop_grace_period"].removesuffix("s")) > STOPPING_SECONDS
-    # nothing secret has a value here, and what is missing is said before anything starts
+    # Secrets have no defaults, and a missing one stops Compose before it starts.
     text = (DEPLOY / "docker" / "compose.yaml").read_text()
     for secret in ("RESTANTE_SECRET_KEY", "DATABASE_PASSWORD", "RESTANTE_PUBLIC_URL"):
         assert re.search(rf"\$\{{{secret}:\?", text)

@@ -1,4 +1,4 @@
-"""docs/deploy.md lists what `doctor` finds: all of it, and each with a test."""
+"""Check that every `doctor` finding is listed in docs/deploy.md and tested."""
 
 from __future__ import annotations
 
@@ -11,17 +11,19 @@ SOURCES = (
     "restante_server/cli/doctor.py",
     "restante_server/cli/proxy_check.py",
     "restante_server/cli/self_test.py",
-    "restante_server/cli/doctor.py",
-    "restante/storage/diagnostics.py",
     "restante/storage/diagnostics.py",
 )
-MAKERS = {"Finding": 1, "_refused": 0, "_warning": 0, "_lossy": 0}
-"""Where a call that makes a finding has its subject."""
+MAKERS = {"Finding": 1, "_fatal": 0, "_warning": 0, "_data_loss_warning": 0}
+"""The position of the subject argument in each call that creates a finding."""
 PAGE = (ROOT / "docs" / "deploy.md").read_text().partition("## What doctor finds")[2]
 TRIED = [
+    "acceptance/test_commands.py",
     "acceptance/test_doctor_self_test.py",
-    *("acceptance/test_commands.py", "engine/test_doctor.py", "unit/test_conditions.py"),
-    *("unit/test_front_door.py", "unit/test_probe.py", "console/test_commands.py"),
+    "restante/storage/test_diagnostics.py",
+    "restante_server/cli/test_doctor.py",
+    "restante_server/cli/test_doctor_host.py",
+    "restante_server/cli/test_operators.py",
+    "restante_server/cli/test_proxy_check.py",
 ]
 
 
@@ -38,14 +40,14 @@ def subjects() -> set[str]:
     return found
 
 
-def test_the_page_lists_what_is_found() -> None:
-    told = set()
+def test_every_doctor_finding_is_documented() -> None:
+    documented = set()
     for first in re.findall(r"^\| (.*?) \|", PAGE, re.MULTILINE):
-        told |= set(re.findall(r"`(\w+)`", first))
-    assert told == subjects()
-    assert len(told) > 35
+        documented |= set(re.findall(r"`(\w+)`", first))
+    assert documented == subjects()
+    assert len(documented) > 35
 
 
-def test_what_is_found_is_tried() -> None:
+def test_every_doctor_finding_is_tested() -> None:
     text = "".join((ROOT / "tests" / file).read_text() for file in TRIED)
     assert not [name for name in subjects() if f'"{name}"' not in text]

@@ -1,4 +1,4 @@
-"""The page on running a group has the members' settings that the fault suite runs with, and its commands."""
+"""Check that docs/cluster.md matches the cluster that the chaos suite runs."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ import shlex
 import pytest
 
 from restante.storage.engine import check_database_url
-from restante.storage.mysql.failover import GRANT
+from restante.storage.mysql.failover import REQUIRED_GRANT
 from tests.chaos.faults import OF_BACKENDS
 from tests.chaos.run import arguments
 from tests.docs.pages import ROOT, blocks
@@ -27,27 +27,27 @@ def options(lines: list[str]) -> dict[str, str]:
     return found
 
 
-def test_the_members_are_set_as_those_that_are_killed() -> None:
+def test_documented_member_options_match_chaos_cluster() -> None:
     (shown,) = [block.text for block in blocks(PAGE) if block.language == "ini"]
-    told = options([line for line in shown.splitlines() if "=" in line])
+    documented = options([line for line in shown.splitlines() if "=" in line])
     ran = options(member_options(1, (1, 2, 3), "name"))
     of_tests = options(list(OF_TESTS))
-    assert told.keys() == ran.keys() - of_tests.keys()
+    assert documented.keys() == ran.keys() - of_tests.keys()
     fixed = [name for name, value in ran.items() if value.isupper() or value.isdecimal()]
-    assert {name: told[name] for name in fixed if name in told} == {
-        name: ran[name] for name in fixed if name in told
+    assert {name: documented[name] for name in fixed if name in documented} == {
+        name: ran[name] for name in fixed if name in documented
     }
 
 
-def test_the_statements_are_those_that_are_run() -> None:
+def test_documented_sql_matches_chaos_cluster() -> None:
     shown = "\n".join(block.text for block in blocks(PAGE) if block.language == "sql")
     for statement in RECOVERY:
         words = statement.replace("IF NOT EXISTS ", "").partition(" ON *.*")[0]
         assert re.split(r"(?:recovery@| = ')", words)[0] in shown, statement
-    assert GRANT in shown
+    assert REQUIRED_GRANT in shown
 
 
-def test_the_urls_of_groups_are_taken() -> None:
+def test_documented_cluster_urls_are_valid() -> None:
     found = re.findall(r"mysql://restante:[^\s'`]+", PAGE.read_text())
     assert len(found) > 1
     assert all(check_database_url(url) for url in found)
@@ -62,8 +62,8 @@ def test_the_urls_of_groups_are_taken() -> None:
         if line.startswith("make chaos")
     ],
 )
-def test_what_chaos_is_told_it_understands(command: str) -> None:
-    told = dict(word.split("=", 1) for word in shlex.split(command)[2:])
-    backend = told.get("BACKEND", "mariadb")
-    args = arguments([backend, *shlex.split(told.get("CHAOS_ARGS", ""))])
+def test_documented_chaos_commands_parse(command: str) -> None:
+    documented = dict(word.split("=", 1) for word in shlex.split(command)[2:])
+    backend = documented.get("BACKEND", "mariadb")
+    args = arguments([backend, *shlex.split(documented.get("CHAOS_ARGS", ""))])
     assert set(args.fault) <= OF_BACKENDS[backend].keys()

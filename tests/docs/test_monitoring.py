@@ -1,4 +1,4 @@
-"""Rules, alerts and the dashboard: promtool takes them, what they name exists, each alert has its section."""
+"""Check the Prometheus rules, the alerts and the Grafana dashboard."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ WORDS = {"by", "without", "and", "or", "unless", "on", "ignoring", "bool", "offs
 
 @cache
 def known() -> dict[str, str]:
-    """Every metric with its type; what a histogram has besides among them. Prometheus makes `up` itself."""
+    """Return the type of every exported series, plus Prometheus's own `up`."""
     text = Metrics().render().decode()
     found = {"up": "gauge"}
     for name, kind in re.findall(r"^# TYPE (\S+) (\S+)$", text, re.MULTILINE):
@@ -45,31 +45,31 @@ def named(expression: str) -> set[str]:
 
 
 def expressions() -> list[str]:
-    told = [rule["expr"] for rule in ALL]
+    names = [rule["expr"] for rule in ALL]
     targets = [target for panel in DASHBOARD["panels"] for target in panel.get("targets", ())]
-    return [*told, *(target["expr"] for target in targets)]
+    return [*names, *(target["expr"] for target in targets)]
 
 
 @pytest.mark.parametrize(
     "words", [("check", "config", "prometheus.yml"), ("test", "rules", "restante.tests.yml")]
 )
-def test_promtool_takes_them_and_their_tests_hold(words: tuple[str, ...]) -> None:
+def test_promtool_accepts_config_and_rule_tests_pass(words: tuple[str, ...]) -> None:
     program = had(promtool)
-    done = subprocess.run(
+    result = subprocess.run(
         [*program, *words], cwd=PROMETHEUS, capture_output=True, text=True, check=False
     )
-    assert done.returncode == 0, done.stdout + done.stderr
+    assert result.returncode == 0, result.stdout + result.stderr
 
 
 @pytest.mark.parametrize("expression", expressions())
-def test_what_an_expression_reads_exists(expression: str) -> None:
+def test_expressions_use_existing_metrics(expression: str) -> None:
     names = named(expression)
     assert names
     assert names <= known().keys() | RECORDS, names - known().keys() - RECORDS
 
 
 @pytest.mark.parametrize("expression", expressions())
-def test_labels_are_those_of_the_metric(expression: str) -> None:
+def test_expressions_use_existing_labels(expression: str) -> None:
     labels = {
         "claims_total": {"kind"},
         "attempts_failed_total": {"cause"},
@@ -82,11 +82,11 @@ def test_labels_are_those_of_the_metric(expression: str) -> None:
         "http_request_seconds_count": {"method", "route", "status"},
     }
     for name, matchers in re.findall(r"(\w+)\{([^}]*)\}", expression):
-        told = set(re.findall(r"(\w+)(?:=|!=|=~|!~)\"", matchers))
-        assert told <= labels.get(name, set()) | {"job", "instance"}, (name, told)
+        names = set(re.findall(r"(\w+)(?:=|!=|=~|!~)\"", matchers))
+        assert names <= labels.get(name, set()) | {"job", "instance"}, (name, names)
 
 
-def test_every_figure_of_mail_is_on_the_dashboard() -> None:
+def test_every_metric_is_used_by_a_panel_or_rule() -> None:
     shown = {name for expression in expressions() for name in named(expression)}
     bases = {re.sub(r"_(bucket|count|sum)$", "", name) for name in shown}
     wanted = {re.sub(r"_(bucket|count|sum)$", "", name) for name in known()}
@@ -94,7 +94,7 @@ def test_every_figure_of_mail_is_on_the_dashboard() -> None:
 
 
 @pytest.mark.parametrize("alert", ALERTS)
-def test_an_alert_has_its_section_and_is_tested(alert: str) -> None:
+def test_every_alert_has_runbook_section_and_tests(alert: str) -> None:
     rule: dict[str, Any] = ALERTS[alert]
     assert rule["annotations"]["runbook"] == f"docs/runbook.md#{alert.lower()}"
     (section,) = re.findall(rf"^## {alert}$(.*?)(?=^## |\Z)", RUNBOOK, re.MULTILINE | re.DOTALL)
@@ -105,11 +105,11 @@ def test_an_alert_has_its_section_and_is_tested(alert: str) -> None:
     assert any(not one.get("exp_alerts") for one in tried), "it is never seen not to"
 
 
-def test_the_runbook_has_no_section_of_an_alert_that_is_gone() -> None:
+def test_runbook_sections_match_alerts() -> None:
     assert set(re.findall(r"^## (\w+)$", RUNBOOK, re.MULTILINE)) == ALERTS.keys()
 
 
-def test_panels_of_the_dashboard_do_not_lie_on_each_other() -> None:
+def test_dashboard_panels_do_not_overlap() -> None:
     taken: set[tuple[int, int]] = set()
     for panel in DASHBOARD["panels"]:
         at = panel["gridPos"]

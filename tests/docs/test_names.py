@@ -1,4 +1,4 @@
-"""What the pages name is there: files, symbols in files, the other ends of links, make targets."""
+"""Check that files, symbols, links and make targets in the documentation exist."""
 
 from __future__ import annotations
 
@@ -58,7 +58,7 @@ def test_named_files_and_symbols_exist(page: Path) -> None:
 
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(ROOT)))
-def test_links_lead_somewhere(page: Path) -> None:
+def test_relative_links_resolve(page: Path) -> None:
     for target in re.findall(r"\]\(([^)]+)\)", prose(page)):
         if "://" not in target and not target.startswith("#"):
             assert (page.parent / target.split("#")[0]).exists(), target
@@ -73,7 +73,7 @@ def test_make_targets_exist(page: Path) -> None:
 
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(ROOT)))
-def test_modules_that_are_run_are_there(page: Path) -> None:
+def test_documented_python_modules_exist(page: Path) -> None:
     for module in re.findall(r"python -m ([\w.]+)", page.read_text()):
         if module.split(".")[0] in ROOMS:
             place = ROOT / module.replace(".", "/")

@@ -1,4 +1,4 @@
-"""The pages for agents and for producers are run as they stand; MCP is in tests/sdk/mcp/test_tools.py."""
+"""Run the agent and producer quickstarts. tests/sdk/mcp/test_tools.py covers MCP."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ PAGES = ("agents", "producers")
 
 
 @pytest.mark.timeout(300)
-def test_agents_and_producers_do_as_their_pages_say(
+def test_quickstart_output_matches_documentation(
     serve: Callable[..., Served], tmp_path: Path
 ) -> None:
     had(node)

@@ -1,35 +1,40 @@
-"""docs/roles.md shows the table that decides, and the table says what the contract does."""
+"""Check the role permissions and their table in docs/roles.md."""
 
 from __future__ import annotations
 
-from restante.permissions.roles import RULES, Right, Role, as_table, may
+from restante.permissions.roles import RULES, Permission, Role, render_roles_table, role_allows
 from tests.docs.pages import ROOT
 
 
-def test_the_page_shows_the_table() -> None:
+def test_roles_page_shows_current_permission_table() -> None:
     page = (ROOT / "docs" / "roles.md").read_text()
-    assert page.endswith(f"\n\n{as_table()}\n")
+    assert page.endswith(f"\n\n{render_roles_table()}\n")
 
 
-def test_every_right_has_a_rule() -> None:
-    assert list(RULES) == list(Right)
-    assert all(rule.roles and rule.meaning for rule in RULES.values())
+def test_every_permission_has_a_rule() -> None:
+    assert list(RULES) == list(Permission)
+    assert all(rule.roles and rule.description for rule in RULES.values())
 
 
-def test_the_roles_are_those_of_the_contract() -> None:
-    of = {role: {right for right in Right if may(role, right)} for role in Role}
-    # a tenant administrator may all that an operator may, a platform administrator nothing of it
+def test_roles_have_expected_permissions() -> None:
+    of = {role: {right for right in Permission if role_allows(role, right)} for role in Role}
+    # A tenant admin has every operator permission. A platform admin shares none of them.
     assert of[Role.OPERATOR] < of[Role.TENANT_ADMIN]
     assert not of[Role.PLATFORM_ADMIN] & of[Role.TENANT_ADMIN]
     assert of[Role.OPERATOR] == {
-        *(Right.AGENTS_READ, Right.EVENTS_READ, Right.CALLBACKS_READ, Right.AUDIT_READ),
-        *(Right.EVENTS_REDRIVE, Right.EVENTS_DISCARD, Right.EVENTS_CANCEL),
-        *(Right.GRANTS_READ, Right.QUARANTINE_READ, Right.ASSIGNMENTS_REASSIGN),
+        *(
+            Permission.AGENTS_READ,
+            Permission.EVENTS_READ,
+            Permission.CALLBACKS_READ,
+            Permission.AUDIT_READ,
+        ),
+        *(Permission.EVENTS_REDRIVE, Permission.EVENTS_DISCARD, Permission.EVENTS_CANCEL),
+        *(Permission.GRANTS_READ, Permission.QUARANTINE_READ, Permission.ASSIGNMENTS_REASSIGN),
     }
     assert of[Role.PLATFORM_ADMIN] == {
-        *(Right.TENANTS_READ, Right.TENANTS_WRITE, Right.PLATFORM_AUDIT_READ)
+        *(Permission.TENANTS_READ, Permission.TENANTS_WRITE, Permission.PLATFORM_AUDIT_READ)
     }
-    # issue 3, part 6: approving webhooks and assigning scopes ask who one is
-    assert RULES[Right.CALLBACKS_WRITE].anew
-    assert RULES[Right.GRANTS_WRITE].anew
-    assert RULES[Right.DEVICES_APPROVE].anew
+    # Approving webhooks and devices and assigning scopes require reauthentication.
+    assert RULES[Permission.CALLBACKS_WRITE].requires_sudo
+    assert RULES[Permission.GRANTS_WRITE].requires_sudo
+    assert RULES[Permission.DEVICES_APPROVE].requires_sudo

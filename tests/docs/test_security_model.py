@@ -1,4 +1,4 @@
-"""The threat model: each threat names what fails when its answer breaks, and no source is left out."""
+"""Check that the threat model is complete and cites existing tests."""
 
 from __future__ import annotations
 
@@ -41,18 +41,18 @@ def test_each_threat_names_its_tests(threat: str, tests: str) -> None:
         assert re.search(rf"^(async )?def {name or 'test_'}", text, re.MULTILINE), (file, name)
 
 
-def test_every_pain_of_the_survey_is_answered_or_said_not_to_be() -> None:
+def test_every_surveyed_webhook_problem_is_addressed() -> None:
     named = {int(number) for number in re.findall(r"push (\d+)", PAGE)}
     assert named == set(range(1, PAINS + 1))
 
 
-def test_every_class_of_bypasses_is_there() -> None:
+def test_every_bypass_class_is_listed() -> None:
     table = PAGE.partition("The 26 classes of bypasses")[2].partition("\n## ")[0]
     named = [int(n) for row in rows(table) for n in re.findall(r"(?:^|, )(\d+) ", row[0])]
     assert sorted(named) == list(range(1, BYPASSES + 1))
 
 
-def test_what_is_not_defended_says_why() -> None:
+def test_undefended_threats_give_a_reason() -> None:
     (section,) = (one for one in SECTIONS if one.startswith("Not defended"))
     assert len(rows(section)) > 10
     assert all(row[0] and row[-1] for row in rows(section))

@@ -1,4 +1,4 @@
-"""docs/settings.md and docs/operators.md name every setting, with the default that the code has."""
+"""Check that every setting is documented with its actual default."""
 
 from __future__ import annotations
 
@@ -11,11 +11,11 @@ TEXT = "".join((ROOT / "docs" / f"{page}.md").read_text() for page in ("settings
 SAID = dict(re.findall(rf"^\| `{PREFIX}([A-Z_]+)` \| ([^|]*?) ?\|", TEXT, re.MULTILINE))
 
 
-def test_every_setting_is_named() -> None:
+def test_every_setting_is_documented() -> None:
     assert {name.lower() for name in SAID} == Settings.model_fields.keys()
 
 
-def test_defaults_are_those_of_the_code() -> None:
+def test_documented_defaults_match_code() -> None:
     for name, said in SAID.items():
         default = Settings.model_fields[name.lower()].default
         if isinstance(default, int | float):

@@ -1,4 +1,4 @@
-"""Short programs of the pages that need no server: each is run, or read by what would run it."""
+"""Run or parse the documentation snippets that need no server."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from restante_agent import Turn
 from restante_agent.cli.main import main
 from restante_agent.webhook import Receiver, make_key_fetcher
 from restante_agent.webhook_adapters import flask_answer
-from tests.docs.command_words import takes
+from tests.docs.command_words import assert_parses
 from tests.docs.pages import ROOT, Block, blocks
 from tests.sdk.test_webhook import BODY, JWKS, NEW, SECONDS, fields
 from tests.sdk_js.node_tests import PACKAGE, node
@@ -49,7 +49,7 @@ EVENT = SimpleNamespace(
 )
 
 
-def test_the_turn_of_the_page_on_memory() -> None:
+def test_memory_snippet_returns_a_turn() -> None:
     handle = run(block(ROOT / "docs" / "memory.md", "A turn", "python").text)["handle"]
     turn = handle(SimpleNamespace(event=EVENT))
     assert isinstance(turn, Turn)
@@ -58,10 +58,10 @@ def test_the_turn_of_the_page_on_memory() -> None:
     assert (list(answer.recipients), answer.payload["of"]) == (["agt_1"], "evt_1")
 
 
-def test_webhooks_of_the_packages_page(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_python_readme_webhook_snippet_handles_delivery(monkeypatch: pytest.MonkeyPatch) -> None:
     app, seen = Flask("receiver"), list[Any]()
     url = "https://hooks.example.com/hook"
-    made = run(
+    namespace = run(
         block(PYTHON, "Webhooks", "py").text,
         Receiver=lambda *_, **__: Receiver([NEW], jwks=JWKS, clock=lambda: SECONDS),
         os=SimpleNamespace(environ={"CALLBACK_SECRET": NEW}),
@@ -72,7 +72,7 @@ def test_webhooks_of_the_packages_page(monkeypatch: pytest.MonkeyPatch) -> None:
         make_key_fetcher=make_key_fetcher,
         server="https://inbox.example",
     )
-    assert made["hook"] is not None
+    assert namespace["hook"] is not None
     answer = app.test_client().post(
         "/hook", base_url="https://hooks.example.com", data=BODY, headers=fields(url)
     )
@@ -80,7 +80,7 @@ def test_webhooks_of_the_packages_page(monkeypatch: pytest.MonkeyPatch) -> None:
     assert [one.id for one in seen] == ["evt_1"]
 
 
-def test_an_event_is_fenced_as_the_packages_page_says() -> None:
+def test_python_readme_snippet_fences_untrusted_content() -> None:
     text = block(PYTHON, "What others wrote is data", "py").text
     shown = run(text, delivery=SimpleNamespace(event=EVENT))["prompt"]
     assert "begin untrusted" in shown
@@ -92,13 +92,13 @@ def test_an_event_is_fenced_as_the_packages_page_says() -> None:
     [(PYTHON, "MCP server"), (ROOT / "docs" / "agents.md", "MCP")],
     ids=["sdk/python", "docs/agents"],
 )
-def test_the_settings_of_a_harness(page: Path, heading: str) -> None:
-    said = json.loads(block(page, heading, "json").text)["mcpServers"]["restante"]
-    assert said["command"] == "restante-agent"
-    takes(list(said["args"]), main)
+def test_mcp_configuration_snippet_is_valid(page: Path, heading: str) -> None:
+    config = json.loads(block(page, heading, "json").text)["mcpServers"]["restante"]
+    assert config["command"] == "restante-agent"
+    assert_parses(list(config["args"]), main)
     options = {name for p in main.commands["mcp"].params for name in [getattr(p, "envvar", None)]}
     known = {*options, "RESTANTE_CLIENT_SECRET", "RESTANTE_PROJECT"}
-    assert set(said["env"]) <= known
+    assert set(config["env"]) <= known
 
 
 READ = """
@@ -109,7 +109,7 @@ if (missing.length) throw new Error(`not exported: ${missing}`);
 """
 
 
-def test_the_page_of_the_javascript_package_is_read_by_node(tmp_path: Path) -> None:
+def test_javascript_readme_snippet_parses_and_imports_exist(tmp_path: Path) -> None:
     program = had(node)
     page = block(JS, "In a page", "html").text
     (script,) = re.findall(r'<script type="module">\n(.*?)</script>', page, re.DOTALL)
@@ -121,7 +121,7 @@ def test_the_page_of_the_javascript_package_is_read_by_node(tmp_path: Path) -> N
         ["--check", "page.mjs"],
         ["read.mjs", str(PACKAGE / "index.js"), json.dumps(names.split(", "))],
     ):
-        done = subprocess.run(
+        result = subprocess.run(
             [program, *argv], cwd=tmp_path, capture_output=True, text=True, check=False, timeout=60
         )
-        assert done.returncode == 0, done.stderr
+        assert result.returncode == 0, result.stderr

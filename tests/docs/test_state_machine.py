@@ -1,4 +1,4 @@
-"""docs/state-machine.md, the CHECKs of the schema and the lifecycle say the same."""
+"""Check that docs/state-machine.md, the CHECK constraints and the lifecycle agree."""
 
 from __future__ import annotations
 
@@ -6,14 +6,21 @@ import re
 
 from sqlalchemy import CheckConstraint, Table
 
-from restante.lifecycle import FINAL, FINAL_GATES, STATUS_OF, TRANSITIONS, Gate, Verb
+from restante.lifecycle import (
+    FINAL_STATES,
+    FINAL_STATUSES,
+    STATUS_BY_STATE,
+    TRANSITIONS,
+    State,
+    Trigger,
+)
 from restante.storage.tables.inbox import agent_inbox, archived_event, scheduled_event
 from tests.docs.pages import ROOT, blocks
 
 PAGE = ROOT / "docs" / "state-machine.md"
 
 
-def test_the_diagram_is_the_table_of_transitions() -> None:
+def test_diagram_matches_transition_table() -> None:
     (diagram,) = [block.text for block in blocks(PAGE) if block.language == "mermaid"]
     drawn = set(re.findall(r"^\s*(\w+) --> (\w+): (\w+)$", diagram, re.MULTILINE))
     assert drawn == {
@@ -23,24 +30,26 @@ def test_the_diagram_is_the_table_of_transitions() -> None:
     }
 
 
-def test_the_diagram_ends_where_states_are_final() -> None:
+def test_diagram_marks_final_states() -> None:
     (diagram,) = [block.text for block in blocks(PAGE) if block.language == "mermaid"]
-    assert set(re.findall(r"(\w+) --> \[\*\]", diagram)) == {status.value for status in FINAL}
-    assert not {before for before, _ in TRANSITIONS} & FINAL
+    assert set(re.findall(r"(\w+) --> \[\*\]", diagram)) == {
+        status.value for status in FINAL_STATUSES
+    }
+    assert not {before for before, _ in TRANSITIONS} & FINAL_STATUSES
 
 
-def test_every_verb_is_explained() -> None:
+def test_every_trigger_is_documented() -> None:
     said = set(
         re.findall(
             r"`(\w+)`", "".join(re.findall(r"^\| (`.*?) \|", PAGE.read_text(), re.MULTILINE))
         )
     )
-    assert said == {verb.value for verb in Verb}
+    assert said == {verb.value for verb in Trigger}
 
 
-def test_the_gates_are_those_of_the_page() -> None:
+def test_documented_states_match_code() -> None:
     rows = re.findall(r"^\| ([A-Z]+) \| (\d) \| (\w+) \|", PAGE.read_text(), re.MULTILINE)
-    assert rows == [(state.name, str(state.value), STATUS_OF[state].value) for state in Gate]
+    assert rows == [(state.name, str(state.value), STATUS_BY_STATE[state].value) for state in State]
 
 
 def checks(table: Table) -> dict[str, str]:
@@ -52,22 +61,24 @@ def checks(table: Table) -> dict[str, str]:
     }
 
 
-def test_the_schema_knows_the_same_gates() -> None:
-    last, claimed = max(Gate).value, Gate.CLAIMED.value
-    before_final, ended = min(FINAL_GATES) - 1, Gate.QUARANTINED.value
-    assert sorted(FINAL_GATES) == list(range(before_final + 1, last + 1))
+def test_check_constraints_match_states() -> None:
+    last, claimed = max(State).value, State.CLAIMED.value
+    before_final, ended = min(FINAL_STATES) - 1, State.QUARANTINED.value
+    assert sorted(FINAL_STATES) == list(range(before_final + 1, last + 1))
     assert checks(agent_inbox) == {
-        "state": f"state BETWEEN {Gate.CLAIMABLE.value} AND {last}",
+        "state": f"state BETWEEN {State.CLAIMABLE.value} AND {last}",
         "claimed_has_deadline": f"(state = {claimed}) = (claim_expires_at IS NOT NULL)",
         "claimed_has_consumer": f"(state = {claimed}) = (consumer IS NOT NULL)",
         "ended_has_no_timer": f"state < {ended} OR due_at IS NULL",
         "finished_has_time": f"(state > {before_final}) = (finished_at IS NOT NULL)",
-        "waiting_has_key": f"state <> {Gate.WAITING.value} OR key_hash IS NOT NULL",
+        "waiting_has_key": f"state <> {State.WAITING.value} OR key_hash IS NOT NULL",
     }
-    waits, cancelled = Gate.SCHEDULED.value, Gate.CANCELLED.value
+    waits, cancelled = State.SCHEDULED.value, State.CANCELLED.value
     assert checks(scheduled_event) == {
         "state": f"state IN ({waits}, {cancelled})",
         "scheduled_has_timer": f"(state = {waits}) = (due_at IS NOT NULL)",
         "finished_has_time": f"(state = {cancelled}) = (finished_at IS NOT NULL)",
     }
-    assert checks(archived_event) == {"state": f"state BETWEEN {min(FINAL_GATES).value} AND {last}"}
+    assert checks(archived_event) == {
+        "state": f"state BETWEEN {min(FINAL_STATES).value} AND {last}"
+    }

@@ -1,4 +1,4 @@
-"""docs/together.md and the README's start, word by word, beside the server that `make serve` starts."""
+"""Run docs/together.md and the README quickstart against the `make serve` server."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ PAGE_AT = "http://127.0.0.1:8080"
 
 @dataclass(frozen=True, slots=True)
 class Checkout:
-    """A folder that is to commands what a clone is in which `make serve` runs."""
+    """A directory that stands in for a clone in which `make serve` is running."""
 
     folder: Path
     url: str
@@ -35,7 +35,7 @@ class Checkout:
 
 @pytest.fixture(scope="module")
 def checkout(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Checkout]:
-    """Its server is started by the words of `make serve`'s recipe."""
+    """Start the server with the command from the `make serve` recipe."""
     folder = tmp_path_factory.mktemp("clone")
     for name in ("sdk", "docs"):
         (folder / name).symlink_to(ROOT / name)
@@ -89,9 +89,7 @@ def test_four_agents_share_the_demo_tenants_work(checkout: Checkout, tmp_path: P
     assert compare(shown, printed) == 2
 
 
-def test_the_start_of_the_README_receives_the_first_event(
-    checkout: Checkout, tmp_path: Path
-) -> None:
+def test_readme_quickstart_receives_the_first_event(checkout: Checkout, tmp_path: Path) -> None:
     (make, listen) = [b.text for b in blocks(ROOT / "README.md") if b.heading == "Start"]
     assert make == "make serve"
     running = shell(checkout, listen, tmp_path / "shell.log")

@@ -1,4 +1,4 @@
-"""The transcripts of the README and of the page on administration are what their commands print."""
+"""Check that documented command output matches the actual output."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ SECTIONS = ("The first five minutes", "An agent without writing HTTP")
 
 
 def readme() -> list[Block]:
-    """Commands, and between them what they answer; then those of pages that go on there."""
+    """Return the command and output blocks of the README and the pages that continue it."""
     return [
         b
         for page, sections in (
@@ -30,21 +30,19 @@ def readme() -> list[Block]:
 
 
 @pytest.mark.timeout(300)
-def test_README_answers_are_what_its_commands_print(
-    serve: Callable[..., Served], tmp_path: Path
-) -> None:
+def test_readme_output_matches_actual_output(serve: Callable[..., Served], tmp_path: Path) -> None:
     assert compare(readme(), run(readme(), serve, tmp_path)) == 19
 
 
 @pytest.mark.timeout(300)
-def test_administration_is_done_as_its_page_says(
+def test_administration_page_output_matches_actual_output(
     serve: Callable[..., Served], tmp_path: Path
 ) -> None:
     shown = list(blocks(ROOT / "docs" / "administration.md"))
     assert compare(shown, run(shown, serve, tmp_path)) == 7
 
 
-def test_README_python_is_python(tmp_path: Path) -> None:
+def test_readme_python_example_loads(tmp_path: Path) -> None:
     (program,) = [b.text for b in blocks(ROOT / "README.md") if b.language == "python"]
     code = compile(program.split("Agent(")[0], "README.md", "exec")
     exec(code, {})  # noqa: S102 - the README's own program, up to where it would run for ever

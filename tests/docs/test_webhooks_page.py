@@ -1,4 +1,4 @@
-"""The page on webhooks: what it has one do on one machine is done, and prints what it says."""
+"""Run the local walkthrough in docs/webhooks.md and compare its output."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ PORT = "8443"
 
 
 @pytest.mark.timeout(300)
-def test_webhooks_are_tried_on_one_machine_as_the_page_says(
+def test_webhook_walkthrough_output_matches_documentation(
     serve: Callable[..., Served], tmp_path: Path
 ) -> None:
     shown = [b for b in blocks(ROOT / "docs" / "webhooks.md") if b.heading.startswith("Try it")]

@@ -1,4 +1,4 @@
-"""Pages whose commands are run word by word, on a server of their own, and whose answers are compared."""
+"""Run a page's commands against a new server and compare their output with the page."""
 
 from __future__ import annotations
 
@@ -24,7 +24,10 @@ def run(
     settings: Mapping[str, str] | None = None,
     begin: Callable[[Served], Mapping[str, str]] = lambda _: {},
 ) -> list[str]:
-    """What each command block printed, in one shell; `begin` makes what they need and says its variables."""
+    """Run the shell blocks in one shell and return their outputs.
+
+    `begin` creates any required data and returns extra environment variables.
+    """
     settings = {"RESTANTE_INSTANCE": str(folder / "instance"), **(settings or {})}
     (folder / "instance").mkdir()
     database_url = f"sqlite:///{folder / 'instance' / 'restante.db'}"
@@ -50,7 +53,7 @@ def run(
 
 
 def compare(shown: Sequence[Block], answers: Sequence[str]) -> int:
-    """How many answers that the page shows are what was printed; AssertionError where one is not."""
+    """Assert that the documented outputs match, and return how many were compared."""
     compared, printed = 0, iter(answers)
     for block, after in zip(shown, [*shown[1:], None], strict=True):
         if block.language != "sh":

@@ -12,12 +12,12 @@ from urllib.parse import parse_qsl, urlsplit
 
 from werkzeug.routing import Rule
 
-from blueprints.api.auth import stated_by
-from blueprints.public.openapi import document
+from blueprints.api.auth import get_access
+from blueprints.public.openapi import get_document
 from restante.permissions.roles import Role
 from tests.blueprints.console.support.browser import SESSION, signed_in
 from tests.blueprints.console.support.html import Element, parse
-from tests.blueprints.console.support.resources import things_of
+from tests.blueprints.console.support.resources import seed_resources
 from tests.blueprints.support.route_requests import Ids, Route
 from tests.blueprints.support.world import World
 from tests.fuzz.mutations import Request, Target, schema_paths, value_paths
@@ -39,7 +39,7 @@ class Targets:
         name = f"f{next(_numbers)}"
         tenant = self.tenant = f"fuzz-{name}"
         self.world.tenant(tenant, "main", "alone")
-        self.home, self.ids = things_of(self.world, tenant, name, slug="alone")
+        self.home, self.ids = seed_resources(self.world, tenant, name, slug="alone")
         self.browsers = {
             role: signed_in(
                 self.world,
@@ -60,7 +60,7 @@ class Targets:
     def document(self) -> dict[str, Any]:
         """The OpenAPI document."""
         with self.world.app.test_request_context():
-            return document(self.world.app)
+            return get_document(self.world.app)
 
     def api(self, route: Route) -> Target:
         """Build the target for an endpoint that takes an access token."""
@@ -109,8 +109,8 @@ class Targets:
     def public(self) -> Iterator[Target]:
         """Yield a target for each page that needs no authentication."""
         for rule in self.world.app.url_map.iter_rules():
-            access = stated_by(self.world.app.view_functions[rule.endpoint])
-            if access is None or not access.public or "GET" not in (rule.methods or ()):
+            access = get_access(self.world.app.view_functions[rule.endpoint])
+            if access is None or not access.public_reason or "GET" not in (rule.methods or ()):
                 continue
             names = {"slug": "overloaded", "filename": "css/base.css", "secret": "x" * 43}
             names["name"] = "agents"
@@ -143,7 +143,7 @@ class Targets:
 
     def _pages(self) -> Iterator[Rule]:
         for rule in self.world.app.url_map.iter_rules():
-            access = stated_by(self.world.app.view_functions[rule.endpoint])
+            access = get_access(self.world.app.view_functions[rule.endpoint])
             if access is not None and access.session and "GET" in (rule.methods or ()):
                 yield rule
 

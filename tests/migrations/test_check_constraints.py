@@ -1,4 +1,4 @@
-"""The schema's CHECKs are the lifecycle's rules (its page is compared in tests/docs)."""
+"""The schema's CHECK constraints enforce the event lifecycle."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ import sqlite3
 
 from sqlalchemy import CheckConstraint, Table
 
-from restante.lifecycle import FINAL_GATES, PENDING_GATES, STATUS_OF, Gate
+from restante.lifecycle import FINAL_STATES, PENDING_STATES, STATUS_BY_STATE, State
 from restante.storage.tables.inbox import (
     agent_inbox,
     archived_event,
@@ -18,7 +18,7 @@ from restante.storage.tables.inbox import (
 
 
 def allowed(table: Table, **row: object) -> bool:
-    """Whether the table's CHECKs let a row pass: asked of SQLite, on values alone."""
+    """Return whether a row satisfies the table's CHECK constraints, evaluated by SQLite."""
     names = [column.name for column in table.columns]
     checks = [str(c.sqltext) for c in table.constraints if isinstance(c, CheckConstraint)]
     assert checks
@@ -30,44 +30,44 @@ def allowed(table: Table, **row: object) -> bool:
         return bool(answer.fetchone()[0] == 1)
 
 
-def test_the_checks_of_the_log_are_the_lifecycles_rules() -> None:
+def test_check_constraints_match_the_lifecycle_rules() -> None:
     wrong = []
     optional = ("claim_expires_at", "consumer", "due_at", "finished_at", "key_hash")
-    for state in [*(int(g) for g in Gate), 9]:
+    for state in [*(int(g) for g in State), 9]:
         for there in itertools.product([None, "x"], repeat=len(optional)):
             row = dict(zip(optional, there, strict=True))
-            is_claimed = state == Gate.CLAIMED
-            ended = state in FINAL_GATES or state == Gate.QUARANTINED
+            is_claimed = state == State.CLAIMED
+            ended = state in FINAL_STATES or state == State.QUARANTINED
             rule = (
-                state in STATUS_OF
-                and state != Gate.SCHEDULED
+                state in STATUS_BY_STATE
+                and state != State.SCHEDULED
                 and (row["claim_expires_at"] is not None) == is_claimed
                 and (row["consumer"] is not None) == is_claimed
                 and not (ended and row["due_at"])
-                and (row["finished_at"] is not None) == (state in FINAL_GATES)
-                and not (state == Gate.WAITING and row["key_hash"] is None)
+                and (row["finished_at"] is not None) == (state in FINAL_STATES)
+                and not (state == State.WAITING and row["key_hash"] is None)
             )
             if allowed(agent_inbox, state=state, **row) != rule:
                 wrong.append((state, row))
     assert not wrong
-    assert Gate.WAITING in PENDING_GATES
+    assert State.WAITING in PENDING_STATES
 
 
 def test_sequence_null_means_scheduled() -> None:
     assert not agent_inbox.c.sequence_number.nullable
     assert "sequence_number" not in scheduled_event.c
-    for state in Gate:
+    for state in State:
         for due, final in itertools.product([None, "x"], repeat=2):
-            rule = (state is Gate.SCHEDULED and due is not None and final is None) or (
-                state is Gate.CANCELLED and due is None and final is not None
+            rule = (state is State.SCHEDULED and due is not None and final is None) or (
+                state is State.CANCELLED and due is None and final is not None
             )
             assert (
                 allowed(scheduled_event, state=state.value, due_at=due, finished_at=final) == rule
             )
 
 
-def test_only_what_is_final_is_archived() -> None:
-    assert {g for g in Gate if allowed(archived_event, state=g.value)} == set(FINAL_GATES)
+def test_only_final_events_can_be_archived() -> None:
+    assert {g for g in State if allowed(archived_event, state=g.value)} == set(FINAL_STATES)
 
 
 def test_idempotency_is_unique() -> None:

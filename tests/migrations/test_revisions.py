@@ -1,4 +1,4 @@
-"""Upgrading, and what is made of a schema that is older or newer than this release."""
+"""How the server treats schemas that are older or newer than this release."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from sqlalchemy.exc import OperationalError
 
 from restante.errors import UnsupportedDatabase
 from restante.storage import migrate as schema
-from restante.storage.diagnostics import examine
+from restante.storage.diagnostics import check_server
 from restante.storage.engine import make_engine
 from restante.storage.migrate import SchemaError
 from restante_server import migrate
@@ -25,9 +25,9 @@ MIGRATIONS = ROOT / "migrations"
 
 @pytest.fixture
 def engine(empty_database_url: str) -> Iterator[Engine]:
-    made = make_engine(empty_database_url)
-    yield made
-    made.dispose()
+    created = make_engine(empty_database_url)
+    yield created
+    created.dispose()
 
 
 def set_revision(engine: Engine, revision: str) -> None:
@@ -45,7 +45,7 @@ def test_an_empty_database_is_too_old(engine: Engine) -> None:
     assert migrate.upgrade(engine, MIGRATIONS) == head
 
 
-def test_a_newer_schema_serves_and_is_left_alone(engine: Engine) -> None:
+def test_newer_schema_is_accepted_and_not_changed(engine: Engine) -> None:
     """Release N runs on schema N+1."""
     migrate.upgrade(engine, MIGRATIONS)
     set_revision(engine, "9999")
@@ -62,18 +62,18 @@ def test_unknown_revision_is_rejected_instead_of_compared(engine: Engine, revisi
             operation(engine, MIGRATIONS)
 
 
-def test_the_servers_of_the_tests_would_be_served(engine: Engine, backend: str) -> None:
-    server = examine(engine)
-    server.require()
+def test_test_servers_pass_the_startup_checks(engine: Engine, backend: str) -> None:
+    server = check_server(engine)
+    server.require_supported()
     assert server.product.lower() == backend
     assert server.name.startswith(server.product)
 
 
 @pytest.mark.servers_only
-def test_a_server_that_keeps_its_own_isolation_is_refused(empty_database_url: str) -> None:
+def test_server_that_ignores_the_isolation_level_is_rejected(empty_database_url: str) -> None:
     plain = create_engine(empty_database_url, isolation_level="REPEATABLE READ")
     with pytest.raises(UnsupportedDatabase, match="READ COMMITTED"):
-        examine(plain).require()
+        check_server(plain).require_supported()
     plain.dispose()
 
 
@@ -89,7 +89,7 @@ def test_files_of_migrations_are_named_after_their_revisions() -> None:
         assert len(known.revision) == 4
 
 
-def test_a_command_waits_for_its_turn_behind_a_busy_serve(tmp_path: Path) -> None:
+def test_command_waits_for_a_busy_server(tmp_path: Path) -> None:
     url = f"sqlite:///{tmp_path / 'mail.db'}"
     busy, patient, hasty = (make_engine(url, busy_seconds=n) for n in (0.05, 10, 0.05))
     migrate.upgrade(busy, MIGRATIONS)
@@ -97,9 +97,9 @@ def test_a_command_waits_for_its_turn_behind_a_busy_serve(tmp_path: Path) -> Non
         with busy.begin():  # BEGIN IMMEDIATE: the writers' lock
             with pytest.raises(OperationalError, match="locked"):
                 schema.revision(hasty)
-            asked = pool.submit(schema.revision, patient)
+            future = pool.submit(schema.revision, patient)
             with pytest.raises(TimeoutError):
-                asked.result(timeout=0.2)
-        assert asked.result(timeout=30) == schema.newest(MIGRATIONS)
+                future.result(timeout=0.2)
+        assert future.result(timeout=30) == schema.newest(MIGRATIONS)
     for engine in (busy, patient, hasty):
         engine.dispose()

@@ -1,4 +1,4 @@
-"""The migrations make the tables that the code describes, on every database."""
+"""The migrations create the tables that the code defines, on every database."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def migrated(backend: str, worker_folder: Path, worker_name: str) -> Iterator[En
     engine.dispose()
 
 
-def test_the_tables_are_those_of_the_code(
+def test_migrated_tables_match_the_metadata(
     migrated: Engine, backend: str, tables_on: Callable[[str], tuple[str, Engine]]
 ) -> None:
     described = tables_on(backend)[1]
@@ -78,7 +78,7 @@ def test_a_second_upgrade_changes_nothing(migrated: Engine) -> None:
 
 
 def test_migrations_only_add(empty_database_url: str) -> None:
-    """Release N runs on what N+1 makes of its schema: what it writes, reads and names stays as it was."""
+    """Release N must keep working on the schema of release N+1."""
     engine = make_engine(empty_database_url)
     before: dict[str, Shape] = {}
     for file in schemas(engine):
@@ -98,7 +98,7 @@ def test_migrations_only_add(empty_database_url: str) -> None:
         "ALTER TABLE restante_room ADD COLUMN size INTEGER CHECK (size > 0)",
     ],
 )
-def test_a_schema_that_demands_more_is_seen(tmp_path: Path, wrong: str) -> None:
+def test_incompatible_schema_change_is_detected(tmp_path: Path, wrong: str) -> None:
     engine = make_engine(f"sqlite:///{tmp_path / 'mail.db'}")
     upgrade(engine, MIGRATIONS)
     before = shapes(engine)["restante_room"]
@@ -110,7 +110,7 @@ def test_a_schema_that_demands_more_is_seen(tmp_path: Path, wrong: str) -> None:
 
 
 def schemas(engine: Engine) -> Iterator[str]:
-    """Each migration's file, once it is applied."""
+    """Apply the migrations one at a time, yielding each file."""
     for file in sorted((MIGRATIONS / "versions").glob("[0-9]*.py")):
         upgrade(engine, MIGRATIONS, file.name.partition("_")[0])
         yield file.name
@@ -118,14 +118,14 @@ def schemas(engine: Engine) -> Iterator[str]:
 
 @dataclass(frozen=True)
 class Shape:
-    """A table as its statements meet it. `demands`: what a row must keep to."""
+    """A table's columns and constraints (`demands`)."""
 
     columns: dict[str, str]
     indexes: set[str]
     demands: set[str]
 
     def narrowed(self, after: Shape) -> Iterator[str]:
-        """What a statement written for this table may not find, or is refused for, in the later one."""
+        """Return the changes in the later table that could break existing statements."""
         for name, column in self.columns.items():
             if after.columns.get(name) != column:
                 yield f"column {name}: {after.columns.get(name)}"
@@ -137,7 +137,7 @@ class Shape:
 
 
 def shapes(engine: Engine) -> dict[str, Shape]:
-    """Of every table."""
+    """Return the shape of every table."""
     inspector = inspect(engine)
     return {
         table: Shape(
@@ -154,7 +154,7 @@ def shapes(engine: Engine) -> dict[str, Shape]:
 
 
 def columns(inspector: Inspector, table: str) -> dict[str, str]:
-    """By name, what each column is."""
+    """Return the column definitions by name."""
     return {
         column["name"]: (
             f"{column['type']}{'' if column['nullable'] else ' NOT NULL'}"
@@ -165,7 +165,7 @@ def columns(inspector: Inspector, table: str) -> dict[str, str]:
 
 
 def demands(inspector: Inspector, table: str) -> set[str]:
-    """Keys, CHECKs and references."""
+    """Return the keys, CHECK constraints and foreign keys."""
     return {
         f"key {inspector.get_pk_constraint(table)['constrained_columns']}",
         *(f"unique {one['column_names']}" for one in inspector.get_unique_constraints(table)),

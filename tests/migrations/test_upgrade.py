@@ -28,6 +28,8 @@ from tests.support.ports import free_port
 from tests.support.schemas import parts, write_next_release
 from tests.support.serving import environment
 
+pytestmark = pytest.mark.slow
+
 WRITE = re.compile(r"\s*(CREATE|ALTER|DROP|RENAME|INSERT|UPDATE|DELETE)\b")
 RESTANTE = str(Path(sys.executable).with_name("restante"))
 Start = Callable[..., "subprocess.Popen[str]"]

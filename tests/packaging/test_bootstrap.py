@@ -1,4 +1,4 @@
-"""Finding a Python that is new enough, where `python3` is not or is something else."""
+"""Setup finds a supported Python when `python3` is too old or missing."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ NEW = '#!/bin/sh\n[ "$1" = -c ] && exit 0\necho "$(basename "$0") ran $2"\n'
 
 @pytest.fixture
 def path(tmp_path: Path) -> Path:
-    """A folder to be all of PATH, with what the script itself needs."""
+    """Return a directory to use as PATH, with only the tools that the script needs."""
     for tool in ("sh", "dirname", "basename"):
         found = shutil.which(tool)
         assert found
@@ -38,26 +38,26 @@ def run(path: Path, **variables: str) -> subprocess.CompletedProcess[str]:
     )
 
 
-def test_an_old_python3_alone_is_named_with_what_is_needed(path: Path) -> None:
+def test_old_python_error_names_the_required_version(path: Path) -> None:
     put(path, "python3", OLD)
     done = run(path)
     assert done.returncode == 1
     assert "needs Python 3.11 or newer; on PATH there is Python 3.9.2" in done.stderr
 
 
-def test_no_python_at_all(path: Path) -> None:
+def test_missing_python_is_reported(path: Path) -> None:
     done = run(path)
     assert done.returncode == 1
     assert "no python3 at all" in done.stderr
 
 
-def test_a_newer_python_beside_an_old_python3_is_taken(path: Path) -> None:
+def test_newer_python_is_preferred_to_old_python3(path: Path) -> None:
     put(path, "python3", OLD)
     put(path, "python3.12", NEW)
     assert run(path).stdout == "python3.12 ran runtime\n"
 
 
-def test_a_python_that_is_named_is_the_only_one_tried(path: Path) -> None:
+def test_explicit_python_is_the_only_one_tried(path: Path) -> None:
     put(path, "python3", NEW)
     put(path, "mine", OLD)
     done = run(path, PYTHON="mine")

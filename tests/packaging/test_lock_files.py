@@ -1,4 +1,4 @@
-"""The locks, the scripts that need only Python, and the Makefile's own list of targets."""
+"""The lock files, the setup scripts and the Makefile's help."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ RUNTIME, DEVELOPMENT = "requirements.lock", "requirements-dev.lock"
 
 
 def pins(lock: str) -> dict[str, str]:
-    """Version by package; each pin's block of lines must hold a hash."""
+    """Return the pinned version of each package, and assert that it has a hash."""
     text = (ROOT / lock).read_text()
     blocks = re.split(r"\n(?=[a-z0-9])", text)
     found = {}
@@ -32,7 +32,7 @@ def requirements(project: str) -> set[str]:
     data = tomllib.loads((ROOT / project).read_text())["project"]
     return {
         re.match(r"[A-Za-z0-9._-]+", line)[0].lower()  # type: ignore[index]  # a name comes first
-        for line in data["dependencies"]
+        for line in data["dependencies"] + data["optional-dependencies"].get("server", [])
     }
 
 
@@ -53,12 +53,8 @@ def test_the_lock_has_what_the_projects_need(project: str) -> None:
     assert requirements(project) <= set(pins(RUNTIME))
 
 
-def test_every_module_at_the_top_is_shipped() -> None:
-    settings = tomllib.loads((ROOT / "pyproject.toml").read_text())
-    shipped = settings["tool"]["hatch"]["build"]["targets"]["wheel"]["only-include"]
-    modules = {path.name for path in files(".py") if path.parent == ROOT}
-    assert modules <= set(shipped)
-    assert not [entry for entry in shipped if not (ROOT / entry).exists()]
+def test_the_only_python_files_at_the_root_are_app_and_wsgi() -> None:
+    assert {path.name for path in ROOT.glob("*.py")} == {"app.py", "wsgi.py"}
 
 
 def test_set_up_needs_nothing_but_python() -> None:

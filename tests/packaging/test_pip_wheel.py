@@ -71,7 +71,7 @@ def pin(monkeypatch: pytest.MonkeyPatch, content: bytes) -> None:
     monkeypatch.setattr(pip_wheel, "SHA256", hashlib.sha256(content).hexdigest())
 
 
-def test_a_relative_address_is_read_from_the_page(
+def test_relative_url_is_resolved_against_the_index_page(
     index: Index, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     pin(monkeypatch, CONTENT)
@@ -80,7 +80,7 @@ def test_a_relative_address_is_read_from_the_page(
     assert index.asked == ["/simple/pip/", f"/files/{pip_wheel.WHEEL}"]
 
 
-def test_a_file_of_another_hash_is_refused(
+def test_file_with_wrong_hash_is_rejected(
     index: Index, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     pin(monkeypatch, b"another wheel")
@@ -90,7 +90,7 @@ def test_a_file_of_another_hash_is_refused(
     assert not list(tmp_path.iterdir())
 
 
-def test_the_login_of_the_index_goes_to_its_files_and_into_no_message(
+def test_index_credentials_are_sent_but_never_printed(
     index: Index, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     pin(monkeypatch, CONTENT)

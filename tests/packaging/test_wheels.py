@@ -1,16 +1,15 @@
-"""What is published, built and installed where nothing of the checkout is: the two wheels."""
+"""The wheels work when they are installed without the checkout."""
 
 from __future__ import annotations
 
 import os
 import re
+import shutil
 import subprocess
-import sys
-import sysconfig
 import time
 import tomllib
-import venv
-from collections.abc import Iterator, Mapping
+import zipfile
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
@@ -28,6 +27,7 @@ from app import create_app
 from restante.accounts.agents import create_agent
 from restante.accounts.operators import Administrator
 from restante.accounts.projects import create_project
+from restante.accounts.services import create_service
 from restante.accounts.tenants import create_tenant
 from restante.audit.entries import IN_PROCESS
 from restante.auth.credentials import add_key
@@ -38,60 +38,40 @@ from restante.storage.ids import new_id
 from restante_server.config import Settings
 from tests.architecture.sources import ROOT
 from tests.blueprints.oauth.login_helpers import Operator
+from tests.packaging.environments import build, install_from_index
 from tests.support import unavailable
+from tests.support.databases import TestDatabase
 from tests.support.ports import free_port
 from tests.support.processes import Process
 from tests.support.waiting import wait_until
 
 SEMANTIC = re.compile(r"(0|[1-9]\d*)\.(0|[1-9]\d*)\.(0|[1-9]\d*)(-[0-9A-Za-z.-]+)?")
-INSTALL = ("install", "--quiet", "--no-compile")
-"""What is run once is compiled as it is imported."""
-LOOKS = """
+CHECK_PAGES = """
 import sys
 from pathlib import Path
-import app, restante, restante_agent
-here = Path(sys.prefix)
+import restante, restante_agent
+from restante_server.app_root import import_app
+app = import_app()
 for module in (app, restante, restante_agent):
-    assert here in Path(module.__file__).parents, module.__file__
+    assert Path(sys.prefix) in Path(module.__file__).parents, module.__file__
 client = app.create_app().test_client()
-paths = ["/", "/api/docs", "/problems", "/api/v1/openapi.json", "/static/css/manual.css", "/docs/agents"]
-for path in (*paths, "/docs/sdk/python/README", "/docs/sdk/js/README"):
+paths = ["/", "/api/docs", "/problems", "/api/v1/openapi.json", "/static/css/manual.css"]
+for path in (*paths, "/docs/agents", "/docs/sdk/python/README", "/docs/sdk/js/README"):
     assert client.get(path).status_code == 200, path
 """
-
-
-@pytest.fixture(scope="module")
-def wheels(tmp_path_factory: pytest.TempPathFactory) -> list[str]:
-    """Both, built."""
-    folder = tmp_path_factory.mktemp("dist")
-    for project in (ROOT, ROOT / "sdk" / "python"):
-        build = [sys.executable, "-m", "hatchling", "build", "-t", "wheel", "-d", str(folder)]
-        subprocess.run(build, cwd=project, check=True, capture_output=True, timeout=120)
-    built = [str(path) for path in folder.glob("*.whl")]
-    assert len(built) == 2
-    return built
-
-
-def pip_of(python: Path) -> list[str]:
-    """This environment's pip, working on another one."""
-    return [sys.executable, "-m", "pip", "--disable-pip-version-check", "--python", str(python)]
-
-
-@pytest.fixture(scope="module")
-def installed(tmp_path_factory: pytest.TempPathFactory, wheels: list[str]) -> Path:
-    """Where the commands of both wheels are.
-
-    The environment is new. It has what the lock names from this one, whose own links to the checkout do
-    not reach there: a folder that a .pth file adds is not looked through for others.
-    """
-    folder = tmp_path_factory.mktemp("wheels")
-    venv.create(folder / "env", with_pip=False)
-    python = folder / "env" / "bin" / "python"
-    install = [*pip_of(python), *INSTALL, "--no-deps", "--no-index", *wheels]
-    subprocess.run(install, check=True, timeout=120)
-    own = sysconfig.get_path("purelib", vars={"base": str(folder / "env")})
-    (Path(own) / "dependencies.pth").write_text(sysconfig.get_path("purelib") + "\n")
-    return python.parent
+PUBLISH = """
+import sys
+from sqlalchemy import create_engine, text
+from sqlalchemy.orm import Session
+from restante.inbox import message, producer_of, publish
+url, service, agent = sys.argv[1:]
+with Session(create_engine(url)) as session:
+    event = message([agent], project="p", payload={"type": "t"}, ordering_key="k", idempotency_key="i")
+    for finish in (session.rollback, session.commit, session.commit):
+        publish(session, producer_of(session, service), [event])
+        finish()
+    print(session.scalar(text("SELECT count(*) FROM restante_event_content")))
+"""
 
 
 def environment(folder: Path, cwd: Path, extra: Mapping[str, str] | None) -> dict[str, str]:
@@ -104,14 +84,16 @@ def environment(folder: Path, cwd: Path, extra: Mapping[str, str] | None) -> dic
 
 
 @contextmanager
-def serving(folder: Path, cwd: Path, extra: Mapping[str, str] | None = None) -> Iterator[str]:
+def serving(
+    folder: Path, cwd: Path, extra: Mapping[str, str] | None = None, options: Sequence[str] = ()
+) -> Iterator[str]:
     """Run the installed `restante serve` in `cwd`, and yield its URL once it responds."""
     port = free_port()
-    argv = [str(folder / "restante"), "serve", "--port", str(port)]
+    argv = [str(folder / "restante"), "serve", "--port", str(port), *options]
     server = Process(argv, log=cwd / "serve.log", env=environment(folder, cwd, extra), cwd=cwd)
     try:
         wait_until(
-            lambda: "Restante serves on" in server.tail() or not server.is_running(),
+            lambda: "Restante serves on" in server.tail(60) or not server.is_running(),
             "the server has started or exited",
             timeout_seconds=100,
         )
@@ -136,30 +118,67 @@ def run(folder: Path, *words: str, cwd: Path, extra: Mapping[str, str] | None = 
     return done.stdout
 
 
-def test_a_version_is_said_once_and_is_semantic() -> None:
-    said = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["version"]
-    assert said == restante.__version__ == restante_agent.__version__
-    assert SEMANTIC.fullmatch(said)
+def test_all_versions_agree_and_are_semantic() -> None:
+    declared = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["version"]
+    assert declared == restante.__version__ == restante_agent.__version__
+    assert SEMANTIC.fullmatch(declared)
 
 
-def test_commands_tell_their_version(installed: Path, tmp_path: Path) -> None:
+def test_commands_print_their_version(installed: Path, tmp_path: Path) -> None:
     version = restante.__version__
     assert run(installed, "restante", "--version", cwd=tmp_path) == f"restante, version {version}\n"
-    told = run(installed, "restante-agent", "--version", cwd=tmp_path)
-    assert told == f"restante-agent, version {version}\n"
+    output = run(installed, "restante-agent", "--version", cwd=tmp_path)
+    assert output == f"restante-agent, version {version}\n"
 
 
-def install_from_index(wheels: list[str], folder: Path) -> Path:
-    """Install the wheels with the newest dependencies that they allow, and return the bin directory."""
-    venv.create(folder / "env", with_pip=False)
-    pip = pip_of(folder / "env" / "bin" / "python")
-    probe = [*pip, "download", "--quiet", "--no-deps", "--no-cache-dir", "-d", str(folder)]
-    unavailable.run([*probe, "markupsafe"], failing="no package index responds")
-    extras = [w + ("[keyring,mcp,otel]" if "restante_agent" in w else "[otel]") for w in wheels]
-    for command in ([*INSTALL, *extras], ["check"]):
-        done = subprocess.run([*pip, *command], capture_output=True, text=True, check=False)
-        assert done.returncode == 0, done.stdout + done.stderr
-    return folder / "env" / "bin"
+def test_wheel_installs_only_two_top_level_names(wheels: list[str]) -> None:
+    with zipfile.ZipFile(wheels[0]) as wheel:
+        names = {name.partition("/")[0] for name in wheel.namelist()}
+    assert names == {"restante", "restante_server", f"restante-{restante.__version__}.dist-info"}
+
+
+def test_sdist_builds_the_same_wheel(wheels: list[str], tmp_path: Path) -> None:
+    shutil.unpack_archive(build(ROOT, "sdist", tmp_path / "sdist"), tmp_path / "src", filter="data")
+    (project,) = (tmp_path / "src").iterdir()
+    rebuilt = build(project, "wheel", tmp_path / "wheel")
+    with zipfile.ZipFile(wheels[0]) as expected, zipfile.ZipFile(rebuilt) as actual:
+        assert sorted(actual.namelist()) == sorted(expected.namelist())
+
+
+def test_demo_is_served_from_any_folder(installed: Path, tmp_path: Path) -> None:
+    with serving(installed, tmp_path, options=["--demo"]) as url:
+        assert httpx2.get(f"{url}/health/ready", trust_env=False).status_code == 200
+    assert "demo" in run(installed, "restante", "tenant", "list", cwd=tmp_path)
+
+
+@pytest.fixture(scope="module")
+def library(wheels: list[str], tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """Return the bin directory of an environment with the wheel and its oldest allowed dependencies."""
+    ranges = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["dependencies"]
+    oldest = [requirement.partition(",")[0].replace(">=", "==") for requirement in ranges]
+    folder = tmp_path_factory.mktemp("library")
+    return unavailable.had(lambda: install_from_index([wheels[0], *oldest], folder))
+
+
+@pytest.mark.timeout(600)
+def test_command_without_the_server_extra_says_how_to_install_it(library: Path) -> None:
+    result = subprocess.run([library / "restante"], capture_output=True, text=True, check=False)
+    (line,) = result.stderr.splitlines()
+    assert result.returncode == 1
+    assert 'pip install ".[server]"' in line
+
+
+@pytest.mark.timeout(600)
+def test_library_publishes_with_only_its_oldest_dependencies(
+    library: Path, database: TestDatabase, tmp_path: Path
+) -> None:
+    tenant = database.run(lambda s: create_tenant(s, "acme", require_signatures=False))
+    database.run(lambda s: create_project(s, tenant.id, "p"))
+    agent = database.run(lambda s: create_agent(s, tenant.id, name="a", grants=["agent:p:claim"]))
+    scopes = ["tenant:events:publish"]
+    service = database.run(lambda s: create_service(s, tenant.id, name="s", scopes=scopes))
+    arguments = (database.url, service.public_id, agent.public_id)
+    assert run(library, "python", "-c", PUBLISH, *arguments, cwd=tmp_path) == "1\n"
 
 
 @pytest.mark.timeout(900)
@@ -167,7 +186,8 @@ def test_wheels_work_with_the_newest_allowed_dependencies(
     wheels: list[str], tmp_path: Path
 ) -> None:
     """The lock is not used: this is what `pip install` gives a user."""
-    folder = unavailable.had(lambda: install_from_index(wheels, tmp_path))
+    requirements = [f"{wheels[0]}[server,otel]", f"{wheels[1]}[keyring,mcp,otel]"]
+    folder = unavailable.had(lambda: install_from_index(requirements, tmp_path))
     exercise(folder, tmp_path)
 
 
@@ -191,13 +211,13 @@ def exercise(folder: Path, cwd: Path) -> None:
         tokens = [post("token", basic, grant_type="client_credentials")]
 
         key = ECKey.generate_key("P-256")
-        admin = Administrator(tenant.id, IN_PROCESS, role=Role.TENANT_ADMIN, anew=True)
+        admin = Administrator(tenant.id, IN_PROCESS, role=Role.TENANT_ADMIN, sudo=True)
         jwk = key.as_dict(private=False)
         database.run(lambda s: add_key(s, admin, agent.kind, client_id, public_jwk=jwk))
         now = int(time.time())
         claims = {"iss": client_id, "sub": client_id, "aud": url, "jti": "1", "iat": now}
         assertion = {
-            "client_assertion_type": assertions.TYPE,
+            "client_assertion_type": assertions.ASSERTION_TYPE,
             "client_assertion": jwt.encode({"alg": "ES256"}, claims | {"exp": now + 200}, key),
         }
         tokens.append(post("token", grant_type="client_credentials", **assertion))
@@ -290,11 +310,11 @@ def test_importing_the_sdk_leaves_the_path_of_other_programs_alone(
     run(installed, "python", "-m", "mine", "restante_agent", cwd=tmp_path)
 
 
-def test_what_is_installed_serves_and_migrates_without_the_checkout(
+def test_installed_server_migrates_and_serves_pages_without_the_checkout(
     installed: Path, tmp_path: Path
 ) -> None:
     (tmp_path / "instance").mkdir()
     run(installed, "restante", "db", "upgrade", cwd=tmp_path)
-    made = run(installed, "restante", "tenant", "create", "acme", "--json", cwd=tmp_path)
-    assert '"tenant_id"' in made
-    run(installed, "python", "-c", LOOKS, cwd=tmp_path)
+    created = run(installed, "restante", "tenant", "create", "acme", "--json", cwd=tmp_path)
+    assert '"tenant_id"' in created
+    run(installed, "python", "-c", CHECK_PAGES, cwd=tmp_path)

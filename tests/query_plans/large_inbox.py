@@ -1,7 +1,7 @@
-"""An inbox with what piles up over months, by statements that make thousands of rows at once.
+"""Bulk-insert the events that accumulate in an inbox over months.
 
-`make bench` measures in all of it, and tries the guards of guards.py there. The suite tries them in a
-tenth, since a million rows would cost it minutes; `RESTANTE_PLAN_SCALE=1` has them all there too.
+`make bench` checks the budgets in row_budgets.py at full size. The test suite uses a tenth of the
+size, unless `RESTANTE_PLAN_SCALE=1` is set.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ from typing import Any
 
 from sqlalchemy import Connection, select, text
 
-from restante.lifecycle import Gate
+from restante.lifecycle import State
 from restante.storage.tables.inbox import event_content, inbox
 from tests.factories import Mailbox
 
@@ -22,7 +22,7 @@ CHUNK = 20_000
 
 @dataclass(frozen=True)
 class Amounts:
-    """How many of each; `completed` come first in the inbox."""
+    """The number of events of each kind. Completed events come first in the inbox."""
 
     completed: int = 1_000_000
     claimable: int = 200_000
@@ -32,13 +32,13 @@ class Amounts:
     delayed: int = 100_000
 
     def scaled(self, by: float) -> Amounts:
-        """The same mixture, smaller."""
+        """Return the same proportions at another size."""
         return Amounts(*(int(part * by) for part in astuple(self)))
 
 
 @dataclass(frozen=True)
 class Large:
-    """The inbox, how many events were written into it, and the project that most of them belong to."""
+    """A filled inbox, its event count and its main project."""
 
     mail: Mailbox
     amounts: Amounts
@@ -81,14 +81,14 @@ def fill(
     waiting = {"key_hash": key, "ordering_sequence": f"2 + n DIV {KEYS}"}
     delayed = dict.fromkeys(("not_before", "due_at"), "UTC_TIMESTAMP(6) + INTERVAL 1 DAY")
     for state, count, columns in (
-        (Gate.COMPLETED, amounts.completed, {"finished_at": "UTC_TIMESTAMP(6)"}),
-        (Gate.CLAIMABLE, amounts.claimable, claimable),
-        (Gate.WAITING, amounts.waiting, waiting),
-        (Gate.CLAIMABLE, amounts.elsewhere, {"project_id": f"X'{elsewhere_id.hex()}'"}),
-        (Gate.DELAYED, amounts.delayed, delayed),
+        (State.COMPLETED, amounts.completed, {"finished_at": "UTC_TIMESTAMP(6)"}),
+        (State.CLAIMABLE, amounts.claimable, claimable),
+        (State.WAITING, amounts.waiting, waiting),
+        (State.CLAIMABLE, amounts.elsewhere, {"project_id": f"X'{elsewhere_id.hex()}'"}),
+        (State.DELAYED, amounts.delayed, delayed),
     ):
         _events(connection, values, state, head, count, columns)
-        if state is Gate.WAITING:
+        if state is State.WAITING:
             _keys(connection, values, head, head - amounts.claimable)
         head += count
     _scheduled(connection, values, amounts.scheduled)
@@ -111,7 +111,7 @@ def fill(
 def _events(
     connection: Connection,
     values: dict[str, Any],
-    state: Gate,
+    state: State,
     head: int,
     count: int,
     columns: dict[str, str],
@@ -125,11 +125,11 @@ def _events(
         "`rank`": "n % 3 - 1",
         "payload_bytes": "300",
         "max_attempts": "5",
-        "claim_generation": "1" if state is Gate.COMPLETED else "0",
+        "claim_generation": "1" if state is State.COMPLETED else "0",
         "available_at": "UTC_TIMESTAMP(6)",
         **columns,
     }
-    payload = "NULL" if state is Gate.COMPLETED else ":y"
+    payload = "NULL" if state is State.COMPLETED else ":y"
     content = {
         "recipient_id": ":r",
         "sequence_number": f"{head + 1} + n",
@@ -141,7 +141,7 @@ def _events(
 
 
 def _keys(connection: Connection, values: dict[str, Any], waiting: int, heads: int) -> None:
-    """Rows of the ordering keys: heads from `heads` on, those that wait behind `waiting`."""
+    """Insert the ordering key rows for the head events and the waiting events."""
     connection.execute(
         text(
             "INSERT INTO restante_ordering_key SELECT recipient_id, project_id, key_hash,"
@@ -183,12 +183,12 @@ def _many(
     connection: Connection, table: str, columns: dict[str, str], values: dict[str, Any], count: int
 ) -> None:
     """Insert `count` rows made of expressions over n, which counts from 0."""
-    names, made = ", ".join(columns), ", ".join(columns.values())
+    names, expressions = ", ".join(columns), ", ".join(columns.values())
     for first in range(0, count, CHUNK):
         last = min(first + CHUNK, count)
         connection.execute(
             text(
-                f"INSERT INTO {table} ({names}) SELECT {made} FROM"
+                f"INSERT INTO {table} ({names}) SELECT {expressions} FROM"
                 f" (SELECT {first} + a.d * {DIGITS} + b.d AS n FROM digit a JOIN thousand b"
                 f" WHERE a.d < {CHUNK // DIGITS}) numbers WHERE n < {last} ORDER BY n"
             ),

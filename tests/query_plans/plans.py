@@ -1,4 +1,4 @@
-"""What a verb's statements cost: the plans the server takes, and the rows it touches."""
+"""Measure the query plans of an operation and the number of rows that it reads."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ class Step:
 
 @dataclass
 class Cost:
-    """The statements of one unit of work, in full, and how many rows their handlers read."""
+    """The statements of one transaction and the number of rows that they read."""
 
     statements: list[str] = field(default_factory=list)
     rows: int = 0
@@ -42,7 +42,7 @@ class Cost:
 
 @contextmanager
 def statements_of(engine: Engine) -> Iterator[list[str]]:
-    """The statements that the engine executes within, with their values."""
+    """Record the statements executed in the block, with their values."""
     heard: list[str] = []
 
     def hear(_c: Any, cursor: Any, statement: str, parameters: Any, _x: Any, many: bool) -> None:  # noqa: FBT001 - SQLAlchemy calls it
@@ -57,7 +57,7 @@ def statements_of(engine: Engine) -> Iterator[list[str]]:
 
 
 def cost_of(database: Database, work: Callable[[Session], Any]) -> Cost:
-    """Run one unit of work and see what it cost. Measuring itself is counted out."""
+    """Run one transaction and return its cost, excluding the measurement itself."""
     cost = Cost()
 
     def measured(session: Session) -> None:
@@ -79,8 +79,8 @@ def _handled(session: Session) -> int:
 
 
 def plan(engine: Engine, statement: str) -> list[Step]:
-    """The steps on large tables of a statement's plan."""
-    # the table of steps is what MySQL 9 gives only when it is asked for, and MariaDB without a word
+    """Return the steps of a statement's plan that use large tables."""
+    # MySQL 9 returns the tabular format only on request. It is MariaDB's default.
     words = "EXPLAIN " if engine.dialect.is_mariadb else "EXPLAIN FORMAT=TRADITIONAL "  # type: ignore[attr-defined]  # of MySQL's dialect
     with engine.connect() as connection:
         rows = connection.exec_driver_sql(words + statement.replace("%", "%%")).mappings()
@@ -92,7 +92,7 @@ def plan(engine: Engine, statement: str) -> list[Step]:
 
 
 def faults(engine: Engine, cost: Cost, *, sorts: bool = False) -> list[Step]:
-    """Steps on large tables that read a whole table or index, merge indexes or (unless told) sort."""
+    """Return the steps that scan a large table or index, merge indexes or sort unexpectedly."""
     found = []
     for statement in cost.statements:
         if not statement.upper().startswith(("SELECT", "UPDATE", "DELETE")):

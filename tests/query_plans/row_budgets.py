@@ -1,6 +1,7 @@
-"""What each verb may touch of an inbox with very much in it: rows in proportion to what it returns.
+"""The number of rows that each operation may read in a very large inbox.
 
-The suite asks for it in a tenth of the inbox of large_inbox.py, `make bench` in all of it.
+The test suite checks these budgets at a tenth of the size in large_inbox.py, and `make bench` at
+full size.
 """
 
 from __future__ import annotations
@@ -18,15 +19,15 @@ from restante.audit.entries import IN_PROCESS
 from restante.inbox import retention, timers
 from restante.inbox.leasing.claim import ClaimRequest, claim
 from restante.inbox.leasing.commit import commit_through
-from restante.inbox.leasing.settle import Ack, Order, Release, settle_many
+from restante.inbox.leasing.settle import Ack, Release, Settlement, settle_many
 from restante.inbox.publishing.publication import Publication
-from restante.inbox.publishing.publish import publish, write
+from restante.inbox.publishing.publish import publish, write_events
 from restante.inbox.read import ReadRequest, read_page
-from restante.inbox.stats import stats
+from restante.inbox.stats import load_stats
 from restante.permissions.roles import Role
-from restante.reporting.alerts import LOOKED_AT, list_untaken
-from restante.reporting.events import Wanted, list_tenant_events
-from restante.reporting.inboxes import By, list_inboxes
+from restante.reporting.alerts import SCAN_LIMIT, list_stalled_events
+from restante.reporting.events import EventFilter, list_tenant_events
+from restante.reporting.inboxes import InboxSort, list_inboxes
 from tests.factories import Mailbox, pass_time
 from tests.query_plans.large_inbox import Large
 
@@ -36,7 +37,7 @@ LOOK = 500
 
 @dataclass(frozen=True)
 class Guard:
-    """A unit of work on a large inbox, the rows it may touch, and whether it may sort a few."""
+    """An operation, its row budget and whether it may sort."""
 
     case: str
     work: Callable[[Session], Any]
@@ -49,7 +50,7 @@ Guards = Callable[[Large], Iterator[Guard]]
 
 
 def claims(large: Large) -> Iterator[Guard]:
-    """Claims of one and of all projects, which leave the inbox as it is."""
+    """Return budgets for claims of one project and of all projects."""
     mail, projects = large.mail, tuple(large.mail.tenant.projects.values())
     for chosen in {projects, *((project,) for project in projects)}:
         for limit in (1, 10, 100):
@@ -63,7 +64,7 @@ def claims(large: Large) -> Iterator[Guard]:
 
 
 def reads(large: Large) -> Iterator[Guard]:
-    """Pages at the front, in the middle and at the end, and one of open events behind many final ones."""
+    """Return budgets for pages at the start, middle and end, and for open events."""
     mail, projects = large.mail, tuple(large.mail.tenant.projects.values())
     row = mail.inbox_row()  # retention may have moved the oldest cursor
     for after in (None, row.oldest_cursor, large.amounts.completed // 2, row.head - 50, row.head):
@@ -80,7 +81,7 @@ def reads(large: Large) -> Iterator[Guard]:
 
 
 def scavenging(large: Large) -> Iterator[Guard]:
-    """Timers: nothing due, then five leases and a scheduled event."""
+    """Return budgets for timers, with nothing due and with six due events."""
     mail = large.mail
     yield Guard("timers of an inbox, nothing due", lambda s: timers.run_due(s, mail.id), 10)
     yield Guard("inboxes due, none", lambda s: timers.due_inboxes(s, limit=100), 10)
@@ -93,29 +94,29 @@ def scavenging(large: Large) -> Iterator[Guard]:
     yield Guard("inboxes due, a few", lambda s: timers.due_inboxes(s, limit=100), 30)
     yield Guard("the oldest due, a few", timers.oldest_due, 10)
     yield Guard("timers of an inbox, a few", lambda s: timers.run_due(s, mail.id), 300, sorts=True)
-    # those that wait out their backoff are taken away, so that nothing is due for who comes next
+    # Remove events in backoff, so that none becomes due during later checks.
     pass_time(mail.database, 6)
     mail.run_due()
 
 
 def settles(large: Large) -> Iterator[Guard]:
-    """Ten acks and ten releases in one call."""
+    """Return budgets for ten acks and ten releases in one call."""
     mail = large.mail
     events = mail.take(large.slug, limit=20)
-    orders: list[Order] = [Ack(e.id, e.generation) for e in events[:10]]
+    orders: list[Settlement] = [Ack(e.id, e.generation) for e in events[:10]]
     orders += [Release(e.id, e.generation) for e in events[10:]]
     yield Guard("settle 20", lambda s: settle_many(s, mail.agent, orders), 400, sorts=True)
 
 
 def publishes(large: Large) -> Iterator[Guard]:
-    """Three events, one with an ordering key."""
+    """Return budgets for publishing three events, one with an ordering key."""
     mail = large.mail
     many = [mail.publication(project=large.slug, ordering_key=k) for k in ("new", None, None)]
     yield Guard("publish 3", lambda s: _published(s, mail, many), 80, sorts=True)
 
 
 def commits(large: Large) -> Iterator[Guard]:
-    """Through a cursor just behind the completed events."""
+    """Return budgets for committing a cursor just past the completed events."""
     mail, through = large.mail, large.amounts.completed + 5
     yield Guard(
         "commit", lambda s: commit_through(s, mail.agent, through, None), LOOK + 200, sorts=True
@@ -123,49 +124,51 @@ def commits(large: Large) -> Iterator[Guard]:
 
 
 def counts(large: Large) -> Iterator[Guard]:
-    """Counts end at 10,000 a kind; what is counted is read twice, and scheduled ones by each project."""
+    """Return budgets for counts, which stop at 10,000 per state and read each row twice."""
     mail = large.mail
-    yield Guard("stats", lambda s: stats(s, mail.agent), LOOK + 12 * 10_001, sorts=True)
+    yield Guard("stats", lambda s: load_stats(s, mail.agent), LOOK + 12 * 10_001, sorts=True)
 
 
 def retentions(large: Large) -> Iterator[Guard]:
-    """Nothing old, then twenty events at the front."""
+    """Return budgets for retention with no old events and with twenty."""
     mail = large.mail
-    yield Guard("raise the floor, nothing old", lambda s: retention.raise_floor(s, mail.id), 510)
+    yield Guard(
+        "raise the floor, nothing old", lambda s: retention.advance_oldest_cursor(s, mail.id), 510
+    )
     yield Guard("archive, nothing old", lambda s: retention.archive(s, mail.id), 10)
     old = text(
         "UPDATE restante_agent_inbox SET available_at = available_at - INTERVAL 40 DAY"
         " WHERE recipient_id = :r AND sequence_number <= 20"
     )
     mail.run(lambda s: s.connection().execute(old, {"r": mail.id}))
-    yield Guard("raise the floor", lambda s: retention.raise_floor(s, mail.id), 510)
+    yield Guard("raise the floor", lambda s: retention.advance_oldest_cursor(s, mail.id), 510)
     yield Guard("archive 20", lambda s: retention.archive(s, mail.id), 20 * 12 + 50)
 
 
 def listings(large: Large) -> Iterator[Guard]:
-    """A page of all events as operators list them, and one that finds nothing of its kind."""
+    """Return budgets for the operator's event list, with and without matches."""
     mail = large.mail
     who = Administrator(mail.tenant.id, IN_PROCESS, role=Role.OPERATOR)
     for case, wanted, rows in (
-        ("the newest events", Wanted(), 300),
-        ("events of a type that there is none of", Wanted(type="none"), 9_000),
+        ("the newest events", EventFilter(), 300),
+        ("events of a type that there is none of", EventFilter(type="none"), 9_000),
     ):
         yield Guard(
-            case, partial(list_tenant_events, administrator=who, wanted=wanted, limit=25), rows
+            case, partial(list_tenant_events, administrator=who, filters=wanted, limit=25), rows
         )
 
 
 def tables(large: Large) -> Iterator[Guard]:
-    """The table of inboxes, whose rows count to 10,000 a kind, and what its queues' heads tell."""
+    """Return budgets for the console's table of inboxes."""
     mail = large.mail
     who = Administrator(mail.tenant.id, IN_PROCESS, role=Role.OPERATOR)
-    for by in By:
-        work = partial(list_inboxes, administrator=who, limit=25, by=by)
-        # to a hundred first, and on where no fresh sample tells more
+    for by in InboxSort:
+        work = partial(list_inboxes, administrator=who, limit=25, sort_by=by)
+        # Counts stop at 100 first, and continue only if there is no recent sample.
         yield Guard(f"inboxes by {by}", work, LOOK + 6 * (101 + 10_001), sorts=True)
     lines = mail.run(lambda s: list_inboxes(s, who, limit=25)).lines
-    heads = partial(list_untaken, administrator=who, lines=lines)
-    yield Guard("leases that nobody took up", heads, 8 * LOOKED_AT, sorts=True)
+    heads = partial(list_stalled_events, administrator=who, overviews=lines)
+    yield Guard("leases that nobody took up", heads, 8 * SCAN_LIMIT, sorts=True)
 
 
 GUARDS: dict[str, Guards] = {
@@ -183,11 +186,11 @@ GUARDS: dict[str, Guards] = {
 
 
 def tried(session: Session, mail: Mailbox, request: ClaimRequest) -> None:
-    """Claim, and leave it at that: the inbox stays as large as it is."""
+    """Run a claim without changing the inbox."""
     claim(session, mail.agent, request)
     session.rollback()
 
 
 def _published(session: Session, mail: Mailbox, many: list[Publication]) -> None:
     publish(session, mail.tenant.service, many)
-    write(session)
+    write_events(session)

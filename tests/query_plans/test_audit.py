@@ -1,4 +1,4 @@
-"""What the audit is searched by goes along its indexes: a page costs a page, wherever it is asked for."""
+"""Audit log searches use indexes."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ PAGE = 20
 
 @pytest.fixture
 def chain_id(database: TestDatabase) -> bytes:
-    """Thousands of entries, a second apart; one in a thousand is of somebody who is rarely there."""
+    """Create thousands of entries, one second apart. One in a thousand has a rare actor."""
     made, now = new_id(), database.run(database_now)
     rows: list[dict[str, Any]] = [
         {
@@ -48,7 +48,7 @@ def chain_id(database: TestDatabase) -> bytes:
     return made
 
 
-def test_a_page_reads_a_page(database: TestDatabase, chain_id: bytes) -> None:
+def test_audit_page_reads_few_rows(database: TestDatabase, chain_id: bytes) -> None:
     begin = database.run(database_now)
     old = {"until": begin + timedelta(seconds=500)}
     cases: tuple[dict[str, Any], ...] = (

@@ -1,4 +1,4 @@
-"""Rows touched are in proportion to what is returned, whatever lies around it (see guards.py)."""
+"""Inbox operations read rows in proportion to their results (see row_budgets.py)."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ def _make(database: TestDatabase) -> Large:
 
 
 @pytest.mark.parametrize("verb", GUARDS)
-def test_rows_in_proportion(large: Large, verb: str) -> None:
+def test_operations_stay_within_row_budgets(large: Large, verb: str) -> None:
     database = large.mail.database
     for guard in GUARDS[verb](large):
         cost = cost_of(database, guard.work)
@@ -57,7 +57,7 @@ def test_rows_in_proportion(large: Large, verb: str) -> None:
         assert cost.rows <= guard.rows, (guard.case, cost.rows, cost.statements)
 
 
-def test_the_claim_itself_goes_by_its_index_and_does_not_sort(large: Large) -> None:
+def test_claim_uses_its_index_without_sorting(large: Large) -> None:
     mail = large.mail
     request = ClaimRequest(projects=(mail.tenant.projects[large.slug],), limit=10)
     cost = cost_of(mail.database, lambda s: tried(s, mail, request))
@@ -81,7 +81,7 @@ def test_claim_across_projects_locks_by_whole_primary_keys(large: Large) -> None
     assert "temporary" not in step.extra
 
 
-def test_what_retention_leaves_is_read_from_its_floor(large: Large) -> None:
+def test_read_after_retention_starts_at_the_floor(large: Large) -> None:
     mail = large.mail
     for guard in GUARDS["retention"](large):
         cost_of(mail.database, guard.work)

@@ -1,6 +1,6 @@
-"""What the console asks of a tenant's inboxes costs what is shown, however many agents the tenant has.
+"""The cost of the console's inbox lists does not grow with the number of agents.
 
-Tried before the server has looked at its tables, and after.
+Each query is checked before and after the database updates its table statistics.
 """
 
 from __future__ import annotations
@@ -14,14 +14,14 @@ import pytest
 from sqlalchemy import insert, text
 from sqlalchemy.orm import Session
 
-from restante.accounts.grants import list_granted
-from restante.accounts.names import agent_called
+from restante.accounts.grants import list_agent_grants
+from restante.accounts.names import find_agent_id_by_name
 from restante.accounts.operators import Administrator
 from restante.audit.entries import IN_PROCESS
 from restante.permissions.roles import Role
-from restante.reporting.alerts import attention, list_filling
-from restante.reporting.events import Wanted, list_tenant_events
-from restante.reporting.inboxes import By, Which, list_inboxes
+from restante.reporting.alerts import list_nearly_full_inboxes, load_alerts
+from restante.reporting.events import EventFilter, list_tenant_events
+from restante.reporting.inboxes import InboxCategory, InboxSort, list_inboxes
 from restante.storage.clock import database_now
 from restante.storage.ids import new_id, new_ids
 from restante.storage.tables.accounts import granted_scope, principal
@@ -43,7 +43,7 @@ ANALYSE = text(f"ANALYZE TABLE {', '.join(table.name for table in TABLES)}")
 
 @pytest.fixture
 def who(database: TestDatabase) -> Administrator:
-    """Of a tenant with thousands of agents, two thirds of which hold something, many the same."""
+    """Return an administrator of a tenant with thousands of agents."""
     tenant_id, now = new_id(), database.run(database_now)
     ids = list(enumerate(new_ids(AGENTS)))
     agents = [
@@ -104,34 +104,41 @@ def who(database: TestDatabase) -> Administrator:
     return Administrator(tenant_id, IN_PROCESS, role=Role.OPERATOR)
 
 
-def test_pages_of_inboxes_touch_what_they_show(database: TestDatabase, who: Administrator) -> None:
+def test_inbox_pages_read_few_rows(database: TestDatabase, who: Administrator) -> None:
     cases: list[tuple[str, Callable[[Session], Any], int]] = [
-        ("attention", lambda s: attention(s, who), 2 * LINES),
-        ("events", lambda s: list_tenant_events(s, who, Wanted(), limit=PAGE), LINES),
-        ("granted to many", lambda s: list_granted(s, who, limit=PAGE, project="main"), LINES),
-        ("granted to few", lambda s: list_granted(s, who, limit=PAGE, project="rare"), LINES),
-        ("by name", lambda s: agent_called(s, who.tenant_id, "agent-05000"), 5),
-        ("filling", lambda s: list_filling(s, who), 5 * LIMITED + 5 * PAGE),
+        ("attention", lambda s: load_alerts(s, who), 2 * LINES),
+        ("events", lambda s: list_tenant_events(s, who, EventFilter(), limit=PAGE), LINES),
+        ("granted to many", lambda s: list_agent_grants(s, who, limit=PAGE, project="main"), LINES),
+        ("granted to few", lambda s: list_agent_grants(s, who, limit=PAGE, project="rare"), LINES),
+        ("by name", lambda s: find_agent_id_by_name(s, who.tenant_id, "agent-05000"), 5),
+        ("filling", lambda s: list_nearly_full_inboxes(s, who), 5 * LIMITED + 5 * PAGE),
         (
             "full",
-            lambda s: list_inboxes(s, who, limit=PAGE, which=Which.FULL, by=By.PENDING),
+            lambda s: list_inboxes(
+                s, who, limit=PAGE, category=InboxCategory.FULL, sort_by=InboxSort.PENDING
+            ),
             40 * LIMITED,
         ),
     ]
-    for few in (Which.PAUSED, Which.DISABLED, Which.REMOVED):
-        for by in By:
-            page = partial(list_inboxes, administrator=who, limit=PAGE, which=few, by=by)
+    for few in (InboxCategory.PAUSED, InboxCategory.DISABLED, InboxCategory.REMOVED):
+        for by in InboxSort:
+            page = partial(list_inboxes, administrator=who, limit=PAGE, category=few, sort_by=by)
             cases.append((f"{few} {by}", page, LINES))
-    for by in By:
+    for by in InboxSort:
         for backwards in (False, True):
-            for which in (None, Which.ACTIVE, Which.AWAY, Which.AWAY_WITH_MAIL):
+            for which in (
+                None,
+                InboxCategory.ACTIVE,
+                InboxCategory.AWAY,
+                InboxCategory.AWAY_WITH_MAIL,
+            ):
                 page = partial(
                     list_inboxes,
                     administrator=who,
                     limit=PAGE,
-                    by=by,
-                    backwards=backwards,
-                    which=which,
+                    sort_by=by,
+                    reverse=backwards,
+                    category=which,
                 )
                 case = f"{by} {backwards} {which}"
                 cases.append((case, page, LINES))
@@ -145,10 +152,10 @@ def test_pages_of_inboxes_touch_what_they_show(database: TestDatabase, who: Admi
         database.run(lambda s: s.connection().execute(ANALYSE).all())
 
 
-def test_holders_are_the_same_by_their_grants_and_along_their_names(
+def test_lookup_by_grant_and_by_name_find_the_same_agents(
     database: TestDatabase, who: Administrator, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for few in (0, AGENTS):
-        monkeypatch.setattr("restante.accounts.grants.FEW", few)
-        found, _ = database.run(lambda s: list_granted(s, who, limit=PAGE, project="rare"))
+        monkeypatch.setattr("restante.accounts.grants.MAX_ID_LOOKUPS", few)
+        found, _ = database.run(lambda s: list_agent_grants(s, who, limit=PAGE, project="rare"))
         assert [one.name for one in found] == [f"agent-{n:05}" for n in range(0, AGENTS, 1_000)]

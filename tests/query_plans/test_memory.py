@@ -1,4 +1,4 @@
-"""What memory asks of its tables goes by its indexes, however much an agent remembers."""
+"""Memory queries use indexes, however many keys an agent has."""
 
 from __future__ import annotations
 
@@ -6,16 +6,16 @@ import pytest
 from sqlalchemy import insert, text
 
 from restante.coordination import memory
-from restante.coordination.memory import Put, Write, write_one
+from restante.coordination.memory import KeyWrite, Put, write_one
 from restante.coordination.memory_changes import read_changes
 from restante.coordination.state import read_state
-from restante.permissions.scopes import Verb
+from restante.permissions.scopes import ScopeAction
 from restante.storage.clock import database_now
 from restante.storage.ids import new_id
 from restante.storage.tables.coordination import agent_memory, memory_entry
 from tests.factories import Mailbox, Tenant, make_tenant
 from tests.query_plans.plans import cost_of
-from tests.restante.coordination.memory_helpers import keeper
+from tests.restante.coordination.memory_helpers import make_memory_agent
 from tests.support.databases import TestDatabase
 
 pytestmark = pytest.mark.servers_only
@@ -30,8 +30,8 @@ def tenant(database: TestDatabase) -> Tenant:
 @pytest.fixture
 def mail(tenant: Tenant) -> Mailbox:
     """An agent with thousands of keys in `p`, among others with as many; every tenth is a tombstone."""
-    one = keeper(tenant)
-    for agent in (one, keeper(tenant)):
+    one = make_memory_agent(tenant)
+    for agent in (one, make_memory_agent(tenant)):
         fill(agent)
     with tenant.database.engine.begin() as connection:
         connection.execute(text("ANALYZE TABLE restante_memory_entry"))
@@ -55,13 +55,13 @@ def fill(agent: Mailbox) -> None:
         }
         for number in range(1, KEYS + 1)
     ]
-    made = {"agent_id": agent.id, "tenant_id": agent.tenant.id, "memory_revision": KEYS}
+    values = {"agent_id": agent.id, "tenant_id": agent.tenant.id, "memory_revision": KEYS}
     agent.run(lambda s: s.connection().execute(insert(memory_entry), rows))
-    agent.run(lambda s: s.connection().execute(insert(agent_memory), made))
+    agent.run(lambda s: s.connection().execute(insert(agent_memory), values))
 
 
-def test_changes_read_what_they_tell(mail: Mailbox) -> None:
-    projects = mail.agent.covered(Verb.READ)
+def test_reading_changes_reads_few_rows(mail: Mailbox) -> None:
+    projects = mail.agent.allowed_projects(ScopeAction.READ)
 
     def read(after: int, limit: int) -> int:
         return cost_of(
@@ -69,22 +69,22 @@ def test_changes_read_what_they_tell(mail: Mailbox) -> None:
             lambda s: read_changes(s, mail.agent, projects, after_revision=after, limit=limit),
         ).rows
 
-    # what is told is looked at twice, and a little ahead
+    # Each returned row is read twice, plus a small read-ahead.
     assert read(KEYS - 10, 1_000) <= 60
     assert read(0, 10) <= 300
 
 
-def test_a_page_of_the_state_reads_a_page(mail: Mailbox) -> None:
+def test_state_page_reads_few_rows(mail: Mailbox) -> None:
     cost = cost_of(mail.database, lambda s: read_state(s, mail.agent, limit=100, token=None))
     assert cost.rows <= 1_000
 
 
-def test_a_write_reads_its_key_and_a_new_one_counts(mail: Mailbox) -> None:
+def test_write_reads_one_key_and_counts_only_for_new_keys(mail: Mailbox) -> None:
     def put(key: str) -> int:
-        write = Write(project=mail.tenant.projects["p"], key=key, change=Put(b"2"))
+        write = KeyWrite(project=mail.tenant.projects["p"], key=key, change=Put(b"2"))
         return cost_of(mail.database, lambda s: write_one(s, mail.agent, mail.id, write)).rows
 
     first = put("new")
     assert KEYS * 0.9 <= first <= KEYS * 2 + 100  # counted along an index
     assert put("new") <= 20
-    assert memory.MOST_KEYS == 10_000
+    assert memory.MAX_KEYS == 10_000

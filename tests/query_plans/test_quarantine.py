@@ -1,6 +1,6 @@
-"""What the console asks of a quarantine costs what is shown, however much lies there.
+"""The cost of the console's quarantine queries does not grow with the quarantine.
 
-Every page asks whether something burns. Tried before the server has looked at its tables, and after.
+Each query is checked before and after the database updates its table statistics.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from restante.audit.entries import IN_PROCESS
 from restante.permissions.roles import Role
 from restante.quarantine import causes
 from restante.quarantine.listing import list_quarantined
-from restante.quarantine.selection import Filter
+from restante.quarantine.selection import FailureFilter
 from restante.storage.clock import database_now
 from restante.storage.ids import new_id, new_ids
 from restante.storage.tables.quarantine import event_failure
@@ -37,7 +37,7 @@ RARE = new_id()
 
 @pytest.fixture
 def who(database: TestDatabase) -> Administrator:
-    """Of a tenant with a wave of thousands, and a few of two other causes long before it."""
+    """Return an administrator of a tenant with thousands of quarantined events."""
     tenant_id, often, now = new_id(), new_id(), database.run(database_now)
     rows: list[dict[str, Any]] = [
         {
@@ -61,35 +61,39 @@ def who(database: TestDatabase) -> Administrator:
     return Administrator(tenant_id, IN_PROCESS, role=Role.OPERATOR)
 
 
-def test_what_pages_ask_touches_what_they_show(database: TestDatabase, who: Administrator) -> None:
+def test_quarantine_pages_read_few_rows(database: TestDatabase, who: Administrator) -> None:
     rare = (
-        Filter(recipient_id=RARE),
-        Filter(project_id=RARE),
-        Filter(quarantine_reason="release_loop"),
+        FailureFilter(recipient_id=RARE),
+        FailureFilter(project_id=RARE),
+        FailureFilter(quarantine_reason="release_loop"),
     )
-    often = Filter(quarantine_reason="rejected")
+    often = FailureFilter(quarantine_reason="rejected")
     cases: list[tuple[str, Callable[[Session], Any], int]] = [
         # what burns of some, since when, and the whole of it counted
-        ("fire", lambda s: causes.fire(s, who), 4 * causes.LOOKED_AT__FIRE + 2 * EVENTS + LOOK),
+        (
+            "fire",
+            lambda s: causes.find_spike(s, who),
+            4 * causes.SPIKE_SCAN_LIMIT + 2 * EVENTS + LOOK,
+        ),
         # each cause is counted once, whatever the others are
-        ("causes", lambda s: causes.list_groups(s, who, Filter()), 2 * EVENTS + LOOK),
+        ("causes", lambda s: causes.list_groups(s, who, FailureFilter()), 2 * EVENTS + LOOK),
         (
             "causes of a reason",
             lambda s: causes.list_groups(s, who, often),
-            3 * causes.LOOKED_AT + LOOK,
+            3 * causes.SCAN_LIMIT + LOOK,
         ),
         (
             "trends",
-            lambda s: causes.trends(s, who, Filter(), [f"{n:032}" for n in range(3)]),
-            3 * causes.LOOKED_AT + LOOK,
+            lambda s: causes.load_trends(s, who, FailureFilter(), [f"{n:032}" for n in range(3)]),
+            3 * causes.SCAN_LIMIT + LOOK,
         ),
     ]
     cases += [
-        (repr(chosen), partial(causes.list_groups, administrator=who, chosen=chosen), LOOK)
+        (repr(chosen), partial(causes.list_groups, administrator=who, filters=chosen), LOOK)
         for chosen in rare
     ]
-    for chosen in (*rare, often, Filter(), Filter(failure_signature=f"{1:032}")):
-        page = partial(list_quarantined, administrator=who, chosen=chosen, limit=PAGE)
+    for chosen in (*rare, often, FailureFilter(), FailureFilter(failure_signature=f"{1:032}")):
+        page = partial(list_quarantined, administrator=who, filters=chosen, limit=PAGE)
         cases.append((f"page of {chosen}", page, LOOK))
     for looked in ("never", "now"):
         for case, work, most in cases:

@@ -1,4 +1,4 @@
-"""Races are about row locks: they run on servers only, with two agents and two projects."""
+"""Fixtures for race tests, which need row locks and so do not run on SQLite."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from tests.factories import Mailbox, Tenant, make_tenant
-from tests.races.players import leave
+from tests.races.players import roll_back_all
 from tests.support.databases import TestDatabase
 
 HERE = Path(__file__).parent
@@ -22,9 +22,9 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
 
 @pytest.fixture(autouse=True)
 def _players_leave() -> Iterator[None]:
-    """What a failed test leaves open holds no locks against the next."""
+    """Roll back transactions that a failed test left open, to release their locks."""
     yield
-    leave()
+    roll_back_all()
 
 
 @pytest.fixture

@@ -1,7 +1,7 @@
-"""Two units of work at once, each in a thread and on a connection of its own, stopped where a race is.
+"""Run concurrent transactions, each in its own thread, and pause them at chosen points.
 
-A player that holds has done its verb, with all that is written before a commit, and has its locks;
-it goes on when it is told to. Nothing here sleeps: who must wait is seen waiting by the server.
+With `holding=True`, a player does its work and then keeps its locks until the test commits it or
+rolls it back. Nothing sleeps: tests ask the server whether a connection is blocked.
 """
 
 from __future__ import annotations
@@ -16,21 +16,21 @@ from typing import Any, Generic, TypeVar
 from sqlalchemy.orm import Session
 
 from restante.context import EngineContext, context
-from restante.storage.clock import offset
+from restante.storage.clock import clock_offset
 from restante.storage.transaction import Database, run_before_commit
 from tests.support.locks import connection_id, wait_until_blocked
 
 T = TypeVar("T")
-PATIENCE_SECONDS = 20
+TIMEOUT_SECONDS = 20
 _players: list[Player[Any]] = []
 
 
 class RolledBack(Exception):
-    """The player was told to roll back."""
+    """The test rolled the player's transaction back."""
 
 
 class Player(Generic[T]):
-    """A unit of work in a thread."""
+    """A transaction that runs in its own thread."""
 
     def __init__(
         self, database: Database, work: Callable[[Session], T], *, holding: bool = False
@@ -51,44 +51,45 @@ class Player(Generic[T]):
             self._await(self._holds, "the player holds")
 
     def commit(self) -> T:
-        """Let it commit → its answer."""
+        """Let the transaction commit and return its result."""
         self._go.set()
         return self.answer()
 
     def order_back(self) -> None:
-        """Have it roll back, if it has not ended."""
+        """Roll the transaction back if it is still open."""
         self._rolls_back = True
         self._go.set()
-        self._thread.join(PATIENCE_SECONDS)
+        self._thread.join(TIMEOUT_SECONDS)
 
     def roll_back(self) -> None:
-        """Have it roll back instead."""
+        """Roll the transaction back and assert that it was still open."""
         self.order_back()
         assert isinstance(self._error, RolledBack), self._error
 
     def answer(self) -> T:
-        """What it answered, once it is done; its error is raised."""
-        self._thread.join(PATIENCE_SECONDS)
+        """Wait for the transaction to end, and return its result or raise its error."""
+        self._thread.join(TIMEOUT_SECONDS)
         assert not self._thread.is_alive(), "the unit of work does not end"
         if self._error is not None:
             raise self._error
         return self._answer  # type: ignore[return-value]  # it has ended without an error
 
     def pass_time(self, seconds: float) -> None:
-        """Move the clock of the try that runs now, as if its wait had lasted so long."""
+        """Advance the clock of the current attempt, to simulate a long wait."""
         assert self.session is not None
         self.session.info[EngineContext] = replace(
-            context(self.session), clock_offset=offset(self.session) + timedelta(seconds=seconds)
+            context(self.session),
+            clock_offset=clock_offset(self.session) + timedelta(seconds=seconds),
         )
 
     def wait_until_blocked(self) -> None:
-        """Return once its connection waits for a lock of another."""
+        """Wait until the player's connection is blocked on a lock."""
         wait_until_blocked(self.database.engine, lambda: self.number)
 
     def _play(self) -> None:
         try:
             self._answer = self.database.run(self._once)
-        except BaseException as error:  # noqa: BLE001 - it is raised where the answer is asked for
+        except BaseException as error:  # noqa: BLE001 - re-raised by answer()
             self._error = error
         self._holds.set()
 
@@ -105,36 +106,36 @@ class Player(Generic[T]):
         return answer
 
     def _await(self, event: threading.Event, what: str) -> None:
-        if not event.wait(PATIENCE_SECONDS):
+        if not event.wait(TIMEOUT_SECONDS):
             raise TimeoutError(what)
         if self._error is not None and not self._rolls_back:
             raise self._error
 
 
-def leave() -> None:
-    """Have every player that still holds roll back."""
+def roll_back_all() -> None:
+    """Roll back every open transaction."""
     while _players:
         player = _players.pop()
         player.order_back()
 
 
 class Stop:
-    """A place inside a verb where one thread stops until it is told to go on."""
+    """A breakpoint at which one thread waits until the test releases it."""
 
     def __init__(self) -> None:
         self._reached, self._go = threading.Event(), threading.Event()
         self._thread: threading.Thread | None = None
 
     def here(self) -> None:
-        """The first thread that comes by stops."""
+        """Pause the first thread that calls this method."""
         if self._thread is None:
             self._thread = threading.current_thread()
             self._reached.set()
-            if not self._go.wait(PATIENCE_SECONDS):
+            if not self._go.wait(TIMEOUT_SECONDS):
                 raise TimeoutError("nobody let it go on")
 
     def wait_until_reached(self) -> None:
-        assert self._reached.wait(PATIENCE_SECONDS), "no thread came to the stop"
+        assert self._reached.wait(TIMEOUT_SECONDS), "no thread came to the stop"
 
     def let_go(self) -> None:
         self._go.set()
@@ -142,7 +143,7 @@ class Stop:
 
 @contextmanager
 def stop_before(patch: Any, owner: Any, name: str) -> Iterator[Stop]:
-    """The first thread that calls `owner.name` stops before it; `patch`: pytest's monkeypatch."""
+    """Pause the first caller of `owner.name` before the call. `patch` is a monkeypatch."""
     stop, real = Stop(), getattr(owner, name)
 
     def call(*args: Any, **named: Any) -> Any:
@@ -156,7 +157,7 @@ def stop_before(patch: Any, owner: Any, name: str) -> Iterator[Stop]:
 
 @contextmanager
 def stop_after(patch: Any, owner: Any, name: str) -> Iterator[Stop]:
-    """The first thread that has called `owner.name` stops with what it answered."""
+    """Pause the first caller of `owner.name` after the call returns."""
     stop, real = Stop(), getattr(owner, name)
 
     def call(*args: Any, **named: Any) -> Any:
@@ -170,7 +171,7 @@ def stop_after(patch: Any, owner: Any, name: str) -> Iterator[Stop]:
 
 
 def at_once(database: Database, works: list[Callable[[Session], T]]) -> list[Any]:
-    """All units of work, started together → the answer or the error of each."""
+    """Start all transactions together and return the result or exception of each."""
     ready = threading.Barrier(len(works))
 
     def together(work: Callable[[Session], T]) -> Callable[[Session], T]:
@@ -178,7 +179,7 @@ def at_once(database: Database, works: list[Callable[[Session], T]]) -> list[Any
 
         def begin(session: Session) -> T:
             if waits:
-                waits.pop().wait(PATIENCE_SECONDS)
+                waits.pop().wait(TIMEOUT_SECONDS)
             return work(session)
 
         return begin
@@ -188,6 +189,6 @@ def at_once(database: Database, works: list[Callable[[Session], T]]) -> list[Any
     for player in players:
         try:
             outcomes.append(player.answer())
-        except Exception as error:  # noqa: BLE001 - an outcome like another
+        except Exception as error:  # noqa: BLE001 - returned to the test
             outcomes.append(error)
     return outcomes

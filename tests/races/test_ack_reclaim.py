@@ -1,11 +1,11 @@
-"""A late ack against the next claim of the same event."""
+"""A late ack races with the next claim of the same event."""
 
 from __future__ import annotations
 
 import pytest
 
 from restante.errors import StaleClaim
-from restante.lifecycle import Gate
+from restante.lifecycle import State
 from tests.factories import Mailbox, pass_time
 from tests.races.players import Player
 from tests.races.verbs import acking, claiming, ids, later
@@ -13,7 +13,7 @@ from tests.races.verbs import acking, claiming, ids, later
 pytestmark = pytest.mark.servers_only
 
 
-def test_the_new_claim_was_first(mail: Mailbox) -> None:
+def test_ack_after_reclaim_is_stale(mail: Mailbox) -> None:
     mail.publish(backoff=(0.0, 0.0))
     old = mail.take_one(lease_seconds=10)
     after = later(mail, 20)
@@ -25,10 +25,10 @@ def test_the_new_claim_was_first(mail: Mailbox) -> None:
         acker.answer()
     assert stale.value.members == {"reason": "reclaimed", "current_generation": 2}
     row = mail.row(old.id)
-    assert (row.state, row.claim_generation, row.attempts) == (Gate.CLAIMED, 2, 2)
+    assert (row.state, row.claim_generation, row.attempts) == (State.CLAIMED, 2, 2)
 
 
-def test_the_ack_was_first(mail: Mailbox) -> None:
+def test_uncommitted_ack_prevents_reclaim(mail: Mailbox) -> None:
     mail.publish(backoff=(0.0, 0.0))
     old = mail.take_one(lease_seconds=10)
     after = later(mail, 20)
@@ -39,14 +39,14 @@ def test_the_ack_was_first(mail: Mailbox) -> None:
     pass_time(mail.database, 20)
     assert mail.take() == []
     row = mail.row(old.id)
-    assert (row.state, row.claim_generation) == (Gate.COMPLETED, 1)
+    assert (row.state, row.claim_generation) == (State.COMPLETED, 1)
 
 
-def test_two_acks_of_one_claim_are_answered_alike(mail: Mailbox) -> None:
+def test_concurrent_acks_return_the_same_result(mail: Mailbox) -> None:
     mail.publish()
     event = mail.take_one()
     first = Player(mail.database, acking(mail, event), holding=True)
     second = Player(mail.database, acking(mail, event))
     second.wait_until_blocked()
-    told = first.commit()
-    assert second.answer() == told
+    result = first.commit()
+    assert second.answer() == result

@@ -1,4 +1,4 @@
-"""An assignment's timer against its event's holder, and two ends at once."""
+"""Races between an assignment's timer, claims, cancellation and reassignment."""
 
 from __future__ import annotations
 
@@ -12,14 +12,14 @@ from sqlalchemy.orm import Session
 from restante.accounts.operators import Administrator
 from restante.audit.entries import SERVER
 from restante.coordination import assignments
-from restante.coordination.assignments import State, Work
+from restante.coordination.assignments import AssignmentRequest, AssignmentState
 from restante.coordination.reassign import reassign
-from restante.coordination.rerouting import on_end, run_timer
-from restante.coordination.routing import Policy
+from restante.coordination.rerouting import handle_finished_events, run_timer
+from restante.coordination.routing import RoutingPolicy
 from restante.errors import RestanteError, ValidationFailed
 from restante.inbox.leasing.claim import ClaimRequest, claim
 from restante.inbox.leasing.settle import Ack, Reject, settle_one
-from restante.lifecycle import Gate
+from restante.lifecycle import State
 from restante.permissions.roles import Role
 from restante.storage.tables.coordination import assignment
 from tests.factories import Mailbox, Tenant, pass_time
@@ -30,17 +30,17 @@ pytestmark = pytest.mark.servers_only
 
 @pytest.fixture(autouse=True)
 def _listening(tenant: Tenant) -> None:
-    tenant.database.context.on_finished = on_end
+    tenant.database.context.on_finished = handle_finished_events
 
 
-def work_for(*candidates: Mailbox, **told: Any) -> Work:
-    return Work(
-        project="p", payload=b"{}", candidates=tuple(mail.id for mail in candidates), **told
+def work_for(*candidates: Mailbox, **options: Any) -> AssignmentRequest:
+    return AssignmentRequest(
+        project="p", payload=b"{}", candidates=tuple(mail.id for mail in candidates), **options
     )
 
 
 def assign(tenant: Tenant, *candidates: Mailbox) -> bytes:
-    work = work_for(*candidates, policy=Policy.IN_ORDER, unread_timeout_seconds=60)
+    work = work_for(*candidates, policy=RoutingPolicy.IN_ORDER, unread_timeout_seconds=60)
     return tenant.database.run(lambda s: assignments.assign(s, tenant.service, work))
 
 
@@ -58,57 +58,62 @@ def timing(assignment_id: bytes) -> Callable[[Session], object]:
     return lambda s: run_timer(s, assignment_id)
 
 
-def test_who_claims_first_keeps_it(tenant: Tenant) -> None:
+def test_claim_before_timer_keeps_the_assignment(tenant: Tenant) -> None:
     one, two = tenant.agent("p"), tenant.agent("p")
-    made = assign(tenant, one, two)
+    assigned = assign(tenant, one, two)
     pass_time(tenant.database, 61)
     holder = Player(tenant.database, claiming(one), holding=True)
-    timer = Player(tenant.database, timing(made))
+    timer = Player(tenant.database, timing(assigned))
     timer.wait_until_blocked()
     assert len(holder.commit()) == 1
     timer.answer()
-    assert (row(tenant, made).agent_id, row(tenant, made).due_at) == (one.id, None)
+    assert (row(tenant, assigned).agent_id, row(tenant, assigned).due_at) == (one.id, None)
     assert two.take() == []
 
 
-def test_who_comes_after_the_timer_finds_nothing(tenant: Tenant) -> None:
+def test_claim_after_timer_finds_nothing(tenant: Tenant) -> None:
     one, two = tenant.agent("p"), tenant.agent("p")
-    made = assign(tenant, one, two)
+    assigned = assign(tenant, one, two)
     pass_time(tenant.database, 61)
-    timer = Player(tenant.database, timing(made), holding=True)
+    timer = Player(tenant.database, timing(assigned), holding=True)
     assert one.take() == []
     timer.commit()
     assert one.take() == []
-    assert row(tenant, made).agent_id == two.id
+    assert row(tenant, assigned).agent_id == two.id
     assert len(two.take()) == 1
 
 
-def test_two_timers_route_it_on_once(tenant: Tenant) -> None:
+def test_concurrent_timers_reroute_once(tenant: Tenant) -> None:
     mails = [tenant.agent("p") for _ in range(3)]
-    made = assign(tenant, *mails)
+    assigned = assign(tenant, *mails)
     pass_time(tenant.database, 61)
-    outcomes = at_once(tenant.database, [timing(made) for _ in range(3)])
+    outcomes = at_once(tenant.database, [timing(assigned) for _ in range(3)])
     assert sorted(map(bool, outcomes)) == [False, False, True]
-    assert row(tenant, made).agent_id == mails[1].id
+    assert row(tenant, assigned).agent_id == mails[1].id
     assert mails[2].take() == []
 
 
-def test_a_cancel_and_an_ack_at_once_leave_one_end(tenant: Tenant) -> None:
+def test_concurrent_cancel_and_ack_complete_the_assignment(tenant: Tenant) -> None:
     for _ in range(5):
         one = tenant.agent("p")
-        made = assign(tenant, one)
+        assigned = assign(tenant, one)
         event = one.take_one()
         ack = Ack(event.id, event.generation, b'{"n":1}')
         outcomes = at_once(
             tenant.database,
             [
                 lambda s, ack=ack, one=one: settle_one(s, one.agent, ack),
-                lambda s, made=made: assignments.cancel(s, tenant.service, made, "no longer"),
+                lambda s, assigned=assigned: assignments.cancel(
+                    s, tenant.service, assigned, "no longer"
+                ),
             ],
         )
         assert not isinstance(outcomes[0], RestanteError)
-        assert (row(tenant, made).state, row(tenant, made).result) == (State.COMPLETED, b'{"n":1}')
-        assert one.state(event.id) is Gate.COMPLETED
+        assert (row(tenant, assigned).state, row(tenant, assigned).result) == (
+            AssignmentState.COMPLETED,
+            b'{"n":1}',
+        )
+        assert one.state(event.id) is State.COMPLETED
 
 
 def reassigning(tenant: Tenant, assignment_id: bytes) -> Callable[[Session], object]:
@@ -116,37 +121,37 @@ def reassigning(tenant: Tenant, assignment_id: bytes) -> Callable[[Session], obj
     return lambda s: reassign(s, who, assignment_id, reason="moves")
 
 
-def test_reassigned_and_claimed_at_once_it_is_done_by_one(tenant: Tenant) -> None:
+def test_concurrent_reassign_and_claim_leave_one_assignee(tenant: Tenant) -> None:
     one, two = tenant.agent("p"), tenant.agent("p")
-    made = assign(tenant, one, two)
+    assigned = assign(tenant, one, two)
     holder = Player(tenant.database, claiming(one), holding=True)
-    mover = Player(tenant.database, reassigning(tenant, made))
+    mover = Player(tenant.database, reassigning(tenant, assigned))
     mover.wait_until_blocked()
     assert len(holder.commit()) == 1
     with pytest.raises(ValidationFailed):  # it takes force now
         mover.answer()
-    assert (row(tenant, made).agent_id, two.take()) == (one.id, [])
-    made = assign(tenant, one, two)
-    mover = Player(tenant.database, reassigning(tenant, made), holding=True)
+    assert (row(tenant, assigned).agent_id, two.take()) == (one.id, [])
+    assigned = assign(tenant, one, two)
+    mover = Player(tenant.database, reassigning(tenant, assigned), holding=True)
     assert one.take() == []
     mover.commit()
-    assert (row(tenant, made).agent_id, one.take(), len(two.take())) == (two.id, [], 1)
+    assert (row(tenant, assigned).agent_id, one.take(), len(two.take())) == (two.id, [], 1)
 
 
-def test_two_who_reassign_at_once_move_it_one_after_the_other(tenant: Tenant) -> None:
+def test_concurrent_reassignments_apply_in_turn(tenant: Tenant) -> None:
     mails = [tenant.agent("p") for _ in range(3)]
-    made = assign(tenant, *mails)
-    outcomes = at_once(tenant.database, [reassigning(tenant, made)] * 2)
+    assigned = assign(tenant, *mails)
+    outcomes = at_once(tenant.database, [reassigning(tenant, assigned)] * 2)
     assert not [o for o in outcomes if isinstance(o, Exception)]
-    assert row(tenant, made).agent_id == mails[2].id
+    assert row(tenant, assigned).agent_id == mails[2].id
     assert [len(mail.take()) for mail in mails] == [0, 0, 1]
 
 
-def test_opposite_failures_do_not_lock_each_other_out(tenant: Tenant) -> None:
-    """Each rejects while holding an event row, and gives its work to the other's inbox."""
+def test_opposite_reroutes_both_succeed(tenant: Tenant) -> None:
+    """Each agent rejects its event, which reroutes the work to the other's inbox."""
     one, two = tenant.agent("p"), tenant.agent("p")
     for _ in range(5):
-        made = [assign(tenant, one, two), assign(tenant, two, one)]
+        assigned = [assign(tenant, one, two), assign(tenant, two, one)]
         events = [one.take_one(), two.take_one()]
         works = [
             lambda s, m=mail, e=event: settle_one(s, m.agent, Reject(e.id, e.generation, "no"))
@@ -154,16 +159,16 @@ def test_opposite_failures_do_not_lock_each_other_out(tenant: Tenant) -> None:
         ]
         outcomes = at_once(tenant.database, works)
         assert not [o for o in outcomes if isinstance(o, Exception)]
-        assert [row(tenant, m).agent_id for m in made] == [two.id, one.id]
+        assert [row(tenant, m).agent_id for m in assigned] == [two.id, one.id]
         for mail in (one, two):
             mail.ack(mail.take_one())
-        assert [row(tenant, m).state for m in made] == [State.COMPLETED] * 2
+        assert [row(tenant, m).state for m in assigned] == [AssignmentState.COMPLETED] * 2
 
 
-def test_of_a_burst_each_goes_to_who_has_least_by_then(tenant: Tenant) -> None:
+def test_least_loaded_policy_balances_a_burst(tenant: Tenant) -> None:
     mails = [tenant.agent("p") for _ in range(3)]
     mails[0].publish_many([mails[0].publication()] * 2)
-    work = work_for(*mails, policy=Policy.LEAST_LOADED)
+    work = work_for(*mails, policy=RoutingPolicy.LEAST_LOADED)
     burst = [lambda s: assignments.assign(s, tenant.service, work)] * 7
     outcomes = at_once(tenant.database, burst)
     assert not [o for o in outcomes if isinstance(o, Exception)]

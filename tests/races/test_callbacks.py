@@ -1,4 +1,4 @@
-"""Two at once: the last challenge of a host, the two deliverers of a project, one callback's turn."""
+"""Races for a host's challenge limit, callback activation and delivery leases."""
 
 from __future__ import annotations
 
@@ -11,9 +11,9 @@ import pytest
 from restante.audit.entries import IN_PROCESS
 from restante.egress.policy import Policy
 from restante.errors import CallbackConflict, RateLimited
-from restante.webhooks.callbacks import Mode, Step
-from restante.webhooks.registration import Wanted, judged
-from restante.webhooks.scheduler import Room
+from restante.webhooks.callbacks import CallbackMode, CallbackTransition
+from restante.webhooks.registration import CallbackConfig, check_callback_url
+from restante.webhooks.scheduler import Capacity
 from tests.blueprints.support.callbacks import SECRET
 from tests.factories import make_tenant
 from tests.restante.webhooks.fakes import VERBS, Hooks
@@ -21,14 +21,14 @@ from tests.support.databases import TestDatabase
 
 
 def together(*works: Callable[[], Any]) -> list[Any]:
-    """What each returns or raises, begun at once."""
+    """Run the functions concurrently and return the result or exception of each."""
     barrier, outcomes = threading.Barrier(len(works)), [None] * len(works)
 
     def one(place: int, work: Callable[[], Any]) -> None:
         barrier.wait(20)
         try:
             outcomes[place] = work()
-        except Exception as error:  # noqa: BLE001 - it is what is looked at
+        except Exception as error:  # noqa: BLE001 - returned to the test
             outcomes[place] = error
 
     threads = [threading.Thread(target=one, args=given) for given in enumerate(works)]
@@ -40,12 +40,16 @@ def together(*works: Callable[[], Any]) -> list[Any]:
 
 
 @pytest.mark.servers_only
-def test_the_last_challenge_of_a_host_is_had_by_one(database: TestDatabase) -> None:
+def test_concurrent_registrations_respect_the_challenge_limit(database: TestDatabase) -> None:
     hooks, tenant = Hooks(database), make_tenant(database)
-    wanted = Wanted(judged("https://hooks.example.com/", Policy()), Mode.NOTIFY, None, 1)
+    wanted = CallbackConfig(
+        check_callback_url("https://hooks.example.com/", Policy()), CallbackMode.NOTIFY, None, 1
+    )
 
     def register(mail: Any) -> Callable[[], Any]:
-        return lambda: hooks.challenger.register(mail.agent, wanted, secret=SECRET, by=IN_PROCESS)
+        return lambda: hooks.challenger.register(
+            mail.agent, wanted, secret=SECRET, audit=IN_PROCESS
+        )
 
     for _ in range(8):
         register(tenant.agent(verbs=VERBS))()
@@ -57,25 +61,31 @@ def test_the_last_challenge_of_a_host_is_had_by_one(database: TestDatabase) -> N
 
 
 @pytest.mark.servers_only
-def test_of_two_that_would_deliver_the_same_one_becomes_active(database: TestDatabase) -> None:
+def test_only_one_of_two_overlapping_callbacks_is_activated(database: TestDatabase) -> None:
     hooks = Hooks(database)
     mail = make_tenant(database).agent(verbs=VERBS)
-    made = []
+    callbacks = []
     for number in range(2):
-        url = judged(f"https://h{number}.example.com/", Policy())
-        wanted = Wanted(url, Mode.DELIVER, ("p",), 1)
-        made.append(hooks.challenger.register(mail.agent, wanted, secret=SECRET, by=IN_PROCESS)[0])
-    outcomes = together(*(lambda one=one: hooks.decide(one, Step.APPROVE) for one in made))
+        url = check_callback_url(f"https://h{number}.example.com/", Policy())
+        wanted = CallbackConfig(url, CallbackMode.DELIVER, ("p",), 1)
+        callbacks.append(
+            hooks.challenger.register(mail.agent, wanted, secret=SECRET, audit=IN_PROCESS)[0]
+        )
+    outcomes = together(
+        *(lambda one=one: hooks.decide(one, CallbackTransition.APPROVE) for one in callbacks)
+    )
     refused = [outcome for outcome in outcomes if isinstance(outcome, Exception)]
     assert [type(error) for error in refused] == [CallbackConflict]
 
 
 @pytest.mark.servers_only
-def test_a_turn_is_one_relays(database: TestDatabase) -> None:
+def test_only_one_relay_leases_a_callback(database: TestDatabase) -> None:
     hooks = Hooks(database)
     mail = make_tenant(database).agent(verbs=VERBS)
     mail.publish()
     hooks.active(mail)
     relays = [hooks.relay() for _ in range(4)]
-    outcomes = together(*(lambda relay=relay: relay.take(Room()).turns for relay in relays))
+    outcomes = together(
+        *(lambda relay=relay: relay.acquire_leases(Capacity()).leases for relay in relays)
+    )
     assert sorted(len(turns) for turns in outcomes) == [0, 0, 0, 1]

@@ -1,8 +1,10 @@
+"""Cancellation races with claims, settlement and scheduling."""
+
 from __future__ import annotations
 
 import pytest
 
-from restante.lifecycle import Gate
+from restante.lifecycle import State
 from tests.factories import Mailbox, pass_time
 from tests.races.players import Player
 from tests.races.verbs import acking, cancelling, claiming, ids, releasing, scavenging
@@ -10,8 +12,7 @@ from tests.races.verbs import acking, cancelling, claiming, ids, releasing, scav
 pytestmark = pytest.mark.servers_only
 
 
-def test_the_cancel_was_first(mail: Mailbox) -> None:
-    """A claimer passes it over at once; rolled back, it is there again."""
+def test_claim_skips_an_event_that_is_being_cancelled(mail: Mailbox) -> None:
     event = mail.publish().event_id
     canceller = Player(mail.database, cancelling(mail, event), holding=True)
     claimer = Player(mail.database, claiming(mail))
@@ -25,7 +26,7 @@ def test_the_cancel_was_first(mail: Mailbox) -> None:
     assert mail.take_one().id == event
 
 
-def test_the_claim_was_first(mail: Mailbox) -> None:
+def test_cancel_after_claim_only_requests_cancellation(mail: Mailbox) -> None:
     event = mail.publish().event_id
     claimer = Player(mail.database, claiming(mail), holding=True)
     canceller = Player(mail.database, cancelling(mail, event))
@@ -33,10 +34,10 @@ def test_the_claim_was_first(mail: Mailbox) -> None:
     assert ids(claimer.commit()) == [event]
     assert canceller.answer() == "cancel_requested"
     row = mail.row(event)
-    assert (row.state, row.cancel_requested) == (Gate.CLAIMED, True)
+    assert (row.state, row.cancel_requested) == (State.CLAIMED, True)
 
 
-def test_the_claim_was_rolled_back(mail: Mailbox) -> None:
+def test_cancel_succeeds_after_claim_rolls_back(mail: Mailbox) -> None:
     event = mail.publish().event_id
     claimer = Player(mail.database, claiming(mail), holding=True)
     canceller = Player(mail.database, cancelling(mail, event))
@@ -47,8 +48,8 @@ def test_the_claim_was_rolled_back(mail: Mailbox) -> None:
 
 
 @pytest.mark.parametrize("key", [None, "k"])
-def test_the_cancel_of_a_held_event_meets_its_settle(mail: Mailbox, key: str | None) -> None:
-    for settling, end in ((acking, Gate.COMPLETED), (releasing, Gate.CLAIMABLE)):
+def test_cancel_and_settle_are_consistent_in_either_order(mail: Mailbox, key: str | None) -> None:
+    for settling, end in ((acking, State.COMPLETED), (releasing, State.CLAIMABLE)):
         for cancel_first in (True, False):
             event_id = mail.publish(ordering_key=key).event_id
             event = mail.take_one()
@@ -61,19 +62,19 @@ def test_the_cancel_of_a_held_event_meets_its_settle(mail: Mailbox, key: str | N
             second.wait_until_blocked()
             first.commit()
             try:
-                told = second.answer()
-            except Exception as error:  # noqa: BLE001 - what it was is asserted
-                told = type(error).__name__
+                result = second.answer()
+            except Exception as error:  # noqa: BLE001 - the type is asserted below
+                result = type(error).__name__
             if cancel_first:
-                state = Gate.CANCELLED if end is Gate.CLAIMABLE else end
-                assert told["status"] == state.name.lower()
+                state = State.CANCELLED if end is State.CLAIMABLE else end
+                assert result["status"] == state.name.lower()
             else:
-                state = Gate.CANCELLED if end is Gate.CLAIMABLE else end
-                assert told == ("cancelled" if end is Gate.CLAIMABLE else "EventFinal")
+                state = State.CANCELLED if end is State.CLAIMABLE else end
+                assert result == ("cancelled" if end is State.CLAIMABLE else "EventFinal")
             assert mail.state(event_id) is state
 
 
-def test_the_cancel_of_a_scheduled_event_meets_its_hour(mail: Mailbox) -> None:
+def test_event_is_cancelled_even_as_it_becomes_due(mail: Mailbox) -> None:
     for cancel_first in (True, False):
         event = mail.publish(delay_seconds=10).event_id
         pass_time(mail.database, 10)
@@ -91,4 +92,4 @@ def test_the_cancel_of_a_scheduled_event_meets_its_hour(mail: Mailbox) -> None:
             assert scheduler.commit() == 1
             assert canceller.answer() == "cancelled"
             assert mail.inbox_row().head == 1
-        assert mail.state(event) is Gate.CANCELLED
+        assert mail.state(event) is State.CANCELLED

@@ -1,11 +1,11 @@
-"""Two claimers at once get disjoint events and neither waits for the other."""
+"""Concurrent claims get different events and do not block each other."""
 
 from __future__ import annotations
 
 import pytest
 
 from restante.inbox.leasing import claim_order
-from restante.lifecycle import Gate
+from restante.lifecycle import State
 from tests.factories import Mailbox
 from tests.races.players import Player, at_once, stop_after
 from tests.races.verbs import acking, cancelling, claiming, ids
@@ -14,7 +14,7 @@ pytestmark = pytest.mark.servers_only
 
 
 @pytest.mark.parametrize("end", ["commits", "rolls back"])
-def test_disjoint_events_and_no_waiting(mail: Mailbox, end: str) -> None:
+def test_concurrent_claims_get_disjoint_events_without_waiting(mail: Mailbox, end: str) -> None:
     published = [mail.publish().event_id for _ in range(4)]
     first = Player(mail.database, claiming(mail, limit=2), holding=True)
     second = Player(mail.database, claiming(mail, limit=9))
@@ -31,8 +31,8 @@ def test_disjoint_events_and_no_waiting(mail: Mailbox, end: str) -> None:
 
 
 @pytest.mark.parametrize("order", ["pq", "qp"])
-def test_claimers_of_disjoint_projects_both_fill_up(mail: Mailbox, order: str) -> None:
-    """Also where the first asks for more than there is, and so looks at what lies behind."""
+def test_claims_of_different_projects_both_get_all_events(mail: Mailbox, order: str) -> None:
+    """The first claim asks for more events than exist, so it scans past its own."""
     mine = {p: [mail.publish(project=p).event_id for _ in range(5)] for p in order}
     waiting = [mail.publish(project=p, ordering_key="k").event_id for p in order * 3]
     one, two = order
@@ -43,7 +43,7 @@ def test_claimers_of_disjoint_projects_both_fill_up(mail: Mailbox, order: str) -
     assert mail.database.retries == {}
 
 
-def test_two_inboxes_do_not_know_each_other(mail: Mailbox) -> None:
+def test_claims_of_different_inboxes_do_not_block(mail: Mailbox) -> None:
     other = mail.tenant.agent()
     for box in (mail, other):
         for _ in range(3):
@@ -56,8 +56,8 @@ def test_two_inboxes_do_not_know_each_other(mail: Mailbox) -> None:
             player.roll_back()
 
 
-def test_an_open_claim_of_everything_keeps_nobody_from_settling(mail: Mailbox) -> None:
-    """What a claim has looked at and not taken stays free: heads are promoted, mail is cancelled."""
+def test_open_claim_does_not_block_ack_or_cancel(mail: Mailbox) -> None:
+    """A claim must not keep locks on events that it examined but did not take."""
     keyed = [mail.publish(ordering_key="k").event_id for _ in range(3)]
     head = mail.take_one()
     delayed = mail.publish().event_id
@@ -68,11 +68,11 @@ def test_an_open_claim_of_everything_keeps_nobody_from_settling(mail: Mailbox) -
     canceller = Player(mail.database, cancelling(mail, delayed))
     assert acker.answer()["status"] == "completed"
     assert canceller.answer() == "cancelled"
-    assert mail.state(keyed[1]) is Gate.CLAIMABLE
+    assert mail.state(keyed[1]) is State.CLAIMABLE
     assert len(claimer.commit().events) == 1
 
 
-def test_many_claimers_share_an_inbox_without_a_rest(mail: Mailbox) -> None:
+def test_concurrent_claimers_take_every_event_once(mail: Mailbox) -> None:
     published = mail.publish_many(mail.publication(project="pq"[i % 2]) for i in range(120))
     taken: list[bytes] = []
     for _ in range(20):

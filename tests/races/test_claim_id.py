@@ -1,4 +1,4 @@
-"""Two first calls of one claim_id: a client that gave up waiting asks again while the first runs."""
+"""A client retries a claim with the same claim_id while the first request still runs."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ both = pytest.mark.parametrize("limit", [1, 10], ids=["some left", "all taken"])
 
 
 @both
-def test_the_second_repeats_the_first(mail: Mailbox, limit: int) -> None:
+def test_retry_waits_and_returns_the_same_events(mail: Mailbox, limit: int) -> None:
     published = [mail.publish().event_id for _ in range(4)]
     first = Player(mail.database, claiming(mail, claim_id=NAME, limit=limit), holding=True)
     second = Player(mail.database, claiming(mail, claim_id=NAME, limit=limit))
@@ -28,14 +28,14 @@ def test_the_second_repeats_the_first(mail: Mailbox, limit: int) -> None:
 
 
 @both
-def test_the_first_rolled_back(mail: Mailbox, limit: int) -> None:
+def test_claim_id_is_reusable_after_rollback(mail: Mailbox, limit: int) -> None:
     published = [mail.publish().event_id for _ in range(4)]
     first = Player(mail.database, claiming(mail, claim_id=NAME, limit=limit), holding=True)
     second = Player(mail.database, claiming(mail, claim_id=NAME, limit=limit))
     second.wait_until_blocked()
     first.roll_back()
-    # InnoDB undoes the record of the claim before it lets go of the events: who waited for the one
-    # may find the others still locked, and is told what is left to claim
+    # InnoDB removes the claim record before it unlocks the events. The waiting request may find
+    # them still locked, and then reports them as claimable.
     answer = second.answer()
     assert ids(answer) or answer.claimable == len(published)
     rest = ids(mail.claim(claim_id=NAME, limit=limit))
@@ -44,11 +44,11 @@ def test_the_first_rolled_back(mail: Mailbox, limit: int) -> None:
 
 
 @both
-def test_the_first_has_only_just_locked_its_events(
+def test_retry_before_leases_are_granted_returns_the_same_events(
     mail: Mailbox, monkeypatch: pytest.MonkeyPatch, limit: int
 ) -> None:
     published = [mail.publish().event_id for _ in range(4)]
-    with stop_before(monkeypatch, claim_module, "_lease") as stop:
+    with stop_before(monkeypatch, claim_module, "_grant_leases") as stop:
         first = Player(mail.database, claiming(mail, claim_id=NAME, limit=limit))
         stop.wait_until_reached()
         second = Player(mail.database, claiming(mail, claim_id=NAME, limit=limit))
@@ -58,7 +58,7 @@ def test_the_first_has_only_just_locked_its_events(
     assert taken == ids(second.answer()) == published[:limit]
 
 
-def test_another_claim_does_not_wait_for_it(mail: Mailbox) -> None:
+def test_different_claim_id_does_not_wait(mail: Mailbox) -> None:
     published = [mail.publish().event_id for _ in range(2)]
     first = Player(mail.database, claiming(mail, claim_id=NAME, limit=1), holding=True)
     second = Player(mail.database, claiming(mail, claim_id="o" * 16, limit=1))
@@ -66,7 +66,7 @@ def test_another_claim_does_not_wait_for_it(mail: Mailbox) -> None:
     assert ids(first.commit()) == published[:1]
 
 
-def test_many_first_calls_claim_once(mail: Mailbox) -> None:
+def test_concurrent_requests_with_one_claim_id_claim_once(mail: Mailbox) -> None:
     mail.publish_many(mail.publication() for _ in range(20))
     answers = at_once(mail.database, [claiming(mail, claim_id=NAME, limit=3) for _ in range(4)])
     assert {tuple(ids(answer)) for answer in answers} == {tuple(ids(answers[0]))}

@@ -1,4 +1,4 @@
-"""Sequence order is commit order: a reader that has seen n never later finds something at or below n."""
+"""Sequence numbers follow commit order, so a reader never misses an event."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ pytestmark = pytest.mark.servers_only
 
 
 class Cursor:
-    """A reader that goes on from where it was, and keeps what it saw."""
+    """A reader that follows its cursor and records the sequence numbers."""
 
     def __init__(self, mail: Mailbox) -> None:
         self.mail, self.at = mail, 0
@@ -33,8 +33,7 @@ class Cursor:
         return found
 
 
-def test_who_began_earlier_and_commits_later_gets_the_later_number(mail: Mailbox) -> None:
-    """In process: the first transaction has published and goes on with other things."""
+def test_later_commit_gets_the_later_sequence_number(mail: Mailbox) -> None:
     cursor = Cursor(mail)
     with Session(mail.database.engine) as early:
         (first,) = publish(early, mail.tenant.service, [mail.publication()])
@@ -47,7 +46,7 @@ def test_who_began_earlier_and_commits_later_gets_the_later_number(mail: Mailbox
 
 
 @pytest.mark.parametrize("end", ["commits", "rolls back"])
-def test_who_has_a_number_keeps_the_next_waiting_until_it_is_seen(mail: Mailbox, end: str) -> None:
+def test_numbered_publish_blocks_the_next_until_it_ends(mail: Mailbox, end: str) -> None:
     cursor = Cursor(mail)
     first = Player(mail.database, publishing(mail), holding=True)
     second = Player(mail.database, publishing(mail))
@@ -65,7 +64,7 @@ def test_who_has_a_number_keeps_the_next_waiting_until_it_is_seen(mail: Mailbox,
         assert cursor.poll() == [1]
 
 
-def test_a_scheduler_and_a_publisher_number_one_after_the_other(mail: Mailbox) -> None:
+def test_publisher_waits_for_scheduler_to_assign_numbers(mail: Mailbox) -> None:
     cursor = Cursor(mail)
     mail.publish(delay_seconds=5)
     pass_time(mail.database, 5)
@@ -78,8 +77,8 @@ def test_a_scheduler_and_a_publisher_number_one_after_the_other(mail: Mailbox) -
     assert cursor.poll() == [1, 2]
 
 
-def test_a_reader_that_polls_throughout_misses_nothing(mail: Mailbox) -> None:
-    """Publishers of one or many, some of them roll back, some fan out, some are scheduled."""
+def test_polling_reader_misses_no_event(mail: Mailbox) -> None:
+    """Publishers mix single events, batches, fan-outs and rollbacks."""
     other = mail.tenant.agent()
     cursor, stop = Cursor(mail), threading.Event()
     errors: list[BaseException] = []
@@ -99,10 +98,10 @@ def test_a_reader_that_polls_throughout_misses_nothing(mail: Mailbox) -> None:
         many = [mail.publication(recipients=recipients, correlation_id=f"{number}")] * size
 
         def work(session: Session) -> object:
-            made = publish(session, mail.tenant.service, many)
+            events = publish(session, mail.tenant.service, many)
             if fails:
                 raise ZeroDivisionError
-            return [p for p in made if p.recipient_id == mail.id]
+            return [p for p in events if p.recipient_id == mail.id]
 
         return work
 

@@ -1,10 +1,10 @@
-"""Timers of one process against the claim of another: nobody waits, nothing is done twice."""
+"""Timers race with claims and with each other. Each event is processed once."""
 
 from __future__ import annotations
 
 import pytest
 
-from restante.lifecycle import Gate
+from restante.lifecycle import State
 from tests.factories import Mailbox, pass_time
 from tests.races.players import Player, at_once
 from tests.races.verbs import claiming, ids, publishing, scavenging
@@ -36,7 +36,7 @@ kinds = pytest.mark.parametrize("make_due", [delayed, scheduled, leased])
 
 
 @kinds
-def test_the_timer_was_first(mail: Mailbox, make_due) -> None:
+def test_claim_skips_an_event_locked_by_a_timer(mail: Mailbox, make_due) -> None:
     event = make_due(mail)
     timer = Player(mail.database, scavenging(mail), holding=True)
     claimer = Player(mail.database, claiming(mail))
@@ -46,7 +46,7 @@ def test_the_timer_was_first(mail: Mailbox, make_due) -> None:
 
 
 @kinds
-def test_the_claim_was_first(mail: Mailbox, make_due) -> None:
+def test_timer_skips_an_event_locked_by_a_claim(mail: Mailbox, make_due) -> None:
     event = make_due(mail)
     claimer = Player(mail.database, claiming(mail), holding=True)
     timer = Player(mail.database, scavenging(mail, nowait=True))
@@ -64,11 +64,11 @@ def test_two_scavengers_move_each_event_once(mail: Mailbox, make_due) -> None:
     assert first.commit() == 1
     assert mail.run_due() == 0
     row = mail.row(event)
-    assert (row.state, row.sequence_number) == (Gate.CLAIMABLE, 1)
+    assert (row.state, row.sequence_number) == (State.CLAIMABLE, 1)
 
 
 @kinds
-def test_a_scavenger_that_dies_leaves_it_to_the_next(mail: Mailbox, make_due) -> None:
+def test_rolled_back_timer_is_run_again(mail: Mailbox, make_due) -> None:
     event = make_due(mail)
     first = Player(mail.database, scavenging(mail), holding=True)
     first.roll_back()
@@ -77,13 +77,13 @@ def test_a_scavenger_that_dies_leaves_it_to_the_next(mail: Mailbox, make_due) ->
 
 
 def test_two_scavengers_number_scheduled_events_once(mail: Mailbox) -> None:
-    made = mail.publish_many(mail.publication(delay_seconds=10) for _ in range(30))
+    published = mail.publish_many(mail.publication(delay_seconds=10) for _ in range(30))
     pass_time(mail.database, 10)
     first = Player(mail.database, scavenging(mail), holding=True)
     second = Player(mail.database, scavenging(mail))
     second.wait_until_blocked()
     assert (first.commit(), second.answer()) == (30, 0)
-    numbers = [mail.row(p.event_id).sequence_number for p in made]
+    numbers = [mail.row(p.event_id).sequence_number for p in published]
     assert numbers == list(range(1, 31))
     assert mail.inbox_row().head == 30
 
@@ -103,13 +103,13 @@ def test_many_scavengers_end_every_lease_once(mail: Mailbox) -> None:
     assert mail.inbox_row().head == 80
 
 
-def test_a_publisher_at_work_does_not_hold_a_claim_up(mail: Mailbox) -> None:
-    """The claim leaves scheduled events where the inbox is locked; the next look finds them."""
+def test_open_publish_does_not_block_a_claim(mail: Mailbox) -> None:
+    """While the inbox is locked, a claim leaves scheduled events for the next claim."""
     plain = mail.publish().event_id
     due = scheduled(mail)
     publisher = Player(mail.database, publishing(mail), holding=True)
     claimer = Player(mail.database, claiming(mail))
     assert (ids(claimer.answer()), claimer.tries) == ([plain], 1)
-    assert mail.state(due) is Gate.SCHEDULED
+    assert mail.state(due) is State.SCHEDULED
     published = publisher.commit()[0].event_id
     assert [e.id for e in mail.take()] == [published, due]

@@ -1,4 +1,4 @@
-"""Two copies of the maintenance tell of one unread event once, and meet no claim."""
+"""Escalation of unread events races with itself and with claims."""
 
 from __future__ import annotations
 
@@ -9,8 +9,8 @@ import pytest
 from sqlalchemy import func, select
 from sqlalchemy.orm import Session
 
-from restante.accounts.projects import Policy
-from restante.inbox.escalation import Escalated, escalate
+from restante.accounts.projects import EscalationPolicy
+from restante.inbox.escalation import EscalationResult, escalate
 from restante.storage.tables.inbox import unread_escalation
 from tests.factories import Mailbox, Tenant, pass_time
 from tests.races.players import Player, at_once
@@ -20,18 +20,18 @@ pytestmark = pytest.mark.servers_only
 
 
 @pytest.mark.parametrize("to", ["agent", "operators"])
-def test_two_at_once_tell_once(tenant: Tenant, to: str) -> None:
-    boss = tenant.agent()
+def test_concurrent_runs_escalate_each_event_once(tenant: Tenant, to: str) -> None:
+    supervisor = tenant.agent()
     boxes = [tenant.agent() for _ in range(3)]
     project = tenant.projects["p"]
-    told = boss.id if to == "agent" else None
-    policy = Policy(tenant.id, project.id, "p", timedelta(seconds=60), told)
+    recipient_id = supervisor.id if to == "agent" else None
+    policy = EscalationPolicy(tenant.id, project.id, "p", timedelta(seconds=60), recipient_id)
     for mail in boxes:
         mail.publish_many([mail.publication() for _ in range(5)])
     pass_time(tenant.database, 61)
 
-    def work(mail: Mailbox) -> Callable[[Session], Escalated]:
-        def tell(session: Session) -> Escalated:
+    def work(mail: Mailbox) -> Callable[[Session], EscalationResult]:
+        def tell(session: Session) -> EscalationResult:
             return escalate(session, policy, mail.id)
 
         return tell
@@ -40,11 +40,11 @@ def test_two_at_once_tell_once(tenant: Tenant, to: str) -> None:
     assert sum(outcome.events for outcome in outcomes) == 15
     counted = select(func.count()).select_from(unread_escalation)
     assert tenant.database.run(lambda s: s.connection().execute(counted).scalar()) == 15
-    assert boss.inbox_row().head == (15 if to == "agent" else 0)
+    assert supervisor.inbox_row().head == (15 if to == "agent" else 0)
 
 
-def test_it_waits_for_no_claim_and_no_claim_for_it(tenant: Tenant, mail: Mailbox) -> None:
-    policy = Policy(tenant.id, tenant.projects["p"].id, "p", timedelta(seconds=60), None)
+def test_escalation_and_claims_do_not_block_each_other(tenant: Tenant, mail: Mailbox) -> None:
+    policy = EscalationPolicy(tenant.id, tenant.projects["p"].id, "p", timedelta(seconds=60), None)
     events = [mail.publish().event_id for _ in range(2)]
     pass_time(tenant.database, 61)
     claimer = Player(mail.database, claiming(mail, limit=1), holding=True)

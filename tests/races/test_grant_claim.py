@@ -1,4 +1,4 @@
-"""Removal of a grant against a claim, and revocation of a credential against a request."""
+"""Removing a grant or revoking a credential races with a request."""
 
 from __future__ import annotations
 
@@ -8,13 +8,13 @@ import pytest
 from sqlalchemy import delete, insert, update
 
 from restante.auth.access_tokens import Claims
-from restante.auth.authenticator import Authority
+from restante.auth.authenticator import Authenticator
 from restante.auth.server_keys import TokenKeys
-from restante.cache import STATE_SECONDS
+from restante.cache import CACHE_TTL_SECONDS
 from restante.errors import InsufficientScope, NotFound, Unauthenticated
-from restante.lifecycle import Gate
+from restante.lifecycle import State
 from restante.permissions.principal import Principal, PrincipalKind
-from restante.permissions.scopes import Verb
+from restante.permissions.scopes import ScopeAction
 from restante.storage.clock import database_now
 from restante.storage.ids import new_id
 from restante.storage.tables.accounts import credential, granted_scope
@@ -27,7 +27,7 @@ pytestmark = pytest.mark.servers_only
 
 @dataclass
 class Bearer:
-    """The agent as its token makes it, asked anew at each request; `seconds` pass by hand."""
+    """An agent that is authenticated again for each request, with a manual cache clock."""
 
     mail: Mailbox
     credential_id: bytes = field(default_factory=new_id)
@@ -43,10 +43,10 @@ class Bearer:
         }
         self.mail.run(lambda s: s.connection().execute(insert(credential), row))
         keys = TokenKeys("http://localhost", ["k" * 43])
-        self.authority = Authority(self.mail.database, keys, monotonic=lambda: self.seconds)
+        self.authority = Authenticator(self.mail.database, keys, monotonic=lambda: self.seconds)
 
     def now(self) -> Principal:
-        return self.authority.principal(
+        return self.authority.get_principal(
             Claims(
                 token_id="t",
                 kid="k",
@@ -63,11 +63,11 @@ class Bearer:
         return replace(self.mail, agent=self.now())
 
     def later(self) -> Bearer:
-        self.seconds += STATE_SECONDS
+        self.seconds += CACHE_TTL_SECONDS
         return self
 
 
-def withdrawing(mail: Mailbox, verb: Verb = Verb.CLAIM) -> Work:
+def withdrawing(mail: Mailbox, verb: ScopeAction = ScopeAction.CLAIM) -> Work:
     gone = delete(granted_scope).where(
         granted_scope.c.principal_id == mail.id, granted_scope.c.scope.like(f"%:{verb}")
     )
@@ -79,27 +79,27 @@ def bearer(mail: Mailbox) -> Bearer:
     return Bearer(mail)
 
 
-def test_the_removal_was_first(mail: Mailbox, bearer: Bearer) -> None:
-    """Not yet committed it takes nothing away; committed, it holds within half a second."""
+def test_committed_grant_removal_applies_after_the_cache_expires(
+    mail: Mailbox, bearer: Bearer
+) -> None:
     mail.publish()
     remover = Player(mail.database, withdrawing(mail), holding=True)
-    assert bearer.later().now().covered(Verb.CLAIM)
+    assert bearer.later().now().allowed_projects(ScopeAction.CLAIM)
     remover.commit()
     with pytest.raises(InsufficientScope):
         bearer.later().inbox().claim()
-    assert bearer.now().covered(Verb.READ)
+    assert bearer.now().allowed_projects(ScopeAction.READ)
     assert mail.row(Event.of(mail.page().events[0]).id).claim_generation == 0
 
 
-def test_a_removal_that_is_rolled_back_takes_nothing_away(mail: Mailbox, bearer: Bearer) -> None:
+def test_rolled_back_grant_removal_has_no_effect(mail: Mailbox, bearer: Bearer) -> None:
     mail.publish()
     remover = Player(mail.database, withdrawing(mail), holding=True)
     remover.roll_back()
     assert len(bearer.later().inbox().take()) == 1
 
 
-def test_the_claim_was_first(mail: Mailbox, bearer: Bearer) -> None:
-    """Its lease lives on; settling is 404, and the event comes back when the lease ends."""
+def test_lease_outlives_grant_removal_but_cannot_be_acked(mail: Mailbox, bearer: Bearer) -> None:
     event_id = mail.publish(backoff=(0.0, 0.0)).event_id
     inbox = bearer.inbox()
     claimer = Player(mail.database, claiming(inbox, lease_seconds=10), holding=True)
@@ -110,14 +110,16 @@ def test_the_claim_was_first(mail: Mailbox, bearer: Bearer) -> None:
     narrowed = mail.only("q")
     with pytest.raises(NotFound):
         narrowed.ack(Event(event_id, 1, {}))
-    assert mail.state(event_id) is Gate.CLAIMED
+    assert mail.state(event_id) is State.CLAIMED
     pass_time(mail.database, 10)
     mail.run_due()
-    assert mail.state(event_id) is Gate.CLAIMABLE
+    assert mail.state(event_id) is State.CLAIMABLE
 
 
 @pytest.mark.parametrize("end", ["commits", "rolls back"])
-def test_a_revocation_and_a_request(mail: Mailbox, bearer: Bearer, end: str) -> None:
+def test_revocation_affects_only_requests_after_its_commit(
+    mail: Mailbox, bearer: Bearer, end: str
+) -> None:
     mail.publish()
     now = mail.run(database_now)
     revoke = update(credential).values(revoked_at=now)
@@ -132,5 +134,5 @@ def test_a_revocation_and_a_request(mail: Mailbox, bearer: Bearer, end: str) -> 
     revoker.commit()
     with pytest.raises(Unauthenticated):
         bearer.later().now()
-    # the request that was under way is carried out: it came before
+    # A request that was authenticated before the revocation still completes.
     assert len(claimer.commit().events) == 1

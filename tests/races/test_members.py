@@ -1,4 +1,4 @@
-"""Two tenant admins who would each leave the other alone: one of them stays, whoever is first."""
+"""Concurrent changes cannot remove a tenant's last administrator."""
 
 from __future__ import annotations
 
@@ -10,12 +10,12 @@ from restante.accounts.operators import (
     Administrator,
     Operator,
     OperatorStatus,
-    invite,
-    operator_by_id,
+    get_operator,
+    invite_operator,
 )
-from restante.audit.entries import Actor, ActorKind, Origin
-from restante.auth.login.links import Purpose, make_link, take_link
-from restante.auth.login.members import LastAdministrator, disable_member, give_role
+from restante.audit.entries import Actor, ActorKind, AuditContext
+from restante.auth.login.links import LinkPurpose, consume_link, create_link
+from restante.auth.login.members import LastAdministrator, disable_member, set_member_role
 from restante.permissions.roles import Role
 from tests.factories import Tenant
 from tests.races.players import Player
@@ -24,30 +24,31 @@ from tests.races.verbs import Work
 pytestmark = pytest.mark.servers_only
 
 
-def boss(tenant: Tenant, name: str) -> Operator:
-    """A tenant admin who has signed in."""
+def create_admin(tenant: Tenant, name: str) -> Operator:
+    """Create an active tenant administrator."""
 
     def make(session: Any) -> Operator:
-        made = invite(session, tenant.id, email=f"{name}@example.com", role=Role.TENANT_ADMIN)
-        take_link(session, make_link(session, made, Purpose.INVITE))
-        return operator_by_id(session, made.id)
+        invited = invite_operator(
+            session, tenant.id, email=f"{name}@example.com", role=Role.TENANT_ADMIN
+        )
+        consume_link(session, create_link(session, invited, LinkPurpose.INVITE))
+        return get_operator(session, invited.id)
 
     return tenant.database.run(make)
 
 
 def leaving(tenant: Tenant, who: Operator, whom: Operator, verb: str) -> Work:
-    by = Origin(Actor(ActorKind.OPERATOR, who.public_id))
-    admin = Administrator(tenant.id, by, role=Role.TENANT_ADMIN, anew=True)
+    by = AuditContext(Actor(ActorKind.OPERATOR, who.public_id))
+    admin = Administrator(tenant.id, by, role=Role.TENANT_ADMIN, sudo=True)
     if verb == "disable":
         return lambda session: disable_member(session, admin, whom.public_id)
-    return lambda session: give_role(session, admin, whom.public_id, "operator")
+    return lambda session: set_member_role(session, admin, whom.public_id, "operator")
 
 
 @pytest.mark.parametrize("verb", ["disable", "demote"])
 @pytest.mark.parametrize("each_other", [True, False])
-def test_one_of_two_stays(tenant: Tenant, verb: str, each_other: bool) -> None:  # noqa: FBT001 - a case
-    """Each disables the other, or each himself: the second sees that the first is gone, and is refused."""
-    ann, ben = boss(tenant, "ann"), boss(tenant, "ben")
+def test_one_admin_remains(tenant: Tenant, verb: str, each_other: bool) -> None:  # noqa: FBT001 - parametrized
+    ann, ben = create_admin(tenant, "ann"), create_admin(tenant, "ben")
     targets = (ben, ann) if each_other else (ann, ben)
     first = Player(tenant.database, leaving(tenant, ann, targets[0], verb), holding=True)
     second = Player(tenant.database, leaving(tenant, ben, targets[1], "disable"))
@@ -55,6 +56,6 @@ def test_one_of_two_stays(tenant: Tenant, verb: str, each_other: bool) -> None: 
     first.commit()
     with pytest.raises(LastAdministrator):
         second.answer()
-    now = [tenant.database.run(lambda s, o=o: operator_by_id(s, o.id)) for o in (ann, ben)]
+    now = [tenant.database.run(lambda s, o=o: get_operator(s, o.id)) for o in (ann, ben)]
     able = [o.role is Role.TENANT_ADMIN and o.status is OperatorStatus.ACTIVE for o in now]
     assert sum(able) == 1

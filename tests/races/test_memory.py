@@ -1,4 +1,4 @@
-"""Writes of one agent's memory stand in one line; those it is told of share its inbox's row with publish."""
+"""Memory writes race with each other, with publishing and with retention."""
 
 from __future__ import annotations
 
@@ -10,24 +10,28 @@ import pytest
 from sqlalchemy.orm import Session
 
 from restante.coordination import memory, memory_changes
-from restante.coordination.memory import Delete, Entry, Expect, Put, Write, write_one
-from restante.coordination.memory_changes import forget_tombstones, raise_memory_floor, read_changes
+from restante.coordination.memory import Delete, KeyWrite, Precondition, Put, StoredEntry, write_one
+from restante.coordination.memory_changes import (
+    advance_oldest_revision,
+    delete_tombstones,
+    read_changes,
+)
 from restante.coordination.turn import Turn, take_turn
 from restante.errors import CursorGone, VersionConflict
 from restante.inbox.leasing.settle import Ack
 from restante.inbox.publishing.publish import publish
-from restante.lifecycle import Gate
+from restante.lifecycle import State
 from restante.permissions.principal import Principal
-from restante.permissions.scopes import Verb
+from restante.permissions.scopes import ScopeAction
 from tests.factories import Event, Mailbox, Tenant, pass_time, set_rules
 from tests.races.players import Player, at_once, stop_after, stop_before
 from tests.races.verbs import later, scavenging
 from tests.restante.coordination.memory_helpers import (
     delete,
     get,
-    keeper,
+    make_memory_agent,
+    make_memory_service,
     put,
-    scribe,
     since,
     version,
 )
@@ -37,20 +41,20 @@ pytestmark = pytest.mark.servers_only
 
 @pytest.fixture
 def mail(tenant: Tenant) -> Mailbox:
-    return keeper(tenant)
+    return make_memory_agent(tenant)
 
 
 def putting(
-    mail: Mailbox, key: str, value: Any = 1, *, by: Principal | None = None, **told: Any
-) -> Callable[[Session], Entry]:
-    write = Write(
-        project=mail.tenant.projects["p"], key=key, change=Put(orjson.dumps(value)), **told
+    mail: Mailbox, key: str, value: Any = 1, *, by: Principal | None = None, **options: Any
+) -> Callable[[Session], StoredEntry]:
+    write = KeyWrite(
+        project=mail.tenant.projects["p"], key=key, change=Put(orjson.dumps(value)), **options
     )
     return lambda session: write_one(session, by or mail.agent, mail.id, write)
 
 
-def deleting(mail: Mailbox, key: str, **told: Any) -> Callable[[Session], Entry]:
-    write = Write(project=mail.tenant.projects["p"], key=key, change=Delete(), **told)
+def deleting(mail: Mailbox, key: str, **options: Any) -> Callable[[Session], StoredEntry]:
+    write = KeyWrite(project=mail.tenant.projects["p"], key=key, change=Delete(), **options)
     return lambda session: write_one(session, mail.agent, mail.id, write)
 
 
@@ -58,7 +62,7 @@ def turning(mail: Mailbox, **parts: Any) -> Callable[[Session], Any]:
     return lambda session: take_turn(session, mail.agent, Turn(**parts))
 
 
-def test_two_writers_of_one_key(mail: Mailbox) -> None:
+def test_second_conditional_write_gets_a_version_conflict(mail: Mailbox) -> None:
     put(mail, "k", 0)
     first = Player(mail.database, putting(mail, "k", 1, expect=version(1)), holding=True)
     second = Player(mail.database, putting(mail, "k", 2, expect=version(1)))
@@ -70,7 +74,7 @@ def test_two_writers_of_one_key(mail: Mailbox) -> None:
     assert get(mail, "k").value == b"1"
 
 
-def test_the_first_writer_rolled_back(mail: Mailbox) -> None:
+def test_conditional_write_succeeds_after_first_rolls_back(mail: Mailbox) -> None:
     put(mail, "k", 0)
     first = Player(mail.database, putting(mail, "k", 1, expect=version(1)), holding=True)
     second = Player(mail.database, putting(mail, "k", 2, expect=version(1)))
@@ -79,8 +83,10 @@ def test_the_first_writer_rolled_back(mail: Mailbox) -> None:
     assert second.answer().version == 2
 
 
-def test_two_first_writes_of_an_agent(mail: Mailbox, monkeypatch: pytest.MonkeyPatch) -> None:
-    """There is no row yet to stand in line for: one makes it, the other looks again."""
+def test_concurrent_first_writes_both_succeed(
+    mail: Mailbox, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """There is no row to lock yet. One writer inserts it and the other retries."""
     with stop_before(monkeypatch, memory, "insert") as stop:
         late = Player(mail.database, putting(mail, "a"))
         stop.wait_until_reached()
@@ -90,17 +96,17 @@ def test_two_first_writes_of_an_agent(mail: Mailbox, monkeypatch: pytest.MonkeyP
     assert late.tries == 2
 
 
-def test_one_of_those_who_would_make_a_key_does(mail: Mailbox) -> None:
-    absent = Expect(present=False)
+def test_only_one_concurrent_create_succeeds(mail: Mailbox) -> None:
+    absent = Precondition(present=False)
     outcomes = at_once(mail.database, [putting(mail, "k", n, expect=absent) for n in range(6)])
-    made = [outcome for outcome in outcomes if isinstance(outcome, Entry)]
-    assert len(made) == 1
-    assert all(isinstance(o, VersionConflict) for o in outcomes if not isinstance(o, Entry))
-    assert get(mail, "k").value == made[0].value
+    created = [outcome for outcome in outcomes if isinstance(outcome, StoredEntry)]
+    assert len(created) == 1
+    assert all(isinstance(o, VersionConflict) for o in outcomes if not isinstance(o, StoredEntry))
+    assert get(mail, "k").value == created[0].value
 
 
 @pytest.mark.parametrize("first", ["put", "delete"])
-def test_put_and_delete(mail: Mailbox, first: str) -> None:
+def test_concurrent_put_and_delete_apply_in_order(mail: Mailbox, first: str) -> None:
     put(mail, "k", 0)
     works = [putting(mail, "k", 1), deleting(mail, "k")]
     if first == "delete":
@@ -114,7 +120,6 @@ def test_put_and_delete(mail: Mailbox, first: str) -> None:
 
 
 def test_revision_order_is_commit_order(mail: Mailbox) -> None:
-    """A reader never finds, later, an entry at or below what it has seen."""
     put(mail, "a")
     holder = Player(mail.database, putting(mail, "b"), holding=True)
     other = Player(mail.database, putting(mail, "c"))
@@ -125,9 +130,9 @@ def test_revision_order_is_commit_order(mail: Mailbox) -> None:
     assert [e.key for e in since(mail, 1).entries] == ["b", "c"]
 
 
-def test_a_write_that_is_told_and_a_fan_out_to_the_same_agents(tenant: Tenant) -> None:
-    agents = [keeper(tenant) for _ in range(4)]
-    service, everybody = scribe(tenant), [agent.id for agent in agents]
+def test_notifying_writes_and_fan_outs_stay_in_order(tenant: Tenant) -> None:
+    agents = [make_memory_agent(tenant) for _ in range(4)]
+    service, everybody = make_memory_service(tenant), [agent.id for agent in agents]
     for agent in agents:
         put(agent, "k")
 
@@ -150,7 +155,7 @@ def test_a_write_that_is_told_and_a_fan_out_to_the_same_agents(tenant: Tenant) -
         assert len(told) == 3
 
 
-def test_an_own_write_waits_for_no_publisher(mail: Mailbox) -> None:
+def test_write_to_own_memory_does_not_wait_for_a_publisher(mail: Mailbox) -> None:
     put(mail, "k")
     publisher = Player(
         mail.database, lambda s: publish(s, mail.tenant.service, [mail.publication()]), holding=True
@@ -164,41 +169,41 @@ def held(mail: Mailbox) -> Event:
     return mail.take_one(lease_seconds=60)
 
 
-def test_a_turn_and_the_scavenger_the_turn_first(mail: Mailbox) -> None:
+def test_turn_before_lease_expiry_completes(mail: Mailbox) -> None:
     event = held(mail)
     put(mail, "k")
     turn = turning(
         mail,
         ack=[Ack(event.id, event.generation)],
-        memory=[Write(project=mail.tenant.projects["p"], key="k", change=Put(b"2"))],
+        memory=[KeyWrite(project=mail.tenant.projects["p"], key="k", change=Put(b"2"))],
         publish=[mail.publication()],
     )
     player = Player(mail.database, turn, holding=True)
     scavenger = Player(later(mail, 61).database, scavenging(mail, nowait=True))
     scavenger.answer()
     player.commit()
-    assert mail.state(event.id) is Gate.COMPLETED
+    assert mail.state(event.id) is State.COMPLETED
     assert get(mail, "k").value == b"2"
 
 
-def test_a_turn_and_the_scavenger_the_scavenger_first(mail: Mailbox) -> None:
+def test_turn_after_lease_expiry_writes_nothing(mail: Mailbox) -> None:
     event = held(mail)
     late = later(mail, 61)
     scavenger = Player(late.database, scavenging(mail), holding=True)
     turn = turning(
         late,
         ack=[Ack(event.id, event.generation)],
-        memory=[Write(project=mail.tenant.projects["p"], key="k", change=Put(b"2"))],
+        memory=[KeyWrite(project=mail.tenant.projects["p"], key="k", change=Put(b"2"))],
     )
     player = Player(late.database, turn)
     scavenger.commit()
     with pytest.raises(Exception, match="turn cannot be done"):
         player.answer()
     assert since(mail).entries == []
-    assert mail.state(event.id) is not Gate.COMPLETED
+    assert mail.state(event.id) is not State.COMPLETED
 
 
-def test_two_turns_of_one_event_make_its_follow_ups_once(mail: Mailbox) -> None:
+def test_concurrent_turns_publish_follow_ups_once(mail: Mailbox) -> None:
     event = held(mail)
     turn = turning(mail, ack=[Ack(event.id, event.generation)], publish=[mail.publication()])
     outcomes = at_once(mail.database, [turn] * 4)
@@ -206,9 +211,9 @@ def test_two_turns_of_one_event_make_its_follow_ups_once(mail: Mailbox) -> None:
     assert mail.inbox_row().head == 2
 
 
-def test_turns_that_publish_to_each_other(tenant: Tenant) -> None:
-    """Opposite directions, keys and memory: whoever meets a deadlock tries again unseen."""
-    one, two = keeper(tenant), keeper(tenant)
+def test_turns_that_publish_to_each_other_both_succeed(tenant: Tenant) -> None:
+    """Any deadlock is retried without an error for the caller."""
+    one, two = make_memory_agent(tenant), make_memory_agent(tenant)
     for _ in range(4):
         works = []
         for agent, other in ((one, two), (two, one)):
@@ -217,7 +222,7 @@ def test_turns_that_publish_to_each_other(tenant: Tenant) -> None:
                 turning(
                     agent,
                     ack=[Ack(event.id, event.generation)],
-                    memory=[Write(project=tenant.projects["p"], key="k", change=Put(b"1"))],
+                    memory=[KeyWrite(project=tenant.projects["p"], key="k", change=Put(b"1"))],
                     publish=[
                         other.publication(ordering_key="o"),
                         agent.publication(ordering_key="o"),
@@ -232,35 +237,39 @@ def test_turns_that_publish_to_each_other(tenant: Tenant) -> None:
                     agent.ack(event)
 
 
-def test_a_reader_between_the_floor_and_the_rows_is_told(
+def test_tombstone_purge_during_read_raises_cursor_gone(
     mail: Mailbox, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     set_rules(mail.database, retention_seconds=60)
     put(mail, "k")
     delete(mail, "k")
     pass_time(mail.database, 61)
-    with stop_after(monkeypatch, memory_changes, "memory_at") as stop:
+    with stop_after(monkeypatch, memory_changes, "get_revision_range") as stop:
         reader = Player(
             mail.database,
             lambda s: read_changes(
-                s, mail.agent, mail.agent.covered(Verb.READ), after_revision=1, limit=10
+                s,
+                mail.agent,
+                mail.agent.allowed_projects(ScopeAction.READ),
+                after_revision=1,
+                limit=10,
             ),
         )
         stop.wait_until_reached()
-        mail.run(lambda s: raise_memory_floor(s, mail.id))
-        assert mail.run(lambda s: forget_tombstones(s, mail.id)) == 1
+        mail.run(lambda s: advance_oldest_revision(s, mail.id))
+        assert mail.run(lambda s: delete_tombstones(s, mail.id)) == 1
         stop.let_go()
         with pytest.raises(CursorGone):
             reader.answer()
 
 
-def test_a_tombstone_that_is_going_and_a_put(mail: Mailbox) -> None:
+def test_put_survives_concurrent_tombstone_purge(mail: Mailbox) -> None:
     set_rules(mail.database, retention_seconds=60)
     put(mail, "k")
     delete(mail, "k")
     pass_time(mail.database, 61)
-    mail.run(lambda s: raise_memory_floor(s, mail.id))
-    forgetting = Player(mail.database, lambda s: forget_tombstones(s, mail.id), holding=True)
+    mail.run(lambda s: advance_oldest_revision(s, mail.id))
+    forgetting = Player(mail.database, lambda s: delete_tombstones(s, mail.id), holding=True)
     putter = Player(mail.database, putting(mail, "k", 2))
     putter.wait_until_blocked()
     assert forgetting.commit() == 1

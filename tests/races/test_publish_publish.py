@@ -1,4 +1,4 @@
-"""Publishers against publishers: one key, one inbox, opposite orders."""
+"""Concurrent publishers that share an idempotency key or an inbox."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ import pytest
 from sqlalchemy.orm import Session
 
 from restante.errors import IdempotencyInFlight, IdempotencyKeyReused
-from restante.inbox.publishing.idempotency import keep, replay, request_hash
+from restante.inbox.publishing.idempotency import replay_or_reserve, request_hash, store_result
 from restante.inbox.publishing.publish import publish
 from tests.factories import Mailbox, Tenant
 from tests.races.players import Player, at_once
@@ -18,17 +18,17 @@ from tests.races.verbs import publishing
 pytestmark = pytest.mark.servers_only
 
 
-def test_one_publication_key_makes_one_event(mail: Mailbox) -> None:
+def test_concurrent_publishes_with_one_key_create_one_event(mail: Mailbox) -> None:
     first = Player(mail.database, publishing(mail, idempotency_key="k"), holding=True)
     second = Player(mail.database, publishing(mail, idempotency_key="k"))
     second.wait_until_blocked()
-    (made,) = first.commit()
+    (result,) = first.commit()
     (again,) = second.answer()
-    assert (again.event_id, again.sequence_number, again.existing) == (made.event_id, 1, True)
+    assert (again.event_id, again.sequence_number, again.existing) == (result.event_id, 1, True)
     assert mail.inbox_row().head == 1
 
 
-def test_another_body_is_refused_once_the_first_has_committed(mail: Mailbox) -> None:
+def test_reused_key_with_different_body_is_rejected(mail: Mailbox) -> None:
     first = Player(mail.database, publishing(mail, idempotency_key="k"), holding=True)
     second = Player(mail.database, publishing(mail, idempotency_key="k", payload=b"{}"))
     second.wait_until_blocked()
@@ -38,32 +38,32 @@ def test_another_body_is_refused_once_the_first_has_committed(mail: Mailbox) -> 
     assert mail.inbox_row().head == 1
 
 
-def test_the_key_is_free_where_the_first_rolled_back(mail: Mailbox) -> None:
+def test_key_is_reusable_after_rollback(mail: Mailbox) -> None:
     first = Player(mail.database, publishing(mail, idempotency_key="k"), holding=True)
     second = Player(mail.database, publishing(mail, idempotency_key="k", payload=b"{}"))
     second.wait_until_blocked()
     first.roll_back()
-    (made,) = second.answer()
-    assert (made.sequence_number, made.existing) == (1, False)
+    (result,) = second.answer()
+    assert (result.sequence_number, result.existing) == (1, False)
 
 
 def request(mail: Mailbox, body: bytes = b"{}") -> Callable[[Session], object]:
-    """As the edge does it: the key first, then the verb, then what it made."""
+    """Publish as the API does: reserve the key, publish, then store the result."""
     hashed = request_hash("POST", "/api/v1/events", body)
 
     def work(session: Session) -> object:
         service = mail.tenant.service
-        made = replay(session, service, "key", hashed)
-        if made is not None:
-            return made
+        result = replay_or_reserve(session, service, "key", hashed)
+        if result is not None:
+            return result
         published = publish(session, service, [mail.publication()])
-        keep(session, service, "key", [p.event_id.hex() for p in published])
+        store_result(session, service, "key", [p.event_id.hex() for p in published])
         return None
 
     return work
 
 
-def test_a_request_whose_key_is_in_flight_is_told_so_at_once(mail: Mailbox) -> None:
+def test_key_in_flight_is_rejected_without_waiting(mail: Mailbox) -> None:
     first = Player(mail.database, request(mail), holding=True)
     for body in (b"{}", b'{"another":1}'):
         second = Player(mail.database, request(mail, body))
@@ -77,21 +77,21 @@ def test_a_request_whose_key_is_in_flight_is_told_so_at_once(mail: Mailbox) -> N
         mail.run(request(mail, b'{"another":1}'))
 
 
-def test_a_request_that_crashed_frees_its_key(mail: Mailbox) -> None:
+def test_crashed_request_frees_its_key(mail: Mailbox) -> None:
     first = Player(mail.database, request(mail), holding=True)
     first.roll_back()
     assert mail.run(request(mail, b'{"another":1}')) is None
     assert mail.inbox_row().head == 1
 
 
-def test_two_repeats_of_a_finished_request_are_both_answered(mail: Mailbox) -> None:
+def test_concurrent_replays_both_return_the_stored_result(mail: Mailbox) -> None:
     mail.run(request(mail))
     first = Player(mail.database, request(mail), holding=True)
     second = Player(mail.database, request(mail))
     assert second.answer() == first.commit() is not None
 
 
-def test_many_of_one_request_make_one_event(mail: Mailbox) -> None:
+def test_concurrent_identical_requests_create_one_event(mail: Mailbox) -> None:
     outcomes = at_once(mail.database, [request(mail) for _ in range(5)])
     assert outcomes.count(None) == 1
     for outcome in outcomes:
@@ -99,7 +99,7 @@ def test_many_of_one_request_make_one_event(mail: Mailbox) -> None:
     assert mail.inbox_row().head == 1
 
 
-def test_two_opposite_fan_outs_do_not_lock_each_other_out(tenant: Tenant) -> None:
+def test_opposite_fan_outs_do_not_deadlock(tenant: Tenant) -> None:
     boxes = [tenant.agent() for _ in range(4)]
     there = tuple(box.id for box in boxes)
     works = [
@@ -112,14 +112,13 @@ def test_two_opposite_fan_outs_do_not_lock_each_other_out(tenant: Tenant) -> Non
             assert len(outcome) == 4
     for box in boxes:
         assert box.inbox_row().head == 12
-    # the events of one call have one created_at: every inbox has the calls in the same order
+    # Events of one call share created_at, so this compares the order of calls.
     orders = [[orjson.loads(e)["created_at"] for e in box.page(limit=50).events] for box in boxes]
     assert orders[0] == orders[1] == orders[2] == orders[3]
     assert database.retries == {}
 
 
-def test_two_calls_of_one_transaction_lock_in_order_too(tenant: Tenant) -> None:
-    """A host that publishes to B and then to A does not deadlock with one that does the opposite."""
+def test_separate_publishes_in_opposite_order_do_not_deadlock(tenant: Tenant) -> None:
     one, two = tenant.agent(), tenant.agent()
 
     def both(boxes: list[Mailbox]) -> Callable[[Session], object]:

@@ -1,10 +1,10 @@
-"""Redrive against claim on one ordering key, and against retention."""
+"""Redrive races with claims on the same ordering key, and with retention."""
 
 from __future__ import annotations
 
 import pytest
 
-from restante.lifecycle import Gate
+from restante.lifecycle import State
 from restante.quarantine.redrive import NotQuarantined
 from tests.factories import Mailbox, pass_time
 from tests.races.players import Player
@@ -14,34 +14,33 @@ pytestmark = pytest.mark.servers_only
 
 
 def keyed(mail: Mailbox) -> tuple[bytes, bytes, bytes]:
-    """Of one key: the first in quarantine, the second its head, the third waits."""
-    made = [mail.publish(ordering_key="k").event_id for _ in range(3)]
+    """Create three events with one ordering key: quarantined, head and waiting."""
+    event_ids = [mail.publish(ordering_key="k").event_id for _ in range(3)]
     mail.reject(mail.take_one())
-    return made[0], made[1], made[2]
+    return event_ids[0], event_ids[1], event_ids[2]
 
 
-def test_the_redrive_was_first(mail: Mailbox) -> None:
+def test_open_redrive_does_not_block_claiming_the_head(mail: Mailbox) -> None:
     old, head, third = keyed(mail)
     redriver = Player(mail.database, redriving(mail, old), holding=True)
     claimer = Player(mail.database, claiming(mail))
     assert (ids(claimer.answer()), claimer.tries) == ([head], 1)
     redriver.commit()
-    assert (mail.state(old), mail.take()) == (Gate.WAITING, [])
-    assert mail.state(third) is Gate.WAITING
+    assert (mail.state(old), mail.take()) == (State.WAITING, [])
+    assert mail.state(third) is State.WAITING
 
 
-def test_the_claim_was_first(mail: Mailbox) -> None:
+def test_redriven_event_waits_behind_the_claimed_head(mail: Mailbox) -> None:
     old, head, _ = keyed(mail)
     claimer = Player(mail.database, claiming(mail), holding=True)
     redriver = Player(mail.database, redriving(mail, old))
     redriver.answer()
     assert ids(claimer.commit()) == [head]
-    assert (mail.state(old), mail.take()) == (Gate.WAITING, [])
+    assert (mail.state(old), mail.take()) == (State.WAITING, [])
 
 
 @pytest.mark.parametrize("first", ["redrive", "ack"])
-def test_the_end_of_the_last_head_and_a_redrive(mail: Mailbox, first: str) -> None:
-    """Exactly one of them makes the redriven event the head."""
+def test_redriven_event_becomes_head_when_last_head_is_acked(mail: Mailbox, first: str) -> None:
     for _ in range(2):
         mail.publish(ordering_key="k")
     old = mail.take_one()
@@ -64,7 +63,7 @@ def test_the_end_of_the_last_head_and_a_redrive(mail: Mailbox, first: str) -> No
     assert (again.id, again.told["fence"]) == (old.id, 3)
 
 
-def test_two_redrives_of_one_event(mail: Mailbox) -> None:
+def test_second_concurrent_redrive_is_rejected(mail: Mailbox) -> None:
     old, _, _ = keyed(mail)
     one = Player(mail.database, redriving(mail, old), holding=True)
     two = Player(mail.database, redriving(mail, old))
@@ -76,7 +75,7 @@ def test_two_redrives_of_one_event(mail: Mailbox) -> None:
 
 
 def aged(mail: Mailbox) -> tuple[bytes, list[bytes]]:
-    """Old mail: one in quarantine between two that are pending, and a young one."""
+    """Create an old quarantined event between two old pending ones, and a recent event."""
     first = mail.publish(priority=-1).event_id
     poison = mail.publish(priority=9).event_id
     mail.reject(mail.take_one())
@@ -87,15 +86,15 @@ def aged(mail: Mailbox) -> tuple[bytes, list[bytes]]:
 
 
 @pytest.mark.parametrize("step", [raising_the_floor, archiving], ids=["floor", "archive"])
-def test_retention_was_first(mail: Mailbox, step) -> None:
+def test_redrive_after_retention_keeps_the_event(mail: Mailbox, step) -> None:
     poison, (first, last, young) = aged(mail)
     if step is archiving:
         mail.run(raising_the_floor(mail))
-    eater = Player(mail.database, step(mail), holding=True)
+    retention = Player(mail.database, step(mail), holding=True)
     redriver = Player(mail.database, redriving(mail, poison))
     if step is raising_the_floor:
         redriver.wait_until_blocked()
-    eater.commit()
+    retention.commit()
     redriver.answer()
     mail.retain()
     assert [mail.row(e) is None for e in (first, last, poison, young)] == [True, True, False, False]
@@ -104,16 +103,16 @@ def test_retention_was_first(mail: Mailbox, step) -> None:
 
 
 @pytest.mark.parametrize("step", [raising_the_floor, archiving], ids=["floor", "archive"])
-def test_the_redrive_came_before_retention(mail: Mailbox, step) -> None:
+def test_redrive_before_retention_keeps_the_event(mail: Mailbox, step) -> None:
     poison, (first, last, young) = aged(mail)
     if step is archiving:
         mail.run(raising_the_floor(mail))
     redriver = Player(mail.database, redriving(mail, poison), holding=True)
-    eater = Player(mail.database, step(mail))
+    retention = Player(mail.database, step(mail))
     if step is raising_the_floor:
-        eater.wait_until_blocked()
+        retention.wait_until_blocked()
     redriver.commit()
-    eater.answer()
+    retention.answer()
     mail.retain()
     assert [mail.row(e) is None for e in (first, last, young)] == [True, True, False]
     head = mail.take(limit=1)[0]

@@ -1,4 +1,4 @@
-"""A purge while somebody reads: he has the rows or is told that they are gone, never a silent hole."""
+"""Retention races with readers. A reader gets the events or an error, never a gap."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ import pytest
 
 from restante.errors import CursorGone
 from restante.inbox import read
-from restante.lifecycle import Gate
+from restante.lifecycle import State
 from tests.factories import Event, Mailbox, pass_time
 from tests.races.players import Player, stop_after, stop_before
 from tests.races.verbs import archiving, claiming, raising_the_floor, reading
@@ -17,20 +17,20 @@ pytestmark = pytest.mark.servers_only
 
 @pytest.fixture
 def old(mail: Mailbox) -> Mailbox:
-    """Three old events and a young one."""
+    """Return an inbox with three old events and a recent one."""
     mail.publish_many(mail.publication() for _ in range(3))
     pass_time(mail.database, days=31)
     mail.publish()
     return mail
 
 
-def sequences(page: read.Page) -> list[int]:
+def sequences(page: read.InboxPage) -> list[int]:
     return [orjson.loads(e)["sequence_number"] for e in page.events]
 
 
-@pytest.mark.parametrize("place", ["_choose", "_render"])
+@pytest.mark.parametrize("place", ["_scan_page", "_serialize_page"])
 @pytest.mark.parametrize("when", [stop_before, stop_after], ids=["before", "after"])
-def test_a_purge_while_reading_is_told(
+def test_purge_during_read_raises_cursor_gone(
     old: Mailbox, monkeypatch: pytest.MonkeyPatch, place: str, when
 ) -> None:
     with when(monkeypatch, read, place) as stop:
@@ -46,7 +46,7 @@ def test_a_purge_while_reading_is_told(
 def test_a_reader_without_a_cursor_begins_at_the_new_floor(
     old: Mailbox, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    with stop_before(monkeypatch, read, "_choose") as stop:
+    with stop_before(monkeypatch, read, "_scan_page") as stop:
         reader = Player(old.database, reading(old))
         stop.wait_until_reached()
         old.retain()
@@ -55,45 +55,43 @@ def test_a_reader_without_a_cursor_begins_at_the_new_floor(
     assert (sequences(page), page.next_cursor) == ([4], 4)
 
 
-def test_the_floor_is_committed_before_the_rows_go(old: Mailbox) -> None:
-    """Between the two a cursor below it is refused, though its rows are there."""
+def test_cursor_below_floor_is_rejected_before_rows_are_deleted(old: Mailbox) -> None:
     assert sequences(old.page(after_cursor=0)) == [1, 2, 3, 4]
     old.run(raising_the_floor(old))
     with pytest.raises(CursorGone):
         old.page(after_cursor=2)
     assert sequences(old.page(after_cursor=3)) == sequences(old.page()) == [4]
-    eater = Player(old.database, archiving(old), holding=True)
+    retention = Player(old.database, archiving(old), holding=True)
     assert sequences(old.page(after_cursor=3)) == [4]
-    assert eater.commit() == 3
+    assert retention.commit() == 3
 
 
 def test_an_uncommitted_floor_hides_nothing(old: Mailbox) -> None:
-    eater = Player(old.database, raising_the_floor(old), holding=True)
+    retention = Player(old.database, raising_the_floor(old), holding=True)
     assert sequences(old.page(after_cursor=0)) == [1, 2, 3, 4]
-    eater.roll_back()
+    retention.roll_back()
     assert sequences(old.page(after_cursor=0)) == [1, 2, 3, 4]
 
 
-def test_a_claim_that_was_first_keeps_its_event(old: Mailbox) -> None:
-    """Taken after the floor was decided: it is worked, and eaten when it is final."""
+def test_claimed_event_is_archived_only_after_it_is_settled(old: Mailbox) -> None:
     old.run(raising_the_floor(old))
     claimer = Player(old.database, claiming(old, limit=1), holding=True)
-    eater = Player(old.database, archiving(old))
-    assert (eater.answer(), eater.tries) == (2, 1)
+    retention = Player(old.database, archiving(old))
+    assert (retention.answer(), retention.tries) == (2, 1)
     (event,) = map(Event.of, claimer.commit().events)
     assert old.run(archiving(old)) == 0
-    assert old.state(event.id) is Gate.CLAIMED
+    assert old.state(event.id) is State.CLAIMED
     old.ack(event)
     assert old.run(archiving(old)) == 1
 
 
-def test_an_archive_that_was_first_is_passed_over_by_a_claim(old: Mailbox) -> None:
+def test_claim_skips_events_that_are_being_archived(old: Mailbox) -> None:
     old.run(raising_the_floor(old))
-    eater = Player(old.database, archiving(old), holding=True)
+    retention = Player(old.database, archiving(old), holding=True)
     claimer = Player(old.database, claiming(old))
     claimed = claimer.answer()
     assert [orjson.loads(e)["sequence_number"] for e in claimed.events] == [4]
-    assert eater.commit() == 3
+    assert retention.commit() == 3
 
 
 def test_a_live_lease_stops_the_floor(old: Mailbox) -> None:

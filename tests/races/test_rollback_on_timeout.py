@@ -14,10 +14,10 @@ import pytest
 from sqlalchemy.orm import Session
 
 from restante.inbox.publishing.append import lock_inboxes
-from restante.inbox.publishing.idempotency import keep, replay
-from restante.inbox.publishing.publish import write
+from restante.inbox.publishing.idempotency import replay_or_reserve, store_result
+from restante.inbox.publishing.publish import write_events
 from restante.storage.engine import make_engine
-from restante.storage.mysql.group_commit import Spoilt, run_together
+from restante.storage.mysql.group_commit import GroupAborted, run_group
 from restante.storage.transaction import Database
 from restante.storage.types import metadata
 from tests.factories import Tenant, make_tenant, pass_time
@@ -25,7 +25,7 @@ from tests.races.players import Player
 from tests.races.verbs import publishing, scavenging
 from tests.support.servers import start
 
-pytestmark = [pytest.mark.servers_only, pytest.mark.one_server("mariadb")]
+pytestmark = [pytest.mark.slow, pytest.mark.servers_only, pytest.mark.one_server("mariadb")]
 REQUEST_HASH = b"h" * 32
 
 
@@ -50,7 +50,7 @@ def test_locked_inbox_does_not_undo_earlier_writes_of_the_transaction(tenant: Te
 
     def publish_then_run_timers(session: Session) -> None:
         publishing(other)(session)
-        write(session)
+        write_events(session)
         scavenging(locked, nowait=True)(session)
 
     tenant.database.run(publish_then_run_timers)
@@ -62,16 +62,16 @@ def test_locked_idempotency_key_does_not_undo_another_request(tenant: Tenant) ->
     mail, database = tenant.agent(), tenant.database
 
     def request(session: Session) -> object:
-        stored = replay(session, tenant.service, "key", REQUEST_HASH)
+        stored = replay_or_reserve(session, tenant.service, "key", REQUEST_HASH)
         if stored is None:
-            keep(session, tenant.service, "key", "stored response")
+            store_result(session, tenant.service, "key", "stored response")
         return stored
 
     database.run(request)
     holder = Player(database, request, holding=True)
     acknowledged = 0
-    with suppress(Spoilt):  # Then nothing was acknowledged, and each request runs alone.
-        run_together(database, [(work, copy_context()) for work in (publishing(mail), request)])
+    with suppress(GroupAborted):  # Then nothing was acknowledged, and each request runs alone.
+        run_group(database, [(work, copy_context()) for work in (publishing(mail), request)])
         acknowledged = 1
     assert len(mail.take()) == acknowledged
     assert database.run(request) == "stored response"

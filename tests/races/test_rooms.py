@@ -1,4 +1,4 @@
-"""Posts against posts, and against members that come and go."""
+"""Room posts race with each other and with membership changes."""
 
 from __future__ import annotations
 
@@ -10,17 +10,17 @@ import pytest
 from sqlalchemy.orm import Session
 
 from restante.coordination.posts import add_post, list_posts
-from restante.coordination.rooms import add_member, create_room, members_of, remove_member
+from restante.coordination.rooms import add_member, create_room, list_room_members, remove_member
 from restante.storage.ids import Prefix, encode_id
 from tests.factories import Mailbox, Tenant
 from tests.races.players import at_once
 
 pytestmark = pytest.mark.servers_only
 
-MOST = 100_000
+MAX_BYTES = 100_000
 
 
-def room_of(*members: Mailbox) -> bytes:
+def make_room(*members: Mailbox) -> bytes:
     ids = [m.id for m in members]
     return members[0].run(
         lambda s: create_room(s, members[0].agent, project="p", name="r", members=ids)
@@ -28,17 +28,17 @@ def room_of(*members: Mailbox) -> bytes:
 
 
 def posts_in(mail: Mailbox) -> list[str]:
-    """The posts of an inbox, in the order of its sequence numbers."""
+    """Return the IDs of the posts in an inbox, in sequence order."""
     return [json.loads(e)["payload"]["post_id"] for e in mail.page(limit=1000).events]
 
 
 def posting(mail: Mailbox, room_id: bytes) -> Callable[[Session], int]:
-    return lambda s: add_post(s, mail.agent, room_id, b'"x"', most_bytes=MOST)
+    return lambda s: add_post(s, mail.agent, room_id, b'"x"', max_bytes=MAX_BYTES)
 
 
-def test_posts_of_many_have_one_order_in_every_inbox(tenant: Tenant) -> None:
+def test_concurrent_posts_have_the_same_order_in_every_inbox(tenant: Tenant) -> None:
     members = [tenant.agent("p") for _ in range(4)]
-    room_id = room_of(*members)
+    room_id = make_room(*members)
     for n in range(5):
         numbers = at_once(tenant.database, [posting(mail, room_id) for mail in members])
         assert sorted(numbers) == [4 * n + k for k in (1, 2, 3, 4)]
@@ -52,26 +52,29 @@ def test_posts_of_many_have_one_order_in_every_inbox(tenant: Tenant) -> None:
         assert posts_in(mail) == others
 
 
-def test_members_come_and_go_while_others_post(tenant: Tenant) -> None:
+def test_membership_changes_do_not_lose_or_duplicate_posts(tenant: Tenant) -> None:
     one, two, guest = (tenant.agent("p") for _ in range(3))
-    room_id = room_of(one, two)
+    room_id = make_room(one, two)
     for n in range(6):
         verb = remove_member if n % 2 else add_member
         moved: Callable[[Session], object] = partial(
-            verb, who=two.agent, room_id=room_id, agent_id=guest.id
+            verb, caller=two.agent, room_id=room_id, agent_id=guest.id
         )
         works = [posting(one, room_id), moved, posting(two, room_id)]
         outcomes = at_once(tenant.database, works)
         assert not [o for o in outcomes if isinstance(o, Exception)]
-    assert {m.agent_id for m in one.run(lambda s: members_of(s, room_id))} == {one.id, two.id}
+    assert {m.agent_id for m in one.run(lambda s: list_room_members(s, room_id))} == {
+        one.id,
+        two.id,
+    }
     assert (len(posts_in(one)), len(posts_in(two))) == (6, 6)
     assert len(set(posts_in(guest))) == len(posts_in(guest)) <= 12
 
 
-def test_opposite_fan_outs_do_not_lock_each_other_out(tenant: Tenant) -> None:
-    """Two rooms of the same many agents, each named in the other's order."""
+def test_opposite_fan_outs_do_not_deadlock(tenant: Tenant) -> None:
+    """Two rooms list the same members in opposite order."""
     members = [tenant.agent("p") for _ in range(40)]
-    rooms = [room_of(*members), room_of(*members[::-1])]
+    rooms = [make_room(*members), make_room(*members[::-1])]
     authors = (members[0], members[-1])
     for _ in range(4):
         posts = [posting(who, room_id) for who in authors for room_id in rooms]

@@ -1,4 +1,4 @@
-"""ack, renew, release, reject against the end of the lease: one of them wins, the other learns it."""
+"""Ack, renew, release and reject race with lease expiry."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ import pytest
 from restante.errors import StaleClaim
 from restante.inbox import timers
 from restante.inbox.leasing.settle import Reject, settle_one
-from restante.lifecycle import Gate
+from restante.lifecycle import State
 from tests.factories import Event, Mailbox
 from tests.races.players import Player, stop_before
 from tests.races.verbs import acking, cancelling, later, releasing, renewing, scavenging
@@ -24,17 +24,17 @@ def rejecting(mail: Mailbox, event: Event) -> Callable[..., Any]:
 
 
 SETTLES = {
-    "ack": (acking, Gate.COMPLETED),
-    "renew": (renewing, Gate.CLAIMED),
-    "release": (releasing, Gate.CLAIMABLE),
-    "reject": (rejecting, Gate.QUARANTINED),
+    "ack": (acking, State.COMPLETED),
+    "renew": (renewing, State.CLAIMED),
+    "release": (releasing, State.CLAIMABLE),
+    "reject": (rejecting, State.QUARANTINED),
 }
 each = pytest.mark.parametrize("verb", SETTLES)
 keyed = pytest.mark.parametrize("key", [None, "k"], ids=["plain", "keyed"])
 
 
 def claimed(mail: Mailbox, key: str | None) -> Event:
-    """Under a lease of 10 s; a second event of the key waits."""
+    """Publish two events and claim the first with a 10-second lease."""
     mail.publish(ordering_key=key, max_attempts=1)
     mail.publish(ordering_key=key)
     return mail.take_one(lease_seconds=10)
@@ -42,7 +42,9 @@ def claimed(mail: Mailbox, key: str | None) -> Event:
 
 @each
 @keyed
-def test_the_settle_was_first(mail: Mailbox, verb: str, key: str | None) -> None:
+def test_expiry_skips_an_event_that_is_being_settled(
+    mail: Mailbox, verb: str, key: str | None
+) -> None:
     event = claimed(mail, key)
     settling, state = SETTLES[verb]
     settler = Player(mail.database, settling(mail, event), holding=True)
@@ -58,7 +60,7 @@ def test_the_settle_was_first(mail: Mailbox, verb: str, key: str | None) -> None
 
 @each
 @keyed
-def test_the_end_of_the_lease_was_first(mail: Mailbox, verb: str, key: str | None) -> None:
+def test_settle_after_expiry_is_stale(mail: Mailbox, verb: str, key: str | None) -> None:
     event = claimed(mail, key)
     settling, _ = SETTLES[verb]
     after = later(mail, 20)
@@ -69,12 +71,12 @@ def test_the_end_of_the_lease_was_first(mail: Mailbox, verb: str, key: str | Non
     with pytest.raises(StaleClaim) as stale:
         settler.answer()
     assert stale.value.members == {"reason": "quarantined", "current_generation": 1}
-    assert mail.state(event.id) is Gate.QUARANTINED
+    assert mail.state(event.id) is State.QUARANTINED
     assert len(mail.take()) == 1
 
 
 @each
-def test_the_end_of_the_lease_was_rolled_back(mail: Mailbox, verb: str) -> None:
+def test_settle_succeeds_after_expiry_rolls_back(mail: Mailbox, verb: str) -> None:
     event = claimed(mail, "k")
     settling, state = SETTLES[verb]
     after = later(mail, 20)
@@ -87,8 +89,8 @@ def test_the_end_of_the_lease_was_rolled_back(mail: Mailbox, verb: str) -> None:
 
 
 @each
-def test_who_waited_past_the_end_of_his_lease_has_lost_it(mail: Mailbox, verb: str) -> None:
-    """The clock is read after the lock: when the settle was called its lease had still held."""
+def test_lease_that_expires_during_lock_wait_is_stale(mail: Mailbox, verb: str) -> None:
+    """The clock is read after the lock is acquired."""
     event = claimed(mail, None)
     before = mail.row(event.id)
     other = Player(mail.database, cancelling(mail, event.id), holding=True)
@@ -102,10 +104,9 @@ def test_who_waited_past_the_end_of_his_lease_has_lost_it(mail: Mailbox, verb: s
     assert mail.row(event.id) == before
 
 
-def test_a_renewed_lease_is_not_ended_by_one_who_saw_the_old_end(
+def test_renewal_between_timer_scan_and_lock_is_kept(
     mail: Mailbox, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The timers look without a lock, and look again under it."""
     event = claimed(mail, None)
     after = later(mail, 20)
     with stop_before(monkeypatch, timers, "_lock_due") as stop:
@@ -114,11 +115,11 @@ def test_a_renewed_lease_is_not_ended_by_one_who_saw_the_old_end(
         mail.renew(event, lease_seconds=500)
         stop.let_go()
         assert scavenger.answer() == 0
-    assert mail.state(event.id) is Gate.CLAIMED
+    assert mail.state(event.id) is State.CLAIMED
     assert mail.ack(event)["status"] == "completed"
 
 
-def test_an_ack_between_look_and_lock_of_the_timers_stays(
+def test_ack_between_timer_scan_and_lock_is_kept(
     mail: Mailbox, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     event = claimed(mail, None)
@@ -129,4 +130,4 @@ def test_an_ack_between_look_and_lock_of_the_timers_stays(
         mail.ack(event)
         stop.let_go()
         assert scavenger.answer() == 0
-    assert mail.state(event.id) is Gate.COMPLETED
+    assert mail.state(event.id) is State.COMPLETED

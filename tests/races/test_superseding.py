@@ -1,10 +1,10 @@
-"""A publication that supersedes meets a claim, a settle and its like."""
+"""A superseding publish races with claims, settlement and other publishes."""
 
 from __future__ import annotations
 
 import pytest
 
-from restante.lifecycle import Gate
+from restante.lifecycle import State
 from tests.factories import Mailbox, Tenant, pass_time
 from tests.races.players import Player, at_once
 from tests.races.verbs import acking, claiming, ids, publishing, releasing
@@ -14,46 +14,47 @@ pytestmark = pytest.mark.servers_only
 KEY = {"supersedes_key": "k"}
 
 
-def test_the_publication_was_first(mail: Mailbox) -> None:
-    """A claimer passes over what goes, at once; rolled back, it is there again."""
+def test_claim_skips_an_event_that_is_being_superseded(mail: Mailbox) -> None:
     old = mail.publish(**KEY)
     publisher = Player(mail.database, publishing(mail, **KEY), holding=True)
     claimer = Player(mail.database, claiming(mail))
     assert (ids(claimer.answer()), claimer.tries) == ([], 1)
     publisher.roll_back()
-    assert mail.state(old.event_id) is Gate.CLAIMABLE
+    assert mail.state(old.event_id) is State.CLAIMABLE
     publisher = Player(mail.database, publishing(mail, **KEY), holding=True)
     (new,) = publisher.commit()
-    assert mail.state(old.event_id) is Gate.CANCELLED
+    assert mail.state(old.event_id) is State.CANCELLED
     assert [event.id for event in mail.take()] == [new.event_id]
 
 
 @pytest.mark.parametrize("key", [None, "o"])
-def test_the_claim_was_first(mail: Mailbox, key: str | None) -> None:
+def test_claimed_event_is_not_superseded(mail: Mailbox, key: str | None) -> None:
     old = mail.publish(ordering_key=key, **KEY)
     claimer = Player(mail.database, claiming(mail), holding=True)
     publisher = Player(mail.database, publishing(mail, ordering_key=key, **KEY))
     publisher.wait_until_blocked()
     assert ids(claimer.commit()) == [old.event_id]
     (new,) = publisher.answer()
-    assert mail.state(old.event_id) is Gate.CLAIMED
-    assert mail.state(new.event_id) is (Gate.CLAIMABLE if key is None else Gate.WAITING)
+    assert mail.state(old.event_id) is State.CLAIMED
+    assert mail.state(new.event_id) is (State.CLAIMABLE if key is None else State.WAITING)
 
 
-def test_the_claim_was_rolled_back(mail: Mailbox) -> None:
+def test_event_is_superseded_after_claim_rolls_back(mail: Mailbox) -> None:
     old = mail.publish(**KEY)
     claimer = Player(mail.database, claiming(mail), holding=True)
     publisher = Player(mail.database, publishing(mail, **KEY))
     publisher.wait_until_blocked()
     claimer.roll_back()
     publisher.answer()
-    assert mail.state(old.event_id) is Gate.CANCELLED
+    assert mail.state(old.event_id) is State.CANCELLED
 
 
 @pytest.mark.parametrize("key", [None, "o"])
 @pytest.mark.parametrize("first_is", ["publication", "end"])
-def test_it_meets_the_end_of_a_claim(mail: Mailbox, key: str | None, first_is: str) -> None:
-    for ends, left in ((acking, Gate.COMPLETED), (releasing, Gate.CLAIMABLE)):
+def test_only_an_event_released_first_is_superseded(
+    mail: Mailbox, key: str | None, first_is: str
+) -> None:
+    for ends, left in ((acking, State.COMPLETED), (releasing, State.CLAIMABLE)):
         old = mail.publish(ordering_key=key, **KEY)
         held = mail.take_one()
         assert held.id == old.event_id
@@ -65,22 +66,21 @@ def test_it_meets_the_end_of_a_claim(mail: Mailbox, key: str | None, first_is: s
         second.wait_until_blocked()
         first.commit()
         second.answer()
-        # given back before the publication looked, it is held by nobody
+        # An event that was released before the publish is no longer leased.
         superseded = ends is releasing and first_is == "end"
-        assert mail.state(old.event_id) is (Gate.CANCELLED if superseded else left)
+        assert mail.state(old.event_id) is (State.CANCELLED if superseded else left)
         settle_all(mail)
 
 
 def settle_all(mail: Mailbox) -> None:
-    """Nothing is left for the next round."""
+    """Acknowledge all remaining events."""
     pass_time(mail.database, 3600)
     while events := mail.take():
         for event in events:
             mail.ack(event)
 
 
-def test_of_many_at_once_one_stands(mail: Mailbox, tenant: Tenant) -> None:
-    """Two fan-outs in opposite orders too: none locks another out."""
+def test_concurrent_superseding_publishes_leave_one_event(mail: Mailbox, tenant: Tenant) -> None:
     other = tenant.agent()
     to = [(mail.id, other.id), (other.id, mail.id)]
     for _ in range(3):

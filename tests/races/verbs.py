@@ -1,4 +1,4 @@
-"""Verbs as work for players: each takes a session and does not commit."""
+"""Inbox operations as functions that take a session and do not commit."""
 
 from __future__ import annotations
 
@@ -10,11 +10,11 @@ from sqlalchemy.orm import Session
 
 from restante.inbox import cancel, retention, timers
 from restante.inbox.failures import Failure
-from restante.inbox.leasing.claim import Claimed, ClaimRequest, claim
+from restante.inbox.leasing.claim import ClaimRequest, ClaimResult, claim
 from restante.inbox.leasing.settle import Ack, Release, Renew, settle_one
 from restante.inbox.publishing.publish import publish
 from restante.inbox.read import ReadRequest, read_page
-from restante.permissions.scopes import Verb
+from restante.permissions.scopes import ScopeAction
 from restante.quarantine import redrive
 from restante.storage.transaction import Database
 from tests.factories import Event, Mailbox
@@ -22,8 +22,8 @@ from tests.factories import Event, Mailbox
 Work = Callable[[Session], Any]
 
 
-def claiming(mail: Mailbox, *slugs: str, **members: Any) -> Callable[[Session], Claimed]:
-    covered = mail.agent.require_any(Verb.CLAIM)
+def claiming(mail: Mailbox, *slugs: str, **members: Any) -> Callable[[Session], ClaimResult]:
+    covered = mail.agent.require_any(ScopeAction.CLAIM)
     projects = tuple(p for p in covered if not slugs or p.slug in slugs)
     request = ClaimRequest(projects=projects, **members)
     return lambda session: claim(session, mail.agent, request)
@@ -63,7 +63,7 @@ def scavenging(mail: Mailbox, *, nowait: bool = False) -> Work:
 
 
 def raising_the_floor(mail: Mailbox) -> Work:
-    return lambda session: retention.raise_floor(session, mail.id)
+    return lambda session: retention.advance_oldest_cursor(session, mail.id)
 
 
 def archiving(mail: Mailbox) -> Work:
@@ -71,17 +71,17 @@ def archiving(mail: Mailbox) -> Work:
 
 
 def reading(mail: Mailbox, **members: Any) -> Work:
-    request = ReadRequest(projects=mail.agent.require_any(Verb.READ), **members)
+    request = ReadRequest(projects=mail.agent.require_any(ScopeAction.READ), **members)
     return lambda session: read_page(session, mail.agent, request)
 
 
-def ids(claimed: Claimed) -> list[bytes]:
-    """The events that a claim took."""
+def ids(claimed: ClaimResult) -> list[bytes]:
+    """Return the IDs of the claimed events."""
     return [Event.of(text).id for text in claimed.events]
 
 
 def later(mail: Mailbox, seconds: float) -> Mailbox:
-    """The same inbox, seen by one whose clock is so far on."""
+    """Return the same inbox with its clock moved forward."""
     database = Database(
         mail.database.engine,
         clock_offset=mail.database.clock_offset + timedelta(seconds=seconds),

@@ -1,11 +1,11 @@
-"""An agent with mail of every kind in project `q`, and an empty project `p` to act in."""
+"""Fixtures for a tenant with projects `p` and `q`, an agent and events in every state."""
 
 from __future__ import annotations
 
 import pytest
 
 from tests.factories import Mailbox, Tenant, make_tenant
-from tests.restante.event_states import hang
+from tests.restante.event_states import create_event_in_every_state
 from tests.support.databases import TestDatabase
 
 
@@ -23,4 +23,4 @@ def mail(tenant: Tenant) -> Mailbox:
 @pytest.fixture
 def gallery(mail: Mailbox) -> dict[str, bytes]:
     """The same agent's inbox with an event in every state, all in project `q`."""
-    return hang(mail)
+    return create_event_in_every_state(mail)

@@ -1,16 +1,16 @@
-"""One event in every state there is: what a verb that means another event must leave alone."""
+"""Create one event in every state, to check that operations leave other events unchanged."""
 
 from __future__ import annotations
 
-from restante.lifecycle import Gate
+from restante.lifecycle import State
 from tests.factories import Mailbox, pass_time
 
-FAR = 40_000
-"""Seconds for which leases and delays of the gallery last."""
+LONG_SECONDS = 40_000
+"""The duration of the leases and delays of these events, in seconds."""
 
 
-def hang(mail: Mailbox, slug: str = "q") -> dict[str, bytes]:
-    """Publish into the project and bring each event into the state it is named after."""
+def create_event_in_every_state(mail: Mailbox, slug: str = "q") -> dict[str, bytes]:
+    """Publish one event per state and return the event IDs by state name."""
     database = mail.database
     archived = mail.publish(project=slug).event_id
     mail.ack(mail.take_one(slug))
@@ -26,20 +26,20 @@ def hang(mail: Mailbox, slug: str = "q") -> dict[str, bytes]:
     quarantined = mail.publish(project=slug, max_attempts=1).event_id
     mail.fail(mail.take_one(slug))
     delayed = mail.publish(project=slug).event_id
-    mail.release(mail.take_one(slug), delay=FAR)
+    mail.release(mail.take_one(slug), delay=LONG_SECONDS)
     claimed = mail.publish(project=slug, ordering_key="gallery").event_id
-    mail.take_one(slug, lease_seconds=FAR, consumer="gallery")
+    mail.take_one(slug, lease_seconds=LONG_SECONDS, consumer="gallery")
     waiting = mail.publish(project=slug, ordering_key="gallery").event_id
-    asked = mail.publish(project=slug).event_id
-    mail.take_one(slug, lease_seconds=FAR, consumer="gallery")
-    assert mail.cancel(asked) == "cancel_requested"
+    cancel_requested = mail.publish(project=slug).event_id
+    mail.take_one(slug, lease_seconds=LONG_SECONDS, consumer="gallery")
+    assert mail.cancel(cancel_requested) == "cancel_requested"
     cancelled = mail.publish(project=slug).event_id
     mail.cancel(cancelled)
-    scheduled = mail.publish(project=slug, delay_seconds=FAR).event_id
-    unscheduled = mail.publish(project=slug, delay_seconds=FAR).event_id
+    scheduled = mail.publish(project=slug, delay_seconds=LONG_SECONDS).event_id
+    unscheduled = mail.publish(project=slug, delay_seconds=LONG_SECONDS).event_id
     mail.cancel(unscheduled)
     pending = mail.publish(project=slug).event_id
-    hung = {
+    events = {
         "archived": archived,
         "expired": expired,
         "completed": completed,
@@ -47,24 +47,24 @@ def hang(mail: Mailbox, slug: str = "q") -> dict[str, bytes]:
         "delayed": delayed,
         "claimed": claimed,
         "waiting": waiting,
-        "asked": asked,
+        "asked": cancel_requested,
         "cancelled": cancelled,
         "scheduled": scheduled,
         "unscheduled": unscheduled,
         "pending": pending,
     }
-    assert {name: mail.state(event) for name, event in hung.items()} == {
+    assert {name: mail.state(event) for name, event in events.items()} == {
         "archived": None,
-        "expired": Gate.EXPIRED,
-        "completed": Gate.COMPLETED,
-        "quarantined": Gate.QUARANTINED,
-        "delayed": Gate.DELAYED,
-        "claimed": Gate.CLAIMED,
-        "waiting": Gate.WAITING,
-        "asked": Gate.CLAIMED,
-        "cancelled": Gate.CANCELLED,
-        "scheduled": Gate.SCHEDULED,
-        "unscheduled": Gate.CANCELLED,
-        "pending": Gate.CLAIMABLE,
+        "expired": State.EXPIRED,
+        "completed": State.COMPLETED,
+        "quarantined": State.QUARANTINED,
+        "delayed": State.DELAYED,
+        "claimed": State.CLAIMED,
+        "waiting": State.WAITING,
+        "asked": State.CLAIMED,
+        "cancelled": State.CANCELLED,
+        "scheduled": State.SCHEDULED,
+        "unscheduled": State.CANCELLED,
+        "pending": State.CLAIMABLE,
     }
-    return hung
+    return events

@@ -1,7 +1,8 @@
-"""An inbox in plain Python: what the contract's section 2 says, without a database.
+"""An in-memory reference model of an inbox.
 
-Times are whole thousands of seconds, lengths end in 500, so that nothing is due just now. One
-project, no jitter (`backoff` is zero), keys are skipped over quarantined heads.
+Time advances in multiples of 1000 seconds and durations end in 500, so no timer falls on a
+boundary. The model has one project and no backoff. A quarantined event does not block its ordering
+key.
 """
 
 from __future__ import annotations
@@ -15,8 +16,8 @@ FINAL = ("completed", "cancelled", "expired")
 
 
 @dataclass
-class Mail:
-    """One event; `wakes`: when its lease, delay or schedule ends."""
+class ModelEvent:
+    """An event. `wakes` is the time at which its lease, delay or schedule ends."""
 
     number: int
     priority: int
@@ -30,20 +31,20 @@ class Mail:
     wakes: float | None = None
     asked_to_cancel: bool = False
     redriven: bool = False
-    # what it is an assignment's event of (together.py); a commit passes it over
+    # The assignment that this event belongs to. Cursor commits skip such events.
     work: Any = None
     superseded: bool = False
 
 
 @dataclass
-class Model:
-    """The inbox. Events are named by the number under which they were published."""
+class InboxModel:
+    """An inbox. Events are identified by their publication index."""
 
     now: float = 0
     head: int = 0
-    all: list[Mail] = field(default_factory=list)
+    all: list[ModelEvent] = field(default_factory=list)
     fences: Counter[str] = field(default_factory=Counter)
-    on_end: Callable[[Mail, str], None] = lambda *_: None
+    on_end: Callable[[ModelEvent, str], None] = lambda *_: None
 
     def publish(
         self,
@@ -53,9 +54,9 @@ class Model:
         max_attempts: int,
         delay: float | None,
         expires: float | None,
-    ) -> Mail:
+    ) -> ModelEvent:
         starts = self.now + (delay or 0)
-        mail = Mail(
+        mail = ModelEvent(
             number=len(self.all),
             priority=priority,
             key=key,
@@ -69,40 +70,40 @@ class Model:
             self._arrive(mail)
         return mail
 
-    def deliver(self, *, expires: float | None = None, work: Any = None) -> Mail:
-        """What nobody has published by itself: at once, for one attempt. `expires`: when."""
-        mail = Mail(len(self.all), 0, None, "pending", 1, expires, work=work)
+    def deliver(self, *, expires: float | None = None, work: Any = None) -> ModelEvent:
+        """Add an immediately available event with one attempt. `expires` is an absolute time."""
+        mail = ModelEvent(len(self.all), 0, None, "pending", 1, expires, work=work)
         self.all.append(mail)
         self._arrive(mail)
         return mail
 
-    def claimable(self) -> list[Mail]:
-        """In the order in which a claim takes them."""
+    def claimable(self) -> list[ModelEvent]:
+        """Return the claimable events in claim order."""
         found = [m for m in self.all if m.status == "pending" and m.wakes is None]
         return sorted(
             (m for m in found if self._is_head(m)), key=lambda m: (-m.priority, m.sequence)
         )
 
-    def claim(self, limit: int, lease: float) -> list[tuple[Mail, int | None]]:
-        """The events taken, each with its fence."""
+    def claim(self, limit: int, lease: float) -> list[tuple[ModelEvent, int | None]]:
+        """Claim events and return each with its fencing token."""
         taken = self.claimable()[:limit]
-        told = []
+        claimed = []
         for mail in taken:
             mail.status, mail.wakes = "claimed", self.now + lease
             mail.generation += 1
             mail.attempts += 1
             if mail.key is not None:
                 self.fences[mail.key] += 1
-            told.append((mail, None if mail.key is None else self.fences[mail.key]))
-        return told
+            claimed.append((mail, None if mail.key is None else self.fences[mail.key]))
+        return claimed
 
-    def holds(self, mail: Mail, generation: int) -> bool:
+    def holds(self, mail: ModelEvent, generation: int) -> bool:
         return mail.status == "claimed" and mail.generation == generation
 
-    def ack(self, mail: Mail) -> None:
+    def ack(self, mail: ModelEvent) -> None:
         self._end(mail, "completed")
 
-    def release(self, mail: Mail, delay: float | None, *, failed: bool) -> None:
+    def release(self, mail: ModelEvent, delay: float | None, *, failed: bool) -> None:
         if mail.asked_to_cancel:
             self._end(mail, "cancelled")
         elif failed:
@@ -113,13 +114,13 @@ class Model:
             mail.attempts -= 1
             self._back(mail, delay)
 
-    def reject(self, mail: Mail) -> None:
+    def reject(self, mail: ModelEvent) -> None:
         self._end(mail, "cancelled" if mail.asked_to_cancel else "quarantined")
 
-    def renew(self, mail: Mail, lease: float) -> None:
+    def renew(self, mail: ModelEvent, lease: float) -> None:
         mail.wakes = self.now + lease
 
-    def cancel(self, mail: Mail) -> str:
+    def cancel(self, mail: ModelEvent) -> str:
         if mail.status in FINAL:
             return "final"
         if mail.status == "claimed":
@@ -128,7 +129,7 @@ class Model:
         self._end(mail, "cancelled")
         return "cancelled"
 
-    def redrive(self, mail: Mail) -> None:
+    def redrive(self, mail: ModelEvent) -> None:
         mail.status, mail.attempts, mail.redriven = "pending", 0, True
         if self._is_late(mail):
             mail.expires = None
@@ -167,34 +168,34 @@ class Model:
             elif mail.status == "pending" and mail.wakes is not None and mail.wakes <= self.now:
                 mail.wakes = None
 
-    # Keys: who is head is worked out anew each time: the order of joining, but for who is head.
+    # Each ordering key has a queue: the head first, then the others by sequence number.
 
-    def _queue(self, mail: Mail) -> None:
+    def _queue(self, mail: ModelEvent) -> None:
         line = self._line(mail)
         if line is not None and mail not in line:
             line.append(mail)
             line[1:] = sorted(line[1:], key=lambda m: m.sequence or 0)
 
-    def _line(self, mail: Mail) -> list[Mail] | None:
+    def _line(self, mail: ModelEvent) -> list[ModelEvent] | None:
         return None if mail.key is None else self._lines.setdefault(mail.key, [])
 
-    def _is_head(self, mail: Mail) -> bool:
+    def _is_head(self, mail: ModelEvent) -> bool:
         line = self._line(mail)
         return line is None or line[0] is mail
 
-    def _arrive(self, mail: Mail) -> None:
+    def _arrive(self, mail: ModelEvent) -> None:
         self.head += 1
         mail.sequence = self.head
         self._queue(mail)
 
-    def _end(self, mail: Mail, status: str) -> None:
+    def _end(self, mail: ModelEvent, status: str) -> None:
         mail.status, mail.wakes = status, None
         line = self._line(mail)
         if line is not None and mail in line:
             line.remove(mail)
         self.on_end(mail, status)
 
-    def _fail(self, mail: Mail, delay: float | None) -> None:
+    def _fail(self, mail: ModelEvent, delay: float | None) -> None:
         if mail.attempts >= mail.max_attempts:
             self._end(mail, "quarantined")
         elif self._is_late(mail):
@@ -202,11 +203,11 @@ class Model:
         else:
             self._back(mail, delay)
 
-    def _back(self, mail: Mail, delay: float | None) -> None:
+    def _back(self, mail: ModelEvent, delay: float | None) -> None:
         mail.status, mail.wakes = "pending", self.now + delay if delay else None
 
-    def _is_late(self, mail: Mail) -> bool:
+    def _is_late(self, mail: ModelEvent) -> bool:
         return mail.expires is not None and mail.expires <= self.now
 
     def __post_init__(self) -> None:
-        self._lines: dict[str, list[Mail]] = {}
+        self._lines: dict[str, list[ModelEvent]] = {}

@@ -1,9 +1,9 @@
-"""The lease machine as a model of rows: two events of one key, two consumers, two scavengers.
+"""A finite model of leases: two events with one ordering key, two consumers, two timer workers.
 
-Its fence, gates and transitions are those of `restante/lifecycle.py`; what the verbs do to rows is
-written down again, in one place, each guard by a name under which it can be left out. Time is what is
-left of a lease, a delay, a wait, so that there are finitely many states, and every one is visited.
-A message of a consumer is never used up: whatever a claim gave may be sent at any later time.
+The fence, states and transitions come from `restante/lifecycle.py`. The row updates are
+reimplemented here, and each named guard can be disabled. Time is stored as the remaining duration
+of each timer, which keeps the state space finite. A consumer may resend a message for any earlier
+claim at any time.
 """
 
 from __future__ import annotations
@@ -14,17 +14,18 @@ from enum import StrEnum
 from typing import NamedTuple
 
 from restante import lifecycle
-from restante.lifecycle import FINAL_GATES, PENDING_GATES, ClaimEnd, Gate, Lease, Verb
+from restante.lifecycle import FINAL_STATES, PENDING_STATES, ClaimEnd, Lease, Trigger
+from restante.lifecycle import State as EventState
 
 NOW = datetime(2030, 1, 1)
-MOST_ATTEMPTS = 2
-MOST_CLAIMS = 3
+MAX_ATTEMPTS = 2
+MAX_CLAIMS = 3
 LEASE = 1
 WAIT = 2
 
 
 class Guard(StrEnum):
-    """What keeps the books right, and may be left out."""
+    """A safety check that a test can disable."""
 
     CLAIM_TAKES_THE_CLAIMABLE = "a claim takes only what is claimable"
     CLAIM_LOOKS_AT_EXPIRY = "a claim leaves alone what may not be started any more"
@@ -48,9 +49,9 @@ class Guard(StrEnum):
 
 
 class Row(NamedTuple):
-    """An event. `claims`: the generation that each claim of it was told, what messages carry."""
+    """An event. `claims` holds the generation returned by each claim."""
 
-    gate: Gate
+    gate: EventState
     generation: int = 0
     lease: int = 0
     ended_by: ClaimEnd = ClaimEnd.NONE
@@ -64,7 +65,10 @@ class Row(NamedTuple):
 
 
 class State(NamedTuple):
-    """The two rows, their key, and what scavengers have seen before they lock. `handed`: the last fence."""
+    """The two events, their ordering key and the due events that workers have seen before locking.
+
+    `handed` is the last fencing token issued.
+    """
 
     rows: tuple[Row, Row]
     head: int | None
@@ -74,16 +78,16 @@ class State(NamedTuple):
 
 
 class Step(NamedTuple):
-    """Something that happened: a verb on an event, by the message of its nth claim if by one."""
+    """An operation on an event. `claim` is the index of the claim that sent it, if any."""
 
-    verb: Verb | str
+    verb: Trigger | str
     event: int
     claim: int | None = None
     fence: int | None = None
 
 
-FIRST = State(
-    (Row(Gate.CLAIMABLE, start_within=WAIT), Row(Gate.WAITING)),
+INITIAL_STATE = State(
+    (Row(EventState.CLAIMABLE, start_within=WAIT), Row(EventState.WAITING)),
     head=0,
     fence=0,
     handed=0,
@@ -92,12 +96,12 @@ FIRST = State(
 
 
 class Machine:
-    """What can happen next. `without`: a guard that is left out; `fence`: in place of the real one."""
+    """The transition function. `without` disables a guard and `fence` replaces the real fence."""
 
     def __init__(
         self,
         without: Guard | None = None,
-        fence: Callable[[Lease, int, datetime], object] = lifecycle.fence,
+        fence: Callable[[Lease, int, datetime], object] = lifecycle.check_fence,
     ) -> None:
         self._without = without
         self._fence = fence
@@ -106,7 +110,7 @@ class Machine:
         return guard is not self._without
 
     def steps(self, state: State) -> Iterator[tuple[Step, State]]:
-        """Every step that a process may take now, and what comes of it."""
+        """Yield every possible step with its resulting state."""
         yield Step("tick", 0), _tick(state)
         for event, row in enumerate(state.rows):
             yield from self._claims(state, event, row)
@@ -123,47 +127,56 @@ class Machine:
             yield from self._scavenges(state, event)
 
     def _holds(self, row: Row, generation: int) -> bool:
-        ends = NOW + timedelta(seconds=row.lease) if row.gate is Gate.CLAIMED else None
+        ends = NOW + timedelta(seconds=row.lease) if row.gate is EventState.CLAIMED else None
         lease = Lease(row.gate, row.generation, ends, row.ended_by)
         return self._fence(lease, generation, NOW) is None
 
     def _claims(self, state: State, event: int, row: Row) -> Iterator[tuple[Step, State]]:
-        takes = (Gate.CLAIMABLE,) if self._has(Guard.CLAIM_TAKES_THE_CLAIMABLE) else PENDING_GATES
+        takes = (
+            (EventState.CLAIMABLE,)
+            if self._has(Guard.CLAIM_TAKES_THE_CLAIMABLE)
+            else PENDING_STATES
+        )
         late = row.start_within == 0 and self._has(Guard.CLAIM_LOOKS_AT_EXPIRY)
-        if row.gate not in takes or late or len(row.claims) >= MOST_CLAIMS:
+        if row.gate not in takes or late or len(row.claims) >= MAX_CLAIMS:
             return
         generation = row.generation + self._has(Guard.CLAIM_IS_A_GENERATION)
         fence = row.fence_base + generation
         taken = row._replace(
-            gate=Gate.CLAIMED,
+            gate=EventState.CLAIMED,
             generation=generation,
             lease=LEASE,
             attempts=row.attempts + 1,
             delay=0,
             claims=(*row.claims, generation),
         )
-        yield Step(Verb.CLAIM, event, fence=fence), _put(state, event, taken, handed=fence)
+        yield Step(Trigger.CLAIM, event, fence=fence), _put(state, event, taken, handed=fence)
 
     def _settles(
         self, state: State, event: int, row: Row, number: int
     ) -> Iterator[tuple[Step, State]]:
-        yield Step(Verb.ACK, event, number), self._finish(state, event, Gate.COMPLETED)
+        yield Step(Trigger.ACK, event, number), self._finish(state, event, EventState.COMPLETED)
         yield Step("renew", event, number), _put(state, event, row._replace(lease=LEASE))
         for delay in (0, 1):
-            yield Step(Verb.RELEASE, event, number), self._give_back(state, event, row, delay)
-            failed = self._fail(state, event, row, delay, ClaimEnd.GIVEN_BACK)
-            yield Step(Verb.RELEASE, event, number), failed
+            yield Step(Trigger.RELEASE, event, number), self._give_back(state, event, row, delay)
+            failed = self._fail(state, event, row, delay, ClaimEnd.RELEASED)
+            yield Step(Trigger.RELEASE, event, number), failed
 
     def _operator(self, state: State, event: int, row: Row) -> Iterator[tuple[Step, State]]:
-        if row.gate not in FINAL_GATES or not self._has(Guard.CANCEL_LEAVES_FINAL):
-            held = row.gate is Gate.CLAIMED and row.lease > 0
+        if row.gate not in FINAL_STATES or not self._has(Guard.CANCEL_LEAVES_FINAL):
+            held = row.gate is EventState.CLAIMED and row.lease > 0
             if held and self._has(Guard.CANCEL_ASKS_A_HOLDER):
-                yield Step(Verb.CANCEL, event), _put(state, event, row._replace(cancel=True))
+                yield (
+                    Step(Trigger.CANCEL, event),
+                    _put(state, event, row._replace(cancel=True)),
+                )
             else:
-                yield Step(Verb.CANCEL, event), self._finish(state, event, Gate.CANCELLED)
-        quarantined = row.gate is Gate.QUARANTINED or not self._has(Guard.REDRIVE_OF_QUARANTINE)
+                yield Step(Trigger.CANCEL, event), self._finish(state, event, EventState.CANCELLED)
+        quarantined = row.gate is EventState.QUARANTINED or not self._has(
+            Guard.REDRIVE_OF_QUARANTINE
+        )
         if quarantined and not row.redriven:
-            yield Step(Verb.REDRIVE, event), self._redrive(state, event, row)
+            yield Step(Trigger.REDRIVE, event), self._redrive(state, event, row)
 
     def _redrive(self, state: State, event: int, row: Row) -> State:
         attempts = 0 if self._has(Guard.REDRIVE_BUDGET) else row.attempts
@@ -172,9 +185,13 @@ class Machine:
         if state.head is None:
             base = state.fence - row.generation
             row = row._replace(fence_base=base) if self._has(Guard.REDRIVE_FENCES) else row
-            return _put(state, event, row._replace(gate=Gate.CLAIMABLE), head=event)
+            return _put(state, event, row._replace(gate=EventState.CLAIMABLE), head=event)
         waits = state.head != event and self._has(Guard.REDRIVE_WAITS)
-        return _put(state, event, row._replace(gate=Gate.WAITING if waits else Gate.CLAIMABLE))
+        return _put(
+            state,
+            event,
+            row._replace(gate=EventState.WAITING if waits else EventState.CLAIMABLE),
+        )
 
     def _scavenges(self, state: State, event: int) -> Iterator[tuple[Step, State]]:
         rest = list(state.noticed)
@@ -183,42 +200,42 @@ class Machine:
         row = state.rows[event]
         if self._has(Guard.SCAVENGER_LOOKS_AGAIN) and not is_due(row):
             yield Step("pass over", event), state
-        elif row.gate is Gate.CLAIMED:
+        elif row.gate is EventState.CLAIMED:
             for delay in (0, 1):
-                ended = self._fail(state, event, row, delay, ClaimEnd.LEASE_OVER)
-                yield Step(Verb.LEASE_END, event), ended
+                ended = self._fail(state, event, row, delay, ClaimEnd.LEASE_EXPIRED)
+                yield Step(Trigger.LEASE_END, event), ended
         elif row.start_within == 0:
-            yield Step(Verb.EXPIRE, event), self._finish(state, event, Gate.EXPIRED)
+            yield Step(Trigger.EXPIRE, event), self._finish(state, event, EventState.EXPIRED)
         else:
-            yield Step(Verb.DUE, event), _wait(state, event, row, 0)
+            yield Step(Trigger.DUE, event), _wait(state, event, row, 0)
 
     def _give_back(self, state: State, event: int, row: Row, delay: int) -> State:
         if row.cancel and self._has(Guard.RELEASE_SEES_CANCEL):
-            return self._finish(state, event, Gate.CANCELLED)
+            return self._finish(state, event, EventState.CANCELLED)
         if row.start_within == 0:
-            return self._finish(state, event, Gate.EXPIRED)
-        row = row._replace(attempts=row.attempts - 1, ended_by=ClaimEnd.GIVEN_BACK)
+            return self._finish(state, event, EventState.EXPIRED)
+        row = row._replace(attempts=row.attempts - 1, ended_by=ClaimEnd.RELEASED)
         return _wait(state, event, row, delay)
 
     def _fail(self, state: State, event: int, row: Row, delay: int, by: ClaimEnd) -> State:
         if row.cancel and self._has(Guard.FAILURE_SEES_CANCEL):
-            return self._finish(state, event, Gate.CANCELLED)
+            return self._finish(state, event, EventState.CANCELLED)
         row = row._replace(ended_by=by)
-        if row.attempts >= MOST_ATTEMPTS and self._has(Guard.ATTEMPTS_END):
-            state = _put(state, event, row._replace(gate=Gate.QUARANTINED, lease=0))
+        if row.attempts >= MAX_ATTEMPTS and self._has(Guard.ATTEMPTS_END):
+            state = _put(state, event, row._replace(gate=EventState.QUARANTINED, lease=0))
             leaves = self._has(Guard.QUARANTINE_LEAVES_KEY)
             return self._leave(state, event) if leaves else state
         if row.start_within == 0:
-            return self._finish(state, event, Gate.EXPIRED)
+            return self._finish(state, event, EventState.EXPIRED)
         return _wait(state, event, row, delay)
 
-    def _finish(self, state: State, event: int, gate: Gate) -> State:
+    def _finish(self, state: State, event: int, gate: EventState) -> State:
         row = state.rows[event]._replace(gate=gate, lease=0, delay=0)
         state = _put(state, event, row)
         return self._leave(state, event) if self._has(Guard.END_LEAVES_KEY) else state
 
     def _leave(self, state: State, event: int) -> State:
-        """As ordering.leave: the head's place goes to the one that waits."""
+        """Promote the waiting event to head, as `ordering.leave` does."""
         if state.head != event and self._has(Guard.HEAD_ALONE_LEAVES):
             return state
         row = state.rows[event]
@@ -226,24 +243,24 @@ class Machine:
         fence = last if self._has(Guard.KEY_KEEPS_FENCE) else state.fence
         other = 1 - event
         waits = state.rows[other]
-        if waits.gate is not Gate.WAITING:
+        if waits.gate is not EventState.WAITING:
             return state._replace(head=None, fence=fence)
         base = fence - waits.generation if self._has(Guard.PROMOTED_FENCES) else waits.fence_base
-        promoted = waits._replace(gate=Gate.CLAIMABLE, fence_base=base)
+        promoted = waits._replace(gate=EventState.CLAIMABLE, fence_base=base)
         return _put(state._replace(fence=fence), other, promoted, head=other)
 
 
 def is_due(row: Row) -> bool:
-    """Whether its timer has run out."""
-    if row.gate is Gate.CLAIMED:
+    """Return whether the event's timer has expired."""
+    if row.gate is EventState.CLAIMED:
         return row.lease == 0
-    if row.gate is Gate.DELAYED and row.delay == 0:
+    if row.gate is EventState.DELAYED and row.delay == 0:
         return True
-    return row.gate in PENDING_GATES and row.start_within == 0
+    return row.gate in PENDING_STATES and row.start_within == 0
 
 
 def _wait(state: State, event: int, row: Row, delay: int) -> State:
-    gate = Gate.DELAYED if delay else Gate.CLAIMABLE
+    gate = EventState.DELAYED if delay else EventState.CLAIMABLE
     return _put(state, event, row._replace(gate=gate, lease=0, delay=delay))
 
 

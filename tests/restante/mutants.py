@@ -1,4 +1,4 @@
-"""Variants of a function, each with one of its conditions spoilt: what a test must notice."""
+"""Generate mutants of a function for mutation testing."""
 
 from __future__ import annotations
 
@@ -29,19 +29,19 @@ OPPOSITE = {
 def mutants(
     function: Callable[..., Any], *, boundaries: bool = False
 ) -> Iterator[tuple[str, Callable[..., Any]]]:
-    """(what was spoilt, the function so spoilt), one condition at a time.
+    """Yield `(description, mutant)` pairs, changing one condition at a time.
 
-    An `if` that never holds, an operand of `and` or `or` that is left out, a comparison that is
-    turned round or (for tables that know the microsecond) off by its boundary.
+    A mutation makes an `if` always false, removes an operand of `and` or `or`, or inverts a
+    comparison. With `boundaries`, it also swaps strict and non-strict comparisons.
     """
     tree = ast.parse(textwrap.dedent(inspect.getsource(function)))
     for number, node in enumerate(ast.walk(tree)):
         for label, change in _changes(node, boundaries=boundaries):
-            spoilt = copy.deepcopy(tree)
-            target = next(n for i, n in enumerate(ast.walk(spoilt)) if i == number)
-            what = f"{function.__name__}:{getattr(node, 'lineno', 0)} {label}"
+            mutated = copy.deepcopy(tree)
+            target = next(n for i, n in enumerate(ast.walk(mutated)) if i == number)
+            description = f"{function.__name__}:{getattr(node, 'lineno', 0)} {label}"
             change(target)
-            yield what, _compile(function, spoilt)
+            yield description, _compile(function, mutated)
 
 
 def _changes(node: ast.AST, *, boundaries: bool) -> Iterator[tuple[str, Callable[[Any], None]]]:
@@ -49,48 +49,48 @@ def _changes(node: ast.AST, *, boundaries: bool) -> Iterator[tuple[str, Callable
         yield f"never `{ast.unparse(node.test)}`", _never
     if isinstance(node, ast.BoolOp):
         for i, value in enumerate(node.values):
-            yield f"without `{ast.unparse(value)}`", lambda n, i=i: _leave_out(n, i)
+            yield f"without `{ast.unparse(value)}`", lambda n, i=i: _remove_operand(n, i)
     if isinstance(node, ast.Compare) and type(node.ops[0]) in OPPOSITE:
-        yield f"turned `{ast.unparse(node)}`", lambda n: _turn(n, OPPOSITE)
+        yield f"turned `{ast.unparse(node)}`", lambda n: _replace_operator(n, OPPOSITE)
         if boundaries and type(node.ops[0]) in BOUNDARY:
-            yield f"just off `{ast.unparse(node)}`", lambda n: _turn(n, BOUNDARY)
+            yield f"just off `{ast.unparse(node)}`", lambda n: _replace_operator(n, BOUNDARY)
 
 
 def _never(node: Any) -> None:
     node.test = ast.copy_location(ast.Constant(value=False), node.test)
 
 
-def _leave_out(node: Any, operand: int) -> None:
+def _remove_operand(node: Any, operand: int) -> None:
     node.values[operand] = ast.Constant(value=isinstance(node.op, ast.And))
 
 
-def _turn(node: Any, into: dict[type[ast.cmpop], type[ast.cmpop]]) -> None:
+def _replace_operator(node: Any, into: dict[type[ast.cmpop], type[ast.cmpop]]) -> None:
     node.ops[0] = into[type(node.ops[0])]()
 
 
 def _compile(function: Callable[..., Any], tree: ast.Module) -> Callable[..., Any]:
     names = vars(sys.modules[function.__module__])
-    code = compile(ast.fix_missing_locations(tree), f"<spoilt {function.__name__}>", "exec")
+    code = compile(ast.fix_missing_locations(tree), f"<mutant {function.__name__}>", "exec")
     real = names[function.__name__]
     exec(code, names)  # noqa: S102 - it is our own function
-    made: Callable[..., Any] = names[function.__name__]
+    compiled: Callable[..., Any] = names[function.__name__]
     names[function.__name__] = real
-    return made
+    return compiled
 
 
 @contextmanager
 def in_place_of(function: Callable[..., Any], variant: Callable[..., Any]) -> Iterator[None]:
-    """Have every module that knows the function by its name call the variant."""
+    """Replace the function with a variant in every module that imports it."""
     name = function.__name__
-    rooms = [
+    importers = [
         module
         for path, module in list(sys.modules.items())
         if path.startswith(("restante.", "tests.")) and vars(module).get(name) is function
     ]
-    for room in rooms:
-        setattr(room, name, variant)
+    for importer in importers:
+        setattr(importer, name, variant)
     try:
         yield
     finally:
-        for room in rooms:
-            setattr(room, name, function)
+        for importer in importers:
+            setattr(importer, name, function)

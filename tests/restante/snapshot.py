@@ -1,4 +1,4 @@
-"""What a verb changed, and what it must not have changed."""
+"""Database snapshots for asserting which rows an operation changed."""
 
 from __future__ import annotations
 
@@ -14,10 +14,10 @@ from restante.storage.transaction import Database
 from tests.support.databases import FILLED
 
 Rows = dict[tuple[str, Any], tuple[Any, ...]]
-# what the world is told, and what is only ever a bound
-HINTS = {"restante_notification", "restante_sample"}
-ALL_OF = {table: select(table) for table in metadata.tables.values()}
-LOG = "restante_agent_inbox"
+# Snapshots ignore notifications and metric samples.
+IGNORED_TABLES = {"restante_notification", "restante_sample"}
+SELECT_ALL = {table: select(table) for table in metadata.tables.values()}
+INBOX_TABLE = "restante_agent_inbox"
 
 
 def snapshot(database: Database) -> Rows:
@@ -26,8 +26,8 @@ def snapshot(database: Database) -> Rows:
     def work(session: Session) -> Rows:
         rows: Rows = {}
         filled = set(session.connection().exec_driver_sql(FILLED).scalars())
-        for table, all_of in ALL_OF.items():
-            if table.name in HINTS or table.name not in filled:
+        for table, all_of in SELECT_ALL.items():
+            if table.name in IGNORED_TABLES or table.name not in filled:
                 continue
             keys = [column.name for column in table.primary_key]
             for row in session.connection().execute(all_of):
@@ -39,18 +39,21 @@ def snapshot(database: Database) -> Rows:
 
 
 def changed_rows(before: Rows, after: Rows) -> set[tuple[str, Any]]:
-    """Table and key of each row that came, went or differs."""
+    """Return the table and key of each inserted, deleted or updated row."""
     return {key for key in before.keys() | after.keys() if before.get(key) != after.get(key)}
 
 
 def changed_events(before: Rows, after: Rows) -> set[bytes]:
-    """The events that changed rows belong to."""
+    """Return the IDs of the events whose rows changed."""
     places = {
-        key[1]: row[2] for rows in (before, after) for key, row in rows.items() if key[0] == LOG
+        key[1]: row[2]
+        for rows in (before, after)
+        for key, row in rows.items()
+        if key[0] == INBOX_TABLE
     }
     found = set()
     for table, key in changed_rows(before, after):
-        if table in (LOG, "restante_event_content"):
+        if table in (INBOX_TABLE, "restante_event_content"):
             found.add(places[key])
         elif table in (
             "restante_scheduled_event",
@@ -64,7 +67,7 @@ def changed_events(before: Rows, after: Rows) -> set[bytes]:
 
 @contextmanager
 def only_changing(database: Database, *event_ids: bytes) -> Iterator[None]:
-    """All events that change within are these, and each of them does."""
+    """Assert that the block changes exactly the given events."""
     before = snapshot(database)
     yield
     assert changed_events(before, snapshot(database)) == set(event_ids)
@@ -72,7 +75,7 @@ def only_changing(database: Database, *event_ids: bytes) -> Iterator[None]:
 
 @contextmanager
 def unchanged(database: Database) -> Iterator[None]:
-    """Not one row of any table changes within."""
+    """Assert that the block changes no rows."""
     before = snapshot(database)
     yield
     assert changed_rows(before, snapshot(database)) == set()

@@ -1,51 +1,57 @@
-"""Boxes open with their key, their purpose and their context, and with nothing else."""
+"""Tests for encryption and key rotation."""
 
 from __future__ import annotations
 
 import pytest
 
-from restante.crypto import SealBroken, Sealer
+from restante.crypto import DecryptionFailed, Encryptor
 
 OLD, NEW = "o" * 40, "n" * 40
 
 
-def test_a_box_opens_with_what_sealed_it() -> None:
-    sealer = Sealer([NEW], "p")
-    box = sealer.seal(b"content", "k1")
-    assert b"content" not in box
-    assert box != sealer.seal(b"content", "k1")
-    assert sealer.open(box, "k1") == b"content"
-    assert Sealer([NEW], "p").open(box, "k1") == b"content"
+def test_encrypt_and_decrypt_round_trip() -> None:
+    encryptor = Encryptor([NEW], "p")
+    ciphertext = encryptor.encrypt(b"content", "k1")
+    assert b"content" not in ciphertext
+    assert ciphertext != encryptor.encrypt(b"content", "k1")
+    assert encryptor.decrypt(ciphertext, "k1") == b"content"
+    assert Encryptor([NEW], "p").decrypt(ciphertext, "k1") == b"content"
 
 
-def test_the_previous_key_still_opens() -> None:
-    box = Sealer([OLD], "p").seal(b"content", "k1")
-    assert Sealer([NEW, OLD], "p").open(box, "k1") == b"content"
-    box = Sealer([NEW, OLD], "p").seal(b"content", "k1")
-    assert Sealer([NEW], "p").open(box, "k1") == b"content"
+def test_previous_key_still_decrypts() -> None:
+    ciphertext = Encryptor([OLD], "p").encrypt(b"content", "k1")
+    assert Encryptor([NEW, OLD], "p").decrypt(ciphertext, "k1") == b"content"
+    ciphertext = Encryptor([NEW, OLD], "p").encrypt(b"content", "k1")
+    assert Encryptor([NEW], "p").decrypt(ciphertext, "k1") == b"content"
 
 
-def test_nothing_else_opens_it() -> None:
-    box = Sealer([NEW], "p").seal(b"content", "k1")
-    for sealer, context in (
-        (Sealer([OLD], "p"), "k1"),
-        (Sealer([NEW], "q"), "k1"),
-        (Sealer([NEW], "p"), "k2"),
+def test_wrong_key_purpose_context_or_ciphertext_fails() -> None:
+    ciphertext = Encryptor([NEW], "p").encrypt(b"content", "k1")
+    for encryptor, context in (
+        (Encryptor([OLD], "p"), "k1"),
+        (Encryptor([NEW], "q"), "k1"),
+        (Encryptor([NEW], "p"), "k2"),
     ):
-        with pytest.raises(SealBroken):
-            sealer.open(box, context)
-    for changed in (b"", box[:10], box[:-1], b"\x02" + box[1:], box[:-1] + bytes([box[-1] ^ 1])):
-        with pytest.raises(SealBroken):
-            Sealer([NEW], "p").open(changed, "k1")
+        with pytest.raises(DecryptionFailed):
+            encryptor.decrypt(ciphertext, context)
+    for changed in (
+        b"",
+        ciphertext[:10],
+        ciphertext[:-1],
+        b"\x02" + ciphertext[1:],
+        ciphertext[:-1] + bytes([ciphertext[-1] ^ 1]),
+    ):
+        with pytest.raises(DecryptionFailed):
+            Encryptor([NEW], "p").decrypt(changed, "k1")
 
 
-def test_resealing_is_for_what_an_earlier_key_sealed() -> None:
-    box = Sealer([OLD], "p").seal(b"content", "k1")
-    newer = Sealer([NEW, OLD], "p").resealed(box, "k1")
+def test_reencrypt_only_rewrites_values_under_an_older_key() -> None:
+    ciphertext = Encryptor([OLD], "p").encrypt(b"content", "k1")
+    newer = Encryptor([NEW, OLD], "p").reencrypt(ciphertext, "k1")
     assert newer is not None
-    assert Sealer([NEW], "p").open(newer, "k1") == b"content"
-    assert Sealer([NEW, OLD], "p").resealed(newer, "k1") is None
-    with pytest.raises(SealBroken):
-        Sealer([NEW], "p").resealed(box, "k1")
-    with pytest.raises(SealBroken):
-        Sealer([NEW, OLD], "p").resealed(box, "k2")
+    assert Encryptor([NEW], "p").decrypt(newer, "k1") == b"content"
+    assert Encryptor([NEW, OLD], "p").reencrypt(newer, "k1") is None
+    with pytest.raises(DecryptionFailed):
+        Encryptor([NEW], "p").reencrypt(ciphertext, "k1")
+    with pytest.raises(DecryptionFailed):
+        Encryptor([NEW, OLD], "p").reencrypt(ciphertext, "k2")

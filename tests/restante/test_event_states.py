@@ -1,4 +1,4 @@
-"""The rows that the other tests compare with hold the schema's rules (contract section 2, rule 11)."""
+"""Tests for the schema constraints on event rows."""
 
 from __future__ import annotations
 
@@ -7,30 +7,30 @@ from sqlalchemy import Update, update
 from sqlalchemy.exc import DBAPIError
 from sqlalchemy.orm import Session
 
-from restante.lifecycle import Gate
+from restante.lifecycle import State
 from restante.storage.tables.inbox import agent_inbox, publication_key, scheduled_event
 from tests.factories import Mailbox
 
 FORBIDDEN = [
-    ("pending", {"state": Gate.CLAIMED}),
+    ("pending", {"state": State.CLAIMED}),
     ("pending", {"consumer": "somebody"}),
-    ("pending", {"state": Gate.COMPLETED}),
-    ("pending", {"state": Gate.WAITING}),
+    ("pending", {"state": State.COMPLETED}),
+    ("pending", {"state": State.WAITING}),
     ("pending", {"state": 9}),
-    ("pending", {"state": Gate.SCHEDULED}),
+    ("pending", {"state": State.SCHEDULED}),
     ("claimed", {"claim_expires_at": None}),
     ("claimed", {"consumer": None}),
-    ("claimed", {"state": Gate.CLAIMABLE}),
-    ("claimed", {"state": Gate.QUARANTINED}),
+    ("claimed", {"state": State.CLAIMABLE}),
+    ("claimed", {"state": State.QUARANTINED}),
     ("completed", {"finished_at": None}),
     ("completed", {"consumer": "somebody"}),
-    ("completed", {"state": Gate.CLAIMABLE}),
+    ("completed", {"state": State.CLAIMABLE}),
     ("pending", {"sequence_number": None}),
 ]
 
 
-def refused(mail: Mailbox, statement: Update) -> bool:
-    """Tell whether the database refuses it."""
+def is_rejected(mail: Mailbox, statement: Update) -> bool:
+    """Return whether the database rejects the statement."""
     try:
         mail.run(lambda session: session.connection().execute(statement))
     except DBAPIError:
@@ -38,25 +38,23 @@ def refused(mail: Mailbox, statement: Update) -> bool:
     return False
 
 
-def test_the_schema_refuses_what_no_verb_may_write(
-    mail: Mailbox, gallery: dict[str, bytes]
-) -> None:
+def test_schema_rejects_inconsistent_inbox_rows(mail: Mailbox, gallery: dict[str, bytes]) -> None:
     for name, values in FORBIDDEN:
-        of = agent_inbox.c.event_id == gallery[name]
-        statement = update(agent_inbox).where(of).values(values)
-        assert refused(mail, statement), (name, values)
+        condition = agent_inbox.c.event_id == gallery[name]
+        statement = update(agent_inbox).where(condition).values(values)
+        assert is_rejected(mail, statement), (name, values)
 
 
-def test_the_schema_refuses_a_scheduled_event_that_is_none(
+def test_schema_rejects_inconsistent_scheduled_rows(
     mail: Mailbox, gallery: dict[str, bytes]
 ) -> None:
-    of = scheduled_event.c.event_id == gallery["scheduled"]
-    for values in ({"state": Gate.CANCELLED}, {"due_at": None}, {"state": Gate.CLAIMABLE}):
-        statement = update(scheduled_event).where(of).values(values)
-        assert refused(mail, statement), values
+    condition = scheduled_event.c.event_id == gallery["scheduled"]
+    for values in ({"state": State.CANCELLED}, {"due_at": None}, {"state": State.CLAIMABLE}):
+        statement = update(scheduled_event).where(condition).values(values)
+        assert is_rejected(mail, statement), values
 
 
-def test_an_idempotency_key_is_unique_in_the_schema(mail: Mailbox) -> None:
+def test_schema_rejects_duplicate_idempotency_key(mail: Mailbox) -> None:
     mail.publish(idempotency_key="k")
 
     def copy(session: Session) -> None:

@@ -1,4 +1,4 @@
-"""The inbox against its model: any order of verbs, the same states, numbers, fences and answers."""
+"""Compare the inbox with its reference model under random sequences of operations."""
 
 from __future__ import annotations
 
@@ -15,11 +15,11 @@ from sqlalchemy import select
 from restante.errors import EventFinal, StaleClaim
 from restante.inbox.failures import Failure
 from restante.inbox.leasing.commit import commit_through
-from restante.inbox.leasing.settle import Ack, Order, Reject, Release, Renew
-from restante.lifecycle import STATUS_OF, Gate
+from restante.inbox.leasing.settle import Ack, Reject, Release, Renew, Settlement
+from restante.lifecycle import STATUS_BY_STATE, State
 from restante.storage.tables.inbox import agent_inbox, blocked_event, ordering_key
 from tests.factories import Event, Tenant, make_tenant, pass_time
-from tests.restante.inbox_model import Mail, Model
+from tests.restante.inbox_model import InboxModel, ModelEvent
 from tests.support.databases import TestDatabase
 
 LENGTHS = st.sampled_from([500.0, 1500.0, 2500.0])
@@ -27,7 +27,7 @@ PICK = st.integers(0, 10_000)
 
 
 class Inbox(RuleBasedStateMachine):
-    """Every rule is a verb, on the inbox and on its model."""
+    """Apply each operation to both the real inbox and the model."""
 
     tenant: Tenant
 
@@ -35,11 +35,11 @@ class Inbox(RuleBasedStateMachine):
         super().__init__()
         self.mail = self.tenant.agent("p")
         self.tenant.database.clock_offset *= 0
-        self.model = Model()
+        self.model = InboxModel()
         self.ids: list[bytes] = []
 
-    def pick(self, number: int, *statuses: str) -> Mail:
-        """One of the events in these states, or any where there is none."""
+    def pick(self, number: int, *statuses: str) -> ModelEvent:
+        """Pick an event with one of these statuses, or any event if none matches."""
         some = [m for m in self.model.all if m.status in statuses] or self.model.all
         return some[number % len(some)]
 
@@ -51,7 +51,7 @@ class Inbox(RuleBasedStateMachine):
         expires=st.none() | st.none() | LENGTHS,
     )
     def publish(self, **members: Any) -> None:
-        made = self.model.publish(**members)
+        expected = self.model.publish(**members)
         published = self.mail.publish(
             priority=members["priority"],
             ordering_key=members["key"],
@@ -61,22 +61,22 @@ class Inbox(RuleBasedStateMachine):
             backoff=(0.0, 0.0),
         )
         self.ids.append(published.event_id)
-        assert published.sequence_number == made.sequence
+        assert published.sequence_number == expected.sequence
 
     @rule(limit=st.integers(1, 4), lease=LENGTHS)
     def claim(self, limit: int, lease: float) -> None:
         expected = self.model.claim(limit, lease)
         taken = self.mail.take(limit=limit, lease_seconds=int(lease))
-        told = [(e.id, e.generation, e.told["attempts"], e.told["fence"]) for e in taken]
-        assert told == [(self.ids[m.number], m.generation, m.attempts, f) for m, f in expected]
+        actual = [(e.id, e.generation, e.told["attempts"], e.told["fence"]) for e in taken]
+        assert actual == [(self.ids[m.number], m.generation, m.attempts, f) for m, f in expected]
 
-    def settle(self, mail: Mail, generation: int, order: Order) -> bool:
-        """Give the order; tell whether it must have been carried out."""
+    def settle(self, mail: ModelEvent, generation: int, settlement: Settlement) -> bool:
+        """Apply the settlement and return whether the model expects it to take effect."""
         held = self.model.holds(mail, generation)
-        (answer,) = self.mail.settle(order)
-        repeats = isinstance(order, Ack) and mail.status == "completed"
+        (result,) = self.mail.settle(settlement)
+        repeats = isinstance(settlement, Ack) and mail.status == "completed"
         repeats &= mail.generation == generation > 0
-        assert isinstance(answer, dict if held or repeats else StaleClaim), answer
+        assert isinstance(result, dict if held or repeats else StaleClaim), result
         return held
 
     @precondition(lambda self: self.model.all)
@@ -98,8 +98,8 @@ class Inbox(RuleBasedStateMachine):
         mail = self.pick(number, "claimed")
         generation = mail.generation + off
         error = Failure("boom", "it broke") if failed else None
-        order = Release(self.ids[mail.number], generation, delay, error)
-        if self.settle(mail, generation, order):
+        settlement = Release(self.ids[mail.number], generation, delay, error)
+        if self.settle(mail, generation, settlement):
             self.model.release(mail, delay, failed=failed)
 
     @precondition(lambda self: self.model.all)
@@ -113,8 +113,8 @@ class Inbox(RuleBasedStateMachine):
     @rule(number=PICK, lease=LENGTHS)
     def renew(self, number: int, lease: float) -> None:
         mail = self.pick(number, "claimed")
-        order = Renew(self.ids[mail.number], mail.generation, int(lease))
-        if self.settle(mail, mail.generation, order):
+        settlement = Renew(self.ids[mail.number], mail.generation, int(lease))
+        if self.settle(mail, mail.generation, settlement):
             self.model.renew(mail, lease)
 
     @precondition(lambda self: self.model.all)
@@ -122,10 +122,10 @@ class Inbox(RuleBasedStateMachine):
     def cancel(self, number: int) -> None:
         mail = self.pick(number, "scheduled", "pending", "claimed", "quarantined")
         try:
-            answer = self.mail.cancel(self.ids[mail.number])
+            result = self.mail.cancel(self.ids[mail.number])
         except EventFinal:
-            answer = "final"
-        assert answer == self.model.cancel(mail)
+            result = "final"
+        assert result == self.model.cancel(mail)
 
     @precondition(lambda self: any(m.status == "quarantined" for m in self.model.all))
     @rule(number=PICK)
@@ -162,21 +162,21 @@ class Inbox(RuleBasedStateMachine):
                 assert row is None
                 state = self.mail.state(event_id)
                 assert state is not None
-                assert STATUS_OF[state] == mail.status
+                assert STATUS_BY_STATE[state] == mail.status
                 continue
             assert row is not None
-            seen = (STATUS_OF[Gate(row.state)], row.sequence_number, row.attempts)
+            seen = (STATUS_BY_STATE[State(row.state)], row.sequence_number, row.attempts)
             assert seen == (mail.status, mail.sequence, mail.attempts)
             assert (row.claim_generation, bool(row.redriven)) == (mail.generation, mail.redriven)
         assert len(rows) == self.model.head == self.mail.inbox_row().head
         self.same_keys(rows)
 
     def same_keys(self, rows: Any) -> None:
-        """A key's head and who waits for it stand in its own rows too."""
+        """Check that the ordering tables agree with the inbox rows."""
         claimable = {self.ids[m.number] for m in self.model.claimable()}
-        assert {r.event_id for r in rows if r.state == Gate.CLAIMABLE} == claimable
+        assert {r.event_id for r in rows if r.state == State.CLAIMABLE} == claimable
         heads = {r.sequence_number for r in rows if r.key_hash and r.state in (1, 3, 4)}
-        waiting = {r.sequence_number for r in rows if r.state == Gate.WAITING}
+        waiting = {r.sequence_number for r in rows if r.state == State.WAITING}
 
         def numbers(column: Any) -> set[int]:
             query = select(column).where(column.table.c.recipient_id == self.mail.id)
@@ -189,15 +189,15 @@ class Inbox(RuleBasedStateMachine):
     @invariant()
     def same_page(self) -> None:
         page = self.mail.page(limit=500)
-        told = [Event.of(text).told for text in page.events]
+        actual = [Event.of(text).told for text in page.events]
         expected = sorted((m for m in self.model.all if m.sequence), key=lambda m: m.sequence or 0)
-        assert [e["status"] for e in told] == [m.status for m in expected]
+        assert [e["status"] for e in actual] == [m.status for m in expected]
         assert page.claimable == len(self.model.claimable())
-        assert orjson.dumps(told)
+        assert orjson.dumps(actual)
 
 
 @pytest.mark.timeout(600)
-def test_the_inbox_does_what_its_model_does(database: TestDatabase) -> None:
+def test_inbox_matches_reference_model(database: TestDatabase) -> None:
     on_servers = database.kind != "sqlite"
     machine = type("Inbox", (Inbox,), {"tenant": make_tenant(database)})
     run_machine(

@@ -1,24 +1,24 @@
-"""Every state of two events of a key, two consumers, two scavengers and an operator is visited.
+"""Model-check the lease state machine.
 
-No promise is broken in any; without any one of the guards one is.
+The invariants hold in every reachable state, and removing any guard violates one.
 """
 
 from __future__ import annotations
 
 import pytest
 
-from restante.lifecycle import fence
+from restante.lifecycle import check_fence
 from tests.restante.lease_invariants import counterexample
 from tests.restante.lease_model import Guard, Machine
 from tests.restante.mutants import mutants
 
 
-def test_no_way_leads_to_a_broken_promise() -> None:
+def test_invariants_hold_in_every_reachable_state() -> None:
     assert counterexample(Machine()) is None
 
 
 @pytest.mark.parametrize("guard", Guard)
-def test_without_a_guard_a_promise_is_broken(guard: Guard) -> None:
+def test_removing_any_guard_violates_an_invariant(guard: Guard) -> None:
     assert counterexample(Machine(without=guard)) is not None
 
 
@@ -32,7 +32,10 @@ def test_without_a_guard_a_promise_is_broken(guard: Guard) -> None:
         "just off `lease.claim_expires_at <= now`",
     ],
 )
-def test_without_a_predicate_of_the_fence_a_promise_is_broken(spoilt: str) -> None:
-    """Those that keep somebody out; the others tell the reason, see test_fence_mutants."""
-    made = {what.partition(" ")[2]: variant for what, variant in mutants(fence, boundaries=True)}
-    assert counterexample(Machine(fence=made[spoilt])) is not None
+def test_mutating_the_fence_violates_an_invariant(spoilt: str) -> None:
+    """The other predicates only select the stale reason; test_fence_mutants covers them."""
+    variants = {
+        description.partition(" ")[2]: variant
+        for description, variant in mutants(check_fence, boundaries=True)
+    }
+    assert counterexample(Machine(fence=variants[spoilt])) is not None

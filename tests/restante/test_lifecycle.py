@@ -5,89 +5,93 @@ from datetime import datetime, timedelta
 import pytest
 
 from restante.lifecycle import (
-    FINAL,
-    FINAL_GATES,
-    PENDING_GATES,
-    STATUS_OF,
+    FINAL_STATES,
+    FINAL_STATUSES,
+    PENDING_STATES,
+    STATUS_BY_STATE,
     TRANSITIONS,
-    Gate,
+    State,
     Status,
-    Verb,
+    Trigger,
     backoff_ceiling,
-    effective_gate,
+    effective_state,
 )
 
 NOW = datetime(2026, 1, 1, 12)
 TICK = timedelta(microseconds=1)
 
 
-def test_every_gate_has_a_status_and_every_status_a_gate() -> None:
-    assert set(STATUS_OF) == set(Gate)
-    assert set(STATUS_OF.values()) == set(Status)
-    assert {g for g in Gate if STATUS_OF[g] is Status.PENDING} == set(PENDING_GATES)
-    assert {STATUS_OF[g] for g in FINAL_GATES} == FINAL == {"completed", "cancelled", "expired"}
+def test_states_and_statuses_map_onto_each_other() -> None:
+    assert set(STATUS_BY_STATE) == set(State)
+    assert set(STATUS_BY_STATE.values()) == set(Status)
+    assert {g for g in State if STATUS_BY_STATE[g] is Status.PENDING} == set(PENDING_STATES)
+    assert (
+        {STATUS_BY_STATE[g] for g in FINAL_STATES}
+        == FINAL_STATUSES
+        == {"completed", "cancelled", "expired"}
+    )
 
 
-def test_what_is_final_has_no_way_out_and_everything_else_has() -> None:
+def test_only_final_statuses_have_no_transitions() -> None:
     left = {status for status, _ in TRANSITIONS}
-    assert left == set(Status) - FINAL
+    assert left == set(Status) - FINAL_STATUSES
 
 
-def test_every_state_but_the_first_two_is_entered_by_a_verb() -> None:
+def test_every_status_except_scheduled_is_a_transition_target() -> None:
     entered = set().union(*TRANSITIONS.values())
     assert entered == set(Status) - {Status.SCHEDULED}
 
 
-def test_every_verb_moves_something() -> None:
-    assert {verb for _, verb in TRANSITIONS} == set(Verb)
+def test_every_trigger_has_a_transition() -> None:
+    assert {verb for _, verb in TRANSITIONS} == set(Trigger)
 
 
-def test_only_the_claim_leads_to_claimed_and_only_ack_and_commit_to_completed() -> None:
+def test_claimed_and_completed_have_only_expected_triggers() -> None:
     into = {
         status: {verb for (_, verb), ends in TRANSITIONS.items() if status in ends}
         for status in Status
     }
-    assert into[Status.CLAIMED] == {Verb.CLAIM}
-    assert into[Status.COMPLETED] == {Verb.ACK, Verb.COMMIT}
+    assert into[Status.CLAIMED] == {Trigger.CLAIM}
+    assert into[Status.COMPLETED] == {Trigger.ACK, Trigger.COMMIT}
 
 
 @pytest.mark.parametrize(
     ("state", "instants", "shown"),
     [
-        (Gate.CLAIMED, {"claim_expires_at": NOW + TICK}, Gate.CLAIMED),
-        (Gate.CLAIMED, {"claim_expires_at": NOW}, Gate.CLAIMABLE),
-        (Gate.CLAIMED, {"claim_expires_at": NOW + TICK, "expires_at": NOW}, Gate.CLAIMED),
-        (Gate.CLAIMABLE, {"expires_at": NOW + TICK}, Gate.CLAIMABLE),
-        (Gate.CLAIMABLE, {"expires_at": NOW, "due_at": NOW}, Gate.EXPIRED),
-        (Gate.WAITING, {"expires_at": NOW, "due_at": NOW}, Gate.EXPIRED),
-        (Gate.WAITING, {"expires_at": NOW + TICK, "due_at": NOW + TICK}, Gate.WAITING),
-        (Gate.DELAYED, {"due_at": NOW + TICK}, Gate.DELAYED),
-        (Gate.DELAYED, {"due_at": NOW}, Gate.CLAIMABLE),
-        (Gate.DELAYED, {"due_at": NOW, "expires_at": NOW}, Gate.EXPIRED),
-        (Gate.DELAYED, {"due_at": NOW, "expires_at": NOW + TICK}, Gate.CLAIMABLE),
-        (Gate.SCHEDULED, {"due_at": NOW + TICK}, Gate.SCHEDULED),
-        (Gate.SCHEDULED, {"due_at": NOW}, Gate.CLAIMABLE),
-        (Gate.SCHEDULED, {"due_at": NOW - TICK, "expires_at": NOW}, Gate.EXPIRED),
-        (Gate.QUARANTINED, {"expires_at": NOW}, Gate.QUARANTINED),
-        (Gate.COMPLETED, {"expires_at": NOW}, Gate.COMPLETED),
-        (Gate.CANCELLED, {"expires_at": NOW}, Gate.CANCELLED),
+        (State.CLAIMED, {"claim_expires_at": NOW + TICK}, State.CLAIMED),
+        (State.CLAIMED, {"claim_expires_at": NOW}, State.CLAIMABLE),
+        (State.CLAIMED, {"claim_expires_at": NOW + TICK, "expires_at": NOW}, State.CLAIMED),
+        (State.CLAIMABLE, {"expires_at": NOW + TICK}, State.CLAIMABLE),
+        (State.CLAIMABLE, {"expires_at": NOW, "due_at": NOW}, State.EXPIRED),
+        (State.WAITING, {"expires_at": NOW, "due_at": NOW}, State.EXPIRED),
+        (State.WAITING, {"expires_at": NOW + TICK, "due_at": NOW + TICK}, State.WAITING),
+        (State.DELAYED, {"due_at": NOW + TICK}, State.DELAYED),
+        (State.DELAYED, {"due_at": NOW}, State.CLAIMABLE),
+        (State.DELAYED, {"due_at": NOW, "expires_at": NOW}, State.EXPIRED),
+        (State.DELAYED, {"due_at": NOW, "expires_at": NOW + TICK}, State.CLAIMABLE),
+        (State.SCHEDULED, {"due_at": NOW + TICK}, State.SCHEDULED),
+        (State.SCHEDULED, {"due_at": NOW}, State.CLAIMABLE),
+        (State.SCHEDULED, {"due_at": NOW - TICK, "expires_at": NOW}, State.EXPIRED),
+        (State.QUARANTINED, {"expires_at": NOW}, State.QUARANTINED),
+        (State.COMPLETED, {"expires_at": NOW}, State.COMPLETED),
+        (State.CANCELLED, {"expires_at": NOW}, State.CANCELLED),
     ],
     ids=str,
 )
-def test_the_gate_as_a_reader_sees_it(
-    state: Gate, instants: dict[str, datetime], shown: Gate
+def test_effective_state_accounts_for_elapsed_timers(
+    state: State, instants: dict[str, datetime], shown: State
 ) -> None:
-    assert effective_gate(state, NOW, **instants) is shown
+    assert effective_state(state, NOW, **instants) is shown
 
 
 @pytest.mark.parametrize(
     ("attempts", "seconds"),
     [(0, 5), (1, 5), (2, 10), (3, 20), (8, 640), (9, 900), (100, 900), (10_000, 900)],
 )
-def test_the_wait_doubles_up_to_a_quarter_of_an_hour(attempts: int, seconds: int) -> None:
+def test_backoff_doubles_up_to_15_minutes(attempts: int, seconds: int) -> None:
     assert backoff_ceiling(attempts) == timedelta(seconds=seconds)
 
 
-def test_a_publication_may_set_its_own_wait() -> None:
+def test_backoff_accepts_custom_base_and_cap() -> None:
     assert backoff_ceiling(3, timedelta(seconds=1), timedelta(seconds=3)) == timedelta(seconds=3)
     assert backoff_ceiling(3, timedelta(0), timedelta(hours=1)) == timedelta(0)

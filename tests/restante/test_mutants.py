@@ -1,7 +1,7 @@
-"""Each guard of the engine spoilt alone makes a test of this suite fail.
+"""Mutation tests for the guards of the inbox engine.
 
-The tests below are run against each spoilt function until one of them fails, on SQLite: what is
-spoilt is Python. A guard that no test notices is a rule without a test.
+For each mutant, the related tests run on SQLite until one fails. A surviving mutant indicates an
+untested rule.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from restante.inbox import cancel, ordering, retention, timers, transitions
 from restante.inbox.leasing import claim, commit, fence, settle
 from restante.quarantine import redrive
 from tests.factories import make_tenant
-from tests.restante.event_states import hang
+from tests.restante.event_states import create_event_in_every_state
 from tests.restante.inbox import (
     test_cancel,
     test_ordering_key,
@@ -42,20 +42,22 @@ from tests.restante.mutants import in_place_of, mutants
 from tests.restante.quarantine import test_redrive
 from tests.support.databases import TestDatabase, empty_tables
 
+pytestmark = pytest.mark.slow
+
 Scenario = Callable[..., Any]
 
 
 def scenarios_of(*modules: Any) -> list[Scenario]:
-    """The tests of these modules, each parameter set by itself, those without a gallery first."""
+    """Return each test case in the modules, with those that need `gallery` last."""
     found: list[Scenario] = []
     for module in modules:
         for name, test in vars(module).items():
             if name.startswith("test_") and callable(test):
-                found += spread(test)
+                found += expand_parameters(test)
     return sorted(found, key=lambda test: "gallery" in inspect.signature(test).parameters)
 
 
-def spread(test: Scenario) -> list[Scenario]:
+def expand_parameters(test: Scenario) -> list[Scenario]:
     found = [test]
     for mark in getattr(test, "pytestmark", []):
         names = (
@@ -64,57 +66,57 @@ def spread(test: Scenario) -> list[Scenario]:
             else mark.args[0]
         )
         found = [
-            partial(one, **dict(zip(names, values if len(names) > 1 else [values], strict=True)))
-            for one in found
+            partial(case, **dict(zip(names, values if len(names) > 1 else [values], strict=True)))
+            for case in found
             for values in mark.args[1]
         ]
     return found
 
 
 GUARDS: dict[Callable[..., Any], tuple[Any, ...]] = {
-    lifecycle.fence: (test_ack, test_timers, test_release, test_renew),
-    fence.hold: (test_ack, test_settle_many),
-    fence.refusal: (test_ack, test_settle_many),
-    fence._absent: (test_ack,),
-    fence.archived: (test_ack,),
-    settle.repeated: (test_ack,),
-    settle._give_back: (test_release,),
+    lifecycle.check_fence: (test_ack, test_timers, test_release, test_renew),
+    fence.lock_for_settle: (test_ack, test_settle_many),
+    fence.check_claim: (test_ack, test_settle_many),
+    fence._missing_event_error: (test_ack,),
+    fence.find_archived: (test_ack,),
+    settle._replay_ack: (test_ack,),
+    settle._release_without_error: (test_release,),
     settle.reject: (test_reject,),
     transitions.fail: (test_release, test_timers),
     transitions.quarantine: (test_redrive, test_ordering_key),
-    transitions.leave_key: (test_ordering_key, test_ack),
+    transitions.remove_from_ordering_key: (test_ordering_key, test_ack),
     ordering.leave: (test_ordering_key, test_redrive),
-    timers._run: (test_rechecks_under_lock, test_timers),
-    timers._end: (test_timers, test_release),
+    timers._run_batch: (test_rechecks_under_lock, test_timers),
+    timers._fire_timer: (test_timers, test_release),
     cancel._cancel_scheduled: (test_cancel, test_rechecks_under_lock),
-    cancel._cancel_placed: (test_cancel, test_rechecks_under_lock),
+    cancel._cancel_in_inbox: (test_cancel, test_rechecks_under_lock),
     cancel.check_visible: (test_cancel,),
-    claim._take: (test_claim,),
+    claim._lock_page: (test_claim,),
     commit.commit_through: (test_commit, test_rechecks_under_lock),
     redrive.redrive: (test_redrive,),
     redrive.lock_quarantined: (test_redrive, test_rechecks_under_lock),
     redrive.find_quarantined: (test_redrive,),
-    retention.raise_floor: (test_retention, test_rechecks_under_lock),
-    retention._stops: (test_retention,),
+    retention.advance_oldest_cursor: (test_retention, test_rechecks_under_lock),
+    retention._blocks_retention: (test_retention,),
     retention.archive: (test_retention, test_rechecks_under_lock, test_ordering_key, test_reports),
 }
 
-# Spoilt, these do what they did, as far as SQLite and the clock let a test see; and why.
-ALIKE: dict[tuple[str, str], str] = {
-    ("fence", "without `lease.claim_expires_at is None`"): "the schema has no such row",
-    ("hold", "never `attempt(session) == 0`"): "how rows are locked: tests/races",
-    ("hold", "turned `attempt(session) == 0`"): "how rows are locked: tests/races",
-    ("hold", "never `rows`"): "one clock or the other",
-    ("hold", "never `to_ack`"): "fewer columns",
-    ("fail", "never `failure is failures.LEASE_OVER`"): "figures alone",
-    ("fail", "turned `failure is failures.LEASE_OVER`"): "figures alone",
+# Mutants that SQLite tests cannot distinguish from the original, with the reason.
+EQUIVALENT_MUTANTS: dict[tuple[str, str], str] = {
+    ("check_fence", "without `lease.claim_expires_at is None`"): "the schema has no such row",
+    ("lock_for_settle", "never `attempt(session) == 0`"): "how rows are locked: tests/races",
+    ("lock_for_settle", "turned `attempt(session) == 0`"): "how rows are locked: tests/races",
+    ("lock_for_settle", "never `rows`"): "only changes which clock is read",
+    ("lock_for_settle", "never `ack_only`"): "fewer columns",
+    ("fail", "never `failure is failures.LEASE_EXPIRED`"): "only affects metrics",
+    ("fail", "turned `failure is failures.LEASE_EXPIRED`"): "only affects metrics",
     ("quarantine", "without `row.key_hash is not None`"): "leave_key asks it again",
     ("leave", "without `0`"): "False is 0",
-    ("_run", "never `not candidates`"): "saves statements",
-    ("_take", "never `rows`"): "one clock or the other",
-    ("commit_through", "never `done`"): "saves statements",
-    ("commit_through", "never `names`"): "saves statements",
-    ("archive", "never `not below`"): "saves statements",
+    ("_run_batch", "never `not candidates`"): "saves statements",
+    ("_lock_page", "never `rows`"): "only changes which clock is read",
+    ("commit_through", "never `completed`"): "saves statements",
+    ("commit_through", "never `key_ids`"): "saves statements",
+    ("archive", "never `not candidates`"): "saves statements",
     ("redrive", "without `key is not None`"): "what waits has a key",
     ("lock_quarantined", "without `row is None`"): "what is in quarantine is never deleted",
 }
@@ -129,43 +131,43 @@ def sqlite(tables_on: Callable[[str], tuple[str, Any]]) -> Any:
     "function", GUARDS, ids=lambda f: f"{f.__module__.split('.')[-1]}.{f.__name__}"
 )
 @pytest.mark.timeout(300)
-def test_a_spoilt_guard_is_noticed(function: Callable[..., Any], sqlite: Any) -> None:
+def test_every_guard_mutant_fails_a_test(function: Callable[..., Any], sqlite: Any) -> None:
     scenarios = scenarios_of(*GUARDS[function])
-    survivors, noticing, in_vain = [], set(), defaultdict[Scenario, float](float)
-    for what, variant in mutants(function):
-        if is_alike(what):
+    survivors, detectors, wasted_seconds = [], set(), defaultdict[Scenario, float](float)
+    for description, variant in mutants(function):
+        if is_equivalent(description):
             continue
         with in_place_of(function, variant):
-            noticed = first_that_fails(scenarios, sqlite, in_vain)
-        if noticed is None:
-            survivors.append(what)
+            detector = first_that_fails(scenarios, sqlite, wasted_seconds)
+        if detector is None:
+            survivors.append(description)
         else:
-            noticing.add(noticed)
+            detectors.add(detector)
     assert not survivors
-    # and they fail for nothing else
-    assert not [scenario for scenario in noticing if fails(scenario, sqlite)]
+    # The tests that detected a mutant must pass on the unmodified code.
+    assert not [scenario for scenario in detectors if fails(scenario, sqlite)]
 
 
 def first_that_fails(
-    scenarios: list[Scenario], sqlite: Any, in_vain: dict[Scenario, float]
+    scenarios: list[Scenario], sqlite: Any, wasted_seconds: dict[Scenario, float]
 ) -> Scenario | None:
-    """First the one that noticed last; in the end those that have taken the most seconds in vain."""
-    for scenario in sorted(scenarios, key=in_vain.__getitem__):
+    """Return a failing test, trying recent detectors first and slow non-detectors last."""
+    for scenario in sorted(scenarios, key=wasted_seconds.__getitem__):
         began = time.process_time()
         if fails(scenario, sqlite):
-            in_vain[scenario] = min(in_vain.values()) - 0.01
+            wasted_seconds[scenario] = min(wasted_seconds.values()) - 0.01
             return scenario
-        in_vain[scenario] += time.process_time() - began
+        wasted_seconds[scenario] += time.process_time() - began
     return None
 
 
-def is_alike(what: str) -> bool:
-    place, _, spoilt = what.partition(" ")
-    return (place.partition(":")[0], spoilt) in ALIKE
+def is_equivalent(description: str) -> bool:
+    place, _, mutation = description.partition(" ")
+    return (place.partition(":")[0], mutation) in EQUIVALENT_MUTANTS
 
 
 def fails(scenario: Scenario, sqlite: Any) -> bool:
-    """Tell whether a test fails."""
+    """Return whether a test fails."""
     url, engine = sqlite
     empty_tables(engine)
     database = TestDatabase("sqlite", url, engine)
@@ -182,7 +184,7 @@ def fails(scenario: Scenario, sqlite: Any) -> bool:
 def fixtures(
     scenario: Scenario, database: TestDatabase, patch: pytest.MonkeyPatch
 ) -> Iterator[tuple[str, Any]]:
-    """What its parameters ask for, as tests/restante/conftest.py gives it."""
+    """Yield the fixtures that a test needs, mirroring tests/restante/conftest.py."""
     tenant = make_tenant(database)
     mail = tenant.agent()
     given = {"database": database, "tenant": tenant, "mail": mail, "monkeypatch": patch}
@@ -191,7 +193,7 @@ def fixtures(
         if name in bound:
             continue
         if name == "gallery":
-            yield name, hang(mail)
+            yield name, create_event_in_every_state(mail)
         elif name == "producer":
             yield name, tenant.agent()
         else:

@@ -1,4 +1,4 @@
-"""Streams of agents with real tokens, on a clock that tests move."""
+"""Fixtures for agent streams with real tokens and a fake clock."""
 
 from __future__ import annotations
 
@@ -8,11 +8,11 @@ import pytest
 from sqlalchemy import select
 from sqlalchemy.orm import Session
 
-from restante.accounts.enrollment import Client, add_client_secret
+from restante.accounts.enrollment import AuthenticatedClient, add_client_secret
 from restante.auth.access_tokens import Claims, verify
 from restante.auth.server_keys import TokenKeys
 from restante.notifications.hub import Hub
-from restante.notifications.streams import Stream, Streams
+from restante.notifications.streams import OpenStreams, Stream
 from restante.storage.clock import database_now
 from restante.storage.tables.accounts import credential
 from tests.factories import Mailbox, Tenant, make_tenant
@@ -37,8 +37,8 @@ def clock() -> Clock:
 
 
 @pytest.fixture
-def streams(clock: Clock) -> Streams[Claims]:
-    return Streams(Hub(), limit=100, heartbeat_seconds=HEARTBEAT_SECONDS, clock=clock)
+def streams(clock: Clock) -> OpenStreams[Claims]:
+    return OpenStreams(Hub(), limit=100, heartbeat_seconds=HEARTBEAT_SECONDS, clock=clock)
 
 
 @pytest.fixture
@@ -53,7 +53,7 @@ def mail(tenant: Tenant) -> Mailbox:
 
 @pytest.fixture
 def subscribe(
-    database: TestDatabase, streams: Streams[Claims]
+    database: TestDatabase, streams: OpenStreams[Claims]
 ) -> Callable[[Mailbox], Stream[Claims]]:
     """Opens a stream of an agent with a token of its own."""
     keys = TokenKeys(ISSUER, ["k" * 40])
@@ -62,15 +62,17 @@ def subscribe(
         add_client_secret(session, mail.id)
         mine = select(credential.c.credential_id).where(credential.c.principal_id == mail.id)
         newest = session.connection().execute(mine.order_by(credential.c.credential_id.desc()))
-        client = Client(mail.id, mail.tenant.id, mail.agent.kind, newest.scalars().first() or b"")
+        client = AuthenticatedClient(
+            mail.id, mail.tenant.id, mail.agent.kind, newest.scalars().first() or b""
+        )
         token = keys.issue(session, client, mail.agent.scopes).access_token
         now = database_now(session).timestamp()
-        return verify(token, issuer=ISSUER, keys=keys.verifying(session), now=now)
+        return verify(token, issuer=ISSUER, keys=keys.load_public_keys(session), now=now)
 
     def open_one(mail: Mailbox) -> Stream[Claims]:
         claims = database.run(lambda session: issue(session, mail))
         projects = [p.id for p in mail.tenant.projects.values()]
-        stream = streams.open(mail.id, projects, standing=claims)
+        stream = streams.open(mail.id, projects, subscriber=claims)
         assert stream is not None
         return stream
 

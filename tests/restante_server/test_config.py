@@ -1,4 +1,4 @@
-"""Settings: what is taken, and the one sentence that each fault gets."""
+"""Test settings, their error messages and the instance files."""
 
 from __future__ import annotations
 
@@ -13,13 +13,13 @@ from typing import Any
 import pytest
 
 from restante.operations.instance_dir import (
-    InstanceRefused,
-    kept_secret,
+    InstanceError,
+    load_or_create_secret,
     lock_for_serving,
     make_database_file,
     write_private,
 )
-from restante_server.config import Settings, SettingsRefused, load_settings
+from restante_server.config import Settings, SettingsError, load_settings
 from tests.architecture.sources import ROOT
 
 SECRET = "a-secret-key-for-tests-that-is-long-enough"
@@ -38,13 +38,13 @@ def load(folder: Path, **given: Any) -> Settings:
     return load_settings(instance=folder, **given)
 
 
-def faults(folder: Path, **given: Any) -> list[str]:
-    with pytest.raises(SettingsRefused) as caught:
+def setting_errors(folder: Path, **given: Any) -> list[str]:
+    with pytest.raises(SettingsError) as caught:
         load(folder, **given)
-    return caught.value.faults
+    return caught.value.errors
 
 
-def test_without_any_setting_it_is_the_embedded_default(tmp_path: Path) -> None:
+def test_defaults_use_embedded_sqlite(tmp_path: Path) -> None:
     settings = load(tmp_path)
     assert settings.embedded
     assert settings.database_file == tmp_path / "restante.db"
@@ -119,18 +119,18 @@ def test_settings_come_from_the_environment(
         ("egress_ca_file", "/nowhere/ca.pem", "no file"),
     ],
 )
-def test_a_fault_is_named_with_its_setting(
+def test_error_names_the_invalid_setting(
     tmp_path: Path, setting: str, value: object, words: str
 ) -> None:
-    (fault,) = faults(tmp_path, **{setting: value})
+    (fault,) = setting_errors(tmp_path, **{setting: value})
     assert fault.startswith(f"RESTANTE_{setting.upper()} ")
     assert words in fault
     assert fault.endswith(".")
     assert not fault.endswith("..")
 
 
-def test_all_faults_are_told_at_once(tmp_path: Path) -> None:
-    assert len(faults(tmp_path, lease_seconds=0, max_attempts=0, public_url="x")) == 3
+def test_all_errors_are_reported_together(tmp_path: Path) -> None:
+    assert len(setting_errors(tmp_path, lease_seconds=0, max_attempts=0, public_url="x")) == 3
 
 
 @pytest.mark.parametrize(
@@ -149,10 +149,10 @@ def test_all_faults_are_told_at_once(tmp_path: Path) -> None:
         ),
     ],
 )
-def test_settings_that_contradict_each_other(
+def test_conflicting_settings_are_rejected(
     tmp_path: Path, given: dict[str, Any], words: str
 ) -> None:
-    (fault,) = faults(tmp_path, **given)
+    (fault,) = setting_errors(tmp_path, **given)
     assert words in fault
 
 
@@ -166,7 +166,7 @@ def test_settings_that_contradict_each_other(
         "http://[::1]:8000",
     ],
 )
-def test_public_urls_that_do(tmp_path: Path, url: str) -> None:
+def test_valid_public_url_is_accepted(tmp_path: Path, url: str) -> None:
     assert load(tmp_path, public_url=url).public_url == url
 
 
@@ -174,10 +174,10 @@ def test_secrets_are_not_shown(tmp_path: Path) -> None:
     settings = load(tmp_path, database_url=SERVER, secret_key=SECRET)
     assert SECRET not in repr(settings)
     assert settings.secret_keys == (SECRET,)
-    assert not [f for f in faults(tmp_path, secret_key="weak-and-secret") if "weak" in f]
+    assert not [f for f in setting_errors(tmp_path, secret_key="weak-and-secret") if "weak" in f]
 
 
-def test_the_embedded_default_keeps_a_key_of_its_own(tmp_path: Path) -> None:
+def test_embedded_mode_creates_a_private_secret_key(tmp_path: Path) -> None:
     first = load(tmp_path / "i")
     file = tmp_path / "i" / "secret.key"
     assert stat.S_IMODE(file.stat().st_mode) == 0o600
@@ -188,13 +188,13 @@ def test_the_embedded_default_keeps_a_key_of_its_own(tmp_path: Path) -> None:
 
 
 def test_a_key_that_others_can_read_is_refused(tmp_path: Path) -> None:
-    kept_secret(tmp_path)
+    load_or_create_secret(tmp_path)
     (tmp_path / "secret.key").chmod(0o644)
-    (fault,) = faults(tmp_path)
+    (fault,) = setting_errors(tmp_path)
     assert "can be read by others" in fault
 
 
-def test_no_key_file_is_made_where_one_is_given(tmp_path: Path) -> None:
+def test_no_key_file_is_created_when_the_key_is_set(tmp_path: Path) -> None:
     load(tmp_path / "i", secret_key=SECRET)
     assert not (tmp_path / "i" / "secret.key").exists()
 
@@ -202,7 +202,7 @@ def test_no_key_file_is_made_where_one_is_given(tmp_path: Path) -> None:
 def test_one_serve_per_sqlite_file(tmp_path: Path) -> None:
 
     held = lock_for_serving(tmp_path / "a.db")
-    with pytest.raises(InstanceRefused, match=str(os.getpid())):
+    with pytest.raises(InstanceError, match=str(os.getpid())):
         lock_for_serving(tmp_path / "a.db")
     os.close(lock_for_serving(tmp_path / "b.db"))
     os.close(held)
@@ -225,12 +225,12 @@ def test_a_second_serve_waits_for_the_workers_of_one_that_was_killed(tmp_path: P
 
 def test_every_setting_is_in_the_manual() -> None:
     manual = (ROOT / "docs" / "settings.md").read_text()
-    told = set(re.findall(r"RESTANTE_[A-Z_]+", manual))
+    reported = set(re.findall(r"RESTANTE_[A-Z_]+", manual))
     settings = {f"RESTANTE_{name.upper()}" for name in Settings.model_fields}
-    assert {name for name in settings - told if not name.startswith("RESTANTE_OIDC_")} == set()
+    assert {name for name in settings - reported if not name.startswith("RESTANTE_OIDC_")} == set()
 
 
-def test_private_files_are_replaced_whole(tmp_path: Path) -> None:
+def test_write_private_replaces_the_file(tmp_path: Path) -> None:
     file = tmp_path / "f"
     write_private(file, "one")
     write_private(file, "two")
@@ -239,7 +239,7 @@ def test_private_files_are_replaced_whole(tmp_path: Path) -> None:
     assert [path.name for path in tmp_path.iterdir()] == ["f"]
 
 
-def test_an_sqlite_file_is_made_for_its_owner_and_one_that_is_there_is_left(tmp_path: Path) -> None:
+def test_new_sqlite_file_is_private_and_existing_file_is_untouched(tmp_path: Path) -> None:
     file = tmp_path / "i" / "mail.db"
     make_database_file(file)
     assert (file.stat().st_mode & 0o777, file.parent.stat().st_mode & 0o777) == (0o600, 0o700)
@@ -247,5 +247,5 @@ def test_an_sqlite_file_is_made_for_its_owner_and_one_that_is_there_is_left(tmp_
     file.chmod(0o640)
     make_database_file(file)
     assert (file.read_bytes(), file.stat().st_mode & 0o777) == (b"x", 0o640)
-    with pytest.raises(InstanceRefused, match=r"x\.db cannot be opened: "):
+    with pytest.raises(InstanceError, match=r"x\.db cannot be opened: "):
         make_database_file(file / "x.db")

@@ -1,4 +1,4 @@
-"""`restante leak-test`: a whole build passes, one with a guard taken away is caught (contract section 8)."""
+"""Test that `restante leak-test` passes a correct build and catches broken ones."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from sqlalchemy import Engine, delete, text
 from restante import lifecycle
 from restante.accounts.tenants import create_tenant
 from restante.inbox import retention, transitions
-from restante.lifecycle import Gate
+from restante.lifecycle import State
 from restante.quarantine import redrive
 from restante.storage import migrate as schema
 from restante.storage.engine import make_engine
@@ -21,45 +21,47 @@ from restante.storage.tables.inbox import agent_inbox
 from restante.storage.transaction import Database
 from restante_server import migrate
 from restante_server.leak_test import run as leak_run
-from restante_server.leak_test.run import STEPS
-from restante_server.leak_test.sandbox import Leak, NotDisposable, prepare
-from restante_server.leak_test.schema_checks import Deletions
+from restante_server.leak_test.run import CHECKS
+from restante_server.leak_test.sandbox import GuaranteeViolated, NotDisposable, create_sandbox
+from restante_server.leak_test.schema_checks import DeletionMonitor
 from tests.restante.mutants import in_place_of
 from tests.support.databases import create_empty
+
+pytestmark = pytest.mark.slow
 
 MIGRATIONS = Path(__file__).resolve().parents[2] / "migrations"
 
 
 @pytest.fixture
 def engine(empty_database_url: str) -> Iterator[Engine]:
-    made = make_engine(empty_database_url, busy_seconds=5)
-    yield made
-    made.dispose()
+    created = make_engine(empty_database_url, busy_seconds=5)
+    yield created
+    created.dispose()
 
 
 @pytest.fixture
 def embedded(tmp_path: Path) -> Iterator[Engine]:
-    """For builds whose Python is broken."""
-    made = make_engine(create_empty("sqlite", "disposable", tmp_path))
-    migrate.upgrade(made, MIGRATIONS)
-    yield made
-    made.dispose()
+    """An SQLite database for tests that patch the Python code."""
+    created = make_engine(create_empty("sqlite", "disposable", tmp_path))
+    migrate.upgrade(created, MIGRATIONS)
+    yield created
+    created.dispose()
 
 
 def leaks(engine: Engine) -> dict[str, str]:
-    """What is caught, without the processes, which are tried by the command itself."""
-    ground = prepare(engine, MIGRATIONS, seed=1)
-    deletions = Deletions(engine)
-    checks = [leak_run._try(name, step, ground) for name, step in STEPS.items()]
+    """Run the in-process checks and return the failures by name."""
+    ground = create_sandbox(engine, MIGRATIONS, seed=1)
+    deletions = DeletionMonitor(engine)
+    checks = [leak_run._run_check(name, step, ground) for name, step in CHECKS.items()]
     found = {check.name: check.detail for check in checks if not check.ok}
     try:
-        leak_run._deletions(deletions)
-    except Leak as leak:
+        leak_run._check_deletions(deletions)
+    except GuaranteeViolated as leak:
         found["no_quarantined_row_deleted"] = str(leak)
     return found
 
 
-def test_a_whole_build_leaks_nothing_and_may_be_tried_again(engine: Engine) -> None:
+def test_correct_build_passes_repeatedly(engine: Engine) -> None:
     assert leaks(engine) == {}
     assert leaks(engine) == {}
 
@@ -68,8 +70,8 @@ def _no_fence(*_: Any) -> None:
     return None
 
 
-def _never_enough(real: Callable[..., Any]) -> Callable[..., Any]:
-    """A failed event is always given another attempt."""
+def _without_attempt_limit(real: Callable[..., Any]) -> Callable[..., Any]:
+    """Wrap `fail` so that an event always gets another attempt."""
 
     def fail(session: Any, row: Any, *rest: Any, **named: Any) -> Any:
         values = row._asdict() | {"attempts": 0}
@@ -78,8 +80,8 @@ def _never_enough(real: Callable[..., Any]) -> Callable[..., Any]:
     return fail
 
 
-def _forgetful(real: Callable[..., Any]) -> Callable[..., Any]:
-    """A redrive that makes it a new event for whoever held it."""
+def _resetting_generation(real: Callable[..., Any]) -> Callable[..., Any]:
+    """Wrap `redrive` so that it resets the claim generation."""
 
     def redrive(session: Any, tenant_id: bytes, event_id: bytes, **named: Any) -> None:
         real(session, tenant_id, event_id, **named)
@@ -89,12 +91,12 @@ def _forgetful(real: Callable[..., Any]) -> Callable[..., Any]:
     return redrive
 
 
-def _greedy(real: Callable[..., Any]) -> Callable[..., Any]:
-    """Retention that takes what is in quarantine along."""
+def _deleting_quarantined(real: Callable[..., Any]) -> Callable[..., Any]:
+    """Wrap `archive` so that it deletes quarantined events."""
 
     def archive(session: Any, recipient_id: bytes) -> int:
         mine = agent_inbox.c.recipient_id == recipient_id
-        rubbish = agent_inbox.c.state == Gate.QUARANTINED.value
+        rubbish = agent_inbox.c.state == State.QUARANTINED.value
         session.connection().execute(delete(agent_inbox).where(mine, rubbish))
         moved: int = real(session, recipient_id)
         return moved
@@ -105,10 +107,18 @@ def _greedy(real: Callable[..., Any]) -> Callable[..., Any]:
 @pytest.mark.parametrize(
     ("function", "broken", "caught"),
     [
-        (lifecycle.fence, lambda _: _no_fence, {"stale_claims", "replay"}),
-        (transitions.fail, _never_enough, {"poison_threshold", "replay", "quarantine_is_kept"}),
-        (redrive.redrive, _forgetful, {"replay"}),
-        (retention.archive, _greedy, {"quarantine_is_kept", "no_quarantined_row_deleted"}),
+        (lifecycle.check_fence, lambda _: _no_fence, {"stale_claims", "replay"}),
+        (
+            transitions.fail,
+            _without_attempt_limit,
+            {"poison_threshold", "replay", "quarantine_is_kept"},
+        ),
+        (redrive.redrive, _resetting_generation, {"replay"}),
+        (
+            retention.archive,
+            _deleting_quarantined,
+            {"quarantine_is_kept", "no_quarantined_row_deleted"},
+        ),
     ],
     ids=["without the fence", "without a threshold", "redrive starts anew", "greedy retention"],
 )
@@ -120,7 +130,7 @@ def test_a_broken_build_is_caught(
     assert caught <= found.keys(), found
 
 
-SPOILT = {
+SCHEMA_DAMAGE = {
     "claim_index": "DROP INDEX ix_restante_agent_inbox_claim ON restante_agent_inbox",
     "unique_idempotency": "ALTER TABLE restante_publication_key DROP PRIMARY KEY",
     "checked_rows": "ALTER TABLE restante_agent_inbox DROP CONSTRAINT"
@@ -129,29 +139,29 @@ SPOILT = {
 
 
 @pytest.mark.servers_only
-def test_a_spoilt_schema_is_caught(engine: Engine) -> None:
+def test_damaged_schema_is_caught(engine: Engine) -> None:
     migrate.upgrade(engine, MIGRATIONS)
-    assert not leaks(engine).keys() & SPOILT.keys()
+    assert not leaks(engine).keys() & SCHEMA_DAMAGE.keys()
     with engine.begin() as connection:
-        for statement in SPOILT.values():
+        for statement in SCHEMA_DAMAGE.values():
             connection.execute(text(statement))
-    assert leaks(engine).keys() >= SPOILT.keys()
+    assert leaks(engine).keys() >= SCHEMA_DAMAGE.keys()
 
 
-def test_somebodys_database_is_refused_and_left_alone(engine: Engine) -> None:
+def test_database_in_use_is_rejected_and_untouched(engine: Engine) -> None:
     migrate.upgrade(engine, MIGRATIONS)
     house = Database(engine)
     house.run(lambda session: create_tenant(session, "acme", require_signatures=False))
     with pytest.raises(NotDisposable, match="acme"):
-        prepare(engine, MIGRATIONS, seed=1)
+        create_sandbox(engine, MIGRATIONS, seed=1)
     count = text("SELECT COUNT(*) FROM restante_tenant")
     assert house.run(lambda session: session.connection().execute(count).scalar()) == 1
     house.run(lambda session: session.connection().execute(delete(tenant)))
 
 
-def test_tables_of_something_else_are_refused(engine: Engine) -> None:
+def test_database_with_foreign_tables_is_rejected(engine: Engine) -> None:
     with engine.begin() as connection:
         connection.execute(text("CREATE TABLE invoices (id INTEGER)"))
     with pytest.raises(NotDisposable, match="invoices"):
-        prepare(engine, MIGRATIONS, seed=1)
+        create_sandbox(engine, MIGRATIONS, seed=1)
     assert schema.revision(engine) is None

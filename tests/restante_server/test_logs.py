@@ -1,4 +1,4 @@
-"""What is written to the log: addresses go without their query, errors without what was sent."""
+"""Test that logs omit query strings and request data."""
 
 from __future__ import annotations
 
@@ -38,14 +38,14 @@ TEXT, JSON = make_formatter("text"), make_formatter("json")
         ("Worker (pid:%s) was sent SIGKILL!", (7,), "Worker (pid:7) was sent SIGKILL!"),
     ],
 )
-def test_a_line(line: str, args: tuple[object, ...], written: str) -> None:
+def test_gunicorn_messages_are_redacted(line: str, args: tuple[object, ...], written: str) -> None:
     record = logging.LogRecord("gunicorn.error", logging.ERROR, "", 0, line, args, None)
     assert TEXT.format(record).endswith(f" ERROR gunicorn.error {written}")
     assert json.loads(JSON.format(record))["message"] == written
 
 
 def raised(error: Exception, *, while_handling: Exception | None = None) -> logging.LogRecord:
-    """A line of an error that was raised, and of the one before it."""
+    """Return a log record for an exception, optionally chained to another."""
     try:
         try:
             raise while_handling or error
@@ -64,10 +64,11 @@ def raised(error: Exception, *, while_handling: Exception | None = None) -> logg
     [
         (KeyError("planted"), "builtins.KeyError"),
         (ValueError("invalid literal: 'planted'"), "builtins.ValueError"),
-        (NotFound(), "restante.errors.NotFound: There is nothing of that name here."),
+        (NotFound(), "restante.errors.NotFound: The resource was not found."),
         (
             RecipientRefused(recipients=["sent"]),
-            "restante.errors.RecipientRefused: A recipient is unknown, removed or without the project.",
+            "restante.errors.RecipientRefused: A recipient is unknown, was removed "
+            "or has no access to the project.",
         ),
         (OSError("GET /a?ticket=planted failed"), "builtins.OSError: GET /a?[removed] failed"),
         (TypeError("unhashable type"), "builtins.TypeError: unhashable type"),
@@ -77,9 +78,7 @@ def raised(error: Exception, *, while_handling: Exception | None = None) -> logg
         ),
     ],
 )
-def test_an_error_tells_what_and_where_and_nothing_that_was_sent(
-    error: Exception, told: str
-) -> None:
+def test_exception_is_logged_without_request_data(error: Exception, told: str) -> None:
     text = TEXT.format(raised(error))
     assert "request_failed request_id=r1" in text
     assert "in raised\n    raise while_handling or error" in text
@@ -87,7 +86,7 @@ def test_an_error_tells_what_and_where_and_nothing_that_was_sent(
     assert "planted" not in text
 
 
-def test_an_error_of_an_error_has_both_and_a_statement_stays_readable() -> None:
+def test_chained_exceptions_and_sql_are_logged() -> None:
     cause = pymysql.err.IntegrityError(1062, "Duplicate entry 'planted' for key 'x'")
     text = TEXT.format(
         raised(IntegrityError("INSERT INTO t VALUES (?)", {}, cause), while_handling=cause)
@@ -97,7 +96,7 @@ def test_an_error_of_an_error_has_both_and_a_statement_stays_readable() -> None:
     assert "[SQL: INSERT INTO t VALUES (?)]" in text.partition("-- then --")[2]
 
 
-def test_a_line_as_json() -> None:
+def test_json_format_includes_fields_and_error() -> None:
     line = json.loads(JSON.format(raised(KeyError("planted"))))
     assert {name: line[name] for name in ("level", "logger", "verb", "request_id", "cause")} == {
         "level": "ERROR",

@@ -81,8 +81,8 @@ def server(live_inbox: FakeInbox) -> Iterator[FakeServer]:
 @pytest.fixture
 def renewals_start_early(monkeypatch: pytest.MonkeyPatch) -> None:
     """Renew after 1% of a lease, so that a test can use a long lease without waiting."""
-    monkeypatch.setattr(leases, "RENEW_FROM", 0.01)
-    monkeypatch.setattr(leases, "RENEW_TO", 0.01)
+    monkeypatch.setattr(leases, "RENEW_MIN_FRACTION", 0.01)
+    monkeypatch.setattr(leases, "RENEW_MAX_FRACTION", 0.01)
 
 
 AccessDenial = Callable[[str, str, Any], Reply | None]

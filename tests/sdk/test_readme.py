@@ -7,9 +7,13 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 from tests.sdk.cli.test_commands import environment
 from tests.sdk.fake_responses import AGENT
 from tests.sdk.fake_server import FakeServer
+
+pytestmark = pytest.mark.slow
 
 README = Path(__file__).resolve().parents[2] / "sdk" / "python" / "README.md"
 

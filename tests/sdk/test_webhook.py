@@ -13,8 +13,8 @@ from joserfc.jwk import OKPKey
 
 from restante.egress.url import parse_url
 from restante.webhooks.challenge import new_challenge
-from restante.webhooks.secrets import response_to
-from restante.webhooks.signing import Signer, signed_fields
+from restante.webhooks.secrets import compute_challenge_response
+from restante.webhooks.signing import WebhookKeys, build_signed_headers
 from restante_agent.webhook import ChallengeAnswer, Delivery, NotGenuine, Receiver
 
 NEW, OLD = "whsec_C2FVsBQIhrscChlQIMV+b5sSYspob7oD", "an earlier secret of thirty-two bytes"
@@ -31,8 +31,8 @@ def receiver(*secrets: str, now: float = SECONDS) -> Receiver:
 
 
 def fields(url: str = URL, body: bytes = BODY) -> dict[str, str]:
-    signer = Signer("kid-1", KEY, [NEW, OLD])
-    return signed_fields(parse_url(url), body, message_id="evt_1", signer=signer, now=NOW)
+    signer = WebhookKeys("kid-1", KEY, [NEW, OLD])
+    return build_signed_headers(parse_url(url), body, message_id="evt_1", signer=signer, now=NOW)
 
 
 @pytest.mark.parametrize("url", [URL, "https://hooks.example.com/", "https://hooks.example.com/?"])
@@ -47,7 +47,7 @@ def test_challenge_is_answered_with_the_newest_secret() -> None:
     answer = receiver(NEW, OLD).receive("POST", URL, {"Content-Type": "x"}, challenge_request.body)
     assert isinstance(answer, ChallengeAnswer)
     assert json.loads(answer.body) == {
-        "challenge_response": response_to(NEW, challenge_request.token)
+        "challenge_response": compute_challenge_response(NEW, challenge_request.token)
     }
 
 

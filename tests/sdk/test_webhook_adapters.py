@@ -9,7 +9,7 @@ from typing import Any
 from flask import Flask, request
 
 from restante.webhooks.challenge import new_challenge
-from restante.webhooks.secrets import response_to
+from restante.webhooks.secrets import compute_challenge_response
 from restante_agent.webhook import Delivery, Receiver
 from restante_agent.webhook_adapters import AsgiReceiver, flask_answer
 from tests.sdk.test_webhook import BODY, JWKS, NEW, NOW, SECONDS, fields
@@ -47,7 +47,7 @@ def test_flask_answer_handles_deliveries_replays_and_challenges() -> None:
         assert flask_answer(verifier, request, seen.append)[1] == 413  # No Content-Length.
     challenge = new_challenge(bytes(16), url=URL, secret=NEW, now=NOW)
     answer = post(challenge.body, {"Content-Type": "application/json"})
-    assert answer.json == {"challenge_response": response_to(NEW, challenge.token)}
+    assert answer.json == {"challenge_response": compute_challenge_response(NEW, challenge.token)}
 
 
 def asgi(app: Any, body: bytes, headers: dict[str, str], *more: Any) -> tuple[int, bytes]:
@@ -95,7 +95,9 @@ def test_asgi_receiver_handles_deliveries_replays_and_challenges() -> None:
     challenge = new_challenge(bytes(16), url=URL, secret=NEW, now=NOW)
     status, body = asgi(app, challenge.body, {})
     assert status == 200
-    assert json.loads(body) == {"challenge_response": response_to(NEW, challenge.token)}
+    assert json.loads(body) == {
+        "challenge_response": compute_challenge_response(NEW, challenge.token)
+    }
     repeated_header = ("Signature-Input", sent["Signature-Input"])
     assert asgi(AsgiReceiver(receiver(), handle), BODY, fields(URL), repeated_header)[0] == 401
     behind_proxy = AsgiReceiver(receiver(), lambda _: None, origin="https://other.example.com")

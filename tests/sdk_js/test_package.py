@@ -12,12 +12,16 @@ import time
 import tomllib
 from pathlib import Path
 
+import pytest
+
 from tests.architecture.sources import ROOT
 from tests.sdk.fake_inbox import FakeInbox
 from tests.sdk.fake_responses import AGENT, SECRET
 from tests.sdk.fake_server import served
 from tests.sdk_js.node_tests import PACKAGE, package_version, run_program, with_package
 from tests.support.unavailable import Unavailable, had
+
+pytestmark = pytest.mark.slow
 
 SOURCES = sorted(path for path in PACKAGE.rglob("*") if path.name.endswith((".js", ".ts")))
 README = (PACKAGE / "README.md").read_text()

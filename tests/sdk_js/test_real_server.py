@@ -18,6 +18,8 @@ from tests.support.chromium import chromium
 from tests.support.unavailable import had
 from tests.support.waiting import wait_until
 
+pytestmark = pytest.mark.slow
+
 ACTIONS = ("read", "claim", "publish", "memory")
 
 

@@ -12,8 +12,8 @@ from joserfc.jwk import OKPKey
 
 from restante.egress.url import parse_url
 from restante.webhooks.challenge import new_challenge
-from restante.webhooks.secrets import response_to
-from restante.webhooks.signing import Signer, signed_fields
+from restante.webhooks.secrets import compute_challenge_response
+from restante.webhooks.signing import WebhookKeys, build_signed_headers
 from tests.sdk_js.node_tests import CASES, run_cases, with_package
 from tests.vectors import rfc9421
 
@@ -30,12 +30,12 @@ BODY = b'{"event_id":"evt_1","payload":{"type":"t"}}'
 def build_signed_webhooks() -> dict[str, object]:
     """Return webhook deliveries and a challenge, signed by the server's own code."""
     key = OKPKey.generate_key("Ed25519")
-    signer = Signer("kid-1", key, [NEW_SECRET, OLD_SECRET])
+    signer = WebhookKeys("kid-1", key, [NEW_SECRET, OLD_SECRET])
     challenge = new_challenge(bytes(16), url=URL, secret=NEW_SECRET, now=NOW)
     deliveries: list[dict[str, Any]] = [
         {
             "url": url,
-            "headers": signed_fields(
+            "headers": build_signed_headers(
                 parse_url(url), BODY, message_id="evt_1", signer=signer, now=NOW
             ),
             "body": BODY.decode(),
@@ -55,7 +55,7 @@ def build_signed_webhooks() -> dict[str, object]:
         ],
         "challenge": {
             "body": challenge.body.decode(),
-            "response": response_to(NEW_SECRET, challenge.token),
+            "response": compute_challenge_response(NEW_SECRET, challenge.token),
         },
     }
 

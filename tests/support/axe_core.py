@@ -1,4 +1,4 @@
-"""axe-core, which finds what keeps people out of a page: fetched by npm when it is needed, by its lock."""
+"""Check pages for accessibility with axe-core, which is installed from npm on demand."""
 
 from __future__ import annotations
 
@@ -19,15 +19,15 @@ RUN = """async (rules) => (await axe.run(document, {
 
 
 def script() -> str:
-    """Its text; raises Unavailable where it cannot be had."""
+    """Return the source of axe-core. Raises Unavailable if it cannot be installed."""
     folder = installed(Path(__file__).with_name("axe"), f"axe-core-{VERSION}")
     return (folder / "node_modules/axe-core/axe.min.js").read_text()
 
 
 def found_by(page: Page, rules: Sequence[str] = ()) -> list[str]:
-    """What it finds on a page by those rules, or all it has, a line each.
+    """Return one line per violation of the given rules (default: all rules).
 
-    Its text has been an init script of the page's: the debugger's, past the page's policy.
+    The page must have loaded `script()` as an init script, which bypasses its CSP.
     """
-    told: list[Any] = page.evaluate(RUN, list(rules) or None)
-    return [str(line) for line in told]
+    violations: list[Any] = page.evaluate(RUN, list(rules) or None)
+    return [str(line) for line in violations]

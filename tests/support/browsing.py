@@ -1,4 +1,4 @@
-"""A page of another origin in a real browser: what its script tells is posted back to who served it."""
+"""Run a cross-origin page in a real browser and collect what its script reports."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ START_SECONDS = 90.0
 
 
 class Page:
-    """A page on a loopback port of its own. Its script tells by `tell(name, value)`."""
+    """A page on its own loopback port. Its script reports with `tell(name, value)`."""
 
     def __init__(self, script: str) -> None:
         self.told: list[tuple[str, Any]] = []
@@ -30,11 +30,11 @@ class Page:
         threading.Thread(target=self._server.serve_forever, daemon=True).start()
 
     def of(self, name: str) -> list[Any]:
-        """What was told under the name."""
+        """Return the values reported under the name."""
         return [value for told, value in self.told if told == name]
 
     def wait_for(self, name: str, *, timeout_seconds: float = START_SECONDS) -> Any:
-        """The first that was told under it, once it was."""
+        """Wait for the first value reported under the name and return it."""
         wait_until(
             lambda: self.of(name),
             f"the page to tell of {name}, beside {self.told}",
@@ -57,14 +57,14 @@ const attempt = async (name, what) => {
 """
 
 
-def _handler(text: str, told: list[tuple[str, Any]]) -> type[BaseHTTPRequestHandler]:
+def _handler(text: str, reports: list[tuple[str, Any]]) -> type[BaseHTTPRequestHandler]:
     class Handler(BaseHTTPRequestHandler):
         def do_GET(self) -> None:
             self._answer(text if self.path == "/" else "", "text/html; charset=utf-8")
 
         def do_POST(self) -> None:
             name, value = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
-            told.append((name, value))
+            reports.append((name, value))
             self._answer("", "text/plain")
 
         def _answer(self, content: str, kind: str) -> None:
@@ -80,7 +80,7 @@ def _handler(text: str, told: list[tuple[str, Any]]) -> type[BaseHTTPRequestHand
 
 
 def browse(page: Page, folder: Path) -> Process:
-    """A browser that shows the page; it asks nobody but this machine. Kill its group."""
+    """Open the page in a browser limited to this machine. The caller kills its process group."""
     return Process(
         [
             had(chromium.program),

@@ -1,4 +1,4 @@
-"""A real browser, driven by playwright: the system's chromium, since playwright's own is a download."""
+"""Drive the system's Chromium with Playwright."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ STEP_MILLISECONDS = 60_000
 
 
 def program() -> str:
-    """Where the browser lies, installed now if the machine has none; raises Unavailable."""
+    """Return the path of Chromium, installing it if needed. Raises Unavailable."""
     with alone("browser"):  # one that another worker is installing is on the path before it runs
         if not any(map(on_path, BROWSERS)):
             install(SHELL, "fonts-liberation")
@@ -25,7 +25,7 @@ def program() -> str:
 
 @contextmanager
 def chromium() -> Iterator[Browser]:
-    """The browser, ended with the block; raises Unavailable where none can be had."""
+    """Run the browser for the duration of the block. Raises Unavailable."""
     found = program()
     with sync_playwright() as player:
         browser = player.chromium.launch(executable_path=found, timeout=STEP_MILLISECONDS)

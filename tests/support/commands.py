@@ -1,4 +1,4 @@
-"""Database servers by hand: `python -m tests.support.servers start|stop|kill KIND`."""
+"""Manage database servers: `python -m tests.support.servers start|stop|kill KIND`."""
 
 from __future__ import annotations
 

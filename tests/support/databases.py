@@ -1,4 +1,4 @@
-"""A worker's own database on each backend, with empty tables at the start of each test."""
+"""Create and empty each worker's test databases."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from tests.support.session import known_url
 
 
 class TestDatabase(Database):
-    """A unit-of-work runner on a test's own database; `clock_offset` may be moved."""
+    """A transaction runner for a test database. Tests may change `clock_offset`."""
 
     __test__ = False
 
@@ -35,7 +35,7 @@ class TestDatabase(Database):
 
 
 def create_empty(kind: str, name: str, folder: Path) -> str:
-    """Make an empty database of the name and return its URL."""
+    """Create an empty database and return its URL."""
     if kind == "sqlite":
         path = folder / f"{name}.db"
         for file in folder.glob(f"{name}.db*"):
@@ -68,7 +68,7 @@ def create_migrated(kind: str, name: str, folder: Path) -> str:
 
 
 def create_with_tables(kind: str, name: str, folder: Path) -> tuple[str, Engine]:
-    """A database that has the tables of the metadata, and an engine on it."""
+    """Create a database with the tables of the metadata, and return its URL and engine."""
     url = create_empty(kind, name, folder)
     engine = make_engine(url, slots=20)
     if kind == "sqlite":
@@ -79,12 +79,12 @@ def create_with_tables(kind: str, name: str, folder: Path) -> tuple[str, Engine]
 
 
 def do_not_flush(driver: Any, _record: object) -> None:
-    """As for the servers: nobody pulls the plug on SQLite's files of a test."""
+    """Turn off SQLite's fsync, since tests do not need durability."""
     driver.execute("PRAGMA synchronous=OFF")
 
 
 def refuse_returning(_connection: object, _cursor: object, statement: str, *_rest: object) -> None:
-    """MariaDB lets through what real MySQL has not."""
+    """Reject RETURNING, which MariaDB accepts but MySQL does not."""
     assert " RETURNING " not in statement.upper(), statement
 
 
@@ -98,7 +98,8 @@ def empty_tables(engine: Engine) -> None:
 
 
 _LAST_FIRST = [table.name for table in reversed(metadata.sorted_tables)]
-# most tables are empty, and one statement tells which are not; as text, for it is run before every test
+# One statement finds the non-empty tables. It is raw SQL for speed, because it runs before every
+# test.
 FILLED = " UNION ALL ".join(
     f"SELECT '{name}' WHERE EXISTS (SELECT 1 FROM {name})" for name in _LAST_FIRST
 )
@@ -106,7 +107,7 @@ FILLED = " UNION ALL ".join(
 
 @cache
 def onlooker(url: str) -> Engine:
-    """For who asks a database past what is tested: a new connection each time, as it may be killed."""
-    # else PyMySQL reads the system's certificates for each, which takes longer than all the rest
+    """Return an unpooled engine for inspecting a database that may be killed."""
+    # Otherwise PyMySQL loads the system's certificates for each connection, which is slow.
     plain = {} if url.startswith("sqlite") else {"ssl_disabled": True}
     return create_engine(url, poolclass=NullPool, connect_args=plain)

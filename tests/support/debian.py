@@ -1,7 +1,6 @@
-"""Programs from Debian's packages: unpacked into a cache wherever they run so, which needs no root.
+"""Unpack programs from Debian packages into a cache, without root access.
 
-They run with the C library that came with them, through its loader, so the machine's own does not matter.
-A suite moves on, so a fetch on another day can bring a later release.
+They run with the C library that was downloaded with them. A later download may get a newer version.
 """
 
 from __future__ import annotations
@@ -41,7 +40,7 @@ Acquire::Retries "3";
 
 
 def cache() -> Path:
-    """Where programs fetched for tests are kept between runs."""
+    """Return the directory that caches downloaded programs between runs."""
     return Path(
         os.environ.get("RESTANTE_TEST_CACHE") or Path.home() / ".cache" / "restante-tests"
     ).absolute()
@@ -49,7 +48,7 @@ def cache() -> Path:
 
 @contextmanager
 def alone(purpose: str) -> Iterator[None]:
-    """One process of this user at a time: of two that want the same, the second finds it done."""
+    """Hold a per-user lock, so that only one process performs a download."""
     cache().mkdir(parents=True, exist_ok=True)
     with (cache() / f"{purpose}.lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
@@ -57,12 +56,12 @@ def alone(purpose: str) -> Iterator[None]:
 
 
 def on_path(name: str) -> str | None:
-    """Where the machine's own program lies; servers are often in a folder that is not on a user's PATH."""
+    """Find an installed program, including in system directories that are not on PATH."""
     return shutil.which(name, path=os.environ.get("PATH", "") + ":/usr/sbin:/usr/local/sbin")
 
 
 def install(*packages: str) -> None:
-    """Install what cannot run from a folder; raises Unavailable unless this is root with apt."""
+    """Install packages with apt. Raises Unavailable without root access or apt."""
     names = " ".join(packages)
     if os.geteuid() or not shutil.which("apt-get"):
         raise Unavailable(f"not installed (on Debian, as root: apt-get install {names})")
@@ -74,7 +73,7 @@ def install(*packages: str) -> None:
 
 
 def mirror() -> str:
-    """The address of the Debian archive that this machine's own apt sources name."""
+    """Return the URL of the Debian mirror in this machine's apt sources."""
     release = Path("/etc/os-release")
     codename = re.search(
         r'^VERSION_CODENAME="?([^"\n]*)',
@@ -103,7 +102,7 @@ def mirror() -> str:
 
 
 def fetch(folder: Path, package: str, *, suite: str) -> list[Path]:
-    """Download a package and all that it needs, the C library included, into a scratch folder."""
+    """Download a package and its dependencies, including the C library."""
     for part in ("lists/partial", "cache/archives/partial"):
         (folder / part).mkdir(parents=True)
     (folder / "status").touch()  # nothing is installed, as far as this apt knows
@@ -118,7 +117,7 @@ def fetch(folder: Path, package: str, *, suite: str) -> list[Path]:
 
 
 def unpacked(name: str, package: str, *, suite: str) -> Path:
-    """The folder `name` of the cache with the package in it; there only once it is complete."""
+    """Unpack the package atomically into the cache directory `name` and return it."""
     kept = cache() / name
     if kept.is_dir():
         return kept
@@ -141,7 +140,7 @@ def unpacked(name: str, package: str, *, suite: str) -> Path:
 
 
 def command(root: Path, program: str) -> list[str]:
-    """The start of a program's command line, through the loader that belongs to its C library."""
+    """Return the command prefix that runs a program with its own C library."""
     loader = next(root.glob("usr/lib/*/ld-linux*.so.*"), None)
     found = next(root.glob(f"usr/*bin/{program}"), None)
     if not loader or not found:
@@ -150,7 +149,7 @@ def command(root: Path, program: str) -> list[str]:
 
 
 def program(name: str, package: str) -> list[str]:
-    """The start of a program's command line: the machine's own, or that of Debian's package."""
+    """Return the command prefix for a program, either installed or from Debian's package."""
     own = on_path(name)
     return [own] if own else command(unpacked(package, package, suite="stable"), name)
 

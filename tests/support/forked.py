@@ -1,7 +1,7 @@
-"""`restante …` as a fork of a process that has imported the program: the same work without the start.
+"""Run `restante` commands by forking a process that has already imported the code.
 
-A fresh interpreter takes one or two seconds of processor time to import what the program stands on,
-and the suite starts hundreds. What `restante serve` becomes stands on gevent: it has another template.
+A new interpreter needs one or two seconds for imports, and the suite runs hundreds of commands.
+`restante serve` has a separate template process, because it uses gevent.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ ROOT = Path(__file__).resolve().parents[2]
 
 
 class Forked:
-    """A running command, with what `subprocess.Popen` tells and does."""
+    """A running command with the interface of `subprocess.Popen`."""
 
     def __init__(
         self,
@@ -39,14 +39,14 @@ class Forked:
         self.returncode: int | None = None
         self._reading = Lock()
         files = {"cwd": str(cwd), "stdout": str(stdout), "stderr": str(stderr)}
-        asked = {"argv": self.args, "env": dict(env), **files}
-        self._told, told = os.pipe()
+        request = {"argv": self.args, "env": dict(env), **files}
+        self._told, status_pipe = os.pipe()
         weakref.finalize(self, os.close, self._told)
         try:
             template = _template("serve" if words[:1] == ["serve"] else "")
-            socket.send_fds(template, [json.dumps(asked).encode()], [told])
+            socket.send_fds(template, [json.dumps(request).encode()], [status_pipe])
         finally:
-            os.close(told)
+            os.close(status_pipe)
         self.pid = int.from_bytes(os.read(self._told, 4), "little")
         assert self.pid, "the template has ended"
 
@@ -78,7 +78,7 @@ class Forked:
             return False
         with self._reading:
             if self.returncode is None:
-                # nothing comes where the template was killed, and all that it had forked
+                # The pipe is empty if the template and its children were killed.
                 code = os.read(self._told, 4) or (-signal.SIGKILL).to_bytes(
                     4, "little", signed=True
                 )
@@ -89,7 +89,7 @@ class Forked:
 def run(
     words: Sequence[str], *, env: Mapping[str, str], cwd: Path, timeout_seconds: float
 ) -> subprocess.CompletedProcess[str]:
-    """What `subprocess.run` returns of `restante` with these words; TimeoutExpired as there."""
+    """Run `restante` with these arguments, like `subprocess.run`."""
     with tempfile.TemporaryDirectory() as folder:
         out, err = Path(folder, "stdout"), Path(folder, "stderr")
         out.touch()
@@ -106,7 +106,7 @@ def run(
 
 @cache
 def _template(kind: str) -> socket.socket:
-    """The line to a template of this test process; it ends with the line."""
+    """Return a socket to the template process, which exits when the socket closes."""
     ours, its = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
     with its:
         subprocess.Popen(

@@ -1,7 +1,7 @@
-"""A private MySQL Group Replication group on loopback, single primary: three servers that are one database.
+"""A three-member, single-primary MySQL Group Replication cluster on loopback.
 
-Its members talk over the servers' own ports (communication stack MYSQL), which are bound to loopback.
-Needs 650 MB of memory and 300 MB of disk a member.
+Members communicate over their client ports (communication stack MYSQL). Each needs 650 MB of memory
+and 300 MB of disk.
 """
 
 from __future__ import annotations
@@ -16,18 +16,18 @@ from textwrap import indent
 
 import pymysql
 
-from restante.storage.mysql.failover import what_it_lacks
+from restante.storage.mysql.failover import check_primary
 from tests.support import mysql
 from tests.support.ports import free_port
 from tests.support.servers import START_SECONDS, Server, start
-from tests.support.waiting import NeverCame, wait_until
+from tests.support.waiting import WaitTimeout, wait_until
 
 SIZE = 3
 STATE = (
     "SELECT MEMBER_STATE FROM performance_schema.replication_group_members"
     " WHERE MEMBER_ID = @@server_uuid"
 )
-# one that was left out counts everybody, and itself, until it hears of it
+# An expelled member reports the old view until it learns of the expulsion.
 VIEW = (
     "SELECT VIEW_ID, (SELECT COUNT(*) FROM performance_schema.replication_group_members"
     " WHERE MEMBER_STATE = 'ONLINE')"
@@ -35,8 +35,8 @@ VIEW = (
 )
 SEEN = "SELECT MEMBER_PORT, MEMBER_STATE, MEMBER_ROLE FROM performance_schema.replication_group_members"
 REJOINING_SECONDS = 60.0
-# each member has it before it joins, as members log in to each other with it; not in the binary
-# log, which would make this member's history another than the group's
+# Members log in to each other with this user, so it must exist before they join. Keep it out of the
+# binary log, or the member's history would diverge from the group's.
 RECOVERY = (
     "SET SQL_LOG_BIN = 0",
     "CREATE USER IF NOT EXISTS recovery@'127.0.0.1' IDENTIFIED BY 'recovery'",
@@ -45,7 +45,7 @@ RECOVERY = (
         " TO recovery@'127.0.0.1'"
     ),
     "SET SQL_LOG_BIN = 1",
-    # kept, so that it joins by itself when it is started again
+    # Persisted, so that the member rejoins after a restart.
     (
         "CHANGE REPLICATION SOURCE TO SOURCE_USER = 'recovery', SOURCE_PASSWORD = 'recovery'"
         " FOR CHANNEL 'group_replication_recovery'"
@@ -63,32 +63,32 @@ BEGIN = "START GROUP_REPLICATION"
 
 @dataclass
 class Group:
-    """Its members, of which one, the primary, takes writes."""
+    """A replication group. Only its primary accepts writes."""
 
     members: list[Server]
     # the kernel ends a server with the thread that started it (processes.die_with_parent)
     _threads: ThreadPoolExecutor = field(default_factory=lambda: ThreadPoolExecutor(SIZE))
 
     def found_primary(self) -> Server | None:
-        """The member that takes writes now; None while there is none."""
+        """Return the current primary, or None."""
         return next(filter(_leads, self.members), None)
 
     def primary(self) -> Server:
-        """The same, waited for."""
+        """Wait for a primary and return it."""
         wait_until(self.found_primary, "a primary", timeout_seconds=START_SECONDS)
         found = self.found_primary()
         return found if found is not None else self.primary()
 
     def has_primary_besides(self, member: Server) -> bool:
-        """Tell whether another member takes writes."""
+        """Return whether another member is the primary."""
         return any(_leads(other) for other in self.members if other is not member)
 
     def secondary(self) -> Server:
-        """A member that follows."""
+        """Return a secondary member."""
         return next(m for m in self.members if m.process.is_running() and m is not self.primary())
 
     def bring_back(self, member: Server) -> None:
-        """Start a member that was ended, and have it in the group again, with all that it missed."""
+        """Restart a member and wait until it has rejoined and caught up."""
         if not member.process.is_running():
             self._threads.submit(member.launch).result()
         wait_until(lambda: _joined(member), f"port {member.port} joins", timeout_seconds=120)
@@ -99,10 +99,10 @@ class Group:
         )
 
     def wait_until_whole(self, *, mending: Server) -> None:
-        """Return once all have the same view, of everybody. Who was left out comes back, or is told to."""
+        """Wait until every member sees all others. Expelled members are rejoined."""
         try:
             wait_until(self._is_whole, "the group is whole", timeout_seconds=REJOINING_SECONDS)
-        except NeverCame:
+        except WaitTimeout:
             with suppress(pymysql.MySQLError):
                 mending.execute("STOP GROUP_REPLICATION")
             self.bring_back(mending)
@@ -116,7 +116,7 @@ class Group:
         return len(views) == 1 and [row[1] for rows in views for row in rows] == [len(self.members)]
 
     def wait_until_alike(self, seconds: float) -> None:
-        """Return once every member has every transaction that any of them has."""
+        """Wait until all members have applied the same transactions."""
 
         def are_alike() -> bool:
             return len({m.execute("SELECT @@GLOBAL.gtid_executed") for m in self.members}) == 1
@@ -125,7 +125,7 @@ class Group:
 
     @contextmanager
     def watched(self) -> Iterator[None]:
-        """An error within gets a note on each member, as it is then; after that all are ended."""
+        """Add each member's state to any exception, and kill the group on exit."""
         try:
             yield
         except Exception as error:
@@ -149,9 +149,9 @@ def start_group(
     durable: bool = True,
     between: Callable[[int], int] = int,
 ) -> Group:
-    """Start a group on empty folders. Raises Unavailable where MySQL cannot be had.
+    """Start a new group. Raises Unavailable if MySQL cannot be installed.
 
-    `between` makes of a member's port the one at which the others reach it.
+    `between` maps a member's port to the port that the other members connect to.
     """
     mysql.ensure()
     ports = [free_port() for _ in range(SIZE)]
@@ -172,7 +172,7 @@ def start_group(
         first = group.members[0]
         first.execute("SET GLOBAL group_replication_bootstrap_group = ON")
         first.execute(BEGIN)
-        # left on, the next start would make a second group
+        # If this stayed on, a restart would create a second group.
         first.execute("SET GLOBAL group_replication_bootstrap_group = OFF")
         for member in group.members:
             group.bring_back(member)
@@ -182,7 +182,7 @@ def start_group(
 
 
 def member_options(number: int, ports: Sequence[int], name: str) -> list[str]:
-    """Those of docs/cluster.md, and those of tests alone."""
+    """Return the options from docs/cluster.md plus test-only options."""
     mine = ports[number - 1]
     return [
         f"--server-id={number}",
@@ -207,18 +207,18 @@ def member_options(number: int, ports: Sequence[int], name: str) -> list[str]:
 
 
 def _leads(member: Server) -> bool:
-    """Tell whether it takes writes."""
+    """Return whether the member is the primary."""
     if not member.process.is_running():
         return False
     try:
         with member.connect() as connection:
-            return what_it_lacks(connection) is None
+            return check_primary(connection) is None
     except pymysql.MySQLError:
         return False
 
 
 def _condition(member: Server) -> str:
-    """What it is and whom it sees, in words; one that hangs is not waited for."""
+    """Describe the member's state and view, without waiting for a hung member."""
     if not member.process.is_running():
         return "has ended"
     try:
@@ -230,13 +230,13 @@ def _condition(member: Server) -> str:
         ):
             cursor.execute(SEEN)
             seen = ", ".join(" ".join(map(str, row)).strip() for row in cursor.fetchall())
-            return f"{what_it_lacks(connection) or 'is the primary'}, and sees {seen or 'nobody'}"
+            return f"{check_primary(connection) or 'is the primary'}, and sees {seen or 'nobody'}"
     except pymysql.MySQLError as error:
         return f"does not answer {error}"
 
 
 def _state(member: Server) -> str:
-    """What it says of itself; nothing where it does not answer."""
+    """Return the state that the member reports, if it responds."""
     try:
         rows = member.execute(STATE)
     except pymysql.MySQLError:
@@ -245,7 +245,7 @@ def _state(member: Server) -> str:
 
 
 def _joined(member: Server) -> bool:
-    """Tell whether it is on its way: after a crash, once the others have expelled what it was before."""
+    """Return whether the member is joining. After a crash, it must be expelled first."""
     if _state(member) not in ("ONLINE", "RECOVERING"):
         with suppress(pymysql.MySQLError):
             member.execute(BEGIN)

@@ -26,14 +26,14 @@ START_SECONDS = 60.0
 
 @dataclass(frozen=True, slots=True)
 class RunningProvider:
-    """One that answers."""
+    """A running identity provider."""
 
     issuer: str
     process: Process
 
     @property
     def settings(self) -> dict[str, str]:
-        """What has Restante trust it."""
+        """The settings that make Restante trust this provider."""
         return {
             "RESTANTE_OIDC_ISSUER": self.issuer,
             "RESTANTE_OIDC_CLIENT_ID": CLIENT_ID,
@@ -41,17 +41,27 @@ class RunningProvider:
         }
 
 
+def install_npm_provider() -> Path:
+    """Install oidc-provider into the test cache and return its folder. Raises Unavailable."""
+    return installed(HERE, f"oidc-provider-{VERSION}")
+
+
+def install_mock_provider() -> Path:
+    """Install oidc-provider-mock and return its environment's Python. Raises Unavailable."""
+    return install_environment("oidc-provider-mock", HERE / "requirements.lock")
+
+
 def start_npm_provider(redirect_uri: str, log: Path) -> RunningProvider:
-    """oidc-provider; raises Unavailable where node, npm or the package cannot be had."""
-    program, folder = node(), installed(HERE, f"oidc-provider-{VERSION}")
+    """Start oidc-provider. Raises Unavailable if it cannot be installed."""
+    program, folder = node(), install_npm_provider()
     port = free_port()
     words: list[str | Path] = [program, HERE / "provider.mjs", str(port), redirect_uri]
     return _started(words, port, log, cwd=folder)
 
 
 def start_mock_provider(claims: Sequence[str], log: Path) -> RunningProvider:
-    """oidc-provider-mock, with predefined people: a JSON object each."""
-    python = install_environment("oidc-provider-mock", HERE / "requirements.lock")
+    """Start oidc-provider-mock with predefined users, each given as a JSON object."""
+    python = install_mock_provider()
     port = free_port()
     people = [word for one in claims for word in ("--user-claims", one)]
     words: list[str | Path] = [python, "-m", "oidc_provider_mock", "--port", str(port), *people]

@@ -1,4 +1,4 @@
-"""A subscriber as simple as can be: one socket, one thread, what came and when."""
+"""A minimal SSE client that records events and their arrival times."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from tests.support.waiting import PATIENCE_SECONDS, wait_until
 
 @dataclass(frozen=True)
 class Frame:
-    """A server-sent event and when it came (monotonic)."""
+    """A server-sent event and its monotonic arrival time."""
 
     event: str
     data: dict[str, Any]
@@ -71,18 +71,18 @@ class Listener:
 
     @property
     def status(self) -> int:
-        """The answer's status, once it has come."""
+        """Wait for the response and return its status."""
         wait_until(lambda: self.head, "the head of the answer")
         return int(self.head.split()[1])
 
     def of(self, event: str) -> list[Frame]:
-        """The frames of an event that have come."""
+        """Return the frames received so far for an event type."""
         return [frame for frame in self.frames if frame.event == event]
 
     def wait_for(
         self, event: str, *, count: int = 1, timeout_seconds: float = PATIENCE_SECONDS
     ) -> Frame:
-        """The event's frame of that number, once it has come."""
+        """Wait for the given frame of an event type and return it."""
         wait_until(
             lambda: len(self.of(event)) >= count,
             f"{event} {count}",
@@ -91,14 +91,14 @@ class Listener:
         return self.of(event)[count - 1]
 
     def wait_for_ring(self, cursor_hint: int) -> None:
-        """Return once it was rung with this hint, by whatever way and however often."""
+        """Wait for a doorbell notification with this hint."""
         wait_until(
             lambda: any(f.data == {"cursor_hint": cursor_hint} for f in self.of("inbox_updated")),
             f"a ring with the hint {cursor_hint}",
         )
 
     def close(self) -> None:
-        """Hang up."""
+        """Close the connection."""
         with suppress(OSError):
             self._socket.shutdown(socket.SHUT_RDWR)
         self._socket.close()

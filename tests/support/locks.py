@@ -1,4 +1,4 @@
-"""Seeing that a connection waits for a row lock, so that race tests need no sleep."""
+"""Detect that a connection is blocked on a row lock, so that race tests need no sleep."""
 
 from __future__ import annotations
 
@@ -13,18 +13,18 @@ _STATE = text("SELECT trx_state FROM information_schema.innodb_trx WHERE trx_mys
 
 
 def connection_id(connection: Connection | Session) -> int:
-    """The server's number for a connection or a session's present one."""
+    """Return the server's ID for a connection."""
     return int(connection.execute(text("SELECT CONNECTION_ID()")).scalar_one())
 
 
 def is_waiting(engine: Engine, number: int) -> bool:
-    """Tell whether the connection of that number waits for a lock now (MySQL and MariaDB alike)."""
+    """Return whether the connection is blocked on a lock."""
     with engine.connect() as observer:
         return observer.execute(_STATE, {"id": number}).scalar() == "LOCK WAIT"
 
 
 def wait_until_blocked(engine: Engine, number: int | Callable[[], int | None]) -> None:
-    """Return once the connection waits for a lock; a callable is asked for the number until it has one."""
+    """Wait until the connection is blocked. A callable is polled until it returns an ID."""
 
     def blocked() -> bool:
         found = number() if callable(number) else number

@@ -1,4 +1,4 @@
-"""MariaDB of the machine's own distribution."""
+"""Run MariaDB from the system's packages."""
 
 from __future__ import annotations
 
@@ -19,18 +19,18 @@ def is_installed() -> bool:
 
 
 def ensure() -> None:
-    """Have MariaDB on the machine, installing it if this is root on a Debian-like system."""
+    """Install MariaDB if it is missing. That requires root on a Debian-like system."""
     if not is_installed():
         install(*PACKAGES)
 
 
 def server_command() -> list[str]:
-    """The start of the server's command line."""
+    """Return the command prefix that starts the server."""
     return [str(on_path("mariadbd")), "--no-defaults"]
 
 
 def initialise(data: Path) -> None:
-    """Fill a new data folder: root without a password, from this machine alone."""
+    """Initialise a data directory with a local, passwordless root user."""
     scratch = data.parent / "tmp"  # in a shared folder another one's start removes its tables
     scratch.mkdir(exist_ok=True)
     run(
@@ -48,5 +48,5 @@ def initialise(data: Path) -> None:
 
 
 def relaxed_options() -> list[str]:
-    """Faster, and a crash of the machine may lose commits; locks and isolation are untouched."""
+    """Return options that trade durability for speed without affecting locks or isolation."""
     return ["--innodb-flush-log-at-trx-commit=0", "--innodb-doublewrite=0"]

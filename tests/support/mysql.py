@@ -15,17 +15,17 @@ from tests.support.unavailable import Unavailable, run
 
 
 def root() -> Path:
-    """The unpacked packages; the folder exists only once they are complete."""
+    """Return the directory of the unpacked packages."""
     return cache() / "mysql"
 
 
 def ensure() -> None:
-    """Have MySQL's programs in the cache."""
+    """Download MySQL into the cache if it is missing."""
     debian.unpacked("mysql", "mysql-server-core", suite="sid")
 
 
 def server_command() -> list[str]:
-    """The start of the server's command line, through the loader that belongs to its C library."""
+    """Return the command prefix that starts the server with its own C library."""
     loader = next(root().glob("usr/lib/*/ld-linux*.so.*"), None)
     server = next(root().glob("usr/*bin/mysqld"), None)
     if not loader or not server:
@@ -43,7 +43,7 @@ def server_command() -> list[str]:
 
 
 def initialise(data: Path) -> None:
-    """Fill a new data folder (root without a password) from a copy in the cache: making one takes 5 s."""
+    """Copy a cached data directory, because creating one takes five seconds."""
     template = cache() / "mysql-data"
     with debian.alone("mysql-data"):
         stale = template.exists() and template.stat().st_mtime < root().stat().st_mtime
@@ -65,7 +65,7 @@ def initialise(data: Path) -> None:
 
 
 def relaxed_options() -> list[str]:
-    """Faster, and a crash of the machine may lose commits; locks and isolation are untouched."""
+    """Return options that trade durability for speed without affecting locks or isolation."""
     return [
         "--innodb-flush-log-at-trx-commit=0",
         "--sync-binlog=0",

@@ -1,4 +1,4 @@
-"""npm packages for tests: installed into the tests' cache by a lock, whose hashes npm checks."""
+"""Install npm packages into the test cache from a lock file."""
 
 from __future__ import annotations
 
@@ -11,9 +11,9 @@ from tests.support.unavailable import Unavailable, run
 
 
 def installed(here: Path, name: str) -> Path:
-    """The folder `name` of the cache, with `node_modules` by the lock in `here`; raises Unavailable.
+    """Install the lock file in `here` into the cache directory `name` and return it.
 
-    It is there only once it is complete.
+    The directory appears atomically. Raises Unavailable if the installation fails.
     """
     kept = cache() / name
     if kept.exists():
@@ -35,7 +35,7 @@ def installed(here: Path, name: str) -> Path:
 
 
 def node() -> str:
-    """Where node is; raises Unavailable."""
+    """Return the path of node. Raises Unavailable."""
     found = shutil.which("node")
     if found is None:
         raise Unavailable("node is not on this machine")

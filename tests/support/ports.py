@@ -11,7 +11,7 @@ LOWEST, HIGHEST = 15000, 32000
 
 
 def is_free(port: int) -> bool:
-    """Tell whether a server could listen on the loopback port now."""
+    """Return whether a server could listen on the loopback port."""
     with socket.socket() as probe:
         probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         try:
@@ -22,9 +22,9 @@ def is_free(port: int) -> bool:
 
 
 def free_port() -> int:
-    """A port that nobody listens on; drawn at random, so that parallel runs seldom meet.
+    """Return a random free port.
 
-    Each worker of a run has ports of its own: none takes that of another's server while it is down.
+    Each worker has its own range, so it cannot take the port of another worker's stopped server.
     """
     worker = int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw"))
     workers = int(os.environ.get("PYTEST_XDIST_WORKER_COUNT", "1"))

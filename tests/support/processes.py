@@ -1,4 +1,4 @@
-"""Processes that tests start: each is ended by the pid that started it, and does not outlive its test run."""
+"""Start subprocesses that never outlive the test run."""
 
 from __future__ import annotations
 
@@ -15,10 +15,11 @@ PR_SET_PDEATHSIG = 1  # prctl(2)
 
 
 def die_with_parent(parent: int | None = None) -> Callable[[], None] | None:
-    """What a child of this process (or of `parent`) runs first, so that the kernel ends it with its parent.
+    """Return a preexec function that makes the kernel kill a child when its parent exits.
 
-    Without it a test run killed by SIGKILL would leave database servers behind. To the kernel the
-    parent is the thread: start what is to last from one that lasts. None where there is no prctl.
+    Otherwise SIGKILL of a test run would leave database servers behind. The kernel tracks the
+    parent thread, so start long-lived processes from a long-lived thread. Returns None without
+    prctl.
     """
     if not sys.platform.startswith("linux"):
         return None
@@ -36,7 +37,7 @@ def die_with_parent(parent: int | None = None) -> Callable[[], None] | None:
 
 
 class Program(Protocol):
-    """What is used here of `subprocess.Popen`."""
+    """The part of `subprocess.Popen` that this module uses."""
 
     @property
     def pid(self) -> int: ...
@@ -66,7 +67,7 @@ class Process:
         cwd: Path | None = None,
         tied: bool = True,
     ) -> None:
-        """Start it; `tied` means that it ends with this process."""
+        """Start the program. With `tied`, it exits when this process does."""
         self.log = log
         log.parent.mkdir(parents=True, exist_ok=True)
         with log.open("ab") as sink:
@@ -102,7 +103,7 @@ class Process:
         return self.popen.wait()
 
     def kill(self) -> None:
-        """SIGKILL: a crash."""
+        """Send SIGKILL to simulate a crash."""
         self.popen.kill()
         self.popen.wait()
 
@@ -113,6 +114,6 @@ class Process:
         self.popen.wait()
 
     def tail(self, lines: int = 30) -> str:
-        """The last lines of its output."""
+        """Return the last lines of output."""
         text = self.log.read_text(errors="replace") if self.log.exists() else ""
         return "\n".join(text.splitlines()[-lines:])

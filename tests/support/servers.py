@@ -25,7 +25,7 @@ START_SECONDS = 120.0
 
 @dataclass
 class Server:
-    """A running server; `url` names no database."""
+    """A running database server. `url` has no database name."""
 
     kind: str
     folder: Path
@@ -43,7 +43,7 @@ class Server:
         return self.process.pid
 
     def connect(self) -> pymysql.connections.Connection[pymysql.cursors.Cursor]:
-        """A connection outside of all that is tested, in autocommit."""
+        """Open a separate autocommit connection."""
         return pymysql.connect(
             host="127.0.0.1",
             port=self.port,
@@ -54,13 +54,13 @@ class Server:
         )
 
     def execute(self, statement: str) -> tuple[tuple[object, ...], ...]:
-        """The rows that one statement returns."""
+        """Execute one statement and return its rows."""
         with self.connect() as connection, connection.cursor() as cursor:
             cursor.execute(statement)
             return tuple(cursor.fetchall())
 
     def create_database(self, name: str) -> str:
-        """Make an empty database (an old one of that name goes) and return its URL."""
+        """Create an empty database, replacing any existing one, and return its URL."""
         self.execute(f"DROP DATABASE IF EXISTS `{name}`")
         self.execute(f"CREATE DATABASE `{name}` CHARACTER SET utf8mb4")
         return self.url + name
@@ -68,9 +68,11 @@ class Server:
     def launch(self) -> None:
         """Start the process and wait until it answers; after a crash this includes recovery."""
         data, scratch = self.folder / "data", self.folder / "tmp"
-        # a server that starts removes the temporary tables it finds: those of others, in a shared folder
+        # A starting server deletes all temporary tables in this directory, so it must not be
+        # shared.
         scratch.mkdir(exist_ok=True)
-        # a killed server leaves it behind, and while any process has that number a new one takes it for held
+        # A killed server leaves this file behind. It blocks startup if another process has reused
+        # the PID.
         (data / "server.sock.lock").unlink(missing_ok=True)
         argv = [
             *KINDS[self.kind].server_command(),
@@ -94,7 +96,7 @@ class Server:
             raise
 
     def answers(self) -> bool:
-        """Tell whether it takes statements; raise if its process has ended."""
+        """Return whether the server accepts statements. Raise if it has exited."""
         if not self.process.is_running():
             raise RuntimeError(
                 f"{self.kind} ended at once; its log closes on:\n{self.process.tail()}"
@@ -106,11 +108,11 @@ class Server:
         return True
 
     def stop(self) -> None:
-        """End it in order."""
+        """Shut the server down cleanly."""
         self.process.stop()
 
     def kill(self) -> None:
-        """SIGKILL: a crash. Its folder stays, `restart` recovers it."""
+        """Send SIGKILL. The data directory stays, so `restart` can recover it."""
         self.process.kill()
 
     def restart(self) -> None:
@@ -128,9 +130,10 @@ def start(
     port: int | None = None,
     tied: bool = True,
 ) -> Server:
-    """Start a server on an empty or earlier folder; raise Unavailable if its programs cannot be had.
+    """Start a server on a new or existing directory. Raises Unavailable.
 
-    `durable=False` drops flushing, which changes no lock. `tied` means that it ends with this process.
+    `durable=False` turns off flushing, which does not affect locking. With `tied`, the server exits
+    when this process does.
     """
     programs = KINDS[kind]
     programs.ensure()
@@ -153,9 +156,9 @@ def start(
 
 
 def running_pid(folder: Path) -> int | None:
-    """The process that was started for a folder, or None once it is gone.
+    """Return the PID of the directory's server, or None if it is not running.
 
-    Its command line must still name the folder: the system may have given the number to another process.
+    The command line is checked too, because the PID may have been reused.
     """
     try:
         pid = int((folder / "pid").read_text())

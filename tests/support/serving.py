@@ -1,4 +1,4 @@
-"""The `restante` command as its users run it: real gunicorn processes and one-shot commands."""
+"""Run the `restante` command and real gunicorn servers from tests."""
 
 from __future__ import annotations
 
@@ -29,9 +29,9 @@ READY_SECONDS = 60.0
 
 @cache
 def scratch() -> Path:
-    """What the programs of this test process keep outside their database; gone at its end.
+    """Return a temporary directory for subprocesses, deleted on exit.
 
-    Its path is short: sockets are made in it, and a socket's path may have 107 bytes.
+    The path is short, because Unix socket paths are limited to 107 bytes.
     """
     folder = Path(tempfile.mkdtemp(prefix="restante-"))
     atexit.register(shutil.rmtree, folder, ignore_errors=True)
@@ -39,7 +39,7 @@ def scratch() -> Path:
 
 
 def environment(database_url: str, settings: Mapping[str, str]) -> dict[str, str]:
-    """This process's environment without its own settings, and those given."""
+    """Return this process's environment with only the given Restante settings."""
     inherited = {
         name: value for name, value in os.environ.items() if not name.startswith("RESTANTE_")
     }
@@ -59,11 +59,11 @@ class RestanteCommand:
         self.environment = environment(database_url, settings or {})
 
     def run(self, *words: str, timeout_seconds: float = 60.0) -> subprocess.CompletedProcess[str]:
-        """The finished command, whatever its exit code."""
+        """Run a command and return the result, whatever its exit code."""
         return forked.run(words, env=self.environment, cwd=ROOT, timeout_seconds=timeout_seconds)
 
     def text(self, *words: str) -> str:
-        """What a command that must succeed prints."""
+        """Run a command that must succeed and return its output."""
         done = self.run(*words)
         if done.returncode:
             raise AssertionError(
@@ -72,17 +72,17 @@ class RestanteCommand:
         return done.stdout
 
     def json(self, *words: str) -> dict[str, Any]:
-        """The one JSON object that `--json` makes a command print."""
+        """Run a command with `--json` and return the parsed output."""
         answer = json.loads(self.text(*words, "--json"))
         assert isinstance(answer, dict), answer
         return answer
 
     def upgrade(self) -> None:
-        """Bring the database's tables to the present schema."""
+        """Migrate the database to the current schema."""
         self.text("db", "upgrade")
 
     def create_tenant(self, name: str) -> str:
-        """A tenant that takes unsigned requests; its id."""
+        """Create a tenant that accepts unsigned requests and return its ID."""
         return str(self.json("tenant", "create", name, "--unsigned-ok")["tenant_id"])
 
     def create_project(self, tenant: str, slug: str) -> str:
@@ -122,7 +122,7 @@ class Served:
         port: int | None = None,
         settings: Mapping[str, str] | None = None,
     ) -> None:
-        """Start it; `wait_until_ready` is the caller's to call."""
+        """Start the server. The caller must then call `wait_until_ready`."""
         self.port = port or free_port()
         self.url = f"http://127.0.0.1:{self.port}"
         self.workers = workers
@@ -139,11 +139,11 @@ class Served:
 
     @property
     def command(self) -> RestanteCommand:
-        """The command line with the same settings."""
+        """Return a CLI runner with the same settings."""
         return RestanteCommand(self.database_url, settings=self.settings)
 
     def is_ready(self) -> bool:
-        """Tell whether `/health/ready` answers 200; raise if the process has ended."""
+        """Return whether `/health/ready` returns 200. Raise if the process has exited."""
         if not self.process.is_running():
             raise AssertionError(f"restante serve ended; its log closes on:\n{self.process.tail()}")
         try:
@@ -153,14 +153,14 @@ class Served:
             return False
 
     def wait_until_ready(self) -> None:
-        """Return once it is ready; its log is in the error if it never is."""
+        """Wait until the server is ready. A timeout error includes its log."""
         try:
             wait_until(self.is_ready, f"{self.url} ready", timeout_seconds=READY_SECONDS)
         except AssertionError as error:
             raise AssertionError(f"{error}\n{self.process.tail()}") from error
 
     def worker_pids(self) -> list[int]:
-        """The web workers: the children of the process that was started."""
+        """Return the PIDs of the web workers."""
         text = Path(f"/proc/{self.process.pid}/task/{self.process.pid}/children").read_text()
         return [int(word) for word in text.split()]
 
@@ -186,7 +186,7 @@ class Served:
 
 
 class Alone(Served):
-    """The same in an interpreter of its own, as its users start it: its environment says what is loaded."""
+    """A server in a new interpreter, for tests in which the environment affects imports."""
 
     def _start(self) -> Process:
         where = ["--host", "127.0.0.1", "--port", str(self.port)]

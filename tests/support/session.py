@@ -21,24 +21,24 @@ _threads = ThreadPoolExecutor(2)
 
 
 def variable(kind: str) -> str:
-    """The environment variable by which workers learn of a server."""
+    """Return the environment variable that passes a server's URL to workers."""
     return f"RESTANTE_TEST_{kind.upper()}_URL"
 
 
 def known_url(kind: str) -> str | None:
-    """The URL of a run's server, without a database, or None if the run goes without."""
+    """Return the URL of this run's server, or None if it was not started."""
     return os.environ.get(variable(kind)) or None
 
 
 def _memory() -> str | None:
-    """A folder in memory where that has room: a server flushes each table it makes, whatever it is told."""
+    """Return an in-memory directory if it has room, because creating a table always flushes."""
     has_room = os.access(MEMORY, os.W_OK) and shutil.disk_usage(MEMORY).free > ROOM_BYTES
     return MEMORY if has_room else None
 
 
 @dataclass
 class ServersOfRun:
-    """What the controlling process holds; `left_out` says by kind why a server could not be had."""
+    """The servers of a test run. `left_out` says why a server is unavailable."""
 
     folder: Path = field(
         default_factory=lambda: Path(
@@ -49,7 +49,7 @@ class ServersOfRun:
     left_out: dict[str, str] = field(default_factory=dict)
 
     def start(self, kinds: list[str]) -> None:
-        """Start those of the kinds that are servers, side by side, and note them in the environment."""
+        """Start the servers in parallel and put their URLs in the environment."""
         started = {
             kind: _threads.submit(servers.start, kind, self.folder / kind, durable=False)
             for kind in kinds
@@ -66,7 +66,7 @@ class ServersOfRun:
             os.environ[variable(kind)] = server.url
 
     def end(self) -> None:
-        """End what was started and remove its data: nobody will read it, so nothing is flushed first."""
+        """Kill the servers and delete their data."""
         for server in self.running:
             server.kill()
         shutil.rmtree(self.folder, ignore_errors=True)

@@ -1,7 +1,7 @@
-"""The checks of signed requests behind a real server: `python -m tests.support.signature_app PORT`.
+"""Verify signatures behind gunicorn: `python -m tests.support.signature_app PORT`.
 
-Served by gunicorn with Restante's own worker, which leaves a request as it came; the clock is that
-of the field Test-Now, the public URL that of Test-Origin, the keys are those of the vectors.
+Restante's own worker passes each request on unchanged. The Test-Now header sets the clock,
+Test-Origin sets the public URL, and the keys come from the test vectors.
 """
 
 # ruff: noqa: E402 - gevent patches before anything else is imported
@@ -18,16 +18,16 @@ from typing import Any
 from gunicorn.app.base import BaseApplication
 from gunicorn.workers.ggevent import GeventWorker
 
-from blueprints.api.auth import message_of
-from blueprints.api.problems import answer, kind_of
-from restante.auth.signatures.verify import Spending, verify
+from blueprints.api.auth import build_signature_message
+from blueprints.api.problems import get_problem_type, render_raw_problem
+from restante.auth.signatures.verify import NonceUse, verify
 from restante.errors import RestanteError
-from restante_server.serving.worker import Worker
+from restante_server.serving.worker import RestanteWorker
 from tests.vectors import rfc9421 as vectors
 
 
-class Bare(Worker):
-    """Reads requests as Restante's does, and runs nothing beside them."""
+class Bare(RestanteWorker):
+    """Restante's gunicorn worker without its background tasks."""
 
     load_wsgi = GeventWorker.load_wsgi
     run = GeventWorker.run
@@ -35,13 +35,13 @@ class Bare(Worker):
 
 
 class Checks:
-    """200 with the key that signed, or the status and slug of the problem."""
+    """A WSGI app that returns 200 with the signing key, or the problem's status and slug."""
 
     def __init__(self) -> None:
         self._keys = vectors.profile_keys()
         self._spent: set[tuple[str, str]] = set()
 
-    def _spend(self, spending: Spending) -> bool:
+    def _spend(self, spending: NonceUse) -> bool:
         pair = (spending.key.key_id, spending.nonce)
         is_new = pair not in self._spent
         self._spent.add(pair)
@@ -54,22 +54,22 @@ class Checks:
             self._spent.clear()
         try:
             key = verify(
-                message_of(environ, environ["HTTP_TEST_ORIGIN"]),
+                build_signature_message(environ, environ["HTTP_TEST_ORIGIN"]),
                 now=float(environ["HTTP_TEST_NOW"]),
                 find_key=self._keys.get,
                 read_content=environ["wsgi.input"].read,
-                spend_nonce=self._spend,
+                consume_nonce=self._spend,
             )
             status, text = "200 OK", key.key_id
         except RestanteError as error:
-            kind = kind_of(type(error))
+            kind = get_problem_type(type(error))
             status, text = f"{kind.status} Refused", kind.slug
         start_response(status, [("Content-Length", str(len(text)))])
         return [text.encode()]
 
 
 class Program(BaseApplication):
-    """gunicorn on one port, one worker: the nonces are its own."""
+    """A gunicorn server with one worker, which holds the nonces."""
 
     def load_config(self) -> None:
         self.cfg.set("bind", f"127.0.0.1:{sys.argv[1]}")
@@ -79,8 +79,8 @@ class Program(BaseApplication):
     def load(self) -> Checks:
         return Checks()
 
-    def unread(self, status: int) -> bytes:
-        return answer(status)
+    def render_parse_error(self, status: int) -> bytes:
+        return render_raw_problem(status)
 
 
 if __name__ == "__main__":

@@ -1,7 +1,8 @@
-"""What `restante …` of tests is forked from: `python -m tests.support.template FD [serve]`.
+"""The process that test commands are forked from: `python -m tests.support.template FD [serve]`.
 
-A message on the socket FD is JSON `{argv, env, cwd, stdout, stderr}` with the end of a pipe, on which
-the number of the process and then its exit code are told, four bytes each. It ends with the socket.
+Each message on the socket FD is JSON `{argv, env, cwd, stdout, stderr}` plus a pipe. The PID and
+then the exit code are written to the pipe, four bytes each. The process exits when the socket
+closes.
 """
 
 # ruff: noqa: E402 - gevent patches before anything else is imported
@@ -11,7 +12,7 @@ import sys
 
 SERVES = sys.argv[2:] == ["serve"]
 
-# the system's own, whatever gevent makes of these names
+# The original functions, saved before gevent patches them.
 from os import fork, waitpid
 from signal import SIG_DFL, SIG_IGN, SIGCHLD, signal
 from socket import recv_fds, socket
@@ -48,7 +49,7 @@ SERVING = (
 
 
 def imported(modules: Sequence[str]) -> None:
-    """Import the program. Its figures are in files of each process; those of this one nobody reads."""
+    """Import the program. The metrics files of this process are never read."""
     folder = tempfile.mkdtemp(prefix="restante-template-")
     os.environ["PROMETHEUS_MULTIPROC_DIR"] = folder
     for module in modules:
@@ -59,41 +60,41 @@ def imported(modules: Sequence[str]) -> None:
 
 
 def fork_for_each(line: socket) -> None:
-    """Until the test process is gone."""
+    """Fork for each request until the test process exits."""
     signal(SIGCHLD, SIG_IGN)
     tie = die_with_parent()
     while True:
         text, received, _, _ = recv_fds(line, MOST_BYTES, 1)
         if not text:
             return
-        (told,) = received
+        (status_pipe,) = received
         if fork() == 0:
             line.close()
             if tie:
                 tie()
-            _watch(json.loads(text), told)
-        os.close(told)
+            _watch(json.loads(text), status_pipe)
+        os.close(status_pipe)
 
 
-def _watch(asked: dict[str, Any], told: int) -> None:
-    """In the first fork: have the program run and tell its end, as a parent alone can."""
+def _watch(request: dict[str, Any], status_pipe: int) -> None:
+    """In the first fork, start the command, wait for it and report its exit code."""
     signal(SIGCHLD, SIG_DFL)
     tie = die_with_parent()
     pid = fork()
     if pid == 0:
         if tie:
             tie()
-        os.close(told)
-        os._exit(_become(**asked))
-    os.write(told, pid.to_bytes(4, "little"))
+        os.close(status_pipe)
+        os._exit(_become(**request))
+    os.write(status_pipe, pid.to_bytes(4, "little"))
     _, status = waitpid(pid, 0)
     code = os.waitstatus_to_exitcode(status)
-    os.write(told, code.to_bytes(4, "little", signed=True))
+    os.write(status_pipe, code.to_bytes(4, "little", signed=True))
     os._exit(0)
 
 
 def _become(argv: list[str], env: dict[str, str], cwd: str, stdout: str, stderr: str) -> int:
-    """In the second: be that command, as a session of its own; its exit code."""
+    """In the second fork, run the command in a new session and return its exit code."""
     os.setsid()
     opened = (
         os.open(os.devnull, os.O_RDONLY),

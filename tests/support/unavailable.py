@@ -1,4 +1,4 @@
-"""A database server that this machine cannot have, and why."""
+"""Skip tests that need a program that cannot be installed on this machine."""
 
 from __future__ import annotations
 
@@ -14,11 +14,11 @@ T = TypeVar("T")
 
 
 class Unavailable(Exception):
-    """The server's programs cannot be had here; the text says why."""
+    """A required program cannot be installed. The message says why."""
 
 
 def run(argv: Sequence[str | Path], *, failing: str, env: Mapping[str, str] | None = None) -> str:
-    """A command's output; raise Unavailable with `failing` and the command's last words if it fails."""
+    """Return a command's output. If it fails, raise Unavailable with `failing` and its error."""
     try:
         done = subprocess.run(
             [str(part) for part in argv],
@@ -39,7 +39,7 @@ def run(argv: Sequence[str | Path], *, failing: str, env: Mapping[str, str] | No
 
 
 def had(make: Callable[[], T]) -> T:
-    """What is made; where it cannot be had here, the test is left out and says why; with CI set it fails."""
+    """Return the function's result, or skip the test if it raises Unavailable. In CI, fail."""
     try:
         return make()
     except Unavailable as error:

@@ -11,8 +11,8 @@ PATIENCE_SECONDS = 30.0
 """A bound for what never comes, generous: how quick something is, no test says."""
 
 
-class NeverCame(AssertionError):
-    """A condition that a test waited for did not come in time."""
+class WaitTimeout(AssertionError):
+    """A condition did not become true before the timeout."""
 
 
 def wait_until(
@@ -22,9 +22,9 @@ def wait_until(
     timeout_seconds: float = PATIENCE_SECONDS,
     interval_seconds: float = 0.01,
 ) -> T:
-    """Return the condition's first truthy answer; raise NeverCame, naming `what`, when the time is over.
+    """Return the condition's first truthy value, or raise WaitTimeout that names `what`.
 
-    The interval doubles up to a quarter of a second, so long waits do not load the machine.
+    The polling interval doubles up to a quarter of a second.
     """
     end = time.monotonic() + timeout_seconds
     while True:
@@ -33,6 +33,6 @@ def wait_until(
             return answer
         left = end - time.monotonic()
         if left <= 0:
-            raise NeverCame(f"{what}: not within {timeout_seconds:g} s (last answer: {answer!r})")
+            raise WaitTimeout(f"{what}: not within {timeout_seconds:g} s (last answer: {answer!r})")
         time.sleep(min(interval_seconds, left))
         interval_seconds = min(interval_seconds * 2, 0.25)

@@ -1,7 +1,6 @@
-"""What every application of a test process would make again and alike, made once.
+"""Share compiled routes, templates and statements between test applications.
 
-An application of a test spends most of its time on compiling: its routes, its templates,
-its statements; and on reading the system's certificates. What it does is its own; what is compiled is shared.
+Compiling them and loading the system's certificates takes most of an application's startup time.
 """
 
 from __future__ import annotations
@@ -17,13 +16,13 @@ from jinja2.bccache import Bucket, BytecodeCache
 from sqlalchemy import Engine, engine_from_config, event
 from werkzeug.routing.rules import Rule
 
-from restante.egress.connection import tls_context
+from restante.egress.connection import create_tls_context
 from restante.storage.engine import configure_engine
 from tests.support.databases import do_not_flush
 
 
 class _Templates(BytecodeCache):
-    """Compiled templates, by what they are made of."""
+    """A cache of compiled templates, keyed by their source."""
 
     def __init__(self) -> None:
         self._kept: dict[tuple[str, str], Any] = {}
@@ -36,13 +35,13 @@ class _Templates(BytecodeCache):
 
 
 def share_what_is_compiled() -> None:
-    """For all applications that this process makes from here on."""
+    """Enable the shared caches for all applications created from now on."""
     patch = pytest.MonkeyPatch()
     patch.setattr(Flask, "jinja_options", {**Flask.jinja_options, "bytecode_cache": _Templates()})
     patch.setattr(Rule, "compile", _compiled_once(Rule.compile))
     patch.setattr("restante_server.extensions.db._make_engine", _shared_engine)
     patch.setattr("restante_server.extensions.configure_engine", cache(_configure_unflushed))
-    patch.setattr("restante_server.extensions.tls_context", cache(tls_context))
+    patch.setattr("restante_server.extensions.create_tls_context", cache(create_tls_context))
 
 
 _engines: dict[tuple[object, object], Engine] = {}
@@ -64,7 +63,7 @@ def _configure_unflushed(engine: Engine, url: str) -> Engine:
 
 
 def _compiled_once(compiles: Callable[[Rule], None]) -> Callable[[Rule], None]:
-    """What routes are made of, by rule: its converters are the same in every application."""
+    """Cache compiled routes by rule. Every application has the same converters."""
     kept: dict[Any, dict[str, Any]] = {}
 
     def compiled(rule: Rule) -> None:

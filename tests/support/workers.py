@@ -1,4 +1,4 @@
-"""Connections to each worker of a server, known by what the kernel says of their sockets."""
+"""Open a connection to each worker of a server, identified by its socket inode."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ class Connection:
     def call(
         self, path: str, token: str, body: Any = None, *, method: str | None = None
     ) -> tuple[int, dict[str, Any]]:
-        """Status and JSON of an answer on this very connection."""
+        """Send a request on this connection and return the status and JSON body."""
         self.send(path, token, body, method=method)
         answer = self.http.getresponse()
         text = answer.read()
@@ -33,7 +33,7 @@ class Connection:
         return answer.status, json.loads(text or b"{}")
 
     def send(self, path: str, token: str, body: Any = None, *, method: str | None = None) -> None:
-        """A request whose answer is read later, from `http`."""
+        """Send a request. Read the response later from `http`."""
         text = None if body is None else json.dumps(body).encode()
         headers = {"Authorization": f"Bearer {token}", "Content-Type": "application/json"}
         self.http.request(method or ("GET" if body is None else "POST"), path, text, headers)
@@ -69,7 +69,7 @@ def _connect(served: Served, workers: Iterable[int]) -> Connection:
 
 
 def _inode(server_port: int, client_port: int) -> str:
-    """Of the server's end of a loopback connection."""
+    """Return the inode of the server's end of a loopback connection."""
     for line in Path("/proc/net/tcp").read_text().splitlines()[1:]:
         fields = line.split()
         if fields[1].endswith(f":{server_port:04X}") and fields[2].endswith(f":{client_port:04X}"):

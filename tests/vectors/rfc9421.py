@@ -1,4 +1,7 @@
-"""The vectors of RFC 9421, RFC 9530 and the contract's profile, as values. Test keys: for tests only."""
+"""Test vectors for RFC 9421, RFC 9530 and Restante's signature profile.
+
+The keys are public. Use them only in tests.
+"""
 
 from __future__ import annotations
 
@@ -10,7 +13,7 @@ from typing import Any
 
 from cryptography.hazmat.primitives.serialization import load_pem_private_key, load_pem_public_key
 
-from restante.auth.signatures.base import Message
+from restante.auth.signatures.base import RawRequest
 from restante.auth.signatures.jwk import Algorithm, VerifyingKey
 
 DATA: dict[str, Any] = json.loads((Path(__file__).parent / "rfc9421.json").read_text())
@@ -27,9 +30,9 @@ def origin_of(vector_id: str) -> str:
 
 
 def profile_keys(*, active_only: bool = True) -> dict[str, VerifyingKey]:
-    """The keys of the profile's agents by id, whoever their owners are."""
+    """Return the keys of all agents in the profile, by ID."""
     return {
-        key["keyid"]: VerifyingKey.of(
+        key["keyid"]: VerifyingKey.from_material(
             key["keyid"], Algorithm(key["alg"]), load_pem_public_key(key["public_pem"].encode())
         )
         for key in DATA["profile_keys"]
@@ -51,15 +54,15 @@ def content_of(message: dict[str, Any]) -> bytes:
     return text.encode()
 
 
-def message_of(message: dict[str, Any], *, origin: str) -> Message:
-    """A vector's message as the engine takes it."""
+def message_of(message: dict[str, Any], *, origin: str) -> RawRequest:
+    """Convert a vector's message to the server's message type."""
     fields: defaultdict[str, list[str]] = defaultdict(list)
     for name, value in message["headers"]:
         fields[name.lower()].append(value)
-    return Message(
+    return RawRequest(
         method=message["method"],
         target=message["target"],
         host=message["authority"],
         origin=origin,
-        fields=fields,
+        headers=fields,
     )

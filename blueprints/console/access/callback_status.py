@@ -11,9 +11,9 @@ from datetime import datetime, timedelta
 from enum import StrEnum
 
 from blueprints.console.filters import duration
-from restante.webhooks.approval import AGAIN_AFTER
+from restante.webhooks.approval import RECHALLENGE_INTERVAL
 from restante.webhooks.callbacks import AddressClass, Callback, Status
-from restante.webhooks.challenge import CALL_SECONDS
+from restante.webhooks.challenge import CHALLENGE_TIMEOUT_SECONDS
 
 STATUS_LABELS = {
     Status.PENDING_APPROVAL: "waits for approval",
@@ -94,7 +94,7 @@ def build_lifecycle(callback: Callback, now: datetime) -> list[LifecycleStep]:
         StepNote(),
         StepNote("its mail waits for pull"),
     ]
-    recheck = f"challenged again every {AGAIN_AFTER // HOUR}\N{NO-BREAK SPACE}h"
+    recheck = f"challenged again every {RECHALLENGE_INTERVAL // HOUR}\N{NO-BREAK SPACE}h"
     if callback.status is Status.ACTIVE and callback.approved_at:
         notes[3] = StepNote("since ", callback.approved_at, f", {recheck}")
     elif callback.status is Status.SUSPENDED:
@@ -159,12 +159,12 @@ def _challenge_checks(callback: Callback, now: datetime) -> Iterator[ChallengeCh
         yield ChallengeCheck(
             "close", "Last challenge", reason, strong=f"{callback.challenge_reason}: "
         )
-    result = callback.seen
+    result = callback.endpoint
     if result is None:
         return
     proof = f"right HMAC of our random challenge, after {result.latency_ms:,}\N{NO-BREAK SPACE}ms"
     yield ChallengeCheck(
-        "check", "Proof of secret", f"{proof} of {CALL_SECONDS:g}\N{NO-BREAK SPACE}s"
+        "check", "Proof of secret", f"{proof} of {CHALLENGE_TIMEOUT_SECONDS:g}\N{NO-BREAK SPACE}s"
     )
     allowed = result.address is AddressClass.ALLOWED
     yield ChallengeCheck("info" if allowed else "check", "Address", _ADDRESS_LABELS[result.address])

@@ -29,7 +29,7 @@ from blueprints.console.layout import render_page
 from blueprints.console.quarantine.filter import INVALID_CHOICE
 from blueprints.console.responses import redirect
 from blueprints.console.user import current_user
-from restante.accounts.names import called
+from restante.accounts.names import display_names
 from restante.audit.listing import list_entries
 from restante.errors import (
     CallbackConflict,
@@ -40,17 +40,24 @@ from restante.errors import (
     ValidationFailed,
 )
 from restante.lifecycle import Status as EventStatus
-from restante.permissions.roles import Right
-from restante.reporting.inboxes import MOST, read_inbox
+from restante.permissions.roles import Permission
+from restante.reporting.inboxes import INBOX_COUNT_CAP, read_inbox
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.transaction import Session
-from restante.webhooks.approval import REASON_CHARACTERS, decide
+from restante.webhooks.approval import MAX_REASON_LENGTH, apply_decision
 from restante.webhooks.attempts import list_attempts
-from restante.webhooks.callbacks import Callback, Mode, Status, Step, list_for_review, read_one
-from restante.webhooks.scheduler import standings
+from restante.webhooks.callbacks import (
+    Callback,
+    CallbackMode,
+    CallbackTransition,
+    Status,
+    list_for_review,
+    read_callback,
+)
+from restante.webhooks.scheduler import load_delivery_permissions
 from restante.webhooks.secrets import rotate_secret
-from restante_server.extensions import house, run_in_db_session
+from restante_server.extensions import app_state, run_in_db_session
 
 blueprint = Blueprint("callbacks", __name__)
 
@@ -73,7 +80,7 @@ def callback_host(callback: Callback) -> str:
 
 
 @blueprint.get("/callbacks")
-@permission_required(Right.CALLBACKS_READ)
+@permission_required(Permission.CALLBACKS_READ)
 def index(session: Session) -> Response:
     """List the callbacks that await approval and then the others, or only those in one state."""
     admin, args = current_user.admin, request.args
@@ -92,7 +99,7 @@ def index(session: Session) -> Response:
         limit=CALLBACKS_PER_PAGE,
         token=args.get("page"),
         status=selected,
-        waiting=selected is not None,
+        include_pending=selected is not None,
     )
     return render_page(
         "access/callbacks.html",
@@ -106,13 +113,13 @@ def index(session: Session) -> Response:
         selected_status=selected,
         statuses=STATUSES,
         host_of=callback_host,
-        may_decide=current_user.can(Right.CALLBACKS_WRITE),
+        may_decide=current_user.can(Permission.CALLBACKS_WRITE),
         reasons=CHALLENGE_FAILURES,
     )
 
 
 @blueprint.get("/callbacks/<callback_id>")
-@permission_required(Right.CALLBACKS_READ)
+@permission_required(Permission.CALLBACKS_READ)
 def show(session: Session, callback_id: str) -> Response:
     """Show a callback's lifecycle, last challenge, delivery attempts and history."""
     return _render_callback(session, callback_id)
@@ -129,14 +136,14 @@ def _render_callback(
 ) -> Response:
     """Render a callback's page, with an error or a newly created secret if given."""
     admin, now = current_user.admin, database_now(session)
-    callback = read_one(session, admin, callback_id)
+    callback = read_callback(session, admin, callback_id)
     agent_id = encode_id(Prefix.AGENT, callback.agent_id)
     inbox = read_inbox(session, admin, agent_id)
     attempts, token = list_attempts(
         session, admin, callback_id, limit=ATTEMPTS_PER_PAGE, token=request.args.get("page")
     )
     history = list_entries(session, admin.tenant_id, limit=MAX_AUDIT_ENTRIES, target=callback_id)
-    permissions = standings(session, [callback.agent_id]).get(callback.agent_id)
+    permissions = load_delivery_permissions(session, [callback.agent_id]).get(callback.agent_id)
     projects = () if permissions is None else permissions.projects(callback.mode, callback.projects)
     return render_page(
         "access/callback.html",
@@ -148,11 +155,11 @@ def _render_callback(
         agent_id=agent_id,
         inbox=inbox,
         pending=inbox.counts[EventStatus.PENDING],
-        count_cap=MOST,
+        count_cap=INBOX_COUNT_CAP,
         lifecycle=build_lifecycle(callback, now),
         form_key=new_form_key(),
         checks=list_challenge_checks(callback, now),
-        delivers_events=callback.mode is Mode.DELIVER,
+        delivers_events=callback.mode is CallbackMode.DELIVER,
         projects=[project.slug for project in projects],
         path=urlsplit(callback.url).path or "/",
         attempts=attempts,
@@ -160,10 +167,12 @@ def _render_callback(
         is_first_page="page" not in request.args,
         history=history.entries,
         more_history=history.next_page_token is not None,
-        names=called(session, admin.tenant_id, [entry.actor_id for entry in history.entries]),
-        may_decide=current_user.can(Right.CALLBACKS_WRITE),
+        names=display_names(
+            session, admin.tenant_id, [entry.actor_id for entry in history.entries]
+        ),
+        may_decide=current_user.can(Permission.CALLBACKS_WRITE),
         next_pending_id=_next_pending_id(session, callback),
-        max_reason_length=REASON_CHARACTERS,
+        max_reason_length=MAX_REASON_LENGTH,
         error=error,
         secret=secret,
         reason=reason,
@@ -185,31 +194,31 @@ def _next_pending_id(session: Session, callback: Callback) -> str | None:
 
 @blueprint.post("/callbacks/<callback_id>/approve")
 @permission_required(
-    Right.CALLBACKS_WRITE,
+    Permission.CALLBACKS_WRITE,
     outbound=True,
     sudo_label="Approve the callback",
     changes=Affects.CALLBACKS,
 )
 def approve(callback_id: str) -> Response:
     """Check the callback's URL again, and approve it."""
-    return _activate(callback_id, Step.APPROVE)
+    return _activate(callback_id, CallbackTransition.APPROVE)
 
 
 @blueprint.post("/callbacks/<callback_id>/resume")
 @permission_required(
-    Right.CALLBACKS_WRITE,
+    Permission.CALLBACKS_WRITE,
     outbound=True,
     sudo_label="Resume the callback",
     changes=Affects.CALLBACKS,
 )
 def resume(callback_id: str) -> Response:
     """Resume a suspended callback. It is challenged first unless it has just passed a challenge."""
-    return _activate(callback_id, Step.RESUME)
+    return _activate(callback_id, CallbackTransition.RESUME)
 
 
 @blueprint.post("/callbacks/<callback_id>/challenge")
 @permission_required(
-    Right.CALLBACKS_WRITE,
+    Permission.CALLBACKS_WRITE,
     outbound=True,
     sudo_label="Challenge the callback again",
     changes=Affects.CALLBACKS,
@@ -218,31 +227,31 @@ def challenge(callback_id: str) -> Response:
     """Ask the receiver to prove again that it has the secret."""
     return _run_outbound(
         callback_id,
-        lambda: house().challenger.again_for(current_user.admin, callback_id),
+        lambda: app_state().challenger.rechallenge_as_admin(current_user.admin, callback_id),
     )
 
 
 @blueprint.post("/callbacks/<callback_id>/reject")
 @permission_required(
-    Right.CALLBACKS_WRITE, sudo_label="Reject the callback", changes=Affects.CALLBACKS
+    Permission.CALLBACKS_WRITE, sudo_label="Reject the callback", changes=Affects.CALLBACKS
 )
 def reject(session: Session, callback_id: str) -> Response:
     """Reject the callback, so that nothing is sent to it."""
-    return _decide(session, callback_id, Step.REJECT)
+    return _decide(session, callback_id, CallbackTransition.REJECT)
 
 
 @blueprint.post("/callbacks/<callback_id>/suspend")
 @permission_required(
-    Right.CALLBACKS_WRITE, sudo_label="Suspend the callback", changes=Affects.CALLBACKS
+    Permission.CALLBACKS_WRITE, sudo_label="Suspend the callback", changes=Affects.CALLBACKS
 )
 def suspend(session: Session, callback_id: str) -> Response:
     """Suspend the callback. No delivery starts until it is resumed."""
-    return _decide(session, callback_id, Step.SUSPEND)
+    return _decide(session, callback_id, CallbackTransition.SUSPEND)
 
 
 @blueprint.post("/callbacks/<callback_id>/secret")
 @permission_required(
-    Right.CALLBACKS_WRITE,
+    Permission.CALLBACKS_WRITE,
     sudo_label="Make another secret of the callback",
     changes=Affects.CALLBACKS,
 )
@@ -250,25 +259,27 @@ def create_secret(session: Session, callback_id: str) -> Response:
     """Rotate the secret, and show the new one only in this response."""
     if previous_result(session) is not None:
         return _render_callback(session, callback_id, status=409, error=ALREADY_ROTATED)
-    secret, _ = rotate_secret(session, current_user.admin, callback_id, house().challenger.secrets)
+    secret, _ = rotate_secret(
+        session, current_user.admin, callback_id, app_state().challenger.secrets
+    )
     save_result(session, callback_id.encode())
     return _render_callback(session, callback_id, secret=secret)
 
 
-def _decide(session: Session, callback_id: str, step: Step) -> Response:
+def _decide(session: Session, callback_id: str, step: CallbackTransition) -> Response:
     admin, reason = current_user.admin, _reason()
     try:
-        decide(session, admin, callback_id, step, reason=reason)
+        apply_decision(session, admin, callback_id, step, reason=reason)
     except (ValidationFailed, CallbackConflict) as error:
         return _render_failure(session, callback_id, error)
     return redirect(url_for("console.callbacks.show", callback_id=callback_id))
 
 
-def _activate(callback_id: str, step: Step) -> Response:
+def _activate(callback_id: str, step: CallbackTransition) -> Response:
     admin, reason = current_user.admin, _reason()
     return _run_outbound(
         callback_id,
-        lambda: house().challenger.activate(admin, callback_id, step, reason=reason),
+        lambda: app_state().challenger.activate(admin, callback_id, step, reason=reason),
     )
 
 

@@ -12,9 +12,9 @@ from blueprints.console.user import current_user
 from restante.accounts.operators import Operator
 from restante.auth.login import members
 from restante.errors import ValidationFailed
-from restante.permissions.roles import RULES, Right, Role, Rule, may
+from restante.permissions.roles import RULES, Permission, PermissionRule, Role, role_allows
 from restante.storage.transaction import Session
-from restante_server.extensions import house
+from restante_server.extensions import app_state
 
 blueprint = Blueprint("members", __name__)
 
@@ -27,7 +27,7 @@ ROLE_DESCRIPTIONS = {
 
 
 @blueprint.get("/members")
-@permission_required(Right.OPERATORS_READ)
+@permission_required(Permission.OPERATORS_READ)
 def index(session: Session) -> Response:
     """List one page of members, sorted by email address."""
     page = members.list_members(
@@ -45,14 +45,14 @@ def index(session: Session) -> Response:
 
 
 @blueprint.get("/members/invite")
-@permission_required(Right.OPERATORS_WRITE)
+@permission_required(Permission.OPERATORS_WRITE)
 def new(session: Session) -> Response:
     """Show the invitation form."""
     return _render_form(session)
 
 
 @blueprint.post("/members/invite")
-@permission_required(Right.OPERATORS_WRITE, sudo_label="Invite the member")
+@permission_required(Permission.OPERATORS_WRITE, sudo_label="Invite the member")
 def create(session: Session) -> Response:
     """Invite a member, and show the sign-in link only in this response."""
     email, role = request.form.get("email", ""), request.form.get("role", "")
@@ -66,27 +66,27 @@ def create(session: Session) -> Response:
 
 
 @blueprint.get("/members/<operator_id>")
-@permission_required(Right.OPERATORS_READ)
+@permission_required(Permission.OPERATORS_READ)
 def show(session: Session, operator_id: str) -> Response:
     """Show a member's permissions, sessions and approved device logins."""
     return _render_member(session, operator_id)
 
 
 @blueprint.post("/members/<operator_id>/invitation")
-@permission_required(Right.OPERATORS_WRITE, sudo_label="Make another link for the member")
+@permission_required(Permission.OPERATORS_WRITE, sudo_label="Make another link for the member")
 def reinvite(session: Session, operator_id: str) -> Response:
     """Replace the invitation link of a member who has never signed in."""
-    operator, secret = members.invite_anew(session, current_user.admin, operator_id)
+    operator, secret = members.reinvite_member(session, current_user.admin, operator_id)
     return _render_link(session, operator, secret)
 
 
 @blueprint.post("/members/<operator_id>/role")
-@permission_required(Right.OPERATORS_WRITE, sudo_label="Change the role of the member")
+@permission_required(Permission.OPERATORS_WRITE, sudo_label="Change the role of the member")
 def set_role(session: Session, operator_id: str) -> Response:
     """Change a member's role."""
     role = request.form.get("role", "")
     try:
-        members.give_role(session, current_user.admin, operator_id, role)
+        members.set_member_role(session, current_user.admin, operator_id, role)
     except ValidationFailed as error:
         return _render_member(session, operator_id, status=422, error=field_errors(error)["role"])
     except members.LastAdministrator as error:
@@ -95,7 +95,7 @@ def set_role(session: Session, operator_id: str) -> Response:
 
 
 @blueprint.post("/members/<operator_id>/disable")
-@permission_required(Right.OPERATORS_WRITE, sudo_label="Disable the member")
+@permission_required(Permission.OPERATORS_WRITE, sudo_label="Disable the member")
 def disable(session: Session, operator_id: str) -> Response:
     """Disable a member and end their sessions."""
     try:
@@ -109,7 +109,7 @@ def disable(session: Session, operator_id: str) -> Response:
 
 @blueprint.post("/members/<operator_id>/logins/revoke")
 @permission_required(
-    Right.OPERATORS_WRITE, sudo_label="Revoke the device logins that the member approved"
+    Permission.OPERATORS_WRITE, sudo_label="Revoke the device logins that the member approved"
 )
 def revoke_logins(session: Session, operator_id: str) -> Response:
     """Revoke all device logins that the member approved."""
@@ -118,7 +118,7 @@ def revoke_logins(session: Session, operator_id: str) -> Response:
 
 
 @blueprint.post("/members/<operator_id>/enable")
-@permission_required(Right.OPERATORS_WRITE, sudo_label="Enable the member")
+@permission_required(Permission.OPERATORS_WRITE, sudo_label="Enable the member")
 def enable(session: Session, operator_id: str) -> Response:
     """Enable a disabled member."""
     members.enable_member(session, current_user.admin, operator_id)
@@ -126,24 +126,24 @@ def enable(session: Session, operator_id: str) -> Response:
 
 
 @blueprint.post("/members/<operator_id>/sessions/end")
-@permission_required(Right.OPERATORS_WRITE, sudo_label="End all sessions of the member")
+@permission_required(Permission.OPERATORS_WRITE, sudo_label="End all sessions of the member")
 def end_sessions(session: Session, operator_id: str) -> Response:
     """End all of a member's sessions."""
-    members.end_sessions_of(session, current_user.admin, operator_id)
+    members.end_member_sessions(session, current_user.admin, operator_id)
     return _redirect_to_member(operator_id)
 
 
 @blueprint.post("/members/<operator_id>/sessions/<session_id>/end")
-@permission_required(Right.OPERATORS_WRITE, sudo_label="End the session")
+@permission_required(Permission.OPERATORS_WRITE, sudo_label="End the session")
 def end_session(session: Session, operator_id: str, session_id: str) -> Response:
     """End one of a member's sessions."""
-    members.end_session_of(session, current_user.admin, operator_id, session_id)
+    members.end_member_session(session, current_user.admin, operator_id, session_id)
     return _redirect_to_member(operator_id)
 
 
-def _describe_permission(rule: Rule) -> str:
+def _describe_permission(rule: PermissionRule) -> str:
     """Return a permission's description without the part that applies only to services."""
-    return rule.meaning.partition(" (a service ")[0].removesuffix(", and no more")
+    return rule.description.partition(" (a service ")[0].removesuffix(", and no more")
 
 
 def _redirect_to_member(operator_id: str) -> Response:
@@ -152,7 +152,7 @@ def _redirect_to_member(operator_id: str) -> Response:
 
 def _roles_come_from_groups() -> bool:
     """Return whether the identity provider's groups decide the roles."""
-    return bool(house().settings.oidc_groups)
+    return bool(app_state().settings.oidc_groups)
 
 
 def _render_form(
@@ -177,7 +177,7 @@ def _render_link(session: Session, operator: Operator, secret: str) -> Response:
         session,
         section="members",
         invited=operator,
-        url=house().settings.public_url + url_for("console.sign_in.confirm", secret=secret),
+        url=app_state().settings.public_url + url_for("console.sign_in.confirm", secret=secret),
     )
 
 
@@ -190,7 +190,7 @@ def _render_member(
 ) -> Response:
     admin = current_user.admin
     member = members.read_member(session, admin, operator_id)
-    can_edit = current_user.can(Right.OPERATORS_WRITE)
+    can_edit = current_user.can(Permission.OPERATORS_WRITE)
     logins = members.logins_approved_by(session, admin, member, limit=MAX_LOGINS_SHOWN + 1)
     return render_page(
         "access/member.html",
@@ -198,10 +198,10 @@ def _render_member(
         section="members",
         status=status,
         member=member,
-        sessions=members.sessions_of(session, admin, member),
+        sessions=members.list_member_sessions(session, admin, member),
         logins=logins[:MAX_LOGINS_SHOWN],
         more_logins=len(logins) > MAX_LOGINS_SHOWN,
-        may_approve=may(member.operator.role, Right.DEVICES_APPROVE),
+        may_approve=role_allows(member.operator.role, Permission.DEVICES_APPROVE),
         role_descriptions=ROLE_DESCRIPTIONS,
         error=error,
         roles_from_groups=_roles_come_from_groups(),
@@ -217,5 +217,5 @@ def _render_member(
         ],
         may_change=can_edit,
         last_admin=members.is_last_administrator(session, admin, member.operator),
-        needs_sudo=can_edit and not current_user.recent,
+        needs_sudo=can_edit and not current_user.in_sudo_mode,
     )

@@ -4,32 +4,32 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from restante.accounts.grants import EVERY, Granted
-from restante.permissions.scopes import ProjectScope, Scope, Verb
+from restante.accounts.grants import ALL_PROJECTS, AgentGrants
+from restante.permissions.scopes import ProjectScope, Scope, ScopeAction
 
 ABBREVIATIONS = {
-    Verb.READ: "rd",
-    Verb.CLAIM: "cl",
-    Verb.PUBLISH: "pu",
-    Verb.MEMORY: "me",
-    Verb.CALLBACK: "cb",
-    Verb.PEER_MEMORY: "pm",
+    ScopeAction.READ: "rd",
+    ScopeAction.CLAIM: "cl",
+    ScopeAction.PUBLISH: "pu",
+    ScopeAction.MEMORY: "me",
+    ScopeAction.CALLBACK: "cb",
+    ScopeAction.PEER_MEMORY: "pm",
 }
 SHORTCUT_KEYS = {
-    Verb.READ: "r",
-    Verb.CLAIM: "c",
-    Verb.PUBLISH: "p",
-    Verb.MEMORY: "m",
-    Verb.CALLBACK: "b",
-    Verb.PEER_MEMORY: "e",
+    ScopeAction.READ: "r",
+    ScopeAction.CLAIM: "c",
+    ScopeAction.PUBLISH: "p",
+    ScopeAction.MEMORY: "m",
+    ScopeAction.CALLBACK: "b",
+    ScopeAction.PEER_MEMORY: "e",
 }
 _ACTION_LABELS = {
-    Verb.READ: ("rd", "Read", "its mail in"),
-    Verb.CLAIM: ("cl", "Claim and settle", "its mail in"),
-    Verb.PUBLISH: ("pu", "Send", "events to agents of"),
-    Verb.MEMORY: ("me", "Write", "its own memory in"),
-    Verb.CALLBACK: ("cb", "Register", "callbacks for"),
-    Verb.PEER_MEMORY: ("pm", "Write", "the memory of other agents in"),
+    ScopeAction.READ: ("rd", "Read", "its mail in"),
+    ScopeAction.CLAIM: ("cl", "Claim and settle", "its mail in"),
+    ScopeAction.PUBLISH: ("pu", "Send", "events to agents of"),
+    ScopeAction.MEMORY: ("me", "Write", "its own memory in"),
+    ScopeAction.CALLBACK: ("cb", "Register", "callbacks for"),
+    ScopeAction.PEER_MEMORY: ("pm", "Write", "the memory of other agents in"),
 }
 
 
@@ -38,8 +38,8 @@ class MatrixCell:
     """An agent's actions in a project: `granted` by name, or `inherited` from the project `*`."""
 
     project: str
-    granted: tuple[Verb, ...]
-    inherited: tuple[Verb, ...]
+    granted: tuple[ScopeAction, ...]
+    inherited: tuple[ScopeAction, ...]
 
     @property
     def slots(self) -> list[tuple[str, str]]:
@@ -50,7 +50,7 @@ class MatrixCell:
             else (ABBREVIATIONS[verb], "through")
             if verb in self.inherited
             else ("", "")
-            for verb in Verb
+            for verb in ScopeAction
         ]
 
     @property
@@ -60,14 +60,14 @@ class MatrixCell:
         return ", ".join(parts) or "none"
 
 
-def build_cell(agent: Granted, project: str) -> MatrixCell:
+def build_cell(agent: AgentGrants, project: str) -> MatrixCell:
     """Return the agent's actions in a project, which may be `*`."""
     granted = agent.verbs(project)
-    inherited = frozenset() if project == EVERY else agent.verbs(EVERY) - granted
+    inherited = frozenset() if project == ALL_PROJECTS else agent.verbs(ALL_PROJECTS) - granted
     return MatrixCell(
         project,
-        tuple(verb for verb in Verb if verb in granted),
-        tuple(verb for verb in Verb if verb in inherited),
+        tuple(verb for verb in ScopeAction if verb in granted),
+        tuple(verb for verb in ScopeAction if verb in inherited),
     )
 
 
@@ -86,7 +86,7 @@ def describe_scope(scope: Scope) -> ScopeLabel:
     """Return the label of a scope."""
     if not isinstance(scope, ProjectScope):
         return ScopeLabel("te", "Use", str(scope), "", str(scope))
-    abbreviation, action, target = _ACTION_LABELS[scope.verb]
+    abbreviation, action, target = _ACTION_LABELS[scope.action]
     return ScopeLabel(abbreviation, action, target, scope.project, str(scope))
 
 
@@ -97,7 +97,7 @@ class BuiltinTemplate:
     name: str
     title: str
     description: str
-    verbs: tuple[Verb, ...]
+    verbs: tuple[ScopeAction, ...]
 
     @property
     def value(self) -> str:
@@ -110,35 +110,43 @@ BUILTIN_TEMPLATES = (
         "reads",
         "Reads along",
         "sees its mail and memory of the project, and works on nothing",
-        (Verb.READ,),
+        (ScopeAction.READ,),
     ),
-    BuiltinTemplate("works", "Works", "takes its mail and settles it", (Verb.READ, Verb.CLAIM)),
+    BuiltinTemplate(
+        "works", "Works", "takes its mail and settles it", (ScopeAction.READ, ScopeAction.CLAIM)
+    ),
     BuiltinTemplate(
         "answers",
         "Works and answers",
         "also sends events to agents of the project",
-        (Verb.READ, Verb.CLAIM, Verb.PUBLISH),
+        (ScopeAction.READ, ScopeAction.CLAIM, ScopeAction.PUBLISH),
     ),
     BuiltinTemplate(
         "keeps",
         "Works and keeps memory",
         "also writes its own memory",
-        (Verb.READ, Verb.CLAIM, Verb.PUBLISH, Verb.MEMORY),
+        (ScopeAction.READ, ScopeAction.CLAIM, ScopeAction.PUBLISH, ScopeAction.MEMORY),
     ),
     BuiltinTemplate(
         "coordinates",
         "Coordinates other agents",
         "also writes the memory of other agents in the project, but cannot read it",
-        (Verb.READ, Verb.CLAIM, Verb.PUBLISH, Verb.MEMORY, Verb.PEER_MEMORY),
+        (
+            ScopeAction.READ,
+            ScopeAction.CLAIM,
+            ScopeAction.PUBLISH,
+            ScopeAction.MEMORY,
+            ScopeAction.PEER_MEMORY,
+        ),
     ),
     BuiltinTemplate(
         "called",
         "Is called back",
         "works, answers, and is told or given its mail at an address of its own, which an admin approves",
-        (Verb.READ, Verb.CLAIM, Verb.PUBLISH, Verb.CALLBACK),
+        (ScopeAction.READ, ScopeAction.CLAIM, ScopeAction.PUBLISH, ScopeAction.CALLBACK),
     ),
     BuiltinTemplate(
-        "sends", "Only sends", "a producer with an inbox it does not use", (Verb.PUBLISH,)
+        "sends", "Only sends", "a producer with an inbox it does not use", (ScopeAction.PUBLISH,)
     ),
     BuiltinTemplate("nothing", "Nothing", "has nothing to do with the project", ()),
 )

@@ -21,28 +21,28 @@ from blueprints.console.guard import permission_required
 from blueprints.console.layout import render_page
 from blueprints.console.responses import redirect
 from blueprints.console.user import current_user
-from restante.accounts.clients import MachineStatus, find_machine, read_machine
+from restante.accounts.clients import ClientStatus, find_client, read_client
 from restante.accounts.grants import (
-    EVERY,
-    MOST_CHANGES,
-    REASON_CHARACTERS,
-    Change,
-    Granted,
+    ALL_PROJECTS,
+    MAX_CHANGES,
+    MAX_REASON_LENGTH,
+    AgentGrants,
+    ScopeChange,
     change_grants,
-    grants_of,
-    list_granted,
-    read_change,
+    get_grants,
+    list_agent_grants,
+    parse_grant_change,
 )
-from restante.accounts.names import called
+from restante.accounts.names import display_names
 from restante.accounts.operators import Administrator
-from restante.accounts.projects import projects_of
+from restante.accounts.projects import load_projects
 from restante.audit.entries import Action
-from restante.audit.listing import Recorded, list_entries
+from restante.audit.listing import StoredEntry, list_entries
 from restante.errors import NotFound, ValidationFailed
 from restante.permissions.principal import PrincipalKind
-from restante.permissions.roles import Right
-from restante.permissions.scopes import ProjectScope, Verb, parse_scope
-from restante.reporting.grant_impact import AGENTS, COUNTED, effects_of
+from restante.permissions.roles import Permission
+from restante.permissions.scopes import ProjectScope, ScopeAction, parse_scope
+from restante.reporting.grant_impact import AGENT_COUNT_CAP, COUNT_CAP, preview_grant_changes
 from restante.storage.transaction import Session
 from restante_server.extensions import htmx
 
@@ -57,7 +57,7 @@ MAX_FORM_BYTES = 64 * 1024
 MAX_ECHOED_LENGTH = 2_000
 REASON_REQUIRED = "Say why: it is kept in the audit. Nothing was changed."
 TOO_MANY_CHANGES = (
-    f"At most {MOST_CHANGES} changes go at once. These are the first; nothing was changed."
+    f"At most {MAX_CHANGES} changes go at once. These are the first; nothing was changed."
 )
 GRANTS_CHANGED = (
     "What is granted has changed since these were counted, so nothing was done. "
@@ -67,26 +67,26 @@ _WITHDRAWN, _GIVEN, _WHY = "withdrawn: ", "given: ", "why: "
 
 
 @blueprint.get("/scopes")
-@permission_required(Right.AGENTS_READ)
+@permission_required(Permission.AGENTS_READ)
 def index(session: Session) -> Response:
     """Show the matrix for one page of agents and as many projects as fit."""
     admin, args = current_user.admin, request.args
-    slugs = sorted(projects_of(session, admin.tenant_id))
+    slugs = sorted(load_projects(session, admin.tenant_id))
     name_prefix = args.get("name", "").strip()[:190]
     project = args["project"] if args.get("project") in slugs else None
-    verb = args.get("verb", type=Verb)
-    agents, token = list_granted(
+    verb = args.get("verb", type=ScopeAction)
+    agents, token = list_agent_grants(
         session,
         admin,
         limit=AGENTS_PER_PAGE,
         token=args.get("page"),
-        begins=name_prefix,
+        prefix=name_prefix,
         project=project,
         verb=verb,
     )
     start_slug = args.get("from", "")
     remaining = [project] if project else [slug for slug in slugs if slug >= start_slug]
-    columns = [EVERY, *remaining[:MAX_PROJECT_COLUMNS]]
+    columns = [ALL_PROJECTS, *remaining[:MAX_PROJECT_COLUMNS]]
     applied = args.get("applied", "")
     return render_page(
         "access/scopes.html",
@@ -101,7 +101,7 @@ def index(session: Session) -> Response:
         name_prefix=name_prefix,
         project=project,
         verb=verb,
-        verbs=list(Verb),
+        verbs=list(ScopeAction),
         page_token=token,
         is_first_page="page" not in args,
         applied=int(applied) if applied.isascii() and applied.isdigit() else None,
@@ -110,7 +110,7 @@ def index(session: Session) -> Response:
 
 
 @blueprint.get("/scopes/history")
-@permission_required(Right.AUDIT_READ)
+@permission_required(Permission.AUDIT_READ)
 def history(session: Session) -> Response:
     """List granted and withdrawn scopes, newest first."""
     admin, agent = current_user.admin, request.args.get("agent") or None
@@ -132,25 +132,25 @@ def history(session: Session) -> Response:
         page_token=page.next_page_token,
         is_first_page="page" not in request.args,
         agent=agent,
-        names=called(session, admin.tenant_id, [*ids, agent]),
+        names=display_names(session, admin.tenant_id, [*ids, agent]),
     )
 
 
 @blueprint.get("/scopes/<agent_id>")
-@permission_required(Right.AGENTS_READ)
+@permission_required(Permission.AGENTS_READ)
 def show(session: Session, agent_id: str) -> Response:
     """Show one agent's scopes as a form. The parameter `template` preselects actions."""
     admin, args = current_user.admin, request.args
-    client = read_machine(session, admin, PrincipalKind.AGENT, agent_id)
-    if client.status is MachineStatus.REMOVED:
+    client = read_client(session, admin, PrincipalKind.AGENT, agent_id)
+    if client.status is ClientStatus.REMOVED:
         raise NotFound
-    agent = Granted(client.id, client.name, client.status, grants_of(session, client.id))
-    slugs = sorted(projects_of(session, admin.tenant_id))
+    agent = AgentGrants(client.id, client.name, client.status, get_grants(session, client.id))
+    slugs = sorted(load_projects(session, admin.tenant_id))
     start_slug = args.get("from", "")
     remaining = [slug for slug in slugs if slug >= start_slug]
     template = BUILTIN_TEMPLATES_BY_NAME.get(args.get("template", ""))
     project = args.get("project", "")
-    cells = [build_cell(agent, slug) for slug in [EVERY, *remaining[:MAX_PROJECT_ROWS]]]
+    cells = [build_cell(agent, slug) for slug in [ALL_PROJECTS, *remaining[:MAX_PROJECT_ROWS]]]
     return render_page(
         "access/agent_scopes.html",
         session,
@@ -173,19 +173,19 @@ def show(session: Session, agent_id: str) -> Response:
 
 
 def _common_context() -> dict[str, Any]:
-    may_change = current_user.can(Right.GRANTS_WRITE)
+    may_change = current_user.can(Permission.GRANTS_WRITE)
     return {
         "templates": BUILTIN_TEMPLATES,
         "abbreviations": ABBREVIATIONS,
         "shortcut_keys": SHORTCUT_KEYS,
         "may_change": may_change,
-        "editable": may_change and current_user.recent,
+        "editable": may_change and current_user.in_sudo_mode,
     }
 
 
 @blueprint.post("/scopes/preview")
 @permission_required(
-    Right.GRANTS_WRITE,
+    Permission.GRANTS_WRITE,
     max_bytes=MAX_FORM_BYTES,
     sudo_label="See what the changes would do",
     changes=Affects.SCOPES,
@@ -198,7 +198,7 @@ def preview(session: Session) -> Response:
 
 @blueprint.post("/scopes/apply")
 @permission_required(
-    Right.GRANTS_WRITE,
+    Permission.GRANTS_WRITE,
     max_bytes=MAX_FORM_BYTES,
     sudo_label="See what the changes would do",
     sudo_resume="console.scopes.preview",
@@ -210,9 +210,9 @@ def apply(session: Session) -> Response:
     changes = _parse_changes(session, admin)
     if not changes:
         return render_preview(session, changes, status=422)
-    if len(changes) > MOST_CHANGES:
+    if len(changes) > MAX_CHANGES:
         return render_preview(session, changes)
-    if not reason or len(reason) > REASON_CHARACTERS:
+    if not reason or len(reason) > MAX_REASON_LENGTH:
         return render_preview(session, changes, status=422, error=REASON_REQUIRED)
     try:
         stale = change_grants(session, admin, changes, reason=reason)
@@ -228,57 +228,57 @@ def apply(session: Session) -> Response:
 
 def render_preview(
     session: Session,
-    changes: Sequence[Change],
+    changes: Sequence[ScopeChange],
     *,
     status: int = 200,
     error: str | None = None,
     default_reason: str = "",
 ) -> Response:
     """Render the effects of the changes. `default_reason` fills the reason field at first."""
-    if len(changes) > MOST_CHANGES:
-        changes, status, error = changes[:MOST_CHANGES], 422, TOO_MANY_CHANGES
+    if len(changes) > MAX_CHANGES:
+        changes, status, error = changes[:MAX_CHANGES], 422, TOO_MANY_CHANGES
     is_fragment = bool(htmx)
     return render_page(
         "access/_scope_effects.html" if is_fragment else "access/scope_preview.html",
         session,
         section="scopes",
         status=status,
-        effects=effects_of(session, current_user.admin, changes),
+        effects=preview_grant_changes(session, current_user.admin, changes),
         changes=changes,
         is_fragment=is_fragment,
         error=error,
         reason=request.form.get("why", default_reason)[:MAX_ECHOED_LENGTH],
-        count_cap=COUNTED,
-        max_agents=AGENTS,
-        max_reason_length=REASON_CHARACTERS,
+        count_cap=COUNT_CAP,
+        max_agents=AGENT_COUNT_CAP,
+        max_reason_length=MAX_REASON_LENGTH,
         abbreviations=ABBREVIATIONS,
     )
 
 
-def _parse_changes(session: Session, admin: Administrator) -> list[Change]:
+def _parse_changes(session: Session, admin: Administrator) -> list[ScopeChange]:
     """Return the changes that the matrix lists, or that were made in one agent's form."""
     form = request.form
-    listed = [change for text in form.getlist("change") if (change := read_change(text))]
+    listed = [change for text in form.getlist("change") if (change := parse_grant_change(text))]
     agent = form.get("agent", "")
     if agent:
         listed += _parse_agent_form(session, admin, agent)
     changes = sorted(set(listed))
-    known = {EVERY, *projects_of(session, admin.tenant_id)}
+    known = {ALL_PROJECTS, *load_projects(session, admin.tenant_id)}
     return [change for change in changes if change.project in known]
 
 
-def _parse_agent_form(session: Session, admin: Administrator, agent: str) -> list[Change]:
-    client = find_machine(session, admin.tenant_id, PrincipalKind.AGENT, agent)
-    current = grants_of(session, client.id)
+def _parse_agent_form(session: Session, admin: Administrator, agent: str) -> list[ScopeChange]:
+    client = find_client(session, admin.tenant_id, PrincipalKind.AGENT, agent)
+    current = get_grants(session, client.id)
     selected = {parse_scope(text) for text in request.form.getlist("grant")}
     displayed = {parse_scope(text) for text in request.form.getlist("had")}
     changes = []
     for project in request.form.getlist("shown"):
-        for verb in Verb:
+        for verb in ScopeAction:
             scope = ProjectScope(project, verb)
             wanted = scope in selected
             if wanted is not (scope in current) and wanted is not (scope in displayed):
-                changes.append(Change(agent, project, verb.value, scope in selected))
+                changes.append(ScopeChange(agent, project, verb.value, scope in selected))
     return changes
 
 
@@ -311,7 +311,7 @@ class GrantChange:
         ]
 
 
-def group_grant_changes(entries: Iterable[Recorded]) -> list[GrantChange]:
+def group_grant_changes(entries: Iterable[StoredEntry]) -> list[GrantChange]:
     """Combine consecutive audit entries about the same agent and request, keeping their order."""
     changes: list[GrantChange] = []
     for entry in entries:

@@ -19,12 +19,12 @@ from blueprints.console.guard import permission_required
 from blueprints.console.layout import render_page
 from blueprints.console.responses import redirect
 from blueprints.console.user import current_user
-from restante.accounts.clients import MachineStatus, list_machines, read_machine, set_status
-from restante.accounts.grants import grants_of
-from restante.accounts.services import enrol_service
+from restante.accounts.clients import ClientStatus, list_clients, read_client, set_status
+from restante.accounts.grants import get_grants
+from restante.accounts.services import add_service
 from restante.auth.credentials import (
-    MOST_PUBLIC_KEYS,
-    MOST_SECRETS,
+    MAX_PUBLIC_KEYS,
+    MAX_SECRETS,
     add_secret,
     list_credentials,
     revoke_credential,
@@ -32,15 +32,15 @@ from restante.auth.credentials import (
 from restante.bridges.push_credentials import MAX_LIVE
 from restante.errors import TooManyKeys, ValidationFailed
 from restante.permissions.principal import PrincipalKind
-from restante.permissions.roles import Right
+from restante.permissions.roles import Permission
 from restante.permissions.scopes import TenantScope
 from restante.storage.transaction import Session
-from restante_server.extensions import house
+from restante_server.extensions import app_state
 
 blueprint = Blueprint("services", __name__)
 
 PAGE_SIZE = 50
-MAX_CREDENTIALS = MOST_SECRETS + MOST_PUBLIC_KEYS + MAX_LIVE  # All that a service can have.
+MAX_CREDENTIALS = MAX_SECRETS + MAX_PUBLIC_KEYS + MAX_LIVE  # All that a service can have.
 SERVICE = PrincipalKind.SERVICE
 SCOPE_DESCRIPTIONS: Mapping[TenantScope, str] = {
     TenantScope.EVENTS_PUBLISH: "publish to every agent, in every project",
@@ -69,55 +69,55 @@ PRIVILEGED_SCOPES = (TenantScope.AGENTS_WRITE, TenantScope.GRANTS_WRITE)
 
 
 @blueprint.get("/services")
-@permission_required(Right.AGENTS_READ)
+@permission_required(Permission.AGENTS_READ)
 def index(session: Session) -> Response:
     """List one page of services, sorted by name."""
     args = request.args
-    name_prefix, status = args.get("name", "").strip()[:190], args.get("state", type=MachineStatus)
-    page = list_machines(
+    name_prefix, status = args.get("name", "").strip()[:190], args.get("state", type=ClientStatus)
+    page = list_clients(
         session,
         current_user.admin,
         SERVICE,
         limit=PAGE_SIZE,
         token=args.get("page"),
         status=status,
-        begins=name_prefix,
+        prefix=name_prefix,
     )
     return render_page(
         "access/services.html",
         session,
         section="services",
-        services=page.machines,
+        services=page.clients,
         page_token=page.next_page_token,
         is_first_page="page" not in args,
         name_prefix=name_prefix,
         selected_status=status,
-        statuses=list(MachineStatus),
-        may_create=current_user.can(Right.GRANTS_WRITE),
+        statuses=list(ClientStatus),
+        may_create=current_user.can(Permission.GRANTS_WRITE),
     )
 
 
 @blueprint.get("/services/new")
-@permission_required(Right.GRANTS_WRITE)
+@permission_required(Permission.GRANTS_WRITE)
 def new(session: Session) -> Response:
     """Show the form for a new service."""
     return _render_form(session)
 
 
 @blueprint.post("/services/new")
-@permission_required(Right.GRANTS_WRITE, sudo_label="Make the service")
+@permission_required(Permission.GRANTS_WRITE, sudo_label="Make the service")
 def create(session: Session) -> Response:
     """Create a service, and show its secret only in this response."""
     name, scopes = request.form.get("name", "").strip(), _parse_scopes(request.form)
     try:
-        service = enrol_service(session, current_user.admin, name=name, scopes=scopes)
+        service = add_service(session, current_user.admin, name=name, scopes=scopes)
     except ValidationFailed as error:
         return _render_form(session, status=422, errors=field_errors(error))
     return _render_secret(session, service.public_id, service.client_secret, is_new=True)
 
 
 @blueprint.get("/services/<service_id>")
-@permission_required(Right.AGENTS_READ)
+@permission_required(Permission.AGENTS_READ)
 def show(session: Session, service_id: str) -> Response:
     """Show a service's scopes and credentials."""
     return _render_service(session, service_id)
@@ -125,7 +125,9 @@ def show(session: Session, service_id: str) -> Response:
 
 @blueprint.post("/services/<service_id>/credentials")
 @permission_required(
-    Right.CREDENTIALS_WRITE, sudo_label="Make another secret of the service", changes=Affects.AGENTS
+    Permission.CREDENTIALS_WRITE,
+    sudo_label="Make another secret of the service",
+    changes=Affects.AGENTS,
 )
 def create_secret(session: Session, service_id: str) -> Response:
     """Create another secret and show it once. Earlier secrets stay valid until they are revoked."""
@@ -141,7 +143,7 @@ def create_secret(session: Session, service_id: str) -> Response:
 
 @blueprint.post("/services/<service_id>/credentials/<credential_id>/revoke")
 @permission_required(
-    Right.CREDENTIALS_WRITE, sudo_label="Revoke the credential", changes=Affects.AGENTS
+    Permission.CREDENTIALS_WRITE, sudo_label="Revoke the credential", changes=Affects.AGENTS
 )
 def revoke(session: Session, service_id: str, credential_id: str) -> Response:
     """Revoke a credential."""
@@ -150,27 +152,27 @@ def revoke(session: Session, service_id: str, credential_id: str) -> Response:
 
 
 @blueprint.post("/services/<service_id>/disable")
-@permission_required(Right.AGENTS_WRITE)
+@permission_required(Permission.AGENTS_WRITE)
 def disable(session: Session, service_id: str) -> Response:
     """Disable the service. Its tokens end within a second."""
-    return _change_status(session, service_id, MachineStatus.DISABLED)
+    return _change_status(session, service_id, ClientStatus.DISABLED)
 
 
 @blueprint.post("/services/<service_id>/enable")
-@permission_required(Right.AGENTS_WRITE)
+@permission_required(Permission.AGENTS_WRITE)
 def enable(session: Session, service_id: str) -> Response:
     """Enable a disabled service."""
-    return _change_status(session, service_id, MachineStatus.ACTIVE)
+    return _change_status(session, service_id, ClientStatus.ACTIVE)
 
 
 @blueprint.post("/services/<service_id>/remove")
-@permission_required(Right.AGENTS_WRITE)
+@permission_required(Permission.AGENTS_WRITE)
 def remove(session: Session, service_id: str) -> Response:
     """Remove the service permanently."""
-    return _change_status(session, service_id, MachineStatus.REMOVED)
+    return _change_status(session, service_id, ClientStatus.REMOVED)
 
 
-def _change_status(session: Session, service_id: str, status: MachineStatus) -> Response:
+def _change_status(session: Session, service_id: str, status: ClientStatus) -> Response:
     changed = set_status(session, current_user.admin, SERVICE, service_id, status)
     return redirect(url_for("console.services.show", service_id=changed.public_id))
 
@@ -201,7 +203,7 @@ def _render_service(
     error: str | None = None,
 ) -> Response:
     admin = current_user.admin
-    service = read_machine(session, admin, SERVICE, service_id)
+    service = read_client(session, admin, SERVICE, service_id)
     page = list_credentials(session, admin, SERVICE, service_id, limit=MAX_CREDENTIALS)
     secrets = [credential for credential in page.credentials if credential.kind == "client_secret"]
     return render_page(
@@ -212,19 +214,19 @@ def _render_service(
         service=service,
         scopes=[
             (text, _describe_scope(text))
-            for text in sorted(map(str, grants_of(session, service.id)))
+            for text in sorted(map(str, get_grants(session, service.id)))
         ],
         credentials=page.credentials,
         error=error,
         form_key=new_form_key(),
-        can_add_secret=len(secrets) < MOST_SECRETS,
-        may_change=current_user.can(Right.AGENTS_WRITE),
-        may_credentials=current_user.can(Right.CREDENTIALS_WRITE),
+        can_add_secret=len(secrets) < MAX_SECRETS,
+        may_change=current_user.can(Permission.AGENTS_WRITE),
+        may_credentials=current_user.can(Permission.CREDENTIALS_WRITE),
     )
 
 
 def _render_secret(session: Session, service_id: str, secret: str, *, is_new: bool) -> Response:
-    service = read_machine(session, current_user.admin, SERVICE, service_id)
+    service = read_client(session, current_user.admin, SERVICE, service_id)
     return render_page(
         "access/service_secret.html",
         session,
@@ -232,7 +234,7 @@ def _render_secret(session: Session, service_id: str, secret: str, *, is_new: bo
         service=service,
         secret=secret,
         new=is_new,
-        url=house().settings.public_url,
+        url=app_state().settings.public_url,
     )
 
 

@@ -15,25 +15,25 @@ from blueprints.console.json_format import MAX_DISPLAY_BYTES, format_json, with_
 from blueprints.console.layout import render_page
 from blueprints.console.responses import redirect
 from blueprints.console.user import current_user
-from restante.accounts.clients import Machine, MachineStatus, set_status
-from restante.accounts.grants import EVERY, Granted, grants_of
-from restante.accounts.names import called
-from restante.accounts.projects import projects_of
+from restante.accounts.clients import Client, ClientStatus, set_status
+from restante.accounts.grants import ALL_PROJECTS, AgentGrants, get_grants
+from restante.accounts.names import display_names
+from restante.accounts.projects import load_projects
 from restante.audit.listing import list_entries
 from restante.auth.credentials import list_credentials
 from restante.errors import NotFound
-from restante.inbox.publishing.reachability import POLLS
+from restante.inbox.publishing.reachability import POLLING_WINDOW
 from restante.lifecycle import Status
-from restante.notifications.streams import MOST_OF_AN_AGENT
+from restante.notifications.streams import MAX_STREAMS_PER_AGENT
 from restante.permissions.principal import PrincipalKind
-from restante.permissions.roles import Right
-from restante.reporting.assignments import COUNTED, count_held
+from restante.permissions.roles import Permission
+from restante.reporting.assignments import COUNT_CAP, count_held
 from restante.reporting.events import list_events
-from restante.reporting.inboxes import MOST, InboxLine, list_streams, read_inbox
+from restante.reporting.inboxes import INBOX_COUNT_CAP, InboxOverview, list_streams, read_inbox
 from restante.reporting.memory import list_memory, read_value
 from restante.storage.transaction import Session
 from restante.webhooks.callbacks import list_for_review
-from restante_server.extensions import house
+from restante_server.extensions import app_state
 
 blueprint = Blueprint("agent", __name__)
 
@@ -54,25 +54,25 @@ class Tab:
     name: str
     title: str
     endpoint: str
-    permission: Right
+    permission: Permission
 
 
 TABS = (
-    Tab("inbox", "Inbox", "console.inboxes.show", Right.EVENTS_READ),
-    Tab("in-flight", "In flight", "console.agent.in_flight", Right.EVENTS_READ),
-    Tab("streams", "Streams", "console.agent.streams", Right.EVENTS_READ),
-    Tab("grants", "Grants", "console.agent.grants", Right.AGENTS_READ),
-    Tab("credentials", "Credentials", "console.credentials.index", Right.AGENTS_READ),
-    Tab("callbacks", "Callbacks", "console.agent.callbacks", Right.CALLBACKS_READ),
-    Tab("memory", "Memory", "console.agent.memory", Right.EVENTS_READ),
-    Tab("history", "History", "console.agent.history", Right.AUDIT_READ),
+    Tab("inbox", "Inbox", "console.inboxes.show", Permission.EVENTS_READ),
+    Tab("in-flight", "In flight", "console.agent.in_flight", Permission.EVENTS_READ),
+    Tab("streams", "Streams", "console.agent.streams", Permission.EVENTS_READ),
+    Tab("grants", "Grants", "console.agent.grants", Permission.AGENTS_READ),
+    Tab("credentials", "Credentials", "console.credentials.index", Permission.AGENTS_READ),
+    Tab("callbacks", "Callbacks", "console.agent.callbacks", Permission.CALLBACKS_READ),
+    Tab("memory", "Memory", "console.agent.memory", Permission.EVENTS_READ),
+    Tab("history", "History", "console.agent.history", Permission.AUDIT_READ),
 )
 
 
 def render_agent_page(
     template: str,
     session: Session,
-    inbox: InboxLine,
+    inbox: InboxOverview,
     *,
     tab: str,
     status: int = 200,
@@ -87,26 +87,26 @@ def render_agent_page(
         inbox=inbox,
         tab=tab,
         tabs=[item for item in TABS if current_user.can(item.permission)],
-        count_cap=MOST,
-        polling_window=POLLS,
-        may_change=current_user.can(Right.AGENTS_WRITE)
-        and inbox.agent.status is not MachineStatus.REMOVED,
+        count_cap=INBOX_COUNT_CAP,
+        polling_window=POLLING_WINDOW,
+        may_change=current_user.can(Permission.AGENTS_WRITE)
+        and inbox.agent.status is not ClientStatus.REMOVED,
         **context,
     )
 
 
-def load_inbox(session: Session, agent_id: str) -> InboxLine:
+def load_inbox(session: Session, agent_id: str) -> InboxOverview:
     """Return the agent with its event counts, or raise NotFound."""
     return read_inbox(session, current_user.admin, agent_id)
 
 
-def load_grants(session: Session, agent: Machine) -> Granted:
+def load_grants(session: Session, agent: Client) -> AgentGrants:
     """Return the agent together with its grants."""
-    return Granted(agent.id, agent.name, agent.status, grants_of(session, agent.id))
+    return AgentGrants(agent.id, agent.name, agent.status, get_grants(session, agent.id))
 
 
 @blueprint.get("/inboxes/<agent_id>/in-flight")
-@permission_required(Right.EVENTS_READ)
+@permission_required(Permission.EVENTS_READ)
 def in_flight(session: Session, agent_id: str) -> Response:
     """List the events that the agent has claimed, with the time left on each lease."""
     inbox = load_inbox(session, agent_id)
@@ -130,7 +130,7 @@ def in_flight(session: Session, agent_id: str) -> Response:
 
 
 @blueprint.get("/inboxes/<agent_id>/streams")
-@permission_required(Right.EVENTS_READ)
+@permission_required(Permission.EVENTS_READ)
 def streams(session: Session, agent_id: str) -> Response:
     """List the agent's open streams."""
     inbox = load_inbox(session, agent_id)
@@ -140,17 +140,17 @@ def streams(session: Session, agent_id: str) -> Response:
         inbox,
         tab="streams",
         streams=list_streams(session, current_user.admin, inbox.agent),
-        max_streams=MOST_OF_AN_AGENT,
+        max_streams=MAX_STREAMS_PER_AGENT,
     )
 
 
 @blueprint.get("/inboxes/<agent_id>/grants")
-@permission_required(Right.AGENTS_READ)
+@permission_required(Permission.AGENTS_READ)
 def grants(session: Session, agent_id: str) -> Response:
     """List the agent's grants by project."""
     inbox = load_inbox(session, agent_id)
     granted = load_grants(session, inbox.agent)
-    slugs = [EVERY, *sorted(projects_of(session, current_user.admin.tenant_id))]
+    slugs = [ALL_PROJECTS, *sorted(load_projects(session, current_user.admin.tenant_id))]
     cells = [build_cell(granted, slug) for slug in slugs]
     return render_agent_page(
         "inboxes/agent_grants.html",
@@ -159,12 +159,12 @@ def grants(session: Session, agent_id: str) -> Response:
         tab="grants",
         cells=[cell for cell in cells if cell.granted or cell.inherited],
         grant_count=len(granted.grants),
-        may_assign=current_user.can(Right.GRANTS_WRITE),
+        may_assign=current_user.can(Permission.GRANTS_WRITE),
     )
 
 
 @blueprint.get("/inboxes/<agent_id>/callbacks")
-@permission_required(Right.CALLBACKS_READ)
+@permission_required(Permission.CALLBACKS_READ)
 def callbacks(session: Session, agent_id: str) -> Response:
     """List the agent's callbacks."""
     inbox = load_inbox(session, agent_id)
@@ -182,7 +182,7 @@ def callbacks(session: Session, agent_id: str) -> Response:
 
 
 @blueprint.get("/inboxes/<agent_id>/history")
-@permission_required(Right.AUDIT_READ)
+@permission_required(Permission.AUDIT_READ)
 def history(session: Session, agent_id: str) -> Response:
     """List the audit entries about the agent, newest first."""
     inbox, admin = load_inbox(session, agent_id), current_user.admin
@@ -201,19 +201,19 @@ def history(session: Session, agent_id: str) -> Response:
         entries=page.entries,
         page_token=page.next_page_token,
         is_first_page="page" not in request.args,
-        names=called(session, admin.tenant_id, [entry.actor_id for entry in page.entries]),
+        names=display_names(session, admin.tenant_id, [entry.actor_id for entry in page.entries]),
     )
 
 
 @blueprint.get("/inboxes/<agent_id>/memory")
-@permission_required(Right.EVENTS_READ)
+@permission_required(Permission.EVENTS_READ)
 def memory(session: Session, agent_id: str) -> Response:
     """List the agent's memory keys, without their values."""
     return _render_memory(session, agent_id)
 
 
 @blueprint.post("/inboxes/<agent_id>/memory")
-@permission_required(Right.EVENTS_READ, changes=Affects.MEMORY)
+@permission_required(Permission.EVENTS_READ, changes=Affects.MEMORY)
 def show_memory_value(session: Session, agent_id: str) -> Response:
     """Show one memory value. This is a POST because it writes an audit entry."""
     inbox, form = load_inbox(session, agent_id), request.form
@@ -229,7 +229,7 @@ def _render_memory(
     revealed: tuple[str, str, bytes] | None = None,
 ) -> Response:
     inbox, admin, args = load_inbox(session, agent_id), current_user.admin, request.values
-    slugs = sorted(projects_of(session, admin.tenant_id))
+    slugs = sorted(load_projects(session, admin.tenant_id))
     project = args["project"] if args.get("project") in slugs else None
     key = args.get("key", "").strip()[:MAX_KEY_LENGTH]
     entries, token = list_memory(
@@ -258,19 +258,19 @@ def _render_memory(
         text=text,
         truncated=revealed is not None and len(revealed[2]) > MAX_DISPLAY_BYTES,
         max_bytes=MAX_DISPLAY_BYTES,
-        names=called(session, admin.tenant_id, [entry.writer for entry in entries]),
+        names=display_names(session, admin.tenant_id, [entry.writer for entry in entries]),
     )
 
 
 @blueprint.get("/inboxes/<agent_id>/remove")
-@permission_required(Right.AGENTS_WRITE)
+@permission_required(Permission.AGENTS_WRITE)
 def confirm_removal(session: Session, agent_id: str) -> Response:
     """Show what removing the agent would affect."""
     return _render_removal(session, agent_id)
 
 
 @blueprint.post("/inboxes/<agent_id>/remove")
-@permission_required(Right.AGENTS_WRITE, changes=Affects.AGENTS)
+@permission_required(Permission.AGENTS_WRITE, changes=Affects.AGENTS)
 def remove(session: Session, agent_id: str) -> Response:
     """Remove the agent permanently, after checking the reason and the typed name."""
     reason = request.form.get("why", "").strip()
@@ -282,7 +282,7 @@ def remove(session: Session, agent_id: str) -> Response:
         error = "That is not its name. Nothing was done."
         return _render_removal(session, agent_id, status=422, error=error, field="typed")
     admin, kind = current_user.admin, PrincipalKind.AGENT
-    changed = set_status(session, admin, kind, agent_id, MachineStatus.REMOVED, reason=reason)
+    changed = set_status(session, admin, kind, agent_id, ClientStatus.REMOVED, reason=reason)
     return redirect(url_for("console.inboxes.show", agent_id=changed.public_id))
 
 
@@ -294,9 +294,9 @@ def _render_removal(
     error: str | None = None,
     field: str | None = None,
 ) -> Response:
-    admin, settings = current_user.admin, house().settings
+    admin, settings = current_user.admin, app_state().settings
     inbox = load_inbox(session, agent_id)
-    if inbox.agent.status is MachineStatus.REMOVED:
+    if inbox.agent.status is ClientStatus.REMOVED:
         raise NotFound
     credentials = list_credentials(
         session, admin, PrincipalKind.AGENT, agent_id, limit=REMOVAL_COUNT_CAP
@@ -309,10 +309,10 @@ def _render_removal(
         status=status,
         inbox=inbox,
         agent=inbox.agent,
-        count_cap=MOST,
+        count_cap=INBOX_COUNT_CAP,
         in_flight=count_held(session, admin, inbox.agent.id),
-        assignment_count_cap=COUNTED,
-        grants=len(grants_of(session, inbox.agent.id)),
+        assignment_count_cap=COUNT_CAP,
+        grants=len(get_grants(session, inbox.agent.id)),
         credentials=len(credentials.credentials),
         webhooks=len(webhooks.callbacks),
         retention_days=settings.retention_days,

@@ -20,16 +20,16 @@ from blueprints.console.quarantine.filter import INVALID_CHOICE, UNKNOWN_ID
 from blueprints.console.quarantine.redrive import MAX_REASON_LENGTH
 from blueprints.console.responses import redirect
 from blueprints.console.user import current_user
-from restante.accounts.names import agent_called, called
-from restante.coordination.assignments import State
-from restante.coordination.reassign import OPEN, look
+from restante.accounts.names import display_names, find_agent_id_by_name
+from restante.coordination.assignments import AssignmentState
+from restante.coordination.reassign import OPEN_STATES, preview_reassignment
 from restante.coordination.reassign import reassign as reassign_assignment
 from restante.errors import EventFinal, ValidationFailed
-from restante.inbox.publishing.reachability import reach
+from restante.inbox.publishing.reachability import get_reachability
 from restante.lifecycle import Status
-from restante.permissions.roles import Right
+from restante.permissions.roles import Permission
 from restante.reporting.assignments import (
-    ORDER,
+    STATE_ORDER,
     cancel_assignment,
     list_assignments,
     read_assignment,
@@ -48,17 +48,19 @@ POLICY_CHOICE_CHANGED = (
 
 
 @blueprint.get("/assignments")
-@permission_required(Right.EVENTS_READ)
+@permission_required(Permission.EVENTS_READ)
 def index(session: Session) -> Response:
     """List assignments, the unroutable ones first."""
     admin, args = current_user.admin, request.args
-    state = args.get("state", type=State)
+    state = args.get("state", type=AssignmentState)
     if args.get("state") and state is None:
         raise InvalidInput(
             join_errors({"state": INVALID_CHOICE}), back_url=url_for("console.assignments.index")
         )
     agent = args.get("agent", "").strip()[:190]
-    agent_id = (agent_called(session, admin.tenant_id, agent) or UNKNOWN_ID) if agent else None
+    agent_id = (
+        (find_agent_id_by_name(session, admin.tenant_id, agent) or UNKNOWN_ID) if agent else None
+    )
     assignments, token = list_assignments(
         session,
         admin,
@@ -78,21 +80,21 @@ def index(session: Session) -> Response:
         selected_state=state,
         agent=agent,
         agent_query=urlencode({"agent": agent}) if agent else "",
-        states=ORDER,
-        may_reassign=current_user.can(Right.ASSIGNMENTS_REASSIGN),
-        names=called(session, admin.tenant_id, parties),
+        states=STATE_ORDER,
+        may_reassign=current_user.can(Permission.ASSIGNMENTS_REASSIGN),
+        names=display_names(session, admin.tenant_id, parties),
     )
 
 
 @blueprint.get("/assignments/<assignment_id>")
-@permission_required(Right.EVENTS_READ)
+@permission_required(Permission.EVENTS_READ)
 def show(session: Session, assignment_id: str) -> Response:
     """Show an assignment with all its routing decisions."""
     return _render_assignment(session, assignment_id)
 
 
 @blueprint.post("/assignments/<assignment_id>/cancel")
-@permission_required(Right.EVENTS_CANCEL, changes=Affects.ASSIGNMENTS)
+@permission_required(Permission.EVENTS_CANCEL, changes=Affects.ASSIGNMENTS)
 def cancel(session: Session, assignment_id: str) -> Response:
     """Cancel an assignment. An agent that has claimed its event is asked to stop."""
     raw_id = decode_id(Prefix.ASSIGNMENT, assignment_id)
@@ -135,27 +137,28 @@ def _render_assignment(
         decisions=details.decisions,
         events=details.events,
         error=error,
-        names=called(session, admin.tenant_id, parties),
+        names=display_names(session, admin.tenant_id, parties),
         stuck=unread and assignment.unread_ms is None and _is_offline(session, assignment.agent_id),
-        may_reassign=current_user.can(Right.ASSIGNMENTS_REASSIGN) and assignment.state in OPEN,
-        may_cancel=current_user.can(Right.EVENTS_CANCEL) and assignment.state in OPEN,
+        may_reassign=current_user.can(Permission.ASSIGNMENTS_REASSIGN)
+        and assignment.state in OPEN_STATES,
+        may_cancel=current_user.can(Permission.EVENTS_CANCEL) and assignment.state in OPEN_STATES,
     )
 
 
 def _is_offline(session: Session, agent_id: str | None) -> bool:
     raw_id = decode_id(Prefix.AGENT, agent_id or "")
-    return raw_id is not None and reach(session, raw_id)["mode"] == "away"
+    return raw_id is not None and get_reachability(session, raw_id)["mode"] == "away"
 
 
 @blueprint.get("/assignments/<assignment_id>/reassign")
-@permission_required(Right.ASSIGNMENTS_REASSIGN)
+@permission_required(Permission.ASSIGNMENTS_REASSIGN)
 def confirm_reassign(session: Session, assignment_id: str) -> Response:
     """Preview a reassignment. The parameter `also` adds an agent to the candidates."""
     return _render_reassign_form(session, assignment_id)
 
 
 @blueprint.post("/assignments/<assignment_id>/reassign")
-@permission_required(Right.ASSIGNMENTS_REASSIGN, changes=Affects.ASSIGNMENTS)
+@permission_required(Permission.ASSIGNMENTS_REASSIGN, changes=Affects.ASSIGNMENTS)
 def reassign(session: Session, assignment_id: str) -> Response:
     """Reassign the assignment, or show the form again with another candidate."""
     form, admin = request.form, current_user.admin
@@ -174,7 +177,7 @@ def reassign(session: Session, assignment_id: str) -> Response:
         return _render_reassign_form(session, assignment_id, status=422, error=error, field="to")
     try:
         if agent_id is None:
-            policy_choice = look(session, admin, raw_id).to
+            policy_choice = preview_reassignment(session, admin, raw_id).to
             if policy_choice and encode_id(Prefix.AGENT, policy_choice.agent_id) != form.get(
                 "policy"
             ):
@@ -221,10 +224,14 @@ def _render_reassign_form(
     also, to = args.get("also", "").strip()[:190], args.get("to", "")
     move = extra_id = None
     try:
-        move = look(session, admin, raw_id)
+        move = preview_reassignment(session, admin, raw_id)
         if also:
-            extra_id = decode_id(Prefix.AGENT, also) or agent_called(session, admin.tenant_id, also)
-            extra_move = look(session, admin, raw_id, agent_id=extra_id or UNKNOWN_ID)
+            extra_id = decode_id(Prefix.AGENT, also) or find_agent_id_by_name(
+                session, admin.tenant_id, also
+            )
+            extra_move = preview_reassignment(
+                session, admin, raw_id, agent_id=extra_id or UNKNOWN_ID
+            )
             others = [c for c in extra_move.candidates if c not in move.candidates]
         else:
             others = []
@@ -259,5 +266,5 @@ def _render_reassign_form(
         form_key=new_form_key(),
         error=error,
         field=field,
-        names=called(session, admin.tenant_id, [assignment.agent_id, *ids.values()]),
+        names=display_names(session, admin.tenant_id, [assignment.agent_id, *ids.values()]),
     )

@@ -14,7 +14,7 @@ from blueprints.console.inboxes.agent import load_inbox, render_agent_page
 from blueprints.console.responses import redirect
 from blueprints.console.user import current_user
 from restante.auth.credentials import (
-    MOST_SECRETS,
+    MAX_SECRETS,
     add_key,
     add_secret,
     list_credentials,
@@ -22,7 +22,7 @@ from restante.auth.credentials import (
 )
 from restante.errors import TooManyKeys, ValidationFailed
 from restante.permissions.principal import PrincipalKind
-from restante.permissions.roles import Right
+from restante.permissions.roles import Permission
 from restante.storage.transaction import Session
 
 blueprint = Blueprint("credentials", __name__)
@@ -37,7 +37,7 @@ INVALID_JWK = (
 
 
 @blueprint.get("/inboxes/<agent_id>/credentials")
-@permission_required(Right.AGENTS_READ)
+@permission_required(Permission.AGENTS_READ)
 def index(session: Session, agent_id: str) -> Response:
     """List the agent's valid credentials."""
     return _render_list(session, agent_id)
@@ -45,7 +45,7 @@ def index(session: Session, agent_id: str) -> Response:
 
 @blueprint.post("/inboxes/<agent_id>/credentials/secret")
 @permission_required(
-    Right.CREDENTIALS_WRITE, sudo_label="Make a client secret", changes=Affects.AGENTS
+    Permission.CREDENTIALS_WRITE, sudo_label="Make a client secret", changes=Affects.AGENTS
 )
 def create_secret(session: Session, agent_id: str) -> Response:
     """Create a client secret, and show it only in this response."""
@@ -62,7 +62,9 @@ def create_secret(session: Session, agent_id: str) -> Response:
 
 
 @blueprint.post("/inboxes/<agent_id>/credentials/key")
-@permission_required(Right.CREDENTIALS_WRITE, sudo_label="Register the key", changes=Affects.AGENTS)
+@permission_required(
+    Permission.CREDENTIALS_WRITE, sudo_label="Register the key", changes=Affects.AGENTS
+)
 def create_key(session: Session, agent_id: str) -> Response:
     """Register a public key, given as a JWK."""
     load_inbox(session, agent_id)
@@ -85,7 +87,7 @@ def create_key(session: Session, agent_id: str) -> Response:
 
 @blueprint.post("/inboxes/<agent_id>/credentials/<credential_id>/revoke")
 @permission_required(
-    Right.CREDENTIALS_WRITE, sudo_label="Revoke the credential", changes=Affects.AGENTS
+    Permission.CREDENTIALS_WRITE, sudo_label="Revoke the credential", changes=Affects.AGENTS
 )
 def revoke(session: Session, agent_id: str, credential_id: str) -> Response:
     """Revoke a credential with its tokens, signing keys and login, within a second on all nodes."""
@@ -129,8 +131,8 @@ def _render_list(
         credentials=page.credentials,
         page_token=page.next_page_token,
         is_first_page="page" not in request.args,
-        max_secrets=MOST_SECRETS,
-        may_create=current_user.can(Right.CREDENTIALS_WRITE),
+        max_secrets=MAX_SECRETS,
+        may_create=current_user.can(Permission.CREDENTIALS_WRITE),
         error=error,
         form_key=new_form_key(),
         secret=secret,

@@ -19,28 +19,34 @@ from blueprints.console.quarantine.filter import INVALID_CHOICE, TIME_RANGES, UN
 from blueprints.console.quarantine.redrive import MAX_REASON_LENGTH
 from blueprints.console.responses import add_security_headers, redirect
 from blueprints.console.user import current_user
-from restante.accounts.names import agent_called, called
-from restante.accounts.projects import projects_of
-from restante.accounts.tenants import redacted_for
-from restante.coordination.assignments import TYPE as ASSIGNED
+from restante.accounts.names import display_names, find_agent_id_by_name
+from restante.accounts.projects import load_projects
+from restante.accounts.tenants import load_redacted_paths
 from restante.errors import EventFinal, NotFound, RepublishRefused, RestanteError
-from restante.inbox.cancel import cancel_for
-from restante.lifecycle import FINAL, Status
+from restante.inbox.cancel import cancel_as_administrator
+from restante.inbox.provenance import WORK_ASSIGNMENT
+from restante.lifecycle import FINAL_STATUSES, Status
 from restante.permissions.principal import Project
-from restante.permissions.roles import Right, RightMissing
-from restante.quarantine.listing import COUNTED, count_of_cause
+from restante.permissions.roles import Permission, PermissionDenied
+from restante.quarantine.listing import COUNT_CAP, count_by_cause
 from restante.quarantine.republish import republish
 from restante.reporting.escalations import list_unread
 from restante.reporting.event_detail import (
-    Content,
-    Inspected,
-    Threaded,
-    inspect,
+    EventContent,
+    EventDetail,
+    ThreadEntry,
+    inspect_event,
+    load_thread,
     read_content,
     read_payload,
-    thread_of,
 )
-from restante.reporting.events import EXAMINED, INBOXES, EventPage, Wanted, list_tenant_events
+from restante.reporting.events import (
+    MAX_INBOXES,
+    SCAN_LIMIT,
+    EventFilter,
+    EventPage,
+    list_tenant_events,
+)
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, decode_id, encode_id
 from restante.storage.transaction import Session
@@ -54,19 +60,19 @@ MAX_THREAD_EVENTS = 20
 
 
 @blueprint.get("/events")
-@permission_required(Right.EVENTS_READ)
+@permission_required(Permission.EVENTS_READ)
 def index(session: Session) -> Response:
     """List one page of events, newest first, filtered by the query string."""
     admin = current_user.admin
     fields = {
         name: text for name in FILTER_FIELDS if (text := request.args.get(name, "").strip()[:190])
     }
-    projects = projects_of(session, admin.tenant_id)
+    projects = load_projects(session, admin.tenant_id)
     event_filter, errors = (
         _build_filter(session, admin.tenant_id, fields, projects),
         _validate_filter(fields),
     )
-    page = EventPage([], None, cut=False, some=False)
+    page = EventPage([], None, truncated=False, omits_inboxes=False)
     if not errors:
         token = request.args.get("page")
         page = list_tenant_events(session, admin, event_filter, limit=PAGE_SIZE, token=token)
@@ -83,17 +89,17 @@ def index(session: Session) -> Response:
         query=urlencode(fields),
         is_first_page="page" not in request.args,
         inbox_id=inbox_id and encode_id(Prefix.AGENT, inbox_id),
-        names=called(session, admin.tenant_id, [row.recipient_id for row in page.events]),
+        names=display_names(session, admin.tenant_id, [row.recipient_id for row in page.events]),
         projects=sorted(projects),
         states=STATES,
         hours=TIME_RANGES,
-        scan_limit=EXAMINED,
-        max_inboxes=INBOXES,
+        scan_limit=SCAN_LIMIT,
+        max_inboxes=MAX_INBOXES,
     )
 
 
 @blueprint.get("/events/unread")
-@permission_required(Right.EVENTS_READ)
+@permission_required(Permission.EVENTS_READ)
 def unread(session: Session) -> Response:
     """List the events that were escalated to the operators because nobody read them in time."""
     admin = current_user.admin
@@ -105,20 +111,20 @@ def unread(session: Session) -> Response:
         rows=rows,
         page_token=token,
         is_first_page="page" not in request.args,
-        names=called(session, admin.tenant_id, [row.recipient for row in rows]),
+        names=display_names(session, admin.tenant_id, [row.recipient for row in rows]),
         projects={
-            project.id: slug for slug, project in projects_of(session, admin.tenant_id).items()
+            project.id: slug for slug, project in load_projects(session, admin.tenant_id).items()
         },
     )
 
 
 def _build_filter(
     session: Session, tenant_id: bytes, fields: Mapping[str, str], projects: Mapping[str, Project]
-) -> Wanted:
+) -> EventFilter:
     """Build the event filter. An unknown inbox or project matches no event."""
     recipient_id = project_id = since = None
     if "inbox" in fields:
-        recipient_id = agent_called(session, tenant_id, fields["inbox"]) or UNKNOWN_ID
+        recipient_id = find_agent_id_by_name(session, tenant_id, fields["inbox"]) or UNKNOWN_ID
     if "project" in fields:
         project = projects.get(fields["project"])
         project_id = UNKNOWN_ID if project is None else project.id
@@ -126,7 +132,7 @@ def _build_filter(
         since = parse_datetime(fields["since"])
     elif fields.get("hours") in TIME_RANGES:
         since = database_now(session) - timedelta(hours=int(fields["hours"]))
-    return Wanted(
+    return EventFilter(
         recipient_id=recipient_id,
         project_id=project_id,
         type=fields.get("type"),
@@ -148,14 +154,14 @@ def _validate_filter(fields: Mapping[str, str]) -> dict[str, str]:
 
 
 @blueprint.get("/events/<event_id>")
-@permission_required(Right.EVENTS_READ)
+@permission_required(Permission.EVENTS_READ)
 def show(session: Session, event_id: str) -> Response:
     """Show an event without its payload."""
     return _render_event(session, event_id)
 
 
 @blueprint.post("/events/<event_id>/payload")
-@permission_required(Right.EVENTS_READ, changes=Affects.EVENTS)
+@permission_required(Permission.EVENTS_READ, changes=Affects.EVENTS)
 def show_payload(session: Session, event_id: str) -> Response:
     """Show an event with its payload and result. This is a POST because it writes an audit entry."""
     content = read_content(session, current_user.admin, decode_id(Prefix.EVENT, event_id))
@@ -163,27 +169,29 @@ def show_payload(session: Session, event_id: str) -> Response:
 
 
 @blueprint.get("/events/<event_id>/cancel")
-@permission_required(Right.EVENTS_READ)
+@permission_required(Permission.EVENTS_READ)
 def confirm_cancel(session: Session, event_id: str) -> Response:
     """Show an event with the form that cancels it."""
     return _render_event(session, event_id, confirming_cancel=True)
 
 
 @blueprint.get("/events/<event_id>/payload")
-@permission_required(Right.EVENTS_READ)
+@permission_required(Permission.EVENTS_READ)
 def redirect_from_payload(session: Session, event_id: str) -> Response:
     """Redirect to the event when the browser loads the payload form's URL with a GET."""
-    inspect(session, current_user.admin, decode_id(Prefix.EVENT, event_id))  # Raises NotFound.
+    inspect_event(
+        session, current_user.admin, decode_id(Prefix.EVENT, event_id)
+    )  # Raises NotFound.
     return redirect(url_for("console.events.show", event_id=event_id))
 
 
 @blueprint.post("/events/<event_id>/raw")
-@permission_required(Right.EVENTS_READ, changes=Affects.EVENTS)
+@permission_required(Permission.EVENTS_READ, changes=Affects.EVENTS)
 def download(session: Session, event_id: str) -> Response | RestanteError:
     """Return the exact payload as a file. The operator must be allowed to see it unredacted."""
     try:
         payload = read_payload(session, current_user.admin, decode_id(Prefix.EVENT, event_id))
-    except RightMissing as denied:
+    except PermissionDenied as denied:
         return deny(session, denied)
     if payload is None:
         raise NotFound
@@ -195,7 +203,7 @@ def download(session: Session, event_id: str) -> Response | RestanteError:
 
 
 @blueprint.post("/events/<event_id>/cancel")
-@permission_required(Right.EVENTS_CANCEL, changes=Affects.EVENTS)
+@permission_required(Permission.EVENTS_CANCEL, changes=Affects.EVENTS)
 def cancel(session: Session, event_id: str) -> Response:
     """Cancel an event. An agent that has claimed it is asked to stop, but its ack still wins."""
     reason = request.form.get("why", "").strip()
@@ -203,7 +211,9 @@ def cancel(session: Session, event_id: str) -> Response:
         error = f"Say why, in at most {MAX_REASON_LENGTH:,} characters. Nothing was done."
         return _render_event(session, event_id, status=422, error=error)
     try:
-        cancel_for(session, current_user.admin, decode_id(Prefix.EVENT, event_id), reason)
+        cancel_as_administrator(
+            session, current_user.admin, decode_id(Prefix.EVENT, event_id), reason
+        )
     except EventFinal as exc:
         error = f"It is {exc.members['event_status']} already. Nothing was done."
         return _render_event(session, event_id, status=409, error=error)
@@ -211,7 +221,7 @@ def cancel(session: Session, event_id: str) -> Response:
 
 
 @blueprint.post("/events/<event_id>/republish")
-@permission_required(Right.EVENTS_REDRIVE, changes=Affects.EVENTS)
+@permission_required(Permission.EVENTS_REDRIVE, changes=Affects.EVENTS)
 def republish_event(session: Session, event_id: str) -> Response:
     """Republish an event that expired through retention, and redirect to the new event."""
     reason = request.form.get("why", "").strip()
@@ -233,26 +243,26 @@ def _render_event(
     session: Session,
     event_id: str,
     *,
-    content: Content | None = None,
+    content: EventContent | None = None,
     status: int = 200,
     error: str | None = None,
     confirming_cancel: bool = False,
 ) -> Response:
     admin = current_user.admin
-    event = inspect(session, admin, decode_id(Prefix.EVENT, event_id))
+    event = inspect_event(session, admin, decode_id(Prefix.EVENT, event_id))
     correlation = event.envelope["correlation_id"]
-    thread: list[Threaded] = []
+    thread: list[ThreadEntry] = []
     has_more = False
     if correlation is not None:
-        thread, has_more = thread_of(session, admin, correlation, limit=MAX_THREAD_EVENTS)
+        thread, has_more = load_thread(session, admin, correlation, limit=MAX_THREAD_EVENTS)
     timeline = build_timeline(event, database_now(session))
     ids: list[str | None] = [event.recipient_id, *(item.recipient_id for item in thread)]
     ids += [entry.actor for item in timeline for entry in (item, *item.repeats)]
-    unredacted = not redacted_for(session, admin)
+    unredacted = not load_redacted_paths(session, admin)
     quarantined = event.status is Status.QUARANTINED
     same_cause = 0
     if quarantined and event.failure_signature is not None:
-        same_cause = count_of_cause(session, admin, event.failure_signature)
+        same_cause = count_by_cause(session, admin, event.failure_signature)
     return render_page(
         "inboxes/event.html",
         session,
@@ -268,22 +278,22 @@ def _render_event(
         failed_at=datetime.fromisoformat(event.last_error["at"].removesuffix("Z"))
         if event.last_error
         else None,
-        same_cause=min(same_cause, COUNTED) - 1,
-        same_cause_capped=same_cause > COUNTED,
+        same_cause=min(same_cause, COUNT_CAP) - 1,
+        same_cause_capped=same_cause > COUNT_CAP,
         caused_by=_valid_event_id(event.envelope["causation_id"]),
         assignment=_find_assignment_id(event),
-        names=called(session, admin.tenant_id, ids),
+        names=display_names(session, admin.tenant_id, ids),
         unredacted=unredacted,
-        may_redrive=current_user.can(Right.EVENTS_REDRIVE),
-        may_discard=current_user.can(Right.EVENTS_DISCARD),
-        may_cancel=current_user.can(Right.EVENTS_CANCEL)
+        may_redrive=current_user.can(Permission.EVENTS_REDRIVE),
+        may_discard=current_user.can(Permission.EVENTS_DISCARD),
+        may_cancel=current_user.can(Permission.EVENTS_CANCEL)
         and not quarantined
-        and event.status not in FINAL,
+        and event.status not in FINAL_STATUSES,
         **_format_content(event, content),
     )
 
 
-def _format_content(event: Inspected, content: Content | None) -> dict[str, Any]:
+def _format_content(event: EventDetail, content: EventContent | None) -> dict[str, Any]:
     """Return the template variables for the payload, result and progress, truncated for display."""
     if content is None:
         return {
@@ -316,8 +326,10 @@ def _valid_event_id(text: str | None) -> str | None:
     return text if text and decode_id(Prefix.EVENT, text) is not None else None
 
 
-def _find_assignment_id(event: Inspected) -> str | None:
+def _find_assignment_id(event: EventDetail) -> str | None:
     """Return the id of the event's assignment, which is stored as its correlation id."""
     text: str | None = event.envelope["correlation_id"]
-    is_work = event.type == ASSIGNED and text and decode_id(Prefix.ASSIGNMENT, text) is not None
+    is_work = (
+        event.type == WORK_ASSIGNMENT and text and decode_id(Prefix.ASSIGNMENT, text) is not None
+    )
     return text if is_work else None

@@ -21,26 +21,26 @@ from blueprints.console.quarantine.filter import INVALID_CHOICE
 from blueprints.console.responses import redirect
 from blueprints.console.user import current_user
 from restante.accounts.agents import pause_agent
-from restante.accounts.clients import MachineStatus, set_status
-from restante.accounts.grants import EVERY
-from restante.accounts.projects import projects_of
-from restante.inbox.publishing.reachability import POLLS
+from restante.accounts.clients import ClientStatus, set_status
+from restante.accounts.grants import ALL_PROJECTS
+from restante.accounts.projects import load_projects
+from restante.inbox.publishing.reachability import POLLING_WINDOW
 from restante.inbox.read_marks import read_positions
 from restante.lifecycle import Status
 from restante.permissions.principal import PrincipalKind
-from restante.permissions.roles import Right
+from restante.permissions.roles import Permission
 from restante.reporting.events import list_events
 from restante.reporting.inboxes import (
-    FULL,
-    LIVE,
-    MOST,
-    By,
+    INBOX_COUNT_CAP,
+    LIVE_COUNT_CAP,
+    NEARLY_FULL,
+    InboxCategory,
     InboxPage,
-    Which,
+    InboxSort,
     list_inboxes,
     read_inbox,
 )
-from restante.stats.inbox_history import SLOT, SLOTS, trails
+from restante.stats.inbox_history import SLOT, SLOTS, load_pending_history
 from restante.storage.transaction import Session
 
 blueprint = Blueprint("inboxes", __name__)
@@ -57,20 +57,20 @@ STATES = (
 )
 """The unsettled states, then the final ones."""
 STATE_LABELS = {
-    Which.ACTIVE: "active",
-    Which.AWAY: "away",
-    Which.AWAY_WITH_MAIL: "away with mail waiting",
-    Which.PAUSED: "paused",
-    Which.FULL: f"at least {FULL:.0%} full",
-    Which.DISABLED: "disabled",
-    Which.REMOVED: "removed",
+    InboxCategory.ACTIVE: "active",
+    InboxCategory.AWAY: "away",
+    InboxCategory.AWAY_WITH_MAIL: "away with mail waiting",
+    InboxCategory.PAUSED: "paused",
+    InboxCategory.FULL: f"at least {NEARLY_FULL:.0%} full",
+    InboxCategory.DISABLED: "disabled",
+    InboxCategory.REMOVED: "removed",
 }
-DEFAULT_SORT = By.PENDING
+DEFAULT_SORT = InboxSort.PENDING
 """The fullest inboxes come first by default."""
 
 
 @blueprint.get("/inboxes")
-@permission_required(Right.EVENTS_READ)
+@permission_required(Permission.EVENTS_READ)
 def index(session: Session) -> Response:
     """List one page of inboxes, filtered and sorted by the query string."""
     admin, query = current_user.admin, parse_inbox_query(request.args)
@@ -81,10 +81,10 @@ def index(session: Session) -> Response:
             admin,
             limit=INBOXES_PER_PAGE,
             token=request.args.get("page"),
-            which=query.state,
-            begins=query.name_prefix,
-            by=query.sort,
-            backwards=query.reverse,
+            category=query.state,
+            name_prefix=query.name_prefix,
+            sort_by=query.sort,
+            reverse=query.reverse,
         )
     ids = [inbox.agent.id for inbox in page.lines]
     return render_page(
@@ -100,15 +100,15 @@ def index(session: Session) -> Response:
         state_labels=STATE_LABELS,
         sparklines={
             agent_id: pending_sparkline(counts)
-            for agent_id, counts in trails(session, admin.tenant_id, ids).items()
+            for agent_id, counts in load_pending_history(session, admin.tenant_id, ids).items()
         },
-        count_cap=MOST,
-        polling_window=POLLS,
+        count_cap=INBOX_COUNT_CAP,
+        polling_window=POLLING_WINDOW,
     )
 
 
 @blueprint.get("/inboxes/<agent_id>")
-@permission_required(Right.EVENTS_READ)
+@permission_required(Permission.EVENTS_READ)
 def show(session: Session, agent_id: str) -> Response:
     """Show an inbox's events by state, its events in flight and its agent's grants."""
     admin, state = current_user.admin, request.args.get("state", type=Status)
@@ -125,7 +125,7 @@ def show(session: Session, agent_id: str) -> Response:
         session, admin, inbox.agent, Status.CLAIMED, limit=MAX_IN_FLIGHT_SHOWN
     )
     grants = load_grants(session, inbox.agent)
-    slugs = [EVERY, *sorted(projects_of(session, admin.tenant_id))]
+    slugs = [ALL_PROJECTS, *sorted(load_projects(session, admin.tenant_id))]
     cells = [build_cell(grants, slug) for slug in slugs]
     return render_agent_page(
         "inboxes/agent_inbox.html",
@@ -142,19 +142,19 @@ def show(session: Session, agent_id: str) -> Response:
         more_in_flight=more_in_flight is not None,
         cells=[cell for cell in cells if cell.granted][:MAX_GRANTS_SHOWN],
         grant_count=len(grants.grants),
-        live=LIVE,
+        live=LIVE_COUNT_CAP,
     )
 
 
 @blueprint.post("/inboxes/<agent_id>/pause")
-@permission_required(Right.AGENTS_WRITE, changes=Affects.AGENTS)
+@permission_required(Permission.AGENTS_WRITE, changes=Affects.AGENTS)
 def pause(session: Session, agent_id: str) -> Response:
     """Pause the agent. Its claims return nothing, but its inbox still receives events."""
     return _redirect_to_inbox(pause_agent(session, current_user.admin, agent_id).public_id)
 
 
 @blueprint.post("/inboxes/<agent_id>/resume")
-@permission_required(Right.AGENTS_WRITE, changes=Affects.AGENTS)
+@permission_required(Permission.AGENTS_WRITE, changes=Affects.AGENTS)
 def resume(session: Session, agent_id: str) -> Response:
     """Resume a paused agent."""
     return _redirect_to_inbox(
@@ -163,18 +163,18 @@ def resume(session: Session, agent_id: str) -> Response:
 
 
 @blueprint.post("/inboxes/<agent_id>/disable")
-@permission_required(Right.AGENTS_WRITE, changes=Affects.AGENTS)
+@permission_required(Permission.AGENTS_WRITE, changes=Affects.AGENTS)
 def disable(session: Session, agent_id: str) -> Response:
     """Disable the agent. Its tokens and streams end within a second, and its events are kept."""
-    agent = set_status(session, current_user.admin, AGENT, agent_id, MachineStatus.DISABLED)
+    agent = set_status(session, current_user.admin, AGENT, agent_id, ClientStatus.DISABLED)
     return _redirect_to_inbox(agent.public_id)
 
 
 @blueprint.post("/inboxes/<agent_id>/enable")
-@permission_required(Right.AGENTS_WRITE, changes=Affects.AGENTS)
+@permission_required(Permission.AGENTS_WRITE, changes=Affects.AGENTS)
 def enable(session: Session, agent_id: str) -> Response:
     """Enable a disabled agent."""
-    agent = set_status(session, current_user.admin, AGENT, agent_id, MachineStatus.ACTIVE)
+    agent = set_status(session, current_user.admin, AGENT, agent_id, ClientStatus.ACTIVE)
     return _redirect_to_inbox(agent.public_id)
 
 
@@ -186,20 +186,20 @@ class Column(NamedTuple):
     """A table column. `sort` is None if it is not sortable, and `descending` is its first order."""
 
     title: str
-    sort: By | None = None
+    sort: InboxSort | None = None
     descending: bool = False
     is_number: bool = True
 
 
 COLUMNS = (
-    Column("Agent", By.NAME, is_number=False),
+    Column("Agent", InboxSort.NAME, is_number=False),
     Column("Presence", is_number=False),
-    Column("Pending", By.PENDING, descending=True),
+    Column("Pending", InboxSort.PENDING, descending=True),
     Column("Last 24\N{NO-BREAK SPACE}h", is_number=False),
-    Column("Oldest", By.OLDEST, descending=True),
-    Column("In flight", By.CLAIMED, descending=True),
-    Column("Quarantined", By.QUARANTINED, descending=True),
-    Column("Last seen", By.SEEN),
+    Column("Oldest", InboxSort.OLDEST, descending=True),
+    Column("In flight", InboxSort.CLAIMED, descending=True),
+    Column("Quarantined", InboxSort.QUARANTINED, descending=True),
+    Column("Last seen", InboxSort.SEEN),
 )
 
 
@@ -207,9 +207,9 @@ COLUMNS = (
 class InboxQuery:
     """The filter and sort order of the inbox table."""
 
-    state: Which | None = None
+    state: InboxCategory | None = None
     name_prefix: str = ""
-    sort: By = DEFAULT_SORT
+    sort: InboxSort = DEFAULT_SORT
     reverse: bool = False
     errors: Mapping[str, str] = field(default_factory=dict)
     """Errors by field. An invalid filter matches no inbox."""
@@ -235,7 +235,7 @@ class InboxQuery:
             return None
         return "descending" if column.descending is not self.reverse else "ascending"
 
-    def _build_url(self, sort: By, *, reverse: bool, page: str | None = None) -> str:
+    def _build_url(self, sort: InboxSort, *, reverse: bool, page: str | None = None) -> str:
         fields = {
             "name": self.name_prefix,
             "state": self.state,
@@ -249,11 +249,11 @@ class InboxQuery:
 
 def parse_inbox_query(args: MultiDict[str, str]) -> InboxQuery:
     """Parse the query string. An unknown sort order falls back to the default."""
-    state = args.get("state", type=Which)
+    state = args.get("state", type=InboxCategory)
     return InboxQuery(
         state=state,
         name_prefix=args.get("name", "").strip()[:190],
-        sort=args.get("sort", DEFAULT_SORT, type=By),
+        sort=args.get("sort", DEFAULT_SORT, type=InboxSort),
         reverse=args.get("order") == "back",
         errors={"state": INVALID_CHOICE} if args.get("state") and state is None else {},
     )

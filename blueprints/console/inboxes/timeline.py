@@ -10,7 +10,7 @@ from itertools import groupby, pairwise
 from typing import Any
 
 from restante.lifecycle import Status
-from restante.reporting.event_detail import Inspected
+from restante.reporting.event_detail import EventDetail
 
 _CORRECTED = re.compile(r"corrected by (evt_[0-9a-f]{32}): ")
 _ICON_AND_TITLE = {
@@ -64,7 +64,7 @@ class TimelineEntry:
         return f"{first}\N{EN DASH}{last}" if last != first else str(first or "")
 
 
-def build_timeline(event: Inspected, now: datetime) -> list[TimelineEntry]:
+def build_timeline(event: EventDetail, now: datetime) -> list[TimelineEntry]:
     """Return the event's timeline, oldest first. An unsettled event ends with its current state."""
     entries = sorted(_build_entries(event), key=lambda entry: entry.at or now)
     if state := _describe_current_state(event):
@@ -104,7 +104,7 @@ def _collapse(group: list[TimelineEntry]) -> TimelineEntry:
     return replace(first, title=title, actor=actor, repeats=tuple(group))
 
 
-def find_replacement(event: Inspected) -> str | None:
+def find_replacement(event: EventDetail) -> str | None:
     """Return the id of the event that replaced an amended event, or None."""
     for entry in event.timeline:
         match = _CORRECTED.match(entry["reason"] or "")
@@ -113,7 +113,7 @@ def find_replacement(event: Inspected) -> str | None:
     return None
 
 
-def _build_entries(event: Inspected) -> Iterator[TimelineEntry]:
+def _build_entries(event: EventDetail) -> Iterator[TimelineEntry]:
     producer = event.envelope["producer"]
     yield TimelineEntry(
         icon="publish",
@@ -155,7 +155,7 @@ def _build_entries(event: Inspected) -> Iterator[TimelineEntry]:
         yield TimelineEntry(icon="expired", title=f"Expired {cause}", at=at)
 
 
-def _describe_current_state(event: Inspected) -> str | None:
+def _describe_current_state(event: EventDetail) -> str | None:
     match event.status:
         case Status.QUARANTINED:
             return "Waits here until someone redrives or discards it"

@@ -7,8 +7,12 @@ from flask import Blueprint, Response, url_for
 from blueprints.console.guard import login_required
 from blueprints.console.responses import redirect, render
 from blueprints.console.user import current_user
-from restante.auth.login.sessions import list_sessions, revoke_others, revoke_session
-from restante.permissions.roles import Right
+from restante.auth.login.sessions import (
+    list_sessions,
+    revoke_session,
+    revoke_sessions_except_current,
+)
+from restante.permissions.roles import Permission
 from restante.storage.clock import database_now
 from restante.storage.transaction import Session
 
@@ -25,7 +29,7 @@ def index(session: Session) -> Response:
         # The sort is stable, so the other sessions keep their order.
         sessions=sorted(sessions, key=lambda login: login.session_id != current_user.session_id),
         now=database_now(session),
-        may_approve=current_user.can(Right.DEVICES_APPROVE),
+        may_approve=current_user.can(Permission.DEVICES_APPROVE),
     )
 
 
@@ -33,7 +37,7 @@ def index(session: Session) -> Response:
 @login_required()
 def revoke(session: Session, session_id: str) -> Response:
     """End one of the operator's own sessions."""
-    revoke_session(session, current_user.operator, session_id, by=current_user.origin)
+    revoke_session(session, current_user.operator, session_id, audit=current_user.origin)
     return redirect(url_for("console.account.index"))
 
 
@@ -41,5 +45,5 @@ def revoke(session: Session, session_id: str) -> Response:
 @login_required(sudo_label="End the other sessions")
 def revoke_other_sessions(session: Session) -> Response:
     """End all of the operator's sessions except the current one."""
-    revoke_others(session, current_user, by=current_user.origin)
+    revoke_sessions_except_current(session, current_user, audit=current_user.origin)
     return redirect(url_for("console.account.index"))

@@ -12,12 +12,18 @@ from blueprints.console.access.scope_labels import describe_scope
 from blueprints.console.guard import permission_required
 from blueprints.console.responses import render
 from blueprints.console.user import current_user
-from restante.auth.oauth.device_approval import Device, as_shown, choices, look_up, review
+from restante.auth.oauth.device_approval import (
+    DeviceRequest,
+    find_device_request,
+    format_user_code,
+    list_agent_choices,
+    review_device,
+)
 from restante.auth.oauth.device_approval import approve as approve_device
 from restante.auth.oauth.device_approval import deny as deny_device
 from restante.auth.oauth.refresh_tokens import FAMILY_LIFETIME
 from restante.errors import NotFound
-from restante.permissions.roles import Right
+from restante.permissions.roles import Permission
 from restante.permissions.scopes import parse_scope
 from restante.permissions.token_scopes import InvalidScope
 from restante.storage.clock import database_now
@@ -33,7 +39,7 @@ _NOT_CONFIRMED = "Nothing was approved: say that the device shows exactly this c
 
 
 @blueprint.get("/device")
-@permission_required(Right.DEVICES_APPROVE)
+@permission_required(Permission.DEVICES_APPROVE)
 def new(session: Session) -> Response:
     """Ask for the user code, filled in from the link if there is one."""
     return render(
@@ -42,14 +48,14 @@ def new(session: Session) -> Response:
 
 
 @blueprint.post("/device")
-@permission_required(Right.DEVICES_APPROVE, sudo_label="Look up the device")
+@permission_required(Permission.DEVICES_APPROVE, sudo_label="Look up the device")
 def confirm(session: Session) -> Response:
     """Show the device and the scopes that approving it would grant."""
     return _render_review(session)
 
 
 @blueprint.post("/device/approve")
-@permission_required(Right.DEVICES_APPROVE, sudo_label="Approve the device")
+@permission_required(Permission.DEVICES_APPROVE, sudo_label="Approve the device")
 def approve(session: Session) -> Response:
     """Approve the device login."""
     if request.form.get("same") != "yes":
@@ -60,7 +66,7 @@ def approve(session: Session) -> Response:
             current_user.operator,
             user_code=_user_code(),
             principal_id=_chosen_agent_id(),
-            by=current_user.origin,
+            audit=current_user.origin,
         )
     except (InvalidScope, NotFound):
         # Nothing was changed. The review page shows why the approval is not possible.
@@ -69,11 +75,11 @@ def approve(session: Session) -> Response:
 
 
 @blueprint.post("/device/refuse")
-@permission_required(Right.DEVICES_APPROVE, sudo_label="Refuse the device")
+@permission_required(Permission.DEVICES_APPROVE, sudo_label="Refuse the device")
 def deny(session: Session) -> Response:
     """Deny the device login."""
     device = deny_device(
-        session, current_user.operator, user_code=_user_code(), by=current_user.origin
+        session, current_user.operator, user_code=_user_code(), audit=current_user.origin
     )
     return _render_unknown_code() if device is None else _render_decision(device)
 
@@ -81,7 +87,9 @@ def deny(session: Session) -> Response:
 def _render_review(
     session: Session, *, error: str | None = None, status: int | None = None
 ) -> Response:
-    device = look_up(session, _user_code(), operator=current_user.operator, by=current_user.origin)
+    device = find_device_request(
+        session, _user_code(), operator=current_user.operator, audit=current_user.origin
+    )
     tenant_id = current_user.operator.tenant_id
     if device is None or tenant_id is None:
         return _render_unknown_code()
@@ -92,18 +100,18 @@ def _render_review(
     if agent is None and not request.form.get("agent"):
         return _render_agent_picker(session, tenant_id, device, status=status, error=error)
     try:
-        details = review(session, tenant_id, device, principal_id=agent or _UNKNOWN_AGENT_ID)
+        details = review_device(session, tenant_id, device, principal_id=agent or _UNKNOWN_AGENT_ID)
     except NotFound:
         return _render_agent_picker(session, tenant_id, device, status=422, error=_NO_AGENT)
     return render(
         "login/device_review.html",
         status,
-        code=as_shown(_user_code()),
+        code=format_user_code(_user_code()),
         device=device,
         review=details,
         agent_chosen=device.principal_id is None,
-        granted_scopes=[describe_scope(scope) for scope in details.gets],
-        omitted_scopes=[describe_scope(scope) for scope in details.left_out],
+        granted_scopes=[describe_scope(scope) for scope in details.granted_scopes],
+        omitted_scopes=[describe_scope(scope) for scope in details.omitted_scopes],
         login_lifetime=FAMILY_LIFETIME,
         ip_address=request.remote_addr,
         error=error,
@@ -113,7 +121,7 @@ def _render_review(
 def _render_agent_picker(
     session: Session,
     tenant_id: bytes,
-    device: Device,
+    device: DeviceRequest,
     *,
     status: int,
     error: str | None,
@@ -126,11 +134,11 @@ def _render_agent_picker(
     return render(
         "login/device_agent.html",
         status,
-        code=as_shown(_user_code()),
+        code=format_user_code(_user_code()),
         device=device,
         name_prefix=name_prefix,
         after=after,
-        choices=choices(session, tenant_id, named=name_prefix, after=after),
+        choices=list_agent_choices(session, tenant_id, search=name_prefix, after=after),
         now=database_now(session),
         ip_address=request.remote_addr,
         error=error,
@@ -141,7 +149,7 @@ def _render_unknown_code() -> Response:
     return render("login/device_code.html", 404, user_code=_user_code(), unknown=True)
 
 
-def _render_decision(device: Device) -> Response:
+def _render_decision(device: DeviceRequest) -> Response:
     scopes = [parse_scope(text) for text in (device.granted_scopes or "").split()]
     labels = [describe_scope(scope) for scope in scopes if scope is not None]
     return render("login/device_result.html", device=device, granted_scopes=labels)

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from flask import Blueprint, Response, request, url_for
 from werkzeug.exceptions import MethodNotAllowed, NotFound
 
-from blueprints.api.auth import public, states
+from blueprints.api.auth import public, requires
 from blueprints.console.cookies import (
     NEXT_COOKIE,
     SESSION_COOKIE,
@@ -25,10 +25,15 @@ from blueprints.console.cookies import (
 from blueprints.console.guard import check_host, check_public_request
 from blueprints.console.responses import redirect, render, url_after_sign_in
 from blueprints.console.user import anonymous_origin
-from restante.auth.login.oidc_flow import Entrance, Returned, Visit
-from restante.auth.login.oidc_state import Lost
-from restante.auth.login.oidc_users import Fault, Stranger, TurnedAway, Why
-from restante_server.extensions import house
+from restante.auth.login.oidc_flow import AuthorizationResponse, BrowserRequest, OidcFlow
+from restante.auth.login.oidc_state import InvalidState
+from restante.auth.login.oidc_users import (
+    LoginFailed,
+    LoginFailureReason,
+    OidcFailure,
+    UnknownUserReason,
+)
+from restante_server.extensions import app_state
 
 blueprint = Blueprint("oidc", __name__)
 
@@ -38,7 +43,7 @@ _START_AGAIN = "Nobody was signed in. Begin again from here, in one browser."
 
 
 @blueprint.post("/sign-in/oidc")
-@states(public("begins a sign-in at the identity provider"))
+@requires(public("begins a sign-in at the identity provider"))
 def start() -> Response:
     """Redirect to the provider. With the field `another`, ask it to offer a different account."""
     flow = _require_provider()
@@ -49,7 +54,7 @@ def start() -> Response:
 
 
 @blueprint.get("/sign-in/oidc/return")
-@states(public("the provider sends the browser back here"))
+@requires(public("the provider sends the browser back here"))
 def callback() -> Response:
     """Complete the sign-in with a new session cookie, or show why it failed."""
     flow = _require_provider()
@@ -63,21 +68,23 @@ def callback() -> Response:
     state, code, error, issuer = (
         next(iter(params.get(name, ())), None) for name in ("state", "code", "error", "iss")
     )
-    result = flow.arrive(visit, Returned(state or "", code, error, issuer))
-    if isinstance(result, TurnedAway):
+    result = flow.finish(visit, AuthorizationResponse(state or "", code, error, issuer))
+    if isinstance(result, LoginFailed):
         return _render_failure(result, flow)
     response = redirect(
-        url_for("console.sign_in.choose_tenant") if result.several else result.return_path
+        url_for("console.sign_in.choose_tenant")
+        if result.has_multiple_operators
+        else result.return_path
     )
     set_cookie(response, SESSION_COOKIE, result.token)
     delete_cookie(response, VISITOR_COOKIE)
-    if not result.several:
+    if not result.has_multiple_operators:
         delete_cookie(response, NEXT_COOKIE)
     return response
 
 
 def redirect_to_provider(
-    flow: Entrance,
+    flow: OidcFlow,
     visitor: str | None,
     *,
     next_url: str,
@@ -86,19 +93,19 @@ def redirect_to_provider(
 ) -> Response:
     """Return a page that redirects to the provider, or an error page if that is not possible."""
     visitor = visitor or new_visitor_token()
-    url = flow.leave(
-        _build_visit(visitor), return_path=next_url, another=another, anew=reauthenticate
+    url = flow.start(
+        _build_visit(visitor), return_path=next_url, switch_account=another, sudo=reauthenticate
     )
-    if isinstance(url, TurnedAway):
+    if isinstance(url, LoginFailed):
         return _render_failure(url, flow)
     response = render("login/oidc_redirect.html", provider=flow.name, url=url)
     set_cookie(response, VISITOR_COOKIE, visitor)
     return response
 
 
-def _render_failure(failure: TurnedAway, flow: Entrance) -> Response:
+def _render_failure(failure: LoginFailed, flow: OidcFlow) -> Response:
     """Show why the sign-in failed, without revealing anything about tenants or other operators."""
-    page = _FAILURE_PAGES[failure.why]
+    page = _FAILURE_PAGES[failure.reason]
     visitor = read_cookie(request, VISITOR_COOKIE) or new_visitor_token()
     response = render(
         "login/oidc_error.html",
@@ -111,22 +118,22 @@ def _render_failure(failure: TurnedAway, flow: Entrance) -> Response:
         visitor=visitor,
     )
     set_cookie(response, VISITOR_COOKIE, visitor)
-    if failure.why is Fault.PROVIDER:
+    if failure.reason is OidcFailure.PROVIDER:
         response.headers["Retry-After"] = "10"
     return response
 
 
-def _build_visit(visitor: str | None) -> Visit:
-    return Visit(
-        by=anonymous_origin(),
+def _build_visit(visitor: str | None) -> BrowserRequest:
+    return BrowserRequest(
+        audit=anonymous_origin(),
         browser=visitor,
-        current=read_cookie(request, SESSION_COOKIE),
+        session_token=read_cookie(request, SESSION_COOKIE),
         user_agent=request.headers.get("User-Agent"),
     )
 
 
-def _require_provider() -> Entrance:
-    flow = house().entrance
+def _require_provider() -> OidcFlow:
+    flow = app_state().oidc_flow
     if flow is None:
         raise NotFound
     return flow
@@ -142,68 +149,70 @@ class FailurePage:
     shows_email: bool = False
 
 
-_FAILURE_PAGES: dict[Why, FailurePage] = {
-    Lost.OVER: FailurePage(
+_FAILURE_PAGES: dict[LoginFailureReason, FailurePage] = {
+    InvalidState.EXPIRED: FailurePage(
         400,
         "This sign-in is over",
         f"It was not begun here, took longer than ten minutes, or has come back before. {_START_AGAIN}",
     ),
-    Lost.OTHER_BROWSER: FailurePage(400, "This sign-in was begun in another browser", _START_AGAIN),
-    Stranger.UNKNOWN: FailurePage(
+    InvalidState.OTHER_BROWSER: FailurePage(
+        400, "This sign-in was begun in another browser", _START_AGAIN
+    ),
+    UnknownUserReason.UNKNOWN: FailurePage(
         403, _UNKNOWN_USER, f"{_ASK_ADMIN} to invite exactly this address.", shows_email=True
     ),
-    Stranger.TAKEN: FailurePage(
+    UnknownUserReason.TAKEN: FailurePage(
         403,
         _UNKNOWN_USER,
         "The address belongs to another account at the provider: one that had it before you, perhaps. "
         f"{_ASK_ADMIN} to unbind it.",
         shows_email=True,
     ),
-    Stranger.NO_GROUP: FailurePage(
+    UnknownUserReason.NO_GROUP: FailurePage(
         403,
         _UNKNOWN_USER,
         "You are in no group that may sign in here. Ask whoever runs the groups of your provider.",
         shows_email=True,
     ),
-    Stranger.UNVERIFIED: FailurePage(
+    UnknownUserReason.UNVERIFIED: FailurePage(
         403,
         "Your address is not verified",
         "The provider does not say that the address is yours, so it lets nobody in. "
         "Verify it there, or ask whoever runs the provider, then sign in again.",
         shows_email=True,
     ),
-    Stranger.NO_EMAIL: FailurePage(
+    UnknownUserReason.NO_EMAIL: FailurePage(
         403,
         "The provider names no address of yours",
         f"Who may sign in here is known by an e-mail address. {_ASK_ADMIN} why none comes.",
         shows_email=True,
     ),
-    Stranger.DISABLED: FailurePage(
+    UnknownUserReason.DISABLED: FailurePage(
         403, "You are disabled here", f"{_ASK_ADMIN} who may change it.", shows_email=True
     ),
-    Fault.DENIED: FailurePage(
+    OidcFailure.DENIED: FailurePage(
         403, "The provider did not let you in", "Nobody was signed in. You may try it again."
     ),
-    Fault.PROVIDER: FailurePage(
+    OidcFailure.PROVIDER: FailurePage(
         502,
         "The provider cannot be asked just now",
         "Nobody was signed in. Try again in a moment; if it stays so, whoever runs this server finds "
         "the reason in its log, and with restante doctor.",
     ),
-    Fault.TOKEN: FailurePage(
+    OidcFailure.TOKEN: FailurePage(
         400,
         "The provider's answer does not hold",
         "Nobody was signed in. Begin again; if it stays so, whoever runs this server finds the reason "
         "in the audit.",
     ),
-    Fault.SESSION_OVER: FailurePage(400, "Your session is over", "Sign in again."),
-    Fault.OTHER_PERSON: FailurePage(
+    OidcFailure.SESSION_OVER: FailurePage(400, "Your session is over", "Sign in again."),
+    OidcFailure.OTHER_PERSON: FailurePage(
         403,
         "That was somebody else",
         "Whoever signed in at the provider is not the one whose session this is. Nothing was changed; "
         "the session goes on as it was.",
     ),
-    Fault.NOT_ANEW: FailurePage(
+    OidcFailure.NOT_REAUTHENTICATED: FailurePage(
         403,
         "The provider did not ask you again",
         "What you wanted takes a fresh proof of who you are, and the provider gave none. "

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from flask import Blueprint, Response, request, url_for
 
-from blueprints.api.auth import public, states
+from blueprints.api.auth import public, requires
 from blueprints.console.cookies import (
     NEXT_COOKIE,
     SESSION_COOKIE,
@@ -24,25 +24,31 @@ from blueprints.console.responses import (
     url_after_sign_in,
 )
 from blueprints.console.user import anonymous_origin, current_user
-from restante.auth.login.links import Refusal, Refused, limited, look_at_link, sign_in_by_link
-from restante.auth.login.oidc_users import go_on_as, other_operators
+from restante.auth.login.links import (
+    LinkRejected,
+    LinkRejectionReason,
+    inspect_link,
+    sign_in_by_link,
+    sign_in_rate_limit_keys,
+)
+from restante.auth.login.oidc_users import list_other_operators, switch_to_operator
 from restante.auth.login.sessions import end_session
-from restante.auth.rate_limits import refuse_guessers
+from restante.auth.rate_limits import check_failure_limit
 from restante.storage.transaction import Session
-from restante_server.extensions import house, run_in_db_session
+from restante_server.extensions import app_state, run_in_db_session
 
 blueprint = Blueprint("sign_in", __name__)
 
-_GONE = {Refusal.SPENT, Refusal.EXPIRED}
+_GONE = {LinkRejectionReason.SPENT, LinkRejectionReason.EXPIRED}
 
 
 @blueprint.get("/sign-in")
-@states(public("says how one gets a link"))
+@requires(public("says how one gets a link"))
 def index() -> Response:
     """Show the ways to sign in, and remember the `next` parameter in a cookie."""
     check_public_request(None)
     next_url = safe_next_url(request.args.get(NEXT_FIELD))
-    flow, visitor = house().entrance, None
+    flow, visitor = app_state().oidc_flow, None
     if flow is not None:
         visitor = read_cookie(request, VISITOR_COOKIE) or new_visitor_token()
     response = render(
@@ -59,15 +65,15 @@ def index() -> Response:
 
 
 @blueprint.get("/sign-in/<secret>")
-@states(public("the link is the credential"))
+@requires(public("the link is the credential"))
 def confirm(secret: str) -> Response:
     """Show which operator a link signs in. Mail scanners open links, so a GET does not use it up."""
     check_public_request(None)
 
     def render_link(session: Session) -> Response:
-        refuse_guessers(session, limited(request.remote_addr))
-        operator = look_at_link(session, secret)
-        if isinstance(operator, Refused):
+        check_failure_limit(session, sign_in_rate_limit_keys(request.remote_addr))
+        operator = inspect_link(session, secret)
+        if isinstance(operator, LinkRejected):
             return _render_invalid_link(operator)
         visitor = read_cookie(request, VISITOR_COOKIE) or new_visitor_token()
         response = render("login/link_confirm.html", operator=operator, visitor=visitor)
@@ -79,16 +85,18 @@ def confirm(secret: str) -> Response:
 
 
 @blueprint.post("/sign-in/<secret>")
-@states(public("the link is the credential"))
+@requires(public("the link is the credential"))
 def create(secret: str) -> Response:
     """Use the link and start a session. The session id is always new, to prevent session fixation."""
     check_public_request(read_cookie(request, VISITOR_COOKIE))
     origin, old_token = anonymous_origin(), read_cookie(request, SESSION_COOKIE)
     user_agent = request.headers.get("User-Agent")
     token = run_in_db_session(
-        lambda s: sign_in_by_link(s, secret, by=origin, user_agent=user_agent, instead_of=old_token)
+        lambda s: sign_in_by_link(
+            s, secret, audit=origin, user_agent=user_agent, replaces=old_token
+        )
     )
-    if isinstance(token, Refused):
+    if isinstance(token, LinkRejected):
         return _render_invalid_link(token)
     response = redirect(url_after_sign_in())
     set_cookie(response, SESSION_COOKIE, token)
@@ -101,7 +109,7 @@ def create(secret: str) -> Response:
 @login_required()
 def sign_out(session: Session) -> Response:
     """End the session on the server and delete its cookie."""
-    end_session(session, read_cookie(request, SESSION_COOKIE) or "", by=current_user.origin)
+    end_session(session, read_cookie(request, SESSION_COOKIE) or "", audit=current_user.origin)
     response = redirect(url_for("console.sign_in.signed_out"))
     response.headers["Clear-Site-Data"] = '"cache"'
     delete_cookie(response, SESSION_COOKIE)
@@ -109,11 +117,11 @@ def sign_out(session: Session) -> Response:
 
 
 @blueprint.get("/signed-out")
-@states(public("says that one is signed out"))
+@requires(public("says that one is signed out"))
 def signed_out() -> Response:
     """Confirm the sign-out, and link to the identity provider's sign-out page if it has one."""
     check_public_request(None)
-    flow = house().entrance
+    flow = app_state().oidc_flow
     return render(
         "login/signed_out.html",
         provider=flow and flow.name,
@@ -121,10 +129,12 @@ def signed_out() -> Response:
     )
 
 
-def _render_invalid_link(failure: Refused) -> Response:
-    if failure.why is Refusal.DISABLED:
-        return render("login/link_error.html", 403, reason=failure.why)
-    return render("login/link_error.html", 410 if failure.why in _GONE else 404, reason=failure.why)
+def _render_invalid_link(failure: LinkRejected) -> Response:
+    if failure.reason is LinkRejectionReason.DISABLED:
+        return render("login/link_error.html", 403, reason=failure.reason)
+    return render(
+        "login/link_error.html", 410 if failure.reason in _GONE else 404, reason=failure.reason
+    )
 
 
 @blueprint.get("/sign-in/which")
@@ -133,7 +143,7 @@ def choose_tenant(session: Session) -> Response:
     """List the tenants in which the signed-in person is an operator."""
     return render(
         "login/select_tenant.html",
-        others=other_operators(session, current_user),
+        others=list_other_operators(session, current_user),
         next_url=url_after_sign_in(),
     )
 
@@ -142,8 +152,8 @@ def choose_tenant(session: Session) -> Response:
 @login_required()
 def switch_tenant(session: Session) -> Response:
     """End this session and start one as the chosen operator."""
-    token = go_on_as(
-        session, current_user, request.form.get("operator", ""), by=current_user.origin
+    token = switch_to_operator(
+        session, current_user, request.form.get("operator", ""), audit=current_user.origin
     )
     response = redirect(url_after_sign_in())
     set_cookie(response, SESSION_COOKIE, token)

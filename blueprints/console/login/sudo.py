@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from flask import Blueprint, Response, request, url_for
 
-from blueprints.api.auth import signed_in, states
+from blueprints.api.auth import requires, signed_in
 from blueprints.console.cookies import SESSION_COOKIE, VISITOR_COOKIE, read_cookie, set_cookie
 from blueprints.console.guard import check_public_request, find_sudo_form, login_required
 from blueprints.console.login.oidc import redirect_to_provider
@@ -20,11 +20,11 @@ from blueprints.console.responses import (
 )
 from blueprints.console.user import current_user
 from restante.auth.login.drafts import read_draft
-from restante.auth.login.links import Refused, prove_by_link
-from restante.auth.login.sessions import Method
+from restante.auth.login.links import LinkRejected, reauthenticate_by_link
+from restante.auth.login.sessions import LoginMethod
 from restante.errors import NotFound
 from restante.storage.transaction import Session
-from restante_server.extensions import house
+from restante_server.extensions import app_state
 
 blueprint = Blueprint("sudo", __name__)
 
@@ -49,8 +49,8 @@ def new(session: Session) -> Response:
 def create(session: Session) -> Response:
     """Enter sudo mode with one of the operator's own sign-in links, and rotate the session cookie."""
     secret = request.form.get("link", "").strip().rpartition("/")[2]
-    token = prove_by_link(session, current_user, secret, by=current_user.origin)
-    if isinstance(token, Refused):
+    token = reauthenticate_by_link(session, current_user, secret, audit=current_user.origin)
+    if isinstance(token, LinkRejected):
         return _render_form(session, link_rejected=True)
     response = redirect(_next_url())
     set_cookie(response, SESSION_COOKIE, token)
@@ -58,10 +58,10 @@ def create(session: Session) -> Response:
 
 
 @blueprint.post("/sign-in/again/oidc")
-@states(signed_in())
+@requires(signed_in())
 def start_oidc() -> Response:
     """Send the browser to the identity provider, and ask the provider to authenticate it again."""
-    flow, token = house().entrance, read_cookie(request, SESSION_COOKIE)
+    flow, token = app_state().oidc_flow, read_cookie(request, SESSION_COOKIE)
     check_public_request(token)
     if flow is None or token is None:
         return redirect(url_for("console.sudo.new"))
@@ -99,7 +99,7 @@ def sudo_url(draft_id: str | None = None) -> str:
 
 
 def _render_form(session: Session, *, link_rejected: bool = False) -> Response:
-    flow, next_url = house().entrance, _next_url()
+    flow, next_url = app_state().oidc_flow, _next_url()
     draft_id = next_url.rpartition("/")[2]
     has_draft = next_url == url_for("console.sudo.show_draft", draft_id=draft_id)
     draft = read_draft(session, current_user, draft_id) if has_draft else None
@@ -107,7 +107,9 @@ def _render_form(session: Session, *, link_rejected: bool = False) -> Response:
     return render(
         "login/sudo.html",
         403 if link_rejected else 200,
-        provider=flow.name if flow is not None and current_user.method is Method.OIDC else None,
+        provider=flow.name
+        if flow is not None and current_user.method is LoginMethod.OIDC
+        else None,
         next_url=next_url,
         has_draft=has_draft,
         action_label=None if form is None else form.label,

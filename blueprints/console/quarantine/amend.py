@@ -34,19 +34,19 @@ from blueprints.console.quarantine.redrive import (
 )
 from blueprints.console.responses import redirect
 from blueprints.console.user import current_user
-from restante.accounts.names import called
+from restante.accounts.names import display_names
 from restante.accounts.operators import Administrator
 from restante.errors import NotFound, RestanteError, ValidationFailed
-from restante.inbox.json_text import DEEPEST, NESTED
+from restante.inbox.json_text import MAX_DEPTH, NESTED
 from restante.lifecycle import Status
-from restante.permissions.roles import Right, RightMissing
+from restante.permissions.roles import Permission, PermissionDenied
 from restante.quarantine import jobs
-from restante.quarantine.amend import NotPatched, check_may_write, named_twice
-from restante.quarantine.jobs import Action, Job, Order, SelectionChanged
-from restante.reporting.event_detail import Inspected, inspect, read_patched, read_payload
+from restante.quarantine.amend import NotPatched, check_may_write, find_duplicate_key
+from restante.quarantine.jobs import SelectionChanged, TriageAction, TriageJob, TriageRequest
+from restante.reporting.event_detail import EventDetail, inspect_event, read_patched, read_payload
 from restante.storage.ids import Prefix, decode_id, encode_id
 from restante.storage.transaction import Session
-from restante_server.extensions import house
+from restante_server.extensions import app_state
 
 blueprint = Blueprint("amend", __name__)
 
@@ -57,11 +57,13 @@ PATCH_CHANGED = (
 
 
 @blueprint.post("/events/<event_id>/amend")
-@permission_required(Right.EVENTS_REDRIVE, max_bytes=BodyLimit.PAYLOAD_FORM, changes=Affects.EVENTS)
+@permission_required(
+    Permission.EVENTS_REDRIVE, max_bytes=BodyLimit.PAYLOAD_FORM, changes=Affects.EVENTS
+)
 def single(session: Session, event_id: str) -> Response | RestanteError:
     """Open the editor, preview the change or apply it, depending on the field `step`."""
     admin, raw_id = current_user.admin, decode_id(Prefix.EVENT, event_id)
-    event = inspect(session, admin, raw_id)
+    event = inspect_event(session, admin, raw_id)
     step, edited = request.form.get("step"), request.form.get("payload", "")
     edited = edited.replace("\r\n", "\n")
     reason = request.form.get("why", "").strip()
@@ -71,10 +73,10 @@ def single(session: Session, event_id: str) -> Response | RestanteError:
         return error_page
     try:
         original = format_json(read_payload(session, admin, raw_id) or b"{}", max_bytes=None)
-    except RightMissing as denied:
+    except PermissionDenied as denied:
         return deny(session, denied)
-    order = Order(
-        action=Action.AMEND,
+    order = TriageRequest(
+        action=TriageAction.AMEND,
         chosen=[raw_id],
         reason=reason,
         force=request.form.get("force") == "yes",
@@ -85,7 +87,7 @@ def single(session: Session, event_id: str) -> Response | RestanteError:
     if step not in ("check", "go"):
         edited = original
     else:
-        error = validate_json(edited, max_bytes=house().settings.payload_limit_bytes)
+        error = validate_json(edited, max_bytes=app_state().settings.payload_limit_bytes)
         diff = diff_lines(original, edited) if error is None else None
         if error is None and step == "go" and not 0 < len(reason) <= MAX_REASON_LENGTH:
             error = (
@@ -97,7 +99,7 @@ def single(session: Session, event_id: str) -> Response | RestanteError:
             )
     if step == "go" and error is None:
         try:
-            job_id = create_once(session, lambda: jobs.start(session, admin, order))
+            job_id = create_once(session, lambda: jobs.start_job(session, admin, order))
         except ValidationFailed:
             return render_page(
                 "quarantine/no_matches.html", session, section="quarantine", status=409
@@ -117,11 +119,11 @@ def single(session: Session, event_id: str) -> Response | RestanteError:
         force=order.force,
         checked=step in ("check", "go"),
         diff=diff,
-        names=called(session, admin.tenant_id, [event.recipient_id]),
+        names=display_names(session, admin.tenant_id, [event.recipient_id]),
     )
 
 
-def _render_if_not_amendable(session: Session, event: Inspected) -> Response | None:
+def _render_if_not_amendable(session: Session, event: EventDetail) -> Response | None:
     """Return an error page if the event cannot be amended, and None otherwise."""
     quarantined = event.status is Status.QUARANTINED and event.superseded_by is None
     if quarantined and not event.assigned:
@@ -130,9 +132,9 @@ def _render_if_not_amendable(session: Session, event: Inspected) -> Response | N
     return render_page(template, session, section="quarantine", status=409, assigned=quarantined)
 
 
-def _needs_force(session: Session, admin: Administrator, order: Order) -> bool:
+def _needs_force(session: Session, admin: Administrator, order: TriageRequest) -> bool:
     try:
-        return not jobs.count(session, admin, replace(order, force=False)).total
+        return not jobs.preview_job(session, admin, replace(order, force=False)).total
     except ValidationFailed:  # The event has left the quarantine. The job will report that.
         return False
 
@@ -146,11 +148,11 @@ def validate_json(text: str, *, max_bytes: int, noun: str = "payload") -> str | 
     except json.JSONDecodeError as error:
         return f"Line {error.lineno}, column {error.colno}: {error.msg}."
     except RecursionError:
-        return f"It is nested deeper than {DEEPEST} levels."
+        return f"It is nested deeper than {MAX_DEPTH} levels."
     if not isinstance(value, dict):
         return f"Line 1, column 1: a {noun} is a JSON object, {{ … }}."
     if NESTED.match(text.lstrip().encode("utf-8", "surrogatepass")) is None:
-        return f"It is nested deeper than {DEEPEST} levels."
+        return f"It is nested deeper than {MAX_DEPTH} levels."
     try:
         orjson.loads(text)
     except (orjson.JSONDecodeError, UnicodeEncodeError) as error:
@@ -159,7 +161,7 @@ def validate_json(text: str, *, max_bytes: int, noun: str = "payload") -> str | 
 
 
 @blueprint.get("/quarantine/amend")
-@permission_required(Right.EVENTS_REDRIVE)
+@permission_required(Permission.EVENTS_REDRIVE)
 def confirm_bulk(session: Session) -> Response:
     """Show the merge patch form, and a dry run once the patch has been checked."""
     return _render_patch_form(session)
@@ -167,7 +169,7 @@ def confirm_bulk(session: Session) -> Response:
 
 @blueprint.post("/quarantine/amend")
 @permission_required(
-    Right.EVENTS_REDRIVE, max_bytes=BodyLimit.PAYLOAD_FORM, changes=Affects.QUARANTINE
+    Permission.EVENTS_REDRIVE, max_bytes=BodyLimit.PAYLOAD_FORM, changes=Affects.QUARANTINE
 )
 def bulk(session: Session) -> Response:
     """Check the merge patch or start the job, depending on the field `step`."""
@@ -206,12 +208,12 @@ def _start_patch_job(session: Session) -> Response:
         expected=-1 if expected is None else expected,
     )
     try:
-        job_id = create_once(session, lambda: jobs.start(session, admin, order))
+        job_id = create_once(session, lambda: jobs.start_job(session, admin, order))
     except SelectionChanged:
         return redirect_with_error(session, "amend", SELECTION_CHANGED, checked="yes")
     except ValidationFailed:
         return render_no_matches(session, "amend", status=404)
-    except RightMissing:  # The preview page shows and audits the denial.
+    except PermissionDenied:  # The preview page shows and audits the denial.
         return _redirect_to_preview(session)
     return redirect(url_for("console.jobs.show", job_id=encode_id(Prefix.JOB, job_id)))
 
@@ -231,13 +233,13 @@ def _render_patch_form(session: Session) -> Response:
     if checked and error is None:
         try:
             check_may_write(session, admin, text.encode())
-        except RightMissing as denied:
+        except PermissionDenied as denied:
             error, status = deny(session, denied).detail, 403
     checked = checked and error is None
     patch = text.encode() if checked else None
     selection = load_selection(session, draft)
     try:
-        dry_run = jobs.count(
+        dry_run = jobs.preview_job(
             session, admin, _build_patch_order(selection, patch=patch, force=force)
         )
     except ValidationFailed:
@@ -277,7 +279,7 @@ def _render_patch_form(session: Session) -> Response:
 
 
 def _preview_patch(
-    session: Session, admin: Administrator, dry_run: Job, patch: bytes
+    session: Session, admin: Administrator, dry_run: TriageJob, patch: bytes
 ) -> dict[str, Any]:
     """Return the template variables for a diff of the first event that the patch fits."""
     first = None if dry_run.fit is None else dry_run.fit.first
@@ -299,9 +301,12 @@ def _preview_patch(
 
 def _build_patch_order(
     selection: QuarantineFilter, *, patch: bytes | None, **options: Any
-) -> Order:
-    return Order(
-        action=Action.PATCH, chosen=selection.target, merge_patch=patch, **{"reason": "", **options}
+) -> TriageRequest:
+    return TriageRequest(
+        action=TriageAction.PATCH,
+        chosen=selection.target,
+        merge_patch=patch,
+        **{"reason": "", **options},
     )
 
 
@@ -320,8 +325,8 @@ def _patch_text(form: Mapping[str, str]) -> str:
 
 
 def _validate_patch(text: str) -> str | None:
-    max_bytes = house().settings.payload_limit_bytes
+    max_bytes = app_state().settings.payload_limit_bytes
     error = validate_json(text, max_bytes=max_bytes, noun="merge patch")
-    if error is None and (duplicate := named_twice(text.encode())) is not None:
+    if error is None and (duplicate := find_duplicate_key(text.encode())) is not None:
         return f"It names the member {duplicate[:64]!r} twice in one object."
     return error

@@ -16,10 +16,10 @@ from flask import url_for
 from werkzeug.datastructures import MultiDict
 
 from blueprints.console.forms import INVALID_DATETIME, InvalidInput, join_errors, parse_datetime
-from restante.accounts.names import agent_called
+from restante.accounts.names import find_agent_id_by_name
 from restante.accounts.operators import Administrator
-from restante.accounts.projects import projects_of
-from restante.quarantine.selection import Filter
+from restante.accounts.projects import load_projects
+from restante.quarantine.selection import FailureFilter
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, decode_id
 from restante.storage.transaction import Session
@@ -65,7 +65,7 @@ class QuarantineFilter:
 
     """
 
-    filter: Filter
+    filter: FailureFilter
     fields: Mapping[str, str]
     events: tuple[str, ...] = ()
     errors: Mapping[str, str] = field(default_factory=dict)
@@ -130,7 +130,7 @@ def parse_selection(
             detail = "Nothing was done. Go back and tick the events that you mean."
             back_url = url_for("console.quarantine.events") + selection.query()
             raise InvalidInput(detail, title="Nothing is ticked", back_url=back_url)
-        return QuarantineFilter(Filter(), {}, selection.events)
+        return QuarantineFilter(FailureFilter(), {}, selection.events)
     _raise_if_invalid(selection.errors)
     if selection.events and any(name in selection.fields for name in _FILTER_LABELS):
         _raise_if_invalid({"event": "single events and a filter do not go together"})
@@ -163,10 +163,12 @@ def parse_filter(
     }
     project_id = recipient_id = None
     if "project" in fields:
-        project = projects_of(session, admin.tenant_id).get(fields["project"])
+        project = load_projects(session, admin.tenant_id).get(fields["project"])
         project_id = UNKNOWN_ID if project is None else project.id
     if "inbox" in fields:
-        recipient_id = agent_called(session, admin.tenant_id, fields["inbox"]) or UNKNOWN_ID
+        recipient_id = (
+            find_agent_id_by_name(session, admin.tenant_id, fields["inbox"]) or UNKNOWN_ID
+        )
     cause = fields.get("cause")
     if cause is not None and not _CAUSE.fullmatch(cause):
         cause = "none"
@@ -185,7 +187,7 @@ def parse_filter(
     since, counted_at = times.get("since"), times.get(COUNTED_AT_FIELD)
     if since is None and fields.get("hours") in TIME_RANGES:
         since = database_now(session) - timedelta(hours=int(fields["hours"]))
-    filter_ = Filter(
+    filter_ = FailureFilter(
         failure_signature=cause,
         recipient_id=UNKNOWN_ID if errors else recipient_id,
         project_id=project_id,

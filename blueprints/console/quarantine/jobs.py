@@ -9,11 +9,11 @@ from blueprints.console.guard import permission_required
 from blueprints.console.layout import render_page
 from blueprints.console.responses import redirect
 from blueprints.console.user import current_user
-from restante.accounts.names import called
-from restante.permissions.roles import Right
+from restante.accounts.names import display_names
+from restante.permissions.roles import Permission
 from restante.quarantine import jobs
-from restante.quarantine.jobs import list_jobs, stopped_by
-from restante.quarantine.progress import under_way
+from restante.quarantine.jobs import find_cancelling_actor, list_jobs
+from restante.quarantine.progress import list_job_progress
 from restante.storage.ids import Prefix, decode_id
 from restante.storage.transaction import Session
 
@@ -23,7 +23,7 @@ PAGE_SIZE = 25
 
 
 @blueprint.get("/quarantine/jobs")
-@permission_required(Right.QUARANTINE_READ)
+@permission_required(Permission.QUARANTINE_READ)
 def index(session: Session) -> Response:
     """List triage jobs, newest first."""
     admin = current_user.admin
@@ -35,29 +35,29 @@ def index(session: Session) -> Response:
         jobs=page,
         page_token=token,
         is_first_page="page" not in request.args,
-        names=called(session, admin.tenant_id, [job.actor_id for job in page]),
+        names=display_names(session, admin.tenant_id, [job.actor_id for job in page]),
     )
 
 
 @blueprint.get("/quarantine/jobs/<job_id>")
-@permission_required(Right.QUARANTINE_READ)
+@permission_required(Permission.QUARANTINE_READ)
 def show(session: Session, job_id: str) -> Response:
     """Show a job."""
     return _render_job(session, job_id, "quarantine/job.html")
 
 
 @blueprint.get("/quarantine/jobs/<job_id>/progress")
-@permission_required(Right.QUARANTINE_READ, polled=True)
+@permission_required(Permission.QUARANTINE_READ, polled=True)
 def progress(session: Session, job_id: str) -> Response:
     """Return the progress fragment that the job's page polls."""
     return _render_job(session, job_id, "quarantine/_job_progress.html", is_fragment=True)
 
 
 @blueprint.post("/quarantine/jobs/<job_id>/cancel")
-@permission_required(Right.EVENTS_REDRIVE, changes=Affects.QUARANTINE)
+@permission_required(Permission.EVENTS_REDRIVE, changes=Affects.QUARANTINE)
 def cancel(session: Session, job_id: str) -> Response:
     """Stop a job. Events that it has already processed stay as they are."""
-    job = jobs.cancel(session, current_user.admin, decode_id(Prefix.JOB, job_id))
+    job = jobs.cancel_job(session, current_user.admin, decode_id(Prefix.JOB, job_id))
     return redirect(url_for("console.jobs.show", job_id=job.public_id))
 
 
@@ -65,9 +65,9 @@ def _render_job(
     session: Session, job_id: str, template: str, *, is_fragment: bool = False
 ) -> Response:
     admin = current_user.admin
-    job = jobs.read(session, admin, decode_id(Prefix.JOB, job_id))
-    stopper_id = stopped_by(session, admin, job)
-    running = under_way(session, admin, job_id=job.job_id)
+    job = jobs.read_job(session, admin, decode_id(Prefix.JOB, job_id))
+    stopper_id = find_cancelling_actor(session, admin, job)
+    running = list_job_progress(session, admin, job_id=job.job_id)
     return render_page(
         template,
         session,
@@ -76,6 +76,6 @@ def _render_job(
         progress=running[0] if running else None,
         is_fragment=is_fragment,
         stopped_by=stopper_id,
-        names=called(session, admin.tenant_id, [job.actor_id, stopper_id]),
-        may_cancel=current_user.can(jobs.NEEDED[job.action]),
+        names=display_names(session, admin.tenant_id, [job.actor_id, stopper_id]),
+        may_cancel=current_user.can(jobs.REQUIRED_PERMISSIONS[job.action]),
     )

@@ -13,14 +13,13 @@ from blueprints.console.guard import permission_required
 from blueprints.console.layout import render_page
 from blueprints.console.quarantine.filter import REASON_LABELS, TIME_RANGES, parse_filter
 from blueprints.console.user import current_user
-from restante.accounts.names import called
-from restante.accounts.projects import projects_of
-from restante.permissions.roles import Right
-from restante.quarantine.causes import GROUPS, list_groups, trends
-from restante.quarantine.causes import LOOKED_AT as SCAN_LIMIT
+from restante.accounts.names import display_names
+from restante.accounts.projects import load_projects
+from restante.permissions.roles import Permission
+from restante.quarantine.causes import MAX_GROUPS, SCAN_LIMIT, list_groups, load_trends
 from restante.quarantine.jobs import list_jobs
-from restante.quarantine.listing import COUNTED, list_quarantined
-from restante.quarantine.progress import under_way
+from restante.quarantine.listing import COUNT_CAP, list_quarantined
+from restante.quarantine.progress import list_job_progress
 from restante.storage.transaction import Session
 
 blueprint = Blueprint("quarantine", __name__)
@@ -31,14 +30,14 @@ CAUSE_COUNT_CAP = 2_000
 
 
 @blueprint.get("/quarantine")
-@permission_required(Right.QUARANTINE_READ)
+@permission_required(Permission.QUARANTINE_READ)
 def index(session: Session) -> Response:
     """List the causes of failure, most frequent first, with the jobs that are running."""
     admin = current_user.admin
     selection = parse_filter(session, admin, request.args)
     jobs, _ = list_jobs(session, admin, limit=1)
-    running = under_way(session, admin, selection.filter)
-    groups = list_groups(session, admin, selection.filter, most=CAUSE_COUNT_CAP)
+    running = list_job_progress(session, admin, selection.filter)
+    groups = list_groups(session, admin, selection.filter, cap=CAUSE_COUNT_CAP)
     actor_ids = [progress.job.actor_id for progress in running] + [job.actor_id for job in jobs]
     return render_page(
         "quarantine/causes.html",
@@ -46,15 +45,15 @@ def index(session: Session) -> Response:
         section="quarantine",
         selection=selection,
         groups=groups,
-        trends=trends(
+        trends=load_trends(
             session, admin, selection.filter, [group.failure_signature for group in groups]
         ),
         count_cap=CAUSE_COUNT_CAP,
         scan_limit=SCAN_LIMIT,
-        max_causes=GROUPS,
+        max_causes=MAX_GROUPS,
         running=running,
         last_job=jobs[0] if jobs else None,
-        names=called(
+        names=display_names(
             session, admin.tenant_id, [*actor_ids, *(group.recipient_id for group in groups)]
         ),
         **_filter_choices(session),
@@ -62,14 +61,14 @@ def index(session: Session) -> Response:
 
 
 @blueprint.get("/quarantine/events")
-@permission_required(Right.QUARANTINE_READ)
+@permission_required(Permission.QUARANTINE_READ)
 def events(session: Session) -> Response:
     """List quarantined events, newest first."""
     return _render_events(session, cause=None)
 
 
 @blueprint.get("/quarantine/causes/<signature>")
-@permission_required(Right.QUARANTINE_READ)
+@permission_required(Permission.QUARANTINE_READ)
 def show_cause(session: Session, signature: str) -> Response:
     """Show one cause with its events."""
     return _render_events(session, cause=signature)
@@ -92,7 +91,9 @@ def _render_events(session: Session, *, cause: str | None) -> Response:
             return _render_not_found(session)
         group = groups[0]
         running = [
-            progress for progress in under_way(session, admin, selection.filter) if progress.many
+            progress
+            for progress in list_job_progress(session, admin, selection.filter)
+            if progress.remaining_count
         ]
     documents, token = list_quarantined(
         session, admin, selection.filter, limit=PAGE_SIZE, token=request.args.get("page")
@@ -104,12 +105,12 @@ def _render_events(session: Session, *, cause: str | None) -> Response:
         section="quarantine",
         selection=selection,
         group=group,
-        count_cap=COUNTED,
+        count_cap=COUNT_CAP,
         rows=rows,
         page_token=token,
         is_first_page=request.args.get("page") is None,
         running=running,
-        names=called(
+        names=display_names(
             session,
             admin.tenant_id,
             [
@@ -129,11 +130,11 @@ def _render_not_found(session: Session) -> Response:
 def _filter_choices(session: Session) -> dict[str, Any]:
     tenant_id = current_user.operator.tenant_id
     return {
-        "projects": sorted(projects_of(session, tenant_id)) if tenant_id else [],
+        "projects": sorted(load_projects(session, tenant_id)) if tenant_id else [],
         "reasons": REASON_LABELS,
         "hours": TIME_RANGES,
-        "may_redrive": current_user.can(Right.EVENTS_REDRIVE),
-        "may_discard": current_user.can(Right.EVENTS_DISCARD),
+        "may_redrive": current_user.can(Permission.EVENTS_REDRIVE),
+        "may_discard": current_user.can(Permission.EVENTS_DISCARD),
     }
 
 

@@ -28,16 +28,16 @@ from blueprints.console.quarantine.filter import (
 from blueprints.console.quarantine.listing import CAUSE_COUNT_CAP
 from blueprints.console.responses import redirect
 from blueprints.console.user import current_user
-from restante.accounts.names import called
+from restante.accounts.names import display_names
 from restante.accounts.operators import Administrator
 from restante.errors import ValidationFailed
-from restante.permissions.roles import Right
+from restante.permissions.roles import Permission
 from restante.quarantine import jobs
 from restante.quarantine.causes import list_groups
-from restante.quarantine.jobs import Action, Job, Order, SelectionChanged
-from restante.quarantine.listing import COUNTED as EVENT_COUNT_CAP
-from restante.quarantine.progress import under_way
-from restante.reporting.event_detail import inspect
+from restante.quarantine.jobs import SelectionChanged, TriageAction, TriageJob, TriageRequest
+from restante.quarantine.listing import COUNT_CAP as EVENT_COUNT_CAP
+from restante.quarantine.progress import list_job_progress
+from restante.reporting.event_detail import inspect_event
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, decode_id, encode_id
 from restante.storage.transaction import Session
@@ -56,42 +56,42 @@ PACE_SECONDS = {"first": 0.05, "spread": 0.05, "slow": 1.0, "now": 0.0}
 
 
 @blueprint.get("/quarantine/redrive")
-@permission_required(Right.EVENTS_REDRIVE)
+@permission_required(Permission.EVENTS_REDRIVE)
 def confirm(session: Session) -> Response:
     """Show a dry run of redriving the selected events."""
-    return _render_dry_run(session, Action.REDRIVE)
+    return _render_dry_run(session, TriageAction.REDRIVE)
 
 
 @blueprint.post("/quarantine/redrive")
 @permission_required(
-    Right.EVENTS_REDRIVE, max_bytes=BodyLimit.PAYLOAD_FORM, changes=Affects.QUARANTINE
+    Permission.EVENTS_REDRIVE, max_bytes=BodyLimit.PAYLOAD_FORM, changes=Affects.QUARANTINE
 )
 def create(session: Session) -> Response:
     """Start a job that redrives the counted events."""
-    return _start_job(session, Action.REDRIVE)
+    return _start_job(session, TriageAction.REDRIVE)
 
 
 @blueprint.get("/quarantine/discard")
-@permission_required(Right.EVENTS_DISCARD)
+@permission_required(Permission.EVENTS_DISCARD)
 def confirm_discard(session: Session) -> Response:
     """Show a dry run of discarding the selected events."""
-    return _render_dry_run(session, Action.DISCARD)
+    return _render_dry_run(session, TriageAction.DISCARD)
 
 
 @blueprint.post("/quarantine/discard")
 @permission_required(
-    Right.EVENTS_DISCARD, max_bytes=BodyLimit.PAYLOAD_FORM, changes=Affects.QUARANTINE
+    Permission.EVENTS_DISCARD, max_bytes=BodyLimit.PAYLOAD_FORM, changes=Affects.QUARANTINE
 )
 def discard(session: Session) -> Response:
     """Start a job that discards the counted events."""
-    return _start_job(session, Action.DISCARD)
+    return _start_job(session, TriageAction.DISCARD)
 
 
-def _render_dry_run(session: Session, action: Action) -> Response:
+def _render_dry_run(session: Session, action: TriageAction) -> Response:
     admin, draft = current_user.admin, load_triage_form(session)
     selection = load_selection(session, draft)
     try:
-        dry_run = jobs.count(session, admin, _build_order(action, selection))
+        dry_run = jobs.preview_job(session, admin, _build_request(action, selection))
     except ValidationFailed:
         return render_no_matches(session, action, status=404)
     if not dry_run.matched:  # A cause without events is treated as unknown.
@@ -115,8 +115,8 @@ def _render_dry_run(session: Session, action: Action) -> Response:
         force="force" in draft,
         error=draft.get("fault"),
         field=draft.get("field"),
-        may_redrive=current_user.can(Right.EVENTS_REDRIVE),
-        may_discard=current_user.can(Right.EVENTS_DISCARD),
+        may_redrive=current_user.can(Permission.EVENTS_REDRIVE),
+        may_discard=current_user.can(Permission.EVENTS_DISCARD),
     )
 
 
@@ -163,21 +163,23 @@ def redirect_with_error(
 
 
 def describe_dry_run(
-    session: Session, admin: Administrator, selection: QuarantineFilter, dry_run: Job
+    session: Session, admin: Administrator, selection: QuarantineFilter, dry_run: TriageJob
 ) -> dict[str, Any]:
     """Return the template variables for a dry run: causes, first event, names and running jobs."""
     cap = EVENT_COUNT_CAP if "cause" in selection.fields else CAUSE_COUNT_CAP
-    causes = [] if selection.events else list_groups(session, admin, selection.filter, most=cap)
+    causes = [] if selection.events else list_groups(session, admin, selection.filter, cap=cap)
     running = [
-        progress for progress in under_way(session, admin, selection.target) if progress.many
+        progress
+        for progress in list_job_progress(session, admin, selection.target)
+        if progress.remaining_count
     ]
     first = None
     if dry_run.first_event_id is not None:
-        first = inspect(session, admin, decode_id(Prefix.EVENT, dry_run.first_event_id))
+        first = inspect_event(session, admin, decode_id(Prefix.EVENT, dry_run.first_event_id))
     ids = [agent_id for agent_id, _ in dry_run.inboxes[:MAX_INBOXES_SHOWN]]
     if first is not None:
         ids.append(first.recipient_id)
-    names = called(
+    names = display_names(
         session, admin.tenant_id, [*ids, *(progress.job.actor_id for progress in running)]
     )
     return {
@@ -205,7 +207,7 @@ def switch_action(session: Session, **extra: str) -> Response | None:
     )
 
 
-def _start_job(session: Session, action: Action) -> Response:
+def _start_job(session: Session, action: TriageAction) -> Response:
     admin, form = current_user.admin, request.form
     if (response := switch_action(session)) is not None:
         return response
@@ -214,19 +216,19 @@ def _start_job(session: Session, action: Action) -> Response:
         problem = "Say why" if not reason else f"At most {MAX_REASON_LENGTH:,} characters"
         error = f"{problem}: it is kept with each event and in the audit. Nothing was done."
         return redirect_with_error(session, action, error, "why")
-    force = action is Action.REDRIVE and form.get("force") == "yes"
+    force = action is TriageAction.REDRIVE and form.get("force") == "yes"
     expected = parse_count(form.get("matched" if force else "total", ""))
     if not force and expected == 0:
         error = "None would go: all would run late or twice. Tick that, or leave them. Nothing was done."
         return redirect_with_error(session, action, error, "force")
-    if action is Action.DISCARD and parse_count(form.get("typed", "")) != expected:
+    if action is TriageAction.DISCARD and parse_count(form.get("typed", "")) != expected:
         error = "That is not the number of events. Nothing was done."
         return redirect_with_error(session, action, error, "typed")
-    pace = form.get("way", "first") if action is Action.REDRIVE else "now"
+    pace = form.get("way", "first") if action is TriageAction.REDRIVE else "now"
     if pace not in PACE_SECONDS:
         error = "Choose how they go. Nothing was done."
         return redirect_with_error(session, action, error, "way")
-    order = _build_order(
+    order = _build_request(
         action,
         parse_selection(session, admin, form),
         reason=reason,
@@ -236,7 +238,7 @@ def _start_job(session: Session, action: Action) -> Response:
         expected=-1 if expected is None else expected,
     )
     try:
-        job_id = create_once(session, lambda: jobs.start(session, admin, order))
+        job_id = create_once(session, lambda: jobs.start_job(session, admin, order))
     except SelectionChanged:
         return redirect_with_error(session, action, SELECTION_CHANGED)
     except ValidationFailed:
@@ -244,8 +246,10 @@ def _start_job(session: Session, action: Action) -> Response:
     return redirect(url_for("console.jobs.show", job_id=encode_id(Prefix.JOB, job_id)))
 
 
-def _build_order(action: Action, selection: QuarantineFilter, **options: Any) -> Order:
-    return Order(action=action, chosen=selection.target, **{"reason": "", **options})
+def _build_request(
+    action: TriageAction, selection: QuarantineFilter, **options: Any
+) -> TriageRequest:
+    return TriageRequest(action=action, chosen=selection.target, **{"reason": "", **options})
 
 
 def parse_count(text: str) -> int | None:

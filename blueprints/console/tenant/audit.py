@@ -24,18 +24,18 @@ from blueprints.console.responses import (
     no_content,
 )
 from blueprints.console.user import current_user
-from restante.accounts.names import called, id_called
+from restante.accounts.names import display_names, find_id_by_name
 from restante.accounts.operators import Administrator
 from restante.audit.chain import record
-from restante.audit.entries import Action, Entry
-from restante.audit.listing import EntryPage, Recorded, list_entries, read_entry
-from restante.audit.verify import Progress, begin_chain, verify_on
+from restante.audit.entries import Action, AuditEntry
+from restante.audit.listing import EntryPage, StoredEntry, list_entries, read_entry
+from restante.audit.verify import VerificationProgress, begin_chain, verify_batch
 from restante.auth.login.sessions import resume_session
-from restante.inbox.envelope import instant
-from restante.permissions.roles import Right, may
+from restante.inbox.envelope import format_timestamp
+from restante.permissions.roles import Permission, role_allows
 from restante.storage import pagination
 from restante.storage.transaction import Session
-from restante_server.extensions import house
+from restante_server.extensions import app_state
 
 blueprint = Blueprint("audit", __name__)
 
@@ -77,11 +77,11 @@ _FORMULA = re.compile(r"\s*[=+\-@\uff1d\uff0b\uff0d\uff20]|[\t\r\n]")
 
 
 @blueprint.get("/audit")
-@permission_required(Right.AUDIT_READ)
+@permission_required(Permission.AUDIT_READ)
 def index(session: Session) -> Response:
     """List one page of entries, newest first."""
     admin = current_user.admin
-    admin.require(Right.AUDIT_READ)
+    admin.require(Permission.AUDIT_READ)
     audit_filter = parse_audit_filter(session, admin, request.args)
     page = EntryPage([], None)
     if not audit_filter.errors:
@@ -100,18 +100,18 @@ def index(session: Session) -> Response:
         page_token=page.next_page_token,
         is_first_page="page" not in request.args,
         actions=list(Action),
-        names=called(session, admin.tenant_id, ids),
+        names=display_names(session, admin.tenant_id, ids),
         describe_entry=describe_entry,
         actor_labels=ACTOR_LABELS,
     )
 
 
 @blueprint.get("/audit/entries/<entry_id>")
-@permission_required(Right.AUDIT_READ)
+@permission_required(Permission.AUDIT_READ)
 def show(session: Session, entry_id: str) -> Response:
     """Show an entry and its position in the hash chain."""
     admin = current_user.admin
-    admin.require(Right.AUDIT_READ)
+    admin.require(Permission.AUDIT_READ)
     details = read_entry(session, admin.tenant_id, entry_id)
     return render_page(
         "tenant/audit_entry.html",
@@ -119,26 +119,28 @@ def show(session: Session, entry_id: str) -> Response:
         section="audit",
         details=details,
         entry=details.entry,
-        names=called(session, admin.tenant_id, [details.entry.actor_id, details.entry.target]),
+        names=display_names(
+            session, admin.tenant_id, [details.entry.actor_id, details.entry.target]
+        ),
         describe_entry=describe_entry,
         actor_labels=ACTOR_LABELS,
     )
 
 
 @blueprint.get("/audit/verification")
-@permission_required(Right.AUDIT_READ)
+@permission_required(Permission.AUDIT_READ)
 def verify(session: Session) -> Response:
     """Verify the next batch of the chain. The page requests further batches until it is done."""
     if is_background_request():  # Only the operator may start another verification.
         return no_content()
     admin = current_user.admin
-    admin.require(Right.AUDIT_READ)
+    admin.require(Permission.AUDIT_READ)
     token_scope = ("audit verification", admin.tenant_id.hex())
     progress = begin_chain(admin.tenant_id)
-    position = pagination.take(session, token_scope, request.args.get("from"))
+    position = pagination.decode(session, token_scope, request.args.get("from"))
     if position is not None:
         number, last_hash, entries = position
-        progress = Progress(
+        progress = VerificationProgress(
             progress.chain_id,
             in_chain=True,
             number=number,
@@ -146,12 +148,12 @@ def verify(session: Session) -> Response:
             chains=1,
             entries=entries,
         )
-    progress = verify_on(session, progress, batch=VERIFY_BATCH_SIZE)
+    progress = verify_batch(session, progress, batch=VERIFY_BATCH_SIZE)
     has_more = progress.in_chain and not progress.finished
     token = None
     if has_more:
         position = [progress.number, progress.last_hash.hex(), progress.entries]
-        token = pagination.give(session, token_scope, position)
+        token = pagination.encode(session, token_scope, position)
     return render_page(
         "tenant/audit_verification.html",
         session,
@@ -201,7 +203,7 @@ def parse_audit_filter(
     for name in ("actor", "target"):
         if name in fields:
             text = fields[name]
-            filters[name] = id_called(session, admin.tenant_id, text) or text
+            filters[name] = find_id_by_name(session, admin.tenant_id, text) or text
     for name, date_offset in (("since", timedelta(0)), ("until", timedelta(days=1))):
         if name in fields:
             at = parse_datetime(fields[name], date_offset)
@@ -212,7 +214,7 @@ def parse_audit_filter(
     return AuditFilter(fields, filters, errors)
 
 
-def describe_entry(entry: Recorded, names: Mapping[str, str]) -> str | None:
+def describe_entry(entry: StoredEntry, names: Mapping[str, str]) -> str | None:
     """Return the entry's reason as text, or None if it only repeats the target's name."""
     reason, name = entry.reason, names.get(entry.target or "")
     if reason is None or reason == name:
@@ -223,14 +225,14 @@ def describe_entry(entry: Recorded, names: Mapping[str, str]) -> str | None:
 
 
 @blueprint.post("/audit/export")
-@permission_required(Right.AUDIT_READ)
+@permission_required(Permission.AUDIT_READ)
 def export(session: Session) -> Response:
     """Stream the matching entries as CSV or JSON Lines, newest first, and audit the export."""
     format_ = request.form.get("format", "")
     if format_ not in _FORMATS:
         raise InvalidInput(join_errors({"format": f"it is one of {', '.join(_FORMATS)}"}))
     admin = current_user.admin
-    admin.require(Right.AUDIT_READ)
+    admin.require(Permission.AUDIT_READ)
     audit_filter = parse_audit_filter(session, admin, request.form)
     if audit_filter.errors:
         raise InvalidInput(
@@ -243,7 +245,7 @@ def export(session: Session) -> Response:
     )
     summary = ", ".join(f"{name} {text}" for name, text in audit_filter.fields.items())
     reason = f"as {format_}: {summary or 'all'}"
-    record(session, Entry(admin.tenant_id, admin.by, Action.AUDIT_EXPORT, reason=reason))
+    record(session, AuditEntry(admin.tenant_id, admin.audit, Action.AUDIT_EXPORT, reason=reason))
     serialize, media_type = _FORMATS[format_]
     entries = _stream_entries(first_page, admin.tenant_id, audit_filter.filters)
     response = Response(serialize(entries), content_type=media_type)
@@ -259,16 +261,16 @@ def escape_csv_cell(text: str | None) -> str:
 
 def _stream_entries(
     first_page: EntryPage, tenant_id: bytes, filters: Mapping[str, Any]
-) -> Iterator[list[Recorded]]:
+) -> Iterator[list[StoredEntry]]:
     """Return an iterator over pages of entries, which stops if the operator loses access.
 
     Each page after the first is read in its own transaction, so that memory use and transaction
     length stay constant. The iterator runs after the request has ended, so it cannot use `db.session`
     or `current_user`.
     """
-    database, token = house().database, read_cookie(request, SESSION_COOKIE) or ""
+    database, token = app_state().database, read_cookie(request, SESSION_COOKIE) or ""
 
-    def pages() -> Iterator[list[Recorded]]:
+    def pages() -> Iterator[list[StoredEntry]]:
         current, sent = first_page, 0
         while True:
             yield list(current.entries[: MAX_EXPORT_ENTRIES - sent])
@@ -278,8 +280,8 @@ def _stream_entries(
                 return
 
             def read(session: Session, after: str = after) -> EntryPage | None:
-                login = resume_session(session, token, used=False)
-                if login is None or not may(login.operator.role, Right.AUDIT_READ):
+                login = resume_session(session, token, extend=False)
+                if login is None or not role_allows(login.operator.role, Permission.AUDIT_READ):
                     return None
                 return list_entries(
                     session, tenant_id, limit=EXPORT_BATCH_SIZE, token=after, **filters
@@ -293,7 +295,7 @@ def _stream_entries(
     return pages()
 
 
-def _to_csv(pages: Iterator[list[Recorded]]) -> Iterator[str]:
+def _to_csv(pages: Iterator[list[StoredEntry]]) -> Iterator[str]:
     yield _csv_row(EXPORT_COLUMNS)
     for entries in pages:
         yield "".join(
@@ -308,16 +310,16 @@ def _csv_row(cells: Any) -> str:
     return text.getvalue()
 
 
-def _to_json_lines(pages: Iterator[list[Recorded]]) -> Iterator[bytes]:
+def _to_json_lines(pages: Iterator[list[StoredEntry]]) -> Iterator[bytes]:
     for entries in pages:
         yield b"".join(orjson.dumps(_serialize_entry(entry)) + b"\n" for entry in entries)
 
 
-def _serialize_entry(entry: Recorded) -> dict[str, str | None]:
-    return {**asdict(entry), "at": instant(entry.at)}
+def _serialize_entry(entry: StoredEntry) -> dict[str, str | None]:
+    return {**asdict(entry), "at": format_timestamp(entry.at)}
 
 
-_FORMATS: Mapping[str, tuple[Callable[[Iterator[list[Recorded]]], Iterator[Any]], str]] = {
+_FORMATS: Mapping[str, tuple[Callable[[Iterator[list[StoredEntry]]], Iterator[Any]], str]] = {
     "csv": (_to_csv, "text/csv; charset=utf-8"),
     "jsonl": (_to_json_lines, "application/jsonl"),
 }

@@ -14,16 +14,16 @@ from blueprints.console.responses import redirect
 from blueprints.console.tenant.audit import ACTOR_LABELS, describe_entry
 from blueprints.console.user import current_user
 from restante import __version__
-from restante.accounts.names import called
-from restante.accounts.tenants import MOST, list_tenants, open_tenant
+from restante.accounts.names import display_names
+from restante.accounts.tenants import COUNT_CAP, add_tenant, list_tenants
 from restante.audit.listing import list_entries
-from restante.auth.server_keys import ServerKey, live_keys
+from restante.auth.server_keys import ServerKey, list_server_keys
 from restante.errors import ValidationFailed
-from restante.operations.status import database_report, upkeep
-from restante.permissions.roles import Right
+from restante.operations.status import database_report, load_system_status
+from restante.permissions.roles import Permission
 from restante.storage.clock import database_now
 from restante.storage.transaction import Session
-from restante_server.extensions import house
+from restante_server.extensions import app_state
 
 blueprint = Blueprint("platform", __name__)
 
@@ -32,11 +32,11 @@ ENTRIES_PER_PAGE = 15
 
 
 @blueprint.get("/platform")
-@permission_required(Right.TENANTS_READ)
+@permission_required(Permission.TENANTS_READ)
 def index(session: Session) -> Response:
     """Show the server's version, database, processes and keys."""
     now = database_now(session)
-    keys = live_keys(session, now)
+    keys = list_server_keys(session, now)
     server, revision = database_report(session, current_user.operator)
     return render_page(
         "tenant/platform.html",
@@ -44,38 +44,38 @@ def index(session: Session) -> Response:
         section="platform",
         version=__version__,
         python=".".join(map(str, sys.version_info[:3])),
-        public_url=house().settings.public_url,
+        public_url=app_state().settings.public_url,
         server=server,
         revision=revision,
-        upkeep=upkeep(session, current_user.operator),
+        upkeep=load_system_status(session, current_user.operator),
         keys=_describe_keys(keys, now),
-        rotated_days=house().settings.key_rotation_days,
+        rotated_days=app_state().settings.key_rotation_days,
     )
 
 
 @blueprint.get("/platform/tenants")
-@permission_required(Right.TENANTS_READ)
+@permission_required(Permission.TENANTS_READ)
 def tenants(session: Session) -> Response:
     """List tenants."""
     return _render_tenants(session)
 
 
 @blueprint.post("/platform/tenants")
-@permission_required(Right.TENANTS_WRITE, sudo_label="Create the tenant")
+@permission_required(Permission.TENANTS_WRITE, sudo_label="Create the tenant")
 def create_tenant(session: Session) -> Response:
     """Create a tenant."""
     name = request.form.get("name", "").strip()
     signed = request.form.get("unsigned") != "ok"
     origin = current_user.origin
     try:
-        open_tenant(session, current_user.operator, name, require_signatures=signed, by=origin)
+        add_tenant(session, current_user.operator, name, require_signatures=signed, audit=origin)
     except ValidationFailed as error:
         return _render_tenants(session, error=error.members["errors"][0]["detail"], name=name)
     return redirect(url_for("console.platform.tenants"))
 
 
 @blueprint.get("/platform/audit")
-@permission_required(Right.PLATFORM_AUDIT_READ)
+@permission_required(Permission.PLATFORM_AUDIT_READ)
 def audit(session: Session) -> Response:
     """List the audit entries that belong to no tenant."""
     page = list_entries(session, None, limit=ENTRIES_PER_PAGE, token=request.args.get("page"))
@@ -86,7 +86,7 @@ def audit(session: Session) -> Response:
         page=page,
         describe_entry=describe_entry,
         actor_labels=ACTOR_LABELS,
-        names=called(
+        names=display_names(
             session,
             None,
             [name for entry in page.entries for name in (entry.actor_id, entry.target)],
@@ -119,7 +119,7 @@ def _render_tenants(session: Session, *, error: str | None = None, name: str = "
         section="platform",
         status=422 if error else 200,
         tenants=rows,
-        count_cap=MOST,
+        count_cap=COUNT_CAP,
         page_token=token,
         is_first_page="page" not in request.args,
         error=error,

@@ -19,7 +19,7 @@ from blueprints.console.guard import permission_required
 from blueprints.console.layout import render_page
 from blueprints.console.responses import redirect
 from blueprints.console.user import current_user
-from restante.accounts.names import agent_called, called
+from restante.accounts.names import display_names, find_agent_id_by_name
 from restante.accounts.operators import Administrator
 from restante.accounts.projects import (
     OPERATORS,
@@ -31,7 +31,7 @@ from restante.accounts.projects import (
     read_project,
 )
 from restante.errors import RecipientRefused, ValidationFailed
-from restante.permissions.roles import Right
+from restante.permissions.roles import Permission
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.transaction import Session
 
@@ -44,14 +44,14 @@ POLICY_LABELS = {OnQuarantine.SKIP: "go on", OnQuarantine.HOLD: "hold the key"}
 
 
 @blueprint.get("/projects")
-@permission_required(Right.AGENTS_READ)
+@permission_required(Permission.AGENTS_READ)
 def index(session: Session) -> Response:
     """List one page of projects, sorted by slug."""
     return _render_list(session)
 
 
 @blueprint.post("/projects")
-@permission_required(Right.AGENTS_WRITE)
+@permission_required(Permission.AGENTS_WRITE)
 def create(session: Session) -> Response:
     """Create a project and redirect to its settings."""
     slug = request.form.get("slug", "").strip()
@@ -63,14 +63,14 @@ def create(session: Session) -> Response:
 
 
 @blueprint.get("/projects/<slug>")
-@permission_required(Right.AGENTS_READ)
+@permission_required(Permission.AGENTS_READ)
 def show(session: Session, slug: str) -> Response:
     """Show a project's settings."""
     return _render_project(session, read_project(session, current_user.admin, slug))
 
 
 @blueprint.post("/projects/<slug>")
-@permission_required(Right.AGENTS_WRITE)
+@permission_required(Permission.AGENTS_WRITE)
 def update(session: Session, slug: str) -> Response:
     """Save the edited settings, unless someone else has changed one of them in the meantime."""
     admin, form = current_user.admin, request.form
@@ -135,7 +135,7 @@ def _parse_form(session: Session, tenant_id: bytes) -> dict[str, Any]:
     agent_name = form.get("unread_escalate_to", "").strip()
     escalate_to = OPERATORS
     if agent_name:
-        agent_id = agent_called(session, tenant_id, agent_name[:190])
+        agent_id = find_agent_id_by_name(session, tenant_id, agent_name[:190])
         if agent_id is None:
             raise RecipientRefused
         escalate_to = encode_id(Prefix.AGENT, agent_id)
@@ -164,12 +164,12 @@ def _render_list(
         projects=page.projects,
         page_token=page.next_page_token,
         is_first_page="page" not in request.args,
-        names=called(
+        names=display_names(
             session, admin.tenant_id, [project.unread_escalate_to for project in page.projects]
         ),
         slug=slug,
         errors=errors or {},
-        may_change=current_user.can(Right.AGENTS_WRITE),
+        may_change=current_user.can(Permission.AGENTS_WRITE),
     )
 
 
@@ -199,7 +199,7 @@ def _render_project(
         else submitted_fingerprints(submitted),
         errors=errors or {},
         saved="set" in request.args,
-        may_change=current_user.can(Right.AGENTS_WRITE),
+        may_change=current_user.can(Permission.AGENTS_WRITE),
     )
 
 
@@ -207,7 +207,7 @@ def _form_values(
     session: Session, admin: Administrator, project: ProjectSettings
 ) -> dict[str, str]:
     """Return the current settings as the form displays them."""
-    names = called(session, admin.tenant_id, [project.unread_escalate_to])
+    names = display_names(session, admin.tenant_id, [project.unread_escalate_to])
     number, unit = _split_duration(project.unread_after_seconds)
     return {
         "on_quarantine": project.on_quarantine.value,

@@ -20,11 +20,11 @@ from blueprints.console.layout import render_page
 from blueprints.console.responses import redirect
 from blueprints.console.user import current_user
 from restante.accounts.projects import list_projects
-from restante.accounts.tenants import MOST_PENDING, TenantSettings, change_settings, read_settings
+from restante.accounts.tenants import MAX_PENDING, TenantSettings, change_settings, read_settings
 from restante.errors import ValidationFailed
-from restante.permissions.roles import Right
+from restante.permissions.roles import Permission
 from restante.storage.transaction import Session
-from restante_server.extensions import house
+from restante_server.extensions import app_state
 
 blueprint = Blueprint("settings", __name__)
 
@@ -34,14 +34,14 @@ MAX_TEXT_LENGTH = 16_000
 
 
 @blueprint.get("/settings")
-@permission_required(Right.SETTINGS_WRITE)
+@permission_required(Permission.SETTINGS_WRITE)
 def show(session: Session) -> Response:
     """Show the settings form."""
     return _render_settings(session)
 
 
 @blueprint.post("/settings")
-@permission_required(Right.SETTINGS_WRITE, max_bytes=4 * MAX_TEXT_LENGTH)
+@permission_required(Permission.SETTINGS_WRITE, max_bytes=4 * MAX_TEXT_LENGTH)
 def update(session: Session) -> Response:
     """Save the edited settings, unless someone else has changed one of them in the meantime."""
     admin, form = current_user.admin, request.form
@@ -135,8 +135,8 @@ def _render_settings(
         fingerprints=fingerprints(_current_values(current)) if hashes is None else hashes,
         errors=errors or {},
         saved="set" in request.args,
-        max_pending_limit=MOST_PENDING,
-        server=house().settings,
+        max_pending_limit=MAX_PENDING,
+        server=app_state().settings,
         projects=projects.projects,
         more_projects=projects.next_page_token is not None,
     )

@@ -8,8 +8,7 @@ from decimal import Decimal
 from sqlalchemy import ForeignKey, Numeric, String, select
 from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column
 
-from restante.inbox import message, producer_of
-from restante.inbox.publishing import publish
+from restante.inbox import message, producer_of, publish
 
 
 class Shop(DeclarativeBase):

@@ -1,8 +1,8 @@
-"""What an operator typed into a form that is not carried out yet: kept with his session, for half an hour.
+"""Save what an operator typed into a form that could not be submitted yet.
 
-Where the session ran out before the form was sent, it is kept with him, for the one that he begins next.
-
-No page may put a secret here: the caller names the fields that are kept.
+A draft belongs to the operator's session and lasts 30 minutes. If the session expired before the
+form was sent, the draft belongs to the operator instead, so that their next session can restore it.
+Drafts must never contain secrets, so the caller chooses which fields to save.
 """
 
 from __future__ import annotations
@@ -20,50 +20,56 @@ from restante.storage.clock import database_now
 from restante.storage.ids import new_id
 from restante.storage.tables.accounts import form_draft
 
-LIFE = timedelta(minutes=30)
-MOST = 8
-"""Of one session; the oldest goes for another one."""
+DRAFT_LIFETIME = timedelta(minutes=30)
+MAX_DRAFTS = 8
+"""The number of drafts per session. Saving another one deletes the oldest."""
 
 
 @dataclass(frozen=True, slots=True)
 class Draft:
-    """`action`: where its form goes; `return_path`: the page that it was on; `fields`: (name, text)."""
+    """The saved contents of a form.
+
+    Attributes:
+        action: The path that the form is submitted to.
+        return_path: The page that the form was on.
+        fields: Pairs of field name and value.
+    """
 
     action: str
     return_path: str | None
     fields: tuple[tuple[str, str], ...]
 
 
-def keep_draft(session: Session, who: SignedIn | Operator, draft: Draft) -> str:
-    """Keep it; its id, in hexadecimal digits: good in that session alone, or in any of that operator."""
+def save_draft(session: Session, owner: SignedIn | Operator, draft: Draft) -> str:
+    """Save a draft for one session, or for any session of an operator. Return its hex id."""
     columns, connection, draft_id = form_draft.c, session.connection(), new_id()
-    whose = who.session_id if isinstance(who, SignedIn) else who.id
-    others = connection.execute(
+    owner_id = owner.session_id if isinstance(owner, SignedIn) else owner.id
+    existing = connection.execute(
         select(columns.draft_id)
-        .where(columns.session_id == whose)
+        .where(columns.session_id == owner_id)
         .order_by(columns.draft_id.desc())
     )
-    if too_many := list(others.scalars())[MOST - 1 :]:
+    if excess := list(existing.scalars())[MAX_DRAFTS - 1 :]:
         connection.execute(
-            delete(form_draft).where(columns.draft_id.in_(too_many), columns.session_id == whose)
+            delete(form_draft).where(columns.draft_id.in_(excess), columns.session_id == owner_id)
         )
     connection.execute(
         insert(form_draft).values(
             draft_id=draft_id,
-            session_id=whose,
+            session_id=owner_id,
             action=draft.action,
             return_path=draft.return_path,
             fields=orjson.dumps(draft.fields),
-            expires_at=database_now(session) + LIFE,
+            expires_at=database_now(session) + DRAFT_LIFETIME,
         )
     )
     return draft_id.hex()
 
 
-def read_draft(session: Session, who: SignedIn, draft_id: str) -> Draft | None:
-    """That of this session, or of its operator; None: there is none of that id, or it is too old."""
+def read_draft(session: Session, signed_in: SignedIn, draft_id: str) -> Draft | None:
+    """Return a draft of this session or its operator, or None if it is unknown or expired."""
     try:
-        raw = bytes.fromhex(draft_id)
+        raw_id = bytes.fromhex(draft_id)
     except ValueError:
         return None
     columns = form_draft.c
@@ -71,13 +77,13 @@ def read_draft(session: Session, who: SignedIn, draft_id: str) -> Draft | None:
         session.connection()
         .execute(
             select(form_draft).where(
-                columns.draft_id == raw,
-                columns.session_id.in_((who.session_id, who.operator.id)),
+                columns.draft_id == raw_id,
+                columns.session_id.in_((signed_in.session_id, signed_in.operator.id)),
                 columns.expires_at > database_now(session),
             )
         )
         .one_or_none()
-        if len(raw) == 16
+        if len(raw_id) == 16
         else None
     )
     if row is None:

@@ -1,4 +1,8 @@
-"""Signing in by a link: the limit, the link, the session and the audit, as one verb."""
+"""Sign operators in with one-time links, which need no identity provider.
+
+A link's secret is 256 random bits, stored as a SHA-256 hash. It works once and expires. Viewing a
+link does not consume it, because email scanners open every URL that they see.
+"""
 
 from __future__ import annotations
 
@@ -11,37 +15,41 @@ from enum import StrEnum
 from sqlalchemy import delete, insert, update
 from sqlalchemy.orm import Session
 
-from restante.accounts.operators import Operator, OperatorStatus, operator_of, select_operators
+from restante.accounts.operators import (
+    Operator,
+    OperatorStatus,
+    operator_from_row,
+    select_operators,
+)
 from restante.audit.chain import record
-from restante.audit.entries import IN_PROCESS, Action, Entry, Origin, Outcome
-from restante.auth.login.sessions import Method, SignedIn, begin_session, end_session, prove_anew
-from restante.auth.rate_limits import count_failure, network_of, refuse_guessers
+from restante.audit.entries import IN_PROCESS, Action, AuditContext, AuditEntry, AuditOutcome
+from restante.auth.login.sessions import (
+    LoginMethod,
+    SignedIn,
+    begin_session,
+    end_session,
+    enter_sudo_mode,
+)
+from restante.auth.rate_limits import check_failure_limit, count_failure, get_network
 from restante.errors import RestanteError
 from restante.storage.clock import database_now
 from restante.storage.tables.accounts import operator, sign_in_link
 
-# MERGED restante/identity/sign_in_links
-# One-time links: how operators sign in without an identity provider.
-#
-# A link is 256 random bits, kept as SHA-256, good once and not for long. Looking at it spends
-# nothing, since scanners of mail open every address they see.
-
-_LINK_PREFIX = "rstl_"  # so that scanners of repositories know one when they see it
+_LINK_PREFIX = "rstl_"  # The prefix lets secret scanners recognise a link's secret.
 
 
-class Purpose(StrEnum):
-    """What a link was made for."""
+class LinkPurpose(StrEnum):
+    """The purpose of a link, which determines its lifetime."""
 
     INVITE = "invite"
     SIGN_IN = "sign_in"
 
 
-LIFE = {Purpose.INVITE: timedelta(days=3), Purpose.SIGN_IN: timedelta(minutes=15)}
-"""How long a link is good."""
+LINK_LIFETIMES = {LinkPurpose.INVITE: timedelta(days=3), LinkPurpose.SIGN_IN: timedelta(minutes=15)}
 
 
-class Refusal(StrEnum):
-    """Why a link lets nobody in."""
+class LinkRejectionReason(StrEnum):
+    """The reason why a link was rejected."""
 
     UNKNOWN = "unknown"
     SPENT = "spent"
@@ -50,10 +58,10 @@ class Refusal(StrEnum):
 
 
 @dataclass(frozen=True, slots=True)
-class Refused:
-    """It does not let in; `operator` is whose it was, where it is known."""
+class LinkRejected:
+    """A rejected link. `operator` is the link's owner, if known."""
 
-    why: Refusal
+    reason: LinkRejectionReason
     operator: Operator | None = None
 
 
@@ -61,99 +69,101 @@ class OperatorDisabled(RestanteError):
     """That operator is disabled: he cannot sign in."""
 
 
-def make_link(session: Session, who: Operator, purpose: Purpose, *, by: Origin = IN_PROCESS) -> str:
-    """A new link's secret. This is the only time it can be read. OperatorDisabled: he is."""
-    if who.status is OperatorStatus.DISABLED:
+def create_link(
+    session: Session, user: Operator, purpose: LinkPurpose, *, audit: AuditContext = IN_PROCESS
+) -> str:
+    """Create a link and return its secret, which cannot be read again. Raises OperatorDisabled."""
+    if user.status is OperatorStatus.DISABLED:
         raise OperatorDisabled
     secret = _LINK_PREFIX + secrets.token_urlsafe(32)
     now = database_now(session)
     session.connection().execute(
         insert(sign_in_link).values(
-            link_hash=_hashed(secret),
+            link_hash=_hash_secret(secret),
             purpose=purpose.value,
-            operator_id=who.id,
+            operator_id=user.id,
             created_at=now,
-            expires_at=now + LIFE[purpose],
+            expires_at=now + LINK_LIFETIMES[purpose],
         )
     )
-    entry = Entry(who.tenant_id, by, Action.LINK_CREATE, who.public_id, reason=purpose.value)
+    entry = AuditEntry(
+        user.tenant_id, audit, Action.LINK_CREATE, user.public_id, reason=purpose.value
+    )
     record(session, entry)
     return secret
 
 
-def withdraw_links(session: Session, who: Operator) -> None:
-    """Those of his that nobody has taken let nobody in any more."""
+def delete_unused_links(session: Session, user: Operator) -> None:
+    """Delete all of an operator's unused links."""
     session.connection().execute(
         delete(sign_in_link).where(
-            sign_in_link.c.operator_id == who.id, sign_in_link.c.used_at.is_(None)
+            sign_in_link.c.operator_id == user.id, sign_in_link.c.used_at.is_(None)
         )
     )
 
 
-def look_at_link(session: Session, secret: str) -> Operator | Refused:
-    """Whom a link would let in. Nothing is changed."""
+def inspect_link(session: Session, secret: str) -> Operator | LinkRejected:
+    """Return the operator that a link would sign in, without consuming the link."""
     row = (
         session.connection()
         .execute(
             select_operators(sign_in_link.c.used_at, sign_in_link.c.expires_at)
             .join(sign_in_link, sign_in_link.c.operator_id == operator.c.operator_id)
-            .where(sign_in_link.c.link_hash == _hashed(secret))
+            .where(sign_in_link.c.link_hash == _hash_secret(secret))
         )
         .one_or_none()
     )
     if row is None:
-        return Refused(Refusal.UNKNOWN)
-    who = operator_of(row)
-    why = _why_not(who, row.used_at, row.expires_at, database_now(session))
-    return who if why is None else Refused(why, who)
+        return LinkRejected(LinkRejectionReason.UNKNOWN)
+    user = operator_from_row(row)
+    reason = _find_rejection_reason(user, row.used_at, row.expires_at, database_now(session))
+    return user if reason is None else LinkRejected(reason, user)
 
 
-def take_link(session: Session, secret: str) -> Operator | Refused:
-    """Spend a link, by compare-and-swap: of several at once, one is let in."""
-    found = look_at_link(session, secret)
-    if isinstance(found, Refused):
-        return found
+def consume_link(session: Session, secret: str) -> Operator | LinkRejected:
+    """Consume a link and activate its operator. Only one concurrent caller succeeds."""
+    result = inspect_link(session, secret)
+    if isinstance(result, LinkRejected):
+        return result
     connection = session.connection()
-    taken = connection.execute(
+    consumed = connection.execute(
         update(sign_in_link)
-        .where(sign_in_link.c.link_hash == _hashed(secret), sign_in_link.c.used_at.is_(None))
+        .where(sign_in_link.c.link_hash == _hash_secret(secret), sign_in_link.c.used_at.is_(None))
         .values(used_at=database_now(session))
     )
-    if not taken.rowcount:
-        return Refused(Refusal.SPENT, found)
+    if not consumed.rowcount:
+        return LinkRejected(LinkRejectionReason.SPENT, result)
     now = database_now(session)
-    let_in = connection.execute(
+    activated = connection.execute(
         update(operator)
         .where(
-            operator.c.operator_id == found.id,
+            operator.c.operator_id == result.id,
             operator.c.status != OperatorStatus.DISABLED.value,
         )
         .values(status=OperatorStatus.ACTIVE.value, signed_in_at=now)
     )
-    return found if let_in.rowcount else Refused(Refusal.DISABLED, found)
+    return result if activated.rowcount else LinkRejected(LinkRejectionReason.DISABLED, result)
 
 
-def _why_not(
-    who: Operator, used_at: datetime | None, expires_at: datetime, now: datetime
-) -> Refusal | None:
+def _find_rejection_reason(
+    user: Operator, used_at: datetime | None, expires_at: datetime, now: datetime
+) -> LinkRejectionReason | None:
     if used_at is not None:
-        return Refusal.SPENT
+        return LinkRejectionReason.SPENT
     if expires_at <= now:
-        return Refusal.EXPIRED
-    return Refusal.DISABLED if who.status is OperatorStatus.DISABLED else None
+        return LinkRejectionReason.EXPIRED
+    return LinkRejectionReason.DISABLED if user.status is OperatorStatus.DISABLED else None
 
 
-def _hashed(secret: str) -> bytes:
+def _hash_secret(secret: str) -> bytes:
     return hashlib.sha256(secret.encode("utf-8", "surrogatepass")).digest()
 
 
-# MERGED restante/identity/sign_in
-
-_REASONS = {
-    Refusal.UNKNOWN: "no such link",
-    Refusal.SPENT: "the link was used before",
-    Refusal.EXPIRED: "the link is too old",
-    Refusal.DISABLED: "the operator is disabled",
+_AUDIT_REASONS = {
+    LinkRejectionReason.UNKNOWN: "no such link",
+    LinkRejectionReason.SPENT: "the link was used before",
+    LinkRejectionReason.EXPIRED: "the link is too old",
+    LinkRejectionReason.DISABLED: "the operator is disabled",
 }
 
 
@@ -161,59 +171,69 @@ def sign_in_by_link(
     session: Session,
     secret: str,
     *,
-    by: Origin,
+    audit: AuditContext,
     user_agent: str | None = None,
-    instead_of: str | None = None,
-) -> str | Refused:
-    """The cookie's value of a new session, always another than before; `instead_of` ends with it.
+    replaces: str | None = None,
+) -> str | LinkRejected:
+    """Consume a link, create a session and return its new cookie value.
 
-    A refusal is counted for `by.address` and is in the audit; RateLimited after twenty in a minute.
+    The session whose cookie value is `replaces` is ended. A rejected link is audited and counted
+    against the IP address.
+
+    Raises:
+        RateLimited: The IP address has had 20 failures within a minute.
     """
-    subjects = limited(by.address)
-    refuse_guessers(session, subjects)
-    who = take_link(session, secret)
-    if isinstance(who, Refused):
+    subjects = sign_in_rate_limit_keys(audit.address)
+    check_failure_limit(session, subjects)
+    user = consume_link(session, secret)
+    if isinstance(user, LinkRejected):
         count_failure(session, subjects)
-        _record_refusal(session, who, by)
-        return who
-    if instead_of is not None:
-        end_session(session, instead_of, by=by)
-    own = replace(by, actor=who.actor)
-    return begin_session(session, who, method=Method.LINK, user_agent=user_agent, by=own)
+        _record_rejection(session, user, audit)
+        return user
+    if replaces is not None:
+        end_session(session, replaces, audit=audit)
+    operator_audit = replace(audit, actor=user.actor)
+    return begin_session(
+        session, user, method=LoginMethod.LINK, user_agent=user_agent, audit=operator_audit
+    )
 
 
-def prove_by_link(session: Session, who: SignedIn, secret: str, *, by: Origin) -> str | Refused:
-    """The cookie's new value of a session whose operator has proved by a link of his that it is he.
+def reauthenticate_by_link(
+    session: Session, signed_in: SignedIn, secret: str, *, audit: AuditContext
+) -> str | LinkRejected:
+    """Enter sudo mode with one of the operator's own links, and return the new cookie value.
 
-    A link of another's is not spent.
+    Another operator's link is rejected without being consumed.
     """
-    refuse_guessers(session, limited(by.address))
-    found = look_at_link(session, secret)
-    if isinstance(found, Operator):
-        other = Refused(Refusal.UNKNOWN, found)
-        found = take_link(session, secret) if found.id == who.operator.id else other
-    if isinstance(found, Refused):
-        count_failure(session, limited(by.address))
-        _record_refusal(session, found, by)
-        return found
-    return prove_anew(session, who, by=by)
+    check_failure_limit(session, sign_in_rate_limit_keys(audit.address))
+    result = inspect_link(session, secret)
+    if isinstance(result, Operator):
+        wrong_owner = LinkRejected(LinkRejectionReason.UNKNOWN, result)
+        result = (
+            consume_link(session, secret) if result.id == signed_in.operator.id else wrong_owner
+        )
+    if isinstance(result, LinkRejected):
+        count_failure(session, sign_in_rate_limit_keys(audit.address))
+        _record_rejection(session, result, audit)
+        return result
+    return enter_sudo_mode(session, signed_in, audit=audit)
 
 
-def limited(address: str | None) -> list[str]:
-    """What failed sign-ins from there are counted for."""
-    return [f"signin:{network_of(address)}"]
+def sign_in_rate_limit_keys(address: str | None) -> list[str]:
+    """Return the counters that a failed sign-in from this IP address increments."""
+    return [f"signin:{get_network(address)}"]
 
 
-def _record_refusal(session: Session, refused: Refused, by: Origin) -> None:
-    who = refused.operator
+def _record_rejection(session: Session, rejection: LinkRejected, audit: AuditContext) -> None:
+    user = rejection.operator
     record(
         session,
-        Entry(
-            who.tenant_id if who else None,
-            by,
+        AuditEntry(
+            user.tenant_id if user else None,
+            audit,
             Action.SIGNIN_REFUSE,
-            who.public_id if who else None,
-            outcome=Outcome.REFUSED,
-            reason=_REASONS[refused.why],
+            user.public_id if user else None,
+            outcome=AuditOutcome.REFUSED,
+            reason=_AUDIT_REASONS[rejection.reason],
         ),
     )

@@ -1,7 +1,11 @@
-"""The members of a tenant: its operators, as its administrators see, invite and change them.
+"""List, invite and manage the members of a tenant, which are its operators.
 
-Operators of the platform are nobody's members. Whoever changes here is himself an administrator who can
-sign in, so a tenant loses its last one by him alone, or by two at once: `_leave_one` holds against both.
+Platform administrators belong to no tenant. A tenant must keep one active administrator, even if
+the last one demotes themselves or two demote each other at once; `_require_another_admin` enforces
+this.
+
+Functions that take an `Administrator` also raise the errors of `Administrator.require`. Those that
+take a member's `public_id` raise NotFound if the tenant has no such member.
 """
 
 from __future__ import annotations
@@ -26,23 +30,28 @@ from restante.accounts.operators import (
     change_role,
     disable_operator,
     enable_operator,
-    invite,
-    operator_of,
+    invite_operator,
+    operator_from_row,
     select_operators,
 )
 from restante.audit.chain import record
-from restante.audit.entries import Action, Entry, Outcome
-from restante.auth.login.links import Purpose, make_link, withdraw_links
-from restante.auth.login.sessions import Listed, list_sessions, revoke_all, revoke_session
+from restante.audit.entries import Action, AuditEntry, AuditOutcome
+from restante.auth.login.links import LinkPurpose, create_link, delete_unused_links
+from restante.auth.login.sessions import (
+    SessionSummary,
+    list_sessions,
+    revoke_all_sessions,
+    revoke_session,
+)
 from restante.errors import NotFound, RestanteError, ValidationFailed
-from restante.permissions.roles import Right, Role
+from restante.permissions.roles import Permission, Role
 from restante.storage import pagination
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, decode_id
 from restante.storage.tables.accounts import operator, operator_session
 
-ROLES = (Role.OPERATOR, Role.TENANT_ADMIN)
-"""What a member may be."""
+MEMBER_ROLES = (Role.OPERATOR, Role.TENANT_ADMIN)
+"""The roles that a member of a tenant can have."""
 
 
 class LastAdministrator(RestanteError):
@@ -51,7 +60,7 @@ class LastAdministrator(RestanteError):
 
 @dataclass(frozen=True, slots=True)
 class Member:
-    """An operator with what administrators see of him besides. `sessions`: those that are not over."""
+    """An operator with the details that administrators see. `sessions` counts live sessions."""
 
     operator: Operator
     created_at: datetime
@@ -60,167 +69,177 @@ class Member:
 
     @property
     def public_id(self) -> str:
-        """`opr_…`."""
+        """The public id, `opr_…`."""
         return self.operator.public_id
 
 
 @dataclass(frozen=True, slots=True)
 class MemberPage:
-    """By e-mail; the token of what comes after them, None: nothing."""
+    """A page of members, ordered by email. `next_page_token` is None on the last page."""
 
     members: Sequence[Member]
     next_page_token: str | None
 
 
 def list_members(
-    session: Session, who: Administrator, *, limit: int, token: str | None = None
+    session: Session, admin: Administrator, *, limit: int, token: str | None = None
 ) -> MemberPage:
-    """So many at most, whatever their status. Raises PageTokenInvalid and as `Administrator.require`."""
-    who.require(Right.OPERATORS_READ)
-    return _page(session, who.tenant_id, limit=limit, token=token)
+    """Return a page of the tenant's members, in any status. Raises PageTokenInvalid."""
+    admin.require(Permission.OPERATORS_READ)
+    return _load_page(session, admin.tenant_id, limit=limit, token=token)
 
 
 def list_platform_admins(session: Session, *, limit: int, token: str | None = None) -> MemberPage:
-    """Those of no tenant, for whoever has the database itself. Raises PageTokenInvalid."""
-    return _page(session, None, limit=limit, token=token)
+    """Return a page of platform administrators. Raises PageTokenInvalid.
+
+    No permission is checked, so this is only for callers with direct access to the database.
+    """
+    return _load_page(session, None, limit=limit, token=token)
 
 
-def _page(
+def _load_page(
     session: Session, tenant_id: bytes | None, *, limit: int, token: str | None
 ) -> MemberPage:
-    of = ("members", tenant_id.hex() if tenant_id else "")
-    after = pagination.take(session, of, token)
-    query = _members(session, tenant_id)
+    listing = ("members", tenant_id.hex() if tenant_id else "")
+    after = pagination.decode(session, listing, token)
+    query = _select_members(session, tenant_id)
     if after is not None:
         query = query.where(operator.c.email > after)
     rows = session.connection().execute(query.order_by(operator.c.email).limit(limit + 1)).all()
-    shown, more = pagination.cut(session, of, rows, limit, lambda row: row.email)
-    return MemberPage(list(map(_member, shown)), more)
+    page_rows, next_token = pagination.paginate(
+        session, listing, rows, limit, lambda row: row.email
+    )
+    return MemberPage(list(map(_build_member, page_rows)), next_token)
 
 
-def read_member(session: Session, who: Administrator, public_id: str) -> Member:
-    """One; NotFound, and what `Administrator.require` raises."""
-    who.require(Right.OPERATORS_READ)
-    return _find(session, who, public_id)
+def read_member(session: Session, admin: Administrator, public_id: str) -> Member:
+    """Return one member of the tenant."""
+    admin.require(Permission.OPERATORS_READ)
+    return _find_member(session, admin, public_id)
 
 
-def sessions_of(session: Session, who: Administrator, member: Member) -> list[Listed]:
-    """His sessions that are not over. Raises what `Administrator.require` does."""
-    who.require(Right.OPERATORS_READ)
+def list_member_sessions(
+    session: Session, admin: Administrator, member: Member
+) -> list[SessionSummary]:
+    """Return a member's live sessions."""
+    admin.require(Permission.OPERATORS_READ)
     return list_sessions(session, member.operator.id)
 
 
 def logins_approved_by(
-    session: Session, who: Administrator, member: Member, *, limit: int
+    session: Session, admin: Administrator, member: Member, *, limit: int
 ) -> list[ApprovedLogin]:
     """Return up to `limit` live device logins that the member approved, newest first."""
-    who.require(Right.OPERATORS_READ)
+    admin.require(Permission.OPERATORS_READ)
     return list_approved_logins(session, member.operator.id, limit=limit)
 
 
-def revoke_logins_approved_by(session: Session, who: Administrator, public_id: str) -> None:
+def revoke_logins_approved_by(session: Session, admin: Administrator, public_id: str) -> None:
     """Revoke all device logins that the member approved.
 
     Raises:
         NotFound: The tenant has no such member.
-        RightMissing: The caller's role may not change members and credentials.
-        ProofTooOld: The caller has not authenticated recently.
-
+        PermissionDenied: The caller's role may not change members and credentials.
+        SudoRequired: The caller has not authenticated recently.
     """
-    who.require(Right.CREDENTIALS_WRITE)
-    revoke_approved_logins(session, _to_change(session, who, public_id).operator.id, by=who.by)
+    admin.require(Permission.CREDENTIALS_WRITE)
+    revoke_approved_logins(
+        session, _lock_for_change(session, admin, public_id).operator.id, audit=admin.audit
+    )
 
 
 def invite_member(
-    session: Session, who: Administrator, *, email: str, role: str
+    session: Session, admin: Administrator, *, email: str, role: str
 ) -> tuple[Operator, str]:
-    """A new operator of the tenant, and the secret of his link, this once.
+    """Invite an operator to the tenant. Return the operator and the invitation link's secret.
 
-    Raises ValidationFailed and what `Administrator.require` does.
+    The secret cannot be read again. Raises ValidationFailed for an invalid email or role.
     """
-    who.require(Right.OPERATORS_WRITE)
-    made = invite(session, who.tenant_id, email=email.strip(), role=_role(role), by=who.by)
-    return made, make_link(session, made, Purpose.INVITE, by=who.by)
+    admin.require(Permission.OPERATORS_WRITE)
+    invited = invite_operator(
+        session, admin.tenant_id, email=email.strip(), role=_parse_role(role), audit=admin.audit
+    )
+    return invited, create_link(session, invited, LinkPurpose.INVITE, audit=admin.audit)
 
 
-def invite_anew(session: Session, who: Administrator, public_id: str) -> tuple[Operator, str]:
-    """Another link for one who has never signed in; the one before it lets nobody in any more.
+def reinvite_member(session: Session, admin: Administrator, public_id: str) -> tuple[Operator, str]:
+    """Replace the invitation link of a member who has never signed in.
 
-    For who has been here before there is none: whoever makes a link could come in by it as him. Raises
-    NotFound and what `Administrator.require` does.
+    Other members raise NotFound, because the administrator could use the link to sign in as them.
     """
-    found = _to_change(session, who, public_id).operator
-    if found.status is not OperatorStatus.INVITED:
-        raise NotFound(f"{found.email} has no invitation that is open.")
-    withdraw_links(session, found)
-    return found, make_link(session, found, Purpose.INVITE, by=who.by)
+    target = _lock_for_change(session, admin, public_id).operator
+    if target.status is not OperatorStatus.INVITED:
+        raise NotFound(f"{target.email} has no invitation that is open.")
+    delete_unused_links(session, target)
+    return target, create_link(session, target, LinkPurpose.INVITE, audit=admin.audit)
 
 
-def give_role(session: Session, who: Administrator, public_id: str, role: str) -> Operator:
-    """He is that from now on, and signs in anew. What he is already is no change.
+def set_member_role(session: Session, admin: Administrator, public_id: str, role: str) -> Operator:
+    """Change a member's role. The member must then sign in again, unless the role is the same.
 
-    Raises NotFound, ValidationFailed, LastAdministrator and what `Administrator.require` does.
+    Raises:
+        ValidationFailed: The role is not one of `MEMBER_ROLES`.
+        LastAdministrator: The tenant would be left without an active administrator.
     """
-    found, wanted = _to_change(session, who, public_id).operator, _role(role)
-    if found.role is wanted:
-        return found
-    if wanted is not Role.TENANT_ADMIN:
-        _leave_one(session, who, found, Action.OPERATOR_UPDATE)
-    return change_role(session, found, wanted, by=who.by)
+    target, new_role = _lock_for_change(session, admin, public_id).operator, _parse_role(role)
+    if target.role is new_role:
+        return target
+    if new_role is not Role.TENANT_ADMIN:
+        _require_another_admin(session, admin, target, Action.OPERATOR_UPDATE)
+    return change_role(session, target, new_role, audit=admin.audit)
 
 
-def disable_member(session: Session, who: Administrator, public_id: str) -> Operator:
-    """He cannot sign in; his sessions and links end with it. Raises NotFound, LastAdministrator, as above."""
-    found = _to_change(session, who, public_id).operator
-    if found.status is OperatorStatus.DISABLED:
-        return found
-    _leave_one(session, who, found, Action.OPERATOR_DISABLE)
-    disable_operator(session, who.tenant_id, found.id, by=who.by)
-    return replace(found, status=OperatorStatus.DISABLED)
+def disable_member(session: Session, admin: Administrator, public_id: str) -> Operator:
+    """Disable a member and end their sessions and sign-in links. Raises LastAdministrator."""
+    target = _lock_for_change(session, admin, public_id).operator
+    if target.status is OperatorStatus.DISABLED:
+        return target
+    _require_another_admin(session, admin, target, Action.OPERATOR_DISABLE)
+    disable_operator(session, admin.tenant_id, target.id, audit=admin.audit)
+    return replace(target, status=OperatorStatus.DISABLED)
 
 
-def enable_member(session: Session, who: Administrator, public_id: str) -> Operator:
-    """He may sign in again, as what he was. Raises NotFound and what `Administrator.require` does."""
-    found = _to_change(session, who, public_id).operator
-    return enable_operator(session, found, by=who.by)
+def enable_member(session: Session, admin: Administrator, public_id: str) -> Operator:
+    """Let a disabled member sign in again, with their previous role."""
+    target = _lock_for_change(session, admin, public_id).operator
+    return enable_operator(session, target, audit=admin.audit)
 
 
-def end_session_of(
-    session: Session, who: Administrator, public_id: str, session_id: str
+def end_member_session(
+    session: Session, admin: Administrator, public_id: str, session_id: str
 ) -> Operator:
-    """End one of his sessions, at once and on every node. Raises NotFound, as above."""
-    found = _to_change(session, who, public_id).operator
-    revoke_session(session, found, session_id, by=who.by)
-    return found
+    """End one of a member's sessions, on every node at once."""
+    target = _lock_for_change(session, admin, public_id).operator
+    revoke_session(session, target, session_id, audit=admin.audit)
+    return target
 
 
-def end_sessions_of(session: Session, who: Administrator, public_id: str) -> Operator:
-    """End all of them. Raises NotFound, as above."""
-    found = _to_change(session, who, public_id).operator
-    revoke_all(session, found, by=who.by)
-    return found
+def end_member_sessions(session: Session, admin: Administrator, public_id: str) -> Operator:
+    """End all of a member's sessions."""
+    target = _lock_for_change(session, admin, public_id).operator
+    revoke_all_sessions(session, target, audit=admin.audit)
+    return target
 
 
-def _to_change(session: Session, who: Administrator, public_id: str) -> Member:
-    who.require(Right.OPERATORS_WRITE)
-    return _find(session, who, public_id, locked=True)
+def _lock_for_change(session: Session, admin: Administrator, public_id: str) -> Member:
+    admin.require(Permission.OPERATORS_WRITE)
+    return _find_member(session, admin, public_id, locked=True)
 
 
-def is_last_administrator(session: Session, who: Administrator, one: Operator) -> bool:
-    """Whether he alone of those who can sign in administers the tenant.
+def is_last_administrator(session: Session, admin: Administrator, target: Operator) -> bool:
+    """Return whether the given operator is the tenant's only active administrator."""
+    admin.require(Permission.OPERATORS_READ)
+    return set(session.connection().execute(_select_admin_ids(admin).limit(2)).scalars()) == {
+        target.id
+    }
 
-    Raises what `Administrator.require` does.
-    """
-    who.require(Right.OPERATORS_READ)
-    return set(session.connection().execute(_administrators(who).limit(2)).scalars()) == {one.id}
 
-
-def _administrators(who: Administrator) -> Select[Any]:
-    """Ids of those of the tenant who can sign in, ascending."""
+def _select_admin_ids(admin: Administrator) -> Select[Any]:
+    """Select the ids of the tenant's active administrators, in ascending order."""
     return (
         select(operator.c.operator_id)
         .where(
-            operator.c.tenant_id == who.tenant_id,
+            operator.c.tenant_id == admin.tenant_id,
             operator.c.role == Role.TENANT_ADMIN.value,
             operator.c.status == OperatorStatus.ACTIVE.value,
         )
@@ -228,28 +247,33 @@ def _administrators(who: Administrator) -> Select[Any]:
     )
 
 
-def _leave_one(session: Session, who: Administrator, leaving: Operator, action: Action) -> None:
-    """LastAdministrator, which is in the audit, where nobody who can sign in would administer the tenant.
+def _require_another_admin(
+    session: Session, admin: Administrator, leaving: Operator, action: Action
+) -> None:
+    """Audit and raise LastAdministrator if no other active administrator would remain.
 
-    Locks all who do, so that of two who leave at once the second sees that the first is gone.
+    This locks all active administrators. If two leave at once, the second sees that the first is
+    gone.
     """
-    rows = session.connection().execute(_administrators(who).with_for_update())
+    rows = session.connection().execute(_select_admin_ids(admin).with_for_update())
     if set(rows.scalars()) - {leaving.id}:
         return
-    refused = LastAdministrator()
-    entry = Entry(who.tenant_id, who.by, action, leaving.public_id, Outcome.REFUSED, refused.detail)
+    error = LastAdministrator()
+    entry = AuditEntry(
+        admin.tenant_id, admin.audit, action, leaving.public_id, AuditOutcome.REFUSED, error.detail
+    )
     record(session, entry)
-    raise refused
+    raise error
 
 
-def _role(text: str) -> Role:
-    if text not in ROLES:
-        raise ValidationFailed.at("/role", f"must be {' or '.join(ROLES)}")
+def _parse_role(text: str) -> Role:
+    if text not in MEMBER_ROLES:
+        raise ValidationFailed.at("/role", f"must be {' or '.join(MEMBER_ROLES)}")
     return Role(text)
 
 
-def _members(session: Session, tenant_id: bytes | None) -> Select[Any]:
-    roles = ROLES if tenant_id else (Role.PLATFORM_ADMIN,)
+def _select_members(session: Session, tenant_id: bytes | None) -> Select[Any]:
+    roles = MEMBER_ROLES if tenant_id else (Role.PLATFORM_ADMIN,)
     open_sessions = (
         select(func.count())
         .select_from(operator_session)
@@ -266,17 +290,24 @@ def _members(session: Session, tenant_id: bytes | None) -> Select[Any]:
     )
 
 
-def _find(session: Session, who: Administrator, public_id: str, *, locked: bool = False) -> Member:
-    raw = decode_id(Prefix.OPERATOR, public_id)
+def _find_member(
+    session: Session, admin: Administrator, public_id: str, *, locked: bool = False
+) -> Member:
+    operator_id = decode_id(Prefix.OPERATOR, public_id)
     if locked:
-        own = (operator.c.operator_id == raw, operator.c.tenant_id == who.tenant_id)
-        session.connection().execute(select(operator.c.operator_id).where(*own).with_for_update())
-    query = _members(session, who.tenant_id).where(operator.c.operator_id == raw)
+        conditions = (
+            operator.c.operator_id == operator_id,
+            operator.c.tenant_id == admin.tenant_id,
+        )
+        session.connection().execute(
+            select(operator.c.operator_id).where(*conditions).with_for_update()
+        )
+    query = _select_members(session, admin.tenant_id).where(operator.c.operator_id == operator_id)
     row = session.connection().execute(query).one_or_none()
-    if raw is None or row is None:
+    if operator_id is None or row is None:
         raise NotFound
-    return _member(row)
+    return _build_member(row)
 
 
-def _member(row: Any) -> Member:
-    return Member(operator_of(row), row.created_at, row.signed_in_at, row.sessions)
+def _build_member(row: Any) -> Member:
+    return Member(operator_from_row(row), row.created_at, row.signed_in_at, row.sessions)

@@ -1,8 +1,13 @@
-"""An identity provider, asked through the egress: what it is, its keys, a code's tokens, its user.
+"""Call an OpenID Connect provider through the egress client, and verify its ID tokens.
 
-Every call is made without a transaction open. What it says of itself and its keys are kept for an
-hour; a key that is not known has the keys fetched again, at most twice a minute, so that tokens with
-made-up key ids cost the provider nothing.
+No call is made while a transaction is open. The provider's metadata (OpenID Connect Discovery 1.0
+and RFC 8414) and keys are cached for an hour. An unknown key id reloads the keys at most twice a
+minute, so forged tokens cannot overload the provider.
+
+ID tokens (OpenID Connect Core, section 3.1.3.7) are verified only with the keys that the provider
+publishes. Header fields that supply keys (`jwk`, `jku`, `x5u` and `x5c`) are ignored. The algorithm
+must be asymmetric and match the key's type, which rules out `none` and HMAC with a public key as
+the secret.
 """
 
 from __future__ import annotations
@@ -27,29 +32,22 @@ from joserfc import jws
 from joserfc.errors import ClaimError, JoseError
 from joserfc.jwk import JWKRegistry
 
-from restante.auth.access_tokens import decoded, json_object
-from restante.auth.login.oidc_settings import Configuration
-from restante.egress.client import Answer, Egress
+from restante.auth.access_tokens import decode_base64url, parse_json_object
+from restante.auth.login.oidc_settings import OidcConfig
+from restante.egress.client import Egress, EgressResponse
 from restante.egress.errors import CallFailed, EgressRefused
 from restante.egress.policy import Purpose
 from restante.egress.url import parse_url
 from restante.errors import RestanteError
 
-# MERGED restante/identity/oidc/id_token
-# ID tokens (OpenID Connect Core, section 3.1.3.7), read strictly. Pure.
-#
-# The keys are those that the provider publishes and nothing else: what a header says of keys (`jwk`,
-# `jku`, `x5u`, `x5c`) is not looked at. The algorithm is one of an asymmetric list and has to fit the
-# key's kind, so that neither `none` nor a secret made of a public key will do.
-
 SKEW_SECONDS = 30
-"""How far the provider's clock may be from ours."""
-OLDEST_SECONDS = 600
-"""How long before it was handed over it may have been made."""
-_LONGEST = 64 * 1024
-_SUBJECT_CHARACTERS = 255
-_MOST_KEYS = 64
-_LEAST_RSA_BYTES = 256
+"""The allowed difference between the provider's clock and ours."""
+MAX_TOKEN_AGE_SECONDS = 600
+"""The maximum age of an ID token when it is received."""
+_MAX_TOKEN_LENGTH = 64 * 1024
+_MAX_SUBJECT_LENGTH = 255
+_MAX_KEYS = 64
+_MIN_RSA_BYTES = 256
 _RSA = ("RS256", "RS384", "RS512", "PS256", "PS384", "PS512")
 ALGORITHMS: Mapping[str, tuple[str, str | None]] = {
     **dict.fromkeys(_RSA, ("RSA", None)),
@@ -59,26 +57,26 @@ ALGORITHMS: Mapping[str, tuple[str, str | None]] = {
     "EdDSA": ("OKP", "Ed25519"),
     "Ed25519": ("OKP", "Ed25519"),
 }
-"""Those taken, each with the kind and curve of its keys."""
+"""The accepted algorithms, each with the type and curve of its keys."""
 _VALIDATED_CLAIMS = ("iss", "sub", "aud", "exp", "iat", "nbf", "nonce", "azp", "at_hash")
-_FAULTS = (ValueError, TypeError, KeyError, RecursionError, OverflowError, JoseError)
+_INVALID_INPUT_ERRORS = (ValueError, TypeError, KeyError, RecursionError, OverflowError, JoseError)
 
 
-class TokenRefused(RestanteError):
-    """The identity provider's token does not hold. `note`: what about it, for the log and the audit."""
+class InvalidIdToken(RestanteError):
+    """The identity provider's token is invalid. `note` gives details for the log and the audit log."""
 
     def __init__(self, note: str) -> None:
         super().__init__()
         self.note = note
 
 
-class UnknownKey(TokenRefused):
-    """It is signed with a key that is not among those known."""
+class UnknownProviderKey(InvalidIdToken):
+    """The ID token is signed with an unknown key."""
 
 
 @dataclass(frozen=True, slots=True)
-class Expected:
-    """What a token has to say. `now` in seconds since 1970; `nonce_hash`: SHA-256 of the nonce."""
+class ExpectedClaims:
+    """The values that an ID token must match. `now` is Unix time; `nonce_hash` is a SHA-256 hash."""
 
     issuer: str
     client_id: str
@@ -90,83 +88,93 @@ class Expected:
 def verify_id_token(
     token: str,
     keys: Sequence[Mapping[str, Any]],
-    expected: Expected,
+    expected: ExpectedClaims,
     *,
     algorithms: frozenset[str] | None = None,
 ) -> Mapping[str, Any]:
-    """Its claims; TokenRefused where anything does not hold, UnknownKey where no key is known.
+    """Verify an ID token and return its claims.
 
-    `algorithms`: those that the provider says it uses, if it says so.
+    Args:
+        token: The JWT in compact serialisation.
+        keys: The provider's public keys, as JWKs.
+        expected: The values that the claims must match.
+        algorithms: The algorithms that the provider's metadata lists, if it lists any.
+
+    Raises:
+        UnknownProviderKey: The token does not match exactly one of the keys.
+        InvalidIdToken: The token is invalid for any other reason.
     """
-    header = _header(token)
+    header = _parse_header(token)
     algorithm = header.get("alg")
     if not isinstance(algorithm, str) or algorithm not in ALGORITHMS:
-        raise TokenRefused(f"it is signed by {algorithm!r}, which is not taken")
+        raise InvalidIdToken(f"it is signed by {algorithm!r}, which is not taken")
     if algorithms is not None and algorithm not in algorithms:
-        raise TokenRefused(f"it is signed by {algorithm}, which the provider says it does not use")
-    key = _key(header.get("kid"), algorithm, keys)
+        raise InvalidIdToken(
+            f"it is signed by {algorithm}, which the provider says it does not use"
+        )
+    key = _select_key(header.get("kid"), algorithm, keys)
     try:
-        opened = jws.deserialize_compact(token, key, algorithms=[algorithm])
-        claims = json_object(opened.payload)
-    except _FAULTS as error:
-        raise TokenRefused(f"its signature does not hold: {type(error).__name__}") from None
+        verified = jws.deserialize_compact(token, key, algorithms=[algorithm])
+        claims = parse_json_object(verified.payload)
+    except _INVALID_INPUT_ERRORS as error:
+        raise InvalidIdToken(f"its signature does not hold: {type(error).__name__}") from None
     _validate_claims(claims, expected, algorithm)
     return claims
 
 
-def instant(claims: Mapping[str, Any], name: str) -> float:
-    """A claim that is an instant, in seconds since 1970; TokenRefused where it is none."""
-    found = claims.get(name)
-    if isinstance(found, bool) or not isinstance(found, int | float) or not math.isfinite(found):
-        raise TokenRefused(f"{name} is no instant")
-    return float(found)
+def get_time_claim(claims: Mapping[str, Any], name: str) -> float:
+    """Return a claim as Unix time. Raises InvalidIdToken if it is not a finite number."""
+    value = claims.get(name)
+    if isinstance(value, bool) or not isinstance(value, int | float) or not math.isfinite(value):
+        raise InvalidIdToken(f"{name} is no instant")
+    return float(value)
 
 
-def _header(token: str) -> Mapping[str, Any]:
-    if len(token) > _LONGEST:
-        raise TokenRefused("it is too long")
+def _parse_header(token: str) -> Mapping[str, Any]:
+    if len(token) > _MAX_TOKEN_LENGTH:
+        raise InvalidIdToken("it is too long")
     try:
         head, body, signature = token.split(".")
-        decoded(body), decoded(signature)
-        header = json_object(decoded(head))
+        decode_base64url(body), decode_base64url(signature)
+        header = parse_json_object(decode_base64url(head))
         kind = header.get("typ", "JWT")
         if "crit" in header or kind.lower() != "jwt":
-            raise TokenRefused("it is no ID token by its header")
-    except (*_FAULTS, AttributeError):
-        raise TokenRefused("it cannot be read") from None
+            raise InvalidIdToken("it is no ID token by its header")
+    except (*_INVALID_INPUT_ERRORS, AttributeError):
+        raise InvalidIdToken("it cannot be read") from None
     return header
 
 
-def _key(kid: object, algorithm: str, keys: Sequence[Mapping[str, Any]]) -> Any:
-    """The one key that may have signed it. Without `kid`: the only one there is of its kind."""
-    kind, curve = ALGORITHMS[algorithm]
-    fitting = [
+def _select_key(kid: object, algorithm: str, keys: Sequence[Mapping[str, Any]]) -> Any:
+    """Return the only key that matches. Without a `kid`, it must be the only key of its type."""
+    key_type, curve = ALGORITHMS[algorithm]
+    matching = [
         key
-        for key in keys[:_MOST_KEYS]
-        if key.get("kty") == kind
+        for key in keys[:_MAX_KEYS]
+        if key.get("kty") == key_type
         and key.get("crv") == curve
         and key.get("use", "sig") == "sig"
         and key.get("alg", algorithm) == algorithm
         and kid in (None, key.get("kid"))
     ]
-    if len(fitting) != 1:
-        raise UnknownKey(f"{len(fitting)} of the provider's keys fit it")
-    members = ("kty", "crv", "n", "e", "x", "y")  # nothing of a private key, nor of its uses
+    if len(matching) != 1:
+        raise UnknownProviderKey(f"{len(matching)} of the provider's keys fit it")
+    public_fields = ("kty", "crv", "n", "e", "x", "y")  # Omit private and usage fields.
     try:
-        public = {name: fitting[0][name] for name in members if name in fitting[0]}
-        if kind == "RSA" and len(decoded(public["n"]).lstrip(b"\0")) < _LEAST_RSA_BYTES:
-            raise TokenRefused("the provider's key is shorter than 2048 bits")
+        public = {name: matching[0][name] for name in public_fields if name in matching[0]}
+        if key_type == "RSA" and len(decode_base64url(public["n"]).lstrip(b"\0")) < _MIN_RSA_BYTES:
+            raise InvalidIdToken("the provider's key is shorter than 2048 bits")
         return JWKRegistry.import_key(public)
-    except (*_FAULTS, AttributeError):
-        raise TokenRefused("the provider's key cannot be read") from None
+    except (*_INVALID_INPUT_ERRORS, AttributeError):
+        raise InvalidIdToken("the provider's key cannot be read") from None
 
 
-def _validate_claims(claims: Mapping[str, Any], expected: Expected, algorithm: str) -> None:
+def _validate_claims(claims: Mapping[str, Any], expected: ExpectedClaims, algorithm: str) -> None:
     """Validate the claims with Authlib. The options add the checks that are stricter than its own."""
-    oldest = expected.now - OLDEST_SECONDS - SKEW_SECONDS
+    oldest = expected.now - MAX_TOKEN_AGE_SECONDS - SKEW_SECONDS
     options: dict[str, ClaimsOption] = {
         "iss": {"value": expected.issuer},
-        "sub": {"validate": lambda _, subject: 0 < len(subject) <= _SUBJECT_CHARACTERS},
+        "sub": {"validate": lambda _, subject: 0 < len(subject) <= _MAX_SUBJECT_LENGTH},
         "exp": {"validate": lambda _, expires_at: math.isfinite(expires_at)},
         "iat": {"validate": lambda _, issued_at: issued_at >= oldest},
         # Only a hash of the nonce is stored, so Authlib cannot compare the nonce itself.
@@ -192,172 +200,177 @@ def _validate_claims(claims: Mapping[str, Any], expected: Expected, algorithm: s
         # The cast keeps the fraction of a second, which Authlib compares correctly.
         token.validate(now=cast("int", expected.now), leeway=SKEW_SECONDS)
     except ClaimError as error:
-        raise TokenRefused(f"the claim {error.claim} is missing, invalid or expired") from None
-    except _FAULTS:
-        raise TokenRefused("a claim is malformed") from None
+        raise InvalidIdToken(f"the claim {error.claim} is missing, invalid or expired") from None
+    except _INVALID_INPUT_ERRORS:
+        raise InvalidIdToken("a claim is malformed") from None
 
 
 def _sha256(text: str) -> bytes:
     return hashlib.sha256(text.encode("utf-8", "surrogatepass")).digest()
 
 
-# MERGED restante/identity/oidc/metadata
-# What a provider says of itself (OpenID Connect Discovery 1.0, RFC 8414), as far as it is gone by. Pure.
-
 WELL_KNOWN = "/.well-known/openid-configuration"
 BASIC, POST = "client_secret_basic", "client_secret_post"
 
 
-class Cause(StrEnum):
-    """Why there was nothing to go by."""
+class ProviderFailureCause(StrEnum):
+    """The reason why a call to the identity provider failed."""
 
-    REFUSED = "refused"  # by our own egress
+    REFUSED = "refused"  # Our egress policy blocked the call.
     UNREACHABLE = "unreachable"
     STATUS = "status"
     TOO_LARGE = "too_large"
     UNREADABLE = "unreadable"
     ISSUER = "issuer"
     UNFIT = "unfit"
-    CLIENT = "client"  # it does not take us for its client
+    CLIENT = "client"  # The provider rejected our client credentials.
 
 
 class ProviderFailed(RestanteError):
-    """The identity provider could not be asked, or its answer does not do.
+    """The identity provider could not be reached, or its response is unusable.
 
-    `note` is for the log of the machine and for `doctor`; who signs in is not shown it.
+    `note` is for the server's log and for `doctor`. It is not shown to the user who is signing in.
     """
 
-    def __init__(self, cause: Cause, note: str) -> None:
+    def __init__(self, cause: ProviderFailureCause, note: str) -> None:
         super().__init__()
         self.cause = cause
         self.note = note
 
 
 @dataclass(frozen=True, slots=True)
-class Metadata:
-    """A provider that does what we need."""
+class ProviderMetadata:
+    """The validated metadata of an identity provider."""
 
     authorization_endpoint: str
     token_endpoint: str
     jwks_uri: str
     userinfo_endpoint: str | None
     end_session_endpoint: str | None
-    authentication: str
+    auth_method: str
     algorithms: frozenset[str] | None
-    names_itself: bool
-    """Whether it sends `iss` with its answer (RFC 9207)."""
+    sends_issuer: bool
+    """Whether the provider includes `iss` in its authorization responses (RFC 9207)."""
 
 
-def address_of(issuer: str) -> str:
-    """Where it says it (Discovery, section 4: a slash at the end of the issuer is left out)."""
+def discovery_url(issuer: str) -> str:
+    """Return the URL of the issuer's metadata (OpenID Connect Discovery, section 4)."""
     return issuer.removesuffix("/") + WELL_KNOWN
 
 
-def read_metadata(said: Mapping[str, Any], issuer: str) -> Metadata:
-    """What it said; ProviderFailed where it is not that issuer, or lacks what a sign-in needs."""
-    if said.get("issuer") != issuer:
-        note = f"it calls itself {said.get('issuer')!r}, and RESTANTE_OIDC_ISSUER is {issuer!r}"
-        raise ProviderFailed(Cause.ISSUER, note)
-    methods = _words(said, "token_endpoint_auth_methods_supported")
+def parse_metadata(document: Mapping[str, Any], issuer: str) -> ProviderMetadata:
+    """Parse provider metadata. Raises ProviderFailed for a wrong issuer or a missing feature."""
+    if document.get("issuer") != issuer:
+        note = f"it calls itself {document.get('issuer')!r}, and RESTANTE_OIDC_ISSUER is {issuer!r}"
+        raise ProviderFailed(ProviderFailureCause.ISSUER, note)
+    methods = _get_string_set(document, "token_endpoint_auth_methods_supported")
     if methods and not methods & {BASIC, POST}:
-        raise ProviderFailed(Cause.UNFIT, f"its token endpoint takes neither {BASIC} nor {POST}")
-    challenges = _words(said, "code_challenge_methods_supported")
+        raise ProviderFailed(
+            ProviderFailureCause.UNFIT, f"its token endpoint takes neither {BASIC} nor {POST}"
+        )
+    challenges = _get_string_set(document, "code_challenge_methods_supported")
     if challenges and "S256" not in challenges:
-        raise ProviderFailed(Cause.UNFIT, "it takes no code_challenge_method=S256")
-    return Metadata(
-        authorization_endpoint=_needed(said, "authorization_endpoint", issuer),
-        token_endpoint=_needed(said, "token_endpoint", issuer),
-        jwks_uri=_needed(said, "jwks_uri", issuer),
-        userinfo_endpoint=_url(said, "userinfo_endpoint", issuer),
-        end_session_endpoint=_url(said, "end_session_endpoint", issuer),
-        authentication=POST if methods and BASIC not in methods else BASIC,
-        algorithms=_words(said, "id_token_signing_alg_values_supported") or None,
-        names_itself=said.get("authorization_response_iss_parameter_supported") is True,
+        raise ProviderFailed(ProviderFailureCause.UNFIT, "it takes no code_challenge_method=S256")
+    return ProviderMetadata(
+        authorization_endpoint=_get_required_url(document, "authorization_endpoint", issuer),
+        token_endpoint=_get_required_url(document, "token_endpoint", issuer),
+        jwks_uri=_get_required_url(document, "jwks_uri", issuer),
+        userinfo_endpoint=_get_url(document, "userinfo_endpoint", issuer),
+        end_session_endpoint=_get_url(document, "end_session_endpoint", issuer),
+        auth_method=POST if methods and BASIC not in methods else BASIC,
+        algorithms=_get_string_set(document, "id_token_signing_alg_values_supported") or None,
+        sends_issuer=document.get("authorization_response_iss_parameter_supported") is True,
     )
 
 
-def _needed(said: Mapping[str, Any], member: str, issuer: str) -> str:
-    url = _url(said, member, issuer)
+def _get_required_url(document: Mapping[str, Any], name: str, issuer: str) -> str:
+    url = _get_url(document, name, issuer)
     if url is None:
-        raise ProviderFailed(Cause.UNFIT, f"it names no {member}")
+        raise ProviderFailed(ProviderFailureCause.UNFIT, f"it names no {name}")
     return url
 
 
-def _url(said: Mapping[str, Any], member: str, issuer: str) -> str | None:
-    """A URL as it was given: https, or http where the issuer itself is (on loopback only)."""
-    found = said.get(member)
-    if found is None:
+def _get_url(document: Mapping[str, Any], name: str, issuer: str) -> str | None:
+    """Return a URL field unchanged. It must use https, unless the issuer uses http on loopback."""
+    value = document.get(name)
+    if value is None:
         return None
     try:
-        scheme = parse_url(found).scheme if isinstance(found, str) else ""
+        scheme = parse_url(value).scheme if isinstance(value, str) else ""
     except EgressRefused as error:
-        raise ProviderFailed(Cause.UNFIT, f"its {member} is no URL: {error.note}") from None
+        raise ProviderFailed(
+            ProviderFailureCause.UNFIT, f"its {name} is no URL: {error.note}"
+        ) from None
     if scheme not in ("https", parse_url(issuer).scheme):
-        raise ProviderFailed(Cause.UNFIT, f"its {member} is no https URL")
-    return str(found)
+        raise ProviderFailed(ProviderFailureCause.UNFIT, f"its {name} is no https URL")
+    return str(value)
 
 
-def _words(said: Mapping[str, Any], member: str) -> frozenset[str]:
-    found = said.get(member)
+def _get_string_set(document: Mapping[str, Any], name: str) -> frozenset[str]:
+    value = document.get(name)
     return (
-        frozenset(one for one in found if isinstance(one, str))
-        if isinstance(found, list)
+        frozenset(item for item in value if isinstance(item, str))
+        if isinstance(value, list)
         else frozenset()
     )
 
 
-# MERGED restante/identity/oidc/provider
-
 log = logging.getLogger("restante.oidc")
 T = TypeVar("T")
 
-CALL_SECONDS = 5.0
-KEPT_SECONDS = 3600.0
-AGAIN_SECONDS = 30.0
-"""How long keys are good enough whatever key is asked for."""
-FAILED_SECONDS = 3.0
-"""How long a failure is remembered: those who wait for the same answer do not each wait for a time-out."""
+TIMEOUT_SECONDS = 5.0
+CACHE_SECONDS = 3600.0
+KEY_RELOAD_SECONDS = 30.0
+"""The minimum age of the cached keys before an unknown key id reloads them."""
+FAILURE_CACHE_SECONDS = 3.0
+"""How long a failure is cached, so that waiting callers do not each wait for a timeout."""
 
 
 @dataclass(frozen=True, slots=True)
-class Tokens:
-    """What a code was good for; the ID token is not yet verified."""
+class ProviderTokens:
+    """The tokens from the provider's token response. The ID token is not verified yet."""
 
     id_token: str
     access_token: str | None
 
 
-class Provider:
-    """One provider as one process knows it."""
+class OidcProvider:
+    """A client for one identity provider, with per-process caches of its metadata and keys."""
 
     def __init__(
         self,
-        configuration: Configuration,
+        configuration: OidcConfig,
         egress: Egress,
         *,
         monotonic: Callable[[], float] = time.monotonic,
     ) -> None:
         self.configuration = configuration
         self._egress = egress
-        self._metadata = _Kept(self._load_metadata, monotonic)
-        self._keys = _Kept(self._load_keys, monotonic)
+        self._metadata = _CachedResponse(self._load_metadata, monotonic)
+        self._keys = _CachedResponse(self._load_keys, monotonic)
 
-    def metadata(self) -> Metadata:
-        """What it says of itself; ProviderFailed."""
-        return self._metadata.get(KEPT_SECONDS)
+    def metadata(self) -> ProviderMetadata:
+        """Return the provider's metadata, fetching it if needed. Raises ProviderFailed."""
+        return self._metadata.get(CACHE_SECONDS)
 
-    def known_metadata(self) -> Metadata | None:
-        """The same without asking, if it is known."""
-        return self._metadata.held
+    def cached_metadata(self) -> ProviderMetadata | None:
+        """Return the cached metadata, if any, without calling the provider."""
+        return self._metadata.value
 
     def check(self) -> None:
-        """Ask for what every sign-in needs of it; ProviderFailed."""
+        """Check that the metadata and keys that a login needs are available. Raises ProviderFailed."""
         self.metadata()
-        if not self._keys.get(KEPT_SECONDS):
-            raise ProviderFailed(Cause.UNFIT, "it publishes no key")
+        if not self._keys.get(CACHE_SECONDS):
+            raise ProviderFailed(ProviderFailureCause.UNFIT, "it publishes no key")
 
     def authorization_url(
-        self, metadata: Metadata, *, state: str, nonce: str, verifier: str, **parameters: Any
+        self,
+        metadata: ProviderMetadata,
+        *,
+        state: str,
+        nonce: str,
+        verifier: str,
+        **parameters: Any,
     ) -> str:
         """Build the URL of an authorization request with a PKCE challenge (RFC 7636).
 
@@ -368,95 +381,106 @@ class Provider:
         )
         return url
 
-    def redeem(self, code: str, verifier: str) -> Tokens:
+    def redeem(self, code: str, verifier: str) -> ProviderTokens:
         """Exchange an authorization code for tokens (OpenID Connect Core, section 3.1.3).
 
         Raises:
-            TokenRefused: The provider rejected the code or returned no ID token.
+            InvalidIdToken: The provider rejected the code or returned no ID token.
             ProviderFailed: The call failed, or the provider rejected the client credentials.
-
         """
         metadata = self.metadata()
         tokens = self._client(metadata).fetch_token(
             metadata.token_endpoint, code=code, code_verifier=verifier
         )
         if "id_token" not in tokens:
-            raise TokenRefused("the token response has no ID token")
-        return Tokens(tokens["id_token"], tokens.get("access_token"))
+            raise InvalidIdToken("the token response has no ID token")
+        return ProviderTokens(tokens["id_token"], tokens.get("access_token"))
 
-    def verify(self, tokens: Tokens, *, nonce_hash: bytes, now: float) -> Mapping[str, Any]:
-        """The claims of the ID token; TokenRefused, ProviderFailed."""
-        own = self.configuration
-        expected = Expected(own.issuer, own.client_id, nonce_hash, now, tokens.access_token)
+    def verify(self, tokens: ProviderTokens, *, nonce_hash: bytes, now: float) -> Mapping[str, Any]:
+        """Verify the ID token and return its claims. Raises InvalidIdToken or ProviderFailed."""
+        config = self.configuration
+        expected = ExpectedClaims(
+            config.issuer, config.client_id, nonce_hash, now, tokens.access_token
+        )
         algorithms = self.metadata().algorithms
         try:
             return verify_id_token(
-                tokens.id_token, self._keys.get(KEPT_SECONDS), expected, algorithms=algorithms
+                tokens.id_token, self._keys.get(CACHE_SECONDS), expected, algorithms=algorithms
             )
-        except UnknownKey:
-            keys = self._keys.get(AGAIN_SECONDS)
+        except UnknownProviderKey:
+            keys = self._keys.get(KEY_RELOAD_SECONDS)
             return verify_id_token(tokens.id_token, keys, expected, algorithms=algorithms)
 
-    def userinfo(self, tokens: Tokens, subject: object) -> Mapping[str, Any]:
-        """What else it says of the subject (Core, section 5.3); empty where it says nothing here."""
-        where = self.metadata().userinfo_endpoint
-        if where is None or tokens.access_token is None:
+    def userinfo(self, tokens: ProviderTokens, subject: object) -> Mapping[str, Any]:
+        """Return the UserInfo claims (OpenID Connect Core, section 5.3), or {} if unavailable."""
+        endpoint = self.metadata().userinfo_endpoint
+        if endpoint is None or tokens.access_token is None:
             return {}
-        fields = {"Authorization": f"Bearer {tokens.access_token}", "Accept": "application/json"}
-        said = _object(self._call("GET", where, fields))
-        if said.get("sub") != subject:
-            raise TokenRefused("userinfo is about somebody else")
-        return said
+        headers = {"Authorization": f"Bearer {tokens.access_token}", "Accept": "application/json"}
+        document = _parse_response(self._call("GET", endpoint, headers))
+        if document.get("sub") != subject:
+            raise InvalidIdToken("userinfo is about somebody else")
+        return document
 
-    def _client(self, metadata: Metadata) -> OAuth2Client[Any, Any]:
+    def _client(self, metadata: ProviderMetadata) -> OAuth2Client[Any, Any]:
         """Create a client for one login. A client stores its tokens, so it cannot be shared."""
         return OAuth2Client(
             _EgressSession(self._call),
             client_id=self.configuration.client_id,
             client_secret=self.configuration.client_secret,
-            token_endpoint_auth_method=metadata.authentication,
+            token_endpoint_auth_method=metadata.auth_method,
             scope=self.configuration.scope,
             redirect_uri=self.configuration.redirect_uri,
             code_challenge_method="S256",
         )
 
-    def _load_metadata(self) -> Metadata:
+    def _load_metadata(self) -> ProviderMetadata:
         issuer = self.configuration.issuer
-        said = _object(self._call("GET", address_of(issuer), {"Accept": "application/json"}))
-        return read_metadata(said, issuer)
+        document = _parse_response(
+            self._call("GET", discovery_url(issuer), {"Accept": "application/json"})
+        )
+        return parse_metadata(document, issuer)
 
     def _load_keys(self) -> Sequence[Mapping[str, Any]]:
-        said = _object(self._call("GET", self.metadata().jwks_uri, {"Accept": "application/json"}))
-        keys = said.get("keys")
+        document = _parse_response(
+            self._call("GET", self.metadata().jwks_uri, {"Accept": "application/json"})
+        )
+        keys = document.get("keys")
         if not isinstance(keys, list):
-            raise ProviderFailed(Cause.UNREADABLE, "its jwks_uri has no list of keys")
+            raise ProviderFailed(
+                ProviderFailureCause.UNREADABLE, "its jwks_uri has no list of keys"
+            )
         return [key for key in keys if isinstance(key, dict)]
 
     def _call(
-        self, method: str, url: str, fields: Mapping[str, str], body: bytes | None = None
-    ) -> Answer:
-        where = url.partition("?")[0]
+        self, method: str, url: str, headers: Mapping[str, str], body: bytes | None = None
+    ) -> EgressResponse:
+        endpoint = url.partition("?")[0]
         try:
-            answer = self._egress.send(
+            response = self._egress.send(
                 method,
                 url,
-                fields=fields,
+                headers=headers,
                 body=body,
                 purpose=Purpose.OIDC,
-                total_seconds=CALL_SECONDS,
+                total_seconds=TIMEOUT_SECONDS,
             )
         except EgressRefused as error:
             raise ProviderFailed(
-                Cause.REFUSED, f"{where} may not be called: {error.note}"
+                ProviderFailureCause.REFUSED, f"{endpoint} may not be called: {error.note}"
             ) from None
         except CallFailed as error:
-            note = f"{where} does not answer ({error.cause}): {error.note}"
-            raise ProviderFailed(Cause.UNREACHABLE, note) from None
-        except ValueError as error:  # an access token that is no field's value
-            raise ProviderFailed(Cause.UNREADABLE, f"{where}: {type(error).__name__}") from None
-        if answer.truncated:
-            raise ProviderFailed(Cause.TOO_LARGE, f"the answer of {where} is too large")
-        return answer
+            note = f"{endpoint} does not answer ({error.cause}): {error.note}"
+            raise ProviderFailed(ProviderFailureCause.UNREACHABLE, note) from None
+        except ValueError as error:  # The access token is not a valid header value.
+            raise ProviderFailed(
+                ProviderFailureCause.UNREADABLE, f"{endpoint}: {type(error).__name__}"
+            ) from None
+        if response.truncated:
+            raise ProviderFailed(
+                ProviderFailureCause.TOO_LARGE, f"the answer of {endpoint} is too large"
+            )
+        return response
 
 
 @dataclass(frozen=True, slots=True)
@@ -476,72 +500,75 @@ class _TokenResponse:
 class _EgressSession:
     """The HTTP session for Authlib. It sends token requests through the egress client."""
 
-    send: Callable[[str, str, Mapping[str, str], bytes], Answer]
+    send: Callable[[str, str, Mapping[str, str], bytes], EgressResponse]
 
     def post(
         self, url: str, *, data: Mapping[str, str], headers: Mapping[str, str], auth: ClientAuth
     ) -> _TokenResponse:
-        """Authenticate and send a token request. Raises ProviderFailed or TokenRefused."""
+        """Authenticate and send a token request. Raises ProviderFailed or InvalidIdToken."""
         url, headers, body = auth.prepare("POST", url, dict(headers), urlencode(data))
         response = self.send("POST", url, headers, body.encode())
         if response.status in (400, 401, 403):
-            raise _refusal(response)
-        return _TokenResponse(response.status, _object(response))
+            raise _build_token_error(response)
+        return _TokenResponse(response.status, _parse_response(response))
 
 
-class _Kept(Generic[T]):
-    """An answer, and when it came. One caller asks at a time; the others wait for his answer."""
+class _CachedResponse(Generic[T]):
+    """A cached response. One caller loads it at a time, and the others wait for the result."""
 
     def __init__(self, load: Callable[[], T], monotonic: Callable[[], float]) -> None:
         self._load = load
         self._monotonic = monotonic
         self._lock = threading.Lock()
-        self._at = 0.0
-        self._failed: tuple[float, ProviderFailed] | None = None
-        self.held: T | None = None
+        self._loaded_at = 0.0
+        self._last_failure: tuple[float, ProviderFailed] | None = None
+        self.value: T | None = None
 
-    def get(self, at_most_seconds: float) -> T:
-        """One that is not older than that."""
+    def get(self, max_age_seconds: float) -> T:
+        """Return the value, reloading it if it is older than `max_age_seconds`."""
         with self._lock:
             now = self._monotonic()
-            if self.held is not None and now - self._at < at_most_seconds:
-                return self.held
-            if self._failed is not None and now - self._failed[0] < FAILED_SECONDS:
-                raise ProviderFailed(self._failed[1].cause, self._failed[1].note)
+            if self.value is not None and now - self._loaded_at < max_age_seconds:
+                return self.value
+            if (
+                self._last_failure is not None
+                and now - self._last_failure[0] < FAILURE_CACHE_SECONDS
+            ):
+                raise ProviderFailed(self._last_failure[1].cause, self._last_failure[1].note)
             try:
-                self.held = self._load()
+                self.value = self._load()
             except ProviderFailed as error:
-                self._failed = (self._monotonic(), error)
+                self._last_failure = (self._monotonic(), error)
                 raise
-            self._at, self._failed = now, None
-            return self.held
+            self._loaded_at, self._last_failure = now, None
+            return self.value
 
 
-def _object(answer: Answer) -> Mapping[str, Any]:
-    if not answer.ok:
-        raise ProviderFailed(Cause.STATUS, f"it answers {answer.status}")
+def _parse_response(response: EgressResponse) -> Mapping[str, Any]:
+    if not response.ok:
+        raise ProviderFailed(ProviderFailureCause.STATUS, f"it answers {response.status}")
     try:
-        return json_object(answer.body)
+        return parse_json_object(response.body)
     except (ValueError, TypeError, RecursionError):
-        raise ProviderFailed(Cause.UNREADABLE, "its answer is no JSON object") from None
+        raise ProviderFailed(
+            ProviderFailureCause.UNREADABLE, "its answer is no JSON object"
+        ) from None
 
 
-def _refusal(answer: Answer) -> ProviderFailed | TokenRefused:
-    """Why there are no tokens (RFC 6749, section 5.2): our doing, or that of who came with the code."""
+def _build_token_error(response: EgressResponse) -> ProviderFailed | InvalidIdToken:
+    """Map a token error (RFC 6749, section 5.2) to a configuration problem or a bad code."""
     try:
-        word = json_object(answer.body).get("error")
+        error_code = parse_json_object(response.body).get("error")
     except (ValueError, TypeError, RecursionError):
-        word = None
-    if word == "invalid_grant":
-        return TokenRefused("the provider does not take the code")
-    if not isinstance(word, str):
+        error_code = None
+    if error_code == "invalid_grant":
+        return InvalidIdToken("the provider does not take the code")
+    if not isinstance(error_code, str):
         note = (
-            f"its token endpoint returned {answer.status} without an OAuth error: "
+            f"its token endpoint returned {response.status} without an OAuth error: "
             "check the proxies and firewalls between this server and the provider"
         )
-        return ProviderFailed(Cause.STATUS, note)
-    shown = word if word.isascii() and len(word) <= 40 else "no reason"
-    note = (
-        f"its token endpoint answers {answer.status} ({shown}): look at the client's id and secret"
-    )
-    return ProviderFailed(Cause.CLIENT, note)
+        return ProviderFailed(ProviderFailureCause.STATUS, note)
+    safe_code = error_code if error_code.isascii() and len(error_code) <= 40 else "no reason"
+    note = f"its token endpoint answers {response.status} ({safe_code}): look at the client's id and secret"
+    return ProviderFailed(ProviderFailureCause.CLIENT, note)

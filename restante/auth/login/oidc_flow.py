@@ -1,8 +1,9 @@
-"""Signing in through the identity provider: leaving for it, and coming back.
+"""Run the OpenID Connect login: redirect to the identity provider, then handle its callback.
 
-Coming back takes two units of work with calls between them: the first spends the journey, so that
-nothing is asked twice for it; then the provider is called with no transaction open; the second lets
-in or turns away. What is lost between them costs a click.
+The callback uses two transactions. The first consumes the login state, so that a code is never
+redeemed twice. The provider is then called with no transaction open. The second transaction creates
+the session or records the failure. If the process stops between them, the user only has to sign in
+again.
 """
 
 from __future__ import annotations
@@ -15,51 +16,61 @@ from urllib.parse import urlencode, urlsplit
 
 from sqlalchemy.orm import Session
 
-from restante.audit.entries import Origin
-from restante.auth.login.links import limited
-from restante.auth.login.oidc_client import Provider, ProviderFailed, TokenRefused, instant
+from restante.audit.entries import AuditContext
+from restante.auth.login.links import sign_in_rate_limit_keys
+from restante.auth.login.oidc_client import (
+    InvalidIdToken,
+    OidcProvider,
+    ProviderFailed,
+    get_time_claim,
+)
 from restante.auth.login.oidc_state import (
-    SEALED_FOR,
-    Journey,
-    Lost,
-    Ticket,
-    begin_journey,
-    end_journey,
+    LOGIN_ENCRYPTION_PURPOSE,
+    InvalidState,
+    LoginSecrets,
+    LoginState,
+    consume_login_state,
+    create_login_state,
 )
 from restante.auth.login.oidc_users import (
-    Entered,
-    Fault,
-    Person,
-    TurnedAway,
-    person_of,
-    prove_person,
-    sign_in_person,
-    turn_away,
+    LoginFailed,
+    LoginSucceeded,
+    OidcFailure,
+    OidcIdentity,
+    parse_identity,
+    reauthenticate_identity,
+    reject_login,
+    sign_in_identity,
 )
 from restante.auth.login.sessions import resume_session
-from restante.auth.rate_limits import count_failure, network_of, refuse_guessers
-from restante.crypto import Sealer
+from restante.auth.rate_limits import check_failure_limit, count_failure, get_network
+from restante.crypto import Encryptor
 from restante.storage.transaction import Database
 
 log = logging.getLogger("restante.oidc")
-MOST_DEPARTURES = 60
-"""A minute and address: each is a row for ten minutes."""
-_CODE_CHARACTERS = 4096
+MAX_LOGIN_STARTS = 60
+"""The limit on new logins per IP address and minute. Each stores a row for ten minutes."""
+_MAX_CODE_LENGTH = 4096
 
 
 @dataclass(frozen=True, slots=True)
-class Visit:
-    """One request of somebody's browser. `browser`, `current`: its cookies, a visitor's and a session's."""
+class BrowserRequest:
+    """A browser's request during a login.
 
-    by: Origin
+    Attributes:
+        browser: The value of the cookie that identifies the browser.
+        session_token: The value of the session cookie, if there is one.
+    """
+
+    audit: AuditContext
     browser: str | None
-    current: str | None = None
+    session_token: str | None = None
     user_agent: str | None = None
 
 
 @dataclass(frozen=True, slots=True)
-class Returned:
-    """What the provider sent the browser back with (RFC 6749, 4.1.2; RFC 9207)."""
+class AuthorizationResponse:
+    """The provider's authorization response (RFC 6749, section 4.1.2, and RFC 9207)."""
 
     state: str
     code: str | None = None
@@ -67,157 +78,191 @@ class Returned:
     issuer: str | None = None
 
 
-class Entrance:
-    """One per process; it is there where an identity provider is configured."""
+class OidcFlow:
+    """The OIDC login flow. Each process has one if an identity provider is configured."""
 
-    def __init__(self, database: Database, provider: Provider, secret_keys: Sequence[str]) -> None:
+    def __init__(
+        self, database: Database, provider: OidcProvider, secret_keys: Sequence[str]
+    ) -> None:
         self.provider = provider
         self._database = database
-        self._sealer = Sealer(secret_keys, SEALED_FOR)
+        self._encryptor = Encryptor(secret_keys, LOGIN_ENCRYPTION_PURPOSE)
 
     @property
     def name(self) -> str:
-        """The provider's host, for people."""
+        """The provider's host name, for display."""
         return urlsplit(self.provider.configuration.issuer).netloc
 
     @property
     def sign_out_url(self) -> str | None:
-        """Where one signs out at the provider (RP-Initiated Logout), if it has that; asks nothing."""
-        known = self.provider.known_metadata()
-        if known is None or known.end_session_endpoint is None:
+        """The provider's RP-Initiated Logout URL, if its cached metadata has one."""
+        metadata = self.provider.cached_metadata()
+        if metadata is None or metadata.end_session_endpoint is None:
             return None
-        where = known.end_session_endpoint
-        client = urlencode({"client_id": self.provider.configuration.client_id})
-        return f"{where}{'&' if '?' in where else '?'}{client}"
+        endpoint = metadata.end_session_endpoint
+        query = urlencode({"client_id": self.provider.configuration.client_id})
+        return f"{endpoint}{'&' if '?' in endpoint else '?'}{query}"
 
-    def leave(
-        self, visit: Visit, *, return_path: str, anew: bool = False, another: bool = False
-    ) -> str | TurnedAway:
-        """The URL to go to. `anew`: to prove who one is again; `another`: as somebody else."""
+    def start(
+        self,
+        visit: BrowserRequest,
+        *,
+        return_path: str,
+        sudo: bool = False,
+        switch_account: bool = False,
+    ) -> str | LoginFailed:
+        """Start a login and return the provider's URL to redirect to.
+
+        Args:
+            visit: The browser's request.
+            return_path: The page to show after the login.
+            sudo: Re-authenticate the operator of the current session.
+            switch_account: Make the provider ask for credentials, so that another account can be
+                used.
+
+        Raises:
+            RateLimited: The IP address has started too many logins.
+        """
         try:
             metadata = self.provider.metadata()
         except ProviderFailed as error:
-            _log(error)
-            return TurnedAway(Fault.PROVIDER)
-        departed = self._database.run(lambda s: self._depart(s, visit, return_path, anew=anew))
-        if isinstance(departed, TurnedAway):
-            return departed
+            _log_provider_failure(error)
+            return LoginFailed(OidcFailure.PROVIDER)
+        login = self._database.run(lambda s: self._create_state(s, visit, return_path, sudo=sudo))
+        if isinstance(login, LoginFailed):
+            return login
         return self.provider.authorization_url(
             metadata,
-            state=departed.state,
-            nonce=departed.nonce,
-            verifier=departed.verifier,
-            prompt="login" if anew or another else None,
-            max_age="0" if anew else None,
+            state=login.state,
+            nonce=login.nonce,
+            verifier=login.verifier,
+            prompt="login" if sudo or switch_account else None,
+            max_age="0" if sudo else None,
         )
 
-    def arrive(self, visit: Visit, returned: Returned) -> Entered | TurnedAway:
-        """Come back. Raises RateLimited where too many from there have failed."""
-        journey = self._database.run(lambda s: self._come_back(s, visit, returned))
-        if isinstance(journey, TurnedAway):
-            return journey
+    def finish(
+        self, visit: BrowserRequest, response: AuthorizationResponse
+    ) -> LoginSucceeded | LoginFailed:
+        """Handle the provider's callback. Raises RateLimited after too many failures from the address."""
+        login_state = self._database.run(lambda s: self._consume_state(s, visit, response))
+        if isinstance(login_state, LoginFailed):
+            return login_state
         try:
-            person, auth_time = self._ask(journey, returned)
+            identity, auth_time = self._fetch_identity(login_state, response)
         except ProviderFailed as error:
-            _log(error)
-            return self._turn_away(visit, Fault.PROVIDER, str(error.cause))
-        except _Denied as error:
-            return self._turn_away(visit, Fault.DENIED, error.note)
-        except TokenRefused as error:
-            return self._turn_away(visit, Fault.TOKEN, error.note)
-        return self._database.run(lambda s: self._let_in(s, visit, journey, person, auth_time))
+            _log_provider_failure(error)
+            return self._reject(visit, OidcFailure.PROVIDER, str(error.cause))
+        except _AuthorizationDenied as error:
+            return self._reject(visit, OidcFailure.DENIED, error.note)
+        except InvalidIdToken as error:
+            return self._reject(visit, OidcFailure.TOKEN, error.note)
+        return self._database.run(
+            lambda s: self._complete_login(s, visit, login_state, identity, auth_time)
+        )
 
-    def _depart(
-        self, session: Session, visit: Visit, return_path: str, *, anew: bool
-    ) -> Ticket | TurnedAway:
-        subjects = [f"departure:{network_of(visit.by.address)}"]
-        refuse_guessers(session, subjects, most=MOST_DEPARTURES)
+    def _create_state(
+        self, session: Session, visit: BrowserRequest, return_path: str, *, sudo: bool
+    ) -> LoginSecrets | LoginFailed:
+        subjects = [f"departure:{get_network(visit.audit.address)}"]
+        check_failure_limit(session, subjects, limit=MAX_LOGIN_STARTS)
         count_failure(session, subjects)
         session_id = None
-        if anew:
-            who = None if visit.current is None else resume_session(session, visit.current)
-            if who is None:
-                return TurnedAway(Fault.SESSION_OVER)
-            session_id = who.session_id
-        return begin_journey(
+        if sudo:
+            signed_in = (
+                None
+                if visit.session_token is None
+                else resume_session(session, visit.session_token)
+            )
+            if signed_in is None:
+                return LoginFailed(OidcFailure.SESSION_OVER)
+            session_id = signed_in.session_id
+        return create_login_state(
             session,
-            self._sealer,
+            self._encryptor,
             browser=visit.browser or "",
             return_path=return_path,
             session_id=session_id,
         )
 
-    def _come_back(
-        self, session: Session, visit: Visit, returned: Returned
-    ) -> Journey | TurnedAway:
-        refuse_guessers(session, limited(visit.by.address))
-        found = end_journey(session, self._sealer, state=returned.state, browser=visit.browser)
-        if isinstance(found, Lost):
-            return turn_away(session, found, by=visit.by)
-        return found
+    def _consume_state(
+        self, session: Session, visit: BrowserRequest, response: AuthorizationResponse
+    ) -> LoginState | LoginFailed:
+        check_failure_limit(session, sign_in_rate_limit_keys(visit.audit.address))
+        login_state = consume_login_state(
+            session, self._encryptor, state=response.state, browser=visit.browser
+        )
+        if isinstance(login_state, InvalidState):
+            return reject_login(session, login_state, audit=visit.audit)
+        return login_state
 
-    def _ask(self, journey: Journey, returned: Returned) -> tuple[Person, float | None]:
-        """Whom the provider vouches for, and when it asked him. No transaction is open."""
-        own, metadata = self.provider.configuration, self.provider.metadata()
-        if returned.issuer != own.issuer and (returned.issuer is not None or metadata.names_itself):
-            raise TokenRefused("the answer is another issuer's, or does not say whose")
-        if returned.error is not None:
-            raise _Denied(returned.error)
-        if not returned.code or len(returned.code) > _CODE_CHARACTERS:
-            raise TokenRefused("no code came back")
-        tokens = self.provider.redeem(returned.code, journey.verifier)
-        claims = self.provider.verify(tokens, nonce_hash=journey.nonce_hash, now=journey.now)
-        groups_claim = own.groups.claim if own.groups else None
+    def _fetch_identity(
+        self, login_state: LoginState, response: AuthorizationResponse
+    ) -> tuple[OidcIdentity, float | None]:
+        """Redeem the code, outside any transaction. Return the identity and its `auth_time`."""
+        config, metadata = self.provider.configuration, self.provider.metadata()
+        if response.issuer != config.issuer and (
+            response.issuer is not None or metadata.sends_issuer
+        ):
+            raise InvalidIdToken("the answer is another issuer's, or does not say whose")
+        if response.error is not None:
+            raise _AuthorizationDenied(response.error)
+        if not response.code or len(response.code) > _MAX_CODE_LENGTH:
+            raise InvalidIdToken("no code came back")
+        tokens = self.provider.redeem(response.code, login_state.verifier)
+        claims = self.provider.verify(
+            tokens, nonce_hash=login_state.nonce_hash, now=login_state.now
+        )
+        groups_claim = config.groups.claim if config.groups else None
         if "email" not in claims or (groups_claim and groups_claim not in claims):
-            claims = _together(claims, self.provider.userinfo(tokens, claims["sub"]))
-        auth_time = instant(claims, "auth_time") if "auth_time" in claims else None
-        return person_of(own.issuer, claims, groups_claim=groups_claim), auth_time
+            claims = _merge_claims(claims, self.provider.userinfo(tokens, claims["sub"]))
+        auth_time = get_time_claim(claims, "auth_time") if "auth_time" in claims else None
+        return parse_identity(config.issuer, claims, groups_claim=groups_claim), auth_time
 
-    def _let_in(
+    def _complete_login(
         self,
         session: Session,
-        visit: Visit,
-        journey: Journey,
-        person: Person,
+        visit: BrowserRequest,
+        login_state: LoginState,
+        identity: OidcIdentity,
         auth_time: float | None,
-    ) -> Entered | TurnedAway:
-        if journey.session_id is not None:
-            return prove_person(
+    ) -> LoginSucceeded | LoginFailed:
+        if login_state.session_id is not None:
+            return reauthenticate_identity(
                 session,
-                journey,
-                person,
+                login_state,
+                identity,
                 auth_time=auth_time,
-                current=visit.current,
-                by=visit.by,
+                session_token=visit.session_token,
+                audit=visit.audit,
             )
-        return sign_in_person(
+        return sign_in_identity(
             session,
-            person,
+            identity,
             groups=self.provider.configuration.groups,
-            return_path=journey.return_path,
-            by=visit.by,
+            return_path=login_state.return_path,
+            audit=visit.audit,
             user_agent=visit.user_agent,
-            instead_of=visit.current,
+            replaces=visit.session_token,
         )
 
-    def _turn_away(self, visit: Visit, why: Fault, note: str) -> TurnedAway:
-        return self._database.run(lambda s: turn_away(s, why, by=visit.by, note=note))
+    def _reject(self, visit: BrowserRequest, reason: OidcFailure, note: str) -> LoginFailed:
+        return self._database.run(lambda s: reject_login(s, reason, audit=visit.audit, note=note))
 
 
-class _Denied(TokenRefused):
+class _AuthorizationDenied(InvalidIdToken):
     """The provider sent an error instead of a code."""
 
 
-def _log(error: ProviderFailed) -> None:
+def _log_provider_failure(error: ProviderFailed) -> None:
     log.error(
         "The request to the identity provider failed.",
         extra={"verb": "oidc_provider_failed", "cause": error.cause, "detail": error.note},
     )
 
 
-def _together(claims: Mapping[str, Any], more: Mapping[str, Any]) -> Mapping[str, Any]:
-    """What the ID token says goes before what userinfo says; an address and its proof stay together."""
-    own = (
+def _merge_claims(claims: Mapping[str, Any], userinfo: Mapping[str, Any]) -> Mapping[str, Any]:
+    """Merge claims, preferring the ID token. `email` and `email_verified` come from one source."""
+    preferred = (
         {**claims, "email_verified": claims.get("email_verified")} if "email" in claims else claims
     )
-    return {**more, **own}
+    return {**userinfo, **preferred}

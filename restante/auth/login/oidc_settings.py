@@ -1,4 +1,4 @@
-"""What the settings say about signing in through an identity provider. Pure."""
+"""Parse and validate the `RESTANTE_OIDC_*` settings."""
 
 from __future__ import annotations
 
@@ -9,54 +9,63 @@ from typing import Any
 
 from restante.permissions.roles import Role
 
-SCOPE = "openid email"
+DEFAULT_SCOPE = "openid email"
 RETURN_PATH = "/sign-in/oidc/return"
 _EXAMPLE = '{"inbox-admins": "acme:tenant_admin", "root": "platform_admin"}'
 
 
 @dataclass(frozen=True, slots=True)
-class Place:
-    """A role in a tenant; `tenant` is its id or name, None with the role of the platform."""
+class TenantRole:
+    """A role in a tenant. `tenant` is an id or a name, or None for the platform administrator role."""
 
     tenant: str | None
     role: Role
 
 
 @dataclass(frozen=True, slots=True)
-class Groups:
-    """Which members of which groups are what. `claim`: where the provider says who is in which."""
+class GroupMapping:
+    """The roles that each of the provider's groups gives. `claim` names the claim that lists groups."""
 
     claim: str
-    places: Mapping[str, tuple[Place, ...]]
+    roles: Mapping[str, tuple[TenantRole, ...]]
 
 
 @dataclass(frozen=True, slots=True)
-class Configuration:
-    """One identity provider, and this installation as its client.
+class OidcConfig:
+    """The identity provider, and this installation's registration as its client.
 
-    `groups` None: who may come in is who was invited, by e-mail.
+    If `groups` is None, only operators who were invited by email can sign in.
     """
 
     issuer: str
     client_id: str
     client_secret: str = field(repr=False)
     public_url: str
-    scope: str = SCOPE
-    groups: Groups | None = None
+    scope: str = DEFAULT_SCOPE
+    groups: GroupMapping | None = None
 
     @property
     def redirect_uri(self) -> str:
-        """To be registered at the provider, exactly so."""
+        """The redirect URI, which must be registered with the provider exactly as it is."""
         return f"{self.public_url}{RETURN_PATH}"
 
     @property
     def tenants(self) -> tuple[str, ...]:
-        """Those that groups give a role in, by id or name."""
-        listed = self.groups.places.values() if self.groups else ()
-        return tuple(sorted({one.tenant for places in listed for one in places if one.tenant}))
+        """The ids or names of the tenants in which groups give a role."""
+        role_lists = self.groups.roles.values() if self.groups else ()
+        return tuple(
+            sorted(
+                {
+                    assignment.tenant
+                    for roles in role_lists
+                    for assignment in roles
+                    if assignment.tenant
+                }
+            )
+        )
 
 
-def configured(
+def build_oidc_config(
     *,
     issuer: str,
     client_id: str,
@@ -65,10 +74,14 @@ def configured(
     scope: str,
     groups_claim: str,
     groups: str,
-) -> Configuration | None:
-    """What the settings say together, each of which was read before; ValueError with a sentence."""
-    needed = (issuer, client_id, client_secret)
-    if any(needed) and not all(needed):
+) -> OidcConfig | None:
+    """Combine the individually validated OIDC settings. Return None if OIDC is not configured.
+
+    Raises:
+        ValueError: The settings are inconsistent. The message is a complete sentence.
+    """
+    required = (issuer, client_id, client_secret)
+    if any(required) and not all(required):
         raise ValueError(
             "RESTANTE_OIDC_ISSUER, RESTANTE_OIDC_CLIENT_ID and RESTANTE_OIDC_CLIENT_SECRET go together: "
             "set all three or none."
@@ -84,19 +97,19 @@ def configured(
         )
     if not issuer:
         return None
-    places = parse_groups(groups)
-    return Configuration(
+    roles = parse_groups(groups)
+    return OidcConfig(
         issuer=issuer,
         client_id=client_id,
         client_secret=client_secret,
         public_url=public_url,
         scope=parse_scope(scope),
-        groups=Groups(groups_claim, places) if places else None,
+        groups=GroupMapping(groups_claim, roles) if roles else None,
     )
 
 
 def parse_scope(text: str) -> str:
-    """The scope that is asked for; ValueError with the end of a sentence."""
+    """Normalise the scope setting. A ValueError's message is meant to follow the setting's name."""
     words = text.split()
     if "openid" not in words or any(not word.isascii() or '"' in word for word in words):
         raise ValueError(
@@ -105,36 +118,39 @@ def parse_scope(text: str) -> str:
     return " ".join(words)
 
 
-def parse_groups(text: str) -> Mapping[str, tuple[Place, ...]]:
-    """A JSON object, group -> `tenant:role`, or a list of such; ValueError likewise."""
+def parse_groups(text: str) -> Mapping[str, tuple[TenantRole, ...]]:
+    """Parse a JSON object that maps each group to `tenant:role`, or to a list of such strings.
+
+    A ValueError's message is meant to follow the setting's name.
+    """
     if not text:
         return {}
     remedy = f"; write a JSON object such as {_EXAMPLE}"
     try:
-        found = json.loads(text, object_pairs_hook=_once)
+        parsed = json.loads(text, object_pairs_hook=_reject_duplicate_groups)
     except (ValueError, RecursionError) as error:
         raise ValueError(f"is no JSON object ({error}){remedy}") from None
-    if not isinstance(found, dict) or not found or "" in found:
+    if not isinstance(parsed, dict) or not parsed or "" in parsed:
         raise ValueError(f"names no group{remedy}")
-    return {group: tuple(_places(group, told)) for group, told in found.items()}
+    return {group: tuple(_parse_roles(group, value)) for group, value in parsed.items()}
 
 
-def _once(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
-    members = dict(pairs)
-    if len(members) != len(pairs):
+def _reject_duplicate_groups(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
+    fields = dict(pairs)
+    if len(fields) != len(pairs):
         raise ValueError("it names a group twice")
-    return members
+    return fields
 
 
-def _places(group: str, told: object) -> Iterator[Place]:
-    listed = told if isinstance(told, list) else [told]
-    if not listed:
+def _parse_roles(group: str, value: object) -> Iterator[TenantRole]:
+    entries = value if isinstance(value, list) else [value]
+    if not entries:
         raise ValueError(f"gives the group {group!r} nothing")
-    for one in listed:
-        tenant, _, role = one.rpartition(":") if isinstance(one, str) else ("", "", "")
+    for entry in entries:
+        tenant, _, role = entry.rpartition(":") if isinstance(entry, str) else ("", "", "")
         if role not in set(Role) or (not tenant) != (role == Role.PLATFORM_ADMIN.value):
             raise ValueError(
-                f"gives the group {group!r} {one!r}, which is neither tenant:operator, "
+                f"gives the group {group!r} {entry!r}, which is neither tenant:operator, "
                 "tenant:tenant_admin nor platform_admin"
             )
-        yield Place(tenant or None, Role(role))
+        yield TenantRole(tenant or None, Role(role))

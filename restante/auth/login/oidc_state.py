@@ -1,6 +1,7 @@
-"""Sign-ins that are at the identity provider: a row each, good once, for ten minutes, in one browser.
+"""Store the state of OIDC logins while the user is at the identity provider.
 
-The verifier and the nonce never leave the server but in what PKCE (RFC 7636) and OpenID Connect send.
+Each login is a row that can be used once, within ten minutes, by the browser that started it. The
+code verifier and the nonce leave the server only as PKCE (RFC 7636) and OpenID Connect require.
 """
 
 from __future__ import annotations
@@ -15,25 +16,25 @@ from enum import StrEnum
 from sqlalchemy import delete, insert, select
 from sqlalchemy.orm import Session
 
-from restante.crypto import SealBroken, Sealer
+from restante.crypto import DecryptionFailed, Encryptor
 from restante.storage.clock import database_now
 from restante.storage.tables.accounts import oidc_transaction
 
-LIFE = timedelta(minutes=10)
-SEALED_FOR = "sign-ins through a provider"
-_STATE_CHARACTERS = 200
+LOGIN_STATE_LIFETIME = timedelta(minutes=10)
+LOGIN_ENCRYPTION_PURPOSE = "sign-ins through a provider"
+_MAX_STATE_LENGTH = 200
 
 
-class Lost(StrEnum):
-    """Why who comes back is not let on. Its words are none of the other refusals' (arrivals.Why)."""
+class InvalidState(StrEnum):
+    """Why a callback's `state` was rejected. Values are unique across `LoginFailureReason`."""
 
-    OVER = "over"  # never begun, too old, or come back before
+    EXPIRED = "over"  # The state is unknown, expired or already used.
     OTHER_BROWSER = "other_browser"
 
 
 @dataclass(frozen=True, slots=True)
-class Ticket:
-    """What one leaves with. Kept here: a hash of `state` and `nonce`, the verifier sealed."""
+class LoginSecrets:
+    """The secrets of a new login. `state` and `nonce` are stored hashed, and `verifier` encrypted."""
 
     state: str
     nonce: str
@@ -41,8 +42,11 @@ class Ticket:
 
 
 @dataclass(frozen=True, slots=True)
-class Journey:
-    """One that came back. Instants by the database's clock; `session_id`: to prove anew who is in it."""
+class LoginState:
+    """The stored state of a login whose callback has arrived. Times are by the database's clock.
+
+    `session_id` is set if the login re-authenticates an existing session.
+    """
 
     nonce_hash: bytes
     verifier: str
@@ -53,64 +57,64 @@ class Journey:
 
     @property
     def now(self) -> float:
-        """When it came back, in seconds since 1970."""
+        """The Unix time at which the callback arrived."""
         return self.ended_at.replace(tzinfo=UTC).timestamp()
 
 
-def begin_journey(
+def create_login_state(
     session: Session,
-    sealer: Sealer,
+    encryptor: Encryptor,
     *,
     browser: str,
     return_path: str,
     session_id: bytes | None = None,
-) -> Ticket:
-    """A new one. `browser`: the value of a cookie; who comes back has to bring it."""
-    ticket = Ticket(*(secrets.token_urlsafe(32) for _ in range(3)))
-    now, state_hash = database_now(session), _hashed(ticket.state)
+) -> LoginSecrets:
+    """Store a new login. `browser` is a cookie value that the callback must present again."""
+    login = LoginSecrets(*(secrets.token_urlsafe(32) for _ in range(3)))
+    now, state_hash = database_now(session), _sha256(login.state)
     session.connection().execute(
         insert(oidc_transaction).values(
             state_hash=state_hash,
-            browser_hash=_hashed(browser),
-            nonce_hash=_hashed(ticket.nonce),
-            verifier_encrypted=sealer.seal(ticket.verifier.encode(), state_hash.hex()),
+            browser_hash=_sha256(browser),
+            nonce_hash=_sha256(login.nonce),
+            verifier_encrypted=encryptor.encrypt(login.verifier.encode(), state_hash.hex()),
             return_path=return_path,
             session_id=session_id,
             created_at=now,
-            expires_at=now + LIFE,
+            expires_at=now + LOGIN_STATE_LIFETIME,
         )
     )
-    return ticket
+    return login
 
 
-def end_journey(
-    session: Session, sealer: Sealer, *, state: str, browser: str | None
-) -> Journey | Lost:
-    """Spend it, by compare-and-swap: of several who come back with it, one is let on.
+def consume_login_state(
+    session: Session, encryptor: Encryptor, *, state: str, browser: str | None
+) -> LoginState | InvalidState:
+    """Consume the state of a login. Only one concurrent caller succeeds.
 
-    From another browser it is not spent: who left may still come back.
+    A request from another browser does not consume it, so the original browser can still finish.
     """
-    if len(state) > _STATE_CHARACTERS:
-        return Lost.OVER
-    state_hash, connection = _hashed(state), session.connection()
+    if len(state) > _MAX_STATE_LENGTH:
+        return InvalidState.EXPIRED
+    state_hash, connection = _sha256(state), session.connection()
     row = connection.execute(
         select(oidc_transaction).where(oidc_transaction.c.state_hash == state_hash)
     ).one_or_none()
     now = database_now(session)
     if row is None or row.expires_at <= now:
-        return Lost.OVER
-    if browser is None or not hmac.compare_digest(_hashed(browser), row.browser_hash):
-        return Lost.OTHER_BROWSER
-    spent = connection.execute(
+        return InvalidState.EXPIRED
+    if browser is None or not hmac.compare_digest(_sha256(browser), row.browser_hash):
+        return InvalidState.OTHER_BROWSER
+    deleted = connection.execute(
         delete(oidc_transaction).where(oidc_transaction.c.state_hash == state_hash)
     )
     try:
-        verifier = sealer.open(row.verifier_encrypted, state_hash.hex()).decode()
-    except SealBroken:  # begun before the secret key was changed
-        return Lost.OVER
-    if not spent.rowcount:
-        return Lost.OVER
-    return Journey(
+        verifier = encryptor.decrypt(row.verifier_encrypted, state_hash.hex()).decode()
+    except DecryptionFailed:  # The login started before the secret key was changed.
+        return InvalidState.EXPIRED
+    if not deleted.rowcount:
+        return InvalidState.EXPIRED
+    return LoginState(
         nonce_hash=row.nonce_hash,
         verifier=verifier,
         return_path=row.return_path,
@@ -120,5 +124,5 @@ def end_journey(
     )
 
 
-def _hashed(text: str) -> bytes:
+def _sha256(text: str) -> bytes:
     return hashlib.sha256(text.encode("utf-8", "surrogatepass")).digest()

@@ -1,7 +1,14 @@
-"""Who comes back from the identity provider: let in, let on, or turned away. One verb for each.
+"""Map identities from the OIDC provider to operators, and sign them in.
 
-Each refusal is in the audit, and is counted for the address it came from but where the provider is
-at fault.
+An identity is an issuer and a subject. Its email address is used only once, and only if the
+provider has verified it, to bind the operators who were invited with that address. After that only
+the subject counts, so a later owner of the address gains no access.
+
+If groups are configured, they alone decide. A user in no mapped group cannot sign in, an operator
+is created at the first sign-in, and a changed role applies from the next sign-in.
+
+Every failed login is audited. It also counts against the IP address, unless the provider failed or
+denied it.
 """
 
 from __future__ import annotations
@@ -23,55 +30,48 @@ from restante.accounts.operators import (
     OperatorStatus,
     change_role,
     check_email,
-    invite,
-    operator_of,
+    invite_operator,
+    operator_from_row,
     select_operators,
 )
 from restante.accounts.tenants import find_tenant
 from restante.audit.chain import record
-from restante.audit.entries import Action, Actor, ActorKind, Entry, Origin, Outcome
-from restante.auth.login.links import limited
+from restante.audit.entries import Action, Actor, ActorKind, AuditContext, AuditEntry, AuditOutcome
+from restante.auth.login.links import sign_in_rate_limit_keys
 from restante.auth.login.oidc_client import SKEW_SECONDS
-from restante.auth.login.oidc_settings import Groups
-from restante.auth.login.oidc_state import Journey, Lost
+from restante.auth.login.oidc_settings import GroupMapping
+from restante.auth.login.oidc_state import InvalidState, LoginState
 from restante.auth.login.sessions import (
-    Method,
+    LoginMethod,
     SignedIn,
     begin_session,
-    change_operator,
     end_session,
-    prove_anew,
+    enter_sudo_mode,
     resume_session,
+    switch_operator,
 )
 from restante.auth.rate_limits import count_failure
 from restante.errors import NotFound, ValidationFailed
 from restante.permissions.roles import Role
 from restante.storage.clock import database_now
 from restante.storage.tables.accounts import operator, operator_session, sign_in_link
-from restante.storage.transaction import Repeat
-
-# MERGED restante/identity/oidc/people
-# Who somebody is here whom the identity provider vouches for.
-#
-# A person is a subject of an issuer. An address of his counts once, when the provider says that it is
-# verified: it binds the operators who were invited by it, and from then on only the subject counts, so
-# that whoever is given the address later is nobody here. Where groups are configured they decide alone.
+from restante.storage.transaction import RetryTransaction
 
 
-class Stranger(StrEnum):
-    """Why a person is nobody here."""
+class UnknownUserReason(StrEnum):
+    """The reason why an identity maps to no active operator."""
 
     NO_EMAIL = "no_email"
     UNVERIFIED = "unverified"
     UNKNOWN = "unknown"
-    TAKEN = "taken"  # the address is an operator's who is another person
+    TAKEN = "taken"  # The email address belongs to an operator bound to another identity.
     NO_GROUP = "no_group"
     DISABLED = "disabled"
 
 
 @dataclass(frozen=True, slots=True)
-class Person:
-    """Whom the provider vouches for. `email` as it was said; `groups` where they are asked for."""
+class OidcIdentity:
+    """A user authenticated by the provider. `email` is unmodified; `groups` is set if configured."""
 
     issuer: str
     subject: str
@@ -81,12 +81,12 @@ class Person:
 
     @property
     def key(self) -> bytes:
-        """What an operator is bound to."""
+        """The hash that binds an operator to this identity."""
         return subject_key(self.issuer, self.subject)
 
     @property
-    def address(self) -> str | None:
-        """The address as operators are kept by; None where there is none that counts."""
+    def verified_email(self) -> str | None:
+        """The normalised email address, or None if it is missing, unverified or invalid."""
         if self.email is None or not self.email_verified:
             return None
         try:
@@ -95,331 +95,398 @@ class Person:
             return None
 
 
-def person_of(issuer: str, claims: Mapping[str, Any], *, groups_claim: str | None = None) -> Person:
-    """The person of verified claims. Only `true` is verified; groups are a list of words, or one."""
+def parse_identity(
+    issuer: str, claims: Mapping[str, Any], *, groups_claim: str | None = None
+) -> OidcIdentity:
+    """Build an identity from verified claims.
+
+    `email_verified` must be exactly `true`. The groups claim may be a string or a list of strings.
+    """
     email = claims.get("email")
-    told = claims.get(groups_claim) if groups_claim else None
-    listed = [told] if isinstance(told, str) else told
-    return Person(
+    claimed = claims.get(groups_claim) if groups_claim else None
+    names = [claimed] if isinstance(claimed, str) else claimed
+    return OidcIdentity(
         issuer=issuer,
         subject=claims["sub"],
         email=email if isinstance(email, str) else None,
         email_verified=claims.get("email_verified") is True,
-        groups=frozenset(one for one in listed if isinstance(one, str))
-        if isinstance(listed, list)
+        groups=frozenset(name for name in names if isinstance(name, str))
+        if isinstance(names, list)
         else frozenset(),
     )
 
 
-def operators_bound_to(session: Session, key: bytes, *where: Any) -> list[Operator]:
-    """A person's operators."""
-    return _found(session, operator.c.oidc_hash == key, *where)
+def find_bound_operators(session: Session, key: bytes, *where: Any) -> list[Operator]:
+    """Return the operators that are bound to an identity's key."""
+    return _find_operators(session, operator.c.oidc_hash == key, *where)
 
 
-def operators_named(session: Session, address: str) -> list[Operator]:
-    """Those of an address as it is kept, in any tenant."""
-    return _found(session, operator.c.email == address)
+def find_operators_by_email(session: Session, address: str) -> list[Operator]:
+    """Return the operators of all tenants that have this normalised email address."""
+    return _find_operators(session, operator.c.email == address)
 
 
-def invited_operators(session: Session, person: Person, by: Origin) -> list[Operator] | Stranger:
-    """The active operators of a person, bound now where he was invited by his verified address."""
-    bound = operators_bound_to(session, person.key)
-    address = person.address
-    named = operators_named(session, address) if address else []
-    tenants = {one.tenant_id for one in bound}
-    free = [one for one in named if one.subject_key is None and one.tenant_id not in tenants]
-    for one in free:
-        if one.status is not OperatorStatus.DISABLED:
-            bind(session, one, person, by)
-    mine = bound + free
-    if not mine:
-        if named:
-            return Stranger.TAKEN
-        return Stranger.UNKNOWN if address else no_address(person)
-    active = [one for one in mine if one.status is not OperatorStatus.DISABLED]
-    return active or Stranger.DISABLED
+def resolve_by_invitation(
+    session: Session, identity: OidcIdentity, audit: AuditContext
+) -> list[Operator] | UnknownUserReason:
+    """Return the identity's enabled operators, after binding those invited by its verified email."""
+    bound = find_bound_operators(session, identity.key)
+    address = identity.verified_email
+    same_email = find_operators_by_email(session, address) if address else []
+    tenants = {candidate.tenant_id for candidate in bound}
+    unbound = [
+        candidate
+        for candidate in same_email
+        if candidate.subject_key is None and candidate.tenant_id not in tenants
+    ]
+    for candidate in unbound:
+        if candidate.status is not OperatorStatus.DISABLED:
+            bind_identity(session, candidate, identity, audit)
+    candidates = bound + unbound
+    if not candidates:
+        if same_email:
+            return UnknownUserReason.TAKEN
+        return UnknownUserReason.UNKNOWN if address else missing_email_reason(identity)
+    active = [
+        candidate for candidate in candidates if candidate.status is not OperatorStatus.DISABLED
+    ]
+    return active or UnknownUserReason.DISABLED
 
 
-def bind(session: Session, who: Operator, person: Person, by: Origin) -> None:
-    """From now on he is this subject. Links that wait for him are gone: the provider is his way in."""
+def bind_identity(
+    session: Session, user: Operator, identity: OidcIdentity, audit: AuditContext
+) -> None:
+    """Bind an operator to an identity, and delete their unused links in favour of the provider."""
     connection = session.connection()
     try:
-        bound = connection.execute(
+        result = connection.execute(
             update(operator)
-            .where(operator.c.operator_id == who.id, operator.c.oidc_hash.is_(None))
-            .values(oidc_issuer=person.issuer, oidc_subject=person.subject, oidc_hash=person.key)
+            .where(operator.c.operator_id == user.id, operator.c.oidc_hash.is_(None))
+            .values(
+                oidc_issuer=identity.issuer, oidc_subject=identity.subject, oidc_hash=identity.key
+            )
         )
     except IntegrityError:
-        raise Repeat from None
-    if not bound.rowcount:
-        raise Repeat
+        raise RetryTransaction from None
+    if not result.rowcount:
+        raise RetryTransaction
     connection.execute(
         delete(sign_in_link).where(
-            sign_in_link.c.operator_id == who.id, sign_in_link.c.used_at.is_(None)
+            sign_in_link.c.operator_id == user.id, sign_in_link.c.used_at.is_(None)
         )
     )
-    reason = f"{who.email} is {person.subject} of {person.issuer}"
-    record(session, Entry(who.tenant_id, by, Action.OPERATOR_BIND, who.public_id, reason=reason))
+    reason = f"{user.email} is {identity.subject} of {identity.issuer}"
+    record(
+        session,
+        AuditEntry(user.tenant_id, audit, Action.OPERATOR_BIND, user.public_id, reason=reason),
+    )
 
 
 def subject_key(issuer: str, subject: str) -> bytes:
-    """SHA-256 of issuer, NUL, subject."""
+    """Return the SHA-256 hash of the issuer and the subject, separated by a NUL byte."""
     return hashlib.sha256(f"{issuer}\0{subject}".encode("utf-8", "surrogatepass")).digest()
 
 
-def no_address(person: Person) -> Stranger:
-    """Why there is no address to go by."""
-    return Stranger.NO_EMAIL if person.email is None else Stranger.UNVERIFIED
+def missing_email_reason(identity: OidcIdentity) -> UnknownUserReason:
+    """Return the reason why the identity has no usable email address."""
+    return UnknownUserReason.NO_EMAIL if identity.email is None else UnknownUserReason.UNVERIFIED
 
 
-def _found(session: Session, *where: Any) -> list[Operator]:
+def _find_operators(session: Session, *where: Any) -> list[Operator]:
     rows = session.connection().execute(
         select_operators().where(*where).order_by(operator.c.operator_id)
     )
-    return [operator_of(row) for row in rows]
+    return [operator_from_row(row) for row in rows]
 
-
-# MERGED restante/identity/oidc/groups
-# Who is what here by the groups that the identity provider says he is in.
-#
-# The groups decide alone: who is in none has no way in, and what they say of his role holds from his
-# next sign-in on. Operators are made at their first.
 
 log = logging.getLogger("restante.oidc")
 _RANK = {Role.OPERATOR: 0, Role.TENANT_ADMIN: 1, Role.PLATFORM_ADMIN: 2}
 
 
-def grouped_operators(
-    session: Session, person: Person, groups: Groups, by: Origin
-) -> list[Operator] | Stranger:
-    """The active operators of a person, as his groups have it now."""
-    roles = _roles(session, person, groups)
-    bound = operators_bound_to(session, person.key)
-    for one in bound:
-        if one.tenant_id not in roles:
-            _shut_out(session, one, by)
+def resolve_by_groups(
+    session: Session, identity: OidcIdentity, groups: GroupMapping, audit: AuditContext
+) -> list[Operator] | UnknownUserReason:
+    """Update the identity's operators to match its groups, and return the enabled ones."""
+    roles = _resolve_roles(session, identity, groups)
+    bound = find_bound_operators(session, identity.key)
+    for existing in bound:
+        if existing.tenant_id not in roles:
+            _remove_access(session, existing, audit)
     if not roles:
-        return Stranger.NO_GROUP
-    there = {one.tenant_id: one for one in bound}
-    found: list[Operator] = []
-    why = Stranger.DISABLED
+        return UnknownUserReason.NO_GROUP
+    by_tenant = {existing.tenant_id: existing for existing in bound}
+    operators: list[Operator] = []
+    failure = UnknownUserReason.DISABLED
     for tenant_id, role in roles.items():
-        who = there.get(tenant_id) or _newcomer(session, person, tenant_id, role=role, by=by)
-        if isinstance(who, Stranger):
-            why = who
-        elif who.status is not OperatorStatus.DISABLED:
-            found.append(who if who.role is role else change_role(session, who, role, by=by))
-    return sorted(found, key=lambda one: one.id) or why
+        user = by_tenant.get(tenant_id) or _provision_operator(
+            session, identity, tenant_id, role=role, audit=audit
+        )
+        if isinstance(user, UnknownUserReason):
+            failure = user
+        elif user.status is not OperatorStatus.DISABLED:
+            operators.append(
+                user if user.role is role else change_role(session, user, role, audit=audit)
+            )
+    return sorted(operators, key=lambda existing: existing.id) or failure
 
 
-def _shut_out(session: Session, who: Operator, by: Origin) -> None:
-    """What he was let in to ends, and no other session of the person changes to him."""
+def _remove_access(session: Session, user: Operator, audit: AuditContext) -> None:
+    """End the operator's sessions, and stop the user's other sessions from switching to it."""
     connection = session.connection()
     ended = connection.execute(
-        delete(operator_session).where(operator_session.c.operator_id == who.id)
+        delete(operator_session).where(operator_session.c.operator_id == user.id)
     )
     if ended.rowcount:
         reason = "in no group that has a role here any more"
-        entry = Entry(who.tenant_id, by, Action.SESSION_REVOKE, who.public_id, reason=reason)
+        entry = AuditEntry(
+            user.tenant_id, audit, Action.SESSION_REVOKE, user.public_id, reason=reason
+        )
         record(session, entry)
     connection.execute(
-        update(operator).where(operator.c.operator_id == who.id).values(signed_in_at=None)
+        update(operator).where(operator.c.operator_id == user.id).values(signed_in_at=None)
     )
 
 
-def _roles(session: Session, person: Person, groups: Groups) -> dict[bytes | None, Role]:
-    """His role in each tenant (None: on the platform); of several the one that may more."""
+def _resolve_roles(
+    session: Session, identity: OidcIdentity, groups: GroupMapping
+) -> dict[bytes | None, Role]:
+    """Return the identity's highest role in each tenant. The key None stands for the platform."""
     roles: dict[bytes | None, Role] = {}
-    for group in sorted(person.groups & groups.places.keys()):
-        for place in groups.places[group]:
+    for group in sorted(identity.groups & groups.roles.keys()):
+        for assignment in groups.roles[group]:
             try:
-                tenant_id = None if place.tenant is None else find_tenant(session, place.tenant).id
+                tenant_id = (
+                    None
+                    if assignment.tenant is None
+                    else find_tenant(session, assignment.tenant).id
+                )
             except NotFound:
                 log.warning(
                     "An OIDC group is mapped to a tenant that does not exist.",
-                    extra={"verb": "oidc_group_without_tenant", "tenant": place.tenant},
+                    extra={"verb": "oidc_group_without_tenant", "tenant": assignment.tenant},
                 )
                 continue
-            held = roles.get(tenant_id, place.role)
-            roles[tenant_id] = max(held, place.role, key=lambda role: _RANK[role])
+            session_token = roles.get(tenant_id, assignment.role)
+            roles[tenant_id] = max(session_token, assignment.role, key=lambda role: _RANK[role])
     return roles
 
 
-def _newcomer(
-    session: Session, person: Person, tenant_id: bytes | None, *, role: Role, by: Origin
-) -> Operator | Stranger:
-    """Somebody who is there for the first time: whom the tenant knows by his address, or a new one."""
-    address = person.address
+def _provision_operator(
+    session: Session,
+    identity: OidcIdentity,
+    tenant_id: bytes | None,
+    *,
+    role: Role,
+    audit: AuditContext,
+) -> Operator | UnknownUserReason:
+    """Bind the tenant's operator with this email address, creating the operator if needed."""
+    address = identity.verified_email
     if address is None:
-        return no_address(person)
-    named = [one for one in operators_named(session, address) if one.tenant_id == tenant_id]
-    if named and named[0].subject_key is not None:
-        return Stranger.TAKEN
-    if named and named[0].status is OperatorStatus.DISABLED:
-        return Stranger.DISABLED
-    one = named[0] if named else invite(session, tenant_id, email=address, role=role, by=by)
-    bind(session, one, person, by)
-    return one
+        return missing_email_reason(identity)
+    same_email = [
+        candidate
+        for candidate in find_operators_by_email(session, address)
+        if candidate.tenant_id == tenant_id
+    ]
+    if same_email and same_email[0].subject_key is not None:
+        return UnknownUserReason.TAKEN
+    if same_email and same_email[0].status is OperatorStatus.DISABLED:
+        return UnknownUserReason.DISABLED
+    candidate = (
+        same_email[0]
+        if same_email
+        else invite_operator(session, tenant_id, email=address, role=role, audit=audit)
+    )
+    bind_identity(session, candidate, identity, audit)
+    return candidate
 
 
-# MERGED restante/identity/oidc/arrivals
+class OidcFailure(StrEnum):
+    """A login failure that concerns neither the `state` parameter nor the mapping to an operator."""
 
-
-class Fault(StrEnum):
-    """What else may be wrong with an arrival."""
-
-    DENIED = "denied"  # the provider says no, or the person did there
-    PROVIDER = "provider"  # it could not be asked
-    TOKEN = "token"  # what it answered does not hold
+    DENIED = "denied"  # The provider or the user denied the request.
+    PROVIDER = "provider"  # The call to the provider failed.
+    TOKEN = "token"  # The provider's response is invalid.
     SESSION_OVER = "session_over"
     OTHER_PERSON = "other_person"
-    NOT_ANEW = "not_anew"
+    NOT_REAUTHENTICATED = "not_anew"
 
 
-Why: TypeAlias = Lost | Stranger | Fault
-_WORDS: dict[Why, str] = {
-    Lost.OVER: "a sign-in that was not begun, is over or has come back before",
-    Lost.OTHER_BROWSER: "a sign-in that another browser began",
-    Stranger.NO_EMAIL: "the provider names no e-mail",
-    Stranger.UNVERIFIED: "the provider does not say that the e-mail is verified",
-    Stranger.UNKNOWN: "nobody is invited by this e-mail",
-    Stranger.TAKEN: "the operator of this e-mail is another subject of the provider",
-    Stranger.NO_GROUP: "in no group that has a role",
-    Stranger.DISABLED: "the operator is disabled",
-    Fault.DENIED: "the provider did not let in",
-    Fault.PROVIDER: "the provider could not be asked",
-    Fault.TOKEN: "the provider's answer does not hold",
-    Fault.SESSION_OVER: "the session to be proved anew is over",
-    Fault.OTHER_PERSON: "another person than the session's came back",
-    Fault.NOT_ANEW: "the provider did not ask anew who it is",
+LoginFailureReason: TypeAlias = InvalidState | UnknownUserReason | OidcFailure
+_AUDIT_REASONS: dict[LoginFailureReason, str] = {
+    InvalidState.EXPIRED: "a sign-in that was not begun, is over or has come back before",
+    InvalidState.OTHER_BROWSER: "a sign-in that another browser began",
+    UnknownUserReason.NO_EMAIL: "the provider names no e-mail",
+    UnknownUserReason.UNVERIFIED: "the provider does not say that the e-mail is verified",
+    UnknownUserReason.UNKNOWN: "nobody is invited by this e-mail",
+    UnknownUserReason.TAKEN: "the operator of this e-mail is another subject of the provider",
+    UnknownUserReason.NO_GROUP: "in no group that has a role",
+    UnknownUserReason.DISABLED: "the operator is disabled",
+    OidcFailure.DENIED: "the provider did not let in",
+    OidcFailure.PROVIDER: "the provider could not be asked",
+    OidcFailure.TOKEN: "the provider's answer does not hold",
+    OidcFailure.SESSION_OVER: "the session to be proved anew is over",
+    OidcFailure.OTHER_PERSON: "another person than the session's came back",
+    OidcFailure.NOT_REAUTHENTICATED: "the provider did not ask anew who it is",
 }
-_NOT_COUNTED = (Fault.PROVIDER, Fault.DENIED)
+_NOT_COUNTED = (OidcFailure.PROVIDER, OidcFailure.DENIED)
 
 
 @dataclass(frozen=True, slots=True)
-class Entered:
-    """Somebody is in. `token`: his cookie's new value; `several`: he is more than one operator."""
+class LoginSucceeded:
+    """A successful login.
+
+    Attributes:
+        token: The new value of the session cookie.
+        has_multiple_operators: The user is an operator in more than one tenant.
+    """
 
     token: str
     return_path: str
-    several: bool = False
+    has_multiple_operators: bool = False
 
 
 @dataclass(frozen=True, slots=True)
-class TurnedAway:
-    """Nobody is in, and whoever was in before still is. `email`: what the provider said, if it did."""
+class LoginFailed:
+    """A failed login, which leaves any existing session intact. `email` comes from the provider."""
 
-    why: Why
+    reason: LoginFailureReason
     email: str | None = None
 
 
-def sign_in_person(
+def sign_in_identity(
     session: Session,
-    person: Person,
+    identity: OidcIdentity,
     *,
-    groups: Groups | None,
+    groups: GroupMapping | None,
     return_path: str,
-    by: Origin,
+    audit: AuditContext,
     user_agent: str | None = None,
-    instead_of: str | None = None,
-) -> Entered | TurnedAway:
-    """A new session, under a new cookie whatever came; `instead_of` ends with it."""
-    own = _said_to_be(by, person)
-    found = (
-        invited_operators(session, person, own)
+    replaces: str | None = None,
+) -> LoginSucceeded | LoginFailed:
+    """Create a session with a new cookie, and end the session whose cookie is `replaces`."""
+    identity_audit = _with_claimed_actor(audit, identity)
+    operators = (
+        resolve_by_invitation(session, identity, identity_audit)
         if groups is None
-        else grouped_operators(session, person, groups, own)
+        else resolve_by_groups(session, identity, groups, identity_audit)
     )
-    if isinstance(found, Stranger):
-        return turn_away(session, found, by=by, person=person)
-    who = found[0]
-    if instead_of is not None:
-        end_session(session, instead_of, by=by)
+    if isinstance(operators, UnknownUserReason):
+        return reject_login(session, operators, audit=audit, identity=identity)
+    user = operators[0]
+    if replaces is not None:
+        end_session(session, replaces, audit=audit)
     token = begin_session(
-        session, who, method=Method.OIDC, user_agent=user_agent, by=replace(by, actor=who.actor)
+        session,
+        user,
+        method=LoginMethod.OIDC,
+        user_agent=user_agent,
+        audit=replace(audit, actor=user.actor),
     )
-    for one in found:
-        _note_entry(session, one)
-    return Entered(token, return_path, several=len(found) > 1)
+    for candidate in operators:
+        _mark_signed_in(session, candidate)
+    return LoginSucceeded(token, return_path, has_multiple_operators=len(operators) > 1)
 
 
-def prove_person(
+def reauthenticate_identity(
     session: Session,
-    journey: Journey,
-    person: Person,
+    login_state: LoginState,
+    identity: OidcIdentity,
     *,
     auth_time: float | None,
-    current: str | None,
-    by: Origin,
-) -> Entered | TurnedAway:
-    """The same session, proved anew under a new cookie: the same subject, asked after it left."""
-    who = None if current is None else resume_session(session, current)
-    if who is None or who.session_id != journey.session_id:
-        return turn_away(session, Fault.SESSION_OVER, by=by, person=person)
-    if who.operator.subject_key != person.key:
-        return turn_away(session, Fault.OTHER_PERSON, by=by, person=person, who=who.operator)
-    left_at = journey.began_at.replace(tzinfo=UTC).timestamp()
-    if auth_time is None or auth_time < left_at - SKEW_SECONDS:
-        return turn_away(session, Fault.NOT_ANEW, by=by, person=person, who=who.operator)
-    return Entered(prove_anew(session, who, by=by), journey.return_path)
+    session_token: str | None,
+    audit: AuditContext,
+) -> LoginSucceeded | LoginFailed:
+    """Enter sudo mode in the current session, with a new cookie.
+
+    The identity must be the session's own, and the provider must have authenticated it after this
+    login started.
+    """
+    signed_in = None if session_token is None else resume_session(session, session_token)
+    if signed_in is None or signed_in.session_id != login_state.session_id:
+        return reject_login(session, OidcFailure.SESSION_OVER, audit=audit, identity=identity)
+    if signed_in.operator.subject_key != identity.key:
+        return reject_login(
+            session,
+            OidcFailure.OTHER_PERSON,
+            audit=audit,
+            identity=identity,
+            user=signed_in.operator,
+        )
+    started_at = login_state.began_at.replace(tzinfo=UTC).timestamp()
+    if auth_time is None or auth_time < started_at - SKEW_SECONDS:
+        return reject_login(
+            session,
+            OidcFailure.NOT_REAUTHENTICATED,
+            audit=audit,
+            identity=identity,
+            user=signed_in.operator,
+        )
+    return LoginSucceeded(enter_sudo_mode(session, signed_in, audit=audit), login_state.return_path)
 
 
-def other_operators(session: Session, who: SignedIn) -> list[Operator]:
-    """Who else in other tenants he is by the sign-in that began his session, or one since."""
-    key = who.operator.subject_key
-    if key is None or who.method is not Method.OIDC:
+def list_other_operators(session: Session, signed_in: SignedIn) -> list[Operator]:
+    """Return the user's operators in other tenants that a login has confirmed during this session."""
+    key = signed_in.operator.subject_key
+    if key is None or signed_in.method is not LoginMethod.OIDC:
         return []
-    since = operator.c.signed_in_at >= who.created_at
-    found = operators_bound_to(session, key, since)
+    confirmed = operator.c.signed_in_at >= signed_in.created_at
+    operators = find_bound_operators(session, key, confirmed)
     return [
-        one for one in found if one.id != who.operator.id and one.status is OperatorStatus.ACTIVE
+        candidate
+        for candidate in operators
+        if candidate.id != signed_in.operator.id and candidate.status is OperatorStatus.ACTIVE
     ]
 
 
-def go_on_as(session: Session, who: SignedIn, public_id: str, *, by: Origin) -> str:
-    """The cookie's new value of his session, as another operator that he is; NotFound for any other."""
-    for one in other_operators(session, who):
-        if one.public_id == public_id:
-            return change_operator(session, who, one, by=by)
+def switch_to_operator(
+    session: Session, signed_in: SignedIn, public_id: str, *, audit: AuditContext
+) -> str:
+    """Switch to another of the user's operators and return the new cookie. Raises NotFound."""
+    for candidate in list_other_operators(session, signed_in):
+        if candidate.public_id == public_id:
+            return switch_operator(session, signed_in, candidate, audit=audit)
     raise NotFound
 
 
-def turn_away(
+def reject_login(
     session: Session,
-    why: Why,
+    failure: LoginFailureReason,
     *,
-    by: Origin,
-    person: Person | None = None,
-    who: Operator | None = None,
+    audit: AuditContext,
+    identity: OidcIdentity | None = None,
+    user: Operator | None = None,
     note: str | None = None,
-) -> TurnedAway:
-    """Record that nobody came in, and why. `note`: more of it, for the audit alone."""
-    if why not in _NOT_COUNTED:
-        count_failure(session, limited(by.address))
-    words = _WORDS[why] if note is None else f"{_WORDS[why]}: {note}"
+) -> LoginFailed:
+    """Audit and count a failed login. `note` adds details for the audit log only."""
+    if failure not in _NOT_COUNTED:
+        count_failure(session, sign_in_rate_limit_keys(audit.address))
+    description = _AUDIT_REASONS[failure] if note is None else f"{_AUDIT_REASONS[failure]}: {note}"
     record(
         session,
-        Entry(
-            None if who is None else who.tenant_id,
-            by if person is None else _said_to_be(by, person),
+        AuditEntry(
+            None if user is None else user.tenant_id,
+            audit if identity is None else _with_claimed_actor(audit, identity),
             Action.SIGNIN_REFUSE,
-            None if who is None else who.public_id,
-            outcome=Outcome.REFUSED,
-            reason=words,
+            None if user is None else user.public_id,
+            outcome=AuditOutcome.REFUSED,
+            reason=description,
         ),
     )
-    return TurnedAway(why, None if person is None else person.email)
+    return LoginFailed(failure, None if identity is None else identity.email)
 
 
-def _note_entry(session: Session, who: Operator) -> None:
-    """He is active, unless he has been disabled meanwhile: then no session of his is any good."""
+def _mark_signed_in(session: Session, user: Operator) -> None:
+    """Mark the operator as active and signed in, unless they have been disabled meanwhile."""
     session.connection().execute(
         update(operator)
-        .where(operator.c.operator_id == who.id, operator.c.status != OperatorStatus.DISABLED.value)
+        .where(
+            operator.c.operator_id == user.id, operator.c.status != OperatorStatus.DISABLED.value
+        )
         .values(status=OperatorStatus.ACTIVE.value, signed_in_at=database_now(session))
     )
 
 
-def _said_to_be(by: Origin, person: Person) -> Origin:
-    """For the audit: an address or a subject that a provider names is a claim of who comes."""
-    return replace(by, actor=Actor(ActorKind.CLIENT, person.email or person.subject))
+def _with_claimed_actor(audit: AuditContext, identity: OidcIdentity) -> AuditContext:
+    """Return the audit context with the email or subject from the provider as a claimed actor."""
+    return replace(audit, actor=Actor(ActorKind.CLIENT, identity.email or identity.subject))

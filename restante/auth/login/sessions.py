@@ -1,7 +1,10 @@
-"""Sessions of operators: rows, so that signing out and revoking end them on every node at once.
+"""Create, resume and end the console sessions of operators.
 
-The cookie's value is 256 random bits, kept as SHA-256. A session ends half an hour after it was
-last seen, and twelve hours after it began, by the database's clock.
+Sessions are database rows, so signing out or revoking one takes effect on every node at once. The
+cookie holds 256 random bits, stored as a SHA-256 hash. It gets a new value whenever the session's
+privileges change, which prevents session fixation.
+
+A session expires after 30 idle minutes, or 12 hours after it began, by the database's clock.
 """
 
 from __future__ import annotations
@@ -17,29 +20,32 @@ from typing import Any, Self
 from sqlalchemy import bindparam, delete, insert, select, update
 from sqlalchemy.orm import Session
 
-from restante.accounts.operators import Operator, OperatorStatus, operator_of, select_operators
+from restante.accounts.operators import (
+    Operator,
+    OperatorStatus,
+    operator_from_row,
+    select_operators,
+)
 from restante.audit.chain import record
-from restante.audit.entries import IN_PROCESS, Action, Entry, Origin, Outcome
+from restante.audit.entries import IN_PROCESS, Action, AuditContext, AuditEntry, AuditOutcome
 from restante.errors import NotFound
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, decode_id, encode_id, new_id
 from restante.storage.tables.accounts import operator, operator_session
 
-# MERGED restante/identity/sessions
+IDLE_TIMEOUT = timedelta(minutes=30)
+MAX_SESSION_AGE = timedelta(hours=12)
+SUDO_DURATION = timedelta(minutes=10)
+"""How long sudo mode lasts after the operator has authenticated."""
+TOUCH_INTERVAL = timedelta(minutes=1)
+"""The minimum time between updates of a session's `seen_at`."""
 
-IDLE = timedelta(minutes=30)
-LONGEST = timedelta(hours=12)
-RECENT = timedelta(minutes=10)
-"""How long a proof of who one is counts as fresh (roles.Rule.anew)."""
-NOTED = timedelta(minutes=1)
-"""How often, at most, it is written that a session was seen."""
-
-_SESSION_PREFIX = "rsts_"  # so that scanners of repositories know one when they see it
-_USER_AGENT_CHARACTERS = 512
+_SESSION_PREFIX = "rsts_"  # The prefix lets secret scanners recognise a session token.
+_MAX_USER_AGENT_LENGTH = 512
 
 
-class Method(StrEnum):
-    """How its operator proved who he is."""
+class LoginMethod(StrEnum):
+    """The way an operator authenticated."""
 
     LINK = "link"
     OIDC = "oidc"
@@ -47,22 +53,27 @@ class Method(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class SignedIn:
-    """Who is signed in, and since when. `sudo_at`: when he last proved who he is; `recent`: just now."""
+    """A live session and its operator.
+
+    Attributes:
+        sudo_at: When the operator last authenticated.
+        in_sudo_mode: Whether that was within `SUDO_DURATION`.
+    """
 
     session_id: bytes
     operator: Operator
-    method: Method
+    method: LoginMethod
     created_at: datetime
     sudo_at: datetime | None
-    recent: bool
+    in_sudo_mode: bool
 
 
 @dataclass(frozen=True, slots=True)
-class Listed:
-    """A session in a list."""
+class SessionSummary:
+    """A session as it appears in a list of an operator's sessions."""
 
     session_id: bytes
-    method: Method
+    method: LoginMethod
     created_at: datetime
     seen_at: datetime
     address: str | None
@@ -70,83 +81,91 @@ class Listed:
 
     @property
     def public_id(self) -> str:
-        """`ses_…`; it opens nothing."""
+        """The public id, `ses_…`. It cannot be used to sign in."""
         return encode_id(Prefix.SESSION, self.session_id)
 
 
 def begin_session(
     session: Session,
-    who: Operator,
+    user: Operator,
     *,
-    method: Method,
+    method: LoginMethod,
     user_agent: str | None = None,
-    by: Origin = IN_PROCESS,
+    audit: AuditContext = IN_PROCESS,
 ) -> str:
-    """The cookie's value of a new session of somebody who has just proved who he is."""
-    token = new_token()
+    """Create a session for an operator who has just authenticated. Return the cookie value."""
+    token = new_session_token()
     now, session_id = database_now(session), new_id()
     session.connection().execute(
         insert(operator_session).values(
             session_id=session_id,
-            token_hash=hash_of(token),
-            operator_id=who.id,
+            token_hash=hash_session_token(token),
+            operator_id=user.id,
             method=method.value,
             created_at=now,
             seen_at=now,
-            expires_at=now + min(IDLE, LONGEST),
+            expires_at=now + min(IDLE_TIMEOUT, MAX_SESSION_AGE),
             sudo_at=now,
-            address=by.address,
-            user_agent=user_agent and user_agent[:_USER_AGENT_CHARACTERS],
+            address=audit.address,
+            user_agent=user_agent and user_agent[:_MAX_USER_AGENT_LENGTH],
         )
     )
-    record_session(session, Action.SESSION_BEGIN, who, session_id, by, reason=method.value)
+    record_session_action(
+        session, Action.SESSION_BEGIN, user, session_id, audit, reason=method.value
+    )
     return token
 
 
-def resume_session(session: Session, token: str, *, used: bool = True) -> SignedIn | None:
-    """Who is signed in by that cookie, who has now been seen; None: nobody.
+def resume_session(session: Session, token: str, *, extend: bool = True) -> SignedIn | None:
+    """Return the live session for a cookie value and extend it, or return None.
 
-    `used` is false where a page asked by itself: that is no use of the session.
+    Pass `extend=False` for requests that a page sends by itself, which do not count as activity.
     """
     connection = session.connection()
-    row = connection.execute(_sessions().where(_token_is(token))).one_or_none()
+    row = connection.execute(_select_sessions().where(_matches_token(token))).one_or_none()
     if row is None or row.status != OperatorStatus.ACTIVE.value:
         return None
     now = database_now(session)
     if row.expires_at <= now:
         return None
-    if used and now - row.seen_at >= NOTED:
+    if extend and now - row.seen_at >= TOUCH_INTERVAL:
         connection.execute(
             update(operator_session)
             .where(operator_session.c.session_id == row.session_id)
-            .values(seen_at=now, expires_at=min(now + IDLE, row.created_at + LONGEST))
+            .values(
+                seen_at=now, expires_at=min(now + IDLE_TIMEOUT, row.created_at + MAX_SESSION_AGE)
+            )
         )
-    return _signed_in(row, now)
+    return _build_signed_in(row, now)
 
 
-def whose_ran_out(session: Session, token: str) -> Operator | None:
-    """Whose session that was, where it ran out by itself; None: it goes on, was ended, or never was one."""
-    row = session.connection().execute(_sessions().where(_token_is(token))).one_or_none()
+def find_timed_out_operator(session: Session, token: str) -> Operator | None:
+    """Return the operator of a session that timed out. Return None if it is live, ended or unknown."""
+    row = (
+        session.connection().execute(_select_sessions().where(_matches_token(token))).one_or_none()
+    )
     if row is None or row.status != OperatorStatus.ACTIVE.value:
         return None
-    return operator_of(row) if row.expires_at <= database_now(session) else None
+    return operator_from_row(row) if row.expires_at <= database_now(session) else None
 
 
-def end_session(session: Session, token: str, *, by: Origin = IN_PROCESS) -> None:
-    """Sign out. A session that is over already stays so."""
+def end_session(session: Session, token: str, *, audit: AuditContext = IN_PROCESS) -> None:
+    """Sign out. Do nothing if the session has already ended."""
     connection = session.connection()
-    row = connection.execute(_sessions().where(_token_is(token))).one_or_none()
+    row = connection.execute(_select_sessions().where(_matches_token(token))).one_or_none()
     if (
         row is not None
         and connection.execute(
             delete(operator_session).where(operator_session.c.session_id == row.session_id)
         ).rowcount
     ):
-        record_session(session, Action.SESSION_END, operator_of(row), row.session_id, by)
+        record_session_action(
+            session, Action.SESSION_END, operator_from_row(row), row.session_id, audit
+        )
 
 
-def list_sessions(session: Session, operator_id: bytes) -> list[Listed]:
-    """An operator's sessions that are not over, the newest first."""
+def list_sessions(session: Session, operator_id: bytes) -> list[SessionSummary]:
+    """Return an operator's live sessions, newest first."""
     columns = operator_session.c
     rows = session.connection().execute(
         select(
@@ -161,9 +180,9 @@ def list_sessions(session: Session, operator_id: bytes) -> list[Listed]:
         .order_by(columns.session_id.desc())
     )
     return [
-        Listed(
+        SessionSummary(
             row.session_id,
-            Method(row.method),
+            LoginMethod(row.method),
             row.created_at,
             row.seen_at,
             row.address,
@@ -174,65 +193,89 @@ def list_sessions(session: Session, operator_id: bytes) -> list[Listed]:
 
 
 def revoke_session(
-    session: Session, who: Operator, public_id: str, *, by: Origin = IN_PROCESS
+    session: Session, user: Operator, public_id: str, *, audit: AuditContext = IN_PROCESS
 ) -> None:
-    """End a session of that operator by its `ses_…`; NotFound where he has none of that id."""
+    """End one of an operator's sessions by its `ses_…` id. Raises NotFound if there is none."""
     session_id = decode_id(Prefix.SESSION, public_id)
-    ended = session.connection().execute(
+    result = session.connection().execute(
         delete(operator_session).where(
-            operator_session.c.session_id == session_id, operator_session.c.operator_id == who.id
+            operator_session.c.session_id == session_id, operator_session.c.operator_id == user.id
         )
     )
-    if session_id is None or not ended.rowcount:
+    if session_id is None or not result.rowcount:
         raise NotFound
-    record(session, Entry(who.tenant_id, by, Action.SESSION_REVOKE, public_id, reason=who.email))
+    record(
+        session,
+        AuditEntry(user.tenant_id, audit, Action.SESSION_REVOKE, public_id, reason=user.email),
+    )
 
 
-def revoke_others(session: Session, who: SignedIn, *, by: Origin = IN_PROCESS) -> int:
-    """End all sessions of that operator but the one he asks from; how many that were."""
-    return revoke_all(session, who.operator, but=who.session_id, by=by)
-
-
-def revoke_all(
-    session: Session, who: Operator, *, but: bytes | None = None, by: Origin = IN_PROCESS
+def revoke_sessions_except_current(
+    session: Session, signed_in: SignedIn, *, audit: AuditContext = IN_PROCESS
 ) -> int:
-    """End all sessions of that operator, all `but` one; how many that were."""
-    others = [
-        operator_session.c.operator_id == who.id,
+    """End all of the operator's sessions except the current one, and return how many ended."""
+    return revoke_all_sessions(
+        session, signed_in.operator, except_id=signed_in.session_id, audit=audit
+    )
+
+
+def revoke_all_sessions(
+    session: Session,
+    user: Operator,
+    *,
+    except_id: bytes | None = None,
+    audit: AuditContext = IN_PROCESS,
+) -> int:
+    """End all of an operator's sessions except `except_id`, and return how many ended."""
+    conditions = [
+        operator_session.c.operator_id == user.id,
         operator_session.c.expires_at > database_now(session),
     ]
-    if but is not None:
-        others.append(operator_session.c.session_id != but)
+    if except_id is not None:
+        conditions.append(operator_session.c.session_id != except_id)
     connection = session.connection()
-    found = connection.execute(
-        select(operator_session.c.session_id).where(*others).with_for_update()
+    result = connection.execute(
+        select(operator_session.c.session_id).where(*conditions).with_for_update()
     )
-    ended = sorted(found.scalars())
+    ended = sorted(result.scalars())
     connection.execute(
         delete(operator_session).where(
             operator_session.c.session_id.in_(ended),
-            operator_session.c.operator_id == who.id,
+            operator_session.c.operator_id == user.id,
         )
     )
-    named = [encode_id(Prefix.SESSION, session_id) for session_id in ended]
+    public_ids = [encode_id(Prefix.SESSION, session_id) for session_id in ended]
     entries = (
-        Entry(who.tenant_id, by, Action.SESSION_REVOKE, one, reason=who.email) for one in named
+        AuditEntry(user.tenant_id, audit, Action.SESSION_REVOKE, public_id, reason=user.email)
+        for public_id in public_ids
     )
     record(session, *entries)
     return len(ended)
 
 
-def refuse_request(
-    session: Session, who: SignedIn, *, target: str, why: str, by: Origin = IN_PROCESS
+def record_denied_request(
+    session: Session,
+    signed_in: SignedIn,
+    *,
+    target: str,
+    reason: str,
+    audit: AuditContext = IN_PROCESS,
 ) -> None:
-    """Note that something was refused to somebody who is signed in; `target`: where he asked for it."""
+    """Audit a request to `target` that was denied to a signed-in operator."""
     record(
         session,
-        Entry(who.operator.tenant_id, by, Action.REQUEST_REFUSE, target, Outcome.REFUSED, why),
+        AuditEntry(
+            signed_in.operator.tenant_id,
+            audit,
+            Action.REQUEST_REFUSE,
+            target,
+            AuditOutcome.REFUSED,
+            reason,
+        ),
     )
 
 
-def _sessions() -> Any:
+def _select_sessions() -> Any:
     columns = operator_session.c
     return select_operators(
         columns.session_id,
@@ -244,119 +287,121 @@ def _sessions() -> Any:
     ).join(operator_session, columns.operator_id == operator.c.operator_id)
 
 
-def _token_is(token: str) -> Any:
-    return operator_session.c.token_hash == hash_of(token)
+def _matches_token(token: str) -> Any:
+    return operator_session.c.token_hash == hash_session_token(token)
 
 
-def _signed_in(row: Any, now: datetime) -> SignedIn:
+def _build_signed_in(row: Any, now: datetime) -> SignedIn:
     return SignedIn(
         session_id=row.session_id,
-        operator=operator_of(row),
-        method=Method(row.method),
+        operator=operator_from_row(row),
+        method=LoginMethod(row.method),
         created_at=row.created_at,
         sudo_at=row.sudo_at,
-        recent=row.sudo_at is not None and row.sudo_at > now - RECENT,
+        in_sudo_mode=row.sudo_at is not None and row.sudo_at > now - SUDO_DURATION,
     )
 
 
-def record_session(
+def record_session_action(
     session: Session,
     action: Action,
-    who: Operator,
+    user: Operator,
     session_id: bytes,
-    by: Origin,
+    audit: AuditContext,
     *,
     reason: str | None = None,
 ) -> None:
-    """Enter in the audit what a session's operator did with it."""
+    """Audit an action that an operator took on their own session."""
     target = encode_id(Prefix.SESSION, session_id)
-    own = replace(by, actor=who.actor)
-    record(session, Entry(who.tenant_id, own, action, target, reason=reason))
+    operator_audit = replace(audit, actor=user.actor)
+    record(session, AuditEntry(user.tenant_id, operator_audit, action, target, reason=reason))
 
 
-def new_token() -> str:
-    """A new value of a session's cookie."""
+def new_session_token() -> str:
+    """Return a new value for the session cookie."""
     return _SESSION_PREFIX + secrets.token_urlsafe(32)
 
 
-def hash_of(token: str) -> bytes:
-    """What is kept of it."""
+def hash_session_token(token: str) -> bytes:
+    """Return the hash under which a cookie value is stored."""
     return hashlib.sha256(token.encode("utf-8", "surrogatepass")).digest()
 
 
-# MERGED restante/identity/session_changes
-# What changes about a session while it lasts; its cookie gets a new value each time (fixation).
-
-
-def prove_anew(session: Session, who: SignedIn, *, by: Origin = IN_PROCESS) -> str:
-    """The cookie's new value of the session of somebody who has just proved again who he is.
-
-    How old the session may get stays. NotFound where it has ended.
-    """
-    token = _changed(session, who, sudo_at=database_now(session))
-    record_session(session, Action.SESSION_SUDO, who.operator, who.session_id, by)
-    return token
-
-
-def change_operator(
-    session: Session, who: SignedIn, other: Operator, *, by: Origin = IN_PROCESS
+def enter_sudo_mode(
+    session: Session, signed_in: SignedIn, *, audit: AuditContext = IN_PROCESS
 ) -> str:
-    """The cookie's new value of a session that is another operator's from now on, who is the same person."""
-    token = _changed(session, who, operator_id=other.id)
-    record_session(session, Action.SESSION_END, who.operator, who.session_id, by)
-    reason = f"changed to, as {who.method}"
-    record_session(session, Action.SESSION_BEGIN, other, who.session_id, by, reason=reason)
+    """Start sudo mode for an operator who has just re-authenticated. Return the new cookie value.
+
+    The session's maximum lifetime does not change. Raises NotFound if the session has ended.
+    """
+    token = _update_with_new_token(session, signed_in, sudo_at=database_now(session))
+    record_session_action(
+        session, Action.SESSION_SUDO, signed_in.operator, signed_in.session_id, audit
+    )
     return token
 
 
-def _changed(session: Session, who: SignedIn, **values: Any) -> str:
-    token = new_token()
-    changed = session.connection().execute(
+def switch_operator(
+    session: Session, signed_in: SignedIn, other: Operator, *, audit: AuditContext = IN_PROCESS
+) -> str:
+    """Switch the session to the same person's operator in another tenant. Return the new cookie."""
+    token = _update_with_new_token(session, signed_in, operator_id=other.id)
+    record_session_action(
+        session, Action.SESSION_END, signed_in.operator, signed_in.session_id, audit
+    )
+    reason = f"changed to, as {signed_in.method}"
+    record_session_action(
+        session, Action.SESSION_BEGIN, other, signed_in.session_id, audit, reason=reason
+    )
+    return token
+
+
+def _update_with_new_token(session: Session, signed_in: SignedIn, **values: Any) -> str:
+    token = new_session_token()
+    result = session.connection().execute(
         update(operator_session)
         .where(
-            operator_session.c.session_id == who.session_id,
-            operator_session.c.operator_id == who.operator.id,
+            operator_session.c.session_id == signed_in.session_id,
+            operator_session.c.operator_id == signed_in.operator.id,
         )
-        .values(token_hash=hash_of(token), **values)
+        .values(token_hash=hash_session_token(token), **values)
     )
-    if not changed.rowcount:
+    if not result.rowcount:
         raise NotFound
     return token
 
 
-# MERGED restante/identity/watchers
-# Operators who keep a page open: whether many of them may still watch, asked at once.
-
-
 @dataclass(frozen=True, slots=True)
 class Watcher:
-    """A session as it was when its page was opened."""
+    """The state of a session at the time when one of its pages opened a live stream."""
 
     session_id: bytes
     tenant_id: bytes | None
     role: str
 
     @classmethod
-    def of(cls, who: SignedIn) -> Self:
-        """Who is signed in, as he is now."""
-        return cls(who.session_id, who.operator.tenant_id, who.operator.role.value)
+    def from_session(cls, signed_in: SignedIn) -> Self:
+        """Capture the current state of a session."""
+        return cls(
+            signed_in.session_id, signed_in.operator.tenant_id, signed_in.operator.role.value
+        )
 
 
-def may_watch(session: Session, watchers: Collection[Watcher]) -> set[Watcher]:
-    """Those whose session is not over and whose operator is active and has the same role still.
+def reauthorize_watchers(session: Session, watchers: Collection[Watcher]) -> set[Watcher]:
+    """Return the watchers whose session is live and whose operator is active with the same role.
 
-    One statement, however many are asked about; it is no use of a session.
+    This takes one statement for any number of watchers, and does not extend their sessions.
     """
     ids = sorted({watcher.session_id for watcher in watchers})
     if not ids:
         return set()
     values = {"sessions": ids, "now": database_now(session)}
-    rows = session.connection().execute(_LIVE, values)
+    rows = session.connection().execute(_LIVE_SESSIONS, values)
     live = {Watcher(row.session_id, row.tenant_id, row.role) for row in rows}
     return live.intersection(watchers)
 
 
-_LIVE = (
+_LIVE_SESSIONS = (
     select(operator_session.c.session_id, operator.c.tenant_id, operator.c.role)
     .join(operator, operator.c.operator_id == operator_session.c.operator_id)
     .where(

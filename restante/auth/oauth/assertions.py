@@ -1,7 +1,8 @@
-"""Client assertions (RFC 7523, section 3): a client proves who it is with a key it has registered.
+"""Authenticate clients by a JWT signed with a registered key (RFC 7523, section 3).
 
-The algorithm is that of the registered key; what a header says of keys (`jwk`, `jku`, `x5u`, `x5c`) is
-not looked at. The size is bounded before anything is parsed. A `jti` is good once, over all nodes.
+The registered key determines the algorithm. Header fields that supply keys (`jwk`, `jku`, `x5u` and
+`x5c`) are ignored. The size is checked before anything is parsed. Each `jti` is accepted once
+across all nodes.
 """
 
 from __future__ import annotations
@@ -23,22 +24,22 @@ from sqlalchemy import insert
 from sqlalchemy.exc import IntegrityError
 from sqlalchemy.orm import Session
 
-from restante.accounts.enrollment import Client, live_credentials, named_client
-from restante.auth.access_tokens import decoded, json_object
-from restante.auth.signatures.jwk import Algorithm, PublicKey, key_of, thumbprint
+from restante.accounts.enrollment import AuthenticatedClient, load_live_credentials, parse_client_id
+from restante.auth.access_tokens import decode_base64url, parse_json_object
+from restante.auth.signatures.jwk import Algorithm, PublicKey, parse_jwk, thumbprint
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.tables.auth import used_assertion
-
-# MERGED restante/identity/verifying
-# One signature of a JWS, verified with the algorithm that belongs to the key (RFC 7518, section 3).
 
 _P256_BYTES = 32
 _PSS = padding.PSS(padding.MGF1(SHA512()), SHA512().digest_size)
 
 
 def verify_signature(key: PublicKey, signature: bytes, signed: bytes) -> None:
-    """InvalidSignature where the key did not make it: EdDSA, ES256 or PS512, by the kind of key."""
+    """Verify a JWS signature with EdDSA, ES256 or PS512, by key type (RFC 7518, section 3).
+
+    Raises InvalidSignature if the signature was not made with this key.
+    """
     if isinstance(key, ed25519.Ed25519PublicKey):
         key.verify(signature, signed)
     elif isinstance(key, ec.EllipticCurvePublicKey):
@@ -51,105 +52,118 @@ def verify_signature(key: PublicKey, signature: bytes, signed: bytes) -> None:
         key.verify(signature, signed, _PSS, SHA512())
 
 
-# MERGED restante/identity/assertions
-
 PUBLIC_JWK = "public_jwk"
-TYPE = "urn:ietf:params:oauth:client-assertion-type:jwt-bearer"
+ASSERTION_TYPE = "urn:ietf:params:oauth:client-assertion-type:jwt-bearer"
 ALGORITHMS: Mapping[Algorithm, str] = {
     Algorithm.ED25519: "EdDSA",
     Algorithm.ECDSA_P256_SHA256: "ES256",
     Algorithm.RSA_PSS_SHA512: "PS512",
 }
-MOST_LIFE_SECONDS = 300
+MAX_LIFETIME_SECONDS = 300
 SKEW_SECONDS = 30
-"""How far a client's clock may be ahead of ours, or its instants behind."""
-_LONGEST = 8 * 1024
-_LONGEST_JTI = 256
+"""The allowed difference between a client's clock and ours."""
+_MAX_ASSERTION_LENGTH = 8 * 1024
+_MAX_JTI_LENGTH = 256
 _TYPES = ("jwt", "client-authentication+jwt")
-_FAULTS = (ValueError, TypeError, KeyError, RecursionError, OverflowError, InvalidSignature)
+_INVALID_INPUT_ERRORS = (
+    ValueError,
+    TypeError,
+    KeyError,
+    RecursionError,
+    OverflowError,
+    InvalidSignature,
+)
 
 
 @dataclass(frozen=True, slots=True)
-class _Read:
+class _ParsedAssertion:
     header: Mapping[str, Any]
     claims: Mapping[str, Any]
     signed: bytes
     signature: bytes
 
 
-def claimed_client(assertion: str) -> str | None:
-    """Whose an assertion says it is, unproven; None where it cannot be read."""
-    read = _read(assertion)
-    named = None if read is None else read.claims.get("sub")
-    return named if isinstance(named, str) and len(named) <= 64 else None
+def peek_client_id(assertion: str) -> str | None:
+    """Return the unverified client id in an assertion, or None if it cannot be parsed."""
+    parsed = _parse_assertion(assertion)
+    subject = None if parsed is None else parsed.claims.get("sub")
+    return subject if isinstance(subject, str) and len(subject) <= 64 else None
 
 
 def authenticate_by_assertion(
     session: Session, assertion: str, *, audiences: Collection[str]
-) -> Client | None:
-    """The active client whose registered key made the assertion, for the first time; else None."""
-    read = _read(assertion)
-    if read is None:
+) -> AuthenticatedClient | None:
+    """Return the active client that signed the assertion, or None if it is invalid or replayed."""
+    parsed = _parse_assertion(assertion)
+    if parsed is None:
         return None
-    named = read.claims.get("sub")
-    kind, raw = named_client(named if isinstance(named, str) else "")
-    rows = live_credentials(session, kind, raw, of_kind=PUBLIC_JWK)
+    subject = parsed.claims.get("sub")
+    kind, principal_id = parse_client_id(subject if isinstance(subject, str) else "")
+    rows = load_live_credentials(session, kind, principal_id, credential_kind=PUBLIC_JWK)
     now = database_now(session)
-    made_by = _made_by(read, rows)
-    if made_by is None:
+    signer = _find_signer(parsed, rows)
+    if signer is None:
         return None
-    until = _expiry(read.claims, audiences, now.replace(tzinfo=UTC).timestamp())
-    if until is None or not _first_use(session, raw, read.claims["jti"], until=until):
+    expires_at = _validate_claims(parsed.claims, audiences, now.replace(tzinfo=UTC).timestamp())
+    if expires_at is None or not _consume_jti(
+        session, principal_id, parsed.claims["jti"], expires_at=expires_at
+    ):
         return None
-    return Client(made_by.principal_id, made_by.tenant_id, kind, made_by.credential_id)
+    return AuthenticatedClient(signer.principal_id, signer.tenant_id, kind, signer.credential_id)
 
 
-def _read(assertion: str) -> _Read | None:
-    """Its parts, in their one spelling; None where it is no JWS of a client."""
-    if len(assertion) > _LONGEST:
+def _parse_assertion(assertion: str) -> _ParsedAssertion | None:
+    """Parse an assertion strictly, without verifying it. Return None if it is malformed."""
+    if len(assertion) > _MAX_ASSERTION_LENGTH:
         return None
     try:
         head, body, signature = assertion.split(".")
-        header, claims = json_object(decoded(head)), json_object(decoded(body))
+        header, claims = (
+            parse_json_object(decode_base64url(head)),
+            parse_json_object(decode_base64url(body)),
+        )
         kind = header.get("typ", "JWT")
         if "crit" in header or "zip" in header or kind.lower() not in _TYPES:
             return None
-        return _Read(header, claims, f"{head}.{body}".encode("ascii"), decoded(signature))
-    except (*_FAULTS, AttributeError):
+        return _ParsedAssertion(
+            header, claims, f"{head}.{body}".encode("ascii"), decode_base64url(signature)
+        )
+    except (*_INVALID_INPUT_ERRORS, AttributeError):
         return None
 
 
-def _made_by(read: _Read, rows: Sequence[Any]) -> Any:
-    """The credential whose key signed it; None of none.
+def _find_signer(parsed: _ParsedAssertion, rows: Sequence[Any]) -> Any:
+    """Return the credential whose key signed the assertion, or None.
 
-    Where no key is to be tried one of nobody's is, so that time does not tell whether the client is there.
+    If there is no candidate key, a dummy key is tried, so that timing does not reveal whether the
+    client exists.
     """
-    kid, tried = read.header.get("kid"), 0
+    kid, tried = parsed.header.get("kid"), 0
     for row in rows:
         jwk = json.loads(row.public_jwk)
         names = (thumbprint(jwk), encode_id(Prefix.KEY, row.credential_id), jwk.get("kid"))
-        algorithm, key = key_of(jwk)
-        if read.header.get("alg") != ALGORITHMS[algorithm] or kid not in (None, *names):
+        algorithm, key = parse_jwk(jwk)
+        if parsed.header.get("alg") != ALGORITHMS[algorithm] or kid not in (None, *names):
             continue
         tried += 1
-        if _verifies(key, read):
+        if _is_signed_by(key, parsed):
             return row
-    if not tried and (nobodys := _nobodys_keys().get(str(read.header.get("alg")))) is not None:
-        _verifies(nobodys, read)
+    if not tried and (dummy_key := _dummy_keys().get(str(parsed.header.get("alg")))) is not None:
+        _is_signed_by(dummy_key, parsed)
     return None
 
 
-def _verifies(key: PublicKey, read: _Read) -> bool:
+def _is_signed_by(key: PublicKey, parsed: _ParsedAssertion) -> bool:
     try:
-        verify_signature(key, read.signature, read.signed)
-    except _FAULTS:
+        verify_signature(key, parsed.signature, parsed.signed)
+    except _INVALID_INPUT_ERRORS:
         return False
     return True
 
 
 @cache
-def _nobodys_keys() -> Mapping[str, PublicKey]:
-    """By algorithm; nobody has their private halves, and what they verify is not looked at."""
+def _dummy_keys() -> Mapping[str, PublicKey]:
+    """Return a key for each algorithm that only serves to make verification take the usual time."""
     return {
         "EdDSA": ed25519.Ed25519PrivateKey.generate().public_key(),
         "ES256": ec.generate_private_key(ec.SECP256R1()).public_key(),
@@ -157,47 +171,49 @@ def _nobodys_keys() -> Mapping[str, PublicKey]:
     }
 
 
-def _expiry(claims: Mapping[str, Any], audiences: Collection[str], now: float) -> float | None:
-    """Until when it would be good; None where anything it says does not hold now."""
+def _validate_claims(
+    claims: Mapping[str, Any], audiences: Collection[str], now: float
+) -> float | None:
+    """Validate the claims and return their expiry as Unix time, or None if any is invalid."""
     try:
-        expires = _instant(claims["exp"])
-        issued = _instant(claims.get("iat", now))
-        begins = _instant(claims.get("nbf", now))
+        expires = _require_timestamp(claims["exp"])
+        issued = _require_timestamp(claims.get("iat", now))
+        not_before = _require_timestamp(claims.get("nbf", now))
         audience = claims["aud"]
-        named = audience if isinstance(audience, list) else [audience]
+        claimed_audiences = audience if isinstance(audience, list) else [audience]
         jti = claims["jti"]
-        holds = (
+        is_valid = (
             claims["iss"] == claims["sub"]
-            and bool(named)
-            and all(isinstance(one, str) and one in audiences for one in named)
+            and bool(claimed_audiences)
+            and all(isinstance(entry, str) and entry in audiences for entry in claimed_audiences)
             and isinstance(jti, str)
-            and 0 < len(jti) <= _LONGEST_JTI
-            and now < expires <= now + MOST_LIFE_SECONDS + SKEW_SECONDS
-            and now - MOST_LIFE_SECONDS - SKEW_SECONDS <= issued <= now + SKEW_SECONDS
-            # both by the client's clock: no skew between them
-            and issued < expires <= issued + MOST_LIFE_SECONDS
-            and begins <= now + SKEW_SECONDS
+            and 0 < len(jti) <= _MAX_JTI_LENGTH
+            and now < expires <= now + MAX_LIFETIME_SECONDS + SKEW_SECONDS
+            and now - MAX_LIFETIME_SECONDS - SKEW_SECONDS <= issued <= now + SKEW_SECONDS
+            # Both times come from the client's clock, so no skew is allowed between them.
+            and issued < expires <= issued + MAX_LIFETIME_SECONDS
+            and not_before <= now + SKEW_SECONDS
         )
-    except _FAULTS:
+    except _INVALID_INPUT_ERRORS:
         return None
-    return expires if holds else None
+    return expires if is_valid else None
 
 
-def _instant(found: object) -> float:
-    if isinstance(found, bool) or not isinstance(found, int | float):
+def _require_timestamp(value: object) -> float:
+    if isinstance(value, bool) or not isinstance(value, int | float):
         raise TypeError("not an instant")
-    if not math.isfinite(found) or not 0 < found < 2**40:
+    if not math.isfinite(value) or not 0 < value < 2**40:
         raise ValueError("not an instant")
-    return float(found)
+    return float(value)
 
 
-def _first_use(session: Session, principal_id: bytes, jti: str, *, until: float) -> bool:
+def _consume_jti(session: Session, principal_id: bytes, jti: str, *, expires_at: float) -> bool:
     try:
         session.connection().execute(
             insert(used_assertion).values(
                 principal_id=principal_id,
                 jti_hash=hashlib.sha256(jti.encode("utf-8", "surrogatepass")).digest(),
-                expires_at=datetime.fromtimestamp(until, UTC).replace(tzinfo=None)
+                expires_at=datetime.fromtimestamp(expires_at, UTC).replace(tzinfo=None)
                 + timedelta(seconds=SKEW_SECONDS),
             )
         )

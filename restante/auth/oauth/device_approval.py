@@ -1,8 +1,9 @@
-"""Devices that want to log in (RFC 8628): what an operator sees of one, and what he says to it.
+"""The operator's side of the device authorization grant (RFC 8628): review, approve or deny.
 
-A code that is unknown, over, decided by another or of another tenant answers like one that never was.
-Codes that do not hold are counted per operator, per address and per tenant, and are in the
-audit; callers commit both.
+An operator identifies a device by typing its user code (section 6.1). A code that has expired, was
+decided by another operator or belongs to another tenant is treated like an unknown code. Wrong
+codes are audited, and counted per operator, per IP address and per tenant. Callers must therefore
+commit even when no device is found.
 """
 
 from __future__ import annotations
@@ -18,61 +19,65 @@ from typing import Any, Protocol
 from sqlalchemy import func, select, update
 from sqlalchemy.orm import Session
 
-from restante.accounts.grants import grants_of
-from restante.accounts.projects import projects_of
+from restante.accounts.grants import get_grants
+from restante.accounts.projects import load_projects
 from restante.audit.chain import record
-from restante.audit.entries import IN_PROCESS, Action, Entry, Origin, Outcome
-from restante.auth.rate_limits import count_failure, network_of, refuse_guessers
+from restante.audit.entries import IN_PROCESS, Action, AuditContext, AuditEntry, AuditOutcome
+from restante.auth.rate_limits import check_failure_limit, count_failure, get_network
 from restante.context import UserCodeHasher, context
-from restante.crypto import derive
+from restante.crypto import derive_key
 from restante.errors import NotFound
 from restante.permissions.principal import PrincipalKind
-from restante.permissions.roles import Right, Role, require
+from restante.permissions.roles import Permission, Role, require
 from restante.permissions.scopes import Scope
-from restante.permissions.token_scopes import InvalidScope, expand, scopes_for_token
+from restante.permissions.token_scopes import InvalidScope, expand_grants, scopes_for_token
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.tables.accounts import credential, principal
 from restante.storage.tables.auth import device_authorization as device
 from restante.storage.tables.auth import refresh_family
 
-# MERGED restante/identity/user_codes
-# User codes: what a person types to say which device is meant (RFC 8628, section 6.1).
-
-LETTERS = "BCDFGHJKLMNPQRSTVWXZ"  # no vowels: no words; no digits: no 0 for O
-LENGTH = 10
-"""20^10 codes: the 2,000 guesses that one tenant gets in a code's lifetime hit it with 2^-32."""
+USER_CODE_ALPHABET = (
+    "BCDFGHJKLMNPQRSTVWXZ"  # No vowels, to avoid words. No digits, to avoid 0 and O.
+)
+USER_CODE_LENGTH = 10
+"""There are 20^10 codes. A tenant's 2,000 guesses per code lifetime succeed with odds of 2^-32."""
 
 
 class UserCodes:
-    """Makes codes and the hashes that are kept of them, keyed: a plain hash of so few bits is no secret."""
+    """A generator and hasher of user codes.
+
+    The hash is keyed, because a plain hash of so short a code could be reversed by brute force.
+    """
 
     def __init__(self, secret_keys: Sequence[str]) -> None:
-        self._keys = [derive(key, "user-codes") for key in secret_keys]
+        self._keys = [derive_key(key, "user-codes") for key in secret_keys]
 
     def make(self) -> str:
-        """`BCDFG-HJKLM`."""
-        return as_shown("".join(secrets.choice(LETTERS) for _ in range(LENGTH)))
+        """Return a random code such as `BCDFG-HJKLM`."""
+        return format_user_code(
+            "".join(secrets.choice(USER_CODE_ALPHABET) for _ in range(USER_CODE_LENGTH))
+        )
 
     def hashed(self, code: str) -> bytes:
-        """What is kept of a new code."""
+        """Return the hash to store for a new code."""
         return self.hashes(code)[0]
 
     def hashes(self, code: str) -> list[bytes]:
-        """What may have been kept of a typed code: one for each secret key."""
-        typed = normal(code).encode()
+        """Return the hashes that a typed code may be stored under, one for each secret key."""
+        typed = normalize_user_code(code).encode()
         return [hmac.digest(key, typed, "sha256") for key in self._keys]
 
 
-def normal(typed: str) -> str:
-    """A code as it was made, whatever case, spaces and hyphens it was typed with."""
-    return "".join(letter for letter in typed[:64].upper() if letter in LETTERS)
+def normalize_user_code(typed: str) -> str:
+    """Convert a typed code to upper case and drop spaces, hyphens and other characters."""
+    return "".join(letter for letter in typed[:64].upper() if letter in USER_CODE_ALPHABET)
 
 
-def as_shown(typed: str) -> str:
-    """A code as devices show it."""
-    letters = normal(typed)[:LENGTH]
-    return f"{letters[: LENGTH // 2]}-{letters[LENGTH // 2 :]}"
+def format_user_code(typed: str) -> str:
+    """Format a code as devices display it, with a hyphen in the middle."""
+    letters = normalize_user_code(typed)[:USER_CODE_LENGTH]
+    return f"{letters[: USER_CODE_LENGTH // 2]}-{letters[USER_CODE_LENGTH // 2 :]}"
 
 
 def get_user_codes(session: Session) -> UserCodeHasher:
@@ -83,14 +88,12 @@ def get_user_codes(session: Session) -> UserCodeHasher:
     return codes
 
 
-# MERGED restante/identity/devices
-
-MOST_WRONG_CODES = 10
+MAX_WRONG_CODES = 10
 MAX_WRONG_CODES_PER_TENANT = 200
 
 
 class Approver(Protocol):
-    """What an operator is to this module."""
+    """The attributes of an operator that device approval needs."""
 
     @property
     def id(self) -> bytes: ...
@@ -101,18 +104,21 @@ class Approver(Protocol):
 
 
 class Decision(StrEnum):
-    """What an operator said."""
+    """An operator's decision on a device login."""
 
     APPROVED = "approved"
     DENIED = "denied"
 
 
 @dataclass(frozen=True, slots=True)
-class Device:
-    """A device that waits. `principal_id` None: the operator picks the agent.
+class DeviceRequest:
+    """A device's request to log in. Times are in UTC.
 
-    `requested_scopes` None: it gets what an agent gets that asks for none. Instants are UTC. `decided`:
-    it waits no more, since this operator has said so himself; `granted_scopes` is what it got.
+    Attributes:
+        principal_id: The agent, or None if the operator must pick one.
+        requested_scopes: The requested scopes, or None for the agent's default scopes.
+        decided: The decision that this same operator has already made, if any.
+        granted_scopes: The scopes that the device received, if it was approved.
     """
 
     code_hash: bytes
@@ -129,22 +135,26 @@ class Device:
     granted_scopes: str | None = None
 
 
-def look_up(
-    session: Session, user_code: str, *, operator: Approver, by: Origin = IN_PROCESS
-) -> Device | None:
-    """The device that waits with this code for an operator of this tenant; its row is locked.
+def find_device_request(
+    session: Session, user_code: str, *, operator: Approver, audit: AuditContext = IN_PROCESS
+) -> DeviceRequest | None:
+    """Find and lock the pending device login with this user code in the operator's tenant.
 
-    Also one that he has decided on himself: whoever sends a form twice is told the same twice. None
-    for any other code, which is counted. Raises RightMissing, and RateLimited after 10 wrong codes
-    of the operator or from `by.address` in a minute.
+    A login that this operator has already decided is also returned, so that submitting a form twice
+    gives the same result. Any other code returns None and counts as a failure.
+
+    Raises:
+        PermissionDenied: The operator's role may not approve devices.
+        RateLimited: The operator or their IP address has sent 10 wrong codes within a minute, or
+            the tenant 200.
     """
-    require(operator.role, Right.DEVICES_APPROVE)
+    require(operator.role, Permission.DEVICES_APPROVE)
     subjects = [f"user_code:{encode_id(Prefix.OPERATOR, operator.id)}"]
-    if by.address is not None:
-        subjects.append(f"user_code:{network_of(by.address)}")
-    refuse_guessers(session, subjects, most=MOST_WRONG_CODES)
-    of_tenant = f"user_code:{(operator.tenant_id or b'').hex()}"
-    refuse_guessers(session, [of_tenant], most=MAX_WRONG_CODES_PER_TENANT)
+    if audit.address is not None:
+        subjects.append(f"user_code:{get_network(audit.address)}")
+    check_failure_limit(session, subjects, limit=MAX_WRONG_CODES)
+    tenant_subject = f"user_code:{(operator.tenant_id or b'').hex()}"
+    check_failure_limit(session, [tenant_subject], limit=MAX_WRONG_CODES_PER_TENANT)
     codes = get_user_codes(session)
     row = (
         session.connection()
@@ -155,27 +165,26 @@ def look_up(
         )
         .one_or_none()
     )
-    now = database_now(
-        session
-    )  # asked in any case: a code that is there costs no more than another
-    if row is None or not _is_shown(row, operator, now):
-        count_failure(session, [*subjects, of_tenant])
+    # Read the clock in every case, so that timing does not reveal whether the code exists.
+    now = database_now(session)
+    if row is None or not _is_visible(row, operator, now):
+        count_failure(session, [*subjects, tenant_subject])
         record(
             session,
-            Entry(
+            AuditEntry(
                 operator.tenant_id,
-                by,
+                audit,
                 Action.DEVICE_REFUSE,
-                outcome=Outcome.REFUSED,
+                outcome=AuditOutcome.REFUSED,
                 reason="no device waits with the code",
             ),
         )
         return None
-    return Device(
+    return DeviceRequest(
         code_hash=row.device_code_hash,
         client=row.client,
         principal_id=row.principal_id,
-        agent_name=_name(session, row.principal_id),
+        agent_name=_find_agent_name(session, row.principal_id),
         requested_scopes=row.requested_scopes,
         host=row.host,
         user_agent=row.user_agent,
@@ -194,7 +203,7 @@ _DECISIONS = {
 }
 
 
-def _is_shown(row: Any, operator: Approver, now: datetime) -> bool:
+def _is_visible(row: Any, operator: Approver, now: datetime) -> bool:
     if operator.tenant_id is None or row.tenant_id not in (None, operator.tenant_id):
         return False
     if row.status == "pending":
@@ -202,15 +211,15 @@ def _is_shown(row: Any, operator: Approver, now: datetime) -> bool:
     return bool(row.decided_by == operator.id)
 
 
-def scopes_of_login(
-    session: Session, tenant_id: bytes, *, principal_id: bytes, asked: str | None
+def resolve_login_scopes(
+    session: Session, tenant_id: bytes, *, principal_id: bytes, requested_scope: str | None
 ) -> list[Scope]:
-    """What the agent's device gets if it is approved now; InvalidScope where it asks for more."""
+    """Return the scopes that approving would grant. Raises InvalidScope if any is not granted."""
     return scopes_for_token(
-        asked,
+        requested_scope,
         PrincipalKind.AGENT,
-        grants=grants_of(session, principal_id),
-        slugs=projects_of(session, tenant_id),
+        grants=get_grants(session, principal_id),
+        slugs=load_projects(session, tenant_id),
     )
 
 
@@ -220,33 +229,41 @@ def approve(
     *,
     user_code: str,
     principal_id: bytes | None = None,
-    by: Origin = IN_PROCESS,
-) -> Device | None:
-    """Let the device log in as its agent, or as the one picked; None like `look_up`, and counted.
+    audit: AuditContext = IN_PROCESS,
+) -> DeviceRequest | None:
+    """Let a device log in as the agent that it named, or as the agent that the operator picked.
 
-    What it gives back says by `decided` how it stands: nothing changes what was decided before.
-    Raises NotFound (no active agent of this tenant, or another than the one asked for), InvalidScope
-    and what `look_up` raises.
+    An earlier decision is never changed; check `decided` on the result. A wrong code returns None
+    and is counted, as in `find_device_request`, whose errors also apply.
+
+    Raises:
+        NotFound: The agent is not an active agent of this tenant, or is not the one that the device
+            named.
+        InvalidScope: The device requested a scope that the agent has not been granted.
     """
-    found = look_up(session, user_code, operator=operator, by=by)
-    if found is None or operator.tenant_id is None or found.decided:
-        return found
-    chosen = found.principal_id or principal_id
-    if chosen is None or principal_id not in (None, chosen):
+    request = find_device_request(session, user_code, operator=operator, audit=audit)
+    if request is None or operator.tenant_id is None or request.decided:
+        return request
+    agent_id = request.principal_id or principal_id
+    if agent_id is None or principal_id not in (None, agent_id):
         raise NotFound
-    _require_agent(session, operator.tenant_id, chosen)
-    scopes = scopes_of_login(
-        session, operator.tenant_id, principal_id=chosen, asked=found.requested_scopes
+    _require_agent(session, operator.tenant_id, agent_id)
+    scopes = resolve_login_scopes(
+        session, operator.tenant_id, principal_id=agent_id, requested_scope=request.requested_scopes
     )
     granted = " ".join(map(str, scopes))
-    _decide(session, found, operator, Decision.APPROVED, chosen=chosen, granted=granted)
-    target = encode_id(Prefix.AGENT, chosen)
-    reason = f"{_place(found)}: {granted}"
-    record(session, Entry(operator.tenant_id, by, Action.DEVICE_APPROVE, target, reason=reason))
+    _save_decision(
+        session, request, operator, Decision.APPROVED, agent_id=agent_id, granted=granted
+    )
+    target = encode_id(Prefix.AGENT, agent_id)
+    reason = f"{_describe_location(request)}: {granted}"
+    record(
+        session, AuditEntry(operator.tenant_id, audit, Action.DEVICE_APPROVE, target, reason=reason)
+    )
     return replace(
-        found,
-        principal_id=chosen,
-        agent_name=_name(session, chosen),
+        request,
+        principal_id=agent_id,
+        agent_name=_find_agent_name(session, agent_id),
         decided=Decision.APPROVED,
         granted_scopes=granted,
     )
@@ -257,44 +274,46 @@ def deny(
     operator: Approver,
     *,
     user_code: str,
-    by: Origin = IN_PROCESS,
-) -> Device | None:
-    """Refuse the device; None and raises like `look_up`, and `decided` like `approve`."""
-    found = look_up(session, user_code, operator=operator, by=by)
-    if found is None or found.decided:
-        return found
-    _decide(session, found, operator, Decision.DENIED, chosen=found.principal_id, granted=None)
-    target = found.principal_id and encode_id(Prefix.AGENT, found.principal_id)
+    audit: AuditContext = IN_PROCESS,
+) -> DeviceRequest | None:
+    """Deny a device login. Wrong codes and earlier decisions are handled as in `approve`."""
+    request = find_device_request(session, user_code, operator=operator, audit=audit)
+    if request is None or request.decided:
+        return request
+    _save_decision(
+        session, request, operator, Decision.DENIED, agent_id=request.principal_id, granted=None
+    )
+    target = request.principal_id and encode_id(Prefix.AGENT, request.principal_id)
     record(
         session,
-        Entry(
+        AuditEntry(
             operator.tenant_id,
-            by,
+            audit,
             Action.DEVICE_DENY,
-            target or found.client,
-            Outcome.DONE,
-            _place(found),
+            target or request.client,
+            AuditOutcome.DONE,
+            _describe_location(request),
         ),
     )
-    return replace(found, decided=Decision.DENIED)
+    return replace(request, decided=Decision.DENIED)
 
 
-def _decide(
+def _save_decision(
     session: Session,
-    found: Device,
+    request: DeviceRequest,
     operator: Approver,
     decision: Decision,
     *,
-    chosen: bytes | None,
+    agent_id: bytes | None,
     granted: str | None,
 ) -> None:
     session.connection().execute(
         update(device)
-        .where(device.c.device_code_hash == found.code_hash, device.c.status == "pending")
+        .where(device.c.device_code_hash == request.code_hash, device.c.status == "pending")
         .values(
             status=decision.value,
             tenant_id=operator.tenant_id,
-            principal_id=chosen,
+            principal_id=agent_id,
             granted_scopes=granted,
             decided_by=operator.id,
             decided_at=database_now(session),
@@ -303,7 +322,7 @@ def _decide(
 
 
 def _require_agent(session: Session, tenant_id: bytes, principal_id: bytes) -> None:
-    found = session.connection().execute(
+    result = session.connection().execute(
         select(principal.c.principal_id).where(
             principal.c.principal_id == principal_id,
             principal.c.tenant_id == tenant_id,
@@ -311,11 +330,11 @@ def _require_agent(session: Session, tenant_id: bytes, principal_id: bytes) -> N
             principal.c.status == "active",
         )
     )
-    if found.one_or_none() is None:
+    if result.one_or_none() is None:
         raise NotFound
 
 
-def _name(session: Session, principal_id: bytes | None) -> str | None:
+def _find_agent_name(session: Session, principal_id: bytes | None) -> str | None:
     if principal_id is None:
         return None
     names: Iterable[str] = (
@@ -326,54 +345,60 @@ def _name(session: Session, principal_id: bytes | None) -> str | None:
     return next(iter(names), None)
 
 
-def _place(found: Device) -> str:
-    return " at ".join(filter(None, (found.host or "a device", found.address)))
+def _describe_location(request: DeviceRequest) -> str:
+    return " at ".join(filter(None, (request.host or "a device", request.address)))
 
-
-# MERGED restante/identity/device_review
-# What an operator is shown of a device's login before he decides; and the agents he may pick.
 
 _AGENT = PrincipalKind.AGENT.value
 
 
 @dataclass(frozen=True, slots=True)
-class Review:
-    """`gets`: what approving gives; nothing where `why_not` says why it cannot be approved.
+class DeviceReview:
+    """What an operator sees before deciding on a device login. Times are in UTC.
 
-    `left_out`: what the agent is granted besides. `logins`: its devices that are logged in, and when
-    one of them was last seen. Instants are UTC.
+    Attributes:
+        granted_scopes: The scopes that approving grants. Empty if `blocked_reason` is set.
+        omitted_scopes: The agent's other scopes, which the device will not receive.
+        blocked_reason: Why the login cannot be approved, or None.
+        logins: The number of the agent's live device logins.
+        last_login_seen_at: When any of those logins was last refreshed.
     """
 
     agent_id: str
     agent_name: str
-    gets: Sequence[Scope]
-    left_out: Sequence[Scope]
-    why_not: str | None
+    granted_scopes: Sequence[Scope]
+    omitted_scopes: Sequence[Scope]
+    blocked_reason: str | None
     logins: int
     last_login_seen_at: datetime | None
     now: datetime
 
 
 @dataclass(frozen=True, slots=True)
-class Choice:
-    """An agent that may be picked."""
+class AgentChoice:
+    """An agent that the operator may pick for a device."""
 
     agent_id: str
     name: str
 
 
 @dataclass(frozen=True, slots=True)
-class Choices:
-    """Some of them, by name; `more`: others come after the last."""
+class AgentChoices:
+    """A page of agents, ordered by name. `more` is true if another page follows."""
 
-    agents: Sequence[Choice]
+    agents: Sequence[AgentChoice]
     more: bool
 
 
-def review(session: Session, tenant_id: bytes, device: Device, *, principal_id: bytes) -> Review:
-    """What approving the device as that agent of the tenant would do. NotFound: it has none of that id.
+def review_device(
+    session: Session, tenant_id: bytes, device: DeviceRequest, *, principal_id: bytes
+) -> DeviceReview:
+    """Preview the result of approving the device as the given agent.
 
-    `tenant_id`: that of the operator to whom `look_up` gave the device.
+    `tenant_id` must be the tenant of the operator for whom `find_device_request` found the device.
+
+    Raises:
+        NotFound: The tenant has no such agent.
     """
     row = (
         session.connection()
@@ -388,49 +413,54 @@ def review(session: Session, tenant_id: bytes, device: Device, *, principal_id: 
     )
     if row is None:
         raise NotFound
-    granted = expand(grants_of(session, principal_id), projects_of(session, tenant_id))
-    gets: list[Scope] = []
-    why_not = None
+    granted = expand_grants(get_grants(session, principal_id), load_projects(session, tenant_id))
+    scopes: list[Scope] = []
+    blocked_reason = None
     if row.status != "active":
-        why_not = f"This agent is {row.status}."
+        blocked_reason = f"This agent is {row.status}."
     else:
         try:
-            gets = scopes_of_login(
-                session, tenant_id, principal_id=principal_id, asked=device.requested_scopes
+            scopes = resolve_login_scopes(
+                session,
+                tenant_id,
+                principal_id=principal_id,
+                requested_scope=device.requested_scopes,
             )
         except InvalidScope as error:
-            why_not = error.detail
-    logins, seen_at = _logins(session, principal_id)
-    return Review(
+            blocked_reason = error.detail
+    logins, seen_at = _count_logins(session, principal_id)
+    return DeviceReview(
         agent_id=encode_id(Prefix.AGENT, principal_id),
         agent_name=row.name,
-        gets=gets,
-        left_out=[scope for scope in granted if scope not in gets],
-        why_not=why_not,
+        granted_scopes=scopes,
+        omitted_scopes=[scope for scope in granted if scope not in scopes],
+        blocked_reason=blocked_reason,
         logins=logins,
         last_login_seen_at=seen_at,
         now=database_now(session),
     )
 
 
-def choices(
-    session: Session, tenant_id: bytes, *, named: str = "", after: str = "", limit: int = 12
-) -> Choices:
-    """Active agents of the tenant whose name has `named` in it, those after `after` by name."""
+def list_agent_choices(
+    session: Session, tenant_id: bytes, *, search: str = "", after: str = "", limit: int = 12
+) -> AgentChoices:
+    """Return a page of active agents whose name contains `search` and sorts after `after`."""
     query = select(principal.c.principal_id, principal.c.name).where(
         principal.c.tenant_id == tenant_id,
         principal.c.kind == _AGENT,
         principal.c.status == "active",
         principal.c.name > after,
     )
-    if named:
-        query = query.where(func.lower(principal.c.name).contains(named.lower(), autoescape=True))
+    if search:
+        query = query.where(func.lower(principal.c.name).contains(search.lower(), autoescape=True))
     rows = session.connection().execute(query.order_by(principal.c.name).limit(limit + 1)).all()
-    agents = [Choice(encode_id(Prefix.AGENT, row.principal_id), row.name) for row in rows[:limit]]
-    return Choices(agents, more=len(rows) > limit)
+    agents = [
+        AgentChoice(encode_id(Prefix.AGENT, row.principal_id), row.name) for row in rows[:limit]
+    ]
+    return AgentChoices(agents, more=len(rows) > limit)
 
 
-def _logins(session: Session, principal_id: bytes) -> tuple[int, datetime | None]:
+def _count_logins(session: Session, principal_id: bytes) -> tuple[int, datetime | None]:
     family = refresh_family.c
     row = (
         session.connection()

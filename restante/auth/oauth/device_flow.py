@@ -1,4 +1,8 @@
-"""The device's side of its login (RFC 8628): a pair of codes, then asking until an operator has decided."""
+"""The device's side of the device authorization grant (RFC 8628).
+
+A device obtains a device code and a user code, then polls until an operator has approved or denied
+the login. The operator's side is in `device_approval`.
+"""
 
 from __future__ import annotations
 
@@ -11,32 +15,37 @@ from typing import Any
 from sqlalchemy import insert, select, update
 from sqlalchemy.orm import Session
 
-from restante.accounts.grants import grants_of
-from restante.accounts.projects import projects_of
+from restante.accounts.grants import get_grants
+from restante.accounts.projects import load_projects
 from restante.audit.chain import record
-from restante.audit.entries import Action, Entry, Origin
-from restante.auth.denials import record_refusal
+from restante.audit.entries import Action, AuditContext, AuditEntry
+from restante.auth.denials import record_token_denial
 from restante.auth.oauth.device_approval import get_user_codes
-from restante.auth.oauth.refresh_tokens import Approved, begin_family, hash_of
+from restante.auth.oauth.refresh_tokens import ApprovedDevice, create_family, hash_oauth_secret
 from restante.permissions.principal import PrincipalKind
 from restante.permissions.scopes import ProjectScope, Scope, parse_scope
-from restante.permissions.token_scopes import MOST_SCOPES, InvalidScope, split_scopes, still_given
+from restante.permissions.token_scopes import (
+    MAX_SCOPES,
+    InvalidScope,
+    effective_scopes,
+    split_scopes,
+)
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, decode_id, encode_id
 from restante.storage.tables.accounts import principal
 from restante.storage.tables.auth import device_authorization as device
 
 ANY_AGENT = "restante-agent"
-"""The client that is no agent yet: the operator picks one."""
+"""The client id of a device that does not name an agent. The approving operator picks one."""
 LIFETIME = timedelta(seconds=600)
 INTERVAL_SECONDS = 5
-SLOWER_SECONDS = 5
-_MOST_INTERVAL_SECONDS = 300
-_PREFIX = "rstd_"  # so that scanners of repositories know one when they see it
+SLOW_DOWN_SECONDS = 5
+_MAX_INTERVAL_SECONDS = 300
+_PREFIX = "rstd_"  # The prefix lets secret scanners recognise a device code.
 
 
-class Poll(StrEnum):
-    """What a device hears that asks and gets nothing: the errors of RFC 8628, section 3.5."""
+class DevicePollError(StrEnum):
+    """The errors that a polling device can receive (RFC 8628, section 3.5)."""
 
     PENDING = "authorization_pending"
     SLOW_DOWN = "slow_down"
@@ -46,8 +55,8 @@ class Poll(StrEnum):
 
 
 @dataclass(frozen=True, slots=True)
-class Started:
-    """The codes of a device that has begun."""
+class DeviceAuthorization:
+    """The contents of a device authorization response (RFC 8628, section 3.2)."""
 
     device_code: str = field(repr=False)
     user_code: str = field(repr=False)
@@ -56,8 +65,8 @@ class Started:
 
 
 @dataclass(frozen=True, slots=True)
-class LoggedIn:
-    """What an approved device gets."""
+class DeviceTokenGrant:
+    """The login that an approved device receives."""
 
     principal_id: bytes
     tenant_id: bytes
@@ -66,81 +75,99 @@ class LoggedIn:
     refresh_token: str = field(repr=False)
 
 
-def may_be_public(client: str) -> bool:
-    """Whether a client of this name needs no proof: an agent's id, or that of no agent yet."""
+def is_public_client(client: str) -> bool:
+    """Return whether this client id may skip authentication: an agent's id or `ANY_AGENT`."""
     return client == ANY_AGENT or decode_id(Prefix.AGENT, client) is not None
 
 
-def start(
+def start_device_login(
     session: Session,
     client: str,
     *,
-    asked: str | None,
+    requested_scope: str | None,
     host: str | None = None,
     user_agent: str | None = None,
     address: str | None = None,
-) -> Started | None:
-    """Codes for a public client; None where it is no active agent's id nor `restante-agent`.
+) -> DeviceAuthorization | None:
+    """Start a device login and return its codes.
 
-    Raises InvalidScope where the scope asked for is none that any agent can have.
+    Returns None if `client` is neither the id of an active agent nor `ANY_AGENT`.
+
+    Raises:
+        InvalidScope: The request has too many scopes, or one that no agent can have.
     """
-    agent = _agent(session, client)
+    agent = _find_active_agent(session, client)
     if agent is None and client != ANY_AGENT:
         return None
-    scope = _checked(asked)
+    scope = _validate_scope(requested_scope)
     codes = get_user_codes(session)
     device_code, user_code = _PREFIX + secrets.token_urlsafe(32), codes.make()
     now = database_now(session)
     session.connection().execute(
         insert(device).values(
-            device_code_hash=hash_of(device_code),
+            device_code_hash=hash_oauth_secret(device_code),
             user_code_hash=codes.hashed(user_code),
             client=client,
             tenant_id=agent and agent.tenant_id,
             principal_id=agent and agent.principal_id,
             requested_scopes=scope,
-            host=_shown(host, 190),
-            user_agent=_shown(user_agent, 512),
+            host=_sanitize(host, 190),
+            user_agent=_sanitize(user_agent, 512),
             address=address,
             interval_seconds=INTERVAL_SECONDS,
             created_at=now,
             expires_at=now + LIFETIME,
         )
     )
-    return Started(device_code, user_code, int(LIFETIME.total_seconds()), INTERVAL_SECONDS)
+    return DeviceAuthorization(
+        device_code, user_code, int(LIFETIME.total_seconds()), INTERVAL_SECONDS
+    )
 
 
-def poll(session: Session, device_code: str, *, client: str, by: Origin) -> LoggedIn | Poll:
-    """The login of a device, once; else why there is none yet. The pace is kept: commit either way."""
+def poll_device_login(
+    session: Session, device_code: str, *, client: str, audit: AuditContext
+) -> DeviceTokenGrant | DevicePollError:
+    """Return the device's login, exactly once, or the reason why there is none.
+
+    The caller must commit in either case, because the time of the poll is recorded.
+    """
     connection = session.connection()
-    own = device.c.device_code_hash == hash_of(device_code)
-    row = connection.execute(select(device).where(own).with_for_update()).one_or_none()
+    is_this_device = device.c.device_code_hash == hash_oauth_secret(device_code)
+    row = connection.execute(select(device).where(is_this_device).with_for_update()).one_or_none()
     now = database_now(session)
     if row is None or row.client != client or row.status == "spent":
-        why = "unknown" if row is None else "another client's" if row.client != client else "spent"
-        record_refusal(session, client, f"a device code: {why}", by=by)
-        return Poll.INVALID
+        reason = (
+            "unknown" if row is None else "another client's" if row.client != client else "spent"
+        )
+        record_token_denial(session, client, f"a device code: {reason}", audit=audit)
+        return DevicePollError.INVALID
     if row.status == "denied":
-        return Poll.DENIED
+        return DevicePollError.DENIED
     if row.expires_at <= now:
-        return Poll.EXPIRED
+        return DevicePollError.EXPIRED
     wait = timedelta(seconds=row.interval_seconds)
     if row.polled_at is not None and now - row.polled_at < wait:
-        slower = min(row.interval_seconds + SLOWER_SECONDS, _MOST_INTERVAL_SECONDS)
-        connection.execute(update(device).where(own).values(polled_at=now, interval_seconds=slower))
-        return Poll.SLOW_DOWN
+        longer_interval = min(row.interval_seconds + SLOW_DOWN_SECONDS, _MAX_INTERVAL_SECONDS)
+        connection.execute(
+            update(device)
+            .where(is_this_device)
+            .values(polled_at=now, interval_seconds=longer_interval)
+        )
+        return DevicePollError.SLOW_DOWN
     if row.status == "pending":
-        connection.execute(update(device).where(own).values(polled_at=now))
-        return Poll.PENDING
-    spent = connection.execute(
-        update(device).where(own, device.c.status == "approved").values(status="spent")
+        connection.execute(update(device).where(is_this_device).values(polled_at=now))
+        return DevicePollError.PENDING
+    redeemed = connection.execute(
+        update(device).where(is_this_device, device.c.status == "approved").values(status="spent")
     )
-    scopes = _left(session, row)
-    if not spent.rowcount or not scopes:
+    scopes = _remaining_scopes(session, row)
+    if not redeemed.rowcount or not scopes:
         agent = encode_id(Prefix.AGENT, row.principal_id)
-        record_refusal(session, agent, "a device code: nothing of its login is left", by=by)
-        return Poll.INVALID
-    login = Approved(
+        record_token_denial(
+            session, agent, "a device code: nothing of its login is left", audit=audit
+        )
+        return DevicePollError.INVALID
+    login = ApprovedDevice(
         principal_id=row.principal_id,
         tenant_id=row.tenant_id,
         client=client,
@@ -150,25 +177,25 @@ def poll(session: Session, device_code: str, *, client: str, by: Origin) -> Logg
         user_agent=row.user_agent,
         address=row.address,
     )
-    family_id, refresh_token = begin_family(session, login, now=now)
+    family_id, refresh_token = create_family(session, login, now=now)
     target = encode_id(Prefix.AGENT, row.principal_id)
-    record(session, Entry(row.tenant_id, by, Action.TOKEN_ISSUE, target, reason="device"))
-    return LoggedIn(row.principal_id, row.tenant_id, family_id, scopes, refresh_token)
+    record(session, AuditEntry(row.tenant_id, audit, Action.TOKEN_ISSUE, target, reason="device"))
+    return DeviceTokenGrant(row.principal_id, row.tenant_id, family_id, scopes, refresh_token)
 
 
-def _left(session: Session, row: Any) -> frozenset[Scope]:
-    """What was approved and is granted still; nothing for an agent that is not active any more."""
-    if _agent(session, encode_id(Prefix.AGENT, row.principal_id)) is None:
+def _remaining_scopes(session: Session, row: Any) -> frozenset[Scope]:
+    """Return the approved scopes that are still granted, or none if the agent is not active."""
+    if _find_active_agent(session, encode_id(Prefix.AGENT, row.principal_id)) is None:
         return frozenset()
     approved = (parse_scope(text) for text in (row.granted_scopes or "").split())
-    return still_given(
+    return effective_scopes(
         [scope for scope in approved if scope is not None],
-        grants=grants_of(session, row.principal_id),
-        slugs=projects_of(session, row.tenant_id),
+        grants=get_grants(session, row.principal_id),
+        slugs=load_projects(session, row.tenant_id),
     )
 
 
-def _agent(session: Session, client: str) -> Any:
+def _find_active_agent(session: Session, client: str) -> Any:
     return (
         session.connection()
         .execute(
@@ -182,20 +209,22 @@ def _agent(session: Session, client: str) -> Any:
     )
 
 
-def _checked(asked: str | None) -> str | None:
-    texts = split_scopes(asked)
+def _validate_scope(requested_scope: str | None) -> str | None:
+    texts = split_scopes(requested_scope)
     if not texts:
         return None
     for text in texts:
         scope = parse_scope(text)
         if not isinstance(scope, ProjectScope) or scope.project == "*":
             raise InvalidScope("A scope that was asked for is none that an agent can have.")
-    if len(texts) > MOST_SCOPES:
-        raise InvalidScope(f"A token holds at most {MOST_SCOPES} scopes; ask for fewer.")
+    if len(texts) > MAX_SCOPES:
+        raise InvalidScope(f"A token holds at most {MAX_SCOPES} scopes; ask for fewer.")
     return " ".join(texts)
 
 
-def _shown(text: str | None, most: int) -> str | None:
+def _sanitize(text: str | None, max_length: int) -> str | None:
     if text is None:
         return None
-    return "".join(c if c.isprintable() else " " for c in text)[:most].strip() or None
+    return (
+        "".join(char if char.isprintable() else " " for char in text)[:max_length].strip() or None
+    )

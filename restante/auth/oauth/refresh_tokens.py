@@ -1,7 +1,11 @@
-"""Logins of agents without a secret: families of refresh tokens that begin with an approved device.
+"""Issue and rotate the refresh tokens of device logins, which let an agent run without a secret.
 
-The family is a credential too: revoking that one ends its refresh tokens and, within a second and on
-every node, every access token that was got with them.
+Approving a device starts a family of refresh tokens. The family is also a credential. Revoking it
+ends its refresh tokens and, within a second on every node, all access tokens that they obtained.
+
+Each refresh token works once, and reusing one revokes the family (RFC 9700, section 4.14.2). There
+is one exception, because a response can be lost and two processes can refresh at once. For ten
+seconds, a used token returns the same successor again, provided that the successor is still unused.
 """
 
 from __future__ import annotations
@@ -19,32 +23,30 @@ from sqlalchemy import delete, insert, select, update
 from sqlalchemy.orm import Session
 
 from restante.accounts.approved_logins import DEVICE
-from restante.accounts.grants import grants_of
-from restante.accounts.projects import projects_of
+from restante.accounts.grants import get_grants
+from restante.accounts.projects import load_projects
 from restante.audit.chain import record
-from restante.audit.entries import Action, Entry, Origin, Outcome
-from restante.auth.denials import record_refusal
-from restante.crypto import derive
+from restante.audit.entries import Action, AuditContext, AuditEntry, AuditOutcome
+from restante.auth.denials import record_token_denial
+from restante.crypto import derive_key
 from restante.permissions.scopes import Scope, parse_scope
-from restante.permissions.token_scopes import InvalidScope, split_scopes, still_given
+from restante.permissions.token_scopes import InvalidScope, effective_scopes, split_scopes
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id, new_id
-from restante.storage.prune import ROWS
+from restante.storage.prune import BATCH_SIZE
 from restante.storage.tables.accounts import credential, principal
 from restante.storage.tables.auth import refresh_family, refresh_token
 
-# MERGED restante/identity/logins
-
 FAMILY_LIFETIME = timedelta(days=90)
-"""From the approval on, however often it is refreshed."""
+"""The lifetime of a device login. Refreshing does not extend it."""
 IDLE_LIFETIME = timedelta(days=30)
-"""Of one refresh token that nobody uses."""
-_PREFIX = "rstr_"  # so that scanners of repositories know one when they see it
+"""The lifetime of an unused refresh token."""
+_PREFIX = "rstr_"  # The prefix lets secret scanners recognise a refresh token.
 
 
 @dataclass(frozen=True, slots=True)
-class Approved:
-    """A login that an operator has approved."""
+class ApprovedDevice:
+    """A device login that an operator has approved."""
 
     principal_id: bytes
     tenant_id: bytes
@@ -57,26 +59,26 @@ class Approved:
 
 
 class RefreshTokens:
-    """Makes them: the child of a token can be made again from it, so hashes are all that is kept."""
+    """Derives each refresh token from its parent, so that only hashes need to be stored."""
 
     def __init__(self, secret_keys: Sequence[str]) -> None:
-        self._keys = [derive(key, "refresh-tokens") for key in secret_keys]
+        self._keys = [derive_key(key, "refresh-tokens") for key in secret_keys]
 
-    def child(self, parent: str) -> str:
-        """The token that follows this one."""
-        return _child(self._keys[0], parent)
+    def derive_child(self, parent: str) -> str:
+        """Return the successor of a refresh token."""
+        return _derive_child(self._keys[0], parent)
 
-    def child_again(self, parent: str, child_hash: bytes) -> str | None:
-        """The one that followed it, whichever secret key it was made with; None: of one that is gone."""
+    def recover_child(self, parent: str, child_hash: bytes) -> str | None:
+        """Derive an issued successor again. Return None if its secret key has been removed."""
         for key in self._keys:
-            made = _child(key, parent)
-            if hmac.compare_digest(hash_of(made), child_hash):
-                return made
+            candidate = _derive_child(key, parent)
+            if hmac.compare_digest(hash_oauth_secret(candidate), child_hash):
+                return candidate
         return None
 
 
-def begin_family(session: Session, login: Approved, *, now: datetime) -> tuple[bytes, str]:
-    """A new family, with the id of its credential and its first refresh token."""
+def create_family(session: Session, login: ApprovedDevice, *, now: datetime) -> tuple[bytes, str]:
+    """Create a token family, and return its credential id and its first refresh token."""
     connection = session.connection()
     family_id = new_id()
     connection.execute(
@@ -103,40 +105,34 @@ def begin_family(session: Session, login: Approved, *, now: datetime) -> tuple[b
             expires_at=now + FAMILY_LIFETIME,
         )
     )
-    first = _PREFIX + secrets.token_urlsafe(32)
+    first_token = _PREFIX + secrets.token_urlsafe(32)
     connection.execute(
         insert(refresh_token).values(
-            token_hash=hash_of(first),
+            token_hash=hash_oauth_secret(first_token),
             family_id=family_id,
             created_at=now,
             expires_at=now + IDLE_LIFETIME,
         )
     )
-    return family_id, first
+    return family_id, first_token
 
 
-def hash_of(secret: str) -> bytes:
-    """What is kept of a refresh token or a device code: 256 random bits need no stretching."""
+def hash_oauth_secret(secret: str) -> bytes:
+    """Hash a refresh token or device code for storage. Its 256 random bits need no stretching."""
     return hashlib.sha256(secret.encode("utf-8", "surrogatepass")).digest()
 
 
-def _child(key: bytes, parent: str) -> str:
-    made = hmac.digest(key, parent.encode("utf-8", "surrogatepass"), "sha256")
-    return _PREFIX + base64.urlsafe_b64encode(made).rstrip(b"=").decode()
+def _derive_child(key: bytes, parent: str) -> str:
+    digest = hmac.digest(key, parent.encode("utf-8", "surrogatepass"), "sha256")
+    return _PREFIX + base64.urlsafe_b64encode(digest).rstrip(b"=").decode()
 
 
-# MERGED restante/identity/refreshing
-# Refresh tokens rotate (RFC 9700, section 4.14.2): each is good once, and its family ends with a thief.
-#
-# Within ten seconds the newest spent one, whose child nobody has used, is answered with that child
-# again: an answer may be lost, and two processes of an agent may refresh at one instant.
-
-GRACE = timedelta(seconds=10)
+REUSE_GRACE = timedelta(seconds=10)
 
 
 @dataclass(frozen=True, slots=True)
-class Refreshed:
-    """What a refresh gives."""
+class RefreshResult:
+    """The result of a successful refresh."""
 
     principal_id: bytes
     tenant_id: bytes
@@ -145,26 +141,30 @@ class Refreshed:
     refresh_token: str = field(repr=False)
 
 
-def refresh(
+def rotate_refresh_token(
     session: Session,
     presented: str,
     *,
     client: str,
-    asked: str | None,
+    requested_scope: str | None,
     tokens: RefreshTokens,
-    by: Origin,
-) -> Refreshed | None:
-    """The child of the token presented; None where it is worth nothing, and commit then too.
+    audit: AuditContext,
+) -> RefreshResult | None:
+    """Exchange a refresh token for its successor. Return None if the token is invalid.
 
-    Whatever is neither the unspent token nor within its grace revokes the family, with an audit
-    entry `refresh.reuse`; what else is worth nothing leaves `token.refuse`. Raises InvalidScope (more
-    than the first grant, or nothing but what was withdrawn since) without spending anything.
+    The caller must commit in either case. A token that is reused outside the grace period, or
+    presented by another client, revokes the family and is audited as `refresh.reuse`. Other invalid
+    tokens are audited as `token.refuse`.
+
+    Raises:
+        InvalidScope: The request exceeds the approved scopes, or names only scopes that are no
+            longer granted. The token stays unused.
     """
     connection = session.connection()
-    presented_hash = hash_of(presented)
-    family = _locked_family(session, presented_hash)
+    presented_hash = hash_oauth_secret(presented)
+    family = _lock_family(session, presented_hash)
     if family is None:
-        record_refusal(session, client, "an unknown refresh token", by=by)
+        record_token_denial(session, client, "an unknown refresh token", audit=audit)
         return None
     token = connection.execute(
         select(refresh_token).where(refresh_token.c.token_hash == presented_hash)
@@ -172,40 +172,51 @@ def refresh(
     now = database_now(session)
     target = encode_id(Prefix.AGENT, family.principal_id)
     if family.revoked_at is not None or family.expires_at <= now:
-        record_refusal(session, target, "a refresh token of a login that has ended", by=by)
+        record_token_denial(
+            session, target, "a refresh token of a login that has ended", audit=audit
+        )
         return None
-    if family.client != client or (token.used_at is not None and not _is_late(session, token, now)):
-        kill_family(session, family, now=now)
-        why = "another client" if family.client != client else "a spent token"
+    if family.client != client or (
+        token.used_at is not None and not _is_within_grace(session, token, now)
+    ):
+        revoke_family(session, family, now=now)
+        reason = "another client" if family.client != client else "a spent token"
         record(
             session,
-            Entry(family.tenant_id, by, Action.REFRESH_REUSE, target, Outcome.REFUSED, why),
+            AuditEntry(
+                family.tenant_id, audit, Action.REFRESH_REUSE, target, AuditOutcome.REFUSED, reason
+            ),
         )
         return None
     if token.expires_at <= now:
-        record_refusal(session, target, "a refresh token that is too old", by=by)
+        record_token_denial(session, target, "a refresh token that is too old", audit=audit)
         return None
     is_active = family.status == "active"
-    scopes = _scopes(session, family, asked) if is_active else frozenset()
-    if not scopes and is_active and asked is not None and _scopes(session, family, None):
+    scopes = _resolve_scopes(session, family, requested_scope) if is_active else frozenset()
+    if (
+        not scopes
+        and is_active
+        and requested_scope is not None
+        and _resolve_scopes(session, family, None)
+    ):
         raise InvalidScope(
             "Nothing that was asked for is granted any more; without a scope the rest is."
         )
     if not scopes:
-        why = "nothing of the login is left" if is_active else "the agent is not active"
-        record_refusal(session, target, f"a refresh token: {why}", by=by)
+        reason = "nothing of the login is left" if is_active else "the agent is not active"
+        record_token_denial(session, target, f"a refresh token: {reason}", audit=audit)
         return None
     if token.used_at is None:
-        child = _spend(session, token, presented, tokens, family=family, now=now)
+        child = _replace_token(session, token, presented, tokens, family=family, now=now)
     else:
-        child = tokens.child_again(presented, token.child_hash)
+        child = tokens.recover_child(presented, token.child_hash)
     if child is None:
         return None
-    return Refreshed(family.principal_id, family.tenant_id, family.family_id, scopes, child)
+    return RefreshResult(family.principal_id, family.tenant_id, family.family_id, scopes, child)
 
 
-def kill_family(session: Session, family: Any, *, now: datetime) -> None:
-    """End a family: its credential is revoked, and with it all that was got by it."""
+def revoke_family(session: Session, family: Any, *, now: datetime) -> None:
+    """Revoke a family's credential, and with it every token that the family obtained."""
     session.connection().execute(
         update(credential)
         .where(credential.c.credential_id == family.family_id, credential.c.revoked_at.is_(None))
@@ -213,13 +224,8 @@ def kill_family(session: Session, family: Any, *, now: datetime) -> None:
     )
 
 
-def family_of(session: Session, presented: str) -> Any:
-    """The family of a refresh token with its credential locked; None of an unknown one."""
-    return _locked_family(session, hash_of(presented))
-
-
-def _locked_family(session: Session, token_hash: bytes) -> Any:
-    """Whoever refreshes first goes first; the others wait here and see what he did."""
+def _lock_family(session: Session, token_hash: bytes) -> Any:
+    """Lock the credential of the token's family, which serialises concurrent refreshes."""
     connection = session.connection()
     family_id = connection.execute(
         select(refresh_token.c.family_id).where(refresh_token.c.token_hash == token_hash)
@@ -250,9 +256,9 @@ def _locked_family(session: Session, token_hash: bytes) -> Any:
     ).one_or_none()
 
 
-def _is_late(session: Session, token: Any, now: datetime) -> bool:
-    """Whether it is the newest spent one of its family, spent a moment ago."""
-    if token.child_hash is None or now - token.used_at > GRACE:
+def _is_within_grace(session: Session, token: Any, now: datetime) -> bool:
+    """Return whether the token was used within the grace period and its successor is unused."""
+    if token.child_hash is None or now - token.used_at > REUSE_GRACE:
         return False
     child = session.connection().execute(
         select(refresh_token.c.token_hash).where(
@@ -262,25 +268,25 @@ def _is_late(session: Session, token: Any, now: datetime) -> bool:
     return child.one_or_none() is not None
 
 
-def _scopes(session: Session, family: Any, asked: str | None) -> frozenset[Scope]:
-    cap = {scope for text in family.scopes.split() if (scope := parse_scope(text)) is not None}
-    texts = split_scopes(asked)
-    wanted = _wanted(texts, cap) if texts else cap
-    return still_given(
-        wanted,
-        grants=grants_of(session, family.principal_id),
-        slugs=projects_of(session, family.tenant_id),
+def _resolve_scopes(session: Session, family: Any, requested_scope: str | None) -> frozenset[Scope]:
+    approved = {scope for text in family.scopes.split() if (scope := parse_scope(text)) is not None}
+    texts = split_scopes(requested_scope)
+    requested = _parse_requested_scopes(texts, approved) if texts else approved
+    return effective_scopes(
+        requested,
+        grants=get_grants(session, family.principal_id),
+        slugs=load_projects(session, family.tenant_id),
     )
 
 
-def _wanted(texts: list[str], cap: set[Scope]) -> set[Scope]:
-    found = {parse_scope(text) for text in texts}
-    if not found <= cap:
+def _parse_requested_scopes(texts: list[str], approved: set[Scope]) -> set[Scope]:
+    requested = {parse_scope(text) for text in texts}
+    if not requested <= approved:
         raise InvalidScope("A scope that was asked for is not that of the login.")
-    return {scope for scope in found if scope is not None}
+    return {scope for scope in requested if scope is not None}
 
 
-def _spend(
+def _replace_token(
     session: Session,
     token: Any,
     presented: str,
@@ -290,17 +296,17 @@ def _spend(
     now: datetime,
 ) -> str | None:
     connection = session.connection()
-    child = tokens.child(presented)
-    spent = connection.execute(
+    child = tokens.derive_child(presented)
+    result = connection.execute(
         update(refresh_token)
         .where(refresh_token.c.token_hash == token.token_hash, refresh_token.c.used_at.is_(None))
-        .values(used_at=now, child_hash=hash_of(child))
+        .values(used_at=now, child_hash=hash_oauth_secret(child))
     )
-    if not spent.rowcount:
+    if not result.rowcount:
         return None
     connection.execute(
         insert(refresh_token).values(
-            token_hash=hash_of(child),
+            token_hash=hash_oauth_secret(child),
             family_id=family.family_id,
             parent_hash=token.token_hash,
             created_at=now,
@@ -315,25 +321,24 @@ def _spend(
     return child
 
 
-# MERGED restante/identity/families
-# The end of login families: what their refresh tokens and their credential leave behind.
-
-KEPT = timedelta(days=7)
-"""How long after its end a family is shown to operators."""
+FAMILY_RETENTION = timedelta(days=7)
+"""How long an expired family stays visible to operators."""
 
 
 def prune_families(session: Session) -> int:
-    """Delete families that ended a week ago, with their credentials; returns how many."""
+    """Delete a batch of families that expired over a week ago, and return how many."""
     connection = session.connection()
-    before = database_now(session) - KEPT
-    found = connection.execute(
+    cutoff = database_now(session) - FAMILY_RETENTION
+    result = connection.execute(
         select(refresh_family.c.family_id)
-        .where(refresh_family.c.expires_at < before)
+        .where(refresh_family.c.expires_at < cutoff)
         .order_by(refresh_family.c.expires_at)
-        .limit(ROWS)
+        .limit(BATCH_SIZE)
     )
-    ended = found.scalars().all()
-    if ended:
-        connection.execute(delete(credential).where(credential.c.credential_id.in_(ended)))
-        connection.execute(delete(refresh_family).where(refresh_family.c.family_id.in_(ended)))
-    return len(ended)
+    expired_ids = result.scalars().all()
+    if expired_ids:
+        connection.execute(delete(credential).where(credential.c.credential_id.in_(expired_ids)))
+        connection.execute(
+            delete(refresh_family).where(refresh_family.c.family_id.in_(expired_ids))
+        )
+    return len(expired_ids)

@@ -1,4 +1,11 @@
-"""Tokens that clients ask about or end: which are whose (RFC 7009, section 2.1; RFC 7662, section 2.1)."""
+"""Revoke tokens (RFC 7009) and introspect them (RFC 7662).
+
+A client can act only on its own tokens (section 2.1 of both RFCs). Another client's token is
+treated like an unknown one.
+
+Revoking an access token or an A2A push token ends only that token. Revoking a refresh token ends
+the whole device login.
+"""
 
 from __future__ import annotations
 
@@ -11,76 +18,75 @@ from sqlalchemy import insert, select, update
 from sqlalchemy.exc import IntegrityError
 from sqlalchemy.orm import Session
 
-from restante.accounts.enrollment import Client
-from restante.accounts.grants import grants_of
-from restante.accounts.projects import projects_of
+from restante.accounts.enrollment import AuthenticatedClient
+from restante.accounts.grants import get_grants
+from restante.accounts.projects import load_projects
 from restante.audit.chain import record
-from restante.audit.entries import Action, Entry, Origin
+from restante.audit.entries import Action, AuditContext, AuditEntry
 from restante.auth.access_tokens import Claims, verify
-from restante.auth.authenticator import Authority
-from restante.auth.oauth.refresh_tokens import hash_of, kill_family
+from restante.auth.authenticator import Authenticator
+from restante.auth.oauth.refresh_tokens import hash_oauth_secret, revoke_family
 from restante.auth.server_keys import TokenKeys
 from restante.errors import Unauthenticated
 from restante.permissions.scopes import Scope, parse_scope
-from restante.permissions.token_scopes import still_given
+from restante.permissions.token_scopes import effective_scopes
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.tables.accounts import credential, principal
 from restante.storage.tables.auth import refresh_family, refresh_token, revoked_token
-from restante.storage.transaction import Repeat
-
-# MERGED restante/identity/held_tokens
+from restante.storage.transaction import RetryTransaction
 
 
 @dataclass(frozen=True, slots=True)
-class Holder:
-    """Who asks: a client by its client_id. `proved` None: it is public."""
+class TokenHolder:
+    """The client that presents a token. `authenticated` is None for a public client."""
 
-    name: str
-    proved: Client | None
+    client_id: str
+    authenticated: AuthenticatedClient | None
 
 
 @dataclass(frozen=True, slots=True)
-class Refresh:
-    """A refresh token; `family` is the row of its login."""
+class StoredRefreshToken:
+    """A stored refresh token. `family` is the database row of its device login."""
 
     family: Any
     created_at: datetime
     expires_at: datetime
-    spent: bool
+    used: bool
 
 
-def held_token(
-    session: Session, token: str, *, holder: Holder, keys: TokenKeys
-) -> Claims | Refresh | None:
-    """The token, if it is one of the holder's; None alike for another's and for none at all.
+def find_own_token(
+    session: Session, token: str, *, holder: TokenHolder, keys: TokenKeys
+) -> Claims | StoredRefreshToken | None:
+    """Return the token if it belongs to the holder, or None if it is unknown or another client's.
 
-    A client that has proved itself holds whatever was got for its principal, a public one what was
-    got by logins under its name. An access token is good by itself: signature, key, time.
+    An authenticated client owns every token of its principal. A public client owns the tokens of
+    device logins made under its client id. For an access token, this checks the signature, key and
+    lifetime, but not revocation.
     """
-    refresh = _refresh(session, token)
+    refresh = _find_refresh_token(session, token)
     if refresh is not None:
-        return refresh if _holds(holder, refresh.family.principal_id, refresh.family) else None
+        return refresh if _is_owner(holder, refresh.family.principal_id, refresh.family) else None
     now = database_now(session).replace(tzinfo=UTC).timestamp()
     try:
-        claims = verify(token, issuer=keys.issuer, keys=keys.verifying(session), now=now)
+        claims = verify(token, issuer=keys.issuer, keys=keys.load_public_keys(session), now=now)
     except Unauthenticated:
         return None
-    return claims if holds(session, holder, claims) else None
+    return claims if owns_claims(session, holder, claims) else None
 
 
-def holds(session: Session, holder: Holder, claims: Claims) -> bool:
-    """Whether what these claims were got for is the holder's."""
-    return _holds(holder, claims.principal_id, _family(session, claims.credential_id))
+def owns_claims(session: Session, holder: TokenHolder, claims: Claims) -> bool:
+    """Return whether the token with these claims belongs to the holder."""
+    return _is_owner(holder, claims.principal_id, _find_family(session, claims.credential_id))
 
 
-def _holds(holder: Holder, principal_id: bytes, family: Any) -> bool:
-    if holder.proved is not None:
-        return holder.proved.principal_id == principal_id
-    return family is not None and bool(family.client == holder.name)
+def _is_owner(holder: TokenHolder, principal_id: bytes, family: Any) -> bool:
+    if holder.authenticated is not None:
+        return holder.authenticated.principal_id == principal_id
+    return family is not None and bool(family.client == holder.client_id)
 
 
-def _refresh(session: Session, token: str) -> Refresh | None:
+def _find_refresh_token(session: Session, token: str) -> StoredRefreshToken | None:
     row = (
         session.connection()
         .execute(
@@ -89,17 +95,17 @@ def _refresh(session: Session, token: str) -> Refresh | None:
                 refresh_token.c.created_at,
                 refresh_token.c.expires_at,
                 refresh_token.c.used_at,
-            ).where(refresh_token.c.token_hash == hash_of(token))
+            ).where(refresh_token.c.token_hash == hash_oauth_secret(token))
         )
         .one_or_none()
     )
-    family = None if row is None else _family(session, row.family_id)
+    family = None if row is None else _find_family(session, row.family_id)
     if row is None or family is None:
         return None
-    return Refresh(family, row.created_at, row.expires_at, row.used_at is not None)
+    return StoredRefreshToken(family, row.created_at, row.expires_at, row.used_at is not None)
 
 
-def _family(session: Session, family_id: bytes) -> Any:
+def _find_family(session: Session, family_id: bytes) -> Any:
     return (
         session.connection()
         .execute(
@@ -119,15 +125,11 @@ def _family(session: Session, family_id: bytes) -> Any:
     )
 
 
-# MERGED restante/identity/introspecting
-# What a client is told of a token of its own (RFC 7662): what it is good for at this moment.
-
-
 @dataclass(frozen=True, slots=True)
-class Active:
-    """A token that would be taken now. Instants are seconds since 1970.
+class ActiveToken:
+    """A token that would be accepted now. Times are Unix times in seconds.
 
-    `token_id`: the `jti` of an access token; None: it is a refresh token.
+    `token_id` is the `jti` of an access token, or None for a refresh token.
     """
 
     scopes: frozenset[Scope]
@@ -142,132 +144,146 @@ def introspect(
     session: Session,
     token: str,
     *,
-    client: Client,
+    client: AuthenticatedClient,
     name: str,
     keys: TokenKeys,
-    authority: Authority,
-) -> Active | None:
-    """What one of the client's own tokens is good for; None alike for every other and for none."""
-    found = held_token(session, token, holder=Holder(name, client), keys=keys)
-    if isinstance(found, Refresh):
-        return _refresh__introspecting(session, found)
-    if found is None:
+    authenticator: Authenticator,
+) -> ActiveToken | None:
+    """Describe one of the client's own active tokens. Return None for any other token."""
+    owned = find_own_token(session, token, holder=TokenHolder(name, client), keys=keys)
+    if isinstance(owned, StoredRefreshToken):
+        return _introspect_refresh_token(session, owned)
+    if owned is None:
         return None
     try:
-        bearer = authority.principal_now(session, found)
+        caller = authenticator.load_principal(session, owned)
     except Unauthenticated:
         return None
-    return Active(bearer.scopes, name, name, found.issued_at, found.expires_at, found.token_id)
+    return ActiveToken(caller.scopes, name, name, owned.issued_at, owned.expires_at, owned.token_id)
 
 
-def _refresh__introspecting(session: Session, found: Refresh) -> Active | None:
-    family, now = found.family, database_now(session)
-    until = min(found.expires_at, family.expires_at)
-    if found.spent or family.revoked_at is not None or until <= now:
+def _introspect_refresh_token(session: Session, stored: StoredRefreshToken) -> ActiveToken | None:
+    family, now = stored.family, database_now(session)
+    until = min(stored.expires_at, family.expires_at)
+    if stored.used or family.revoked_at is not None or until <= now:
         return None
-    cap = [scope for text in family.scopes.split() if (scope := parse_scope(text)) is not None]
-    left = still_given(
-        cap,
-        grants=grants_of(session, family.principal_id),
-        slugs=projects_of(session, family.tenant_id),
+    approved = [scope for text in family.scopes.split() if (scope := parse_scope(text)) is not None]
+    scopes = effective_scopes(
+        approved,
+        grants=get_grants(session, family.principal_id),
+        slugs=load_projects(session, family.tenant_id),
     )
-    if not left:
+    if not scopes:
         return None
     subject = encode_id(Prefix.AGENT, family.principal_id)
-    begun, ends = _seconds(found.created_at), _seconds(until)
-    return Active(left, family.client, subject, begun, ends, None)
+    issued_at, expires_at = _to_unix_time(stored.created_at), _to_unix_time(until)
+    return ActiveToken(scopes, family.client, subject, issued_at, expires_at, None)
 
 
-def _seconds(instant: datetime) -> int:
+def _to_unix_time(instant: datetime) -> int:
     return int(instant.replace(tzinfo=UTC).timestamp())
-
-
-# MERGED restante/identity/revoking
-# A client gives a token back (RFC 7009): an access token ends alone, a refresh token with its login.
-#
-# A token for push notifications of A2A, which lends a right of its own, ends alone too.
 
 
 def revoke(
     session: Session,
     token: str,
     *,
-    holder: Holder,
+    holder: TokenHolder,
     keys: TokenKeys,
-    lender: Callable[[str, float], Claims | None],
-    by: Origin,
+    verify_push_token: Callable[[str, float], Claims | None],
+    audit: AuditContext,
 ) -> bytes | None:
-    """End one of the holder's tokens: the principal whose it was; None: there is no such token.
+    """Revoke one of the holder's tokens. Repeating the call changes nothing and is not audited.
 
-    `lender`: whose right a token for A2A notifications lends, by it and the time in seconds since 1970.
-    Repeating it changes nothing and leaves no second entry.
+    `verify_push_token` takes a token and the current Unix time. It returns the claims of a valid
+    A2A push token, or None.
+
+    Returns:
+        The id of the token's principal, or None if the holder has no such token.
     """
-    found = held_token(session, token, holder=holder, keys=keys)
-    if found is None:
-        lent = lender(token, database_now(session).replace(tzinfo=UTC).timestamp())
-        return None if lent is None else _revoke_push_token(session, lent, holder, by=by)
-    if isinstance(found, Refresh):
-        family = found.family
+    owned = find_own_token(session, token, holder=holder, keys=keys)
+    if owned is None:
+        push_claims = verify_push_token(
+            token, database_now(session).replace(tzinfo=UTC).timestamp()
+        )
+        return (
+            None
+            if push_claims is None
+            else _revoke_push_token(session, push_claims, holder, audit=audit)
+        )
+    if isinstance(owned, StoredRefreshToken):
+        family = owned.family
         if family.revoked_at is None:
-            kill_family(session, family, now=database_now(session))
+            revoke_family(session, family, now=database_now(session))
             target = encode_id(Prefix.AGENT, family.principal_id)
-            _record(session, family.tenant_id, target, "a login, by its refresh token", by=by)
+            _audit_revocation(
+                session, family.tenant_id, target, "a login, by its refresh token", audit=audit
+            )
         return bytes(family.principal_id)
-    if _revoke_alone(session, found):
-        _record_for(session, found, "an access token", by=by)
-    return found.principal_id
+    if _revoke_access_token(session, owned):
+        _audit_by_claims(session, owned, "an access token", audit=audit)
+    return owned.principal_id
 
 
 def _revoke_push_token(
-    session: Session, lent: Claims, holder: Holder, *, by: Origin
+    session: Session, push_claims: Claims, holder: TokenHolder, *, audit: AuditContext
 ) -> bytes | None:
     """Revoke the credential of an A2A push token if the holder created it, and return its owner."""
-    connection, own = session.connection(), credential.c.credential_id == lent.credential_id
-    parent_id = connection.execute(select(credential.c.parent_id).where(own)).scalar()
-    if parent_id is None or not holds(session, holder, replace(lent, credential_id=parent_id)):
+    connection, is_this_credential = (
+        session.connection(),
+        credential.c.credential_id == push_claims.credential_id,
+    )
+    parent_id = connection.execute(
+        select(credential.c.parent_id).where(is_this_credential)
+    ).scalar()
+    if parent_id is None or not owns_claims(
+        session, holder, replace(push_claims, credential_id=parent_id)
+    ):
         return None
     revoked = connection.execute(
         update(credential)
-        .where(own, credential.c.revoked_at.is_(None))
+        .where(is_this_credential, credential.c.revoked_at.is_(None))
         .values(revoked_at=database_now(session))
     )
     if revoked.rowcount:
-        name = encode_id(Prefix.KEY, lent.credential_id)
-        _record_for(session, lent, f"a token for A2A notifications, {name}", by=by)
-    return lent.principal_id
+        name = encode_id(Prefix.KEY, push_claims.credential_id)
+        _audit_by_claims(
+            session, push_claims, f"a token for A2A notifications, {name}", audit=audit
+        )
+    return push_claims.principal_id
 
 
-def _record_for(session: Session, claims: Claims, reason: str, *, by: Origin) -> None:
+def _audit_by_claims(session: Session, claims: Claims, reason: str, *, audit: AuditContext) -> None:
     tenant_id = session.connection().execute(
         select(principal.c.tenant_id).where(principal.c.principal_id == claims.principal_id)
     )
-    _record(session, tenant_id.scalar(), claims.public_id, reason, by=by)
+    _audit_revocation(session, tenant_id.scalar(), claims.public_id, reason, audit=audit)
 
 
-def _revoke_alone(session: Session, claims: Claims) -> bool:
-    """Whether it was not revoked before."""
+def _revoke_access_token(session: Session, claims: Claims) -> bool:
+    """Revoke one access token, and return False if it was already revoked."""
     connection = session.connection()
-    known = connection.execute(
+    existing = connection.execute(
         select(revoked_token.c.token_id).where(
             revoked_token.c.principal_id == claims.principal_id,
             revoked_token.c.token_id == claims.token_id,
         )
     )
-    if known.first() is not None:
+    if existing.first() is not None:
         return False
-    until = datetime.fromtimestamp(claims.expires_at, UTC).replace(tzinfo=None)
+    expires_at = datetime.fromtimestamp(claims.expires_at, UTC).replace(tzinfo=None)
     try:
         connection.execute(
             insert(revoked_token).values(
-                principal_id=claims.principal_id, token_id=claims.token_id, expires_at=until
+                principal_id=claims.principal_id, token_id=claims.token_id, expires_at=expires_at
             )
         )
     except IntegrityError:
-        raise Repeat from None
+        raise RetryTransaction from None
     return True
 
 
-def _record(
-    session: Session, tenant_id: bytes | None, target: str, reason: str, *, by: Origin
+def _audit_revocation(
+    session: Session, tenant_id: bytes | None, target: str, reason: str, *, audit: AuditContext
 ) -> None:
-    record(session, Entry(tenant_id, by, Action.TOKEN_REVOKE, target, reason=reason))
+    record(session, AuditEntry(tenant_id, audit, Action.TOKEN_REVOKE, target, reason=reason))

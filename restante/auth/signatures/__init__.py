@@ -1,6 +1,9 @@
-"""Signed requests: the profile of RFC 9421 and RFC 9530 that the contract's section 4 fixes.
+"""Verify signed requests: HTTP Message Signatures (RFC 9421) with Content-Digest (RFC 9530).
 
-Pure: the caller brings the request, the time, the keys and the store of nonces. Fields are parsed by
-`http_sf`, signatures checked by `http_message_signatures`, which leaves the profile to us: it asks
-for no component or parameter, knows no window, keeps no nonce, and reads the wall clock.
+Read `verify` first. `base` parses the headers and builds the signed text, `jwk` validates public
+keys, and `signing_keys` stores the agents' keys.
+
+`http_sf` parses the headers and `http_message_signatures` does the cryptography. The required
+components and parameters, the validity window and the nonces are checked here, because that library
+does not enforce them and reads the system clock.
 """

@@ -1,4 +1,8 @@
-"""The text that is signed (RFC 9421, section 2.5)."""
+"""Parse a request's signature headers and build the text that was signed.
+
+`read_signature` parses Signature and Signature-Input (RFC 9421, section 4). `signature_base` builds
+the signature base (section 2.5) from the request as it was sent, before any framework decoded it.
+"""
 
 from __future__ import annotations
 
@@ -20,88 +24,86 @@ from restante.auth.signatures.errors import (
     SignatureMissing,
 )
 
-# MERGED restante/identity/signatures/message
-# A request as its signature sees it: what was sent, before any framework decoded it.
-
 _DEFAULT_PORTS = {"https": "443", "http": "80"}
 _OBSOLETE_FOLD = re.compile(r"(?:(?<![ \t])[ \t]++)?\r?\n[ \t]+")
-_ABSOLUTE = re.compile(r"https?://([^/?#]*)", re.IGNORECASE)
+_ABSOLUTE_TARGET = re.compile(r"https?://([^/?#]*)", re.IGNORECASE)
 
 
 @dataclass(frozen=True, slots=True)
-class Message:
-    """`target`: as it stood in the request line. `host`: the Host field.
+class RawRequest:
+    """An HTTP request as it was sent.
 
-    `fields`: the lines of each field by its name in lower case. `origin`: scheme and authority
-    under which the server is known (RESTANTE_PUBLIC_URL), whose scheme the request is said to have.
+    Attributes:
+        target: The request target, exactly as in the request line.
+        host: The Host header.
+        origin: The server's scheme and authority, from RESTANTE_PUBLIC_URL. The request is assumed
+            to have this scheme.
+        headers: The lines of each header, by lower-case name.
     """
 
     method: str
     target: str
     host: str
     origin: str
-    fields: Mapping[str, Sequence[str]]
+    headers: Mapping[str, Sequence[str]]
 
     @property
     def scheme(self) -> str:
-        """RFC 9421, section 2.2.4."""
+        """The scheme of the server's public URL (RFC 9421, section 2.2.4)."""
         return self.origin.partition("://")[0]
 
     @property
     def authority(self) -> str:
-        """RFC 9421, section 2.2.3: in lower case, without the scheme's default port.
+        """The authority in lower case, without the default port (RFC 9421, section 2.2.3).
 
-        A target in absolute form names it in place of Host (RFC 9112, section 3.2.2).
+        A target in absolute form takes precedence over Host (RFC 9112, section 3.2.2).
         """
-        named = _ABSOLUTE.match(self.target)
-        return canonical_authority(self.host if named is None else named[1], self.scheme)
+        absolute = _ABSOLUTE_TARGET.match(self.target)
+        return canonical_authority(self.host if absolute is None else absolute[1], self.scheme)
 
     @property
-    def is_for_us(self) -> bool:
-        """Whether the authority is the one under which the server is known."""
+    def matches_origin(self) -> bool:
+        """Whether the request's authority is that of the server's public URL."""
         return self.authority == self.origin.partition("://")[2]
 
     @property
     def path(self) -> str:
-        """RFC 9421, section 2.2.6: undecoded, "/" where it is empty."""
-        return self._local.partition("?")[0] or "/"
+        """The undecoded path, or "/" if it is empty (RFC 9421, section 2.2.6)."""
+        return self._path_and_query.partition("?")[0] or "/"
 
     @property
     def has_query(self) -> bool:
-        """Whether the target has a query, be it an empty one."""
-        return "?" in self._local
+        """Whether the target has a query, even an empty one."""
+        return "?" in self._path_and_query
 
     @property
     def query(self) -> str:
-        """RFC 9421, section 2.2.7: with its question mark, which stands alone where there is none."""
-        return "?" + self._local.partition("?")[2]
+        """The query with its leading "?", or just "?" if there is none (RFC 9421, section 2.2.7)."""
+        return "?" + self._path_and_query.partition("?")[2]
 
     @property
     def url(self) -> str:
         """The target URI (RFC 9421, section 2.2.2)."""
-        return f"{self.scheme}://{self.authority}{self._local}"
+        return f"{self.scheme}://{self.authority}{self._path_and_query}"
 
     @property
-    def _local(self) -> str:
-        return _ABSOLUTE.sub("", self.target, count=1)
+    def _path_and_query(self) -> str:
+        return _ABSOLUTE_TARGET.sub("", self.target, count=1)
 
 
 def canonical_authority(text: str, scheme: str) -> str:
-    """An authority in lower case, without the scheme's default port."""
+    """Return the authority in lower case, without the scheme's default port."""
     return text.strip().lower().removesuffix(f":{_DEFAULT_PORTS[scheme]}")
 
 
-def field_value(lines: Sequence[str]) -> str:
-    """Lines of a field as one value (RFC 9421, section 2.1)."""
+def join_header_lines(lines: Sequence[str]) -> str:
+    """Combine the lines of a header into one value (RFC 9421, section 2.1)."""
     return ", ".join(_OBSOLETE_FOLD.sub(" ", line.strip()) for line in lines)
 
 
-# MERGED restante/identity/signatures/fields
-# Signature and Signature-Input, read as one pair (RFC 9421, section 4).
-
-INPUT = "signature-input"
-SIGNATURE = "signature"
-_TYPES: dict[str, type] = {
+INPUT_HEADER = "signature-input"
+SIGNATURE_HEADER = "signature"
+_PARAMETER_TYPES: dict[str, type] = {
     "created": int,
     "expires": int,
     "keyid": str,
@@ -122,7 +124,7 @@ class Component:
 
     @property
     def identity(self) -> tuple[str, frozenset[tuple[str, Any]]]:
-        """What may stand once in a signature; the order of parameters does not tell two apart."""
+        """The key that detects duplicate components. It ignores the order of parameters."""
         return self.name, frozenset(self.parameters.items())
 
     def __str__(self) -> str:
@@ -130,10 +132,10 @@ class Component:
 
 
 @dataclass(frozen=True, slots=True)
-class Offered:
-    """The signature that a request brings, read and not yet judged.
+class ParsedSignature:
+    """A request's signature, parsed but not yet verified.
 
-    `text`: its components and parameters as they stand in the signature base.
+    `text` is the serialised list of components and parameters, as it appears in the signature base.
     """
 
     components: tuple[Component, ...]
@@ -142,17 +144,17 @@ class Offered:
     signature: bytes
 
 
-def is_signed(fields: Mapping[str, Sequence[str]]) -> bool:
-    """Whether the request brings any part of a signature."""
-    return INPUT in fields or SIGNATURE in fields
+def is_signed(headers: Mapping[str, Sequence[str]]) -> bool:
+    """Return whether the request has a Signature or Signature-Input header."""
+    return INPUT_HEADER in headers or SIGNATURE_HEADER in headers
 
 
-def read_signature(fields: Mapping[str, Sequence[str]]) -> Offered:
-    """The one signature. Raises SignatureMissing, SignatureMalformed and SignatureAmbiguous."""
-    if not is_signed(fields):
+def read_signature(headers: Mapping[str, Sequence[str]]) -> ParsedSignature:
+    """Parse the only signature. Raises SignatureMissing, SignatureMalformed or SignatureAmbiguous."""
+    if not is_signed(headers):
         raise SignatureMissing
-    inputs = _dictionary(fields.get(INPUT, ()), "Signature-Input")
-    signatures = _dictionary(fields.get(SIGNATURE, ()), "Signature")
+    inputs = _parse_header(headers.get(INPUT_HEADER, ()), "Signature-Input")
+    signatures = _parse_header(headers.get(SIGNATURE_HEADER, ()), "Signature")
     if inputs.keys() != signatures.keys():
         raise SignatureMalformed("Signature and Signature-Input have not the same labels.")
     if len(inputs) > 1:
@@ -163,77 +165,81 @@ def read_signature(fields: Mapping[str, Sequence[str]]) -> Offered:
         raise SignatureMalformed("Signature-Input holds no list of components.")
     if type(signature) is not bytes:
         raise SignatureMalformed("Signature holds no byte sequence.")
-    for name, kind in _TYPES.items():
+    for name, kind in _PARAMETER_TYPES.items():
         if name in parameters and type(parameters[name]) is not kind:
-            wanted = "an integer" if kind is int else "a string"
-            raise SignatureMalformed(f"The parameter `{name}` must be {wanted}.")
+            expected = "an integer" if kind is int else "a string"
+            raise SignatureMalformed(f"The parameter `{name}` must be {expected}.")
     components = []
-    for name, own in members:
+    for name, component_parameters in members:
         if type(name) is not str:
             raise SignatureMalformed("Names of components must be strings.")
-        components.append(Component(name, own))
-    return Offered(tuple(components), parameters, ser_innerlist((members, parameters)), signature)
+        components.append(Component(name, component_parameters))
+    return ParsedSignature(
+        tuple(components), parameters, ser_innerlist((members, parameters)), signature
+    )
 
 
 def read_dictionary(text: str) -> dict[str, Any]:
-    """A dictionary field (RFC 8941, section 3.2), in which nothing stands twice. Raises ValueError."""
-    found = http_sf.parse(text.encode("latin-1"), tltype="dictionary", on_duplicate_key=_twice)
-    if not isinstance(found, dict) or not found:
+    """Parse a dictionary header (RFC 8941, section 3.2). Raises ValueError, also for duplicates."""
+    parsed = http_sf.parse(
+        text.encode("latin-1"), tltype="dictionary", on_duplicate_key=_reject_duplicate_key
+    )
+    if not isinstance(parsed, dict) or not parsed:
         raise ValueError("empty")
-    return found
+    return parsed
 
 
-def _dictionary(lines: Sequence[str], name: str) -> dict[str, Any]:
+def _parse_header(lines: Sequence[str], name: str) -> dict[str, Any]:
     if not lines:
         raise SignatureMalformed(f"{name} is missing beside the other field.")
     try:
-        return read_dictionary(field_value(lines))
+        return read_dictionary(join_header_lines(lines))
     except ValueError:
         raise SignatureMalformed(f"{name} cannot be read.") from None
 
 
-def _twice(key: str, context: str) -> NoReturn:
+def _reject_duplicate_key(key: str, context: str) -> NoReturn:
     raise ValueError("twice")
 
 
-# MERGED restante/identity/signatures/base
-
-_UNFIT = frozenset(map(chr, (*range(9), *range(10, 32), 127)))
+_CONTROL_CHARACTERS = frozenset(map(chr, (*range(9), *range(10, 32), 127)))
 
 
-def signature_base(offered: Offered, message: Message) -> bytes:
-    """What the signature is of. Raises SignatureComponentInvalid.
+def signature_base(signature: ParsedSignature, message: RawRequest) -> bytes:
+    """Return the bytes that the signature covers.
 
-    Components that stand twice, are not lower case, or are not in the request have no line in it.
+    Raises:
+        SignatureComponentInvalid: A component is repeated, is not in lower case, is not in the
+            request, or has a value that cannot be signed.
     """
     lines = []
     seen = set()
-    for component in offered.components:
+    for component in signature.components:
         if component.identity in seen:
             raise SignatureComponentInvalid(f"The component {component} is covered twice.")
         seen.add(component.identity)
         lines.append(f"{component}: {component_value(component, message)}")
-    lines.append(f'"@signature-params": {offered.text}')
+    lines.append(f'"@signature-params": {signature.text}')
     text = "\n".join(lines)
     if not text.isascii():
         raise SignatureComponentInvalid("The signature covers text that is not ASCII.")
     return text.encode()
 
 
-def component_value(component: Component, message: Message) -> str:
-    """The value of one component. Raises SignatureComponentInvalid."""
-    value = _plain_value(component.name, message) if not component.parameters else None
+def component_value(component: Component, message: RawRequest) -> str:
+    """Return the value of one component. Raises SignatureComponentInvalid."""
+    value = _resolve_common(component.name, message) if not component.parameters else None
     if value is None:
-        value = _special_value(component, message)
-    if not _UNFIT.isdisjoint(value):
+        value = _resolve_with_library(component, message)
+    if not _CONTROL_CHARACTERS.isdisjoint(value):
         raise SignatureComponentInvalid(
             f"The component {component} has control characters in its value."
         )
     return value
 
 
-def _plain_value(name: str, message: Message) -> str | None:
-    """What nearly every component is; None for those that the library knows."""
+def _resolve_common(name: str, message: RawRequest) -> str | None:
+    """Return the value of a common component, or None if the library must resolve it."""
     match name:
         case "@method":
             return message.method
@@ -243,42 +249,44 @@ def _plain_value(name: str, message: Message) -> str | None:
             return message.path
         case "@query":
             return message.query
-    if name != name.lower() or name.startswith("@") or name not in message.fields:
+    if name != name.lower() or name.startswith("@") or name not in message.headers:
         return None
-    return field_value(message.fields[name])
+    return join_header_lines(message.headers[name])
 
 
-def _special_value(component: Component, message: Message) -> str:
+def _resolve_with_library(component: Component, message: RawRequest) -> str:
     item = Item(component.name)
     item.params.update(component.parameters)
     if component.name != component.name.lower():
         raise SignatureComponentInvalid(f"The component {component} is not in lower case.")
     try:
-        resolver = HTTPSignatureComponentResolver(_Adapted(message))  # type: ignore[no-untyped-call] # it has no types
+        resolver = HTTPSignatureComponentResolver(_RequestAdapter(message))  # type: ignore[no-untyped-call]  # The library has no type hints.
         return str(resolver.resolve(item))
     except (HTTPMessageSignaturesException, TypeError, ValueError, KeyError):
-        # a parameter that a derived component does not know is a TypeError of the library's
+        # The library raises TypeError for an unknown parameter of a derived component.
         raise SignatureComponentInvalid(
             f"The component {component} is none of this request."
         ) from None
 
 
-class _Adapted:
-    """A message as the library takes it."""
+class _RequestAdapter:
+    """A request in the shape that `http_message_signatures` expects."""
 
-    def __init__(self, message: Message) -> None:
+    def __init__(self, message: RawRequest) -> None:
         self.method = message.method
         self.url = message.url
         self.request_target = message.target
-        self.headers = _Lines(message)
+        self.headers = _HeadersAdapter(message)
 
 
-class _Lines:
-    """The library asks for the lines of fields, and whether there is one."""
+class _HeadersAdapter:
+    """Header lines in the shape that `http_message_signatures` expects."""
 
-    def __init__(self, message: Message) -> None:
+    def __init__(self, message: RawRequest) -> None:
         self._lines = [
-            (name, field_value((line,))) for name, lines in message.fields.items() for line in lines
+            (name, join_header_lines((line,)))
+            for name, lines in message.headers.items()
+            for line in lines
         ]
 
     def items(self) -> list[tuple[str, str]]:

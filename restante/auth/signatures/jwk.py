@@ -1,4 +1,8 @@
-"""Keys that verify. A key is for one algorithm, whatever a signature says of itself."""
+"""Parse and validate the public keys that agents register as JWKs (RFC 7517).
+
+Parsing is strict, and weak keys and published test keys are rejected. Each key is tied to one
+algorithm, whatever algorithm a signature names.
+"""
 
 from __future__ import annotations
 
@@ -16,11 +20,9 @@ from typing import Any
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 from http_message_signatures import HTTPSignatureAlgorithm, algorithms
 
-# MERGED restante/identity/signatures/keys
-
 
 class Algorithm(StrEnum):
-    """The names of the registry of RFC 9421, section 6.2."""
+    """The supported signature algorithms, named as in RFC 9421, section 6.2."""
 
     HMAC_SHA256 = "hmac-sha256"
     ED25519 = "ed25519"
@@ -38,10 +40,10 @@ _VERIFIERS: dict[Algorithm, type[HTTPSignatureAlgorithm]] = {
 
 @dataclass(frozen=True, slots=True)
 class VerifyingKey:
-    """A key by its id, with the algorithm that it is for.
+    """A key that verifies signatures with one algorithm.
 
-    `since`: seconds since 1970, from which on every nonce it has used is known. What was signed before
-    may have been used in a time that a restored backup knows nothing of.
+    `since` is the Unix time from which all of the key's used nonces are on record. An older
+    signature may have been used in a period that was lost when a backup was restored.
     """
 
     key_id: str
@@ -50,27 +52,26 @@ class VerifyingKey:
     since: float = 0.0
 
     @classmethod
-    def of(
+    def from_material(
         cls, key_id: str, algorithm: Algorithm, material: Any, *, since: float = 0.0
     ) -> VerifyingKey:
-        """A key; `material`: the bytes of a shared secret, or a public key of `cryptography`."""
+        """Build a key from the bytes of a shared secret, or from a `cryptography` public key."""
         return cls(key_id, algorithm, _VERIFIERS[algorithm](public_key=material), since)
 
     def verifies(self, signature: bytes, content: bytes) -> bool:
-        """Whether the signature is one of the content by this key."""
+        """Return whether this key made the signature over the content."""
         try:
             self.verifier.verify(signature=signature, message=content)
-        except Exception:  # noqa: BLE001 - of the library and of cryptography: all mean the same
+        except Exception:  # noqa: BLE001 - Every error here means an invalid signature.
             return False
         return True
 
 
-# MERGED restante/identity/signatures/published_keys
-# Keys whose private halves anybody can read: their thumbprints (RFC 7638), by where they are printed.
+# Thumbprints (RFC 7638) of keys whose private key is public, grouped by where it is published.
 
-PUBLISHED = frozenset(
+PUBLISHED_THUMBPRINTS = frozenset(
     {
-        # the profile's vectors
+        # Restante's own test vectors
         "n6t8M5xap5zN-Yb98dO-CwWjXMR1XNOmzSNJJAdd5ic",
         "5amHoZG-tFXVzLKXnNbUL7NF3tc_Cs_Fyj0KgjpphEc",
         "Iyuh6gLv3TeYOAj6jYUc00tMIYZC3eqighbuykzB5_E",
@@ -101,13 +102,10 @@ PUBLISHED = frozenset(
 )
 
 
-# MERGED restante/identity/signatures/rsa_weakness
-# RSA moduli that can be factored by what is known of how they were made.
-
 _SMALL_PRIMES = [n for n in range(2, 2_000) if all(n % d for d in range(2, isqrt(n) + 1))]
-_PRODUCT = prod(_SMALL_PRIMES)
+_SMALL_PRIMES_PRODUCT = prod(_SMALL_PRIMES)
 _FERMAT_STEPS = 100
-# Primes made by a faulty library (CVE-2017-15361) are powers of 65537 modulo all of these
+# ROCA (CVE-2017-15361): the affected primes are powers of 65537 modulo each of these primes.
 _ROCA = {
     prime: frozenset(pow(65_537, power, prime) for power in range(prime))
     for prime in (11, 13, 17, 19, 37, 53, 61, 71, 73, 79, 97, 103, 107, 109, 127, 151, 157)
@@ -115,116 +113,123 @@ _ROCA = {
 
 
 def is_weak_modulus(modulus: int) -> bool:
-    """Whether it has a small factor, two close ones, or ones of the faulty library."""
-    if gcd(modulus, _PRODUCT) != 1:
+    """Return whether an RSA modulus has a small factor, two close factors or the ROCA weakness."""
+    if gcd(modulus, _SMALL_PRIMES_PRODUCT) != 1:
         return True
     root = isqrt(modulus)
     for a in range(root, root + _FERMAT_STEPS):
-        rest = a * a - modulus
-        if rest >= 0 and isqrt(rest) ** 2 == rest:
+        difference = a * a - modulus
+        if difference >= 0 and isqrt(difference) ** 2 == difference:
             return True
     return all(modulus % prime in powers for prime, powers in _ROCA.items())
 
 
-# MERGED restante/identity/signatures/public_keys
-# Public keys that agents register, as JWKs (RFC 7517): read strictly, weak and published ones refused.
-
-PRIVATE = frozenset({"d", "p", "q", "dp", "dq", "qi", "oth", "k"})
+PRIVATE_FIELDS = frozenset({"d", "p", "q", "dp", "dq", "qi", "oth", "k"})
 _ALGORITHMS = {
     Algorithm.ED25519: ("EdDSA", "Ed25519"),
     Algorithm.ECDSA_P256_SHA256: ("ES256",),
     Algorithm.RSA_PSS_SHA512: ("PS512",),
 }
-_REQUIRED = {"OKP": ("crv", "kty", "x"), "EC": ("crv", "kty", "x", "y"), "RSA": ("e", "kty", "n")}
+_REQUIRED_FIELDS = {
+    "OKP": ("crv", "kty", "x"),
+    "EC": ("crv", "kty", "x", "y"),
+    "RSA": ("e", "kty", "n"),
+}
 _RSA_BITS = range(2048, 8193)
 _RSA_EXPONENTS = range(65_537, 2**256, 2)
-_FIELD = 2**255 - 19
-_ED25519_D = -121_665 * pow(121_666, -1, _FIELD) % _FIELD
-# the second coordinates of the points of order 1, 2, 4 and 8: such a key verifies for anybody
-_ED25519_SMALL = frozenset(
+_ED25519_PRIME = 2**255 - 19
+_ED25519_D = -121_665 * pow(121_666, -1, _ED25519_PRIME) % _ED25519_PRIME
+# The y coordinates of the points of order 1, 2, 4 and 8. Anyone can forge signatures for them.
+_ED25519_SMALL_ORDER = frozenset(
     int.from_bytes(bytes.fromhex(text), "little")
     for text in (
         "26e8958fc2b227b045c3f489f2ef98f0d5dfac05d3c63339b13802886d53fc05",
         "c7176a703d4dd84fba3c0b760d10670f2a2053fa2c39ccc64ec7fd7792ac037a",
     )
-) | {0, 1, _FIELD - 1}
+) | {0, 1, _ED25519_PRIME - 1}
 
 PublicKey = ed25519.Ed25519PublicKey | ec.EllipticCurvePublicKey | rsa.RSAPublicKey
 
 
-class KeyRefused(Exception):
-    """Why a JWK is not taken, as a sentence about it."""
+class InvalidPublicKey(Exception):
+    """A JWK is not acceptable. The message is meant to follow the name of the field."""
 
 
-def read_public_key(jwk: Mapping[str, Any]) -> tuple[Algorithm, PublicKey]:
-    """The key of a JWK that may be registered, and what it is for. Raises KeyRefused."""
-    algorithm, key = key_of(jwk)
-    if PRIVATE & jwk.keys():
-        raise KeyRefused("holds a private key, which nobody else should have seen: make a new one")
+def validate_public_key(jwk: Mapping[str, Any]) -> tuple[Algorithm, PublicKey]:
+    """Parse a JWK for registration and check that it is safe to use. Raises InvalidPublicKey."""
+    algorithm, key = parse_jwk(jwk)
+    if PRIVATE_FIELDS & jwk.keys():
+        raise InvalidPublicKey(
+            "holds a private key, which nobody else should have seen: make a new one"
+        )
     if jwk.get("use", "sig") != "sig" or "verify" not in (jwk.get("key_ops") or ["verify"]):
-        raise KeyRefused("is not for signatures, by its `use` or `key_ops`")
+        raise InvalidPublicKey("is not for signatures, by its `use` or `key_ops`")
     if jwk.get("alg") not in (None, *_ALGORITHMS[algorithm]):
-        raise KeyRefused(f"is for another algorithm than {algorithm}, by its `alg`")
-    if thumbprint(jwk) in PUBLISHED or _is_guessable(key):
-        raise KeyRefused("is a published test key: anybody can sign with it")
+        raise InvalidPublicKey(f"is for another algorithm than {algorithm}, by its `alg`")
+    if thumbprint(jwk) in PUBLISHED_THUMBPRINTS or _is_guessable(key):
+        raise InvalidPublicKey("is a published test key: anybody can sign with it")
     if isinstance(key, rsa.RSAPublicKey):
         _check_rsa(key)
     return algorithm, key
 
 
-def key_of(jwk: Mapping[str, Any]) -> tuple[Algorithm, PublicKey]:
-    """The key of a JWK, on its curve, and what it is for. Raises KeyRefused."""
+def parse_jwk(jwk: Mapping[str, Any]) -> tuple[Algorithm, PublicKey]:
+    """Return a JWK's algorithm and key, checking its curve or size. Raises InvalidPublicKey."""
     try:
         match jwk.get("kty"), jwk.get("crv"):
             case "OKP", "Ed25519":
-                return Algorithm.ED25519, _ed25519(_bytes(jwk, "x", 32))
+                return Algorithm.ED25519, _parse_ed25519(_decode_field(jwk, "x", 32))
             case "EC", "P-256":
-                x, y = (int.from_bytes(_bytes(jwk, name, 32)) for name in ("x", "y"))
+                x, y = (int.from_bytes(_decode_field(jwk, name, 32)) for name in ("x", "y"))
                 numbers = ec.EllipticCurvePublicNumbers(x, y, ec.SECP256R1())
                 return Algorithm.ECDSA_P256_SHA256, numbers.public_key()
             case "RSA", _:
-                e, n = (int.from_bytes(_bytes(jwk, name)) for name in ("e", "n"))
+                e, n = (int.from_bytes(_decode_field(jwk, name)) for name in ("e", "n"))
                 if n.bit_length() not in _RSA_BITS:
-                    raise KeyRefused("must have 2048 to 8192 bits")
+                    raise InvalidPublicKey("must have 2048 to 8192 bits")
                 return Algorithm.RSA_PSS_SHA512, rsa.RSAPublicNumbers(e, n).public_key()
     except (ValueError, OverflowError):
-        raise KeyRefused("is no valid key") from None
-    raise KeyRefused("must be an Ed25519, P-256 or RSA public key")
+        raise InvalidPublicKey("is no valid key") from None
+    raise InvalidPublicKey("must be an Ed25519, P-256 or RSA public key")
 
 
 def thumbprint(jwk: Mapping[str, Any]) -> str:
-    """RFC 7638, with SHA-256."""
-    members = {name: jwk[name] for name in _REQUIRED[jwk["kty"]]}
-    digest = hashlib.sha256(json.dumps(members, separators=(",", ":"), sort_keys=True).encode())
+    """Return the SHA-256 thumbprint of a JWK (RFC 7638)."""
+    fields = {name: jwk[name] for name in _REQUIRED_FIELDS[jwk["kty"]]}
+    digest = hashlib.sha256(json.dumps(fields, separators=(",", ":"), sort_keys=True).encode())
     return base64.urlsafe_b64encode(digest.digest()).rstrip(b"=").decode()
 
 
-def canonical(jwk: Mapping[str, Any]) -> dict[str, str]:
-    """The members that are the key, and nothing else."""
-    return {name: jwk[name] for name in _REQUIRED[jwk["kty"]]}
+def canonical_jwk(jwk: Mapping[str, Any]) -> dict[str, str]:
+    """Return only the fields of a JWK that define the key."""
+    return {name: jwk[name] for name in _REQUIRED_FIELDS[jwk["kty"]]}
 
 
-def _ed25519(raw: bytes) -> ed25519.Ed25519PublicKey:
+def _parse_ed25519(raw: bytes) -> ed25519.Ed25519PublicKey:
     y = int.from_bytes(raw, "little") & (2**255 - 1)
-    # x² of the curve's equation has to be a square (RFC 8032, section 5.1.3)
-    above, below = y * y - 1, _ED25519_D * y * y + 1
-    if y >= _FIELD or pow(above * below, (_FIELD - 1) // 2, _FIELD) == _FIELD - 1:
-        raise KeyRefused("is no point of its curve")
-    if y in _ED25519_SMALL:
-        raise KeyRefused("is weak: it verifies signatures that nobody made")
+    # The point is on the curve only if x² is a square (RFC 8032, section 5.1.3).
+    numerator, denominator = y * y - 1, _ED25519_D * y * y + 1
+    if (
+        y >= _ED25519_PRIME
+        or pow(numerator * denominator, (_ED25519_PRIME - 1) // 2, _ED25519_PRIME)
+        == _ED25519_PRIME - 1
+    ):
+        raise InvalidPublicKey("is no point of its curve")
+    if y in _ED25519_SMALL_ORDER:
+        raise InvalidPublicKey("is weak: it verifies signatures that nobody made")
     return ed25519.Ed25519PublicKey.from_public_bytes(raw)
 
 
 def _check_rsa(key: rsa.RSAPublicKey) -> None:
     numbers = key.public_numbers()
     if numbers.e not in _RSA_EXPONENTS:
-        raise KeyRefused("must have an odd exponent of at least 65537")
+        raise InvalidPublicKey("must have an odd exponent of at least 65537")
     if is_weak_modulus(numbers.n):
-        raise KeyRefused("is weak: its modulus can be factored")
+        raise InvalidPublicKey("is weak: its modulus can be factored")
 
 
 def _is_guessable(key: PublicKey) -> bool:
-    """Whether its private half is the first that anybody would try."""
+    """Return whether the private key is a trivial value, such as a small number."""
     if isinstance(key, ed25519.Ed25519PublicKey):
         return key.public_bytes_raw() in _guessable_ed25519()
     if isinstance(key, ec.EllipticCurvePublicKey):
@@ -249,17 +254,17 @@ def _guessable_p256() -> frozenset[int]:
     return frozenset(key.public_numbers().x for key in keys)
 
 
-def _bytes(jwk: Mapping[str, Any], name: str, length: int | None = None) -> bytes:
-    """A member's bytes, in the one spelling that base64url has for them."""
+def _decode_field(jwk: Mapping[str, Any], name: str, length: int | None = None) -> bytes:
+    """Decode a field of a JWK, which must be canonical base64url."""
     text = jwk.get(name)
     if not isinstance(text, str):
-        raise KeyRefused(f"lacks the member `{name}`")
+        raise InvalidPublicKey(f"lacks the member `{name}`")
     try:
         raw = base64.urlsafe_b64decode(text.encode("ascii") + b"=" * (-len(text) % 4))
     except (ValueError, binascii.Error):
-        raise KeyRefused(f"has no base64url in `{name}`") from None
+        raise InvalidPublicKey(f"has no base64url in `{name}`") from None
     if base64.urlsafe_b64encode(raw).rstrip(b"=").decode() != text or len(raw) != (
         length or len(raw)
     ):
-        raise KeyRefused(f"has not the right bytes in `{name}`")
+        raise InvalidPublicKey(f"has not the right bytes in `{name}`")
     return raw

@@ -1,6 +1,8 @@
-"""The keys an agent signs its requests with: minted here, or registered by their public half.
+"""Manage the keys that agents sign their requests with.
 
-A key dies with the credential whose token it was made with. At most four of an agent are live.
+A key is either a shared secret that the server generates, or a public key that the agent registers.
+It is revoked together with the credential whose token created it. An agent has at most four live
+keys.
 """
 
 from __future__ import annotations
@@ -18,17 +20,17 @@ from sqlalchemy import Select, insert, or_, select, update
 from sqlalchemy.orm import Session
 
 from restante.audit.chain import record
-from restante.audit.entries import IN_PROCESS, Action, Entry, Origin
+from restante.audit.entries import IN_PROCESS, Action, AuditContext, AuditEntry
 from restante.auth.signatures.jwk import (
     Algorithm,
-    KeyRefused,
+    InvalidPublicKey,
     VerifyingKey,
-    canonical,
-    key_of,
-    read_public_key,
+    canonical_jwk,
+    parse_jwk,
+    validate_public_key,
 )
-from restante.cache import Cell, Recent
-from restante.crypto import SealBroken, Sealer
+from restante.cache import CachedValue, LRUCache
+from restante.crypto import DecryptionFailed, Encryptor
 from restante.errors import NotFound, TooManyKeys, ValidationFailed
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id, new_id
@@ -37,32 +39,30 @@ from restante.storage.tables.auth import signing_key
 from restante.storage.tables.stats import incarnation
 from restante.storage.transaction import Database
 
-# MERGED restante/identity/signing_keys
-
-MOST_LIVE = 4
+MAX_LIVE_KEYS = 4
 LIFETIME = timedelta(days=1)
-SEALED_FOR = "signing-keys"
-_SECRET_PREFIX = "rstk_"  # so that scanners of repositories know one when they see it
+SIGNING_KEY_ENCRYPTION_PURPOSE = "signing-keys"
+_SECRET_PREFIX = "rstk_"  # The prefix lets secret scanners recognise a signing secret.
 
 
 @dataclass(frozen=True, slots=True)
 class SigningKey:
-    """A key as its agent sees it. `expires_at` None: until it is deleted or its credential ends."""
+    """An agent's signing key. Without `expires_at`, it lasts until it or its credential is revoked."""
 
     key_id: str
     algorithm: Algorithm
     created_at: datetime
     expires_at: datetime | None
     public_jwk: dict[str, str] | None = None
-    # of a minted one, and only when it is made
+    # Set only on a shared secret that has just been created.
     secret: str | None = field(default=None, repr=False)
 
 
 class SigningKeys:
-    """Makes keys and opens them. `secret_keys`: what shared secrets are sealed with."""
+    """The store of agents' signing keys. Shared secrets are encrypted with `secret_keys`."""
 
     def __init__(self, secret_keys: Sequence[str]) -> None:
-        self._sealer = Sealer(secret_keys, SEALED_FOR)
+        self._encryptor = Encryptor(secret_keys, SIGNING_KEY_ENCRYPTION_PURPOSE)
 
     def mint(
         self,
@@ -70,21 +70,23 @@ class SigningKeys:
         principal_id: bytes,
         *,
         credential_id: bytes,
-        by: Origin = IN_PROCESS,
+        audit: AuditContext = IN_PROCESS,
     ) -> SigningKey:
-        """A new shared secret that lives a day. Raises TooManyKeys."""
-        secret, raw = _SECRET_PREFIX + secrets.token_urlsafe(32), new_id()
-        made = _add(
+        """Create a shared secret that is valid for one day. Raises TooManyKeys."""
+        secret, raw_id = _SECRET_PREFIX + secrets.token_urlsafe(32), new_id()
+        key = _insert_key(
             session,
-            raw,
+            raw_id,
             principal_id,
             credential_id=credential_id,
-            by=by,
+            audit=audit,
             algorithm=Algorithm.HMAC_SHA256,
-            lives=LIFETIME,
-            secret_encrypted=self._sealer.seal(secret.encode(), encode_id(Prefix.KEY, raw)),
+            lifetime=LIFETIME,
+            secret_encrypted=self._encryptor.encrypt(
+                secret.encode(), encode_id(Prefix.KEY, raw_id)
+            ),
         )
-        return replace(made, secret=secret)
+        return replace(key, secret=secret)
 
     def register(
         self,
@@ -93,53 +95,55 @@ class SigningKeys:
         *,
         credential_id: bytes,
         public_jwk: Mapping[str, Any],
-        by: Origin = IN_PROCESS,
+        audit: AuditContext = IN_PROCESS,
     ) -> SigningKey:
-        """A public key of the agent's own. Raises ValidationFailed (weak, published) and TooManyKeys."""
+        """Register a public key. Raises TooManyKeys, or ValidationFailed for an unsafe key."""
         try:
-            algorithm, _ = read_public_key(public_jwk)
-        except KeyRefused as error:
+            algorithm, _ = validate_public_key(public_jwk)
+        except InvalidPublicKey as error:
             raise ValidationFailed.at("/public_jwk", str(error)) from None
-        kept = canonical(public_jwk)
-        made = _add(
+        stored = canonical_jwk(public_jwk)
+        key = _insert_key(
             session,
             new_id(),
             principal_id,
             credential_id=credential_id,
-            by=by,
+            audit=audit,
             algorithm=algorithm,
-            public_jwk=json.dumps(kept),
+            public_jwk=json.dumps(stored),
         )
-        return replace(made, public_jwk=kept)
+        return replace(key, public_jwk=stored)
 
-    def verifying(
+    def load_verifying_keys(
         self, session: Session, principal_id: bytes, *, now: datetime
     ) -> dict[str, VerifyingKey]:
-        """The live keys of an agent by id, opened."""
-        begun_at = session.connection().execute(select(incarnation.c.started_at)).scalar()
-        # clients count in whole seconds
-        since = 0.0 if begun_at is None else begun_at.replace(tzinfo=UTC).timestamp() - 1
+        """Return an agent's live keys by id, with shared secrets decrypted."""
+        started_at = session.connection().execute(select(incarnation.c.started_at)).scalar()
+        # Allow one second, because clients round `created` down to whole seconds.
+        since = 0.0 if started_at is None else started_at.replace(tzinfo=UTC).timestamp() - 1
         rows = session.connection().execute(
-            _live(principal_id, now).add_columns(signing_key.c.secret_encrypted)
+            _select_live(principal_id, now).add_columns(signing_key.c.secret_encrypted)
         )
-        found = {}
+        keys = {}
         for row in rows:
             key_id = encode_id(Prefix.KEY, row.key_id)
             material: Any
             try:
                 if row.public_jwk is None:
-                    material = self._sealer.open(row.secret_encrypted, key_id)
+                    material = self._encryptor.decrypt(row.secret_encrypted, key_id)
                 else:
-                    material = key_of(json.loads(row.public_jwk))[1]
-            except SealBroken:
-                continue  # nobody knows it any more: its agent makes another
-            found[key_id] = VerifyingKey.of(key_id, Algorithm(row.algorithm), material, since=since)
-        return found
+                    material = parse_jwk(json.loads(row.public_jwk))[1]
+            except DecryptionFailed:
+                continue  # The secret cannot be decrypted, so the agent must create a new key.
+            keys[key_id] = VerifyingKey.from_material(
+                key_id, Algorithm(row.algorithm), material, since=since
+            )
+        return keys
 
 
-def live_keys(session: Session, principal_id: bytes) -> list[SigningKey]:
-    """The keys that verify now, oldest first."""
-    rows = session.connection().execute(_live(principal_id, database_now(session)))
+def list_live_keys(session: Session, principal_id: bytes) -> list[SigningKey]:
+    """Return an agent's live keys, oldest first."""
+    rows = session.connection().execute(_select_live(principal_id, database_now(session)))
     return [
         SigningKey(
             encode_id(Prefix.KEY, row.key_id),
@@ -153,58 +157,60 @@ def live_keys(session: Session, principal_id: bytes) -> list[SigningKey]:
 
 
 def revoke_key(
-    session: Session, principal_id: bytes, *, key_id: bytes, by: Origin = IN_PROCESS
+    session: Session, principal_id: bytes, *, key_id: bytes, audit: AuditContext = IN_PROCESS
 ) -> datetime:
-    """End a key; when it was ended, now or before. NotFound where the agent has none of that id."""
+    """Revoke a key and return when it was first revoked. Raises NotFound if it is not the agent's."""
     connection = session.connection()
-    own = (signing_key.c.key_id == key_id, signing_key.c.principal_id == principal_id)
-    ended = connection.execute(
+    conditions = (signing_key.c.key_id == key_id, signing_key.c.principal_id == principal_id)
+    result = connection.execute(
         update(signing_key)
-        .where(*own, signing_key.c.revoked_at.is_(None))
+        .where(*conditions, signing_key.c.revoked_at.is_(None))
         .values(revoked_at=database_now(session))
     )
     revoked_at: datetime | None = connection.execute(
-        select(signing_key.c.revoked_at).where(*own)
+        select(signing_key.c.revoked_at).where(*conditions)
     ).scalar()
     if revoked_at is None:
         raise NotFound
-    if ended.rowcount:
-        named = encode_id(Prefix.KEY, key_id)
-        _note(session, principal_id, Action.SIGNING_KEY_REVOKE, target=named, by=by)
+    if result.rowcount:
+        public_id = encode_id(Prefix.KEY, key_id)
+        _record_change(
+            session, principal_id, Action.SIGNING_KEY_REVOKE, target=public_id, audit=audit
+        )
     return revoked_at
 
 
-def _add(
+def _insert_key(
     session: Session,
-    raw: bytes,
+    raw_id: bytes,
     principal_id: bytes,
     *,
     credential_id: bytes,
-    by: Origin,
+    audit: AuditContext,
     algorithm: Algorithm,
-    lives: timedelta | None = None,
+    lifetime: timedelta | None = None,
     **material: bytes | str,
 ) -> SigningKey:
-    key_id = encode_id(Prefix.KEY, raw)
-    now = _room_for_one(session, principal_id)
-    ends = None if lives is None else now + lives
-    _note(session, principal_id, Action.SIGNING_KEY_CREATE, target=key_id, by=by)
+    key_id = encode_id(Prefix.KEY, raw_id)
+    now = _lock_and_check_limit(session, principal_id)
+    expires_at = None if lifetime is None else now + lifetime
+    _record_change(session, principal_id, Action.SIGNING_KEY_CREATE, target=key_id, audit=audit)
     session.connection().execute(
         insert(signing_key).values(
-            key_id=raw,
+            key_id=raw_id,
             principal_id=principal_id,
             credential_id=credential_id,
             algorithm=algorithm.value,
             created_at=now,
-            expires_at=ends,
+            expires_at=expires_at,
             **material,
         )
     )
-    return SigningKey(key_id, algorithm, now, ends)
+    return SigningKey(key_id, algorithm, now, expires_at)
 
 
-def _room_for_one(session: Session, principal_id: bytes) -> datetime:
-    """The time, once no other can make a key of the agent; TooManyKeys where it has all it may."""
+def _lock_and_check_limit(session: Session, principal_id: bytes) -> datetime:
+    """Lock the agent, raise TooManyKeys if it is at its limit, and return the current time."""
     connection = session.connection()
     connection.execute(
         select(principal.c.principal_id)
@@ -212,21 +218,21 @@ def _room_for_one(session: Session, principal_id: bytes) -> datetime:
         .with_for_update()
     )
     now = database_now(session)
-    if len(connection.execute(_live(principal_id, now)).all()) >= MOST_LIVE:
+    if len(connection.execute(_select_live(principal_id, now)).all()) >= MAX_LIVE_KEYS:
         raise TooManyKeys
     return now
 
 
-def _note(
-    session: Session, principal_id: bytes, action: Action, *, target: str, by: Origin
+def _record_change(
+    session: Session, principal_id: bytes, action: Action, *, target: str, audit: AuditContext
 ) -> None:
     tenant_id = session.connection().execute(
         select(principal.c.tenant_id).where(principal.c.principal_id == principal_id)
     )
-    record(session, Entry(tenant_id.scalar_one(), by, action, target=target))
+    record(session, AuditEntry(tenant_id.scalar_one(), audit, action, target=target))
 
 
-def _live(principal_id: bytes, now: datetime) -> Select[Any]:
+def _select_live(principal_id: bytes, now: datetime) -> Select[Any]:
     return (
         select(
             signing_key.c.key_id,
@@ -246,14 +252,14 @@ def _live(principal_id: bytes, now: datetime) -> Select[Any]:
     )
 
 
-# MERGED restante/identity/known_signers
-# The signing keys of the agents that call, at most half a second old: one look-up, then none.
-
-MOST_SIGNERS = 20_000
+MAX_CACHED_AGENTS = 20_000
 
 
-class KnownSigners:
-    """One per process. A key made elsewhere is found at once: what is not known is looked for."""
+class SigningKeyCache:
+    """A per-process cache of agents' signing keys, at most half a second old.
+
+    An unknown key id reloads the agent's keys, so a key created on another node works at once.
+    """
 
     def __init__(
         self,
@@ -265,16 +271,18 @@ class KnownSigners:
         self._database = database
         self._keys = keys
         self._monotonic = monotonic
-        self._held: Recent[bytes, Cell[Mapping[str, VerifyingKey]]] = Recent(MOST_SIGNERS)
+        self._cache: LRUCache[bytes, CachedValue[Mapping[str, VerifyingKey]]] = LRUCache(
+            MAX_CACHED_AGENTS
+        )
 
     def find(self, principal_id: bytes, key_id: str) -> VerifyingKey | None:
-        """The live key of that id, if it is this agent's."""
-        cell = self._held.get_or_add(principal_id, Cell)
+        """Return the agent's live key with this id, or None."""
+        entry = self._cache.get_or_add(principal_id, CachedValue)
 
         def load(session: Session) -> Mapping[str, VerifyingKey]:
-            return self._keys.verifying(session, principal_id, now=database_now(session))
+            return self._keys.load_verifying_keys(session, principal_id, now=database_now(session))
 
         run = partial(self._database.run, load)
-        held = cell.held
-        is_cached = held is not None and key_id in held.value
-        return (cell.fresh if is_cached else cell.reload)(self._monotonic, run).get(key_id)
+        cached = entry.entry
+        is_cached = cached is not None and key_id in cached.value
+        return (entry.get if is_cached else entry.reload)(self._monotonic, run).get(key_id)

@@ -1,4 +1,8 @@
-"""A signed request, checked in the contract's order: fields, key, signature, digest, nonce."""
+"""Verify a signed request.
+
+The checks run in a fixed order: headers, required components and parameters, key, signature, body
+digest (RFC 9530), and nonce. Each nonce is accepted once per key across all nodes.
+"""
 
 from __future__ import annotations
 
@@ -12,9 +16,9 @@ from sqlalchemy.exc import IntegrityError
 from sqlalchemy.orm import Session
 
 from restante.auth.signatures.base import (
-    Message,
-    Offered,
-    field_value,
+    ParsedSignature,
+    RawRequest,
+    join_header_lines,
     read_dictionary,
     read_signature,
     signature_base,
@@ -38,56 +42,50 @@ from restante.auth.signatures.errors import (
 )
 from restante.auth.signatures.jwk import VerifyingKey
 from restante.storage.ids import Prefix, decode_id
-from restante.storage.mysql.group_commit import Kind, Sharing
-from restante.storage.mysql.statements import Insert
+from restante.storage.mysql.group_commit import GroupingKey, RequestKind
+from restante.storage.mysql.statements import BulkInsert
 from restante.storage.tables.auth import signature_nonce
 
-# MERGED restante/identity/signatures/digests
-# Content-Digest, compared with the body (RFC 9530).
-
-ALGORITHMS = {"sha-256": hashlib.sha256, "sha-512": hashlib.sha512}
+DIGEST_ALGORITHMS = {"sha-256": hashlib.sha256, "sha-512": hashlib.sha512}
 
 
 def check_digest(lines: Sequence[str], content: bytes) -> None:
-    """Raise the refusal that fits where the field is not one of this content.
+    """Check the Content-Digest header lines against the body. Raises a DigestError subclass.
 
-    Every digest of a known algorithm has to be right; what else is there is not looked at.
+    Every digest with a supported algorithm must match. Other algorithms are ignored.
     """
     try:
-        members = read_dictionary(field_value(lines))
+        members = read_dictionary(join_header_lines(lines))
     except ValueError:
         raise DigestMalformed from None
     digests: dict[str, bytes] = {}
     for name, (value, _parameters) in members.items():
         if type(value) is not bytes:
             raise DigestMalformed
-        if name in ALGORITHMS:
+        if name in DIGEST_ALGORITHMS:
             digests[name] = value
     if not digests:
         raise DigestUnsupported
     for name, digest in digests.items():
-        if len(digest) != ALGORITHMS[name]().digest_size:
+        if len(digest) != DIGEST_ALGORITHMS[name]().digest_size:
             raise DigestInvalid
     for name, digest in digests.items():
-        if not hmac.compare_digest(digest, ALGORITHMS[name](content).digest()):
+        if not hmac.compare_digest(digest, DIGEST_ALGORITHMS[name](content).digest()):
             raise DigestMismatch
 
 
-# MERGED restante/identity/signatures/profile
-# What a signature has to cover and to say, before anybody looks for its key.
-
-COMPONENTS = ("@method", "@authority", "@path", "content-digest")
+REQUIRED_COMPONENTS = ("@method", "@authority", "@path", "content-digest")
 QUERY = "@query"
-PARAMETERS = ("created", "expires", "keyid", "nonce")
+REQUIRED_PARAMETERS = ("created", "expires", "keyid", "nonce")
 WINDOW_SECONDS = 300
 SKEW_SECONDS = 30
-"""How far `created` may lie ahead of our clock."""
+"""How far `created` may be ahead of our clock."""
 NONCE_LENGTHS = range(16, 129)
 
 
 @dataclass(frozen=True, slots=True)
-class Parameters:
-    """The parameters of the profile; instants in seconds since 1970. `alg` need not be named."""
+class SignatureParameters:
+    """The validated parameters of a signature. Times are Unix times, and `alg` is optional."""
 
     created: int
     expires: int
@@ -97,56 +95,57 @@ class Parameters:
 
 
 def required_components(*, has_query: bool) -> tuple[str, ...]:
-    """Those that a signature has to cover, whole and as they are."""
-    return (*COMPONENTS[:3], QUERY, *COMPONENTS[3:]) if has_query else COMPONENTS
+    """Return the components that a signature must cover, without component parameters."""
+    return (
+        (*REQUIRED_COMPONENTS[:3], QUERY, *REQUIRED_COMPONENTS[3:])
+        if has_query
+        else REQUIRED_COMPONENTS
+    )
 
 
-def check_coverage(offered: Offered, message: Message) -> None:
-    """Raise SignatureComponentMissing where a component of the profile is not covered."""
-    covered = {c.name for c in offered.components if not c.parameters}
+def check_coverage(signature: ParsedSignature, message: RawRequest) -> None:
+    """Raise SignatureComponentMissing if the signature omits a required component."""
+    covered = {c.name for c in signature.components if not c.parameters}
     for name in required_components(has_query=message.has_query):
         if name not in covered:
             raise SignatureComponentMissing(f"The signature does not cover `{name}`.")
 
 
-def check_parameters(offered: Offered, now: float) -> Parameters:
-    """The parameters, good at this time (seconds since 1970); the refusal that fits where not."""
-    given = offered.parameters
-    for name in PARAMETERS:
+def check_parameters(signature: ParsedSignature, now: float) -> SignatureParameters:
+    """Validate the parameters at Unix time `now`. Raises a SignatureError subclass."""
+    given = signature.parameters
+    for name in REQUIRED_PARAMETERS:
         if name not in given:
             raise SignatureParamMissing(f"The signature lacks the parameter `{name}`.")
-    found = Parameters(
+    parameters = SignatureParameters(
         created=given["created"],
         expires=given["expires"],
         keyid=given["keyid"],
         nonce=given["nonce"],
         alg=given.get("alg"),
     )
-    if len(found.nonce) not in NONCE_LENGTHS:
+    if len(parameters.nonce) not in NONCE_LENGTHS:
         raise SignatureNonceInvalid
-    if found.expires <= found.created:
+    if parameters.expires <= parameters.created:
         raise SignatureWindowInvalid
-    if found.expires - found.created > WINDOW_SECONDS:
+    if parameters.expires - parameters.created > WINDOW_SECONDS:
         raise SignatureWindowTooLong
-    if found.created > now + SKEW_SECONDS:
+    if parameters.created > now + SKEW_SECONDS:
         raise SignatureNotYetValid
-    if found.expires < now:
+    if parameters.expires < now:
         raise SignatureExpired
-    return found
+    return parameters
 
 
 def accept_signature(*, has_query: bool) -> str:
-    """The Accept-Signature field that asks for such a signature (RFC 9421, section 5.1)."""
+    """Return the Accept-Signature header that requests a valid signature (RFC 9421, section 5.1)."""
     names = " ".join(f'"{name}"' for name in required_components(has_query=has_query))
     return f"sig1=({names});created;expires"
 
 
-# MERGED restante/identity/signatures/verification
-
-
 @dataclass(frozen=True, slots=True)
-class Spending:
-    """A nonce to be spent: by which key, and until when (seconds since 1970) it has to be known."""
+class NonceUse:
+    """A nonce to consume, with its key and the Unix time at which its signature expires."""
 
     key: VerifyingKey
     nonce: str
@@ -155,40 +154,48 @@ class Spending:
 
 FindKey = Callable[[str], VerifyingKey | None]
 ReadContent = Callable[[], bytes]
-SpendNonce = Callable[[Spending], bool]
+ConsumeNonce = Callable[[NonceUse], bool]
 
 
 def verify(
-    message: Message,
+    message: RawRequest,
     *,
     now: float,
     find_key: FindKey,
     read_content: ReadContent,
-    spend_nonce: SpendNonce,
+    consume_nonce: ConsumeNonce,
 ) -> VerifyingKey:
-    """The key that signed the request; a SignatureRefused or DigestRefused where it does not hold.
+    """Verify a signed request and return the key that signed it.
 
-    `now`: seconds since 1970. `find_key`: the live key of that id of this caller, if any.
-    `read_content`: the body as it came, asked for once the signature holds. `spend_nonce`: whether
-    the nonce was new for its key; asked last, so that nobody else can use one up.
+    Args:
+        message: The request as it was sent.
+        now: The current Unix time.
+        find_key: Returns the caller's live key with the given id, or None.
+        read_content: Returns the raw body. It is called only after the signature has been verified.
+        consume_nonce: Records a nonce and returns whether it was new. It is called last, so that a
+            forged request cannot use up a nonce.
+
+    Raises:
+        SignatureError: The signature is missing, invalid or replayed.
+        DigestError: The digest is invalid or does not match the body.
     """
-    offered = read_signature(message.fields)
-    base = signature_base(offered, message)
-    check_coverage(offered, message)
-    parameters = check_parameters(offered, now)
-    key = _key(parameters, find_key)
-    if not message.is_for_us:
+    signature = read_signature(message.headers)
+    base = signature_base(signature, message)
+    check_coverage(signature, message)
+    parameters = check_parameters(signature, now)
+    key = _resolve_key(parameters, find_key)
+    if not message.matches_origin:
         raise SignatureInvalid("The request was sent to another authority than this server's.")
-    if not key.verifies(offered.signature, base):
+    if not key.verifies(signature.signature, base):
         raise SignatureInvalid
-    check_digest(message.fields["content-digest"], read_content())
-    spending = Spending(key, parameters.nonce, parameters.expires)
-    if parameters.created < key.since or not spend_nonce(spending):
+    check_digest(message.headers["content-digest"], read_content())
+    use = NonceUse(key, parameters.nonce, parameters.expires)
+    if parameters.created < key.since or not consume_nonce(use):
         raise SignatureNonceReplayed
     return key
 
 
-def _key(parameters: Parameters, find_key: FindKey) -> VerifyingKey:
+def _resolve_key(parameters: SignatureParameters, find_key: FindKey) -> VerifyingKey:
     key = find_key(parameters.keyid)
     if key is None:
         raise SignatureUnknownKey
@@ -197,30 +204,27 @@ def _key(parameters: Parameters, find_key: FindKey) -> VerifyingKey:
     return key
 
 
-# MERGED restante/identity/nonces
-# Nonces of signed requests: each is good for one request of its key, over all nodes.
-
-Run = Callable[[Callable[[Session], None], Sharing], None]
+RunGrouped = Callable[[Callable[[Session], None], GroupingKey], None]
 
 
-def spend(run: Run, spending: Spending) -> bool:
-    """Whether the nonce was new for its key, which it is no more: committed, with others that wait.
+def record_nonce(run: RunGrouped, use: NonceUse) -> bool:
+    """Record a nonce in a group commit, and return whether it was new for its key.
 
-    Kept until its signature has run out, and as long again as clocks may differ.
+    The nonce is stored until its signature expires, plus the allowed clock skew.
     """
-    expires_at = datetime.fromtimestamp(spending.expires, UTC).replace(tzinfo=None)
-    nonce_hash = hashlib.sha256(spending.nonce.encode()).digest()
+    expires_at = datetime.fromtimestamp(use.expires, UTC).replace(tzinfo=None)
+    nonce_hash = hashlib.sha256(use.nonce.encode()).digest()
     row = (
-        decode_id(Prefix.KEY, spending.key.key_id),
+        decode_id(Prefix.KEY, use.key.key_id),
         nonce_hash,
         expires_at + timedelta(seconds=SKEW_SECONDS),
     )
-    sharing = Sharing(kind=Kind.NONCE, order=nonce_hash, events=1)
+    grouping = GroupingKey(kind=RequestKind.NONCE, order=nonce_hash, events=1)
     try:
-        run(lambda session: _SPENT.later(session, [row]), sharing)
+        run(lambda session: _INSERT_NONCE.defer(session, [row]), grouping)
     except IntegrityError:
         return False
     return True
 
 
-_SPENT = Insert(signature_nonce, "key_id", "nonce_hash", "expires_at")
+_INSERT_NONCE = BulkInsert(signature_nonce, "key_id", "nonce_hash", "expires_at")

@@ -1,6 +1,7 @@
-"""Claim: take events under a lease. Two claimers at once get disjoint events and neither waits.
+"""Claim events under a lease (visibility timeout).
 
-`claim_order` chooses and locks the events. This module checks limits and writes the leases.
+Concurrent claims get different events and do not wait for each other. `claim_order` chooses and
+locks the events. This module checks the agent's limits and writes the leases.
 """
 
 from __future__ import annotations
@@ -14,29 +15,32 @@ from typing import NamedTuple
 from sqlalchemy import bindparam, func, select
 from sqlalchemy.orm import Session
 
-from restante.cache import Recent
+from restante.cache import LRUCache
 from restante.context import context
 from restante.inbox import failures, timers
 from restante.inbox.leasing.claim_id import (
     ClaimId,
-    claimed_json,
-    forget,
-    is_known,
-    keep,
-    live_events,
+    delete_claim_id,
+    is_claim_id_used,
+    load_live_events,
+    record_claim_id,
+    serialize_claimed_event,
 )
 from restante.inbox.leasing.claim_order import ClaimRow, lock_next
 from restante.inbox.page_size import fit_page
-from restante.inbox.rows import update_by_place
-from restante.inbox.summary import COUNTED, Look, check_cursor, look
-from restante.instrumentation import What, observe
-from restante.lifecycle import Gate
+from restante.inbox.rows import update_by_pk
+from restante.inbox.summary import COUNT_CAP, InboxSummary, check_cursor, load_summary
+from restante.instrumentation import EngineMetric, record_metric
+from restante.lifecycle import State
 from restante.permissions.principal import Principal, Project
-from restante.storage.clock import offset
-from restante.storage.mysql.statements import Statement, stretch
+from restante.storage.clock import clock_offset
+from restante.storage.mysql.statements import CompiledStatement, as_range
 from restante.storage.tables.inbox import agent_inbox, event_content
 
-# MERGED restante/inbox/claim
+ESTIMATE_TTL_SECONDS = 1.0
+SAFETY_FACTOR = 8
+"""Counting is skipped only while the estimate is at most the limit divided by this factor."""
+_CACHE_SIZE = 10_000
 
 
 class ClaimContentRow(NamedTuple):
@@ -57,9 +61,13 @@ class ProgressSizeRow(NamedTuple):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ClaimRequest:
-    """`projects`: covered and asked for. `after_cursor` and `epoch` filter nothing.
+    """The parameters of a claim.
 
-    `traceparent`: the trace that the claim belongs to; it goes to the timelines.
+    Attributes:
+        projects: The requested projects, already checked against the agent's scopes.
+        claim_id: Makes the claim idempotent. A retry returns the same events.
+        after_cursor: Only validated, together with `epoch`. Neither filters the events.
+        traceparent: The trace of the claim. It is recorded in each event's timeline.
     """
 
     projects: tuple[Project, ...]
@@ -73,8 +81,15 @@ class ClaimRequest:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Claimed:
-    """`events`: JSON objects, ready. `reason`: why nothing could be taken, paused or in_flight."""
+class ClaimResult:
+    """The result of a claim.
+
+    Attributes:
+        events: The claimed events, each serialised as a JSON object.
+        claimable: The number of events that are still claimable, up to `COUNT_CAP`.
+        reason: Why the agent may not claim at the moment: `paused` or `in_flight`.
+        spent: True if the claim id was used before and none of its leases is still live.
+    """
 
     events: list[bytes]
     claim_id: str
@@ -84,95 +99,109 @@ class Claimed:
     spent: bool = False
 
 
-def claim(session: Session, agent: Principal, request: ClaimRequest) -> Claimed:
-    """Claim events of the agent's own inbox. Raises CursorGone; an empty answer stores nothing."""
-    claim_id = ClaimId.of(request.claim_id, request.consumer)
-    seen = _look(session, agent, request)
-    # after the look: a first call of this name that has just taken what it did not see is seen here
-    if request.claim_id is not None and is_known(session, agent.id, claim_id):
-        events = live_events(session, agent.id, request.projects, seen.now, claim_ref=claim_id.ref)
-        return _answer(seen, claim_id, events, spent=not events)
-    if seen.paused:
-        return _answer(seen, claim_id, [], reason="paused")
-    if seen.in_flight >= seen.max_in_flight:
-        return _answer(seen, claim_id, [], reason="in_flight")
-    keeps = request.claim_id is not None and bool(seen.claimable_projects)
-    if keeps:  # before anything is taken: a first call that still runs is waited for
-        keep(session, agent.id, claim_id, seen.now)
-    rows, now = _take(
-        session, agent.id, seen, min(request.limit, seen.max_in_flight - seen.in_flight)
+def claim(session: Session, agent: Principal, request: ClaimRequest) -> ClaimResult:
+    """Claim the next events in the agent's inbox. A claim that gets no events is not recorded.
+
+    Raises:
+        CursorGone: The request's cursor or epoch is no longer valid.
+    """
+    claim_id = ClaimId.from_request(request.claim_id, request.consumer)
+    summary = _refresh_summary(session, agent, request)
+    # Check this after loading the summary. If a concurrent request with this claim id took events
+    # that the summary no longer shows, its record is visible by now.
+    if request.claim_id is not None and is_claim_id_used(session, agent.id, claim_id):
+        events = load_live_events(
+            session, agent.id, request.projects, summary.now, claim_ref=claim_id.ref
+        )
+        return _build_result(summary, claim_id, events, spent=not events)
+    if summary.paused:
+        return _build_result(summary, claim_id, [], reason="paused")
+    if summary.in_flight >= summary.max_in_flight:
+        return _build_result(summary, claim_id, [], reason="in_flight")
+    must_record_id = request.claim_id is not None and bool(summary.claimable_projects)
+    if must_record_id:  # Record the id first, so that a concurrent retry waits here.
+        record_claim_id(session, agent.id, claim_id, summary.now)
+    rows, now = _lock_page(
+        session, agent.id, summary, min(request.limit, summary.max_in_flight - summary.in_flight)
     )
     if not rows:
-        if keeps:
-            forget(session, agent.id, claim_id)
-        if seen.claimable():
-            observe(session, What.CLAIMED_NOTHING)
-        return _answer(seen, claim_id, [])
+        if must_record_id:
+            delete_claim_id(session, agent.id, claim_id)
+        if summary.claimable():
+            record_metric(session, EngineMetric.CLAIMED_NOTHING)
+        return _build_result(summary, claim_id, [])
     if request.traceparent is not None:
-        failures.note_claims(
+        failures.add_claim_entries(
             session, rows, now, consumer=request.consumer, traceparent=request.traceparent
         )
-    return _answer(seen, claim_id, _lease(session, agent.id, rows, now, request, claim_id))
+    return _build_result(
+        summary, claim_id, _grant_leases(session, agent.id, rows, now, request, claim_id)
+    )
 
 
-def _look(session: Session, agent: Principal, request: ClaimRequest) -> Look:
-    """The inbox once its due timers have run, with what the agent holds where that may matter."""
-    known = context(session).in_flight
-    counts_held = known is None or not known.try_reserve(agent.id, request.limit)
+def _refresh_summary(session: Session, agent: Principal, request: ClaimRequest) -> InboxSummary:
+    """Run the inbox's due timers and return its summary. Raises CursorGone for a stale cursor."""
+    estimator = context(session).in_flight
+    must_count = estimator is None or not estimator.try_reserve(agent.id, request.limit)
 
-    def once() -> Look:
-        counted = COUNTED + request.limit
-        return look(session, agent, request.projects, counted=counted, counts_held=counts_held)
+    def load() -> InboxSummary:
+        cap = COUNT_CAP + request.limit
+        return load_summary(session, agent, request.projects, cap=cap, count_in_flight=must_count)
 
-    seen = once()
-    if known is not None and not counts_held and known.limit_changed(agent.id, seen.max_in_flight):
-        counts_held = True
-        seen = once()
-    check_cursor(session, agent.id, seen, request.after_cursor, request.epoch)
-    if seen.is_due and timers.run_due(session, agent.id, nowait=True):
-        seen = once()
-    if known is not None and counts_held:
-        held = seen.in_flight + request.limit
-        known.record(agent.id, held, limit=seen.max_in_flight)
-    return seen
+    summary = load()
+    if (
+        estimator is not None
+        and not must_count
+        and estimator.limit_changed(agent.id, summary.max_in_flight)
+    ):
+        must_count = True
+        summary = load()
+    check_cursor(session, agent.id, summary, request.after_cursor, request.epoch)
+    if summary.has_due_timers and timers.run_due(session, agent.id, nowait=True):
+        summary = load()
+    if estimator is not None and must_count:
+        estimator.record(agent.id, summary.in_flight + request.limit, limit=summary.max_in_flight)
+    return summary
 
 
-def _answer(
-    seen: Look,
+def _build_result(
+    summary: InboxSummary,
     claim_id: ClaimId,
     events: list[bytes],
     *,
     reason: str | None = None,
     spent: bool = False,
-) -> Claimed:
-    claimable = 0 if seen.paused else seen.claimable(taken=len(events))
-    return Claimed(
+) -> ClaimResult:
+    claimable = 0 if summary.paused else summary.claimable(taken=len(events))
+    return ClaimResult(
         events=events,
-        claim_id=claim_id.text if events or spent else claim_id.unused,
+        claim_id=claim_id.text if events or spent else claim_id.unused_text,
         claimable=claimable,
-        next_poll_ms=seen.next_poll_ms(claimable),
+        next_poll_ms=summary.next_poll_ms(claimable),
         reason=reason,
         spent=spent,
     )
 
 
-def _take(
-    session: Session, recipient_id: bytes, seen: Look, room: int
+def _lock_page(
+    session: Session, recipient_id: bytes, summary: InboxSummary, limit: int
 ) -> tuple[list[ClaimRow], datetime]:
-    """Lock the next events, up to `room` of them and one page of payload, and read the clock."""
-    rows = lock_next(session, recipient_id, seen.claimable_projects, room)
-    now = max(row.now for row in rows) + offset(session) if rows else seen.now
+    """Lock up to `limit` events that fit into one page. Return them with the database's time."""
+    rows = lock_next(session, recipient_id, summary.claimable_projects, limit)
+    now = max(row.now for row in rows) + clock_offset(session) if rows else summary.now
     # An event that has just expired is left to its timer.
     live = (row for row in rows if row.expires_at is None or row.expires_at > now)
     page = fit_page(live, lambda row: row.payload_bytes)
     # Only an event that was claimed before can have progress.
-    if again := [row.sequence_number for row in page if row.claim_generation]:
-        sizes = dict(_PROGRESS_SIZES.rows(session, {"recipient": recipient_id, "numbers": again}))
+    if reclaimed := [row.sequence_number for row in page if row.claim_generation]:
+        sizes = dict(
+            _PROGRESS_SIZES.rows(session, {"recipient": recipient_id, "numbers": reclaimed})
+        )
         page = fit_page(page, lambda row: row.payload_bytes + sizes.get(row.sequence_number, 0))
     return page, now
 
 
-def _lease(
+def _grant_leases(
     session: Session,
     recipient_id: bytes,
     rows: Sequence[ClaimRow],
@@ -180,23 +209,29 @@ def _lease(
     request: ClaimRequest,
     claim_id: ClaimId,
 ) -> list[bytes]:
-    """Put the locked rows under a lease → the events as JSON, in the order of `rows`."""
-    again = sum(row.claim_generation > 0 for row in rows)
-    if again < len(rows):
-        observe(session, What.CLAIMED, "first", times=len(rows) - again, recipient_id=recipient_id)
-    if again:
-        observe(session, What.CLAIMED, "again", times=again)
-    ends = now + timedelta(seconds=request.lease_seconds)
-    numbers = stretch([row.sequence_number for row in rows])
-    _CLAIM.later(
+    """Lease the locked rows, and return the events as JSON in the same order."""
+    reclaimed = sum(row.claim_generation > 0 for row in rows)
+    if reclaimed < len(rows):
+        record_metric(
+            session,
+            EngineMetric.CLAIMED,
+            "first",
+            count=len(rows) - reclaimed,
+            recipient_id=recipient_id,
+        )
+    if reclaimed:
+        record_metric(session, EngineMetric.CLAIMED, "again", count=reclaimed)
+    lease_end = now + timedelta(seconds=request.lease_seconds)
+    numbers = as_range([row.sequence_number for row in rows])
+    _CLAIM.defer(
         session,
         {
             "recipient": recipient_id,
             "numbers": numbers,
-            "consumer_is": request.consumer or "",
+            "new_consumer": request.consumer or "",
             "ref": claim_id.ref,
             "now": now,
-            "ends": ends,
+            "lease_end": lease_end,
         },
     )
     contents = {
@@ -204,39 +239,77 @@ def _lease(
         for content in _CONTENT.rows(session, {"recipient": recipient_id, "numbers": numbers})
     }
     return [
-        claimed_json(
+        serialize_claimed_event(
             row,
             contents[row.sequence_number],
             generation=row.claim_generation + 1,
             attempts=row.attempts + 1,
-            ends=ends,
+            lease_end=lease_end,
             now=now,
         )
         for row in rows
     ]
 
 
-_CLAIM = Statement(
-    update_by_place()
+@dataclass(slots=True)
+class _Estimate:
+    counted_at: float
+    in_flight: int
+    limit: int
+
+
+class InFlightEstimator:
+    """A per-process estimate of how many events each agent has in flight.
+
+    It lets most claims skip the count, which is slow on a busy inbox because it scans index entries
+    that InnoDB has not purged yet. Each process remembers its last count and adds what it has
+    claimed since. It counts again after one second, or when the estimate passes 1/8 of the limit.
+    The margin allows for claims by other processes.
+    """
+
+    def __init__(self, *, clock: Callable[[], float] = time.monotonic) -> None:
+        self._clock = clock
+        self._estimates: LRUCache[bytes, _Estimate] = LRUCache(_CACHE_SIZE)
+
+    def try_reserve(self, recipient_id: bytes, count: int) -> bool:
+        """Add `count` to the estimate, and return whether it is safe to skip counting."""
+        estimate = self._estimates.get(recipient_id)
+        if estimate is None or self._clock() - estimate.counted_at >= ESTIMATE_TTL_SECONDS:
+            return False
+        estimate.in_flight += count
+        return estimate.in_flight * SAFETY_FACTOR <= estimate.limit
+
+    def limit_changed(self, recipient_id: bytes, limit: int) -> bool:
+        """Return whether `limit` differs from the limit at the time of the last count."""
+        estimate = self._estimates.get(recipient_id)
+        return estimate is None or estimate.limit != limit
+
+    def record(self, recipient_id: bytes, in_flight: int, *, limit: int) -> None:
+        """Store a new count, which includes the events that are being claimed."""
+        self._estimates.put(recipient_id, _Estimate(self._clock(), in_flight, limit))
+
+
+_CLAIM = CompiledStatement(
+    update_by_pk()
     .where(
         agent_inbox.c.recipient_id == bindparam("recipient"),
         agent_inbox.c.sequence_number.in_(bindparam("numbers", expanding=True)),
     )
     .values(
-        state=Gate.CLAIMED.value,
+        state=State.CLAIMED.value,
         claim_generation=agent_inbox.c.claim_generation + 1,
         attempts=agent_inbox.c.attempts + 1,
-        consumer=bindparam("consumer_is"),
+        consumer=bindparam("new_consumer"),
         claim_ref=bindparam("ref"),
         claimed_at=bindparam("now"),
         first_claimed_at=func.coalesce(agent_inbox.c.first_claimed_at, bindparam("now")),
-        claim_expires_at=bindparam("ends"),
-        due_at=bindparam("ends"),
+        claim_expires_at=bindparam("lease_end"),
+        due_at=bindparam("lease_end"),
         not_before=None,
         claim_ended_by=0,
     )
 )
-_CONTENT = Statement(
+_CONTENT = CompiledStatement(
     select(
         event_content.c.sequence_number,
         event_content.c.envelope,
@@ -248,7 +321,7 @@ _CONTENT = Statement(
     ),
     ClaimContentRow,
 )
-_PROGRESS_SIZES = Statement(
+_PROGRESS_SIZES = CompiledStatement(
     select(
         event_content.c.sequence_number,
         func.coalesce(func.length(event_content.c.progress), 0).label("size"),
@@ -258,47 +331,3 @@ _PROGRESS_SIZES = Statement(
     ),
     ProgressSizeRow,
 )
-
-
-# MERGED restante/inbox/in_flight
-# How many events an agent holds, counted only where it may come near what it may hold.
-#
-# The count walks the index entries of all that was claimed and acked and is not purged yet: on a busy
-# inbox it took half of the look at it. While the last count, and what this process has taken since,
-# are far from the limit, it is left out. Other processes may take as much meanwhile, so far is an eighth.
-
-FRESH_SECONDS = 1.0
-FAR = 8
-_KEPT = 10_000
-
-
-@dataclass(slots=True)
-class _Counted:
-    at: float
-    held: int
-    most: int
-
-
-class InFlight:
-    """What one process knows."""
-
-    def __init__(self, *, clock: Callable[[], float] = time.monotonic) -> None:
-        self._clock = clock
-        self._counted: Recent[bytes, _Counted] = Recent(_KEPT)
-
-    def try_reserve(self, recipient_id: bytes, count: int) -> bool:
-        """Whether so many more may be taken without a count, the agent being far from its limit."""
-        known = self._counted.get(recipient_id)
-        if known is None or self._clock() - known.at >= FRESH_SECONDS:
-            return False
-        known.held += count
-        return known.held * FAR <= known.most
-
-    def limit_changed(self, recipient_id: bytes, limit: int) -> bool:
-        """Whether that is the limit that the agent was far from: it may have been lowered since."""
-        known = self._counted.get(recipient_id)
-        return known is None or known.most != limit
-
-    def record(self, recipient_id: bytes, in_flight: int, *, limit: int) -> None:
-        """It was counted, and what is being taken added; the agent may hold `most`."""
-        self._counted.put(recipient_id, _Counted(self._clock(), in_flight, limit))

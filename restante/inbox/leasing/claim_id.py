@@ -1,8 +1,11 @@
-"""A claim's own name: repeating it gives back what it took and claims nothing.
+"""Claim ids, which make a claim safe to retry, and the listing of live claims.
 
-A caller's claim_id is recorded with the claim (unique, so of two first calls one claims and the
-other repeats it). Where he gives none the server makes one that needs no record: it ends in a check
-of itself, which no name of a caller's has by chance, and is given out whole only with events.
+Repeating a claim id returns the events of the first claim and claims nothing new. An id that the
+caller chose is recorded under a unique key, so only one of two concurrent requests claims.
+
+If the caller sends no id, the server generates one that needs no record. It ends in a checksum,
+which a caller's id will not match by chance. The checksum is sent only together with events, so it
+shows that the id has been used.
 """
 
 from __future__ import annotations
@@ -19,63 +22,66 @@ from sqlalchemy import ColumnElement, LargeBinary, Select, cast, delete, insert,
 from sqlalchemy.exc import IntegrityError
 from sqlalchemy.orm import Session
 
-from restante.inbox.envelope import event_json, quoted
+from restante.inbox.envelope import serialize_event, timestamp_json
 from restante.inbox.page_size import fit_page, stored_size
-from restante.lifecycle import Gate
+from restante.lifecycle import State
 from restante.permissions.principal import Principal, Project
-from restante.permissions.scopes import Verb
+from restante.permissions.scopes import ScopeAction
 from restante.storage import pagination
 from restante.storage.clock import database_now
 from restante.storage.ids import new_id
 from restante.storage.tables.inbox import agent_inbox, claim_record, event_content
-from restante.storage.transaction import Repeat
+from restante.storage.transaction import RetryTransaction
 
-_OURS = "clm_"
-_IS_OURS = re.compile(_OURS + "[0-9a-f]{40}")
-_CHECK = 8
+_GENERATED_PREFIX = "clm_"
+_GENERATED_PATTERN = re.compile(_GENERATED_PREFIX + "[0-9a-f]{40}")
+_CHECKSUM_LENGTH = 8
 
 
 @dataclass(frozen=True, slots=True)
 class ClaimId:
-    """The text given out, and the 16 bytes of it and its consumer that the rows carry."""
+    """A claim's public id, and the 16-byte hash of id and consumer that is stored on its events."""
 
     text: str
     ref: bytes
 
     @classmethod
-    def of(cls, text: str | None, consumer: str | None) -> ClaimId:
-        """That of the caller, or a new one."""
+    def from_request(cls, text: str | None, consumer: str | None) -> ClaimId:
+        """Use the caller's id, or generate one if there is none."""
         if not text:
-            text = _OURS + new_id().hex()
-            text += _check(text)
+            text = _GENERATED_PREFIX + new_id().hex()
+            text += _checksum(text)
         name = f"{consumer or ''}\0{text}"
         return cls(text, hashlib.sha256(name.encode()).digest()[:16])
 
     @property
-    def is_ours(self) -> bool:
-        """Whether the server made it."""
-        return _IS_OURS.fullmatch(self.text) is not None and self.text.endswith(
-            _check(self.text[:-_CHECK])
+    def is_generated(self) -> bool:
+        """Whether the server generated this id and it has its checksum."""
+        return _GENERATED_PATTERN.fullmatch(self.text) is not None and self.text.endswith(
+            _checksum(self.text[:-_CHECKSUM_LENGTH])
         )
 
     @property
-    def unused(self) -> str:
-        """What is given out where nothing was taken: whoever sends it claims for the first time."""
-        return self.text[:-_CHECK] if self.is_ours else self.text
+    def unused_text(self) -> str:
+        """The id to return when nothing was claimed. Sending it again starts a new claim."""
+        return self.text[:-_CHECKSUM_LENGTH] if self.is_generated else self.text
 
 
-def _check(text: str) -> str:
-    return hashlib.sha256(text.encode()).hexdigest()[:_CHECK]
+def _checksum(text: str) -> str:
+    return hashlib.sha256(text.encode()).hexdigest()[:_CHECKSUM_LENGTH]
 
 
-def held_by(consumer: str) -> ColumnElement[bool]:
-    """The events that a consumer of this very name holds: MySQL's text lets spaces at the end pass."""
+def claimed_by(consumer: str) -> ColumnElement[bool]:
+    """Build the SQL condition that an event is claimed by exactly this consumer.
+
+    It compares bytes, because MySQL ignores trailing spaces when it compares text.
+    """
     return cast(agent_inbox.c.consumer, LargeBinary) == consumer.encode()
 
 
-def is_known(session: Session, recipient_id: bytes, claim_id: ClaimId) -> bool:
-    """Tell whether a claim of this name has taken something."""
-    if claim_id.is_ours:
+def is_claim_id_used(session: Session, recipient_id: bytes, claim_id: ClaimId) -> bool:
+    """Return whether a claim with this id has already taken events."""
+    if claim_id.is_generated:
         return True
     found = session.connection().execute(
         select(claim_record.c.created_at).where(
@@ -85,19 +91,21 @@ def is_known(session: Session, recipient_id: bytes, claim_id: ClaimId) -> bool:
     return found.first() is not None
 
 
-def keep(session: Session, recipient_id: bytes, claim_id: ClaimId, now: datetime) -> None:
-    """Record a claim that is about to take something; the same one at once waits here."""
+def record_claim_id(
+    session: Session, recipient_id: bytes, claim_id: ClaimId, now: datetime
+) -> None:
+    """Record a claim id before claiming. A concurrent request with the same id waits here."""
     try:
         session.connection().execute(
             insert(claim_record),
             {"recipient_id": recipient_id, "claim_ref": claim_id.ref, "created_at": now},
         )
     except IntegrityError as error:
-        raise Repeat from error  # the same claim, called twice at once: the other one has it
+        raise RetryTransaction from error  # A concurrent request with this id recorded it first.
 
 
-def forget(session: Session, recipient_id: bytes, claim_id: ClaimId) -> None:
-    """The claim took nothing after all."""
+def delete_claim_id(session: Session, recipient_id: bytes, claim_id: ClaimId) -> None:
+    """Delete the record of a claim that got no events."""
     session.connection().execute(
         delete(claim_record).where(
             claim_record.c.recipient_id == recipient_id, claim_record.c.claim_ref == claim_id.ref
@@ -105,7 +113,7 @@ def forget(session: Session, recipient_id: bytes, claim_id: ClaimId) -> None:
     )
 
 
-def live_events(
+def load_live_events(
     session: Session,
     recipient_id: bytes,
     projects: Sequence[Project],
@@ -117,7 +125,7 @@ def live_events(
 
     The claim itself was limited to one page, so the list needs no limit of its own.
     """
-    live = _live(recipient_id, projects, now)
+    live = _select_live(recipient_id, projects, now)
     return _load(session, live.where(agent_inbox.c.claim_ref == claim_ref), now)
 
 
@@ -142,25 +150,25 @@ def list_live_claims(
 
     """
     now = database_now(session)
-    live = _live(agent.id, agent.require_any(Verb.CLAIM), now)
+    live = _select_live(agent.id, agent.require_any(ScopeAction.CLAIM), now)
     if consumer is not None:
-        live = live.where(held_by(consumer))
-    name = ("claims", agent.public_id, consumer or "")
+        live = live.where(claimed_by(consumer))
+    list_key = ("claims", agent.public_id, consumer or "")
     rank, number = agent_inbox.c.rank, agent_inbox.c.sequence_number
-    if (after := pagination.take(session, name, token)) is not None:
+    if (after := pagination.decode(session, list_key, token)) is not None:
         live = live.where((rank > after[0]) | ((rank == after[0]) & (number > after[1])))
     size = stored_size(event_content.c.envelope, event_content.c.progress)
     sizes = live.with_only_columns(rank, number, agent_inbox.c.payload_bytes, size)
     rows = session.connection().execute(sizes.limit(limit + 1)).all()
     fitting = fit_page(rows[:limit], lambda row: row.payload_bytes + row.size)
-    page, next_token = pagination.cut(
-        session, name, rows, len(fitting), lambda row: [row.rank, row.sequence_number]
+    page, next_token = pagination.paginate(
+        session, list_key, rows, len(fitting), lambda row: [row.rank, row.sequence_number]
     )
     numbers = [row.sequence_number for row in page]
     return _load(session, live.where(number.in_(numbers)), now), next_token
 
 
-def _live(recipient_id: bytes, projects: Sequence[Project], now: datetime) -> Select[Any]:
+def _select_live(recipient_id: bytes, projects: Sequence[Project], now: datetime) -> Select[Any]:
     return (
         select(
             agent_inbox, event_content.c.envelope, event_content.c.payload, event_content.c.progress
@@ -173,47 +181,49 @@ def _live(recipient_id: bytes, projects: Sequence[Project], now: datetime) -> Se
         .where(
             agent_inbox.c.recipient_id == recipient_id,
             agent_inbox.c.project_id.in_([p.id for p in projects]),
-            agent_inbox.c.state == Gate.CLAIMED.value,
+            agent_inbox.c.state == State.CLAIMED.value,
             agent_inbox.c.claim_expires_at > now,
         )
-        .order_by(agent_inbox.c.rank, agent_inbox.c.sequence_number)  # as they were given
+        .order_by(agent_inbox.c.rank, agent_inbox.c.sequence_number)  # This is the claim order.
     )
 
 
 def _load(session: Session, statement: Select[Any], now: datetime) -> list[bytes]:
     return [
-        claimed_json(
+        serialize_claimed_event(
             row,
             row,
             generation=row.claim_generation,
             attempts=row.attempts,
-            ends=row.claim_expires_at,
+            lease_end=row.claim_expires_at,
             now=now,
         )
         for row in session.connection().execute(statement)
     ]
 
 
-def claimed_json(
-    row: Any, content: Any, *, generation: int, attempts: int, ends: datetime, now: datetime
+def serialize_claimed_event(
+    row: Any, content: Any, *, generation: int, attempts: int, lease_end: datetime, now: datetime
 ) -> bytes:
     """Render a claimed event as JSON, with its generation, fence, lease and last progress."""
-    lease = _lease_members(generation, row.fence_base, ends, now)
-    return event_json(
+    lease = _lease_fields(generation, row.fence_base, lease_end, now)
+    return serialize_event(
         row,
         content.envelope,
         content.payload,
-        status=Gate.CLAIMED,
+        status=State.CLAIMED,
         attempts=attempts,
-        more=b'%b,"progress":%b' % (lease, content.progress or b"null"),
+        extra_fields=b'%b,"progress":%b' % (lease, content.progress or b"null"),
     )
 
 
-@lru_cache(maxsize=16)  # the events of a claim have them in common
-def _lease_members(generation: int, fence_base: int | None, ends: datetime, now: datetime) -> bytes:
+@lru_cache(maxsize=16)  # The events of one claim usually share these values.
+def _lease_fields(
+    generation: int, fence_base: int | None, lease_end: datetime, now: datetime
+) -> bytes:
     fence = b"null" if fence_base is None else b"%d" % (fence_base + generation)
-    remaining_ms = max(0, int((ends - now).total_seconds() * 1000))
-    return _LEASE % (generation, fence, quoted(ends), remaining_ms)
+    remaining_ms = max(0, int((lease_end - now).total_seconds() * 1000))
+    return _LEASE_TEMPLATE % (generation, fence, timestamp_json(lease_end), remaining_ms)
 
 
-_LEASE = b',"claim_generation":%d,"fence":%b,"claim_expires_at":%b,"lease_remaining_ms":%d'
+_LEASE_TEMPLATE = b',"claim_generation":%d,"fence":%b,"claim_expires_at":%b,"lease_remaining_ms":%d'

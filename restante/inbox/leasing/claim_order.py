@@ -17,11 +17,11 @@ from typing import Any, NamedTuple
 from sqlalchemy import Select, bindparam, select
 from sqlalchemy.orm import Session
 
-from restante.inbox.rows import select_by_place
-from restante.lifecycle import Gate
+from restante.inbox.rows import select_by_pk
+from restante.lifecycle import State
 from restante.permissions.principal import Project
 from restante.storage.clock import utc_now
-from restante.storage.mysql.statements import Statement
+from restante.storage.mysql.statements import CompiledStatement
 from restante.storage.tables.inbox import agent_inbox
 
 SPARE_CANDIDATES = 16
@@ -75,26 +75,26 @@ def lock_next(
     if not projects:
         return []
     if len(projects) == 1:
-        values = {"recipient": recipient_id, "project": projects[0].id, "room": limit}
+        values = {"recipient": recipient_id, "project": projects[0].id, "max_rows": limit}
         return _LOCK_RANGE.rows(session, values)
     queue = _merged_queue(session, recipient_id, projects, limit + SPARE_CANDIDATES)
     locked: list[ClaimRow] = []
     candidates: list[ClaimCandidateRow] = []
     spare = SPARE_CANDIDATES
-    while room := limit - len(locked):
-        wanted = min(room + spare, MAX_CANDIDATES)
+    while remaining := limit - len(locked):
+        wanted = min(remaining + spare, MAX_CANDIDATES)
         spare *= 2
         candidates += islice(queue, max(0, wanted - len(candidates)))
         if not candidates:
             break
-        # The statement locks in sequence order and stops at `room`. That is the claim order only
+        # The statement locks in sequence order and stops at the limit. That is the claim order only
         # within one rank, so a batch of mixed ranks has no spare candidates.
         same_rank = sum(candidate.rank == candidates[0].rank for candidate in candidates)
-        size = max(room, same_rank)
+        size = max(remaining, same_rank)
         batch, candidates = candidates[:size], candidates[size:]
         numbers = [candidate.sequence_number for candidate in batch]
         rows = _LOCK_LISTED.rows(
-            session, {"recipient": recipient_id, "numbers": numbers, "room": room}
+            session, {"recipient": recipient_id, "numbers": numbers, "max_rows": remaining}
         )
         by_number = {row.sequence_number: row for row in rows}
         locked += [by_number[number] for number in numbers if number in by_number]
@@ -109,7 +109,7 @@ def select_claimable(*columns: Any) -> Select[Any]:
         .where(
             agent_inbox.c.recipient_id == bindparam("recipient"),
             agent_inbox.c.project_id == bindparam("project"),
-            agent_inbox.c.state == Gate.CLAIMABLE.value,
+            agent_inbox.c.state == State.CLAIMABLE.value,
         )
         .order_by(agent_inbox.c.rank, agent_inbox.c.sequence_number)
     )
@@ -127,7 +127,7 @@ def _merged_queue(
         {"recipient": recipient_id, "project": project.id, "size": size, **_QUEUE_START}
         for project in projects
     ]
-    pages = _PEEK.rows_of_each(session, queries)
+    pages = _PEEK.rows_for_each(session, queries)
     return heapq.merge(
         *(_project_queue(session, query, page) for query, page in zip(queries, pages, strict=True))
     )
@@ -151,7 +151,7 @@ def _project_queue(
 
 
 _RANK, _NUMBER = agent_inbox.c.rank, agent_inbox.c.sequence_number
-_PEEK = Statement(
+_PEEK = CompiledStatement(
     select_claimable(_RANK, _NUMBER)
     .where(
         (bindparam("after_rank") < _RANK)
@@ -175,19 +175,20 @@ _COLUMNS = (
     # The statement never waits for a lock, so its clock is current.
     utc_now().label("now"),
 )
-_LOCK_RANGE = Statement(
-    select_claimable(*_COLUMNS).limit(bindparam("room")).with_for_update(skip_locked=True), ClaimRow
+_LOCK_RANGE = CompiledStatement(
+    select_claimable(*_COLUMNS).limit(bindparam("max_rows")).with_for_update(skip_locked=True),
+    ClaimRow,
 )
-_LOCK_LISTED = Statement(
-    select_by_place(*_COLUMNS)
+_LOCK_LISTED = CompiledStatement(
+    select_by_pk(*_COLUMNS)
     .where(
         agent_inbox.c.recipient_id == bindparam("recipient"),
         _NUMBER.in_(bindparam("numbers", expanding=True)),
-        # Both servers unlock a row that a read by primary key rejects.
-        agent_inbox.c.state == Gate.CLAIMABLE.value,
+        # MySQL and MariaDB unlock a row that fails this condition.
+        agent_inbox.c.state == State.CLAIMABLE.value,
     )
     .order_by(_NUMBER)
-    .limit(bindparam("room"))
+    .limit(bindparam("max_rows"))
     .with_for_update(skip_locked=True),
     ClaimRow,
 )

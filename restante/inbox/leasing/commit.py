@@ -1,7 +1,7 @@
-"""Commit through a cursor: the acknowledgement of a pure cursor reader.
+"""Commit a cursor: acknowledge events for an agent that reads by cursor and never claims.
 
-Completes, in sequence order, pending events that were never claimed and are no work assignment.
-Rows that a claim holds at that moment are passed over.
+A commit completes pending events in sequence order. It skips events that were ever claimed, work
+assignments, and rows that a concurrent claim has locked.
 """
 
 from __future__ import annotations
@@ -15,74 +15,82 @@ from sqlalchemy.orm import Session
 from restante.errors import ValidationFailed
 from restante.inbox import ordering, transitions
 from restante.inbox.leasing.settle import COMPLETE, DROP_PAYLOADS
-from restante.inbox.read import seen
-from restante.inbox.rows import select_by_place
-from restante.inbox.stats import ranks
+from restante.inbox.read import refresh_summary
+from restante.inbox.rows import select_by_pk
+from restante.inbox.stats import iter_ranks
 from restante.inbox.summary import check_cursor
-from restante.lifecycle import PENDING_GATES
+from restante.lifecycle import PENDING_STATES
 from restante.permissions.principal import Principal, Project
-from restante.permissions.scopes import Verb
+from restante.permissions.scopes import ScopeAction
 from restante.storage.clock import database_now
-from restante.storage.mysql.statements import stretch
+from restante.storage.mysql.statements import as_range
 from restante.storage.tables.inbox import agent_inbox
 
-MOST = 1_000
+MAX_EVENTS = 1_000
 
 
 def commit_through(
     session: Session, agent: Principal, through_cursor: int, epoch: str | None
 ) -> tuple[int, bool]:
-    """→ (how many were completed, whether there are more at or below the cursor).
+    """Complete up to `MAX_EVENTS` pending events at or below a cursor.
 
-    Raises CursorGone for another epoch, ValidationFailed for a cursor beyond head.
+    Returns:
+        The number of completed events, and whether more remain at or below the cursor.
+
+    Raises:
+        CursorGone: `epoch` is not the inbox's epoch.
+        ValidationFailed: The cursor is beyond the head.
     """
-    projects = agent.require_any(Verb.CLAIM)
-    first = seen(session, agent, projects)
-    check_cursor(session, agent.id, first, None, epoch)
-    if through_cursor > first.head:
-        raise ValidationFailed.at("/through_cursor", f"is beyond head, which is {first.head}")
-    found = _candidates(session, agent.id, projects, through_cursor)
-    candidates, has_more = found[:MOST], len(found) > MOST
-    names = {transitions.key_name(row) for row in candidates if row.key_hash is not None}
-    keys = ordering.lock_keys(session, names) if names else {}
+    projects = agent.require_any(ScopeAction.CLAIM)
+    summary = refresh_summary(session, agent, projects)
+    check_cursor(session, agent.id, summary, None, epoch)
+    if through_cursor > summary.head:
+        raise ValidationFailed.at("/through_cursor", f"is beyond head, which is {summary.head}")
+    found = _find_candidates(session, agent.id, projects, through_cursor)
+    candidates, has_more = found[:MAX_EVENTS], len(found) > MAX_EVENTS
+    key_ids = {transitions.ordering_key_id(row) for row in candidates if row.key_hash is not None}
+    keys = ordering.lock_keys(session, key_ids) if key_ids else {}
     rows = session.connection().execute(
         _LOCK, {"recipient": agent.id, "numbers": [row.sequence_number for row in candidates]}
     )
     now = database_now(session)
-    done = [
+    completed = [
         row
         for row in rows
-        if row.state in _PENDING
+        if row.state in _PENDING_VALUES
         and row.claim_generation == 0
         and (row.expires_at is None or row.expires_at > now)
     ]
-    if done:
-        values = {"recipient": agent.id, "numbers": stretch([row.sequence_number for row in done])}
-        COMPLETE.later(session, {**values, "completed": now})
-        DROP_PAYLOADS.later(session, values)
-    # from the last to the first, so that a key's head never goes to one that goes as well
-    for row in reversed(done):
-        transitions.leave_key(session, row, keys)
-    return len(done), has_more
+    if completed:
+        values = {
+            "recipient": agent.id,
+            "numbers": as_range([row.sequence_number for row in completed]),
+        }
+        COMPLETE.defer(session, {**values, "completed": now})
+        DROP_PAYLOADS.defer(session, values)
+    # Go backwards, so that a completed event never becomes the head of its ordering key.
+    for row in reversed(completed):
+        transitions.remove_from_ordering_key(session, row, keys)
+    return len(completed), has_more
 
 
-def _candidates(
+def _find_candidates(
     session: Session, recipient_id: bytes, projects: Sequence[Project], through: int
 ) -> list[Any]:
-    """Unlocked: what could be completed, in sequence order, by one index range a rank."""
+    """Find the events to complete in sequence order, without locks. Reads one index range per rank."""
     connection = session.connection()
     found: list[Any] = []
     for project in projects:
-        for state in PENDING_GATES:
-            place = {"recipient": recipient_id, "project": project.id, "state_is": state.value}
-            for rank, _ in ranks(session, recipient_id, project.id, state):
+        for state in PENDING_STATES:
+            params = {"recipient": recipient_id, "project": project.id, "state_is": state.value}
+            for rank, _ in iter_ranks(session, recipient_id, project.id, state):
                 found += connection.execute(
-                    _PENDING_ROWS, {**place, "rank_is": rank, "through": through}
+                    _PENDING_ROWS, {**params, "rank_is": rank, "through": through}
                 )
     return sorted(found, key=lambda row: row.sequence_number)
 
 
-_PENDING = frozenset(state.value for state in PENDING_GATES)
+_PENDING_VALUES = frozenset(state.value for state in PENDING_STATES)
 _PENDING_ROWS = (
     select(
         agent_inbox.c.recipient_id,
@@ -100,10 +108,10 @@ _PENDING_ROWS = (
         agent_inbox.c.claim_only.is_(False),
     )
     .order_by(agent_inbox.c.sequence_number)
-    .limit(MOST + 1)
+    .limit(MAX_EVENTS + 1)
 )
 _LOCK = (
-    select_by_place(*transitions.LOCKED)
+    select_by_pk(*transitions.TRANSITION_COLUMNS)
     .where(
         agent_inbox.c.recipient_id == bindparam("recipient"),
         agent_inbox.c.sequence_number.in_(bindparam("numbers", expanding=True)),

@@ -1,7 +1,9 @@
-"""The fence in front of every settle: rows locked, the clock read, then one predicate.
+"""Lock events for settling, and check that the caller's claim is still valid.
 
-A first try locks without waiting, so it cannot deadlock and its clock is fresh. Where something is
-held it fails, and the repeat takes the ordered way: keys, then events ascending, then the clock.
+The rows are locked first, then the clock is read, then `lifecycle.check_fence` decides. The first
+attempt locks with NOWAIT, so it cannot deadlock and can read the clock in the same statement. If a
+row is already locked, the transaction is retried. The retry waits for its locks in the standard
+order (ordering keys, then events in ascending order) and reads the clock afterwards.
 """
 
 from __future__ import annotations
@@ -16,15 +18,15 @@ from sqlalchemy.orm import Session
 
 from restante.errors import NotFound, RestanteError, StaleClaim
 from restante.inbox import ordering, transitions
-from restante.inbox.page_size import CONTENT, without_columns
+from restante.inbox.page_size import CONTENT_COLUMNS, without_columns
 from restante.inbox.rows import SettleRow, select_by_event_id
-from restante.lifecycle import ClaimEnd, Gate, Lease, Stale, fence
+from restante.lifecycle import ClaimEnd, Lease, StaleReason, State, check_fence
 from restante.permissions.principal import Principal
-from restante.permissions.scopes import Verb
-from restante.storage.clock import database_now, offset, utc_now
-from restante.storage.mysql.statements import Statement
+from restante.permissions.scopes import ScopeAction
+from restante.storage.clock import clock_offset, database_now, utc_now
+from restante.storage.mysql.statements import CompiledStatement
 from restante.storage.tables.inbox import agent_inbox, archived_event, scheduled_event
-from restante.storage.transaction import attempt
+from restante.storage.transaction import retry_count
 
 
 class AckRow(NamedTuple):
@@ -48,83 +50,88 @@ class AckRow(NamedTuple):
     now: datetime
 
 
-HeldRow = SettleRow | AckRow
+FencedRow = SettleRow | AckRow
 
 
 @dataclass(frozen=True, slots=True)
-class Held:
-    """Events locked for their holder, by event id; the keys they stand in; the time."""
+class LockedEvents:
+    """Locked events by event id, their locked ordering keys, and the database's time."""
 
-    rows: dict[bytes, HeldRow]
-    keys: dict[ordering.KeyName, ordering.Key]
+    rows: dict[bytes, FencedRow]
+    keys: dict[ordering.OrderingKeyId, ordering.OrderingKey]
     now: datetime
 
 
-def hold(
-    session: Session, agent: Principal, event_ids: Collection[bytes], *, to_ack: bool = False
-) -> Held:
-    """Lock these events of the agent's inbox in the projects covered for claim.
+def lock_for_settle(
+    session: Session, agent: Principal, event_ids: Collection[bytes], *, ack_only: bool = False
+) -> LockedEvents:
+    """Lock events in the agent's inbox. Events outside the projects that it may claim in are left out.
 
-    `to_ack`: the rows have what an ack needs, no more.
+    With `ack_only`, the rows may have only the columns that an ack needs.
     """
-    projects = {p.id for p in agent.require_any(Verb.CLAIM)}
+    projects = {p.id for p in agent.require_any(ScopeAction.CLAIM)}
     values = {"recipient": agent.id, "events": sorted(event_ids)}
-    rows: Sequence[HeldRow]
-    if attempt(session) == 0:
-        rows = (_LOCK_TO_ACK if to_ack else _LOCK_NOWAIT).rows(session, values)
-        now = rows[0].now + offset(session) if rows else database_now(session)
-        keys = _keys(session, rows, nowait=True)
+    rows: Sequence[FencedRow]
+    if retry_count(session) == 0:
+        rows = (_LOCK_FOR_ACK if ack_only else _LOCK_NOWAIT).rows(session, values)
+        now = rows[0].now + clock_offset(session) if rows else database_now(session)
+        keys = _lock_keys(session, rows, nowait=True)
     else:
-        keys = _keys(session, _FIND.rows(session, values))
+        keys = _lock_keys(session, _FIND.rows(session, values))
         rows = _LOCK.rows(session, values)
         now = database_now(session)
-    return Held({r.event_id: r for r in rows if r.project_id in projects}, keys, now)
+    return LockedEvents({r.event_id: r for r in rows if r.project_id in projects}, keys, now)
 
 
-def lease_of(row: HeldRow) -> Lease:
-    """What the fence looks at."""
+def _get_lease(row: FencedRow) -> Lease:
     return Lease(
-        _GATES[row.state], row.claim_generation, row.claim_expires_at, _ENDS[row.claim_ended_by]
+        _STATES[row.state],
+        row.claim_generation,
+        row.claim_expires_at,
+        _CLAIM_ENDS[row.claim_ended_by],
     )
 
 
-# a fifth of the time that calling the enumeration takes
-_GATES = {state.value: state for state in Gate}
-_ENDS = {end.value: end for end in ClaimEnd}
+# A dict lookup is five times as fast as calling the enum.
+_STATES = {state.value: state for state in State}
+_CLAIM_ENDS = {end.value: end for end in ClaimEnd}
 
 
-def refusal(
-    session: Session, agent: Principal, held: Held, event_id: bytes, generation: int
+def check_claim(
+    session: Session, agent: Principal, locked: LockedEvents, event_id: bytes, generation: int
 ) -> RestanteError | None:
-    """Why this claim may not settle: StaleClaim, or NotFound; None where it may."""
-    row = held.rows.get(event_id)
+    """Return StaleClaim or NotFound if this generation may not settle the event, or else None."""
+    row = locked.rows.get(event_id)
     if row is None:
-        return _absent(session, agent, event_id)
-    stale = fence(lease_of(row), generation, held.now)
-    return None if stale is None else StaleClaim(stale, row.claim_generation)
+        return _missing_event_error(session, agent, event_id)
+    reason = check_fence(_get_lease(row), generation, locked.now)
+    return None if reason is None else StaleClaim(reason, row.claim_generation)
 
 
-def archived(session: Session, agent: Principal, event_id: bytes) -> Row[*tuple[Any, ...]] | None:
-    """The event's row in the archive, where the agent's claim scope covers it."""
+def find_archived(
+    session: Session, agent: Principal, event_id: bytes
+) -> Row[*tuple[Any, ...]] | None:
+    """Return an event's archived row, if it is this agent's and in a project that it may claim in."""
     row = session.connection().execute(_ARCHIVED, {"event": event_id}).first()
-    covered = {p.id for p in agent.covered(Verb.CLAIM)}
+    covered = {p.id for p in agent.allowed_projects(ScopeAction.CLAIM)}
     if row is None or row.recipient_id != agent.id or row.project_id not in covered:
         return None
     return row
 
 
-_ENDED = {
-    Gate.COMPLETED: Stale.COMPLETED,
-    Gate.CANCELLED: Stale.CANCELLED,
-    Gate.EXPIRED: Stale.EXPIRED,
+_STALE_REASONS = {
+    State.COMPLETED: StaleReason.COMPLETED,
+    State.CANCELLED: StaleReason.CANCELLED,
+    State.EXPIRED: StaleReason.EXPIRED,
 }
 
 
-def _absent(session: Session, agent: Principal, event_id: bytes) -> RestanteError:
-    row = archived(session, agent, event_id)
+def _missing_event_error(session: Session, agent: Principal, event_id: bytes) -> RestanteError:
+    """Return the error for an event that is not in the inbox: archived, scheduled or unknown."""
+    row = find_archived(session, agent, event_id)
     if row is not None:
-        return StaleClaim(_ENDED[Gate(row.state)], row.claim_generation)
-    covered = {p.id for p in agent.covered(Verb.CLAIM)}
+        return StaleClaim(_STALE_REASONS[State(row.state)], row.claim_generation)
+    covered = {p.id for p in agent.allowed_projects(ScopeAction.CLAIM)}
     row = (
         session.connection()
         .execute(
@@ -137,33 +144,33 @@ def _absent(session: Session, agent: Principal, event_id: bytes) -> RestanteErro
     )
     if row is None or row.project_id not in covered:
         return NotFound()
-    cancelled = Gate(row.state) is Gate.CANCELLED
-    return StaleClaim(Stale.CANCELLED if cancelled else Stale.NEVER_CLAIMED, 0)
+    cancelled = State(row.state) is State.CANCELLED
+    return StaleClaim(StaleReason.CANCELLED if cancelled else StaleReason.NEVER_CLAIMED, 0)
 
 
-def _keys(
-    session: Session, rows: Sequence[HeldRow], *, nowait: bool = False
-) -> dict[ordering.KeyName, ordering.Key]:
-    names = {transitions.key_name(row) for row in rows if row.key_hash is not None}
-    return ordering.lock_keys(session, names, nowait=nowait) if names else {}
+def _lock_keys(
+    session: Session, rows: Sequence[FencedRow], *, nowait: bool = False
+) -> dict[ordering.OrderingKeyId, ordering.OrderingKey]:
+    key_ids = {transitions.ordering_key_id(row) for row in rows if row.key_hash is not None}
+    return ordering.lock_keys(session, key_ids, nowait=nowait) if key_ids else {}
 
 
-def _of_events(*columns: ColumnElement[Any]) -> Select[Any]:
+def _select_events(*columns: ColumnElement[Any]) -> Select[Any]:
     return select_by_event_id(*columns).where(
         agent_inbox.c.event_id.in_(bindparam("events", expanding=True)),
         agent_inbox.c.recipient_id == bindparam("recipient"),
     )
 
 
-_ARCHIVED = without_columns(select(archived_event), CONTENT).where(
+_ARCHIVED = without_columns(select(archived_event), CONTENT_COLUMNS).where(
     archived_event.c.event_id == bindparam("event")
 )
-_WHOLE = _of_events(*transitions.LOCKED, utc_now().label("now"))
-_FIND = Statement(_WHOLE, SettleRow)
-_LOCK_NOWAIT = Statement(_WHOLE.with_for_update(nowait=True), SettleRow)
-_LOCK_TO_ACK = Statement(
-    # a column costs 5 µs of a statement, and a microsecond of each row
-    _of_events(
+_SELECT_FOR_SETTLE = _select_events(*transitions.TRANSITION_COLUMNS, utc_now().label("now"))
+_FIND = CompiledStatement(_SELECT_FOR_SETTLE, SettleRow)
+_LOCK_NOWAIT = CompiledStatement(_SELECT_FOR_SETTLE.with_for_update(nowait=True), SettleRow)
+_LOCK_FOR_ACK = CompiledStatement(
+    # Select few columns: each costs 5 µs per statement and 1 µs per row.
+    _select_events(
         agent_inbox.c.recipient_id,
         agent_inbox.c.sequence_number,
         agent_inbox.c.event_id,
@@ -183,7 +190,9 @@ _LOCK_TO_ACK = Statement(
     ).with_for_update(nowait=True),
     AckRow,
 )
-_LOCK = Statement(
-    _WHOLE.order_by(agent_inbox.c.recipient_id, agent_inbox.c.sequence_number).with_for_update(),
+_LOCK = CompiledStatement(
+    _SELECT_FOR_SETTLE.order_by(
+        agent_inbox.c.recipient_id, agent_inbox.c.sequence_number
+    ).with_for_update(),
     SettleRow,
 )

@@ -1,6 +1,7 @@
-"""Giving events their place in the inbox: sequence numbers, under the lock of the inbox's row.
+"""Append events to inboxes and assign their sequence numbers.
 
-Lock order: inbox rows, then ordering-key rows, both ascending. So sequence order is commit order.
+Numbers are assigned while the inbox row is locked. They therefore follow commit order, and a reader
+never misses an event. Lock order: inbox rows, then ordering-key rows, each in ascending order.
 """
 
 from __future__ import annotations
@@ -14,10 +15,10 @@ from sqlalchemy import bindparam, func, select, update
 from sqlalchemy.orm import Session
 
 from restante.inbox import ordering
-from restante.inbox.publishing.publication import Arrival
-from restante.lifecycle import Gate
-from restante.notifications.notify import ring
-from restante.storage.mysql.statements import Insert, Statement
+from restante.inbox.publishing.publication import NewEvent
+from restante.lifecycle import State
+from restante.notifications.notify import notify
+from restante.storage.mysql.statements import BulkInsert, CompiledStatement
 from restante.storage.tables.inbox import agent_inbox, event_content, inbox
 
 
@@ -42,114 +43,117 @@ def lock_inboxes(
     return {row.recipient_id: row for row in rows}
 
 
-def advance_one(
-    session: Session, recipient_id: bytes, *, placed: int, limit: int, now: datetime
+def try_advance_head(
+    session: Session, recipient_id: bytes, *, count: int, limit: int, now: datetime
 ) -> int | None:
-    """Lock an inbox and move its head by `placed`, in one statement.
+    """Lock an inbox and advance its head by `count`, in one statement.
 
-    → the head before, or None where the bound would pass the limit (nothing is changed then, and
-    `lock_inboxes` is the way), and on SQLite.
+    Returns:
+        The previous head. None if the inbox might exceed `limit`, and always on SQLite. Nothing has
+        changed then, and the caller must use `lock_inboxes`.
     """
-    head = _ADVANCE_ONE.made_id(
+    head = _ADVANCE_ONE.run_for_lastrowid(
         session,
         {
             "recipient": recipient_id,
-            "placed": placed,
-            "room": limit - placed,
-            "changed": now,
+            "event_count": count,
+            "max_unsettled": limit - count,
+            "now": now,
         },
     )
-    return None if head is None else head - placed
+    return None if head is None else head - count
 
 
-def place(
+def append(
     session: Session,
-    arrivals: Sequence[Arrival],
+    events: Sequence[NewEvent],
     heads: Mapping[bytes, int],
     now: datetime,
     *,
-    advanced: bool = False,
+    heads_advanced: bool = False,
 ) -> None:
-    """Write events into the inboxes whose rows are locked, in the order given per inbox.
+    """Insert events into locked inboxes in the order given, and notify the recipients.
 
-    `heads`: the last sequence given in each; `advanced`: their rows say so already. Rings for
-    every inbox and project.
+    Args:
+        session: The open transaction, which holds the locks of the inbox rows.
+        events: The events to insert.
+        heads: The last sequence number before these events, by recipient id.
+        now: The database's time.
+        heads_advanced: True if `try_advance_head` has already updated the inbox row.
     """
-    names = {(a.recipient_id, a.project_id, a.key_hash) for a in arrivals if a.key_hash}
-    keys = ordering.open_keys(session, names) if names else {}
-    next_number = dict(heads)
-    plain: list[tuple[Any, ...]] = []
-    special: list[tuple[Any, ...]] = []
-    contents: list[tuple[Any, ...]] = []
-    waiting: list[tuple[ordering.Key, int]] = []
-    for arrival in arrivals:
-        recipient_id = arrival.recipient_id
-        number = next_number[recipient_id] = next_number[recipient_id] + 1
-        state, fence_base, ordering_sequence = Gate.CLAIMABLE, None, None
-        if arrival.key_hash is not None:
-            key = keys[recipient_id, arrival.project_id, arrival.key_hash]
+    key_ids = {(e.recipient_id, e.project_id, e.key_hash) for e in events if e.key_hash}
+    keys = ordering.lock_or_create_keys(session, key_ids) if key_ids else {}
+    new_heads = dict(heads)
+    basic_rows: list[tuple[Any, ...]] = []
+    extended_rows: list[tuple[Any, ...]] = []
+    content_rows: list[tuple[Any, ...]] = []
+    blocked: list[tuple[ordering.OrderingKey, int]] = []
+    for event in events:
+        recipient_id = event.recipient_id
+        number = new_heads[recipient_id] = new_heads[recipient_id] + 1
+        state, fence_base, ordering_sequence = State.CLAIMABLE, None, None
+        if event.key_hash is not None:
+            key = keys[recipient_id, event.project_id, event.key_hash]
             key.ordering_sequence += 1
             ordering_sequence = key.ordering_sequence
             if key.head_sequence is None:
                 key.head_sequence, fence_base = number, key.fence
             else:
-                state = Gate.WAITING
-                waiting.append((key, number))
+                state = State.WAITING
+                blocked.append((key, number))
         row = (
             recipient_id,
             number,
-            arrival.event_id,
-            arrival.project_id,
+            event.event_id,
+            event.project_id,
             state,
-            arrival.rank,
-            len(arrival.payload),
-            arrival.max_attempts,
-            arrival.available_at,
+            event.rank,
+            len(event.payload),
+            event.max_attempts,
+            event.available_at,
         )
-        claim_only = arrival.claim_only
-        if not (arrival.key_hash or arrival.expires_at or claim_only or arrival.claim_generation):
-            plain.append(row)
+        claim_only = event.claim_only
+        if not (event.key_hash or event.expires_at or claim_only or event.claim_generation):
+            basic_rows.append(row)
         else:
-            special.append(
+            extended_rows.append(
                 (
                     *row,
-                    arrival.key_hash,
+                    event.key_hash,
                     ordering_sequence,
                     fence_base,
-                    arrival.expires_at,
-                    arrival.expires_at,
+                    event.expires_at,
+                    event.expires_at,
                     claim_only,
-                    arrival.claim_generation,
+                    event.claim_generation,
                 )
             )
-        contents.append((recipient_id, number, arrival.envelope, arrival.options, arrival.payload))
-        if arrival.published is not None:
-            arrival.published.sequence_number = number
-            arrival.published.state = state
-    _PLAIN.later(session, plain)
-    _SPECIAL.later(session, special)
-    _CONTENT.later(session, contents)
+        content_rows.append((recipient_id, number, event.envelope, event.options, event.payload))
+        if event.published is not None:
+            event.published.sequence_number = number
+            event.published.state = state
+    _INSERT_BASIC.defer(session, basic_rows)
+    _INSERT_EXTENDED.defer(session, extended_rows)
+    _INSERT_CONTENT.defer(session, content_rows)
     if keys:
-        ordering.wait(session, waiting)
+        ordering.block_events(session, blocked)
         ordering.save_keys(session, keys.values())
-    if not advanced:
-        _advance(session, heads, next_number, now)
-    for recipient_id, project_id in {(a.recipient_id, a.project_id) for a in arrivals}:
-        ring(session, recipient_id, project_id, head=next_number[recipient_id])
+    if not heads_advanced:
+        _advance_heads(session, heads, new_heads, now)
+    for recipient_id, project_id in {(e.recipient_id, e.project_id) for e in events}:
+        notify(session, recipient_id, project_id, head=new_heads[recipient_id])
 
 
-def _advance(
-    session: Session, heads: Mapping[bytes, int], ends: Mapping[bytes, int], now: datetime
+def _advance_heads(
+    session: Session, heads: Mapping[bytes, int], new_heads: Mapping[bytes, int], now: datetime
 ) -> None:
-    """Move the heads; inboxes that move by as much share a statement."""
+    """Update the heads, with one statement for all inboxes that advance by the same amount."""
     by_step: dict[int, list[bytes]] = defaultdict(list)
-    for recipient_id, end in ends.items():
-        by_step[end - heads[recipient_id]].append(recipient_id)
+    for recipient_id, new_head in new_heads.items():
+        by_step[new_head - heads[recipient_id]].append(recipient_id)
     for step, recipient_ids in by_step.items():
         if step:
-            _ADVANCE.later(
-                session, {"recipients": sorted(recipient_ids), "step": step, "changed": now}
-            )
+            _ADVANCE.defer(session, {"recipients": sorted(recipient_ids), "step": step, "now": now})
 
 
 _COLUMNS = (
@@ -163,8 +167,8 @@ _COLUMNS = (
     "max_attempts",
     "available_at",
 )
-_PLAIN = Insert(agent_inbox, *_COLUMNS)
-_SPECIAL = Insert(
+_INSERT_BASIC = BulkInsert(agent_inbox, *_COLUMNS)
+_INSERT_EXTENDED = BulkInsert(
     agent_inbox,
     *_COLUMNS,
     "key_hash",
@@ -175,34 +179,34 @@ _SPECIAL = Insert(
     "claim_only",
     "claim_generation",
 )
-_CONTENT = Insert(
+_INSERT_CONTENT = BulkInsert(
     event_content, "recipient_id", "sequence_number", "envelope", "options", "payload"
 )
-_ADVANCE = Statement(
+_ADVANCE = CompiledStatement(
     update(inbox)
     .where(inbox.c.recipient_id.in_(bindparam("recipients", expanding=True)))
     .values(
         head=inbox.c.head + bindparam("step"),
         unsettled_bound=inbox.c.unsettled_bound + bindparam("step"),
-        changed_at=bindparam("changed"),
+        changed_at=bindparam("now"),
     )
 )
-_ADVANCE_ONE = Statement(
+_ADVANCE_ONE = CompiledStatement(
     update(inbox)
     .where(
         inbox.c.recipient_id == bindparam("recipient"),
-        inbox.c.unsettled_bound <= bindparam("room"),
+        inbox.c.unsettled_bound <= bindparam("max_unsettled"),
     )
     .values(
-        head=func.last_insert_id(inbox.c.head + bindparam("placed")),
-        unsettled_bound=inbox.c.unsettled_bound + bindparam("placed"),
-        changed_at=bindparam("changed"),
+        head=func.last_insert_id(inbox.c.head + bindparam("event_count")),
+        unsettled_bound=inbox.c.unsettled_bound + bindparam("event_count"),
+        changed_at=bindparam("now"),
     )
 )
-_ROWS = (
+_SELECT_INBOXES = (
     select(inbox.c.recipient_id, inbox.c.head, inbox.c.unsettled_bound, inbox.c.scheduled_total)
     .where(inbox.c.recipient_id.in_(bindparam("recipients", expanding=True)))
     .order_by(inbox.c.recipient_id)
 )
-_LOCK = Statement(_ROWS.with_for_update(), LockedInboxRow)
-_LOCK_OR_SKIP = Statement(_ROWS.with_for_update(skip_locked=True), LockedInboxRow)
+_LOCK = CompiledStatement(_SELECT_INBOXES.with_for_update(), LockedInboxRow)
+_LOCK_OR_SKIP = CompiledStatement(_SELECT_INBOXES.with_for_update(skip_locked=True), LockedInboxRow)

@@ -28,11 +28,11 @@ from sqlalchemy.orm import Session
 from restante.context import context
 from restante.errors import InboxFull
 from restante.inbox.publishing.append import LockedInboxRow
-from restante.inbox.summary import HELD_COUNTED
-from restante.lifecycle import PENDING_GATES, Gate
+from restante.inbox.summary import IN_FLIGHT_CAP
+from restante.lifecycle import PENDING_STATES, State
 from restante.storage.ids import Prefix, encode_id
-from restante.storage.mysql.statements import Statement
-from restante.storage.session import Unit
+from restante.storage.mysql.statements import CompiledStatement
+from restante.storage.session import FastSession
 from restante.storage.tables.accounts import project
 from restante.storage.tables.inbox import agent_inbox, inbox, scheduled_event
 
@@ -43,13 +43,13 @@ MAX_CACHED_COUNTS = 10_000
 
 
 class TenantTotalsRow(NamedTuple):
-    """The numbers of events ever placed and scheduled in a tenant's inboxes."""
+    """The numbers of events ever appended and scheduled in a tenant's inboxes."""
 
     head: int
     scheduled: int
 
 
-def check(
+def check_inboxes(
     session: Session,
     rows: Mapping[bytes, LockedInboxRow],
     limits: Mapping[bytes, int],
@@ -73,18 +73,25 @@ def check(
 
     """
     full = [
-        encode_id(Prefix.AGENT, r)
-        for r in sorted({*due, *scheduled})
-        if not _pending_fits(session, rows[r], limits[r] - due.get(r, 0))
+        encode_id(Prefix.AGENT, recipient_id)
+        for recipient_id in sorted({*due, *scheduled})
+        if not _pending_fits(
+            session, rows[recipient_id], limits[recipient_id] - due.get(recipient_id, 0)
+        )
     ]
     if full:
         raise InboxFull(recipients=full)
-    for r, more in sorted(scheduled.items()):
-        count = partial(_count, session, _SCHEDULED, r, limits[r] + 1)
+    for recipient_id, added in sorted(scheduled.items()):
+        count = partial(_count, session, _SCHEDULED, recipient_id, limits[recipient_id] + 1)
         if not _fits(
-            session, ("scheduled", r), rows[r].scheduled_total, limits[r] - more, now, count
+            session,
+            ("scheduled", recipient_id),
+            rows[recipient_id].scheduled_total,
+            limits[recipient_id] - added,
+            now,
+            count,
         ):
-            full.append(encode_id(Prefix.AGENT, r))
+            full.append(encode_id(Prefix.AGENT, recipient_id))
     if full:
         raise InboxFull(
             "A recipient would have more scheduled events than its max_pending, so nothing was "
@@ -107,7 +114,7 @@ def check_tenant(
     (totals,) = _TENANT_TOTALS.rows(session, {"tenant": tenant_id})
 
     def count(statement: Select[int]) -> int:
-        values = {"tenant": tenant_id, "most": limit + 1}
+        values = {"tenant": tenant_id, "max_rows": limit + 1}
         return session.connection().execute(statement, values).scalar_one()
 
     for kind, applies, room, total, bound, exact in (
@@ -128,17 +135,17 @@ def check_tenant(
             )
 
 
-def add(session: Session, counts: Mapping[bytes, int]) -> None:
+def add_pending(session: Session, counts: Mapping[bytes, int]) -> None:
     """Raise the pending bounds of locked inboxes for events that become pending again."""
     session.connection().execute(
-        _ADD, [{"recipient": r, "more": n} for r, n in sorted(counts.items())]
+        _ADD_PENDING, [{"recipient": r, "added": n} for r, n in sorted(counts.items())]
     )
 
 
 def add_scheduled(session: Session, counts: Mapping[bytes, int]) -> None:
     """Add new scheduled events to the totals of locked inboxes."""
     session.connection().execute(
-        _ADD_SCHEDULED, [{"recipient": r, "more": n} for r, n in sorted(counts.items())]
+        _ADD_SCHEDULED, [{"recipient": r, "added": n} for r, n in sorted(counts.items())]
     )
 
 
@@ -149,11 +156,11 @@ def _pending_fits(session: Session, row: LockedInboxRow, room: int) -> bool:
     if room < 0 or (pending := _count(session, _PENDING, row.recipient_id, room + 1)) > room:
         return False
     # An application's session may count in an old snapshot, so it leaves the bound as it is.
-    if isinstance(session, Unit):
+    if isinstance(session, FastSession):
         # Claimed events can become pending again without passing this check.
-        held = _count(session, _HELD, row.recipient_id, HELD_COUNTED)
+        claimed = _count(session, _CLAIMED, row.recipient_id, IN_FLIGHT_CAP)
         session.connection().execute(
-            _SET_BOUND, {"recipient": row.recipient_id, "waiting": pending + held}
+            _SET_BOUND, {"recipient": row.recipient_id, "waiting": pending + claimed}
         )
     return True
 
@@ -180,17 +187,21 @@ def _fits(
     return True
 
 
-def _count(session: Session, statement: Select[int], recipient_id: bytes, most: int) -> int:
-    values = {"recipient": recipient_id, "most": most}
+def _count(session: Session, statement: Select[int], recipient_id: bytes, limit: int) -> int:
+    values = {"recipient": recipient_id, "max_rows": limit}
     return session.connection().execute(statement, values).scalar_one()
 
 
-def _counted(rows: Select[int]) -> Select[int]:
-    return select(func.count()).select_from(rows.limit(bindparam("most")).subquery())
+def _capped_count(rows: Select[int]) -> Select[int]:
+    return select(func.count()).select_from(rows.limit(bindparam("max_rows")).subquery())
 
 
-def _rows_in(*states: Gate) -> Select[int]:
-    """The projects first: then the claim's index answers by equality on its first three columns."""
+def _select_in_states(*states: State) -> Select[int]:
+    """Select one row for each event in these states.
+
+    The join starts from the projects, so that the first three columns of the claim index match by
+    equality.
+    """
     return (
         select(literal(1).label("one"))
         .with_hint(agent_inbox, "FORCE INDEX (ix_restante_agent_inbox_claim)", "mysql")
@@ -205,22 +216,26 @@ def _rows_in(*states: Gate) -> Select[int]:
     )
 
 
-_PENDING_ROWS = _rows_in(*PENDING_GATES)
+_PENDING_ROWS = _select_in_states(*PENDING_STATES)
 _SCHEDULED_ROWS = (
     select(literal(1).label("one"))
     .select_from(inbox)
     .join(scheduled_event, scheduled_event.c.recipient_id == inbox.c.recipient_id)
     .where(scheduled_event.c.due_at.is_not(None))
 )
-_HELD = _counted(_rows_in(Gate.CLAIMED).where(inbox.c.recipient_id == bindparam("recipient")))
-_PENDING = _counted(_PENDING_ROWS.where(inbox.c.recipient_id == bindparam("recipient")))
-_SCHEDULED = _counted(_SCHEDULED_ROWS.where(inbox.c.recipient_id == bindparam("recipient")))
-_TENANT_PENDING = _counted(_PENDING_ROWS.where(inbox.c.tenant_id == bindparam("tenant")))
-_TENANT_UNSETTLED = _counted(
-    _rows_in(*PENDING_GATES, Gate.CLAIMED).where(inbox.c.tenant_id == bindparam("tenant"))
+_CLAIMED = _capped_count(
+    _select_in_states(State.CLAIMED).where(inbox.c.recipient_id == bindparam("recipient"))
 )
-_TENANT_SCHEDULED = _counted(_SCHEDULED_ROWS.where(inbox.c.tenant_id == bindparam("tenant")))
-_TENANT_TOTALS = Statement(
+_PENDING = _capped_count(_PENDING_ROWS.where(inbox.c.recipient_id == bindparam("recipient")))
+_SCHEDULED = _capped_count(_SCHEDULED_ROWS.where(inbox.c.recipient_id == bindparam("recipient")))
+_TENANT_PENDING = _capped_count(_PENDING_ROWS.where(inbox.c.tenant_id == bindparam("tenant")))
+_TENANT_UNSETTLED = _capped_count(
+    _select_in_states(*PENDING_STATES, State.CLAIMED).where(
+        inbox.c.tenant_id == bindparam("tenant")
+    )
+)
+_TENANT_SCHEDULED = _capped_count(_SCHEDULED_ROWS.where(inbox.c.tenant_id == bindparam("tenant")))
+_TENANT_TOTALS = CompiledStatement(
     select(
         func.sum(inbox.c.head).label("head"), func.sum(inbox.c.scheduled_total).label("scheduled")
     ).where(inbox.c.tenant_id == bindparam("tenant")),
@@ -231,13 +246,13 @@ _SET_BOUND = (
     .where(inbox.c.recipient_id == bindparam("recipient"))
     .values(unsettled_bound=bindparam("waiting"))
 )
-_ADD = (
+_ADD_PENDING = (
     update(inbox)
     .where(inbox.c.recipient_id == bindparam("recipient"))
-    .values(unsettled_bound=inbox.c.unsettled_bound + bindparam("more"))
+    .values(unsettled_bound=inbox.c.unsettled_bound + bindparam("added"))
 )
 _ADD_SCHEDULED = (
     update(inbox)
     .where(inbox.c.recipient_id == bindparam("recipient"))
-    .values(scheduled_total=inbox.c.scheduled_total + bindparam("more"))
+    .values(scheduled_total=inbox.c.scheduled_total + bindparam("added"))
 )

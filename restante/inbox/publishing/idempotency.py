@@ -1,8 +1,12 @@
-"""Idempotency-Key: a request that is repeated is answered from the ids its first run made.
+"""Make retries safe, with two kinds of idempotency key.
 
-The key is in the transaction of the rows: only what committed is kept, a crash frees the key.
-`replay` comes first in a unit of work (lock order: the key before everything else) and takes the
-key, so that the same request meanwhile finds it held; `keep` fills in what the verb has made.
+A publication's `idempotency_key` is unique per producer and recipient. `find_duplicates` looks
+these keys up, so that `publish` can return the earlier events.
+
+The `Idempotency-Key` header covers a whole request. Call `replay_or_reserve` first in the
+transaction, because the key comes first in the lock order. Call `store_result` after the operation.
+
+Both kinds are stored in the same transaction as the events. A crash or rollback frees the key.
 """
 
 from __future__ import annotations
@@ -20,40 +24,48 @@ from sqlalchemy.orm import Session
 from restante.context import context
 from restante.errors import IdempotencyInFlight, IdempotencyKeyReused, ValidationFailed
 from restante.inbox import rows
-from restante.inbox.page_size import CONTENT
-from restante.inbox.publishing.publication import Publication, Published, hash_key, numbered
+from restante.inbox.page_size import CONTENT_COLUMNS
+from restante.inbox.publishing.publication import (
+    Publication,
+    Published,
+    enumerate_publications,
+    hash_key,
+)
 from restante.permissions.principal import Principal
 from restante.storage.clock import database_now
 from restante.storage.tables.inbox import idempotency_key, publication_key
-from restante.storage.transaction import Repeat, attempt, is_held
+from restante.storage.transaction import RetryTransaction, is_lock_conflict, retry_count
 
-# MERGED restante/inbox/repeats
-# Publications with an idempotency key of their own, unique per producer, recipient and key.
+KEY_GRACE_PERIOD = timedelta(days=30)
+"""How long an idempotency key outlives the retention of its events."""
 
-KEPT_LONGER = timedelta(days=30)
-"""How long an idempotency key outlives the retention of the events it made."""
-
-Twins = dict[tuple[bytes, bytes], tuple[bytes, bytes]]
-"""(recipient, key hash) → (event id, body hash)"""
+Duplicates = dict[tuple[bytes, bytes], tuple[bytes, bytes]]
+"""The event id and body hash of earlier publications, by recipient id and key hash."""
 
 
-def find_twins(session: Session, producer: Principal, publications: Sequence[Publication]) -> Twins:
-    """Earlier publications with these keys. ValidationFailed where a call names one twice."""
-    named: set[tuple[bytes, bytes]] = set()
-    for index, publication in numbered(publications):
+def find_duplicates(
+    session: Session, producer: Principal, publications: Sequence[Publication]
+) -> Duplicates:
+    """Find earlier publications of this producer with the same idempotency keys.
+
+    Raises:
+        ValidationFailed: Two publications use the same key for one recipient.
+    """
+    seen_keys: set[tuple[bytes, bytes]] = set()
+    for index, publication in enumerate_publications(publications):
         if publication.idempotency_key is None:
             continue
-        if publication.more:
+        if publication.extra_payloads:
             raise ValueError("one idempotency_key cannot stand for several messages")
         for recipient_id in publication.recipients:
-            name = (recipient_id, hash_key(publication.idempotency_key))
-            if name in named:
+            key_id = (recipient_id, hash_key(publication.idempotency_key))
+            if key_id in seen_keys:
                 raise ValidationFailed.at(
                     f"/events/{index}/idempotency_key",
                     "is named twice for one recipient: give each publication a key of its own",
                 )
-            named.add(name)
-    if not named:
+            seen_keys.add(key_id)
+    if not seen_keys:
         return {}
     rows = session.connection().execute(
         select(
@@ -63,106 +75,119 @@ def find_twins(session: Session, producer: Principal, publications: Sequence[Pub
             publication_key.c.body_hash,
         ).where(
             publication_key.c.producer_id == producer.id,
-            publication_key.c.recipient_id.in_(sorted({r for r, _ in named})),
-            publication_key.c.key_hash.in_(sorted({k for _, k in named})),
+            publication_key.c.recipient_id.in_(sorted({r for r, _ in seen_keys})),
+            publication_key.c.key_hash.in_(sorted({k for _, k in seen_keys})),
         )
     )
     return {(r.recipient_id, r.key_hash): (r.event_id, r.body_hash) for r in rows}
 
 
-def existing(
-    session: Session, twin: tuple[bytes, bytes], publication: Publication, recipient_id: bytes
+def get_existing(
+    session: Session, duplicate: tuple[bytes, bytes], publication: Publication, recipient_id: bytes
 ) -> Published:
-    """The event that was made then, or IdempotencyKeyReused for another body."""
-    event_id, body_hash = twin
+    """Return the earlier event. Raises IdempotencyKeyReused if the body is different."""
+    event_id, body_hash = duplicate
     if body_hash != publication.body_hash():
         raise IdempotencyKeyReused(
             "This publication's idempotency_key was used with another body: take a new key."
         )
-    found = rows.by_event_id(session, event_id, without=CONTENT)
+    event = rows.find_event(session, event_id, without=CONTENT_COLUMNS)
     return Published(
         event_id=event_id,
         recipient_id=recipient_id,
-        state=found.state,
-        sequence_number=found.sequence_number,
+        state=event.state,
+        sequence_number=event.sequence_number,
         existing=True,
     )
 
 
-def all_existing(session: Session, twins: Twins, publication: Publication) -> list[Published]:
+def get_all_existing(
+    session: Session, duplicates: Duplicates, publication: Publication
+) -> list[Published]:
     """Return the earlier events if every recipient already has this publication, or else nothing."""
     if publication.idempotency_key is None:
         return []
     key_hash = hash_key(publication.idempotency_key)
-    if any((r, key_hash) not in twins for r in publication.recipients):
+    if any((r, key_hash) not in duplicates for r in publication.recipients):
         return []
-    return [existing(session, twins[r, key_hash], publication, r) for r in publication.recipients]
+    return [
+        get_existing(session, duplicates[r, key_hash], publication, r)
+        for r in publication.recipients
+    ]
 
 
-def key_row(
+def build_key_row(
     session: Session,
     producer: Principal,
     publication: Publication,
     event: Published,
     available_at: datetime,
 ) -> dict[str, object]:
-    """The row that makes a publication's key known."""
-    kept = timedelta(seconds=context(session).limits.retention_seconds) + KEPT_LONGER
+    """Build the `publication_key` row that records a publication's idempotency key."""
     return {
         "producer_id": producer.id,
         "recipient_id": event.recipient_id,
         "key_hash": hash_key(publication.idempotency_key or ""),
         "body_hash": publication.body_hash(),
         "event_id": event.event_id,
-        "expires_at": available_at + kept,
+        "expires_at": available_at + _key_lifetime(session),
     }
 
 
-# MERGED restante/inbox/idempotency
-
-
 def request_hash(method: str, path: str, body: bytes) -> bytes:
-    """SHA-256 of method, path and body: what a key stands for."""
+    """Return the SHA-256 hash of the method, path and body, which identifies a request."""
     return hashlib.sha256(b"\0".join((method.encode(), path.encode(), body))).digest()
 
 
-class Identified(Protocol):
-    """Whose keys they are: a principal, or an operator."""
+class KeyOwner(Protocol):
+    """The owner of idempotency keys: a principal or an operator."""
 
     @property
     def id(self) -> bytes:
-        """Its id, which nobody else has."""
+        """The owner's unique id."""
 
 
-def replay(session: Session, principal: Identified, key: str, hashed: bytes) -> Any | None:
-    """What the first run made (as it was given to `keep`); None where this is it: the key is taken.
+def replay_or_reserve(
+    session: Session, principal: KeyOwner, key: str, request_digest: bytes
+) -> Any | None:
+    """Return the saved result of an earlier request with this key, or reserve the key and return None.
 
-    Raises IdempotencyKeyReused for another request, IdempotencyInFlight while the first runs.
+    Raises:
+        IdempotencyKeyReused: The key was used for a different request.
+        IdempotencyInFlight: The first request with this key is still running.
     """
     # A stored response never changes, so a second try can read it without the lock.
-    row = _find(session, principal, key, _KNOWN) if attempt(session) else None
+    row = _find(session, principal, key, _SELECT_KEY) if retry_count(session) else None
     if row is None:
         row = _lock(session, principal, key)
     if row is None:
-        _take(session, principal, key, hashed)
+        _reserve(session, principal, key, request_digest)
         return None
-    if row.request_hash != hashed:
+    if row.request_hash != request_digest:
         raise IdempotencyKeyReused
     return orjson.loads(row.result_ids)
 
 
-def keep(
+def store_result(
     session: Session,
-    principal: Identified,
+    principal: KeyOwner,
     key: str,
-    made: Any,
+    result: Any,
     *,
     latest_at: datetime | None = None,
 ) -> None:
-    """Keep what a request made, as JSON, until well after `latest_at`, when its last is available."""
-    values: dict[str, Any] = {"result_ids": orjson.dumps(made)}
+    """Save a request's result under the key that it reserved.
+
+    Args:
+        session: The open transaction.
+        principal: The owner of the key.
+        key: The value of the `Idempotency-Key` header.
+        result: A value that can be serialised as JSON, usually the ids that were created.
+        latest_at: When the request's last event becomes available. The key's lifetime starts then.
+    """
+    values: dict[str, Any] = {"result_ids": orjson.dumps(result)}
     if latest_at is not None:
-        values["expires_at"] = latest_at + _kept(session)
+        values["expires_at"] = latest_at + _key_lifetime(session)
     session.connection().execute(
         update(idempotency_key)
         .where(
@@ -173,23 +198,23 @@ def keep(
     )
 
 
-def _lock(session: Session, principal: Identified, key: str) -> Any | None:
+def _lock(session: Session, principal: KeyOwner, key: str) -> Any | None:
     try:
-        return _find(session, principal, key, _KNOWN.with_for_update(nowait=True))
+        return _find(session, principal, key, _SELECT_KEY.with_for_update(nowait=True))
     except OperationalError as error:
-        if not is_held(error):
+        if not is_lock_conflict(error):
             raise
         # The transaction cannot continue: with innodb_rollback_on_timeout it is already rolled back.
-        if _find(session, principal, key, _KNOWN) is None:
+        if _find(session, principal, key, _SELECT_KEY) is None:
             raise IdempotencyInFlight from None
-        raise Repeat from None  # The first request has committed, and another retry holds the lock.
+        raise RetryTransaction from None  # The first request has committed, and another retry holds the lock.
 
 
-def _find(session: Session, principal: Identified, key: str, known: Select[Any]) -> Any | None:
+def _find(session: Session, principal: KeyOwner, key: str, query: Select[Any]) -> Any | None:
     return (
         session.connection()
         .execute(
-            known.where(
+            query.where(
                 idempotency_key.c.principal_id == principal.id,
                 idempotency_key.c.key_hash == hash_key(key),
             )
@@ -198,7 +223,7 @@ def _find(session: Session, principal: Identified, key: str, known: Select[Any])
     )
 
 
-def _take(session: Session, principal: Identified, key: str, hashed: bytes) -> None:
+def _reserve(session: Session, principal: KeyOwner, key: str, request_digest: bytes) -> None:
     now = database_now(session)
     try:
         session.connection().execute(
@@ -206,18 +231,18 @@ def _take(session: Session, principal: Identified, key: str, hashed: bytes) -> N
             {
                 "principal_id": principal.id,
                 "key_hash": hash_key(key),
-                "request_hash": hashed,
+                "request_hash": request_digest,
                 "result_ids": b"null",
                 "created_at": now,
-                "expires_at": now + _kept(session),
+                "expires_at": now + _key_lifetime(session),
             },
         )
     except IntegrityError as error:
-        raise Repeat from error  # the same request, a moment ago: the other one has it
+        raise RetryTransaction from error  # A concurrent request has just reserved the key.
 
 
-def _kept(session: Session) -> timedelta:
-    return timedelta(seconds=context(session).limits.retention_seconds) + KEPT_LONGER
+def _key_lifetime(session: Session) -> timedelta:
+    return timedelta(seconds=context(session).limits.retention_seconds) + KEY_GRACE_PERIOD
 
 
-_KNOWN = select(idempotency_key.c.request_hash, idempotency_key.c.result_ids)
+_SELECT_KEY = select(idempotency_key.c.request_hash, idempotency_key.c.result_ids)

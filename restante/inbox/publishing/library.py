@@ -1,7 +1,7 @@
-"""For applications that share the database: who they publish as, and a message, checked.
+"""Helpers for applications that publish in their own database transaction.
 
-What a request's body is checked for at the edge, these check in the application's own process: what
-`publish` is given it writes as it is.
+`publish` trusts its input. For HTTP requests the API validates the body. For applications,
+`message` applies the same checks.
 """
 
 from __future__ import annotations
@@ -16,51 +16,57 @@ import orjson
 from sqlalchemy import select
 from sqlalchemy.orm import Session
 
-from restante.accounts.names import UNTIDY, is_tidy
-from restante.accounts.projects import projects_of
+from restante.accounts.names import NO_CONTROLS_MESSAGE, has_no_controls
+from restante.accounts.projects import load_projects
 from restante.errors import NotFound, PayloadTooLarge, RecipientRefused, ValidationFailed
 from restante.inbox.json_text import check_depth
 from restante.inbox.publishing.publication import Publication
 from restante.permissions.principal import Principal, PrincipalKind
 from restante.permissions.scopes import SLUG, parse_scope
-from restante.permissions.token_scopes import expand
+from restante.permissions.token_scopes import expand_grants
 from restante.storage.application import join_transaction
 from restante.storage.ids import Prefix, decode_id
 from restante.storage.tables.accounts import granted_scope, principal
 
 PAYLOAD_BYTES = 256 * 1024
-_ENDS = frozenset({"quarantined", "expired", "cancelled"})
+_REPORTABLE_STATUSES = frozenset({"quarantined", "expired", "cancelled"})
 _PREFIXES = {PrincipalKind.SERVICE: Prefix.SERVICE, PrincipalKind.AGENT: Prefix.AGENT}
 
 
 def producer_of(session: Session, public_id: str) -> Principal:
-    """The service (`svc_…`) or agent (`agt_…`) as which an application publishes, as it is now.
+    """Load the service or agent that an application publishes as.
 
-    Its grants are read once: ask again in every transaction. Raises NotFound for one that is unknown,
-    disabled or removed.
+    The result is a snapshot of its grants, so call this again in every transaction.
+
+    Args:
+        session: The application's session.
+        public_id: The id of a service (`svc_…`) or an agent (`agt_…`).
+
+    Raises:
+        NotFound: The producer is unknown, disabled or removed.
     """
     session = join_transaction(session, writes=False)
     connection = session.connection()
     for kind, prefix in _PREFIXES.items():
-        raw = decode_id(prefix, public_id)
-        if raw is None:
+        principal_id = decode_id(prefix, public_id)
+        if principal_id is None:
             continue
         row = connection.execute(
             select(principal).where(
-                principal.c.principal_id == raw,
+                principal.c.principal_id == principal_id,
                 principal.c.kind == kind.value,
                 principal.c.status == "active",
             )
         ).one_or_none()
         if row is None:
             break
-        projects = projects_of(session, row.tenant_id)
+        projects = load_projects(session, row.tenant_id)
         granted = connection.execute(
-            select(granted_scope.c.scope).where(granted_scope.c.principal_id == raw)
+            select(granted_scope.c.scope).where(granted_scope.c.principal_id == principal_id)
         ).scalars()
         scopes = [scope for text in granted if (scope := parse_scope(text)) is not None]
-        held = frozenset(expand(scopes, projects.keys()))
-        return Principal(row.tenant_id, kind, raw, row.name, held, projects)
+        expanded = frozenset(expand_grants(scopes, projects.keys()))
+        return Principal(row.tenant_id, kind, principal_id, row.name, expanded, projects)
     raise NotFound
 
 
@@ -86,11 +92,18 @@ def message(
     report: Collection[str] = (),
     payload_limit_bytes: int = PAYLOAD_BYTES,
 ) -> Publication:
-    """A publication with the members and bounds of the contract (6.1); ids as text, instants aware.
+    """Validate a message and return it as a `Publication` for `publish`.
 
-    Raises ValidationFailed (naming the member), RecipientRefused, PayloadTooLarge.
+    The arguments and their limits are those of the HTTP API (see docs/publishing.md). Ids are
+    strings such as `agt_…`, and datetimes must have a time zone. `type` defaults to
+    `payload["type"]`.
+
+    Raises:
+        ValidationFailed: An argument is invalid. The error names it.
+        RecipientRefused: A recipient or `reply_to` is not an agent id.
+        PayloadTooLarge: The serialised payload exceeds `payload_limit_bytes`.
     """
-    said = type if type is not None else payload.get("type")
+    event_type = type if type is not None else payload.get("type")
     keys = {
         "correlation_id": correlation_id,
         "causation_id": causation_id,
@@ -98,17 +111,19 @@ def message(
         "supersedes_key": supersedes_key,
     }
     for name, key in keys.items():
-        _key(name, key, 200)
-    _key("idempotency_key", idempotency_key, 128)
+        _check_text(name, key, 200)
+    _check_text("idempotency_key", idempotency_key, 128)
     _check("project", SLUG.fullmatch(project), "is no slug")
     _check(
         "recipients", len(set(recipients)) == len(recipients) > 0, "name each once, at least one"
     )
-    _check("type", isinstance(said, str), "must be a text")
-    _key("type", str(said), 128)
-    _check("priority", _within(priority, -100, 100), "must be an integer of -100 to 100")
+    _check("type", isinstance(event_type, str), "must be a text")
+    _check_text("type", str(event_type), 128)
+    _check("priority", _is_int_between(priority, -100, 100), "must be an integer of -100 to 100")
     _check(
-        "max_attempts", max_attempts is None or _within(max_attempts, 1, 100), "must be 1 to 100"
+        "max_attempts",
+        max_attempts is None or _is_int_between(max_attempts, 1, 100),
+        "must be 1 to 100",
     )
     _check(
         "available_at", available_at is None or delay_seconds is None, "or delay_seconds, not both"
@@ -118,9 +133,13 @@ def message(
     )
     _check("delay_seconds", delay_seconds is None or delay_seconds >= 0, "must not be negative")
     _check_finite(expires_in_seconds, "/expires_in_seconds")
-    _check("report", set(report) <= _ENDS, f"knows {', '.join(sorted(_ENDS))}")
-    corrected = None if corrects is None else decode_id(Prefix.EVENT, corrects)
-    _check("corrects", corrects is None or corrected is not None, "is no id of an event")
+    _check(
+        "report",
+        set(report) <= _REPORTABLE_STATUSES,
+        f"knows {', '.join(sorted(_REPORTABLE_STATUSES))}",
+    )
+    corrects_id = None if corrects is None else decode_id(Prefix.EVENT, corrects)
+    _check("corrects", corrects is None or corrects_id is not None, "is no id of an event")
     try:
         text = orjson.dumps(dict(payload))
     except (TypeError, ValueError) as error:
@@ -128,21 +147,21 @@ def message(
     if len(text) > payload_limit_bytes:
         raise PayloadTooLarge(f"A payload may have {payload_limit_bytes} bytes.")
     check_depth(text, "/payload")
-    if b"null" in text:  # orjson writes NaN and infinity as null
+    if b"null" in text:  # orjson writes NaN and infinity as null.
         _check_finite(payload, "/payload")
     return Publication(
-        recipients=tuple(_agent(name) for name in recipients),
+        recipients=tuple(_parse_agent_id(name) for name in recipients),
         project=project,
-        type=str(said),
+        type=str(event_type),
         payload=text,
         priority=priority,
-        reply_to=None if reply_to is None else _agent(reply_to),
-        available_at=_instant("available_at", available_at),
+        reply_to=None if reply_to is None else _parse_agent_id(reply_to),
+        available_at=_to_naive_utc("available_at", available_at),
         delay_seconds=delay_seconds,
-        expires_at=_instant("expires_at", expires_at),
+        expires_at=_to_naive_utc("expires_at", expires_at),
         expires_in_seconds=expires_in_seconds,
         max_attempts=max_attempts,
-        corrects=corrected,
+        corrects=corrects_id,
         idempotency_key=idempotency_key,
         report=frozenset(report),
         correlation_id=correlation_id,
@@ -152,9 +171,9 @@ def message(
     )
 
 
-def _check(name: str, holds: object, fault: str) -> None:
-    if not holds:
-        raise ValidationFailed.at(f"/{name}", fault)
+def _check(name: str, condition: object, problem: str) -> None:
+    if not condition:
+        raise ValidationFailed.at(f"/{name}", problem)
 
 
 def _check_finite(value: object, pointer: str) -> None:
@@ -175,25 +194,25 @@ def _check_finite(value: object, pointer: str) -> None:
         _check_finite(child, f"{pointer}/{str(key).replace('~', '~0').replace('/', '~1')}")
 
 
-def _key(name: str, text: str | None, most: int) -> None:
+def _check_text(name: str, text: str | None, maximum: int) -> None:
     if text is not None:
-        _check(name, 1 <= len(text) <= most, f"must have 1 to {most} characters")
-        _check(name, is_tidy(text), UNTIDY)
+        _check(name, 1 <= len(text) <= maximum, f"must have 1 to {maximum} characters")
+        _check(name, has_no_controls(text), NO_CONTROLS_MESSAGE)
 
 
-def _within(value: object, least: int, most: int) -> bool:
-    return isinstance(value, int) and not isinstance(value, bool) and least <= value <= most
+def _is_int_between(value: object, minimum: int, maximum: int) -> bool:
+    return isinstance(value, int) and not isinstance(value, bool) and minimum <= value <= maximum
 
 
-def _agent(text: str) -> bytes:
+def _parse_agent_id(text: str) -> bytes:
     raw = decode_id(Prefix.AGENT, text)
     if raw is None:
         raise RecipientRefused(recipients=[text])
     return raw
 
 
-def _instant(name: str, moment: datetime | None) -> datetime | None:
-    """As the database keeps it."""
+def _to_naive_utc(name: str, moment: datetime | None) -> datetime | None:
+    """Convert an aware datetime to naive UTC, as the database stores it."""
     if moment is None:
         return None
     _check(name, moment.tzinfo is not None, "must say its offset")

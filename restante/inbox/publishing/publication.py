@@ -1,4 +1,4 @@
-"""What a producer hands in, and what he is told of it."""
+"""The input and the result of `publish`, and the form of an event before it is inserted."""
 
 from __future__ import annotations
 
@@ -10,21 +10,28 @@ from datetime import datetime, timedelta
 import orjson
 
 from restante.errors import ValidationFailed
-from restante.inbox.envelope import Options, instant
-from restante.lifecycle import DEFAULT_BACKOFF_BASE, DEFAULT_BACKOFF_MAX, Gate
+from restante.inbox.envelope import EventOptions, format_timestamp
+from restante.lifecycle import DEFAULT_BACKOFF_BASE, DEFAULT_BACKOFF_MAX, State
 from restante.permissions.principal import Principal
 from restante.storage.ids import Prefix, encode_id
 
 
-# not frozen: that would set each of its members through object.__setattr__, 3 µs an event
+# Not frozen: a frozen dataclass sets each field through object.__setattr__, which costs 3 µs per
+# event.
 @dataclass(slots=True, kw_only=True)
 class Publication:
-    """One message for one or many recipients (contract 6.1).
+    """A message for one or more recipients. Each recipient gets its own event.
 
-    `payload`: the JSON object's text, kept as it is. Instants are naive UTC. `backoff`: (base,
-    longest) in seconds. `report`: ends that its producer wants to be told of. `more`: payloads of
-    further messages that are the same but for them; not with an `idempotency_key`. With a
-    `supersedes_key` it cancels its producer's older ones of that key that nobody holds (superseding.py).
+    Applications build it with `message`, which validates the fields. All times are naive UTC.
+
+    Attributes:
+        payload: The text of a JSON object. It is stored byte for byte.
+        backoff: The base and the maximum retry delay, in seconds.
+        supersedes_key: Cancels this producer's earlier events with the same key, unless they are
+            claimed or quarantined.
+        report: The statuses for which the producer wants a delivery report.
+        extra_payloads: The payloads of further messages that share all other fields. They cannot be
+            combined with `idempotency_key`.
     """
 
     recipients: tuple[bytes, ...]
@@ -47,12 +54,15 @@ class Publication:
     supersedes_key: str | None = None
     report: frozenset[str] = frozenset()
     traceparent: str | None = None
-    more: tuple[bytes, ...] = ()
+    extra_payloads: tuple[bytes, ...] = ()
 
-    def times(self, now: datetime, pointer: str) -> tuple[datetime, datetime | None]:
-        """(available_at, expires_at); ValidationFailed unless it expires after it is available.
+    def resolve_times(self, now: datetime, pointer: str) -> tuple[datetime, datetime | None]:
+        """Return the event's `available_at` and `expires_at`.
 
-        Nothing is available before it is there: retention counts from then.
+        An `available_at` in the past becomes `now`, because retention is counted from it.
+
+        Raises:
+            ValidationFailed: The event would expire before it is available.
         """
         available = max(self.available_at or now, now)
         if self.delay_seconds is not None:
@@ -74,35 +84,38 @@ class Publication:
         are left out, so adding a field does not change the hashes that are already stored.
         """
         body = {
-            one.name: _canonical(value)
-            for one in fields(self)
-            if one.name not in _NOT_OF_THE_BODY
-            and (value := getattr(self, one.name)) != one.default
+            spec.name: _canonical(value)
+            for spec in fields(self)
+            if spec.name not in _UNHASHED_FIELDS
+            and (value := getattr(self, spec.name)) != spec.default
         }
         return hashlib.sha256(orjson.dumps(body, option=orjson.OPT_SORT_KEYS)).digest()
 
     def key_hash(self) -> bytes | None:
-        """The ordering key's, so that keys are compared exactly."""
+        """Return the hash of the ordering key. Unlike text, hashes are compared exactly."""
         return None if self.ordering_key is None else hash_key(self.ordering_key)
 
     def supersedes_hash(self, producer: Principal) -> bytes | None:
-        """The superseding key's, one for each producer: what others have published is not its to cancel."""
+        """Return the hash of the producer's id and `supersedes_key`.
+
+        The id is included so that a producer cannot cancel another producer's events.
+        """
         if not self.supersedes_key:
             return None
         return hashlib.sha256(producer.id + self.supersedes_key.encode()).digest()
 
     def options(self) -> bytes | None:
-        """What the server keeps to itself, for its column."""
+        """Serialise the backoff and report options, or return None for the defaults."""
         if self.backoff is None and not self.report:
             return None
-        base, most = self.backoff or (
+        base, maximum = self.backoff or (
             DEFAULT_BACKOFF_BASE.total_seconds(),
             DEFAULT_BACKOFF_MAX.total_seconds(),
         )
-        return Options(timedelta(seconds=base), timedelta(seconds=most), self.report).dump()
+        return EventOptions(timedelta(seconds=base), timedelta(seconds=maximum), self.report).dump()
 
-    def told(self) -> tuple[object, ...]:
-        """What of it the envelope is made of: the same, the same envelope."""
+    def envelope_key(self) -> tuple[object, ...]:
+        """Return the fields of the envelope. Publications with equal keys can share one."""
         return (
             self.project,
             self.type,
@@ -116,7 +129,7 @@ class Publication:
         )
 
     def envelope(self, producer: Principal, now: datetime) -> bytes:
-        """The members that never change, as JSON."""
+        """Serialise the fields of the event that never change as a JSON object."""
         reply_to, corrects = self.reply_to, self.corrects
         return orjson.dumps(
             {
@@ -133,7 +146,7 @@ class Publication:
                     "name": producer.name,
                     "signed": producer.signed,
                 },
-                "created_at": instant(now),
+                "created_at": format_timestamp(now),
                 "corrects": None if corrects is None else encode_id(Prefix.EVENT, corrects),
                 "traceparent": self.traceparent,
             }
@@ -141,7 +154,7 @@ class Publication:
 
 
 # A retry has a new trace, and a key is stored per recipient.
-_NOT_OF_THE_BODY = frozenset({"recipients", "idempotency_key", "traceparent", "more"})
+_UNHASHED_FIELDS = frozenset({"recipients", "idempotency_key", "traceparent", "extra_payloads"})
 
 
 def _canonical(value: object) -> object:
@@ -159,37 +172,47 @@ def _canonical(value: object) -> object:
             return value
 
 
-def numbered(publications: Sequence[Publication]) -> Iterator[tuple[int, Publication]]:
-    """Each with the place that its first message has in the call."""
-    at = 0
+def enumerate_publications(
+    publications: Sequence[Publication],
+) -> Iterator[tuple[int, Publication]]:
+    """Yield each publication with the index of its first message in the request."""
+    index = 0
     for publication in publications:
-        yield at, publication
-        at += 1 + len(publication.more)
+        yield index, publication
+        index += 1 + len(publication.extra_payloads)
 
 
 def hash_key(key: str) -> bytes:
-    """SHA-256 of a key somebody else chose."""
+    """Return the SHA-256 hash of a key that a caller chose."""
     return hashlib.sha256(key.encode()).digest()
 
 
 @dataclass(slots=True)
 class Published:
-    """One event for one recipient. `sequence_number` is known once it is written (publish.write)."""
+    """The result of publishing one event to one recipient.
+
+    Attributes:
+        sequence_number: The event's position in the inbox. It is None until the transaction
+            commits,
+            and for a scheduled event.
+        existing: True if an earlier publication with the same idempotency key created the event.
+    """
 
     event_id: bytes
     recipient_id: bytes
-    state: Gate
+    state: State
     sequence_number: int | None = None
     existing: bool = False
 
 
 @dataclass(slots=True)
-class Arrival:
-    """An event on its way into an inbox: what its row will be."""
+class NewEvent:
+    """An event that is about to be inserted into an inbox."""
 
     event_id: bytes
     recipient_id: bytes
     project_id: bytes
+    # The negated priority, so that the claim index is in ascending order.
     rank: int
     max_attempts: int
     key_hash: bytes | None
@@ -199,7 +222,7 @@ class Arrival:
     options: bytes | None
     payload: bytes
     published: Published | None = field(default=None, repr=False)
-    # the hash of its producer and supersedes_key
+    # The hash of the producer's id and `supersedes_key`.
     supersedes: bytes | None = None
     # True for a work assignment: only an ack completes it, and a cursor commit does not.
     claim_only: bool = False

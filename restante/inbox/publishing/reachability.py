@@ -1,4 +1,7 @@
-"""How a recipient can be reached just now. A hint for producers, counted a few times a second."""
+"""Tell producers how a recipient can be reached at the moment, and how many events it has pending.
+
+The values are approximate. Each process queries a recipient at most a few times per second.
+"""
 
 from __future__ import annotations
 
@@ -11,30 +14,30 @@ from typing import Any, NamedTuple
 from sqlalchemy import ColumnElement, bindparam, exists, func, literal, select
 from sqlalchemy.orm import Session
 
-from restante.cache import Recent
-from restante.inbox.envelope import instant
-from restante.inbox.summary import STREAM_ALIVE, STREAM_OPEN_MS
-from restante.lifecycle import PENDING_GATES
-from restante.storage.clock import offset, utc_now
-from restante.storage.mysql.statements import Statement
+from restante.cache import LRUCache
+from restante.inbox.envelope import format_timestamp
+from restante.inbox.summary import MAX_POLL_MS, STREAM_TIMEOUT
+from restante.lifecycle import PENDING_STATES
+from restante.storage.clock import clock_offset, utc_now
+from restante.storage.mysql.statements import CompiledStatement
 from restante.storage.tables.accounts import project
 from restante.storage.tables.inbox import agent_inbox, inbox, presence
 from restante.storage.tables.notifications import node, open_stream
 from restante.storage.tables.webhooks import callback
 
-MOST_RECIPIENTS = 10
-"""A publication to more is not told."""
+MAX_RECIPIENTS = 10
+"""The response to a publication with more recipients than this omits reachability."""
 
-COUNTED = 10_000
-POLLS = timedelta(milliseconds=STREAM_OPEN_MS * 2)
-"""Seen within this time, an agent polls; the server never asks for a longer pause than half of it."""
+COUNT_CAP = 10_000
+POLLING_WINDOW = timedelta(milliseconds=MAX_POLL_MS * 2)
+"""An agent seen within this time counts as polling. It is twice the longest poll interval."""
 
-_FRESH_SECONDS = 1.0
-_LOOKS = 5
-"""At one recipient in that time; who is published to more often is told what that adds up to."""
-_FEW = 100
-"""More are counted once in that time: the publisher holds the inbox's row meanwhile."""
-_KEPT = 10_000
+_CACHE_SECONDS = 1.0
+_MAX_QUERIES = 5
+"""Queries per recipient within `_CACHE_SECONDS`. Beyond that, new events are added to the last count."""
+_LONG_QUEUE = 100
+"""A queue this long is counted only once per `_CACHE_SECONDS`, because the inbox is locked meanwhile."""
+_CACHE_SIZE = 10_000
 
 
 class ReachabilityRow(NamedTuple):
@@ -44,79 +47,100 @@ class ReachabilityRow(NamedTuple):
     head: int
     last_seen_at: datetime | None
     stream_seen_at: datetime | None
-    called: bool
+    has_callback: bool
     pending: int
 
 
 @dataclass(slots=True)
-class _Known:
-    at: float
-    looks: int
+class _CacheEntry:
+    cached_at: float
+    query_count: int
     row: ReachabilityRow
     arrived: int = 0
 
 
-class Reachability:
-    """What one process knows of recipients that are published to often, with what has come since."""
+class ReachabilityCache:
+    """A per-process cache of the reachability of recipients."""
 
     def __init__(self, *, clock: Callable[[], float] = time.monotonic) -> None:
         self._clock = clock
-        self._known: Recent[bytes, _Known] = Recent(_KEPT)
+        self._entries: LRUCache[bytes, _CacheEntry] = LRUCache(_CACHE_SIZE)
 
-    def of(self, session: Session, heads: Mapping[bytes, int]) -> dict[bytes, dict[str, Any]]:
-        """`heads`: {recipient: highest sequence of the call, or 0} → {recipient: {mode, last_seen_at, …}}.
+    def get(self, session: Session, heads: Mapping[bytes, int]) -> dict[bytes, dict[str, Any]]:
+        """Return each recipient's reachability, in the form of `get_reachability`.
 
-        `mode`: stream, callback, poll or away; `pending`, with `capped`. After the events are written.
+        Args:
+            session: The open transaction. Its events must already be written.
+            heads: The highest sequence number that the request assigned, or 0, by recipient id.
         """
         now = self._clock()
-        told = {}
+        result = {}
         for recipient_id, head in heads.items():
-            known, asked = self._known.get(recipient_id), {"recipient": recipient_id}
-            if known is None or now - known.at > _FRESH_SECONDS:
-                known = _Known(now, 1, _LOOK.rows(session, asked)[0])
-                self._known.put(recipient_id, known)
-            elif known.looks < _LOOKS and known.row.pending < _FEW:
-                row = _LOOK.rows(session, asked)[0]
-                known.looks, known.row, known.arrived = known.looks + 1, row, 0
-            known.arrived = max(known.arrived, head - known.row.head)
-            told[recipient_id] = _told(session, known.row, arrived=known.arrived)
-        return told
+            entry, params = self._entries.get(recipient_id), {"recipient": recipient_id}
+            if entry is None or now - entry.cached_at > _CACHE_SECONDS:
+                entry = _CacheEntry(now, 1, _SELECT_REACHABILITY.rows(session, params)[0])
+                self._entries.put(recipient_id, entry)
+            elif entry.query_count < _MAX_QUERIES and entry.row.pending < _LONG_QUEUE:
+                row = _SELECT_REACHABILITY.rows(session, params)[0]
+                entry.query_count, entry.row, entry.arrived = entry.query_count + 1, row, 0
+            entry.arrived = max(entry.arrived, head - entry.row.head)
+            result[recipient_id] = _serialize(session, entry.row, arrived=entry.arrived)
+        return result
 
 
-def reach(session: Session, recipient_id: bytes) -> dict[str, Any]:
-    """{mode, last_seen_at, pending, capped?} of one recipient, looked up now."""
-    return reach_many(session, [recipient_id])[recipient_id]
+def get_reachability(session: Session, recipient_id: bytes) -> dict[str, Any]:
+    """Query a recipient's reachability, without the cache.
+
+    Returns:
+        A dict with `mode` (stream, callback, poll or away), `last_seen_at` and `pending`. It also
+        has
+        `capped` if more than `COUNT_CAP` events are pending.
+    """
+    return get_reachabilities(session, [recipient_id])[recipient_id]
 
 
-def reach_many(session: Session, recipient_ids: Sequence[bytes]) -> dict[bytes, dict[str, Any]]:
-    """The same of several, asked together → by recipient."""
-    found = _LOOK.rows_of_each(session, [{"recipient": one} for one in recipient_ids])
-    return {one: _told(session, row) for one, (row,) in zip(recipient_ids, found, strict=True)}
-
-
-def _told(session: Session, row: ReachabilityRow, *, arrived: int = 0) -> dict[str, Any]:
-    now, pending = row.now + offset(session), row.pending + arrived
-    told: dict[str, Any] = {
-        "mode": _mode(now, row.stream_seen_at, row.last_seen_at, called=bool(row.called)),
-        "last_seen_at": instant(row.last_seen_at),
-        "pending": min(pending, COUNTED),
+def get_reachabilities(
+    session: Session, recipient_ids: Sequence[bytes]
+) -> dict[bytes, dict[str, Any]]:
+    """Query the reachability of several recipients in one round trip, by recipient id."""
+    results = _SELECT_REACHABILITY.rows_for_each(
+        session, [{"recipient": recipient_id} for recipient_id in recipient_ids]
+    )
+    return {
+        recipient_id: _serialize(session, row)
+        for recipient_id, (row,) in zip(recipient_ids, results, strict=True)
     }
-    return told | {"capped": True} if pending > COUNTED else told
+
+
+def _serialize(session: Session, row: ReachabilityRow, *, arrived: int = 0) -> dict[str, Any]:
+    now, pending = row.now + clock_offset(session), row.pending + arrived
+    result: dict[str, Any] = {
+        "mode": _mode(
+            now, row.stream_seen_at, row.last_seen_at, has_callback=bool(row.has_callback)
+        ),
+        "last_seen_at": format_timestamp(row.last_seen_at),
+        "pending": min(pending, COUNT_CAP),
+    }
+    return result | {"capped": True} if pending > COUNT_CAP else result
 
 
 def _mode(
-    now: datetime, stream_seen_at: datetime | None, last_seen_at: datetime | None, *, called: bool
+    now: datetime,
+    stream_seen_at: datetime | None,
+    last_seen_at: datetime | None,
+    *,
+    has_callback: bool,
 ) -> str:
-    """The fastest of the ways in which it learns that something is there."""
-    if stream_seen_at is not None and now - stream_seen_at < STREAM_ALIVE:
+    """Return the fastest way in which the agent currently learns of new events."""
+    if stream_seen_at is not None and now - stream_seen_at < STREAM_TIMEOUT:
         return "stream"
-    if called:
+    if has_callback:
         return "callback"
-    return "poll" if last_seen_at is not None and now - last_seen_at < POLLS else "away"
+    return "poll" if last_seen_at is not None and now - last_seen_at < POLLING_WINDOW else "away"
 
 
-def is_called(agent_id: Any) -> ColumnElement[bool]:
-    """Whether a callback of the agent is active, and its receiver was not found dead."""
+def has_active_callback(agent_id: Any) -> ColumnElement[bool]:
+    """Build the SQL condition that an agent has an active callback whose circuit is not open."""
     return exists().where(
         callback.c.agent_id == agent_id,
         callback.c.status == "active",
@@ -126,7 +150,7 @@ def is_called(agent_id: Any) -> ColumnElement[bool]:
 
 _PENDING = (
     select(literal(1).label("one"))
-    # without the hint it is looked for through all that the inbox has ever had
+    # Without the hint, the database may scan the inbox's whole history.
     .with_hint(agent_inbox, "FORCE INDEX (ix_restante_agent_inbox_claim)", "mysql")
     .select_from(inbox)
     .join(project, project.c.tenant_id == inbox.c.tenant_id)
@@ -134,13 +158,13 @@ _PENDING = (
         agent_inbox,
         (agent_inbox.c.recipient_id == inbox.c.recipient_id)
         & (agent_inbox.c.project_id == project.c.project_id)
-        & agent_inbox.c.state.in_([state.value for state in PENDING_GATES]),
+        & agent_inbox.c.state.in_([state.value for state in PENDING_STATES]),
     )
     .where(inbox.c.recipient_id == bindparam("recipient"))
-    .limit(COUNTED + 1)
+    .limit(COUNT_CAP + 1)
     .subquery()
 )
-_LOOK = Statement(
+_SELECT_REACHABILITY = CompiledStatement(
     select(
         utc_now().label("now"),
         select(func.coalesce(func.max(inbox.c.head), 0))
@@ -157,7 +181,7 @@ _LOOK = Statement(
         .where(open_stream.c.recipient_id == bindparam("recipient"))
         .scalar_subquery()
         .label("stream_seen_at"),
-        is_called(bindparam("recipient")).label("called"),
+        has_active_callback(bindparam("recipient")).label("has_callback"),
         select(func.count()).select_from(_PENDING).scalar_subquery().label("pending"),
     ),
     ReachabilityRow,

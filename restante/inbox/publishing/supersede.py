@@ -1,10 +1,10 @@
-"""Superseded events: a newer one with the same key cancels the older ones that nobody holds.
+"""Cancel earlier events when a newer event has the same `supersedes_key`.
 
-A key is its producer's own, as an idempotency key is: what others have published is theirs to cancel.
+Like an idempotency key, the key is scoped to its producer. Claimed and quarantined events are not
+cancelled. The work happens in the transaction that publishes the newer event, while it holds the
+lock of the inbox row. Of two concurrent publishes, the one that commits last therefore wins.
 
-In the transaction that publishes the newer one, under the lock of the inbox's row, which whatever
-publishes with the key takes; so of two at once the one that commits last stands. Lock order: after
-the inbox rows the rows of ordering keys, the superseded ones' with the newer ones', then the events.
+Lock order: inbox rows, then the ordering keys of the older and newer events together, then events.
 """
 
 from __future__ import annotations
@@ -18,13 +18,13 @@ from sqlalchemy.orm import Session
 
 from restante.context import context
 from restante.inbox import ordering, reports, transitions
-from restante.inbox.failures import Kind
-from restante.inbox.ordering import KeyName
-from restante.inbox.page_size import CONTENT, without_columns
-from restante.inbox.publishing.publication import Arrival
+from restante.inbox.failures import TimelineKind
+from restante.inbox.ordering import OrderingKeyId
+from restante.inbox.page_size import CONTENT_COLUMNS, without_columns
+from restante.inbox.publishing.publication import NewEvent
 from restante.inbox.rows import select_by_event_id
-from restante.inbox.transitions import tell_end
-from restante.lifecycle import FINAL_GATES, Gate
+from restante.inbox.transitions import emit_finished
+from restante.lifecycle import FINAL_STATES, State
 from restante.storage.clock import database_now
 from restante.storage.ids import new_id
 from restante.storage.tables.inbox import agent_inbox, event_content, scheduled_event, supersede_key
@@ -33,51 +33,56 @@ from restante.storage.tables.quarantine import event_history
 REASON = "superseded"
 
 
-def cancel_older(session: Session, newer: Sequence[Arrival], now: datetime) -> None:
-    """Cancel what these supersede, and note them as what the next may supersede.
+def cancel_older(session: Session, newer: Sequence[NewEvent], now: datetime) -> None:
+    """Cancel the events that `newer` supersede, and record the keys of `newer` for later publishes.
 
-    `newer`: those with a key. What somebody holds stays, and what is in quarantine; a row that is
-    claimed at this moment is waited for. Call it before they are placed, their inbox rows locked.
+    Call it after the inbox rows are locked and before the events are appended. It waits for a
+    concurrent claim that has locked one of the older events.
+
+    Args:
+        session: The open transaction.
+        newer: The new events that have a `supersedes_key`.
+        now: The database's time.
     """
-    names = {_name(arrival) for arrival in newer}
-    keys = {(a.recipient_id, a.project_id, a.key_hash) for a in newer if a.key_hash is not None}
-    _cancel(session, names, keys)
+    key_ids = {_key_id(event) for event in newer}
+    keys = {(e.recipient_id, e.project_id, e.key_hash) for e in newer if e.key_hash is not None}
+    _cancel(session, key_ids, keys)
     session.connection().execute(
         insert(supersede_key),
         [
             {
-                "recipient_id": arrival.recipient_id,
-                "project_id": arrival.project_id,
-                "key_hash": arrival.supersedes,
-                "event_id": arrival.event_id,
-                "ordering_hash": arrival.key_hash,
+                "recipient_id": event.recipient_id,
+                "project_id": event.project_id,
+                "key_hash": event.supersedes,
+                "event_id": event.event_id,
+                "ordering_hash": event.key_hash,
                 "created_at": now,
             }
-            for arrival in newer
+            for event in newer
         ],
     )
 
 
-def cancel_own(session: Session, newer: Sequence[Arrival]) -> None:
-    """Of one transaction's events with one key the last stands. Call it once they are placed."""
-    last = {_name(arrival): arrival.event_id for arrival in newer}
-    older = [arrival for arrival in newer if last[_name(arrival)] != arrival.event_id]
+def cancel_within_transaction(session: Session, newer: Sequence[NewEvent]) -> None:
+    """Cancel all but the last of a transaction's own events with each key. Call it after `append`."""
+    last = {_key_id(event): event.event_id for event in newer}
+    older = [event for event in newer if last[_key_id(event)] != event.event_id]
     if not older:
         return
-    _cancel(session, {_name(a) for a in older}, frozenset(), but=set(last.values()))
-    for arrival in older:
-        if arrival.published is not None:
-            arrival.published.state = Gate.CANCELLED
+    _cancel(session, {_key_id(e) for e in older}, frozenset(), exclude=set(last.values()))
+    for event in older:
+        if event.published is not None:
+            event.published.state = State.CANCELLED
 
 
 def prune(session: Session, *, limit: int) -> int:
-    """Forget keys of events that retention has taken → how many."""
+    """Delete up to `limit` keys of events that retention has archived, and return the count."""
     connection = session.connection()
-    before = database_now(session) - timedelta(seconds=context(session).limits.retention_seconds)
-    gone = connection.execute(
+    cutoff = database_now(session) - timedelta(seconds=context(session).limits.retention_seconds)
+    orphans = connection.execute(
         select(supersede_key.c.recipient_id, supersede_key.c.event_id)
         .where(
-            supersede_key.c.created_at < before,
+            supersede_key.c.created_at < cutoff,
             ~select(agent_inbox.c.event_id)
             .where(agent_inbox.c.event_id == supersede_key.c.event_id)
             .exists(),
@@ -88,67 +93,76 @@ def prune(session: Session, *, limit: int) -> int:
         .order_by(supersede_key.c.created_at)
         .limit(limit)
     ).all()
-    if not gone:
+    if not orphans:
         return 0
     return connection.execute(
         delete(supersede_key).where(
-            supersede_key.c.recipient_id.in_(sorted({row.recipient_id for row in gone})),
-            supersede_key.c.event_id.in_(sorted(row.event_id for row in gone)),
+            supersede_key.c.recipient_id.in_(sorted({row.recipient_id for row in orphans})),
+            supersede_key.c.event_id.in_(sorted(row.event_id for row in orphans)),
         )
     ).rowcount
 
 
-def _name(arrival: Arrival) -> KeyName:
-    return (arrival.recipient_id, arrival.project_id, arrival.supersedes or b"")
+def _key_id(event: NewEvent) -> OrderingKeyId:
+    return (event.recipient_id, event.project_id, event.supersedes or b"")
 
 
 def _cancel(
     session: Session,
-    names: Collection[KeyName],
-    keys_too: Collection[KeyName],
+    key_ids: Collection[OrderingKeyId],
+    extra_ordering_keys: Collection[OrderingKeyId],
     *,
-    but: Collection[bytes] = (),
+    exclude: Collection[bytes] = (),
 ) -> None:
-    older = [row for row in _noted(session, names) if row.event_id not in but]
+    older = [row for row in _lock_earlier(session, key_ids) if row.event_id not in exclude]
     if not older:
         return
-    of_older = {
+    ordering_keys = {
         (row.recipient_id, row.project_id, row.ordering_hash)
         for row in older
         if row.ordering_hash is not None
     }
-    keys = ordering.lock_keys(session, of_older | set(keys_too)) if of_older else {}
+    keys = (
+        ordering.lock_keys(session, ordering_keys | set(extra_ordering_keys))
+        if ordering_keys
+        else {}
+    )
     ids = sorted(row.event_id for row in older)
     connection = session.connection()
-    placed = connection.execute(
-        select_by_event_id(*transitions.LOCKED)
+    inbox_rows = connection.execute(
+        select_by_event_id(*transitions.TRANSITION_COLUMNS)
         .where(agent_inbox.c.event_id.in_(ids))
         .order_by(agent_inbox.c.event_id)
         .with_for_update()
     ).all()
     scheduled = connection.execute(
-        without_columns(select(scheduled_event), CONTENT)
-        .where(scheduled_event.c.event_id.in_(ids), scheduled_event.c.state == Gate.SCHEDULED)
+        without_columns(select(scheduled_event), CONTENT_COLUMNS)
+        .where(scheduled_event.c.event_id.in_(ids), scheduled_event.c.state == State.SCHEDULED)
         .order_by(scheduled_event.c.event_id)
         .with_for_update()
     ).all()
     now = database_now(session)
-    held = {row.event_id for row in placed if _stays(row, now)}
-    going = [row for row in placed if row.event_id not in held and row.state not in _FINAL]
-    _finish(session, going, now, keys)
-    _finish_scheduled(session, scheduled, now)
-    _note(session, [*going, *scheduled], now)
-    _forget(session, [row for row in older if row.event_id not in held])
+    protected = {row.event_id for row in inbox_rows if _is_protected(row, now)}
+    cancellable = [
+        row
+        for row in inbox_rows
+        if row.event_id not in protected and row.state not in _FINAL_VALUES
+    ]
+    _cancel_in_inbox(session, cancellable, now, keys)
+    _cancel_scheduled(session, scheduled, now)
+    _add_timeline_entries(session, [*cancellable, *scheduled], now)
+    _delete_keys(session, [row for row in older if row.event_id not in protected])
 
 
-def _noted(session: Session, names: Collection[KeyName]) -> list[Any]:
-    """Earlier events with these keys. Locking reads: those see what is there, not a snapshot."""
+def _lock_earlier(session: Session, key_ids: Collection[OrderingKeyId]) -> list[Any]:
+    """Return the earlier events with these keys. A locking read sees current rows, not a snapshot."""
     found: list[Any] = []
-    for project_id, key_hash in sorted({name[1:] for name in names}):
-        recipients = sorted(name[0] for name in names if name[1:] == (project_id, key_hash))
+    for project_id, key_hash in sorted({key_id[1:] for key_id in key_ids}):
+        recipients = sorted(key_id[0] for key_id in key_ids if key_id[1:] == (project_id, key_hash))
         found += session.connection().execute(
             select(supersede_key)
-            # another way, which small tables tempt to, would lock the rows of other inboxes
+            # For a small table the optimiser may choose another plan, which would lock the rows of
+            # other inboxes.
             .with_hint(supersede_key, "FORCE INDEX (PRIMARY)", "mysql")
             .where(
                 supersede_key.c.recipient_id.in_(recipients),
@@ -160,13 +174,15 @@ def _noted(session: Session, names: Collection[KeyName]) -> list[Any]:
     return found
 
 
-def _stays(row: Any, now: datetime) -> bool:
-    if row.state == Gate.CLAIMED:
+def _is_protected(row: Any, now: datetime) -> bool:
+    if row.state == State.CLAIMED:
         return bool(row.claim_expires_at > now)
-    return bool(row.state == Gate.QUARANTINED)
+    return bool(row.state == State.QUARANTINED)
 
 
-def _finish(session: Session, rows: Sequence[Any], now: datetime, keys: transitions.Keys) -> None:
+def _cancel_in_inbox(
+    session: Session, rows: Sequence[Any], now: datetime, keys: transitions.LockedKeys
+) -> None:
     if not rows:
         return
     connection = session.connection()
@@ -175,19 +191,20 @@ def _finish(session: Session, rows: Sequence[Any], now: datetime, keys: transiti
         update(agent_inbox)
         .where(agent_inbox.c.event_id.in_(ids))
         .values(
-            state=Gate.CANCELLED,
+            state=State.CANCELLED,
             finished_at=now,
             due_at=None,
             claim_expires_at=None,
             consumer=None,
         )
     )
-    # from the last to the first, so that a key's head never goes to one that goes as well
+    # Go backwards, so that an event that is about to be cancelled never becomes the head of its
+    # key.
     for row in sorted(rows, key=lambda row: -row.sequence_number):
-        transitions.leave_key(session, row, keys)
-        tell_end(session, row, Gate.CANCELLED, reason=REASON)
+        transitions.remove_from_ordering_key(session, row, keys)
+        emit_finished(session, row, State.CANCELLED, reason=REASON)
     by_id = {row.event_id: row for row in rows}
-    asked = connection.execute(
+    contents = connection.execute(
         select(agent_inbox.c.event_id, event_content.c.envelope, event_content.c.options)
         .join(
             event_content,
@@ -196,24 +213,24 @@ def _finish(session: Session, rows: Sequence[Any], now: datetime, keys: transiti
         )
         .where(agent_inbox.c.event_id.in_(ids), event_content.c.options.is_not(None))
     ).all()
-    for content in asked:
+    for content in contents:
         row = by_id[content.event_id]
-        reports.report_content(session, row, content, Gate.CANCELLED, now, reason=REASON)
+        reports.send_report_with_content(session, row, content, State.CANCELLED, now, reason=REASON)
 
 
-def _finish_scheduled(session: Session, rows: Sequence[Any], now: datetime) -> None:
+def _cancel_scheduled(session: Session, rows: Sequence[Any], now: datetime) -> None:
     if not rows:
         return
     session.connection().execute(
         update(scheduled_event)
         .where(scheduled_event.c.event_id.in_([row.event_id for row in rows]))
-        .values(state=Gate.CANCELLED, due_at=None, finished_at=now)
+        .values(state=State.CANCELLED, due_at=None, finished_at=now)
     )
     for row in rows:
-        reports.report_content(session, row, row, Gate.CANCELLED, now, reason=REASON)
+        reports.send_report_with_content(session, row, row, State.CANCELLED, now, reason=REASON)
 
 
-def _note(session: Session, rows: Sequence[Any], now: datetime) -> None:
+def _add_timeline_entries(session: Session, rows: Sequence[Any], now: datetime) -> None:
     if rows:
         session.connection().execute(
             insert(event_history),
@@ -222,7 +239,7 @@ def _note(session: Session, rows: Sequence[Any], now: datetime) -> None:
                     "event_id": row.event_id,
                     "entry_id": new_id(),
                     "at": now,
-                    "kind": Kind.CANCELLED,
+                    "kind": TimelineKind.CANCELLED,
                     "generation": getattr(row, "claim_generation", 0),
                     "consumer": None,
                     "reason": REASON,
@@ -233,8 +250,8 @@ def _note(session: Session, rows: Sequence[Any], now: datetime) -> None:
         )
 
 
-def _forget(session: Session, rows: Sequence[Any]) -> None:
-    """What is over is no more to be superseded."""
+def _delete_keys(session: Session, rows: Sequence[Any]) -> None:
+    """Delete the keys of events that no longer need to be superseded."""
     if rows:
         session.connection().execute(
             delete(supersede_key).where(
@@ -244,4 +261,4 @@ def _forget(session: Session, rows: Sequence[Any]) -> None:
         )
 
 
-_FINAL = frozenset(state.value for state in FINAL_GATES)
+_FINAL_VALUES = frozenset(state.value for state in FINAL_STATES)

@@ -1,7 +1,8 @@
-"""A URL with several hosts: the members of a MySQL group, of which one, the primary, takes writes.
+"""Follow the primary of a MySQL Group Replication cluster.
 
-Every connection is made to whoever is the primary now. Where a connection's member is the primary no
-longer, every connection of the pool is given up, and the next ones look for the new one.
+The database URL lists the group's members, and each new connection goes to the current primary.
+When a connection's server stops being the primary, the whole pool is discarded, so that later
+connections find the new primary.
 """
 
 from __future__ import annotations
@@ -13,69 +14,79 @@ import pymysql
 from pymysql.constants import CR, ER
 from sqlalchemy import Engine, event
 
-GRANT = "GRANT SELECT ON performance_schema.replication_group_members"
-# by its own view: is it in the group, leads it, and hears from most of it? A primary that was cut off
-# takes statements for a while and can commit none; one that crashed is up again before it has rejoined,
-# and would take writes that nobody else has
-_ASK = (
+REQUIRED_GRANT = "GRANT SELECT ON performance_schema.replication_group_members"
+# Ask a server whether it is in the group, is the primary, and can reach a majority. A partitioned
+# primary accepts statements for a while but cannot commit them. A primary that crashed is up again
+# before it has rejoined, and would accept writes that no other member receives.
+_MEMBER_STATE_QUERY = (
     "SELECT MEMBER_STATE, MEMBER_ROLE, @@GLOBAL.super_read_only,"
     " (SELECT 2 * SUM(MEMBER_STATE <> 'UNREACHABLE') > COUNT(*)"
     " FROM performance_schema.replication_group_members)"
     " FROM performance_schema.replication_group_members WHERE MEMBER_ID = @@server_uuid"
 )
-PATIENCE_SECONDS = 5
-"""Until a host has let in and told its state: one that hangs is passed over."""
-REFUSALS = frozenset({ER.OPTION_PREVENTS_STATEMENT, 1836, 3781, 3782, 3783, 3796, 3797, 3798, 3799})
-"""Of a server that takes no writes (1290, 1836), that was to lead and let a statement wait too long (3781 to
-3783), or that leaves its group (3796 to 3799): nothing was done, nor committed where it was a COMMIT."""
-_LEAVING = frozenset({ER.SERVER_SHUTDOWN, 3100, 3101})
-"""It is being ended, or its group took a transaction back: conflict, or a member that leaves."""
+PROBE_TIMEOUT_SECONDS = 5
+"""How long a host may take to accept a login and report its state before it is skipped."""
+WRITE_REJECTED_CODES = frozenset(
+    {ER.OPTION_PREVENTS_STATEMENT, 1836, 3781, 3782, 3783, 3796, 3797, 3798, 3799}
+)
+"""Error codes which guarantee that the statement, or the COMMIT, had no effect.
+
+The server is read-only (1290, 1836), held the statement for too long while it became the primary
+(3781 to 3783), or is leaving its group (3796 to 3799).
+"""
+_POSSIBLE_FAILOVER_CODES = frozenset({ER.SERVER_SHUTDOWN, 3100, 3101})
+"""Codes for a shutdown, or for a rollback by the group after a conflict or a member's departure."""
 
 
-class Members:
-    """The hosts of a URL, and which of them was the primary when somebody last looked."""
+class PrimaryLocator:
+    """A connector that finds the primary among a URL's hosts and remembers it."""
 
     def __init__(self, hosts: Sequence[tuple[str, int]]) -> None:
         self._hosts = list(hosts)
-        self._last = 0
+        self._primary_index = 0
 
     def connect(self, dialect: Any, _record: Any, cargs: Any, cparams: dict[str, Any]) -> Any:
-        """A connection to the primary: the last one is asked first. What SQLAlchemy's `do_connect` calls."""
-        why = []
-        begin = self._last
+        """Connect to the primary, trying the last known one first. Handles `do_connect` events."""
+        failures = []
+        start = self._primary_index
         for step in range(len(self._hosts)):
-            number = (begin + step) % len(self._hosts)
-            host, port = self._hosts[number]
+            index = (start + step) % len(self._hosts)
+            host, port = self._hosts[index]
             try:
                 connection = dialect.connect(
                     *cargs,
-                    **{**cparams, "host": host, "port": port, "read_timeout": PATIENCE_SECONDS},
+                    **{
+                        **cparams,
+                        "host": host,
+                        "port": port,
+                        "read_timeout": PROBE_TIMEOUT_SECONDS,
+                    },
                 )
             except pymysql.MySQLError as error:
-                why.append(f"{host}:{port}: {error}")
+                failures.append(f"{host}:{port}: {error}")
                 continue
-            unfit = what_it_lacks(connection)
-            if unfit is None:
-                # PyMySQL reads it before each answer, and has no public name for it
-                connection._read_timeout = cparams.get("read_timeout")  # noqa: SLF001 - see above
-                self._last = number
+            problem = check_primary(connection)
+            if problem is None:
+                # Restore the normal timeout, which PyMySQL applies before each read.
+                connection._read_timeout = cparams.get("read_timeout")  # noqa: SLF001 - no public API
+                self._primary_index = index
                 return connection
             connection.close()
-            why.append(f"{host}:{port} {unfit}")
+            failures.append(f"{host}:{port} {problem}")
         raise pymysql.OperationalError(
-            CR.CR_CONN_HOST_ERROR, f"No primary among the hosts: {'; '.join(why)}"
+            CR.CR_CONN_HOST_ERROR, f"No primary among the hosts: {'; '.join(failures)}"
         )
 
 
-def what_it_lacks(connection: Any) -> str | None:
-    """Why this server is not the primary of a group; None: it is."""
+def check_primary(connection: Any) -> str | None:
+    """Return the reason why the server is not a usable primary, or None if it is one."""
     try:
         with connection.cursor() as cursor:
-            cursor.execute(_ASK)
+            cursor.execute(_MEMBER_STATE_QUERY)
             row = cursor.fetchone()
     except pymysql.MySQLError as error:
         if error.args[0] == ER.TABLEACCESS_DENIED_ERROR:
-            return f"does not tell its state: {GRANT} TO the user of RESTANTE_DATABASE_URL"
+            return f"does not tell its state: {REQUIRED_GRANT} TO the user of RESTANTE_DATABASE_URL"
         return f"does not tell its state: {error}"
     if row is None:
         return "is in no group"
@@ -87,31 +98,35 @@ def what_it_lacks(connection: Any) -> str | None:
     return None if has_majority else "hears from no majority"
 
 
-def follow(engine: Engine, hosts: Sequence[tuple[str, int]]) -> None:
-    """Have the engine's connections go to the primary of these."""
-    event.listen(engine, "do_connect", Members(hosts).connect)
+def follow_primary(engine: Engine, hosts: Sequence[tuple[str, int]]) -> None:
+    """Make the engine connect to whichever of `hosts` is the primary."""
+    event.listen(engine, "do_connect", PrimaryLocator(hosts).connect)
 
 
-def leave_if_led_elsewhere(context: Any) -> None:
-    """Give up a connection whose member takes no writes (any more): SQLAlchemy's `handle_error`.
+def reset_pool_on_failover(context: Any) -> None:
+    """Discard the pool if its server no longer accepts writes. Handles `handle_error` events.
 
-    With it goes the pool, whose connections lead to the same member.
+    All connections in the pool lead to the same server. SQLAlchemy discards them when an error is
+    marked as a disconnect.
     """
     code = context.original_exception.args[0] if context.original_exception.args else None
     if context.connection is None or context.is_disconnect:
         return
-    if code in REFUSALS or (code in _LEAVING and not _still_leads(context.connection)):
+    if code in WRITE_REJECTED_CODES or (
+        code in _POSSIBLE_FAILOVER_CODES and not _is_still_primary(context.connection)
+    ):
         context.is_disconnect = True
 
 
-def _still_leads(connection: Any) -> bool:
-    """Whether its server takes writes: then what it took back is known not to have happened.
+def _is_still_primary(connection: Any) -> bool:
+    """Return whether the server still accepts writes, which makes its rollback final.
 
-    A member that leaves takes back what it waits for, and the others may have it all the same.
+    A member that leaves the group rolls back its pending transactions, but the other members may
+    have committed them.
     """
     try:
         with connection.connection.dbapi_connection.cursor() as cursor:
             cursor.execute("SELECT @@GLOBAL.read_only")
             return bool(cursor.fetchone()[0] == 0)
-    except Exception:  # noqa: BLE001 - it is gone, which is the answer
+    except Exception:  # noqa: BLE001 - an unreachable server is not the primary
         return False

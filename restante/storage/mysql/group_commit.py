@@ -1,8 +1,14 @@
-"""Calls that wait in a process share a transaction (decision 0019). Nobody waits to be joined.
+"""Group commit: let concurrent requests in one process share a transaction and its COMMIT.
 
-Two calls run at a time, each in a transaction of its own. Who finds both running waits; when one of
-them ends, all that wait run together, and whoever comes while they run waits for their end. In a
-crowd one runs at a time. Whatever goes wrong with a transaction of many, each of them runs alone.
+Up to two requests run at a time, each in its own transaction. Further requests queue. When a
+transaction ends, the queued requests run as one group, and new requests queue until that group
+ends. If the queue is usually long, only one transaction runs at a time, which makes the groups
+larger. A request is never delayed just to form a group. If a group fails, each of its requests runs
+again alone. Decision record 0019 has the measurements.
+
+The requests of a group run strictly one after another. Row locks do not separate requests inside
+one transaction, so interleaving them would let two requests read and overwrite the same row. Each
+request sees the writes of the earlier ones, as if those had already committed.
 """
 
 from __future__ import annotations
@@ -18,12 +24,12 @@ from typing import Any, TypeVar
 
 from sqlalchemy import Connection
 from sqlalchemy.exc import DBAPIError
-from sqlalchemy.exc import TimeoutError as NoSlot
+from sqlalchemy.exc import TimeoutError as PoolTimeout
 from sqlalchemy.orm import Session
 
 from restante.errors import OutcomeUnknown, Overloaded, RestanteError
-from restante.storage.mysql.protocol import Answer
-from restante.storage.session import Unit
+from restante.storage.mysql.protocol import StatementResult
+from restante.storage.session import FastSession
 from restante.storage.transaction import (
     Database,
     TransactionState,
@@ -32,30 +38,42 @@ from restante.storage.transaction import (
     run_before_commit,
 )
 
-# MERGED restante/storage/together
-# Run several requests in one transaction, so that they share one COMMIT.
-#
-# The requests run strictly one after another. Row locks do not separate requests inside one
-# transaction, so interleaving them would let two requests read and overwrite the same row. Each
-# request sees the writes of the earlier ones, as if those had already committed.
+log = logging.getLogger("restante.storage")
+T = TypeVar("T")
+
+MAX_CONCURRENCY = 2
+BUSY_QUEUE_LENGTH = 1.25
+"""The average queue length from which only one transaction runs at a time."""
+
+_SMOOTHING = 1 / 8
+
+MAX_GROUP_REQUESTS = 8
+MAX_GROUP_EVENTS = 200
+"""The maximum number of events in all requests of one group."""
+
+LARGE_REQUEST_EVENTS = 50
+"""A request with more events than this gains nothing from a group, so it never queues."""
+
+MAX_WAIT_SECONDS = 0.5
+"""The longest wait in the queue. Requests skip the queue if no transaction ended for this long."""
 
 Work = Callable[[Session], Any]
 
 
-class Spoilt(Exception):
+class GroupAborted(Exception):
     """The shared transaction was rolled back. Each request must run again in its own transaction."""
 
 
 @dataclass(frozen=True, slots=True)
-class Outcome:
+class RequestOutcome:
     """The result of one request: its return value and session, or the error that rejected it."""
 
-    answer: Any = None
+    result: Any = None
     session: Session | None = None
-    refusal: RestanteError | None = None
+    error: RestanteError | None = None
 
 
-def run_together(database: Database, works: Sequence[tuple[Work, Context]]) -> list[Outcome]:
+def run_group(database: Database, requests: Sequence[tuple[Work, Context]]) -> list[RequestOutcome]:
     """Run requests in order, each in its own context, and commit them together.
 
     Returns:
@@ -64,95 +82,75 @@ def run_together(database: Database, works: Sequence[tuple[Work, Context]]) -> l
         connection breaks during COMMIT.
 
     Raises:
-        Spoilt: Anything else went wrong. Nothing was committed.
+        GroupAborted: Anything else went wrong. Nothing was committed.
 
     """
-    shared = database.unit()
+    shared = database.new_session()
     try:
-        shared.bare_connection()
-        outcomes = _run_in_order(shared, works)
+        shared.connection_without_flush()
+        outcomes = _run_in_order(shared, requests)
         commit(shared)
-    except NoSlot:
-        return [Outcome(refusal=Overloaded()) for _ in works]
+    except PoolTimeout:
+        return [RequestOutcome(error=Overloaded()) for _ in requests]
     except OutcomeUnknown:
-        return [Outcome(refusal=OutcomeUnknown()) for _ in works]
+        return [RequestOutcome(error=OutcomeUnknown()) for _ in requests]
     except DBAPIError as error:
         database.count_retry(error)
-        raise Spoilt from error
+        raise GroupAborted from error
     finally:
         shared.close()
     return outcomes
 
 
-def _run_in_order(shared: Unit, works: Sequence[tuple[Work, Context]]) -> list[Outcome]:
-    return [context.run(_RequestSession(shared).run, work) for work, context in works]
+def _run_in_order(
+    shared: FastSession, requests: Sequence[tuple[Work, Context]]
+) -> list[RequestOutcome]:
+    return [context.run(_RequestSession(shared).run, work) for work, context in requests]
 
 
-class _RequestSession(Unit):
+class _RequestSession(FastSession):
     """One request's view of the shared transaction, with its own `info` and commit hooks."""
 
-    def __init__(self, shared: Unit) -> None:
+    def __init__(self, shared: FastSession) -> None:
         info = {**shared.info, TransactionState: TransactionState()}
-        super().__init__(shared.bare_connection().engine, info)
+        super().__init__(shared.connection_without_flush().engine, info)
         self._shared = shared
         self._may_have_written = False
 
-    def run(self, work: Work) -> Outcome:
+    def run(self, work: Work) -> RequestOutcome:
         """Run the request and its before-commit hooks."""
         try:
-            answer = work(self)
+            result = work(self)
             run_before_commit(self)
         except DBAPIError:
             raise
-        except RestanteError as refusal:
+        except RestanteError as error:
             if self._may_have_written:
-                raise Spoilt from refusal
-            return Outcome(refusal=refusal)
+                raise GroupAborted from error
+            return RequestOutcome(error=error)
         except Exception as error:
-            raise Spoilt from error
-        return Outcome(answer, self)
+            raise GroupAborted from error
+        return RequestOutcome(result, self)
 
-    def bare_connection(self) -> Connection:
-        return self._shared.bare_connection()
+    def connection_without_flush(self) -> Connection:
+        return self._shared.connection_without_flush()
 
     def connection(self, *_: Any, **__: Any) -> Connection:
         self._may_have_written = True
         return self._shared.connection()
 
-    def later(self, *texts: str) -> None:
+    def defer(self, *statements: str) -> None:
         self._may_have_written = True
-        self._shared.later(*texts)
+        self._shared.defer(*statements)
 
-    def ask(self, *texts: str) -> list[Answer]:
-        if not all(text.startswith("SELECT") for text in texts):
+    def execute_batch(self, *statements: str) -> list[StatementResult]:
+        if not all(sql.startswith("SELECT") for sql in statements):
             self._may_have_written = True
-        return self._shared.ask(*texts)
+        return self._shared.execute_batch(*statements)
 
 
-# MERGED restante/storage/combine
-
-log = logging.getLogger("restante.storage")
-T = TypeVar("T")
-
-LANES = 2
-CROWD = 1.25
-"""Where so many wait on average when a transaction ends, one runs at a time: more share it."""
-
-_SMOOTHING = 1 / 8
-
-MOST_CALLS = 8
-MOST_EVENTS = 200
-"""Of all calls of a transaction."""
-
-LARGE = 50
-"""A call of more events gains nothing by sharing, and waits for nobody."""
-
-PATIENCE_SECONDS = 0.5
-"""Nobody waits longer than this, nor behind transactions none of which has ended for so long."""
-
-
-class Kind(StrEnum):
-    """Calls of one kind take the same locks in the same order."""
+class RequestKind(StrEnum):
+    """A kind of request. Requests of one kind take the same locks in the same order."""
 
     CLAIM = "claim"
     ACK = "ack"
@@ -161,171 +159,186 @@ class Kind(StrEnum):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Sharing:
-    """How a call may share a transaction.
+class GroupingKey:
+    """The properties of a request that determine its place in a group.
 
-    Calls run in ascending `order`, which is the id of the inbox or the hash of the nonce whose row
-    the call locks. `events` is the number of events that the call handles.
+    Attributes:
+        kind: Only requests of the same kind share a transaction.
+        order: The inbox id or nonce hash of the row that the request locks. The requests of a group
+            run in ascending order, which preserves the lock order.
+        events: The number of events that the request handles.
     """
 
-    kind: Kind
+    kind: RequestKind
     order: bytes
     events: int
 
 
-class _Call:
-    """A call that waits. It leads `batch`, where it has one; without an outcome it runs alone."""
+class _QueuedRequest:
+    """A queued request.
 
-    __slots__ = ("batch", "context", "outcome", "sharing", "wake", "work")
+    `batch` is set if this request leads a group. A request that wakes without an `outcome` runs
+    alone.
+    """
 
-    def __init__(self, work: Callable[[Session], Any], sharing: Sharing) -> None:
-        self.work, self.sharing = work, sharing
+    __slots__ = ("batch", "context", "key", "outcome", "wake", "work")
+
+    def __init__(self, work: Callable[[Session], Any], key: GroupingKey) -> None:
+        self.work, self.key = work, key
         self.context = copy_context()
-        self.batch: list[_Call] = []
-        self.outcome: Outcome | None = None
+        self.batch: list[_QueuedRequest] = []
+        self.outcome: RequestOutcome | None = None
         self.wake = threading.Lock()
         self.wake.acquire()
 
 
-class Combiner:
-    """Calls of one kind, in one process."""
+class GroupCommitter:
+    """The queue that groups one process's requests of one kind into shared transactions."""
 
     def __init__(
         self,
         database: Database,
         *,
-        patience_seconds: float = PATIENCE_SECONDS,
+        max_wait_seconds: float = MAX_WAIT_SECONDS,
         clock: Callable[[], float] = time.monotonic,
     ) -> None:
         self._database = database
-        # SQLite's writers wait for each other as it is, and gain nothing
-        self._is_server = database.engine.dialect.name != "sqlite"
-        self._patience = patience_seconds
+        # SQLite already serialises its writers and gains nothing from grouping.
+        self._grouping_enabled = database.engine.dialect.name != "sqlite"
+        self._max_wait = max_wait_seconds
         self._clock = clock
         self._mutex = threading.Lock()
-        self._waiting: list[_Call] = []
+        self._queue: list[_QueuedRequest] = []
         self._running = 0
-        self._are_together = False
-        self._crowd = 0.0
-        self._ended_at = clock()
+        self._group_is_running = False
+        self._average_queue_length = 0.0
+        self._last_progress_at = clock()
 
-    def run(self, work: Callable[[Session], T], sharing: Sharing) -> T:
-        """As Database.run, perhaps with other calls in the same transaction."""
-        if not self._is_server or sharing.events > LARGE:
+    def run(self, work: Callable[[Session], T], key: GroupingKey) -> T:
+        """Run `work` like `Database.run`, possibly in one transaction with other requests."""
+        if not self._grouping_enabled or key.events > LARGE_REQUEST_EVENTS:
             return self._database.run(work)
-        call = None
+        request = None
         with self._mutex:
-            has_lane = self._has_room()
-            if has_lane:
+            has_slot = self._has_free_slot()
+            if has_slot:
                 self._begin(1)
-            elif self._clock() - self._ended_at <= self._patience:
-                call = _Call(work, sharing)
-                self._waiting.append(call)
-        if call is not None:
-            has_lane = self._wait(call)
-            if call.outcome is not None:
-                answer: T = _told(call.outcome)
-                return answer
+            elif self._clock() - self._last_progress_at <= self._max_wait:
+                request = _QueuedRequest(work, key)
+                self._queue.append(request)
+        if request is not None:
+            has_slot = self._wait(request)
+            if request.outcome is not None:
+                result: T = _finish_request(request.outcome)
+                return result
         try:
             return self._database.run(work)
         finally:
-            if has_lane:
+            if has_slot:
                 self._end(1)
 
-    def _wait(self, call: _Call) -> bool:
-        """Until it is this call's turn, or it has an outcome → whether it has a lane for itself."""
+    def _wait(self, request: _QueuedRequest) -> bool:
+        """Wait until the request may run or has an outcome. Return True if the caller must run it alone."""
         try:
-            if not call.wake.acquire(timeout=self._patience):
+            if not request.wake.acquire(timeout=self._max_wait):
                 with self._mutex:
-                    if call in self._waiting:
-                        self._waiting.remove(call)
+                    if request in self._queue:
+                        self._queue.remove(request)
                         return False
-                call.wake.acquire()  # others run it: that ends
+                request.wake.acquire()  # It has joined a group, whose leader will wake it.
         except BaseException:
-            self._leave(call)
+            self._abandon(request)
             raise
-        if len(call.batch) > 1:
-            self._lead(call)
-        return len(call.batch) == 1
+        if len(request.batch) > 1:
+            self._run_as_leader(request)
+        return len(request.batch) == 1
 
-    def _lead(self, leader: _Call) -> None:
-        """Run the batch; those that get no outcome run alone."""
-        calls = sorted(leader.batch, key=lambda call: call.sharing.order)
+    def _run_as_leader(self, leader: _QueuedRequest) -> None:
+        """Run the leader's group. Requests that get no outcome will run alone."""
+        requests = sorted(leader.batch, key=lambda request: request.key.order)
         try:
-            outcomes = run_together(self._database, [(call.work, call.context) for call in calls])
-            for call, outcome in zip(calls, outcomes, strict=True):
-                call.outcome = outcome
-        except Spoilt as spoilt:
+            outcomes = run_group(
+                self._database, [(request.work, request.context) for request in requests]
+            )
+            for request, outcome in zip(requests, outcomes, strict=True):
+                request.outcome = outcome
+        except GroupAborted as aborted:
             log.info(
                 "A group commit failed, so its calls run separately.",
                 extra={
                     "verb": "spoilt",
-                    "calls": len(calls),
-                    "cause": type(spoilt.__cause__).__name__,
+                    "calls": len(requests),
+                    "cause": type(aborted.__cause__).__name__,
                 },
             )
         finally:
-            self._hand_on(leader)
+            self._finish_group(leader)
 
-    def _leave(self, call: _Call) -> None:
-        """A call that was waiting is given up."""
+    def _abandon(self, request: _QueuedRequest) -> None:
+        """Clean up after a request that was interrupted while it waited."""
         with self._mutex:
-            if call in self._waiting:
-                self._waiting.remove(call)
-        if call.batch:
-            self._hand_on(call)
+            if request in self._queue:
+                self._queue.remove(request)
+        if request.batch:
+            self._finish_group(request)
 
-    def _hand_on(self, leader: _Call) -> None:
+    def _finish_group(self, leader: _QueuedRequest) -> None:
         self._end(len(leader.batch))
-        for call in leader.batch:
-            if call is not leader:
-                call.wake.release()
+        for request in leader.batch:
+            if request is not leader:
+                request.wake.release()
 
-    def _has_room(self) -> bool:
+    def _has_free_slot(self) -> bool:
         if self._running == 0:
             return True
-        return self._running < LANES and not self._are_together and self._crowd < CROWD
+        return (
+            self._running < MAX_CONCURRENCY
+            and not self._group_is_running
+            and self._average_queue_length < BUSY_QUEUE_LENGTH
+        )
 
-    def _begin(self, calls: int) -> None:
+    def _begin(self, group_size: int) -> None:
         if self._running == 0:
-            self._ended_at = self._clock()
+            self._last_progress_at = self._clock()
         self._running += 1
-        self._are_together = calls > 1
+        self._group_is_running = group_size > 1
 
-    def _end(self, calls: int) -> None:
-        """A transaction is over: those that wait may begin."""
+    def _end(self, group_size: int) -> None:
+        """Release the slot of a finished transaction, and start queued requests."""
         with self._mutex:
             self._running -= 1
-            if calls > 1:
-                self._are_together = False
-            self._ended_at = self._clock()
-            self._crowd += (len(self._waiting) - self._crowd) * _SMOOTHING
-            while self._waiting and self._has_room():
-                leader = self._waiting[0]
-                leader.batch = self._take()
+            if group_size > 1:
+                self._group_is_running = False
+            self._last_progress_at = self._clock()
+            self._average_queue_length += (
+                len(self._queue) - self._average_queue_length
+            ) * _SMOOTHING
+            while self._queue and self._has_free_slot():
+                leader = self._queue[0]
+                leader.batch = self._take_group()
                 self._begin(len(leader.batch))
                 leader.wake.release()
 
-    def _take(self) -> list[_Call]:
-        """Of those that wait, in the order they came, as many as may share a transaction."""
-        taken: list[_Call] = []
-        left: list[_Call] = []
+    def _take_group(self) -> list[_QueuedRequest]:
+        """Remove and return as many queued requests as fit into one group, oldest first."""
+        group: list[_QueuedRequest] = []
+        remaining: list[_QueuedRequest] = []
         events = 0
-        for call in self._waiting:
-            sharing = call.sharing
-            events += sharing.events
-            if taken and (len(taken) >= MOST_CALLS or events > MOST_EVENTS):
-                events -= sharing.events
-                left.append(call)
+        for request in self._queue:
+            key = request.key
+            events += key.events
+            if group and (len(group) >= MAX_GROUP_REQUESTS or events > MAX_GROUP_EVENTS):
+                events -= key.events
+                remaining.append(request)
             else:
-                taken.append(call)
-        self._waiting = left
-        return taken
+                group.append(request)
+        self._queue = remaining
+        return group
 
 
-def _told(outcome: Outcome) -> Any:
-    if outcome.refusal is not None:
-        raise outcome.refusal
+def _finish_request(outcome: RequestOutcome) -> Any:
+    if outcome.error is not None:
+        raise outcome.error
     if outcome.session is not None:
         run_after_commit(outcome.session)
-    return outcome.answer
+    return outcome.result

@@ -1,13 +1,14 @@
-"""Asking a server over PyMySQL's connection, reading its answers at a third of what PyMySQL takes.
+"""Send queries over a PyMySQL connection and parse the results in a third of PyMySQL's time.
 
-PyMySQL looks at every column's description for every result (5 µs each), hands each value through
-three calls, and waits for each answer before it sends the next statement. Here descriptions are
-compared with those seen before, and several statements may be sent together: the server takes one
-after the other from its connection. Protocol: MySQL's client and server protocol, COM_QUERY and text
-result sets; PyMySQL speaks everything else of it.
+PyMySQL parses every column definition of every result (5 µs each), passes each value through three
+calls, and waits for each result before it sends the next statement. This module caches parsed
+column definitions and pipelines statements, which the server executes in order.
+
+It implements only COM_QUERY and text result sets of the MySQL client/server protocol. PyMySQL
+handles everything else.
 """
 
-# ruff: noqa: SLF001 - PyMySQL has no public name for its packets; its version is pinned below 2
+# ruff: noqa: SLF001 - PyMySQL has no public API for packets, so its version is pinned below 2.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
@@ -20,63 +21,77 @@ import pymysql
 from pymysql.constants import COMMAND, CR, FIELD_TYPE
 from pymysql.protocol import FieldDescriptorPacket
 
-Read = Callable[[bytes], Any]
+Decoder = Callable[[bytes], Any]
 Row = tuple[Any, ...]
 
-LONG_PACKET = 0xFFFFFF
-"""A packet of this length goes on in the next one."""
-OWN_COLUMNS = 3
-"""Rows of a batch mostly differ in their first columns alone: the same bytes behind these are read once."""
+MAX_PACKET_BYTES = 0xFFFFFF
+"""The maximum payload length. A packet of this length continues in the next packet."""
+LEADING_COLUMNS = 3
+"""The number of leading columns that are decoded for every row.
+
+Rows of a batch usually differ only in these columns. The remaining bytes are decoded once for each
+distinct value.
+"""
 
 _OK = 0x00
 _NULL = 0xFB
-_END = 0xFE
+_EOF = 0xFE
 _ERROR = 0xFF
-_BINARY = 63  # the character set of what is no text
-_MOST_SHAPES = 2_000
+_BINARY = 63  # The character set id of binary columns.
+_MAX_CACHED_DECODERS = 2_000
 _READ_BYTES = 65_536
-_shapes: dict[bytes, tuple[Read | None, ...]] = {}
+_decoder_cache: dict[bytes, tuple[Decoder | None, ...]] = {}
 
 
-class Answer(NamedTuple):
-    """Rows found, or how many were met and what LAST_INSERT_ID was given."""
+class StatementResult(NamedTuple):
+    """The result of one statement.
+
+    Attributes:
+        rows: The rows of a SELECT.
+        rowcount: The number of rows that a write matched.
+        lastrowid: The value that the statement assigned to LAST_INSERT_ID.
+    """
 
     rows: list[Row]
-    met: int = 0
-    made_id: int = 0
+    rowcount: int = 0
+    lastrowid: int = 0
 
 
-class Refused(Exception):
-    """The server refused a statement; those sent with it were carried out all the same."""
+class StatementFailed(Exception):
+    """An error for one statement of a batch. The server still executed the other statements."""
 
-    def __init__(self, error: pymysql.err.MySQLError, text: str) -> None:
+    def __init__(self, error: pymysql.err.MySQLError, sql: str) -> None:
         super().__init__(str(error))
         self.error = error
-        self.text = text
+        self.sql = sql
 
 
-def ask(connection: Any, texts: Sequence[str]) -> list[Answer]:
-    """Send statements and read an answer for each. Raises Refused, and what PyMySQL raises.
+def execute_batch(connection: Any, statements: Sequence[str]) -> list[StatementResult]:
+    """Send statements in one round trip and return one result for each.
 
-    None of them may need to know what became of those before it: so never a COMMIT after others.
+    A statement runs even if an earlier one fails, so never put COMMIT after other statements.
+
+    Raises:
+        StatementFailed: The server returned an error. The first error of the batch is raised.
+        pymysql.MySQLError: The connection is closed or was lost.
     """
-    written = [text.encode(connection.encoding, "surrogateescape") for text in texts]
+    encoded = [text.encode(connection.encoding, "surrogateescape") for text in statements]
     if connection._sock is None:
         raise pymysql.err.InterfaceError(0, "")
-    if sum(map(len, written)) + len(written) >= LONG_PACKET:
-        return [_ask_one(connection, text) for text in texts]
+    if sum(map(len, encoded)) + len(encoded) >= MAX_PACKET_BYTES:
+        return [_execute_one(connection, text) for text in statements]
     query = bytes((COMMAND.COM_QUERY,))
     _send(
         connection,
-        b"".join([(len(text) + 1).to_bytes(4, "little") + query + text for text in written]),
+        b"".join([(len(text) + 1).to_bytes(4, "little") + query + text for text in encoded]),
     )
-    return _read(connection, texts)
+    return _read_results(connection, statements)
 
 
 def _send(connection: Any, data: bytes) -> None:
-    """As PyMySQL does it, but for `sendall`, which under gevent asks for the buffer's size first."""
+    """Write to the socket. Try `send` first, because gevent's `sendall` queries the buffer size."""
     try:
-        _allow(connection, connection._write_timeout)
+        _set_timeout(connection, connection._write_timeout)
         sent = connection._sock.send(data)
     except OSError as error:
         connection._force_close()
@@ -87,113 +102,115 @@ def _send(connection: Any, data: bytes) -> None:
         connection._write_bytes(data[sent:])
 
 
-def _allow(connection: Any, seconds: float | None) -> None:
+def _set_timeout(connection: Any, seconds: float | None) -> None:
     if connection._current_timeout != seconds:
         connection._sock.settimeout(seconds)
         connection._current_timeout = seconds
 
 
 def commit(connection: Any) -> None:
-    """COMMIT, in place of PyMySQL's own, which takes three times as long."""
+    """Send COMMIT. This replaces PyMySQL's `commit`, which takes three times as long."""
     try:
-        ask(connection, ("COMMIT",))
-    except Refused as refused:
-        raise refused.error from None
+        execute_batch(connection, ("COMMIT",))
+    except StatementFailed as failure:
+        raise failure.error from None
 
 
-def _ask_one(connection: Any, text: str) -> Answer:
-    connection._execute_command(COMMAND.COM_QUERY, text)
-    (answer,) = _read(connection, (text,))
-    return answer
+def _execute_one(connection: Any, sql: str) -> StatementResult:
+    connection._execute_command(COMMAND.COM_QUERY, sql)
+    (result,) = _read_results(connection, (sql,))
+    return result
 
 
-def _read(connection: Any, texts: Sequence[str]) -> list[Answer]:
-    answers: list[Answer] = []
-    refused: Refused | None = None
+def _read_results(connection: Any, statements: Sequence[str]) -> list[StatementResult]:
+    results: list[StatementResult] = []
+    failure: StatementFailed | None = None
     try:
-        _allow(connection, connection._read_timeout)
-        packets = _Packets(connection._rfile.read1)
-        for text in texts:
+        _set_timeout(connection, connection._read_timeout)
+        packets = _PacketReader(connection._rfile.read1)
+        for sql in statements:
             try:
-                answers.append(_read_answer(connection, packets))
-            except pymysql.err.MySQLError as error:  # it ends its answer, not the connection
-                refused = refused or Refused(error, text)
+                results.append(_read_result(connection, packets))
+            except pymysql.err.MySQLError as error:  # The connection remains usable.
+                failure = failure or StatementFailed(error, sql)
     except OSError as error:
         connection._force_close()
         raise pymysql.err.OperationalError(
             CR.CR_SERVER_LOST, f"Lost connection to MySQL server during query ({error})"
         ) from error
     except BaseException:
-        connection._force_close()  # what is left would be taken for the next one's answer
+        connection._force_close()  # Unread data would be mistaken for the next result.
         raise
-    if refused is not None:
-        raise refused
-    return answers
+    if failure is not None:
+        raise failure
+    return results
 
 
-def _read_answer(connection: Any, packets: _Packets) -> Answer:
+def _read_result(connection: Any, packets: _PacketReader) -> StatementResult:
     first = packets.next()
     if first[0] == _OK:
-        met, at = _number(first, 1)
-        made_id, at = _number(first, at)
-        connection.server_status = int.from_bytes(first[at : at + 2], "little")
-        return Answer([], met, made_id)
+        rowcount, position = _decode_length(first, 1)
+        lastrowid, position = _decode_length(first, position)
+        connection.server_status = int.from_bytes(first[position : position + 2], "little")
+        return StatementResult([], rowcount, lastrowid)
     if first[0] == _ERROR:
         pymysql.err.raise_mysql_exception(first)
-    columns, _ = _number(first, 0)
-    described = [packets.next() for _ in range(columns)]
-    key = b"".join(described)
-    shape = _shapes.get(key)
-    if shape is None:
-        if len(_shapes) >= _MOST_SHAPES:
-            _shapes.clear()
-        shape = _shapes[key] = tuple(_reader(description) for description in described)
-    packets.next()  # the end of the descriptions
+    columns, _ = _decode_length(first, 0)
+    definitions = [packets.next() for _ in range(columns)]
+    key = b"".join(definitions)
+    decoders = _decoder_cache.get(key)
+    if decoders is None:
+        if len(_decoder_cache) >= _MAX_CACHED_DECODERS:
+            _decoder_cache.clear()
+        decoders = _decoder_cache[key] = tuple(
+            _choose_decoder(definition) for definition in definitions
+        )
+    packets.next()  # Skip the EOF packet after the column definitions.
     rows: list[Row] = []
-    own, common = shape[:OWN_COLUMNS], shape[OWN_COLUMNS:]
-    ends: dict[bytes, Row] = {b"": ()}
+    leading, trailing = decoders[:LEADING_COLUMNS], decoders[LEADING_COLUMNS:]
+    tails: dict[bytes, Row] = {b"": ()}
     while True:
         data = packets.next()
-        if data[0] == _END and len(data) < 9:
+        if data[0] == _EOF and len(data) < 9:
             connection.server_status = int.from_bytes(data[3:5], "little")
-            return Answer(rows)
+            return StatementResult(rows)
         if data[0] == _ERROR:
             pymysql.err.raise_mysql_exception(data)
-        values, rest = _values(data, own)
-        end = ends.get(rest)
-        if end is None:
-            end = ends[rest] = _values(rest, common)[0]
-        rows.append(values + end)
+        values, rest = _decode_values(data, leading)
+        tail = tails.get(rest)
+        if tail is None:
+            tail = tails[rest] = _decode_values(rest, trailing)[0]
+        rows.append(values + tail)
 
 
-class _Packets:
-    """The packets of some answers, cut from what the socket has: nothing else follows them."""
+class _PacketReader:
+    """A buffered reader of packets. It may read ahead, because no data follows a batch's results."""
 
-    __slots__ = ("_at", "_data", "_read")
+    __slots__ = ("_data", "_position", "_read")
 
     def __init__(self, read: Callable[[int], bytes]) -> None:
         self._read = read
         self._data = b""
-        self._at = 0
+        self._position = 0
 
     def next(self) -> bytes:
-        """The next packet's content."""
-        at = self._at
-        if len(self._data) < at + 4:
-            at = self._fill(at, 4)
+        """Return the payload of the next packet."""
+        position = self._position
+        if len(self._data) < position + 4:
+            position = self._fill(position, 4)
         data = self._data
-        length = data[at] | data[at + 1] << 8 | data[at + 2] << 16
-        at += 4
-        if len(data) < at + length:
-            at = self._fill(at, length)
+        length = data[position] | data[position + 1] << 8 | data[position + 2] << 16
+        position += 4
+        if len(data) < position + length:
+            position = self._fill(position, length)
             data = self._data
-        self._at = at + length
-        content = data[at : at + length]
-        return content + self.next() if length == LONG_PACKET else content
+        self._position = position + length
+        content = data[position : position + length]
+        return content + self.next() if length == MAX_PACKET_BYTES else content
 
-    def _fill(self, at: int, length: int) -> int:
-        """Have so many bytes from `at` on → where they begin now."""
-        parts = [self._data[at:]]
+    def _fill(self, position: int, length: int) -> int:
+        """Read until `length` bytes from `position` are buffered, and return their new position."""
+        parts = [self._data[position:]]
         missing = length - len(parts[0])
         while missing > 0:
             part = self._read(max(missing, _READ_BYTES))
@@ -205,45 +222,45 @@ class _Packets:
         return 0
 
 
-def _number(data: bytes, at: int) -> tuple[int, int]:
-    """A length-encoded number → (it, where it ends)."""
-    first = data[at]
+def _decode_length(data: bytes, position: int) -> tuple[int, int]:
+    """Decode a length-encoded integer. Return it and the position after it."""
+    first = data[position]
     if first < _NULL:
-        return first, at + 1
+        return first, position + 1
     size = 2 if first == 0xFC else 3 if first == 0xFD else 8
-    return int.from_bytes(data[at + 1 : at + 1 + size], "little"), at + 1 + size
+    return int.from_bytes(data[position + 1 : position + 1 + size], "little"), position + 1 + size
 
 
-def _values(data: bytes, shape: tuple[Read | None, ...]) -> tuple[Row, bytes]:
-    """The first values of a row, each a length and so many bytes, and what is left of it."""
-    at = 0
+def _decode_values(data: bytes, decoders: tuple[Decoder | None, ...]) -> tuple[Row, bytes]:
+    """Decode one length-prefixed value per decoder. Return the values and the remaining bytes."""
+    position = 0
     values: list[Any] = []
     add = values.append
-    for read in shape:
-        length = data[at]
-        at += 1
+    for decode in decoders:
+        length = data[position]
+        position += 1
         if length == _NULL:
             add(None)
             continue
         if length > _NULL:
-            length, at = _number(data, at - 1)
-        end = at + length
-        add(data[at:end] if read is None else read(data[at:end]))
-        at = end
-    return tuple(values), data[at:]
+            length, position = _decode_length(data, position - 1)
+        end = position + length
+        add(data[position:end] if decode is None else decode(data[position:end]))
+        position = end
+    return tuple(values), data[position:]
 
 
-# the rows of an answer have most of their instants in common
+# The rows of a result often have the same timestamps.
 @lru_cache(maxsize=256)
-def _instant(text: bytes) -> datetime:
+def _decode_datetime(text: bytes) -> datetime:
     return datetime.fromisoformat(text.decode())
 
 
-def _decimal(text: bytes) -> Decimal:
+def _decode_decimal(text: bytes) -> Decimal:
     return Decimal(text.decode())
 
 
-_READERS: dict[int, Read] = {
+_DECODERS: dict[int, Decoder] = {
     **dict.fromkeys(
         (
             FIELD_TYPE.TINY,
@@ -256,15 +273,15 @@ _READERS: dict[int, Read] = {
     ),
     FIELD_TYPE.FLOAT: float,
     FIELD_TYPE.DOUBLE: float,
-    FIELD_TYPE.DECIMAL: _decimal,
-    FIELD_TYPE.NEWDECIMAL: _decimal,
-    FIELD_TYPE.DATETIME: _instant,
+    FIELD_TYPE.DECIMAL: _decode_decimal,
+    FIELD_TYPE.NEWDECIMAL: _decode_decimal,
+    FIELD_TYPE.DATETIME: _decode_datetime,
 }
 
 
-def _reader(description: bytes) -> Read | None:
-    """How a column's values are read, by its description."""
-    field: Any = FieldDescriptorPacket(description, "utf8")
-    if field.type_code in _READERS:
-        return _READERS[field.type_code]
+def _choose_decoder(definition: bytes) -> Decoder | None:
+    """Return the decoder for a column definition, or None if the values remain bytes."""
+    field: Any = FieldDescriptorPacket(definition, "utf8")
+    if field.type_code in _DECODERS:
+        return _DECODERS[field.type_code]
     return None if field.charsetnr == _BINARY else bytes.decode

@@ -1,8 +1,8 @@
-"""Statements of the hot paths: their text is made once, and goes to the driver as it is.
+"""Hot-path statements that are compiled once and sent straight to the driver.
 
-Written in SQLAlchemy Core like all others. Its execution costs 45 to 250 µs a statement more than
-the driver's own (decision 0013), which is half of a call at a batch of one; on
-SQLite, where nothing of that counts, it is what runs.
+They are written in SQLAlchemy Core like all other statements. Executing through SQLAlchemy adds 45
+to 250 µs per statement, which is half the time of a single-event request (decision record 0013). On
+SQLite that overhead does not matter, so SQLAlchemy executes them as usual.
 """
 
 from __future__ import annotations
@@ -15,15 +15,17 @@ from typing import Any, Generic, TypeVar, overload
 from sqlalchemy import CompoundSelect, Connection, Dialect, Select, Table, Update, insert
 from sqlalchemy.orm import Session
 
-from restante.storage.mysql.protocol import Answer
-from restante.storage.session import Unit, send
+from restante.storage.mysql.protocol import StatementResult
+from restante.storage.session import FastSession, execute_raw
 
-TEXT_BYTES = 1_000_000
-"""About how long an INSERT may be; more rows take another. Servers allow 16 MiB and more."""
+MAX_INSERT_BYTES = 1_000_000
+"""The approximate size at which an INSERT is split. Servers allow 16 MiB or more."""
 
-COMMON_BYTES = 16_000
-"""Bytes that all rows of an INSERT have in common are sent once, where that leaves out so much text:
-less would not pay for the two statements that it takes."""
+MIN_SAVED_BYTES = 16_000
+"""The saving above which a binary value that all rows share is sent once, as a variable.
+
+A smaller saving does not pay for the two extra SET statements.
+"""
 
 Values = Mapping[str, Any]
 
@@ -32,7 +34,7 @@ T = TypeVar("T")
 RowT_co = TypeVar("RowT_co", bound=tuple[Any, ...], covariant=True)
 
 
-class Statement(Generic[RowT_co]):
+class CompiledStatement(Generic[RowT_co]):
     """A Core statement with named parameters. A list or a range is the value of an IN.
 
     Args:
@@ -44,10 +46,10 @@ class Statement(Generic[RowT_co]):
 
     """
 
-    __slots__ = ("_core", "_row", "_texts")
+    __slots__ = ("_core", "_make_row", "_templates")
 
     @overload
-    def __init__(self: Statement[tuple[Any, ...]], core: Select[Any] | Update) -> None: ...
+    def __init__(self: CompiledStatement[tuple[Any, ...]], core: Select[Any] | Update) -> None: ...
 
     @overload
     def __init__(
@@ -58,7 +60,7 @@ class Statement(Generic[RowT_co]):
         self, core: Select[Any] | CompoundSelect[Any] | Update, row_type: Any = None
     ) -> None:
         self._core = core
-        self._texts: dict[bool, str] = {}  # MariaDB quotes other words than MySQL
+        self._templates: dict[bool, str] = {}  # MariaDB and MySQL quote different words.
         if row_type is not None and not isinstance(core, Update):
             columns = tuple(core.selected_columns.keys())
             if columns != row_type._fields:
@@ -67,58 +69,67 @@ class Statement(Generic[RowT_co]):
                     f"but the statement selects {columns}."
                 )
         # `tuple.__new__` skips the named tuple's constructor, which is written in Python.
-        self._row: Callable[[Iterable[Any]], RowT_co] = partial(tuple.__new__, row_type or tuple)
+        self._make_row: Callable[[Iterable[Any]], RowT_co] = partial(
+            tuple.__new__, row_type or tuple
+        )
 
     def rows(self, session: Session, values: Values) -> Sequence[RowT_co]:
-        """What a SELECT finds; its columns are the rows' attributes."""
-        connection = _connection(session)
+        """Execute a SELECT and return its rows."""
+        connection = _get_connection(session)
         if connection.dialect.name == "sqlite":
-            return list(map(self._row, connection.execute(self._core, dict(values)).all()))
-        (answer,) = _ask(session, connection, [self._write(connection, values)])
-        return list(map(self._row, answer.rows))
+            return list(map(self._make_row, connection.execute(self._core, dict(values)).all()))
+        (result,) = _execute(session, connection, [self._render(connection, values)])
+        return list(map(self._make_row, result.rows))
 
-    def rows_of_each(self, session: Session, many: Sequence[Values]) -> list[Sequence[RowT_co]]:
-        """What a SELECT finds with each of these values, all of it asked together."""
-        connection = _connection(session)
+    def rows_for_each(
+        self, session: Session, value_sets: Sequence[Values]
+    ) -> list[Sequence[RowT_co]]:
+        """Execute a SELECT once for each set of values, in one round trip. Return the rows of each."""
+        connection = _get_connection(session)
         if connection.dialect.name == "sqlite":
-            return [self.rows(session, values) for values in many]
-        answers = _ask(session, connection, [self._write(connection, values) for values in many])
-        return [list(map(self._row, answer.rows)) for answer in answers]
+            return [self.rows(session, values) for values in value_sets]
+        results = _execute(
+            session, connection, [self._render(connection, values) for values in value_sets]
+        )
+        return [list(map(self._make_row, result.rows)) for result in results]
 
     def first(self, session: Session, values: Values) -> RowT_co | None:
-        """The first row, or None."""
+        """Execute a SELECT and return its first row, or None."""
         rows = self.rows(session, values)
         return rows[0] if rows else None
 
     def run(self, session: Session, values: Values) -> int:
-        """How many rows a statement met that changes some."""
-        connection = _connection(session)
+        """Execute an UPDATE and return the number of rows that it matched."""
+        connection = _get_connection(session)
         if connection.dialect.name == "sqlite":
             return connection.execute(self._core, dict(values)).rowcount
-        (answer,) = _ask(session, connection, [self._write(connection, values)])
-        return answer.met
+        (result,) = _execute(session, connection, [self._render(connection, values)])
+        return result.rowcount
 
-    def later(self, session: Session, values: Values) -> None:
-        """Carry it out with the next statement of this session; nobody asks what it met."""
-        connection = _connection(session)
-        if isinstance(session, Unit) and connection.dialect.name != "sqlite":
-            session.later(self._write(connection, values))
+    def defer(self, session: Session, values: Values) -> None:
+        """Send an UPDATE with the session's next statement, or at once if the session cannot defer."""
+        connection = _get_connection(session)
+        if isinstance(session, FastSession) and connection.dialect.name != "sqlite":
+            session.defer(self._render(connection, values))
         else:
             self.run(session, values)
 
-    def made_id(self, session: Session, values: Values) -> int | None:
-        """What an UPDATE that met a row gave to LAST_INSERT_ID; None where it met none, and on SQLite."""
-        connection = _connection(session)
+    def run_for_lastrowid(self, session: Session, values: Values) -> int | None:
+        """Execute an UPDATE and return the value that it assigned to LAST_INSERT_ID.
+
+        Returns None if no row matched. On SQLite, it executes nothing and returns None.
+        """
+        connection = _get_connection(session)
         if connection.dialect.name == "sqlite":
             return None
-        (answer,) = _ask(session, connection, [self._write(connection, values)])
-        return answer.made_id if answer.met else None
+        (result,) = _execute(session, connection, [self._render(connection, values)])
+        return result.lastrowid if result.rowcount else None
 
-    def _write(self, connection: Connection, values: Values) -> str:
+    def _render(self, connection: Connection, values: Values) -> str:
         dialect: Any = connection.dialect
-        text = self._texts.get(dialect.is_mariadb)
+        text = self._templates.get(dialect.is_mariadb)
         if text is None:
-            text = self._texts[dialect.is_mariadb] = self._compile(dialect)
+            text = self._templates[dialect.is_mariadb] = self._compile(dialect)
         driver: Any = connection.connection.dbapi_connection
         return text % {name: literal(driver, value) for name, value in values.items()}
 
@@ -128,7 +139,7 @@ class Statement(Generic[RowT_co]):
         for name, bind in compiled.binds.items():
             if bind.expanding:
                 text = text.replace(f"IN (__[POSTCOMPILE_{name}])", f"%({name})s")
-            if not bind.required:  # a constant of the statement itself
+            if not bind.required:  # The value is a constant in the statement.
                 constant = literal(None, bind.effective_value).replace("%", "%%")
                 text = text.replace(f"%({name})s", constant)
         return text
@@ -146,99 +157,111 @@ def not_null(value: T | None) -> T:
     return value
 
 
-def stretch(numbers: Sequence[int]) -> Sequence[int]:
-    """Different numbers for an IN; where none is missing in between, as a range.
+def as_range(numbers: Sequence[int]) -> Sequence[int]:
+    """Return distinct numbers as a range if they are consecutive, and otherwise as a list.
 
-    The server then reads rows that lie beside each other, instead of looking for each.
+    A range becomes BETWEEN instead of IN, so the server scans adjacent rows instead of looking up
+    each.
     """
-    least, most = min(numbers), max(numbers)
-    return range(least, most + 1) if most - least + 1 == len(numbers) else list(numbers)
+    lowest, highest = min(numbers), max(numbers)
+    return range(lowest, highest + 1) if highest - lowest + 1 == len(numbers) else list(numbers)
 
 
-class Insert:
-    """Rows for some columns of a table, in as few statements as their length allows."""
+class BulkInsert:
+    """A multi-row INSERT into some columns of a table, sent in as few statements as possible."""
 
-    __slots__ = ("_columns", "_heads", "_table")
+    __slots__ = ("_columns", "_prefixes", "_table")
 
     def __init__(self, table: Table, *columns: str) -> None:
         self._table, self._columns = table, columns
-        self._heads: dict[bool, str] = {}
+        self._prefixes: dict[bool, str] = {}
 
-    def later(self, session: Session, rows: Sequence[tuple[Any, ...]]) -> None:
-        """Insert rows, each with a value for every column, with the next statement of this session."""
+    def defer(self, session: Session, rows: Sequence[tuple[Any, ...]]) -> None:
+        """Insert rows with the session's next statement, or at once if the session cannot defer.
+
+        Each row has one value for every column, in the order given to the constructor.
+        """
         if not rows:
             return
-        connection = _connection(session)
+        connection = _get_connection(session)
         if connection.dialect.name == "sqlite":
             named = [dict(zip(self._columns, row, strict=True)) for row in rows]
             connection.execute(insert(self._table), named)
-        elif isinstance(session, Unit):
-            session.later(*self._write(connection, rows))
+        elif isinstance(session, FastSession):
+            session.defer(*self._render(connection, rows))
         else:
-            for text in self._write(connection, rows):
-                send(connection, [text])
+            for text in self._render(connection, rows):
+                execute_raw(connection, [text])
 
-    def _write(self, connection: Connection, rows: Sequence[tuple[Any, ...]]) -> list[str]:
-        head = self._head(connection.dialect)
+    def _render(self, connection: Connection, rows: Sequence[tuple[Any, ...]]) -> list[str]:
+        prefix = self._prefix(connection.dialect)
         driver: Any = connection.connection.dbapi_connection
-        columns = [_literals(driver, column) for column in zip(*rows, strict=True)]
-        common = _taken_out(columns, len(rows))
-        statements = [f"{head}({'),('.join(part)})" for part in _parts(_rows(columns, len(rows)))]
-        if not common:
+        columns = [_render_column(driver, column) for column in zip(*rows, strict=True)]
+        variables = _extract_variables(columns, len(rows))
+        statements = [
+            f"{prefix}({'),('.join(chunk)})"
+            for chunk in _split_by_size(_join_rows(columns, len(rows)))
+        ]
+        if not variables:
             return statements
-        # variables of the session, which are not to outlive the statement
-        said = ",".join(f"{name}={text}" for name, text in common.items())
-        unsaid = ",".join(f"{name}=NULL" for name in common)
-        return [f"SET {said}", *statements, f"SET {unsaid}"]
+        # User variables last as long as the connection, so clear them afterwards.
+        assignments = ",".join(f"{name}={text}" for name, text in variables.items())
+        resets = ",".join(f"{name}=NULL" for name in variables)
+        return [f"SET {assignments}", *statements, f"SET {resets}"]
 
-    def _head(self, dialect: Any) -> str:
-        head = self._heads.get(dialect.is_mariadb)
-        if head is None:
+    def _prefix(self, dialect: Any) -> str:
+        prefix = self._prefixes.get(dialect.is_mariadb)
+        if prefix is None:
             quote = dialect.identifier_preparer.quote
             names = ", ".join(quote(name) for name in self._columns)
-            head = f"INSERT INTO {quote(self._table.name)} ({names}) VALUES "  # noqa: S608 - our own names
-            self._heads[dialect.is_mariadb] = head
-        return head
+            prefix = f"INSERT INTO {quote(self._table.name)} ({names}) VALUES "  # noqa: S608 - not user input
+            self._prefixes[dialect.is_mariadb] = prefix
+        return prefix
 
 
-def _literals(driver: Any, values: Sequence[Any]) -> str | list[str]:
-    """A column of values; one that all rows have in common is written once."""
+def _render_column(driver: Any, values: Sequence[Any]) -> str | list[str]:
+    """Return a column's values as SQL literals, or as a single literal if they are all equal."""
     if values.count(values[0]) == len(values):
         return literal(driver, values[0])
     return [literal(driver, value) for value in values]
 
 
-def _taken_out(columns: list[str | list[str]], rows: int) -> dict[str, str]:
-    """Have columns of the same long bytes name a variable instead → {variable: its value's text}."""
-    common: dict[str, str] = {}
+def _extract_variables(columns: list[str | list[str]], row_count: int) -> dict[str, str]:
+    """Replace large shared binary literals in `columns` with variables. Return them by name."""
+    variables: dict[str, str] = {}
     for index, column in enumerate(columns):
-        if isinstance(column, str) and (rows - 1) * len(column) > COMMON_BYTES and column[0] == "X":
+        if (
+            isinstance(column, str)
+            and (row_count - 1) * len(column) > MIN_SAVED_BYTES
+            and column[0] == "X"
+        ):
             columns[index] = name = f"@restante_{index}"
-            common[name] = column
-    return common
+            variables[name] = column
+    return variables
 
 
-def _rows(columns: Sequence[str | list[str]], count: int) -> list[str]:
-    """The values of each row, with commas between them."""
-    whole = [[column] * count if isinstance(column, str) else column for column in columns]
-    return list(map(",".join, zip(*whole, strict=True)))
+def _join_rows(columns: Sequence[str | list[str]], count: int) -> list[str]:
+    """Return the comma-separated values of each row."""
+    expanded = [[column] * count if isinstance(column, str) else column for column in columns]
+    return list(map(",".join, zip(*expanded, strict=True)))
 
 
-def _parts(texts: list[str]) -> Iterator[list[str]]:
-    """The rows of each statement, in their order."""
-    begin = length = 0
-    for at, text in enumerate(texts):
-        if length + len(text) > TEXT_BYTES and at > begin:
-            yield texts[begin:at]
-            begin, length = at, 0
-        length += len(text)
-    yield texts[begin:]
+def _split_by_size(rows: list[str]) -> Iterator[list[str]]:
+    """Split rows, in order, into chunks that each fit into one statement."""
+    start = length = 0
+    for index, row in enumerate(rows):
+        if length + len(row) > MAX_INSERT_BYTES and index > start:
+            yield rows[start:index]
+            start, length = index, 0
+        length += len(row)
+    yield rows[start:]
 
 
 def literal(driver: Any, value: Any) -> str:
-    """A value as SQL text; a list or range with its operator.
+    """Return a value as SQL. A list becomes `IN (...)`, and a range becomes `BETWEEN ... AND ...`.
 
-    Strings are escaped by the connection, which knows its modes.
+    The connection `driver` escapes strings, because escaping depends on its SQL mode. Without a
+    driver, a string may contain only ASCII letters, digits and underscores.
     """
     kind = type(value)
     if kind is int:
@@ -253,7 +276,7 @@ def literal(driver: Any, value: Any) -> str:
         return f"IN ({','.join([literal(driver, item) for item in value]) or 'NULL'})"
     if kind is range:
         return f"BETWEEN {value[0]} AND {value[-1]}"
-    if isinstance(value, int):  # enumerations, booleans
+    if isinstance(value, int):  # Integer enums and booleans.
         return str(int(value))
     if driver is None:
         if not str(value).isascii() or not str(value).replace("_", "a").isalnum():
@@ -263,9 +286,19 @@ def literal(driver: Any, value: Any) -> str:
     return escaped
 
 
-def _connection(session: Session) -> Connection:
-    return session.bare_connection() if isinstance(session, Unit) else session.connection()
+def _get_connection(session: Session) -> Connection:
+    return (
+        session.connection_without_flush()
+        if isinstance(session, FastSession)
+        else session.connection()
+    )
 
 
-def _ask(session: Session, connection: Connection, texts: list[str]) -> list[Answer]:
-    return session.ask(*texts) if isinstance(session, Unit) else send(connection, texts)
+def _execute(
+    session: Session, connection: Connection, statements: list[str]
+) -> list[StatementResult]:
+    return (
+        session.execute_batch(*statements)
+        if isinstance(session, FastSession)
+        else execute_raw(connection, statements)
+    )

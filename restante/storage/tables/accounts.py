@@ -1,4 +1,7 @@
-"""Tables for tenants, projects, agents and services, with their grants and credentials."""
+"""Tables for tenants, projects, agents, services and operators (the users of the console).
+
+They include the grants and credentials of clients, and the sign-ins and sessions of operators.
+"""
 
 from __future__ import annotations
 
@@ -15,8 +18,6 @@ from sqlalchemy import (
 )
 
 from restante.storage.types import TABLE_OPTIONS, Blob, Hash, Id, Instant, ascii_text, metadata
-
-# MERGED restante/storage/tables/identity
 
 # One tenant. Tenants cannot see each other's data.
 tenant = Table(
@@ -159,9 +160,6 @@ server_key = Table(
     **TABLE_OPTIONS,
 )
 
-
-# MERGED restante/storage/tables/operators
-# Tables for operators (the people who use the console), their sign-ins and their sessions.
 
 # One operator of a tenant or of the platform.
 operator = Table(

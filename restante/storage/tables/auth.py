@@ -1,12 +1,13 @@
-"""Tables for OAuth state: device codes, refresh tokens, used assertions and revoked tokens."""
+"""Tables for OAuth state and for request signatures (RFC 9421).
+
+They hold device codes, refresh tokens, used assertions, revoked tokens, signing keys and used nonces.
+"""
 
 from __future__ import annotations
 
 from sqlalchemy import CheckConstraint, Column, Index, SmallInteger, String, Table, Text
 
 from restante.storage.types import TABLE_OPTIONS, Blob, Hash, Id, Instant, ascii_text, metadata
-
-# MERGED restante/storage/tables/logins
 
 # One device login, which owns a chain of refresh tokens.
 refresh_family = Table(
@@ -121,9 +122,6 @@ revoked_token = Table(
     **TABLE_OPTIONS,
 )
 
-
-# MERGED restante/storage/tables/signatures
-# Tables for request signatures (RFC 9421): signing keys and used nonces.
 
 # One key that a client signs requests with.
 signing_key = Table(

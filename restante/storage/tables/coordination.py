@@ -1,4 +1,8 @@
-"""Tables for assignments: work that is offered to one candidate agent after another."""
+"""Tables for assignments, agent memory and rooms.
+
+An assignment is work that is offered to one candidate agent after another. Memory is a key-value
+store for each agent. A room has members and posts.
+"""
 
 from __future__ import annotations
 
@@ -14,8 +18,6 @@ from restante.storage.types import (
     ascii_text,
     metadata,
 )
-
-# MERGED restante/storage/tables/assignments
 
 # One assignment and its current routing state.
 assignment = Table(
@@ -104,9 +106,6 @@ assignment_sticky = Table(
 )
 
 
-# MERGED restante/storage/tables/memory
-# Tables for the key-value memory of agents.
-
 # One agent that has memory. Writers lock this row to assign revisions.
 agent_memory = Table(
     "restante_agent_memory",
@@ -148,9 +147,6 @@ memory_entry = Table(
     **TABLE_OPTIONS,
 )
 
-
-# MERGED restante/storage/tables/rooms
-# Tables for rooms, their members and their posts.
 
 # One room. Writers lock this row to number their posts.
 room = Table(

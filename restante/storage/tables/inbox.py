@@ -1,4 +1,8 @@
-"""Tables for events: live state, content, scheduled events and the archive."""
+"""Tables for inboxes and their events.
+
+Events are stored as live state, content, scheduled events and an archive. The other tables hold
+ordering keys, presence, idempotency keys, supersede keys, read ranges and unread escalations.
+"""
 
 from __future__ import annotations
 
@@ -24,8 +28,6 @@ from restante.storage.types import (
     ascii_text,
     metadata,
 )
-
-# MERGED restante/storage/tables/events
 
 # The state of one event in an inbox. The row is updated often, so large values are in
 # event_content.
@@ -196,9 +198,6 @@ event_correlation = Table(
 )
 
 
-# MERGED restante/storage/tables/inboxes
-# Tables for inboxes, ordering keys and presence.
-
 # One agent's inbox. Publishers lock this row to assign sequence numbers in commit order.
 inbox = Table(
     "restante_inbox",
@@ -265,9 +264,6 @@ presence = Table(
 )
 
 
-# MERGED restante/storage/tables/keys
-# Tables for the idempotency keys that make a repeated request take effect only once.
-
 # The Idempotency-Key header of one request that committed.
 idempotency_key = Table(
     "restante_idempotency_key",
@@ -314,9 +310,6 @@ claim_record = Table(
 )
 
 
-# MERGED restante/storage/tables/superseding
-# The table that lets a new event find older events with the same supersedes_key.
-
 # One event that was published with a supersedes_key. Lock the inbox's row to use these rows. A row
 # may outlive its event.
 supersede_key = Table(
@@ -334,9 +327,6 @@ supersede_key = Table(
     **TABLE_OPTIONS,
 )
 
-
-# MERGED restante/storage/tables/unread
-# Tables that record which events were read, and which unread events were escalated.
 
 # A range of one project's events that the agent was shown: after after_sequence, up to and
 # including through_sequence.

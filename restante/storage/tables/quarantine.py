@@ -1,4 +1,7 @@
-"""Tables for failed attempts and event history. An event that is claimed once and acked has no rows here."""
+"""Tables for failed attempts, event history and bulk jobs on quarantined events.
+
+An event that is claimed once and acked has no rows here.
+"""
 
 from __future__ import annotations
 
@@ -15,8 +18,6 @@ from sqlalchemy import (
 )
 
 from restante.storage.types import TABLE_OPTIONS, Blob, Id, Instant, Number, ascii_text, metadata
-
-# MERGED restante/storage/tables/failures
 
 # The latest failure of one event.
 event_failure = Table(
@@ -78,9 +79,6 @@ event_history = Table(
     **TABLE_OPTIONS,
 )
 
-
-# MERGED restante/storage/tables/triage
-# Tables for bulk jobs on quarantined events.
 
 # One bulk job and its progress.
 triage_job = Table(

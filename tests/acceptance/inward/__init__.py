@@ -1,1 +1,1 @@
-"""A server in a network of its own, in which every address of the internet leads to the test."""
+"""SSRF test harness: a server in a network namespace where every address is local."""

@@ -1,4 +1,4 @@
-"""Listeners at every address of the network: who is dialled, under which name, is written down."""
+"""Listen on every address and record the address and TLS name of each connection."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from typing import Any
 
 import trustme
 
-from restante.webhooks.secrets import response_to
+from restante.webhooks.secrets import compute_challenge_response
 from tests.blueprints.support.callbacks import SECRET, http
 from tests.restante.egress.servers import read_request
 
@@ -26,7 +26,7 @@ Answering = Callable[[ssl.SSLSocket, dict[str, Any]], None]
 
 @dataclass
 class Dialled:
-    """A connection. `name`: of its TLS. `requests`: how many came. `cut`: its client left before the end."""
+    """A connection. `name` is its SNI name, and `cut` means that the client left early."""
 
     address: str
     port: int
@@ -36,7 +36,7 @@ class Dialled:
 
 
 class Everywhere:
-    """Answers challenges rightly and takes deliveries, unless a name has another way."""
+    """Answer challenges and accept deliveries, unless a hostname has a custom handler."""
 
     def __init__(self, authority: trustme.CA) -> None:
         self.dialled: list[Dialled] = []
@@ -108,19 +108,21 @@ class Everywhere:
 
 
 def well(line: ssl.SSLSocket, said: dict[str, Any]) -> None:
-    """As a receiver should."""
+    """Respond like a correct receiver."""
     body = b""
     if said.get("type") == "callback_challenge":
-        response = response_to(SECRET, said["challenge"])
+        response = compute_challenge_response(SECRET, said["challenge"])
         body = json.dumps({"challenge_response": response}).encode()
     line.sendall(http(body))
 
 
 def redirecting(status: int, fields: dict[str, str]) -> Answering:
-    """Elsewhere, with the right answer in the body."""
+    """Return a handler that redirects, with a valid challenge response in the body."""
 
     def answer(line: ssl.SSLSocket, said: dict[str, Any]) -> None:
-        body = json.dumps({"challenge_response": response_to(SECRET, said["challenge"])}).encode()
+        body = json.dumps(
+            {"challenge_response": compute_challenge_response(SECRET, said["challenge"])}
+        ).encode()
         text = "".join(f"{name}: {value}\r\n" for name, value in fields.items())
         line.sendall(http(body, status=status, fields=text))
 
@@ -128,7 +130,7 @@ def redirecting(status: int, fields: dict[str, str]) -> Answering:
 
 
 def slow(line: ssl.SSLSocket, said: dict[str, Any]) -> None:
-    """A byte now and then, for ever."""
+    """Send one byte at a time, forever."""
     line.sendall(b"HTTP/1.1 200 OK\r\nX: ")
     waiting = threading.Event()
     while not waiting.wait(0.2):
@@ -136,8 +138,8 @@ def slow(line: ssl.SSLSocket, said: dict[str, Any]) -> None:
 
 
 def huge(line: ssl.SSLSocket, said: dict[str, Any]) -> None:
-    """The right answer, and behind it as much white space as 100 MiB."""
-    response = response_to(SECRET, said["challenge"])
+    """Send a valid response followed by 100 MiB of whitespace."""
+    response = compute_challenge_response(SECRET, said["challenge"])
     body = json.dumps({"challenge_response": response}).encode()
     line.sendall(b"HTTP/1.1 200 OK\r\nContent-Length: 104857600\r\n\r\n" + body)
     for _ in range(1600):

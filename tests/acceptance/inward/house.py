@@ -1,4 +1,4 @@
-"""The served installation of the network, as its agent and its administrator call it."""
+"""The server under test in the network namespace, with agent and admin clients."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from restante.errors import Overloaded
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.tables.webhooks import callback_challenge
 from tests.acceptance.conftest import upgraded
-from tests.acceptance.stage import call, token_of
+from tests.acceptance.stage import call, fetch_token
 from tests.blueprints.support.callbacks import SECRET
 from tests.support.serving import Served
 
@@ -27,14 +27,14 @@ GRANTS = ("agent:p:read", "agent:p:claim", "agent:p:callback")
 
 
 def answered(ask: Callable[[], Any]) -> Any:
-    """503 says that nothing was done, and to ask again: SQLite has one writer, and many ask at once here."""
+    """Retry on 503, which is common because SQLite has one writer and requests are concurrent."""
     while (got := ask())[0] == 503:
         pass
     return got
 
 
 class House:
-    """A tenant, its agent and a service, on SQLite, behind a public URL that is not where it is called."""
+    """A SQLite server with a tenant, an agent and a service, and a separate public URL."""
 
     def __init__(self, folder: Path, authority: trustme.CA) -> None:
         authority.cert_pem.write_to_path(str(folder / "ca.pem"))
@@ -56,9 +56,9 @@ class House:
         self.agent_id = encode_id(Prefix.AGENT, agent.id)
         at = self._served.url
         known = {"client_id": self.agent_id, "client_secret": agent.client_secret}
-        self._agent = token_of(at, known, scope=" ".join(GRANTS))
+        self._agent = fetch_token(at, known, scope=" ".join(GRANTS))
         service_id = encode_id(Prefix.SERVICE, service.id)
-        self._admin = token_of(
+        self._admin = fetch_token(
             at, {"client_id": service_id, "client_secret": service.client_secret}
         )
 
@@ -72,13 +72,13 @@ class House:
         return answered(lambda: call(f"{self._served.url}/api/v1/{path}", self._admin, body))
 
     def register(self, url: str) -> Any:
-        """Status and JSON of a registration, whatever has been used of its host's budget."""
+        """Register a callback, resetting the host's challenge rate limit if necessary."""
         while (got := self.agent("", {"url": url, "secret": SECRET, "mode": "notify"}))[0] == 429:
             with suppress(Overloaded):
                 self._database.run(lambda s: s.connection().execute(delete(callback_challenge)))
         return got
 
     def close(self) -> None:
-        """End it."""
+        """Stop the server."""
         self._served.kill()
         self._database.engine.dispose()

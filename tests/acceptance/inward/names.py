@@ -1,4 +1,4 @@
-"""A name server that says what it is told, differently the second time if it is told so (RFC 1035)."""
+"""A scriptable DNS server whose responses can change between lookups (RFC 1035)."""
 
 from __future__ import annotations
 
@@ -11,12 +11,12 @@ from ipaddress import ip_address
 
 A, CNAME, AAAA = 1, 5, 28
 CODES = {"SERVFAIL": 2, "NXDOMAIN": 3}
-MOST_BYTES = 512  # of an answer by UDP: a longer one is asked for again by TCP
+MOST_BYTES = 512  # The UDP limit. Clients repeat longer lookups over TCP.
 Answers = Sequence[Sequence[str]]
 
 
 class Names:
-    """On port 53 of an address. `default`: the addresses of any name that nothing is said of."""
+    """A DNS server on port 53. Names without a script resolve to `default`."""
 
     def __init__(self, address: str, *, default: Sequence[str]) -> None:
         self._default = default

@@ -1,6 +1,6 @@
-"""A network namespace in which every address is this machine's own, and a resolver's settings beside it.
+"""Create a network namespace in which every address is local, with its own DNS settings.
 
-Linux only. The namespaces are a user's own and end with their last process; nothing outside is changed.
+Linux only. The namespaces end with their last process and change nothing outside.
 """
 
 from __future__ import annotations
@@ -26,14 +26,14 @@ FILES = {
 
 
 def inside(words: Sequence[str | Path]) -> list[str]:
-    """The command line that runs a program in there; raises Unavailable where that cannot be had."""
+    """Return the command that runs a program in the namespace, or raise Unavailable."""
     script = " && ".join(" ".join(one) for one in ALL_LOCAL)
     run([*ENTERING, "sh", "-c", script], failing="a network namespace of our own")
     return [*ENTERING, *map(str, words)]
 
 
 def settle_in() -> None:
-    """Called first by the program that runs in there."""
+    """Set up routes and DNS. The program in the namespace calls this first."""
     for words in ALL_LOCAL:
         subprocess.run(words, check=True)
     folder = Path(tempfile.mkdtemp(prefix="restante-net-"))

@@ -1,6 +1,6 @@
-"""Run in the network: a real server, every case through its API, and what came of it as one JSON object.
+"""Run every SSRF case against a real server and print the results as JSON.
 
-`python -m tests.acceptance.inward.program FOLDER`
+Run `python -m tests.acceptance.inward.program FOLDER` inside the network namespace.
 """
 
 from __future__ import annotations
@@ -44,13 +44,13 @@ REBOUND = {
 
 
 def host_of(case: dict[str, Any]) -> str:
-    """The name that a case is looked up by; those with answers of their own have names of their own."""
+    """Return the hostname of a case. Cases with scripted responses get a unique one."""
     host = re.sub(r"^[a-zA-Z]+:/*([^/:?#@\\]*).*", r"\1", case["url"], flags=re.DOTALL).lower()
     return f"{case['id'].lower()}.{host}" if "responses" in case else host
 
 
 class Network:
-    """Whom the server asks for names, whom it dials, and the server."""
+    """The server under test, its DNS server and the listeners."""
 
     def __init__(self, folder: Path) -> None:
         authority = trustme.CA()
@@ -82,7 +82,7 @@ class Network:
         return "allow" if status in (200, 201) else refusal(told)
 
     def refused(self, url: str) -> str:
-        """What is said to a registration."""
+        """Register a callback and return the problem slug, or "allowed"."""
         told = self.house.register(url)[1]
         self._remove(told)
         return refusal(told)
@@ -92,7 +92,7 @@ class Network:
             self.house.agent(f"/{told['callback_id']}", method="DELETE")
 
     def rebound(self) -> dict[str, Any]:
-        """Approved under a public address; by the next delivery their names lead inward."""
+        """Approve callbacks with public addresses, then rebind them to internal ones."""
         ids = {}
         for kind in REBOUND:
             status, told = self.house.register(f"https://{kind}.example.net/hook")

@@ -1,4 +1,4 @@
-"""Who may administer agents: by which scope, of which tenant; on each database."""
+"""Tests for scopes and tenant isolation of the agent admin API, on each database."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ def admin(world: World) -> Caller:
     return administrator(world)
 
 
-def test_an_agent_of_another_tenant_is_one_that_is_not_there(
+def test_other_tenants_agent_looks_like_an_unknown_agent(
     world: World, admin: Caller, alice: Caller, ci: Caller
 ) -> None:
     world.tenant("rival", "main")
@@ -41,19 +41,19 @@ def test_an_agent_of_another_tenant_is_one_that_is_not_there(
         ("DELETE", "/credentials/key_" + "0" * 32, None),
     ]
     for method, below, body in calls:
-        given = {} if body is None else {"json": body}
+        kwargs = {} if body is None else {"json": body}
         seen = []
         for public_id in (alice.id, unknown_id("agt"), ci.id, "agt_x", "%C3%A9", "x" * 200):
-            answer = rival.call(method, f"admin/agents/{public_id}{below}", **given)
-            assert answer.status_code == 404, (method, below, public_id, answer.text)
-            seen.append({**answer.json, "instance": "", "request_id": ""})
+            response = rival.call(method, f"admin/agents/{public_id}{below}", **kwargs)
+            assert response.status_code == 404, (method, below, public_id, response.text)
+            seen.append({**response.json, "instance": "", "request_id": ""})
         assert all(one == seen[0] for one in seen), (method, below)
     assert admin.get(f"admin/agents/{alice.id}").json["status"] == "active"
     assert len(admin.get(f"admin/agents/{alice.id}/credentials").json["credentials"]) == 1
     assert audited(world, "rival", by=rival) == []
 
 
-def test_a_service_administers_unsigned_where_agents_have_to_sign(
+def test_admin_service_need_not_sign_when_agents_must(
     world: World, admin: Caller, alice: Caller
 ) -> None:
     admin.call("PATCH", "admin/tenant", json={"require_signatures": True})
@@ -62,7 +62,7 @@ def test_a_service_administers_unsigned_where_agents_have_to_sign(
     assert admin.post(f"admin/agents/{alice.id}/pause").status_code == 200
 
 
-def test_each_call_takes_its_scope(world: World, alice: Caller) -> None:
+def test_each_endpoint_requires_its_scope(world: World, alice: Caller) -> None:
     holders = {
         scope: administrator(world, "acme", scope, scope)
         for scope in (
@@ -88,12 +88,12 @@ def test_each_call_takes_its_scope(world: World, alice: Caller) -> None:
         ("PUT", f"{path}/grants", {}, ("tenant:grants:write",)),
     ]
     for method, address, body, enough in calls:
-        given = {} if body is None else {"json": body}
+        kwargs = {} if body is None else {"json": body}
         for scope, holder in holders.items():
-            answer = holder.call(method, address, **given)
-            assert (answer.status_code == 403) is (scope not in enough), (method, address, scope)
-            if answer.status_code == 403:
-                wanted = answer.json["required_scope"]
+            response = holder.call(method, address, **kwargs)
+            assert (response.status_code == 403) is (scope not in enough), (method, address, scope)
+            if response.status_code == 403:
+                wanted = response.json["required_scope"]
                 assert wanted in enough
-                assert wanted in answer.headers["WWW-Authenticate"]
-        assert alice.call(method, address, **given).status_code == 403, "an agent administers"
+                assert wanted in response.headers["WWW-Authenticate"]
+        assert alice.call(method, address, **kwargs).status_code == 403, "an agent administers"

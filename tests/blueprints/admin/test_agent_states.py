@@ -1,4 +1,4 @@
-"""Agents that are disabled, removed or paused through the admin API, on each database."""
+"""Tests for disabling, removing and pausing agents, on each database."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from restante.notifications.notify import Ring
+from restante.notifications.notify import Notification
 from restante.storage.ids import Prefix, encode_id
 from tests.blueprints.support.administration import (
     administrator,
@@ -31,7 +31,7 @@ def admin(world: World) -> Caller:
     return administrator(world)
 
 
-def test_a_disabled_agent_is_let_in_no_more_and_its_mail_is_kept(
+def test_disabled_agent_is_locked_out_but_keeps_its_events(
     world: World, admin: Caller, alice: Caller, bob: Caller
 ) -> None:
     bob.publish(alice)
@@ -55,7 +55,7 @@ def test_a_disabled_agent_is_let_in_no_more_and_its_mail_is_kept(
     ]
 
 
-def test_a_removed_agent_stays_removed(
+def test_removed_agent_cannot_be_restored_or_changed(
     world: World, admin: Caller, alice: Caller, bob: Caller
 ) -> None:
     (event,) = bob.publish(alice)
@@ -67,23 +67,23 @@ def test_a_removed_agent_stays_removed(
         "events", {"recipients": [alice.id], "project": "main", "payload": {"type": "t"}}
     )
     assert (refused.status_code, refused.json["type"]) == (422, "/problems/recipient-refused")
-    # its events are there until retention takes them
+    # Its events remain until retention removes them.
     assert bob.get(f"events/{event['event_id']}").json["status"] == "pending"
     assert admin.get(f"admin/agents/{alice.id}").json["status"] == "removed"
     path = f"admin/agents/{alice.id}"
-    for answer in (
+    for response in (
         *(admin.post(f"{path}/{what}") for what in ("enable", "disable", "pause", "resume")),
         change(admin, alice, max_pending=1),
         admin.call("PUT", f"{path}/grants", json={"grants": verbs("main")}),
         admin.post(f"{path}/credentials", {"type": "client_secret"}),
     ):
-        assert (answer.status_code, answer.json["type"]) == (404, "/problems/not-found")
+        assert (response.status_code, response.json["type"]) == (404, "/problems/not-found")
     assert admin.get(f"{path}/credentials").json["credentials"] == []
     assert faults(admin.post("admin/agents", {"name": "alice"})) == ["/name"]
     assert audited(world, by=admin) == [("agent.remove", alice.id, "alice")]
 
 
-def test_a_paused_agent_is_given_nothing_until_it_goes_on(
+def test_paused_agent_claims_nothing_until_resumed(
     world: World, admin: Caller, alice: Caller, bob: Caller
 ) -> None:
     for _ in range(2):
@@ -91,11 +91,11 @@ def test_a_paused_agent_is_given_nothing_until_it_goes_on(
     held = alice.claim(limit=1)[0]
     assert step(admin, alice, "pause")["paused"] is True
     assert step(admin, alice, "pause")["paused"] is True
-    answer = alice.post("A/inbox/claim", {}).json
-    assert (answer["events"], answer["reason"]) == ([], "paused")
+    response = alice.post("A/inbox/claim", {}).json
+    assert (response["events"], response["reason"]) == ([], "paused")
     assert alice.post(f"A/inbox/{held['event_id']}/ack", {"claim_generation": 1}).status_code == 200
     assert len(alice.get("A/inbox?status=open").json["events"]) == 1
-    rung: list[Ring] = []
+    rung: list[Notification] = []
     world.house.database.context.on_notify = rung.extend
     assert step(admin, alice, "resume")["paused"] is False
     assert [(encode_id(Prefix.AGENT, ring.recipient_id), ring.head) for ring in rung] == [

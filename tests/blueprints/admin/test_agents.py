@@ -1,4 +1,4 @@
-"""Agents through the admin API, on each database."""
+"""Tests for creating, listing and updating agents, on each database."""
 
 from __future__ import annotations
 
@@ -32,15 +32,15 @@ def admin(world: World) -> Caller:
     return administrator(world)
 
 
-def test_an_agent_is_made_and_works(world: World, admin: Caller) -> None:
-    made = admin.post(
+def test_created_agent_can_publish_and_claim(world: World, admin: Caller) -> None:
+    created = admin.post(
         "admin/agents",
         {"name": "builder", "capabilities": ["test", "build", "test"], "grants": verbs("main")},
     )
-    assert made.status_code == 201, made.text
-    assert made.headers["Cache-Control"] == "no-store"
-    agent_id, secret = made.json["agent_id"], made.json["client_secret"]
-    assert made.json == {"agent_id": agent_id, "client_id": agent_id, "client_secret": secret}
+    assert created.status_code == 201, created.text
+    assert created.headers["Cache-Control"] == "no-store"
+    agent_id, secret = created.json["agent_id"], created.json["client_secret"]
+    assert created.json == {"agent_id": agent_id, "client_id": agent_id, "client_secret": secret}
     agent = world.narrowed(Caller(world.client, agent_id, secret), verbs("main"))
     agent.publish(agent)
     assert len(agent.claim()) == 1
@@ -64,10 +64,10 @@ def test_an_agent_is_made_and_works(world: World, admin: Caller) -> None:
     assert secret not in str(audited(world, by=admin))
 
 
-def test_it_was_last_seen_when_it_last_called(world: World, admin: Caller, alice: Caller) -> None:
+def test_last_seen_at_is_set_after_a_request(world: World, admin: Caller, alice: Caller) -> None:
     assert admin.get(f"admin/agents/{alice.id}").json["last_seen_at"] is None
     alice.get("A/inbox")
-    seen = world.house.notes.take()
+    seen = world.house.presence.take()
     world.house.database.run(lambda s: write_presence(s, seen))
     assert admin.get(f"admin/agents/{alice.id}").json["last_seen_at"] is not None
     (listed,) = admin.get("admin/agents").json["agents"]
@@ -90,7 +90,7 @@ def test_it_was_last_seen_when_it_last_called(world: World, admin: Caller, alice
         ({"name": "a", "status": "removed"}, ["/status"]),
     ],
 )
-def test_what_no_agent_can_be_made_of(
+def test_create_with_invalid_fields_returns_422(
     world: World, admin: Caller, alice: Caller, body: dict[str, Any], pointers: list[str]
 ) -> None:
     assert faults(admin.post("admin/agents", body)) == pointers
@@ -98,13 +98,13 @@ def test_what_no_agent_can_be_made_of(
     assert audited(world, by=admin) == []
 
 
-def test_no_idempotency_key_where_the_answer_is_a_secret(admin: Caller) -> None:
-    answer = admin.post("admin/agents", {"name": "b"}, headers={"Idempotency-Key": "k"})
-    assert faults(answer) == ["Idempotency-Key"]
+def test_create_rejects_an_idempotency_key(admin: Caller) -> None:
+    response = admin.post("admin/agents", {"name": "b"}, headers={"Idempotency-Key": "k"})
+    assert faults(response) == ["Idempotency-Key"]
     assert admin.get("admin/agents").json["agents"] == []
 
 
-def test_of_two_that_make_one_name_at_once_one_does(world: World, admin: Caller) -> None:
+def test_concurrent_creates_with_one_name_create_one_agent(world: World, admin: Caller) -> None:
     def make(_: int) -> int:
         one = Caller(world.app.test_client(), admin.id, admin.secret, admin.token)
         return one.post("admin/agents", {"name": "builder"}).status_code
@@ -114,7 +114,7 @@ def test_of_two_that_make_one_name_at_once_one_does(world: World, admin: Caller)
     assert len(audited(world, by=admin)) == 2
 
 
-def test_agents_are_listed_in_pages_by_name(world: World, admin: Caller) -> None:
+def test_list_is_paginated_by_name_and_filterable(world: World, admin: Caller) -> None:
     world.tenant("rival", "main")
     world.agent("rival", "foreign", verbs("main"))
     agents = {name: world.agent("acme", name, verbs("main")) for name in ("e", "b", "d", "a", "é")}
@@ -140,12 +140,15 @@ def test_agents_are_listed_in_pages_by_name(world: World, admin: Caller) -> None
     first = admin.get("admin/agents?limit=2").json["next_page_token"]
     rival = administrator(world, "rival")
     for caller, query in ((rival, ""), (admin, "&status=active"), (admin, "&name=a")):
-        answer = caller.get(f"admin/agents?page_token={first}{query}")
-        assert (answer.status_code, answer.json["type"]) == (400, "/problems/page-token-invalid")
+        response = caller.get(f"admin/agents?page_token={first}{query}")
+        assert (response.status_code, response.json["type"]) == (
+            400,
+            "/problems/page-token-invalid",
+        )
     assert [a["name"] for a in rival.get("admin/agents").json["agents"]] == ["foreign"]
 
 
-def test_limits_and_capabilities_are_changed(world: World, admin: Caller, alice: Caller) -> None:
+def test_update_changes_limits_and_capabilities(world: World, admin: Caller, alice: Caller) -> None:
     changed = change(admin, alice, max_in_flight=2, max_pending=3, capabilities=["b", "a"])
     assert changed.status_code == 200, changed.text
     assert (changed.json["max_in_flight"], changed.json["max_pending"]) == (2, 3)
@@ -161,7 +164,7 @@ def test_limits_and_capabilities_are_changed(world: World, admin: Caller, alice:
     assert len(alice.claim()) == 2
     again = alice.post("A/inbox/claim", {}).json
     assert (again["events"], again["reason"]) == ([], "in_flight")
-    # what is as it was is no change, and left out is not null
+    # Unchanged values are not audited, and an omitted field differs from null.
     assert change(admin, alice, max_pending=3, capabilities=None).status_code == 200
     back = change(admin, alice, max_in_flight=None, max_pending=None).json
     assert (back["max_in_flight"], back["max_pending"], back["capabilities"]) == (
@@ -190,7 +193,7 @@ def test_limits_and_capabilities_are_changed(world: World, admin: Caller, alice:
         ({"grants": []}, "/grants"),
     ],
 )
-def test_what_an_agent_cannot_be_changed_to(
+def test_update_with_invalid_fields_returns_422(
     world: World, admin: Caller, alice: Caller, body: dict[str, Any], pointer: str
 ) -> None:
     before = admin.get(f"admin/agents/{alice.id}").json

@@ -1,4 +1,4 @@
-"""The audit through the admin API, on each database."""
+"""Tests for reading the audit log through the admin API, on each database."""
 
 from __future__ import annotations
 
@@ -24,23 +24,21 @@ def admin(world: World) -> Caller:
 
 
 def entries(caller: Caller, query: str = "") -> list[dict[str, Any]]:
-    answer = caller.get(f"admin/audit{query}")
-    assert answer.status_code == 200, answer.text
-    found: list[dict[str, Any]] = answer.json["entries"]
+    response = caller.get(f"admin/audit{query}")
+    assert response.status_code == 200, response.text
+    found: list[dict[str, Any]] = response.json["entries"]
     return found
 
 
-def test_an_entry_says_who_did_what_to_what_and_by_which_request(
-    world: World, admin: Caller
-) -> None:
-    made = admin.post("admin/projects", {"slug": "mail"}, headers={"X-Request-Id": "req-7"})
+def test_entry_records_actor_action_target_and_request(world: World, admin: Caller) -> None:
+    created = admin.post("admin/projects", {"slug": "mail"}, headers={"X-Request-Id": "req-7"})
     newest = entries(admin)[0]
     assert newest == {
         "entry_id": newest["entry_id"],
         "at": newest["at"],
         "actor": {"kind": "service", "id": admin.id},
         "action": "project.create",
-        "target": made.json["project_id"],
+        "target": created.json["project_id"],
         "outcome": "done",
         "reason": "mail",
         "address": "127.0.0.1",
@@ -50,9 +48,7 @@ def test_an_entry_says_who_did_what_to_what_and_by_which_request(
     assert newest["at"].endswith("Z")
 
 
-def test_entries_are_paged_newest_first_whatever_is_added_meanwhile(
-    world: World, admin: Caller
-) -> None:
+def test_pages_are_newest_first_and_stable_under_inserts(world: World, admin: Caller) -> None:
     for number in range(5):
         admin.post("admin/projects", {"slug": f"p{number}"})
     whole = entries(admin, "?limit=1000")
@@ -68,7 +64,7 @@ def test_entries_are_paged_newest_first_whatever_is_added_meanwhile(
     assert [entry["at"] for entry in found] == sorted((e["at"] for e in found), reverse=True)
 
 
-def test_entries_are_found_by_what_was_done_and_to_what(world: World, admin: Caller) -> None:
+def test_entries_are_filtered_by_action_target_actor_and_time(world: World, admin: Caller) -> None:
     ids = [admin.post("admin/projects", {"slug": slug}).json["project_id"] for slug in ("p1", "p2")]
     admin.call("PATCH", "admin/projects/p1", json={"on_quarantine": "hold"})
     of_p1 = entries(admin, f"?target={ids[0]}")
@@ -87,8 +83,11 @@ def test_entries_are_found_by_what_was_done_and_to_what(world: World, admin: Cal
     assert "RFC 3339" in wrong.text
     token = admin.get("admin/audit?limit=1&action=project.create").json["next_page_token"]
     for query in ("", "action=project.update&", f"action=project.create&target={ids[0]}&"):
-        answer = admin.get(f"admin/audit?{query}page_token={token}")
-        assert (answer.status_code, answer.json["type"]) == (400, "/problems/page-token-invalid")
+        response = admin.get(f"admin/audit?{query}page_token={token}")
+        assert (response.status_code, response.json["type"]) == (
+            400,
+            "/problems/page-token-invalid",
+        )
 
 
 @pytest.mark.parametrize(
@@ -103,22 +102,22 @@ def test_entries_are_found_by_what_was_done_and_to_what(world: World, admin: Cal
         ("limit=1001", "limit"),
     ],
 )
-def test_what_cannot_be_asked_for(admin: Caller, query: str, pointer: str) -> None:
+def test_invalid_query_returns_422(admin: Caller, query: str, pointer: str) -> None:
     assert faults(admin.get(f"admin/audit?{query}")) == [pointer]
 
 
-def test_a_tenant_sees_its_own_chain_alone(world: World, admin: Caller) -> None:
+def test_list_excludes_other_tenants(world: World, admin: Caller) -> None:
     world.tenant("rival", "main")
     rival = administrator(world, "rival")
-    made = admin.post("admin/projects", {"slug": "mail"}).json["project_id"]
-    assert entries(rival, f"?target={made}") == []
+    created = admin.post("admin/projects", {"slug": "mail"}).json["project_id"]
+    assert entries(rival, f"?target={created}") == []
     assert {e["actor"]["kind"] for e in entries(rival, "?limit=1000")} == {"application"}
     token = admin.get("admin/audit?limit=1").json["next_page_token"]
-    answer = rival.get(f"admin/audit?limit=1&page_token={token}")
-    assert (answer.status_code, answer.json["type"]) == (400, "/problems/page-token-invalid")
+    response = rival.get(f"admin/audit?limit=1&page_token={token}")
+    assert (response.status_code, response.json["type"]) == (400, "/problems/page-token-invalid")
 
 
-def test_a_refused_signature_is_seen_and_no_secret_is(world: World, admin: Caller) -> None:
+def test_rejected_signature_is_audited_without_secrets(world: World, admin: Caller) -> None:
     alice = world.agent("acme", "alice", verbs("main"))
     alice.get("A/inbox", headers={"Signature": "sig=:AAAA:"})
     (refused,) = entries(admin, "?action=signature.refuse")
@@ -132,9 +131,9 @@ def test_a_refused_signature_is_seen_and_no_secret_is(world: World, admin: Calle
     assert admin.secret not in text
 
 
-def test_it_takes_the_scope_to_read_it(world: World) -> None:
+def test_list_requires_the_audit_read_scope(world: World) -> None:
     other = administrator(world, "acme", "other", "tenant:agents:write", "tenant:grants:write")
-    answer = other.get("admin/audit")
-    assert (answer.status_code, answer.json["required_scope"]) == (403, "tenant:audit:read")
+    response = other.get("admin/audit")
+    assert (response.status_code, response.json["required_scope"]) == (403, "tenant:audit:read")
     reader = administrator(world, "acme", "reader", "tenant:audit:read")
     assert reader.get("admin/audit").status_code == 200

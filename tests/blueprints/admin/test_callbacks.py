@@ -1,10 +1,10 @@
-"""What administrators see of callbacks and decide about them."""
+"""Tests for reviewing, approving and suspending callbacks through the admin API."""
 
 from __future__ import annotations
 
 import pytest
 
-from restante.egress.errors import Cause
+from restante.egress.errors import FailureCause
 from tests.blueprints.support.administration import administrator, audited, faults
 from tests.blueprints.support.callbacks import Outside, decided, http, problem, register, registered
 from tests.blueprints.support.world import Caller, World, unknown_id, verbs
@@ -17,31 +17,33 @@ def admin(world: World) -> Caller:
     return administrator(world, "acme", "admin", *SCOPES)
 
 
-def test_what_the_challenge_saw_is_shown(outside: Outside, hooked: Caller, admin: Caller) -> None:
+def test_callback_shows_challenge_details_without_the_address(
+    outside: Outside, hooked: Caller, admin: Caller
+) -> None:
     callback_id = registered(hooked)
-    (told,) = admin.get("admin/callbacks?status=pending_approval").json["callbacks"]
-    assert told == admin.get(f"admin/callbacks/{callback_id}").json
-    assert (told["callback_id"], told["agent_name"]) == (callback_id, "hooked")
-    assert told["seen"] == {
+    (reported,) = admin.get("admin/callbacks?status=pending_approval").json["callbacks"]
+    assert reported == admin.get(f"admin/callbacks/{callback_id}").json
+    assert (reported["callback_id"], reported["agent_name"]) == (callback_id, "hooked")
+    assert reported["seen"] == {
         "address": "public_ipv4",
         "certificate_names": ["hooks.example.com", "alt.example.com"],
         "certificate_expires_at": "2031-05-01T00:00:00.000000Z",
         "latency_ms": 0,
     }
-    assert "93.184" not in str(told)
+    assert "93.184" not in str(reported)
     assert admin.get("admin/callbacks?status=active").json["callbacks"] == []
     assert faults(admin.get("admin/callbacks?status=removed")) == ["status"]
 
 
-def test_a_callback_is_approved_suspended_resumed_and_rejected(
+def test_approve_suspend_resume_and_reject_change_the_status(
     world: World, outside: Outside, hooked: Caller, admin: Caller
 ) -> None:
     callback_id = registered(hooked)
     seen = []
     for step in ("approve", "approve", "suspend", "resume", "reject", "reject"):
-        answer = decided(admin, callback_id, step)
-        assert answer.status_code == 200, answer.text
-        seen.append(answer.json["status"])
+        response = decided(admin, callback_id, step)
+        assert response.status_code == 200, response.text
+        seen.append(response.json["status"])
     assert seen == ["active", "active", "suspended", "active", "rejected", "rejected"]
     assert hooked.get(f"A/callbacks/{callback_id}").json["status_reason"] == "agreed"
     done = [(action, reason) for action, target, reason in audited(world, by=admin)]
@@ -57,7 +59,7 @@ def test_a_callback_is_approved_suspended_resumed_and_rejected(
     assert "change its url, mode or projects" in refused.json["detail"]
 
 
-def test_a_reason_has_lines_and_no_control_characters(
+def test_reason_allows_newlines_but_no_control_characters(
     outside: Outside, hooked: Caller, admin: Caller
 ) -> None:
     path = f"admin/callbacks/{registered(hooked)}"
@@ -67,7 +69,7 @@ def test_a_reason_has_lines_and_no_control_characters(
     assert admin.post(f"{path}/approve", {"reason": "one\r\n\ttwo"}).json["status"] == "active"
 
 
-def test_only_one_that_answered_is_approved(
+def test_approval_requires_a_passed_challenge(
     outside: Outside, hooked: Caller, admin: Caller
 ) -> None:
     outside.receiver.answering = lambda _: http(b"no")
@@ -81,7 +83,7 @@ def test_only_one_that_answered_is_approved(
     assert decided(admin, callback_id, "reject").json["status"] == "rejected"
 
 
-def test_the_url_is_judged_again_at_approval(
+def test_approval_checks_the_url_again(
     world: World, outside: Outside, hooked: Caller, admin: Caller
 ) -> None:
     callback_id = registered(hooked)
@@ -94,7 +96,7 @@ def test_the_url_is_judged_again_at_approval(
     assert len(outside.receiver.requests) == 1
 
 
-def test_one_delivers_an_agents_events_of_a_project(
+def test_one_delivering_callback_is_active_per_agent_and_project(
     world: World, outside: Outside, admin: Caller
 ) -> None:
     agent = world.agent(
@@ -120,7 +122,7 @@ def test_one_delivers_an_agents_events_of_a_project(
     assert decided(admin, first, "resume").status_code == 200
 
 
-def test_a_change_of_an_active_one_takes_another_approval(
+def test_changing_the_mode_requires_a_new_approval(
     outside: Outside, hooked: Caller, admin: Caller
 ) -> None:
     callback_id = registered(hooked)
@@ -132,12 +134,12 @@ def test_a_change_of_an_active_one_takes_another_approval(
     assert (changed["status"], changed["approved_at"]) == ("pending_approval", None)
 
 
-def test_three_failed_challenges_within_an_hour_suspend_an_active_one(
+def test_three_failed_challenges_in_an_hour_suspend_the_callback(
     world: World, outside: Outside, hooked: Caller, admin: Caller
 ) -> None:
     callback_id = registered(hooked)
     decided(admin, callback_id, "approve")
-    outside.receiver.failing = Cause.CONNECT
+    outside.receiver.failing = FailureCause.CONNECT
     path = f"A/callbacks/{callback_id}"
     seen = []
     for _ in range(3):
@@ -150,7 +152,9 @@ def test_three_failed_challenges_within_an_hour_suspend_an_active_one(
     assert decided(admin, callback_id, "resume").json["status"] == "active"
 
 
-def test_who_may_what(world: World, outside: Outside, hooked: Caller, admin: Caller) -> None:
+def test_decisions_require_the_write_scope_and_the_same_tenant(
+    world: World, outside: Outside, hooked: Caller, admin: Caller
+) -> None:
     callback_id = registered(hooked)
     reader = administrator(world, "acme", "reader", "tenant:callbacks:read")
     assert len(reader.get("admin/callbacks").json["callbacks"]) == 1

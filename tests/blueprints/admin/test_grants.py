@@ -1,4 +1,4 @@
-"""What agents may do, through the admin API, on each database; and that nobody raises himself by it."""
+"""Tests for replacing agent grants and preventing privilege escalation, on each database."""
 
 from __future__ import annotations
 
@@ -24,26 +24,26 @@ def admin(world: World) -> Caller:
     return administrator(world)
 
 
-def replace(caller: Caller, agent: Caller, *grants: Any) -> Any:
+def replace_grants(caller: Caller, agent: Caller, *grants: Any) -> Any:
     return caller.call("PUT", f"admin/agents/{agent.id}/grants", json={"grants": list(grants)})
 
 
-def held(caller: Caller, agent: Caller) -> list[str]:
+def get_grants(caller: Caller, agent: Caller) -> list[str]:
     found: list[str] = caller.get(f"admin/agents/{agent.id}/grants").json["grants"]
     return found
 
 
-def test_grants_are_said_anew(world: World, admin: Caller, alice: Caller) -> None:
+def test_put_replaces_all_grants(world: World, admin: Caller, alice: Caller) -> None:
     alice.publish(alice)
-    answer = replace(
+    response = replace_grants(
         admin, alice, "agent:other:read", "agent:main:read", "agent:*:publish", "agent:main:read"
     )
-    assert answer.status_code == 200, answer.text
+    assert response.status_code == 200, response.text
     now = ["agent:*:publish", "agent:main:read", "agent:other:read"]
-    assert answer.json == {"agent_id": alice.id, "grants": now}
-    assert held(admin, alice) == now
+    assert response.json == {"agent_id": alice.id, "grants": now}
+    assert get_grants(admin, alice) == now
     let_states_age(world)
-    # what was taken away is gone from the token that is out, what was given is in the next
+    # Removed grants affect existing tokens. New grants need a new token.
     assert alice.post("A/inbox/claim", {}).status_code == 403
     assert len(alice.get("A/inbox").json["events"]) == 1
     assert alice.get("A/inbox?projects=other").status_code == 403
@@ -56,13 +56,13 @@ def test_grants_are_said_anew(world: World, admin: Caller, alice: Caller) -> Non
     ]
 
 
-def test_what_is_as_it_was_is_no_change(world: World, admin: Caller, alice: Caller) -> None:
-    assert replace(admin, alice, *verbs("main")).json["grants"] == sorted(verbs("main"))
+def test_unchanged_grants_are_not_audited(world: World, admin: Caller, alice: Caller) -> None:
+    assert replace_grants(admin, alice, *verbs("main")).json["grants"] == sorted(verbs("main"))
     assert audited(world, by=admin) == []
 
 
-def test_all_may_be_taken_away(world: World, admin: Caller, alice: Caller) -> None:
-    assert replace(admin, alice).json["grants"] == []
+def test_empty_list_removes_all_grants(world: World, admin: Caller, alice: Caller) -> None:
+    assert replace_grants(admin, alice).json["grants"] == []
     let_states_age(world)
     assert alice.get("A/inbox").status_code == 403
     assert len(audited(world, by=admin)) == 1
@@ -80,76 +80,80 @@ def test_all_may_be_taken_away(world: World, admin: Caller, alice: Caller) -> No
         ([f"agent:main:read{n}" for n in range(201)], "/grants"),
     ],
 )
-def test_what_cannot_be_granted(
+def test_invalid_grant_returns_422(
     world: World, admin: Caller, alice: Caller, grants: list[Any], pointer: str
 ) -> None:
-    assert faults(replace(admin, alice, *grants)) == [pointer]
-    assert held(admin, alice) == sorted(verbs("main"))
+    assert faults(replace_grants(admin, alice, *grants)) == [pointer]
+    assert get_grants(admin, alice) == sorted(verbs("main"))
     assert audited(world, by=admin) == []
 
 
-def test_another_tenants_project_is_none(world: World, admin: Caller, alice: Caller) -> None:
+def test_other_tenants_project_looks_like_an_unknown_project(
+    world: World, admin: Caller, alice: Caller
+) -> None:
     world.tenant("rival", "theirs")
-    answer = replace(admin, alice, "agent:theirs:read")
-    absent = replace(admin, alice, "agent:absent:read")
-    assert faults(answer) == faults(absent) == ["/grants/0"]
-    assert answer.json["errors"][0]["detail"] == absent.json["errors"][0]["detail"].replace(
+    response = replace_grants(admin, alice, "agent:theirs:read")
+    absent = replace_grants(admin, alice, "agent:absent:read")
+    assert faults(response) == faults(absent) == ["/grants/0"]
+    assert response.json["errors"][0]["detail"] == absent.json["errors"][0]["detail"].replace(
         "absent", "theirs"
     )
 
 
-def test_the_audit_tells_all_of_many(world: World, admin: Caller, alice: Caller) -> None:
+def test_long_grant_list_is_split_across_audit_entries(
+    world: World, admin: Caller, alice: Caller
+) -> None:
     for number in range(20):
         admin.post("admin/projects", {"slug": f"a-project-of-number-{number:03}"})
     given = [f"agent:a-project-of-number-{number:03}:read" for number in range(20)]
-    replace(admin, alice, *verbs("main"), *given)
-    told = [reason for action, _, reason in audited(world, by=admin) if action == "grant.assign"]
-    assert len(told) > 1
-    assert all(reason.startswith("given: ") for reason in told)
-    assert [scope for reason in told for scope in reason[7:].split(", ")] == given
+    replace_grants(admin, alice, *verbs("main"), *given)
+    reported = [
+        reason for action, _, reason in audited(world, by=admin) if action == "grant.assign"
+    ]
+    assert len(reported) > 1
+    assert all(reason.startswith("given: ") for reason in reported)
+    assert [scope for reason in reported for scope in reason[7:].split(", ")] == given
 
 
-def test_of_two_that_say_it_at_once_one_is_right(
-    world: World, admin: Caller, alice: Caller
-) -> None:
+def test_concurrent_replacements_never_mix(world: World, admin: Caller, alice: Caller) -> None:
     """Never a mixture: each says all."""
     sides = [verbs("main", "read", "claim"), verbs("other", "publish", "memory")]
 
     def say(number: int) -> tuple[int, list[str]]:
         one = Caller(world.app.test_client(), admin.id, admin.secret, admin.token)
-        answer = replace(one, alice, *sides[number % 2])
-        return answer.status_code, answer.json.get("grants")
+        response = replace_grants(one, alice, *sides[number % 2])
+        return response.status_code, response.json.get("grants")
 
     with ThreadPoolExecutor(4) as pool:
         answers = list(pool.map(say, range(8)))
     assert {status for status, _ in answers} == {200}
     assert all(grants == sorted(sides[number % 2]) for number, (_, grants) in enumerate(answers))
-    assert held(admin, alice) in [sorted(side) for side in sides]
+    assert get_grants(admin, alice) in [sorted(side) for side in sides]
 
 
-def test_who_assigns_grants_cannot_raise_himself(world: World, alice: Caller) -> None:
-    """Services have none here, an agent can be given no `tenant:` scope, and his own stay as they were."""
+def test_grants_write_scope_cannot_escalate_privileges(world: World, alice: Caller) -> None:
     granter = administrator(world, "acme", "granter", "tenant:grants:write")
     path = f"admin/agents/{granter.id}/grants"
     assert granter.call("PUT", path, json={"grants": []}).status_code == 404
     path = f"admin/services/{granter.id}/grants"
     assert granter.call("PUT", path, json={"grants": []}).status_code == 404
-    assert faults(replace(granter, alice, "tenant:grants:write")) == ["/grants/0"]
-    assert replace(granter, alice, "agent:*:publish").status_code == 200
-    # to be that agent takes one of its credentials, and those are not his to make
+    assert faults(replace_grants(granter, alice, "tenant:grants:write")) == ["/grants/0"]
+    assert replace_grants(granter, alice, "agent:*:publish").status_code == 200
+    # Acting as the agent needs a credential, which this caller cannot create.
     for body in ({"type": "client_secret"}, {"name": "mine", "grants": verbs("main")}):
         below = "admin/agents" if "name" in body else f"admin/agents/{alice.id}/credentials"
         refused = granter.post(below, body)
         assert (refused.status_code, refused.json["required_scope"]) == (403, "tenant:agents:write")
 
 
-def test_who_makes_agents_gives_them_nothing(world: World, alice: Caller) -> None:
+def test_agents_write_scope_cannot_assign_grants(world: World, alice: Caller) -> None:
+    """Services have no grants endpoint, and agents cannot be given `tenant:` scopes."""
     maker = administrator(world, "acme", "maker", "tenant:agents:write")
     refused = maker.post("admin/agents", {"name": "mine", "grants": verbs("main", "read")})
     assert (refused.status_code, refused.json["required_scope"]) == (403, "tenant:grants:write")
     assert maker.post("admin/agents", {"name": "mine", "grants": []}).status_code == 201
-    refused = replace(maker, alice, *verbs("main"))
+    refused = replace_grants(maker, alice, *verbs("main"))
     assert (refused.status_code, refused.json["required_scope"]) == (403, "tenant:grants:write")
-    told = [action for action, _, _ in audited(world, by=maker)]
-    # the second refusal of its kind within a minute is no second entry
-    assert sorted(told) == ["agent.create", "grant.assign", "request.refuse"]
+    reported = [action for action, _, _ in audited(world, by=maker)]
+    # A second refusal of the same kind within a minute is not audited.
+    assert sorted(reported) == ["agent.create", "grant.assign", "request.refuse"]

@@ -1,4 +1,4 @@
-"""Projects through the admin API, on each database."""
+"""Tests for creating, listing and updating projects, on each database."""
 
 from __future__ import annotations
 
@@ -27,46 +27,46 @@ def slugs(caller: Caller, query: str = "") -> list[str]:
     return [p["slug"] for p in caller.get(f"admin/projects{query}").json["projects"]]
 
 
-def test_a_project_is_made_listed_and_used(world: World, admin: Caller) -> None:
-    made = admin.post("admin/projects", {"slug": "mail"})
-    assert made.status_code == 201, made.text
-    assert made.json == {
-        "project_id": made.json["project_id"],
+def test_created_project_is_listed_and_usable(world: World, admin: Caller) -> None:
+    created = admin.post("admin/projects", {"slug": "mail"})
+    assert created.status_code == 201, created.text
+    assert created.json == {
+        "project_id": created.json["project_id"],
         "slug": "mail",
         "on_quarantine": "skip",
         "unread_after_seconds": None,
         "unread_escalate_to": "operators",
-        "created_at": made.json["created_at"],
+        "created_at": created.json["created_at"],
     }
-    assert made.json["project_id"].startswith("prj_")
+    assert created.json["project_id"].startswith("prj_")
     assert slugs(admin) == ["mail", "main", "other"]
-    assert audited(world, by=admin) == [("project.create", made.json["project_id"], "mail")]
+    assert audited(world, by=admin) == [("project.create", created.json["project_id"], "mail")]
     agent = world.agent("acme", "late", verbs("mail"))
     agent.publish(agent, project="mail")
     assert len(agent.claim()) == 1
 
 
-def test_a_slug_is_taken_once(world: World, admin: Caller) -> None:
-    answer = admin.post("admin/projects", {"slug": "main"})
-    assert faults(answer) == ["/slug"]
-    assert "already" in answer.json["errors"][0]["detail"]
+def test_duplicate_slug_returns_422(world: World, admin: Caller) -> None:
+    response = admin.post("admin/projects", {"slug": "main"})
+    assert faults(response) == ["/slug"]
+    assert "already" in response.json["errors"][0]["detail"]
     assert audited(world, by=admin) == []
-    # slugs are told apart exactly, and another tenant's are its own
+    # Slugs are case-sensitive and unique per tenant.
     assert admin.post("admin/projects", {"slug": "Main"}).status_code == 201
     world.tenant("rival")
     assert administrator(world, "rival").post("admin/projects", {"slug": "main"}).status_code == 201
 
 
 @pytest.mark.parametrize("slug", ["", "a b", "é", "a/b", "*", "x" * 65, "a\n", 7, None])
-def test_what_is_no_slug(admin: Caller, slug: object) -> None:
+def test_invalid_slug_returns_422(admin: Caller, slug: object) -> None:
     assert faults(admin.post("admin/projects", {"slug": slug})) == ["/slug"]
     assert slugs(admin) == ["main", "other"]
 
 
-def test_a_repeated_request_makes_one_project(world: World, admin: Caller) -> None:
+def test_idempotent_repeat_creates_one_project(world: World, admin: Caller) -> None:
     def make(slug: str = "mail") -> tuple[int, dict[str, object], str | None]:
-        answer = admin.post("admin/projects", {"slug": slug}, headers={"Idempotency-Key": "k"})
-        return answer.status_code, answer.json, answer.headers.get("Idempotency-Replayed")
+        response = admin.post("admin/projects", {"slug": slug}, headers={"Idempotency-Key": "k"})
+        return response.status_code, response.json, response.headers.get("Idempotency-Replayed")
 
     first, again = make(), make()
     assert (first[0], again[0]) == (201, 201)
@@ -77,7 +77,7 @@ def test_a_repeated_request_makes_one_project(world: World, admin: Caller) -> No
     assert len(audited(world, by=admin)) == 1
 
 
-def test_of_two_that_make_one_slug_at_once_one_does(world: World, admin: Caller) -> None:
+def test_concurrent_creates_with_one_slug_create_one_project(world: World, admin: Caller) -> None:
     def make(_: int) -> int:
         client = world.app.test_client()
         one = Caller(client, admin.id, admin.secret, admin.token)
@@ -88,7 +88,7 @@ def test_of_two_that_make_one_slug_at_once_one_does(world: World, admin: Caller)
     assert slugs(admin) == ["mail", "main", "other"]
 
 
-def test_projects_are_listed_in_pages(world: World, admin: Caller) -> None:
+def test_list_is_paginated(world: World, admin: Caller) -> None:
     for number in range(5):
         admin.post("admin/projects", {"slug": f"p{number}"})
     world.tenant("rival", "theirs")
@@ -104,11 +104,14 @@ def test_projects_are_listed_in_pages(world: World, admin: Caller) -> None:
     assert slugs(rival) == ["theirs"]
     mine = admin.get("admin/projects?limit=3").json["next_page_token"]
     for caller, text in ((rival, mine), (admin, mine[:-2] + "AA"), (admin, "x"), (admin, "é")):
-        answer = caller.get(f"admin/projects?page_token={text}")
-        assert (answer.status_code, answer.json["type"]) == (400, "/problems/page-token-invalid")
+        response = caller.get(f"admin/projects?page_token={text}")
+        assert (response.status_code, response.json["type"]) == (
+            400,
+            "/problems/page-token-invalid",
+        )
 
 
-def test_on_quarantine_is_set_and_goes_for_what_comes_after(world: World, admin: Caller) -> None:
+def test_on_quarantine_hold_applies_to_later_events(world: World, admin: Caller) -> None:
     agent = world.agent("acme", "alice", verbs("main"))
     changed = admin.call("PATCH", "admin/projects/main", json={"on_quarantine": "hold"})
     assert changed.status_code == 200
@@ -120,7 +123,7 @@ def test_on_quarantine_is_set_and_goes_for_what_comes_after(world: World, admin:
         f"A/inbox/{first['event_id']}/reject", {"claim_generation": 1, "reason": "cannot be done"}
     )
     assert agent.claim() == []
-    # what is as it was is no change
+    # An unchanged value is not audited.
     again = admin.call("PATCH", "admin/projects/main", json={"on_quarantine": "hold"})
     assert again.json == changed.json
     project_id = changed.json["project_id"]
@@ -131,7 +134,7 @@ def test_on_quarantine_is_set_and_goes_for_what_comes_after(world: World, admin:
     ]
 
 
-def test_whom_unread_mail_is_told_to(world: World, admin: Caller) -> None:
+def test_unread_escalation_can_be_set_and_cleared(world: World, admin: Caller) -> None:
     boss = world.agent("acme", "boss", verbs("main"))
     to_boss = {"unread_after_seconds": 900, "unread_escalate_to": boss.id}
     changed = admin.call("PATCH", "admin/projects/main", json=to_boss)
@@ -153,27 +156,25 @@ def test_whom_unread_mail_is_told_to(world: World, admin: Caller) -> None:
     ]
 
 
-def test_who_cannot_be_told_is_refused_alike(world: World, admin: Caller) -> None:
+def test_invalid_escalation_recipients_get_the_same_error(world: World, admin: Caller) -> None:
     world.tenant("rival", "main")
     foreign = world.agent("rival", "theirs", verbs("main"))
     without = world.agent("acme", "elsewhere", verbs("other"))
     for name in (foreign.id, without.id, admin.id, "agt_" + "0" * 32, "somebody"):
-        answer = admin.call("PATCH", "admin/projects/main", json={"unread_escalate_to": name})
-        assert (answer.status_code, answer.json["type"]) == (422, "/problems/recipient-refused")
-        assert answer.json["recipients"] == [name]
+        response = admin.call("PATCH", "admin/projects/main", json={"unread_escalate_to": name})
+        assert (response.status_code, response.json["type"]) == (422, "/problems/recipient-refused")
+        assert response.json["recipients"] == [name]
     assert admin.get("admin/projects").json["projects"][0]["unread_escalate_to"] == "operators"
     assert audited(world, by=admin) == []
 
 
-def test_a_project_of_others_is_changed_like_one_that_is_not_there(
-    world: World, admin: Caller
-) -> None:
+def test_other_tenants_project_looks_like_an_unknown_project(world: World, admin: Caller) -> None:
     world.tenant("rival", "theirs")
     bodies = []
     for slug in ("theirs", "nothing", "%C3%A9", "x" * 200, "main%20", "MAIN"):
-        answer = admin.call("PATCH", f"admin/projects/{slug}", json={"on_quarantine": "hold"})
-        assert answer.status_code == 404, slug
-        bodies.append({**answer.json, "instance": "", "request_id": ""})
+        response = admin.call("PATCH", f"admin/projects/{slug}", json={"on_quarantine": "hold"})
+        assert response.status_code == 404, slug
+        bodies.append({**response.json, "instance": "", "request_id": ""})
     assert all(body == bodies[0] for body in bodies)
     rival = administrator(world, "rival")
     assert rival.get("admin/projects").json["projects"][0]["on_quarantine"] == "skip"
@@ -192,14 +193,14 @@ def test_a_project_of_others_is_changed_like_one_that_is_not_there(
         ({"on_quarantine": "hold", "slug": "new"}, "/slug"),
     ],
 )
-def test_what_a_project_cannot_be_changed_to(
+def test_update_with_invalid_fields_returns_422(
     world: World, admin: Caller, body: dict[str, object], pointer: str
 ) -> None:
     assert faults(admin.call("PATCH", "admin/projects/main", json=body)) == [pointer]
     assert audited(world, by=admin) == []
 
 
-def test_reading_takes_read_and_changing_takes_write(world: World) -> None:
+def test_reads_and_writes_require_their_scopes(world: World) -> None:
     reader = administrator(world, "acme", "reader", "tenant:agents:read")
     stranger = administrator(world, "acme", "stranger", "tenant:audit:read")
     assert reader.get("admin/projects").status_code == 200
@@ -208,8 +209,8 @@ def test_reading_takes_read_and_changing_takes_write(world: World) -> None:
         reader.call("PATCH", "admin/projects/main", json={"on_quarantine": "hold"}),
         stranger.get("admin/projects"),
     ]
-    assert [answer.status_code for answer in refused] == [403, 403, 403]
-    assert [answer.json["required_scope"] for answer in refused] == [
+    assert [response.status_code for response in refused] == [403, 403, 403]
+    assert [response.json["required_scope"] for response in refused] == [
         "tenant:agents:write",
         "tenant:agents:write",
         "tenant:agents:read",

@@ -1,4 +1,4 @@
-"""Quarantine through the administration's API (contract 6.3)."""
+"""Tests for listing, redriving, amending and discarding quarantined events."""
 
 from __future__ import annotations
 
@@ -20,39 +20,39 @@ def triager(world: World) -> Caller:
     return world.service("acme", "triager", ["tenant:quarantine:read", "tenant:quarantine:write"])
 
 
-def poison(agent: Caller, producer: Caller, *messages: str) -> list[str]:
-    """Ids of events that were rejected with these reasons."""
+def quarantine_events(agent: Caller, producer: Caller, *messages: str) -> list[str]:
+    """Publish and reject one event per message, and return the event ids."""
     ids = [producer.publish(agent)[0]["event_id"] for _ in messages]
     for event, message in zip(agent.claim(limit=100), messages, strict=True):
-        answer = agent.post(
+        response = agent.post(
             f"A/inbox/{event['event_id']}/reject",
             {"claim_generation": event["claim_generation"], "reason": message},
         )
-        assert answer.status_code == 200, answer.text
+        assert response.status_code == 200, response.text
     return ids
 
 
 def rejected_work(world: World, agent: Caller) -> str:
-    """The id of an assignment's event that its only candidate rejected."""
-    made = assign(world.service("acme", "planner", ["tenant:events:publish"]), agent)
+    """Return the event id of an assignment that its only candidate rejected."""
+    created = assign(world.service("acme", "planner", ["tenant:events:publish"]), agent)
     settle(agent, "reject", reason="x")
-    return str(made["event_id"])
+    return str(created["event_id"])
 
 
-def work_off(world: World) -> None:
+def run_triage_jobs(world: World) -> None:
     while TRIAGE_JOB.bind(world.house.database).run_once().get("more"):
         pass
 
 
-def test_a_poison_wave_is_seen_counted_and_put_back(
+def test_failures_are_grouped_counted_and_redriven(
     world: World, alice: Caller, bob: Caller, triager: Caller
 ) -> None:
-    ids = poison(alice, bob, "no field 'a' in 17", "no field 'b' in 23", "else")
-    told = triager.get(f"{ADMIN}/quarantine").json
-    assert {e["event_id"] for e in told["events"]} == set(ids)
-    assert [g["count"] for g in told["groups"]] == [2, 1]
-    assert told["next_page_token"] is None
-    signature = told["groups"][0]["failure_signature"]
+    ids = quarantine_events(alice, bob, "no field 'a' in 17", "no field 'b' in 23", "else")
+    reported = triager.get(f"{ADMIN}/quarantine").json
+    assert {e["event_id"] for e in reported["events"]} == set(ids)
+    assert [g["count"] for g in reported["groups"]] == [2, 1]
+    assert reported["next_page_token"] is None
+    signature = reported["groups"][0]["failure_signature"]
     of_kind = triager.get(f"{ADMIN}/quarantine?failure_signature={signature}&limit=1").json
     assert (len(of_kind["events"]), len(of_kind["groups"])) == (1, 1)
     rest = triager.get(
@@ -67,10 +67,14 @@ def test_a_poison_wave_is_seen_counted_and_put_back(
         "dry_run",
         2,
     )
-    made = triager.post(f"{ADMIN}/quarantine/redrive", wanted)
-    assert (made.status_code, made.json["state"], made.json["total"]) == (202, "running", 2)
-    work_off(world)
-    job = triager.get(f"{ADMIN}/jobs/{made.json['job_id']}").json
+    created = triager.post(f"{ADMIN}/quarantine/redrive", wanted)
+    assert (created.status_code, created.json["state"], created.json["total"]) == (
+        202,
+        "running",
+        2,
+    )
+    run_triage_jobs(world)
+    job = triager.get(f"{ADMIN}/jobs/{created.json['job_id']}").json
     assert (job["state"], job["done"], job["skipped"]) == ("completed", 2, 0)
     assert job["actor"] == {"kind": "service", "id": triager.id}
     again = alice.claim(limit=10)
@@ -79,63 +83,73 @@ def test_a_poison_wave_is_seen_counted_and_put_back(
     assert len(triager.get(f"{ADMIN}/quarantine").json["events"]) == 1
 
 
-def test_events_are_discarded_by_their_ids(
-    world: World, alice: Caller, bob: Caller, triager: Caller
-) -> None:
-    ids = poison(alice, bob, "x", "y")
-    made = triager.post(f"{ADMIN}/quarantine/discard", {"event_ids": [ids[1]], "reason": "junk"})
-    assert made.status_code == 202
-    work_off(world)
+def test_discard_by_event_ids(world: World, alice: Caller, bob: Caller, triager: Caller) -> None:
+    ids = quarantine_events(alice, bob, "x", "y")
+    created = triager.post(f"{ADMIN}/quarantine/discard", {"event_ids": [ids[1]], "reason": "junk"})
+    assert created.status_code == 202
+    run_triage_jobs(world)
     assert alice.get(f"A/inbox/{ids[1]}").json["status"] == "cancelled"
     assert alice.get(f"A/inbox/{ids[0]}").json["status"] == "quarantined"
 
 
-def test_an_amended_event_is_a_new_one(
+def test_amend_creates_a_new_event_and_cancels_the_old(
     world: World, alice: Caller, bob: Caller, triager: Caller
 ) -> None:
-    (old,) = poison(alice, bob, "x")
-    made = triager.post(
+    (old,) = quarantine_events(alice, bob, "x")
+    created = triager.post(
         f"{ADMIN}/quarantine/redrive",
         {"event_ids": [old], "reason": "a slip", "amend": {"payload": {"n": 2}}},
     )
-    assert (made.status_code, made.json["action"]) == (202, "amend")
-    work_off(world)
+    assert (created.status_code, created.json["action"]) == (202, "amend")
+    run_triage_jobs(world)
     (event,) = alice.claim()
     assert (event["corrects"], event["payload"]) == (old, {"n": 2})
     assert event["producer"]["id"] == triager.id
     assert alice.get(f"A/inbox/{old}").json["status"] == "cancelled"
 
 
-def test_a_cancelled_job_says_so(world: World, alice: Caller, bob: Caller, triager: Caller) -> None:
-    poison(alice, bob, "x", "y")
-    made = triager.post(
+def test_cancelled_job_reports_its_state_and_progress(
+    world: World, alice: Caller, bob: Caller, triager: Caller
+) -> None:
+    quarantine_events(alice, bob, "x", "y")
+    created = triager.post(
         f"{ADMIN}/quarantine/redrive", {"filter": {}, "reason": "r", "stagger_seconds": 60}
     ).json
-    work_off(world)
-    ended = triager.post(f"{ADMIN}/jobs/{made['job_id']}/cancel")
+    run_triage_jobs(world)
+    ended = triager.post(f"{ADMIN}/jobs/{created['job_id']}/cancel")
     assert (ended.status_code, ended.json["state"], ended.json["done"]) == (200, "cancelled", 1)
 
 
-def test_one_first_then_the_rest(world: World, alice: Caller, bob: Caller, triager: Caller) -> None:
-    ids = poison(alice, bob, "x", "y")
+def test_canary_redrive_waits_for_the_first_event(
+    world: World, alice: Caller, bob: Caller, triager: Caller
+) -> None:
+    ids = quarantine_events(alice, bob, "x", "y")
     wanted = {"filter": {}, "reason": "r", "canary": True}
-    made = triager.post(f"{ADMIN}/quarantine/redrive", wanted).json
-    assert (made["canary"], made["canary_event_id"], made["stopped_because"]) == (True, None, None)
-    work_off(world)
+    created = triager.post(f"{ADMIN}/quarantine/redrive", wanted).json
+    assert (created["canary"], created["canary_event_id"], created["stopped_because"]) == (
+        True,
+        None,
+        None,
+    )
+    run_triage_jobs(world)
     (event,) = alice.claim(limit=10)
-    told = triager.get(f"{ADMIN}/jobs/{made['job_id']}").json
-    assert (told["state"], told["done"], told["canary_event_id"]) == ("running", 1, ids[0])
+    reported = triager.get(f"{ADMIN}/jobs/{created['job_id']}").json
+    assert (reported["state"], reported["done"], reported["canary_event_id"]) == (
+        "running",
+        1,
+        ids[0],
+    )
     alice.post(f"A/inbox/{ids[0]}/ack", {"claim_generation": event["claim_generation"]})
     world.pass_time(2)
-    work_off(world)
-    assert triager.get(f"{ADMIN}/jobs/{made['job_id']}").json["state"] == "completed"
+    run_triage_jobs(world)
+    assert triager.get(f"{ADMIN}/jobs/{created['job_id']}").json["state"] == "completed"
     assert [e["event_id"] for e in alice.claim(limit=10)] == ids[1:]
 
 
-def test_a_repeat_with_the_same_key_makes_no_second_job(
+def test_idempotent_repeat_creates_one_job(
     world: World, alice: Caller, bob: Caller, triager: Caller
 ) -> None:
-    poison(alice, bob, "x")
+    quarantine_events(alice, bob, "x")
     wanted = {"filter": {}, "reason": "r"}
     key = {"headers": {"Idempotency-Key": "k-1"}}
     first = triager.post(f"{ADMIN}/quarantine/redrive", wanted, **key)
@@ -180,18 +194,18 @@ def test_a_repeat_with_the_same_key_makes_no_second_job(
         ),
     ],
 )
-def test_what_is_wrong_is_named(triager: Caller, body: dict[str, Any] | str, pointer: str) -> None:
+def test_invalid_redrive_request_returns_422(
+    triager: Caller, body: dict[str, Any] | str, pointer: str
+) -> None:
     text = body if isinstance(body, str) else json.dumps(body)
     sent = {"data": text, "content_type": "application/json"}
-    answer = triager.call("POST", f"{ADMIN}/quarantine/redrive", **sent)
-    assert answer.status_code == 422, answer.text
-    assert [e["pointer"] for e in answer.json["errors"]] == [pointer]
+    response = triager.call("POST", f"{ADMIN}/quarantine/redrive", **sent)
+    assert response.status_code == 422, response.text
+    assert [e["pointer"] for e in response.json["errors"]] == [pointer]
 
 
 @pytest.mark.parametrize("reason", [" ", "a\x1bb", "a\x80b"])
-def test_a_blank_reason_or_control_characters_are_refused_wherever_one_is_asked_for(
-    world: World, reason: str
-) -> None:
+def test_blank_or_control_character_reason_returns_422(world: World, reason: str) -> None:
     may = ["events:publish", "events:cancel", "quarantine:write"]
     boss = world.service("acme", "boss", [f"tenant:{one}" for one in may])
     for path, body in (
@@ -200,16 +214,16 @@ def test_a_blank_reason_or_control_characters_are_refused_wherever_one_is_asked_
         ("assignments/asg_x/cancel", {}),
         ("events/evt_x/cancel", {}),
     ):
-        answer = boss.post(path, {**body, "reason": reason})
-        assert answer.status_code == 422, answer.text
-        (error,) = answer.json["errors"]
+        response = boss.post(path, {**body, "reason": reason})
+        assert response.status_code == 422, response.text
+        (error,) = response.json["errors"]
         assert (error["pointer"], error["detail"][:12]) == ("/reason", "must say why")
 
 
-def test_many_are_amended_by_one_merge_patch(
+def test_merge_patch_amends_many_events(
     world: World, alice: Caller, bob: Caller, triager: Caller
 ) -> None:
-    ids = poison(alice, bob, "x", "y")
+    ids = quarantine_events(alice, bob, "x", "y")
     wanted = {"filter": {}, "reason": "euros", "merge_patch": {"n": None, "price": 1}}
     counted = triager.post(f"{ADMIN}/quarantine/redrive", {**wanted, "dry_run": True}).json
     assert (counted["action"], counted["total"]) == ("amend", 2)
@@ -222,27 +236,29 @@ def test_many_are_amended_by_one_merge_patch(
         "first_event_id": ids[0],
     }
     assert counted["assigned"] == 0
-    made = triager.post(f"{ADMIN}/quarantine/redrive", wanted)
-    assert (made.status_code, made.json["action"], made.json["patch_fit"]) == (202, "amend", None)
-    work_off(world)
-    job = triager.get(f"{ADMIN}/jobs/{made.json['job_id']}").json
+    created = triager.post(f"{ADMIN}/quarantine/redrive", wanted)
+    assert (created.status_code, created.json["action"], created.json["patch_fit"]) == (
+        202,
+        "amend",
+        None,
+    )
+    run_triage_jobs(world)
+    job = triager.get(f"{ADMIN}/jobs/{created.json['job_id']}").json
     assert (job["done"], job["skipped"], job["unpatched"]) == (2, 0, 0)
     assert [(e["payload"], e["corrects"]) for e in alice.claim(limit=10)] == [
         ({"price": 1}, one) for one in ids
     ]
     large = {**wanted, "merge_patch": {"t": "x" * 300_000}}
-    answer = triager.post(f"{ADMIN}/quarantine/redrive", large)
-    assert (answer.status_code, answer.json["pointer"]) == (413, "/merge_patch")
+    response = triager.post(f"{ADMIN}/quarantine/redrive", large)
+    assert (response.status_code, response.json["pointer"]) == (413, "/merge_patch")
 
 
-def test_what_belongs_to_an_assignment_is_redriven_not_amended(
-    world: World, alice: Caller, triager: Caller
-) -> None:
+def test_assignment_event_cannot_be_amended(world: World, alice: Caller, triager: Caller) -> None:
     event = rejected_work(world, alice)
     amend = {"event_ids": [event], "reason": "r", "amend": {"payload": {}}}
-    answer = triager.post(f"{ADMIN}/quarantine/redrive", amend)
-    assert answer.status_code == 422
-    (fault,) = answer.json["errors"]
+    response = triager.post(f"{ADMIN}/quarantine/redrive", amend)
+    assert response.status_code == 422
+    (fault,) = response.json["errors"]
     assert fault["pointer"] == "/event_ids/0"
     assert "redrive it or reassign the assignment" in fault["detail"]
     patch = {"filter": {}, "merge_patch": {"n": 2}, "dry_run": True}
@@ -250,32 +266,32 @@ def test_what_belongs_to_an_assignment_is_redriven_not_amended(
     assert (counted["matched"], counted["assigned"], counted["total"]) == (1, 1, 0)
 
 
-def test_a_discard_is_not_amended(triager: Caller) -> None:
+def test_discard_with_amend_returns_422(triager: Caller) -> None:
     body = {"event_ids": ["evt_x"], "reason": "r", "amend": {"payload": {}}}
     assert triager.post(f"{ADMIN}/quarantine/discard", body).status_code == 422
 
 
-def test_a_payload_too_large_is_refused(
+def test_oversized_amended_payload_returns_413(
     world: World, alice: Caller, bob: Caller, triager: Caller
 ) -> None:
-    (old,) = poison(alice, bob, "x")
+    (old,) = quarantine_events(alice, bob, "x")
     body = {"event_ids": [old], "reason": "r", "amend": {"payload": {"t": "x" * 300_000}}}
-    answer = triager.post(f"{ADMIN}/quarantine/redrive", body)
-    assert (answer.status_code, answer.json["pointer"]) == (413, "/amend/payload")
+    response = triager.post(f"{ADMIN}/quarantine/redrive", body)
+    assert (response.status_code, response.json["pointer"]) == (413, "/amend/payload")
 
 
-def test_another_tenants_quarantine_is_not_there(
+def test_quarantine_is_isolated_between_tenants(
     world: World, alice: Caller, bob: Caller, triager: Caller
 ) -> None:
-    (event,) = poison(alice, bob, "x")
-    made = triager.post(f"{ADMIN}/quarantine/redrive", {"filter": {}, "reason": "r"}).json
+    (event,) = quarantine_events(alice, bob, "x")
+    created = triager.post(f"{ADMIN}/quarantine/redrive", {"filter": {}, "reason": "r"}).json
     world.tenant("globex", "main")
     stranger = world.service(
         "globex", "stranger", ["tenant:quarantine:read", "tenant:quarantine:write"]
     )
-    told = stranger.get(f"{ADMIN}/quarantine").json
-    assert (told["events"], told["groups"]) == ([], [])
-    for path in (f"jobs/{made['job_id']}", "jobs/job_" + "0" * 32, "jobs/x"):
+    reported = stranger.get(f"{ADMIN}/quarantine").json
+    assert (reported["events"], reported["groups"]) == ([], [])
+    for path in (f"jobs/{created['job_id']}", "jobs/job_" + "0" * 32, "jobs/x"):
         assert stranger.get(f"{ADMIN}/{path}").status_code == 404
         assert stranger.post(f"{ADMIN}/{path}/cancel").status_code == 404
     refused = stranger.post(f"{ADMIN}/quarantine/discard", {"event_ids": [event], "reason": "mine"})
@@ -284,7 +300,7 @@ def test_another_tenants_quarantine_is_not_there(
     assert counted.json["matched"] == 0
 
 
-def test_each_call_wants_its_scope(world: World, alice: Caller, triager: Caller) -> None:
+def test_each_endpoint_requires_its_scope(world: World, alice: Caller, triager: Caller) -> None:
     reader = world.narrowed(triager, ["tenant:quarantine:read"])
     writer = world.narrowed(triager, ["tenant:quarantine:write"])
     agent = world.agent("acme", "mallory", verbs("main"))

@@ -30,13 +30,13 @@ def expired(world: World, alice: Caller, bob: Caller) -> str:
     return event
 
 
-def republish(caller: Caller, event: str, **given: Any) -> TestResponse:
-    return caller.post(f"admin/events/{event}/republish", WHY, **given)
+def republish(caller: Caller, event: str, **kwargs: Any) -> TestResponse:
+    return caller.post(f"admin/events/{event}/republish", WHY, **kwargs)
 
 
-def refusal(answer: TestResponse) -> str:
-    assert (answer.status_code, answer.json["type"]) == (409, "/problems/republish-refused")
-    return str(answer.json["reason"])
+def refusal(response: TestResponse) -> str:
+    assert (response.status_code, response.json["type"]) == (409, "/problems/republish-refused")
+    return str(response.json["reason"])
 
 
 def test_receipt_names_the_cause_of_an_expiry(
@@ -52,19 +52,23 @@ def test_receipt_names_the_cause_of_an_expiry(
 def test_republish_creates_a_copy_that_corrects_the_expired_event(
     world: World, admin: Caller, alice: Caller, bob: Caller, expired: str
 ) -> None:
-    answer = republish(admin, expired)
-    assert answer.status_code == 201
-    made = answer.json["event_id"]
-    assert answer.json == {"event_id": made, "recipient_id": alice.id, "corrects": expired}
+    response = republish(admin, expired)
+    assert response.status_code == 201
+    created = response.json["event_id"]
+    assert response.json == {"event_id": created, "recipient_id": alice.id, "corrects": expired}
     bob.publish(alice, ordering_key="k")
     (event,) = alice.claim()
-    assert (event["event_id"], event["corrects"], event["payload"]) == (made, expired, {"n": 2**70})
+    assert (event["event_id"], event["corrects"], event["payload"]) == (
+        created,
+        expired,
+        {"n": 2**70},
+    )
     assert (event["priority"], event["correlation_id"], event["max_attempts"]) == (7, "c", 2)
     assert event["producer"]["id"] == admin.id
     old = alice.get(f"A/inbox/{expired}").json
     assert old["status"] == "expired"
     assert [entry["kind"] for entry in old["timeline"]] == ["expired", "republished"]
-    reason = f"as {made}: {WHY['reason']}"
+    reason = f"as {created}: {WHY['reason']}"
     assert audited(world, by=admin) == [("event.republish", expired, reason)]
 
 
@@ -88,14 +92,14 @@ def test_event_that_did_not_expire_through_retention_returns_409(
     assert alice.claim() == []
     expire_by_retention(world, alice)
     pending, scheduled = (bob.publish(alice, delay_seconds=s)[0]["event_id"] for s in (0, 60))
-    answers = [republish(admin, event) for event in (completed, overdue, pending, scheduled)]
-    assert {refusal(answer) for answer in answers} == {"not_expired_by_retention"}
-    statuses = [answer.json["event_status"] for answer in answers]
+    responses = [republish(admin, event) for event in (completed, overdue, pending, scheduled)]
+    assert {refusal(response) for response in responses} == {"not_expired_by_retention"}
+    statuses = [response.json["event_status"] for response in responses]
     assert statuses == ["completed", "expired", "pending", "scheduled"]
     hints = ["already completed", "its own expires_at", "can still claim", "when it is due"]
-    for answer, hint in zip(answers, hints, strict=True):
-        assert hint in answer.json["detail"]
-        assert "Redrive" not in answer.json["detail"]
+    for response, hint in zip(responses, hints, strict=True):
+        assert hint in response.json["detail"]
+        assert "Redrive" not in response.json["detail"]
 
 
 def test_assignment_event_returns_409(

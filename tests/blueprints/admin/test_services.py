@@ -1,4 +1,4 @@
-"""Services through the admin API, on each database; none raises itself through one it makes."""
+"""Tests for managing services and preventing privilege escalation, on each database."""
 
 from __future__ import annotations
 
@@ -32,14 +32,14 @@ def create(caller: Caller, name: str = "ci", *scopes: str, **given: Any) -> Any:
     return caller.post("admin/services", {"name": name, "scopes": scopes or [PUBLISH]}, **given)
 
 
-def signed_in(world: World, made: dict[str, str], *scopes: str) -> Caller:
-    """The service of an answer, with a token."""
-    one = Caller(world.client, made["service_id"], made["client_secret"])
+def signed_in(world: World, created: dict[str, str], *scopes: str) -> Caller:
+    """Return a caller with a token for a newly created service."""
+    one = Caller(world.client, created["service_id"], created["client_secret"])
     return world.narrowed(one, list(scopes))
 
 
-def token_status(world: World, made: dict[str, str]) -> int:
-    pair = b64encode(f"{made['client_id']}:{made['client_secret']}".encode()).decode()
+def token_status(world: World, created: dict[str, str]) -> int:
+    pair = b64encode(f"{created['client_id']}:{created['client_secret']}".encode()).decode()
     return world.client.post(
         "/oauth/token",
         data={"grant_type": "client_credentials"},
@@ -47,24 +47,24 @@ def token_status(world: World, made: dict[str, str]) -> int:
     ).status_code
 
 
-def later(world: World) -> None:
-    """What is known of who calls is too old from now on."""
-    world.house.authority._states._values.clear()
+def clear_auth_cache(world: World) -> None:
+    """Clear the authenticator's cache of principal states."""
+    world.house.authenticator._states._values.clear()
 
 
 def names(caller: Caller, query: str = "") -> list[str]:
     return [s["name"] for s in caller.get(f"admin/services{query}").json["services"]]
 
 
-def test_a_service_is_made_and_does_what_its_scopes_say(world: World, admin: Caller) -> None:
-    made = create(admin)
-    assert made.status_code == 201, made.text
-    assert made.json.keys() == {"service_id", "client_id", "client_secret"}
-    assert made.json["service_id"] == made.json["client_id"]
-    assert made.headers["Cache-Control"] == "no-store"
+def test_created_service_can_use_its_scopes(world: World, admin: Caller) -> None:
+    created = create(admin)
+    assert created.status_code == 201, created.text
+    assert created.json.keys() == {"service_id", "client_id", "client_secret"}
+    assert created.json["service_id"] == created.json["client_id"]
+    assert created.headers["Cache-Control"] == "no-store"
     alice = world.agent("acme", "alice", verbs("main"))
-    signed_in(world, made.json, PUBLISH).publish(alice)
-    service_id = made.json["service_id"]
+    signed_in(world, created.json, PUBLISH).publish(alice)
+    service_id = created.json["service_id"]
     one = admin.get(f"admin/services/{service_id}")
     assert one.json == {
         "service_id": service_id,
@@ -78,19 +78,19 @@ def test_a_service_is_made_and_does_what_its_scopes_say(world: World, admin: Cal
         ("service.create", service_id, "ci"),
         ("grant.assign", service_id, PUBLISH),
     ]
-    for answer in (one, admin.get("admin/services"), admin.get("admin/audit?limit=1000")):
-        assert made.json["client_secret"] not in answer.text
+    for response in (one, admin.get("admin/services"), admin.get("admin/audit?limit=1000")):
+        assert created.json["client_secret"] not in response.text
 
 
-def test_a_name_is_taken_once(world: World, admin: Caller) -> None:
+def test_duplicate_name_returns_422(world: World, admin: Caller) -> None:
     assert create(admin).status_code == 201
-    answer = create(admin)
-    assert faults(answer) == ["/name"]
-    assert "already" in answer.json["errors"][0]["detail"]
+    response = create(admin)
+    assert faults(response) == ["/name"]
+    assert "already" in response.json["errors"][0]["detail"]
     assert names(admin) == ["admin", "ci"]
 
 
-def test_of_two_that_make_one_name_at_once_one_does(world: World, admin: Caller) -> None:
+def test_concurrent_creates_with_one_name_create_one_service(world: World, admin: Caller) -> None:
     def make(_: int) -> int:
         return create(replace(admin, client=world.app.test_client())).status_code
 
@@ -115,7 +115,7 @@ def test_of_two_that_make_one_name_at_once_one_does(world: World, admin: Caller)
         ({"name": "ci", "scopes": [PUBLISH], "secret": "mine"}, "/secret"),
     ],
 )
-def test_what_is_refused_makes_nothing(
+def test_invalid_request_creates_nothing(
     world: World, admin: Caller, body: dict[str, Any], pointer: str
 ) -> None:
     assert faults(admin.post("admin/services", body)) == [pointer]
@@ -123,7 +123,7 @@ def test_what_is_refused_makes_nothing(
     assert audited(world, by=admin) == []
 
 
-def test_no_idempotency_key_where_the_answer_is_a_secret(admin: Caller) -> None:
+def test_create_rejects_an_idempotency_key(admin: Caller) -> None:
     assert faults(create(admin, headers={"Idempotency-Key": "k"})) == ["Idempotency-Key"]
     assert names(admin) == ["admin"]
 
@@ -153,14 +153,14 @@ def test_no_idempotency_key_where_the_answer_is_a_secret(admin: Caller) -> None:
         ),
     ],
 )
-def test_nothing_is_given_that_is_not_held(
+def test_caller_cannot_grant_scopes_it_lacks(
     world: World, held: list[str], given: str, missing: str
 ) -> None:
     giver = administrator(world, "acme", "giver", *held)
-    answer = create(giver, "ci", given)
-    assert (answer.status_code, answer.json["type"]) == (403, "/problems/insufficient-scope")
-    assert answer.json["required_scope"] == missing
-    refusal = ("request.refuse", "POST /api/v1/admin/services", answer.json["detail"])
+    response = create(giver, "ci", given)
+    assert (response.status_code, response.json["type"]) == (403, "/problems/insufficient-scope")
+    assert response.json["required_scope"] == missing
+    refusal = ("request.refuse", "POST /api/v1/admin/services", response.json["detail"])
     assert audited(world, by=giver) == [refusal]
     reader = administrator(world, "acme", "reader", "tenant:agents:read")
     assert names(reader) == ["giver", "reader"]
@@ -175,31 +175,31 @@ def test_nothing_is_given_that_is_not_held(
         ([], "tenant:grants:write"),
     ],
 )
-def test_what_is_held_can_be_given(world: World, held: list[str], given: str) -> None:
+def test_caller_can_grant_scopes_it_holds(world: World, held: list[str], given: str) -> None:
     giver = administrator(
         world, "acme", "giver", "tenant:agents:write", "tenant:grants:write", *held
     )
     assert create(giver, "ci", given).status_code == 201
 
 
-def test_it_is_the_token_that_holds_and_not_its_service(world: World, admin: Caller) -> None:
+def test_grantable_scopes_come_from_the_token_not_the_service(world: World, admin: Caller) -> None:
     narrow = world.narrowed(admin, ["tenant:agents:write", "tenant:grants:write"])
-    answer = create(narrow)
-    assert (answer.status_code, answer.json["required_scope"]) == (403, PUBLISH)
+    response = create(narrow)
+    assert (response.status_code, response.json["required_scope"]) == (403, PUBLISH)
 
 
-def test_disabled_enabled_removed(world: World, admin: Caller) -> None:
-    made = create(admin).json
-    service_id = made["service_id"]
-    ci = signed_in(world, made, PUBLISH)
+def test_disable_enable_and_remove_control_access(world: World, admin: Caller) -> None:
+    created = create(admin).json
+    service_id = created["service_id"]
+    ci = signed_in(world, created, PUBLISH)
 
     def become(what: str, status: str) -> None:
         for _ in range(2):  # the second changes nothing
-            answer = admin.post(f"admin/services/{service_id}/{what}")
-            assert (answer.status_code, answer.json["status"]) == (200, status), answer.text
-        later(world)
+            response = admin.post(f"admin/services/{service_id}/{what}")
+            assert (response.status_code, response.json["status"]) == (200, status), response.text
+        clear_auth_cache(world)
         good = status == "active"
-        assert token_status(world, made) == (200 if good else 401)
+        assert token_status(world, created) == (200 if good else 401)
         assert ci.get("events?correlation_id=c").status_code == (200 if good else 401)
 
     become("disable", "disabled")
@@ -207,11 +207,11 @@ def test_disabled_enabled_removed(world: World, admin: Caller) -> None:
     become("disable", "disabled")
     become("remove", "removed")
     for what in ("enable", "disable"):
-        answer = admin.post(f"admin/services/{service_id}/{what}", {})
-        assert (answer.status_code, answer.json["type"]) == (404, "/problems/not-found")
-    assert token_status(world, made) == 401
-    told = admin.get(f"admin/services/{service_id}").json
-    assert (told["status"], told["scopes"]) == ("removed", [])
+        response = admin.post(f"admin/services/{service_id}/{what}", {})
+        assert (response.status_code, response.json["type"]) == (404, "/problems/not-found")
+    assert token_status(world, created) == 401
+    reported = admin.get(f"admin/services/{service_id}").json
+    assert (reported["status"], reported["scopes"]) == ("removed", [])
     assert names(admin) == ["admin"]
     assert names(admin, "?status=removed") == ["ci"]
     assert faults(create(admin)) == ["/name"]
@@ -222,7 +222,7 @@ def test_disabled_enabled_removed(world: World, admin: Caller) -> None:
     assert {entry[1] for entry in audited(world, by=admin)} == {service_id}
 
 
-def test_services_of_others_are_like_those_that_are_not_there(world: World, admin: Caller) -> None:
+def test_other_tenants_service_looks_like_an_unknown_service(world: World, admin: Caller) -> None:
     world.tenant("rival", "main")
     rival = administrator(world, "rival", "admin", *ALL, PUBLISH)
     theirs = create(rival).json["service_id"]
@@ -233,9 +233,9 @@ def test_services_of_others_are_like_those_that_are_not_there(world: World, admi
     ):
         bodies = []
         for name in (theirs, unknown_id("svc"), "nonsense", alice.id, theirs.upper(), "%C3%A9"):
-            answer = admin.call(method, f"admin/services/{name}{what}")
-            assert answer.status_code == 404, (name, what)
-            bodies.append({**answer.json, "instance": "", "request_id": ""})
+            response = admin.call(method, f"admin/services/{name}{what}")
+            assert response.status_code == 404, (name, what)
+            bodies.append({**response.json, "instance": "", "request_id": ""})
         assert all(body == bodies[0] for body in bodies)
     assert names(rival) == ["admin", "ci"]
     assert names(admin) == ["admin"]
@@ -244,7 +244,7 @@ def test_services_of_others_are_like_those_that_are_not_there(world: World, admi
     assert (foreign.status_code, foreign.json["type"]) == (400, "/problems/page-token-invalid")
 
 
-def test_services_are_listed_in_pages_and_by_name(world: World, admin: Caller) -> None:
+def test_list_is_paginated_and_filterable_by_name(world: World, admin: Caller) -> None:
     for number in range(4):
         create(admin, f"s{number}")
     page = admin.get("admin/services?limit=3").json
@@ -257,15 +257,15 @@ def test_services_are_listed_in_pages_and_by_name(world: World, admin: Caller) -
     assert faults(admin.get("admin/services?status=gone")) == ["status"]
 
 
-def test_reading_takes_read_and_changing_takes_write(world: World, admin: Caller) -> None:
+def test_reads_and_writes_require_their_scopes(world: World, admin: Caller) -> None:
     service_id = create(admin).json["service_id"]
     reader = administrator(world, "acme", "reader", "tenant:agents:read")
     granter = administrator(world, "acme", "granter", "tenant:grants:write", PUBLISH)
     assert reader.get(f"admin/services/{service_id}").status_code == 200
     for caller in (reader, granter):
         for what in ("disable", "enable", "remove"):
-            answer = caller.post(f"admin/services/{service_id}/{what}")
-            assert (answer.status_code, answer.json["required_scope"]) == (
+            response = caller.post(f"admin/services/{service_id}/{what}")
+            assert (response.status_code, response.json["required_scope"]) == (
                 403,
                 "tenant:agents:write",
             )

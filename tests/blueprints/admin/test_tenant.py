@@ -1,4 +1,4 @@
-"""The tenant's settings through the admin API, on each database."""
+"""Tests for reading and updating tenant settings, on each database."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def change(caller: Caller, **members: Any) -> Any:
     return caller.call("PATCH", "admin/tenant", json=members)
 
 
-def test_settings_are_read_and_changed_one_by_one(world: World, admin: Caller) -> None:
+def test_settings_can_be_read_and_updated_individually(world: World, admin: Caller) -> None:
     tenant_id = encode_id(Prefix.TENANT, world.tenants["acme"])
     plain = {
         "tenant_id": tenant_id,
@@ -59,7 +59,7 @@ def test_settings_are_read_and_changed_one_by_one(world: World, admin: Caller) -
     }
     assert (changed.status_code, changed.json) == (200, expected)
     assert admin.get("admin/tenant").json == expected
-    # null is one that is left out, but for a limit, which can be none
+    # Null means omitted, except for a limit, where it removes the limit.
     assert change(admin, max_pending=None, allowed_origins=None).json == {
         **expected,
         "max_pending": None,
@@ -75,7 +75,7 @@ def test_settings_are_read_and_changed_one_by_one(world: World, admin: Caller) -
     ]
 
 
-def test_what_is_as_it_was_is_no_change(world: World, admin: Caller) -> None:
+def test_unchanged_settings_are_not_audited(world: World, admin: Caller) -> None:
     for _ in range(3):
         assert change(admin, max_pending=7, allowed_origins=[ORIGIN]).status_code == 200
     assert len(audited(world, by=admin)) == 1
@@ -102,7 +102,7 @@ def test_what_is_as_it_was_is_no_change(world: World, admin: Caller) -> None:
         ({"max_pending": 7, "allowed_origins": ["null"]}, ["/allowed_origins/0"]),
     ],
 )
-def test_what_is_refused_changes_nothing(
+def test_invalid_update_changes_nothing(
     world: World, admin: Caller, body: dict[str, Any], pointers: list[str]
 ) -> None:
     before = admin.get("admin/tenant").json
@@ -111,33 +111,37 @@ def test_what_is_refused_changes_nothing(
     assert audited(world, by=admin) == []
 
 
-def test_as_many_origins_as_there_may_be_are_kept(admin: Caller) -> None:
+def test_maximum_number_of_long_origins_is_stored(admin: Caller) -> None:
     host = ".".join(["a" * 60] * 4)
     origins = [f"https://{host}:{n}" for n in range(1000, 1050)]
     assert change(admin, allowed_origins=origins).json["allowed_origins"] == origins
     assert admin.get("admin/tenant").json["allowed_origins"] == origins
 
 
-def test_they_are_those_of_ones_own_tenant(world: World, admin: Caller) -> None:
+def test_settings_are_isolated_between_tenants(world: World, admin: Caller) -> None:
     world.tenant("rival", "main")
     rival = administrator(world, "rival")
     change(admin, max_pending=7, allowed_origins=[ORIGIN])
-    told = rival.get("admin/tenant").json
-    assert (told["name"], told["max_pending"], told["allowed_origins"]) == ("rival", None, [])
+    reported = rival.get("admin/tenant").json
+    assert (reported["name"], reported["max_pending"], reported["allowed_origins"]) == (
+        "rival",
+        None,
+        [],
+    )
 
 
-def test_agents_have_to_sign_from_then_on(world: World, admin: Caller) -> None:
+def test_require_signatures_rejects_unsigned_claims(world: World, admin: Caller) -> None:
     alice = world.agent("acme", "alice", verbs("main"))
     assert alice.post("A/inbox/claim", {}).status_code == 200
     change(admin, require_signatures=True)
-    world.house.authority._monotonic = lambda: 1e9  # what is known is too old
+    world.house.authenticator._monotonic = lambda: 1e9  # expire the caches
     fresh = world.narrowed(alice, verbs("main"))
     refused = fresh.post("A/inbox/claim", {})
     assert (refused.status_code, refused.json["type"]) == (401, "/problems/signature-missing")
     assert fresh.get("A/inbox/stats").status_code == 200
 
 
-def test_the_limit_holds_for_all_inboxes_together(world: World, admin: Caller) -> None:
+def test_max_pending_applies_across_all_inboxes(world: World, admin: Caller) -> None:
     alice, bob = (world.agent("acme", name, verbs("main")) for name in ("alice", "bob"))
     change(admin, max_pending=2)
     alice.publish(alice, bob)
@@ -150,11 +154,11 @@ def test_the_limit_holds_for_all_inboxes_together(world: World, admin: Caller) -
     alice.publish(bob)
 
 
-def test_it_takes_the_scope_to_write_agents(world: World) -> None:
+def test_settings_require_the_agents_write_scope(world: World) -> None:
     for scope in ("tenant:agents:read", "tenant:audit:read", "tenant:grants:write"):
         other = administrator(world, "acme", scope, scope)
-        for answer in (other.get("admin/tenant"), change(other, max_pending=7)):
-            assert answer.status_code == 403
-            assert answer.json["required_scope"] == "tenant:agents:write"
+        for response in (other.get("admin/tenant"), change(other, max_pending=7)):
+            assert response.status_code == 403
+            assert response.json["required_scope"] == "tenant:agents:write"
     alice = world.agent("acme", "alice", verbs("main"))
     assert alice.get("admin/tenant").status_code == 403

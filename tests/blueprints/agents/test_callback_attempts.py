@@ -1,33 +1,33 @@
-"""What was tried to deliver, as its agent and administrators read it."""
+"""Tests for reading a callback's delivery attempts and circuit state."""
 
 from __future__ import annotations
 
 from typing import Any
 
-from restante.auth.server_keys import Purpose, ServerKeys
+from restante.auth.server_keys import KeyPurpose, ServerKeys
 from restante.webhooks.relay import Relay
-from restante.webhooks.scheduler import Room
-from restante.webhooks.secrets import Secrets
-from restante_server.jobs.cleanup import Pruner
+from restante.webhooks.scheduler import Capacity
+from restante.webhooks.secrets import CallbackSecrets
+from restante_server.jobs.cleanup import CleanupJob
 from tests.blueprints.support.administration import administrator
 from tests.blueprints.support.callbacks import Outside, decided, http, problem, registered
 from tests.blueprints.support.world import Caller, World, unknown_id, verbs
 from tests.support.serving import SECRET_KEY
 
 
-def relay_of(outside: Outside) -> Relay:
+def make_relay(outside: Outside) -> Relay:
     house = outside.world.house
-    keys = ServerKeys([SECRET_KEY], Purpose.WEBHOOK)
+    keys = ServerKeys([SECRET_KEY], KeyPurpose.WEBHOOK)
     egress = house.challenger.egress
-    return Relay(house.database, egress, Secrets([SECRET_KEY]), keys, clock=outside.clock)
+    return Relay(house.database, egress, CallbackSecrets([SECRET_KEY]), keys, clock=outside.clock)
 
 
-def pass_once(outside: Outside) -> int:
-    relay = relay_of(outside)
-    return sum(relay.carry_out(turn) for turn in relay.take(Room()).turns)
+def run_relay_once(outside: Outside) -> int:
+    relay = make_relay(outside)
+    return sum(relay.run_lease(turn) for turn in relay.acquire_leases(Capacity()).leases)
 
 
-def test_attempts_are_read_newest_first_until_retention(
+def test_attempts_are_listed_newest_first_until_pruned(
     world: World, outside: Outside, hooked: Caller
 ) -> None:
     scopes = ("tenant:callbacks:read", "tenant:callbacks:write", "tenant:events:publish")
@@ -38,34 +38,34 @@ def test_attempts_are_read_newest_first_until_retention(
     assert hooked.get(paths[0]).json == {"attempts": [], "next_page_token": None}
     (event,) = admin.publish(hooked)
     outside.receiver.answering = lambda _: http(b"secret text", status=503)
-    assert pass_once(outside) == 1
+    assert run_relay_once(outside) == 1
     outside.names._answers = [["10.0.0.1"]]
     world.pass_time(5)
-    assert pass_once(outside) == 1
+    assert run_relay_once(outside) == 1
     outside.names._answers = [["93.184.215.14"]]
     outside.receiver.answering = lambda _: http(b"")
     world.pass_time(9)
-    assert pass_once(outside) == 1
+    assert run_relay_once(outside) == 1
     first = hooked.get(f"{paths[0]}?limit=2").json
     rest = hooked.get(f"{paths[0]}?limit=2&page_token={first['next_page_token']}").json
-    told: list[dict[str, Any]] = first["attempts"] + rest["attempts"]
-    assert [(a["outcome"], a["status"], a["duration_ms"]) for a in told] == [
+    reported: list[dict[str, Any]] = first["attempts"] + rest["attempts"]
+    assert [(a["outcome"], a["status"], a["duration_ms"]) for a in reported] == [
         ("delivered", 200, 0),
-        ("failed", None, None),  # what the network does is one outcome, without a time
+        ("failed", None, None),  # network errors all look the same and have no duration
         ("failed", 503, 0),
     ]
-    assert {(a["event_id"], a["attempt"]) for a in told} == {(event["event_id"], 1)}
-    assert [a["next_try_at"] is None for a in told] == [True, False, False]
+    assert {(a["event_id"], a["attempt"]) for a in reported} == {(event["event_id"], 1)}
+    assert [a["next_try_at"] is None for a in reported] == [True, False, False]
     assert rest["next_page_token"] is None
-    assert admin.get(paths[1]).json["attempts"] == told
+    assert admin.get(paths[1]).json["attempts"] == reported
     assert "secret text" not in admin.get(paths[1]).text
-    pruner = Pruner(world.house.database)
+    pruner = CleanupJob(world.house.database)
     assert pruner.run_once()["callback_attempt"] == 0
     world.pass_time(31 * 86400)
     assert pruner.run_once()["callback_attempt"] == 3
 
 
-def test_they_are_those_of_whose_callback_it_is(
+def test_attempts_of_another_agents_callback_return_404(
     world: World, outside: Outside, hooked: Caller
 ) -> None:
     callback_id = registered(hooked)
@@ -76,7 +76,7 @@ def test_they_are_those_of_whose_callback_it_is(
     assert problem(token) == (400, "page-token-invalid")
 
 
-def test_a_callback_shows_how_its_receiver_stands(
+def test_callback_reports_circuit_state_and_suspension(
     world: World, outside: Outside, hooked: Caller
 ) -> None:
     scopes = ("tenant:callbacks:read", "tenant:callbacks:write", "tenant:events:publish")
@@ -88,16 +88,16 @@ def test_a_callback_shows_how_its_receiver_stands(
     assert hooked.get(path).json["next_try_at"] is None
     admin.publish(hooked)
     outside.receiver.answering = lambda _: http(b"", status=500)
-    pass_once(outside)
-    told = hooked.get(path).json
-    assert (told["circuit"], told["failures"]) == ("open", 1)
-    assert told["failing_since"] < told["next_try_at"]
-    (made,) = admin.publish(hooked)
-    assert made["reachability"]["mode"] != "callback"
+    run_relay_once(outside)
+    reported = hooked.get(path).json
+    assert (reported["circuit"], reported["failures"]) == ("open", 1)
+    assert reported["failing_since"] < reported["next_try_at"]
+    (created,) = admin.publish(hooked)
+    assert created["reachability"]["mode"] != "callback"
     decided(admin, callback_id, "suspend")
-    told = hooked.get(path).json
-    assert told["suspended_at"] is not None
-    assert (told["next_try_at"], told["status_reason"]) == (None, "agreed")
+    reported = hooked.get(path).json
+    assert reported["suspended_at"] is not None
+    assert (reported["next_try_at"], reported["status_reason"]) == (None, "agreed")
     suspended = admin.get("admin/callbacks?status=suspended").json["callbacks"]
     assert [one["callback_id"] for one in suspended] == [callback_id]
     (event,) = [
@@ -105,6 +105,10 @@ def test_a_callback_shows_how_its_receiver_stands(
     ]
     assert event["payload"]["type"] == "callback_suspended"
     decided(admin, callback_id, "resume")
-    told = hooked.get(path).json
-    assert (told["circuit"], told["suspended_at"], told["failures"]) == ("closed", None, 0)
+    reported = hooked.get(path).json
+    assert (reported["circuit"], reported["suspended_at"], reported["failures"]) == (
+        "closed",
+        None,
+        0,
+    )
     assert admin.publish(hooked)[0]["reachability"]["mode"] == "callback"

@@ -1,4 +1,4 @@
-"""The twelve challenge cases, by their numbers, through the API."""
+"""Tests for the callback challenge cases CH-01 to CH-12, through the API."""
 
 from __future__ import annotations
 
@@ -8,8 +8,8 @@ from typing import Any
 
 import pytest
 
-from restante.egress.errors import Cause
-from restante.webhooks.secrets import response_to
+from restante.egress.errors import FailureCause
+from restante.webhooks.secrets import compute_challenge_response
 from tests.blueprints.support.callbacks import (
     SECRET,
     Outside,
@@ -22,26 +22,32 @@ from tests.blueprints.support.callbacks import (
 )
 from tests.blueprints.support.world import Caller, World, verbs
 
-THEIRS = "the secret of another tenant, thirty-two bytes"
+OTHER_TENANT_SECRET = "the secret of another tenant, thirty-two bytes"
 
 
-def response(told: dict[str, Any], secret: str = SECRET) -> bytes:
-    return json.dumps({"challenge_response": response_to(secret, told["challenge"])}).encode()
+def challenge_response_body(sent: dict[str, Any], secret: str = SECRET) -> bytes:
+    return json.dumps(
+        {"challenge_response": compute_challenge_response(secret, sent["challenge"])}
+    ).encode()
 
 
 @pytest.mark.parametrize(
     ("answering", "reason"),
     [
         pytest.param(
-            lambda told: http(json.dumps({"challenge_response": told["challenge"]}).encode()),
+            lambda sent: http(json.dumps({"challenge_response": sent["challenge"]}).encode()),
             "signature",
             id="CH-01",
         ),
         pytest.param(right(), None, id="CH-02"),
         pytest.param(
-            lambda told: http(
+            lambda sent: http(
                 json.dumps(
-                    {"challenge_response": response_to(SECRET, told["challenge"])[:32]}
+                    {
+                        "challenge_response": compute_challenge_response(SECRET, sent["challenge"])[
+                            :32
+                        ]
+                    }
                 ).encode()
             ),
             "signature",
@@ -49,54 +55,64 @@ def response(told: dict[str, Any], secret: str = SECRET) -> bytes:
         ),
         *(
             pytest.param(
-                lambda told, status=status: http(response(told), status=status),
+                lambda sent, status=status: http(challenge_response_body(sent), status=status),
                 "status",
                 id=f"CH-05-{status}",
             )
             for status in (201, 202, 500)
         ),
-        pytest.param(lambda told: http(response(told) + b" " * 10_000_000), "body", id="CH-06"),
         pytest.param(
-            lambda told: http(gzip.compress(response(told)), fields="Content-Encoding: gzip\r\n"),
+            lambda sent: http(challenge_response_body(sent) + b" " * 10_000_000), "body", id="CH-06"
+        ),
+        pytest.param(
+            lambda sent: http(
+                gzip.compress(challenge_response_body(sent)), fields="Content-Encoding: gzip\r\n"
+            ),
             "body",
             id="CH-08",
         ),
-        pytest.param(lambda told: http(response(told, THEIRS)), "signature", id="CH-09"),
+        pytest.param(
+            lambda sent: http(challenge_response_body(sent, OTHER_TENANT_SECRET)),
+            "signature",
+            id="CH-09",
+        ),
     ],
 )
-def test_an_answer(outside: Outside, hooked: Caller, answering: Any, reason: str | None) -> None:
+def test_only_a_correct_challenge_response_is_accepted(
+    outside: Outside, hooked: Caller, answering: Any, reason: str | None
+) -> None:
     outside.receiver.answering = answering
-    answer = register(hooked)
-    assert answer.status_code == (201 if reason is None else 422)
-    assert answer.json.get("reason") == reason
+    resp = register(hooked)
+    assert resp.status_code == (201 if reason is None else 422)
+    assert resp.json.get("reason") == reason
 
 
-def test_ch_04_an_earlier_token(outside: Outside, hooked: Caller) -> None:
+def test_ch_04_response_to_an_earlier_challenge_fails(outside: Outside, hooked: Caller) -> None:
     outside.receiver.answering = lambda _: http(b"no")
     callback_id = register(hooked).json["callback_id"]
     earlier = outside.receiver.bodies[0]
-    outside.receiver.answering = lambda _: http(response(earlier))
+    outside.receiver.answering = lambda _: http(challenge_response_body(earlier))
     assert hooked.post(f"A/callbacks/{callback_id}/challenge").json["reason"] == "signature"
 
 
-def test_ch_07_an_answer_that_dribbles(outside: Outside, hooked: Caller) -> None:
-    """The deadline is the whole call's (tests/restante/egress/test_dial.py has it with a real one)."""
-    outside.receiver.failing = Cause.TIMEOUT
-    answer = register(hooked)
-    assert (answer.status_code, answer.json["reason"]) == (422, "unreachable")
+def test_ch_07_slow_response_is_unreachable(outside: Outside, hooked: Caller) -> None:
+    """The timeout covers the whole call. The egress tests check it with a real socket."""
+    outside.receiver.failing = FailureCause.TIMEOUT
+    resp = register(hooked)
+    assert (resp.status_code, resp.json["reason"]) == (422, "unreachable")
 
 
-def test_ch_09_a_neighbours_secret_on_the_same_url(
+def test_ch_09_other_tenants_secret_on_the_same_url_fails(
     world: World, outside: Outside, hooked: Caller
 ) -> None:
     world.tenant("rival", "main")
     rival = world.agent("rival", "hooked", verbs("main", "callback"))
-    outside.receiver.answering = right(THEIRS)
-    assert register(rival, secret=THEIRS).status_code == 201
+    outside.receiver.answering = right(OTHER_TENANT_SECRET)
+    assert register(rival, secret=OTHER_TENANT_SECRET).status_code == 201
     assert register(hooked).json["reason"] == "signature"
 
 
-def test_ch_10_nothing_but_the_challenge_goes_out_before(
+def test_ch_10_only_the_challenge_is_sent_before_approval(
     outside: Outside, hooked: Caller, ci: Caller
 ) -> None:
     ci.publish(hooked)
@@ -105,16 +121,16 @@ def test_ch_10_nothing_but_the_challenge_goes_out_before(
     assert [body["type"] for body in outside.receiver.bodies] == ["callback_challenge"]
 
 
-def test_ch_11_another_url_is_unverified(outside: Outside, hooked: Caller) -> None:
+def test_ch_11_changed_url_is_unverified(outside: Outside, hooked: Caller) -> None:
     callback_id = registered(hooked)
-    outside.receiver.failing = Cause.CONNECT
+    outside.receiver.failing = FailureCause.CONNECT
     path = f"A/callbacks/{callback_id}"
     assert hooked.call("PATCH", path, json={"url": "https://new.example.com/"}).status_code == 422
-    there = hooked.get(path).json
-    assert (there["status"], there["challenged_at"]) == ("challenge_failed", None)
+    current = hooked.get(path).json
+    assert (current["status"], current["challenged_at"]) == ("challenge_failed", None)
 
 
-def test_ch_12_a_certificate_that_is_not_its(world: World, hooked: Caller) -> None:
-    """Which certificates these are: tests/restante/egress/test_dial.py, with real ones."""
-    call_out_to(world, Receiver(failing=Cause.TLS))
+def test_ch_12_invalid_certificate_is_unreachable(world: World, hooked: Caller) -> None:
+    """The egress tests check which certificates are invalid."""
+    call_out_to(world, Receiver(failing=FailureCause.TLS))
     assert register(hooked).json["reason"] == "unreachable"

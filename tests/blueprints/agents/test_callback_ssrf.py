@@ -1,4 +1,4 @@
-"""Every SSRF case at registration and later challenges, through the API: who is refused is never dialled."""
+"""Tests that callback registration and challenges never connect to a forbidden address."""
 
 from __future__ import annotations
 
@@ -8,68 +8,68 @@ from typing import Any
 
 from sqlalchemy import delete
 
-from restante.egress.errors import Cause
-from restante.egress.policy import Own, Policy
+from restante.egress.errors import FailureCause
+from restante.egress.policy import OwnHosts, Policy
 from restante.storage.tables.webhooks import callback_challenge
 from tests.blueprints.support.callbacks import SECRET, Receiver, call_out_to
 from tests.blueprints.support.world import Caller, World
 from tests.restante.egress.test_vectors import CASES, LITERALS, OTHERS, answer_of, verdicts
 
 
-class Refusing(Receiver):
-    """Takes no connection at the first address."""
+class FirstAddressRefuses(Receiver):
+    """A receiver that refuses the connection to its first address."""
 
     def __call__(self, *given: Any) -> Any:
-        self.failing = None if self.addresses else Cause.CONNECT
+        self.failing = None if self.addresses else FailureCause.CONNECT
         return super().__call__(*given)
 
 
-def play(world: World, agent: Caller, case: dict[str, Any]) -> tuple[str, list[str]]:
-    """The verdict on a case, and the addresses that were dialled."""
+def run_case(world: World, agent: Caller, case: dict[str, Any]) -> tuple[str, list[str]]:
+    """Run an SSRF case and return its verdict and the addresses that were dialled."""
     op, answers = case.get("op", "register"), case.get("resolves_to", [["93.184.215.14"]])
     if "dns_error" not in case and "resolves_to" not in case:
         answers = [[]]
     refusing = op == "fetch-once-first-address-refuses"
-    receiver = (Refusing if refusing else Receiver)()
+    receiver = (FirstAddressRefuses if refusing else Receiver)()
     if any(response.get("status", 200) != 200 for response in case.get("responses", ())):
         receiver.answering = lambda _: answer_of(case)
-    own = Own(networks=tuple(map(ip_network, case.get("own_addresses", ()))))
+    own = OwnHosts(networks=tuple(map(ip_network, case.get("own_addresses", ()))))
     call_out_to(
         world, receiver, answers=answers, error=case.get("dns_error"), policy=Policy(own=own)
     )
     body = {"url": case["url"], "secret": SECRET, "mode": "notify"}
-    answer = agent.post("A/callbacks", body)
-    callback_id = answer.json.get("callback_id")
+    resp = agent.post("A/callbacks", body)
+    callback_id = resp.json.get("callback_id")
     rounds = len(answers) - 1 if op.endswith("deliver") else 0
-    while answer.status_code == 201 and rounds:
+    while resp.status_code == 201 and rounds:
         rounds -= 1
         again = agent.post(f"A/callbacks/{callback_id}/challenge")
-        answer = again if again.status_code != 200 else answer
-    assert answer.status_code in (201, 422), (case["id"], answer.text)
-    if answer.status_code == 422:
-        slug = answer.json["type"].rpartition("/")[2]
-        assert slug in ("callback-refused", "challenge-failed"), (case["id"], answer.text)
-        assert not [a for one in answers for a in one if a in answer.text and a not in case["url"]]
+        resp = again if again.status_code != 200 else resp
+    assert resp.status_code in (201, 422), (case["id"], resp.text)
+    if resp.status_code == 422:
+        slug = resp.json["type"].rpartition("/")[2]
+        assert slug in ("callback-refused", "challenge-failed"), (case["id"], resp.text)
+        assert not [a for one in answers for a in one if a in resp.text and a not in case["url"]]
     if callback_id is not None:
         assert agent.call("DELETE", f"A/callbacks/{callback_id}").status_code == 200
     world.house.database.run(lambda s: s.connection().execute(delete(callback_challenge)))
-    return "allow" if answer.status_code == 201 else "reject", receiver.addresses
+    return "allow" if resp.status_code == 201 else "reject", receiver.addresses
 
 
-def test_every_case(world: World, hooked: Caller) -> None:
+def test_ssrf_cases_connect_only_to_allowed_addresses(world: World, hooked: Caller) -> None:
     wrong = []
     world.app.extensions["restante"] = replace(world.house)
     for case in OTHERS:
         named = [] if case["verdict"] == "reject" else ["93.184.215.14"]
         if "resolves_to" not in case and "dns_error" not in case and named:
             case = {**case, "resolves_to": [named], "may_connect": named}  # noqa: PLW2901 - the same case
-        verdict, dialled = play(world, hooked, case)
+        verdict, dialled = run_case(world, hooked, case)
         if verdict not in verdicts(case) or set(dialled) - set(case.get("may_connect", ())):
             wrong.append((case["id"], case["url"], verdict, dialled, case["reason"]))
     assert not wrong
     assert len(OTHERS) + len(LITERALS) == len(CASES) == 347
 
 
-def test_public_literals_are_refused_by_their_text(world: World, hooked: Caller) -> None:
+def test_public_ip_literals_are_rejected_without_connecting(world: World, hooked: Caller) -> None:
     for case in LITERALS:
-        assert play(world, hooked, case) == ("reject", [])
+        assert run_case(world, hooked, case) == ("reject", [])

@@ -1,4 +1,4 @@
-"""Callbacks: registered, challenged, read, changed, removed by their agent."""
+"""Tests for registering, challenging and listing callbacks."""
 
 from __future__ import annotations
 
@@ -9,8 +9,8 @@ from typing import Any
 
 import pytest
 
-from restante.egress.errors import Cause
-from restante.webhooks.secrets import response_to
+from restante.egress.errors import FailureCause
+from restante.webhooks.secrets import compute_challenge_response
 from tests.blueprints.support.administration import audited, faults, let_states_age
 from tests.blueprints.support.callbacks import (
     SECRET,
@@ -27,23 +27,25 @@ from tests.blueprints.support.callbacks import (
 from tests.blueprints.support.world import Caller, World, verbs
 
 
-def test_a_receiver_that_knows_the_secret_is_registered(outside: Outside, hooked: Caller) -> None:
-    answer = register(hooked, projects=["main"], max_in_flight=3)
-    assert answer.status_code == 201
-    told = answer.json
+def test_registration_succeeds_when_receiver_knows_the_secret(
+    outside: Outside, hooked: Caller
+) -> None:
+    response = register(hooked, projects=["main"], max_in_flight=3)
+    assert response.status_code == 201
+    data = response.json
     (posted,) = outside.receiver.bodies
     assert posted.pop("challenge")
     assert posted.pop("expires_at")
-    assert posted == {"type": "callback_challenge", "callback_id": told["callback_id"]}
+    assert posted == {"type": "callback_challenge", "callback_id": data["callback_id"]}
     head = outside.receiver.requests[0].partition(b"\r\n\r\n")[0]
     assert head.startswith(b"POST /restante HTTP/1.1\r\nHost: hooks.example.com\r\n")
     assert b"Content-Type: application/json" in head
     expected = {"url": URL, "mode": "deliver", "projects": ["main"], "max_in_flight": 3}
-    assert expected.items() <= told.items()
-    assert told["status"] == "pending_approval"
-    assert hooked.get("A/callbacks").json["callbacks"] == [told]
-    assert hooked.get(f"A/callbacks/{told['callback_id']}").json == told
-    assert SECRET not in answer.text
+    assert expected.items() <= data.items()
+    assert data["status"] == "pending_approval"
+    assert hooked.get("A/callbacks").json["callbacks"] == [data]
+    assert hooked.get(f"A/callbacks/{data['callback_id']}").json == data
+    assert SECRET not in response.text
     assert outside.waited == []
 
 
@@ -57,16 +59,16 @@ def test_a_receiver_that_knows_the_secret_is_registered(outside: Outside, hooked
     ],
     ids=["signature", "body", "status", "unreachable"],
 )
-def test_a_wrong_answer_is_422_and_the_callback_is_there(
+def test_failed_challenge_returns_422_and_keeps_the_callback(
     outside: Outside, hooked: Caller, answering: Any, reason: str
 ) -> None:
     outside.receiver.answering = answering
-    answer = register(hooked)
-    assert problem(answer) == (422, "challenge-failed")
-    assert answer.json["reason"] == reason
-    path = f"A/callbacks/{answer.json['callback_id']}"
-    there = hooked.get(path).json
-    assert (there["status"], there["challenge_reason"]) == ("challenge_failed", reason)
+    response = register(hooked)
+    assert problem(response) == (422, "challenge-failed")
+    assert response.json["reason"] == reason
+    path = f"A/callbacks/{response.json['callback_id']}"
+    current = hooked.get(path).json
+    assert (current["status"], current["challenge_reason"]) == ("challenge_failed", reason)
     outside.receiver.answering = right()
     again = hooked.post(f"{path}/challenge")
     assert (again.status_code, again.json["status"]) == (200, "pending_approval")
@@ -76,7 +78,7 @@ def test_a_wrong_answer_is_422_and_the_callback_is_there(
 @pytest.mark.parametrize(
     "outside",
     [
-        *({"receiver": Receiver(failing=cause)} for cause in Cause),
+        *({"receiver": Receiver(failing=cause)} for cause in FailureCause),
         {"answers": [["10.0.0.1"]]},
         {"answers": [["169.254.169.254"]]},
         {"answers": [["93.184.215.14", "127.0.0.1"]]},
@@ -86,29 +88,28 @@ def test_a_wrong_answer_is_422_and_the_callback_is_there(
     ],
     ids=lambda given: str(next(iter(given.values())))[-40:],
 )
-def test_whatever_the_network_does_is_one_answer_after_one_time(
+def test_network_failures_have_identical_response_and_timing(
     world: World, hooked: Caller, outside: dict[str, Any]
 ) -> None:
-    there = call_out_to(world, **outside)
-    answer = register(hooked)
-    told = dict(answer.json)
-    assert told.pop("callback_id")
-    assert told.pop("request_id")
-    assert told.pop("instance") == hooked.address("A/callbacks")
-    assert told == {
+    current = call_out_to(world, **outside)
+    response = register(hooked)
+    data = dict(response.json)
+    assert data.pop("callback_id")
+    assert data.pop("request_id")
+    assert data.pop("instance") == hooked.address("A/callbacks")
+    assert data == {
         "type": "/problems/challenge-failed",
         "title": "The callback did not answer its challenge",
         "status": 422,
-        "detail": "The receiver did not answer its challenge rightly: mend it, and have it challenged "
-        "again.",
+        "detail": "The callback URL failed its challenge. Fix the receiver, then request a new challenge.",
         "reason": "unreachable",
     }
-    assert there.waited == [5.5]
+    assert current.waited == [5.5]
     if "receiver" not in outside:
-        assert there.receiver.addresses == []
+        assert current.receiver.addresses == []
 
 
-def test_a_url_that_its_text_refuses_calls_nobody(
+def test_forbidden_url_is_rejected_without_a_request(
     world: World, outside: Outside, hooked: Caller
 ) -> None:
     for path, body in (
@@ -131,7 +132,7 @@ def test_a_url_that_its_text_refuses_calls_nobody(
     assert len(audited(world, by=hooked)) == len(refused) + 2  # its registration and challenge
 
 
-def test_what_is_said_wrongly_is_named(outside: Outside, hooked: Caller) -> None:
+def test_invalid_callback_fields_are_reported(outside: Outside, hooked: Caller) -> None:
     assert faults(register(hooked, secret="short")) == ["/secret"]
     assert faults(register(hooked, secret="whsec_" + "!" * 40)) == ["/secret"]
     assert faults(register(hooked, secret="whsec_" + b64encode(bytes(23)).decode())) == ["/secret"]
@@ -145,12 +146,12 @@ def test_what_is_said_wrongly_is_named(outside: Outside, hooked: Caller) -> None
     for name in ("url", "mode", "max_in_flight"):
         nothing = hooked.call("PATCH", f"A/callbacks/{callback_id}", json={name: None})
         assert faults(nothing) == [f"/{name}"]
-    (there,) = hooked.get("A/callbacks").json["callbacks"]
-    assert (there["callback_id"], there["status"]) == (callback_id, "pending_approval")
+    (current,) = hooked.get("A/callbacks").json["callbacks"]
+    assert (current["callback_id"], current["status"]) == (callback_id, "pending_approval")
     assert len(outside.receiver.requests) == 1
 
 
-def test_ten_challenges_an_hour_go_to_a_host_over_all_tenants(
+def test_host_gets_ten_challenges_per_hour_across_tenants(
     world: World, outside: Outside, hooked: Caller
 ) -> None:
     world.tenant("rival", "main")
@@ -173,7 +174,7 @@ def test_ten_challenges_an_hour_go_to_a_host_over_all_tenants(
     assert problem(hooked.post(f"A/callbacks/{callback_id}/challenge"))[1] == "challenge-failed"
 
 
-def test_the_same_request_again_is_challenged_once(outside: Outside, hooked: Caller) -> None:
+def test_idempotent_registration_sends_one_challenge(outside: Outside, hooked: Caller) -> None:
     key = {"Idempotency-Key": "register-1"}
     first = register(hooked, headers=key)
     again = register(hooked, headers=key)
@@ -184,12 +185,12 @@ def test_the_same_request_again_is_challenged_once(outside: Outside, hooked: Cal
     outside.receiver.answering = lambda _: http(b"no")
     key = {"Idempotency-Key": "register-2"}
     failed = [register(hooked, headers=key) for _ in range(2)]
-    assert [problem(answer)[1] for answer in failed] == ["challenge-failed"] * 2
+    assert [problem(response)[1] for response in failed] == ["challenge-failed"] * 2
     assert failed[0].json["callback_id"] == failed[1].json["callback_id"]
 
-    def meanwhile(told: dict[str, Any]) -> bytes:
+    def meanwhile(data: dict[str, Any]) -> bytes:
         seen.append(problem(register(hooked, headers={"Idempotency-Key": "register-3"})))
-        return right()(told)
+        return right()(data)
 
     seen: list[tuple[int, str]] = []
     outside.receiver.answering = meanwhile
@@ -197,7 +198,7 @@ def test_the_same_request_again_is_challenged_once(outside: Outside, hooked: Cal
     assert seen == [(409, "idempotency-in-flight")]
 
 
-def test_an_agent_has_twenty_at_most(outside: Outside, hooked: Caller) -> None:
+def test_agent_is_limited_to_twenty_callbacks(outside: Outside, hooked: Caller) -> None:
     for number in range(20):
         registered(hooked, url=f"https://h{number}.example.com/")
     refused = register(hooked, url="https://h20.example.com/")
@@ -208,11 +209,11 @@ def test_an_agent_has_twenty_at_most(outside: Outside, hooked: Caller) -> None:
     assert rest["next_page_token"] is None
 
 
-def test_the_response_is_of_this_challenge(outside: Outside, hooked: Caller) -> None:
+def test_response_to_an_earlier_challenge_is_rejected(outside: Outside, hooked: Caller) -> None:
     outside.receiver.answering = lambda _: http(b"no")
     callback_id = register(hooked).json["callback_id"]
     earlier = outside.receiver.bodies[0]["challenge"]
     outside.receiver.answering = lambda _: http(
-        json.dumps({"challenge_response": response_to(SECRET, earlier)}).encode()
+        json.dumps({"challenge_response": compute_challenge_response(SECRET, earlier)}).encode()
     )
     assert hooked.post(f"A/callbacks/{callback_id}/challenge").json["reason"] == "signature"

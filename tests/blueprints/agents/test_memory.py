@@ -1,4 +1,4 @@
-"""Memory through the API: values byte for byte, versions as ETags, keys as addresses, who may what."""
+"""Tests for the memory API: values, versions, keys and change lists."""
 
 from __future__ import annotations
 
@@ -10,19 +10,19 @@ import pytest
 from tests.blueprints.support.world import Caller, World
 
 
-def put(caller: Caller, key: str, value: Any, **given: Any) -> Any:
-    return caller.call("PUT", f"A/memory/main/{quote(key)}", json={"value": value}, **given)
+def put(caller: Caller, key: str, value: Any, **kwargs: Any) -> Any:
+    return caller.call("PUT", f"A/memory/main/{quote(key)}", json={"value": value}, **kwargs)
 
 
-def test_a_value_comes_back_byte_for_byte(alice: Caller) -> None:
+def test_value_is_returned_byte_for_byte(alice: Caller) -> None:
     value = '{ "n" : 1.50, "big": 123456789012345678901234567890, "t":"\\u00e4ä", "value": [1 ] }'
     body = f'{{ "value" :{value}}}'
     written = alice.call("PUT", "A/memory/main/k", data=body, content_type="application/json")
     assert (written.status_code, written.headers["ETag"]) == (200, '"1"')
     read = alice.get("A/memory/main/k")
-    for answer in (written, read):
-        assert f'"value":{value}' in answer.text
-        assert answer.json | {"value": None, "updated_at": None} == {
+    for response in (written, read):
+        assert f'"value":{value}' in response.text
+        assert response.json | {"value": None, "updated_at": None} == {
             "project": "main",
             "key": "k",
             "value": None,
@@ -35,23 +35,23 @@ def test_a_value_comes_back_byte_for_byte(alice: Caller) -> None:
 
 
 @pytest.mark.parametrize("value", [None, 0, False, "", [], {}, 1.5, "text", [1, {"a": None}]])
-def test_any_json_is_a_value(alice: Caller, value: Any) -> None:
+def test_any_json_value_can_be_stored(alice: Caller, value: Any) -> None:
     assert put(alice, "k", value).json["value"] == value
     assert alice.get("A/memory/main/k").json["value"] == value
 
 
-def test_null_is_not_deleted(alice: Caller) -> None:
+def test_null_value_differs_from_a_deleted_key(alice: Caller) -> None:
     put(alice, "k", None)
     assert alice.get("A/memory/main/k").status_code == 200
     gone = alice.call("DELETE", "A/memory/main/k")
     assert (gone.status_code, gone.json["value"], gone.json["deleted"]) == (200, None, True)
     assert gone.json["version"] == 2
     for method in ("GET", "DELETE"):
-        answer = alice.call(method, "A/memory/main/k")
-        assert (answer.status_code, answer.json["type"]) == (404, "/problems/not-found")
+        response = alice.call(method, "A/memory/main/k")
+        assert (response.status_code, response.json["type"]) == (404, "/problems/not-found")
 
 
-def test_a_merge(alice: Caller) -> None:
+def test_patch_merges_into_the_value(alice: Caller) -> None:
     put(alice, "k", {"a": 1, "b": {"c": 2}})
     body = '{"merge":{"a":null,"b":{"d":3.10}}}'
     merged = alice.call("PATCH", "A/memory/main/k", data=body, content_type="application/json")
@@ -73,13 +73,15 @@ def test_a_merge(alice: Caller) -> None:
         ("PATCH", {"value": 1}, "/merge"),
     ],
 )
-def test_what_is_no_write(alice: Caller, method: str, body: Any, pointer: str) -> None:
-    answer = alice.call(method, "A/memory/main/k", json=body)
-    assert (answer.status_code, answer.json["type"]) == (422, "/problems/validation-error")
-    assert pointer in [fault["pointer"] for fault in answer.json["errors"]]
+def test_invalid_write_body_returns_422(
+    alice: Caller, method: str, body: Any, pointer: str
+) -> None:
+    response = alice.call(method, "A/memory/main/k", json=body)
+    assert (response.status_code, response.json["type"]) == (422, "/problems/validation-error")
+    assert pointer in [fault["pointer"] for fault in response.json["errors"]]
 
 
-def test_only_at_the_version_named(alice: Caller) -> None:
+def test_conditional_write_with_wrong_version_returns_412(alice: Caller) -> None:
     first = put(alice, "k", 1, headers={"If-None-Match": "*"})
     assert first.status_code == 200
     tag = first.headers["ETag"]
@@ -92,9 +94,9 @@ def test_only_at_the_version_named(alice: Caller) -> None:
         alice.call("DELETE", "A/memory/main/k", headers={"If-Match": tag}),
         alice.call("PATCH", "A/memory/main/k", json={"merge": {}}, headers={"If-Match": tag}),
     ]
-    for answer in refused:
-        assert (answer.status_code, answer.json["type"]) == (412, "/problems/version-conflict")
-        assert answer.json["current_version"] == 2
+    for response in refused:
+        assert (response.status_code, response.json["type"]) == (412, "/problems/version-conflict")
+        assert response.json["current_version"] == 2
     absent = put(alice, "l", 1, headers={"If-Match": "*"})
     assert (absent.status_code, absent.json["current_version"]) == (412, None)
     assert put(alice, "k", 3, headers={"If-Match": '"1", "2"'}).json["version"] == 3
@@ -111,17 +113,17 @@ def test_only_at_the_version_named(alice: Caller) -> None:
         {"If-Match": '"1"', "If-None-Match": "*"},
     ],
 )
-def test_conditions_that_say_nothing_are_422(alice: Caller, headers: dict[str, str]) -> None:
-    answer = put(alice, "k", 1, headers=headers)
-    assert answer.status_code == 422
-    assert answer.json["errors"][0]["pointer"] in headers
+def test_malformed_precondition_returns_422(alice: Caller, headers: dict[str, str]) -> None:
+    response = put(alice, "k", 1, headers=headers)
+    assert response.status_code == 422
+    assert response.json["errors"][0]["pointer"] in headers
 
 
-def test_a_key_that_is_known_is_304(alice: Caller) -> None:
+def test_get_with_matching_etag_returns_304(alice: Caller) -> None:
     put(alice, "k", 1)
     for known in ('"1"', 'W/"1"', '"0", "1"', "*"):
-        answer = alice.get("A/memory/main/k", headers={"If-None-Match": known})
-        assert (answer.status_code, answer.data, answer.headers["ETag"]) == (304, b"", '"1"')
+        response = alice.get("A/memory/main/k", headers={"If-None-Match": known})
+        assert (response.status_code, response.data, response.headers["ETag"]) == (304, b"", '"1"')
     assert alice.get("A/memory/main/k", headers={"If-None-Match": '"11"'}).status_code == 200
 
 
@@ -143,10 +145,10 @@ KEYS = [
 
 
 @pytest.mark.parametrize("key", KEYS)
-def test_keys_as_addresses(alice: Caller, key: str) -> None:
+def test_keys_with_special_characters_work_in_urls(alice: Caller, key: str) -> None:
     for written in (quote(key), quote(key, safe="")):
-        answer = alice.call("PUT", f"A/memory/main/{written}", json={"value": key})
-        assert (answer.status_code, answer.json.get("key")) == (200, key), answer.text
+        response = alice.call("PUT", f"A/memory/main/{written}", json={"value": key})
+        assert (response.status_code, response.json.get("key")) == (200, key), response.text
     assert alice.get(f"A/memory/main/{quote(key)}").json["value"] == key
     assert [e["key"] for e in alice.get("A/memory").json["entries"]] == [key]
 
@@ -154,25 +156,25 @@ def test_keys_as_addresses(alice: Caller, key: str) -> None:
 @pytest.mark.parametrize(
     "written", ["k" * 201, "a%0Ab", "a%7F", "%00", "%FF", "a/./b", "../b", "a/..", "%2E%2E"]
 )
-def test_keys_that_are_none(alice: Caller, written: str) -> None:
-    answer = alice.call("PUT", f"A/memory/main/{written}", json={"value": 1})
-    assert (answer.status_code, answer.json["errors"][0]["pointer"]) == (422, "key")
+def test_invalid_key_is_rejected(alice: Caller, written: str) -> None:
+    response = alice.call("PUT", f"A/memory/main/{written}", json={"value": 1})
+    assert (response.status_code, response.json["errors"][0]["pointer"]) == (422, "key")
     assert alice.get(f"A/memory/main/{written}").status_code == 404
 
 
-def test_no_key_is_no_address(alice: Caller) -> None:
+def test_put_without_a_key_returns_404(alice: Caller) -> None:
     for path in ("A/memory/main", "A/memory/main/"):
         assert alice.call("PUT", path, json={"value": 1}).status_code == 404
 
 
-def test_a_large_value_is_413(alice: Caller) -> None:
-    answer = put(alice, "k", "x" * (256 * 1024))
-    assert (answer.status_code, answer.json["type"]) == (413, "/problems/payload-too-large")
-    assert answer.json["limit_bytes"] == 256 * 1024
+def test_oversized_value_returns_413(alice: Caller) -> None:
+    response = put(alice, "k", "x" * (256 * 1024))
+    assert (response.status_code, response.json["type"]) == (413, "/problems/payload-too-large")
+    assert response.json["limit_bytes"] == 256 * 1024
     assert put(alice, "k", "x" * (256 * 1024 - 2)).status_code == 200
 
 
-def test_changes_since_a_revision(world: World, alice: Caller) -> None:
+def test_list_returns_changes_after_a_revision(world: World, alice: Caller) -> None:
     for key in ("a", "b", "c"):
         put(alice, key, key)
     alice.call("DELETE", "A/memory/main/a")
@@ -192,14 +194,14 @@ def test_changes_since_a_revision(world: World, alice: Caller) -> None:
         assert alice.get(f"A/memory?after_revision={wrong}").status_code == 422
 
 
-def test_what_a_write_costs(world: World, alice: Caller, counted: Any) -> None:
-    """An agent's own write, and another's, of which it is told by an event in its inbox."""
+def test_write_runs_the_expected_sql_statements(world: World, alice: Caller, counted: Any) -> None:
+    """A write by another agent also inserts an event into the owner's inbox."""
     put(alice, "k", 1)
     bob = world.agent("acme", "bob", ["agent:main:peer_memory"])
     bob.call("PUT", f"agents/{alice.id}/memory/main/k", json={"value": 1})
 
     def tables(seen: list[str]) -> list[str]:
-        return [f"{s.split()[0]} {t}" for s in seen for t in _tables_of(s)]
+        return [f"{s.split()[0]} {t}" for s in seen for t in _first_table(s)]
 
     with counted() as own:
         put(alice, "k", 2)
@@ -209,9 +211,9 @@ def test_what_a_write_costs(world: World, alice: Caller, counted: Any) -> None:
         "UPDATE restante_memory_entry",
         "UPDATE restante_agent_memory",
     ]
-    with counted() as told:
+    with counted() as reported:
         bob.call("PUT", f"agents/{alice.id}/memory/main/k", json={"value": 3})
-    assert tables(told) == [
+    assert tables(reported) == [
         "SELECT restante_inbox",
         "SELECT restante_agent_memory",
         "SELECT restante_memory_entry",
@@ -224,13 +226,13 @@ def test_what_a_write_costs(world: World, alice: Caller, counted: Any) -> None:
     ]
 
 
-def _tables_of(statement: str) -> list[str]:
+def _first_table(statement: str) -> list[str]:
     words = statement.replace("(", " ").split()
     known = (
         "restante_agent_memory",
         "restante_memory_entry",
         "restante_agent_inbox",
         "restante_event_content",
-        "inbox",
+        "restante_inbox",
     )
     return [word for word in words if word in known][:1]

@@ -1,4 +1,4 @@
-"""Whose memory may be written and read by whom."""
+"""Tests for access control on agent memory."""
 
 from __future__ import annotations
 
@@ -10,11 +10,11 @@ import pytest
 from tests.blueprints.support.world import Caller, World, unknown_id, verbs
 
 
-def put(caller: Caller, key: str, value: Any, **given: Any) -> Any:
-    return caller.call("PUT", f"A/memory/main/{quote(key)}", json={"value": value}, **given)
+def put(caller: Caller, key: str, value: Any, **kwargs: Any) -> Any:
+    return caller.call("PUT", f"A/memory/main/{quote(key)}", json={"value": value}, **kwargs)
 
 
-def test_others_write_and_the_agent_is_told(world: World, alice: Caller) -> None:
+def test_write_by_another_principal_notifies_the_agent(world: World, alice: Caller) -> None:
     bob = world.agent("acme", "bob", verbs("main", "peer_memory"))
     scribe = world.service("acme", "scribe", ["tenant:memory:write"])
     path = f"agents/{alice.id}/memory/main/k"
@@ -39,7 +39,9 @@ def test_others_write_and_the_agent_is_told(world: World, alice: Caller) -> None
     ]
 
 
-def test_who_may_write_what(world: World, alice: Caller, bob: Caller) -> None:
+def test_write_needs_the_scope_and_an_agent_in_the_project(
+    world: World, alice: Caller, bob: Caller
+) -> None:
     reader = world.agent("acme", "reader", verbs("main", "read"))
     writer = world.agent("acme", "writer", verbs("other", "peer_memory"))
     scribe = world.service("acme", "scribe", ["tenant:memory:write"])
@@ -53,11 +55,11 @@ def test_who_may_write_what(world: World, alice: Caller, bob: Caller) -> None:
         (service, "main"),
     ):
         for method, body in (("PUT", {"value": 1}), ("PATCH", {"merge": {}}), ("DELETE", None)):
-            answer = caller.call(method, f"{here}/{slug}/k", json=body)
-            assert answer.status_code == 403, (method, slug)
-            assert answer.json["required_scope"] == f"agent:{slug}:peer_memory"
+            response = caller.call(method, f"{here}/{slug}/k", json=body)
+            assert response.status_code == 403, (method, slug)
+            assert response.json["required_scope"] == f"agent:{slug}:peer_memory"
     assert scribe.call("PUT", f"{here}/nowhere/k", json={"value": 1}).status_code == 404
-    # alice has nothing to do with `other`, and nobody of these names is here
+    # Alice has no access to `other`, and the other ids do not exist in this tenant.
     world.tenant("rival", "main")
     rival = world.agent("rival", "alice", verbs("main"))
     for agent_id, slug in (
@@ -67,18 +69,18 @@ def test_who_may_write_what(world: World, alice: Caller, bob: Caller) -> None:
         ("agt_nonsense", "main"),
     ):
         path = f"agents/{agent_id}/memory/{slug}/k"
-        answer = scribe.call("PUT", path, json={"value": 1})
-        assert (answer.status_code, answer.json["type"]) == (404, "/problems/not-found")
+        response = scribe.call("PUT", path, json={"value": 1})
+        assert (response.status_code, response.json["type"]) == (404, "/problems/not-found")
 
 
-def test_who_does_not_read_a_project_is_told_of_nothing_in_it(world: World) -> None:
+def test_notify_without_read_access_returns_422(world: World) -> None:
     writer = world.agent("acme", "writer", verbs("main", "memory"))
-    answer = writer.call("PUT", "A/memory/main/k?notify=true", json={"value": 1})
-    assert (answer.status_code, answer.json["type"]) == (422, "/problems/recipient-refused")
+    response = writer.call("PUT", "A/memory/main/k?notify=true", json={"value": 1})
+    assert (response.status_code, response.json["type"]) == (422, "/problems/recipient-refused")
     assert put(writer, "k", 1).json["version"] == 1
 
 
-def test_nobody_else_reads(world: World, alice: Caller, bob: Caller) -> None:
+def test_only_the_owner_can_read_memory(world: World, alice: Caller, bob: Caller) -> None:
     put(alice, "k", 1)
     scribe = world.service("acme", "scribe", ["tenant:memory:write"])
     for path in ("memory/main/k", "memory", "state"):
@@ -92,22 +94,23 @@ def test_nobody_else_reads(world: World, alice: Caller, bob: Caller) -> None:
 @pytest.mark.parametrize(
     "slug", ['ma"in', "ma in", "ma\r\nX: y", "ma\u20acin", "ma\u00e9in", "ma\\in", "*"]
 )
-def test_what_is_no_project_is_refused_like_one_that_is_not_covered(
-    alice: Caller, slug: str
-) -> None:
+def test_malformed_project_slug_returns_403(alice: Caller, slug: str) -> None:
     for method in ("GET", "PUT"):
         body = {"value": 1} if method == "PUT" else None
-        answer = alice.call(method, f"A/memory/{quote(slug)}/k", json=body)
-        assert (answer.status_code, answer.json["type"]) == (403, "/problems/insufficient-scope")
-        challenge = answer.headers["WWW-Authenticate"]
+        response = alice.call(method, f"A/memory/{quote(slug)}/k", json=body)
+        assert (response.status_code, response.json["type"]) == (
+            403,
+            "/problems/insufficient-scope",
+        )
+        challenge = response.headers["WWW-Authenticate"]
         assert challenge.startswith('Bearer realm="restante", error="insufficient_scope"')
-        assert challenge.count('"') == (6 if slug == "*" else 4)  # never text that breaks the field
+        assert challenge.count('"') == (6 if slug == "*" else 4)  # the slug cannot inject quotes
 
 
 def test_peer_memory_does_not_cover_own_memory(world: World) -> None:
     peer = world.agent("acme", "peer", verbs("main", "read", "peer_memory"))
-    answer = put(peer, "k", 1)
-    assert (answer.status_code, answer.json["required_scope"]) == (403, "agent:main:memory")
+    response = put(peer, "k", 1)
+    assert (response.status_code, response.json["required_scope"]) == (403, "agent:main:memory")
 
 
 @pytest.mark.parametrize("who", ["peer", "service", "owner without read", "owner reading other"])
@@ -123,21 +126,21 @@ def test_writer_without_read_access_never_sees_the_value(world: World, who: str)
     }[who]()
     put(owner, "k", {"api_key": "s3cret", "padding": "x" * 200_000})
     path = f"agents/{owner.id}/memory/main/k"
-    answers = [
+    responses = [
         writer.call("PATCH", path, json={"merge": {}}),
         writer.call("PATCH", path, json={"merge": {}}, headers={"If-Match": '"99"'}),
         writer.call("PATCH", path, json={"merge": {"more": "y" * 100_000}}),
         writer.call("PUT", path, json={"value": 1}),
         writer.call("DELETE", path),
     ]
-    assert [answer.status_code for answer in answers] == [200, 412, 413, 200, 200]
-    for answer in answers:
-        assert "value" not in answer.json
-        assert "s3cret" not in answer.text
-    assert (answers[0].json["version"], answers[0].headers["ETag"]) == (2, '"2"')
+    assert [response.status_code for response in responses] == [200, 412, 413, 200, 200]
+    for response in responses:
+        assert "value" not in response.json
+        assert "s3cret" not in response.text
+    assert (responses[0].json["version"], responses[0].headers["ETag"]) == (2, '"2"')
 
 
 def test_owner_with_read_access_gets_the_merged_value(alice: Caller) -> None:
     put(alice, "k", {"a": 1})
-    answer = alice.call("PATCH", "A/memory/main/k", json={"merge": {"b": 2}})
-    assert answer.json["value"] == {"a": 1, "b": 2}
+    response = alice.call("PATCH", "A/memory/main/k", json={"merge": {"b": 2}})
+    assert response.json["value"] == {"a": 1, "b": 2}

@@ -1,7 +1,7 @@
-"""Processes of one agent that sync its memory by whatever way end equal to the server (contract 5.9).
+"""Model-based test that the memory views of an agent's processes converge to the server.
 
-The agent's side as it is, its calls carried to the application in this process; SQLite, whose file is
-put back for a restored backup. Retention is a minute here. HYPOTHESIS_PROFILE=thorough runs more.
+The SDK's calls go to an in-process application on SQLite. Restoring a backup copies the database
+file back. Retention is one minute. Set HYPOTHESIS_PROFILE=thorough to run more examples.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ from restante_agent.errors import ApiError, CursorGone, RestanteError
 from restante_agent.memory import fetch_state, sync_view
 from restante_agent.protocol.calls import Call, Calls
 from restante_agent.storage import Position
-from restante_server.jobs.retention import Retention
+from restante_server.jobs.retention import RetentionJob
 from tests.blueprints.support.sdk_transport import Process, SteppingClient, carry, copy, play
 from tests.blueprints.support.world import Caller, World, open_world, verbs
 from tests.support.databases import empty_tables
@@ -37,35 +37,37 @@ from tests.support.databases import empty_tables
 MINUTE = 60.0
 KEYS = st.sampled_from(["a", "b", "c", "d/e", "é"])
 VALUES = st.sampled_from([0, None, "x", [1], {"n": 1}])
-WHO = st.integers(0, 2)
+PROCESS_INDEX = st.integers(0, 2)
 
 
-class Agent(RuleBasedStateMachine):
-    """Every rule is something that a process of the agent, another principal or an operator does."""
+class MemorySyncMachine(RuleBasedStateMachine):
+    """Each rule is an action of an agent process, another principal or an operator."""
 
     world: World
     file: Path
     ticks: list[float]
-    made = 0
+    instances = 0
 
     def __init__(self) -> None:
         super().__init__()
-        Agent.made += 1
+        MemorySyncMachine.instances += 1
         scopes = [*verbs("main"), *verbs("other")]
-        self.agent = self.world.agent("acme", f"agent-{Agent.made}", scopes)
+        self.agent = self.world.agent("acme", f"agent-{MemorySyncMachine.instances}", scopes)
         self.scribe = self.world.service(
-            "acme", f"scribe-{Agent.made}", ["tenant:memory:write", "tenant:events:publish"]
+            "acme",
+            f"scribe-{MemorySyncMachine.instances}",
+            ["tenant:memory:write", "tenant:events:publish"],
         )
-        self.scopes = {self.agent.id: scopes, self.scribe.id: list(_SCRIBES)}
-        # whoever calls: the token comes with the caller here
+        self.scopes = {self.agent.id: scopes, self.scribe.id: list(_SERVICE_SCOPES)}
+        # The session only builds calls. The `Caller` supplies the token.
         session = Client("http://127.0.0.1:1", self.agent.id, self.agent.secret).session
         self.calls, self.client = Calls(session), SteppingClient(session)
         self.processes = [Process() for _ in range(3)]
-        self.retention = Retention(self.world.house.database)
+        self.retention = RetentionJob(self.world.house.database)
         self.versions: set[int] = set()
         self.backup: Path | None = None
 
-    # What the agent's side does
+    # Client actions
 
     def ask(
         self, call: Call[Any], caller: Caller | None = None, *, limit: int | None = None
@@ -76,14 +78,14 @@ class Agent(RuleBasedStateMachine):
         return play(script, self.agent, limit=limit)
 
     def written(self, entry: MemoryEntry) -> None:
-        """No version comes a second time, not from a time that is lost either."""
+        """Assert that a version is never reused, even after a restore."""
         assert entry.version not in self.versions
         self.versions.add(entry.version)
 
     @rule(
         key=KEYS,
         value=VALUES,
-        who=WHO,
+        who=PROCESS_INDEX,
         keeps=st.booleans(),
         project=st.sampled_from(["main", "other"]),
     )
@@ -95,22 +97,22 @@ class Agent(RuleBasedStateMachine):
 
     @rule(key=KEYS, value=VALUES, delete=st.booleans())
     def another_writes(self, *, key: str, value: Any, delete: bool) -> None:
-        told: dict[str, Any] = {"agent_id": self.agent.id}
+        reported: dict[str, Any] = {"agent_id": self.agent.id}
         call = (
-            self.calls.memory_delete("main", key, **told)
+            self.calls.memory_delete("main", key, **reported)
             if delete
-            else self.calls.memory_put("main", key, value, **told)
+            else self.calls.memory_put("main", key, value, **reported)
         )
         self.maybe(lambda: self.written(self.ask(call, self.scribe)))
 
-    @rule(key=KEYS, who=WHO)
+    @rule(key=KEYS, who=PROCESS_INDEX)
     def delete(self, key: str, who: int) -> None:
         call = self.calls.memory_delete("main", key)
         self.maybe(lambda: self.processes[who].view.take([self.ask(call)]))
 
-    @rule(key=KEYS, value=VALUES, who=WHO)
+    @rule(key=KEYS, value=VALUES, who=PROCESS_INDEX)
     def put_as_it_is_known(self, key: str, value: Any, who: int) -> None:
-        """A write at the version that the process has seen, which may be an old one."""
+        """Write at the version that the process last saw, which may be stale."""
         known = self.processes[who].view.get("main", key)
         version = 0 if known is None else known.version
         call = self.calls.memory_put("main", key, value, if_version=version)
@@ -132,7 +134,7 @@ class Agent(RuleBasedStateMachine):
             path = f"A/inbox/{event['event_id']}/ack"
             self.agent.post(path, {"claim_generation": event["claim_generation"]})
 
-    @rule(who=WHO)
+    @rule(who=PROCESS_INDEX)
     def read_on(self, who: int) -> None:
         """Read after the cursor; where that is gone, fetch the state and go on from there."""
         process = self.processes[who]
@@ -146,31 +148,31 @@ class Agent(RuleBasedStateMachine):
             state = self.play(fetch_state(self.client, gone.state_url), limit=2)
             process.view.replace(state)
             process.position = Position(state.cursor, state.epoch)
-            # never the old cursor again: the new one is good
+            # The new cursor must be valid.
             self.ask(self.calls.read(state.cursor, epoch=state.epoch))
 
-    @rule(who=WHO)
+    @rule(who=PROCESS_INDEX)
     def sync_a_step(self, who: int) -> None:
-        """A sync whose pages have anything between them."""
+        """Run one step of a sync, so that other rules can run between its pages."""
         process = self.processes[who]
         try:
             if process.syncing is None or process.asks is None:
                 process.syncing = sync_view(self.client, process.view)
                 process.asks = process.syncing.send(None)
             try:
-                answer = self.ask(process.asks, limit=2)
+                response = self.ask(process.asks, limit=2)
             except RestanteError as error:
                 process.asks = process.syncing.throw(error)
             else:
-                process.asks = process.syncing.send(answer)
+                process.asks = process.syncing.send(response)
         except (StopIteration, ApiError):
             process.syncing = process.asks = None
 
-    @rule(who=WHO)
+    @rule(who=PROCESS_INDEX)
     def restart(self, who: int) -> None:
         self.processes[who] = Process()
 
-    # What happens to the server
+    # Server events
 
     @rule(seconds=st.sampled_from([1.0, 31.0, 61.0]))
     def pass_time(self, seconds: float) -> None:
@@ -200,7 +202,7 @@ class Agent(RuleBasedStateMachine):
                 last = run(lambda s, v=verb, a=last: v(s, a))
         self.sign_in(1.0)
 
-    @rule(who=WHO)
+    @rule(who=PROCESS_INDEX)
     def converge(self, who: int) -> None:
         process = self.processes[who]
         self.play(sync_view(self.client, process.view))
@@ -212,7 +214,7 @@ class Agent(RuleBasedStateMachine):
             self.converge(who)
 
     def server(self, project: str) -> dict[str, Any]:
-        """What is there, as the rows have it, read key by key."""
+        """Return the server's values for a project, read key by key."""
         agent_id = decode_id(Prefix.AGENT, self.agent.id)
         keys = self.world.house.database.run(
             lambda s: (
@@ -236,13 +238,13 @@ class Agent(RuleBasedStateMachine):
         return found
 
     def sign_in(self, seconds: float) -> None:
-        """So much later, with new tokens: those from before have run out, or were never given out."""
+        """Advance the clock and get new tokens, because the old ones may be invalid."""
         self.ticks[0] += seconds
         self.agent = self.world.narrowed(self.agent, self.scopes[self.agent.id])
         self.scribe = self.world.narrowed(self.scribe, self.scopes[self.scribe.id])
 
     def maybe(self, attempt: Callable[[], object]) -> None:
-        """What the state may refuse: a key that is not there, or is at another version."""
+        """Run `attempt`, ignoring missing keys and version conflicts."""
         try:
             attempt()
         except ApiError as error:
@@ -250,21 +252,21 @@ class Agent(RuleBasedStateMachine):
                 raise
 
 
-_SCRIBES = ("tenant:memory:write", "tenant:events:publish")
+_SERVICE_SCOPES = ("tenant:memory:write", "tenant:events:publish")
 
 
 @pytest.mark.timeout(900)
-def test_processes_of_an_agent_end_equal_to_the_server(
+def test_agent_processes_converge_to_the_server_state(
     tables_on: Callable[[str], tuple[str, Engine]],
 ) -> None:
     url, engine = tables_on("sqlite")
     empty_tables(engine)
     with open_world(url, {"retention_days": MINUTE / 86_400}) as world:
-        # what the process remembers of tokens and of the database's clock grows old with it
-        ticks, authority = [0.0], world.house.authority
+        # Age the authenticator's caches together with the database clock.
+        ticks, authority = [0.0], world.house.authenticator
         authority._monotonic = lambda: time.monotonic() + ticks[0]
         of_world = {"world": world, "file": Path(url[10:]), "ticks": ticks}
-        agent: Any = type("OneWorld", (Agent,), of_world)
+        agent: Any = type("OneWorld", (MemorySyncMachine,), of_world)
         run_machine(
             agent,
             settings=settings(
@@ -276,17 +278,16 @@ def test_processes_of_an_agent_end_equal_to_the_server(
         )
 
 
-def test_thousands_of_keys_are_a_few_pages(alice: Caller) -> None:
-    """10,000 keys are ten pages of one indexed range each; here 3,000."""
+def test_state_returns_1000_keys_per_page(alice: Caller) -> None:
     writes = [{"project": "main", "key": f"k{n}", "value": {"n": n}} for n in range(3_000)]
     for first in range(0, len(writes), 1_000):
         body = {"memory": writes[first : first + 1_000]}
-        answer = alice.post("A/inbox/turn", body, headers={"Idempotency-Key": f"k{first}"})
-        assert answer.status_code == 200, answer.text
+        response = alice.post("A/inbox/turn", body, headers={"Idempotency-Key": f"k{first}"})
+        assert response.status_code == 200, response.text
     pages: list[dict[str, Any]] = []
     path = "A/state"
     while not pages or pages[-1]["next_page_token"] is not None:
-        answer = alice.get(path, headers={"Accept-Encoding": "gzip"})
-        pages.append(orjson.loads(gzip.decompress(answer.data)))
+        response = alice.get(path, headers={"Accept-Encoding": "gzip"})
+        pages.append(orjson.loads(gzip.decompress(response.data)))
         path = f"A/state?page_token={pages[-1]['next_page_token']}"
     assert [len(page["memory"]) for page in pages] == [1_000] * 3

@@ -7,15 +7,15 @@ from typing import Any
 import orjson
 import pytest
 
-from tests.blueprints.api.test_cloud_events import BATCH, ONE
+from tests.blueprints.api.test_cloud_events import BATCH, SINGLE
 from tests.blueprints.support.world import Caller, World
 
 STEP = {"step": 3, "payload": [1]}
 
 
 def renew(agent: Caller, event_id: str, **body: Any) -> None:
-    answer = agent.post(f"A/inbox/{event_id}/renew", {"claim_generation": 1, **body})
-    assert answer.status_code == 200, answer.text
+    response = agent.post(f"A/inbox/{event_id}/renew", {"claim_generation": 1, **body})
+    assert response.status_code == 200, response.text
 
 
 @pytest.fixture
@@ -62,6 +62,6 @@ def test_cloud_event_carries_the_progress_as_json_text(alice: Caller, event_id: 
     body = f'{{"claim_generation": 1, "progress": {text}}}'.encode()
     alice.post(f"A/inbox/{event_id}/renew", data=body, content_type="application/json")
     (held,) = orjson.loads(alice.get("A/inbox/claims", headers={"Accept": BATCH}).data)
-    single = orjson.loads(alice.get(f"A/inbox/{event_id}", headers={"Accept": ONE}).data)
+    single = orjson.loads(alice.get(f"A/inbox/{event_id}", headers={"Accept": SINGLE}).data)
     expected = '{  "n": 1180591620717411303424, "note": "a\\u0085b"}'
     assert held["restanteprogress"] == single["restanteprogress"] == expected

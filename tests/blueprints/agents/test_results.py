@@ -9,7 +9,7 @@ import pytest
 from werkzeug.test import TestResponse
 
 from restante.context import PAGE_BYTES
-from restante_server.jobs.retention import Retention
+from restante_server.jobs.retention import RetentionJob
 from tests.blueprints.support.assignments import assign
 from tests.blueprints.support.world import Caller, World, open_world
 from tests.support.databases import TestDatabase
@@ -74,17 +74,17 @@ def test_any_json_value_is_returned_exactly_also_from_the_archive(
 
     check()
     world.pass_time(31 * 86_400)
-    Retention(world.house.database).run_once()
+    RetentionJob(world.house.database).run_once()
     assert alice.get("A/inbox").json["events"] == []
     check()
 
 
 def test_assignment_returns_any_json_value(alice: Caller, bob: Caller) -> None:
     for result in RESULTS:
-        made = assign(bob, alice)
+        created = assign(bob, alice)
         alice.claim()
-        assert ack(alice, "ack", made["event_id"], result).status_code == 200
-        assert f'"result":{result},' in bob.get(f"assignments/{made['assignment_id']}").text
+        assert ack(alice, "ack", created["event_id"], result).status_code == 200
+        assert f'"result":{result},' in bob.get(f"assignments/{created['assignment_id']}").text
 
 
 @pytest.mark.parametrize(("route", "pointer"), [("ack", "/result"), ("turn", "/ack/0/result")])

@@ -1,4 +1,4 @@
-"""Making, registering, listing and ending the keys that requests are signed with."""
+"""Tests for creating, registering, listing and revoking request signing keys."""
 
 from __future__ import annotations
 
@@ -22,98 +22,103 @@ KEYS: dict[str, Callable[[], Any]] = {
 P256_ORDER = 0xFFFFFFFF00000000FFFFFFFFFFFFFFFFBCE6FAADA7179E84F3B9CAC2FC632551
 
 
-def told(answer: Any) -> tuple[int, str]:
-    return answer.status_code, answer.json["type"].rpartition("/")[2]
+def status_and_problem(response: Any) -> tuple[int, str]:
+    return response.status_code, response.json["type"].rpartition("/")[2]
 
 
-def test_a_minted_key_lives_a_day_and_its_secret_is_told_once(alice: Caller) -> None:
-    made = alice.post("A/signing-keys")
-    assert made.status_code == 201, made.text
-    assert made.json.keys() == {"key_id", "algorithm", "secret", "expires_at"}
-    assert made.json["algorithm"] == "hmac-sha256"
-    assert len(made.json["secret"]) >= 43
-    assert made.headers["Cache-Control"] == "no-store"
+def test_generated_key_lasts_a_day_and_its_secret_is_shown_once(alice: Caller) -> None:
+    created = alice.post("A/signing-keys")
+    assert created.status_code == 201, created.text
+    assert created.json.keys() == {"key_id", "algorithm", "secret", "expires_at"}
+    assert created.json["algorithm"] == "hmac-sha256"
+    assert len(created.json["secret"]) >= 43
+    assert created.headers["Cache-Control"] == "no-store"
     (listed,) = alice.get("A/signing-keys").json["keys"]
-    assert listed["key_id"] == made.json["key_id"]
+    assert listed["key_id"] == created.json["key_id"]
     assert listed["public_jwk"] is None
-    assert made.json["secret"] not in alice.get("A/signing-keys").text
+    assert created.json["secret"] not in alice.get("A/signing-keys").text
     begins, ends = (datetime.fromisoformat(listed[name]) for name in ("created_at", "expires_at"))
     assert (ends - begins).total_seconds() == 86_400
 
 
 @pytest.mark.parametrize("algorithm", KEYS)
-def test_a_key_of_ones_own_is_registered_until_it_is_ended(alice: Caller, algorithm: str) -> None:
+def test_public_key_stays_registered_until_revoked(alice: Caller, algorithm: str) -> None:
     jwk = public_jwk(KEYS[algorithm]())
-    made = alice.post("A/signing-keys", {"public_jwk": {**jwk, "kid": "mine", "use": "sig"}})
-    assert made.status_code == 201, made.text
-    assert made.json == {
-        "key_id": made.json["key_id"],
+    created = alice.post("A/signing-keys", {"public_jwk": {**jwk, "kid": "mine", "use": "sig"}})
+    assert created.status_code == 201, created.text
+    assert created.json == {
+        "key_id": created.json["key_id"],
         "algorithm": algorithm,
         "expires_at": None,
     }
     (listed,) = alice.get("A/signing-keys").json["keys"]
     assert listed["public_jwk"] == jwk
 
-    ended = alice.call("DELETE", f"A/signing-keys/{made.json['key_id']}")
+    ended = alice.call("DELETE", f"A/signing-keys/{created.json['key_id']}")
     assert ended.status_code == 200
     assert alice.get("A/signing-keys").json["keys"] == []
-    again = alice.call("DELETE", f"A/signing-keys/{made.json['key_id']}")
+    again = alice.call("DELETE", f"A/signing-keys/{created.json['key_id']}")
     assert again.json == ended.json
 
 
-def test_a_token_of_more_than_a_minute_makes_no_key(world: World, alice: Caller) -> None:
-    world.house.authority._monotonic = lambda: 0.0
+def test_token_older_than_a_minute_cannot_create_a_key(world: World, alice: Caller) -> None:
+    world.house.authenticator._monotonic = lambda: 0.0
     world.pass_time(59)
     assert alice.post("A/signing-keys", {}).status_code == 201
-    world.house.authority._monotonic = lambda: 10.0
+    world.house.authenticator._monotonic = lambda: 10.0
     world.pass_time(2)
-    assert told(alice.post("A/signing-keys", {})) == (403, "token-too-old")
+    assert status_and_problem(alice.post("A/signing-keys", {})) == (403, "token-too-old")
     jwk = public_jwk(KEYS["ed25519"]())
     refused = alice.post("A/signing-keys", {"public_jwk": jwk})
-    assert told(refused) == (403, "token-too-old")
+    assert status_and_problem(refused) == (403, "token-too-old")
 
 
-def test_a_fifth_live_key_is_one_too_many(world: World, alice: Caller, bob: Caller) -> None:
-    made = [alice.post("A/signing-keys", {}).json["key_id"] for _ in range(4)]
-    assert told(alice.post("A/signing-keys", {})) == (409, "too-many-keys")
+def test_fifth_live_key_returns_409(world: World, alice: Caller, bob: Caller) -> None:
+    created = [alice.post("A/signing-keys", {}).json["key_id"] for _ in range(4)]
+    assert status_and_problem(alice.post("A/signing-keys", {})) == (409, "too-many-keys")
     jwk = public_jwk(KEYS["ed25519"]())
-    assert told(alice.post("A/signing-keys", {"public_jwk": jwk})) == (409, "too-many-keys")
+    assert status_and_problem(alice.post("A/signing-keys", {"public_jwk": jwk})) == (
+        409,
+        "too-many-keys",
+    )
     assert bob.post("A/signing-keys", {}).status_code == 201
-    assert alice.call("DELETE", f"A/signing-keys/{made[0]}").status_code == 200
+    assert alice.call("DELETE", f"A/signing-keys/{created[0]}").status_code == 200
     assert alice.post("A/signing-keys", {}).status_code == 201
-    # and those whose day is over make room
+    # Expired keys do not count towards the limit.
     world.pass_time(86_401)
-    world.house.authority._monotonic = lambda: 1e6
+    world.house.authenticator._monotonic = lambda: 1e6
     fresh = world.narrowed(alice, verbs("main"))
     assert fresh.post("A/signing-keys", {}).status_code == 201
     assert len(fresh.get("A/signing-keys").json["keys"]) == 1
 
 
-def test_no_idempotency_key_where_the_answer_is_a_secret(alice: Caller) -> None:
-    answer = alice.post("A/signing-keys", {}, headers={"Idempotency-Key": "once"})
-    assert told(answer) == (422, "validation-error")
-    assert answer.json["errors"][0]["pointer"] == "Idempotency-Key"
+def test_key_creation_rejects_an_idempotency_key(alice: Caller) -> None:
+    response = alice.post("A/signing-keys", {}, headers={"Idempotency-Key": "once"})
+    assert status_and_problem(response) == (422, "validation-error")
+    assert response.json["errors"][0]["pointer"] == "Idempotency-Key"
     assert alice.get("A/signing-keys").json["keys"] == []
 
 
-def test_keys_are_their_agents_own(world: World, alice: Caller, bob: Caller, ci: Caller) -> None:
+def test_other_principals_cannot_access_signing_keys(
+    world: World, alice: Caller, bob: Caller, ci: Caller
+) -> None:
     key_id = alice.post("A/signing-keys", {}).json["key_id"]
     world.tenant("rival", "main")
     rival = world.agent("rival", "alice", verbs("main"))
     for other in (bob, rival):
         for name in (key_id, "key_" + "0" * 32, "nonsense"):
-            answer = other.call("DELETE", f"A/signing-keys/{name}")
-            assert told(answer) == (404, "not-found")
+            response = other.call("DELETE", f"A/signing-keys/{name}")
+            assert status_and_problem(response) == (404, "not-found")
         assert other.get(f"/api/v1/agents/{alice.id}/signing-keys").status_code == 404
     assert ci.post(f"/api/v1/agents/{ci.id}/signing-keys", {}).status_code == 404
     assert len(alice.get("A/signing-keys").json["keys"]) == 1
 
 
-def jwk_of(x: bytes) -> dict[str, str]:
+def jwk_from_seed(x: bytes) -> dict[str, str]:
     return public_jwk(ed25519.Ed25519PrivateKey.from_private_bytes(x))
 
 
-SMALL_RSA = public_jwk(rsa.generate_private_key(65_537, 1024))  # noqa: S505 - that is the point
+SMALL_RSA = public_jwk(rsa.generate_private_key(65_537, 1024))  # noqa: S505 - the key is deliberately weak
 GOOD_RSA = public_jwk(rsa.generate_private_key(65_537, 2048))
 GOOD = public_jwk(ed25519.Ed25519PrivateKey.generate())
 POINT = public_jwk(ec.generate_private_key(ec.SECP256R1()))
@@ -139,8 +144,8 @@ REFUSED: dict[str, dict[str, Any]] = {
     "order 4": {"kty": "OKP", "crv": "Ed25519", "x": number(0, 32)},
     "not below the field": {"kty": "OKP", "crv": "Ed25519", "x": number(2**256 - 1, 32)},
     "no point": {"kty": "OKP", "crv": "Ed25519", "x": number(2 << 248, 32)},
-    "seed of zeros": jwk_of(bytes(32)),
-    "seed that counts": jwk_of(bytes(range(32))),
+    "seed of zeros": jwk_from_seed(bytes(32)),
+    "seed that counts": jwk_from_seed(bytes(range(32))),
     "private key one": public_jwk(ec.derive_private_key(1, ec.SECP256R1())),
     "private key minus one": public_jwk(ec.derive_private_key(P256_ORDER - 1, ec.SECP256R1())),
     **{f"published {key['keyid']}": key["public_jwk"] for key in vectors.DATA["profile_keys"]},
@@ -153,14 +158,14 @@ REFUSED: dict[str, dict[str, Any]] = {
 
 
 @pytest.mark.parametrize("why", REFUSED)
-def test_weak_published_and_broken_keys_are_422(alice: Caller, why: str) -> None:
-    answer = alice.post("A/signing-keys", {"public_jwk": REFUSED[why]})
-    assert told(answer) == (422, "validation-error")
-    assert answer.json["errors"][0]["pointer"] == "/public_jwk"
+def test_weak_published_or_malformed_key_returns_422(alice: Caller, why: str) -> None:
+    response = alice.post("A/signing-keys", {"public_jwk": REFUSED[why]})
+    assert status_and_problem(response) == (422, "validation-error")
+    assert response.json["errors"][0]["pointer"] == "/public_jwk"
     assert alice.get("A/signing-keys").json["keys"] == []
 
 
-def test_making_and_ending_a_key_is_in_the_audit(world: World, alice: Caller) -> None:
+def test_key_creation_and_revocation_are_audited(world: World, alice: Caller) -> None:
     key_id = alice.post("A/signing-keys", {}).json["key_id"]
     for _ in range(2):
         alice.call("DELETE", f"A/signing-keys/{key_id}")

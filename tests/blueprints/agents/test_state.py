@@ -1,4 +1,4 @@
-"""State through the API: pages, what page 1 fixes, gzip (contract 5.9)."""
+"""Tests for the state endpoint: snapshot, pagination and compression."""
 
 from __future__ import annotations
 
@@ -11,11 +11,11 @@ from tests.blueprints.support.world import Caller, World
 
 def fill(caller: Caller, keys: int, size: int = 10) -> None:
     for number in range(keys):
-        answer = caller.call("PUT", f"A/memory/main/k{number}", json={"value": "x" * size})
-        assert answer.status_code == 200
+        response = caller.call("PUT", f"A/memory/main/k{number}", json={"value": "x" * size})
+        assert response.status_code == 200
 
 
-def test_a_first_start(alice: Caller, bob: Caller) -> None:
+def test_state_returns_cursor_counts_and_live_memory(alice: Caller, bob: Caller) -> None:
     bob.publish(alice)
     fill(alice, 2)
     alice.call("DELETE", "A/memory/main/k0")
@@ -34,7 +34,7 @@ def test_a_first_start(alice: Caller, bob: Caller) -> None:
     assert [e["key"] for e in state.json["memory"]] == ["k1"]
 
 
-def test_pages(alice: Caller) -> None:
+def test_state_is_paginated(alice: Caller) -> None:
     fill(alice, 5)
     first = alice.get("A/state?limit=2").json
     second = alice.get(f"A/state?limit=2&page_token={first['next_page_token']}").json
@@ -49,7 +49,7 @@ def test_pages(alice: Caller) -> None:
     assert alice.get("A/state?limit=1001").status_code == 422
 
 
-def test_it_is_compressed_for_those_who_take_it(alice: Caller) -> None:
+def test_state_is_gzipped_when_the_client_accepts_it(alice: Caller) -> None:
     fill(alice, 20, 500)
     plain = alice.get("A/state")
     assert "Content-Encoding" not in plain.headers
@@ -58,11 +58,13 @@ def test_it_is_compressed_for_those_who_take_it(alice: Caller) -> None:
     assert len(zipped.data) < len(plain.data) / 4
     assert orjson.loads(gzip.decompress(zipped.data)) == plain.json
     for none in ("identity", "gzip;q=0", ""):
-        answer = alice.get("A/state", headers={"Accept-Encoding": none})
-        assert "Content-Encoding" not in answer.headers
+        response = alice.get("A/state", headers={"Accept-Encoding": none})
+        assert "Content-Encoding" not in response.headers
 
 
-def test_a_gone_cursor_leads_here(world: World, alice: Caller, bob: Caller) -> None:
+def test_cursor_gone_error_links_to_a_usable_state(
+    world: World, alice: Caller, bob: Caller
+) -> None:
     bob.publish(alice)
     gone = alice.get("A/inbox?after_cursor=7")
     state = alice.get(gone.json["state_url"]).json

@@ -1,4 +1,4 @@
-"""What is written to a stream, byte for byte (contract 5.1)."""
+"""Tests for the exact SSE frames that a stream sends."""
 
 from __future__ import annotations
 
@@ -9,17 +9,23 @@ from types import SimpleNamespace
 
 import pytest
 
-from blueprints.agents.stream import Frames, Line, ending_frame, ready_frame, ring_frame
-from restante.inbox.summary import Opening
+from blueprints.agents.stream import (
+    FrameIterator,
+    StreamSocket,
+    final_frame,
+    notification_frame,
+    ready_frame,
+)
+from restante.inbox.summary import InitialState
 from restante.notifications.hub import Hub
-from restante.notifications.notify import Ring
-from restante.notifications.streams import End, Ending, Stream, Streams
+from restante.notifications.notify import Notification
+from restante.notifications.streams import EndReason, FinalFrame, OpenStreams, Stream
 
-ME, P = b"m" * 16, b"p" * 16
+AGENT_ID, PROJECT_ID = b"m" * 16, b"p" * 16
 
 
-def parsed(frame: bytes) -> tuple[str, dict[str, object]]:
-    """The event and data of one frame; it is whole, and has no id."""
+def parse_frame(frame: bytes) -> tuple[str, dict[str, object]]:
+    """Return a frame's event and data, asserting that it is complete and has no id."""
     assert frame.endswith(b"\n\n")
     fields = dict(line.split(": ", 1) for line in frame.decode().strip().splitlines())
     assert "id" not in fields
@@ -27,93 +33,100 @@ def parsed(frame: bytes) -> tuple[str, dict[str, object]]:
 
 
 @pytest.fixture
-def streams() -> Streams[object]:
-    return Streams(Hub(), limit=5, heartbeat_seconds=30)
+def streams() -> OpenStreams[object]:
+    return OpenStreams(Hub(), limit=5, heartbeat_seconds=30)
 
 
 @pytest.fixture
-def stream(streams: Streams[object]) -> Stream[object]:
-    found = streams.open(ME, [P], standing=None)
+def stream(streams: OpenStreams[object]) -> Stream[object]:
+    found = streams.open(AGENT_ID, [PROJECT_ID], subscriber=None)
     assert found is not None
     return found
 
 
-def test_the_ready_frame() -> None:
-    frame = ready_frame(Opening(datetime(2030, 1, 1), "ab", 1045, 3), 30.0)
-    assert parsed(frame) == (
+def test_ready_frame_carries_the_initial_state() -> None:
+    frame = ready_frame(InitialState(datetime(2030, 1, 1), "ab", 1045, 3), 30.0)
+    assert parse_frame(frame) == (
         "ready",
         {"epoch": "ab", "head": 1045, "claimable": 3, "heartbeat_seconds": 30},
     )
 
 
 def test_retry_differs_per_connection() -> None:
-    found = Opening(datetime(2030, 1, 1), "ab", 0, 0)
+    found = InitialState(datetime(2030, 1, 1), "ab", 0, 0)
     first_lines = {ready_frame(found, 0.5).split(b"\n")[0] for _ in range(20)}
     assert all(line.startswith(b"retry: ") for line in first_lines)
     assert len(first_lines) > 10
 
 
-def test_the_other_frames() -> None:
-    assert parsed(ring_frame(1045)) == ("inbox_updated", {"cursor_hint": 1045})
-    assert parsed(ending_frame(Ending(End.REVOKED, 0))) == ("revoked", {})
-    for end in (End.SHUTDOWN, End.TOKEN_EXPIRED, End.REPLACED, End.LIFETIME):
-        told = {"reason": end.value, "retry_after_ms": 1234}
-        assert parsed(ending_frame(Ending(end, 1234))) == ("reconnect", told)
+def test_notification_and_final_frames_have_expected_data() -> None:
+    assert parse_frame(notification_frame(1045)) == ("inbox_updated", {"cursor_hint": 1045})
+    assert parse_frame(final_frame(FinalFrame(EndReason.REVOKED, 0))) == ("revoked", {})
+    for end in (
+        EndReason.SHUTDOWN,
+        EndReason.TOKEN_EXPIRED,
+        EndReason.REPLACED,
+        EndReason.LIFETIME,
+    ):
+        reported = {"reason": end.value, "retry_after_ms": 1234}
+        assert parse_frame(final_frame(FinalFrame(end, 1234))) == ("reconnect", reported)
 
 
-def test_what_is_said_and_in_which_order(streams: Streams[object], stream: Stream[object]) -> None:
-    frames = Frames(streams, stream, b"first")
+def test_frames_are_sent_in_order(streams: OpenStreams[object], stream: Stream[object]) -> None:
+    frames = FrameIterator(streams, stream, b"first")
     assert next(frames) == b"first"
-    streams.hub.ring_many([Ring(ME, P, 7), Ring(ME, P, 8)])
-    stream.beat()
-    assert next(frames) == ring_frame(8) + b"event: heartbeat\ndata: {}\n\n"
-    stream.beat()
+    streams.hub.publish(
+        [Notification(AGENT_ID, PROJECT_ID, 7), Notification(AGENT_ID, PROJECT_ID, 8)]
+    )
+    stream.request_heartbeat()
+    assert next(frames) == notification_frame(8) + b"event: heartbeat\ndata: {}\n\n"
+    stream.request_heartbeat()
     assert next(frames) == b"event: heartbeat\ndata: {}\n\n"
-    stream.end(End.REVOKED)
+    stream.end(EndReason.REVOKED)
     assert next(frames) == b"event: revoked\ndata: {}\n\n"
     assert list(frames) == []
     assert len(streams) == 0
 
 
-def test_rings_in_quick_succession_are_one_frame(
-    streams: Streams[object], stream: Stream[object], monkeypatch: pytest.MonkeyPatch
+def test_rapid_notifications_are_coalesced_into_one_frame(
+    streams: OpenStreams[object], stream: Stream[object], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     pauses: list[float] = []
 
     def ring_meanwhile(seconds: float) -> None:
         pauses.append(seconds)
-        streams.hub.ring_many([Ring(ME, P, head) for head in range(3, 100)])
+        streams.hub.publish([Notification(AGENT_ID, PROJECT_ID, head) for head in range(3, 100)])
 
     clock = SimpleNamespace(monotonic=lambda: 100.0, sleep=ring_meanwhile)
     monkeypatch.setattr("blueprints.agents.stream.time", clock)
-    frames = Frames(streams, stream, b"first")
+    frames = FrameIterator(streams, stream, b"first")
     next(frames)
-    streams.hub.ring_many([Ring(ME, P, 1)])
-    assert next(frames) == ring_frame(1)
-    streams.hub.ring_many([Ring(ME, P, 2)])
-    assert next(frames) == ring_frame(99)
-    assert pauses == [pytest.approx(Frames.gap_seconds)]
-    assert not stream.rung
+    streams.hub.publish([Notification(AGENT_ID, PROJECT_ID, 1)])
+    assert next(frames) == notification_frame(1)
+    streams.hub.publish([Notification(AGENT_ID, PROJECT_ID, 2)])
+    assert next(frames) == notification_frame(99)
+    assert pauses == [pytest.approx(FrameIterator.gap_seconds)]
+    assert not stream.notified
 
 
-def test_a_stream_that_is_thrown_away_is_closed(
-    streams: Streams[object], stream: Stream[object]
+def test_discarded_iterator_closes_its_stream(
+    streams: OpenStreams[object], stream: Stream[object]
 ) -> None:
-    frames = Frames(streams, stream, b"first")
+    frames = FrameIterator(streams, stream, b"first")
     assert len(streams) == 1
     del frames
     assert len(streams) == 0
-    assert not streams.hub.listens(ME)
+    assert not streams.hub.has_subscribers(AGENT_ID)
 
 
-def test_a_line_knows_when_the_other_side_has_gone() -> None:
-    here, there = socket.socketpair()
-    with here, there:
-        line = Line(here)
+def test_socket_detects_a_closed_peer() -> None:
+    here, current = socket.socketpair()
+    with here, current:
+        line = StreamSocket(here)
         assert not line.is_gone()
-        there.send(b"x")
+        current.send(b"x")
         assert not line.is_gone()
         assert here.recv(1) == b"x"
-        there.close()
+        current.close()
         assert line.is_gone()
         line.hang_up()

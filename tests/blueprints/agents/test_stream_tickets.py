@@ -1,4 +1,4 @@
-"""Tickets for streams, on each database: good once, for their agent, as long as their token."""
+"""Tests for single-use stream tickets, on each database."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from werkzeug.test import TestResponse
 from restante.storage.tables.accounts import credential, granted_scope, principal, server_key
 from restante.storage.tables.auth import revoked_token
 from restante.storage.tables.notifications import subscribe_ticket
-from restante_server.jobs.cleanup import Pruner
+from restante_server.jobs.cleanup import CleanupJob
 from tests.blueprints.support.world import Caller, World, open_world, verbs
 from tests.support.databases import TestDatabase
 
@@ -26,49 +26,49 @@ def world(database: TestDatabase, settings: dict[str, object]) -> Iterator[World
         yield one
 
 
-def ticket_of(caller: Caller) -> str:
-    made = caller.post("A/subscribe-tickets")
-    assert made.status_code == 201, made.text
-    return str(made.json["ticket"])
+def create_ticket(caller: Caller) -> str:
+    created = caller.post("A/subscribe-tickets")
+    assert created.status_code == 201, created.text
+    return str(created.json["ticket"])
 
 
-def open_stream(caller: Caller, query: str, **given: Any) -> TestResponse:
-    """What the page of a browser is answered: it sends no token."""
-    return caller.client.get(caller.address(f"A/subscribe?{query}"), **given)
+def open_stream(caller: Caller, query: str, **kwargs: Any) -> TestResponse:
+    """Open a stream without a token, as a browser does."""
+    return caller.client.get(caller.address(f"A/subscribe?{query}"), **kwargs)
 
 
-def kept(world: World) -> int:
+def count_tickets(world: World) -> int:
     count = select(func.count()).select_from(subscribe_ticket)
     return int(world.house.database.run(lambda s: s.connection().execute(count).scalar_one()))
 
 
-def told(answer: TestResponse) -> dict[str, Any]:
-    """A refusal, without what differs from request to request."""
+def comparable_error(response: TestResponse) -> dict[str, Any]:
+    """Return an error response without its request-specific fields."""
     return {
-        **{k: v for k, v in answer.json.items() if k not in ("request_id", "instance")},
-        "challenge": answer.headers.get("WWW-Authenticate"),
+        **{k: v for k, v in response.json.items() if k not in ("request_id", "instance")},
+        "challenge": response.headers.get("WWW-Authenticate"),
     }
 
 
-def test_a_ticket_opens_one_stream(world: World, alice: Caller) -> None:
-    made = alice.post("A/subscribe-tickets", {})
-    assert made.status_code == 201
-    assert made.json.keys() == {"ticket", "expires_in_seconds"}
-    assert made.json["expires_in_seconds"] == 30
-    assert made.headers["Cache-Control"] == "no-store"
-    ticket = made.json["ticket"]
+def test_ticket_opens_one_stream(world: World, alice: Caller) -> None:
+    created = alice.post("A/subscribe-tickets", {})
+    assert created.status_code == 201
+    assert created.json.keys() == {"ticket", "expires_in_seconds"}
+    assert created.json["expires_in_seconds"] == 30
+    assert created.headers["Cache-Control"] == "no-store"
+    ticket = created.json["ticket"]
     stream = open_stream(alice, f"ticket={ticket}")
     assert (stream.status_code, stream.mimetype) == (200, "text/event-stream")
     assert b"event: ready" in next(iter(stream.response))
     assert len(world.house.streams) == 1
     again = open_stream(alice, f"ticket={ticket}")
     assert (again.status_code, again.json["type"]) == (401, "/problems/unauthenticated")
-    assert kept(world) == 0
+    assert count_tickets(world) == 0
     stream.close()
 
 
-def test_only_its_hash_is_kept(world: World, alice: Caller) -> None:
-    ticket = ticket_of(alice)
+def test_only_the_ticket_hash_is_stored(world: World, alice: Caller) -> None:
+    ticket = create_ticket(alice)
     rows = world.house.database.run(
         lambda s: s.connection().execute(select(subscribe_ticket)).all()
     )
@@ -77,17 +77,17 @@ def test_only_its_hash_is_kept(world: World, alice: Caller) -> None:
     assert ticket.removeprefix("rstt_").encode() not in rows[0].ticket_hash
 
 
-def test_every_ticket_that_does_not_hold_is_refused_alike(world: World, alice: Caller) -> None:
+def test_invalid_tickets_get_identical_401_responses(world: World, alice: Caller) -> None:
     world.tenant("rival", "main")
     rival, bob = (
         world.agent("rival", "alice", verbs("main")),
         world.agent("acme", "bob", verbs("main")),
     )
-    spent = ticket_of(alice)
+    spent = create_ticket(alice)
     open_stream(alice, f"ticket={spent}").close()
-    over = ticket_of(alice)
+    over = create_ticket(alice)
     world.pass_time(31)
-    theirs, neighbours = ticket_of(rival), ticket_of(bob)
+    theirs, neighbours = create_ticket(rival), create_ticket(bob)
     malformed = [
         "",
         "x",
@@ -100,39 +100,42 @@ def test_every_ticket_that_does_not_hold_is_refused_alike(world: World, alice: C
         alice.token,
     ]
     bodies = [
-        told(open_stream(alice, f"ticket={ticket}"))
+        comparable_error(open_stream(alice, f"ticket={ticket}"))
         for ticket in (spent, over, theirs, neighbours, *malformed)
     ]
     assert bodies[0]["status"] == 401
     assert all(body == bodies[0] for body in bodies)
-    # nor is one at an address that is nobody's; and none of this spent anybody's
+    # An unknown agent gets the same response, and no ticket above was consumed.
     nobody = world.client.get(f"/api/v1/agents/agt_nonsense/subscribe?ticket={theirs}")
-    assert told(nobody) == bodies[0]
+    assert comparable_error(nobody) == bodies[0]
     for caller, ticket in ((rival, theirs), (bob, neighbours)):
         stream = open_stream(caller, f"ticket={ticket}")
         assert stream.status_code == 200
         stream.close()
 
 
-def test_a_ticket_and_a_token_are_one_too_many(world: World, alice: Caller) -> None:
-    ticket = ticket_of(alice)
-    for answer in (
+def test_ticket_together_with_a_token_returns_400(world: World, alice: Caller) -> None:
+    ticket = create_ticket(alice)
+    for response in (
         alice.get(f"A/subscribe?ticket={ticket}"),
         alice.get("A/subscribe?ticket=nonsense"),
         open_stream(alice, f"ticket={ticket}&access_token={alice.token}"),
         open_stream(alice, f"ticket={ticket}", headers={"Authorization": "Basic YTpi"}),
     ):
-        assert (answer.status_code, answer.json["type"]) == (400, "/problems/ambiguous-credentials")
-    assert kept(world) == 1
+        assert (response.status_code, response.json["type"]) == (
+            400,
+            "/problems/ambiguous-credentials",
+        )
+    assert count_tickets(world) == 1
 
 
-def test_a_token_is_never_taken_from_the_query(alice: Caller) -> None:
+def test_token_in_the_query_string_returns_401(alice: Caller) -> None:
     for name in ("access_token", "token", "bearer"):
         assert open_stream(alice, f"{name}={alice.token}").status_code == 401
 
 
-def test_what_comes_to_nothing_spends_no_ticket(world: World, alice: Caller) -> None:
-    ticket = ticket_of(alice)
+def test_failed_or_head_request_does_not_consume_the_ticket(world: World, alice: Caller) -> None:
+    ticket = create_ticket(alice)
     assert open_stream(alice, f"ticket={ticket}&after_cursor=x").status_code == 422
     assert open_stream(alice, f"ticket={ticket}&ticket={ticket}").status_code == 422
     head = world.client.head(alice.address(f"A/subscribe?ticket={ticket}"))
@@ -146,29 +149,31 @@ def test_what_comes_to_nothing_spends_no_ticket(world: World, alice: Caller) -> 
     assert len(world.house.streams) == 0
 
 
-def test_of_two_at_once_one_is_let_in(world: World, alice: Caller) -> None:
+def test_concurrent_use_of_a_ticket_opens_one_stream(world: World, alice: Caller) -> None:
     def subscribe(ticket: str) -> int:
-        answer = world.app.test_client().get(alice.address(f"A/subscribe?ticket={ticket}"))
-        answer.close()
-        return answer.status_code
+        response = world.app.test_client().get(alice.address(f"A/subscribe?ticket={ticket}"))
+        response.close()
+        return response.status_code
 
     with ThreadPoolExecutor(4) as pool:
         for _ in range(5):
-            statuses = sorted(pool.map(subscribe, [ticket_of(alice)] * 4))
+            statuses = sorted(pool.map(subscribe, [create_ticket(alice)] * 4))
             assert statuses == [200, 401, 401, 401]
     assert len(world.house.streams) == 0
 
 
 def withdraw(world: World, statement: Executable) -> None:
-    """Change rows, and have what is known of them looked at again."""
+    """Run `statement` and expire the authenticator's caches."""
     world.house.database.run(lambda s: s.connection().execute(statement))
-    world.house.authority._monotonic = lambda: time.monotonic() + 1
+    world.house.authenticator._monotonic = lambda: time.monotonic() + 1
 
 
 @pytest.mark.parametrize("what", ["disabled", "credential", "token", "grant", "key"])
-def test_a_ticket_is_no_better_than_its_token(world: World, alice: Caller, what: str) -> None:
-    ticket = ticket_of(alice)
-    claims = world.house.authority.claims(alice.token)
+def test_ticket_is_invalid_once_its_token_loses_access(
+    world: World, alice: Caller, what: str
+) -> None:
+    ticket = create_ticket(alice)
+    claims = world.house.authenticator.verify_token(alice.token)
     now = datetime(2030, 1, 1)
     statement: dict[str, Executable] = {
         "disabled": update(principal).values(status="disabled"),
@@ -180,42 +185,42 @@ def test_a_ticket_is_no_better_than_its_token(world: World, alice: Caller, what:
         "key": delete(server_key),
     }
     withdraw(world, statement[what])
-    answer = open_stream(alice, f"ticket={ticket}")
-    assert answer.status_code == (403 if what == "grant" else 401)
+    response = open_stream(alice, f"ticket={ticket}")
+    assert response.status_code == (403 if what == "grant" else 401)
     assert len(world.house.streams) == 0
 
 
-def test_a_token_that_may_not_read_gets_no_ticket(world: World, alice: Caller) -> None:
+def test_ticket_needs_the_read_scope(world: World, alice: Caller) -> None:
     narrow = world.narrowed(alice, verbs("main", "claim"))
     assert narrow.post("A/subscribe-tickets").status_code == 403
 
 
-def test_the_stream_ends_with_the_token_of_its_ticket(world: World, alice: Caller) -> None:
-    stream = open_stream(alice, f"ticket={ticket_of(alice)}")
+def test_stream_expires_with_the_token_behind_its_ticket(world: World, alice: Caller) -> None:
+    stream = open_stream(alice, f"ticket={create_ticket(alice)}")
     (opened,) = world.house.streams.all()
-    token = world.house.authority.claims(alice.token)
-    assert opened.standing == token
+    token = world.house.authenticator.verify_token(alice.token)
+    assert opened.subscriber == token
     now = world.house.streams.clock()
-    assert opened.ends_by.value == "token_expired"
+    assert opened.expiry_reason.value == "token_expired"
     assert 590 < opened.ends_at - now < 600
     stream.close()
 
 
-def test_agents_alone_get_tickets_and_for_their_own_inbox(
+def test_agents_get_tickets_only_for_their_own_inbox(
     world: World, alice: Caller, bob: Caller, ci: Caller
 ) -> None:
     for caller in (bob, ci):
-        answer = caller.post(f"/api/v1/agents/{alice.id}/subscribe-tickets")
-        assert (answer.status_code, answer.json["type"]) == (404, "/problems/not-found")
+        response = caller.post(f"/api/v1/agents/{alice.id}/subscribe-tickets")
+        assert (response.status_code, response.json["type"]) == (404, "/problems/not-found")
     keyed = alice.post("A/subscribe-tickets", headers={"Idempotency-Key": "once"})
     assert keyed.status_code == 422
     assert keyed.json["errors"][0]["pointer"] == "Idempotency-Key"
-    assert kept(world) == 0
+    assert count_tickets(world) == 0
 
 
-def test_tickets_that_are_over_are_deleted(world: World, alice: Caller) -> None:
-    ticket_of(alice)
-    assert Pruner(world.house.database).run_once()["subscribe_ticket"] == 0
+def test_expired_tickets_are_deleted(world: World, alice: Caller) -> None:
+    create_ticket(alice)
+    assert CleanupJob(world.house.database).run_once()["subscribe_ticket"] == 0
     world.pass_time(31)
-    assert Pruner(world.house.database).run_once()["subscribe_ticket"] == 1
-    assert kept(world) == 0
+    assert CleanupJob(world.house.database).run_once()["subscribe_ticket"] == 1
+    assert count_tickets(world) == 0

@@ -1,4 +1,4 @@
-"""Every route says who may call it, and what its scopes reach; the walks are in test_walk_*.py."""
+"""Test that every route declares its access rules, and what each scope allows."""
 
 from __future__ import annotations
 
@@ -7,8 +7,8 @@ from flask import Flask
 from werkzeug.routing import Rule
 
 from app import create_app
-from blueprints.api.auth import stated_by
-from restante.permissions.scopes import TenantScope, Verb
+from blueprints.api.auth import get_access
+from restante.permissions.scopes import ScopeAction, TenantScope
 from restante_server.config import Settings
 from tests.blueprints.support.route_requests import token_rules
 from tests.blueprints.support.world import Caller, World, unknown_id, verbs
@@ -47,66 +47,68 @@ SHARED = {
         for method in ("PUT", "PATCH", "DELETE")
     ),
 }
-"""What another principal of the tenant may call."""
+"""Agent routes that other principals of the tenant may call."""
 
 
 @pytest.fixture(scope="module")
 def app(tmp_path_factory: pytest.TempPathFactory) -> Flask:
-    """The application; nothing here asks its database."""
     folder = tmp_path_factory.mktemp("access")
     return create_app(Settings(database_url=f"sqlite:///{folder}/none.db", secret_key=SECRET_KEY))
 
 
-def address(rule: Rule, agent_id: str, event_id: str) -> str:
-    """A rule's address, with these ids in it."""
+def build_path(rule: Rule, agent_id: str, event_id: str) -> str:
     path = rule.rule.replace("<agent_id>", agent_id)
     path = path.replace("<project>", "main").replace("<key:key>", "some/key")
     return path.replace("<event_id>", event_id).replace("<event:event_id>", event_id)
 
 
-def test_every_route_states_its_scope_or_why_it_is_open(app: Flask) -> None:
-    """Pages for operators are walked through in tests/blueprints/console/test_all_pages_access.py."""
-    stated = [(r.rule, stated_by(app.view_functions[r.endpoint])) for r in app.url_map.iter_rules()]
-    assert {rule for rule, access in stated if access is not None and access.public} == PUBLIC
+def test_every_route_declares_a_scope_or_is_public(app: Flask) -> None:
+    stated = [
+        (r.rule, get_access(app.view_functions[r.endpoint])) for r in app.url_map.iter_rules()
+    ]
+    assert {
+        rule for rule, access in stated if access is not None and access.public_reason
+    } == PUBLIC
     assert all(access.scopes for _, _, access in token_rules(app))
 
 
-def test_every_address_below_an_agent_is_its_own_but_publishing_and_writing_memory(
+def test_only_publish_and_memory_writes_are_open_to_other_agents(
     app: Flask,
 ) -> None:
     shared = {
         (method, rule.rule)
         for rule, method, access in token_rules(app)
-        if rule.rule.startswith("/api/v1/agents/") and not access.own
+        if rule.rule.startswith("/api/v1/agents/") and not access.own_agent_only
     }
     assert shared == SHARED
 
 
-def test_a_token_with_the_verb_for_no_project_is_403_before_its_body_is_read(world: World) -> None:
-    """One agent for each verb: what its scope does not reach is refused, though its body is nonsense."""
-    holders = {verb: world.agent("acme", f"only-{verb}", verbs("main", verb)) for verb in Verb}
+def test_missing_scope_returns_403_before_the_body_is_read(world: World) -> None:
+    holders = {
+        verb: world.agent("acme", f"only-{verb}", verbs("main", verb)) for verb in ScopeAction
+    }
     for rule, method, access in token_rules(world.app):
         for verb, holder in holders.items():
-            for_peer = verb is Verb.PEER_MEMORY and not access.own
-            agent_id = holders[Verb.READ].id if for_peer else holder.id
-            path = address(rule, agent_id, unknown_id("evt"))
-            answer = holder.call(method, path, data=b"nonsense")
+            for_peer = verb is ScopeAction.PEER_MEMORY and not access.own_agent_only
+            agent_id = holders[ScopeAction.READ].id if for_peer else holder.id
+            path = build_path(rule, agent_id, unknown_id("evt"))
+            response = holder.call(method, path, data=b"nonsense")
             if verb in access.scopes:
-                assert answer.status_code not in (401, 403), (method, path)
+                assert response.status_code not in (401, 403), (method, path)
                 continue
-            assert (answer.status_code, answer.json["type"]) == (
+            assert (response.status_code, response.json["type"]) == (
                 403,
                 "/problems/insufficient-scope",
             ), path
-            needed = answer.json["required_scope"]
+            needed = response.json["required_scope"]
             field = f'Bearer realm="restante", error="insufficient_scope", scope="{needed}"'
-            assert answer.headers["WWW-Authenticate"] == field, path
-            assert answer.json["detail"].startswith(
+            assert response.headers["WWW-Authenticate"] == field, path
+            assert response.json["detail"].startswith(
                 f"The token lacks the scope {needed}. Request a token with this scope."
             )
 
 
-def test_a_project_outside_the_token_answers_alike_whether_it_exists_or_not(
+def test_project_outside_token_returns_403_even_if_it_does_not_exist(
     world: World, alice: Caller
 ) -> None:
     for slug in ("other", "no-such-project"):
@@ -117,8 +119,8 @@ def test_a_project_outside_the_token_answers_alike_whether_it_exists_or_not(
                 "events", {"recipients": [alice.id], "project": slug, "payload": {"type": "t"}}
             ),
         ]
-        assert [answer.status_code for answer in refused] == [403] * 3
-        assert all(slug in answer.json["required_scope"] for answer in refused)
+        assert [response.status_code for response in refused] == [403] * 3
+        assert all(slug in response.json["required_scope"] for response in refused)
 
 
 def test_an_event_of_a_project_outside_the_token_is_404(world: World) -> None:
@@ -142,7 +144,7 @@ def test_stats_count_only_the_requested_projects(world: World) -> None:
     assert narrow.get("A/inbox/stats?projects=other").status_code == 403
 
 
-def test_services_with_tenant_scopes_reach_what_these_say(world: World, alice: Caller) -> None:
+def test_tenant_read_and_cancel_scopes_are_independent(world: World, alice: Caller) -> None:
     reader = world.service("acme", "reader", [TenantScope.EVENTS_READ.value])
     canceller = world.service("acme", "canceller", [TenantScope.EVENTS_CANCEL.value])
     event = alice.publish(alice)[0]["event_id"]

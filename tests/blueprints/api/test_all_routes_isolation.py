@@ -1,7 +1,4 @@
-"""What is another's: of another tenant, of another agent of one's own, and a service at an agent's address.
-
-It answers like what is not there, in the same words, and stays as it is.
-"""
+"""Test on every route that foreign ids behave like unknown ids and change nothing."""
 
 from __future__ import annotations
 
@@ -12,46 +9,46 @@ from typing import Any
 import pytest
 
 from tests.blueprints.support.administration import let_states_age
-from tests.blueprints.support.resources import Household, settle_in
-from tests.blueprints.support.route_requests import CALLS, OF_PATHS, Ids, Route, routes
-from tests.blueprints.support.side_effects import Watch, told
+from tests.blueprints.support.resources import Resources, create_resources
+from tests.blueprints.support.route_requests import CALLS, PATH_IDS, Ids, Route, routes
+from tests.blueprints.support.side_effects import ChangeWatcher, comparable_problem
 from tests.blueprints.support.world import World
 
 A = "/api/v1/agents/<agent_id>"
 SHARED = {("POST", f"{A}/events")} | {
     (method, f"{A}/memory/<project>/<key:key>") for method in ("PUT", "PATCH", "DELETE")
 }
-"""What another principal of the tenant may call."""
+"""Agent routes that other principals of the tenant may call."""
 MEMBER = "/api/v1/rooms/<room_id>/members/<agent_id>"
 NOT_404 = {
-    ("PUT", MEMBER, "other"): 422,  # a recipient that is refused, whether it is there or not
-    ("DELETE", MEMBER, "agent_id"): 200,  # who is no member is none afterwards
+    ("PUT", MEMBER, "other"): 422,  # rejected whether or not the recipient exists
+    ("DELETE", MEMBER, "agent_id"): 200,  # removing a non-member succeeds
 }
-OPEN_TO_NEIGHBOURS = {
+PROJECT_WIDE_ROUTES = {
     "/api/v1/assignments/<assignment_id>",
     "/api/v1/assignments/<assignment_id>/cancel",
 }
-"""Who may publish in a project sees and ends its assignments."""
+"""Any principal that may publish in a project can read and cancel its assignments."""
 
 
 @pytest.fixture
-def home(world: World) -> Household:
-    return settle_in(world, "acme", "alice")
+def home(world: World) -> Resources:
+    return create_resources(world, "acme", "alice")
 
 
 @pytest.fixture
-def neighbour(world: World) -> Household:
-    return settle_in(world, "acme", "bob")
+def neighbour(world: World) -> Resources:
+    return create_resources(world, "acme", "bob")
 
 
 @pytest.fixture
-def rival(world: World) -> Household:
+def rival(world: World) -> Resources:
     world.tenant("rival", "main", "other")
-    return settle_in(world, "rival", "rita")
+    return create_resources(world, "rival", "rita")
 
 
-def mixed(route: Route, own: Ids, foreign: Ids) -> list[tuple[str, Ids]]:
-    """The own ids with one of the path's exchanged, and with all."""
+def with_foreign_ids(route: Route, own: Ids, foreign: Ids) -> list[tuple[str, Ids]]:
+    """Return variants of `own` with each path id replaced by a foreign one, then all of them."""
     names = route.good.names(route.rule)
     one = [(name, replace(own, **{name: getattr(foreign, name)})) for name in names]
     every = replace(own, **{name: getattr(foreign, name) for name in names})
@@ -64,22 +61,24 @@ def expected(route: Route, name: str) -> tuple[int, ...]:
     return (NOT_404.get((route.method, route.rule, name), 404),)
 
 
-def is_own(route: Route, name: str) -> bool:
-    """Whether another's id there is another agent's address, which is an entry of the audit."""
-    return route.access.own and name in ("agent_id", "all")
+def is_audited(route: Route, name: str) -> bool:
+    """Return whether a foreign id here addresses another agent, which is audited."""
+    return route.access.own_agent_only and name in ("agent_id", "all")
 
 
-def test_what_is_of_another_tenant_is_not_there(
-    world: World, home: Household, rival: Household
+def test_ids_of_another_tenant_look_like_unknown_ids(
+    world: World, home: Resources, rival: Resources
 ) -> None:
-    watch, absent, compared = Watch(world), Ids(), 0
+    watch, absent, compared = ChangeWatcher(world), Ids(), 0
     for route in routes(world.app):
         caller = home.caller(route)
-        for name, ids in mixed(route, home.ids, rival.ids):
+        for name, ids in with_foreign_ids(route, home.ids, rival.ids):
             what = (str(route), name)
-            with watch.nothing_changes(what), watch.audits(is_own(route, name), what):
-                foreign = told(route.call(caller, ids))
-            nobodys = told(route.call(caller, dict(mixed(route, home.ids, absent))[name]))
+            with watch.nothing_changes(what), watch.audits(is_audited(route, name), what):
+                foreign = comparable_problem(route.call(caller, ids))
+            nobodys = comparable_problem(
+                route.call(caller, dict(with_foreign_ids(route, home.ids, absent))[name])
+            )
             assert foreign == nobodys, what
             assert foreign["status"] in expected(route, name), (what, foreign)
             compared += 1
@@ -88,20 +87,22 @@ def test_what_is_of_another_tenant_is_not_there(
     assert compared > 80
 
 
-def test_what_is_of_another_agent_is_not_there(
-    world: World, home: Household, neighbour: Household
+def test_ids_of_another_agent_look_like_unknown_ids(
+    world: World, home: Resources, neighbour: Resources
 ) -> None:
-    watch, absent, compared = Watch(world), Ids(), 0
+    watch, absent, compared = ChangeWatcher(world), Ids(), 0
     for route in routes(world.app):
-        if route.administers or route.rule in OPEN_TO_NEIGHBOURS:
+        if route.administers or route.rule in PROJECT_WIDE_ROUTES:
             continue
-        for name, ids in mixed(route, home.ids, neighbour.ids):
+        for name, ids in with_foreign_ids(route, home.ids, neighbour.ids):
             if (route.method, route.rule) in SHARED or (route.rule, name) == (MEMBER, "other"):
-                continue  # that is what it is for
+                continue  # these routes accept other agents by design
             what = (str(route), name)
-            with watch.nothing_changes(what), watch.audits(is_own(route, name), what):
-                foreign = told(route.call(home.agent, ids))
-            nobodys = told(route.call(home.agent, dict(mixed(route, home.ids, absent))[name]))
+            with watch.nothing_changes(what), watch.audits(is_audited(route, name), what):
+                foreign = comparable_problem(route.call(home.agent, ids))
+            nobodys = comparable_problem(
+                route.call(home.agent, dict(with_foreign_ids(route, home.ids, absent))[name])
+            )
             assert foreign == nobodys, what
             assert foreign["status"] in expected(route, name), (what, foreign)
             compared += 1
@@ -109,30 +110,32 @@ def test_what_is_of_another_agent_is_not_there(
 
 
 @pytest.mark.parametrize("nonsense", ["nonsense", "%C3%A9", "x" * 300])
-def test_what_is_no_id_is_not_there(world: World, home: Household, nonsense: str) -> None:
+def test_malformed_ids_look_like_unknown_ids(world: World, home: Resources, nonsense: str) -> None:
     absent = Ids()
-    none = replace(absent, **dict.fromkeys(OF_PATHS, nonsense))
+    none = replace(absent, **dict.fromkeys(PATH_IDS, nonsense))
     for route in routes(world.app):
-        for name, ids in mixed(route, home.ids, none):
+        for name, ids in with_foreign_ids(route, home.ids, none):
             if "credential" in name or name == "all":
                 continue
-            answer = told(route.call(home.caller(route), ids))
-            other = dict(mixed(route, home.ids, absent))[name]
-            assert answer == told(route.call(home.caller(route), other)), (str(route), name)
+            response = comparable_problem(route.call(home.caller(route), ids))
+            other = dict(with_foreign_ids(route, home.ids, absent))[name]
+            assert response == comparable_problem(route.call(home.caller(route), other)), (
+                str(route),
+                name,
+            )
 
 
-def test_ids_of_another_tenant_in_a_body_are_nobodys(
-    world: World, home: Household, rival: Household
+def test_foreign_ids_in_a_body_look_like_unknown_ids(
+    world: World, home: Resources, rival: Resources
 ) -> None:
-    """Recipients, members, candidates and events that are named in what is said."""
-    watch, compared = Watch(world), 0
+    watch, compared = ChangeWatcher(world), 0
     for route in routes(world.app):
         if route.good.body is None or route.good.body(rival.ids) == route.good.body(home.ids):
             continue
         path = route.good.path(route.rule, home.ids)
-        answers: list[str] = []
+        responses: list[str] = []
         for ids in (rival.ids, Ids()):
-            answer = home.caller(route).call(
+            response = home.caller(route).call(
                 route.method,
                 path,
                 json=route.good.body(ids),
@@ -140,58 +143,58 @@ def test_ids_of_another_tenant_in_a_body_are_nobodys(
                     name: f"{value}-{ids.other}" for name, value in route.good.headers.items()
                 },
             )
-            answers.append(named(told(answer), ids))
-        assert answers[0] == answers[1], str(route)
+            responses.append(mask_ids(comparable_problem(response), ids))
+        assert responses[0] == responses[1], str(route)
         with watch.nothing_changes(str(route)):
             pass
         compared += 1
     assert compared >= 5
 
 
-def named(answer: dict[str, Any], ids: Ids) -> str:
-    """What it tells, with the names of the ids that the caller has said instead of these."""
-    text = json.dumps(answer)
+def mask_ids(response: dict[str, Any], ids: Ids) -> str:
+    """Return the response as JSON, with each id replaced by its field name."""
+    text = json.dumps(response)
     for name, value in vars(ids).items():
         text = text.replace(value, name) if "_" in value else text
     return text
 
 
-def test_a_service_has_no_address_of_an_agent(world: World, home: Household) -> None:
-    watch, tried = Watch(world), 0
+def test_service_gets_404_on_agent_only_routes(world: World, home: Resources) -> None:
+    watch, tried = ChangeWatcher(world), 0
     for route in routes(world.app):
-        if not route.access.own:
+        if not route.access.own_agent_only:
             continue
         with watch.nothing_changes(str(route)), watch.audits(1, str(route)):
-            answer = told(route.call(home.boss, home.ids))
-        assert answer == told(route.call(home.boss, Ids())), str(route)
-        assert answer["status"] == 404, (str(route), answer)
+            response = comparable_problem(route.call(home.boss, home.ids))
+        assert response == comparable_problem(route.call(home.boss, Ids())), str(route)
+        assert response["status"] == 404, (str(route), response)
         tried += 1
     assert tried > 20
 
 
-def test_what_is_not_signed_changes_nothing_where_it_has_to_be(
-    world: World, home: Household
+def test_unsigned_agent_writes_fail_when_signatures_are_required(
+    world: World, home: Resources
 ) -> None:
-    """What agents say by unsafe methods, but the making of a key; not what services say."""
+    """Services and signing key creation are exempt."""
     assert (
         home.boss.call("PATCH", "admin/tenant", json={"require_signatures": True}).status_code
         == 200
     )
     let_states_age(world)
-    watch = Watch(world)
+    watch = ChangeWatcher(world)
     for route in routes(world.app):
         if route.administers or route.method == "GET":
             continue
         if (route.method, route.rule) == ("POST", f"{A}/signing-keys"):
             continue
         with watch.nothing_changes(str(route)), watch.audits(1, str(route)):
-            answer = route.call(home.agent, home.ids)
-        assert answer.status_code == 401, (str(route), answer.text)
-        assert answer.json["type"] == "/problems/signature-missing"
-        assert answer.headers["Accept-Signature"]
+            response = route.call(home.agent, home.ids)
+        assert response.status_code == 401, (str(route), response.text)
+        assert response.json["type"] == "/problems/signature-missing"
+        assert response.headers["Accept-Signature"]
     for route in routes(world.app):
         key = (route.method, route.rule)
         if route.method == "GET" or key == ("POST", f"{A}/signing-keys"):
-            answer = route.call(home.caller(route), home.ids)
-            assert answer.status_code in (200, 201), (str(route), answer.text)
+            response = route.call(home.caller(route), home.ids)
+            assert response.status_code in (200, 201), (str(route), response.text)
     assert ("POST", f"{A}/signing-keys") in CALLS

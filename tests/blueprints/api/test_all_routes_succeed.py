@@ -1,13 +1,13 @@
-"""The calls that the walks spoil succeed as they are, so that each refusal is for what was spoilt."""
+"""Test that the baseline request for every route succeeds unmodified."""
 
 from __future__ import annotations
 
-from tests.blueprints.support.resources import settle_in
+from tests.blueprints.support.resources import create_resources
 from tests.blueprints.support.route_requests import CALLS, routes, token_rules
 from tests.blueprints.support.world import World
 
 
-def test_every_route_has_its_call_and_every_call_its_route(world: World) -> None:
+def test_every_route_has_a_baseline_request(world: World) -> None:
     there = {(method, rule.rule) for rule, method, _ in token_rules(world.app)}
     assert there - CALLS.keys() == set(), (
         "add these to CALLS in tests/blueprints/support/route_requests.py"
@@ -15,8 +15,8 @@ def test_every_route_has_its_call_and_every_call_its_route(world: World) -> None
     assert CALLS.keys() - there == set()
 
 
-def test_each_succeeds(world: World) -> None:
+def test_every_baseline_request_succeeds(world: World) -> None:
     for number, route in enumerate(routes(world.app)):
-        house = settle_in(world, "acme", f"n{number}")
-        answer = route.call(house.caller(route), house.ids)
-        assert answer.status_code in (200, 201, 202), (str(route), answer.text)
+        house = create_resources(world, "acme", f"n{number}")
+        response = route.call(house.caller(route), house.ids)
+        assert response.status_code in (200, 201, 202), (str(route), response.text)

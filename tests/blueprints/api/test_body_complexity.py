@@ -1,4 +1,4 @@
-"""A body with more members and items than any valid one has is refused before each becomes a fault."""
+"""Test that bodies with too many fields and items are rejected before validation."""
 
 from __future__ import annotations
 
@@ -18,16 +18,16 @@ from tests.blueprints.support.world import Caller
     ],
     ids=["members", "items", "both", "far down"],
 )
-def test_a_body_of_very_many_members_and_items_is_not_looked_at(
+def test_body_with_too_many_items_is_rejected_before_validation(
     alice: Caller, path: str, body: bytes
 ) -> None:
-    """Each would be a fault of its own: 8 MiB of them took a worker's gigabyte, and seconds."""
-    answer = alice.post(f"A/inbox/{path}", data=body, content_type=JSON)
-    assert pointers(answer) == [""]
-    (fault,) = answer.json["errors"]
+    """Reporting an error for each item of an 8 MiB body would need a gigabyte of memory."""
+    response = alice.post(f"A/inbox/{path}", data=body, content_type=JSON)
+    assert pointers(response) == [""]
+    (fault,) = response.json["errors"]
     assert fault["detail"] == "has more than 50,000 members and items, payloads not counted"
 
 
-def test_payloads_may_have_as_many_as_they_hold(alice: Caller) -> None:
+def test_payload_items_do_not_count_towards_the_limit(alice: Caller) -> None:
     body = publication(alice, payload={"type": "t", "items": [0] * 60_000})
     assert alice.post("events", body).status_code == 201

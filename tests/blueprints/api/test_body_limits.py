@@ -12,10 +12,10 @@ import pytest
 from werkzeug.test import EnvironBuilder, run_wsgi_app
 from werkzeug.wrappers import Response
 
-from blueprints.api.endpoint import endpoint_of
+from blueprints.api.endpoint import get_endpoint
 from restante.coordination import memory
 from restante.permissions.scopes import TenantScope
-from tests.blueprints.support.signed_requests import AUTHORITY, minted, signed
+from tests.blueprints.support.signed_requests import AUTHORITY, create_signer, signed
 from tests.blueprints.support.world import Caller, World, verbs
 
 SMALL = 64 * 1024
@@ -73,12 +73,12 @@ def writing_routes(world: World) -> Iterator[tuple[str, str, dict[str, str], str
     service = world.service("acme", "root", [scope.value for scope in TenantScope])
     receiver = service.post("a2a/receivers", {"recipient": agent.id, "project": "main"})
     for rule in world.app.url_map.iter_rules():
-        endpoint = endpoint_of(world.app.view_functions[rule.endpoint])
+        endpoint = get_endpoint(world.app.view_functions[rule.endpoint])
         path = rule.rule.replace("<agent_id>", agent.id).replace("<project>", "main")
         path = re.sub("<[^>]+>", "evt_x", path)
         methods = (rule.methods or set()) - {"GET", "HEAD", "OPTIONS"}
         if endpoint is not None:
-            token = (agent if endpoint.access.own else service).token
+            token = (agent if endpoint.access.own_agent_only else service).token
             headers = {"Content-Type": JSON, "Authorization": f"Bearer {token}"}
         elif path.startswith("/api/"):
             headers = {"Content-Type": JSON, "X-A2A-Notification-Token": receiver.json["token"]}
@@ -111,7 +111,7 @@ def test_route_that_declares_no_limit_gets_the_smallest(world: World) -> None:
 
 
 def test_signed_or_compressed_body_has_the_limit_of_its_route(alice: Caller) -> None:
-    signer = minted(alice)
+    signer = create_signer(alice)
     fits = b"{}".ljust(SMALL)
     assert signed(alice, signer, "POST", "A/inbox/claim", fits).status_code == 200
     problem = signed(alice, signer, "POST", "A/inbox/claim", fits + b" ").json
@@ -136,9 +136,9 @@ def test_form_with_very_many_fields_is_413(world: World) -> None:
 def test_oversized_merge_patch_is_refused_before_merging(
     alice: Caller, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.delattr(memory, "merged")
+    monkeypatch.delattr(memory, "apply_merge_patch")
     response = alice.call("PATCH", "A/memory/main/k", json={"merge": {"a": "x" * 270_000}})
-    assert (response.status_code, response.json["limit_bytes"]) == (413, memory.VALUE_BYTES)
+    assert (response.status_code, response.json["limit_bytes"]) == (413, memory.MAX_VALUE_BYTES)
 
 
 def arrays(size: int) -> str:

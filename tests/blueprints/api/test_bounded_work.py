@@ -13,9 +13,9 @@ from hypothesis import strategies as st
 
 from blueprints.api import parsing
 from blueprints.console.json_format import MAX_INDENTED, format_json, indent_start
-from restante.accounts.redaction import MARK, TOKEN, parts_of, redact
-from restante.accounts.scope_templates import Rule
-from restante.auth.signatures.base import field_value
+from restante.accounts.redaction import MARK, TOKEN, redact, split_pointer
+from restante.accounts.scope_templates import TemplateRule
+from restante.auth.signatures.base import join_header_lines
 
 HUGE = 1_000_000
 """A quadratic algorithm would need hours for this many characters, so its test would never end."""
@@ -62,7 +62,7 @@ def test_redaction_equals_matching_every_rule_against_every_path(
 ) -> None:
     def expected(node: Any, path: tuple[str, ...]) -> str:
         for rule in rules:
-            parts = parts_of(rule)
+            parts = split_pointer(rule)
             if len(parts) == len(path) and all(
                 part in ("*", name) for part, name in zip(parts, path, strict=True)
             ):
@@ -93,10 +93,10 @@ def test_unterminated_string_is_scanned_once() -> None:
 def test_template_pattern_with_many_wildcards_does_not_backtrack(
     project: str, *, matches: bool
 ) -> None:
-    assert Rule("*a" * 31 + "*b", ()).means(project) is matches
+    assert TemplateRule("*a" * 31 + "*b", ()).matches(project) is matches
 
 
 def test_headers_with_long_runs_of_spaces_are_scanned_once() -> None:
     spaces = " " * HUGE
-    assert parsing._JSON.fullmatch(f"application/json{spaces}x") is None
-    assert field_value([f"a{spaces}b \r\n c"]) == f"a{spaces}b c"
+    assert parsing._JSON_CONTENT_TYPE.fullmatch(f"application/json{spaces}x") is None
+    assert join_header_lines([f"a{spaces}b \r\n c"]) == f"a{spaces}b c"

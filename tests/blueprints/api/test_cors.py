@@ -1,4 +1,4 @@
-"""Which pages browsers let read an answer: those of origins that the caller's own tenant lists."""
+"""Test that CORS allows only the origins that the caller's tenant lists."""
 
 from __future__ import annotations
 
@@ -10,13 +10,13 @@ from werkzeug.test import TestResponse
 from tests.blueprints.support.world import Caller, World, open_world, unknown_id, verbs
 from tests.support.databases import TestDatabase
 
-OURS, THEIRS, NOBODYS = (
+OURS, THEIRS, UNLISTED = (
     "https://app.example.com",
     "https://rival.example.org",
     "https://evil.example.test",
 )
 ALLOW = "Access-Control-Allow-Origin"
-ASKED = {
+PREFLIGHT_HEADERS = {
     "Access-Control-Request-Method": "POST",
     "Access-Control-Request-Headers": "authorization,content-type",
 }
@@ -29,9 +29,9 @@ def world(database: TestDatabase, settings: dict[str, object]) -> Iterator[World
         one.tenant("rival", "main")
         for tenant, origin in (("acme", OURS), ("rival", THEIRS)):
             admin = one.service(tenant, "admin", ["tenant:agents:write"])
-            answer = admin.call("PATCH", "admin/tenant", json={"allowed_origins": [origin]})
-            assert answer.status_code == 200, answer.text
-        forget(one)
+            response = admin.call("PATCH", "admin/tenant", json={"allowed_origins": [origin]})
+            assert response.status_code == 200, response.text
+        expire_origin_cache(one)
         yield one
 
 
@@ -40,44 +40,46 @@ def rival(world: World) -> Caller:
     return world.agent("rival", "alice", verbs("main"))
 
 
-def forget(world: World) -> None:
-    """What is known of the lists is too old from now on."""
+def expire_origin_cache(world: World) -> None:
+    """Expire the cache of allowed origins."""
     world.house.origins._lists.expire()
 
 
 def preflight(world: World, path: str, origin: str) -> TestResponse:
-    return world.client.open(path, method="OPTIONS", headers={"Origin": origin, **ASKED})
+    return world.client.open(
+        path, method="OPTIONS", headers={"Origin": origin, **PREFLIGHT_HEADERS}
+    )
 
 
-def told(answer: TestResponse) -> dict[str, str]:
-    """What is said to browsers."""
+def cors_headers(response: TestResponse) -> dict[str, str]:
+    """Return the CORS headers of a response."""
     return {
-        k: v for k, v in answer.headers.items() if k.startswith("Access-Control-") or k == "Vary"
+        k: v for k, v in response.headers.items() if k.startswith("Access-Control-") or k == "Vary"
     }
 
 
-def test_an_answer_is_for_the_origins_of_its_callers_tenant(
+def test_response_allows_only_origins_of_the_callers_tenant(
     world: World, alice: Caller, rival: Caller
 ) -> None:
     for caller, origin in ((alice, OURS), (rival, THEIRS)):
-        answer = caller.get("A/inbox/stats", headers={"Origin": origin})
-        assert answer.status_code == 200
-        assert answer.headers[ALLOW] == origin
-        assert answer.headers["Vary"] == "Origin"
-        shown = answer.headers["Access-Control-Expose-Headers"].split(", ")
+        response = caller.get("A/inbox/stats", headers={"Origin": origin})
+        assert response.status_code == 200
+        assert response.headers[ALLOW] == origin
+        assert response.headers["Vary"] == "Origin"
+        shown = response.headers["Access-Control-Expose-Headers"].split(", ")
         assert {
             *("ETag", "X-Request-Id", "Retry-After", "WWW-Authenticate", "Accept-Signature"),
             *("Restante-Version", "Idempotency-Replayed"),
-            # what a batch of CloudEvents has besides
+            # headers of CloudEvents batches
             *("Restante-Next-Cursor", "Restante-Has-More", "Restante-Claimable", "Restante-Epoch"),
             *("Restante-Next-Poll-Ms", "Restante-Claim-Id", "Restante-Reason", "Restante-Spent"),
             "Restante-Next-Page-Token",
         } == set(shown)
-        assert "Access-Control-Allow-Credentials" not in answer.headers
-    for caller, origin in ((alice, THEIRS), (rival, OURS), (alice, NOBODYS)):
-        answer = caller.get("A/inbox/stats", headers={"Origin": origin})
-        assert answer.status_code == 200
-        assert told(answer) == {"Vary": "Origin"}
+        assert "Access-Control-Allow-Credentials" not in response.headers
+    for caller, origin in ((alice, THEIRS), (rival, OURS), (alice, UNLISTED)):
+        response = caller.get("A/inbox/stats", headers={"Origin": origin})
+        assert response.status_code == 200
+        assert cors_headers(response) == {"Vary": "Origin"}
 
 
 @pytest.mark.parametrize(
@@ -96,12 +98,12 @@ def test_an_answer_is_for_the_origins_of_its_callers_tenant(
     ],
 )
 def test_origins_are_compared_exactly(world: World, alice: Caller, origin: str) -> None:
-    answer = alice.get("A/inbox/stats", headers={"Origin": origin})
-    assert told(answer) == {"Vary": "Origin"}
+    response = alice.get("A/inbox/stats", headers={"Origin": origin})
+    assert cors_headers(response) == {"Vary": "Origin"}
     assert ALLOW not in preflight(world, alice.address("A/inbox"), origin).headers
 
 
-def test_a_refusal_can_be_read_where_the_answer_could(alice: Caller, rival: Caller) -> None:
+def test_error_responses_have_cors_headers(alice: Caller, rival: Caller) -> None:
     for path in (f"A/inbox/{unknown_id('evt')}", "A/inbox?limit=0", f"events/{unknown_id('evt')}"):
         ours, theirs = (alice.get(path, headers={"Origin": o}) for o in (OURS, THEIRS))
         assert ours.status_code == theirs.status_code
@@ -110,23 +112,19 @@ def test_a_refusal_can_be_read_where_the_answer_could(alice: Caller, rival: Call
         assert "WWW-Authenticate" in ours.headers["Access-Control-Expose-Headers"]
 
 
-def test_before_it_is_known_who_calls_a_listed_origin_learns_that_nobody_is(
-    world: World, alice: Caller
-) -> None:
-    """A page has to see that its token has run out. What it sees is the same for everybody."""
+def test_401_is_readable_from_any_listed_origin(world: World, alice: Caller) -> None:
+    """A page must be able to see that its token has expired."""
     for headers in ({}, {"Authorization": "Bearer over"}):
-        for origin, allowed in ((OURS, True), (THEIRS, True), (NOBODYS, False)):
-            answer = world.client.get(
+        for origin, allowed in ((OURS, True), (THEIRS, True), (UNLISTED, False)):
+            response = world.client.get(
                 alice.address("A/inbox"), headers={**headers, "Origin": origin}
             )
-            assert answer.status_code == 401
-            assert (answer.headers.get(ALLOW) == origin) is allowed
+            assert response.status_code == 401
+            assert (response.headers.get(ALLOW) == origin) is allowed
 
 
-def test_a_preflight_says_the_same_of_every_address(
-    world: World, alice: Caller, rival: Caller
-) -> None:
-    """So that it tells neither which tenant lists the origin nor which agents there are."""
+def test_preflight_is_identical_for_every_path(world: World, alice: Caller, rival: Caller) -> None:
+    """A preflight must not reveal which tenant lists the origin or which agents exist."""
     paths = [
         alice.address("A/inbox/claim"),
         rival.address("A/inbox/claim"),
@@ -135,11 +133,11 @@ def test_a_preflight_says_the_same_of_every_address(
         "/api/v1/events",
         "/api/v1/no/such/address",
     ]
-    for origin, allowed in ((OURS, True), (THEIRS, True), (NOBODYS, False)):
-        answers = [preflight(world, path, origin) for path in paths]
-        assert all(answer.status_code == 204 and answer.data == b"" for answer in answers)
-        assert all(told(answer) == told(answers[0]) for answer in answers)
-        assert (answers[0].headers.get(ALLOW) == origin) is allowed
+    for origin, allowed in ((OURS, True), (THEIRS, True), (UNLISTED, False)):
+        responses = [preflight(world, path, origin) for path in paths]
+        assert all(response.status_code == 204 and response.data == b"" for response in responses)
+        assert all(cors_headers(response) == cors_headers(responses[0]) for response in responses)
+        assert (responses[0].headers.get(ALLOW) == origin) is allowed
     allowed_to = preflight(world, paths[0], OURS).headers
     sent = {name.lower() for name in allowed_to["Access-Control-Allow-Headers"].split(", ")}
     assert sent == {
@@ -150,16 +148,19 @@ def test_a_preflight_says_the_same_of_every_address(
     assert methods == {"GET", "HEAD", "POST", "PUT", "PATCH", "DELETE"}
     assert allowed_to["Access-Control-Max-Age"] == "600"
     assert "Access-Control-Allow-Credentials" not in allowed_to
-    assert told(preflight(world, paths[0], NOBODYS)) == {"Vary": "Origin"}
+    assert cors_headers(preflight(world, paths[0], UNLISTED)) == {"Vary": "Origin"}
 
 
-def test_what_is_no_preflight_is_a_method_like_any_other(world: World) -> None:
-    for headers in ({}, {"Origin": OURS}, ASKED):
-        answer = world.client.open("/api/v1/events", method="OPTIONS", headers=headers)
-        assert (answer.status_code, answer.json["type"]) == (405, "/problems/method-not-allowed")
+def test_options_without_preflight_headers_returns_405(world: World) -> None:
+    for headers in ({}, {"Origin": OURS}, PREFLIGHT_HEADERS):
+        response = world.client.open("/api/v1/events", method="OPTIONS", headers=headers)
+        assert (response.status_code, response.json["type"]) == (
+            405,
+            "/problems/method-not-allowed",
+        )
 
 
-def test_nothing_but_the_agents_api_is_for_other_origins(world: World, alice: Caller) -> None:
+def test_cors_applies_only_to_the_agent_api(world: World, alice: Caller) -> None:
     others = {
         rule.rule
         for rule in world.app.url_map.iter_rules()
@@ -170,12 +171,12 @@ def test_nothing_but_the_agents_api_is_for_other_origins(world: World, alice: Ca
     assert admin.get("admin/tenant", headers={"Origin": OURS}).status_code == 200
     for rule in others:
         for caller in (alice, admin):
-            answer = caller.get(rule, headers={"Origin": OURS})
-            assert not told(answer).keys() - {"Vary"}, rule
+            response = caller.get(rule, headers={"Origin": OURS})
+            assert not cors_headers(response).keys() - {"Vary"}, rule
         assert ALLOW not in preflight(world, rule, OURS).headers
 
 
-def test_a_change_of_the_list_holds_within_a_second(world: World, alice: Caller) -> None:
+def test_origin_list_change_applies_after_the_cache_expires(world: World, alice: Caller) -> None:
     admin = world.service("acme", "another", ["tenant:agents:write"])
     known = alice.get("A/inbox/stats", headers={"Origin": OURS})
     assert known.headers[ALLOW] == OURS
@@ -185,23 +186,21 @@ def test_a_change_of_the_list_holds_within_a_second(world: World, alice: Caller)
     assert ALLOW not in preflight(world, alice.address("A/inbox"), OURS).headers
 
 
-def test_a_list_that_cannot_be_read_allows_nobody_and_hides_no_answer(
+def test_failed_origin_lookup_omits_cors_headers(
     world: World, alice: Caller, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def broken(origin: str) -> frozenset[bytes]:
         raise RuntimeError
 
     monkeypatch.setattr(world.house.origins, "tenants", broken)
-    answer = alice.get("A/inbox/stats", headers={"Origin": OURS})
-    assert answer.status_code == 200
-    assert told(answer) == {"Vary": "Origin"}
+    response = alice.get("A/inbox/stats", headers={"Origin": OURS})
+    assert response.status_code == 200
+    assert cors_headers(response) == {"Vary": "Origin"}
     assert preflight(world, alice.address("A/inbox"), OURS).status_code == 500
 
 
-def test_streams_are_for_the_same_origins_by_token_and_by_ticket(
-    world: World, alice: Caller
-) -> None:
-    for origin, allowed in ((OURS, OURS), (THEIRS, None), (NOBODYS, None)):
+def test_streams_apply_cors_with_token_or_ticket(world: World, alice: Caller) -> None:
+    for origin, allowed in ((OURS, OURS), (THEIRS, None), (UNLISTED, None)):
         ticket = alice.post("A/subscribe-tickets").json["ticket"]
         path = alice.address(f"A/subscribe?ticket={ticket}")
         for stream in (
@@ -213,9 +212,9 @@ def test_streams_are_for_the_same_origins_by_token_and_by_ticket(
             stream.close()
 
 
-def test_who_sends_no_origin_costs_no_look_at_the_lists(
+def test_request_without_origin_skips_the_lookup(
     world: World, alice: Caller, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(world.house.origins, "tenants", None)
-    answer = alice.get("A/inbox/stats")
-    assert told(answer) == {"Vary": "Origin"}
+    response = alice.get("A/inbox/stats")
+    assert cors_headers(response) == {"Vary": "Origin"}

@@ -1,4 +1,4 @@
-"""Refused calls in the audit: who, where and why; one entry a minute for each caller and kind."""
+"""Test that denied requests are audited, once a minute per caller and kind."""
 
 from __future__ import annotations
 
@@ -8,10 +8,15 @@ from typing import Any
 import pytest
 from sqlalchemy import select
 
-from restante.audit.chain import PLATFORM
-from restante.audit.entries import Action, Actor, ActorKind, Origin
+from restante.audit.chain import PLATFORM_CHAIN_ID
+from restante.audit.entries import Action, Actor, ActorKind, AuditContext
 from restante.audit.verify import verify
-from restante.auth.denials import MOST_OF_STRANGERS, SECONDS, Refusals, RefusedCall
+from restante.auth.denials import (
+    MAX_ANONYMOUS_ENTRIES,
+    WINDOW_SECONDS,
+    DenialRecorder,
+    DeniedRequest,
+)
 from restante.errors import Overloaded
 from restante.storage.tables.audit import audit_entry
 from tests.blueprints.support.administration import administrator, let_states_age
@@ -27,15 +32,15 @@ class Clock:
 
 @pytest.fixture
 def clock(world: World) -> Clock:
-    """That of the application's refusals."""
-    found, refusals = Clock(), world.house.refusals
-    for rates in (refusals._known, refusals._strangers, refusals._of_strangers):
+    """Replace the clock of the denial recorder."""
+    found, refusals = Clock(), world.house.denials
+    for rates in (refusals._per_caller, refusals._per_network, refusals._all_anonymous):
         rates._clock = found
     return found
 
 
 def refusals(world: World) -> list[Any]:
-    """The entries of refused calls, oldest first."""
+    """Return the audit entries of denied requests, oldest first."""
     found = select(audit_entry).where(audit_entry.c.action == Action.REQUEST_REFUSE.value)
     assert world.house.database.run(verify) is None
     return world.house.database.run(
@@ -43,28 +48,29 @@ def refusals(world: World) -> list[Any]:
     )
 
 
-def ask(world: World, token: str, address: str = "192.0.2.1") -> int:
-    """The status of a call with that token."""
-    answer = world.client.get(
+def status_with_token(world: World, token: str, address: str = "192.0.2.1") -> int:
+    response = world.client.get(
         "/api/v1/events?recipient=x",
         headers={"Authorization": f"Bearer {token}"},
         environ_base={"REMOTE_ADDR": address},
     )
-    return answer.status_code
+    return response.status_code
 
 
-def test_who_where_and_why(world: World, alice: Caller) -> None:
+def test_entry_records_actor_route_and_reason(world: World, alice: Caller) -> None:
     narrow = world.narrowed(alice, verbs("main", "read"))
-    answer = narrow.post("A/inbox/claim", {})
+    response = narrow.post("A/inbox/claim", {})
     (entry,) = refusals(world)
     assert (entry.chain_id, entry.outcome) == (world.tenants["acme"], "refused")
     assert (entry.actor_kind, entry.actor_id) == ("agent", alice.id)
     assert entry.target == "POST /api/v1/agents/<agent_id>/inbox/claim"
-    assert entry.reason == answer.json["detail"]
-    assert (entry.address, entry.request_id) == ("127.0.0.1", answer.json["request_id"])
+    assert entry.reason == response.json["detail"]
+    assert (entry.address, entry.request_id) == ("127.0.0.1", response.json["request_id"])
 
 
-def test_one_a_minute_of_a_kind(world: World, clock: Clock, alice: Caller, bob: Caller) -> None:
+def test_denials_are_recorded_once_a_minute_per_caller_and_kind(
+    world: World, clock: Clock, alice: Caller, bob: Caller
+) -> None:
     narrow = world.narrowed(alice, verbs("main", "read"))
     for _ in range(5):
         assert narrow.post("A/inbox/claim", {}).status_code == 403
@@ -74,31 +80,33 @@ def test_one_a_minute_of_a_kind(world: World, clock: Clock, alice: Caller, bob: 
     assert [entry.reason for entry in refusals(world)][1:] == ["another's address"]
     assert bob.get(f"/api/v1/agents/{alice.id}/inbox").status_code == 404
     assert refusals(world)[2].actor_id == bob.id
-    clock.now += SECONDS
+    clock.now += WINDOW_SECONDS
     assert narrow.post("A/inbox/claim", {}).status_code == 403
     assert len(refusals(world)) == 4
 
 
-def test_strangers_fill_nothing_and_hide_nobody(world: World, clock: Clock, alice: Caller) -> None:
+def test_anonymous_denials_are_capped_and_do_not_hide_others(
+    world: World, clock: Clock, alice: Caller
+) -> None:
     for number in range(50):
-        assert ask(world, "rubbish", f"192.0.2.{number}") == 401
+        assert status_with_token(world, "rubbish", f"192.0.2.{number}") == 401
     found = refusals(world)
-    assert len(found) == MOST_OF_STRANGERS
-    assert {entry.chain_id for entry in found} == {PLATFORM}
+    assert len(found) == MAX_ANONYMOUS_ENTRIES
+    assert {entry.chain_id for entry in found} == {PLATFORM_CHAIN_ID}
     assert {(entry.actor_kind, entry.actor_id) for entry in found} == {("client", None)}
     assert world.narrowed(alice, verbs("main", "read")).post("A/inbox/claim", {}).status_code == 403
     assert refusals(world)[-1].actor_id == alice.id
 
 
-def test_a_network_of_ipv6_is_one_stranger(world: World, clock: Clock) -> None:
+def test_ipv6_network_counts_as_one_caller(world: World, clock: Clock) -> None:
     for number in range(3):
-        assert ask(world, "rubbish", f"2001:db8::{number}") == 401
+        assert status_with_token(world, "rubbish", f"2001:db8::{number}") == 401
     assert len(refusals(world)) == 1
-    assert ask(world, "rubbish", "2001:db8:0:1::1") == 401
+    assert status_with_token(world, "rubbish", "2001:db8:0:1::1") == 401
     assert len(refusals(world)) == 2
 
 
-def test_a_token_that_was_withdrawn_is_an_alarm_of_its_tenant(world: World, alice: Caller) -> None:
+def test_token_of_disabled_agent_is_audited_in_its_tenant(world: World, alice: Caller) -> None:
     admin = administrator(world)
     assert admin.post(f"admin/agents/{alice.id}/disable").status_code == 200
     let_states_age(world)
@@ -106,12 +114,12 @@ def test_a_token_that_was_withdrawn_is_an_alarm_of_its_tenant(world: World, alic
     (entry,) = refusals(world)
     assert entry.chain_id == world.tenants["acme"]
     assert entry.reason == "the token does not hold (principal_gone)"
-    # whoever has the token may be anybody
+    # Anyone could hold the token, so the actor is an anonymous client.
     assert (entry.actor_kind, entry.actor_id) == ("client", alice.id)
     assert alice.token not in repr(entry)
 
 
-def test_no_token_and_one_that_is_over_are_nothing_to_know(world: World, alice: Caller) -> None:
+def test_missing_and_expired_tokens_are_not_audited(world: World, alice: Caller) -> None:
     assert world.client.get("/api/v1/events").status_code == 401
     before = replace(alice)  # with the token of now
     world.pass_time(700)
@@ -119,7 +127,7 @@ def test_no_token_and_one_that_is_over_are_nothing_to_know(world: World, alice: 
     assert refusals(world) == []
 
 
-def test_an_audit_that_cannot_be_written_changes_no_answer(
+def test_audit_failure_does_not_change_the_response(
     world: World, alice: Caller, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     narrow = world.narrowed(alice, verbs("main", "read"))
@@ -129,16 +137,16 @@ def test_an_audit_that_cannot_be_written_changes_no_answer(
         raise Overloaded
 
     monkeypatch.setattr(world.house.database, "run", busy)
-    answer = narrow.post("A/inbox/claim", {})
-    assert answer.status_code == 403
-    assert f"refusal_not_audited request_id={answer.json['request_id']}" in caplog.text
+    response = narrow.post("A/inbox/claim", {})
+    assert response.status_code == 403
+    assert f"refusal_not_audited request_id={response.json['request_id']}" in caplog.text
 
 
-def test_two_processes_have_a_minute_each(world: World, alice: Caller) -> None:
-    """Counting them in the database would cost what the limit is to spare."""
+def test_rate_limit_is_per_process(world: World, alice: Caller) -> None:
+    """A shared counter would cause the database writes that the limit avoids."""
     database = world.house.database
-    refused = RefusedCall(Origin(Actor(ActorKind.CLIENT)), alice.id, "k", "GET /", "why")
-    for one in (Refusals(database), Refusals(database)):
-        one.note(refused)
-        one.note(refused)
+    refused = DeniedRequest(AuditContext(Actor(ActorKind.CLIENT)), alice.id, "k", "GET /", "why")
+    for one in (DenialRecorder(database), DenialRecorder(database)):
+        one.record(refused)
+        one.record(refused)
     assert len(refusals(world)) == 2

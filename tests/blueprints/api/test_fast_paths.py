@@ -15,14 +15,14 @@ from hypothesis import strategies as st
 from blueprints.agents.turn import TurnBody
 from blueprints.api import raw_json
 from blueprints.api.parsing import read_body
-from blueprints.api.raw_json import NoObject, Raw, read_object
-from blueprints.producers.schemas import AddressedMessage, AddressedMessages, publications_of
+from blueprints.api.raw_json import InvalidJsonObject, RawJson, read_object
+from blueprints.producers.schemas import AddressedMessage, AddressedMessages, build_publications
 from restante.errors import ValidationFailed
-from restante.inbox.envelope import event_json
+from restante.inbox.envelope import serialize_event
 from restante.inbox.json_text import iter_members
-from restante.inbox.leasing.claim_id import claimed_json
+from restante.inbox.leasing.claim_id import serialize_claimed_event
 from restante.inbox.publishing.publication import Publication
-from restante.lifecycle import STATUS_OF, Gate
+from restante.lifecycle import STATUS_BY_STATE, State
 from tests.support.json_texts import OBJECTS, SCALARS, TEXT, VALUES, arrays, padded
 
 KEPT = frozenset({"payload", "result"})
@@ -47,7 +47,7 @@ def assert_same(read: Any, plain: Any, text: bytes) -> None:
         assert read.keys() == plain.keys()
         for name, value in plain.items():
             if name in KEPT and value is not None:
-                assert type(read[name]) is Raw
+                assert type(read[name]) is RawJson
                 assert json.loads(read[name].text) == value
                 assert read[name].text == read[name].text.strip()
                 assert read[name].text in text
@@ -57,7 +57,7 @@ def assert_same(read: Any, plain: Any, text: bytes) -> None:
         for index, (one, other) in enumerate(zip(read, plain, strict=True)):
             assert_same(one, other, text)
             for name in KEPT & one.keys() if type(one) is dict else ():
-                more = one[name].more if one[name] is not None else []
+                more = one[name].siblings if one[name] is not None else []
                 followers = read[index + 1 : index + 1 + len(more)]
                 assert [item[name] for item in followers] == more
                 assert all({**item, name: 0} == {**one, name: 0} for item in followers)
@@ -90,10 +90,10 @@ def test_scanner_agrees_with_json_loads(body: str) -> None:
     if depth(pairs) > 6:  # no valid request is this deep, so only a crash would be a fault
         try:
             read_object(text, KEPT)
-        except NoObject:
+        except InvalidJsonObject:
             return
     elif has_repeated_name(pairs):
-        with pytest.raises(NoObject, match="twice"):
+        with pytest.raises(InvalidJsonObject, match="twice"):
             read_object(text, KEPT)
     else:
         assert_same(read_object(text, KEPT), json.loads(body), text)
@@ -103,16 +103,16 @@ def raw_texts(body: bytes, **options: Any) -> Any:
     """Return the parsed body with each raw member as its text and type, or None if it is refused."""
 
     def plain(value: Any) -> Any:
-        if type(value) is Raw:
+        if type(value) is RawJson:
             kind = value.value.get("type") if type(value.value) is dict else None
-            return value.text, type(value.value), type(kind) is str and kind, len(value.more)
+            return value.text, type(value.value), type(kind) is str and kind, len(value.siblings)
         if type(value) is dict:
             return {name: plain(inner) for name, inner in value.items()}
         return list(map(plain, value)) if type(value) is list else value
 
     try:
         return plain(read_object(body, KEPT, **options))
-    except NoObject:
+    except InvalidJsonObject:
         return None
 
 
@@ -150,9 +150,9 @@ _SETTINGS: Any = SimpleNamespace(payload_limit_bytes=1 << 20, max_delay_days=366
 def expanded(body: Any) -> list[Publication]:
     """Return one publication for each message of a validated body."""
     return [
-        replace(one, payload=payload, more=())
-        for one in publications_of(body, _SETTINGS, here=None, traceparent=None)
-        for payload in (one.payload, *one.more)
+        replace(one, payload=payload, extra_payloads=())
+        for one in build_publications(body, _SETTINGS, path_agent_id=None, traceparent=None)
+        for payload in (one.payload, *one.extra_payloads)
     ]
 
 
@@ -205,9 +205,9 @@ def rfc3339(moment: datetime | None) -> str | None:
     return None if moment is None else f"{moment:%Y-%m-%dT%H:%M:%S.%f}Z"
 
 
-@given(_ROWS, TEXT, st.none() | OBJECTS, st.sampled_from(Gate), _TIMES)
+@given(_ROWS, TEXT, st.none() | OBJECTS, st.sampled_from(State), _TIMES)
 def test_event_text_agrees_with_building_a_dict(
-    row: Any, text: str, payload: str | None, state: Gate, now: datetime
+    row: Any, text: str, payload: str | None, state: State, now: datetime
 ) -> None:
     publication = Publication(recipients=(), project="p", type=text, payload=b"", ordering_key=text)
     envelope = publication.envelope(_PRODUCER, now)
@@ -216,20 +216,22 @@ def test_event_text_agrees_with_building_a_dict(
         **json.loads(envelope),
         "event_id": f"evt_{row.event_id.hex()}",
         "sequence_number": row.sequence_number,
-        "status": STATUS_OF[state],
+        "status": STATUS_BY_STATE[state],
         "attempts": row.attempts,
         "max_attempts": row.max_attempts,
         "ordering_sequence": row.ordering_sequence,
         "available_at": rfc3339(row.available_at),
-        "not_before": rfc3339(row.not_before) if state is Gate.DELAYED else None,
+        "not_before": rfc3339(row.not_before) if state is State.DELAYED else None,
         "expires_at": rfc3339(row.expires_at),
         "redriven": bool(row.redriven),
         "payload": json.loads(payload or "null"),
     }
-    assert json.loads(event_json(row, envelope, stored, status=state)) == plain
+    assert json.loads(serialize_event(row, envelope, stored, status=state)) == plain
 
     content = SimpleNamespace(envelope=envelope, payload=stored, progress=None)
-    claimed = json.loads(claimed_json(row, content, generation=3, attempts=2, ends=now, now=now))
+    claimed = json.loads(
+        serialize_claimed_event(row, content, generation=3, attempts=2, lease_end=now, now=now)
+    )
     lease = {
         "status": "claimed",
         "attempts": 2,

@@ -1,4 +1,4 @@
-"""Numbers and instants of bodies: read as they are meant, refused where they are not."""
+"""Test how numbers, timestamps and keys in request bodies are parsed."""
 
 from __future__ import annotations
 
@@ -8,19 +8,17 @@ from datetime import datetime
 import pytest
 from pydantic import ValidationError
 
-from blueprints.api.fields import Body, Instant, Limit, Seconds, Tidy
-from restante.accounts.names import is_tidy
+from blueprints.api.fields import Limit, PrintableText, RequestModel, Seconds, Timestamp
+from restante.accounts.names import has_no_controls
 from restante.coordination.memory import check_key
 from restante.errors import ValidationFailed
 
 
-class Sample(Body):
-    """One of each."""
-
+class Sample(RequestModel):
     limit: Limit = 1
     seconds: Seconds = 0.0
-    at: Instant | None = None
-    key: Tidy = ""
+    at: Timestamp | None = None
+    key: PrintableText = ""
 
 
 @pytest.mark.parametrize(
@@ -34,7 +32,7 @@ class Sample(Body):
         ("2016-12-31T23:59:60Z", datetime(2017, 1, 1)),
     ],
 )
-def test_instants_of_rfc_3339_are_read(text: str, meant: datetime) -> None:
+def test_rfc_3339_timestamps_are_parsed(text: str, meant: datetime) -> None:
     assert Sample(at=text).at == meant  # type: ignore[arg-type]  # as it comes in
 
 
@@ -53,7 +51,7 @@ def test_instants_of_rfc_3339_are_read(text: str, meant: datetime) -> None:
         *("٢٠٣١-05-01T09:30:00Z", "2031-05-01T09:30:00Z\n", 1_935_394_200, True),
     ],
 )
-def test_what_is_no_instant_is_refused(text: object) -> None:
+def test_invalid_timestamp_is_rejected(text: object) -> None:
     with pytest.raises(ValidationError):
         Sample(at=text)  # type: ignore[arg-type]  # as it comes in
 
@@ -62,31 +60,31 @@ def test_names_and_keys_have_no_control_characters() -> None:
     for number in range(0x100):
         text = f"a{chr(number)}"
         if unicodedata.category(chr(number)) == "Cc":
-            assert not is_tidy(text)
+            assert not has_no_controls(text)
             with pytest.raises(ValidationError, match="pattern"):
                 Sample(key=text)
             with pytest.raises(ValidationFailed):
                 check_key(text, "/key")
         else:
-            assert is_tidy(text)
+            assert has_no_controls(text)
             assert Sample(key=text).key == text
             check_key(text, "/key")
 
 
 @pytest.mark.parametrize(("given", "meant"), [(7, 7), (7.0, 7), (1, 1), (1000, 1000)])
-def test_json_knows_one_kind_of_number(given: float, meant: int) -> None:
+def test_whole_float_is_accepted_as_integer(given: float, meant: int) -> None:
     read = Sample(limit=given)  # type: ignore[arg-type]  # as it comes in
     assert read.limit == meant
     assert type(read.limit) is int
 
 
 @pytest.mark.parametrize("given", [0, 1001, 7.5, "7", True, None, [7], 1e300, -1])
-def test_an_integer_is_neither_guessed_nor_bent(given: object) -> None:
+def test_invalid_integer_is_rejected_not_coerced(given: object) -> None:
     with pytest.raises(ValidationError):
         Sample(limit=given)  # type: ignore[arg-type]  # as it comes in
 
 
 @pytest.mark.parametrize("given", [-0.001, float("inf"), float("nan"), "1", True, 1e12])
-def test_a_length_is_a_number_of_seconds_within_reason(given: object) -> None:
+def test_invalid_duration_is_rejected(given: object) -> None:
     with pytest.raises(ValidationError):
         Sample(seconds=given)  # type: ignore[arg-type]  # as it comes in

@@ -1,4 +1,4 @@
-"""Signatures that do not hold: with what they are refused, and which of two faults is told."""
+"""Test the errors for invalid signatures, and the order of the checks."""
 
 from __future__ import annotations
 
@@ -7,7 +7,13 @@ from typing import Any
 
 import pytest
 
-from tests.blueprints.support.signed_requests import AUTHORITY, CLAIM, minted, signed, told
+from tests.blueprints.support.signed_requests import (
+    AUTHORITY,
+    CLAIM,
+    create_signer,
+    signed,
+    status_and_slug,
+)
 from tests.blueprints.support.signer import Signer
 from tests.blueprints.support.world import Caller, World, unknown_id
 
@@ -19,8 +25,7 @@ def settings() -> dict[str, object]:
 
 @pytest.fixture
 def signer(alice: Caller) -> Signer:
-    """Signs as alice, with a key that was minted for her."""
-    return minted(alice)
+    return create_signer(alice)
 
 
 NOW = int(time.time())
@@ -88,34 +93,36 @@ REFUSED: dict[str, tuple[dict[str, Any], str]] = {
 
 
 @pytest.mark.parametrize("why", REFUSED)
-def test_what_is_refused(alice: Caller, bob: Caller, signer: Signer, why: str) -> None:
-    how, expected = REFUSED[why]
+def test_invalid_signature_is_rejected_with_its_problem_type(
+    alice: Caller, bob: Caller, signer: Signer, why: str
+) -> None:
+    options, expected = REFUSED[why]
     bob.publish(alice)
-    answer = signed(alice, signer, "POST", "A/inbox/claim", CLAIM, **how)
-    assert "{} {}".format(*told(answer)) == expected
+    response = signed(alice, signer, "POST", "A/inbox/claim", CLAIM, **options)
+    assert "{} {}".format(*status_and_slug(response)) == expected
     if " signature-" in expected:
-        assert answer.headers["WWW-Authenticate"].startswith("Bearer ")
-        assert "error=" not in answer.headers["WWW-Authenticate"]
-        wanted = answer.headers["Accept-Signature"]
+        assert response.headers["WWW-Authenticate"].startswith("Bearer ")
+        assert "error=" not in response.headers["WWW-Authenticate"]
+        wanted = response.headers["Accept-Signature"]
         assert all(f'"{n}"' in wanted for n in ("@method", "@authority", "@path", "content-digest"))
-    assert "sha-256" not in answer.text.replace("send sha-256 or", "")
+    assert "sha-256" not in response.text.replace("send sha-256 or", "")
     assert alice.get("A/inbox").json["events"][0]["status"] == "pending"
 
 
-def test_the_order_of_the_checks(world: World, alice: Caller, signer: Signer) -> None:
-    """Bearer, fields, key, signature, digest, nonce, scope: two faults, and the first is told."""
+def test_first_failing_check_is_reported(world: World, alice: Caller, signer: Signer) -> None:
+    """The order is token, headers, key, signature, digest, nonce, scope."""
 
     def ask(method: str = "GET", path: str = "A/inbox/stats", **how: Any) -> str:
-        return told(signed(alice, signer, method, path, **how))[1]
+        return status_and_slug(signed(alice, signer, method, path, **how))[1]
 
     wrong_token = {"fields": {"Authorization": "Bearer nonsense", "Signature": "x"}}
     assert ask(**wrong_token) == "unauthenticated"
     unknown = Signer(unknown_id("key"), "x", AUTHORITY)
     late = signed(alice, unknown, "GET", "A/inbox/stats", created=NOW - 1000)
-    assert told(late)[1] == "signature-expired"
+    assert status_and_slug(late)[1] == "signature-expired"
     forged = {"Signature": "sig1=:AAAA:"}
     unknown_and_forged = signed(alice, unknown, "GET", "A/inbox/stats", fields=forged)
-    assert told(unknown_and_forged)[1] == "signature-unknown-key"
+    assert status_and_slug(unknown_and_forged)[1] == "signature-unknown-key"
     assert ask(fields=forged, sent={"data": b"x"}) == "signature-invalid"
     signed(alice, signer, "GET", "A/inbox/stats", nonce="a-nonce-to-be-replayed")
     assert ask(nonce="a-nonce-to-be-replayed", sent={"data": b"x"}) == "digest-mismatch"

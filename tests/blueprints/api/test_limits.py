@@ -1,4 +1,4 @@
-"""How much a call may bring, and what its headers may be."""
+"""Test limits on request size, event count and headers."""
 
 from __future__ import annotations
 
@@ -18,15 +18,15 @@ def settings() -> dict[str, object]:
     return {"payload_limit_bytes": 2048, "body_limit_bytes": 256 * 1024}
 
 
-def test_a_call_makes_at_most_a_thousand_events(alice: Caller) -> None:
+def test_request_creates_at_most_1000_events(alice: Caller) -> None:
     body = {"type": "t", "project": "main", "payload": {}}
     assert pointers(alice.post("A/events", {"events": [body] * 1001})) == ["/events"]
     twice = {**body, "recipients": [alice.id, "agt_" + "0" * 32]}
     assert pointers(alice.post("events", {"events": [twice] * 501})) == [""]
 
 
-def sent(world: World, alice: Caller, stream: Any, length: int | None) -> Any:
-    """The answer to a body as a server hands it over; without a length it is chunked."""
+def send_stream(world: World, alice: Caller, stream: Any, length: int | None) -> Any:
+    """Send a body as a WSGI server would. Without a length, the body is chunked."""
     environ = EnvironBuilder(
         path=alice.address("A/inbox/settle"),
         method="POST",
@@ -42,24 +42,24 @@ def sent(world: World, alice: Caller, stream: Any, length: int | None) -> Any:
 
 
 def test_a_chunked_body_is_read_and_limited(world: World, alice: Caller) -> None:
-    assert sent(world, alice, io.BytesIO(b'{"ack":[]}'), None).status_code == 200
-    answer = sent(world, alice, io.BytesIO(b" " * (256 * 1024 + 1)), None)
-    assert (answer.status_code, answer.json["type"]) == (413, "/problems/payload-too-large")
+    assert send_stream(world, alice, io.BytesIO(b'{"ack":[]}'), None).status_code == 200
+    response = send_stream(world, alice, io.BytesIO(b" " * (256 * 1024 + 1)), None)
+    assert (response.status_code, response.json["type"]) == (413, "/problems/payload-too-large")
 
 
-def test_the_body_limit_holds_before_the_body_is_read(world: World, alice: Caller) -> None:
+def test_body_limit_is_checked_before_reading(world: World, alice: Caller) -> None:
     class Untouched:
         def read(self, *size: int) -> bytes:
             raise AssertionError("the body was read")
 
-    answer = sent(world, alice, Untouched(), 256 * 1024 + 1)
-    assert (answer.status_code, answer.json["type"]) == (413, "/problems/payload-too-large")
-    assert answer.json["limit_bytes"] == 256 * 1024
+    response = send_stream(world, alice, Untouched(), 256 * 1024 + 1)
+    assert (response.status_code, response.json["type"]) == (413, "/problems/payload-too-large")
+    assert response.json["limit_bytes"] == 256 * 1024
 
 
 def test_a_body_that_ends_early_is_400(world: World, alice: Caller) -> None:
-    answer = sent(world, alice, io.BytesIO(b"{}"), 10)
-    assert (answer.status_code, answer.json["type"]) == (400, "/problems/malformed-json")
+    response = send_stream(world, alice, io.BytesIO(b"{}"), 10)
+    assert (response.status_code, response.json["type"]) == (400, "/problems/malformed-json")
 
 
 def test_the_payload_limit_counts_bytes_as_received(alice: Caller) -> None:
@@ -78,22 +78,25 @@ def test_the_payload_limit_counts_bytes_as_received(alice: Caller) -> None:
 
 @pytest.mark.parametrize("key", ["", " ", "k" * 129, "ä", "a b\x7f"])
 def test_an_idempotency_key_is_up_to_128_visible_characters(alice: Caller, key: str) -> None:
-    answer = alice.post(
+    response = alice.post(
         "events", publication(alice), headers={"Idempotency-Key": key.encode().decode("latin-1")}
     )
-    assert pointers(answer) == ["Idempotency-Key"]
+    assert pointers(response) == ["Idempotency-Key"]
 
 
-def test_unknown_recipients_answer_alike_and_write_nothing(world: World, alice: Caller) -> None:
+def test_unusable_recipients_get_the_same_error_and_write_nothing(
+    world: World, alice: Caller
+) -> None:
     world.tenant("rival", "main")
     foreign = world.agent("rival", "r", ["agent:main:read"])
     without = world.agent("acme", "w", ["agent:other:read"])
     for recipient in ("agt_" + "0" * 32, foreign.id, without.id, "agt_nonsense", "", "ä" * 64):
-        answer = alice.post("events", publication(alice, recipients=[alice.id, recipient]))
-        assert (answer.status_code, answer.json["type"]) == (422, "/problems/recipient-refused"), (
-            recipient
-        )
-        assert answer.json["recipients"] == [recipient]
+        response = alice.post("events", publication(alice, recipients=[alice.id, recipient]))
+        assert (response.status_code, response.json["type"]) == (
+            422,
+            "/problems/recipient-refused",
+        ), recipient
+        assert response.json["recipients"] == [recipient]
     reply_to = alice.post("events", publication(alice, reply_to="agt_nonsense"))
     assert reply_to.json["type"] == "/problems/recipient-refused"
     assert alice.get("A/inbox/stats").json["head"] == 0

@@ -1,4 +1,4 @@
-"""Held calls: they end when something comes, when the time is over, at revocation and at a drain."""
+"""Test that long polls end on a new event, timeout, revocation or drain."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from werkzeug.test import TestResponse
 
 from blueprints.api import endpoint
 from restante.inbox import read
-from restante.notifications.hub import Bell
+from restante.notifications.hub import Subscription
 from restante.storage.ids import Prefix, decode_id
 from restante.storage.tables.accounts import credential, granted_scope
 from tests.blueprints.support.world import Caller, World, verbs
@@ -34,16 +34,16 @@ def threads() -> Iterator[ThreadPoolExecutor]:
 
 @pytest.fixture
 def still(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Time stands still for held calls: none ends because its time is over."""
+    """Freeze the clock so that long polls never time out."""
     monkeypatch.setattr(endpoint, "time", SimpleNamespace(monotonic=lambda: 0.0))
 
 
 @pytest.fixture
 def waits(monkeypatch: pytest.MonkeyPatch) -> list[float | None]:
-    """How long calls wanted to wait at the hub; none does."""
-    asked: list[float | None] = []
-    monkeypatch.setattr(Bell, "wait", lambda _, seconds=None: asked.append(seconds))
-    return asked
+    """Record the requested wait times without waiting."""
+    requested: list[float | None] = []
+    monkeypatch.setattr(Subscription, "wait", lambda _, seconds=None: requested.append(seconds))
+    return requested
 
 
 Held = Callable[..., "Future[TestResponse]"]
@@ -51,15 +51,15 @@ Held = Callable[..., "Future[TestResponse]"]
 
 @pytest.fixture
 def held(world: World, threads: ThreadPoolExecutor, still: None) -> Iterator[Held]:
-    """Starts a call in a thread and returns once it waits at the hub."""
+    """Return a function that starts a request in a thread and waits until it subscribes."""
 
     def start(caller: Caller, method: str, path: str, **given: object) -> Future[TestResponse]:
         raw = decode_id(Prefix.AGENT, caller.id)
-        before = len(world.house.hub.at(raw or b""))
+        before = len(world.house.hub.get_subscriptions(raw or b""))
         apart = Caller(world.app.test_client(), caller.id, caller.secret, caller.token)
         future = threads.submit(apart.call, method, path, **given)
         wait_until(
-            lambda: future.done() or len(world.house.hub.at(raw or b"")) > before,
+            lambda: future.done() or len(world.house.hub.get_subscriptions(raw or b"")) > before,
             "the call is held",
         )
         return future
@@ -68,18 +68,16 @@ def held(world: World, threads: ThreadPoolExecutor, still: None) -> Iterator[Hel
     world.house.hub.drain()
 
 
-def test_a_claim_waits_for_what_is_published(
-    world: World, alice: Caller, bob: Caller, held: Held
-) -> None:
+def test_claim_waits_for_a_publish(world: World, alice: Caller, bob: Caller, held: Held) -> None:
     call = held(alice, "POST", "A/inbox/claim", json={"wait_seconds": 20})
     bob.publish(alice, project="main")
-    answer = call.result(timeout=PATIENCE_SECONDS)
-    assert [e["sequence_number"] for e in answer.json["events"]] == [1]
+    response = call.result(timeout=PATIENCE_SECONDS)
+    assert [e["sequence_number"] for e in response.json["events"]] == [1]
     raw = decode_id(Prefix.AGENT, alice.id)
-    assert world.house.hub.at(raw or b"") == ()
+    assert world.house.hub.get_subscriptions(raw or b"") == ()
 
 
-def test_a_read_waits_for_what_is_published(alice: Caller, bob: Caller, held: Held) -> None:
+def test_read_waits_for_a_publish(alice: Caller, bob: Caller, held: Held) -> None:
     call = held(alice, "GET", "A/inbox?wait_seconds=20")
     bob.publish(alice)
     assert [e["sequence_number"] for e in call.result(timeout=PATIENCE_SECONDS).json["events"]] == [
@@ -87,7 +85,7 @@ def test_a_read_waits_for_what_is_published(alice: Caller, bob: Caller, held: He
     ]
 
 
-def test_what_is_there_already_is_answered_at_once(
+def test_long_poll_returns_at_once_if_events_are_claimable(
     alice: Caller, bob: Caller, waits: list[float | None]
 ) -> None:
     bob.publish(alice)
@@ -98,7 +96,7 @@ def test_what_is_there_already_is_answered_at_once(
     assert not waits
 
 
-def test_a_page_that_ends_before_the_log_does_is_not_held(
+def test_empty_page_with_more_to_read_does_not_wait(
     world: World, ci: Caller, monkeypatch: pytest.MonkeyPatch, waits: list[float | None]
 ) -> None:
     monkeypatch.setattr(read, "PAGE_EXAMINED", 3)
@@ -111,26 +109,22 @@ def test_a_page_that_ends_before_the_log_does_is_not_held(
     assert not waits
 
 
-def test_the_first_pauses_of_a_new_agent_are_short(alice: Caller) -> None:
-    """It has just begun: an inbox is not idle from the day that time began."""
+def test_new_agent_gets_a_short_poll_interval(alice: Caller) -> None:
     assert 800 <= alice.get("A/inbox").json["next_poll_ms"] <= 1200
     assert 800 <= alice.post("A/inbox/claim", {}).json["next_poll_ms"] <= 1200
 
 
-def test_waiting_ends_with_its_time(
+def test_long_poll_ends_at_its_timeout(
     alice: Caller, waits: list[float | None], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """On a clock that the waits move, a heartbeat each."""
     clock = SimpleNamespace(monotonic=lambda: sum(filter(None, waits)))
     monkeypatch.setattr(endpoint, "time", clock)
-    answer = alice.post("A/inbox/claim", {"wait_seconds": 1})
-    assert (answer.status_code, answer.json["events"]) == (200, [])
+    response = alice.post("A/inbox/claim", {"wait_seconds": 1})
+    assert (response.status_code, response.json["events"]) == (200, [])
     assert sum(filter(None, waits)) == pytest.approx(1)
 
 
-def test_while_a_call_is_held_it_holds_no_connection(
-    world: World, alice: Caller, held: Held
-) -> None:
+def test_long_poll_holds_no_database_connection(world: World, alice: Caller, held: Held) -> None:
     calls = [held(alice, "POST", "A/inbox/claim", json={"wait_seconds": 20}) for _ in range(3)]
     pool = world.house.database.engine.pool
     assert isinstance(pool, QueuePool)
@@ -140,19 +134,21 @@ def test_while_a_call_is_held_it_holds_no_connection(
     assert [call.result(timeout=PATIENCE_SECONDS).json["events"] for call in calls] == [[], [], []]
 
 
-def test_a_drain_answers_held_calls_empty(world: World, alice: Caller, held: Held) -> None:
+def test_drain_ends_long_polls_with_empty_responses(
+    world: World, alice: Caller, held: Held
+) -> None:
     claiming = held(alice, "POST", "A/inbox/claim", json={"wait_seconds": 30})
     reading = held(alice, "GET", "A/inbox?wait_seconds=30")
     world.house.hub.drain()
     for call in (claiming, reading):
-        answer = call.result(timeout=PATIENCE_SECONDS)
-        assert (answer.status_code, answer.json["events"]) == (200, [])
-        assert "next_poll_ms" in answer.json
-    # and from now on nobody is held
+        response = call.result(timeout=PATIENCE_SECONDS)
+        assert (response.status_code, response.json["events"]) == (200, [])
+        assert "next_poll_ms" in response.json
+    # Later requests do not wait.
     assert alice.post("A/inbox/claim", {"wait_seconds": 30}).json["events"] == []
 
 
-def test_a_revoked_credential_ends_a_held_call_with_401(
+def test_revoked_credential_ends_long_poll_with_401(
     world: World, alice: Caller, held: Held
 ) -> None:
     call = held(alice, "POST", "A/inbox/claim", json={"wait_seconds": 30})
@@ -164,13 +160,11 @@ def test_a_revoked_credential_ends_a_held_call_with_401(
             .values(revoked_at=credential.c.created_at)
         )
     )
-    answer = call.result(timeout=PATIENCE_SECONDS)
-    assert (answer.status_code, answer.json["type"]) == (401, "/problems/unauthenticated")
+    response = call.result(timeout=PATIENCE_SECONDS)
+    assert (response.status_code, response.json["type"]) == (401, "/problems/unauthenticated")
 
 
-def test_a_withdrawn_grant_ends_a_held_call_with_401_too(
-    world: World, alice: Caller, held: Held
-) -> None:
+def test_removed_grant_ends_long_poll_with_401(world: World, alice: Caller, held: Held) -> None:
     call = held(alice, "POST", "A/inbox/claim", json={"wait_seconds": 30})
     raw = decode_id(Prefix.AGENT, alice.id)
     world.house.database.run(
@@ -178,12 +172,12 @@ def test_a_withdrawn_grant_ends_a_held_call_with_401_too(
             granted_scope.delete().where(granted_scope.c.principal_id == raw)
         )
     )
-    answer = call.result(timeout=PATIENCE_SECONDS)
-    assert (answer.status_code, answer.json["type"]) == (401, "/problems/unauthenticated")
+    response = call.result(timeout=PATIENCE_SECONDS)
+    assert (response.status_code, response.json["type"]) == (401, "/problems/unauthenticated")
     assert alice.get("A/inbox").status_code == 403
 
 
-def test_two_held_claims_share_what_comes(alice: Caller, bob: Caller, held: Held) -> None:
+def test_two_waiting_claims_each_get_one_event(alice: Caller, bob: Caller, held: Held) -> None:
     calls = [
         held(alice, "POST", "A/inbox/claim", json={"wait_seconds": 20, "limit": 1})
         for _ in range(2)
@@ -198,23 +192,22 @@ def test_two_held_claims_share_what_comes(alice: Caller, bob: Caller, held: Held
     assert sorted(got) == [1, 2]
 
 
-def test_a_ring_between_the_look_and_the_wait_is_heard(
+def test_publish_between_query_and_wait_is_not_missed(
     world: World,
     alice: Caller,
     bob: Caller,
     threads: ThreadPoolExecutor,
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """Published after the first look has found nothing and before the call waits."""
     looked, go_on = threading.Event(), threading.Event()
-    wait = Bell.wait
+    wait = Subscription.wait
 
-    def paused(self: Bell, timeout_seconds: float | None = None) -> bool:
+    def paused(self: Subscription, timeout_seconds: float | None = None) -> bool:
         looked.set()
         assert go_on.wait(PATIENCE_SECONDS)
         return wait(self, timeout_seconds)
 
-    monkeypatch.setattr(Bell, "wait", paused)
+    monkeypatch.setattr(Subscription, "wait", paused)
     call = threads.submit(alice.post, "A/inbox/claim", {"wait_seconds": 20})
     assert looked.wait(PATIENCE_SECONDS)
     Caller(world.app.test_client(), bob.id, bob.secret, bob.token).publish(alice)

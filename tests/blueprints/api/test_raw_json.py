@@ -1,4 +1,4 @@
-"""Payloads come out of a body as the bytes they were, whatever surrounds them."""
+"""Test that payloads are extracted from a request body byte for byte."""
 
 from __future__ import annotations
 
@@ -9,9 +9,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from blueprints.api.raw_json import NoObject, Raw, read_object
+from blueprints.api.raw_json import InvalidJsonObject, RawJson, read_object
 
-KEPT = frozenset({"payload", "result"})
+RAW_FIELDS = frozenset({"payload", "result"})
 _characters = st.characters(exclude_categories=["Cs"])
 _names = st.text(_characters, max_size=8) | st.sampled_from(["payload", "result", "events"])
 _values = st.recursive(
@@ -25,17 +25,17 @@ _values = st.recursive(
 )
 
 
-def same(read: Any, meant: Any) -> None:
-    """What was read is what was meant, and what was kept raw is its text."""
-    if type(read) is Raw:
+def assert_same(read: Any, meant: Any) -> None:
+    """Assert that a parsed value, including its raw members, equals the expected value."""
+    if type(read) is RawJson:
         assert json.loads(read.text) == read.value == meant
     elif type(read) is dict:
         assert read.keys() == meant.keys()
         for name in read:
-            same(read[name], meant[name])
+            assert_same(read[name], meant[name])
     elif type(read) is list:
         for one, other in zip(read, meant, strict=True):
-            same(one, other)
+            assert_same(one, other)
     else:
         assert read == meant
 
@@ -46,11 +46,11 @@ def same(read: Any, meant: Any) -> None:
     st.sampled_from(["ascii", "utf-8"]),
     st.sampled_from(["", " ", "\n\t "]),
 )
-def test_whatever_is_written_is_read(
+def test_any_json_object_round_trips(
     meant: dict[str, Any], indent: int | None, encoding: str, around: str
 ) -> None:
     text = around + json.dumps(meant, indent=indent, ensure_ascii=encoding == "ascii") + around
-    same(read_object(text.encode(), KEPT), meant)
+    assert_same(read_object(text.encode(), RAW_FIELDS), meant)
 
 
 @pytest.mark.parametrize(
@@ -64,10 +64,10 @@ def test_whatever_is_written_is_read(
         b'{"deep":' + b"[" * 63 + b"]" * 63 + b"}",
     ],
 )
-def test_bytes_are_kept(payload: bytes) -> None:
+def test_payload_bytes_are_preserved(payload: bytes) -> None:
     """Spacing, spelling of numbers, escapes, even a name that stands twice inside a payload."""
     body = read_object(
-        b'{"events" : [ {"payload": ' + payload + b' , "x":1},{"payload":{}}]}', KEPT
+        b'{"events" : [ {"payload": ' + payload + b' , "x":1},{"payload":{}}]}', RAW_FIELDS
     )
     assert [event["payload"].text for event in body["events"]] == [payload, b"{}"]
 
@@ -99,25 +99,25 @@ def test_bytes_are_kept(payload: bytes) -> None:
         (b'{"events":[{"a":{"b":1,"b":1}}]}', "named twice"),
     ],
 )
-def test_what_is_no_object_is_refused(text: bytes, told: str) -> None:
-    with pytest.raises(NoObject, match=told):
-        read_object(text, KEPT)
+def test_invalid_json_object_is_rejected(text: bytes, told: str) -> None:
+    with pytest.raises(InvalidJsonObject, match=told):
+        read_object(text, RAW_FIELDS)
 
 
 @given(st.binary(max_size=60))
 def test_any_bytes_are_read_or_refused(text: bytes) -> None:
     try:
-        read_object(text, KEPT)
-    except NoObject:
+        read_object(text, RAW_FIELDS)
+    except InvalidJsonObject:
         return
     assert json.loads(text) is not None
 
 
 @pytest.mark.parametrize("name", [b"payload", b"x"])
 @pytest.mark.parametrize("levels", [80, 900])
-def test_what_is_nested_beyond_use_is_refused(name: bytes, levels: int) -> None:
-    with pytest.raises(NoObject, match=r"deeper than 64 levels.* make it flatter"):
-        read_object(b'{"' + name + b'":' + b"[" * levels + b"]" * levels + b"}", KEPT)
+def test_deep_nesting_is_rejected(name: bytes, levels: int) -> None:
+    with pytest.raises(InvalidJsonObject, match=r"deeper than 64 levels.* make it flatter"):
+        read_object(b'{"' + name + b'":' + b"[" * levels + b"]" * levels + b"}", RAW_FIELDS)
 
 
 _bodies = st.sampled_from(
@@ -128,18 +128,18 @@ _behind = st.sampled_from([b"", b',"type":"a"', b',"n":{"x":1}', b' , "type" : "
 
 
 @given(st.lists(st.tuples(_before, _bodies, _behind), min_size=1, max_size=6))
-def test_objects_written_alike_are_read_as_if_each_stood_alone(
+def test_similar_batch_items_parse_independently(
     parts: list[tuple[bytes, bytes, bytes]],
 ) -> None:
-    """Whatever precedes them; and the first of a run knows those that follow."""
+    """The first item of a run of similar items lists the others as siblings."""
     texts = [b'{%b"payload":%b%b}' % part for part in parts]
-    read = read_object(b'{"events":[' + b", ".join(texts) + b"]}", KEPT)["events"]
+    read = read_object(b'{"events":[' + b", ".join(texts) + b"]}", RAW_FIELDS)["events"]
     for one, text in zip(read, texts, strict=True):
-        same(one, json.loads(text))
+        assert_same(one, json.loads(text))
     at = 0
     while at < len(read):
         payload = read[at].get("payload")
-        more = payload.more if type(payload) is Raw else []
+        more = payload.siblings if type(payload) is RawJson else []
         assert [id(read[at + 1 + k]["payload"]) for k in range(len(more))] == [*map(id, more)]
         others = [{n: v for n, v in one.items() if n != "payload"} for one in read[at:]]
         assert others[1 : 1 + len(more)] == [others[0]] * len(more)
@@ -156,13 +156,12 @@ def test_objects_written_alike_are_read_as_if_each_stood_alone(
         b'{"limit":1,"limit":":"}',
     ],
 )
-def test_a_name_that_stands_twice_is_seen_on_the_short_ways_too(text: bytes) -> None:
-    """Behind an object that was written alike, and where nothing is kept raw."""
-    with pytest.raises(NoObject, match="twice"):
-        read_object(text, KEPT)
+def test_duplicate_key_is_detected_on_fast_paths(text: bytes) -> None:
+    with pytest.raises(InvalidJsonObject, match="twice"):
+        read_object(text, RAW_FIELDS)
 
 
-def test_depth_is_no_matter_where_nothing_is_kept_raw() -> None:
+def test_depth_limit_applies_outside_raw_fields() -> None:
     deep = b'{"a":' * 500 + b"1" + b"}" * 500
-    with pytest.raises(NoObject, match="nested deeper"):
-        read_object(deep, KEPT)
+    with pytest.raises(InvalidJsonObject, match="nested deeper"):
+        read_object(deep, RAW_FIELDS)

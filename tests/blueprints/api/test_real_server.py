@@ -1,4 +1,4 @@
-"""What only a real server shows: bodies in chunks, bodies too large, held calls at SIGTERM."""
+"""Test malformed HTTP, chunked bodies and shutdown against a real server."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ class Client:
         self.token = json.loads(basic.getresponse().read())["access_token"]
 
     def post(self, path: str, body: Any, **headers: str) -> tuple[int, dict[str, Any]]:
-        """(status, answer); a body that is an iterator goes in chunks."""
+        """Return the status and JSON body. An iterator body is sent in chunks."""
         connection = http.client.HTTPConnection(self.netloc, timeout=60)
         fields = {
             "Authorization": f"Bearer {self.token}",
@@ -88,49 +88,49 @@ UNREADABLE = [
 ]
 
 
-def test_what_is_no_request_is_a_problem_as_well(served: tuple[Served, Client]) -> None:
+def test_malformed_http_returns_a_problem_response(served: tuple[Served, Client]) -> None:
     for sent, status, slug in UNREADABLE:
         with socket.create_connection(("127.0.0.1", served[0].port), timeout=30) as wire:
             wire.sendall(sent)
-            answer = http.client.HTTPResponse(wire)
-            answer.begin()
-            told = json.loads(answer.read())
-            assert (answer.status, answer.headers.get_content_type()) == (
+            response = http.client.HTTPResponse(wire)
+            response.begin()
+            reported = json.loads(response.read())
+            assert (response.status, response.headers.get_content_type()) == (
                 status,
                 "application/problem+json",
             )
-            assert (told["type"], told["status"]) == (f"/problems/{slug}", status)
-            assert told["request_id"] == answer.headers["X-Request-Id"]
-            assert told["instance"].startswith("urn:uuid:")
-            assert "secret" not in json.dumps(told)
+            assert (reported["type"], reported["status"]) == (f"/problems/{slug}", status)
+            assert reported["request_id"] == response.headers["X-Request-Id"]
+            assert reported["instance"].startswith("urn:uuid:")
+            assert "secret" not in json.dumps(reported)
             with suppress(ConnectionResetError):  # where some of it was not read
                 assert wire.recv(1) == b""  # it has hung up
 
 
-def test_chunks_limits_and_the_end_of_held_calls(served: tuple[Served, Client]) -> None:
+def test_chunked_bodies_size_limit_and_long_poll_at_sigterm(served: tuple[Served, Client]) -> None:
     server, client = served
-    status, answer = client.post("/inbox/claim", iter([b'{"lim', b'it":1}']))
-    assert (status, answer["events"]) == (200, [])
+    status, response = client.post("/inbox/claim", iter([b'{"lim', b'it":1}']))
+    assert (status, response["events"]) == (200, [])
 
     wrong = client.post("/inbox/claim", b"ZZ\r\n{}\r\n", **{"Transfer-Encoding": "chunked"})
     assert (wrong[0], wrong[1]["type"]) == (400, "/problems/malformed-json")
 
     megabyte = b" " * (1024 * 1024)
-    status, answer = client.post("/inbox/claim", iter([megabyte] * 9))
-    assert (status, answer["type"]) == (413, "/problems/payload-too-large")
-    status, answer = client.post("/inbox/claim", b"", **{"Content-Length": str(9 * 1024 * 1024)})
-    assert (status, answer["type"]) == (413, "/problems/payload-too-large")
+    status, response = client.post("/inbox/claim", iter([megabyte] * 9))
+    assert (status, response["type"]) == (413, "/problems/payload-too-large")
+    status, response = client.post("/inbox/claim", b"", **{"Content-Length": str(9 * 1024 * 1024)})
+    assert (status, response["type"]) == (413, "/problems/payload-too-large")
 
     with ThreadPoolExecutor(1) as pool:
         held = pool.submit(client.post, "/inbox/claim", b'{"wait_seconds":30}')
         wait_until(lambda: is_listening(server), "the call is held")
         os.kill(server.process.pid, signal.SIGTERM)
-        status, answer = held.result(timeout=30)
-    assert (status, answer["events"]) == (200, [])
+        status, response = held.result(timeout=30)
+    assert (status, response["events"]) == (200, [])
 
 
 def is_listening(server: Served) -> bool:
-    """The held call's connection is accepted by the worker."""
+    """Return whether the worker has accepted a connection."""
     (worker,) = server.worker_pids()
     sockets = [str(fd.readlink()) for fd in Path(f"/proc/{worker}/fd").iterdir() if fd.is_symlink()]
     port = f":{server.port:04X}"

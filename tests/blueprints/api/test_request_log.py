@@ -1,4 +1,4 @@
-"""With RESTANTE_LOG_REQUESTS every answer has its line, whoever gave it."""
+"""Test that RESTANTE_LOG_REQUESTS logs every response."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def settings() -> dict[str, object]:
         ("GET", "/nothing", {}, 404),
     ],
 )
-def test_what_is_answered_before_any_view_has_its_line(
+def test_response_sent_before_any_view_is_logged(
     world: World,
     caplog: pytest.LogCaptureFixture,
     method: str,

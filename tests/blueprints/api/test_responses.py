@@ -1,4 +1,4 @@
-"""Headers, problems and addresses: what every answer has in common."""
+"""Test the headers, error format and routing common to all responses."""
 
 from __future__ import annotations
 
@@ -15,9 +15,7 @@ from restante.storage.transaction import Session
 from tests.blueprints.support.world import Caller, World
 
 
-def test_every_answer_names_its_request_and_the_servers_version(
-    world: World, alice: Caller
-) -> None:
+def test_every_response_has_request_id_and_version_headers(world: World, alice: Caller) -> None:
     for path in (
         "/health/live",
         "/nowhere",
@@ -25,34 +23,36 @@ def test_every_answer_names_its_request_and_the_servers_version(
         "/oauth/jwks.json",
         alice.address("A/inbox"),
     ):
-        answer = world.client.get(path)
-        assert re.fullmatch(r"[0-9a-f]{32}", answer.headers["X-Request-Id"]), path
-        assert answer.headers["Restante-Version"] == __version__
-        assert answer.headers["X-Content-Type-Options"] == "nosniff"
-        assert "Set-Cookie" not in answer.headers
+        response = world.client.get(path)
+        assert re.fullmatch(r"[0-9a-f]{32}", response.headers["X-Request-Id"]), path
+        assert response.headers["Restante-Version"] == __version__
+        assert response.headers["X-Content-Type-Options"] == "nosniff"
+        assert "Set-Cookie" not in response.headers
 
 
 @pytest.mark.parametrize("sent", ["req-1", "a" * 128, "01HZX/abc:1+2=@_.x"])
 def test_a_sane_request_id_is_echoed(world: World, sent: str) -> None:
-    answer = world.client.get("/nowhere", headers={"X-Request-Id": sent})
-    assert answer.headers["X-Request-Id"] == answer.json["request_id"] == sent
+    response = world.client.get("/nowhere", headers={"X-Request-Id": sent})
+    assert response.headers["X-Request-Id"] == response.json["request_id"] == sent
 
 
 @pytest.mark.parametrize("sent", ["", "a" * 129, "a b", "<script>", "ä", "a,b"])
-def test_any_other_is_replaced(world: World, sent: str) -> None:
-    answer = world.client.get("/nowhere", headers={"X-Request-Id": sent.encode().decode("latin-1")})
-    assert re.fullmatch(r"[0-9a-f]{32}", answer.headers["X-Request-Id"])
+def test_invalid_request_id_is_replaced(world: World, sent: str) -> None:
+    response = world.client.get(
+        "/nowhere", headers={"X-Request-Id": sent.encode().decode("latin-1")}
+    )
+    assert re.fullmatch(r"[0-9a-f]{32}", response.headers["X-Request-Id"])
 
 
-def test_a_problem_is_a_problem(world: World, alice: Caller) -> None:
-    answer = alice.get("A/inbox/evt_nonsense", headers={"X-Request-Id": "r1"})
-    assert answer.content_type == "application/problem+json"
-    assert answer.headers["Cache-Control"] == "no-store"
-    assert answer.json == {
+def test_error_uses_the_problem_json_format(world: World, alice: Caller) -> None:
+    response = alice.get("A/inbox/evt_nonsense", headers={"X-Request-Id": "r1"})
+    assert response.content_type == "application/problem+json"
+    assert response.headers["Cache-Control"] == "no-store"
+    assert response.json == {
         "type": "/problems/not-found",
-        "title": "There is nothing of that name here",
+        "title": "The resource was not found",
         "status": 404,
-        "detail": "There is nothing of that name here.",
+        "detail": "The resource was not found.",
         "instance": f"/api/v1/agents/{alice.id}/inbox/evt_nonsense",
         "request_id": "r1",
     }
@@ -74,10 +74,10 @@ def test_a_problem_is_a_problem(world: World, alice: Caller) -> None:
         "/%00",
     ],
 )
-def test_an_address_has_one_spelling(world: World, path: str) -> None:
-    answer = world.client.get(path)
-    assert (answer.status_code, answer.mimetype) == (404, "application/problem+json"), path
-    assert "Location" not in answer.headers
+def test_non_canonical_path_returns_404(world: World, path: str) -> None:
+    response = world.client.get(path)
+    assert (response.status_code, response.mimetype) == (404, "application/problem+json"), path
+    assert "Location" not in response.headers
 
 
 @pytest.mark.parametrize(
@@ -99,13 +99,13 @@ def test_an_address_has_one_spelling(world: World, path: str) -> None:
 def test_other_methods_are_405_and_name_those_allowed(
     alice: Caller, method: str, path: str, allowed: str
 ) -> None:
-    answer = alice.call(method, path)
-    assert (answer.status_code, answer.json["type"]) == (405, "/problems/method-not-allowed")
-    assert answer.headers["Allow"] == allowed
+    response = alice.call(method, path)
+    assert (response.status_code, response.json["type"]) == (405, "/problems/method-not-allowed")
+    assert response.headers["Allow"] == allowed
 
 
-def test_words_below_the_inbox_are_no_events(world: World) -> None:
-    """Each has a route, so that a wrong method is 405 and not an event that is not there."""
+def test_inbox_action_names_do_not_match_as_event_ids(world: World) -> None:
+    """A wrong method on an action must return 405, not 404 for an unknown event."""
     below = {
         rule.rule.rpartition("/")[2]
         for rule in world.app.url_map.iter_rules()
@@ -120,26 +120,26 @@ def test_words_below_the_inbox_are_no_events(world: World) -> None:
 )
 def test_head_is_get_without_a_body(alice: Caller, path: str) -> None:
     alice.publish(alice)
-    got, asked = alice.get(path), alice.call("HEAD", path)
-    assert asked.status_code == got.status_code == 200
-    assert asked.data == b""
-    assert asked.content_type == got.content_type
+    got, requested = alice.get(path), alice.call("HEAD", path)
+    assert requested.status_code == got.status_code == 200
+    assert requested.data == b""
+    assert requested.content_type == got.content_type
 
 
 def test_head_never_waits(world: World, alice: Caller, monkeypatch: pytest.MonkeyPatch) -> None:
     def listen(*_: object) -> None:
         raise AssertionError("it listened")
 
-    monkeypatch.setattr(world.house.hub, "listen", listen)
+    monkeypatch.setattr(world.house.hub, "subscribe", listen)
     assert alice.call("HEAD", "A/inbox?wait_seconds=30").status_code == 200
 
 
-def test_claims_are_not_kept_by_caches(alice: Caller) -> None:
+def test_cache_control_of_claims_and_reads(alice: Caller) -> None:
     assert alice.post("A/inbox/claim", {}).headers["Cache-Control"] == "no-store"
     assert alice.get("A/inbox").headers["Cache-Control"] == "private, no-cache"
 
 
-def test_a_page_that_is_known_is_304(alice: Caller, bob: Caller) -> None:
+def test_matching_etag_returns_304(alice: Caller, bob: Caller) -> None:
     bob.publish(alice)
     first = alice.get("A/inbox")
     tag = first.headers["ETag"]
@@ -154,22 +154,20 @@ def test_a_page_that_is_known_is_304(alice: Caller, bob: Caller) -> None:
     assert (changed.status_code, changed.json["claimable"]) == (200, 0)
 
 
-def test_the_tag_of_an_empty_page_changes_when_something_is_claimable(
-    alice: Caller, bob: Caller
-) -> None:
+def test_empty_page_etag_changes_with_the_claimable_count(alice: Caller, bob: Caller) -> None:
     bob.publish(alice)
     tag = alice.get("A/inbox?after_cursor=1").headers["ETag"]
     alice.claim()
     assert alice.get("A/inbox?after_cursor=1", headers={"If-None-Match": tag}).status_code == 200
 
 
-def test_a_known_tag_never_hides_that_the_history_is_gone(alice: Caller) -> None:
+def test_matching_etag_does_not_hide_410(alice: Caller) -> None:
     tag = alice.get("A/inbox").headers["ETag"]
     gone = alice.get("A/inbox?after_cursor=9", headers={"If-None-Match": tag})
     assert (gone.status_code, gone.json["reason"]) == (410, "epoch")
 
 
-def test_the_publishers_trace_goes_with_the_event(alice: Caller, bob: Caller) -> None:
+def test_valid_traceparent_is_stored_with_the_event(alice: Caller, bob: Caller) -> None:
     trace = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01"
     body = {"recipients": [alice.id], "project": "main", "payload": {"type": "t"}}
     for sent in (trace, "00-" + "0" * 32 + "-00f067aa0ba902b7-01", "garbage", trace.upper()):
@@ -182,22 +180,22 @@ def test_the_publishers_trace_goes_with_the_event(alice: Caller, bob: Caller) ->
     ]
 
 
-def test_a_fault_of_ours_tells_nothing_but_the_request_id(
+def test_internal_error_exposes_only_the_request_id(
     world: World, alice: Caller, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     def fail(session: Session, *_: object) -> None:
         raise RuntimeError("the secret is swordfish")
 
     monkeypatch.setattr("blueprints.agents.claim.claim", fail)
-    answer = alice.post("A/inbox/claim", {}, headers={"X-Request-Id": "r500"})
-    assert (answer.status_code, answer.json["type"]) == (500, "/problems/internal-error")
-    assert "swordfish" not in answer.text
-    assert answer.json["request_id"] == "r500"
+    response = alice.post("A/inbox/claim", {}, headers={"X-Request-Id": "r500"})
+    assert (response.status_code, response.json["type"]) == (500, "/problems/internal-error")
+    assert "swordfish" not in response.text
+    assert response.json["request_id"] == "r500"
     assert "request_id=r500" in caplog.text
     assert "swordfish" in caplog.text
 
 
-def test_an_error_without_a_problem_of_its_own_is_500_and_logged(
+def test_unmapped_error_returns_500(
     world: World, alice: Caller, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     class Unforeseen(RestanteError):
@@ -207,21 +205,21 @@ def test_an_error_without_a_problem_of_its_own_is_500_and_logged(
         raise Unforeseen
 
     monkeypatch.setattr("blueprints.agents.claim.claim", fail)
-    answer = alice.post("A/inbox/claim", {})
-    assert (answer.status_code, answer.json["type"]) == (500, "/problems/internal-error")
-    assert "thought" not in answer.text
+    response = alice.post("A/inbox/claim", {})
+    assert (response.status_code, response.json["type"]) == (500, "/problems/internal-error")
+    assert "thought" not in response.text
 
 
-def test_overload_says_when_to_come_again(
+def test_overload_returns_503_with_retry_after(
     world: World, alice: Caller, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def fail(*_: object) -> None:
         raise Overloaded
 
     monkeypatch.setattr("blueprints.agents.claim.claim", fail)
-    answer = alice.post("A/inbox/claim", {})
-    assert (answer.status_code, answer.json["type"]) == (503, "/problems/overloaded")
-    assert 1 <= int(answer.headers["Retry-After"]) <= 4
+    response = alice.post("A/inbox/claim", {})
+    assert (response.status_code, response.json["type"]) == (503, "/problems/overloaded")
+    assert 1 <= int(response.headers["Retry-After"]) <= 4
 
 
 class TestRates:
@@ -260,7 +258,7 @@ def test_requests_are_counted_by_route(world: World, alice: Caller) -> None:
     assert f'http_request_seconds_count{{method="POST",route="{route}",status="200"}}' in text
 
 
-def test_a_scrape_asks_the_database_nothing(
+def test_metrics_scrape_runs_no_queries(
     world: World, alice: Caller, counted: Callable[[], Any]
 ) -> None:
     alice.publish(alice)
@@ -272,6 +270,6 @@ def test_a_scrape_asks_the_database_nothing(
 def test_readiness_ends_when_draining_begins(world: World) -> None:
     assert world.client.get("/health/ready").status_code == 200
     world.house.hub.drain()
-    answer = world.client.get("/health/ready")
-    assert (answer.status_code, answer.json) == (503, {"status": "draining"})
+    response = world.client.get("/health/ready")
+    assert (response.status_code, response.json) == (503, {"status": "draining"})
     assert world.client.get("/health/live").json == {"status": "live"}

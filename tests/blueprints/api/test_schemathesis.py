@@ -1,4 +1,4 @@
-"""Requests made from the document, valid and not: no 500, and no answer that is not documented."""
+"""Fuzz the API from its OpenAPI document and check that every response is documented."""
 
 from __future__ import annotations
 
@@ -16,27 +16,29 @@ from schemathesis.core import NotSet
 from schemathesis.specs.openapi.checks import negative_data_rejection, positive_data_acceptance
 
 from app import create_app
-from blueprints.public.openapi import document
+from blueprints.public.openapi import get_document
 from restante.permissions.scopes import TenantScope
 from restante_server.config import Settings
 from tests.blueprints.support.world import Caller, World, open_world, verbs
 from tests.support.databases import create_with_tables
 from tests.support.serving import SECRET_KEY
 
+pytestmark = pytest.mark.slow
+
 _app = create_app(Settings(database_url="sqlite:////nowhere/none.db", secret_key=SECRET_KEY))
 with _app.app_context():
-    DOCUMENT = document(_app)
+    DOCUMENT = get_document(_app)
 LABELS = [
     f"{method.upper()} {path}"
     for path, methods in DOCUMENT["paths"].items()
     for method in methods
-    # a stream has no end: tests of the doorbell have it
+    # Streams never end, so they are tested separately.
     if not path.endswith("/subscribe")
 ]
 
 
 class Served(NamedTuple):
-    """Who is there."""
+    """The application, callers and events under test."""
 
     world: World
     alice: Caller
@@ -48,10 +50,7 @@ class Served(NamedTuple):
 
 @pytest.fixture(scope="module")
 def served(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Served]:
-    """An agent that has events in several states, in a database of this module's own.
-
-    What is done to a tenant is done to another one, which an administrator has for himself.
-    """
+    """Create an agent with events in several states. Admin routes use a separate tenant."""
     url, engine = create_with_tables(
         "sqlite", "schemathesis", tmp_path_factory.mktemp("schemathesis")
     )
@@ -73,13 +72,12 @@ def served(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Served]:
 
 @pytest.fixture(scope="module")
 def schema(served: Served) -> Any:
-    """The document, read once."""
     return schemathesis.openapi.from_wsgi("/api/v1/openapi.json", served.world.app)
 
 
 @pytest.mark.parametrize("mode", list(GenerationMode), ids=lambda mode: mode.value)
 @pytest.mark.parametrize("label", LABELS)
-def test_every_answer_is_documented(
+def test_every_response_is_documented(
     served: Served, schema: Any, label: str, mode: GenerationMode
 ) -> None:
     method, _, path = label.partition(" ")
@@ -98,20 +96,20 @@ def test_every_answer_is_documented(
     def check(case: Any) -> None:
         steer(case, served, chance)
         assume(not is_another_path(path, case.path_parameters))
-        answer = case.call()
-        # what the state refuses (410, 422 for another's cursor) is no fault of the data
+        response = case.call()
+        # Valid data can still be rejected because of server state (410, 422).
         case.validate_response(
-            answer, excluded_checks=[positive_data_acceptance, negative_data_rejection]
+            response, excluded_checks=[positive_data_acceptance, negative_data_rejection]
         )
-        # to leave out a body that may be left out is no fault
+        # Omitting an optional body is valid.
         is_wrong = mode is GenerationMode.NEGATIVE and not isinstance(case.body, NotSet)
         if is_wrong and path.startswith("/api/v1"):
-            assert answer.status_code not in (201, 202), answer.text
+            assert response.status_code not in (201, 202), response.text
 
     try:
         check()
     except Unsatisfiable:
-        # there is nothing to get wrong: no body, and no parameter that has a form
+        # The operation has no body or constrained parameter to make invalid.
         assert mode is GenerationMode.NEGATIVE
         assert "requestBody" not in operation.definition.raw
 
@@ -122,7 +120,7 @@ def is_another_path(path: str, parameters: dict[str, Any]) -> bool:
     return any(one in DOCUMENT["paths"] for one in spelt - {path})
 
 
-def test_only_what_asks_another_operation_is_left_out() -> None:
+def test_is_another_path_matches_only_other_operations() -> None:
     path = "/api/v1/agents/{agent_id}/inbox/{event_id}"
     assert is_another_path(path, {"agent_id": "a", "event_id": "turn"})
     assert not is_another_path(path, {"agent_id": "turn", "event_id": "turned"})
@@ -130,7 +128,7 @@ def test_only_what_asks_another_operation_is_left_out() -> None:
 
 
 def steer(case: Any, served: Served, chance: random.Random) -> None:
-    """Mostly the own address and events that are there, so that more than 404 is seen; no long waits."""
+    """Use existing ids most of the time, to get past 404, and disable long polling."""
     if "agent_id" in case.path_parameters and chance.random() < 0.9:
         administered = case.path.startswith("/api/v1/admin/")
         agent = served.administered if administered else served.alice
@@ -145,18 +143,18 @@ def steer(case: Any, served: Served, chance: random.Random) -> None:
     if not case.path.startswith("/oauth"):
         caller = served.admin if case.path.startswith("/api/v1/admin/") else served.alice
         case.headers["Authorization"] = f"Bearer {caller.token}"
-    for said in (case.query, case.body):
-        if isinstance(said, dict) and type(said.get("wait_seconds")) in (int, float, str):
-            said["wait_seconds"] = 0
+    for overrides in (case.query, case.body):
+        if isinstance(overrides, dict) and type(overrides.get("wait_seconds")) in (int, float, str):
+            overrides["wait_seconds"] = 0
 
 
-def test_every_refusal_of_a_stream_is_documented(served: Served) -> None:
+def test_every_stream_error_is_documented(served: Served) -> None:
     """A stream that opens has no end, so requests are made by hand here."""
     world, alice = served.world, served.alice
     claimer = world.agent("acme", "claimer", verbs("main", "claim"))
     stranger = Caller(world.client, alice.id, "", claimer.token)
     world.house.hub.drain()
-    answers = [
+    responses = [
         world.client.get(alice.address("A/subscribe")),
         alice.get("A/subscribe?access_token=x"),
         claimer.get("A/subscribe"),
@@ -166,10 +164,19 @@ def test_every_refusal_of_a_stream_is_documented(served: Served) -> None:
         world.client.get(alice.address("A/subscribe?ticket=x")),
         alice.get("A/subscribe"),
     ]
-    assert [answer.status_code for answer in answers] == [401, 400, 403, 404, 422, 400, 401, 503]
+    assert [response.status_code for response in responses] == [
+        401,
+        400,
+        403,
+        404,
+        422,
+        400,
+        401,
+        503,
+    ]
     documented = DOCUMENT["paths"]["/api/v1/agents/{agent_id}/subscribe"]["get"]["responses"]
-    for answer in answers:
-        examples = documented[str(answer.status_code)]["content"]["application/problem+json"][
+    for response in responses:
+        examples = documented[str(response.status_code)]["content"]["application/problem+json"][
             "examples"
         ]
-        assert answer.json["type"].removeprefix("/problems/") in examples
+        assert response.json["type"].removeprefix("/problems/") in examples

@@ -1,4 +1,4 @@
-"""The vectors once more, byte for byte through gunicorn: what a server does to a request is there."""
+"""Run the signature test vectors byte for byte through gunicorn."""
 
 from __future__ import annotations
 
@@ -15,6 +15,8 @@ from tests.support.processes import Process
 from tests.support.serving import ROOT
 from tests.support.waiting import wait_until
 from tests.vectors import rfc9421 as vectors
+
+pytestmark = pytest.mark.slow
 
 
 @pytest.fixture(scope="module")
@@ -34,7 +36,7 @@ def port(tmp_path_factory: pytest.TempPathFactory) -> Iterator[int]:
     process.kill_group()
 
 
-def ask(
+def send_vector(
     port: int,
     vector: dict[str, Any],
     *,
@@ -43,7 +45,7 @@ def ask(
     lines: list[tuple[str, str]] | None = None,
     target: str | None = None,
 ) -> tuple[int, str]:
-    """Status and text of the answer to the vector's message."""
+    """Send the vector's message and return the response status and text."""
     message = vector["message"]
     fields = [
         *(lines or message["headers"]),
@@ -56,18 +58,18 @@ def ask(
     head += "".join(f"{name}: {value}\r\n" for name, value in fields)
     with socket.create_connection(("127.0.0.1", port), timeout=30) as connection:
         connection.sendall(head.encode("latin-1") + b"\r\n" + vectors.content_of(message))
-        answer = b"".join(iter(lambda: connection.recv(65_536), b"")).decode()
-    return int(answer.split(" ", 2)[1]), answer.partition("\r\n\r\n")[2]
+        response = b"".join(iter(lambda: connection.recv(65_536), b"")).decode()
+    return int(response.split(" ", 2)[1]), response.partition("\r\n\r\n")[2]
 
 
 @pytest.mark.parametrize("vector_id", sorted(vectors.PROFILE))
-def test_a_vector_is_judged_right(port: int, vector_id: str) -> None:
+def test_vector_gives_the_expected_result(port: int, vector_id: str) -> None:
     vector = vectors.PROFILE[vector_id]
-    status, text = ask(port, vector)
+    status, text = send_vector(port, vector)
     if vector_id in vectors.SERVER_REFUSES:
         assert status in vector["status"]
     elif vector["expected"] == "valid" or vector_id == "PV-44":
-        # the signature of PV-44 holds: what it may do is not the verifier's affair
+        # PV-44 has a valid signature. The verifier does not check authorization.
         assert status == 200, text
         assert f'keyid="{text}"' in dict(vector["message"]["headers"])["Signature-Input"]
     else:
@@ -80,34 +82,34 @@ def test_a_vector_is_judged_right(port: int, vector_id: str) -> None:
     [s for s in vectors.DATA["profile_sequences"] if not s.get("concurrent")],
     ids=lambda s: s["id"],
 )
-def test_a_sequence_is_judged_right(port: int, sequence: dict[str, Any]) -> None:
+def test_sequence_gives_the_expected_results(port: int, sequence: dict[str, Any]) -> None:
     for index, step in enumerate(sequence["steps"]):
         vector = vectors.PROFILE[step["vector"]]
-        status, text = ask(port, vector, now=step["now"], forget=index == 0)
+        status, text = send_vector(port, vector, now=step["now"], forget=index == 0)
         assert status == 200 if step["expected"] == "valid" else text == step["error"]
 
 
-def test_an_absolute_target_is_the_same_request(port: int) -> None:
+def test_absolute_form_target_is_verified_with_its_host(port: int) -> None:
     vector = vectors.PROFILE["PV-04"]
     target = f"https://{vector['message']['authority']}{vector['message']['target']}"
-    assert ask(port, vector, target=target)[0] == 200
+    assert send_vector(port, vector, target=target)[0] == 200
     elsewhere = f"https://evil.example{vector['message']['target']}"
-    assert ask(port, vector, target=elsewhere) == (401, "signature-invalid")
+    assert send_vector(port, vector, target=elsewhere) == (401, "signature-invalid")
 
 
 @pytest.mark.parametrize("added", ["?", "?x", "%20", "/", "#"])
-def test_what_is_added_to_a_target_is_seen(port: int, added: str) -> None:
+def test_modified_target_is_rejected(port: int, added: str) -> None:
     vector = vectors.PROFILE["PV-01"]
-    status, text = ask(port, vector, target=vector["message"]["target"] + added)
+    status, text = send_vector(port, vector, target=vector["message"]["target"] + added)
     assert status == 401 or (added == "#" and status == 400), text
 
 
-def test_a_field_that_came_in_two_lines_is_signed_as_two(port: int) -> None:
-    """WSGI joins them by a bare comma, RFC 9421 by a comma and a space: the signature is of the latter."""
+def test_repeated_header_lines_are_joined_as_in_rfc_9421(port: int) -> None:
+    """WSGI joins lines with a comma. RFC 9421 uses a comma and a space."""
     vector = vectors.PROFILE["PV-03"]
     key_id, target = "agent-a1-ed25519", vector["message"]["target"]
     signer = Signer(key_id, vectors.private_key(key_id), vector["message"]["authority"])
-    made = signer.fields(
+    created = signer.fields(
         "GET",
         target,
         components=(*COMPONENTS, "x-part"),
@@ -115,7 +117,7 @@ def test_a_field_that_came_in_two_lines_is_signed_as_two(port: int) -> None:
         extra={"x-part": "a, b"},
     )
     host = ("Host", vector["message"]["authority"])
-    lines = [host, *made.items(), ("X-Part", "a"), ("X-Part", "b")]
-    assert ask(port, vector, lines=lines) == (200, key_id)
-    swapped = [host, *made.items(), ("X-Part", "b"), ("X-Part", "a")]
-    assert ask(port, vector, lines=swapped) == (401, "signature-invalid")
+    lines = [host, *created.items(), ("X-Part", "a"), ("X-Part", "b")]
+    assert send_vector(port, vector, lines=lines) == (200, key_id)
+    swapped = [host, *created.items(), ("X-Part", "b"), ("X-Part", "a")]
+    assert send_vector(port, vector, lines=swapped) == (401, "signature-invalid")

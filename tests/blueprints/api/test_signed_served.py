@@ -1,4 +1,4 @@
-"""Signed calls of a served tenant that wants them: two workers on a server, one on SQLite."""
+"""Test required signatures on a real server, with two workers except on SQLite."""
 
 from __future__ import annotations
 
@@ -12,26 +12,27 @@ from urllib.parse import urlsplit
 
 import pytest
 
-from tests.acceptance.stage import token_of
+from tests.acceptance.stage import fetch_token
 from tests.blueprints.support.signer import Signer
 from tests.support.serving import RestanteCommand, Served
 from tests.support.waiting import wait_until
+
+pytestmark = pytest.mark.slow
 
 COPIES = 12
 
 
 class Caller:
-    """An agent of the tenant, over its own connection each time."""
+    """An agent that opens a new connection for each request."""
 
     def __init__(self, url: str, agent: dict[str, Any]) -> None:
         self.netloc = urlsplit(url).netloc
         self.base = f"/api/v1/agents/{agent['agent_id']}"
-        self.token = token_of(url, agent)
+        self.token = fetch_token(url, agent)
 
     def send(
         self, method: str, path: str, body: bytes = b"", fields: dict[str, str] | None = None
     ) -> tuple[int, dict[str, Any]]:
-        """Status and answer."""
         connection = http.client.HTTPConnection(self.netloc, timeout=60)
         headers = {"Authorization": f"Bearer {self.token}", **(fields or {})}
         if body:
@@ -63,36 +64,38 @@ def caller(serve: Callable[..., Served], migrated_database_url: str, backend: st
     return Caller(one.url, agent)
 
 
-def test_a_tenant_that_wants_signatures(caller: Caller) -> None:
+def test_signatures_nonces_and_key_changes_work_across_workers(caller: Caller) -> None:
     claim = b'{"limit": 1}'
     status, refused = caller.send("POST", "/inbox/claim", claim)
     assert (status, refused["type"]) == (401, "/problems/signature-missing")
     signer = caller.mint()
     assert caller.signed(signer, "POST", "/inbox/claim", claim)[0] == 200
-    # as sent, not as decoded
+    # The signature covers the encoded path.
     assert caller.signed(signer, "GET", "/inbox/evt_%2F%41?x")[0] in {404, 422}
     assert caller.signed(signer, "GET", "/inbox?projects=main%2Cmain")[0] == 200
 
-    # copies of one request at once, and over all workers exactly one is taken
+    # Exactly one of several concurrent copies succeeds, across all workers.
     fields = signer.fields("POST", f"{caller.base}/inbox/claim", claim)
     with ThreadPoolExecutor(COPIES) as pool:
         calls = [
             pool.submit(caller.send, "POST", "/inbox/claim", claim, fields) for _ in range(COPIES)
         ]
-        answers = [one.result() for one in calls]
-    statuses = Counter(status for status, _ in answers)
-    assert statuses == {200: 1, 401: COPIES - 1}, answers
-    slugs = {answer["type"] for status, answer in answers if status == 401}
+        responses = [one.result() for one in calls]
+    statuses = Counter(status for status, _ in responses)
+    assert statuses == {200: 1, 401: COPIES - 1}, responses
+    slugs = {response["type"] for status, response in responses if status == 401}
     assert slugs == {"/problems/signature-nonce-replayed"}
 
-    # a new key is known everywhere at once, an ended one nowhere a moment later
+    # A new key works on every worker at once. A deleted key stops working shortly after.
     newer = caller.mint()
     for _ in range(6):
         assert caller.signed(newer, "GET", "/inbox/stats")[0] == 200
     assert caller.signed(newer, "DELETE", f"/signing-keys/{signer.key_id}")[0] == 200
 
     def is_gone() -> bool:
-        told = [caller.signed(signer, "GET", "/inbox/stats") for _ in range(6)]
-        return all(answer.get("type") == "/problems/signature-unknown-key" for _, answer in told)
+        reported = [caller.signed(signer, "GET", "/inbox/stats") for _ in range(6)]
+        return all(
+            response.get("type") == "/problems/signature-unknown-key" for _, response in reported
+        )
 
     wait_until(is_gone, "an ended key to be unknown on every worker")

@@ -17,7 +17,7 @@ from opentelemetry.trace import SpanKind
 
 from blueprints.api import middleware
 from restante_server import tracing as where
-from restante_server.tracing import make_spans
+from restante_server.tracing import make_tracer_provider
 from tests.blueprints.support.world import Caller, World, verbs
 
 TRACE, SPAN = "4bf92f3577b34da6a3ce929d0e0e4736", "00f067aa0ba902b7"
@@ -29,19 +29,19 @@ def spans(world: World) -> InMemorySpanExporter:
     kept = InMemorySpanExporter()
     provider = TracerProvider()
     provider.add_span_processor(SimpleSpanProcessor(kept))
-    middleware.install__tracing(world.app, provider)
+    middleware.install_tracing(world.app, provider)
     return kept
 
 
 @pytest.fixture
 def traced(world: World, spans: InMemorySpanExporter) -> Caller:
-    """An agent, whose sign-in is seen no more."""
+    """Return an agent, with the spans of its token request cleared."""
     one = world.agent("acme", "alice", verbs("main"))
     spans.clear()
     return one
 
 
-def test_a_request_goes_on_with_the_trace_that_its_caller_named(
+def test_request_span_continues_the_callers_trace(
     traced: Caller, spans: InMemorySpanExporter
 ) -> None:
     body = {
@@ -50,8 +50,8 @@ def test_a_request_goes_on_with_the_trace_that_its_caller_named(
         "type": "note",
         "payload": {"n": "planted"},
     }
-    answer = traced.post("events", body, headers={"traceparent": SENT, "X-Request-Id": "r1"})
-    (event,) = answer.json["events"]
+    response = traced.post("events", body, headers={"traceparent": SENT, "X-Request-Id": "r1"})
+    (event,) = response.json["events"]
     (span,) = spans.get_finished_spans()
     assert span.name == "POST /api/v1/events"
     assert span.kind is SpanKind.SERVER
@@ -65,11 +65,11 @@ def test_a_request_goes_on_with_the_trace_that_its_caller_named(
     assert span.attributes["restante.request_id"] == "r1"
     assert span.attributes["http.response.status_code"] == 201
     assert "planted" not in span.to_json()
-    # as it was sent, whatever span there was meanwhile
+    # The event stores the caller's traceparent, not the server span.
     assert [claimed["traceparent"] for claimed in traced.claim()] == [SENT]
 
 
-def test_an_event_of_nobodys_trace_is_stored_with_that_of_its_publication(
+def test_event_without_traceparent_stores_the_publish_span(
     traced: Caller, spans: InMemorySpanExporter
 ) -> None:
     traced.publish(traced)
@@ -85,11 +85,11 @@ def test_an_event_of_nobodys_trace_is_stored_with_that_of_its_publication(
     assert settled.context.trace_id == int(TRACE, 16)
     assert settled.attributes is not None
     assert settled.attributes["restante.events"] == event["event_id"]
-    # a claim of a traced server is not one of a trace: its timeline stays empty
+    # A claim without a traceparent header adds no timeline entry.
     assert traced.get(f"A/inbox/{event['event_id']}").json["timeline"] == []
 
 
-def test_what_is_refused_and_what_names_no_route_have_their_spans(
+def test_rejected_and_unrouted_requests_have_spans(
     world: World, traced: Caller, spans: InMemorySpanExporter
 ) -> None:
     world.client.get("/nowhere/planted", headers={"traceparent": "00-planted"})
@@ -102,13 +102,13 @@ def test_what_is_refused_and_what_names_no_route_have_their_spans(
     assert not [span for span in (nowhere, refused) if "planted" in span.to_json()]
 
 
-def test_a_collector_that_is_away_does_not_hold_up_the_end(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(where, "LAST_SECONDS", 0.01)
-    away, asked = threading.Event(), threading.Event()
+def test_unreachable_collector_does_not_block_shutdown(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(where, "FLUSH_TIMEOUT_SECONDS", 0.01)
+    away, requested = threading.Event(), threading.Event()
 
     class Away(SpanExporter):
         def export(self, spans: object) -> SpanExportResult:
-            asked.set()
+            requested.set()
             away.wait(20)
             return SpanExportResult.FAILURE
 
@@ -116,9 +116,9 @@ def test_a_collector_that_is_away_does_not_hold_up_the_end(monkeypatch: pytest.M
     provider.add_span_processor(BatchSpanProcessor(Away(), schedule_delay_millis=60_000))
     provider.get_tracer("x").start_span("x").end()
     try:
-        where.send_the_last(provider)
-        assert asked.wait(20)
-        assert not away.is_set()  # it is still at it
+        where.flush_spans(provider)
+        assert requested.wait(20)
+        assert not away.is_set()  # the export is still blocked
     finally:
         away.set()
 
@@ -126,11 +126,11 @@ def test_a_collector_that_is_away_does_not_hold_up_the_end(monkeypatch: pytest.M
 def test_without_a_collector_nothing_is_traced(
     world: World, alice: Caller, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    assert world.house.spans is None
+    assert world.house.tracer_provider is None
     alice.publish(alice)
     assert alice.claim()[0]["traceparent"] is None
-    assert make_spans({}) is None
+    assert make_tracer_provider({}) is None
     named = {"OTEL_EXPORTER_OTLP_ENDPOINT": "http://127.0.0.1:1"}
-    assert make_spans({**named, "OTEL_SDK_DISABLED": "true"}) is None
-    monkeypatch.setattr(where, "can_be_had", lambda: False)
-    assert make_spans(named) is None
+    assert make_tracer_provider({**named, "OTEL_SDK_DISABLED": "true"}) is None
+    monkeypatch.setattr(where, "is_exporter_installed", lambda: False)
+    assert make_tracer_provider(named) is None

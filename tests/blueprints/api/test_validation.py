@@ -1,4 +1,4 @@
-"""What bodies, parameters and headers may be; every refusal says where and changes nothing."""
+"""Test validation of request bodies, query parameters and headers."""
 
 from __future__ import annotations
 
@@ -12,16 +12,16 @@ from tests.blueprints.support.world import Caller
 JSON = "application/json"
 
 
-def publication(alice: Caller, **said: Any) -> dict[str, Any]:
-    return {"recipients": [alice.id], "project": "main", "payload": {"type": "t"}, **said}
+def publication(alice: Caller, **overrides: Any) -> dict[str, Any]:
+    return {"recipients": [alice.id], "project": "main", "payload": {"type": "t"}, **overrides}
 
 
-def pointers(answer: Any) -> list[str]:
-    assert (answer.status_code, answer.json["type"]) == (422, "/problems/validation-error"), (
-        answer.text
+def pointers(response: Any) -> list[str]:
+    assert (response.status_code, response.json["type"]) == (422, "/problems/validation-error"), (
+        response.text
     )
-    assert all(fault["detail"] for fault in answer.json["errors"])
-    return [fault["pointer"] for fault in answer.json["errors"]]
+    assert all(fault["detail"] for fault in response.json["errors"])
+    return [fault["pointer"] for fault in response.json["errors"]]
 
 
 @pytest.mark.parametrize(
@@ -41,10 +41,10 @@ def pointers(answer: Any) -> list[str]:
     ],
     ids=lambda body: repr(body[:24]),
 )
-def test_what_is_no_json_object_is_400(alice: Caller, body: bytes) -> None:
-    answer = alice.post("A/inbox/claim", data=body, content_type=JSON)
-    assert (answer.status_code, answer.json["type"]) == (400, "/problems/malformed-json"), (
-        answer.text
+def test_body_that_is_not_a_json_object_returns_400(alice: Caller, body: bytes) -> None:
+    response = alice.post("A/inbox/claim", data=body, content_type=JSON)
+    assert (response.status_code, response.json["type"]) == (400, "/problems/malformed-json"), (
+        response.text
     )
 
 
@@ -58,8 +58,11 @@ def test_what_is_no_json_object_is_400(alice: Caller, body: bytes) -> None:
     ],
 )
 def test_other_content_types_are_415(alice: Caller, kind: str) -> None:
-    answer = alice.post("A/inbox/claim", data=b"{}", content_type=kind)
-    assert (answer.status_code, answer.json["type"]) == (415, "/problems/unsupported-media-type")
+    response = alice.post("A/inbox/claim", data=b"{}", content_type=kind)
+    assert (response.status_code, response.json["type"]) == (
+        415,
+        "/problems/unsupported-media-type",
+    )
 
 
 @pytest.mark.parametrize(
@@ -73,8 +76,8 @@ def test_a_body_without_a_content_type_is_415(alice: Caller) -> None:
     assert alice.post("A/inbox/claim", data=b"{}").status_code == 415
 
 
-def test_all_faults_are_told_at_once(alice: Caller) -> None:
-    answer = alice.post(
+def test_all_validation_errors_are_reported_together(alice: Caller) -> None:
+    response = alice.post(
         "A/inbox/claim",
         {
             "limit": 0,
@@ -85,7 +88,7 @@ def test_all_faults_are_told_at_once(alice: Caller) -> None:
             "a/b~c": 2,
         },
     )
-    assert sorted(pointers(answer)) == [
+    assert sorted(pointers(response)) == [
         *("/a~1b~0c", "/consumer", "/lease_seconds", "/limit", "/nope", "/wait_seconds"),
     ]
 
@@ -129,7 +132,7 @@ def test_all_faults_are_told_at_once(alice: Caller) -> None:
         ("evt_x/reject", {"claim_generation": 1}, "/reason"),
     ],
 )
-def test_members_out_of_place_are_422(
+def test_invalid_inbox_field_returns_422_with_pointer(
     alice: Caller, path: str, body: dict[str, Any], pointer: str
 ) -> None:
     assert pointers(alice.post(f"A/inbox/{path}", body)) == [pointer]
@@ -166,10 +169,10 @@ def test_members_out_of_place_are_422(
         ({"events": []}, "/events"),
     ],
 )
-def test_publications_out_of_place_are_422(
+def test_invalid_publish_field_returns_422_with_pointer(
     alice: Caller, said: dict[str, Any], pointer: str
 ) -> None:
-    """Alone and in a list; in the list the pointer leads into it."""
+    """Check the message both alone and in a batch."""
     if "events" in said:
         assert pointers(alice.post("events", said)) == [pointer]
         return
@@ -190,11 +193,11 @@ def test_publications_out_of_place_are_422(
         ("ack", {"result": None}),
     ],
 )
-def test_a_member_that_may_be_left_out_may_be_null(
-    alice: Caller, verb: str, body: dict[str, Any]
-) -> None:
-    answer = alice.post(f"A/inbox/evt_{'0' * 32}/{verb}", {"claim_generation": 1, **body})
-    assert answer.status_code == 404, answer.text  # read, and no such event
+def test_optional_field_may_be_null(alice: Caller, verb: str, body: dict[str, Any]) -> None:
+    response = alice.post(f"A/inbox/evt_{'0' * 32}/{verb}", {"claim_generation": 1, **body})
+    assert response.status_code == 404, (
+        response.text
+    )  # the body is valid, but the event does not exist
 
 
 def test_names_and_keys_with_control_characters_are_422(alice: Caller) -> None:
@@ -210,9 +213,9 @@ def test_names_and_keys_with_control_characters_are_422(alice: Caller) -> None:
         ("A/inbox/claim", {}, "consumer"),
         ("A/inbox/claim", {}, "claim_id"),
     ):
-        answer = alice.post(path, body | {member: "0123456789abcdef\x00"})
-        assert answer.status_code == 422, (path, member)
-        (fault,) = answer.json["errors"]
+        response = alice.post(path, body | {member: "0123456789abcdef\x00"})
+        assert response.status_code == 422, (path, member)
+        (fault,) = response.json["errors"]
         assert fault["pointer"] == f"/{member}"
         assert fault["detail"].startswith("must have no control characters")
     untyped = {**event, "type": None, "payload": {"type": "a\x9f"}}
@@ -220,28 +223,28 @@ def test_names_and_keys_with_control_characters_are_422(alice: Caller) -> None:
     assert alice.claim() == []
 
 
-def test_faults_are_told_in_our_words(alice: Caller) -> None:
+def test_validation_message_is_rewritten(alice: Caller) -> None:
     (fault,) = alice.post("A/inbox/claim", {"projects": []}).json["errors"]
     assert fault["detail"] == "must have at least 1 item"
 
 
-def test_a_number_of_any_length_is_told_its_bound(alice: Caller) -> None:
+def test_oversized_number_reports_the_maximum(alice: Caller) -> None:
     for path in ("A/inbox?after_cursor=", "A/memory?after_revision="):
         for digits in ("9223372036854775808", "1" + "0" * 25, "9" * 2000):
             (fault,) = alice.get(path + digits).json["errors"]
             assert fault["detail"] == "must be less than or equal to 9223372036854775807"
 
 
-def test_the_agents_own_address_takes_no_recipients(alice: Caller) -> None:
+def test_publish_to_agent_path_rejects_recipients(alice: Caller) -> None:
     assert pointers(alice.post("A/events", publication(alice))) == ["/recipients"]
 
 
 def test_a_recipient_named_twice_is_422(alice: Caller) -> None:
-    answer = alice.post("events", publication(alice, recipients=[alice.id, alice.id]))
-    assert pointers(answer) == ["/recipients"]
+    response = alice.post("events", publication(alice, recipients=[alice.id, alice.id]))
+    assert pointers(response) == ["/recipients"]
 
 
-def test_an_event_settled_twice_in_a_call_refuses_the_call(alice: Caller) -> None:
+def test_settling_an_event_twice_in_one_request_returns_422(alice: Caller) -> None:
     (event,) = alice.publish(alice)
     alice.claim()
     named = {"event_id": event["event_id"], "claim_generation": 1}
@@ -273,16 +276,16 @@ def test_an_event_settled_twice_in_a_call_refuses_the_call(alice: Caller) -> Non
         ("limit=%FF", ""),
     ],
 )
-def test_parameters_out_of_place_are_422(alice: Caller, query: str, name: str) -> None:
+def test_invalid_query_parameter_returns_422(alice: Caller, query: str, name: str) -> None:
     assert pointers(alice.get(f"A/inbox?{query}")) == [name]
 
 
-def test_where_there_are_no_parameters_none_are_taken(alice: Caller) -> None:
+def test_unknown_query_parameter_returns_422(alice: Caller) -> None:
     assert pointers(alice.get("A/inbox/stats?verbose=1")) == ["verbose"]
     assert pointers(alice.post("A/inbox/claim?limit=1", {})) == ["limit"]
 
 
-def test_a_list_of_receipts_has_one_name(alice: Caller) -> None:
+def test_receipt_list_requires_exactly_one_filter(alice: Caller) -> None:
     assert pointers(alice.get("events")) == [""]
     assert pointers(alice.get(f"events?correlation_id=c&recipient={alice.id}")) == [""]
     assert alice.get("events?recipient=nonsense").json == {"events": [], "next_page_token": None}

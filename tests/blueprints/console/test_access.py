@@ -1,4 +1,4 @@
-"""Who sees which page, by which methods and under which addresses; and that all of it is in the audit."""
+"""Test access control for console pages by role, method and URL, and its auditing."""
 
 from __future__ import annotations
 
@@ -7,30 +7,30 @@ import json
 import pytest
 from flask import request
 
-from blueprints.api.auth import stated_by
-from blueprints.api.problems import problem
+from blueprints.api.auth import get_access
+from blueprints.api.problems import problem_response
 from restante.accounts.operators import disable_operator
-from restante.auth.login.links import Purpose, make_link
-from restante.permissions.roles import RightMissing, Role, may
+from restante.auth.login.links import LinkPurpose, create_link
+from restante.permissions.roles import PermissionDenied, Role, role_allows
 from tests.blueprints.console.support.browser import (
     SESSION,
     Browser,
     actions,
-    audited,
+    audit_entries,
     device,
-    operator_of,
-    polled,
+    make_operator,
+    poll_device,
     signed_in,
 )
-from tests.blueprints.console.test_csrf import filled, routes
+from tests.blueprints.console.test_csrf import placeholder_url, routes
 from tests.blueprints.support.world import World, verbs
 
 CONSOLE = "console."
 HTML = {"Accept": "text/html"}
 
 
-def test_wu_037_pages_keep_to_the_table_of_roles(world: World) -> None:
-    """Every route of the console, for nobody and for each role; its token is good, its ids nobody's."""
+def test_wu_037_every_route_enforces_role_permissions(world: World) -> None:
+    """Request every route signed out and in each role, with a valid token and unknown IDs."""
     browsers = {
         role: signed_in(
             world,
@@ -44,70 +44,73 @@ def test_wu_037_pages_keep_to_the_table_of_roles(world: World) -> None:
     for rule, method in routes(world, "GET", "POST"):
         if not rule.endpoint.startswith(CONSOLE):
             continue
-        access = stated_by(world.app.view_functions[rule.endpoint])
+        access = get_access(world.app.view_functions[rule.endpoint])
         assert access is not None, rule.rule
         if not access.session or rule.rule == "/sign-out":
             continue
-        nobody = Browser(world).ask(method, filled(rule))
+        nobody = Browser(world).ask(method, placeholder_url(rule))
         assert nobody.status_code == (303 if method == "GET" else 403), rule.rule
         for role, browser in browsers.items():
             address = f"192.0.2.{20 + tried % 200}"  # wrong codes are counted per address too
             browser.address = address
-            answer = browser.ask(method, filled(rule), data={"csrf": browser.token()})
-            if access.right is not None and not may(role, access.right):
-                assert answer.status_code == 403, (rule.rule, role)
-                assert "Your role does not include this" in answer.text
-                target = audited(world)[-1].target
-                assert target in filled(rule), (rule.rule, target)  # the address, or the id in it
+            response = browser.ask(method, placeholder_url(rule), data={"csrf": browser.token()})
+            if access.permission is not None and not role_allows(role, access.permission):
+                assert response.status_code == 403, (rule.rule, role)
+                assert "Your role does not include this" in response.text
+                target = audit_entries(world)[-1].target
+                assert target in placeholder_url(rule), (
+                    rule.rule,
+                    target,
+                )  # The path, or the ID in it.
             else:
-                # 403: the page to prove anew who one is, without a link
-                assert answer.status_code in (200, 303, 403, 404, 409, 422), (rule.rule, role)
-                # a stream has no end to be read to
-                streams = answer.mimetype == "text/event-stream"
-                assert streams or "Your role" not in answer.text, (rule.rule, role)
-                answer.close()
+                # The reauthentication form returns 403 without a link.
+                assert response.status_code in (200, 303, 403, 404, 409, 422), (rule.rule, role)
+                # Reading a stream's body would block.
+                streams = response.mimetype == "text/event-stream"
+                assert streams or "Your role" not in response.text, (rule.rule, role)
+                response.close()
             tried += 1
     assert tried >= 20
 
 
-def test_a_missing_right_is_a_problem_for_programs(world: World) -> None:
+def test_permission_denied_is_a_problem_response_in_the_api(world: World) -> None:
     with world.app.test_request_context("/api/v1/events"):
-        answer = problem(RightMissing(), request)
-    told = json.loads(answer.get_data())
-    assert (answer.status_code, told["type"]) == (403, "/problems/right-missing")
-    assert told["request_id"]
+        response = problem_response(PermissionDenied(), request)
+    actual = json.loads(response.get_data())
+    assert (response.status_code, actual["type"]) == (403, "/problems/right-missing")
+    assert actual["request_id"]
 
 
-def test_wu_038_what_is_not_shown_is_refused_too(world: World) -> None:
-    """An operator of the platform sends the forms that he is not shown."""
+def test_wu_038_hidden_forms_are_also_refused(world: World) -> None:
+    """A platform admin submits forms that the console does not show to that role."""
     waiting = device(world, world.agent("acme", "a", verbs("main")).id)
     browser = signed_in(world, tenant=None, role=Role.PLATFORM_ADMIN)
     form = {"csrf": browser.token(), "user_code": waiting.user_code, "same": "yes"}
     for path in ("/device", "/device/approve", "/device/refuse"):
         assert browser.post(path, form).status_code == 403
-    assert polled(world, waiting, "nobody").value == "invalid_grant"
+    assert poll_device(world, waiting, "nobody").value == "invalid_grant"
     assert not [a for a, outcome in actions(world) if a.startswith("device") and outcome == "done"]
 
 
-def test_wu_039_a_session_of_another_is_as_one_that_never_was(world: World) -> None:
+def test_wu_039_session_of_another_tenant_returns_404(world: World) -> None:
     world.tenant("rival")
     mine = signed_in(world)
     theirs = signed_in(world, tenant="rival", email="r@example.com")
-    theirs.signs_in(operator_of(world, "rival", email="r2@example.com"))
+    theirs.signs_in(make_operator(world, "rival", email="r2@example.com"))
     theirs.get("/account")
     other = signed_in(world, tenant="rival", email="r3@example.com")
     other.get("/account")
-    entry = next(e for e in reversed(audited(world)) if e.action == "session.begin")
-    told = []
+    entry = next(e for e in reversed(audit_entries(world)) if e.action == "session.begin")
+    actual = []
     for named in (entry.target, "ses_" + "0" * 32):
-        answer = mine.post(f"/account/sessions/{named}/revoke", {"csrf": mine.token()})
-        told.append((answer.status_code, mine.heading))
-    assert told == [(404, "There is nothing here")] * 2
+        response = mine.post(f"/account/sessions/{named}/revoke", {"csrf": mine.token()})
+        actual.append((response.status_code, mine.heading))
+    assert actual == [(404, "There is nothing here")] * 2
     assert other.get("/account").status_code == 200
 
 
-def test_who_is_disabled_sees_no_page_from_then_on(world: World) -> None:
-    who = operator_of(world, role=Role.TENANT_ADMIN)
+def test_disabled_operator_loses_access_immediately(world: World) -> None:
+    who = make_operator(world, role=Role.TENANT_ADMIN)
     browser = signed_in(world, who)
     assert browser.get("/device").status_code == 200
     world.house.database.run(lambda s: disable_operator(s, who.tenant_id, who.id))
@@ -118,13 +121,13 @@ def test_who_is_disabled_sees_no_page_from_then_on(world: World) -> None:
 def test_wu_041_other_methods_are_refused(world: World, method: str) -> None:
     browser = signed_in(world, role=Role.TENANT_ADMIN)
     for path in ("/device/approve", "/sign-out", "/account"):
-        answer = browser.ask(method, path, headers=HTML)
-        # the test client says POST for `post`, as a lenient server might
-        assert answer.status_code in ((403, 405) if method == "post" else (405,)), path
+        response = browser.ask(method, path, headers=HTML)
+        # The test client uppercases `post`, as a lenient server might.
+        assert response.status_code in ((403, 405) if method == "post" else (405,)), path
     assert browser.get("/account").status_code == 200
 
 
-def test_wu_041_a_method_is_not_overridden(world: World) -> None:
+def test_wu_041_method_override_is_ignored(world: World) -> None:
     browser = signed_in(world)
     good = {"csrf": browser.token(), "_method": "POST"}
     headers = {"X-HTTP-Method-Override": "POST", **HTML}
@@ -133,7 +136,7 @@ def test_wu_041_a_method_is_not_overridden(world: World) -> None:
     assert browser.get("/account").status_code == 200
 
 
-def test_wu_041_head_is_checked_as_get_is(world: World) -> None:
+def test_wu_041_head_has_the_same_access_checks_as_get(world: World) -> None:
     for path in ("/account", "/device"):
         nobody = Browser(world)
         assert nobody.ask("HEAD", path).status_code == nobody.get(path).status_code == 303
@@ -158,12 +161,12 @@ def test_wu_041_head_is_checked_as_get_is(world: World) -> None:
         "/device%00",
     ],
 )
-def test_wu_042_a_page_has_one_address(world: World, path: str) -> None:
+def test_wu_042_non_canonical_paths_return_404(world: World, path: str) -> None:
     # the test client itself would take a path that begins with two slashes for a host
     raw = {"PATH_INFO": path} if path.startswith("//") else {}
-    answer = signed_in(world).get(path.lstrip("/"), headers=HTML, environ_overrides=raw)
-    assert answer.status_code == 404, path
-    assert "Location" not in answer.headers
+    response = signed_in(world).get(path.lstrip("/"), headers=HTML, environ_overrides=raw)
+    assert response.status_code == 404, path
+    assert "Location" not in response.headers
 
 
 @pytest.mark.parametrize(
@@ -182,27 +185,27 @@ def test_wu_042_a_page_has_one_address(world: World, path: str) -> None:
         "/static/",
     ],
 )
-def test_wu_043_style_sheets_are_all_that_is_served_as_files(world: World, path: str) -> None:
+def test_wu_043_files_outside_static_are_not_served(world: World, path: str) -> None:
     assert world.client.get(path).status_code == 404, path
 
 
-def test_wu_048_what_is_done_at_sign_in_is_in_the_audit(world: World) -> None:
-    """One entry each, with who, where and by which request; refused tries too."""
-    who = operator_of(world, role=Role.TENANT_ADMIN)
+def test_wu_048_session_and_device_actions_are_audited(world: World) -> None:
+    """Each action or refusal writes one entry with the actor, address and request ID."""
+    who = make_operator(world, role=Role.TENANT_ADMIN)
     dock = world.agent("acme", "dock", verbs("main"))
     browser = signed_in(world, who)
     steps: list[tuple[str, str]] = []
 
     def entry_of(action: str, outcome: str) -> None:
         steps.append((action, outcome))
-        entry = audited(world)[-1]
+        entry = audit_entries(world)[-1]
         assert (entry.action, entry.outcome) == (action, outcome)
         assert (entry.address, entry.chain_id) == ("192.0.2.9", who.tenant_id)
         assert entry.actor_id == who.public_id
         assert entry.request_id == browser.answer.headers["X-Request-Id"]
 
     entry_of("session.begin", "done")
-    count = len(audited(world))
+    count = len(audit_entries(world))
     for decision in ("approve", "refuse"):
         waiting = device(world, dock.id)
         browser.get("/device")
@@ -224,38 +227,38 @@ def test_wu_048_what_is_done_at_sign_in_is_in_the_audit(world: World) -> None:
     browser.post("/sign-out", {"csrf": browser.token()})
     entry_of("session.end", "done")
     # and the two entries (link, session) of the other browser's sign-in
-    assert len(audited(world)) == count + len(steps) - 1 + 2
+    assert len(audit_entries(world)) == count + len(steps) - 1 + 2
     stolen = Browser(world)
     stolen.client.set_cookie(SESSION, again, domain="127.0.0.1")
     assert stolen.get("/account").status_code == 303
 
 
-def test_wu_048_a_failed_sign_in_is_in_the_audit(world: World) -> None:
+def test_wu_048_failed_sign_in_is_audited(world: World) -> None:
     browser = Browser(world)
-    who = operator_of(world)
+    who = make_operator(world)
     browser.signs_in(who)
     spent = browser.answer.request.path
     secret = spent.rpartition("/")[2]
-    count = len(audited(world))
+    count = len(audit_entries(world))
     browser.get("/sign-in/rstl_none")
-    assert len(audited(world)) == count, "who only looks is not in it"
+    assert len(audit_entries(world)) == count, "a GET is not audited"
     link = Browser(world)
-    fresh = world.house.database.run(lambda s: make_link(s, who, Purpose.SIGN_IN))
+    fresh = world.house.database.run(lambda s: create_link(s, who, LinkPurpose.SIGN_IN))
     link.get(f"/sign-in/{fresh}")
     token = link.page.one("input", name="csrf").attributes["value"]
     link.post(f"/sign-in/{secret}", {"csrf": token})
     assert link.answer.status_code == 410
-    entry = audited(world)[-1]
+    entry = audit_entries(world)[-1]
     assert (entry.action, entry.outcome, entry.actor_kind) == ("signin.refuse", "refused", "client")
     assert (entry.target, entry.address) == (who.public_id, "192.0.2.9")
-    assert secret not in repr(audited(world))
+    assert secret not in repr(audit_entries(world))
 
 
-def test_wu_051_no_page_changes_the_audit(world: World) -> None:
-    """Nor does any call: no route below it takes more than GET but that which takes a file of it away."""
+def test_wu_051_no_route_modifies_the_audit_log(world: World) -> None:
+    """The export is the only audit route that accepts an unsafe method."""
     for rule, method in routes(world, "POST", "PUT", "PATCH", "DELETE"):
         assert "audit" not in rule.rule or rule.rule == "/audit/export", (method, rule.rule)
     browser = signed_in(world)
-    before = audited(world)
+    before = audit_entries(world)
     assert browser.post("/audit/export", {"csrf": browser.token(), "format": "csv"}).data
-    assert audited(world)[:-1] == before
+    assert audit_entries(world)[:-1] == before

@@ -1,4 +1,4 @@
-"""Every page that the URL map has: well made, light, and its forms carry their token. None is named here."""
+"""Check the markup, size and CSRF tokens of every page in the URL map."""
 
 from __future__ import annotations
 
@@ -9,39 +9,39 @@ import pytest
 from restante.permissions.roles import Role
 from tests.blueprints.console.support.browser import Browser, signed_in
 from tests.blueprints.console.support.html import Element
-from tests.blueprints.console.support.html_checks import STATIC, check_light, check_made
-from tests.blueprints.console.support.operators import template_of
-from tests.blueprints.console.test_headers import policy
-from tests.blueprints.support.resources import settle_in
+from tests.blueprints.console.support.html_checks import STATIC, check_markup, check_style_size
+from tests.blueprints.console.support.operators import make_template
+from tests.blueprints.console.test_headers import parse_csp
+from tests.blueprints.support.resources import create_resources
 from tests.blueprints.support.world import World
 from tests.browser.pages import pages_of
 
-MOST_BYTES = 120 * 1024
-"""Of a page with all that it loads, when nothing is kept from before."""
-BARE = ("/account", "/device", "/sign-in")
-"""Pages without the shell are looked at in tests of their own."""
+MAX_PAGE_BYTES = 120 * 1024
+"""The size limit for a page and its assets, with an empty cache."""
+STANDALONE_PATHS = ("/account", "/device", "/sign-in")
+"""Standalone pages, which have their own tests."""
 
 
-def ids_of(world: World) -> dict[str, str]:
-    """What is there, by the names that routes give it."""
-    home = settle_in(world, "acme", "anna")
+def seed_url_values(world: World) -> dict[str, str]:
+    """Seed a tenant and return an example value for each URL variable."""
+    home = create_resources(world, "acme", "anna")
     group = home.boss.get("admin/quarantine").json["groups"][0]
     found = {"slug": "main", "signature": group["failure_signature"]}
-    return {**asdict(home.ids), **found, "template_id": template_of(world, "acme")}
+    return {**asdict(home.ids), **found, "template_id": make_template(world, "acme")}
 
 
-def loaded(page: Element) -> list[str]:
-    """Addresses of what a browser fetches with it."""
-    found = [one.attributes["href"] for one in page.all("link")]
-    found += [one.attributes["src"] for tag in ("script", "img") for one in page.all(tag)]
-    found += [one.attributes["href"].partition("#")[0] for one in page.all("use")]
+def asset_urls(page: Element) -> list[str]:
+    """Return the URLs of the assets that the page loads."""
+    found = [item.attributes["href"] for item in page.all("link")]
+    found += [item.attributes["src"] for tag in ("script", "img") for item in page.all(tag)]
+    found += [item.attributes["href"].partition("#")[0] for item in page.all("use")]
     return sorted(set(found))
 
 
-def check(browser: Browser, path: str) -> None:
+def check_page(browser: Browser, path: str) -> None:
     page = browser.page
-    check_made(page)
-    check_light(page)
+    check_markup(page)
+    check_style_size(page)
     assert page.one("title").text.endswith("· Restante"), path
     assert page.one("html").attributes["lang"] == "en"
     for form in page.all("form"):
@@ -52,36 +52,40 @@ def check(browser: Browser, path: str) -> None:
             assert part.attributes.get("id"), (path, part.attributes)
     for cell in page.all("table"):
         assert len(cell.all("caption")) == 1, path
-    addresses = loaded(page)
+    addresses = asset_urls(page)
     assert all(address.startswith("/static/") for address in addresses), path
     files = [STATIC / address.removeprefix("/static/") for address in addresses]
     size = len(browser.answer.data) + sum(len(file.read_bytes()) for file in files)
-    assert size <= MOST_BYTES, (path, size)
-    rules = policy(browser.answer)
+    assert size <= MAX_PAGE_BYTES, (path, size)
+    rules = parse_csp(browser.answer)
     assert rules["default-src"] == "'none'"
     assert "no-store" in browser.answer.headers["Cache-Control"]
 
 
 @pytest.mark.parametrize("what", ["full", "empty"])
-def test_every_page_of_a_tenant(world: World, what: str) -> None:
+def test_every_tenant_page_passes_the_page_checks(world: World, what: str) -> None:
     full = what == "full"
-    ids = ids_of(world) if full else {"slug": "main"}
+    ids = seed_url_values(world) if full else {"slug": "main"}
     browser, looked_at = signed_in(world, role=Role.TENANT_ADMIN), 0
     for path in pages_of(world.app, Role.TENANT_ADMIN, ids):
-        answer = browser.get(path)
-        if answer.status_code != 200 or answer.mimetype != "text/html" or path.startswith(BARE):
+        response = browser.get(path)
+        if (
+            response.status_code != 200
+            or response.mimetype != "text/html"
+            or path.startswith(STANDALONE_PATHS)
+        ):
             continue
         if not browser.page.all("nav", id="main-nav"):
-            continue  # a part of a page
-        check(browser, path)
+            continue  # A fragment.
+        check_page(browser, path)
         looked_at += 1
     assert looked_at > (25 if full else 12)
 
 
-def test_every_page_of_the_platform(world: World) -> None:
+def test_every_platform_page_passes_the_page_checks(world: World) -> None:
     browser = signed_in(world, tenant=None, role=Role.PLATFORM_ADMIN)
     paths = [p for p in pages_of(world.app, Role.PLATFORM_ADMIN, {}) if p.startswith("/platform")]
     assert paths
     for path in paths:
         assert browser.get(path).status_code == 200
-        check(browser, path)
+        check_page(browser, path)

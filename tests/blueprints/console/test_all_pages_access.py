@@ -1,7 +1,4 @@
-"""Every page: signed out, in a role that it is not for, and with what is another tenant's.
-
-A route that names something new has no example in `theirs`, and the walk fails until it has.
-"""
+"""Request every page signed out, in the wrong role, and with another tenant's IDs."""
 
 from __future__ import annotations
 
@@ -10,15 +7,15 @@ from typing import Any
 import pytest
 from werkzeug.routing import Rule
 
-from blueprints.api.auth import Access, stated_by
-from restante.permissions.roles import Role, may
+from blueprints.api.auth import Access, get_access
+from restante.permissions.roles import Role, role_allows
 from tests.blueprints.console.support.browser import Browser, signed_in
-from tests.blueprints.console.support.resources import things_of
-from tests.blueprints.support.side_effects import Watch
+from tests.blueprints.console.support.resources import seed_resources
+from tests.blueprints.support.side_effects import ChangeWatcher
 from tests.blueprints.support.world import World, unknown_id
 
-SEEN = frozenset({"restante_operator_session"})
-"""That a session was seen is written once a minute."""
+SESSION_TABLES = frozenset({"restante_operator_session"})
+"""Tables that any request may write: a session's last-seen time is updated once a minute."""
 ABSENT = {
     "session_id": unknown_id("ses"),
     "job_id": unknown_id("job"),
@@ -38,11 +35,11 @@ ABSENT = {
 }
 
 
-def pages(world: World) -> list[tuple[Rule, str, Access]]:
-    """(rule, method, access) of every route for which one is signed in."""
+def session_routes(world: World) -> list[tuple[Rule, str, Access]]:
+    """Return the rule, method and access policy of every route that needs a session."""
     found = []
     for rule in world.app.url_map.iter_rules():
-        access = stated_by(world.app.view_functions[rule.endpoint])
+        access = get_access(world.app.view_functions[rule.endpoint])
         if access is not None and access.session:
             found += [
                 (rule, method, access) for method in sorted(rule.methods or ()) if method != "HEAD"
@@ -50,8 +47,8 @@ def pages(world: World) -> list[tuple[Rule, str, Access]]:
     return found
 
 
-def address(rule: Rule, ids: dict[str, str]) -> str:
-    """The rule's address; a KeyError names what there is no example of."""
+def build_url(rule: Rule, ids: dict[str, str]) -> str:
+    """Build the rule's URL. A KeyError names a variable that has no example."""
     path = rule.rule
     for name in rule.arguments:
         start = path.index("<")
@@ -61,33 +58,33 @@ def address(rule: Rule, ids: dict[str, str]) -> str:
 
 @pytest.fixture
 def theirs(world: World) -> dict[str, str]:
-    """What a tenant has that is another's, by the names that routes give it."""
+    """Return another tenant's value for each URL variable."""
     world.tenant("rival", "main", "rivals-alone")
-    return things_of(world, "rival", "rita", slug="rivals-alone")[1]
+    return seed_resources(world, "rival", "rita", slug="rivals-alone")[1]
 
 
-def test_every_page_names_what_there_is_an_example_of(world: World) -> None:
-    named = {name for rule, _, _ in pages(world) for name in rule.arguments}
+def test_every_url_variable_has_an_example(world: World) -> None:
+    named = {name for rule, _, _ in session_routes(world) for name in rule.arguments}
     assert named - ABSENT.keys() == set(), "add these to ABSENT and theirs"
 
 
-def test_who_is_signed_out_changes_nothing(world: World, theirs: dict[str, str]) -> None:
-    watch, tried = Watch(world), 0
-    for rule, method, _ in pages(world):
+def test_signed_out_requests_change_nothing(world: World, theirs: dict[str, str]) -> None:
+    watch, tried = ChangeWatcher(world), 0
+    for rule, method, _ in session_routes(world):
         what = (method, rule.rule)
         for ids in (theirs, ABSENT):
             with watch.nothing_changes(what), watch.audits(0, what):
-                answer = Browser(world).ask(method, address(rule, ids), data={"csrf": "x"})
+                response = Browser(world).ask(method, build_url(rule, ids), data={"csrf": "x"})
             if method == "GET":
-                assert answer.status_code == 303, what
-                assert answer.headers["Location"].startswith("/sign-in"), what
+                assert response.status_code == 303, what
+                assert response.headers["Location"].startswith("/sign-in"), what
             else:
-                assert answer.status_code == 403, what
+                assert response.status_code == 403, what
             tried += 1
     assert tried > 20
 
 
-def test_a_role_that_it_is_not_for_changes_nothing(world: World, theirs: dict[str, str]) -> None:
+def test_requests_in_the_wrong_role_change_nothing(world: World, theirs: dict[str, str]) -> None:
     browsers = {
         role: signed_in(
             world,
@@ -98,42 +95,44 @@ def test_a_role_that_it_is_not_for_changes_nothing(world: World, theirs: dict[st
         for role in Role
     }
     tokens = {role: browser.token() for role, browser in browsers.items()}
-    watch, tried = Watch(world), 0
-    for rule, method, access in pages(world):
+    watch, tried = ChangeWatcher(world), 0
+    for rule, method, access in session_routes(world):
         for role, browser in browsers.items():
-            if access.right is None or may(role, access.right):
+            if access.permission is None or role_allows(role, access.permission):
                 continue
             what = (method, rule.rule, role.value)
-            with watch.nothing_changes(what, but=SEEN), watch.audits(1, what):
-                answer = browser.ask(method, address(rule, theirs), data={"csrf": tokens[role]})
-            assert answer.status_code == 403, what
-            assert "Your role does not include this" in answer.text, what
+            with watch.nothing_changes(what, but=SESSION_TABLES), watch.audits(1, what):
+                response = browser.ask(method, build_url(rule, theirs), data={"csrf": tokens[role]})
+            assert response.status_code == 403, what
+            assert "Your role does not include this" in response.text, what
             tried += 1
     assert tried >= 4
 
 
 @pytest.mark.parametrize("role", [Role.OPERATOR, Role.TENANT_ADMIN])
-def test_what_is_another_tenants_is_not_there(
+def test_foreign_ids_get_the_same_404_as_unknown_ids(
     world: World, theirs: dict[str, str], role: Role
 ) -> None:
     browser = signed_in(world, role=role)
     token = browser.token()
-    watch, tried = Watch(world), 0
-    for rule, method, access in pages(world):
-        if not rule.arguments or (access.right is not None and not may(role, access.right)):
+    watch, tried = ChangeWatcher(world), 0
+    for rule, method, access in session_routes(world):
+        if not rule.arguments or (
+            access.permission is not None and not role_allows(role, access.permission)
+        ):
             continue
         what = (method, rule.rule)
-        told: list[Any] = []
+        expected: list[Any] = []
         for ids in (theirs, ABSENT):
-            with watch.nothing_changes(what, but=SEEN), watch.audits(0, what):
-                answer = browser.ask(
-                    method, address(rule, ids), data={"csrf": token, "reason": "x"}
+            with watch.nothing_changes(what, but=SESSION_TABLES), watch.audits(0, what):
+                response = browser.ask(
+                    method, build_url(rule, ids), data={"csrf": token, "reason": "x"}
                 )
-            text = answer.text.replace(answer.headers["X-Request-Id"], "")
+            text = response.text.replace(response.headers["X-Request-Id"], "")
             for name, value in ids.items():
                 text = text.replace(value, name) if len(value) > 10 else text
-            told.append((answer.status_code, answer.headers.get("Location"), text))
-        assert told[0] == told[1], what
-        assert told[0][0] == 404, (what, told[0])
+            expected.append((response.status_code, response.headers.get("Location"), text))
+        assert expected[0] == expected[1], what
+        assert expected[0][0] == 404, (what, expected[0])
         tried += 1
     assert tried >= 1

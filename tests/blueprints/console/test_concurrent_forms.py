@@ -1,11 +1,11 @@
-"""Forms of several settings in two tabs: what one did not touch stays as another has set it."""
+"""Test editing the same settings form in two browser tabs."""
 
 from __future__ import annotations
 
 import pytest
 
 from restante.permissions.roles import Role
-from tests.blueprints.console.support.browser import Browser, audited, signed_in
+from tests.blueprints.console.support.browser import Browser, audit_entries, signed_in
 from tests.blueprints.support.world import Caller, World
 
 
@@ -20,43 +20,43 @@ def other(world: World) -> Browser:
     return signed_in(world, role=Role.TENANT_ADMIN, email="b@example.com")
 
 
-def set_now(browser: Browser, path: str) -> dict[str, str]:
+def read_saved_values(browser: Browser, path: str) -> dict[str, str]:
     browser.get(path)
     return {k: v for k, v in browser.page.form(path).items() if not k.startswith("was-")}
 
 
-def test_an_old_tab_undoes_nothing_that_it_does_not_change(old: Browser, other: Browser) -> None:
+def test_stale_form_keeps_fields_it_did_not_change(old: Browser, other: Browser) -> None:
     for browser in (old, other):
         browser.get("/settings")
     other.send("/settings", redacted_paths="/iban", require_signatures="yes")
     assert old.send("/settings", max_pending="500").status_code == 303
-    now = set_now(other, "/settings")
+    now = read_saved_values(other, "/settings")
     assert (now["max_pending"], now["redacted_paths"]) == ("500", "/iban")
     assert "checked" in other.page.one("input", name="require_signatures").attributes
 
 
-def test_what_both_have_changed_is_told_and_nothing_is_written(
+def test_conflicting_edit_returns_409_and_saves_nothing(
     world: World, old: Browser, other: Browser
 ) -> None:
     for browser in (old, other):
         browser.get("/settings")
     other.send("/settings", redacted_paths="/iban\r\n/name", require_signatures="yes")
-    before, kept = len(audited(world)), set_now(other, "/settings")
-    answer = old.send("/settings", redacted_paths="/card", max_pending="500")
-    assert answer.status_code == 409
-    said = old.page.one("p", id="error-redacted_paths").text
-    assert "Another has set this meanwhile: /iban, /name. Nothing was changed." in said
+    before, kept = len(audit_entries(world)), read_saved_values(other, "/settings")
+    response = old.send("/settings", redacted_paths="/card", max_pending="500")
+    assert response.status_code == 409
+    message = old.page.one("p", id="error-redacted_paths").text
+    assert "Another has set this meanwhile: /iban, /name. Nothing was changed." in message
     assert "checked" in old.page.one("input", name="require_signatures").attributes
     typed = old.page.form("/settings")
     assert (typed["redacted_paths"], typed["max_pending"]) == ("/card", "500")
-    assert (len(audited(world)), set_now(other, "/settings")) == (before, kept)
-    # now he has seen it: sent once more it is set
+    assert (len(audit_entries(world)), read_saved_values(other, "/settings")) == (before, kept)
+    # After the conflict was shown, a second submit succeeds.
     assert old.send("/settings", require_signatures="yes").status_code == 303
-    assert set_now(other, "/settings")["redacted_paths"] == "/card"
+    assert read_saved_values(other, "/settings")["redacted_paths"] == "/card"
     assert "checked" in other.page.one("input", name="require_signatures").attributes
 
 
-def test_a_switch_that_both_have_turned_alike_is_no_quarrel(old: Browser, other: Browser) -> None:
+def test_identical_edits_do_not_conflict(old: Browser, other: Browser) -> None:
     for browser in (old, other):
         browser.get("/settings")
     other.send("/settings", require_signatures="yes")
@@ -65,27 +65,25 @@ def test_a_switch_that_both_have_turned_alike_is_no_quarrel(old: Browser, other:
     assert "checked" in other.page.one("input", name="require_signatures").attributes
 
 
-def test_a_form_that_was_refused_is_no_newer_than_it_was(old: Browser, other: Browser) -> None:
+def test_rejected_form_keeps_its_original_baseline(old: Browser, other: Browser) -> None:
     old.get("/settings")
     other.get("/settings")
     other.send("/settings", redacted_paths="/iban")
     assert old.send("/settings", max_pending="x").status_code == 422
     assert old.send("/settings", max_pending="500").status_code == 303
-    assert set_now(other, "/settings")["redacted_paths"] == "/iban"
+    assert read_saved_values(other, "/settings")["redacted_paths"] == "/iban"
 
 
 @pytest.mark.parametrize("path", ["/settings", "/projects/main"])
-def test_a_form_without_marks_writes_nothing_over_what_is_set(
-    world: World, old: Browser, path: str
-) -> None:
-    before = len(audited(world))
+def test_form_without_baseline_values_returns_409(world: World, old: Browser, path: str) -> None:
+    before = len(audit_entries(world))
     typed = {"csrf": old.token(), "on_quarantine": "hold", "max_pending": "500"}
     for more in ({}, {"was-max_pending": "x" * 2_000, "was-on_quarantine": "\x00"}):
         assert old.post(path, typed | more).status_code == 409
-    assert len(audited(world)) == before
+    assert len(audit_entries(world)) == before
 
 
-def test_a_projects_settings_in_two_tabs(
+def test_concurrent_project_edits_merge_or_conflict(
     world: World, alice: Caller, old: Browser, other: Browser
 ) -> None:
     path = "/projects/main"
@@ -93,25 +91,25 @@ def test_a_projects_settings_in_two_tabs(
         browser.get(path)
     other.send(path, unread_after_seconds="90", unit="min", unread_escalate_to="alice")
     assert old.send(path, on_quarantine="hold", unit="h").status_code == 303
-    now = set_now(other, path)
+    now = read_saved_values(other, path)
     assert (now["unread_after_seconds"], now["unread_escalate_to"]) == ("90", "alice")
     assert now["on_quarantine"] == "hold"
-    before = len(audited(world))
+    before = len(audit_entries(world))
     old.get(path)
     other.get(path)
     other.send(path, unread_after_seconds="2", unit="h", on_quarantine="skip")
     changed = {"unread_after_seconds": "3", "unit": "d", "on_quarantine": "hold"}
-    answer = old.send(path, unread_escalate_to="", **changed)
-    assert answer.status_code == 409
+    response = old.send(path, unread_escalate_to="", **changed)
+    assert response.status_code == 409
     assert "meanwhile: 2 h" in old.page.one("p", id="error-unread_after_seconds").text
     assert not old.page.all("p", id="error-on_quarantine")
     typed = old.page.form(path)
     assert (typed["unread_after_seconds"], typed["unread_escalate_to"]) == ("3", "")
-    assert typed["on_quarantine"] == "skip"  # which he did not change
-    assert len(audited(world)) == before + 1
+    assert typed["on_quarantine"] == "skip"  # This tab did not change the field.
+    assert len(audit_entries(world)) == before + 1
 
 
-def test_an_agents_scopes_in_two_tabs(alice: Caller, old: Browser, other: Browser) -> None:
+def test_stale_scope_form_keeps_newer_grants(alice: Caller, old: Browser, other: Browser) -> None:
     path = f"/scopes/{alice.id}"
     old.get(path)
     shown = [e.attributes["value"] for e in old.page.all("input", name="had")]
@@ -120,10 +118,10 @@ def test_an_agents_scopes_in_two_tabs(alice: Caller, old: Browser, other: Browse
         "csrf": old.token(),
         "agent": alice.id,
         "shown": ["main", "other"],
-        "had": [one for one in shown if one != "agent:main:claim"],
-        "grant": [one for one in shown if one != "agent:main:claim"] + ["agent:other:read"],
+        "had": [item for item in shown if item != "agent:main:claim"],
+        "grant": [item for item in shown if item != "agent:main:claim"] + ["agent:other:read"],
     }
-    # another has granted claim since this form was shown: it is not withdrawn by it
+    # Another admin granted claim after the form loaded. The form must not withdraw it.
     old.ask("POST", "/scopes/preview", data=form)
     changes = [e.attributes["value"] for e in old.page.all("input", name="change")]
     assert len(changes) == 1

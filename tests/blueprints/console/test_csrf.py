@@ -1,4 +1,4 @@
-"""Forms: whose they are, and where signing in leads. The names are those of the list of web cases."""
+"""Test CSRF protection and redirects after sign-in."""
 
 from __future__ import annotations
 
@@ -9,16 +9,16 @@ import pytest
 from sqlalchemy import select
 from werkzeug.routing import Rule
 
-from blueprints.api.auth import stated_by
-from restante.auth.login.links import Purpose, make_link
-from restante.permissions.roles import Role, may
+from blueprints.api.auth import get_access
+from restante.auth.login.links import LinkPurpose, create_link
+from restante.permissions.roles import Role, role_allows
 from restante.storage.tables import metadata
 from tests.blueprints.console.support.browser import (
     Browser,
     actions,
-    audited,
+    audit_entries,
     device,
-    operator_of,
+    make_operator,
     signed_in,
 )
 from tests.blueprints.support.world import World, verbs
@@ -35,8 +35,8 @@ def routes(world: World, *methods: str) -> list[tuple[Rule, str]]:
     ]
 
 
-def filled(rule: Rule) -> str:
-    """An address of the rule; the ids are nobody's."""
+def placeholder_url(rule: Rule) -> str:
+    """Build a URL for the rule with IDs that do not exist."""
     path = rule.rule
     for argument in rule.arguments:
         start = path.index("<")
@@ -44,8 +44,8 @@ def filled(rule: Rule) -> str:
     return path
 
 
-def rows(world: World, *left_out: str) -> dict[str, list[Any]]:
-    """All that is in the database, but what says that a session was seen."""
+def dump_tables(world: World, *left_out: str) -> dict[str, list[Any]]:
+    """Return the rows of every table except those in `left_out`."""
     return world.house.database.run(
         lambda s: {
             table.name: sorted(map(repr, s.connection().execute(select(table)).all()))
@@ -55,36 +55,36 @@ def rows(world: World, *left_out: str) -> dict[str, list[Any]]:
     )
 
 
-def test_wu_001_a_request_of_htmx_needs_the_token_like_any_other(world: World) -> None:
+def test_wu_001_htmx_request_needs_a_csrf_token(world: World) -> None:
     browser = signed_in(world, role=Role.TENANT_ADMIN)
     waiting = device(world, world.agent("acme", "a", verbs("main")).id)
-    before = rows(world, "restante_audit_entry", "restante_audit_chain")
+    before = dump_tables(world, "restante_audit_entry", "restante_audit_chain")
     form = {"user_code": waiting.user_code, "same": "yes"}
-    answer = browser.post("/device/approve", form, headers={"HX-Request": "true"})
-    assert (answer.status_code, answer.mimetype) == (403, "text/html")
-    assert rows(world, "restante_audit_entry", "restante_audit_chain") == before
+    response = browser.post("/device/approve", form, headers={"HX-Request": "true"})
+    assert (response.status_code, response.mimetype) == (403, "text/html")
+    assert dump_tables(world, "restante_audit_entry", "restante_audit_chain") == before
     assert actions(world)[-1] == ("request.refuse", "refused")
 
 
-def test_wu_002_a_token_is_of_one_session(world: World) -> None:
-    """Not another operator's, not the one of before the sign-in, not that of an ended session."""
-    who = operator_of(world)
+def test_wu_002_csrf_token_is_bound_to_one_session(world: World) -> None:
+    """Tokens of other operators and of ended sessions are rejected."""
+    who = make_operator(world)
     mine, other = signed_in(world, who), signed_in(world, email="b@example.com")
     fresh = Browser(world)
     fresh.signs_in(who)
     before = fresh.page.all("input", name="csrf")
     old = mine.token()
     mine.signs_in(who)
-    for token in (other.token(), old, *(one.attributes["value"] for one in before), "", "é" * 64):
-        answer = mine.post("/sign-out", {"csrf": token})
-        assert answer.status_code == 403, token
+    for token in (other.token(), old, *(item.attributes["value"] for item in before), "", "é" * 64):
+        response = mine.post("/sign-out", {"csrf": token})
+        assert response.status_code == 403, token
     assert mine.get("/account").status_code == 200
     assert mine.post("/sign-out", {"csrf": mine.token()}).status_code == 303
 
 
-def test_wu_002_the_token_of_the_visit_is_not_that_of_the_session(world: World) -> None:
-    who = operator_of(world)
-    secret = world.house.database.run(lambda s: make_link(s, who, Purpose.SIGN_IN))
+def test_wu_002_pre_login_token_is_invalid_after_sign_in(world: World) -> None:
+    who = make_operator(world)
+    secret = world.house.database.run(lambda s: create_link(s, who, LinkPurpose.SIGN_IN))
     browser = Browser(world)
     browser.get(f"/sign-in/{secret}")
     token = browser.page.one("input", name="csrf").attributes["value"]
@@ -92,25 +92,27 @@ def test_wu_002_the_token_of_the_visit_is_not_that_of_the_session(world: World) 
     assert browser.post("/sign-out", {"csrf": token}).status_code == 403
 
 
-def test_wu_003_every_unsafe_route_wants_a_token(world: World) -> None:
-    """Those of the console a form's, and all others a bearer's or a client's: a cookie is nothing there."""
+def test_wu_003_every_unsafe_route_requires_a_token(world: World) -> None:
+    """Console routes need a CSRF token. Other routes ignore cookies and need their own credentials."""
     browser = signed_in(world)
     tried = 0
     for rule, method in routes(world, *UNSAFE):
-        access = stated_by(world.app.view_functions[rule.endpoint])
-        before = rows(
+        access = get_access(world.app.view_functions[rule.endpoint])
+        before = dump_tables(
             world, "restante_audit_entry", "restante_audit_chain", "restante_failed_attempt"
         )
-        answer = browser.ask(method, filled(rule))
+        response = browser.ask(method, placeholder_url(rule))
         if rule.endpoint.startswith(CONSOLE):
-            # without an identity provider there is none to leave for
+            # This route returns 404 without an identity provider.
             expected = {404} if rule.rule == "/sign-in/oidc" else {403}
         else:
             assert access is not None
-            expected = {400, 401, 405} if access.public else {401}
-        assert answer.status_code in expected, (method, rule.rule)
+            expected = {400, 401, 405} if access.public_reason else {401}
+        assert response.status_code in expected, (method, rule.rule)
         assert (
-            rows(world, "restante_audit_entry", "restante_audit_chain", "restante_failed_attempt")
+            dump_tables(
+                world, "restante_audit_entry", "restante_audit_chain", "restante_failed_attempt"
+            )
             == before
         ), rule.rule
         tried += rule.endpoint.startswith(CONSOLE)
@@ -128,7 +130,7 @@ def test_wu_003_every_unsafe_route_wants_a_token(world: World) -> None:
     ],
     ids=str,
 )
-def test_wu_004_a_form_of_another_site_is_refused_with_a_good_token(
+def test_wu_004_cross_site_form_is_refused_despite_valid_token(
     world: World, headers: dict[str, str]
 ) -> None:
     browser = signed_in(world)
@@ -139,21 +141,21 @@ def test_wu_004_a_form_of_another_site_is_refused_with_a_good_token(
     assert browser.post("/sign-out", good, headers=own).status_code == 303
 
 
-def test_wu_005_reading_changes_nothing(world: World) -> None:
+def test_wu_005_get_and_head_change_nothing(world: World) -> None:
     role = Role.TENANT_ADMIN
     browser = signed_in(world, role=role)
     device(world, world.agent("acme", "a", verbs("main")).id)
-    before = rows(world)
+    before = dump_tables(world)
     for rule, _ in routes(world, "GET"):
-        access = stated_by(world.app.view_functions[rule.endpoint])
-        right = access.right if access else None
-        # what is refused for the role is in the audit
-        if not rule.endpoint.startswith(CONSOLE) or (right and not may(role, right)):
+        access = get_access(world.app.view_functions[rule.endpoint])
+        right = access.permission if access else None
+        # Skip forbidden routes, because refusals write an audit entry.
+        if not rule.endpoint.startswith(CONSOLE) or (right and not role_allows(role, right)):
             continue
         for method in ("GET", "HEAD", "GET", "HEAD"):
-            answer = browser.ask(method, filled(rule))
-            assert answer.status_code in (200, 303, 404, 405, 422), rule.rule
-    assert rows(world) == before
+            response = browser.ask(method, placeholder_url(rule))
+            assert response.status_code in (200, 303, 404, 405, 422), rule.rule
+    assert dump_tables(world) == before
 
 
 @pytest.mark.parametrize(
@@ -187,31 +189,31 @@ def test_wu_005_reading_changes_nothing(world: World) -> None:
         "",
     ],
 )
-def test_wu_012_signing_in_leads_nowhere_else(world: World, wanted: str) -> None:
-    browser, who = Browser(world), operator_of(world)
-    answer = browser.get("/sign-in", query_string={"next": wanted})
-    assert answer.status_code == 200
+def test_wu_012_sign_in_ignores_unsafe_next_url(world: World, wanted: str) -> None:
+    browser, who = Browser(world), make_operator(world)
+    response = browser.get("/sign-in", query_string={"next": wanted})
+    assert response.status_code == 200
     assert browser.cookie("restante-next") is None
     browser.client.set_cookie("restante-next", wanted, domain="127.0.0.1")
     assert browser.signs_in(who).headers["Location"] == "/overview"
 
 
 @pytest.mark.parametrize("wanted", ["/device", "/device?user_code=BCDFG-HJKLM&x=%20", "/account"])
-def test_wu_012_signing_in_leads_to_a_page_of_ours(world: World, wanted: str) -> None:
+def test_wu_012_sign_in_follows_a_local_next_url(world: World, wanted: str) -> None:
     browser = Browser(world)
     browser.get("/sign-in", query_string={"next": wanted})
-    begun = browser.signs_in(operator_of(world))
+    begun = browser.signs_in(make_operator(world))
     assert begun.headers["Location"] == wanted
     assert urlsplit(begun.headers["Location"]).netloc == ""
     assert browser.cookie("restante-next") is None
 
 
-def test_wu_012_the_way_back_of_a_page_is_a_page_of_ours(world: World) -> None:
-    """Neither Referer nor what stands in the address leads away."""
+def test_wu_012_redirects_never_leave_the_console(world: World) -> None:
+    """Neither the Referer header nor the URL can cause an external redirect."""
     browser = Browser(world)
     for path in ("//evil.example/account", "/account?next=//evil.example", "/device?user_code=%5C"):
-        answer = browser.get(path, headers={"Referer": "https://evil.example/"})
-        lead = answer.headers.get("Location", "/")
+        response = browser.get(path, headers={"Referer": "https://evil.example/"})
+        lead = response.headers.get("Location", "/")
         assert lead.startswith("/")
         assert not lead.startswith("//")
     signed = signed_in(world, role=Role.TENANT_ADMIN)
@@ -219,7 +221,7 @@ def test_wu_012_the_way_back_of_a_page_is_a_page_of_ours(world: World) -> None:
     assert out.headers["Location"] == "/signed-out"
 
 
-def test_wu_040_members_that_no_form_has_are_ignored(world: World) -> None:
+def test_wu_040_unknown_form_fields_are_ignored(world: World) -> None:
     rival_tenant = world.tenant("rival", "main")
     browser = signed_in(world, role=Role.TENANT_ADMIN)
     dock = world.agent("acme", "dock", verbs("main"))
@@ -237,7 +239,7 @@ def test_wu_040_members_that_no_form_has_are_ignored(world: World) -> None:
         "decided_by": "opr_" + "0" * 32,
     }
     assert browser.post("/device/approve", form).status_code == 200
-    entry = audited(world)[-1]
+    entry = audit_entries(world)[-1]
     assert (entry.action, entry.reason) == (
         "device.approve",
         "shed at 192.0.2.1: agent:main:claim agent:main:read",

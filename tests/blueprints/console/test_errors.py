@@ -1,4 +1,4 @@
-"""What goes wrong on pages: a page with a request id, and nothing of the inside."""
+"""Test that error pages show a request ID and no internal details."""
 
 from __future__ import annotations
 
@@ -20,17 +20,26 @@ from tests.blueprints.support.world import World, unknown_id, verbs
 from tests.support.serving import SECRET_KEY
 
 HTML = {"Accept": "text/html"}
-INSIDE = ("Traceback", "sqlalchemy", "SELECT", "swordfish", ".py", "Werkzeug", "Flask", "restante.")
+INTERNAL_STRINGS = (
+    "Traceback",
+    "sqlalchemy",
+    "SELECT",
+    "swordfish",
+    ".py",
+    "Werkzeug",
+    "Flask",
+    "restante.",
+)
 
 
-def shows_nothing(browser: Browser, status: int) -> None:
-    answer = browser.answer
-    assert (answer.status_code, answer.mimetype) == (status, "text/html")
-    assert answer.headers["X-Request-Id"] in browser.page.text
-    assert not [word for word in INSIDE if word in answer.text]
+def assert_safe_error_page(browser: Browser, status: int) -> None:
+    response = browser.answer
+    assert (response.status_code, response.mimetype) == (status, "text/html")
+    assert response.headers["X-Request-Id"] in browser.page.text
+    assert not [word for word in INTERNAL_STRINGS if word in response.text]
 
 
-def test_wu_044_what_fails_here_tells_its_request_id_alone(
+def test_wu_044_500_page_shows_only_the_request_id(
     world: World, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     def fail(*_: object, **__: object) -> None:
@@ -40,26 +49,26 @@ def test_wu_044_what_fails_here_tells_its_request_id_alone(
     browser.get("/device")
     monkeypatch.setattr("blueprints.console.login.device.look_up", fail)
     browser.send("/device", user_code="BCDFG")
-    shows_nothing(browser, 500)
+    assert_safe_error_page(browser, 500)
     assert "swordfish" in caplog.text
     assert f"request_id={browser.answer.headers['X-Request-Id']}" in caplog.text
 
 
-def test_wu_044_pages_of_what_is_refused(world: World) -> None:
+def test_wu_044_4xx_pages_reveal_no_internals(world: World) -> None:
     browser = signed_in(world, role=Role.TENANT_ADMIN)
     browser.get("/nowhere", headers=HTML)
-    shows_nothing(browser, 404)
+    assert_safe_error_page(browser, 404)
     browser.ask("DELETE", "/device", headers=HTML)
-    shows_nothing(browser, 405)
+    assert_safe_error_page(browser, 405)
     assert browser.answer.headers["Allow"] == "GET, HEAD, POST"
     browser.post("/device", {"user_code": "x" * 20_000})
-    shows_nothing(browser, 413)
+    assert_safe_error_page(browser, 413)
     browser.post("/device", {})
-    shows_nothing(browser, 403)
+    assert_safe_error_page(browser, 403)
 
 
 @pytest.mark.parametrize("lost", [True, False], ids=["lost connection", "no slot"])
-def test_wu_044_a_database_that_is_down_is_a_page(
+def test_wu_044_database_outage_returns_a_503_page(
     world: World, monkeypatch: pytest.MonkeyPatch, *, lost: bool
 ) -> None:
     def fail(*_: object, **__: object) -> None:
@@ -72,15 +81,15 @@ def test_wu_044_a_database_that_is_down_is_a_page(
     browser = signed_in(world)
     monkeypatch.setattr(Database, "run", fail)
     browser.get("/account")
-    shows_nothing(browser, 503)
+    assert_safe_error_page(browser, 503)
     assert "Try again in a moment" in browser.page.text
     assert int(browser.answer.headers["Retry-After"]) >= 1
 
 
 def test_wu_044_there_is_no_debugger(world: World) -> None:
     for path in ("/console", "/?__debugger__=yes&cmd=resource&f=debugger.js", "/.env"):
-        answer = world.client.get(path, headers=HTML)
-        assert "debugger" not in answer.text
+        response = world.client.get(path, headers=HTML)
+        assert "debugger" not in response.text
     assert world.client.get("/console").status_code == 404
 
 
@@ -93,33 +102,33 @@ def test_wu_045_debug_stays_off(
     app = create_app(Settings(database_url=f"sqlite:///{folder}/none.db", secret_key=SECRET_KEY))
     assert isinstance(app, Flask)
     assert not app.debug
-    answer = app.test_client().get("/account", base_url="http://127.0.0.1:8000")
-    assert answer.status_code == 303
+    response = app.test_client().get("/account", base_url="http://127.0.0.1:8000")
+    assert response.status_code == 303
 
 
-def test_wu_046_what_is_no_code_costs_what_a_foreign_one_costs(
+def test_wu_046_invalid_device_codes_run_the_same_queries(
     world: World, counted: Callable[[], Any]
 ) -> None:
-    """The same statements and the same page: neither text nor time tells which it was."""
+    """Neither the page nor its timing may reveal why a code is invalid."""
     world.tenant("rival", "main")
     foreign = device(world, world.agent("rival", "r", verbs("main")).id)
     decided = device(world)
     over = device(world)
     world.pass_time(601)
     browser = signed_in(world, role=Role.TENANT_ADMIN)
-    told = []
+    actual = []
     for code in ("BCDFG-HJKLM", foreign.user_code, decided.user_code, over.user_code, ""):
         browser.get("/device")
         with counted() as statements:
             browser.send("/device", user_code=code)
-        told.append((browser.answer.status_code, browser.heading, list(statements)))
+        actual.append((browser.answer.status_code, browser.heading, list(statements)))
     # the first failure of a minute is counted by other statements than later ones
-    assert told[1:] == [told[1]] * 4
-    assert told[0][:2] == told[1][:2]
+    assert actual[1:] == [actual[1]] * 4
+    assert actual[0][:2] == actual[1][:2]
 
 
 @pytest.mark.parametrize("length", [10**9, 17 * 1024])
-def test_wu_047_a_large_form_is_not_read(world: World, length: int) -> None:
+def test_wu_047_oversized_form_is_rejected_unread(world: World, length: int) -> None:
     class Endless(io.RawIOBase):
         read_bytes = 0
 
@@ -133,7 +142,7 @@ def test_wu_047_a_large_form_is_not_read(world: World, length: int) -> None:
             return True
 
     browser = signed_in(world, role=Role.TENANT_ADMIN)
-    answer = browser.ask(
+    response = browser.ask(
         "POST",
         "/device",
         content_type="application/x-www-form-urlencoded",
@@ -142,7 +151,7 @@ def test_wu_047_a_large_form_is_not_read(world: World, length: int) -> None:
             "CONTENT_LENGTH": str(length),
         },
     )
-    assert answer.status_code == 413
+    assert response.status_code == 413
     assert Endless.read_bytes < 200_000
 
 
@@ -158,30 +167,30 @@ def test_wu_047_a_large_form_is_not_read(world: World, length: int) -> None:
         (b"\xff\xfe\x00", "text/plain; charset=nonsense", 403),
     ],
 )
-def test_wu_047_a_broken_form_is_refused(
+def test_wu_047_malformed_form_is_rejected(
     world: World, data: str | bytes, content_type: str, expected: int
 ) -> None:
     browser = signed_in(world, role=Role.TENANT_ADMIN)
-    answer = browser.ask("POST", "/device", data=data, content_type=content_type)
-    assert answer.status_code == expected
-    assert answer.mimetype == "text/html"
+    response = browser.ask("POST", "/device", data=data, content_type=content_type)
+    assert response.status_code == expected
+    assert response.mimetype == "text/html"
 
 
-def test_wu_031_bytes_that_are_no_text_are_typed_in_vain(world: World) -> None:
+def test_wu_031_binary_device_code_returns_404(world: World) -> None:
     browser = signed_in(world, role=Role.TENANT_ADMIN)
     token = browser.token()
     for typed in ("%00", "%ff%fe", "%ed%a0%80", "%ef%bb%bf", "%1f%8b%08", "a%0d%0ab"):
         body = f"csrf={token}&user_code={typed}"
-        answer = browser.ask(
+        response = browser.ask(
             "POST", "/device", data=body, content_type="application/x-www-form-urlencoded"
         )
-        assert answer.status_code == 404, typed
+        assert response.status_code == 404, typed
         assert browser.heading == "No device waits with this code"
-        assert "Content-Security-Policy" in answer.headers
-        assert len(answer.headers.getlist("Location")) == 0
+        assert "Content-Security-Policy" in response.headers
+        assert len(response.headers.getlist("Location")) == 0
 
 
-def test_an_address_that_leads_nowhere_leads_back_to_its_list(world: World) -> None:
+def test_404_page_links_back_to_its_list(world: World) -> None:
     browser = signed_in(world)
 
     def led_to(path: str) -> list[str]:

@@ -1,4 +1,4 @@
-"""Text of others on pages: shown as it is, and nothing of it is ever an element, a link or a header."""
+"""Test that untrusted text never becomes markup, a link or a header."""
 
 from __future__ import annotations
 
@@ -6,14 +6,14 @@ import pytest
 
 from blueprints.console.filters import untrusted
 from restante.accounts.agents import create_agent
-from restante.accounts.operators import find_operator, invite
+from restante.accounts.operators import find_operator, invite_operator
 from restante.accounts.tenants import create_tenant
 from restante.permissions.roles import Role
 from tests.blueprints.console.support.browser import (
     Browser,
-    audited,
+    audit_entries,
     device,
-    operator_of,
+    make_operator,
     signed_in,
 )
 from tests.blueprints.console.support.html import Element, parse
@@ -41,11 +41,11 @@ ATTACKS = [
 
 def skeleton(page: Element) -> list[tuple[str, tuple[str, ...]]]:
     """The elements of a page with the names of their attributes."""
-    return [(one.tag, tuple(sorted(one.attributes))) for one in page]
+    return [(item.tag, tuple(sorted(item.attributes))) for item in page]
 
 
 def pages(world: World, browser: Browser, *, text: str, agent: str) -> dict[str, Element]:
-    """Every page on which a device, an agent or a browser says something of itself."""
+    """Return every page that shows text supplied by a device, agent or browser."""
     seen = {}
     named = device(world, agent, host=text, user_agent=text)
     unnamed = device(world, host=text, user_agent=text)
@@ -69,34 +69,34 @@ def pages(world: World, browser: Browser, *, text: str, agent: str) -> dict[str,
 
 
 @pytest.mark.parametrize("attack", ATTACKS)
-def test_wu_027_markup_of_others_is_text(world: World, attack: str) -> None:
-    """Compared with the pages of harmless text: the same elements with the same attributes."""
+def test_wu_027_untrusted_text_is_escaped(world: World, attack: str) -> None:
+    """Hostile and harmless text must produce the same elements and attributes."""
     skeletons = []
     for name, text in (("harmless", "harmless"), (attack[:100], attack)):
         tenant = world.house.database.run(
             lambda s, n=name: create_tenant(s, n, require_signatures=False)
         )
-        made = world.house.database.run(
+        created = world.house.database.run(
             lambda s, n=name, t=tenant.id: create_agent(s, t, name=n, grants=())
         )
         world.tenants[name] = tenant.id
         email = "a@example.com" if text == "harmless" else "<svg/onload=x>@b.example"
         who = world.house.database.run(
-            lambda s, t=tenant.id, e=email: invite(s, t, email=e, role=Role.TENANT_ADMIN)
+            lambda s, t=tenant.id, e=email: invite_operator(s, t, email=e, role=Role.TENANT_ADMIN)
         )
         browser = Browser(world, address="192.0.2.9" if text == "harmless" else "192.0.2.10")
         browser.client.environ_base["HTTP_USER_AGENT"] = text
         browser.signs_in(who)
-        seen = pages(world, browser, text=text, agent="agt_" + made.id.hex())
-        skeletons.append({page: skeleton(one) for page, one in seen.items()})
+        seen = pages(world, browser, text=text, agent="agt_" + created.id.hex())
+        skeletons.append({page: skeleton(item) for page, item in seen.items()})
         if text == attack:
             shown = " ".join(attack.split())
             assert shown[:80] in seen["review"].text
             assert shown[:80] in seen["choice"].text
             assert shown in seen["account"].text
             assert seen["ask"].one("input", name="user_code").attributes["value"] == text[:64]
-    for page, one in skeletons[0].items():
-        assert skeletons[1][page] == one, page
+    for page, item in skeletons[0].items():
+        assert skeletons[1][page] == item, page
 
 
 @pytest.mark.parametrize(
@@ -112,23 +112,23 @@ def test_wu_027_markup_of_others_is_text(world: World, attack: str) -> None:
         ("x" * 300, "x" * 200 + "…"),
     ],
 )
-def test_wu_029_what_cannot_be_seen_is_written_out(text: str, shown: str) -> None:
+def test_wu_029_invisible_characters_are_shown_as_escapes(text: str, shown: str) -> None:
     page = parse(str(untrusted(text)))
     assert page.one("bdi").children == [shown]
 
 
-def test_wu_029_names_of_others_stand_by_themselves(world: World) -> None:
-    """Each in an element of its own, so that what runs the other way turns no neighbour."""
+def test_wu_029_untrusted_names_are_bidi_isolated(world: World) -> None:
+    """Each name has its own `bdi` element, so right-to-left text cannot reorder its neighbours."""
     dock = world.agent("acme", "שלום", verbs("main"))
     browser = signed_in(world, role=Role.TENANT_ADMIN)
     waiting = device(world, dock.id, host="מארח", user_agent="תוכנה")
     browser.get("/device")
     browser.send("/device", user_code=waiting.user_code)
-    isolated = [one.text for one in browser.page.all("bdi")]
+    isolated = [item.text for item in browser.page.all("bdi")]
     assert {"acme", "שלום", "מארח", "תוכנה"} <= set(isolated)
 
 
-def test_wu_030_what_a_device_says_is_bounded(world: World) -> None:
+def test_wu_030_device_description_is_truncated(world: World) -> None:
     browser = signed_in(world, role=Role.TENANT_ADMIN)
     waiting = device(world, host="h" * 100_000, user_agent="u" * 1_000_000)
     browser.get("/device")
@@ -137,7 +137,7 @@ def test_wu_030_what_a_device_says_is_bounded(world: World) -> None:
     assert len(browser.answer.data) < 10_000
 
 
-def test_wu_032_no_text_of_others_is_in_a_header(world: World) -> None:
+def test_wu_032_untrusted_text_cannot_inject_headers(world: World) -> None:
     attack = 'x"\r\nHX-Redirect: //evil.example'
     browser = signed_in(world, role=Role.TENANT_ADMIN)
     waiting = device(world, host=attack, user_agent=attack)
@@ -157,21 +157,21 @@ def test_wu_032_no_text_of_others_is_in_a_header(world: World) -> None:
     )
 
 
-def test_wu_050_an_entry_of_the_audit_is_one_line(world: World) -> None:
+def test_wu_050_audit_reason_is_a_single_line(world: World) -> None:
     host = "x\n2026-01-01 admin deleted tenant \x1b[31m\u2028"
     browser = signed_in(world, role=Role.TENANT_ADMIN)
     waiting = device(world, host=host)
     browser.get("/device")
     browser.send("/device", user_code=waiting.user_code)
     browser.send("/device/refuse")
-    entry = audited(world)[-1]
+    entry = audit_entries(world)[-1]
     assert entry.action == "device.deny"
     assert entry.reason == "x 2026-01-01 admin deleted tenant [31m at 192.0.2.1"
 
 
-def test_wu_049_no_secret_is_on_a_page_or_in_the_audit(world: World) -> None:
-    """Neither of the session, nor of the link, nor the codes of the device."""
-    who = operator_of(world, role=Role.TENANT_ADMIN)
+def test_wu_049_secrets_are_absent_from_pages_and_audit_log(world: World) -> None:
+    """Check the session cookie and the device's codes."""
+    who = make_operator(world, role=Role.TENANT_ADMIN)
     browser = Browser(world)
     browser.signs_in(who)
     cookie = str(browser.cookie())
@@ -189,12 +189,12 @@ def test_wu_049_no_secret_is_on_a_page_or_in_the_audit(world: World) -> None:
     for text in texts:
         assert cookie not in text
         assert waiting.device_code not in text
-    told = repr(audited(world))
+    actual = repr(audit_entries(world))
     for secret in (
         cookie,
         waiting.device_code,
         waiting.user_code,
         waiting.user_code.replace("-", ""),
     ):
-        assert secret not in told
+        assert secret not in actual
     assert world.house.database.run(lambda s: find_operator(s, who.email)).id == who.id

@@ -15,7 +15,7 @@ from sqlalchemy import event
 from blueprints import console
 from blueprints.console.login import account
 from restante.permissions.roles import Role
-from restante.storage.transaction import Repeat, Session, attempt
+from restante.storage.transaction import RetryTransaction, Session, retry_count
 from restante_server.extensions import db
 from tests.blueprints.console.support.browser import SESSION, signed_in
 from tests.blueprints.support.world import Caller, World
@@ -60,12 +60,12 @@ def test_user_is_loaded_in_the_transaction_and_again_on_retry(
 
     def fail_once(session: Session, operator_id: bytes) -> Any:
         assert flask_login.current_user.operator.id == operator_id
-        if attempt(session) == 0:
-            raise Repeat
+        if retry_count(session) == 0:
+            raise RetryTransaction
         return list_sessions(session, operator_id)
 
     def record(sender: object, user: Any) -> None:
-        loads.append((user.operator.email, attempt(db.session())))
+        loads.append((user.operator.email, retry_count(db.session())))
 
     monkeypatch.setattr(account, "list_sessions", fail_once)
     with flask_login.user_loaded_from_request.connected_to(record, world.app):

@@ -1,4 +1,4 @@
-"""What every answer of the pages is sent with, and under which name they answer."""
+"""Test the console's security headers and host checks."""
 
 from __future__ import annotations
 
@@ -11,9 +11,9 @@ from werkzeug.test import TestResponse
 from restante.permissions.roles import Role
 from tests.blueprints.console.support.browser import (
     Browser,
-    audited,
+    audit_entries,
     device,
-    operator_of,
+    make_operator,
     signed_in,
 )
 from tests.blueprints.console.support.html import parse
@@ -22,8 +22,8 @@ from tests.blueprints.support.world import World, verbs
 HTML = {"Accept": "text/html"}
 
 
-def answers(world: World) -> Iterator[tuple[str, TestResponse]]:
-    """Every page there is, those of failures too, and a style sheet."""
+def sample_responses(world: World) -> Iterator[tuple[str, TestResponse]]:
+    """Yield a name and response for each standalone page, error page and redirect."""
     browser = signed_in(world, role=Role.TENANT_ADMIN)
     dock = world.agent("acme", "dock", verbs("main")).id
     for path in ("/account", "/device", "/signed-out", "/sign-in", "/sign-in/again"):
@@ -48,31 +48,31 @@ def answers(world: World) -> Iterator[tuple[str, TestResponse]]:
 PUBLIC = ("/", "/api/docs", "/problems", "/problems/not-found", "/static/css/base.css")
 
 
-def policy(answer: TestResponse) -> dict[str, str]:
+def parse_csp(answer: TestResponse) -> dict[str, str]:
     text = answer.headers["Content-Security-Policy"]
     return {rule.split()[0]: rule.partition(" ")[2] for rule in map(str.strip, text.split(";"))}
 
 
-def test_wu_018_nothing_runs_but_what_is_ours(world: World) -> None:
-    seen = dict(answers(world))
+def test_wu_018_csp_allows_only_same_origin_resources(world: World) -> None:
+    seen = dict(sample_responses(world))
     seen |= {path: world.client.get(path) for path in PUBLIC}
-    for name, answer in seen.items():
-        rules = policy(answer)
+    for name, response in seen.items():
+        rules = parse_csp(response)
         assert rules["default-src"] == "'none'", name
         assert rules["base-uri"] == "'none'", name
         assert rules["form-action"] in ("'self'", "'none'"), name
         assert rules["frame-ancestors"] == "'none'", name
         assert rules.get("style-src", "'self'") == "'self'", name
         assert rules.get("script-src", "'self'") == "'self'", name
-        assert "unsafe" not in answer.headers["Content-Security-Policy"], name
+        assert "unsafe" not in response.headers["Content-Security-Policy"], name
 
 
-def test_wu_018_pages_need_nothing_that_the_policy_forbids(world: World) -> None:
+def test_wu_018_pages_use_nothing_that_the_csp_forbids(world: World) -> None:
     """No inline style, handler or script, and nothing that is loaded from elsewhere (WU-028, WU-052)."""
-    for name, answer in answers(world):
-        if not answer.data or answer.mimetype != "text/html":
+    for name, response in sample_responses(world):
+        if not response.data or response.mimetype != "text/html":
             continue
-        page = parse(answer.text)
+        page = parse(response.text)
         assert not page.all("script"), name
         assert not page.all("style"), name
         for element in page:
@@ -90,43 +90,43 @@ def test_wu_018_pages_need_nothing_that_the_policy_forbids(world: World) -> None
             assert box.attributes["id"] in named, name
 
 
-def test_wu_019_no_nonce_is_handed_out(world: World) -> None:
-    """Where nothing inline is let run, there is none that could be weak."""
-    for name, answer in answers(world):
-        assert "nonce" not in answer.headers["Content-Security-Policy"], name
+def test_wu_019_csp_has_no_nonce(world: World) -> None:
+    """Inline code is never allowed, so no nonce is needed."""
+    for name, response in sample_responses(world):
+        assert "nonce" not in response.headers["Content-Security-Policy"], name
 
 
-def test_wu_020_pages_are_in_nobodys_frame(world: World) -> None:
-    seen = {**dict(answers(world)), **{path: world.client.get(path) for path in PUBLIC}}
-    for name, answer in seen.items():
-        assert answer.headers.getlist("X-Frame-Options") == ["DENY"], name
-        assert policy(answer)["frame-ancestors"] == "'none'", name
+def test_wu_020_pages_cannot_be_framed(world: World) -> None:
+    seen = {**dict(sample_responses(world)), **{path: world.client.get(path) for path in PUBLIC}}
+    for name, response in seen.items():
+        assert response.headers.getlist("X-Frame-Options") == ["DENY"], name
+        assert parse_csp(response)["frame-ancestors"] == "'none'", name
 
 
-def test_wu_021_other_headers(world: World) -> None:
-    seen = {**dict(answers(world)), **{path: world.client.get(path) for path in PUBLIC}}
-    for name, answer in seen.items():
-        assert answer.headers.getlist("X-Content-Type-Options") == ["nosniff"], name
-        assert answer.headers.getlist("Referrer-Policy") == ["same-origin"], name
-        assert answer.headers.getlist("Cross-Origin-Opener-Policy") == ["same-origin"], name
-        assert "Server" not in answer.headers, name
-        assert "Strict-Transport-Security" not in answer.headers, "on loopback without TLS"
+def test_wu_021_standard_security_headers_are_set(world: World) -> None:
+    seen = {**dict(sample_responses(world)), **{path: world.client.get(path) for path in PUBLIC}}
+    for name, response in seen.items():
+        assert response.headers.getlist("X-Content-Type-Options") == ["nosniff"], name
+        assert response.headers.getlist("Referrer-Policy") == ["same-origin"], name
+        assert response.headers.getlist("Cross-Origin-Opener-Policy") == ["same-origin"], name
+        assert "Server" not in response.headers, name
+        assert "Strict-Transport-Security" not in response.headers, "on loopback without TLS"
 
 
 class TestOnHttps:
-    """Under the address that it has in production."""
+    """Tests with an HTTPS public URL, as in production."""
 
     @pytest.fixture
     def settings(self) -> dict[str, object]:
         return {"public_url": "https://inbox.example.com"}
 
-    def test_wu_021_browsers_stay_on_https(self, world: World) -> None:
+    def test_wu_021_hsts_is_sent_on_https(self, world: World) -> None:
         browser = signed_in(world, role=Role.TENANT_ADMIN)
         for path in ("/account", "/device", "/nowhere", *PUBLIC):
             answer = browser.get(path, headers=HTML)
             assert answer.headers["Strict-Transport-Security"].startswith("max-age=31536000"), path
 
-    def test_wu_035_links_are_those_of_the_settings(self, world: World) -> None:
+    def test_wu_035_wrong_host_returns_421_with_the_public_url(self, world: World) -> None:
         browser = signed_in(world, role=Role.TENANT_ADMIN)
         for host in ("evil.example", "inbox.example.com.evil.example", "inbox.example.com:444"):
             for path in ("/device", "/sign-in", "/sign-in?next=/device", "/account"):
@@ -138,51 +138,51 @@ class TestOnHttps:
         assert browser.get("/device", base_url="https://INBOX.example.com:443").status_code == 200
 
 
-def test_wu_022_no_other_origin_reads_a_page(world: World) -> None:
+def test_wu_022_pages_send_no_cors_headers(world: World) -> None:
     browser = signed_in(world, role=Role.TENANT_ADMIN)
     for origin in ("https://evil.example", "null"):
         for path in ("/account", "/device", "/sign-in", "/static/css/base.css"):
-            asked = {"Origin": origin, "Access-Control-Request-Method": "POST"}
-            for answer in (
+            requested = {"Origin": origin, "Access-Control-Request-Method": "POST"}
+            for response in (
                 browser.get(path, headers={"Origin": origin}),
-                browser.ask("OPTIONS", path, headers=asked),
+                browser.ask("OPTIONS", path, headers=requested),
             ):
-                assert not [h for h, _ in answer.headers if h.startswith("Access-Control")], path
-        answer = browser.get("/api/v1/events", headers={"Origin": origin})
-        assert answer.headers.get("Access-Control-Allow-Origin") in (None, "*")
-        assert "Access-Control-Allow-Credentials" not in answer.headers
+                assert not [h for h, _ in response.headers if h.startswith("Access-Control")], path
+        response = browser.get("/api/v1/events", headers={"Origin": origin})
+        assert response.headers.get("Access-Control-Allow-Origin") in (None, "*")
+        assert "Access-Control-Allow-Credentials" not in response.headers
 
 
-def test_wu_023_pages_are_not_kept(world: World) -> None:
-    for name, answer in answers(world):
-        assert answer.headers.getlist("Cache-Control") == ["no-store"], name
-        assert "ETag" not in answer.headers, name
+def test_wu_023_pages_are_not_cached(world: World) -> None:
+    for name, response in sample_responses(world):
+        assert response.headers.getlist("Cache-Control") == ["no-store"], name
+        assert "ETag" not in response.headers, name
 
 
-def test_wu_024_a_part_is_not_taken_for_a_page(world: World) -> None:
-    for name, answer in answers(world):
+def test_wu_024_responses_vary_on_htmx_and_cookie(world: World) -> None:
+    for name, response in sample_responses(world):
         assert {"HX-Request", "Cookie"} <= {
-            part.strip() for part in answer.headers["Vary"].split(",")
+            part.strip() for part in response.headers["Vary"].split(",")
         }, name
 
 
-def test_wu_036_what_a_caller_says_of_proxies_is_nothing(world: World) -> None:
-    said = {
+def test_wu_036_untrusted_forwarded_headers_are_ignored(world: World) -> None:
+    fields = {
         "X-Forwarded-Host": "evil.example",
         "X-Forwarded-Proto": "https",
         "X-Forwarded-Prefix": "//evil.example",
         "X-Forwarded-For": "203.0.113.99",
         "Forwarded": "for=203.0.113.99;host=evil.example;proto=https",
     }
-    who = operator_of(world, role=Role.TENANT_ADMIN)
+    who = make_operator(world, role=Role.TENANT_ADMIN)
     browser = Browser(world)
     browser.client.environ_base.update(
-        {f"HTTP_{name.upper().replace('-', '_')}": value for name, value in said.items()}
+        {f"HTTP_{name.upper().replace('-', '_')}": value for name, value in fields.items()}
     )
     assert browser.signs_in(who).headers["Location"] == "/overview"
     assert "evil" not in browser.get("/device").text
     browser.send("/device", user_code="BCDFG")
-    assert {entry.address for entry in audited(world)[-2:]} == {"192.0.2.9"}
+    assert {entry.address for entry in audit_entries(world)[-2:]} == {"192.0.2.9"}
     for number in range(9):
         browser.client.environ_base["HTTP_X_FORWARDED_FOR"] = f"203.0.113.{number}"
         browser.get("/device")

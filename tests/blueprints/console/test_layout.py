@@ -1,4 +1,4 @@
-"""The shell around the pages of a tenant: places by role, colours, weight, and scripts that are ours."""
+"""Test the shared page layout: navigation, themes, stylesheet size and scripts."""
 
 from __future__ import annotations
 
@@ -8,11 +8,11 @@ import re
 
 import pytest
 
-from restante.auth.login.sessions import IDLE
+from restante.auth.login.sessions import IDLE_TIMEOUT
 from restante.permissions.roles import Role
 from tests.blueprints.console.support.browser import Browser, signed_in
-from tests.blueprints.console.support.html_checks import STATIC, check_light, check_made
-from tests.blueprints.console.test_headers import policy
+from tests.blueprints.console.support.html_checks import STATIC, check_markup, check_style_size
+from tests.blueprints.console.test_headers import parse_csp
 from tests.blueprints.support.world import World
 
 PAGES = (
@@ -44,40 +44,38 @@ VENDORED = {
 
 
 @pytest.mark.parametrize("path", PAGES)
-def test_a_page_has_one_heading_names_for_what_is_typed_and_nothing_inline(
-    world: World, path: str
-) -> None:
+def test_page_passes_markup_checks(world: World, path: str) -> None:
     browser = signed_in(world)
     browser.get(path)
-    check_made(browser.page)
+    check_markup(browser.page)
 
 
 @pytest.mark.parametrize("path", [*PAGES, "/account", "/device"])
-def test_style_of_a_page_is_light(world: World, path: str) -> None:
+def test_stylesheets_stay_within_the_size_limit(world: World, path: str) -> None:
     """At most 20 KiB raw, whatever page it is."""
     browser = signed_in(world)
     browser.get(path)
-    check_light(browser.page)
+    check_style_size(browser.page)
 
 
-def test_wu_052_what_is_vendored_is_what_was_published(world: World) -> None:
-    """From the registry's packages, with the licence beside it."""
+def test_wu_052_vendored_files_match_published_hashes(world: World) -> None:
+    """The hashes come from the npm package and include its licence."""
     for name, digest in VENDORED.items():
         assert hashlib.sha256((STATIC / name).read_bytes()).hexdigest() == digest, name
     there = {f"vendor/{path.name}" for path in (STATIC / "vendor").iterdir()}
     assert there == VENDORED.keys()
 
 
-def test_every_icon_that_a_page_shows_is_drawn(world: World) -> None:
+def test_every_icon_used_exists_in_the_sprite(world: World) -> None:
     drawn = set(re.findall(r'<symbol id="([a-z]+)"', (STATIC / "img/icons.svg").read_text()))
     browser = signed_in(world)
     for path in PAGES:
         browser.get(path)
-        used = {one.attributes["href"].rpartition("#")[2] for one in browser.page.all("use")}
+        used = {item.attributes["href"].rpartition("#")[2] for item in browser.page.all("use")}
         assert used <= drawn, (path, used - drawn)
 
 
-def test_the_rail_has_what_the_role_may_open_and_says_where_one_is(world: World) -> None:
+def test_nav_links_open_and_mark_the_current_page(world: World) -> None:
     browser = signed_in(world, role=Role.TENANT_ADMIN)
     browser.get("/quarantine")
     nav = browser.page.one("nav", **{"aria-label": "Console"})
@@ -87,32 +85,32 @@ def test_the_rail_has_what_the_role_may_open_and_says_where_one_is(world: World)
         assert browser.get(link.attributes["href"]).status_code == 200, link.attributes["href"]
 
 
-def test_colours_are_chosen_by_a_form_and_kept(world: World) -> None:
+def test_theme_choice_is_saved_in_a_cookie(world: World) -> None:
     browser = signed_in(world)
     for wanted in ("dark", "light", "system", "neither"):
         browser.get("/quarantine?code=x")
-        answer = browser.send("/theme", theme=wanted)
-        assert (answer.status_code, answer.headers["Location"]) == (303, "/quarantine?code=x")
+        response = browser.send("/theme", theme=wanted)
+        assert (response.status_code, response.headers["Location"]) == (303, "/quarantine?code=x")
         browser.get("/quarantine")
         chosen = wanted if wanted in ("dark", "light") else None
         assert browser.page.one("html").attributes.get("data-theme") == chosen
     browser.get("/quarantine")
-    answer = browser.send("/theme", theme="dark", next="//evil.example")
-    assert answer.headers["Location"] == "/overview"
-    cookie = next(c for c in answer.headers.getlist("Set-Cookie") if "theme" in c)
+    response = browser.send("/theme", theme="dark", next="//evil.example")
+    assert response.headers["Location"] == "/overview"
+    cookie = next(c for c in response.headers.getlist("Set-Cookie") if "theme" in c)
     assert {"HttpOnly", "SameSite=Lax", "Path=/"} <= set(cookie.split("; "))
 
 
-def test_wu_018_scripts_are_ours_and_nothing_is_evaluated(world: World) -> None:
+def test_wu_018_csp_allows_only_same_origin_scripts(world: World) -> None:
     browser = signed_in(world)
     for path in PAGES:
-        rules = policy(browser.get(path))
+        rules = parse_csp(browser.get(path))
         assert rules["script-src"] == rules["connect-src"] == "'self'"
         assert rules["default-src"] == "'none'"
 
 
-def test_wu_053_switches_of_htmx(world: World) -> None:
-    """No eval, no scripts of a part, no style of its own, no history kept."""
+def test_wu_053_htmx_config_disables_unsafe_features(world: World) -> None:
+    """Eval, script tags, injected styles and the history cache are off."""
     text = (STATIC.parent / "templates/console/layout/base.html").read_text()
     found = re.search(r"name=\"htmx-config\"\s+content='([^']+)'", text)
     assert found
@@ -125,23 +123,23 @@ def test_wu_053_switches_of_htmx(world: World) -> None:
     }
 
 
-def test_an_operator_of_the_platform_has_no_pages_of_tenants(world: World) -> None:
+def test_platform_admin_cannot_open_tenant_pages(world: World) -> None:
     browser = signed_in(world, tenant=None, role=Role.PLATFORM_ADMIN)
     for path in PAGES[1:]:
         assert browser.get(path).status_code == 403, path
     assert browser.get("/overview").headers["Location"] == "/platform"
 
 
-def test_who_has_a_session_finds_the_overview_at_the_root(world: World) -> None:
+def test_root_redirects_signed_in_user_to_overview(world: World) -> None:
     browser = signed_in(world)
     assert browser.get("/").headers["Location"] == "/overview"
     assert "no-store" in browser.answer.headers["Cache-Control"]
     assert Browser(world).get("/").status_code == 200
 
 
-def test_wu_016_a_part_that_asks_by_itself_keeps_no_session_alive(world: World) -> None:
+def test_wu_016_polling_does_not_extend_the_session(world: World) -> None:
     browser: Browser = signed_in(world)
-    world.pass_time(IDLE.total_seconds() - 60)
+    world.pass_time(IDLE_TIMEOUT.total_seconds() - 60)
     assert browser.get("/quarantine/jobs/x/progress").status_code == 404
     world.pass_time(90)
     assert browser.get("/quarantine").status_code == 303

@@ -1,4 +1,4 @@
-"""What changes in a payload, line by line."""
+"""Test the line diff of payloads."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from blueprints.console.quarantine.line_diff import (
 )
 
 
-def test_a_comma_alone_is_no_change() -> None:
+def test_trailing_comma_is_not_a_change() -> None:
     before, after = format_json(b'{"a":[1,2]}'), format_json(b'{"a":[1,2],"b":3}')
     changed = [
         (kind, line[0] + line[1:].strip()) for kind, line in diff_lines(before, after).lines if kind
@@ -27,7 +27,7 @@ def test_a_comma_alone_is_no_change() -> None:
     assert diff_lines(before, before).lines == []
 
 
-def test_lines_that_change_stand_among_those_around_them() -> None:
+def test_changed_lines_are_shown_with_context() -> None:
     before = format_json(b'{"a":1,"b":2,"c":3,"d":4,"e":"x,"}')
     after = format_json(b'{"a":1,"b":2,"c":3,"d":5,"e":"x"}')
     assert [
@@ -43,7 +43,7 @@ def test_lines_that_change_stand_among_those_around_them() -> None:
     ]
 
 
-def test_a_very_long_one_is_cut() -> None:
+def test_long_diff_is_truncated() -> None:
     found = diff_lines("", "\n".join(map(str, range(5_000)))).lines
     assert found[-1] == ("", "…")
     assert len(found) < 5_000

@@ -1,4 +1,4 @@
-"""What a page says of itself while it is open: the parts that are kept up to date are always there."""
+"""Test that live-updated fragments are present in every state of a page."""
 
 from __future__ import annotations
 
@@ -9,32 +9,32 @@ import pytest
 
 from restante.permissions.roles import Role
 from restante.storage.ids import Prefix, encode_id
-from tests.blueprints.console.support.browser import Browser, operator_of, signed_in
+from tests.blueprints.console.support.browser import Browser, make_operator, signed_in
 from tests.blueprints.console.support.html import Element
 from tests.blueprints.support.world import Caller, World
 
 TEMPLATES = Path(__file__).parents[3] / "templates" / "console"
-OF_THE_ADDRESS = {
+FIXED_BY_URL = {
     "is_first_page",
     "payload is none",
     "not with_content",
     "not with_content and not before",
     "group",
 }
-"""Conditions that stay what they are as long as the page's address answers (of a cause that is gone: 404)."""
+"""Template conditions that cannot change while the page's URL still returns 200."""
 _STEPS = re.compile(
     r"\{%-? *(if|for|macro|elif|else|endif|endfor|endmacro)\b ?(.*?) *-?%\}|data-live="
 )
 
 
-def conditional(text: str) -> list[str]:
-    """The conditions under which a template has live parts, besides those of its address."""
+def find_live_conditions(text: str) -> list[str]:
+    """Return the conditions around a template's live fragments, except those fixed by the URL."""
     inside: list[str] = []
     found = []
     for step in _STEPS.finditer(text):
         match step[1]:
             case None:
-                found += [one for one in inside if one not in OF_THE_ADDRESS]
+                found += [item for item in inside if item not in FIXED_BY_URL]
             case "if" | "for" | "macro":
                 inside.append(step[2])
             case "elif" | "else":
@@ -44,27 +44,27 @@ def conditional(text: str) -> list[str]:
     return found
 
 
-def test_no_part_is_live_only_while_it_has_something_to_show() -> None:
-    """An answer without it leaves the old one where it is, under a green "Live"."""
-    found = {path: conditional(path.read_text()) for path in TEMPLATES.rglob("*.html")}
+def test_live_fragments_are_rendered_unconditionally() -> None:
+    """If a response omitted a fragment, the browser would keep showing stale content as live."""
+    found = {path: find_live_conditions(path.read_text()) for path in TEMPLATES.rglob("*.html")}
     assert {name: under for name, under in found.items() if under} == {}
 
 
-def live(browser: Browser) -> dict[str, Element]:
-    return {one.attributes["id"]: one for one in browser.page if "data-live" in one.attributes}
+def live_fragments(browser: Browser) -> dict[str, Element]:
+    return {item.attributes["id"]: item for item in browser.page if "data-live" in item.attributes}
 
 
 @pytest.mark.parametrize("tab", ["", "/in-flight"])
-def test_an_inbox_that_gets_mail_and_is_emptied_is_asked_for_by_the_same_parts(
+def test_empty_and_full_inbox_have_the_same_live_fragments(
     world: World, alice: Caller, bob: Caller, tab: str
 ) -> None:
     browser = signed_in(world)
     browser.get(f"/inboxes/{bob.id}{tab}")
-    empty = live(browser)
+    empty = live_fragments(browser)
     alice.publish(bob)
     (event,) = bob.claim(limit=1)
     browser.get(f"/inboxes/{bob.id}{tab}")
-    full = live(browser)
+    full = live_fragments(browser)
     assert empty.keys() == full.keys()
     part = "leases" if tab else "events"
     assert event["event_id"] in str(full[part])
@@ -77,10 +77,10 @@ def test_an_inbox_that_gets_mail_and_is_emptied_is_asked_for_by_the_same_parts(
 
 
 @pytest.mark.parametrize("whose", ["agent", "service", "member"])
-def test_a_head_that_somebody_else_changes_is_asked_for_by_the_same_parts(
+def test_disabling_updates_the_same_live_fragments(
     world: World, alice: Caller, ci: Caller, whose: str
 ) -> None:
-    member = operator_of(world, email="new@example.com")
+    member = make_operator(world, email="new@example.com")
     path = {
         "agent": f"/inboxes/{alice.id}",
         "service": f"/services/{ci.id}",
@@ -88,10 +88,10 @@ def test_a_head_that_somebody_else_changes_is_asked_for_by_the_same_parts(
     }[whose]
     browser = signed_in(world, role=Role.TENANT_ADMIN)
     browser.get(path)
-    before = live(browser)
+    before = live_fragments(browser)
     assert browser.send(f"{path}/disable").status_code == 303
     browser.get(path)
-    after = live(browser)
+    after = live_fragments(browser)
     assert before.keys() == after.keys()
     changed = {name for name, part in before.items() if part.text != after[name].text}
     assert {"summary", "actions", "notices"} <= changed

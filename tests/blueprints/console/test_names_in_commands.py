@@ -1,4 +1,4 @@
-"""Commands that pages show hold names of others: pasted, they name these and run nothing else."""
+"""Test that shell commands shown on pages quote untrusted names."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from tests.blueprints.support.world import World
 CRAFTED = "O'Brien'; touch x; '"
 
 
-def test_a_crafted_name_of_a_tenant_is_one_word_of_what_is_pasted(world: World) -> None:
+def test_crafted_tenant_name_stays_one_shell_word(world: World) -> None:
     world.tenant(CRAFTED, "main")
     email = "o'brien$(id)@example.com"
     browser = signed_in(world, tenant=CRAFTED, email=email, role=Role.TENANT_ADMIN)

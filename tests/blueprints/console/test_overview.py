@@ -1,4 +1,4 @@
-"""The overview: what needs somebody, worst first, and that quiet is said to be quiet."""
+"""Test the overview's alerts, figures and charts."""
 
 from __future__ import annotations
 
@@ -9,45 +9,45 @@ import pytest
 from sqlalchemy import update
 
 from restante.permissions.roles import Role
-from restante.quarantine.causes import BURNS, MANY
-from restante.reporting.alerts import AGO, LEAST
+from restante.quarantine.causes import SPIKE_THRESHOLD, SPIKE_WINDOW
+from restante.reporting.alerts import GROWTH_PERIOD, MIN_GROWTH
 from restante.stats.series import RANGES
 from restante.storage.tables.accounts import principal
 from restante_server.jobs.schedule import HISTORY_JOB
-from restante_server.jobs.stats import Sampler
-from tests.blueprints.admin.test_quarantine import poison
+from restante_server.jobs.stats import SamplerJob
+from tests.blueprints.admin.test_quarantine import quarantine_events
 from tests.blueprints.console.support.browser import Browser, signed_in
 from tests.blueprints.support.world import Caller, World, verbs
 
 
-def needs(browser: Browser) -> list[str]:
+def alert_titles(browser: Browser) -> list[str]:
     found = browser.page.all("ol", **{"class": "alerts"})
-    return [one.one("strong").text for one in found[0].all("li")] if found else []
+    return [item.one("strong").text for item in found[0].all("li")] if found else []
 
 
 def figures(browser: Browser) -> dict[str, str]:
     found = browser.page.one("dl", **{"class": "stats"})
     names = found.all("dt")
-    values = [one for one in found.all("dd") if "data-stat" in one.attributes]
+    values = [item for item in found.all("dd") if "data-stat" in item.attributes]
     return {name.text: value.text for name, value in zip(names, values, strict=True)}
 
 
-def test_a_quiet_tenant_is_told_so(world: World) -> None:
+def test_quiet_tenant_has_no_alerts(world: World) -> None:
     browser = signed_in(world)
     browser.get("/overview")
     assert "Nothing needs you" in browser.page.text
-    assert needs(browser) == []
+    assert alert_titles(browser) == []
     assert figures(browser)["Pending"] == "0"
-    marks = [one.one("span") for one in browser.page.one("dl", **{"class": "stats"}).all("dt")]
-    assert {one.attributes["class"] for one in marks} == {""}, "no colour where nothing is"
+    marks = [item.one("span") for item in browser.page.one("dl", **{"class": "stats"}).all("dt")]
+    assert {item.attributes["class"] for item in marks} == {""}, "zero values have no colour"
     assert "as table" not in browser.page.text
     assert "(!)" not in browser.page.one("title").text
 
 
-def test_the_worst_comes_first_each_with_its_next_step(
+def test_alerts_are_ordered_by_severity_with_working_links(
     world: World, alice: Caller, bob: Caller
 ) -> None:
-    poison(alice, bob, "x", "x", "another")
+    quarantine_events(alice, bob, "x", "x", "another")
     for _ in range(2):
         bob.publish(alice)
     alice.publish(bob)
@@ -55,7 +55,7 @@ def test_the_worst_comes_first_each_with_its_next_step(
     browser.get(f"/inboxes/{bob.id}")
     browser.send(f"/inboxes/{bob.id}/pause")
     browser.get("/overview")
-    assert needs(browser) == [
+    assert alert_titles(browser) == [
         "2 events quarantined by one cause",
         "1 event quarantined by one cause",
         "alice is away with mail waiting",
@@ -75,39 +75,39 @@ def test_the_worst_comes_first_each_with_its_next_step(
     browser.get(f"/inboxes/{bob.id}")
     browser.send(f"/inboxes/{bob.id}/disable")
     browser.get("/overview")
-    assert needs(browser)[-1] == "bob cannot sign in, and has mail"
+    assert alert_titles(browser)[-1] == "bob cannot sign in, and has mail"
 
 
-def leads(browser: Browser, begins: str) -> str:
-    """Where the next step of that need leads."""
-    (one,) = [
+def alert_link(browser: Browser, begins: str) -> str:
+    """Return the action link of the alert whose title starts with `begins`."""
+    (item,) = [
         line
         for line in browser.page.one("ol", **{"class": "alerts"}).all("li")
         if line.one("strong").text.startswith(begins)
     ]
-    return one.all("a")[-1].attributes["href"]
+    return item.all("a")[-1].attributes["href"]
 
 
-def test_a_full_a_growing_and_an_abandoned_inbox_are_told_of(
+def test_full_growing_and_abandoned_inboxes_raise_alerts(
     world: World, alice: Caller, bob: Caller
 ) -> None:
     database = world.house.database
-    limit = update(principal).where(principal.c.name == "bob").values(max_pending=LEAST + 20)
+    limit = update(principal).where(principal.c.name == "bob").values(max_pending=MIN_GROWTH + 20)
     database.run(lambda s: s.connection().execute(limit))
     alice.publish(bob)
     bob.claim(limit=1, lease_seconds=30)
     alice.publish(bob)
     world.pass_time(31)
     assert bob.get("A/inbox/stats").json["pending"] == 2
-    Sampler(database).run_once()
-    world.pass_time(AGO.total_seconds() + 5)
+    SamplerJob(database).run_once()
+    world.pass_time(GROWTH_PERIOD.total_seconds() + 5)
     assert bob.get("A/inbox/stats").json["claimable"] == 2
-    one = {"recipients": [bob.id], "project": "main", "type": "note", "payload": {}}
-    assert alice.post("events", {"events": [one] * LEAST}).status_code == 201
-    Sampler(database).run_once()
+    body = {"recipients": [bob.id], "project": "main", "type": "note", "payload": {}}
+    assert alice.post("events", {"events": [body] * MIN_GROWTH}).status_code == 201
+    SamplerJob(database).run_once()
     browser = signed_in(world)
     browser.get("/overview")
-    assert needs(browser) == [
+    assert alert_titles(browser) == [
         "bob is about to be full",
         "bob is falling behind",
         "1 lease ended and nobody has taken the work up",
@@ -115,20 +115,22 @@ def test_a_full_a_growing_and_an_abandoned_inbox_are_told_of(
     ]
     assert "102 of 120" in browser.page.one("ol", **{"class": "alerts"}).text
     assert (
-        leads(browser, "bob is about") == leads(browser, "bob is falling") == f"/inboxes/{bob.id}"
+        alert_link(browser, "bob is about")
+        == alert_link(browser, "bob is falling")
+        == f"/inboxes/{bob.id}"
     )
-    browser.get(leads(browser, "1 lease"))
+    browser.get(alert_link(browser, "1 lease"))
     assert "1/5" in browser.page.text
 
 
-def test_several_are_shown_by_a_table_of_them_alone_the_deepest_first(
+def test_grouped_alert_links_to_a_filtered_sorted_list(
     world: World, alice: Caller, bob: Caller
 ) -> None:
     world.agent("acme", "carol", verbs("main"))
     alice.publish(bob)
     for _ in range(2):
         bob.publish(alice)
-    Sampler(world.house.database).run_once()
+    SamplerJob(world.house.database).run_once()
     world.pass_time(3_600)
     browser = signed_in(world, role=Role.TENANT_ADMIN)
     for state, begins in (
@@ -140,16 +142,14 @@ def test_several_are_shown_by_a_table_of_them_alone_the_deepest_first(
                 browser.get(f"/inboxes/{agent.id}")
                 browser.send(f"/inboxes/{agent.id}/pause")
         browser.get("/overview")
-        assert leads(browser, begins) == f"/inboxes?state={state}&sort=pending"
-        browser.get(leads(browser, begins))
-        found = [one.text for one in browser.page.all("th", scope="row")]
+        assert alert_link(browser, begins) == f"/inboxes?state={state}&sort=pending"
+        browser.get(alert_link(browser, begins))
+        found = [item.text for item in browser.page.all("th", scope="row")]
         assert found == ["alice", "bob"]
 
 
-def test_wu_039_another_tenants_trouble_is_not_told(
-    world: World, alice: Caller, bob: Caller
-) -> None:
-    poison(alice, bob, "x")
+def test_wu_039_overview_excludes_other_tenants(world: World, alice: Caller, bob: Caller) -> None:
+    quarantine_events(alice, bob, "x")
     bob.publish(alice)
     world.tenant("rival", "main")
     rival = signed_in(world, tenant="rival", email="r@example.com", role=Role.TENANT_ADMIN)
@@ -159,10 +159,10 @@ def test_wu_039_another_tenants_trouble_is_not_told(
     assert figures(rival)["Quarantined"] == "0"
 
 
-def test_a_fire_is_told_on_other_pages_until_it_is_out(
+def test_incident_banner_shows_on_other_pages_until_it_ends(
     world: World, alice: Caller, bob: Caller
 ) -> None:
-    poison(alice, bob, *["x"] * MANY)
+    quarantine_events(alice, bob, *["x"] * SPIKE_THRESHOLD)
     browser = signed_in(world, role=Role.TENANT_ADMIN)
 
     def told(path: str) -> tuple[bool, str]:
@@ -172,14 +172,14 @@ def test_a_fire_is_told_on_other_pages_until_it_is_out(
 
     burns, line = told("/inboxes")
     assert burns
-    assert line.startswith(f"{MANY} events quarantined by one cause since ")
+    assert line.startswith(f"{SPIKE_THRESHOLD} events quarantined by one cause since ")
     assert "still rising. Triage it" in line
     link = browser.page.one("aside", id="incident").one("a").attributes["href"]
     for path in ("/overview", "/quarantine", link):
-        assert told(path) == (True, ""), path  # about that very fire
+        assert told(path) == (True, ""), path  # These pages already show the incident.
     world.pass_time(90)
     assert "rising" not in told("/inboxes")[1]
-    world.pass_time(BURNS.total_seconds())
+    world.pass_time(SPIKE_WINDOW.total_seconds())
     assert told("/inboxes") == (False, "")
     world.tenant("rival", "main")
     rival = signed_in(world, tenant="rival", email="r@example.com")
@@ -198,19 +198,19 @@ def test_history_is_shown_as_charts_and_as_tables(
         (event,) = bob.claim(limit=1)
         settled = {"claim_generation": event["claim_generation"]}
         assert bob.post(f"A/inbox/{event['event_id']}/ack", settled).status_code == 200
-        HISTORY_JOB.bind(database, world.house.tally).run_once()
-        Sampler(database).run_once()
+        HISTORY_JOB.bind(database, world.house.counters).run_once()
+        SamplerJob(database).run_once()
     browser = signed_in(world)
     browser.get(f"/overview?range={name}")
     charts = browser.page.all("figure", role="img")
-    assert [one.attributes["aria-label"].split(" over ")[0] for one in charts] == [
+    assert [item.attributes["aria-label"].split(" over ")[0] for item in charts] == [
         "Arrivals and completions a minute",
         "Delivery latency",
     ]
     assert figures(browser)["Delivery, p50"].endswith(("ms", "s"))
-    legends = [one.text for one in browser.page.all("p", **{"class": "legend"})]
-    assert [one.startswith("last ") for one in legends] == [True, True]
-    assert ["known, per minute" in one for one in legends] == [True, False]
+    legends = [item.text for item in browser.page.all("p", **{"class": "legend"})]
+    assert [item.startswith("last ") for item in legends] == [True, True]
+    assert ["known, per minute" in item for item in legends] == [True, False]
     browser.get(f"/overview?range={name}&view=table")
     assert not browser.page.all("figure")
     for table in browser.page.all("table"):
@@ -218,38 +218,38 @@ def test_history_is_shown_as_charts_and_as_tables(
         assert len(table.all("caption")) == 1
 
 
-def test_all_that_needs_somebody_is_one_press_away_from_the_worst(
+def test_truncated_alert_list_links_to_all_alerts(
     world: World, alice: Caller, bob: Caller, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("blueprints.console.overview.MAX_ALERTS", 2)
-    poison(alice, bob, "x", "y")
+    quarantine_events(alice, bob, "x", "y")
     bob.publish(alice)
     browser = signed_in(world)
     browser.get("/overview?range=6h")
-    worst = needs(browser)
+    worst = alert_titles(browser)
     assert len(worst) == 2
-    (more,) = [one for one in browser.page.all("a") if "needs=all" in one.attributes["href"]]
+    (more,) = [item for item in browser.page.all("a") if "needs=all" in item.attributes["href"]]
     assert (more.text, "range=6h" in more.attributes["href"]) == ("all 3", True)
     browser.get(more.attributes["href"])
-    assert needs(browser) == [*worst, "alice is away with mail waiting"]
-    (back,) = [one for one in browser.page.all("a") if one.text == "the worst alone"]
+    assert alert_titles(browser) == [*worst, "alice is away with mail waiting"]
+    (back,) = [item for item in browser.page.all("a") if item.text == "the worst alone"]
     assert back.attributes["href"] == "/overview?range=6h"
 
 
-def test_the_overview_counts_nothing_twice(
+def test_overview_runs_no_duplicate_count_queries(
     world: World, alice: Caller, bob: Caller, counted: Callable[[], Any]
 ) -> None:
-    poison(alice, bob, "x")
+    quarantine_events(alice, bob, "x")
     browser = signed_in(world, role=Role.TENANT_ADMIN)
     with counted() as statements:
         browser.get("/overview")
-    counts = [one for one in statements if "count(" in one and "oldest_cursor" not in one]
-    told = {
-        table: sum(f"FROM {table} " in one for one in counts)
+    counts = [item for item in statements if "count(" in item and "oldest_cursor" not in item]
+    actual = {
+        table: sum(f"FROM {table} " in item for item in counts)
         for table in ("restante_assignment", "restante_callback")
     }
-    assert told == {"restante_assignment": 1, "restante_callback": 2}, (
-        "those to approve, and those suspended"
+    assert actual == {"restante_assignment": 1, "restante_callback": 2}, (
+        "one count each for pending and suspended callbacks"
     )
-    failures = [one for one in statements if "FROM restante_event_failure" in one]
+    failures = [item for item in statements if "FROM restante_event_failure" in item]
     assert 0 < len(failures) == len(set(failures))

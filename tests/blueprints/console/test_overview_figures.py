@@ -1,4 +1,4 @@
-"""What the overview tells of inboxes that are very deep, and of those whose agents are removed."""
+"""Test the overview with very deep inboxes and removed agents."""
 
 from __future__ import annotations
 
@@ -6,16 +6,16 @@ import pytest
 
 from restante.permissions.roles import Role
 from tests.blueprints.console.support.browser import signed_in
-from tests.blueprints.console.test_overview import figures, needs
+from tests.blueprints.console.test_overview import alert_titles, figures
 from tests.blueprints.support.world import Caller, World
 
 
-def test_what_is_counted_no_further_is_said_to_be_more(
+def test_capped_count_is_shown_with_a_plus(
     world: World, alice: Caller, bob: Caller, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for name in ("restante.reporting.inboxes", "restante.reporting.alerts"):
         monkeypatch.setattr(f"{name}.MOST", 3)
-    monkeypatch.setattr("restante.reporting.inboxes.LIVE", 2)
+    monkeypatch.setattr("restante.reporting.inboxes.LIVE_COUNT_CAP", 2)
     browser = signed_in(world)
     for _ in range(3):
         bob.publish(alice)
@@ -28,16 +28,14 @@ def test_what_is_counted_no_further_is_said_to_be_more(
     assert figures(browser)["Pending"] == "4+"
 
 
-def test_what_lies_there_for_a_removed_agent_needs_nobody(
-    world: World, alice: Caller, bob: Caller
-) -> None:
+def test_events_of_removed_agents_raise_no_alerts(world: World, alice: Caller, bob: Caller) -> None:
     alice.publish(bob)
     alice.publish(bob)
     bob.claim(limit=1, lease_seconds=30)
     world.pass_time(120)
     browser = signed_in(world, role=Role.TENANT_ADMIN)
     browser.get("/overview")
-    assert needs(browser) == [
+    assert alert_titles(browser) == [
         "1 lease ended and nobody has taken the work up",
         "bob is away with mail waiting",
     ]
@@ -45,5 +43,5 @@ def test_what_lies_there_for_a_removed_agent_needs_nobody(
     browser.send(f"/inboxes/{bob.id}/remove", why="gone", typed="bob")
     assert browser.answer.status_code == 303
     browser.get("/overview")
-    assert needs(browser) == []
+    assert alert_titles(browser) == []
     assert figures(browser)["Pending"] != "0"

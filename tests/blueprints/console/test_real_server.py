@@ -1,4 +1,4 @@
-"""Pages as the production server sends them: what the test client cannot send, and what it would not show."""
+"""Test the console on the production server, with requests the test client cannot send."""
 
 from __future__ import annotations
 
@@ -22,27 +22,27 @@ def served(serve: Callable[..., Served], worker_folder: Path, worker_name: str) 
     command = RestanteCommand(url)
     command.upgrade()
     command.create_tenant("acme")
-    # what is set by mistake in production
+    # Simulate a production misconfiguration.
     return serve(url, settings={"FLASK_DEBUG": "1"})
 
 
 CLOSED = 0
-"""The server hung up on a request that it had not read to its end."""
+"""The status used when the server closes the connection without responding."""
 
 
-def raw(served: Served, request: bytes) -> tuple[int, bytes]:
-    """(status, answer) to these very bytes."""
+def send_raw(served: Served, request: bytes) -> tuple[int, bytes]:
+    """Send raw bytes and return the status and the whole response."""
     parts = urlsplit(served.url)
     with socket.create_connection((str(parts.hostname), parts.port or 0), timeout=30) as wire:
-        answer = b""
+        response = b""
         with contextlib.suppress(ConnectionError):
             wire.sendall(request)
             while part := wire.recv(65536):
-                answer += part
-    return int(answer.split(b" ", 2)[1]) if answer else CLOSED, answer
+                response += part
+    return int(response.split(b" ", 2)[1]) if response else CLOSED, response
 
 
-def ask(
+def send_request(
     served: Served, method: str, path: str, body: str | None = None, cookie: str = ""
 ) -> tuple[http.client.HTTPResponse, str]:
     connection = http.client.HTTPConnection(urlsplit(served.url).netloc, timeout=30)
@@ -50,11 +50,11 @@ def ask(
     if body is not None:
         headers["Content-Type"] = "application/x-www-form-urlencoded"
     connection.request(method, path, body, headers)
-    answer = connection.getresponse()
-    return answer, answer.read().decode()
+    response = connection.getresponse()
+    return response, response.read().decode()
 
 
-def test_an_operator_signs_in_and_lets_a_device_in_at_a_real_server(served: Served) -> None:
+def test_sign_in_and_device_page_work_on_a_real_server(served: Served) -> None:
     command = served.command
     command.create_project("acme", "main")
     agent = command.create_agent("acme", "dock", grants=("agent:main:read",))
@@ -68,13 +68,13 @@ def test_an_operator_signs_in_and_lets_a_device_in_at_a_real_server(served: Serv
         "--role",
         "tenant_admin",
     )["url"]
-    started, _ = ask(
+    started, _ = send_request(
         served, "POST", "/oauth/device_authorization", urlencode({"client_id": agent["client_id"]})
     )
     assert started.status == 200
     path = urlsplit(link).path
-    _, page = ask(served, "GET", "/device")
-    first, page = ask(served, "GET", path)
+    _, page = send_request(served, "GET", "/device")
+    first, page = send_request(served, "GET", path)
     visitor = str(first.getheader("Set-Cookie")).partition(";")[0]
 
     def token(text: str) -> str:
@@ -82,23 +82,23 @@ def test_an_operator_signs_in_and_lets_a_device_in_at_a_real_server(served: Serv
         assert found
         return found[1]
 
-    begun, _ = ask(served, "POST", path, urlencode({"csrf": token(page)}), visitor)
+    begun, _ = send_request(served, "POST", path, urlencode({"csrf": token(page)}), visitor)
     assert (begun.status, begun.getheader("Location")) == (303, "/overview")
     session = next(
         header.partition(";")[0]
         for header in begun.headers.get_all("Set-Cookie", [])
         if header.startswith("restante-session=")
     )
-    device, _ = ask(served, "GET", "/device", cookie=session)
+    device, _ = send_request(served, "GET", "/device", cookie=session)
     assert device.status == 200
     assert "gunicorn/" not in str(device.getheader("Server"))
     assert device.getheader("Cache-Control") == "no-store"
-    status, answer = raw(
+    status, response = send_raw(
         served,
         f"GET //device HTTP/1.1\r\nHost: {urlsplit(served.url).netloc}\r\nCookie: {session}\r\n"
         "Connection: close\r\n\r\n".encode(),
     )
-    assert (status, b"There is nothing here" in answer) == (404, True)
+    assert (status, b"There is nothing here" in response) == (404, True)
 
 
 BROKEN = [
@@ -116,21 +116,21 @@ BROKEN = [
 ]
 
 
-def test_wu_035_045_047_what_is_broken_or_said_to_another_is_refused(served: Served) -> None:
+def test_wu_035_045_047_malformed_or_misdirected_requests_are_refused(served: Served) -> None:
     host = urlsplit(served.url).netloc.encode()
     for line, more, expected in BROKEN:
         parts = [line, b"Host: " + host, b"Connection: close", more + b"\r\n"]
-        status, answer = raw(served, b"\r\n".join(parts))
+        status, response = send_raw(served, b"\r\n".join(parts))
         assert status in expected, line[:60]
         for inside in (b"Traceback", b"site-packages", b"debugger"):
-            assert inside not in answer, line[:60]
-    status, answer = raw(
+            assert inside not in response, line[:60]
+    status, response = send_raw(
         served, b"GET /device HTTP/1.1\r\nHost: evil.example\r\nConnection: close\r\n\r\n"
     )
-    assert (status, b"evil.example" in answer) == (421, False)
+    assert (status, b"evil.example" in response) == (421, False)
 
 
-FIELDS = [
+PROXY_HEADERS = [
     "SCRIPT_NAME: /sign-in",
     "Script-Name: /sign-in",
     "SCRIPT_NAME: /elsewhere",
@@ -142,16 +142,16 @@ FIELDS = [
 ]
 
 
-def test_wu_036_no_field_of_a_request_makes_it_another(served: Served) -> None:
-    """The request comes from loopback, as one does that a proxy there has passed on."""
+def test_wu_036_proxy_headers_do_not_change_the_response(served: Served) -> None:
+    """The request comes from loopback, like one forwarded by a local proxy."""
     host = urlsplit(served.url).netloc
 
     def answer_to(more: str) -> tuple[int, bytes]:
         head = f"GET /sign-in/metrics HTTP/1.1\r\nHost: {host}\r\n{more}Connection: close\r\n\r\n"
-        status, answer = raw(served, head.encode())
-        body = answer.partition(b"\r\n\r\n")[2]
+        status, response = send_raw(served, head.encode())
+        body = response.partition(b"\r\n\r\n")[2]
         return status, re.sub(rb"[0-9a-f]{32}", b"", body)
 
     plain = answer_to("")
-    for field in FIELDS:
+    for field in PROXY_HEADERS:
         assert answer_to(f"{field}\r\n") == plain, field

@@ -1,4 +1,4 @@
-"""A form that makes a secret makes one, however often it is sent: what it made was shown the first time."""
+"""Test that submitting a form twice creates only one secret."""
 
 from __future__ import annotations
 
@@ -6,11 +6,11 @@ import pytest
 
 from restante.permissions.roles import Role
 from tests.blueprints.console.support.browser import Browser, actions, signed_in
-from tests.blueprints.console.support.callbacks import hooked_in
+from tests.blueprints.console.support.callbacks import make_callback_setup
 from tests.blueprints.support.callbacks import registered
 from tests.blueprints.support.world import Caller, World
 
-MADE = ("credential.create", "done")
+CREDENTIAL_CREATED = ("credential.create", "done")
 
 
 @pytest.fixture
@@ -18,7 +18,7 @@ def admin(world: World) -> Browser:
     return signed_in(world, role=Role.TENANT_ADMIN)
 
 
-def sent_twice(browser: Browser, page: str, path: str) -> None:
+def submit_twice(browser: Browser, page: str, path: str) -> None:
     browser.get(page)
     form = browser.page.form(path)
     assert browser.post(path, form).status_code == 200
@@ -26,20 +26,22 @@ def sent_twice(browser: Browser, page: str, path: str) -> None:
     assert "moment ago" in browser.page.text
 
 
-def test_of_an_agent(world: World, admin: Browser, alice: Caller) -> None:
+def test_double_submit_creates_one_agent_secret(
+    world: World, admin: Browser, alice: Caller
+) -> None:
     base = f"/inboxes/{alice.id}/credentials"
-    sent_twice(admin, base, f"{base}/secret")
-    assert actions(world).count(MADE) == 1
+    submit_twice(admin, base, f"{base}/secret")
+    assert actions(world).count(CREDENTIAL_CREATED) == 1
 
 
-def test_of_a_service(world: World, admin: Browser) -> None:
+def test_double_submit_creates_one_service_secret(world: World, admin: Browser) -> None:
     service = world.service("acme", "ci", ["tenant:events:publish"])
-    sent_twice(admin, f"/services/{service.id}", f"/services/{service.id}/credentials")
-    assert actions(world).count(MADE) == 1
+    submit_twice(admin, f"/services/{service.id}", f"/services/{service.id}/credentials")
+    assert actions(world).count(CREDENTIAL_CREATED) == 1
 
 
-def test_of_a_callback(world: World) -> None:
-    hooked = hooked_in(world)
-    one = registered(hooked.agent)
-    sent_twice(hooked.admin, f"/callbacks/{one}", f"/callbacks/{one}/secret")
+def test_double_submit_creates_one_callback_secret(world: World) -> None:
+    hooked = make_callback_setup(world)
+    callback_id = registered(hooked.agent)
+    submit_twice(hooked.admin, f"/callbacks/{callback_id}", f"/callbacks/{callback_id}/secret")
     assert actions(hooked.world).count(("callback.secret", "done")) == 1

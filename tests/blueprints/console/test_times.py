@@ -1,4 +1,4 @@
-"""Instants on pages: each follows the switch between UTC and local, or says how long ago it was."""
+"""Test that timestamps on pages follow the UTC/local switch or are relative."""
 
 from __future__ import annotations
 
@@ -11,8 +11,8 @@ BARE = "extends 'console/layout/standalone.html'"
 _TIME = re.compile(r"<time([^>]*(?:\{\{.*?\}\}[^>]*)*)>(.*?)</time>", re.DOTALL)
 
 
-def test_every_instant_follows_the_switch() -> None:
-    """A page that mixed both would name one minute twice."""
+def test_every_timestamp_follows_the_time_zone_switch() -> None:
+    """Otherwise a page could show the same moment in two time zones."""
     left = []
     for path in CONSOLE.rglob("*.html"):
         text = path.read_text()

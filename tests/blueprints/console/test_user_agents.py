@@ -1,4 +1,4 @@
-"""A session's browser in words; all that it says stays in the title."""
+"""Test the readable description of a session's User-Agent."""
 
 from __future__ import annotations
 
@@ -42,12 +42,12 @@ KIT = "AppleWebKit/537.36 (KHTML, like Gecko)"
         (None, "browser not told"),
     ],
 )
-def test_a_browser_is_told_in_words(said: str | None, words: str) -> None:
+def test_user_agent_is_described_as_browser_and_system(said: str | None, words: str) -> None:
     assert describe_browser(said) == words
 
 
-def test_all_that_it_says_is_in_the_title_and_is_no_markup() -> None:
-    said = f'{LINUX} {KIT} Chrome/141.0.0.0 "><b>'
-    assert browser(said) == (
+def test_full_user_agent_is_escaped_in_the_title() -> None:
+    expected = f'{LINUX} {KIT} Chrome/141.0.0.0 "><b>'
+    assert browser(expected) == (
         f'<bdi title="{LINUX} {KIT} Chrome/141.0.0.0 &#34;&gt;&lt;b&gt;">Chrome 141 on Linux</bdi>'
     )

@@ -1,4 +1,4 @@
-"""An application with the OAuth endpoints and one address that tells who calls."""
+"""Fixtures for an application with the OAuth endpoints and a `/whoami` route."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from blueprints import oauth
 from blueprints.api import problems
 from blueprints.api.auth import authenticate
 from restante.accounts.agents import create_agent
-from restante.accounts.enrollment import Enrolled
+from restante.accounts.enrollment import EnrolledClient
 from restante.accounts.projects import create_project
 from restante.accounts.services import create_service
 from restante.accounts.tenants import create_tenant
@@ -31,13 +31,13 @@ ISSUER = "https://mail.example"
 
 
 def basic(client_id: str, secret: str) -> str:
-    """The Authorization field of a client."""
+    """Return a Basic Authorization header value."""
     return "Basic " + b64encode(f"{client_id}:{secret}".encode()).decode()
 
 
 @dataclass
 class Tenant:
-    """A tenant that tests fill; ids are bytes."""
+    """A test tenant with helpers to create its projects and principals."""
 
     database: TestDatabase
     id: bytes
@@ -45,16 +45,16 @@ class Tenant:
     def project(self, slug: str) -> bytes:
         return self.database.run(lambda s: create_project(s, self.id, slug)).id
 
-    def agent(self, name: str, *grants: str) -> Enrolled:
+    def agent(self, name: str, *grants: str) -> EnrolledClient:
         return self.database.run(lambda s: create_agent(s, self.id, name=name, grants=grants))
 
-    def service(self, name: str, *scopes: str) -> Enrolled:
+    def service(self, name: str, *scopes: str) -> EnrolledClient:
         return self.database.run(lambda s: create_service(s, self.id, name=name, scopes=scopes))
 
 
 @dataclass
 class Server:
-    """The application under test, and what to ask it."""
+    """The application under test, with helpers to call it."""
 
     app: Flask
     database: TestDatabase
@@ -62,16 +62,16 @@ class Server:
     moments: list[float] = field(default_factory=lambda: [1000.0])
 
     @property
-    def house(self) -> extensions.House:
-        found: extensions.House = self.app.extensions["restante"]
+    def house(self) -> extensions.AppState:
+        found: extensions.AppState = self.app.extensions["restante"]
         return found
 
     def tenant(self, name: str = "acme") -> Tenant:
-        made = self.database.run(lambda s: create_tenant(s, name, require_signatures=False))
-        return Tenant(self.database, made.id)
+        created = self.database.run(lambda s: create_tenant(s, name, require_signatures=False))
+        return Tenant(self.database, created.id)
 
-    def ask(self, who: Enrolled, scope: str | None = None, **form: str) -> TestResponse:
-        """The answer to a token request with the right secret."""
+    def ask(self, who: EnrolledClient, scope: str | None = None, **form: str) -> TestResponse:
+        """Request a token with the client's correct secret."""
         wanted = {
             "grant_type": "client_credentials",
             **({} if scope is None else {"scope": scope}),
@@ -82,10 +82,10 @@ class Server:
             "/oauth/token", data=wanted, headers={"Authorization": authorization}
         )
 
-    def token(self, who: Enrolled, scope: str | None = None) -> str:
-        answer = self.ask(who, scope)
-        assert answer.status_code == 200, answer.text
-        return str(answer.json["access_token"])
+    def token(self, who: EnrolledClient, scope: str | None = None) -> str:
+        response = self.ask(who, scope)
+        assert response.status_code == 200, response.text
+        return str(response.json["access_token"])
 
     def call(self, token: str) -> TestResponse:
         return self.client.get("/whoami", headers={"Authorization": f"Bearer {token}"})
@@ -95,7 +95,7 @@ class Server:
         self.moments[0] += seconds
 
 
-def public_id(who: Enrolled) -> str:
+def public_id(who: EnrolledClient) -> str:
     prefix = Prefix.AGENT if who.kind == "agent" else Prefix.SERVICE
     return encode_id(prefix, who.id)
 
@@ -117,7 +117,7 @@ def make_app(database: TestDatabase) -> Flask:
 
 @pytest.fixture
 def sqlite_database(tables_on: Callable[[str], tuple[str, Engine]]) -> TestDatabase:
-    """For what does not depend on the database."""
+    """Return an empty SQLite database, for tests that do not depend on the backend."""
     url, engine = tables_on("sqlite")
     empty_tables(engine)
     return TestDatabase("sqlite", url, engine)
@@ -127,7 +127,7 @@ def sqlite_database(tables_on: Callable[[str], tuple[str, Engine]]) -> TestDatab
 def server(database: TestDatabase) -> Iterator[Server]:
     app = make_app(database)
     one = Server(app, database, app.test_client())
-    one.house.authority._monotonic = lambda: one.moments[0]
+    one.house.authenticator._monotonic = lambda: one.moments[0]
     yield one
     with app.app_context():
         extensions.db.engine.dispose()

@@ -1,4 +1,4 @@
-"""Tokens bent out of shape: made from a good one, signed by the server's own key or by another."""
+"""Helpers that forge tokens by altering a valid one and signing it again."""
 
 from __future__ import annotations
 
@@ -27,44 +27,44 @@ def payload_of(token: str) -> dict[str, Any]:
     return dict(json.loads(decode(token.split(".")[1])))
 
 
-def own_key(server: Server) -> OKPKey:
+def server_private_key(server: Server) -> OKPKey:
     """The private key that the server signs with."""
-    opened = server.house.token_keys.keys._opened
+    opened = server.house.token_keys.keys._cached_key
     assert opened is not None
     return opened[1]
 
 
-def signed(header: dict[str, Any] | bytes, payload: dict[str, Any] | bytes, key: OKPKey) -> str:
-    """A token with an Ed25519 signature, whatever it says."""
+def sign_token(header: dict[str, Any] | bytes, payload: dict[str, Any] | bytes, key: OKPKey) -> str:
+    """Return a token with a valid Ed25519 signature over any header and payload."""
     parts = [p if isinstance(p, bytes) else json.dumps(p).encode() for p in (header, payload)]
     message = ".".join(map(encode, parts))
     return f"{message}.{encode(key.private_key.sign(message.encode()))}"
 
 
-def changed(server: Server, token: str, **changes: Any) -> str:
+def with_claims(server: Server, token: str, **changes: Any) -> str:
     """The token with other claims (None: left out), signed by the server's key."""
     payload = {**payload_of(token), **changes}
     kept = {name: value for name, value in payload.items() if value is not None}
-    return signed(header_of(token), kept, own_key(server))
+    return sign_token(header_of(token), kept, server_private_key(server))
 
 
 def with_header(server: Server, token: str, **changes: Any) -> str:
     """The token with other header members (None: left out), signed by the server's key."""
     header = {**header_of(token), **changes}
     kept = {name: value for name, value in header.items() if value is not None}
-    return signed(kept, payload_of(token), own_key(server))
+    return sign_token(kept, payload_of(token), server_private_key(server))
 
 
-def refused(server: Server, token: str) -> bool:
-    """Whether a token is refused exactly as any other bad one; raises if it is refused otherwise."""
-    answer = server.call(token)
-    if answer.status_code == 200:
+def is_rejected(server: Server, token: str) -> bool:
+    """Return whether the token is rejected, asserting that the 401 is the generic one."""
+    response = server.call(token)
+    if response.status_code == 200:
         return False
-    assert answer.status_code == 401, answer.text
-    assert answer.headers["WWW-Authenticate"] == 'Bearer realm="restante", error="invalid_token"'
-    assert answer.mimetype == "application/problem+json"
+    assert response.status_code == 401, response.text
+    assert response.headers["WWW-Authenticate"] == 'Bearer realm="restante", error="invalid_token"'
+    assert response.mimetype == "application/problem+json"
     assert (
-        answer.json["detail"]
-        == "No valid access token came: one lives ten minutes, and /oauth/token gives the next."
+        response.json["detail"]
+        == "The access token is missing, invalid or expired. Get a new one from /oauth/token."
     )
     return True

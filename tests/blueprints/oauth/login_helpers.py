@@ -1,4 +1,4 @@
-"""One agent, the operator who approves its device, and the verbs between them."""
+"""Helpers that drive a device login for one agent and its approving operator."""
 
 from __future__ import annotations
 
@@ -8,11 +8,17 @@ from typing import TYPE_CHECKING, Any
 
 from sqlalchemy import func, select
 
-from restante.accounts.enrollment import Enrolled
+from restante.accounts.enrollment import EnrolledClient
 from restante.audit.entries import IN_PROCESS
 from restante.auth.oauth.device_approval import approve
-from restante.auth.oauth.device_flow import LoggedIn, Poll, Started, poll, start
-from restante.auth.oauth.refresh_tokens import Refreshed, RefreshTokens, refresh
+from restante.auth.oauth.device_flow import (
+    DeviceAuthorization,
+    DevicePollError,
+    DeviceTokenGrant,
+    poll_device_login,
+    start_device_login,
+)
+from restante.auth.oauth.refresh_tokens import RefreshResult, RefreshTokens, rotate_refresh_token
 from restante.permissions.roles import Role
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.tables.audit import audit_entry
@@ -34,7 +40,7 @@ class Operator:
 class Login:
     server: Server
     tenant: Tenant
-    bob: Enrolled
+    bob: EnrolledClient
     operator: Operator
 
     def run(self, work: Any) -> Any:
@@ -43,31 +49,37 @@ class Login:
     def pass_time(self, seconds: float) -> None:
         self.server.house.database.clock_offset += timedelta(seconds=seconds)
 
-    def start(self, client: str | None = None, asked: str | None = None) -> Started:
+    def start(self, client: str | None = None, asked: str | None = None) -> DeviceAuthorization:
         named = client or encode_id(Prefix.AGENT, self.bob.id)
-        return self.run(lambda s: start(s, named, asked=asked, host="shed", address="192.0.2.1"))
+        return self.run(
+            lambda s: start_device_login(
+                s, named, requested_scope=asked, host="shed", address="192.0.2.1"
+            )
+        )
 
-    def poll(self, code: str, client: str | None = None) -> LoggedIn | Poll:
+    def poll(self, code: str, client: str | None = None) -> DeviceTokenGrant | DevicePollError:
         named = client or encode_id(Prefix.AGENT, self.bob.id)
-        return self.run(lambda s: poll(s, code, client=named, by=IN_PROCESS))
+        return self.run(lambda s: poll_device_login(s, code, client=named, audit=IN_PROCESS))
 
-    def approve(self, code: str, **given: Any) -> Any:
-        operator = given.pop("operator", self.operator)
-        return self.run(lambda s: approve(s, operator, user_code=code, **given))
+    def approve(self, code: str, **kwargs: Any) -> Any:
+        operator = kwargs.pop("operator", self.operator)
+        return self.run(lambda s: approve(s, operator, user_code=code, **kwargs))
 
-    def log_in(self, asked: str | None = None) -> LoggedIn:
+    def log_in(self, asked: str | None = None) -> DeviceTokenGrant:
         started = self.start(asked=asked)
         assert self.approve(started.user_code)
         found = self.poll(started.device_code)
-        assert isinstance(found, LoggedIn)
+        assert isinstance(found, DeviceTokenGrant)
         return found
 
     def refresh(
         self, token: str, asked: str | None = None, client: str | None = None
-    ) -> Refreshed | None:
+    ) -> RefreshResult | None:
         named = client or encode_id(Prefix.AGENT, self.bob.id)
         return self.run(
-            lambda s: refresh(s, token, client=named, asked=asked, tokens=TOKENS, by=IN_PROCESS)
+            lambda s: rotate_refresh_token(
+                s, token, client=named, requested_scope=asked, tokens=TOKENS, audit=IN_PROCESS
+            )
         )
 
     def child(self, token: str) -> str:

@@ -1,8 +1,9 @@
-"""A process that goes by a kept login: `python -m tests.blueprints.oauth.login_process URL AGENT FOLDER HOW`.
+"""A subprocess that calls the API with a stored login.
 
-Each line on stdin is a time, to which its clocks are set; it calls, and answers with a line. HOW: `share`
-what another process has got, refresh at every call (`fresh`), or be killed as soon as the server's
-answer is there and before it is kept (`killed`).
+Usage: `python -m tests.blueprints.oauth.login_process URL AGENT FOLDER HOW`. For each timestamp on
+stdin, the process sets its clocks, calls the API and prints the result. HOW is `share` (reuse
+another process's token), `fresh` (refresh on every call) or `killed` (die after the server
+responds, before storing the new token).
 """
 
 from __future__ import annotations
@@ -26,8 +27,8 @@ def status(answer: Response) -> int:
 WHOAMI = Call(Request(method="GET", path="/whoami"), status)
 
 
-class Killed(KeptLogin):
-    """Its second write is the new token."""
+class KilledBeforeStore(KeptLogin):
+    """A login that kills the process on its second write, which stores the new token."""
 
     writes = 0
 
@@ -40,10 +41,10 @@ class Killed(KeptLogin):
 
 def main(url: str, agent_id: str, folder: str, how: str) -> None:
     now = [0.0]
-    kind = Killed if how == "killed" else KeptLogin
+    kind = KilledBeforeStore if how == "killed" else KeptLogin
     login = kind(url, agent_id, base=Path(folder))
     with Client(url, login=login, monotonic=lambda: now[0], wall=lambda: now[0]) as client:
-        _say("ready")
+        _print_line("ready")
         for line in sys.stdin:
             now[0] = float(line)
             try:
@@ -52,10 +53,10 @@ def main(url: str, agent_id: str, folder: str, how: str) -> None:
                 answer = str(client.perform(WHOAMI))
             except RestanteError as error:
                 answer = f"{type(error).__name__}: {error}"
-            _say(answer)
+            _print_line(answer)
 
 
-def _say(text: str) -> None:
+def _print_line(text: str) -> None:
     sys.stdout.write(text + "\n")
     sys.stdout.flush()
 

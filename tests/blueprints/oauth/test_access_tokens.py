@@ -1,4 +1,4 @@
-"""Which tokens are taken. Numbers are those of the attack cases on tokens (JO-…)."""
+"""Tests for access token validation. JO-nnn numbers identify attack cases."""
 
 from __future__ import annotations
 
@@ -9,14 +9,14 @@ import pytest
 
 from tests.blueprints.oauth.conftest import ISSUER, Server, public_id
 from tests.blueprints.oauth.forged_tokens import (
-    changed,
     decode,
     encode,
     header_of,
-    own_key,
+    is_rejected,
     payload_of,
-    refused,
-    signed,
+    server_private_key,
+    sign_token,
+    with_claims,
     with_header,
 )
 from tests.support.databases import TestDatabase
@@ -38,7 +38,7 @@ def token(server: Server) -> str:
     return server.token(tenant.agent("bob", "agent:p1:read"))
 
 
-def test_what_a_token_says(server: Server, token: str) -> None:
+def test_token_has_the_expected_header_and_claims(server: Server, token: str) -> None:
     assert header_of(token).keys() == {"alg", "typ", "kid"}
     assert header_of(token)["typ"] == "at+jwt"
     payload = payload_of(token)
@@ -47,15 +47,15 @@ def test_what_a_token_says(server: Server, token: str) -> None:
     assert payload["exp"] - payload["iat"] <= 600
     assert payload["scope"] == "agent:p1:read"
     assert payload["jti"]
-    assert not refused(server, token)
+    assert not is_rejected(server, token)
 
 
-def test_altered(server: Server, token: str) -> None:
+def test_tampered_token_is_rejected(server: Server, token: str) -> None:
     """JO-016, JO-017."""
     head, body, signature = token.split(".")
     flipped = bytearray(decode(signature))
     flipped[0] ^= 1
-    other = changed(server, token, jti="other")
+    other = with_claims(server, token, jti="other")
     for bad in (
         f"{head}.{body}.",
         f"{head}.{body}.{signature[:-4]}",
@@ -64,18 +64,18 @@ def test_altered(server: Server, token: str) -> None:
         f"{head}.{body}",
         token + ".",
     ):
-        assert refused(server, bad)
+        assert is_rejected(server, bad)
 
 
-def test_a_member_twice(server: Server, token: str) -> None:
+def test_duplicate_claim_is_rejected(server: Server, token: str) -> None:
     """JO-018."""
     payload = json.dumps(payload_of(token)).encode()
     victim = b'"sub":"agt_' + b"0" * 32 + b'"'
     for body in (b"{" + victim + b"," + payload[1:], payload[:-1] + b"," + victim + b"}"):
-        assert refused(server, signed(header_of(token), body, own_key(server)))
+        assert is_rejected(server, sign_token(header_of(token), body, server_private_key(server)))
 
 
-def test_other_spellings_of_base64url(server: Server, token: str) -> None:
+def test_non_canonical_base64url_is_rejected(server: Server, token: str) -> None:
     """JO-019."""
     head, body, signature = token.split(".")
     # the last letter of 64 bytes carries four bits that must be zero
@@ -87,10 +87,10 @@ def test_other_spellings_of_base64url(server: Server, token: str) -> None:
         f"{head}.{body}.{loose}",
         token.replace("-", "+").replace("_", "/") if set("-_") & set(token) else f"{token}=",
     ):
-        assert refused(server, bad)
+        assert is_rejected(server, bad)
 
 
-def test_times(server: Server, token: str) -> None:
+def test_invalid_time_claims_are_rejected(server: Server, token: str) -> None:
     """JO-020 to JO-024."""
     now = payload_of(token)["iat"]
     for bad in (
@@ -102,19 +102,21 @@ def test_times(server: Server, token: str) -> None:
         {"iat": None},
         *({"exp": wrong} for wrong in ("9999999999", True, -1, 10**18, 1.5, now + 601, [now + 60])),
     ):
-        assert refused(server, changed(server, token, **bad)), bad
+        assert is_rejected(server, with_claims(server, token, **bad)), bad
     infinite = json.dumps({**payload_of(token), "exp": 0}).replace('"exp": 0', '"exp": 1e400')
-    assert refused(server, signed(header_of(token), infinite.encode(), own_key(server)))
+    assert is_rejected(
+        server, sign_token(header_of(token), infinite.encode(), server_private_key(server))
+    )
 
 
-def test_a_token_ends_with_its_time(server: Server, token: str) -> None:
-    assert not refused(server, token)
+def test_expired_token_is_rejected(server: Server, token: str) -> None:
+    assert not is_rejected(server, token)
     server.pass_time(601)
     server.house.database.clock_offset = timedelta(seconds=601)
-    assert refused(server, token)
+    assert is_rejected(server, token)
 
 
-def test_issuer_and_audience(server: Server, token: str) -> None:
+def test_wrong_issuer_or_audience_is_rejected(server: Server, token: str) -> None:
     """JO-025 to JO-028."""
     for bad in (
         {"aud": "https://other.example"},
@@ -127,26 +129,28 @@ def test_issuer_and_audience(server: Server, token: str) -> None:
         {"iss": ISSUER.replace("https", "http")},
         {"iss": [ISSUER]},
     ):
-        assert refused(server, changed(server, token, **bad)), bad
-    assert not refused(server, changed(server, token, aud=["https://other.example", ISSUER]))
+        assert is_rejected(server, with_claims(server, token, **bad)), bad
+    assert not is_rejected(
+        server, with_claims(server, token, aud=["https://other.example", ISSUER])
+    )
 
 
 @pytest.mark.parametrize("typ", [None, "", "JWT", "jwt", "id+jwt", "at", 1])
-def test_other_types(server: Server, token: str, typ: object) -> None:
+def test_wrong_typ_is_rejected(server: Server, token: str, typ: object) -> None:
     """JO-029, JO-030, JO-032."""
-    assert refused(server, with_header(server, token, typ=typ))
+    assert is_rejected(server, with_header(server, token, typ=typ))
 
 
 @pytest.mark.parametrize("typ", ["AT+JWT", "at+JWT", "application/at+jwt"])
-def test_media_types_have_no_case(server: Server, token: str, typ: str) -> None:
+def test_typ_is_case_insensitive(server: Server, token: str, typ: str) -> None:
     """JO-031."""
-    assert not refused(server, with_header(server, token, typ=typ))
+    assert not is_rejected(server, with_header(server, token, typ=typ))
 
 
-def test_scope_is_a_string(server: Server, token: str) -> None:
+def test_scope_must_be_a_non_empty_string(server: Server, token: str) -> None:
     """JO-036."""
     for bad in (["agent:p1:read"], None, 1, ""):
-        assert refused(server, changed(server, token, scope=bad))
+        assert is_rejected(server, with_claims(server, token, scope=bad))
 
 
 @pytest.mark.parametrize(
@@ -162,12 +166,14 @@ def test_scope_is_a_string(server: Server, token: str) -> None:
         "tenant:events:publish",
     ],
 )
-def test_scopes_that_give_nothing(server: Server, token: str, scope: str) -> None:
-    """JO-034, JO-035: signed by ourselves, and still no more than the grants give."""
-    assert server.call(changed(server, token, scope=scope)).json["scopes"] == []
+def test_malformed_or_ungranted_scope_gives_no_access(
+    server: Server, token: str, scope: str
+) -> None:
+    """JO-034, JO-035: even a correctly signed token cannot exceed the grants."""
+    assert server.call(with_claims(server, token, scope=scope)).json["scopes"] == []
 
 
-def test_sub_is_an_agent_or_service_and_nothing_else(server: Server, token: str) -> None:
+def test_sub_must_be_the_agent_or_service(server: Server, token: str) -> None:
     """JO-051."""
     for sub in (
         "admin",
@@ -176,11 +182,11 @@ def test_sub_is_an_agent_or_service_and_nothing_else(server: Server, token: str)
         "agt_1",
         payload_of(token)["sub"].replace("agt", "svc"),
     ):
-        assert refused(server, changed(server, token, sub=sub, client_id=sub))
-    assert refused(server, changed(server, token, client_id="agt_" + "0" * 32))
+        assert is_rejected(server, with_claims(server, token, sub=sub, client_id=sub))
+    assert is_rejected(server, with_claims(server, token, client_id="agt_" + "0" * 32))
 
 
-def test_the_secret_is_no_token(server: Server) -> None:
+def test_client_secret_is_not_a_bearer_token(server: Server) -> None:
     bob = server.tenant().agent("bob")
-    assert refused(server, bob.client_secret)
-    assert refused(server, public_id(bob))
+    assert is_rejected(server, bob.client_secret)
+    assert is_rejected(server, public_id(bob))

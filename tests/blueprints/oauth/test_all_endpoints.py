@@ -1,4 +1,4 @@
-"""Every endpoint of OAuth: clients that do not prove themselves, and tokens that are another's."""
+"""Tests of failed client authentication and foreign tokens on every OAuth endpoint."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from tests.blueprints.support.administration import administrator
-from tests.blueprints.support.side_effects import Watch
+from tests.blueprints.support.side_effects import ChangeWatcher
 from tests.blueprints.support.world import Caller, World, unknown_id, verbs
 
 FORMS: dict[str, dict[str, str]] = {
@@ -26,21 +26,24 @@ def rival(world: World) -> Caller:
 
 
 def send(world: World, path: str, form: dict[str, str], auth: Any = None, number: int = 1) -> Any:
-    """The answer to that form, from an address of its own."""
+    """Post a form from the IP address that `number` selects."""
     there = {"REMOTE_ADDR": f"192.0.2.{number}"}
     return world.client.post(path, data=form, auth=auth, environ_base=there)
 
 
-def test_every_endpoint_has_its_form(world: World) -> None:
+def test_every_endpoint_is_covered_and_allows_only_post(world: World) -> None:
     there = {r.rule for r in world.app.url_map.iter_rules() if r.rule.startswith("/oauth/")}
     assert there - FORMS.keys() == {"/oauth/jwks.json"}, "add these to FORMS"
     for path in FORMS:
         for method in ("GET", "PUT", "PATCH", "DELETE"):
-            answer = world.client.open(path, method=method)
-            assert (answer.status_code, answer.headers["Allow"]) == (405, "POST"), (method, path)
+            response = world.client.open(path, method=method)
+            assert (response.status_code, response.headers["Allow"]) == (405, "POST"), (
+                method,
+                path,
+            )
 
 
-def test_who_does_not_prove_himself_changes_nothing(
+def test_failed_authentication_changes_nothing(
     world: World, alice: Caller, bob: Caller, rival: Caller
 ) -> None:
     admin = administrator(world)
@@ -57,20 +60,20 @@ def test_who_does_not_prove_himself_changes_nothing(
         "revoked": (alice.id, spent["client_secret"]),
         "a token": (alice.id, alice.token),
     }
-    watch, number = Watch(world), 0
+    watch, number = ChangeWatcher(world), 0
     for path, form in FORMS.items():
-        told = set()
+        reported = set()
         for name, auth in wrong.items():
             number += 1
             with (
                 watch.nothing_changes((path, name), but=COUNTED),
                 watch.audits(1, (path, name)),
             ):
-                answer = send(world, path, form, auth, number)
-            assert answer.headers["WWW-Authenticate"].startswith("Basic"), (path, name)
-            told.add((answer.status_code, answer.json["error"], answer.text))
-        assert len(told) == 1, path
-        assert told.pop()[:2] == (401, "invalid_client"), path
+                response = send(world, path, form, auth, number)
+            assert response.headers["WWW-Authenticate"].startswith("Basic"), (path, name)
+            reported.add((response.status_code, response.json["error"], response.text))
+        assert len(reported) == 1, path
+        assert reported.pop()[:2] == (401, "invalid_client"), path
         number += 1
         with watch.nothing_changes(path, but=COUNTED):
             assert send(world, path, form, number=number).status_code in (400, 401), path
@@ -78,16 +81,16 @@ def test_who_does_not_prove_himself_changes_nothing(
             assert send(world, path, form, (alice.id, alice.secret), 250).status_code == 200, path
 
 
-def test_tokens_of_others_are_rubbish(
+def test_other_clients_tokens_are_treated_as_invalid(
     world: World, alice: Caller, bob: Caller, rival: Caller
 ) -> None:
-    watch, own = Watch(world), (alice.id, alice.secret)
+    watch, own = ChangeWatcher(world), (alice.id, alice.secret)
     for path in ("/oauth/revoke", "/oauth/introspect"):
-        told = set()
+        reported = set()
         for token in (rival.token, bob.token, "rubbish", alice.token[:-4]):
             with watch.nothing_changes(path, but=COUNTED):
-                answer = send(world, path, {"token": token}, own)
-            told.add((answer.status_code, answer.text))
-        assert len(told) == 1, (path, told)
+                response = send(world, path, {"token": token}, own)
+            reported.add((response.status_code, response.text))
+        assert len(reported) == 1, (path, reported)
     for who in (rival, bob, alice):
         assert who.get("A/inbox").status_code == 200

@@ -1,4 +1,4 @@
-"""Client assertions (RFC 7523), as a verb of the engine."""
+"""Tests for client assertion validation (RFC 7523)."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ ENDPOINT = f"{ISSUER}/oauth/token"
 
 def assertion(login: Login, *, header: dict[str, Any] | None = None, **claims: Any) -> str:
     now = int(login.run(database_now).replace(tzinfo=UTC).timestamp())
-    told: dict[str, Any] = {
+    reported: dict[str, Any] = {
         "iss": public_id(login.bob),
         "sub": public_id(login.bob),
         "aud": ENDPOINT,
@@ -32,9 +32,9 @@ def assertion(login: Login, *, header: dict[str, Any] | None = None, **claims: A
         "iat": now,
         "exp": now + 60,
     }
-    told |= {k: v(now) if callable(v) else v for k, v in claims.items()}
-    told = {k: v for k, v in told.items() if v is not None}
-    parts = [json.dumps({"alg": "EdDSA", **(header or {})}).encode(), json.dumps(told).encode()]
+    reported |= {k: v(now) if callable(v) else v for k, v in claims.items()}
+    reported = {k: v for k, v in reported.items() if v is not None}
+    parts = [json.dumps({"alg": "EdDSA", **(header or {})}).encode(), json.dumps(reported).encode()]
     message = ".".join(map(encode, parts))
     return f"{message}.{encode(KEY.sign(message.encode()))}"
 
@@ -51,7 +51,7 @@ def keyed(login: Login) -> Login:
     return login
 
 
-def test_an_assertion_is_good_once(keyed: Login) -> None:
+def test_assertion_is_single_use(keyed: Login) -> None:
     """JO-085."""
     sent = assertion(keyed)
     assert authenticated(keyed, sent)
@@ -82,7 +82,7 @@ def test_an_assertion_is_good_once(keyed: Login) -> None:
         {"jti": 7},
     ],
 )
-def test_an_assertion_that_does_not_hold(keyed: Login, claims: dict[str, Any]) -> None:
+def test_assertion_with_invalid_claims_is_rejected(keyed: Login, claims: dict[str, Any]) -> None:
     """JO-084, JO-086, JO-087, JO-088."""
     assert not authenticated(keyed, assertion(keyed, **claims))
 
@@ -101,12 +101,12 @@ def test_an_assertion_that_does_not_hold(keyed: Login, claims: dict[str, Any]) -
         {"crit": ["x"], "x": 1},
     ],
 )
-def test_an_assertion_with_another_header(keyed: Login, header: dict[str, Any]) -> None:
+def test_assertion_with_invalid_header_is_rejected(keyed: Login, header: dict[str, Any]) -> None:
     """JO-032, JO-089."""
     assert not authenticated(keyed, assertion(keyed, header=header))
 
 
-def test_rubbish_and_depth(keyed: Login) -> None:
+def test_malformed_or_deeply_nested_assertion_is_rejected(keyed: Login) -> None:
     """JO-090."""
     deep = b'{"x":' + b"[" * 2000 + b"]" * 2000 + b"}"
     good = assertion(keyed)

@@ -1,4 +1,4 @@
-"""A device logs in over HTTP, refreshes, and gives its tokens back. Numbers: the attack cases (JO-…)."""
+"""Tests for device login and refresh over HTTP. JO-nnn numbers identify attack cases."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import pytest
 from sqlalchemy import select
 from werkzeug.test import TestResponse
 
-from restante.auth.denials import MOST_BAD_GRANTS, MOST_DEVICES
+from restante.auth.denials import MAX_DEVICE_LOGINS, MAX_INVALID_GRANTS
 from restante.auth.oauth.device_flow import ANY_AGENT
 from restante.storage.tables.audit import audit_entry
 from tests.blueprints.oauth.conftest import ISSUER, Server, basic, public_id
@@ -44,19 +44,19 @@ def refresh(login: Login, token: str, client: str | None = None, **form: str) ->
 def log_in(login: Login, client: str | None = None, **form: str) -> TestResponse:
     begun = begin(login, client, **form).json
     assert login.approve(begun["user_code"], principal_id=login.bob.id)
-    answer = poll(login, begun["device_code"], client)
-    assert answer.status_code == 200, answer.text
-    return answer
+    response = poll(login, begun["device_code"], client)
+    assert response.status_code == 200, response.text
+    return response
 
 
-def error(answer: TestResponse) -> tuple[int, str]:
-    assert answer.headers["Cache-Control"] == "no-store"
-    assert answer.mimetype == "application/json"
-    return answer.status_code, str(answer.json["error"])
+def error(response: TestResponse) -> tuple[int, str]:
+    assert response.headers["Cache-Control"] == "no-store"
+    assert response.mimetype == "application/json"
+    return response.status_code, str(response.json["error"])
 
 
 def audited(login: Login, action: str) -> list[tuple[str, str | None, str | None, str]]:
-    """(actor's kind, his id, target, reason), in order."""
+    """Return (actor kind, actor id, target, reason) of an action's entries, oldest first."""
     wanted = select(
         audit_entry.c.actor_kind,
         audit_entry.c.actor_id,
@@ -67,11 +67,11 @@ def audited(login: Login, action: str) -> list[tuple[str, str | None, str | None
     return [tuple(row) for row in rows]
 
 
-def test_a_device_gets_codes_waits_and_is_let_in(login: Login) -> None:
+def test_device_polls_until_approved_and_gets_tokens(login: Login) -> None:
     """JO-074, JO-075, JO-078."""
-    answer = begin(login, host="shed", scope="agent:p1:read")
-    begun = answer.json
-    assert answer.headers["Cache-Control"] == "no-store"
+    response = begin(login, host="shed", scope="agent:p1:read")
+    begun = response.json
+    assert response.headers["Cache-Control"] == "no-store"
     assert begun == {
         "device_code": begun["device_code"],
         "user_code": begun["user_code"],
@@ -100,7 +100,7 @@ def test_a_device_gets_codes_waits_and_is_let_in(login: Login) -> None:
     assert error(poll(login, begun["device_code"])) == (400, "invalid_grant")
 
 
-def test_what_an_operator_refuses_or_lets_lie(login: Login) -> None:
+def test_wrong_client_and_unknown_or_expired_code_are_rejected(login: Login) -> None:
     """JO-076, JO-077, JO-079, JO-083."""
     code = begin(login).json["device_code"]
     eve = login.tenant.agent("eve")
@@ -120,18 +120,18 @@ def test_what_an_operator_refuses_or_lets_lie(login: Login) -> None:
 @pytest.mark.parametrize(
     "named", ["agt_" + "0" * 32, "nobody", "svc_" + "0" * 32, "agt_\u00e9", "restante-agents"]
 )
-def test_no_codes_for_a_client_that_there_is_not(login: Login, named: str) -> None:
-    answer = begin(login, named)
-    assert error(answer) == (401, "invalid_client")
+def test_unknown_client_gets_no_device_code(login: Login, named: str) -> None:
+    response = begin(login, named)
+    assert error(response) == (401, "invalid_client")
     assert error(post(login.server, "device_authorization", host="x")) == (401, "invalid_client")
 
 
-def test_no_codes_for_scopes_that_no_agent_can_have(login: Login) -> None:
+def test_invalid_agent_scope_gets_no_device_code(login: Login) -> None:
     for scope in ("agent:*:read", "tenant:audit:read", "\x00", "x" * 300):
         assert error(begin(login, scope=scope)) == (400, "invalid_scope")
 
 
-def test_refresh_tokens_rotate_and_a_stolen_one_ends_the_login(login: Login) -> None:
+def test_refresh_tokens_rotate_and_reuse_ends_the_login(login: Login) -> None:
     """JO-065, JO-066."""
     server = login.server
     first = log_in(login, ANY_AGENT).json
@@ -148,7 +148,7 @@ def test_refresh_tokens_rotate_and_a_stolen_one_ends_the_login(login: Login) -> 
     assert [entry[2] for entry in audited(login, "token.refuse")] == [bob]
 
 
-def test_a_refresh_by_another_client_or_for_more(login: Login) -> None:
+def test_refresh_rejects_wider_scope_and_other_clients(login: Login) -> None:
     """JO-068, JO-069, JO-070."""
     first = log_in(login).json["refresh_token"]
     more = refresh(login, first, scope="agent:p1:read agent:p1:publish")
@@ -162,39 +162,38 @@ def test_a_refresh_by_another_client_or_for_more(login: Login) -> None:
     assert error(refresh(login, wide["refresh_token"])) == (400, "invalid_grant")
 
 
-def test_a_client_that_proves_itself_may_use_its_login_too(login: Login) -> None:
-    """A proof that is brought has to hold, even where none is needed."""
+def test_optional_client_credentials_are_verified_on_refresh(login: Login) -> None:
     token = log_in(login).json["refresh_token"]
     form = {"grant_type": "refresh_token", "refresh_token": token}
     for secret, status in (("wrong", 401), (login.bob.client_secret, 200)):
         fields = {"Authorization": basic(public_id(login.bob), secret)}
-        answer = login.server.client.post("/oauth/token", data=form, headers=fields)
-        assert answer.status_code == status, answer.text
+        response = login.server.client.post("/oauth/token", data=form, headers=fields)
+        assert response.status_code == status, response.text
 
 
-def test_a_public_client_gets_nothing_for_its_name(login: Login) -> None:
+def test_public_client_cannot_use_client_credentials(login: Login) -> None:
     """JO-060."""
     for named in (public_id(login.bob), ANY_AGENT):
-        answer = post(login.server, "token", grant_type="client_credentials", client_id=named)
-        assert error(answer) == (401, "invalid_client")
+        response = post(login.server, "token", grant_type="client_credentials", client_id=named)
+        assert error(response) == (401, "invalid_client")
 
 
-def test_those_who_guess_are_told_to_wait_and_others_go_on(login: Login) -> None:
+def test_invalid_grants_are_rate_limited_per_address(login: Login) -> None:
     token = log_in(login).json["refresh_token"]
-    for _ in range(MOST_BAD_GRANTS):
+    for _ in range(MAX_INVALID_GRANTS):
         assert error(refresh(login, "rstr_guess")) == (400, "invalid_grant")
-    answer = refresh(login, token)
-    assert error(answer) == (429, "temporarily_unavailable")
-    assert 1 <= int(answer.headers["Retry-After"]) <= 60
+    response = refresh(login, token)
+    assert error(response) == (429, "temporarily_unavailable")
+    assert 1 <= int(response.headers["Retry-After"]) <= 60
     form = {"grant_type": "refresh_token", "refresh_token": token}
     form["client_id"] = public_id(login.bob)
     elsewhere = {"REMOTE_ADDR": "192.0.2.7"}
-    answer = login.server.client.post("/oauth/token", data=form, environ_base=elsewhere)
-    assert answer.status_code == 200
+    response = login.server.client.post("/oauth/token", data=form, environ_base=elsewhere)
+    assert response.status_code == 200
 
 
-def test_so_many_devices_begin_in_a_minute(login: Login) -> None:
-    for _ in range(MOST_DEVICES):
+def test_device_logins_are_limited_per_minute(login: Login) -> None:
+    for _ in range(MAX_DEVICE_LOGINS):
         assert begin(login).status_code == 200
     assert error(begin(login)) == (429, "temporarily_unavailable")
     login.pass_time(61)
@@ -209,16 +208,16 @@ def test_so_many_devices_begin_in_a_minute(login: Login) -> None:
         {"Host": "["},
     ],
 )
-def test_the_host_that_is_asked_for_changes_nothing(login: Login, headers: dict[str, str]) -> None:
-    """JO-102: behind a proxy that ends TLS, Host and scheme are not the caller's."""
+def test_host_header_does_not_affect_responses(login: Login, headers: dict[str, str]) -> None:
+    """JO-102: behind a TLS-terminating proxy, the host and scheme cannot be trusted."""
     form = {"client_id": public_id(login.bob)}
-    answer = login.server.client.post("/oauth/device_authorization", data=form, headers=headers)
-    assert answer.status_code in (200, 400)
-    assert "evil" not in answer.text
+    response = login.server.client.post("/oauth/device_authorization", data=form, headers=headers)
+    assert response.status_code in (200, 400)
+    assert "evil" not in response.text
     form = {"grant_type": "client_credentials"}
     secret = {"Authorization": basic(public_id(login.bob), login.bob.client_secret)}
-    answer = login.server.client.post("/oauth/token", data=form, headers=headers | secret)
-    assert answer.status_code in (200, 400), answer.text
+    response = login.server.client.post("/oauth/token", data=form, headers=headers | secret)
+    assert response.status_code in (200, 400), response.text
 
 
 @pytest.mark.parametrize("blank", [" ", "   ", "\t", "\r\n"])
@@ -228,13 +227,13 @@ def test_scope_of_only_white_space_is_invalid_in_every_grant(login: Login, blank
     assert login.approve(begun["user_code"])
     refresh_token = log_in(login).json["refresh_token"]
     device_grant = {"grant_type": DEVICE, "device_code": begun["device_code"], "client_id": client}
-    for answer in (
+    for response in (
         server.ask(login.bob, scope=blank),
         begin(login, scope=blank),
         refresh(login, refresh_token, scope=blank),
         post(server, "token", **device_grant, scope=blank),
     ):
-        assert error(answer) == (400, "invalid_scope")
+        assert error(response) == (400, "invalid_scope")
     # Nothing was spent, and an empty parameter counts as omitted.
     assert refresh(login, refresh_token, scope="").status_code == 200
     assert post(server, "token", **device_grant).status_code == 200

@@ -1,4 +1,4 @@
-"""Tokens whose header or signature lies. Numbers are those of the attack cases on tokens (JO-…)."""
+"""Tests for tokens with a forged header or signature. JO-nnn numbers identify attack cases."""
 
 from __future__ import annotations
 
@@ -12,15 +12,15 @@ from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 from joserfc.jwk import OKPKey
 
 from restante.auth import access_tokens
-from restante.auth.authenticator import LOOK_AGAIN_SECONDS
+from restante.auth.authenticator import KEY_RELOAD_SECONDS
 from tests.blueprints.oauth.conftest import ISSUER, Server
 from tests.blueprints.oauth.forged_tokens import (
     encode,
     header_of,
-    own_key,
+    is_rejected,
     payload_of,
-    refused,
-    signed,
+    server_private_key,
+    sign_token,
     with_header,
 )
 from tests.support.databases import TestDatabase
@@ -41,17 +41,17 @@ def token(server: Server) -> str:
 
 
 @pytest.mark.parametrize("alg", ["none", "nOnE", "None", "NONE", ""])
-def test_without_signature(server: Server, token: str, alg: str) -> None:
+def test_unsigned_token_is_rejected(server: Server, token: str, alg: str) -> None:
     """JO-001, JO-002."""
     head = encode(json.dumps({**header_of(token), "alg": alg}).encode())
     body = token.split(".")[1]
-    assert refused(server, f"{head}.{body}.")
-    assert refused(server, f"{head}.{body}")
+    assert is_rejected(server, f"{head}.{body}.")
+    assert is_rejected(server, f"{head}.{body}")
 
 
-def test_keyed_with_public_bytes_or_known_secrets(server: Server, token: str) -> None:
+def test_hmac_with_public_key_or_guessable_secret_is_rejected(server: Server, token: str) -> None:
     """JO-003, JO-005, JO-006, JO-007."""
-    public = own_key(server).public_key
+    public = server_private_key(server).public_key
     pem = public.public_bytes(Encoding.PEM, PublicFormat.SubjectPublicKeyInfo)
     secrets = [
         *(pem, pem.rstrip(), public.public_bytes(Encoding.DER, PublicFormat.SubjectPublicKeyInfo)),
@@ -69,40 +69,40 @@ def test_keyed_with_public_bytes_or_known_secrets(server: Server, token: str) ->
         message = f"{head}.{token.split('.')[1]}"
         for secret in secrets:
             mac = hmac.digest(secret, message.encode(), sha256)
-            assert refused(server, f"{message}.{encode(mac)}")
+            assert is_rejected(server, f"{message}.{encode(mac)}")
 
 
 @pytest.mark.parametrize("alg", ["ES256", "PS256", "RS256", "Ed448", "Ed25519"])
-def test_the_key_fixes_the_algorithm(server: Server, token: str, alg: str) -> None:
-    """JO-004: even over a signature that holds."""
-    assert refused(server, with_header(server, token, alg=alg))
+def test_algorithm_must_match_the_key(server: Server, token: str, alg: str) -> None:
+    """JO-004: a wrong `alg` is rejected even if the signature is valid."""
+    assert is_rejected(server, with_header(server, token, alg=alg))
 
 
 @pytest.mark.parametrize("kid", [None, "", "unknown", 1, ["x"], {"a": 1}])
-def test_kid_unknown_or_absent(server: Server, token: str, kid: object) -> None:
+def test_unknown_or_missing_kid_is_rejected(server: Server, token: str, kid: object) -> None:
     """JO-008, JO-009."""
     foreign = OKPKey.generate_key("Ed25519")
     header = {k: v for k, v in {**header_of(token), "kid": kid}.items() if v is not None}
-    assert refused(server, signed(header, payload_of(token), foreign))
-    assert refused(server, signed(header, payload_of(token), own_key(server)))
+    assert is_rejected(server, sign_token(header, payload_of(token), foreign))
+    assert is_rejected(server, sign_token(header, payload_of(token), server_private_key(server)))
 
 
-def test_unknown_kids_hardly_make_the_keys_be_read_again(server: Server, token: str) -> None:
+def test_unknown_kids_reload_keys_at_most_once_per_interval(server: Server, token: str) -> None:
     """JO-008."""
-    assert not refused(server, token)
-    before = server.house.authority._keys.held
+    assert not is_rejected(server, token)
+    before = server.house.authenticator._keys.entry
     foreign = OKPKey.generate_key("Ed25519")
     for number in range(200):
         header = {**header_of(token), "kid": f"k{number}"}
-        assert refused(server, signed(header, payload_of(token), foreign))
-    assert server.house.authority._keys.held is before
-    # a moment later once, however many come: one of them may be of a new key
-    server.pass_time(LOOK_AGAIN_SECONDS)
+        assert is_rejected(server, sign_token(header, payload_of(token), foreign))
+    assert server.house.authenticator._keys.entry is before
+    # After the interval the keys are reloaded once, because the kid may be new.
+    server.pass_time(KEY_RELOAD_SECONDS)
     loaded = []
     for number in range(200):
         header = {**header_of(token), "kid": f"k{number}"}
-        assert refused(server, signed(header, payload_of(token), foreign))
-        loaded.append(server.house.authority._keys.held)
+        assert is_rejected(server, sign_token(header, payload_of(token), foreign))
+        loaded.append(server.house.authenticator._keys.entry)
     assert loaded[0] is not before
     assert loaded[-1] is loaded[0]
 
@@ -118,36 +118,42 @@ def test_unknown_kids_hardly_make_the_keys_be_read_again(server: Server, token: 
         {"b64": False, "crit": ["b64"]},
     ],
 )
-def test_header_members_that_are_none_of_ours(
+def test_unsupported_header_parameters_are_rejected(
     server: Server, token: str, member: dict[str, object]
 ) -> None:
     """JO-010, JO-012, JO-013, JO-014."""
-    assert refused(server, with_header(server, token, **member))
+    assert is_rejected(server, with_header(server, token, **member))
 
 
-def test_a_key_brought_along(server: Server, token: str) -> None:
+def test_embedded_jwk_is_rejected(server: Server, token: str) -> None:
     """JO-011."""
     foreign = OKPKey.generate_key("Ed25519")
     header = {**header_of(token), "jwk": foreign.as_dict(private=False)}
-    assert refused(server, signed(header, payload_of(token), foreign))
+    assert is_rejected(server, sign_token(header, payload_of(token), foreign))
 
 
-def test_compressed_encrypted_huge_and_deep(
+def test_compressed_encrypted_huge_or_nested_token_is_rejected(
     server: Server, token: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """JO-014, JO-015. What is too long costs nothing: no part of it is ever decoded."""
+    """JO-014, JO-015. An oversized token is rejected before any part is decoded."""
     decoded: list[str] = []
-    decode = access_tokens.decoded
-    monkeypatch.setattr(access_tokens, "decoded", lambda part: decoded.append(part) or decode(part))
+    decode = access_tokens.decode_base64url
+    monkeypatch.setattr(
+        access_tokens, "decode_base64url", lambda part: decoded.append(part) or decode(part)
+    )
     deep = b'{"alg":"EdDSA","typ":"at+jwt","kid":' + b"[" * 3000 + b"]" * 3000 + b"}"
     for bad in (
         "a.b.c.d.e",
         encode(zlib.compress(b"x")) + ".." + encode(bytes(64)),
         f"{encode(deep)}.{token.split('.')[1]}.{encode(bytes(64))}",
-        signed(header_of(token), b'{"x":' + b"[" * 3000 + b"]" * 3000 + b"}", own_key(server)),
+        sign_token(
+            header_of(token),
+            b'{"x":' + b"[" * 3000 + b"]" * 3000 + b"}",
+            server_private_key(server),
+        ),
         "A" * 1_000_000,
         "A" * 300_000 + "." + "A" * 300_000 + "." + "A" * 300_000,
     ):
-        assert refused(server, bad)
+        assert is_rejected(server, bad)
     assert decoded
-    assert max(map(len, decoded)) <= access_tokens._LONGEST
+    assert max(map(len, decoded)) <= access_tokens._MAX_TOKEN_LENGTH

@@ -1,4 +1,4 @@
-"""Logins by device code, their refresh tokens and revoked tokens, as verbs of the engine."""
+"""Tests for device logins, refresh tokens and token revocation, below the HTTP layer."""
 
 from __future__ import annotations
 
@@ -7,12 +7,17 @@ from datetime import timedelta
 import pytest
 from sqlalchemy import insert, select
 
-from restante.accounts.enrollment import Client
-from restante.auth.authenticator import may_read
-from restante.auth.oauth.device_approval import deny, look_up
-from restante.auth.oauth.device_flow import ANY_AGENT, LoggedIn, Poll, start
+from restante.accounts.enrollment import AuthenticatedClient
+from restante.auth.authenticator import reauthorize_streams
+from restante.auth.oauth.device_approval import deny, find_device_request
+from restante.auth.oauth.device_flow import (
+    ANY_AGENT,
+    DevicePollError,
+    DeviceTokenGrant,
+    start_device_login,
+)
 from restante.auth.oauth.refresh_tokens import FAMILY_LIFETIME
-from restante.cache import STATE_SECONDS
+from restante.cache import CACHE_TTL_SECONDS
 from restante.errors import RateLimited
 from restante.permissions.principal import PrincipalKind
 from restante.permissions.token_scopes import InvalidScope
@@ -23,76 +28,82 @@ from restante.storage.tables.auth import refresh_token, revoked_token
 from tests.blueprints.oauth.login_helpers import Login, Operator
 
 
-def test_a_device_waits_is_approved_and_gets_its_tokens_once(login: Login) -> None:
+def test_approved_device_gets_its_tokens_once(login: Login) -> None:
     """JO-075, JO-078, JO-079, JO-083."""
     started = login.start()
-    assert login.poll(started.device_code) is Poll.PENDING
+    assert login.poll(started.device_code) is DevicePollError.PENDING
     assert login.approve(started.user_code.lower().replace("-", " "))
     login.pass_time(6)
-    assert login.poll(started.device_code, client=ANY_AGENT) is Poll.INVALID
+    assert login.poll(started.device_code, client=ANY_AGENT) is DevicePollError.INVALID
     found = login.poll(started.device_code)
-    assert isinstance(found, LoggedIn)
+    assert isinstance(found, DeviceTokenGrant)
     assert sorted(map(str, found.scopes)) == ["agent:p1:claim", "agent:p1:read"]
-    assert login.poll(started.device_code) is Poll.INVALID
-    assert login.poll("rstd_nothing") is Poll.INVALID
+    assert login.poll(started.device_code) is DevicePollError.INVALID
+    assert login.poll("rstd_nothing") is DevicePollError.INVALID
     assert login.audited("device.approve") == login.audited("token.issue") == 1
 
 
-def test_polling_too_fast_slows_down_for_good(login: Login) -> None:
+def test_polling_too_fast_permanently_increases_the_interval(login: Login) -> None:
     """JO-074."""
     code = login.start().device_code
-    assert login.poll(code) is Poll.PENDING
-    for seconds, heard in ((1, Poll.SLOW_DOWN), (6, Poll.SLOW_DOWN), (16, Poll.PENDING)):
+    assert login.poll(code) is DevicePollError.PENDING
+    for seconds, heard in (
+        (1, DevicePollError.SLOW_DOWN),
+        (6, DevicePollError.SLOW_DOWN),
+        (16, DevicePollError.PENDING),
+    ):
         login.pass_time(seconds)
         assert login.poll(code) is heard
 
 
-def test_denied_and_over(login: Login) -> None:
+def test_denied_and_expired_logins_give_no_tokens(login: Login) -> None:
     """JO-076, JO-077."""
     denied, over = login.start(), login.start()
     assert login.run(lambda s: deny(s, login.operator, user_code=denied.user_code))
-    assert login.poll(denied.device_code) is Poll.DENIED
-    assert login.poll(denied.device_code) is Poll.DENIED
+    assert login.poll(denied.device_code) is DevicePollError.DENIED
+    assert login.poll(denied.device_code) is DevicePollError.DENIED
     login.pass_time(601)
-    assert login.poll(over.device_code) is Poll.EXPIRED
+    assert login.poll(over.device_code) is DevicePollError.EXPIRED
     assert login.approve(over.user_code) is None
 
 
-def test_operators_of_other_tenants_and_guessers_find_nothing(login: Login) -> None:
+def test_user_code_is_tenant_scoped_and_guesses_are_limited(login: Login) -> None:
     """JO-080, JO-082."""
     started = login.start()
     stranger = Operator(new_id(), login.server.tenant("other").id)
     assert login.approve(started.user_code, operator=stranger) is None
     for _ in range(9):
-        assert login.run(lambda s: look_up(s, "BCDFG-HJKLM", operator=stranger)) is None
+        assert login.run(lambda s: find_device_request(s, "BCDFG-HJKLM", operator=stranger)) is None
     with pytest.raises(RateLimited):
-        login.run(lambda s: look_up(s, "BCDFG-HJKLM", operator=stranger))
-    assert login.run(lambda s: look_up(s, started.user_code, operator=login.operator))
+        login.run(lambda s: find_device_request(s, "BCDFG-HJKLM", operator=stranger))
+    assert login.run(lambda s: find_device_request(s, started.user_code, operator=login.operator))
 
 
-def test_the_operator_picks_the_agent_of_a_client_that_is_none(login: Login) -> None:
+def test_operator_chooses_the_agent_for_the_generic_client(login: Login) -> None:
     started = login.start(ANY_AGENT)
     assert login.approve(started.user_code, principal_id=login.bob.id)
     found = login.poll(started.device_code, client=ANY_AGENT)
-    assert isinstance(found, LoggedIn)
+    assert isinstance(found, DeviceTokenGrant)
     assert found.principal_id == login.bob.id
-    assert login.run(lambda s: start(s, "agt_" + "0" * 32, asked=None)) is None
+    assert (
+        login.run(lambda s: start_device_login(s, "agt_" + "0" * 32, requested_scope=None)) is None
+    )
 
 
 @pytest.mark.parametrize("asked", ["agent:*:read", "tenant:audit:read", "x", "agent:p1:read  x"])
-def test_a_device_asks_for_no_star_and_nothing_of_a_service(login: Login, asked: str) -> None:
+def test_device_cannot_request_wildcard_or_service_scopes(login: Login, asked: str) -> None:
     with pytest.raises(InvalidScope):
         login.start(asked=asked)
 
 
-def test_more_than_granted_is_not_approved(login: Login) -> None:
+def test_approval_rejects_ungranted_scopes(login: Login) -> None:
     started = login.start(asked="agent:p1:memory")
     with pytest.raises(InvalidScope):
         login.approve(started.user_code)
-    assert login.poll(started.device_code) is Poll.PENDING
+    assert login.poll(started.device_code) is DevicePollError.PENDING
 
 
-def test_a_spent_token_is_answered_with_the_same_child_for_ten_seconds(login: Login) -> None:
+def test_used_refresh_token_returns_the_same_child_for_ten_seconds(login: Login) -> None:
     """JO-065, JO-067."""
     first = login.log_in().refresh_token
     second = login.child(first)
@@ -105,23 +116,25 @@ def test_a_spent_token_is_answered_with_the_same_child_for_ten_seconds(login: Lo
 
 
 @pytest.mark.parametrize("seconds", [11, 0])
-def test_a_stolen_token_ends_its_family(login: Login, seconds: int) -> None:
-    """JO-066: out of time, or with a child that was used."""
+def test_refresh_token_reuse_revokes_the_family(login: Login, seconds: int) -> None:
+    """JO-066: reuse after the grace period, or after the child token was used."""
     found = login.log_in()
     second = login.child(found.refresh_token)
     last = second if seconds else login.child(second)
     login.pass_time(seconds)
-    client = Client(login.bob.id, login.tenant.id, PrincipalKind.AGENT, found.family_id)
+    client = AuthenticatedClient(
+        login.bob.id, login.tenant.id, PrincipalKind.AGENT, found.family_id
+    )
     access = login.run(lambda s: login.server.house.token_keys.issue(s, client, found.scopes))
     assert login.server.call(access.access_token).status_code == 200
     assert login.refresh(found.refresh_token) is None
     assert login.audited("refresh.reuse") == 1
     assert login.refresh(last) is None
-    login.server.pass_time(STATE_SECONDS)
+    login.server.pass_time(CACHE_TTL_SECONDS)
     assert login.server.call(access.access_token).status_code == 401
 
 
-def test_a_token_of_another_client_is_a_stolen_one(login: Login) -> None:
+def test_refresh_by_another_client_revokes_the_family(login: Login) -> None:
     """JO-068."""
     first = login.log_in().refresh_token
     assert login.refresh(first, client=ANY_AGENT) is None
@@ -129,7 +142,7 @@ def test_a_token_of_another_client_is_a_stolen_one(login: Login) -> None:
     assert login.refresh(first) is None
 
 
-def test_scopes_never_widen_and_come_back_after_narrowing(login: Login) -> None:
+def test_refresh_can_narrow_and_restore_but_not_widen_scopes(login: Login) -> None:
     """JO-069, JO-070."""
     first = login.log_in("agent:p1:read agent:p1:claim").refresh_token
     with pytest.raises(InvalidScope):
@@ -142,12 +155,12 @@ def test_scopes_never_widen_and_come_back_after_narrowing(login: Login) -> None:
     assert set(map(str, wide.scopes)) == {"agent:p1:read", "agent:p1:claim"}
 
 
-def test_shrunk_grants_give_what_is_left_and_then_nothing(login: Login) -> None:
+def test_refresh_returns_only_scopes_that_are_still_granted(login: Login) -> None:
     first = login.log_in().refresh_token
     mine = granted_scope.c.principal_id == login.bob.id
     one = granted_scope.delete().where(mine, granted_scope.c.scope == "agent:p1:claim")
     login.run(lambda s: s.connection().execute(one))
-    with pytest.raises(InvalidScope):  # and nothing is spent: the login itself still holds
+    with pytest.raises(InvalidScope):  # this does not consume the token
         login.refresh(first, "agent:p1:claim")
     left = login.refresh(first)
     assert left
@@ -157,7 +170,7 @@ def test_shrunk_grants_give_what_is_left_and_then_nothing(login: Login) -> None:
     assert login.audited("token.refuse") == 1
 
 
-def test_a_family_ends_with_its_time_and_its_agent(login: Login) -> None:
+def test_refresh_fails_for_a_disabled_agent_or_expired_family(login: Login) -> None:
     """JO-071, JO-072, JO-073."""
     first = login.log_in().refresh_token
     kept = login.run(lambda s: s.connection().execute(select(refresh_token)).all())
@@ -175,18 +188,18 @@ def test_a_family_ends_with_its_time_and_its_agent(login: Login) -> None:
     assert login.audited("refresh.reuse") == 0
 
 
-def test_a_revoked_access_token_ends_alone(login: Login) -> None:
+def test_revoking_an_access_token_leaves_others_valid(login: Login) -> None:
     """JO-050: for requests and for open streams."""
     server = login.server
     one, other = server.token(login.bob), server.token(login.bob)
-    claims = [server.house.authority.claims(token) for token in (one, other)]
+    claims = [server.house.authenticator.verify_token(token) for token in (one, other)]
     row = insert(revoked_token).values(
         principal_id=login.bob.id,
         token_id=claims[0].token_id,
         expires_at=login.run(database_now) + timedelta(seconds=600),
     )
     login.run(lambda s: s.connection().execute(row))
-    server.pass_time(STATE_SECONDS)
+    server.pass_time(CACHE_TTL_SECONDS)
     assert [server.call(token).status_code for token in (one, other)] == [401, 200]
-    readable = login.run(lambda s: may_read(s, claims))
+    readable = login.run(lambda s: reauthorize_streams(s, claims))
     assert [bool(readable[c]) for c in claims] == [False, True]

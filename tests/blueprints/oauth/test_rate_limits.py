@@ -1,6 +1,6 @@
-"""Failed authentications are limited over all nodes: two applications here, on one database.
+"""Tests that authentication rate limits are shared by two nodes on one database.
 
-What was wrong is told by no answer, and by no time either: the same work is done for what is not there.
+Neither the response nor the work done may reveal whether a client exists.
 """
 
 from __future__ import annotations
@@ -13,14 +13,14 @@ from sqlalchemy import event
 
 from app import create_app
 from restante.accounts import enrollment
-from restante.auth.login.links import Purpose, make_link
+from restante.auth.login.links import LinkPurpose, create_link
 from restante.auth.oauth import assertions
-from restante.auth.oauth.assertions import TYPE
-from restante.auth.oauth.device_approval import MOST_WRONG_CODES
-from restante.auth.rate_limits import MOST_FAILURES
+from restante.auth.oauth.assertions import ASSERTION_TYPE
+from restante.auth.oauth.device_approval import MAX_WRONG_CODES
+from restante.auth.rate_limits import MAX_FAILURES
 from restante.permissions.roles import Role
 from restante_server.config import Settings
-from tests.blueprints.console.support.browser import Browser, device, operator_of, signed_in
+from tests.blueprints.console.support.browser import Browser, device, make_operator, signed_in
 from tests.blueprints.oauth.forged_tokens import encode
 from tests.blueprints.support.world import World, open_world, unknown_id, verbs
 from tests.support.databases import TestDatabase
@@ -36,8 +36,8 @@ def worlds(database: TestDatabase) -> Iterator[tuple[World, World]]:
         app.extensions["restante"].database.engine.dispose()
 
 
-def proves(world: World, client_id: str, secret: str, address: str) -> Any:
-    """The answer to a token request."""
+def request_token(world: World, client_id: str, secret: str, address: str) -> Any:
+    """Request a token with a client secret from the given address."""
     return world.client.post(
         "/oauth/token",
         data={"grant_type": "client_credentials"},
@@ -51,40 +51,40 @@ def test_failures_from_other_addresses_do_not_lock_out_a_client(
     worlds: tuple[World, World], path: str
 ) -> None:
     alice = worlds[0].agent("acme", "alice", verbs("main"))
-    for number in range(MOST_FAILURES):
-        answer = worlds[number % 2].client.post(
+    for number in range(MAX_FAILURES):
+        response = worlds[number % 2].client.post(
             f"/oauth/{path}",
             data={"grant_type": "client_credentials", "token": "x"},
             auth=(alice.id, "wrong"),
             environ_base={"REMOTE_ADDR": "192.0.2.1"},
         )
-        assert answer.status_code == 401
+        assert response.status_code == 401
     for world in worlds:
-        assert proves(world, alice.id, "wrong", "192.0.2.1").status_code == 429
-        assert proves(world, alice.id, alice.secret, "198.51.100.1").status_code == 200
+        assert request_token(world, alice.id, "wrong", "192.0.2.1").status_code == 429
+        assert request_token(world, alice.id, alice.secret, "198.51.100.1").status_code == 200
 
 
 @pytest.mark.parametrize("address", ["192.0.2.{}", "2001:db8::{}"])
-def test_an_address_is_guarded_against_by_all(worlds: tuple[World, World], address: str) -> None:
-    """Whatever client it names; of IPv6, whatever address of its network it takes."""
+def test_address_limit_is_shared_across_nodes(worlds: tuple[World, World], address: str) -> None:
+    """The limit applies to any client id, and to a whole IPv6 network."""
     alice = worlds[0].agent("acme", "alice", verbs("main"))
     of_one_network = address.startswith("2001")
-    for number in range(MOST_FAILURES):
+    for number in range(MAX_FAILURES):
         there = address.format(number if of_one_network else 7)
-        assert proves(worlds[number % 2], unknown_id("agt"), "x", there).status_code == 401
+        assert request_token(worlds[number % 2], unknown_id("agt"), "x", there).status_code == 401
     for world in worlds:
         there = address.format(99 if of_one_network else 7)
-        assert proves(world, alice.id, alice.secret, there).status_code == 429
-        assert proves(world, alice.id, alice.secret, "198.51.100.1").status_code == 200
+        assert request_token(world, alice.id, alice.secret, there).status_code == 429
+        assert request_token(world, alice.id, alice.secret, "198.51.100.1").status_code == 200
 
 
-def test_user_codes_are_guarded_by_all(worlds: tuple[World, World]) -> None:
-    """An operator who guesses on one node and then on the other, and one who takes another address."""
+def test_user_code_limit_is_shared_across_nodes(worlds: tuple[World, World]) -> None:
+    """Switching nodes or addresses does not reset an operator's limit."""
     first, second = worlds
-    who = operator_of(first, role=Role.TENANT_ADMIN)
+    who = make_operator(first, role=Role.TENANT_ADMIN)
     there, elsewhere = signed_in(first, who), signed_in(second, who)
     waiting = device(first, first.agent("acme", "a", verbs("main")).id)
-    for number in range(MOST_WRONG_CODES):
+    for number in range(MAX_WRONG_CODES):
         browser = (there, elsewhere)[number % 2]
         browser.address = f"192.0.2.{number}"
         browser.get("/device")
@@ -95,25 +95,25 @@ def test_user_codes_are_guarded_by_all(worlds: tuple[World, World]) -> None:
         assert browser.send("/device", user_code=waiting.user_code).status_code == 429
 
 
-def test_sign_ins_are_guarded_by_all(worlds: tuple[World, World]) -> None:
-    who = operator_of(worlds[0])
-    good = worlds[0].house.database.run(lambda s: make_link(s, who, Purpose.SIGN_IN))
+def test_sign_in_limit_is_shared_across_nodes(worlds: tuple[World, World]) -> None:
+    who = make_operator(worlds[0])
+    good = worlds[0].house.database.run(lambda s: create_link(s, who, LinkPurpose.SIGN_IN))
     statuses = []
-    for number in range(MOST_FAILURES + 2):
+    for number in range(MAX_FAILURES + 2):
         browser = Browser(worlds[number % 2], f"198.51.100.{2 + number}")
         browser.get(f"/sign-in/{good}")
         browser.address = "192.0.2.9"
         token = browser.page.one("input", name="csrf").attributes["value"]
         statuses.append(browser.post(f"/sign-in/rstl_{number}", {"csrf": token}).status_code)
-    assert statuses == [statuses[0]] * MOST_FAILURES + [429, 429]
+    assert statuses == [statuses[0]] * MAX_FAILURES + [429, 429]
     assert statuses[0] in (404, 410)
     for world in worlds:
         browser = Browser(world, "198.51.100.1")
         assert browser.get(f"/sign-in/{good}").status_code == 200
 
 
-def statements(world: World, work: Callable[[], Any]) -> tuple[list[str], Any]:
-    """What is asked of the database by it, and what it answers."""
+def record_statements(world: World, work: Callable[[], Any]) -> tuple[list[str], Any]:
+    """Run `work` and return its SQL statements and its result."""
     seen: list[str] = []
 
     def note(connection: object, cursor: object, statement: str, *rest: object) -> None:
@@ -127,23 +127,23 @@ def statements(world: World, work: Callable[[], Any]) -> tuple[list[str], Any]:
         event.remove(engine, "before_cursor_execute", note)
 
 
-def bent(assertion_alg: str, sub: str) -> str:
-    """An assertion with a signature of nobody's."""
+def forged_assertion(assertion_alg: str, sub: str) -> str:
+    """Return a client assertion with an invalid signature."""
     head = f'{{"alg":"{assertion_alg}","typ":"JWT"}}'.encode()
     body = f'{{"iss":"{sub}","sub":"{sub}","aud":"x","jti":"j","exp":9999999999}}'.encode()
     return f"{encode(head)}.{encode(body)}.{encode(bytes(64 if assertion_alg != 'PS512' else 256))}"
 
 
 @pytest.mark.parametrize("way", ["secret", "EdDSA", "ES256", "PS512"])
-def test_the_same_is_done_for_clients_that_are_not_there(
+def test_unknown_and_known_clients_cause_the_same_work(
     worlds: tuple[World, World], way: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A hash is compared, a signature verified, and as much is asked of the database."""
+    """The hash comparison, signature check and number of queries are the same."""
     world = worlds[0]
     alice = world.agent("acme", "alice", verbs("main"))
     work: list[str] = []
     for module, name in (
-        (enrollment, "_hashed"),
+        (enrollment, "_hash_secret"),
         (enrollment.hmac, "compare_digest"),
         (assertions, "verify_signature"),
     ):
@@ -151,27 +151,31 @@ def test_the_same_is_done_for_clients_that_are_not_there(
         monkeypatch.setattr(
             module, name, lambda *a, real=real, name=name: work.append(name) or real(*a)
         )
-    told = []
+    reported = []
     for number, client_id in enumerate((alice.id, unknown_id("agt"), "nobody")):
-        # counted otherwise at first
+        # The first failure runs different statements, so measure the second.
         for _ in range(2):
             work.clear()
-            asked, answer = statements(world, lambda c=client_id, n=number: ask(world, way, c, n))
-        told.append((len(asked), answer.status_code, answer.get_data(), "_hashed" in work))
+            asked, response = record_statements(
+                world, lambda c=client_id, n=number: request_with_bad_credentials(world, way, c, n)
+            )
+        reported.append(
+            (len(asked), response.status_code, response.get_data(), "_hash_secret" in work)
+        )
         assert ("compare_digest" if way == "secret" else "verify_signature") in work, client_id
-    assert told == [told[0]] * 3
-    assert told[0][1] == 401
+    assert reported == [reported[0]] * 3
+    assert reported[0][1] == 401
 
 
-def ask(world: World, way: str, client_id: str, number: int) -> Any:
-    """A token request with what proves nothing."""
+def request_with_bad_credentials(world: World, way: str, client_id: str, number: int) -> Any:
+    """Request a token with a wrong secret or a forged assertion."""
     address = f"192.0.2.{number}"
     if way == "secret":
-        return proves(world, client_id, "wrong", address)
+        return request_token(world, client_id, "wrong", address)
     form = {
         "grant_type": "client_credentials",
-        "client_assertion_type": TYPE,
-        "client_assertion": bent(way, client_id),
+        "client_assertion_type": ASSERTION_TYPE,
+        "client_assertion": forged_assertion(way, client_id),
     }
     return world.client.post("/oauth/token", data=form, environ_base={"REMOTE_ADDR": address})
 

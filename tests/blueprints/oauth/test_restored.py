@@ -1,4 +1,4 @@
-"""`restante db restored`: nothing that is good once outlives it (contract section 8)."""
+"""Tests that `restante db restored` invalidates all single-use credentials."""
 
 from __future__ import annotations
 
@@ -6,20 +6,20 @@ from typing import Any
 
 from sqlalchemy import func, insert, select
 
-from restante.accounts.operators import Operator, invite
+from restante.accounts.operators import Operator, invite_operator
 from restante.audit.entries import IN_PROCESS
 from restante.auth.login.links import (
-    Purpose,
-    Refusal,
-    Refused,
-    make_link,
+    LinkPurpose,
+    LinkRejected,
+    LinkRejectionReason,
+    consume_link,
+    create_link,
     sign_in_by_link,
-    take_link,
 )
 from restante.auth.login.sessions import resume_session
-from restante.auth.oauth.device_flow import LoggedIn, Poll
-from restante.cache import STATE_SECONDS
-from restante.operations.restore import Ended, end_logins
+from restante.auth.oauth.device_flow import DevicePollError, DeviceTokenGrant
+from restante.cache import CACHE_TTL_SECONDS
+from restante.operations.restore import EndedLogins, end_logins
 from restante.permissions.roles import Role
 from restante.storage.clock import database_now
 from restante.storage.ids import new_id
@@ -28,49 +28,51 @@ from restante.storage.tables.notifications import subscribe_ticket
 from tests.blueprints.oauth.login_helpers import Login
 
 
-def test_refresh_tokens_are_spent_and_logins_end(login: Login) -> None:
+def test_restore_ends_logins_and_refresh_tokens(login: Login) -> None:
     begun = login.log_in()
     old, newest = begun.refresh_token, login.child(begun.refresh_token)
     assert login.run(end_logins).logins == 1
     for token in (newest, old):
         assert login.refresh(token) is None
-    assert login.audited("refresh.reuse") == 0  # nobody has stolen anything
-    assert login.run(end_logins) == Ended(0, 0)
-    assert isinstance(login.log_in(), LoggedIn)
+    assert login.audited("refresh.reuse") == 0  # not reported as token theft
+    assert login.run(end_logins) == EndedLogins(0, 0)
+    assert isinstance(login.log_in(), DeviceTokenGrant)
 
 
-def test_a_secret_stays_good(login: Login) -> None:
+def test_restore_keeps_client_secrets_valid(login: Login) -> None:
     token = login.server.token(login.bob)
     login.run(end_logins)
-    login.server.pass_time(2 * STATE_SECONDS)
+    login.server.pass_time(2 * CACHE_TTL_SECONDS)
     assert login.server.call(token).status_code == 200
     assert login.server.token(login.bob)
 
 
-def test_codes_that_wait_and_those_that_are_approved_give_nothing(login: Login) -> None:
+def test_restore_invalidates_pending_and_approved_device_codes(login: Login) -> None:
     waits, approved = login.start(), login.start()
     assert login.approve(approved.user_code)
     login.run(end_logins)
     assert login.approve(waits.user_code) is None
     for started in (waits, approved):
-        assert login.poll(started.device_code) is Poll.INVALID
+        assert login.poll(started.device_code) is DevicePollError.INVALID
 
 
-def test_operators_sign_in_anew_by_new_links(login: Login) -> None:
+def test_restore_ends_operator_sessions_and_sign_in_links(login: Login) -> None:
     who: Operator = login.run(
-        lambda s: invite(s, login.tenant.id, email="ops@example.com", role=Role.TENANT_ADMIN)
+        lambda s: invite_operator(
+            s, login.tenant.id, email="ops@example.com", role=Role.TENANT_ADMIN
+        )
     )
-    used, link = (login.run(lambda s: make_link(s, who, Purpose.SIGN_IN)) for _ in range(2))
-    cookie = login.run(lambda s: sign_in_by_link(s, used, by=IN_PROCESS))
+    used, link = (login.run(lambda s: create_link(s, who, LinkPurpose.SIGN_IN)) for _ in range(2))
+    cookie = login.run(lambda s: sign_in_by_link(s, used, audit=IN_PROCESS))
     assert login.run(lambda s: resume_session(s, cookie))
     assert login.run(end_logins).sessions == 1
     assert login.run(lambda s: resume_session(s, cookie)) is None
-    refused = login.run(lambda s: take_link(s, link))
-    assert isinstance(refused, Refused)
-    assert refused.why is Refusal.SPENT
+    refused = login.run(lambda s: consume_link(s, link))
+    assert isinstance(refused, LinkRejected)
+    assert refused.reason is LinkRejectionReason.SPENT
 
 
-def test_tickets_and_sign_ins_at_a_provider_are_gone(login: Login) -> None:
+def test_restore_deletes_stream_tickets_and_oidc_transactions(login: Login) -> None:
     def fill(session: Any) -> None:
         now = database_now(session)
         session.connection().execute(

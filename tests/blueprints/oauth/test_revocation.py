@@ -1,4 +1,4 @@
-"""What is disabled, revoked or withdrawn ends within a second, on every node."""
+"""Tests that disabling, revoking and removing grants take effect within a second."""
 
 from __future__ import annotations
 
@@ -10,9 +10,9 @@ from sqlalchemy.sql import Executable
 
 from restante.accounts.enrollment import add_client_secret
 from restante.audit.entries import IN_PROCESS
-from restante.auth.authenticator import LOOK_AGAIN_SECONDS
-from restante.auth.server_keys import remove
-from restante.cache import STATE_SECONDS
+from restante.auth.authenticator import KEY_RELOAD_SECONDS
+from restante.auth.server_keys import remove_server_key
+from restante.cache import CACHE_TTL_SECONDS
 from restante.storage.clock import database_now
 from restante.storage.tables.accounts import credential, granted_scope, principal, server_key
 from restante_server import extensions
@@ -23,10 +23,10 @@ from tests.support.serving import SECRET_KEY
 
 def change(server: Server, statement: Executable) -> None:
     server.database.run(lambda s: s.connection().execute(statement))
-    server.pass_time(STATE_SECONDS)
+    server.pass_time(CACHE_TTL_SECONDS)
 
 
-def prepared(server: Server) -> tuple[object, str]:
+def create_agent_with_token(server: Server) -> tuple[object, str]:
     tenant = server.tenant()
     tenant.project("p1")
     bob = tenant.agent("bob", "agent:p1:read", "agent:*:claim")
@@ -35,13 +35,12 @@ def prepared(server: Server) -> tuple[object, str]:
     return bob, token
 
 
-def test_the_state_is_at_most_half_a_second_old() -> None:
-    assert STATE_SECONDS <= 0.5
+def test_cache_ttl_is_at_most_half_a_second() -> None:
+    assert CACHE_TTL_SECONDS <= 0.5
 
 
-def test_a_new_token_has_what_was_granted_before_it(server: Server) -> None:
-    """What is known of its bearer may be older than the grant, or than the credential it came by."""
-    bob, token = prepared(server)
+def test_new_token_sees_grants_and_credentials_newer_than_the_cache(server: Server) -> None:
+    bob, token = create_agent_with_token(server)
     grant = insert(granted_scope).values(principal_id=bob.id, scope="agent:p1:publish")
     server.database.run(lambda s: s.connection().execute(grant))
     newer = server.token(bob, scope="agent:p1:publish")
@@ -51,9 +50,9 @@ def test_a_new_token_has_what_was_granted_before_it(server: Server) -> None:
     assert server.call(token).status_code == 200
 
 
-def test_a_disabled_agent(server: Server) -> None:
+def test_disabled_agent_is_rejected_until_enabled(server: Server) -> None:
     """JO-049."""
-    bob, token = prepared(server)
+    bob, token = create_agent_with_token(server)
     change(server, update(principal).values(status="disabled"))
     assert server.call(token).status_code == 401
     assert server.ask(bob).status_code == 401
@@ -61,28 +60,28 @@ def test_a_disabled_agent(server: Server) -> None:
     assert server.call(token).status_code == 200
 
 
-def test_a_removed_agent(server: Server) -> None:
-    _, token = prepared(server)
+def test_removed_agent_is_rejected(server: Server) -> None:
+    _, token = create_agent_with_token(server)
     change(server, delete(principal))
     assert server.call(token).status_code == 401
 
 
-def test_a_revoked_credential(server: Server) -> None:
-    bob, token = prepared(server)
+def test_revoked_credential_invalidates_its_tokens(server: Server) -> None:
+    bob, token = create_agent_with_token(server)
     now = server.database.run(database_now)
     change(server, update(credential).values(revoked_at=now))
     assert server.call(token).status_code == 401
     assert server.ask(bob).status_code == 401
 
 
-def test_a_withdrawn_grant(server: Server) -> None:
-    _, token = prepared(server)
+def test_removed_grant_is_dropped_from_existing_tokens(server: Server) -> None:
+    _, token = create_agent_with_token(server)
     change(server, delete(granted_scope).where(granted_scope.c.scope == "agent:*:claim"))
     assert server.call(token).json["scopes"] == ["agent:p1:read"]
 
 
-def test_a_token_gains_nothing_from_later_grants(server: Server) -> None:
-    bob, token = prepared(server)
+def test_existing_token_does_not_gain_later_grants(server: Server) -> None:
+    bob, token = create_agent_with_token(server)
     change(
         server,
         granted_scope.insert().values(principal_id=bob.id, scope="agent:p1:publish"),
@@ -90,26 +89,26 @@ def test_a_token_gains_nothing_from_later_grants(server: Server) -> None:
     assert server.call(token).json["scopes"] == ["agent:p1:claim", "agent:p1:read"]
 
 
-def test_a_removed_key(server: Server) -> None:
-    """JO-104: removed, its tokens stop at once, known ones too."""
-    _, token = prepared(server)
+def test_removed_signing_key_invalidates_its_tokens(server: Server) -> None:
+    """JO-104: this includes tokens that are already cached."""
+    _, token = create_agent_with_token(server)
     change(server, delete(server_key))
     assert server.call(token).status_code == 401
 
 
-def test_what_the_successor_of_a_removed_key_signs_is_good_everywhere(server: Server) -> None:
-    """Also where the keys were looked at a moment before."""
-    bob, token = prepared(server)
+def test_successor_of_a_removed_key_is_accepted(server: Server) -> None:
+    """This holds even on a node that loaded the keys just before the removal."""
+    bob, token = create_agent_with_token(server)
     kid = header_of(token)["kid"]
-    server.database.run(lambda s: remove(s, kid, [SECRET_KEY], by=IN_PROCESS))
-    server.pass_time(LOOK_AGAIN_SECONDS)
+    server.database.run(lambda s: remove_server_key(s, kid, [SECRET_KEY], audit=IN_PROCESS))
+    server.pass_time(KEY_RELOAD_SECONDS)
     assert server.call(server.token(bob)).status_code == 200
     assert server.call(token).status_code == 401
 
 
-def test_a_retired_key_verifies_until_its_time(server: Server) -> None:
+def test_retired_key_verifies_during_the_overlap(server: Server) -> None:
     """JO-104: an overlap, then a new key signs."""
-    bob, token = prepared(server)
+    bob, token = create_agent_with_token(server)
     now = server.database.run(database_now)
     change(
         server,
@@ -117,13 +116,13 @@ def test_a_retired_key_verifies_until_its_time(server: Server) -> None:
     )
     newer = server.token(bob)
     assert len(server.client.get("/oauth/jwks.json").json["keys"]) == 2
-    server.pass_time(STATE_SECONDS)
+    server.pass_time(CACHE_TTL_SECONDS)
     assert server.call(token).status_code == 200
     assert server.call(newer).status_code == 200
 
 
-def test_within_the_half_second_nothing_is_asked_again(server: Server) -> None:
-    _, token = prepared(server)
+def test_cached_authentication_runs_no_queries(server: Server) -> None:
+    _, token = create_agent_with_token(server)
     statements: list[str] = []
     with server.app.app_context():
         event.listen(
@@ -133,6 +132,6 @@ def test_within_the_half_second_nothing_is_asked_again(server: Server) -> None:
         )
     assert server.call(token).status_code == 200
     assert statements == []
-    server.pass_time(STATE_SECONDS)
+    server.pass_time(CACHE_TTL_SECONDS)
     assert server.call(token).status_code == 200
     assert 0 < len([s for s in statements if s.startswith("SELECT")]) <= 6

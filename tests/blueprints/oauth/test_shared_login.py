@@ -1,4 +1,4 @@
-"""Processes of an agent that share one kept login, against the real endpoints; both clocks are moved."""
+"""Tests for agent processes that share one stored login, against the real endpoints."""
 
 from __future__ import annotations
 
@@ -15,20 +15,22 @@ import pytest
 from sqlalchemy import func, select
 from werkzeug.serving import make_server
 
-from restante.cache import STATE_SECONDS
+from restante.cache import CACHE_TTL_SECONDS
 from restante.storage.tables.auth import refresh_token
 from restante_agent.auth.store import KeptLogin, StoredTokens
 from tests.blueprints.oauth.conftest import public_id
 from tests.blueprints.oauth.login_helpers import Login
 from tests.support.processes import die_with_parent
 
+pytestmark = pytest.mark.slow
+
 KEY = {"RESTANTE_AGENT_KEY": "k" * 40}
 HOUR_SECONDS, STEP_SECONDS = 3600, 60
 
 
 @dataclass
-class Shared:
-    """The login, where it is kept, and the processes that use it."""
+class SharedLogin:
+    """A stored login and the processes that use it."""
 
     login: Login
     url: str
@@ -73,7 +75,7 @@ class Shared:
         return process
 
     def ask(self, *asked: subprocess.Popen[str]) -> list[str]:
-        """What the processes answer that are all told the time at one instant."""
+        """Send the current time to all processes at once and return their replies."""
         for process in asked:
             assert process.stdin
             process.stdin.write(f"{self.now}\n")
@@ -99,10 +101,10 @@ def served(login: Login) -> Iterator[str]:
 
 
 @pytest.fixture
-def shared(login: Login, tmp_path: Path) -> Iterator[Shared]:
+def shared(login: Login, tmp_path: Path) -> Iterator[SharedLogin]:
     with ExitStack() as stack:
         url = stack.enter_context(served(login))
-        one = Shared(login, url, tmp_path)
+        one = SharedLogin(login, url, tmp_path)
         kept = one.kept
         assert kept.try_lock()
         kept.begin(StoredTokens(login.log_in().refresh_token, public_id(login.bob)))
@@ -114,9 +116,7 @@ def shared(login: Login, tmp_path: Path) -> Iterator[Shared]:
 
 
 @pytest.mark.parametrize("how", ["share", "fresh"])
-def test_processes_that_refresh_at_one_instant_for_an_hour_keep_their_session(
-    shared: Shared, how: str
-) -> None:
+def test_simultaneous_refreshes_keep_the_login_for_an_hour(shared: SharedLogin, how: str) -> None:
     first = shared.tokens()
     both = shared.start(how), shared.start(how)
     for _ in range(HOUR_SECONDS // STEP_SECONDS + 1):
@@ -125,13 +125,13 @@ def test_processes_that_refresh_at_one_instant_for_an_hour_keep_their_session(
     assert shared.login.audited("refresh.reuse") == 0
     assert shared.tokens().refresh_token != first.refresh_token
     if how == "share":
-        # one of them refreshes for both, a minute before each token's end
+        # One process refreshes for both, a minute before each token expires.
         assert shared.spent() == 1 + HOUR_SECONDS // 540
     else:
         assert shared.spent() == 2 * (HOUR_SECONDS // STEP_SECONDS + 1)
 
 
-def test_a_stolen_token_used_outside_the_grace_ends_the_session_at_once(shared: Shared) -> None:
+def test_token_reuse_after_the_grace_period_ends_the_login(shared: SharedLogin) -> None:
     process = shared.start("share")
     stolen = shared.tokens().refresh_token
     assert shared.ask(process) == ["200"]
@@ -139,35 +139,35 @@ def test_a_stolen_token_used_outside_the_grace_ends_the_session_at_once(shared: 
     assert shared.ask(process) == ["200"]
     assert shared.login.refresh(stolen) is None
     assert shared.login.audited("refresh.reuse") == 1
-    shared.login.server.pass_time(STATE_SECONDS)
-    (answer,) = shared.ask(process)
-    assert answer.startswith("LoginEnded: invalid_grant: the login of ")
-    assert "log in again: restante-agent login --url" in answer
+    shared.login.server.pass_time(CACHE_TTL_SECONDS)
+    (response,) = shared.ask(process)
+    assert response.startswith("LoginEnded: invalid_grant: the login of ")
+    assert "log in again: restante-agent login --url" in response
     assert shared.kept.read() is None
 
 
 @pytest.mark.parametrize(
     ("away_seconds", "answers"), [(5, ["200", "200"]), (11, ["LoginEnded", "LoginEnded"])]
 )
-def test_a_process_killed_between_answer_and_store(
-    shared: Shared, away_seconds: int, answers: list[str]
+def test_login_survives_a_crash_before_store_only_within_the_grace(
+    shared: SharedLogin, away_seconds: int, answers: list[str]
 ) -> None:
-    """What it had spent is answered once more to the others, for as long as the server's grace."""
+    """Other processes can reuse the consumed refresh token during the grace period."""
     killed, *both = (shared.start(how) for how in ("killed", "share", "share"))
     assert shared.ask(killed) == [""]
     assert killed.wait(30) == -9
     assert shared.spent() == 1
     shared.pass_time(away_seconds)
-    assert [answer.partition(":")[0] for answer in shared.ask(*both)] == answers
+    assert [response.partition(":")[0] for response in shared.ask(*both)] == answers
     shared.pass_time(600)
-    assert [answer.partition(":")[0] for answer in shared.ask(*both)] == answers
+    assert [response.partition(":")[0] for response in shared.ask(*both)] == answers
 
 
-def test_a_new_login_is_taken_up_by_processes_whose_login_ended(shared: Shared) -> None:
+def test_running_process_picks_up_a_new_login(shared: SharedLogin) -> None:
     process = shared.start("share")
     assert shared.ask(process) == ["200"]
     shared.login.refresh(shared.tokens().refresh_token, client="restante-agent")
-    shared.login.server.pass_time(STATE_SECONDS)
+    shared.login.server.pass_time(CACHE_TTL_SECONDS)
     assert shared.ask(process)[0].startswith("LoginEnded")
     shared.kept.begin(
         StoredTokens(shared.login.log_in().refresh_token, public_id(shared.login.bob))

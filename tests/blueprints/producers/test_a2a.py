@@ -1,4 +1,4 @@
-"""A2A push notifications, sent as the official library sends them, become events of an inbox."""
+"""Tests that A2A push notifications from the official library become inbox events."""
 
 from __future__ import annotations
 
@@ -27,15 +27,15 @@ from a2a.types.a2a_pb2 import (
 )
 from werkzeug.test import TestResponse
 
-from restante.bridges.a2a import Receivers
+from restante.bridges.a2a import PushTokenCodec
 from restante.bridges.push_credentials import MAX_LIVE
 from restante.permissions import roles
-from restante_server.jobs.cleanup import Pruner
-from tests.blueprints.console.support.browser import audited, signed_in
+from restante_server.jobs.cleanup import CleanupJob
+from tests.blueprints.console.support.browser import audit_entries, signed_in
 from tests.blueprints.support.administration import let_states_age
 from tests.blueprints.support.world import Caller, World, unknown_id, verbs
 
-FIELD = "X-A2A-Notification-Token"
+TOKEN_HEADER = "X-A2A-Notification-Token"
 PATH = "/api/v1/a2a/notifications"
 TASK = "0198c5b2-7c3d-7e40-8f1a-2b3c4d5e6f70"
 STATUS = {"statusUpdate": {"taskId": TASK, "contextId": "trip", "status": {"state": "X"}}}
@@ -47,24 +47,26 @@ def travel(world: World, alice: Caller) -> Caller:
     return world.service("acme", "a2a-travel", ["tenant:events:publish"])
 
 
-def receiver(caller: Caller, recipient: Caller, **said: Any) -> dict[str, str]:
-    made = caller.post("a2a/receivers", {"recipient": recipient.id, "project": "main", **said})
-    assert made.status_code == 201, made.text
-    return dict(made.json)
+def receiver(caller: Caller, recipient: Caller, **data: Any) -> dict[str, str]:
+    created = caller.post("a2a/receivers", {"recipient": recipient.id, "project": "main", **data})
+    assert created.status_code == 201, created.text
+    return dict(created.json)
 
 
 def notify(caller: Caller, token: str, body: Any = None, **given: Any) -> TestResponse:
     given = given or {"json": STATUS if body is None else body}
-    return caller.client.post(PATH, headers={FIELD: token, **given.pop("headers", {})}, **given)
+    return caller.client.post(
+        PATH, headers={TOKEN_HEADER: token, **given.pop("headers", {})}, **given
+    )
 
 
-def sent_by_the_library(world: World, made: dict[str, str], events: list[Any]) -> None:
+def send_with_a2a_library(world: World, created: dict[str, str], events: list[Any]) -> None:
     async def main() -> None:
         store = InMemoryPushNotificationConfigStore()
         context = ServerCallContext(user=UnauthenticatedUser())
-        config = TaskPushNotificationConfig(id="one", url=made["url"], token=made["token"])
+        config = TaskPushNotificationConfig(id="one", url=created["url"], token=created["token"])
         await store.set_info(TASK, config, context)
-        transport = httpx.MockTransport(lambda asked: forwarded(world, asked))
+        transport = httpx.MockTransport(lambda asked: forward_to_app(world, asked))
         async with httpx.AsyncClient(transport=transport) as client:
             sender = BasePushNotificationSender(client, store)
             for event in events:
@@ -73,25 +75,23 @@ def sent_by_the_library(world: World, made: dict[str, str], events: list[Any]) -
     asyncio.run(main())
 
 
-def forwarded(world: World, asked: httpx.Request) -> httpx.Response:
-    answer = world.client.open(
+def forward_to_app(world: World, asked: httpx.Request) -> httpx.Response:
+    response = world.client.open(
         asked.url.path, method=asked.method, headers=dict(asked.headers), data=asked.content
     )
-    assert answer.status_code == 204, answer.text
-    return httpx.Response(answer.status_code)
+    assert response.status_code == 204, response.text
+    return httpx.Response(response.status_code)
 
 
-def test_what_becomes_of_a_task_is_mail_in_its_order(
-    world: World, alice: Caller, travel: Caller
-) -> None:
-    made = receiver(travel, alice)
-    assert made["url"].endswith(PATH)
+def test_task_updates_become_ordered_events(world: World, alice: Caller, travel: Caller) -> None:
+    created = receiver(travel, alice)
+    assert created["url"].endswith(PATH)
     working = TaskStatus(state=TaskState.TASK_STATE_WORKING)
     done = TaskStatus(state=TaskState.TASK_STATE_COMPLETED)
     artifact = Artifact(artifact_id="1", parts=[Part(text="an itinerary")])
-    sent_by_the_library(
+    send_with_a2a_library(
         world,
-        made,
+        created,
         [
             Task(id=TASK, context_id="trip", status=working),
             TaskArtifactUpdateEvent(task_id=TASK, context_id="trip", artifact=artifact),
@@ -100,7 +100,7 @@ def test_what_becomes_of_a_task_is_mail_in_its_order(
     )
     kinds = []
     for _ in range(3):
-        (event,) = alice.claim(limit=10)  # one at a time: they have the task's key
+        (event,) = alice.claim(limit=10)  # they share the task's ordering key
         kinds.append(event["type"])
         assert (event["correlation_id"], event["ordering_key"]) == (TASK, TASK)
         assert (event["producer"]["id"], event["producer"]["signed"]) == (travel.id, False)
@@ -109,43 +109,47 @@ def test_what_becomes_of_a_task_is_mail_in_its_order(
     assert event["payload"]["statusUpdate"]["status"]["state"] == "TASK_STATE_COMPLETED"
 
 
-def test_a_message_and_a_task_of_0_3(world: World, alice: Caller, travel: Caller) -> None:
-    made = receiver(travel, alice)
-    said = Message(message_id="m", context_id="trip", role=Role.ROLE_AGENT, parts=[Part(text="x")])
-    sent_by_the_library(world, made, [said])
+def test_messages_and_version_0_3_tasks_are_accepted(
+    world: World, alice: Caller, travel: Caller
+) -> None:
+    created = receiver(travel, alice)
+    data = Message(message_id="m", context_id="trip", role=Role.ROLE_AGENT, parts=[Part(text="x")])
+    send_with_a2a_library(world, created, [data])
     old = {"kind": "task", "id": TASK, "contextId": "trip", "status": {"state": "completed"}}
-    assert notify(alice, made["token"], old).status_code == 204
+    assert notify(alice, created["token"], old).status_code == 204
     first, second = alice.claim(limit=2)
     assert (first["type"], first["ordering_key"]) == ("a2a.message", "trip")
     assert (second["type"], second["payload"]) == ("a2a.task", old)
 
 
-def test_every_token_that_does_not_hold_is_refused_alike(
+def test_invalid_tokens_get_identical_401_responses(
     world: World, alice: Caller, travel: Caller
 ) -> None:
-    made = receiver(travel, alice)
-    token = made["token"]
+    created = receiver(travel, alice)
+    token = created["token"]
     short = receiver(travel, alice, expires_in_seconds=60)["token"]
     spoilt = token[:-6] + ("A" if token[-6] != "A" else "B") + token[-5:]
-    told = []
+    reported = []
     for wrong in ("x", token + "=", token[5:], spoilt, "rsta_", travel.token, "rsta_é"):
-        answer = notify(alice, wrong)
-        assert answer.status_code == 401, wrong
-        told.append({k: v for k, v in answer.json.items() if k != "request_id"})
-    assert all(one == told[0] for one in told)
-    assert "/a2a/receivers" in told[0]["detail"]
+        response = notify(alice, wrong)
+        assert response.status_code == 401, wrong
+        reported.append({k: v for k, v in response.json.items() if k != "request_id"})
+    assert all(one == reported[0] for one in reported)
+    assert "/a2a/receivers" in reported[0]["detail"]
     assert notify(alice, "").json["type"] == "/problems/unauthenticated"
-    receivers = Receivers(world.house.settings.secret_keys)
-    now = world.house.authority.now()
-    assert receivers.read(short, now=now) is not None
-    assert receivers.read(short, now=now + 61) is None
-    assert Receivers(["another key that is long enough to be one"]).read(token, now=now) is None
-    # it opens nothing else
+    receivers = PushTokenCodec(world.house.settings.secret_keys)
+    now = world.house.authenticator.database_time()
+    assert receivers.decode(short, now=now) is not None
+    assert receivers.decode(short, now=now + 61) is None
+    assert (
+        PushTokenCodec(["another key that is long enough to be one"]).decode(token, now=now) is None
+    )
+    # A push token is not an access token.
     bearer = {"Authorization": f"Bearer {token}"}
     assert alice.client.get(alice.address("A/inbox"), headers=bearer).status_code == 401
 
 
-def test_it_ends_with_the_right_that_it_lends(world: World, ci: Caller) -> None:
+def test_token_stops_working_when_its_creator_loses_access(world: World, ci: Caller) -> None:
     admin = world.service("acme", "admin", ["tenant:agents:write", "tenant:grants:write"])
     alice = world.agent("acme", "alice", verbs("main"))
     lender = world.agent("acme", "lender", verbs("main"))
@@ -153,28 +157,30 @@ def test_it_ends_with_the_right_that_it_lends(world: World, ci: Caller) -> None:
     assert notify(alice, of_agent).status_code == 204
     grants = {"grants": verbs("main", "read", "claim")}
     assert admin.call("PUT", f"admin/agents/{lender.id}/grants", json=grants).status_code == 200
-    world.house.authority.expire(bytes.fromhex(lender.id[4:]))
+    world.house.authenticator.invalidate(bytes.fromhex(lender.id[4:]))
     gone = notify(alice, of_agent)
     assert (gone.status_code, gone.json["required_scope"]) == (403, "agent:main:publish")
     admin.post(f"admin/agents/{lender.id}/disable", {})
-    world.house.authority.expire(bytes.fromhex(lender.id[4:]))
+    world.house.authenticator.invalidate(bytes.fromhex(lender.id[4:]))
     assert notify(alice, of_agent).status_code == 401
     assert notify(alice, of_service).status_code == 204
 
 
-def revoked(caller: Caller, token: str) -> int:
+def revoke_token(caller: Caller, token: str) -> int:
     basic = (caller.id, caller.secret)
-    answer = caller.client.post("/oauth/revoke", data={"token": token}, auth=basic)
-    return answer.status_code
+    response = caller.client.post("/oauth/revoke", data={"token": token}, auth=basic)
+    return response.status_code
 
 
-def test_one_token_ends_alone(world: World, alice: Caller, travel: Caller, ci: Caller) -> None:
-    made = receiver(travel, alice)
-    leaked, other = made["token"], receiver(travel, alice)["token"]
-    assert revoked(ci, leaked) == 200, "it is not its own, and it is not told so"
+def test_revoking_a_token_leaves_others_valid(
+    world: World, alice: Caller, travel: Caller, ci: Caller
+) -> None:
+    created = receiver(travel, alice)
+    leaked, other = created["token"], receiver(travel, alice)["token"]
+    assert revoke_token(ci, leaked) == 200, "it is not its own, and it is not told so"
     assert notify(alice, leaked).status_code == 204
     for _ in range(2):  # the repeat changes nothing
-        assert revoked(travel, leaked) == 200
+        assert revoke_token(travel, leaked) == 200
     gone, nonsense = notify(alice, leaked), notify(alice, "x")
     assert gone.status_code == 401
     assert gone.json["type"] == nonsense.json["type"]
@@ -182,24 +188,24 @@ def test_one_token_ends_alone(world: World, alice: Caller, travel: Caller, ci: C
     assert notify(alice, receiver(travel, alice)["token"]).status_code == 204
     audit = world.service("acme", "auditor", ["tenant:audit:read"])
     entries = audit.get("admin/audit?limit=100").json["entries"]
-    told = [(e["target"], e["reason"]) for e in entries if e["action"] == "token.revoke"]
-    assert told == [(travel.id, f"a token for A2A notifications, {made['credential_id']}")]
+    reported = [(e["target"], e["reason"]) for e in entries if e["action"] == "token.revoke"]
+    assert reported == [(travel.id, f"a token for A2A notifications, {created['credential_id']}")]
 
 
-def test_it_is_no_token_to_ask_about(alice: Caller, travel: Caller) -> None:
+def test_introspection_reports_a_push_token_as_inactive(alice: Caller, travel: Caller) -> None:
     token = receiver(travel, alice)["token"]
     asked = {"data": {"token": token}, "auth": (travel.id, travel.secret)}
     assert alice.client.post("/oauth/introspect", **asked).json == {"active": False}
 
 
-def test_who_may_not_publish_there_gets_no_token(
+def test_receiver_needs_publish_access_and_a_valid_request(
     world: World, alice: Caller, bob: Caller, ci: Caller
 ) -> None:
-    def refused(caller: Caller, **said: Any) -> dict[str, Any]:
-        body = {"recipient": alice.id, "project": "main", **said}
-        answer = caller.post("a2a/receivers", body)
-        assert answer.status_code >= 400
-        return dict(answer.json)
+    def refused(caller: Caller, **data: Any) -> dict[str, Any]:
+        body = {"recipient": alice.id, "project": "main", **data}
+        response = caller.post("a2a/receivers", body)
+        assert response.status_code >= 400
+        return dict(response.json)
 
     assert refused(bob, project="other")["required_scope"] == "agent:other:publish"
     assert refused(ci, recipient=unknown_id("agt"))["type"] == "/problems/recipient-refused"
@@ -216,7 +222,7 @@ def test_who_may_not_publish_there_gets_no_token(
     assert key.status_code == 422
 
 
-WRONG: list[tuple[dict[str, Any], int]] = [
+INVALID_NOTIFICATIONS: list[tuple[dict[str, Any], int]] = [
     ({"json": {}}, 422),
     ({"json": {"task": {}, "message": {}}}, 422),
     ({"json": {"task": "x"}}, 422),
@@ -231,14 +237,16 @@ WRONG: list[tuple[dict[str, Any], int]] = [
 ]
 
 
-@pytest.mark.parametrize(("given", "status"), WRONG, ids=range(len(WRONG)))
-def test_what_is_no_notification_is_refused(
+@pytest.mark.parametrize(
+    ("given", "status"), INVALID_NOTIFICATIONS, ids=range(len(INVALID_NOTIFICATIONS))
+)
+def test_invalid_notification_is_rejected(
     alice: Caller, ci: Caller, given: dict[str, Any], status: int
 ) -> None:
     token = receiver(ci, alice)["token"]
-    answer = notify(alice, token, **given)
-    assert answer.status_code == status, answer.text
-    assert answer.content_type == "application/problem+json"
+    response = notify(alice, token, **given)
+    assert response.status_code == status, response.text
+    assert response.content_type == "application/problem+json"
     assert alice.claim() == []
 
 
@@ -275,7 +283,7 @@ def test_token_is_listed_audited_and_revoked_like_any_credential(
     assert [one["credential_id"] for one in push_credentials(admin, owner)] == [
         other["credential_id"]
     ]
-    entries = [e for e in audited(world) if leaked["credential_id"] in (e.reason or "")]
+    entries = [e for e in audit_entries(world) if leaked["credential_id"] in (e.reason or "")]
     assert [(e.action, e.target) for e in entries] == [
         ("credential.create", owner.id),
         ("credential.revoke", owner.id),
@@ -287,23 +295,23 @@ def test_console_lists_and_revokes_the_token(
     world: World, alice: Caller, bob: Caller, ci: Caller, kind: str
 ) -> None:
     owner = bob if kind == "inboxes" else ci
-    made, base = receiver(owner, alice), f"/{kind}/{owner.id}"
+    created, base = receiver(owner, alice), f"/{kind}/{owner.id}"
     browser = signed_in(world, role=roles.Role.TENANT_ADMIN)
     shown = browser.get(f"{base}/credentials" if owner is bob else base).text
     assert "A2A push token" in shown
-    assert made["token"] not in shown
-    assert browser.send(f"{base}/credentials/{made['credential_id']}/revoke").status_code == 303
-    assert notify(alice, made["token"]).status_code == 401
+    assert created["token"] not in shown
+    assert browser.send(f"{base}/credentials/{created['credential_id']}/revoke").status_code == 303
+    assert notify(alice, created["token"]).status_code == 401
 
 
 def test_token_ends_with_the_credential_that_created_it(
     admin: Caller, alice: Caller, bob: Caller
 ) -> None:
-    made = receiver(bob, alice)
+    created = receiver(bob, alice)
     path = f"admin/agents/{bob.id}/credentials"
     secret = admin.get(path).json["credentials"][0]
     assert admin.call("DELETE", f"{path}/{secret['credential_id']}").status_code == 200
-    assert notify(alice, made["token"]).status_code == 401
+    assert notify(alice, created["token"]).status_code == 401
     assert push_credentials(admin, bob) == []
 
 
@@ -311,8 +319,8 @@ def test_creating_a_token_needs_a_fresh_access_token(
     world: World, alice: Caller, ci: Caller
 ) -> None:
     world.pass_time(62)
-    answer = ci.post("a2a/receivers", {"recipient": alice.id, "project": "main"})
-    assert (answer.status_code, answer.json["type"]) == (403, "/problems/token-too-old")
+    response = ci.post("a2a/receivers", {"recipient": alice.id, "project": "main"})
+    assert (response.status_code, response.json["type"]) == (403, "/problems/token-too-old")
 
 
 def test_live_tokens_are_limited_and_expired_ones_are_pruned(
@@ -320,11 +328,11 @@ def test_live_tokens_are_limited_and_expired_ones_are_pruned(
 ) -> None:
     for _ in range(MAX_LIVE):
         receiver(ci, alice, expires_in_seconds=3600)
-    answer = ci.post("a2a/receivers", {"recipient": alice.id, "project": "main"})
-    assert (answer.status_code, answer.json["type"]) == (409, "/problems/too-many-keys")
+    response = ci.post("a2a/receivers", {"recipient": alice.id, "project": "main"})
+    assert (response.status_code, response.json["type"]) == (409, "/problems/too-many-keys")
     world.pass_time(3601)
     assert push_credentials(admin, ci) == []
     kept = receiver(ci, alice, expires_in_seconds=7 * 86_400)
     world.pass_time(86_400)
-    assert Pruner(world.house.database).run_once()["credential"] == MAX_LIVE
+    assert CleanupJob(world.house.database).run_once()["credential"] == MAX_LIVE
     assert notify(alice, kept["token"]).status_code == 204

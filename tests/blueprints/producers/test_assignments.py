@@ -1,4 +1,4 @@
-"""Assignments through the API (contract 6.2)."""
+"""Tests for the assignments API."""
 
 from __future__ import annotations
 
@@ -27,28 +27,28 @@ def two(world: World) -> Caller:
     return world.agent("acme", "two", verbs("main"))
 
 
-def test_an_ack_completes_it_with_its_result(one: Caller, producer: Caller) -> None:
-    made = assign(producer, one)
-    assert (made["state"], made["agent_id"], made["result"]) == ("assigned", one.id, None)
+def test_ack_completes_the_assignment_with_its_result(one: Caller, producer: Caller) -> None:
+    created = assign(producer, one)
+    assert (created["state"], created["agent_id"], created["result"]) == ("assigned", one.id, None)
     (event,) = one.claim()
-    assert (event["event_id"], event["type"]) == (made["event_id"], "work_assignment")
+    assert (event["event_id"], event["type"]) == (created["event_id"], "work_assignment")
     assert event["payload"] == {"ref": "main"}
-    assert event["correlation_id"] == made["assignment_id"]
+    assert event["correlation_id"] == created["assignment_id"]
     one.post(
         f"A/inbox/{event['event_id']}/ack",
         {"claim_generation": event["claim_generation"], "result": {"built": True}},
     )
-    told = read(producer, made)
-    assert (told["state"], told["result"], told["agent_id"]) == (
+    reported = read(producer, created)
+    assert (reported["state"], reported["result"], reported["agent_id"]) == (
         "completed",
         {"built": True},
         one.id,
     )
-    assert told["ended_at"] is not None
+    assert reported["ended_at"] is not None
 
 
-def test_a_settle_of_many_completes_too(one: Caller, producer: Caller) -> None:
-    made = [assign(producer, one) for _ in range(2)]
+def test_batch_settle_completes_assignments(one: Caller, producer: Caller) -> None:
+    created = [assign(producer, one) for _ in range(2)]
     events = one.claim()
     body = {
         "ack": [
@@ -61,124 +61,136 @@ def test_a_settle_of_many_completes_too(one: Caller, producer: Caller) -> None:
         ]
     }
     assert one.post("A/inbox/settle", body).status_code == 200
-    assert [read(producer, m)["result"] for m in made] == [{"n": 0}, {"n": 1}]
+    assert [read(producer, m)["result"] for m in created] == [{"n": 0}, {"n": 1}]
 
 
-def test_a_failed_one_goes_to_the_next_candidate(
+def test_rejected_assignment_goes_to_the_next_candidate(
     world: World, one: Caller, two: Caller, producer: Caller
 ) -> None:
-    made = assign(producer, one, two)
+    created = assign(producer, one, two)
     settle(one, "reject", reason="cannot")
-    told = read(producer, made)
-    assert (told["state"], told["agent_id"]) == ("assigned", two.id)
-    assert told["event_id"] != made["event_id"]
-    assert [d["chosen"] for d in told["routing"]] == [one.id, two.id]
-    assert told["routing"][1]["reason"].startswith("quarantined: ")
-    assert [c["why"] for c in told["routing"][1]["candidates"]] == ["had it before", None]
-    # the old one stays where it is, and is not done here as well
-    assert one.get(f"A/inbox/{made['event_id']}").json["status"] == "quarantined"
-    assert one.get(f"A/inbox/{made['event_id']}").json["superseded_by"] == told["event_id"]
+    reported = read(producer, created)
+    assert (reported["state"], reported["agent_id"]) == ("assigned", two.id)
+    assert reported["event_id"] != created["event_id"]
+    assert [d["chosen"] for d in reported["routing"]] == [one.id, two.id]
+    assert reported["routing"][1]["reason"].startswith("quarantined: ")
+    assert [c["why"] for c in reported["routing"][1]["candidates"]] == ["had it before", None]
+    # The old event stays in quarantine and is marked as superseded.
+    assert one.get(f"A/inbox/{created['event_id']}").json["status"] == "quarantined"
+    assert one.get(f"A/inbox/{created['event_id']}").json["superseded_by"] == reported["event_id"]
     settle(two, "ack", result={"by": "two"})
-    assert read(producer, made)["result"] == {"by": "two"}
+    assert read(producer, created)["result"] == {"by": "two"}
 
 
-def test_as_many_as_may_have_failed_makes_it_unroutable(
+def test_reaching_max_candidates_makes_it_unroutable(
     world: World, one: Caller, two: Caller, producer: Caller
 ) -> None:
-    made = assign(producer, one, two, max_candidates=1)
+    created = assign(producer, one, two, max_candidates=1)
     settle(one, "reject", reason="cannot")
-    told = read(producer, made)
-    assert (told["state"], told["agent_id"], len(told["routing"])) == ("unroutable", one.id, 2)
+    reported = read(producer, created)
+    assert (reported["state"], reported["agent_id"], len(reported["routing"])) == (
+        "unroutable",
+        one.id,
+        2,
+    )
     assert two.claim() == []
-    assert told["reason"]
+    assert reported["reason"]
 
 
-def test_none_left_makes_it_unroutable(one: Caller, producer: Caller) -> None:
-    made = assign(producer, one)
+def test_rejection_by_the_last_candidate_makes_it_unroutable(one: Caller, producer: Caller) -> None:
+    created = assign(producer, one)
     settle(one, "reject", reason="cannot")
-    assert read(producer, made)["state"] == "unroutable"
+    assert read(producer, created)["state"] == "unroutable"
 
 
-def test_no_candidate_at_all_is_unroutable_from_the_start(one: Caller, producer: Caller) -> None:
+def test_assignment_without_candidates_starts_unroutable(one: Caller, producer: Caller) -> None:
     for said in ({"capability": "paint"}, {"candidates": []}):
-        made = assign(producer, **said)
-        assert (made["state"], made["agent_id"], made["event_id"]) == ("unroutable", None, None)
-        assert made["routing"][0]["chosen"] is None
-        assert made["routing"][0]["reason"] == "no candidate"
+        created = assign(producer, **said)
+        assert (created["state"], created["agent_id"], created["event_id"]) == (
+            "unroutable",
+            None,
+            None,
+        )
+        assert created["routing"][0]["chosen"] is None
+        assert created["routing"][0]["reason"] == "no candidate"
 
 
-def test_who_has_not_read_it_in_time_is_followed_by_the_next(
+def test_unread_timeout_moves_to_the_next_candidate(
     world: World, one: Caller, two: Caller, producer: Caller
 ) -> None:
-    made = assign(producer, one, two, unread_timeout_seconds=60)
+    created = assign(producer, one, two, unread_timeout_seconds=60)
     worker = ASSIGNMENTS_JOB.bind(world.house.database)
     assert worker.run_once()["routed"] == 0
     world.pass_time(61)
     assert worker.run_once()["routed"] == 1
-    told = read(producer, made)
-    assert (told["state"], told["agent_id"]) == ("assigned", two.id)
-    assert one.get(f"A/inbox/{made['event_id']}").json["status"] == "cancelled"
+    reported = read(producer, created)
+    assert (reported["state"], reported["agent_id"]) == ("assigned", two.id)
+    assert one.get(f"A/inbox/{created['event_id']}").json["status"] == "cancelled"
     assert one.claim() == []
     (event,) = two.claim()
-    assert event["event_id"] == told["event_id"]
-    # the last one reads it in time
+    assert event["event_id"] == reported["event_id"]
+    # The second candidate reads it in time.
     world.pass_time(30)
     two.post(f"A/inbox/{event['event_id']}/ack", {"claim_generation": 1})
     assert worker.run_once()["routed"] == 0
-    assert read(producer, made)["state"] == "completed"
+    assert read(producer, created)["state"] == "completed"
 
 
-def test_unread_by_all_is_unroutable(world: World, one: Caller, producer: Caller) -> None:
-    made = assign(producer, one, unread_timeout_seconds=60)
+def test_assignment_unread_by_all_candidates_is_unroutable(
+    world: World, one: Caller, producer: Caller
+) -> None:
+    created = assign(producer, one, unread_timeout_seconds=60)
     world.pass_time(61)
     ASSIGNMENTS_JOB.bind(world.house.database).run_once()
-    told = read(producer, made)
-    assert (told["state"], told["routing"][1]["chosen"]) == ("unroutable", None)
+    reported = read(producer, created)
+    assert (reported["state"], reported["routing"][1]["chosen"]) == ("unroutable", None)
     assert one.claim() == []
 
 
-def test_what_was_claimed_is_not_taken_away_as_unread(
+def test_unread_timeout_ignores_a_previously_claimed_event(
     world: World, one: Caller, two: Caller, producer: Caller
 ) -> None:
-    made = assign(producer, one, two, unread_timeout_seconds=60)
+    created = assign(producer, one, two, unread_timeout_seconds=60)
     settle(one, "release", delay_seconds=300)
     world.pass_time(61)
     worker = ASSIGNMENTS_JOB.bind(world.house.database)
     worker.run_once()
     worker.run_once()
-    assert (read(producer, made)["agent_id"], two.claim()) == (one.id, [])
+    assert (read(producer, created)["agent_id"], two.claim()) == (one.id, [])
 
 
-def test_past_its_deadline_it_is_expired(world: World, one: Caller, producer: Caller) -> None:
-    made = assign(producer, one, deadline_seconds=60)
+def test_assignment_expires_after_its_deadline(world: World, one: Caller, producer: Caller) -> None:
+    created = assign(producer, one, deadline_seconds=60)
     world.pass_time(61)
     TIMERS_JOB.bind(world.house.database).run_once()
-    assert read(producer, made)["state"] == "expired"
+    assert read(producer, created)["state"] == "expired"
     assert one.claim() == []
 
 
-def test_who_started_in_time_may_finish(world: World, one: Caller, producer: Caller) -> None:
-    made = assign(producer, one, deadline_seconds=20)
+def test_claim_before_the_deadline_can_complete_after_it(
+    world: World, one: Caller, producer: Caller
+) -> None:
+    created = assign(producer, one, deadline_seconds=20)
     (event,) = one.claim()
     world.pass_time(30)
     one.post(f"A/inbox/{event['event_id']}/ack", {"claim_generation": 1, "result": {}})
-    assert read(producer, made)["state"] == "completed"
+    assert read(producer, created)["state"] == "completed"
 
 
-def test_who_made_it_ends_it_with_a_token_that_may_publish_there(world: World, one: Caller) -> None:
+def test_creator_needs_the_publish_scope_to_cancel(world: World, one: Caller) -> None:
     alice = world.agent("acme", "alice", [*verbs("main"), "agent:other:publish"])
-    made = assign(alice, one)
+    created = assign(alice, one)
     reads = world.narrowed(alice, ["agent:main:read", "agent:other:publish"])
-    path = f"assignments/{made['assignment_id']}/cancel"
-    assert read(reads, made)["state"] == "assigned"
+    path = f"assignments/{created['assignment_id']}/cancel"
+    assert read(reads, created)["state"] == "assigned"
     assert reads.post(path, {"reason": "by hand"}).status_code == 404
-    assert read(alice, made)["state"] == "assigned"
+    assert read(alice, created)["state"] == "assigned"
     assert alice.post(path, {"reason": "by hand"}).status_code == 200
 
 
-def test_it_is_cancelled_with_its_event(one: Caller, producer: Caller) -> None:
-    made = assign(producer, one)
-    path = f"assignments/{made['assignment_id']}/cancel"
+def test_cancel_also_cancels_the_event(one: Caller, producer: Caller) -> None:
+    created = assign(producer, one)
+    path = f"assignments/{created['assignment_id']}/cancel"
     ended = producer.post(path, {"reason": "done by hand"})
     assert (ended.status_code, ended.json["state"]) == (200, "cancelled")
     assert ended.json["reason"] == "done by hand"
@@ -187,29 +199,29 @@ def test_it_is_cancelled_with_its_event(one: Caller, producer: Caller) -> None:
     assert (again.status_code, again.json["type"]) == (409, "/problems/event-final")
 
 
-def test_an_unroutable_one_is_cancelled_with_what_lies_in_quarantine(
+def test_cancelling_unroutable_assignment_cancels_its_quarantined_event(
     one: Caller, producer: Caller
 ) -> None:
-    made = assign(producer, one)
+    created = assign(producer, one)
     settle(one, "reject", reason="cannot")
-    path = f"assignments/{made['assignment_id']}/cancel"
+    path = f"assignments/{created['assignment_id']}/cancel"
     assert producer.post(path, {"reason": "by hand"}).json["state"] == "cancelled"
-    assert one.get(f"A/inbox/{made['event_id']}").json["status"] == "cancelled"
+    assert one.get(f"A/inbox/{created['event_id']}").json["status"] == "cancelled"
 
 
-def test_a_holder_is_asked_to_stop_and_his_ack_wins(one: Caller, producer: Caller) -> None:
+def test_cancel_while_claimed_returns_202_and_an_ack_wins(one: Caller, producer: Caller) -> None:
     for verb, state in (("ack", "completed"), ("release", "cancelled")):
-        made = assign(producer, one)
+        created = assign(producer, one)
         (event,) = one.claim()
-        path = f"assignments/{made['assignment_id']}/cancel"
+        path = f"assignments/{created['assignment_id']}/cancel"
         asked = producer.post(path, {"reason": "no longer"})
         assert (asked.status_code, asked.json["state"]) == (202, "assigned")
         one.post(f"A/inbox/{event['event_id']}/{verb}", {"claim_generation": 1})
-        told = read(producer, made)
-        assert (told["state"], told["reason"]) == (state, "no longer")
+        reported = read(producer, created)
+        assert (reported["state"], reported["reason"]) == (state, "no longer")
 
 
-def test_named_candidates_are_agents_of_the_tenant_that_have_the_project(
+def test_candidates_must_be_tenant_agents_with_the_project(
     world: World, one: Caller, producer: Caller
 ) -> None:
     world.tenant("globex", "main")
@@ -220,41 +232,44 @@ def test_named_candidates_are_agents_of_the_tenant_that_have_the_project(
         world.agent("acme", "elsewhere", verbs("other")).id,
     ):
         body = {"project": "main", "payload": {}, "candidates": [one.id, refused]}
-        answer = producer.post("assignments", body)
-        assert (answer.status_code, answer.json["recipients"]) == (422, [refused])
+        response = producer.post("assignments", body)
+        assert (response.status_code, response.json["recipients"]) == (422, [refused])
 
 
-def test_it_is_seen_by_who_made_it_and_who_has_it(
+def test_assignment_is_visible_to_creator_assignee_and_tenant_reader(
     world: World, one: Caller, two: Caller, producer: Caller
 ) -> None:
-    made = assign(producer, one)
-    assert read(one, made)["assignment_id"] == made["assignment_id"]
+    created = assign(producer, one)
+    assert read(one, created)["assignment_id"] == created["assignment_id"]
     reader = world.service("acme", "reader", ["tenant:events:read"])
-    assert read(reader, made)["state"] == "assigned"
+    assert read(reader, created)["state"] == "assigned"
     world.tenant("globex", "main")
     stranger = world.agent("globex", "stranger", verbs("main"))
     other = world.service("acme", "other", ["tenant:events:publish"])
     for who in (two, stranger, other):
-        for named in (made["assignment_id"], unknown_id("asg"), "asg_x"):
+        for named in (created["assignment_id"], unknown_id("asg"), "asg_x"):
             path = f"assignments/{named}"
             assert who.post(f"{path}/cancel", {"reason": "x"}).status_code == 404
             if who is not other:
                 assert who.get(path).status_code == 404
-    # who has it may read it, and ends it by settling only
-    path = f"assignments/{made['assignment_id']}/cancel"
+    # The assignee can read the assignment but cannot cancel it.
+    path = f"assignments/{created['assignment_id']}/cancel"
     assert one.post(path, {"reason": "x"}).status_code == 404
-    assert read(producer, made)["state"] == "assigned"
+    assert read(producer, created)["state"] == "assigned"
 
 
-def test_open_assignments_are_in_the_state(one: Caller, producer: Caller) -> None:
-    made = assign(producer, one)
-    (told,) = one.get("A/state").json["assignments"]
-    assert (told["assignment_id"], told["event_id"]) == (made["assignment_id"], made["event_id"])
+def test_state_lists_open_assignments(one: Caller, producer: Caller) -> None:
+    created = assign(producer, one)
+    (reported,) = one.get("A/state").json["assignments"]
+    assert (reported["assignment_id"], reported["event_id"]) == (
+        created["assignment_id"],
+        created["event_id"],
+    )
     settle(one, "ack")
     assert one.get("A/state").json["assignments"] == []
 
 
-def test_a_repeat_with_the_same_key_assigns_nothing_twice(one: Caller, producer: Caller) -> None:
+def test_idempotent_repeat_creates_one_assignment(one: Caller, producer: Caller) -> None:
     body = {"project": "main", "payload": {}, "candidates": [one.id]}
     key = {"headers": {"Idempotency-Key": "k-1"}}
     first, again = (producer.post("assignments", body, **key) for _ in range(2))
@@ -277,7 +292,7 @@ def test_a_repeat_with_the_same_key_assigns_nothing_twice(one: Caller, producer:
         ({"project": "nosuch"}, "/project"),
     ],
 )
-def test_what_is_wrong_is_named(producer: Caller, said: dict[str, Any], pointer: str) -> None:
-    answer = producer.post("assignments", {"project": "main", "payload": {}, **said})
-    assert answer.status_code == 422, answer.text
-    assert [e["pointer"] for e in answer.json["errors"]] == [pointer]
+def test_invalid_fields_return_422(producer: Caller, said: dict[str, Any], pointer: str) -> None:
+    response = producer.post("assignments", {"project": "main", "payload": {}, **said})
+    assert response.status_code == 422, response.text
+    assert [e["pointer"] for e in response.json["errors"]] == [pointer]

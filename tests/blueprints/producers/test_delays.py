@@ -22,9 +22,9 @@ def in_days(days: float) -> str:
     return (datetime.now(UTC) + timedelta(days=days)).isoformat()
 
 
-def refused_field(answer: TestResponse) -> str:
-    assert answer.status_code == 422, answer.text
-    (fault,) = answer.json["errors"]
+def refused_field(response: TestResponse) -> str:
+    assert response.status_code == 422, response.text
+    (fault,) = response.json["errors"]
     assert "at most 2 days" in fault["detail"]
     assert "RESTANTE_MAX_DELAY_DAYS" in fault["detail"]
     return str(fault["pointer"])

@@ -1,4 +1,4 @@
-"""What is left of an assignment that has ended, and for how long."""
+"""Tests for the retention of finished assignments."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from restante.storage.tables.coordination import (
     assignment_routing,
     assignment_sticky,
 )
-from restante_server.jobs.cleanup import Pruner
+from restante_server.jobs.cleanup import CleanupJob
 from tests.blueprints.support.assignments import assign, settle
 from tests.blueprints.support.world import Caller, World, verbs
 
@@ -34,20 +34,20 @@ def two(world: World) -> Caller:
     return world.agent("acme", "two", verbs("main"))
 
 
-def rows_of(world: World, table: Table) -> int:
+def count_rows(world: World, table: Table) -> int:
     counted = select(func.count()).select_from(table)
     return int(world.house.database.run(lambda s: s.connection().execute(counted).scalar_one()))
 
 
-def test_its_payload_is_dropped_with_its_end(
+def test_payload_is_dropped_when_the_assignment_ends(
     world: World, one: Caller, two: Caller, producer: Caller
 ) -> None:
-    """Of the event it is dropped at completion (contract 2.8), and a copy would outlive it."""
+    """An event's payload is dropped on completion, so the assignment must not keep a copy."""
 
     def kept(made: dict[str, Any]) -> bytes:
         assignment_id = decode_id(Prefix.ASSIGNMENT, made["assignment_id"])
-        asked = select(assignment.c.payload).where(assignment.c.assignment_id == assignment_id)
-        found: bytes = world.house.database.run(lambda s: s.connection().execute(asked).scalar())
+        query = select(assignment.c.payload).where(assignment.c.assignment_id == assignment_id)
+        found: bytes = world.house.database.run(lambda s: s.connection().execute(query).scalar())
         return found
 
     open_one = assign(producer, two)
@@ -57,11 +57,11 @@ def test_its_payload_is_dropped_with_its_end(
     assert producer.post(path, {"reason": "by hand"}).status_code == 200
     unroutable = assign(producer, capability="none has it")
     assert [kept(m) for m in (done, called_off)] == [b"", b""]
-    assert kept(unroutable) == b'{"ref": "main"}'  # until it is reassigned, called off or pruned
+    assert kept(unroutable) == b'{"ref": "main"}'  # kept so that it can be reassigned
     assert kept(open_one) != b""
 
 
-def test_it_is_kept_for_as_long_as_events_are_after_its_end(
+def test_finished_assignment_is_pruned_after_event_retention(
     world: World, one: Caller, two: Caller, producer: Caller
 ) -> None:
     assign(producer, one)
@@ -69,16 +69,14 @@ def test_it_is_kept_for_as_long_as_events_are_after_its_end(
     settle(one, "ack")
     for days, kept in ((29, 2), (2, 1)):
         world.pass_time(days * 86_400)
-        Pruner(world.house.database).run_once()
+        CleanupJob(world.house.database).run_once()
         for table in (assignment, assignment_event, assignment_routing):
-            assert rows_of(world, table) == kept
+            assert count_rows(world, table) == kept
 
 
-def test_work_of_a_key_is_given_anew_after_a_long_time(
-    world: World, one: Caller, producer: Caller
-) -> None:
+def test_sticky_key_is_pruned_after_90_days(world: World, one: Caller, producer: Caller) -> None:
     assign(producer, one, policy="sticky", sticky_key="acme/site")
     for days, kept in ((89, 1), (2, 0)):
         world.pass_time(days * 86_400)
-        Pruner(world.house.database).run_once()
-        assert rows_of(world, assignment_sticky) == kept
+        CleanupJob(world.house.database).run_once()
+        assert count_rows(world, assignment_sticky) == kept

@@ -9,11 +9,10 @@ from typing import Any
 import pytest
 
 from restante.errors import ValidationFailed
-from restante.inbox import message, producer_of
-from restante.inbox.publishing import publish
+from restante.inbox import message, producer_of, publish
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.transaction import Session
-from restante_server.jobs.retention import Retention
+from restante_server.jobs.retention import RetentionJob
 from tests.blueprints.api.test_validation import JSON, pointers
 from tests.blueprints.support.world import Caller, World, open_world, unknown_id, verbs
 from tests.support.databases import TestDatabase
@@ -123,7 +122,7 @@ def test_corrects_accepts_own_archived_pending_and_scheduled_events(
 ) -> None:
     own = bob.publish(alice)
     world.pass_time(31 * 86_400)
-    assert Retention(world.house.database).run_once()["archived"] == 1
+    assert RetentionJob(world.house.database).run_once()["archived"] == 1
     own += bob.publish(alice) + bob.publish(alice, delay_seconds=60)
     for one in own:
         bob.publish(alice, corrects=one["event_id"])
@@ -161,9 +160,9 @@ def test_payload_that_imitates_a_generated_source_is_wrapped(alice: Caller, bob:
     # JSON parsers disagree about which of two equal names counts.
     for payload in (forged, forged[:-1] + ',"source":"/ci"}'):
         text = f'{{"project":"main","payload":{payload}}}'
-        (made,) = alice.post("A/events", data=text, content_type=JSON).json["events"]
-        read = alice.get(f"A/inbox/{made['event_id']}", headers={"Accept": ONE}).json
-        assert (read["id"], read["restantesender"]) == (made["event_id"], alice.id)
+        (created,) = alice.post("A/events", data=text, content_type=JSON).json["events"]
+        read = alice.get(f"A/inbox/{created['event_id']}", headers={"Accept": ONE}).json
+        assert (read["id"], read["restantesender"]) == (created["event_id"], alice.id)
         assert read["source"].endswith(alice.id)
 
 

@@ -1,4 +1,4 @@
-"""Which publishes may share a transaction: for one inbox, few events however they are written, no keys."""
+"""Tests for which publish requests may share a transaction."""
 
 from __future__ import annotations
 
@@ -10,21 +10,21 @@ import pytest
 from flask import Request
 from werkzeug.test import EnvironBuilder
 
-from blueprints.api.call import Call
+from blueprints.api.call import ApiRequest
 from blueprints.api.parsing import read_body
-from blueprints.producers.publish import shares
+from blueprints.producers.publish import get_grouping_key
 from blueprints.producers.schemas import PublishHereBody
-from restante.storage.mysql.group_commit import LARGE, Sharing
+from restante.storage.mysql.group_commit import LARGE_REQUEST_EVENTS, GroupingKey
 
-HERE = f"agt_{uuid4().hex}"
+AGENT_ID = f"agt_{uuid4().hex}"
 
 
-def asked(events: list[dict[str, Any]]) -> Sharing | None:
-    call = object.__new__(Call)
-    call.request = Request(EnvironBuilder(method="POST").get_environ())
-    call.path = {"agent_id": HERE}
+def grouping_key_for(events: list[dict[str, Any]]) -> GroupingKey | None:
+    call = object.__new__(ApiRequest)
+    call.http_request = Request(EnvironBuilder(method="POST").get_environ())
+    call.path = {"agent_id": AGENT_ID}
     call.body = read_body(orjson.dumps({"events": events}), PublishHereBody)
-    return shares(call)
+    return get_grouping_key(call)
 
 
 def event(number: int, **members: Any) -> dict[str, Any]:
@@ -32,15 +32,15 @@ def event(number: int, **members: Any) -> dict[str, Any]:
 
 
 @pytest.mark.parametrize("priorities", [1, 7], ids=["alike", "each its own way"])
-def test_so_many_events_go_alone_however_they_are_written(priorities: int) -> None:
+def test_large_request_is_not_grouped(priorities: int) -> None:
     def some(count: int) -> list[dict[str, Any]]:
         return [event(n, priority=n % priorities) for n in range(count)]
 
-    few = asked(some(LARGE))
+    few = grouping_key_for(some(LARGE_REQUEST_EVENTS))
     assert few is not None
-    assert few.events == LARGE
-    assert asked(some(LARGE + 1)) is None
+    assert few.events == LARGE_REQUEST_EVENTS
+    assert grouping_key_for(some(LARGE_REQUEST_EVENTS + 1)) is None
 
 
-def test_what_has_a_key_of_its_own_goes_alone() -> None:
-    assert asked([event(1), event(2, idempotency_key="k")]) is None
+def test_request_with_an_event_idempotency_key_is_not_grouped() -> None:
+    assert grouping_key_for([event(1), event(2, idempotency_key="k")]) is None

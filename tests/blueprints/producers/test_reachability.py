@@ -1,4 +1,4 @@
-"""What the answer to a publication says of its recipient's queue."""
+"""Tests for the pending count in a publish response."""
 
 from __future__ import annotations
 
@@ -10,15 +10,15 @@ from tests.blueprints.support.world import Caller, World
 
 
 @pytest.mark.parametrize("last", [{"delay_seconds": 600}, {"idempotency_key": "k"}], ids=str)
-def test_what_is_scheduled_or_repeated_takes_nothing_from_the_count(
+def test_scheduled_and_repeated_events_do_not_change_the_pending_count(
     world: World, alice: Caller, bob: Caller, last: dict[str, Any]
 ) -> None:
     world.house.reachability._clock = lambda: 0.0
     plain = {"recipients": [alice.id], "project": "main", "type": "note", "payload": {}}
 
     def pending(*events: dict[str, Any]) -> set[int]:
-        answer = bob.post("events", {"events": events})
-        return {event["reachability"]["pending"] for event in answer.json["events"]}
+        response = bob.post("events", {"events": events})
+        return {event["reachability"]["pending"] for event in response.json["events"]}
 
     assert pending(plain | {"idempotency_key": "k"}, *[plain] * 149) == {150}
     assert pending(*[plain] * 20, plain | last) == {170}
@@ -26,11 +26,11 @@ def test_what_is_scheduled_or_repeated_takes_nothing_from_the_count(
     assert pending(plain) == {171}
 
 
-def test_a_repeat_names_the_same_event_and_what_waits_now(alice: Caller, bob: Caller) -> None:
+def test_repeat_returns_the_same_event_with_the_current_count(alice: Caller, bob: Caller) -> None:
     body = {"recipients": [alice.id], "project": "main", "type": "note", "payload": {}}
     first, _, again = (
         bob.post("events", body, headers={"Idempotency-Key": key}).json["events"][0]
         for key in ("one", "another", "one")
     )
-    assert [told.pop("reachability")["pending"] for told in (first, again)] == [1, 2]
+    assert [reported.pop("reachability")["pending"] for reported in (first, again)] == [1, 2]
     assert again == first

@@ -20,8 +20,8 @@ class Receipts:
     def __init__(self, world: World, producer: Caller) -> None:
         self.now = 0.0
         self._producer = producer
-        world.house.reads._clock = lambda: self.now
-        self.worker = READ_MARKS_JOB.bind(world.house.database, world.house.reads)
+        world.house.read_marks._clock = lambda: self.now
+        self.worker = READ_MARKS_JOB.bind(world.house.database, world.house.read_marks)
 
     def read_at(self, events: list[str]) -> list[str | None]:
         self.now += FLUSH_INTERVAL_SECONDS
@@ -100,8 +100,8 @@ def test_response_without_a_body_marks_only_the_cursor(
 ) -> None:
     tag = reader.call("HEAD", "A/inbox?after_cursor=1").headers["ETag"]
     for known in (tag, "*"):
-        answer = reader.get("A/inbox?after_cursor=1", headers={"If-None-Match": known})
-        assert answer.status_code == 304
+        response = reader.get("A/inbox?after_cursor=1", headers={"If-None-Match": known})
+        assert response.status_code == 304
     assert receipts.read(events) == [True, False, False, False]
 
 

@@ -1,4 +1,4 @@
-"""Reassign: an assignment is taken from who has it, or from nobody, and goes to another (issue 6)."""
+"""Tests for reassigning an assignment to another agent."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ import pytest
 
 from restante.storage.tables.coordination import assignment
 from restante_server.jobs.schedule import ASSIGNMENTS_JOB
-from tests.blueprints.console.support.browser import audited
+from tests.blueprints.console.support.browser import audit_entries
 from tests.blueprints.producers.test_routing import set_agent
 from tests.blueprints.support.assignments import assign, read, settle
 from tests.blueprints.support.world import Caller, World, unknown_id, verbs
@@ -33,148 +33,155 @@ def two(world: World) -> Caller:
     return world.agent("acme", "two", verbs("main"))
 
 
-def reassign(by: Caller, made: dict[str, Any], **said: Any) -> Any:
-    path = f"admin/assignments/{made['assignment_id']}/reassign"
-    return by.post(path, {"reason": "gone fishing", **said})
+def reassign(by: Caller, created: dict[str, Any], **fields: Any) -> Any:
+    path = f"admin/assignments/{created['assignment_id']}/reassign"
+    return by.post(path, {"reason": "gone fishing", **fields})
 
 
-def refused(answer: Any, pointer: str) -> str:
-    assert answer.status_code == 422, answer.text
-    (error,) = answer.json["errors"]
+def error_detail(response: Any, pointer: str) -> str:
+    assert response.status_code == 422, response.text
+    (error,) = response.json["errors"]
     assert error["pointer"] == pointer
     return str(error["detail"])
 
 
-def test_by_its_policy_it_goes_to_the_next_and_the_old_event_is_cancelled(
+def test_reassign_picks_the_next_candidate_and_cancels_the_old_event(
     world: World, boss: Caller, one: Caller, two: Caller
 ) -> None:
-    made = assign(boss, one, two)
-    answer = reassign(boss, made)
-    assert answer.status_code == 200, answer.text
-    told = answer.json
-    assert (told["state"], told["agent_id"]) == ("assigned", two.id)
-    assert told["event_id"] != made["event_id"]
-    last = told["routing"][-1]
+    created = assign(boss, one, two)
+    response = reassign(boss, created)
+    assert response.status_code == 200, response.text
+    reported = response.json
+    assert (reported["state"], reported["agent_id"]) == ("assigned", two.id)
+    assert reported["event_id"] != created["event_id"]
+    last = reported["routing"][-1]
     assert last["reason"] == "reassigned: first in order that is eligible"
     assert [(c["agent_id"], c["why"]) for c in last["candidates"]] == [
         (one.id, "had it before"),
         (two.id, None),
     ]
     assert one.claim() == []
-    receipt = boss.get(f"events/{made['event_id']}").json
+    receipt = boss.get(f"events/{created['event_id']}").json
     assert receipt["status"] == "cancelled"
-    entry = audited(world)[-1]
-    assert (entry.action, entry.target) == ("assignment.reassign", made["assignment_id"])
+    entry = audit_entries(world)[-1]
+    assert (entry.action, entry.target) == ("assignment.reassign", created["assignment_id"])
     assert entry.reason == f"to {two.id}: gone fishing"
     settle(two, "ack", result={"by": "two"})
-    assert (read(boss, made)["state"], read(boss, made)["result"]) == ("completed", {"by": "two"})
-    assert reassign(boss, made).json["type"] == "/problems/event-final"
+    assert (read(boss, created)["state"], read(boss, created)["result"]) == (
+        "completed",
+        {"by": "two"},
+    )
+    assert reassign(boss, created).json["type"] == "/problems/event-final"
 
 
-def test_by_hand_it_goes_to_whom_its_policy_would_not_have_chosen(
+def test_explicit_agent_overrides_the_policy(
     world: World, boss: Caller, one: Caller, two: Caller
 ) -> None:
     set_agent(world, two, paused=True)
-    made = assign(boss, one, capability=None)
-    told = reassign(boss, made, agent_id=two.id).json
-    assert (told["agent_id"], told["routing"][-1]["reason"]) == (
+    created = assign(boss, one, capability=None)
+    reported = reassign(boss, created, agent_id=two.id).json
+    assert (reported["agent_id"], reported["routing"][-1]["reason"]) == (
         two.id,
         "reassigned: chosen by hand",
     )
-    assert told["routing"][-1]["candidates"][-1]["why"] == "is paused"
-    assert reassign(boss, made, agent_id=one.id).json["agent_id"] == one.id
-    assert [event["event_id"] for event in one.claim()] == [read(boss, made)["event_id"]]
+    assert reported["routing"][-1]["candidates"][-1]["why"] == "is paused"
+    assert reassign(boss, created, agent_id=one.id).json["agent_id"] == one.id
+    assert [event["event_id"] for event in one.claim()] == [read(boss, created)["event_id"]]
 
 
-def test_who_cannot_be_given_it_is_refused_and_nothing_changes(
+def test_ineligible_agent_returns_422_and_changes_nothing(
     world: World, boss: Caller, one: Caller, two: Caller
 ) -> None:
-    made = assign(boss, one)
+    created = assign(boss, one)
     world.tenant("rival", "main")
     theirs = world.agent("rival", "theirs", verbs("main"))
     without = world.agent("acme", "without", verbs("main", "read"))
-    before = read(boss, made)
+    before = read(boss, created)
     nobody = [theirs.id, without.id, unknown_id("agt"), "x"]
-    said = {refused(reassign(boss, made, agent_id=one), "/agent_id") for one in nobody}
-    assert said == {"nobody gets it: has no such project"}
-    assert "has it already" in refused(reassign(boss, made, agent_id=one.id), "/agent_id")
+    fields = {error_detail(reassign(boss, created, agent_id=one), "/agent_id") for one in nobody}
+    assert fields == {"nobody gets it: has no such project"}
+    assert "has it already" in error_detail(reassign(boss, created, agent_id=one.id), "/agent_id")
     set_agent(world, two, status="disabled")
-    assert "is disabled" in refused(reassign(boss, made, agent_id=two.id), "/agent_id")
+    assert "is disabled" in error_detail(reassign(boss, created, agent_id=two.id), "/agent_id")
     set_agent(world, two, status="active", max_pending=0)
-    assert "has a full inbox" in refused(reassign(boss, made, agent_id=two.id), "/agent_id")
-    assert "no candidate is eligible" in refused(reassign(boss, made), "")
-    assert read(boss, made) == before
+    assert "has a full inbox" in error_detail(reassign(boss, created, agent_id=two.id), "/agent_id")
+    assert "no candidate is eligible" in error_detail(reassign(boss, created), "")
+    assert read(boss, created) == before
     assert len(one.claim()) == 1
 
 
-def test_what_is_claimed_takes_force_and_its_late_ack_completes_nothing(
+def test_claimed_assignment_needs_force_and_ignores_the_late_ack(
     boss: Caller, one: Caller, two: Caller
 ) -> None:
-    made = assign(boss, one, two)
+    created = assign(boss, one, two)
     (event,) = one.claim()
-    assert "works on it" in refused(reassign(boss, made), "/force")
+    assert "works on it" in error_detail(reassign(boss, created), "/force")
     generation = {"claim_generation": event["claim_generation"]}
     path = f"A/inbox/{event['event_id']}"
     assert not one.post(f"{path}/renew", generation).json["cancel_requested"]
-    assert reassign(boss, made, force=True).json["agent_id"] == two.id
+    assert reassign(boss, created, force=True).json["agent_id"] == two.id
     assert one.post(f"{path}/renew", generation).json["cancel_requested"]
     assert one.post(f"{path}/ack", {**generation, "result": {"by": "one"}}).status_code == 200
-    assert read(boss, made)["state"] == "assigned"
+    assert read(boss, created)["state"] == "assigned"
     settle(two, "ack", result={"by": "two"})
-    assert read(boss, made)["result"] == {"by": "two"}
+    assert read(boss, created)["result"] == {"by": "two"}
 
 
-def test_what_nobody_could_do_is_given_to_one_who_can_now(
+def test_unroutable_assignment_goes_to_a_newly_eligible_agent(
     world: World, boss: Caller, one: Caller
 ) -> None:
-    made = assign(boss, capability="build", payload={"ref": "v1"})
-    assert made["state"] == "unroutable"
-    refused(reassign(boss, made), "")
+    created = assign(boss, capability="build", payload={"ref": "v1"})
+    assert created["state"] == "unroutable"
+    error_detail(reassign(boss, created), "")
     set_agent(world, one, capabilities='["build"]')
-    told = reassign(boss, made).json
-    assert (told["state"], told["agent_id"], told["ended_at"]) == ("assigned", one.id, None)
+    reported = reassign(boss, created).json
+    assert (reported["state"], reported["agent_id"], reported["ended_at"]) == (
+        "assigned",
+        one.id,
+        None,
+    )
     (event,) = one.claim()
     assert event["payload"] == {"ref": "v1"}
 
 
-def test_what_failed_is_superseded_and_may_fail_as_often_again(
+def test_reassign_supersedes_the_failed_event_and_resets_failures(
     boss: Caller, one: Caller, two: Caller
 ) -> None:
-    made = assign(boss, one, max_candidates=1)
+    created = assign(boss, one, max_candidates=1)
     settle(one, "reject", reason="cannot")
-    assert read(boss, made)["state"] == "unroutable"
-    told = reassign(boss, made, agent_id=two.id).json
-    assert (told["state"], told["reason"]) == ("assigned", None)
-    wanted = {"event_ids": [made["event_id"]], "reason": "again"}
-    answer = boss.post("admin/quarantine/redrive", wanted)
-    assert "superseded_by" in refused(answer, "/event_ids/0")
+    assert read(boss, created)["state"] == "unroutable"
+    reported = reassign(boss, created, agent_id=two.id).json
+    assert (reported["state"], reported["reason"]) == ("assigned", None)
+    wanted = {"event_ids": [created["event_id"]], "reason": "again"}
+    response = boss.post("admin/quarantine/redrive", wanted)
+    assert "superseded_by" in error_detail(response, "/event_ids/0")
     settle(two, "reject", reason="neither")
-    assert read(boss, made)["reason"] == "1 candidate failed, as many as may try"
+    assert read(boss, created)["reason"] == "1 candidate failed, as many as may try"
 
 
-def test_unread_for_too_long_it_goes_on_from_the_new_one(
+def test_reassign_restarts_the_unread_timeout(
     world: World, boss: Caller, one: Caller, two: Caller
 ) -> None:
-    made = assign(boss, one, unread_timeout_seconds=60)
+    created = assign(boss, one, unread_timeout_seconds=60)
     world.pass_time(50)
-    reassign(boss, made, agent_id=two.id)
+    reassign(boss, created, agent_id=two.id)
     worker = ASSIGNMENTS_JOB.bind(world.house.database)
     world.pass_time(50)
-    assert (worker.run_once()["routed"], read(boss, made)["agent_id"]) == (0, two.id)
+    assert (worker.run_once()["routed"], read(boss, created)["agent_id"]) == (0, two.id)
     world.pass_time(11)
-    assert (worker.run_once()["routed"], read(boss, made)["state"]) == (1, "unroutable")
+    assert (worker.run_once()["routed"], read(boss, created)["state"]) == (1, "unroutable")
     set_agent(world, one, paused=True)
-    # what is unread and cancelled is nobody's to lose
-    assert reassign(boss, made, agent_id=one.id).json["agent_id"] == one.id
+    # An assignment whose unread event was cancelled can still be reassigned.
+    assert reassign(boss, created, agent_id=one.id).json["agent_id"] == one.id
 
 
-def test_past_its_deadline_it_goes_nowhere(world: World, boss: Caller, one: Caller) -> None:
-    made = assign(boss, capability="none", deadline_seconds=60)
+def test_reassign_after_the_deadline_returns_422(world: World, boss: Caller, one: Caller) -> None:
+    created = assign(boss, capability="none", deadline_seconds=60)
     world.pass_time(61)
-    assert "deadline has passed" in refused(reassign(boss, made, agent_id=one.id), "")
+    assert "deadline has passed" in error_detail(reassign(boss, created, agent_id=one.id), "")
 
 
-def test_what_an_older_release_did_not_keep_is_taken_from_its_last_event(
+def test_missing_payload_is_taken_from_the_last_event(
     world: World, boss: Caller, one: Caller, two: Caller
 ) -> None:
     failed, never = assign(boss, one, max_candidates=1), assign(boss, capability="none")
@@ -184,40 +191,42 @@ def test_what_an_older_release_did_not_keep_is_taken_from_its_last_event(
     )
     assert reassign(boss, failed, agent_id=two.id).status_code == 200
     assert [event["payload"] for event in two.claim()] == [{"ref": "main"}]
-    assert "not kept any more" in refused(reassign(boss, never, agent_id=two.id), "")
+    assert "not kept any more" in error_detail(reassign(boss, never, agent_id=two.id), "")
     assert read(boss, never)["state"] == "unroutable"
 
 
-def test_it_takes_both_scopes(world: World, boss: Caller, one: Caller, two: Caller) -> None:
-    made = assign(boss, one, two)
+def test_reassign_requires_publish_and_cancel_scopes(
+    world: World, boss: Caller, one: Caller, two: Caller
+) -> None:
+    created = assign(boss, one, two)
     for held, missing in (("publish", "cancel"), ("cancel", "publish")):
         half = world.service("acme", held, [f"tenant:events:{held}"])
-        answer = reassign(half, made)
-        assert answer.status_code == 403, answer.text
-        assert answer.json["required_scope"] == f"tenant:events:{missing}"
-    assert reassign(one, made).status_code == 403
-    assert read(boss, made)["agent_id"] == one.id
+        response = reassign(half, created)
+        assert response.status_code == 403, response.text
+        assert response.json["required_scope"] == f"tenant:events:{missing}"
+    assert reassign(one, created).status_code == 403
+    assert read(boss, created)["agent_id"] == one.id
 
 
-def test_a_repeat_with_its_key_moves_it_once(boss: Caller, one: Caller, two: Caller) -> None:
-    made = assign(boss, one, two)
-    path = f"admin/assignments/{made['assignment_id']}/reassign"
-    said = {"json": {"reason": "r"}, "headers": {"Idempotency-Key": "k"}}
-    first, again = (boss.post(path, **said) for _ in range(2))
+def test_idempotent_repeat_reassigns_once(boss: Caller, one: Caller, two: Caller) -> None:
+    created = assign(boss, one, two)
+    path = f"admin/assignments/{created['assignment_id']}/reassign"
+    fields = {"json": {"reason": "r"}, "headers": {"Idempotency-Key": "k"}}
+    first, again = (boss.post(path, **fields) for _ in range(2))
     assert (first.status_code, again.json) == (200, first.json)
     assert again.headers["Idempotency-Replayed"] == "true"
-    assert len(read(boss, made)["routing"]) == 2
+    assert len(read(boss, created)["routing"]) == 2
 
 
 def test_cancel_scope_does_not_reveal_the_result(
     boss: Caller, ci: Caller, one: Caller, two: Caller
 ) -> None:
-    made = assign(ci, one, two)
-    path = f"admin/assignments/{made['assignment_id']}/reassign"
+    created = assign(ci, one, two)
+    path = f"admin/assignments/{created['assignment_id']}/reassign"
     request = {"json": {"reason": "gone fishing"}, "headers": {"Idempotency-Key": "k"}}
     assert boss.post(path, **request).status_code == 200
     settle(two, "ack", result={"iban": "s3cret"})
-    assert read(ci, made)["result"] == {"iban": "s3cret"}
+    assert read(ci, created)["result"] == {"iban": "s3cret"}
     replay = boss.post(path, **request)
     assert (replay.json["state"], replay.json["result"]) == ("completed", None)
-    assert "s3cret" not in boss.get(f"assignments/{made['assignment_id']}").text
+    assert "s3cret" not in boss.get(f"assignments/{created['assignment_id']}").text

@@ -1,4 +1,4 @@
-"""What producers are told of what they have published."""
+"""Tests for the receipts of published events."""
 
 from __future__ import annotations
 
@@ -6,8 +6,8 @@ from restante.permissions.scopes import TenantScope
 from tests.blueprints.support.world import Caller, World, verbs
 
 
-def walk(caller: Caller, query: str) -> list[str]:
-    """The event ids of all pages of a list, two at a time."""
+def list_all_ids(caller: Caller, query: str) -> list[str]:
+    """Return the event ids from all pages of a list, fetching two per page."""
     ids: list[str] = []
     token = ""
     for _ in range(10):
@@ -20,16 +20,16 @@ def walk(caller: Caller, query: str) -> list[str]:
     raise AssertionError("the list has no end")
 
 
-def test_lists_are_walked_by_page(alice: Caller, bob: Caller) -> None:
+def test_receipt_lists_are_paginated(alice: Caller, bob: Caller) -> None:
     of_bob = [bob.publish(alice, correlation_id="c")[0]["event_id"] for _ in range(5)]
     of_bob.append(bob.publish(alice, correlation_id="c", delay_seconds=60)[0]["event_id"])
     alice.publish(alice, correlation_id="c")
-    assert walk(bob, "correlation_id=c") == of_bob
-    assert walk(bob, f"recipient={alice.id}") == of_bob
-    assert walk(bob, "correlation_id=unknown") == []
+    assert list_all_ids(bob, "correlation_id=c") == of_bob
+    assert list_all_ids(bob, f"recipient={alice.id}") == of_bob
+    assert list_all_ids(bob, "correlation_id=unknown") == []
 
 
-def test_a_page_token_is_good_for_its_list_and_its_owner_alone(alice: Caller, bob: Caller) -> None:
+def test_page_token_is_valid_only_for_its_list_and_caller(alice: Caller, bob: Caller) -> None:
     for caller in (alice, bob):
         for _ in range(3):
             caller.publish(alice, correlation_id="c")
@@ -46,21 +46,23 @@ def test_a_page_token_is_good_for_its_list_and_its_owner_alone(alice: Caller, bo
     assert {a.status_code for a in refused} == {400}
 
 
-def test_a_tenants_reader_sees_what_anybody_published(
+def test_tenant_reader_sees_all_receipts_of_its_tenant(
     world: World, alice: Caller, bob: Caller
 ) -> None:
     ids = [caller.publish(alice, correlation_id="c")[0]["event_id"] for caller in (alice, bob)]
     reader = world.service("acme", "reader", [TenantScope.EVENTS_READ.value])
-    assert walk(reader, "correlation_id=c") == ids
+    assert list_all_ids(reader, "correlation_id=c") == ids
     assert [reader.get(f"events/{event}").status_code for event in ids] == [200, 200]
     world.tenant("rival", "main")
     stranger = world.service("rival", "reader", [TenantScope.EVENTS_READ.value])
-    assert walk(stranger, "correlation_id=c") == []
-    assert walk(stranger, f"recipient={alice.id}") == []
+    assert list_all_ids(stranger, "correlation_id=c") == []
+    assert list_all_ids(stranger, f"recipient={alice.id}") == []
     assert stranger.get(f"events/{ids[0]}").status_code == 404
 
 
-def test_receipts_are_read_with_read_or_publish(world: World, alice: Caller, bob: Caller) -> None:
+def test_receipts_require_the_read_or_publish_scope(
+    world: World, alice: Caller, bob: Caller
+) -> None:
     event = bob.publish(alice)[0]["event_id"]
     for verb in ("read", "publish"):
         narrow = world.narrowed(bob, verbs("main", verb))
@@ -68,7 +70,7 @@ def test_receipts_are_read_with_read_or_publish(world: World, alice: Caller, bob
     assert world.narrowed(bob, verbs("main", "claim")).get(f"events/{event}").status_code == 403
 
 
-def test_a_receipt_tells_how_far_an_event_has_come(alice: Caller, bob: Caller) -> None:
+def test_receipt_reports_the_event_stage(alice: Caller, bob: Caller) -> None:
     event = bob.publish(alice)[0]["event_id"]
 
     def stage() -> str:
@@ -86,7 +88,7 @@ def test_a_receipt_tells_how_far_an_event_has_come(alice: Caller, bob: Caller) -
     assert receipt["last_error"]["message"] == "no"
 
 
-def test_what_a_consumer_holds_is_listed_and_given_back(alice: Caller, bob: Caller) -> None:
+def test_claims_can_be_listed_and_released_by_consumer(alice: Caller, bob: Caller) -> None:
     ids = [bob.publish(alice)[0]["event_id"] for _ in range(3)]
     alice.claim(limit=2, consumer="one")
     alice.claim(limit=1, consumer="two")
@@ -99,7 +101,7 @@ def test_what_a_consumer_holds_is_listed_and_given_back(alice: Caller, bob: Call
     assert [e["event_id"] for e in alice.claim(limit=5)] == ids[:2]
 
 
-def test_a_page_shows_the_projects_asked_for(world: World) -> None:
+def test_inbox_reads_and_claims_filter_by_project(world: World) -> None:
     both = world.agent("acme", "both", [*verbs("main"), *verbs("other")])
     both.publish(both)
     both.publish(both, project="other")

@@ -1,4 +1,4 @@
-"""Rooms through the API (contract 6.2)."""
+"""Tests for the rooms API."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ import pytest
 from restante.operations.restore import restore_rooms
 from restante.storage.ids import Prefix, decode_id
 from restante.storage.tables.accounts import granted_scope
-from restante_server.jobs.cleanup import Pruner
+from restante_server.jobs.cleanup import CleanupJob
 from tests.blueprints.support.world import Caller, World, unknown_id, verbs
 from tests.factories import set_rules
 
@@ -20,42 +20,42 @@ def carol(world: World) -> Caller:
     return world.agent("acme", "carol", verbs("main"))
 
 
-def make_room(by: Caller, *members: Caller, **said: Any) -> dict[str, Any]:
-    body = {"project": "main", "name": "release", "members": [m.id for m in members], **said}
-    answer = by.post("rooms", body)
-    assert answer.status_code == 201, answer.text
-    made: dict[str, Any] = answer.json
-    return made
+def make_room(by: Caller, *members: Caller, **data: Any) -> dict[str, Any]:
+    body = {"project": "main", "name": "release", "members": [m.id for m in members], **data}
+    response = by.post("rooms", body)
+    assert response.status_code == 201, response.text
+    created: dict[str, Any] = response.json
+    return created
 
 
 def post(by: Caller, room: dict[str, Any], content: Any = "hello") -> dict[str, Any]:
-    answer = by.post(f"rooms/{room['room_id']}/posts", {"content": content})
-    assert answer.status_code == 201, answer.text
-    made: dict[str, Any] = answer.json
-    return made
+    response = by.post(f"rooms/{room['room_id']}/posts", {"content": content})
+    assert response.status_code == 201, response.text
+    created: dict[str, Any] = response.json
+    return created
 
 
-def test_a_post_reaches_every_member_but_its_author(
+def test_post_reaches_every_member_except_its_author(
     alice: Caller, bob: Caller, carol: Caller
 ) -> None:
     room = make_room(alice, alice, bob, carol)
     assert room["members"] == [alice.id, bob.id, carol.id]
-    said = post(alice, room, "the build is green")
-    assert (said["number"], said["author"]) == (1, alice.id)
+    data = post(alice, room, "the build is green")
+    assert (data["number"], data["author"]) == (1, alice.id)
     for member in (bob, carol):
         (event,) = member.claim()
         assert event["type"] == "meeting_room_post"
         assert event["payload"] == {
             "type": "meeting_room_post",
             "room_id": room["room_id"],
-            "post_id": said["post_id"],
+            "post_id": data["post_id"],
             "author": alice.id,
             "content": "the build is green",
         }
     assert alice.claim() == []
 
 
-def test_posts_are_numbered_and_read_after_a_number(alice: Caller, bob: Caller) -> None:
+def test_posts_are_numbered_and_paginated_by_number(alice: Caller, bob: Caller) -> None:
     room = make_room(alice, bob)
     for n in range(3):
         post(alice if n % 2 else bob, room, {"n": n})
@@ -67,36 +67,36 @@ def test_posts_are_numbered_and_read_after_a_number(alice: Caller, bob: Caller) 
     assert alice.get(f"{path}?after=3").json == {"posts": [], "has_more": False}
 
 
-def test_after_a_restored_backup_no_number_comes_again(
+def test_post_numbers_are_not_reused_after_a_restore(
     world: World, alice: Caller, bob: Caller
 ) -> None:
     room = make_room(alice, bob)
     kept = post(alice, room)
-    # what bob has read up to in the time that the backup knows nothing of
+    # The number that Bob had read up to after the backup was taken.
     lost = kept["number"] + 3
     world.house.database.run(restore_rooms)
     again = post(alice, room)["number"]
     assert lost < again < 2**53
-    told = bob.get(f"rooms/{room['room_id']}/posts?after={lost}").json
-    assert [p["number"] for p in told["posts"]] == [again]
+    reported = bob.get(f"rooms/{room['room_id']}/posts?after={lost}").json
+    assert [p["number"] for p in reported["posts"]] == [again]
     world.house.database.run(restore_rooms)
     assert post(alice, room)["number"] > again + 1
 
 
-def test_who_asks_for_more_has_read_what_came_before(alice: Caller, bob: Caller) -> None:
+def test_after_parameter_advances_the_read_number(alice: Caller, bob: Caller) -> None:
     room = make_room(alice, bob)
     for _ in range(2):
         post(alice, room)
     for after, read in ((1, 1), (0, 1), (2, 2), (1, 2)):
         bob.get(f"rooms/{room['room_id']}/posts?after={after}")
-        told = {
+        reported = {
             m["agent_id"]: m["read_number"]
             for m in alice.get(f"rooms/{room['room_id']}").json["read"]
         }
-        assert told == {bob.id: read, alice.id: 0}
+        assert reported == {bob.id: read, alice.id: 0}
 
 
-def test_nobody_has_read_what_is_not_there(alice: Caller, bob: Caller) -> None:
+def test_after_beyond_the_last_post_returns_422(alice: Caller, bob: Caller) -> None:
     room = make_room(alice, bob)
     post(alice, room)
     path = f"rooms/{room['room_id']}"
@@ -108,27 +108,25 @@ def test_nobody_has_read_what_is_not_there(alice: Caller, bob: Caller) -> None:
     assert {m["read_number"] for m in alice.get(path).json["read"]} == {0}
 
 
-def test_members_come_and_go(alice: Caller, bob: Caller, carol: Caller) -> None:
+def test_members_can_be_added_and_removed(alice: Caller, bob: Caller, carol: Caller) -> None:
     room = make_room(alice, bob)
     path = f"rooms/{room['room_id']}"
     assert carol.get(path).status_code == 404
     for _ in range(2):
-        answer = bob.call("PUT", f"{path}/members/{carol.id}")
-        assert answer.status_code == 200, answer.text
-        assert set(answer.json["members"]) == {alice.id, bob.id, carol.id}
+        response = bob.call("PUT", f"{path}/members/{carol.id}")
+        assert response.status_code == 200, response.text
+        assert set(response.json["members"]) == {alice.id, bob.id, carol.id}
     post(bob, room)
     assert len(carol.claim()) == 1
     for _ in range(2):
-        answer = alice.call("DELETE", f"{path}/members/{carol.id}")
-        assert set(answer.json["members"]) == {alice.id, bob.id}
+        response = alice.call("DELETE", f"{path}/members/{carol.id}")
+        assert set(response.json["members"]) == {alice.id, bob.id}
     post(bob, room)
     assert carol.claim() == []
     assert carol.get(path).status_code == 404
 
 
-def test_whoever_is_no_member_is_told_of_no_room(
-    world: World, alice: Caller, bob: Caller, carol: Caller
-) -> None:
+def test_non_member_gets_404(world: World, alice: Caller, bob: Caller, carol: Caller) -> None:
     room = make_room(alice, bob)
     world.tenant("globex", "main")
     stranger = world.agent("globex", "stranger", verbs("main"))
@@ -136,38 +134,38 @@ def test_whoever_is_no_member_is_told_of_no_room(
         bodies = set()
         for room_id in (room["room_id"], unknown_id("room"), "room_x"):
             path = f"rooms/{room_id}"
-            answers = [
+            responses = [
                 who.get(path),
                 who.get(f"{path}/posts"),
                 who.post(f"{path}/posts", {"content": "x"}),
                 who.call("PUT", f"{path}/members/{who.id}"),
                 who.call("DELETE", f"{path}/members/{bob.id}"),
             ]
-            assert {a.status_code for a in answers} == {404}
-            bodies |= {a.json["detail"] for a in answers}
+            assert {a.status_code for a in responses} == {404}
+            bodies |= {a.json["detail"] for a in responses}
         assert len(bodies) == 1
         assert who.get("rooms").json["rooms"] == []
     assert set(alice.get(f"rooms/{room['room_id']}").json["members"]) == {alice.id, bob.id}
 
 
-def test_a_room_is_listed_for_its_members(alice: Caller, bob: Caller, carol: Caller) -> None:
-    made = [make_room(alice, bob)["room_id"] for _ in range(3)]
+def test_list_returns_only_the_callers_rooms(alice: Caller, bob: Caller, carol: Caller) -> None:
+    created = [make_room(alice, bob)["room_id"] for _ in range(3)]
     first = bob.get("rooms?limit=2").json
     rest = bob.get(f"rooms?page_token={first['next_page_token']}").json
-    assert [r["room_id"] for r in first["rooms"] + rest["rooms"]] == made
+    assert [r["room_id"] for r in first["rooms"] + rest["rooms"]] == created
     assert rest["next_page_token"] is None
     assert carol.get("rooms").json == {"rooms": [], "next_page_token": None}
     assert bob.get("rooms?page_token=x").json["type"] == "/problems/page-token-invalid"
 
 
-def test_services_of_the_tenant_write_and_read_without_being_members(
+def test_tenant_service_can_post_and_read_without_membership(
     world: World, alice: Caller, bob: Caller
 ) -> None:
     service = world.service("acme", "chair", ["tenant:events:publish", "tenant:events:read"])
     room = make_room(service, alice, bob)
     assert room["members"] == [alice.id, bob.id]
-    said = post(service, room)
-    assert said["author"] == service.id
+    data = post(service, room)
+    assert data["author"] == service.id
     assert (len(alice.claim()), len(bob.claim())) == (1, 1)
     assert len(service.get(f"rooms/{room['room_id']}/posts").json["posts"]) == 1
     assert len(service.get("rooms").json["rooms"]) == 1
@@ -175,9 +173,7 @@ def test_services_of_the_tenant_write_and_read_without_being_members(
     assert (unknown.status_code, unknown.json["errors"][0]["pointer"]) == (422, "/project")
 
 
-def test_members_are_agents_of_the_tenant_that_have_the_project(
-    world: World, alice: Caller
-) -> None:
+def test_members_must_be_tenant_agents_with_the_project(world: World, alice: Caller) -> None:
     world.tenant("globex", "main")
     refused = [
         unknown_id("agt"),
@@ -188,15 +184,15 @@ def test_members_are_agents_of_the_tenant_that_have_the_project(
     room = make_room(alice)
     for member in refused:
         body = {"project": "main", "name": "x", "members": [member]}
-        answer = alice.post("rooms", body)
-        assert (answer.status_code, answer.json["recipients"]) == (422, [member])
-        assert answer.json["type"] == "/problems/recipient-refused"
-        answer = alice.call("PUT", f"rooms/{room['room_id']}/members/{member}")
-        assert (answer.status_code, answer.json["recipients"]) == (422, [member])
+        response = alice.post("rooms", body)
+        assert (response.status_code, response.json["recipients"]) == (422, [member])
+        assert response.json["type"] == "/problems/recipient-refused"
+        response = alice.call("PUT", f"rooms/{room['room_id']}/members/{member}")
+        assert (response.status_code, response.json["recipients"]) == (422, [member])
     assert len(alice.get("rooms").json["rooms"]) == 1
 
 
-def test_a_member_that_lost_the_project_holds_up_nobody(
+def test_member_without_project_access_does_not_block_posts(
     world: World, alice: Caller, bob: Caller, carol: Caller
 ) -> None:
     room = make_room(alice, bob, carol)
@@ -208,12 +204,12 @@ def test_a_member_that_lost_the_project_holds_up_nobody(
     assert len(carol.claim()) == 1
 
 
-def test_a_project_outside_ones_scopes_is_403_and_a_token_without_the_verb_too(
+def test_missing_project_or_verb_scope_returns_403(
     world: World, alice: Caller, bob: Caller
 ) -> None:
     for slug in ("other", "nosuch"):
-        answer = alice.post("rooms", {"project": slug, "name": "x", "members": []})
-        assert (answer.status_code, answer.json["required_scope"]) == (
+        response = alice.post("rooms", {"project": slug, "name": "x", "members": []})
+        assert (response.status_code, response.json["required_scope"]) == (
             403,
             f"agent:{slug}:publish",
         )
@@ -225,7 +221,7 @@ def test_a_project_outside_ones_scopes_is_403_and_a_token_without_the_verb_too(
     assert writer.get(f"rooms/{room['room_id']}").status_code == 403
 
 
-def test_a_repeat_with_the_same_key_makes_nothing_twice(alice: Caller, bob: Caller) -> None:
+def test_idempotent_repeat_creates_one_room_and_one_post(alice: Caller, bob: Caller) -> None:
     body = {"project": "main", "name": "x", "members": [bob.id]}
     key = {"headers": {"Idempotency-Key": "k-1"}}
     first, again = (alice.post("rooms", body, **key) for _ in range(2))
@@ -233,19 +229,19 @@ def test_a_repeat_with_the_same_key_makes_nothing_twice(alice: Caller, bob: Call
     assert again.headers["Idempotency-Replayed"] == "true"
     path = f"rooms/{first.json['room_id']}/posts"
     key = {"headers": {"Idempotency-Key": "k-2"}}
-    said, repeated = (alice.post(path, {"content": "x"}, **key) for _ in range(2))
-    assert said.json == repeated.json
+    data, repeated = (alice.post(path, {"content": "x"}, **key) for _ in range(2))
+    assert data.json == repeated.json
     assert len(bob.claim()) == 1
 
 
-def test_posts_are_kept_for_as_long_as_events(world: World, alice: Caller, bob: Caller) -> None:
+def test_posts_are_pruned_after_event_retention(world: World, alice: Caller, bob: Caller) -> None:
     path = f"rooms/{make_room(alice, bob)['room_id']}/posts"
     key = {"headers": {"Idempotency-Key": "k-1"}}
     old = alice.post(path, {"content": "old"}, **key).json
     set_rules(world.house.database, retention_seconds=60)
     world.pass_time(50)
     alice.post(path, {"content": "young"})
-    pruner = Pruner(world.house.database)
+    pruner = CleanupJob(world.house.database)
     assert pruner.run_once()["room_post"] == 0
     world.pass_time(20)
     assert pruner.run_once()["room_post"] == 1
@@ -255,14 +251,14 @@ def test_posts_are_kept_for_as_long_as_events(world: World, alice: Caller, bob: 
 
 
 @pytest.mark.parametrize("content", [None, "", {}, [], 7, True])
-def test_a_post_says_something(alice: Caller, bob: Caller, content: Any) -> None:
+def test_empty_or_invalid_content_returns_422(alice: Caller, bob: Caller, content: Any) -> None:
     room = make_room(alice, bob)
-    answer = alice.post(f"rooms/{room['room_id']}/posts", {"content": content})
-    assert (answer.status_code, answer.json["errors"][0]["pointer"]) == (422, "/content")
+    response = alice.post(f"rooms/{room['room_id']}/posts", {"content": content})
+    assert (response.status_code, response.json["errors"][0]["pointer"]) == (422, "/content")
 
 
-def test_a_post_too_large_is_refused(alice: Caller, bob: Caller) -> None:
+def test_oversized_post_returns_413(alice: Caller, bob: Caller) -> None:
     room = make_room(alice, bob)
-    answer = alice.post(f"rooms/{room['room_id']}/posts", {"content": "x" * 300_000})
-    assert (answer.status_code, answer.json["pointer"]) == (413, "/content")
+    response = alice.post(f"rooms/{room['room_id']}/posts", {"content": "x" * 300_000})
+    assert (response.status_code, response.json["pointer"]) == (413, "/content")
     assert alice.get(f"rooms/{room['room_id']}").json["last_number"] == 0

@@ -1,4 +1,4 @@
-"""Whom a policy chooses, and why the others were not (contract 6.2)."""
+"""Tests for assignment routing policies."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def two(world: World) -> Caller:
     return world.agent("acme", "two", verbs("main"))
 
 
-def test_the_least_loaded_of_those_that_are_there_has_it(
+def test_least_loaded_policy_picks_the_agent_with_fewest_events(
     world: World, one: Caller, two: Caller, producer: Caller
 ) -> None:
     producer.publish(one)
@@ -44,45 +44,45 @@ def test_the_least_loaded_of_those_that_are_there_has_it(
     assert assign(producer, policy="least_loaded")["agent_id"] == one.id
 
 
-def test_sticky_work_goes_to_who_has_its_key(
+def test_sticky_policy_keeps_a_key_with_its_agent(
     world: World, one: Caller, two: Caller, producer: Caller
 ) -> None:
-    said = {"policy": "sticky", "sticky_key": "acme/site"}
-    first = assign(producer, one, two, **said)
+    fields = {"policy": "sticky", "sticky_key": "acme/site"}
+    first = assign(producer, one, two, **fields)
     agent, other = (one, two) if first["agent_id"] == one.id else (two, one)
     for _ in range(3):
         producer.publish(agent)
-    assert assign(producer, one, two, **said)["agent_id"] == agent.id
+    assert assign(producer, one, two, **fields)["agent_id"] == agent.id
     elsewhere = assign(producer, one, two, policy="sticky", sticky_key="another")
     assert elsewhere["agent_id"] == other.id
     set_agent(world, agent, paused=True)
-    moved = assign(producer, one, two, **said)
+    moved = assign(producer, one, two, **fields)
     assert moved["agent_id"] == other.id
     set_agent(world, agent, paused=False)
-    assert assign(producer, one, two, **said)["agent_id"] == other.id
+    assert assign(producer, one, two, **fields)["agent_id"] == other.id
 
 
-def test_why_a_candidate_was_not_chosen_is_told(
+def test_routing_explains_why_candidates_were_skipped(
     world: World, one: Caller, two: Caller, producer: Caller
 ) -> None:
     off = world.agent("acme", "off", verbs("main"))
     set_agent(world, off, status="disabled")
     set_agent(world, one, paused=True)
     set_agent(world, two, capabilities='["build"]')
-    made = assign(producer, off, one, two, capability="build")
-    told = made["routing"][0]
-    assert told["chosen"] == two.id
-    assert [c["why"] for c in told["candidates"]] == [
+    created = assign(producer, off, one, two, capability="build")
+    reported = created["routing"][0]
+    assert reported["chosen"] == two.id
+    assert [c["why"] for c in reported["candidates"]] == [
         "is disabled",
         "has not the capability build",
         None,
     ]
 
 
-def test_what_fails_together_is_spread_over_the_others(
+def test_batch_of_rejections_is_spread_over_other_candidates(
     world: World, one: Caller, two: Caller, producer: Caller
 ) -> None:
-    """In one transaction, in which none of it is written yet."""
+    """Routing must count the events that the same transaction has not written yet."""
     last = world.agent("acme", "last", verbs("main"))
     for _ in range(5):
         producer.publish(two, last)

@@ -22,7 +22,7 @@ def agent(world: World) -> Caller:
     return world.agent("acme", "alice", verbs("main"))
 
 
-def test_the_newer_one_cancels_the_older(agent: Caller) -> None:
+def test_newer_event_cancels_the_older_one(agent: Caller) -> None:
     (old,) = agent.publish(agent, supersedes_key="price")
     again = agent.post(
         "A/events",
@@ -38,27 +38,27 @@ def test_the_newer_one_cancels_the_older(agent: Caller) -> None:
     assert len(agent.claim()) == 1
 
 
-def test_within_one_call_the_answer_says_what_became_of_each(agent: Caller) -> None:
+def test_superseding_within_a_batch_reports_each_status(agent: Caller) -> None:
     one = {"recipients": [agent.id], "project": "main", "type": "t", "payload": {}}
     body = {"events": [one | {"supersedes_key": "k"}] * 2}
-    answer = agent.post("events", body)
-    assert [event["status"] for event in answer.json["events"]] == ["cancelled", "pending"]
+    response = agent.post("events", body)
+    assert [event["status"] for event in response.json["events"]] == ["cancelled", "pending"]
 
 
-def test_a_turn_supersedes_too(agent: Caller) -> None:
+def test_publish_in_a_turn_supersedes(agent: Caller) -> None:
     (old,) = agent.publish(agent, supersedes_key="k")
     one = {"recipients": [agent.id], "project": "main", "type": "t", "payload": {}}
-    answer = agent.post(
+    response = agent.post(
         "A/inbox/turn",
         {"publish": [one | {"supersedes_key": "k"}]},
         headers={"Idempotency-Key": "turn"},
     )
-    assert answer.status_code == 200, answer.text
+    assert response.status_code == 200, response.text
     assert agent.get(f"events/{old['event_id']}").json["status"] == "cancelled"
 
 
 @pytest.mark.parametrize("key", ["", "x" * 201, 7])
-def test_what_is_no_key(agent: Caller, key: object) -> None:
+def test_invalid_supersedes_key_returns_422(agent: Caller, key: object) -> None:
     body = {"project": "main", "type": "t", "payload": {}, "supersedes_key": key}
     assert faults(agent.post("A/events", body)) == ["/supersedes_key"]
     assert agent.claim() == []

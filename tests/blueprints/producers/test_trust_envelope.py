@@ -1,4 +1,4 @@
-"""What is said of a sender is what the server knows: no body sets it."""
+"""Tests that a request cannot set the producer that the server records."""
 
 from __future__ import annotations
 
@@ -14,13 +14,13 @@ FORGED = {"kind": "service", "id": "svc_" + "0" * 32, "name": "root", "signed": 
     "member",
     ["producer", "signed", "tenant", "tenant_id", "authenticated_by", "created_at", "event_id"],
 )
-def test_a_body_that_names_its_sender_is_refused(alice: Caller, member: str) -> None:
+def test_server_set_fields_in_the_body_return_422(alice: Caller, member: str) -> None:
     body = {"project": "main", "type": "t", "payload": {}, member: FORGED}
     assert faults(alice.post("A/events", body)) == [f"/{member}"]
     assert alice.claim() == []
 
 
-def test_what_a_payload_says_of_its_sender_is_data(alice: Caller) -> None:
+def test_payload_cannot_set_the_producer(alice: Caller) -> None:
     payload = {"type": "t", "producer": FORGED, "signed": True}
     alice.publish(alice, payload=payload, type="t")
     (event,) = alice.claim()
@@ -29,7 +29,7 @@ def test_what_a_payload_says_of_its_sender_is_data(alice: Caller) -> None:
     assert (event["producer"]["kind"], event["producer"]["signed"]) == ("agent", False)
 
 
-def test_nor_does_a_header(alice: Caller) -> None:
+def test_headers_cannot_set_the_producer(alice: Caller) -> None:
     body = {"recipients": [alice.id], "project": "main", "type": "t", "payload": {}}
     headers = {"X-Restante-Producer": "svc_1", "Signature-Agent": "root", "X-Signed": "true"}
     assert alice.post("events", body, headers=headers).status_code == 201

@@ -1,4 +1,4 @@
-"""/docs: every page is there for everybody, leads to what is there, and loads nothing from elsewhere."""
+"""Test the pages, links and search under /docs."""
 
 from __future__ import annotations
 
@@ -15,10 +15,9 @@ from blueprints.public.manual import (
     ANSWERS,
     BESIDE,
     FOLDER,
-    MOST_WORDS,
+    MAX_QUERY_WORDS,
     READERS,
-    WITHIN,
-    names,
+    list_page_names,
     search,
 )
 from restante_server.config import Settings
@@ -27,7 +26,6 @@ from tests.support.serving import SECRET_KEY
 
 @pytest.fixture(scope="module")
 def app(tmp_path_factory: pytest.TempPathFactory) -> Flask:
-    """The application; nothing here asks its database."""
     folder = tmp_path_factory.mktemp("manual")
     return create_app(Settings(database_url=f"sqlite:///{folder}/none.db", secret_key=SECRET_KEY))
 
@@ -37,8 +35,8 @@ def client(app: Flask) -> FlaskClient:
     return app.test_client()
 
 
-class Seen(HTMLParser):
-    """Where a page leads, what it loads, which anchors it has, and its words."""
+class ParsedPage(HTMLParser):
+    """The links, assets, anchors and tags of a page."""
 
     def __init__(self, text: str) -> None:
         super().__init__()
@@ -59,33 +57,33 @@ class Seen(HTMLParser):
             self.loads.append(found.get("href") or found.get("src") or "")
 
 
-def seen(client: FlaskClient, path: str) -> Seen:
-    answer = client.get(path)
-    assert answer.status_code == 200, path
-    assert answer.mimetype == "text/html"
-    return Seen(answer.text)
+def fetch_page(client: FlaskClient, path: str) -> ParsedPage:
+    response = client.get(path)
+    assert response.status_code == 200, path
+    assert response.mimetype == "text/html"
+    return ParsedPage(response.text)
 
 
 CONSOLE = "/overview"
-"""For who is signed in, at the server's own address: its tests are others."""
+"""Requires a session, so the console tests cover it."""
 
 
 def pages() -> Iterator[str]:
     yield "/docs"
-    yield from (f"/docs/{name}" for name in names())
+    yield from (f"/docs/{name}" for name in list_page_names())
 
 
-def test_every_page_is_for_some_reader_or_a_decision() -> None:
+def test_every_page_is_listed_in_the_index() -> None:
     listed = {name for found in READERS.values() for name in found}
     there = {p.relative_to(FOLDER).with_suffix("").as_posix() for p in FOLDER.glob("**/*.md")}
     there |= set(BESIDE)
     assert listed <= there
-    assert {name for name in there - listed - WITHIN if not name.startswith("decisions/")} == set()
-    assert set(names()) == there - WITHIN
+    assert {name for name in there - listed if not name.startswith("decisions/")} == set()
+    assert set(list_page_names()) == there
 
 
-def test_pages_load_nothing_from_elsewhere_and_lead_to_what_is_there(client: FlaskClient) -> None:
-    found = {path: seen(client, path) for path in pages()}
+def test_pages_load_only_local_assets_and_have_no_broken_links(client: FlaskClient) -> None:
+    found = {path: fetch_page(client, path) for path in pages()}
     tried = {CONSOLE}
     for path, page in found.items():
         assert page.loads
@@ -104,21 +102,21 @@ def test_pages_load_nothing_from_elsewhere_and_lead_to_what_is_there(client: Fla
                 assert client.get(target).status_code == 200, (path, link)
 
 
-def test_what_is_told_of_the_agents_side_is_here_and_leads_on(client: FlaskClient) -> None:
-    python, js = (seen(client, f"/docs/{name}") for name in BESIDE)
+def test_sdk_readmes_are_served_and_linked(client: FlaskClient) -> None:
+    python, js = (fetch_page(client, f"/docs/{name}") for name in BESIDE)
     assert "/docs/webhooks" in python.links
     assert {"/docs/sdk/python/README", "/docs/sdk-parity", "/docs/webhooks"} <= set(js.links)
-    assert {f"/docs/{name}" for name in BESIDE} <= set(seen(client, "/docs/agents").links)
-    assert {f"/docs/{name}" for name in BESIDE} <= set(seen(client, "/docs").links)
+    assert {f"/docs/{name}" for name in BESIDE} <= set(fetch_page(client, "/docs/agents").links)
+    assert {f"/docs/{name}" for name in BESIDE} <= set(fetch_page(client, "/docs").links)
 
 
-def test_a_page_is_guarded_and_may_ask_here_alone(client: FlaskClient) -> None:
-    answer = client.get("/docs/agents")
-    policy = answer.headers["Content-Security-Policy"]
+def test_page_has_security_headers(client: FlaskClient) -> None:
+    response = client.get("/docs/agents")
+    policy = response.headers["Content-Security-Policy"]
     assert "default-src 'none'" in policy
     assert "form-action 'self'" in policy
-    assert answer.headers["X-Frame-Options"] == "DENY"
-    assert "Set-Cookie" not in answer.headers
+    assert response.headers["X-Frame-Options"] == "DENY"
+    assert "Set-Cookie" not in response.headers
 
 
 @pytest.mark.parametrize(
@@ -131,31 +129,31 @@ def test_a_page_is_guarded_and_may_ask_here_alone(client: FlaskClient) -> None:
         "/docs/requirements",
     ],
 )
-def test_there_are_no_other_pages(client: FlaskClient, path: str) -> None:
+def test_unknown_page_returns_404(client: FlaskClient, path: str) -> None:
     assert client.get(path).status_code == 404
 
 
-def test_a_search_finds_the_section_that_says_it(client: FlaskClient) -> None:
-    page = seen(client, "/docs/search?q=Publish+once")
+def test_search_finds_the_matching_section(client: FlaskClient) -> None:
+    page = fetch_page(client, "/docs/search?q=Publish+once")
     found = [link for link in page.links if link.startswith("/docs/") and "#" in link]
     assert found[0] == "/docs/producers#publish-once"
     assert "<mark>" in client.get("/docs/search?q=idempotency").text
 
 
-def test_every_word_has_to_be_there(client: FlaskClient) -> None:
+def test_search_requires_all_words(client: FlaskClient) -> None:
     assert "Nothing found" in client.get("/docs/search?q=idempotency+xyzzy").text
     assert "Search the docs" in client.get("/docs/search").text
 
 
-def test_a_word_counts_once_and_only_so_many_do() -> None:
+def test_search_deduplicates_and_limits_words() -> None:
     assert search("t " * 50) == search("T") != []
-    most = " ".join("abcdefistw"[:MOST_WORDS])
+    most = " ".join("abcdefistw"[:MAX_QUERY_WORDS])
     assert search(f"{most} xyzzy") == search(most) != []
 
 
-def test_what_is_asked_for_is_shown_as_text(client: FlaskClient) -> None:
-    asked = "<script>alert(1)</script>\"'"
-    text = client.get("/docs/search", query_string={"q": asked}).text
+def test_search_query_is_escaped(client: FlaskClient) -> None:
+    requested = "<script>alert(1)</script>\"'"
+    text = client.get("/docs/search", query_string={"q": requested}).text
     assert "<script" not in text
     assert "&lt;script&gt;" in text
     assert client.get("/docs/search", query_string={"q": "(" * 5000}).status_code == 200
@@ -163,5 +161,5 @@ def test_what_is_asked_for_is_shown_as_text(client: FlaskClient) -> None:
     assert not re.search(r"<b\b(?!ody|utton)", marked)
 
 
-def test_each_page_of_the_index_says_what_it_answers() -> None:
+def test_every_index_entry_has_a_description() -> None:
     assert set(ANSWERS) == {name for listed in READERS.values() for name in listed}

@@ -1,4 +1,4 @@
-"""The document is valid, complete, and true of its own examples; its page loads nothing from elsewhere."""
+"""Test the OpenAPI document, its examples and the public reference pages."""
 
 from __future__ import annotations
 
@@ -16,11 +16,11 @@ from referencing import Registry, Resource
 from referencing.jsonschema import DRAFT202012
 
 from app import create_app
-from blueprints.api.auth import stated_by
-from blueprints.api.endpoint import endpoint_of
+from blueprints.api.auth import get_access
+from blueprints.api.endpoint import get_endpoint
 from blueprints.api.parsing import read_body
-from blueprints.api.problem_texts import TEXTS
-from blueprints.api.problems import KINDS
+from blueprints.api.problem_texts import PROBLEM_TEXTS
+from blueprints.api.problems import PROBLEM_TYPES
 from restante_server.config import Settings
 from tests.blueprints.api.test_access import PUBLIC
 from tests.support.serving import SECRET_KEY
@@ -45,21 +45,20 @@ PAGES = {
 
 @pytest.fixture(scope="module")
 def app(tmp_path_factory: pytest.TempPathFactory) -> Flask:
-    """The application; nothing here asks its database."""
     folder = tmp_path_factory.mktemp("openapi")
     return create_app(Settings(database_url=f"sqlite:///{folder}/none.db", secret_key=SECRET_KEY))
 
 
 @pytest.fixture(scope="module")
 def document(app: Flask) -> dict[str, Any]:
-    answer = app.test_client().get("/api/v1/openapi.json")
-    assert answer.content_type == "application/json"
-    made: dict[str, Any] = answer.json
-    return made
+    response = app.test_client().get("/api/v1/openapi.json")
+    assert response.content_type == "application/json"
+    created: dict[str, Any] = response.json
+    return created
 
 
-def written(rule: str) -> str:
-    """A rule's path as the document writes it."""
+def openapi_path(rule: str) -> str:
+    """Convert a Flask rule to an OpenAPI path."""
     return re.sub(r"<(?:\w+:)?(\w+)>", r"{\1}", rule)
 
 
@@ -71,7 +70,7 @@ def operations(document: dict[str, Any]) -> Iterator[tuple[str, dict[str, Any]]]
 
 
 def validator(document: dict[str, Any], schema: dict[str, Any]) -> Draft202012Validator:
-    """For a schema of the document, whose references lead into it."""
+    """Return a validator that resolves references within the document."""
     registry = Registry().with_resource("urn:document", Resource(document, DRAFT202012))
     if "$ref" in schema:
         schema = {"$ref": f"urn:document{schema['$ref']}"}
@@ -83,37 +82,37 @@ def contents(document: dict[str, Any]) -> Iterator[tuple[str, str, dict[str, Any
     for label, operation in operations(document):
         for media, content in operation.get("requestBody", {}).get("content", {}).items():
             yield f"{label} body", media, content
-        for status, answer in operation["responses"].items():
-            for media, content in answer.get("content", {}).items():
+        for status, response in operation["responses"].items():
+            for media, content in response.get("content", {}).items():
                 yield f"{label} {status}", media, content
 
 
-def test_it_is_openapi_3_1(document: dict[str, Any]) -> None:
+def test_document_is_valid_openapi_3_1(document: dict[str, Any]) -> None:
     assert document["openapi"].startswith("3.1.")
     validate(document)
 
 
-def test_it_has_every_route_and_no_other(app: Flask, document: dict[str, Any]) -> None:
+def test_document_lists_exactly_the_served_routes(app: Flask, document: dict[str, Any]) -> None:
     served = set()
     for rule in app.url_map.iter_rules():
-        access = stated_by(app.view_functions[rule.endpoint])
+        access = get_access(app.view_functions[rule.endpoint])
         assert access is not None
         if rule.rule in PAGES or access.session:  # pages are for people
             continue
-        path = written(rule.rule)
-        # what refuses other methods in its own words takes POST
+        path = openapi_path(rule.rule)
+        # OAuth routes accept other methods only to return an OAuth error.
         refusing = path.startswith("/oauth/") and "POST" in rule.methods
         methods = {"POST"} if refusing else rule.methods - {"HEAD"}
         served |= {f"{method} {path}" for method in methods}
     assert {label for label, _ in operations(document)} == served
 
 
-def test_every_operation_says_who_may_call_it(app: Flask, document: dict[str, Any]) -> None:
+def test_every_operation_documents_its_scopes(app: Flask, document: dict[str, Any]) -> None:
     stated = {}
     for rule in app.url_map.iter_rules():
-        access = stated_by(app.view_functions[rule.endpoint])
+        access = get_access(app.view_functions[rule.endpoint])
         for method in rule.methods:
-            stated[f"{method} {written(rule.rule)}"] = access
+            stated[f"{method} {openapi_path(rule.rule)}"] = access
     scopes = document["components"]["securitySchemes"]["token"]["flows"]["clientCredentials"][
         "scopes"
     ]
@@ -126,7 +125,7 @@ def test_every_operation_says_who_may_call_it(app: Flask, document: dict[str, An
         assert set(named) <= scopes.keys()
 
 
-def test_every_operation_with_a_token_tells_of_signatures(document: dict[str, Any]) -> None:
+def test_authenticated_operations_document_signatures(document: dict[str, Any]) -> None:
     assert "content-digest" in document["info"]["description"]
     for label, operation in operations(document):
         if label.partition(" ")[2] not in PUBLIC:
@@ -136,7 +135,7 @@ def test_every_operation_with_a_token_tells_of_signatures(document: dict[str, An
             assert "signature-missing" in shown, label
 
 
-def test_every_body_and_answer_has_examples_that_are_true(document: dict[str, Any]) -> None:
+def test_examples_match_their_schemas(document: dict[str, Any]) -> None:
     checked = 0
     for where, media, content in contents(document):
         assert content["examples"], where
@@ -150,10 +149,10 @@ def test_every_body_and_answer_has_examples_that_are_true(document: dict[str, An
     assert checked > 100
 
 
-def test_every_example_of_a_body_is_read_by_its_endpoint(app: Flask) -> None:
+def test_request_examples_pass_endpoint_validation(app: Flask) -> None:
     read = 0
     for view in app.view_functions.values():
-        endpoint = endpoint_of(view)
+        endpoint = get_endpoint(view)
         if endpoint is not None and endpoint.body is not None:
             assert endpoint.examples
             for example in endpoint.examples.values():
@@ -162,17 +161,20 @@ def test_every_example_of_a_body_is_read_by_its_endpoint(app: Flask) -> None:
     assert read > 15
 
 
-def test_every_answer_names_its_headers(document: dict[str, Any]) -> None:
+def test_every_response_documents_its_headers(document: dict[str, Any]) -> None:
     for label, operation in operations(document):
-        for status, answer in operation["responses"].items():
-            assert {"X-Request-Id", "Restante-Version"} <= answer["headers"].keys(), (label, status)
-            if status in ("429", "503") and "problem" in str(answer.get("content")):
-                assert "Retry-After" in answer["headers"], (label, status)
+        for status, response in operation["responses"].items():
+            assert {"X-Request-Id", "Restante-Version"} <= response["headers"].keys(), (
+                label,
+                status,
+            )
+            if status in ("429", "503") and "problem" in str(response.get("content")):
+                assert "Retry-After" in response["headers"], (label, status)
             if status == "401":
-                assert "WWW-Authenticate" in answer["headers"], (label, status)
+                assert "WWW-Authenticate" in response["headers"], (label, status)
 
 
-def test_operations_are_named_once(document: dict[str, Any]) -> None:
+def test_operations_have_unique_ids_and_descriptions(document: dict[str, Any]) -> None:
     names = [operation["operationId"] for _, operation in operations(document)]
     assert len(names) == len(set(names))
     assert all(
@@ -180,8 +182,8 @@ def test_operations_are_named_once(document: dict[str, Any]) -> None:
     )
 
 
-def test_members_of_answers_may_be_added(document: dict[str, Any]) -> None:
-    """Clients made from the document do not stop at a member that a later server adds."""
+def test_response_schemas_allow_additional_fields(document: dict[str, Any]) -> None:
+    """Generated clients must accept fields that a later server adds."""
     schemas = document["components"]["schemas"]
     for where, _, content in contents(document):
         if not where.endswith(" body") and "$ref" in content["schema"]:
@@ -194,7 +196,7 @@ def test_members_of_answers_may_be_added(document: dict[str, Any]) -> None:
 
 
 class Links(HTMLParser):
-    """What a page loads, and where it leads."""
+    """The assets, links, ids and tags of a page."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -217,25 +219,25 @@ class Links(HTMLParser):
         assert not any(name.startswith("on") for name in values)
 
 
-LOOK = [f"/static/css/{name}.css" for name in ("base", "standalone", "manual")]
-"""What all pages to read load, and no more than some of them."""
+STYLE_SHEETS = [f"/static/css/{name}.css" for name in ("base", "standalone", "manual")]
+"""The style sheets that all public pages load."""
 
 
 def links(app: Flask, path: str) -> Links:
-    answer = app.test_client().get(path)
-    assert answer.status_code == 200, path
-    assert answer.mimetype == "text/html"
-    assert "default-src 'none'" in answer.headers["Content-Security-Policy"]
+    response = app.test_client().get(path)
+    assert response.status_code == 200, path
+    assert response.mimetype == "text/html"
+    assert "default-src 'none'" in response.headers["Content-Security-Policy"]
     found = Links()
-    found.feed(answer.text)
+    found.feed(response.text)
     return found
 
 
-def test_the_page_shows_every_operation_and_loads_style_sheets_alone(
+def test_reference_page_lists_all_operations_and_loads_only_css(
     app: Flask, document: dict[str, Any]
 ) -> None:
     page = links(app, "/api/docs")
-    assert page.loads == [*LOOK, "/static/css/reference.css"]
+    assert page.loads == [*STYLE_SHEETS, "/static/css/reference.css"]
     assert not page.tags & {"script", "img", "iframe", "object", "style"}
     assert {operation["operationId"] for _, operation in operations(document)} <= page.ids
     assert {lead[1:] for lead in page.leads if lead.startswith("#")} <= page.ids
@@ -246,9 +248,9 @@ def test_the_page_shows_every_operation_and_loads_style_sheets_alone(
         assert "@import" not in css.text
 
 
-def test_the_front_page_says_what_this_is_and_leads_on(app: Flask) -> None:
+def test_front_page_has_description_and_links(app: Flask) -> None:
     page = links(app, "/")
-    assert page.loads == LOOK
+    assert page.loads == STYLE_SHEETS
     assert not page.tags & {"script", "img", "iframe", "object", "style"}
     assert {"/api/docs", "/problems", "/api/v1/openapi.json"} <= set(page.leads)
     text = app.test_client().get("/").text
@@ -258,25 +260,25 @@ def test_the_front_page_says_what_this_is_and_leads_on(app: Flask) -> None:
 
 def test_every_problem_has_a_page_that_says_what_to_do(app: Flask) -> None:
     index = links(app, "/problems")
-    assert {kind.slug for kind in KINDS.values()} == TEXTS.keys()
-    for kind in KINDS.values():
+    assert {kind.slug for kind in PROBLEM_TYPES.values()} == PROBLEM_TEXTS.keys()
+    for kind in PROBLEM_TYPES.values():
         assert kind.type in index.leads
         page = links(app, kind.type)
-        assert page.loads == LOOK
+        assert page.loads == STYLE_SHEETS
         text = app.test_client().get(kind.type).text
         assert kind.title.split("'")[0] in text
         assert "What happened" in text
         assert "What to do" in text
 
 
-def test_every_link_of_the_pages_leads_somewhere(app: Flask) -> None:
+def test_public_pages_have_no_broken_links(app: Flask) -> None:
     for path in ("/", "/api/docs", "/problems", "/problems/stale-claim"):
         for lead in links(app, path).leads:
-            if not lead.startswith("#") and lead != "/overview":  # for who is signed in
+            if not lead.startswith("#") and lead != "/overview":  # requires a session
                 assert lead.startswith("/"), lead
                 assert app.test_client().get(lead).status_code == 200, lead
 
 
-def test_an_unknown_problem_is_itself_a_problem(app: Flask) -> None:
-    answer = app.test_client().get("/problems/no-such-thing")
-    assert (answer.status_code, answer.json["type"]) == (404, "/problems/not-found")
+def test_unknown_problem_page_returns_404(app: Flask) -> None:
+    response = app.test_client().get("/problems/no-such-thing")
+    assert (response.status_code, response.json["type"]) == (404, "/problems/not-found")

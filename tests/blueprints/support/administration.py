@@ -1,4 +1,4 @@
-"""Who administers in tests: services with the scopes for it, and what the audit has of what they did."""
+"""Helpers for tests of the admin API."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from typing import Any
 
 from restante.audit.listing import list_entries
 from restante.audit.verify import verify
-from restante.cache import STATE_SECONDS
+from restante.cache import CACHE_TTL_SECONDS
 from tests.blueprints.support.world import Caller, World
 
 ALL = (
@@ -19,19 +19,19 @@ ALL = (
 
 
 def administrator(world: World, tenant: str = "acme", name: str = "admin", *scopes: str) -> Caller:
-    """A service of the tenant with these scopes; with all for administration where none is named."""
+    """Create a service with the given scopes, or with all admin scopes by default."""
     return world.service(tenant, name, list(scopes or ALL))
 
 
-def faults(answer: Any) -> list[str]:
-    """The pointers of a 422."""
-    assert (answer.status_code, answer.json["type"]) == (422, "/problems/validation-error")
-    assert all(fault["detail"] for fault in answer.json["errors"])
-    return [fault["pointer"] for fault in answer.json["errors"]]
+def faults(response: Any) -> list[str]:
+    """Assert a 422 response and return its error pointers."""
+    assert (response.status_code, response.json["type"]) == (422, "/problems/validation-error")
+    assert all(fault["detail"] for fault in response.json["errors"])
+    return [fault["pointer"] for fault in response.json["errors"]]
 
 
 def audited(world: World, tenant: str = "acme", *, by: Caller) -> list[tuple[str, str, str]]:
-    """(action, target, reason) of what the caller did, oldest first; the chain is whole."""
+    """Verify the audit chain and return the caller's (action, target, reason), oldest first."""
     house = world.house
     assert house.database.run(verify) is None
     page = house.database.run(lambda s: list_entries(s, world.tenants[tenant], limit=1000))
@@ -43,22 +43,22 @@ def audited(world: World, tenant: str = "acme", *, by: Caller) -> list[tuple[str
 
 
 def change(admin: Caller, agent: Caller, **members: Any) -> Any:
-    """The answer to a PATCH."""
+    """PATCH an agent and return the response."""
     return admin.call("PATCH", f"admin/agents/{agent.id}", json=members)
 
 
 def step(admin: Caller, agent: Caller, what: str) -> Any:
-    """The agent, disabled, paused and so on."""
-    answer = admin.post(f"admin/agents/{agent.id}/{what}")
-    assert answer.status_code == 200, answer.text
-    return answer.json
+    """Apply an action such as disable or pause, and return the agent."""
+    response = admin.post(f"admin/agents/{agent.id}/{what}")
+    assert response.status_code == 200, response.text
+    return response.json
 
 
 def let_states_age(world: World) -> None:
-    """As if half a second had passed for what this process knows of callers and recipients."""
-    house, seconds = world.house, [STATE_SECONDS]
-    real = house.authority._monotonic
-    house.authority._monotonic = lambda: real() + seconds[0]
+    """Advance the clocks of the caller and recipient caches past their TTL."""
+    house, seconds = world.house, [CACHE_TTL_SECONDS]
+    real = house.authenticator._monotonic
+    house.authenticator._monotonic = lambda: real() + seconds[0]
     cache = house.database.context.recipients
     real_clock = cache.clock
     cache.clock = lambda: real_clock() + seconds[0]

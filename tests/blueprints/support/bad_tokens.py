@@ -1,4 +1,4 @@
-"""Every kind of token that must not be taken, each made from one that is."""
+"""Invalid tokens of every kind, each derived from a valid token."""
 
 from __future__ import annotations
 
@@ -11,18 +11,18 @@ from typing import Any
 from joserfc.jwk import OKPKey
 
 from restante.audit.entries import IN_PROCESS
-from restante.auth.server_keys import remove
+from restante.auth.server_keys import remove_server_key
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, decode_id, encode_id
 from restante.storage.tables.accounts import credential
-from tests.blueprints.oauth.forged_tokens import encode, header_of, payload_of, signed
+from tests.blueprints.oauth.forged_tokens import encode, header_of, payload_of, sign_token
 from tests.blueprints.support.world import Caller, World
 from tests.support.serving import SECRET_KEY
 
 
 @dataclass(frozen=True)
-class Bad:
-    """Headers of a call, how that is answered, and whether it is an entry of the audit."""
+class BadCredential:
+    """Request headers, the expected error, and whether the denial is audited."""
 
     name: str
     headers: dict[str, str]
@@ -32,70 +32,72 @@ class Bad:
     error: str = 'error="invalid_token"'
 
 
-def bearer(name: str, token: str, *, audited: bool = True) -> Bad:
-    return Bad(name, {"Authorization": f"Bearer {token}"}, audited)
+def bearer(name: str, token: str, *, audited: bool = True) -> BadCredential:
+    return BadCredential(name, {"Authorization": f"Bearer {token}"}, audited)
 
 
-def bad_credentials(world: World, who: Caller, *, removed: str) -> Iterator[Bad]:
-    """All kinds, for that caller. `removed`: a token of his by a key that is no more."""
-    yield Bad("none", {"Authorization": ""}, False, error='Bearer realm="restante"')
-    yield Bad("of another scheme", {"Authorization": "Basic YTpi"}, False, error="Bearer realm")
+def bad_credentials(world: World, who: Caller, *, removed: str) -> Iterator[BadCredential]:
+    """Yield every kind of invalid token. `removed` was signed with a deleted key."""
+    yield BadCredential("none", {"Authorization": ""}, False, error='Bearer realm="restante"')
+    yield BadCredential(
+        "of another scheme", {"Authorization": "Basic YTpi"}, False, error="Bearer realm"
+    )
     twice = f"Bearer {who.token}, Bearer {who.token}"
-    yield Bad("two", {"Authorization": twice}, False, 400, "ambiguous-credentials", "")
+    yield BadCredential("two", {"Authorization": twice}, False, 400, "ambiguous-credentials", "")
     yield bearer("rubbish", "rubbish")
     yield bearer("no token at all", "a b")
     yield bearer("cut", who.token[:-4])
     key, strange = own_key(world), OKPKey.generate_key("Ed25519")
-    head, said = header_of(who.token), payload_of(who.token)
-    yield bearer("of another server", signed(head, said, strange))
-    yield bearer("of another server's key", signed({**head, "kid": "x"}, said, strange))
+    head, overrides = header_of(who.token), payload_of(who.token)
+    yield bearer("of another server", sign_token(head, overrides, strange))
+    yield bearer("of another server's key", sign_token({**head, "kid": "x"}, overrides, strange))
     yield bearer("without alg", f"{encode(json.dumps({**head, 'alg': 'none'}).encode())}.e30.")
     for member, value in (("typ", "JWT"), ("typ", ""), ("alg", "HS256"), ("jku", "https://x.test")):
-        yield bearer(f"{member} {value}", signed({**head, member: value}, said, key))
+        yield bearer(f"{member} {value}", sign_token({**head, member: value}, overrides, key))
     for claim, value in (
         ("iss", "https://other.example"),
         ("aud", "https://other.example"),
         ("aud", []),
         ("sub", "admin"),
-        ("exp", said["iat"] + 100_000),
+        ("exp", overrides["iat"] + 100_000),
         ("scope", ["agent:main:read"]),
     ):
-        yield bearer(f"{claim} {value}", signed(head, {**said, claim: value}, key))
-    over = {**said, "iat": said["iat"] - 700, "exp": said["exp"] - 700}
-    yield bearer("over", signed(head, over, key), audited=False)
+        yield bearer(f"{claim} {value}", sign_token(head, {**overrides, claim: value}, key))
+    over = {**overrides, "iat": overrides["iat"] - 700, "exp": overrides["exp"] - 700}
+    yield bearer("over", sign_token(head, over, key), audited=False)
     yield bearer("of a removed key", removed)
     yield bearer("revoked", revoked(world, who))
-    yield bearer("of a revoked credential", of_a_revoked_credential(world, who))
+    yield bearer("of a revoked credential", token_with_revoked_credential(world, who))
 
 
 def own_key(world: World) -> OKPKey:
-    """The private half of the key that the server signs with now."""
+    """Return the server's current private signing key."""
     keys = world.house.token_keys.keys
-    return world.house.database.run(lambda s: keys.signer(s, database_now(s)))[1]
+    return world.house.database.run(lambda s: keys.get_signing_key(s, database_now(s)))[1]
 
 
 def remove_key(world: World, token: str) -> None:
-    """The key that has signed it is no more."""
+    """Delete the server key that signed the token."""
     kid = header_of(token)["kid"]
-    world.house.database.run(lambda s: remove(s, kid, [SECRET_KEY], by=IN_PROCESS))
-    world.house.authority._keys.expire()
-    world.house.token_keys.keys._opened = None
+    world.house.database.run(lambda s: remove_server_key(s, kid, [SECRET_KEY], audit=IN_PROCESS))
+    world.house.authenticator._keys.expire()
+    world.house.token_keys.keys._cached_key = None
 
 
 def revoked(world: World, who: Caller) -> str:
-    """Another token of his, given back."""
+    """Return a new token of the caller that has been revoked."""
     other = world.narrowed(who, payload_of(who.token)["scope"].split(" "))
-    answer = world.client.post(
+    response = world.client.post(
         "/oauth/revoke", data={"token": other.token}, auth=(who.id, who.secret)
     )
-    assert answer.status_code == 200
+    assert response.status_code == 200
     return other.token
 
 
-def of_a_revoked_credential(world: World, who: Caller) -> str:
-    """One that says to be got with a credential of his that has been revoked since."""
-    said: dict[str, Any] = payload_of(who.token)
-    raw = decode_id(Prefix.KEY, said["credential"])
+def token_with_revoked_credential(world: World, who: Caller) -> str:
+    """Return a token that names a revoked credential of the caller."""
+    overrides: dict[str, Any] = payload_of(who.token)
+    raw = decode_id(Prefix.KEY, overrides["credential"])
 
     def revoke(session: Any) -> bytes:
         connection = session.connection()
@@ -107,4 +109,4 @@ def of_a_revoked_credential(world: World, who: Caller) -> str:
         return bytes(16)
 
     other = encode_id(Prefix.KEY, world.house.database.run(revoke))
-    return signed(header_of(who.token), {**said, "credential": other}, own_key(world))
+    return sign_token(header_of(who.token), {**overrides, "credential": other}, own_key(world))

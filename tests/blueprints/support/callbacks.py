@@ -1,4 +1,4 @@
-"""Receivers that touch no network, and callbacks that are registered with them."""
+"""Fake webhook receivers, and helpers to register callbacks with them."""
 
 from __future__ import annotations
 
@@ -10,12 +10,12 @@ from typing import Any
 
 from restante.egress.addresses import Address
 from restante.egress.client import Egress
-from restante.egress.connection import Certificate, Deadline, Line
-from restante.egress.errors import CallFailed, Cause
+from restante.egress.connection import Certificate, Connection, Deadline
+from restante.egress.errors import CallFailed, FailureCause
 from restante.egress.policy import Policy
 from restante.egress.url import Target
 from restante.webhooks.challenger import Challenger
-from restante.webhooks.secrets import Secrets, response_to
+from restante.webhooks.secrets import CallbackSecrets, compute_challenge_response
 from tests.blueprints.support.world import Caller, World
 from tests.restante.egress.canned import PUBLIC, Clock, Names
 from tests.support.serving import SECRET_KEY
@@ -26,41 +26,43 @@ Answering = Callable[[dict[str, Any]], bytes]
 
 
 def http(body: bytes, *, status: int = 200, fields: str = "") -> bytes:
-    """An answer as bytes."""
+    """Build a raw HTTP response."""
     return f"HTTP/1.1 {status} X\r\n{fields}Content-Length: {len(body)}\r\n\r\n".encode() + body
 
 
 def right(secret: str = SECRET) -> Answering:
-    """A receiver that knows the secret."""
+    """Return a responder that answers challenges with the given secret."""
     return lambda told: http(
-        json.dumps({"challenge_response": response_to(secret, told["challenge"])}).encode()
+        json.dumps(
+            {"challenge_response": compute_challenge_response(secret, told["challenge"])}
+        ).encode()
     )
 
 
 @dataclass
 class Receiver:
-    """Answers every call as it is told, and keeps what it was sent and where it was dialled."""
+    """A fake receiver that records the addresses and requests it gets."""
 
     answering: Answering = field(default_factory=right)
     addresses: list[str] = field(default_factory=list)
     requests: list[bytes] = field(default_factory=list)
     dialled: Callable[[], Any] | None = None
-    failing: Cause | None = None
+    failing: FailureCause | None = None
 
-    def __call__(self, address: Address, target: Target, deadline: Deadline) -> Line:
+    def __call__(self, address: Address, target: Target, deadline: Deadline) -> Connection:
         self.addresses.append(str(address))
         if self.dialled is not None:
             self.dialled()
         if self.failing is not None:
             raise CallFailed(self.failing, "as it was told")
-        return _Line(self)
+        return _FakeConnection(self)
 
     @property
     def bodies(self) -> list[dict[str, Any]]:
         return [json.loads(sent.partition(b"\r\n\r\n")[2]) for sent in self.requests]
 
 
-class _Line:
+class _FakeConnection:
     certificate = Certificate(("hooks.example.com", "alt.example.com"), datetime(2031, 5, 1))
 
     def __init__(self, receiver: Receiver) -> None:
@@ -85,7 +87,7 @@ class _Line:
 
 @dataclass
 class Outside:
-    """What a world calls: names, a receiver, a clock that stands still, and how long was waited."""
+    """The fake network: DNS, a receiver, a frozen clock and the recorded sleeps."""
 
     world: World
     receiver: Receiver
@@ -102,19 +104,19 @@ def call_out_to(
     error: str | None = None,
     policy: Policy | None = None,
 ) -> Outside:
-    """Have the world's calls go to this receiver."""
+    """Route the application's outgoing requests to a fake receiver."""
     outside = Outside(world, receiver or Receiver(), Names(answers, error=error), Clock(), [])
     house = world.house
     egress = Egress(
         policy or house.settings.egress_policy,
         resolver=outside.names,
-        dial=outside.receiver,
+        connect=outside.receiver,
         clock=outside.clock,
     )
     challenger = Challenger(
         house.database,
         egress,
-        Secrets([SECRET_KEY]),
+        CallbackSecrets([SECRET_KEY]),
         sleep=outside.waited.append,
         clock=outside.clock,
     )
@@ -122,26 +124,26 @@ def call_out_to(
     return outside
 
 
-def register(agent: Caller, **said: Any) -> Any:
-    """The answer to a registration."""
-    headers = said.pop("headers", {})
-    body = {"url": URL, "secret": SECRET, "mode": "deliver", **said}
+def register(agent: Caller, **overrides: Any) -> Any:
+    """Register a callback and return the response."""
+    headers = overrides.pop("headers", {})
+    body = {"url": URL, "secret": SECRET, "mode": "deliver", **overrides}
     return agent.post("A/callbacks", body, headers=headers)
 
 
-def registered(agent: Caller, **said: Any) -> str:
-    """The id of one that has answered its challenge."""
-    answer = register(agent, **said)
-    assert answer.status_code == 201, answer.text
-    callback_id: str = answer.json["callback_id"]
+def registered(agent: Caller, **overrides: Any) -> str:
+    """Register a callback that passes its challenge, and return its id."""
+    response = register(agent, **overrides)
+    assert response.status_code == 201, response.text
+    callback_id: str = response.json["callback_id"]
     return callback_id
 
 
 def decided(admin: Caller, callback_id: str, step: str) -> Any:
-    """The answer to an administrator's decision."""
+    """Apply an admin action to a callback and return the response."""
     return admin.post(f"admin/callbacks/{callback_id}/{step}", {"reason": "agreed"})
 
 
-def problem(answer: Any) -> tuple[int, str]:
-    """The status and the slug of a refusal."""
-    return answer.status_code, answer.json["type"].removeprefix("/problems/")
+def problem(response: Any) -> tuple[int, str]:
+    """Return the status and problem slug of an error response."""
+    return response.status_code, response.json["type"].removeprefix("/problems/")

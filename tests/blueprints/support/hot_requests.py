@@ -1,7 +1,6 @@
-"""The calls that agents and producers make most, each with what has to be there before it.
+"""Builders for the most frequent requests, independent of the transport.
 
-However they are carried: in this process, or over a connection to a server. A test counts what they
-ask of the database (test_performance_page.py), and `bench/scenarios/requests.py` measures them.
+Used by test_documented_costs.py and bench/scenarios/requests.py.
 """
 
 from __future__ import annotations
@@ -15,7 +14,7 @@ from typing import Any
 from urllib.parse import urlencode
 
 from restante.accounts.agents import create_agent
-from restante.accounts.enrollment import Enrolled
+from restante.accounts.enrollment import EnrolledClient
 from restante.accounts.projects import create_project
 from restante.accounts.services import create_service
 from restante.accounts.tenants import create_tenant
@@ -28,16 +27,14 @@ GRANTS = tuple(f"agent:{SLUG}:{verb}" for verb in ("read", "claim", "publish", "
 PAYLOAD = {"type": "note", "text": "x" * 270}
 PAGE = 10
 KEYS = 50
-"""Keys that an agent remembers."""
+"""The number of memory keys per agent."""
 LEASE_SECONDS = 600
-"""So that no lease ends while things are measured."""
+"""Long enough that no lease expires during a measurement."""
 ONE = {"limit": 1, "lease_seconds": LEASE_SECONDS}
 
 
 @dataclass(frozen=True)
 class Request:
-    """What is sent."""
-
     method: str
     path: str
     body: bytes = b""
@@ -46,8 +43,6 @@ class Request:
 
 @dataclass(frozen=True)
 class Answer:
-    """What came back."""
-
     status: int
     body: bytes
 
@@ -61,7 +56,7 @@ Carry = Callable[[Request], Answer]
 
 @dataclass(frozen=True)
 class Enrolment:
-    """An agent, another one that it writes to, and the producer: ids, and secrets to sign in with."""
+    """The (id, secret) pairs of an agent, its peer and a producer."""
 
     agent: tuple[str, str]
     peer: tuple[str, str]
@@ -69,23 +64,23 @@ class Enrolment:
 
 
 def enrol(session: Session, count: int) -> list[Enrolment]:
-    """A tenant that takes unsigned requests, with so many pairs of agents and a producer."""
+    """Create a tenant with optional signatures, `count` agent pairs and a producer."""
     tenant_id = create_tenant(session, f"hot-{secrets.token_hex(4)}", require_signatures=False).id
     create_project(session, tenant_id, SLUG)
-    made = create_service(
+    created = create_service(
         session, tenant_id, name="producer", scopes=["tenant:events:publish", "tenant:memory:write"]
     )
-    producer = encode_id(Prefix.SERVICE, made.id), made.client_secret
+    producer = encode_id(Prefix.SERVICE, created.id), created.client_secret
 
     def agent(name: str) -> tuple[str, str]:
-        one: Enrolled = create_agent(session, tenant_id, name=name, grants=GRANTS)
+        one: EnrolledClient = create_agent(session, tenant_id, name=name, grants=GRANTS)
         return encode_id(Prefix.AGENT, one.id), one.client_secret
 
     return [Enrolment(agent(f"agent-{n}"), agent(f"peer-{n}"), producer) for n in range(count)]
 
 
 class Desk:
-    """From where an agent's and the producer's calls are made. `origin`: the server's, for signatures."""
+    """Builds and sends requests as an agent or its producer. Signatures cover `authority`."""
 
     def __init__(self, carry: Carry, who: Enrolment, *, authority: str) -> None:
         self._carry, self._who = carry, who
@@ -98,14 +93,14 @@ class Desk:
         self.signer = Signer(minted["key_id"], minted["secret"], authority)
 
     def done(self, request: Request) -> Answer:
-        """The answer of a request that must succeed."""
+        """Send a request that must succeed."""
         answer = self._carry(request)
         if answer.status not in (200, 201):
             raise RuntimeError(f"{request.method} {request.path}: {answer.status} {answer.body!r}")
         return answer
 
     def as_agent(self, method: str, path: str, body: Any = None, **headers: str) -> Request:
-        """A request of the agent; `A/…` is its own."""
+        """Build a request as the agent. `A/` expands to the agent's own path."""
         return self._request(self._who.agent, method, path, body, headers)
 
     def as_producer(self, method: str, path: str, body: Any = None) -> Request:
@@ -113,14 +108,14 @@ class Desk:
         return self._request(self._who.producer, method, path, body, {})
 
     def signed(self, method: str, path: str, body: Any) -> Request:
-        """As the agent's, and signed."""
+        """Build a signed request as the agent."""
         plain = self.as_agent(method, path, body)
         fields = self.signer.fields(method, plain.path, plain.body)
         headers = {**plain.headers, **fields, "Host": self.signer.authority}
         return Request(method, plain.path, plain.body, headers)
 
     def token_request(self, who: tuple[str, str] | None = None, scope: str = "") -> Request:
-        """What gets the agent a token by its secret."""
+        """Build a client credentials request."""
         one = who or self._who.agent
         basic = base64.b64encode(":".join(one).encode()).decode()
         form = {"grant_type": "client_credentials", **({"scope": scope} if scope else {})}
@@ -148,13 +143,13 @@ class Desk:
         return {"recipients": list(recipients), "project": SLUG, "payload": PAYLOAD}
 
     def publish(self, count: int = 1) -> None:
-        """Have so many events in the agent's inbox."""
+        """Publish `count` events to the agent."""
         events = [self.publication(self.agent_id)] * count
         if events:
             self.done(self.as_producer("POST", "events", {"events": events}))
 
     def claim(self) -> list[dict[str, Any]]:
-        """Claim everything there is; fences of what came."""
+        """Claim up to 100 events and return the fields needed to settle them."""
         everything = {**ONE, "limit": 100}
         events = self.done(self.as_agent("POST", "A/inbox/claim", everything)).json["events"]
         return [{name: e[name] for name in ("event_id", "claim_generation")} for e in events]
@@ -169,7 +164,7 @@ def claim(desk: Desk) -> Request:
     return desk.as_agent("POST", "A/inbox/claim", ONE)
 
 
-def claim_in_vain(desk: Desk) -> Request:
+def empty_claim(desk: Desk) -> Request:
     desk.claim()
     return desk.as_agent("POST", "A/inbox/claim", ONE)
 
@@ -187,7 +182,7 @@ def ack(desk: Desk) -> Request:
 
 
 def turn(desk: Desk) -> Request:
-    """An answer, what was learnt, and a follow-up for another agent."""
+    """Build a turn with an ack, a memory write and a publish."""
     desk.publish()
     body = {
         "ack": desk.claim()[-1:],
@@ -205,7 +200,7 @@ def read(desk: Desk) -> Request:
 
 
 def state(desk: Desk) -> Request:
-    """All that is remembered, on one page."""
+    """Build a state request, filling the agent's memory first."""
     known = desk.done(desk.as_agent("GET", "A/memory")).json["entries"]
     for number in range(0 if known else KEYS):
         value = {"value": {"text": "x" * 100}}
@@ -227,4 +222,4 @@ def signed_claim(desk: Desk) -> Request:
 
 
 Prepare = Callable[[Desk], Request]
-"""Makes what a call needs → the call."""
+"""Creates the data that a request needs and returns the request."""

@@ -1,8 +1,4 @@
-"""Calls in a process that is killed in a commit, and the rows that it leaves.
-
-The process is a fork of this one, with the application as a web worker has it; the hook is in the
-fork alone: its engine's dialect kills the process (SIGKILL) just before or just after a COMMIT.
-"""
+"""Helpers that kill a forked process with SIGKILL just before or after a COMMIT."""
 
 from __future__ import annotations
 
@@ -21,8 +17,8 @@ from restante.storage.transaction import Database
 from tests.restante.snapshot import Rows, changed_rows
 from tests.support.waiting import wait_until
 
-SECONDS = 60
-"""A process that is not dead by then ends by itself, which is a failure."""
+TIMEOUT_SECONDS = 60
+"""The timeout for the forked process. Reaching it fails the test."""
 
 
 class Moment(StrEnum):
@@ -33,9 +29,9 @@ class Moment(StrEnum):
 
 
 def die_in_commit(act: Callable[[], object], engines: list[Engine], moment: Moment) -> None:
-    """Run `act` in a process that is killed in its first commit on the first of the engines.
+    """Run `act` in a fork that is killed at its first commit on `engines[0]`.
 
-    `engines`: all that have connections, which must not be in two processes: they are closed first.
+    Pass every open engine, because connections must be closed before forking.
     """
     for engine in engines:
         engine.dispose()
@@ -52,7 +48,7 @@ def die_in_commit(act: Callable[[], object], engines: list[Engine], moment: Mome
 def _act_and_die(act: Callable[[], object], engine: Engine, moment: Moment) -> None:
     """Never returns."""
     signal.signal(signal.SIGALRM, signal.SIG_DFL)
-    signal.alarm(SECONDS)
+    signal.alarm(TIMEOUT_SECONDS)
     commit: Callable[[Any], None] = engine.dialect.do_commit
 
     def killed(connection: Any) -> None:
@@ -68,7 +64,7 @@ def _act_and_die(act: Callable[[], object], engine: Engine, moment: Moment) -> N
 
 
 def _is_alone(engine: Engine) -> bool:
-    """Nobody else is connected to this database."""
+    """Return whether this is the only connection to the database."""
     others = text(
         "SELECT COUNT(*) FROM information_schema.processlist "
         "WHERE db = DATABASE() AND id <> CONNECTION_ID()"
@@ -79,7 +75,7 @@ def _is_alone(engine: Engine) -> bool:
 
 @contextmanager
 def counted_commits(engine: Engine) -> Iterator[list[None]]:
-    """A list that grows with every commit within."""
+    """Yield a list that gets one item per commit."""
     seen: list[None] = []
     commit: Callable[[Any], None] = engine.dialect.do_commit
 
@@ -92,17 +88,17 @@ def counted_commits(engine: Engine) -> Iterator[list[None]]:
     del vars(engine.dialect)["do_commit"]
 
 
-def shape(before: Rows, after: Rows) -> Counter[tuple[str, str]]:
-    """How many rows of which table came, went or changed."""
+def count_changes(before: Rows, after: Rows) -> Counter[tuple[str, str]]:
+    """Count inserted, deleted and changed rows per table."""
     changes: Counter[tuple[str, str]] = Counter()
     for key in changed_rows(before, after):
-        how = "came" if key not in before else "went" if key not in after else "changed"
-        changes[key[0], how] += 1
+        options = "came" if key not in before else "went" if key not in after else "changed"
+        changes[key[0], options] += 1
     return changes
 
 
-def put_back(database: Database, rows: Rows, now: Rows) -> None:
-    """Have the tables as they were; `now`: as they are."""
+def restore_snapshot(database: Database, rows: Rows, now: Rows) -> None:
+    """Restore the snapshot `rows`, given the current snapshot `now`."""
     changed = changed_rows(rows, now)
 
     def work(session: Any) -> None:

@@ -1,4 +1,4 @@
-"""Somebody with everything that routes name, for the walks over the URL map."""
+"""Create one resource of every kind, for the tests that cover all routes."""
 
 from __future__ import annotations
 
@@ -16,15 +16,15 @@ from tests.blueprints.support.world import Caller, World, verbs
 
 
 @dataclass(frozen=True)
-class Household:
-    """An agent of a tenant with everything that routes name, and a service that administers it."""
+class Resources:
+    """An agent, an admin service, and the ids of one resource of every kind."""
 
     agent: Caller
     boss: Caller
     ids: Ids
 
     def caller(self, route: Route) -> Caller:
-        """Who calls it, if it is to succeed."""
+        """Return the principal that is allowed to call the route."""
         return self.boss if route.administers else self.agent
 
 
@@ -38,12 +38,12 @@ def expire_by_retention(world: World, agent: Caller) -> None:
     )
     run = world.house.database.run
     run(lambda s: s.connection().execute(backdate))
-    run(lambda s: retention.raise_floor(s, recipient_id))
+    run(lambda s: retention.advance_oldest_cursor(s, recipient_id))
     run(lambda s: retention.archive(s, recipient_id))
 
 
-def settle_in(world: World, tenant: str, name: str) -> Household:
-    """A household of that tenant, which must not want signatures yet."""
+def create_resources(world: World, tenant: str, name: str) -> Resources:
+    """Create the resources in a tenant that does not require signatures."""
     one = world.agent(tenant, name, verbs("main", *ALL_VERBS))
     other = world.agent(tenant, f"{name}-other", verbs("main", *ALL_VERBS))
     boss = world.service(tenant, f"{name}-boss", ALL_TENANT)
@@ -91,4 +91,4 @@ def settle_in(world: World, tenant: str, name: str) -> Household:
         agent_credential=credentials[0],
         service_credential=credentials[1],
     )
-    return Household(one, boss, ids)
+    return Resources(one, boss, ids)

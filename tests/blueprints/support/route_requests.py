@@ -1,7 +1,4 @@
-"""A call of every route that would succeed: what walks over the URL map spoil one thing at a time.
-
-A route that is new has no call here, and the walks fail until it has: add it to CALLS.
-"""
+"""A valid baseline request for every route. Add each new route to CALLS."""
 
 from __future__ import annotations
 
@@ -12,12 +9,12 @@ from typing import Any
 from flask import Flask
 from werkzeug.routing import Rule
 
-from blueprints.api.auth import Access, stated_by
-from restante.permissions.scopes import TenantScope, Verb
+from blueprints.api.auth import Access, get_access
+from restante.permissions.scopes import ScopeAction, TenantScope
 from tests.blueprints.support.callbacks import SECRET
 from tests.blueprints.support.world import Caller, unknown_id
 
-ALL_VERBS = [verb.value for verb in Verb]
+ALL_VERBS = [verb.value for verb in ScopeAction]
 ALL_TENANT = [scope.value for scope in TenantScope]
 A, ADMIN = "/api/v1/agents/<agent_id>", "/api/v1/admin"
 ONE = f"{A}/inbox/<event_id>"
@@ -25,7 +22,7 @@ MEMORY = f"{A}/memory/<project>/<key:key>"
 CALLBACK = f"{A}/callbacks/<callback_id>"
 ROOM = "/api/v1/rooms/<room_id>"
 AGENT, SERVICE = f"{ADMIN}/agents/<agent_id>", f"{ADMIN}/services/<service_id>"
-OF_PATHS = (
+PATH_IDS = (
     *("agent_id", "event_id", "key_id", "room_id", "job_id", "assignment_id", "service_id"),
     "callback_id",
 )
@@ -34,7 +31,7 @@ JWK = {"kty": "OKP", "crv": "Ed25519", "x": "oVr7WXWFMGYqOGAIQsD4XbBIp3nNtbCRY3L
 
 @dataclass(frozen=True)
 class Ids:
-    """What somebody of a tenant has, by the names that routes give it, or that nobody has."""
+    """Resource ids by URL variable name. The defaults are ids that do not exist."""
 
     agent_id: str = field(default_factory=lambda: unknown_id("agt"))
     other: str = field(default_factory=lambda: unknown_id("agt"))
@@ -58,8 +55,8 @@ class Ids:
 
 
 @dataclass(frozen=True)
-class Good:
-    """A call that succeeds: its body and query by ids; `named`: what the path means by its names."""
+class ValidRequest:
+    """A valid request. `named` maps URL variables to other fields of `Ids`."""
 
     body: Callable[[Ids], Any] | None = None
     query: Callable[[Ids], str] = lambda _: ""
@@ -67,8 +64,8 @@ class Good:
     headers: Mapping[str, str] = field(default_factory=dict)
 
     def path(self, rule: str, ids: Ids) -> str:
-        """The address, with these ids in it."""
-        for name in OF_PATHS:
+        """Return the path and query with the ids filled in."""
+        for name in PATH_IDS:
             found = str(getattr(ids, self.named.get(name, name)))
             for written in (f"<{name}>", f"<event:{name}>"):
                 rule = rule.replace(written, found)
@@ -78,7 +75,7 @@ class Good:
         return rule.replace("<key:key>", ids.key) + self.query(ids)
 
     def names(self, rule: str) -> list[str]:
-        """The ids that its path has."""
+        """Return the names of the ids in the path."""
         known = [one.name for one in fields(Ids) if one.default_factory is not MISSING]
         names = dict.fromkeys(self.named.get(name, name) for name in (*known, "credential_id"))
         probe = replace(Ids(), **{name: f"<{name}>" for name in known})
@@ -86,42 +83,42 @@ class Good:
         return [name for name in names if f"<{name}>" in path]
 
 
-def said(**members: Any) -> Good:
-    """With that body."""
-    return Good(lambda _: dict(members))
+def with_body(**members: Any) -> ValidRequest:
+    """Return a request with a fixed body."""
+    return ValidRequest(lambda _: dict(members))
 
 
-def settled(**members: Any) -> Good:
-    """Of the event that is claimed."""
-    return Good(lambda _: {"claim_generation": 1, **members}, named={"event_id": "claimed"})
+def settled(**members: Any) -> ValidRequest:
+    """Return a request that settles the claimed event."""
+    return ValidRequest(lambda _: {"claim_generation": 1, **members}, named={"event_id": "claimed"})
 
 
-def job_of(reason: str) -> Good:
-    return Good(lambda ids: {"event_ids": [ids.rejected], "reason": reason})
+def job_of(reason: str) -> ValidRequest:
+    return ValidRequest(lambda ids: {"event_ids": [ids.rejected], "reason": reason})
 
 
-NOTHING = Good()
+NO_BODY = ValidRequest()
 PUBLICATION = {"project": "main", "type": "t", "payload": {"n": 1}}
-CALLS: dict[tuple[str, str], Good] = {
-    ("POST", f"{A}/events"): said(**PUBLICATION),
-    ("POST", "/api/v1/a2a/receivers"): Good(
+CALLS: dict[tuple[str, str], ValidRequest] = {
+    ("POST", f"{A}/events"): with_body(**PUBLICATION),
+    ("POST", "/api/v1/a2a/receivers"): ValidRequest(
         lambda ids: {"recipient": ids.agent_id, "project": "main"}
     ),
-    ("GET", f"{A}/inbox"): NOTHING,
-    ("GET", f"{A}/inbox/<event:event_id>"): NOTHING,
+    ("GET", f"{A}/inbox"): NO_BODY,
+    ("GET", f"{A}/inbox/<event:event_id>"): NO_BODY,
     ("POST", f"{ONE}/ack"): settled(result={}),
     ("POST", f"{ONE}/release"): settled(),
     ("POST", f"{ONE}/reject"): settled(reason="no"),
     ("POST", f"{ONE}/renew"): settled(),
-    ("POST", f"{A}/inbox/claim"): said(limit=1),
-    ("GET", f"{A}/inbox/claims"): Good(query=lambda _: "?consumer=c"),
-    ("POST", f"{A}/inbox/commit"): said(through_cursor=1),
-    ("POST", f"{A}/inbox/release"): said(consumer="c"),
-    ("POST", f"{A}/inbox/settle"): Good(
+    ("POST", f"{A}/inbox/claim"): with_body(limit=1),
+    ("GET", f"{A}/inbox/claims"): ValidRequest(query=lambda _: "?consumer=c"),
+    ("POST", f"{A}/inbox/commit"): with_body(through_cursor=1),
+    ("POST", f"{A}/inbox/release"): with_body(consumer="c"),
+    ("POST", f"{A}/inbox/settle"): ValidRequest(
         lambda ids: {"ack": [{"event_id": ids.claimed, "claim_generation": 1}]}
     ),
-    ("GET", f"{A}/inbox/stats"): NOTHING,
-    ("POST", f"{A}/inbox/turn"): Good(
+    ("GET", f"{A}/inbox/stats"): NO_BODY,
+    ("POST", f"{A}/inbox/turn"): ValidRequest(
         lambda ids: {
             "ack": [{"event_id": ids.claimed, "claim_generation": 1}],
             "memory": [{"project": "main", "key": "k", "value": 1}],
@@ -129,68 +126,72 @@ CALLS: dict[tuple[str, str], Good] = {
         },
         headers={"Idempotency-Key": "once"},
     ),
-    ("GET", f"{A}/memory"): NOTHING,
-    ("PUT", MEMORY): said(value=1),
-    ("PATCH", MEMORY): said(merge={"a": 1}),
-    ("DELETE", MEMORY): NOTHING,
-    ("GET", MEMORY): NOTHING,
-    ("POST", f"{A}/signing-keys"): said(),
-    ("GET", f"{A}/signing-keys"): NOTHING,
-    ("DELETE", f"{A}/signing-keys/<key_id>"): NOTHING,
-    ("POST", f"{A}/callbacks/check"): said(url="https://new.example.com/"),
-    ("POST", f"{A}/callbacks"): said(url="https://new.example.com/", secret=SECRET, mode="notify"),
-    ("GET", f"{A}/callbacks"): NOTHING,
-    ("GET", CALLBACK): NOTHING,
-    ("GET", f"{CALLBACK}/attempts"): NOTHING,
-    ("PATCH", CALLBACK): said(max_in_flight=2),
-    ("DELETE", CALLBACK): NOTHING,
-    ("POST", f"{CALLBACK}/challenge"): NOTHING,
-    ("POST", f"{CALLBACK}/secret"): said(secret=SECRET),
-    ("GET", f"{A}/state"): NOTHING,
-    ("GET", f"{A}/subscribe"): NOTHING,
-    ("POST", f"{A}/subscribe-tickets"): said(),
-    ("POST", "/api/v1/events"): Good(lambda ids: {**PUBLICATION, "recipients": [ids.other]}),
-    ("GET", "/api/v1/events"): Good(query=lambda ids: f"?recipient={ids.other}"),
-    ("GET", "/api/v1/events/<event_id>"): NOTHING,
-    ("POST", "/api/v1/events/<event_id>/cancel"): said(reason="no"),
-    ("POST", "/api/v1/rooms"): Good(
+    ("GET", f"{A}/memory"): NO_BODY,
+    ("PUT", MEMORY): with_body(value=1),
+    ("PATCH", MEMORY): with_body(merge={"a": 1}),
+    ("DELETE", MEMORY): NO_BODY,
+    ("GET", MEMORY): NO_BODY,
+    ("POST", f"{A}/signing-keys"): with_body(),
+    ("GET", f"{A}/signing-keys"): NO_BODY,
+    ("DELETE", f"{A}/signing-keys/<key_id>"): NO_BODY,
+    ("POST", f"{A}/callbacks/check"): with_body(url="https://new.example.com/"),
+    ("POST", f"{A}/callbacks"): with_body(
+        url="https://new.example.com/", secret=SECRET, mode="notify"
+    ),
+    ("GET", f"{A}/callbacks"): NO_BODY,
+    ("GET", CALLBACK): NO_BODY,
+    ("GET", f"{CALLBACK}/attempts"): NO_BODY,
+    ("PATCH", CALLBACK): with_body(max_in_flight=2),
+    ("DELETE", CALLBACK): NO_BODY,
+    ("POST", f"{CALLBACK}/challenge"): NO_BODY,
+    ("POST", f"{CALLBACK}/secret"): with_body(secret=SECRET),
+    ("GET", f"{A}/state"): NO_BODY,
+    ("GET", f"{A}/subscribe"): NO_BODY,
+    ("POST", f"{A}/subscribe-tickets"): with_body(),
+    ("POST", "/api/v1/events"): ValidRequest(
+        lambda ids: {**PUBLICATION, "recipients": [ids.other]}
+    ),
+    ("GET", "/api/v1/events"): ValidRequest(query=lambda ids: f"?recipient={ids.other}"),
+    ("GET", "/api/v1/events/<event_id>"): NO_BODY,
+    ("POST", "/api/v1/events/<event_id>/cancel"): with_body(reason="no"),
+    ("POST", "/api/v1/rooms"): ValidRequest(
         lambda ids: {"project": "main", "name": "new", "members": [ids.other]}
     ),
-    ("GET", "/api/v1/rooms"): NOTHING,
-    ("GET", ROOM): NOTHING,
-    ("PUT", f"{ROOM}/members/<agent_id>"): Good(named={"agent_id": "other"}),
-    ("DELETE", f"{ROOM}/members/<agent_id>"): NOTHING,
-    ("POST", f"{ROOM}/posts"): said(content="hello"),
-    ("GET", f"{ROOM}/posts"): NOTHING,
-    ("POST", "/api/v1/assignments"): Good(
+    ("GET", "/api/v1/rooms"): NO_BODY,
+    ("GET", ROOM): NO_BODY,
+    ("PUT", f"{ROOM}/members/<agent_id>"): ValidRequest(named={"agent_id": "other"}),
+    ("DELETE", f"{ROOM}/members/<agent_id>"): NO_BODY,
+    ("POST", f"{ROOM}/posts"): with_body(content="hello"),
+    ("GET", f"{ROOM}/posts"): NO_BODY,
+    ("POST", "/api/v1/assignments"): ValidRequest(
         lambda ids: {"project": "main", "candidates": [ids.other], "payload": {}}
     ),
-    ("GET", "/api/v1/assignments/<assignment_id>"): NOTHING,
-    ("POST", "/api/v1/assignments/<assignment_id>/cancel"): said(reason="no"),
-    ("POST", f"{ADMIN}/assignments/<assignment_id>/reassign"): Good(
+    ("GET", "/api/v1/assignments/<assignment_id>"): NO_BODY,
+    ("POST", "/api/v1/assignments/<assignment_id>/cancel"): with_body(reason="no"),
+    ("POST", f"{ADMIN}/assignments/<assignment_id>/reassign"): ValidRequest(
         lambda ids: {"agent_id": ids.agent_id, "reason": "no"}
     ),
-    ("POST", f"{ADMIN}/agents"): said(name="new"),
-    ("GET", f"{ADMIN}/agents"): NOTHING,
-    ("GET", AGENT): NOTHING,
-    ("PATCH", AGENT): said(max_pending=9),
-    ("GET", f"{AGENT}/credentials"): NOTHING,
-    ("POST", f"{AGENT}/credentials"): said(type="public_jwk", public_jwk=JWK),
-    ("DELETE", f"{AGENT}/credentials/<credential_id>"): Good(
+    ("POST", f"{ADMIN}/agents"): with_body(name="new"),
+    ("GET", f"{ADMIN}/agents"): NO_BODY,
+    ("GET", AGENT): NO_BODY,
+    ("PATCH", AGENT): with_body(max_pending=9),
+    ("GET", f"{AGENT}/credentials"): NO_BODY,
+    ("POST", f"{AGENT}/credentials"): with_body(type="public_jwk", public_jwk=JWK),
+    ("DELETE", f"{AGENT}/credentials/<credential_id>"): ValidRequest(
         named={"credential_id": "agent_credential"}
     ),
-    ("GET", f"{AGENT}/grants"): NOTHING,
-    ("PUT", f"{AGENT}/grants"): said(grants=["agent:main:read"]),
+    ("GET", f"{AGENT}/grants"): NO_BODY,
+    ("PUT", f"{AGENT}/grants"): with_body(grants=["agent:main:read"]),
     **{
-        ("POST", f"{AGENT}/{step}"): NOTHING
+        ("POST", f"{AGENT}/{step}"): NO_BODY
         for step in ("disable", "enable", "pause", "remove", "resume")
     },
-    ("GET", f"{ADMIN}/audit"): NOTHING,
-    ("GET", f"{ADMIN}/callbacks"): NOTHING,
-    ("GET", f"{ADMIN}/callbacks/<callback_id>"): NOTHING,
-    ("GET", f"{ADMIN}/callbacks/<callback_id>/attempts"): NOTHING,
+    ("GET", f"{ADMIN}/audit"): NO_BODY,
+    ("GET", f"{ADMIN}/callbacks"): NO_BODY,
+    ("GET", f"{ADMIN}/callbacks/<callback_id>"): NO_BODY,
+    ("GET", f"{ADMIN}/callbacks/<callback_id>/attempts"): NO_BODY,
     **{
-        ("POST", f"{ADMIN}/callbacks/<callback_id>/{step}"): Good(
+        ("POST", f"{ADMIN}/callbacks/<callback_id>/{step}"): ValidRequest(
             lambda _: {"reason": "agreed"}, named={"callback_id": which}
         )
         for step, which in (
@@ -200,54 +201,54 @@ CALLS: dict[tuple[str, str], Good] = {
             ("resume", "suspended"),
         )
     },
-    ("POST", f"{ADMIN}/events/<event_id>/republish"): Good(
+    ("POST", f"{ADMIN}/events/<event_id>/republish"): ValidRequest(
         lambda _: {"reason": "again"}, named={"event_id": "expired"}
     ),
-    ("GET", f"{ADMIN}/jobs/<job_id>"): NOTHING,
-    ("POST", f"{ADMIN}/jobs/<job_id>/cancel"): NOTHING,
-    ("GET", f"{ADMIN}/projects"): NOTHING,
-    ("POST", f"{ADMIN}/projects"): said(slug="new"),
-    ("PATCH", f"{ADMIN}/projects/<slug>"): said(on_quarantine="hold"),
-    ("GET", f"{ADMIN}/quarantine"): NOTHING,
+    ("GET", f"{ADMIN}/jobs/<job_id>"): NO_BODY,
+    ("POST", f"{ADMIN}/jobs/<job_id>/cancel"): NO_BODY,
+    ("GET", f"{ADMIN}/projects"): NO_BODY,
+    ("POST", f"{ADMIN}/projects"): with_body(slug="new"),
+    ("PATCH", f"{ADMIN}/projects/<slug>"): with_body(on_quarantine="hold"),
+    ("GET", f"{ADMIN}/quarantine"): NO_BODY,
     ("POST", f"{ADMIN}/quarantine/discard"): job_of("no"),
     ("POST", f"{ADMIN}/quarantine/redrive"): job_of("mended"),
-    ("GET", f"{ADMIN}/services"): NOTHING,
-    ("POST", f"{ADMIN}/services"): said(name="new", scopes=["tenant:agents:read"]),
-    ("GET", SERVICE): NOTHING,
-    ("GET", f"{SERVICE}/credentials"): NOTHING,
-    ("POST", f"{SERVICE}/credentials"): said(type="public_jwk", public_jwk=JWK),
-    ("DELETE", f"{SERVICE}/credentials/<credential_id>"): Good(
+    ("GET", f"{ADMIN}/services"): NO_BODY,
+    ("POST", f"{ADMIN}/services"): with_body(name="new", scopes=["tenant:agents:read"]),
+    ("GET", SERVICE): NO_BODY,
+    ("GET", f"{SERVICE}/credentials"): NO_BODY,
+    ("POST", f"{SERVICE}/credentials"): with_body(type="public_jwk", public_jwk=JWK),
+    ("DELETE", f"{SERVICE}/credentials/<credential_id>"): ValidRequest(
         named={"credential_id": "service_credential"}
     ),
-    **{("POST", f"{SERVICE}/{step}"): NOTHING for step in ("disable", "enable", "remove")},
-    ("GET", f"{ADMIN}/tenant"): NOTHING,
-    ("PATCH", f"{ADMIN}/tenant"): said(max_pending=1_000_000),
+    **{("POST", f"{SERVICE}/{step}"): NO_BODY for step in ("disable", "enable", "remove")},
+    ("GET", f"{ADMIN}/tenant"): NO_BODY,
+    ("PATCH", f"{ADMIN}/tenant"): with_body(max_pending=1_000_000),
 }
 
 
 @dataclass(frozen=True)
 class Route:
-    """A route that takes a token, and its good call."""
+    """An authenticated route and its baseline request."""
 
     method: str
     rule: str
     access: Access
-    good: Good
+    good: ValidRequest
 
     def __str__(self) -> str:
         return f"{self.method} {self.rule}"
 
     @property
     def administers(self) -> bool:
-        """A service calls it, not an agent."""
-        return not any(isinstance(scope, Verb) for scope in self.access.scopes)
+        """Whether the route is for services only."""
+        return not any(isinstance(scope, ScopeAction) for scope in self.access.scopes)
 
     def given(self, ids: Ids) -> dict[str, Any]:
-        """The body, as a test client takes it."""
+        """Return the body as test client arguments."""
         return {} if self.good.body is None else {"json": self.good.body(ids)}
 
     def call(self, who: Caller, ids: Ids, **given: Any) -> Any:
-        """The answer to it with that caller's token, or with the headers given."""
+        """Send the baseline request as the caller, with optional overrides."""
         path = self.good.path(self.rule, ids)
         headers = {**self.good.headers, **given.pop("headers", {})}
         answer = who.call(self.method, path, headers=headers, **{**self.given(ids), **given})
@@ -259,9 +260,9 @@ def token_rules(app: Flask) -> list[tuple[Rule, str, Access]]:
     """(rule, method, access) of every route with a token; HEAD goes with GET."""
     found = []
     for rule in app.url_map.iter_rules():
-        access = stated_by(app.view_functions[rule.endpoint])
+        access = get_access(app.view_functions[rule.endpoint])
         assert access is not None, f"{rule.rule} does not state who may call it"
-        if not access.public and not access.session:
+        if not access.public_reason and not access.session:
             found += [
                 (rule, method, access) for method in sorted((rule.methods or set()) - {"HEAD"})
             ]
@@ -269,7 +270,7 @@ def token_rules(app: Flask) -> list[tuple[Rule, str, Access]]:
 
 
 def routes(app: Flask) -> list[Route]:
-    """All that have their call here; that all have is a test of its own (test_walk_succeeds.py)."""
+    """Return the routes that have an entry in CALLS."""
     return [
         Route(method, rule.rule, access, CALLS[method, rule.rule])
         for rule, method, access in token_rules(app)

@@ -1,4 +1,4 @@
-"""The agent's side as it is, its calls carried to the application in this process; and its processes."""
+"""Run SDK calls against the in-process application."""
 
 from __future__ import annotations
 
@@ -21,11 +21,11 @@ from tests.blueprints.support.world import Caller
 
 @dataclass
 class Process:
-    """One of the agent's, with what it keeps."""
+    """The state of one simulated agent process."""
 
     view: MemoryView = field(default_factory=MemoryView)
     position: Position | None = None
-    # a sync that is under way, and what it asks next
+    # The sync in progress and its next call.
     syncing: Coroutine[Call[Any], Any, Any] | None = None
     asks: Call[Any] | None = None
 
@@ -45,7 +45,7 @@ class SteppingClient(AsyncApi):
 
 
 def carry(call: Call[Any], caller: Caller, *, limit: int | None = None) -> Any:
-    """A call's answer, or its refusal raised. `limit`: that of pages of state and memory."""
+    """Send a call and return its result. `limit` is the state and memory page size."""
     request = call.request
     query = dict(request.query)
     if limit is not None and request.path.endswith(("/state", "/memory")):
@@ -66,22 +66,22 @@ def carry(call: Call[Any], caller: Caller, *, limit: int | None = None) -> Any:
 def play(
     script: Coroutine[Call[Any], Any, Any], caller: Caller, *, limit: int | None = None
 ) -> Any:
-    """Carry the calls of a script; its value."""
+    """Run a coroutine, sending each call that it yields, and return its result."""
     try:
         call = script.send(None)
         while True:
             try:
-                answer = carry(call, caller, limit=limit)
+                response = carry(call, caller, limit=limit)
             except RestanteError as error:
                 call = script.throw(error)
             else:
-                call = script.send(answer)
+                call = script.send(response)
     except StopIteration as end:
         return end.value
 
 
 def copy(source: Path, target: Path) -> None:
-    """One SQLite file as it is now, over another."""
+    """Copy one SQLite database over another."""
     with sqlite3.connect(source) as one, sqlite3.connect(target) as other:
         one.backup(other)
     one.close()

@@ -1,4 +1,4 @@
-"""What a refused call may leave behind: nothing but one entry of the audit, where there is to be one."""
+"""Assertions that a rejected request changes nothing except the audit log."""
 
 from __future__ import annotations
 
@@ -17,22 +17,22 @@ MAY_CHANGE = {"restante_audit_entry", "restante_audit_chain"}
 
 
 @dataclass
-class Watch:
-    """Watches a world's rows while it is walked through."""
+class ChangeWatcher:
+    """Tracks changes to database rows between requests."""
 
     world: World
     rows: Rows = field(init=False)
     minutes: float = 0.0
 
     def __post_init__(self) -> None:
-        refusals = self.world.house.refusals
-        for rates in (refusals._known, refusals._strangers, refusals._of_strangers):
+        refusals = self.world.house.denials
+        for rates in (refusals._per_caller, refusals._per_network, refusals._all_anonymous):
             rates._clock = lambda: self.minutes * 60
         self.rows = self._rows()
 
     @contextmanager
     def nothing_changes(self, what: object, *, but: frozenset[str] = frozenset()) -> Iterator[None]:
-        """No row of any table but the audit's, and those named."""
+        """Assert that only the audit tables and the tables in `but` change."""
         yield
         now = self._rows()
         changed = {table for table, _ in changed_rows(self.rows, now)} - but
@@ -41,7 +41,7 @@ class Watch:
 
     @contextmanager
     def audits(self, number: int, what: object) -> Iterator[None]:
-        """So many entries, a minute after those before."""
+        """Start a new rate limit window and assert that `number` audit entries are added."""
         self.minutes += 1
         before = self._entries()
         yield
@@ -58,9 +58,9 @@ class Watch:
         return {key: row for key, row in found.items() if key[0] not in MAY_CHANGE}
 
 
-def told(answer: Any) -> dict[str, Any]:
-    """All of a problem but its own address and request, and the ids that the caller named himself."""
-    members = {"status": answer.status_code, **answer.json}
+def comparable_problem(response: Any) -> dict[str, Any]:
+    """Return a problem response without the fields that depend on the request."""
+    members = {"status": response.status_code, **response.json}
     members.pop("instance", None)
     members.pop("request_id", None)
     members.pop("recipients", None)

@@ -1,4 +1,4 @@
-"""Calls that are signed, and what tests of them need."""
+"""Helpers for sending signed requests."""
 
 from __future__ import annotations
 
@@ -14,10 +14,10 @@ JSON = {"Content-Type": "application/json"}
 AUTHORITY = "inbox.example.com"
 
 
-def minted(caller: Caller) -> Signer:
-    made = caller.post("A/signing-keys", {})
-    assert made.status_code == 201, made.text
-    return Signer(made.json["key_id"], made.json["secret"], AUTHORITY)
+def create_signer(caller: Caller) -> Signer:
+    created = caller.post("A/signing-keys", {})
+    assert created.status_code == 201, created.text
+    return Signer(created.json["key_id"], created.json["secret"], AUTHORITY)
 
 
 def signed(
@@ -31,10 +31,10 @@ def signed(
     fields: dict[str, str] | None = None,
     **how: Any,
 ) -> TestResponse:
-    """The answer to a signed call; `sent` and `fields` say what is sent otherwise than signed."""
-    made = signer.fields(method, caller.address(path), body, **how)
+    """Send a signed request. `sent` and `fields` override the request and headers after signing."""
+    created = signer.fields(method, caller.address(path), body, **how)
     given = {"method": method, "path": path, "data": body, **(sent or {})}
-    headers = {"Host": AUTHORITY, **(JSON if body else {}), **made, **(fields or {})}
+    headers = {"Host": AUTHORITY, **(JSON if body else {}), **created, **(fields or {})}
     return caller.call(
         given["method"],
         given["path"],
@@ -43,5 +43,5 @@ def signed(
     )
 
 
-def told(answer: Any) -> tuple[int, str]:
-    return answer.status_code, answer.json["type"].rpartition("/")[2]
+def status_and_slug(response: Any) -> tuple[int, str]:
+    return response.status_code, response.json["type"].rpartition("/")[2]

@@ -1,4 +1,4 @@
-"""A signer of the tests' own: it shares no code with the server or the SDK, and can sign what is wrong."""
+"""An independent request signer that can also produce invalid signatures."""
 
 from __future__ import annotations
 
@@ -82,7 +82,7 @@ class Signer:
         more: str = "",
         extra: dict[str, str] | None = None,
     ) -> dict[str, str]:
-        """The fields that make a request signed. `components` as they are written, without quotes."""
+        """Return the signature headers. Pass `components` without quotes."""
         path, mark, query = target.partition("?")
         if components is None:
             components = (*COMPONENTS, "@query") if mark else COMPONENTS

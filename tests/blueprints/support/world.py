@@ -1,4 +1,4 @@
-"""Two tenants with agents, services and their tokens, and how tests call the API as one of them."""
+"""An in-process application, and clients that call its API as agents or services."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from werkzeug.test import TestResponse
 
 from app import create_app
 from restante.accounts.agents import create_agent
-from restante.accounts.enrollment import Enrolled
+from restante.accounts.enrollment import EnrolledClient
 from restante.accounts.projects import create_project
 from restante.accounts.services import create_service
 from restante.accounts.tenants import create_tenant
@@ -33,13 +33,13 @@ share_what_is_compiled()
 
 
 def verbs(project: str, *names: str) -> list[str]:
-    """Scopes of a project; all four of this API where none is named."""
+    """Return agent scopes for a project. The default is ALL_VERBS."""
     return [f"agent:{project}:{name}" for name in names or ALL_VERBS]
 
 
 @dataclass
 class Caller:
-    """Somebody with a token. `A/…` in an address is its own inbox's."""
+    """An authenticated client. `A/` in a path expands to the caller's own agent path."""
 
     client: FlaskClient
     id: str
@@ -47,7 +47,7 @@ class Caller:
     token: str = ""
 
     def call(self, method: str, path: str, **given: Any) -> TestResponse:
-        """The answer. `json`, `data`, `headers` and so on are the test client's."""
+        """Send a request. Keyword arguments go to the Flask test client."""
         headers = {"Authorization": f"Bearer {self.token}", **given.pop("headers", {})}
         return self.client.open(self.address(path), method=method, headers=headers, **given)
 
@@ -65,14 +65,14 @@ class Caller:
         return self.call("POST", path, **given)
 
     def claim(self, **asked: Any) -> list[dict[str, Any]]:
-        """The events of a claim that must succeed."""
+        """Claim events, assert success and return them."""
         answer = self.post("A/inbox/claim", asked)
         assert answer.status_code == 200, answer.text
         events: list[dict[str, Any]] = answer.json["events"]
         return events
 
     def publish(self, *recipients: Caller, **said: Any) -> list[dict[str, Any]]:
-        """The events of a publication that must succeed."""
+        """Publish a message, assert success and return its events."""
         body = {
             "recipients": [recipient.id for recipient in recipients],
             "project": "main",
@@ -88,7 +88,7 @@ class Caller:
 
 @dataclass
 class World:
-    """An application on an empty database, and who lives there."""
+    """An application with its tenants and authenticated callers."""
 
     app: Flask
     client: FlaskClient
@@ -96,12 +96,12 @@ class World:
     signed_in: list[tuple[Caller, list[str]]] = field(default_factory=list)
 
     @property
-    def house(self) -> extensions.House:
-        found: extensions.House = self.app.extensions["restante"]
+    def house(self) -> extensions.AppState:
+        found: extensions.AppState = self.app.extensions["restante"]
         return found
 
     def tenant(self, name: str, *projects: str) -> bytes:
-        """A tenant with projects; its id."""
+        """Create a tenant with projects and return its id."""
 
         def make(session: Any) -> bytes:
             made = create_tenant(session, name, require_signatures=False)
@@ -115,7 +115,7 @@ class World:
     def agent(
         self, tenant: str, name: str, grants: list[str], *, scopes: list[str] | None = None
     ) -> Caller:
-        """An agent; its token has all that is granted, or the scopes named."""
+        """Create an agent whose token has `scopes`, or all its grants by default."""
         made = self.house.database.run(
             lambda s: create_agent(s, self.tenants[tenant], name=name, grants=tuple(grants))
         )
@@ -128,19 +128,19 @@ class World:
         )
         return self.caller(Prefix.SERVICE, made, scopes)
 
-    def caller(self, prefix: Prefix, made: Enrolled, scopes: list[str]) -> Caller:
-        """One that has signed in."""
+    def caller(self, prefix: Prefix, made: EnrolledClient, scopes: list[str]) -> Caller:
+        """Return an authenticated caller for a new principal."""
         one = Caller(self.client, encode_id(prefix, made.id), made.client_secret)
         return self.narrowed(one, scopes)
 
     def narrowed(self, caller: Caller, scopes: list[str]) -> Caller:
-        """The same one with a token that has these scopes."""
+        """Return a copy of the caller with a new token for these scopes."""
         made = replace(caller, token=self.token(caller, scopes))
         self.signed_in.append((made, scopes))
         return made
 
     def token(self, caller: Caller, scopes: list[str]) -> str:
-        """A new token of somebody's, with these scopes."""
+        """Request a new token with these scopes."""
         secret = b64encode(f"{caller.id}:{caller.secret}".encode()).decode()
         answer = self.client.post(
             "/oauth/token",
@@ -152,12 +152,9 @@ class World:
         return token
 
     def pass_time(self, seconds: float) -> None:
-        """Move the database's clock, as the application sees it from now on.
-
-        Who has signed in does so again where its token may have run out.
-        """
+        """Advance the database clock, and renew tokens that may have expired."""
         self.house.database.clock_offset += timedelta(seconds=seconds)
-        self.house.authority._keys.expire()
+        self.house.authenticator._keys.expire()
         if seconds > LIFETIME_SECONDS / 2:
             for caller, scopes in self.signed_in:
                 caller.token = self.token(caller, scopes)
@@ -165,7 +162,7 @@ class World:
 
 @contextmanager
 def open_world(url: str, settings: dict[str, object], *, populate: bool = True) -> Iterator[World]:
-    """The application on a database that has its tables; tenant acme with main and other."""
+    """Create the application on an existing schema, with tenant acme and projects main and other."""
     app = create_app(Settings(**{"database_url": url, "secret_key": SECRET_KEY, **settings}))
     one = World(app, app.test_client())
     if populate:
@@ -176,5 +173,5 @@ def open_world(url: str, settings: dict[str, object], *, populate: bool = True) 
 
 
 def unknown_id(prefix: str) -> str:
-    """An id that nobody has."""
+    """Return a well-formed id that does not exist."""
     return f"{prefix}_{uuid.uuid4().hex}"

@@ -1,1 +1,1 @@
-"""Builds that are broken on purpose, to be caught."""
+"""Deliberately broken builds that the checker must catch."""

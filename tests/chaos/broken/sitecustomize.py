@@ -1,7 +1,7 @@
-"""Builds that are broken on purpose: a server that starts with this folder in its path has one thing spoilt.
+"""Inject a deliberate bug into any server that has this directory on its path.
 
-CHAOS_BROKEN names which. The module that holds it is changed as it is imported, so that nothing is
-imported before the server wants it. And where the clock is off, what its library breaks is mended.
+CHAOS_BROKEN selects the bug. Its module is patched on import, so the import order does not change.
+This file also fixes `time.sleep` under libfaketime.
 """
 
 from __future__ import annotations
@@ -16,22 +16,22 @@ from types import ModuleType
 from typing import Any
 
 WINDOW_SECONDS = 0.3
-"""How long the broken step stands open."""
+"""How long the injected race window stays open."""
 
 
 def no_fence(lifecycle: Any) -> None:
-    """Whoever names an event settles it."""
-    lifecycle.fence = lambda *_: None
+    """Accept a settle request with any claim generation."""
+    lifecycle.check_fence = lambda *_: None
 
 
 def commit_before_event(publish: Any) -> None:
-    """The call commits, its key with it; its events are written in a transaction after that."""
-    write = publish.write
+    """Commit the idempotency key first and the events in a later transaction."""
+    write = publish.write_events
 
     def write_afterwards(session: Any) -> None:
         from restante.storage.transaction import TransactionState, after_commit  # noqa: PLC0415
 
-        state = TransactionState(values={publish._RECORDED: publish._RECORDED.pop(session)})
+        state = TransactionState(values={publish._BUFFER: publish._BUFFER.pop(session)})
         engine, info = session._engine, {**session.info, TransactionState: state}
 
         def second() -> None:
@@ -45,11 +45,11 @@ def commit_before_event(publish: Any) -> None:
 
         after_commit(session, second)
 
-    publish.write = write_afterwards
+    publish.write_events = write_afterwards
 
 
 def blind_scavenger(timers: Any) -> None:
-    """What was due when it looked is ended, whatever has become of it since."""
+    """Expire events that were due earlier, without checking them again."""
     lock_due = timers._lock_due
 
     class AsItWas:
@@ -68,7 +68,7 @@ def blind_scavenger(timers: Any) -> None:
 
 
 def late_floor(retention: Any) -> None:
-    """The rows go first, and the floor is raised after that."""
+    """Archive rows first and advance the oldest cursor afterwards."""
 
     def eat(self: Any, recipient_id: bytes) -> int:
         from sqlalchemy import select, update  # noqa: PLC0415 - not before the server wants it
@@ -80,7 +80,7 @@ def late_floor(retention: Any) -> None:
         def purge(session: Any) -> tuple[int | None, int]:
             held = select(inbox.c.oldest_cursor).where(of_it)
             was = session.connection().execute(held).scalar_one()
-            floor = retention.raise_floor(session, recipient_id)
+            floor = retention.advance_oldest_cursor(session, recipient_id)
             moved = retention.archive(session, recipient_id)
             session.connection().execute(update(inbox).where(of_it).values(oldest_cursor=was))
             return floor, moved
@@ -94,7 +94,7 @@ def late_floor(retention: Any) -> None:
             self._database.run(raise_late)
         return int(moved)
 
-    retention.Retention._eat = eat
+    retention.RetentionJob._archive_inbox = eat
 
 
 def interleaved_requests(together: Any) -> None:
@@ -102,8 +102,8 @@ def interleaved_requests(together: Any) -> None:
     from greenlet import getcurrent, greenlet  # noqa: PLC0415 - not before the server wants it
 
     class Yielding(together._RequestSession):
-        def ask(self, *texts: str) -> Any:
-            answers = super().ask(*texts)
+        def execute_batch(self, *texts: str) -> Any:
+            answers = super().execute_batch(*texts)
             getcurrent().parent.switch()
             return answers
 
@@ -129,7 +129,7 @@ BROKEN = {
 
 
 class Spoiler:
-    """Finds the one module, and has it changed once it is loaded."""
+    """An import hook that patches one module after it loads."""
 
     def __init__(self, name: str) -> None:
         self._module, self._spoil = BROKEN[name]
@@ -152,7 +152,7 @@ class Spoiler:
 
 
 def sleep(seconds: float) -> None:
-    """Python's own is until an instant of the monotonic clock, which libfaketime refuses (EINVAL)."""
+    """Replace `time.sleep`, whose absolute monotonic deadline fails under libfaketime (EINVAL)."""
     select.select((), (), (), seconds)
 
 

@@ -1,4 +1,4 @@
-"""The verbs that services and operators share: what an operator may by his role, and where from."""
+"""Test role checks on the administrative actions that operators share with services."""
 
 from __future__ import annotations
 
@@ -8,26 +8,26 @@ from typing import Any
 import pytest
 from sqlalchemy.orm import Session
 
-from restante.accounts.clients import MachineStatus, set_status
+from restante.accounts.clients import ClientStatus, set_status
 from restante.accounts.operators import Administrator
 from restante.accounts.projects import (
     OnQuarantine,
     add_project,
     change_project,
     list_projects,
-    projects_of,
+    load_projects,
 )
-from restante.accounts.services import create_service, enrol_service
+from restante.accounts.services import add_service, create_service
 from restante.accounts.tenants import change_settings, create_tenant, read_settings
-from restante.audit.entries import Actor, ActorKind, Origin
+from restante.audit.entries import Actor, ActorKind, AuditContext
 from restante.audit.listing import list_entries
 from restante.errors import RestanteError
 from restante.permissions.principal import PrincipalKind
-from restante.permissions.roles import ProofTooOld, RightMissing, Role
+from restante.permissions.roles import PermissionDenied, Role, SudoRequired
 from restante.storage.ids import Prefix, encode_id
 from tests.support.databases import TestDatabase
 
-BY = Origin(Actor(ActorKind.OPERATOR, "opr_1"), "192.0.2.7", "req-1")
+BY = AuditContext(Actor(ActorKind.OPERATOR, "opr_1"), "192.0.2.7", "req-1")
 SCOPES = ("tenant:events:publish", "agent:*:publish")
 Verb = Callable[[Session, Administrator], Any]
 
@@ -38,16 +38,16 @@ def tenant_id(database: TestDatabase) -> bytes:
 
 
 def operator(tenant_id: bytes, role: Role, *, anew: bool = True) -> Administrator:
-    return Administrator(tenant_id, BY, role=role, anew=anew)
+    return Administrator(tenant_id, BY, role=role, sudo=anew)
 
 
 def changes(tenant_id: bytes, database: TestDatabase) -> dict[str, Verb]:
-    """One of each, that an administrator of the tenant may."""
+    """Return one change of each kind that a tenant administrator may make."""
 
     def make(session: Session) -> str:
         add_project(session, operator(tenant_id, Role.TENANT_ADMIN), "mail")
-        made = create_service(session, tenant_id, name="old", scopes=["tenant:audit:read"])
-        return encode_id(Prefix.SERVICE, made.id)
+        created = create_service(session, tenant_id, name="old", scopes=["tenant:audit:read"])
+        return encode_id(Prefix.SERVICE, created.id)
 
     service_id = database.run(make)
     return {
@@ -57,9 +57,9 @@ def changes(tenant_id: bytes, database: TestDatabase) -> dict[str, Verb]:
         ),
         "tenant": lambda s, who: change_settings(s, who, {"max_pending": 7}),
         "read tenant": read_settings,
-        "service": lambda s, who: enrol_service(s, who, name="ci", scopes=SCOPES),
+        "service": lambda s, who: add_service(s, who, name="ci", scopes=SCOPES),
         "disable": lambda s, who: set_status(
-            s, who, PrincipalKind.SERVICE, service_id, MachineStatus.DISABLED
+            s, who, PrincipalKind.SERVICE, service_id, ClientStatus.DISABLED
         ),
     }
 
@@ -75,40 +75,40 @@ def refusal(database: TestDatabase, verb: Verb, who: Administrator) -> type[Rest
     return caught.type
 
 
-def test_an_operator_sees_projects_and_changes_nothing(
-    database: TestDatabase, tenant_id: bytes
-) -> None:
+def test_operator_role_is_read_only(database: TestDatabase, tenant_id: bytes) -> None:
     verbs = changes(tenant_id, database)
     before = entries(database, tenant_id)
     for role in (Role.OPERATOR, Role.PLATFORM_ADMIN):
         for name, verb in verbs.items():
-            assert refusal(database, verb, operator(tenant_id, role)) is RightMissing, name
+            assert refusal(database, verb, operator(tenant_id, role)) is PermissionDenied, name
     assert entries(database, tenant_id) == before
-    assert database.run(lambda s: projects_of(s, tenant_id)).keys() == {"mail"}
+    assert database.run(lambda s: load_projects(s, tenant_id)).keys() == {"mail"}
     page = database.run(
         lambda s: list_projects(s, operator(tenant_id, Role.OPERATOR, anew=False), limit=10)
     )
     assert [project.slug for project in page.projects] == ["mail"]
 
 
-def test_an_administrator_of_the_tenant_may_all_and_the_audit_says_that_it_was_he(
+def test_tenant_admin_changes_are_allowed_and_audited(
     database: TestDatabase, tenant_id: bytes
 ) -> None:
     verbs = changes(tenant_id, database)
     before = len(entries(database, tenant_id))
     for verb in verbs.values():
         database.run(lambda s, v=verb: v(s, operator(tenant_id, Role.TENANT_ADMIN)))
-    made = entries(database, tenant_id)[:-before]
-    assert [action for action, _, _ in reversed(made)] == [
+    created = entries(database, tenant_id)[:-before]
+    assert [action for action, _, _ in reversed(created)] == [
         *("project.create", "project.update", "tenant.update"),
         *("service.create", "grant.assign", "service.disable"),
     ]
-    assert {(who, address) for _, who, address in made} == {("opr_1", "192.0.2.7")}
+    assert {(who, address) for _, who, address in created} == {("opr_1", "192.0.2.7")}
 
 
-def test_to_give_scopes_he_proves_anew_who_he_is(database: TestDatabase, tenant_id: bytes) -> None:
+def test_granting_scopes_requires_reauthentication(
+    database: TestDatabase, tenant_id: bytes
+) -> None:
     verbs = changes(tenant_id, database)
     who = operator(tenant_id, Role.TENANT_ADMIN, anew=False)
-    assert refusal(database, verbs.pop("service"), who) is ProofTooOld
+    assert refusal(database, verbs.pop("service"), who) is SudoRequired
     for verb in verbs.values():
         database.run(lambda s, v=verb: v(s, who))

@@ -1,4 +1,4 @@
-"""Creating tenants, projects, agents and services: what is refused changes nothing."""
+"""Test creating tenants, projects, agents and services."""
 
 from __future__ import annotations
 
@@ -11,8 +11,8 @@ from sqlalchemy.orm import Session
 
 from restante.accounts.agents import create_agent
 from restante.accounts.enrollment import authenticate_client
-from restante.accounts.grants import grants_of
-from restante.accounts.projects import create_project, projects_of
+from restante.accounts.grants import get_grants
+from restante.accounts.projects import create_project, load_projects
 from restante.accounts.services import create_service
 from restante.accounts.tenants import create_tenant, find_tenant
 from restante.errors import NotFound, ValidationFailed
@@ -25,15 +25,15 @@ from tests.support.databases import TestDatabase
 @pytest.fixture
 def tenant_id(database: TestDatabase) -> bytes:
     def make(session: Session) -> bytes:
-        made = create_tenant(session, "acme", require_signatures=True)
-        create_project(session, made.id, "p1")
-        return made.id
+        created = create_tenant(session, "acme", require_signatures=True)
+        create_project(session, created.id, "p1")
+        return created.id
 
     return database.run(make)
 
 
 def refusal(database: TestDatabase, work: Callable[[Session], Any]) -> dict[str, str]:
-    """The one fault that the work is refused for; nothing of it may stay."""
+    """Return the single validation error that `work` raises, and check that nothing was stored."""
     tables = (principal, granted_scope, credential, inbox)
 
     def rows() -> list[list[Any]]:
@@ -56,7 +56,7 @@ def test_a_tenant_is_found_by_id_and_by_name(database: TestDatabase, tenant_id: 
             database.run(lambda s, text=text: find_tenant(s, text))
 
 
-def test_names_are_taken_once(database: TestDatabase, tenant_id: bytes) -> None:
+def test_duplicate_names_are_rejected(database: TestDatabase, tenant_id: bytes) -> None:
     def again(session: Session) -> None:
         create_tenant(session, "acme", require_signatures=False)
 
@@ -76,7 +76,7 @@ def test_names_are_taken_once(database: TestDatabase, tenant_id: bytes) -> None:
 @pytest.mark.parametrize(
     "name", ["", " x", "x ", "a\nb", "a\x00b", "x" * 191, "ten_" + "0" * 32, "agt_" + "f" * 32]
 )
-def test_names_that_cannot_be(database: TestDatabase, tenant_id: bytes, name: str) -> None:
+def test_invalid_names_are_rejected(database: TestDatabase, tenant_id: bytes, name: str) -> None:
     for work in (
         lambda s: create_tenant(s, name, require_signatures=False),
         lambda s: create_agent(s, tenant_id, name=name),
@@ -86,23 +86,23 @@ def test_names_that_cannot_be(database: TestDatabase, tenant_id: bytes, name: st
 
 
 @pytest.mark.parametrize("slug", ["", "a b", "ä", "a" * 65, "*", "a:b", "a/b", "a\n"])
-def test_slugs_that_cannot_be(database: TestDatabase, tenant_id: bytes, slug: str) -> None:
+def test_invalid_slugs_are_rejected(database: TestDatabase, tenant_id: bytes, slug: str) -> None:
     assert refusal(database, lambda s: create_project(s, tenant_id, slug))["pointer"] == "/slug"
 
 
-def test_slugs_differ_by_case(database: TestDatabase, tenant_id: bytes) -> None:
+def test_slugs_are_case_sensitive(database: TestDatabase, tenant_id: bytes) -> None:
     database.run(lambda s: create_project(s, tenant_id, "P1"))
-    assert set(database.run(lambda s: projects_of(s, tenant_id))) == {"p1", "P1"}
+    assert set(database.run(lambda s: load_projects(s, tenant_id))) == {"p1", "P1"}
 
 
-def test_a_new_agent_has_an_empty_inbox_of_its_own_epoch(
+def test_new_agent_has_empty_inbox_with_unique_epoch(
     database: TestDatabase, tenant_id: bytes
 ) -> None:
-    made = [
+    created = [
         database.run(lambda s, name=name: create_agent(s, tenant_id, name=name)) for name in "ab"
     ]
     rows = database.run(lambda s: list(s.connection().execute(select(inbox))))
-    assert {row.recipient_id for row in rows} == {agent.id for agent in made}
+    assert {row.recipient_id for row in rows} == {agent.id for agent in created}
     assert len({row.epoch for row in rows}) == 2
     assert {(row.head, row.oldest_cursor, row.tenant_id) for row in rows} == {(0, 0, tenant_id)}
     service = database.run(
@@ -122,7 +122,7 @@ def test_a_new_agent_has_an_empty_inbox_of_its_own_epoch(
         ("tenant:audit:read", "services only"),
     ],
 )
-def test_grants_that_cannot_be(
+def test_invalid_grants_are_rejected(
     database: TestDatabase, tenant_id: bytes, grant: str, words: str
 ) -> None:
     grants = ["agent:p1:read", grant]
@@ -131,7 +131,9 @@ def test_grants_that_cannot_be(
     assert words in fault["detail"]
 
 
-def test_another_tenants_project_is_none(database: TestDatabase, tenant_id: bytes) -> None:
+def test_grant_on_other_tenants_project_is_rejected(
+    database: TestDatabase, tenant_id: bytes
+) -> None:
     other = database.run(lambda s: create_tenant(s, "other", require_signatures=False))
     database.run(lambda s: create_project(s, other.id, "theirs"))
 
@@ -141,10 +143,10 @@ def test_another_tenants_project_is_none(database: TestDatabase, tenant_id: byte
     assert "no project 'theirs'" in refusal(database, borrow)["detail"]
 
 
-def test_what_is_granted(database: TestDatabase, tenant_id: bytes) -> None:
+def test_requested_grants_are_stored(database: TestDatabase, tenant_id: bytes) -> None:
     grants = ["agent:*:read", "agent:p1:publish", "agent:*:read"]
     agent = database.run(lambda s: create_agent(s, tenant_id, name="bob", grants=grants))
-    granted = database.run(lambda s: grants_of(s, agent.id))
+    granted = database.run(lambda s: get_grants(s, agent.id))
     assert {str(scope) for scope in granted} == {"agent:*:read", "agent:p1:publish"}
 
 
@@ -153,7 +155,7 @@ def test_a_service_needs_a_scope(database: TestDatabase, tenant_id: bytes) -> No
     assert fault["pointer"] == "/scopes"
 
 
-def test_capabilities_are_words(database: TestDatabase, tenant_id: bytes) -> None:
+def test_capabilities_must_be_single_words(database: TestDatabase, tenant_id: bytes) -> None:
     def make(*capabilities: str) -> Callable[[Session], Any]:
         return lambda s: create_agent(s, tenant_id, name="bob", capabilities=capabilities)
 
@@ -163,9 +165,7 @@ def test_capabilities_are_words(database: TestDatabase, tenant_id: bytes) -> Non
     assert rows == [('["translate:de"]',)]
 
 
-def test_the_secret_is_kept_as_a_hash_and_shown_once(
-    database: TestDatabase, tenant_id: bytes
-) -> None:
+def test_secret_is_hashed_and_returned_once(database: TestDatabase, tenant_id: bytes) -> None:
     agent = database.run(lambda s: create_agent(s, tenant_id, name="bob"))
     assert agent.client_secret not in repr(agent)
     assert len(agent.client_secret) > 40
@@ -177,7 +177,9 @@ def test_the_secret_is_kept_as_a_hash_and_shown_once(
     assert (client.principal_id, client.tenant_id) == (agent.id, tenant_id)
 
 
-def test_nobody_else_passes_with_it(database: TestDatabase, tenant_id: bytes) -> None:
+def test_secret_does_not_authenticate_other_clients(
+    database: TestDatabase, tenant_id: bytes
+) -> None:
     bob = database.run(lambda s: create_agent(s, tenant_id, name="bob"))
     eve = database.run(lambda s: create_agent(s, tenant_id, name="eve"))
     for client_id, secret in (
@@ -190,5 +192,5 @@ def test_nobody_else_passes_with_it(database: TestDatabase, tenant_id: bytes) ->
         (encode_id(Prefix.AGENT, bob.id).upper(), bob.client_secret),
         ("", bob.client_secret),
     ):
-        asked = database.run(lambda s, c=client_id, t=secret: authenticate_client(s, c, t))
-        assert asked is None
+        result = database.run(lambda s, c=client_id, t=secret: authenticate_client(s, c, t))
+        assert result is None

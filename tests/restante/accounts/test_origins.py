@@ -1,10 +1,10 @@
-"""Which texts are an origin, in the one spelling that browsers send."""
+"""Test validation of origins in the form that browsers send."""
 
 from __future__ import annotations
 
 import pytest
 
-from restante.accounts.origins import MOST_ORIGINS, check_origins
+from restante.accounts.origins import MAX_ORIGINS, check_origins
 from restante.errors import ValidationFailed
 
 GOOD = [
@@ -58,12 +58,12 @@ WRONG = {
 
 
 @pytest.mark.parametrize("text", GOOD)
-def test_an_origin(text: str) -> None:
+def test_valid_origin_is_accepted(text: str) -> None:
     assert check_origins([text], pointer="/allowed_origins") == [text]
 
 
 @pytest.mark.parametrize("text", WRONG)
-def test_what_is_none_is_refused_by_its_place_with_what_would_do(text: str) -> None:
+def test_invalid_origin_error_has_pointer_and_remedy(text: str) -> None:
     with pytest.raises(ValidationFailed) as caught:
         check_origins([GOOD[0], text], pointer="/allowed_origins")
     (fault,) = caught.value.members["errors"]
@@ -71,12 +71,12 @@ def test_what_is_none_is_refused_by_its_place_with_what_would_do(text: str) -> N
     assert WRONG[text] in fault["detail"]
 
 
-def test_one_is_given_once_and_there_are_not_too_many() -> None:
+def test_duplicate_or_too_many_origins_are_rejected() -> None:
     with pytest.raises(ValidationFailed) as caught:
         check_origins([GOOD[0], GOOD[1], GOOD[0]], pointer="/o")
     assert caught.value.members["errors"][0]["pointer"] == "/o/2"
-    many = [f"https://app-{n}.example.com" for n in range(MOST_ORIGINS + 1)]
-    assert len(check_origins(many[1:], pointer="/o")) == MOST_ORIGINS
+    many = [f"https://app-{n}.example.com" for n in range(MAX_ORIGINS + 1)]
+    assert len(check_origins(many[1:], pointer="/o")) == MAX_ORIGINS
     with pytest.raises(ValidationFailed) as caught:
         check_origins(many, pointer="/o")
     assert caught.value.members["errors"][0]["pointer"] == "/o"

@@ -1,12 +1,14 @@
+"""Test payload redaction rules."""
+
 from __future__ import annotations
 
 import pytest
 
-from restante.accounts.redaction import check_rules, places, redact, written
+from restante.accounts.redaction import check_rules, find_patched_rule, iter_token_paths, redact
 from restante.errors import ValidationFailed
 
 
-def told(payload: bytes, *rules: str) -> str:
+def redacted(payload: bytes, *rules: str) -> str:
     return redact(payload, rules).decode().replace("\0", "#")
 
 
@@ -33,28 +35,30 @@ def told(payload: bytes, *rules: str) -> str:
         (b"\xff", "/z", "#/z#"),
     ],
 )
-def test_a_value_is_kept_back_by_where_it_stands(payload: bytes, rule: str, expected: str) -> None:
-    assert told(payload, rule) == expected
+def test_value_is_redacted_by_its_path(payload: bytes, rule: str, expected: str) -> None:
+    assert redacted(payload, rule) == expected
 
 
-def test_without_rules_it_is_as_it_was_received() -> None:
+def test_payload_is_unchanged_without_rules() -> None:
     assert redact(b'{ "a" : 1.0 }', ()) == b'{ "a" : 1.0 }'
 
 
-def test_every_value_has_a_place() -> None:
-    found = [path for _, path in places('{"a":[1,{"b":null}],"c":"x"}') if path is not None]
+def test_every_value_has_a_path() -> None:
+    found = [
+        path for _, path in iter_token_paths('{"a":[1,{"b":null}],"c":"x"}') if path is not None
+    ]
     assert found == [(), ("a",), ("a", "0"), ("a", "1"), ("a", "1", "b"), ("c",)]
 
 
 @pytest.mark.parametrize(
     "rule", ["", "a", "/", "/a//b", "/a~2", "/a\0", "/" + "x" * 200, "/\u202e"]
 )
-def test_what_is_no_rule_is_refused(rule: str) -> None:
+def test_invalid_rule_is_rejected(rule: str) -> None:
     with pytest.raises(ValidationFailed):
         check_rules([rule], pointer="/redacted_paths")
 
 
-def test_rules_are_sorted_and_not_too_many() -> None:
+def test_rules_are_sorted_and_limited_in_number() -> None:
     assert check_rules(["/b", "/a/*", "/b"], pointer="") == ("/a/*", "/b")
     with pytest.raises(ValidationFailed):
         check_rules([f"/{n}" for n in range(51)], pointer="")
@@ -80,7 +84,7 @@ def test_rules_are_sorted_and_not_too_many() -> None:
         ({"a/b": {"~": 1}}, "/a~1b/~0", True),
     ],
 )
-def test_whether_a_merge_patch_writes_what_is_redacted(
+def test_detects_merge_patch_that_writes_redacted_value(
     patch: object, rule: str, *, writes: bool
 ) -> None:
-    assert written(patch, ["/else", rule]) == (rule if writes else None)
+    assert find_patched_rule(patch, ["/else", rule]) == (rule if writes else None)

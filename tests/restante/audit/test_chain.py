@@ -1,4 +1,4 @@
-"""The audit: written with the change it tells of, in a chain of which nothing can be changed or taken."""
+"""Test that audit entries commit with their change and form a hash chain."""
 
 from __future__ import annotations
 
@@ -15,8 +15,16 @@ from restante.accounts.agents import create_agent
 from restante.accounts.projects import create_project
 from restante.accounts.services import create_service
 from restante.accounts.tenants import create_tenant
-from restante.audit.chain import PLATFORM, record
-from restante.audit.entries import SERVER, Action, Actor, ActorKind, Entry, Origin, Outcome
+from restante.audit.chain import PLATFORM_CHAIN_ID, record
+from restante.audit.entries import (
+    SERVER,
+    Action,
+    Actor,
+    ActorKind,
+    AuditContext,
+    AuditEntry,
+    AuditOutcome,
+)
 from restante.audit.listing import list_entries, read_entry
 from restante.audit.verify import verify
 from restante.errors import NotFound, PageTokenInvalid, ValidationFailed
@@ -26,12 +34,12 @@ from tests.factories import Tenant
 from tests.support.databases import TestDatabase
 
 TENANT = new_id()
-BY = Origin(Actor(ActorKind.OPERATOR, "opr_1"), "192.0.2.7", "req-1")
+BY = AuditContext(Actor(ActorKind.OPERATOR, "opr_1"), "192.0.2.7", "req-1")
 
 
 def add(database: TestDatabase, *reasons: str, tenant_id: bytes | None = TENANT) -> None:
     for reason in reasons:
-        entry = Entry(tenant_id, BY, Action.AGENT_PAUSE, "agt_1", reason=reason)
+        entry = AuditEntry(tenant_id, BY, Action.AGENT_PAUSE, "agt_1", reason=reason)
         database.run(lambda s, e=entry: record(s, e))
 
 
@@ -42,20 +50,24 @@ def rows(database: TestDatabase, chain_id: bytes = TENANT) -> list[Any]:
     )
 
 
-def test_an_entry_holds_what_it_was_given(database: TestDatabase) -> None:
-    refused = Entry(TENANT, BY, Action.TOKEN_REFUSE, "agt_1", Outcome.REFUSED, "revoked")
-    database.run(lambda s: record(s, refused, Entry(None, SERVER, Action.KEYS_ROTATE)))
-    (told,) = database.run(lambda s: list_entries(s, TENANT, limit=5)).entries
-    assert (told.actor_kind, told.actor_id, told.action) == ("operator", "opr_1", "token.refuse")
-    assert (told.target, told.outcome, told.reason) == ("agt_1", "refused", "revoked")
-    assert (told.address, told.request_id) == ("192.0.2.7", "req-1")
-    assert told.entry_id.startswith("aud_")
+def test_entry_stores_its_fields(database: TestDatabase) -> None:
+    refused = AuditEntry(TENANT, BY, Action.TOKEN_REFUSE, "agt_1", AuditOutcome.REFUSED, "revoked")
+    database.run(lambda s: record(s, refused, AuditEntry(None, SERVER, Action.KEYS_ROTATE)))
+    (recorded,) = database.run(lambda s: list_entries(s, TENANT, limit=5)).entries
+    assert (recorded.actor_kind, recorded.actor_id, recorded.action) == (
+        "operator",
+        "opr_1",
+        "token.refuse",
+    )
+    assert (recorded.target, recorded.outcome, recorded.reason) == ("agt_1", "refused", "revoked")
+    assert (recorded.address, recorded.request_id) == ("192.0.2.7", "req-1")
+    assert recorded.entry_id.startswith("aud_")
     (other,) = database.run(lambda s: list_entries(s, None, limit=5)).entries
     assert (other.actor_kind, other.actor_id, other.target) == ("server", None, None)
     assert database.run(verify) is None
 
 
-def test_entries_of_a_change_that_is_rolled_back_are_gone(database: TestDatabase) -> None:
+def test_rollback_discards_entries(database: TestDatabase) -> None:
     add(database, "stays")
 
     def fail(session: Session) -> None:
@@ -68,18 +80,18 @@ def test_entries_of_a_change_that_is_rolled_back_are_gone(database: TestDatabase
     assert database.run(verify) is None
 
 
-def test_an_application_s_own_session_writes_them_too(database: TestDatabase) -> None:
+def test_application_session_writes_entries(database: TestDatabase) -> None:
     add(database, "first")
     with Session(database.engine) as session:
-        record(session, Entry(TENANT, BY, Action.AGENT_RESUME, "agt_1"))
+        record(session, AuditEntry(TENANT, BY, Action.AGENT_RESUME, "agt_1"))
         session.rollback()
-        record(session, Entry(TENANT, BY, Action.AGENT_DISABLE, "agt_1"))
+        record(session, AuditEntry(TENANT, BY, Action.AGENT_DISABLE, "agt_1"))
         session.commit()
     assert [row["action"] for row in rows(database)] == ["agent.pause", "agent.disable"]
     assert database.run(verify) is None
 
 
-def test_many_writers_at_once_keep_one_chain(database: TestDatabase) -> None:
+def test_concurrent_writers_keep_one_chain(database: TestDatabase) -> None:
     with ThreadPoolExecutor(4) as pool:
         list(pool.map(lambda n: add(database, f"{n} a", f"{n} b", f"{n} c"), range(4)))
     written = rows(database)
@@ -89,15 +101,15 @@ def test_many_writers_at_once_keep_one_chain(database: TestDatabase) -> None:
     assert database.run(verify) is None
 
 
-def test_the_chain_is_locked_after_all_else(database: TestDatabase, tenant: Tenant) -> None:
-    """Entries are recorded in the middle of a verb; others wait for the chain no longer than they must."""
+def test_chain_is_locked_last(database: TestDatabase, tenant: Tenant) -> None:
+    """Entries are recorded mid-transaction, but locking late keeps other writers' waits short."""
     mail, statements = tenant.agent(), []
 
     def note(_c: Any, _u: Any, statement: str, *_rest: Any) -> None:
         statements.append(statement.upper())
 
     def work(session: Session) -> None:
-        record(session, Entry(tenant.id, BY, Action.EVENT_REDRIVE))
+        record(session, AuditEntry(tenant.id, BY, Action.EVENT_REDRIVE))
         create_project(session, tenant.id, "later")
 
     event.listen(database.engine, "before_cursor_execute", note)
@@ -106,21 +118,21 @@ def test_the_chain_is_locked_after_all_else(database: TestDatabase, tenant: Tena
     finally:
         event.remove(database.engine, "before_cursor_execute", note)
     first = next(i for i, text in enumerate(statements) if "AUDIT_CHAIN" in text)
-    assert any("INTO PROJECT" in text for text in statements[:first])
+    assert any("INTO RESTANTE_PROJECT" in text for text in statements[:first])
     touched = statements[first:]
     assert all("AUDIT_" in text or "TIMESTAMP" in text or "_NOW" in text for text in touched)
     assert mail.id
     assert len(rows(database, tenant.id)) == 2
 
 
-def test_lists_are_newest_first_paged_and_of_one_tenant(database: TestDatabase) -> None:
+def test_list_is_newest_first_paged_and_tenant_scoped(database: TestDatabase) -> None:
     add(database, *"abcde")
     add(database, "foreign", tenant_id=new_id())
     first = database.run(lambda s: list_entries(s, TENANT, limit=3))
     token = first.next_page_token
     rest = database.run(lambda s: list_entries(s, TENANT, limit=3, token=token))
-    told = [entry.reason for entry in (*first.entries, *rest.entries)]
-    assert told == list("edcba")
+    recorded = [entry.reason for entry in (*first.entries, *rest.entries)]
+    assert recorded == list("edcba")
     assert rest.next_page_token is None
     for tenant_id, action in ((new_id(), None), (TENANT, Action.AGENT_PAUSE), (None, None)):
         with pytest.raises(PageTokenInvalid):
@@ -129,8 +141,8 @@ def test_lists_are_newest_first_paged_and_of_one_tenant(database: TestDatabase) 
             )
 
 
-def test_lists_may_be_of_one_action_or_target(database: TestDatabase) -> None:
-    database.run(lambda s: record(s, Entry(TENANT, BY, Action.AGENT_RESUME, "agt_2")))
+def test_list_filters_by_action_and_target(database: TestDatabase) -> None:
+    database.run(lambda s: record(s, AuditEntry(TENANT, BY, Action.AGENT_RESUME, "agt_2")))
     add(database, "a", "b")
     for members, number in (
         ({"action": Action.AGENT_PAUSE}, 2),
@@ -141,9 +153,9 @@ def test_lists_may_be_of_one_action_or_target(database: TestDatabase) -> None:
         assert len(found.entries) == number
 
 
-def test_lists_may_be_of_one_actor_and_of_a_time(database: TestDatabase) -> None:
-    other = Origin(Actor(ActorKind.OPERATOR, "opr_2"))
-    database.run(lambda s: record(s, Entry(TENANT, other, Action.AGENT_PAUSE, "agt_2")))
+def test_list_filters_by_actor_and_time(database: TestDatabase) -> None:
+    other = AuditContext(Actor(ActorKind.OPERATOR, "opr_2"))
+    database.run(lambda s: record(s, AuditEntry(TENANT, other, Action.AGENT_PAUSE, "agt_2")))
     first = database.run(lambda s: list_entries(s, TENANT, limit=1)).entries[0].at
     database.clock_offset += timedelta(hours=1)
     add(database, "b")
@@ -170,7 +182,7 @@ def test_lists_may_be_of_one_actor_and_of_a_time(database: TestDatabase) -> None
             )
 
 
-def test_one_entry_is_read_with_its_place_in_the_chain(database: TestDatabase) -> None:
+def test_entry_is_read_with_its_chain_position(database: TestDatabase) -> None:
     add(database, "a", "b")
     newest, oldest = database.run(lambda s: list_entries(s, TENANT, limit=2)).entries
     found = database.run(lambda s: read_entry(s, TENANT, newest.entry_id))
@@ -190,25 +202,25 @@ def test_one_entry_is_read_with_its_place_in_the_chain(database: TestDatabase) -
             database.run(lambda s, t=tenant_id, n=named: read_entry(s, t, n))
 
 
-def test_verbs_that_change_who_there_is_leave_entries(database: TestDatabase) -> None:
-    made = database.run(lambda s: create_tenant(s, "acme", require_signatures=True, by=BY))
-    project = database.run(lambda s: create_project(s, made.id, "p1", by=BY))
+def test_account_changes_are_audited(database: TestDatabase) -> None:
+    made = database.run(lambda s: create_tenant(s, "acme", require_signatures=True, audit=BY))
+    project = database.run(lambda s: create_project(s, made.id, "p1", audit=BY))
     agent = database.run(
-        lambda s: create_agent(s, made.id, name="bob", grants=["agent:p1:read"], by=BY)
+        lambda s: create_agent(s, made.id, name="bob", grants=["agent:p1:read"], audit=BY)
     )
     service = database.run(
-        lambda s: create_service(s, made.id, name="ci", scopes=["tenant:audit:read"], by=BY)
+        lambda s: create_service(s, made.id, name="ci", scopes=["tenant:audit:read"], audit=BY)
     )
     agt, svc = encode_id(Prefix.AGENT, agent.id), encode_id(Prefix.SERVICE, service.id)
-    told = [(row["action"], row["target"], row["reason"]) for row in rows(database, made.id)]
-    assert told == [
+    recorded = [(row["action"], row["target"], row["reason"]) for row in rows(database, made.id)]
+    assert recorded == [
         ("project.create", encode_id(Prefix.PROJECT, project.id), "p1"),
         ("agent.create", agt, "bob"),
         ("grant.assign", agt, "agent:p1:read"),
         ("service.create", svc, "ci"),
         ("grant.assign", svc, "tenant:audit:read"),
     ]
-    (created,) = rows(database, PLATFORM)
+    (created,) = rows(database, PLATFORM_CHAIN_ID)
     assert (created["action"], created["actor_id"]) == ("tenant.create", "opr_1")
     everything = json.dumps([dict(row) for row in rows(database, made.id)], default=repr)
     assert agent.client_secret not in everything

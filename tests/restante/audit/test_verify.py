@@ -1,4 +1,4 @@
-"""Whatever is done to entries past the verbs, the verification of the chain finds it."""
+"""Test that chain verification detects tampering with audit entries."""
 
 from __future__ import annotations
 
@@ -11,8 +11,14 @@ from sqlalchemy.orm import Session
 
 from restante.accounts.projects import create_project
 from restante.accounts.tenants import create_tenant
-from restante.audit.chain import PLATFORM, entry_hash
-from restante.audit.verify import Broken, Progress, begin_chain, verify, verify_on
+from restante.audit.chain import PLATFORM_CHAIN_ID, entry_hash
+from restante.audit.verify import (
+    ChainBreak,
+    VerificationProgress,
+    begin_chain,
+    verify,
+    verify_batch,
+)
 from restante.storage.ids import Prefix, encode_id, new_id
 from restante.storage.tables.audit import audit_chain, audit_entry
 from tests.restante.audit.test_chain import TENANT, add, rows
@@ -23,7 +29,7 @@ def change_reason(session: Session) -> None:
     _update(session, 3, reason="another")
 
 
-def change_and_hash_anew(session: Session) -> None:
+def change_and_rehash(session: Session) -> None:
     row = dict(session.connection().execute(_third()).mappings().one()) | {"reason": "another"}
     _update(session, 3, reason="another", entry_hash=entry_hash(row))
 
@@ -56,7 +62,7 @@ def add_at_the_end(session: Session) -> None:
     session.connection().execute(audit_entry.insert().values(row | {"entry_hash": entry_hash(row)}))
 
 
-def add_a_sound_one_at_the_end(session: Session) -> None:
+def append_valid_entry(session: Session) -> None:
     connection = session.connection()
     row = dict(connection.execute(select(audit_entry).where(*_is(5))).mappings().one())
     row |= {"number": 6, "entry_id": new_id(), "previous_hash": row["entry_hash"]}
@@ -87,18 +93,18 @@ def _update(session: Session, where: int, **values: Any) -> None:
     ("spoil", "number", "fault"),
     [
         (change_reason, 3, "changed"),
-        (change_and_hash_anew, 4, "does not follow"),
+        (change_and_rehash, 4, "does not follow"),
         (remove_one, 3, "missing"),
         (remove_the_last, 5, "missing"),
         (remove_the_beginning, 1, "missing"),
         (exchange_two, 3, "changed"),
         (insert_one, 5, "changed"),
         (add_at_the_end, 6, "does not follow"),
-        (add_a_sound_one_at_the_end, 6, "beyond"),
+        (append_valid_entry, 6, "beyond"),
         (remove_the_end, 1, "beyond"),
     ],
 )
-def test_a_spoilt_chain_is_found(
+def test_tampered_chain_is_detected(
     database: TestDatabase, spoil: Callable[[Session], None], number: int, fault: str
 ) -> None:
     add(database, "platform", tenant_id=None)
@@ -108,22 +114,22 @@ def test_a_spoilt_chain_is_found(
     broken = database.run(verify)
     assert broken is not None
     assert (broken.number, broken.tenant_id) == (number, encode_id(Prefix.TENANT, TENANT))
-    assert fault in broken.fault
+    assert fault in broken.problem
     assert in_steps(database, 2) == broken
 
 
-def in_steps(database: TestDatabase, batch: int) -> Broken | None:
-    progress = Progress()
+def in_steps(database: TestDatabase, batch: int) -> ChainBreak | None:
+    progress = VerificationProgress()
     while not progress.finished:
-        progress = database.run(lambda s, p=progress: verify_on(s, p, batch=batch))
+        progress = database.run(lambda s, p=progress: verify_batch(s, p, batch=batch))
     return progress.broken
 
 
-def test_what_is_added_during_a_verification_is_no_fault(database: TestDatabase) -> None:
+def test_entries_added_during_verification_are_not_errors(database: TestDatabase) -> None:
     add(database, *"abcd")
-    progress, steps = Progress(), 0
+    progress, steps = VerificationProgress(), 0
     while not progress.finished:
-        progress = database.run(lambda s, p=progress: verify_on(s, p, batch=2))
+        progress = database.run(lambda s, p=progress: verify_batch(s, p, batch=2))
         steps += 1
         if steps < 4:
             add(database, f"later {steps}")
@@ -132,7 +138,7 @@ def test_what_is_added_during_a_verification_is_no_fault(database: TestDatabase)
     assert progress.entries == len(rows(database)) == 7
 
 
-def test_one_chain_is_verified_by_itself(database: TestDatabase) -> None:
+def test_single_chain_can_be_verified(database: TestDatabase) -> None:
     add(database, *"abc")
     foreign = new_id()
     add(database, *"de", tenant_id=foreign)
@@ -145,24 +151,24 @@ def test_one_chain_is_verified_by_itself(database: TestDatabase) -> None:
     )
     progress = begin_chain(TENANT)
     while progress.in_chain and not progress.finished:
-        progress = database.run(lambda s, p=progress: verify_on(s, p, batch=2))
+        progress = database.run(lambda s, p=progress: verify_batch(s, p, batch=2))
     assert (progress.entries, progress.broken) == (3, None)
-    progress = database.run(lambda s: verify_on(s, begin_chain(foreign)))
+    progress = database.run(lambda s: verify_batch(s, begin_chain(foreign)))
     assert progress.broken is not None
     assert progress.broken.number == 1
 
 
 @pytest.mark.parametrize("whose", ["tenant", "platform"])
-def test_a_chain_that_is_gone_as_a_whole_is_missed(database: TestDatabase, whose: str) -> None:
+def test_deleted_chain_is_detected(database: TestDatabase, whose: str) -> None:
     tenant = database.run(lambda s: create_tenant(s, "acme", require_signatures=False))
     database.run(lambda s: create_tenant(s, "empty", require_signatures=False))
     database.run(lambda s: create_project(s, tenant.id, "main"))
     assert database.run(verify) is None
-    chain_id = tenant.id if whose == "tenant" else PLATFORM
+    chain_id = tenant.id if whose == "tenant" else PLATFORM_CHAIN_ID
 
     def remove(session: Session) -> None:
         for table in (audit_entry, audit_chain):
             session.connection().execute(delete(table).where(table.c.chain_id == chain_id))
 
     database.run(remove)
-    assert database.run(verify) == Broken(chain_id, 1, "its chain is missing")
+    assert database.run(verify) == ChainBreak(chain_id, 1, "its chain is missing")

@@ -1,4 +1,4 @@
-"""What operators are shown of devices and decide on them, as verbs on each database."""
+"""Test how operators review, approve and deny device logins."""
 
 from __future__ import annotations
 
@@ -7,22 +7,28 @@ from datetime import timedelta
 import pytest
 
 from restante.accounts.agents import create_agent
-from restante.accounts.operators import Operator, invite
+from restante.accounts.operators import Operator, invite_operator
 from restante.accounts.projects import create_project
-from restante.audit.entries import IN_PROCESS, Actor, ActorKind, Origin
+from restante.audit.entries import IN_PROCESS, Actor, ActorKind, AuditContext
 from restante.audit.listing import list_entries
-from restante.auth.login.links import Purpose, make_link, sign_in_by_link
-from restante.auth.login.sessions import resume_session, revoke_others
+from restante.auth.login.links import LinkPurpose, create_link, sign_in_by_link
+from restante.auth.login.sessions import resume_session, revoke_sessions_except_current
 from restante.auth.oauth.device_approval import (
     Decision,
     UserCodes,
     approve,
-    choices,
     deny,
-    look_up,
-    review,
+    find_device_request,
+    list_agent_choices,
+    review_device,
 )
-from restante.auth.oauth.device_flow import ANY_AGENT, LoggedIn, Started, poll, start
+from restante.auth.oauth.device_flow import (
+    ANY_AGENT,
+    DeviceAuthorization,
+    DeviceTokenGrant,
+    poll_device_login,
+    start_device_login,
+)
 from restante.errors import NotFound, RateLimited
 from restante.permissions.roles import Role
 from restante.storage.ids import Prefix, encode_id, new_id
@@ -31,21 +37,21 @@ from tests.races.players import Player
 from tests.support.databases import TestDatabase
 
 GRANTS = ("agent:p1:read", "agent:p1:claim", "agent:p1:memory")
-FROM = Origin(Actor(ActorKind.OPERATOR, "opr_x"), "192.0.2.7", "request-1")
+FROM = AuditContext(Actor(ActorKind.OPERATOR, "opr_x"), "192.0.2.7", "request-1")
 
 
 @pytest.fixture
 def tenant(database: TestDatabase) -> Tenant:
     database.context.user_codes = UserCodes(["k" * 40])
-    made = make_tenant(database)
-    database.run(lambda s: create_project(s, made.id, "p1"))
-    return made
+    created = make_tenant(database)
+    database.run(lambda s: create_project(s, created.id, "p1"))
+    return created
 
 
 @pytest.fixture
 def who(database: TestDatabase, tenant: Tenant) -> Operator:
     return database.run(
-        lambda s: invite(s, tenant.id, email="ops@example.com", role=Role.TENANT_ADMIN)
+        lambda s: invite_operator(s, tenant.id, email="ops@example.com", role=Role.TENANT_ADMIN)
     )
 
 
@@ -53,34 +59,34 @@ def agent(database: TestDatabase, tenant: Tenant, name: str) -> bytes:
     return database.run(lambda s: create_agent(s, tenant.id, name=name, grants=GRANTS)).id
 
 
-def waiting(database: TestDatabase, agent_id: bytes | None = None) -> Started:
+def waiting(database: TestDatabase, agent_id: bytes | None = None) -> DeviceAuthorization:
     client = ANY_AGENT if agent_id is None else encode_id(Prefix.AGENT, agent_id)
-    found = database.run(lambda s: start(s, client, asked=None, host="shed"))
+    found = database.run(lambda s: start_device_login(s, client, requested_scope=None, host="shed"))
     assert found is not None
     return found
 
 
-def test_a_decision_stays_and_is_told_again_to_who_made_it(
+def test_decision_is_final_and_idempotent(
     database: TestDatabase, tenant: Tenant, who: Operator
 ) -> None:
     dock = agent(database, tenant, "dock")
     code = waiting(database, dock).user_code
     colleague = database.run(
-        lambda s: invite(s, tenant.id, email="b@example.com", role=Role.TENANT_ADMIN)
+        lambda s: invite_operator(s, tenant.id, email="b@example.com", role=Role.TENANT_ADMIN)
     )
     for verb in (approve, approve, deny):
-        found = database.run(lambda s, v=verb: v(s, who, user_code=code, by=FROM))
+        found = database.run(lambda s, v=verb: v(s, who, user_code=code, audit=FROM))
         assert found is not None
         assert (found.decided, found.agent_name) == (Decision.APPROVED, "dock")
         assert found.granted_scopes == "agent:p1:claim agent:p1:read"
-    assert database.run(lambda s: deny(s, colleague, user_code=code, by=FROM)) is None
+    assert database.run(lambda s: deny(s, colleague, user_code=code, audit=FROM)) is None
     entries = database.run(lambda s: list_entries(s, tenant.id, limit=50)).entries
-    told = [(e.action, e.outcome) for e in entries if e.action.startswith("device")]
-    assert told == [("device.refuse", "refused"), ("device.approve", "done")]
+    audited = [(e.action, e.outcome) for e in entries if e.action.startswith("device")]
+    assert audited == [("device.refuse", "refused"), ("device.approve", "done")]
 
 
 @pytest.mark.servers_only
-def test_of_two_decisions_at_once_one_is_made(
+def test_only_one_of_two_concurrent_decisions_wins(
     database: TestDatabase, tenant: Tenant, who: Operator
 ) -> None:
     code = waiting(database, agent(database, tenant, "dock")).user_code
@@ -93,41 +99,45 @@ def test_of_two_decisions_at_once_one_is_made(
     assert (denied.decided, late.decided) == (Decision.DENIED, Decision.DENIED)
 
 
-def test_a_review_says_what_it_gets_and_what_it_is_granted_besides(
+def test_review_shows_requested_and_other_granted_scopes(
     database: TestDatabase, tenant: Tenant, who: Operator
 ) -> None:
     dock = agent(database, tenant, "dock")
     for logins in (0, 1):
         started = waiting(database, dock)
-        found = database.run(lambda s, c=started.user_code: look_up(s, c, operator=who))
+        found = database.run(lambda s, c=started.user_code: find_device_request(s, c, operator=who))
         assert found is not None
-        seen = database.run(lambda s, f=found: review(s, tenant.id, f, principal_id=dock))
-        assert (seen.agent_name, seen.why_not, seen.logins) == ("dock", None, logins)
+        seen = database.run(lambda s, f=found: review_device(s, tenant.id, f, principal_id=dock))
+        assert (seen.agent_name, seen.blocked_reason, seen.logins) == ("dock", None, logins)
         assert (seen.last_login_seen_at is None) == (logins == 0)
-        assert sorted(map(str, seen.gets)) == ["agent:p1:claim", "agent:p1:read"]
-        assert list(map(str, seen.left_out)) == ["agent:p1:memory"]
+        assert sorted(map(str, seen.granted_scopes)) == ["agent:p1:claim", "agent:p1:read"]
+        assert list(map(str, seen.omitted_scopes)) == ["agent:p1:memory"]
         database.run(lambda s, c=started.user_code: approve(s, who, user_code=c))
         logged_in = database.run(
-            lambda s, d=started.device_code: poll(
-                s, d, client=encode_id(Prefix.AGENT, dock), by=IN_PROCESS
+            lambda s, d=started.device_code: poll_device_login(
+                s, d, client=encode_id(Prefix.AGENT, dock), audit=IN_PROCESS
             )
         )
-        assert isinstance(logged_in, LoggedIn)
+        assert isinstance(logged_in, DeviceTokenGrant)
     other = make_tenant(database, "other")
     for tenant_id, agent_id in ((other.id, dock), (tenant.id, new_id())):
         with pytest.raises(NotFound):
-            database.run(lambda s, t=tenant_id, a=agent_id: review(s, t, found, principal_id=a))
+            database.run(
+                lambda s, t=tenant_id, a=agent_id: review_device(s, t, found, principal_id=a)
+            )
 
 
-def test_agents_to_pick_are_the_tenants_own_by_name(database: TestDatabase, tenant: Tenant) -> None:
+def test_agent_picker_searches_own_tenant_by_name(database: TestDatabase, tenant: Tenant) -> None:
     other = make_tenant(database, "other")
     database.run(lambda s: create_agent(s, other.id, name="dock of others"))
     for name in ("Dock-B", "dock-a", "50%_off", "zed"):
         agent(database, tenant, name)
 
     def named(text: str, after: str = "", limit: int = 12) -> tuple[list[str], bool]:
-        found = database.run(lambda s: choices(s, tenant.id, named=text, after=after, limit=limit))
-        return [one.name for one in found.agents], found.more
+        found = database.run(
+            lambda s: list_agent_choices(s, tenant.id, search=text, after=after, limit=limit)
+        )
+        return [item.name for item in found.agents], found.more
 
     assert named("") == (["50%_off", "Dock-B", "dock-a", "zed"], False)
     assert named("", limit=2) == (["50%_off", "Dock-B"], True)
@@ -137,31 +147,34 @@ def test_agents_to_pick_are_the_tenants_own_by_name(database: TestDatabase, tena
     assert named("\\") == named("nobody") == ([], False)
 
 
-def test_wrong_codes_are_counted_from_the_address_too(
+def test_wrong_codes_are_also_rate_limited_by_address(
     database: TestDatabase, tenant: Tenant, who: Operator
 ) -> None:
     colleague = database.run(
-        lambda s: invite(s, tenant.id, email="b@example.com", role=Role.TENANT_ADMIN)
+        lambda s: invite_operator(s, tenant.id, email="b@example.com", role=Role.TENANT_ADMIN)
     )
     for _ in range(10):
-        assert database.run(lambda s: look_up(s, "BCDFG", operator=who, by=FROM)) is None
+        assert (
+            database.run(lambda s: find_device_request(s, "BCDFG", operator=who, audit=FROM))
+            is None
+        )
     with pytest.raises(RateLimited):
-        database.run(lambda s: look_up(s, "BCDFG", operator=colleague, by=FROM))
-    assert database.run(lambda s: look_up(s, "BCDFG", operator=colleague)) is None
+        database.run(lambda s: find_device_request(s, "BCDFG", operator=colleague, audit=FROM))
+    assert database.run(lambda s: find_device_request(s, "BCDFG", operator=colleague)) is None
     database.clock_offset += timedelta(seconds=61)
-    assert database.run(lambda s: look_up(s, "BCDFG", operator=who, by=FROM)) is None
+    assert database.run(lambda s: find_device_request(s, "BCDFG", operator=who, audit=FROM)) is None
 
 
-def test_all_other_sessions_end_at_once(
+def test_ending_other_sessions_takes_effect_immediately(
     database: TestDatabase, tenant: Tenant, who: Operator
 ) -> None:
     colleague = database.run(
-        lambda s: invite(s, tenant.id, email="b@example.com", role=Role.TENANT_ADMIN)
+        lambda s: invite_operator(s, tenant.id, email="b@example.com", role=Role.TENANT_ADMIN)
     )
 
     def begin(one: Operator) -> str:
-        secret = database.run(lambda s: make_link(s, one, Purpose.SIGN_IN))
-        token = database.run(lambda s: sign_in_by_link(s, secret, by=FROM))
+        secret = database.run(lambda s: create_link(s, one, LinkPurpose.SIGN_IN))
+        token = database.run(lambda s: sign_in_by_link(s, secret, audit=FROM))
         assert isinstance(token, str)
         return token
 
@@ -169,7 +182,7 @@ def test_all_other_sessions_end_at_once(
     here = database.run(lambda s: resume_session(s, mine))
     assert here is not None
     for ended in (2, 0):
-        assert database.run(lambda s: revoke_others(s, here, by=FROM)) == ended
+        assert database.run(lambda s: revoke_sessions_except_current(s, here, audit=FROM)) == ended
     alive = [database.run(lambda s, t=t: resume_session(s, t)) for t in (mine, lost, stolen, other)]
     assert [found is not None for found in alive] == [True, False, False, True]
     entries = database.run(lambda s: list_entries(s, tenant.id, limit=50)).entries

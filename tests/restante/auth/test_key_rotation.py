@@ -1,4 +1,4 @@
-"""The server's keys rotate with overlap, by schedule too; one can be removed at once."""
+"""Test manual and scheduled rotation of server keys, and their removal."""
 
 from __future__ import annotations
 
@@ -11,27 +11,27 @@ from sqlalchemy import select
 from restante.audit.entries import IN_PROCESS
 from restante.auth.access_tokens import LIFETIME_SECONDS
 from restante.auth.server_keys import (
-    PUBLISHED_BEFORE,
-    VERIFIES_AFTER,
-    Purpose,
-    Rotated,
+    PUBLICATION_DELAY,
+    VERIFY_GRACE,
+    KeyPurpose,
+    RotationResult,
     ServerKeys,
     TokenKeys,
-    live_keys,
-    remove,
-    rotate,
-    rotate_due,
+    list_server_keys,
+    remove_server_key,
+    rotate_due_keys,
+    rotate_keys,
 )
 from restante.context import KeySchedule
-from restante.crypto import SealBroken
+from restante.crypto import DecryptionFailed
 from restante.errors import NotFound
 from restante.operations import incarnation
 from restante.storage.clock import database_now
 from restante.storage.tables.accounts import server_key
 from restante.storage.tables.audit import audit_entry
-from restante_server.jobs.base import Services
-from restante_server.jobs.cleanup import Pruner
-from restante_server.jobs.runtime import maintenance_services
+from restante_server.jobs.base import JobGroup
+from restante_server.jobs.cleanup import CleanupJob
+from restante_server.jobs.runtime import make_maintenance_jobs
 from restante_server.jobs.schedule import KEY_ROTATION_JOB
 from tests.factories import pass_time
 from tests.support.databases import TestDatabase
@@ -39,32 +39,32 @@ from tests.support.databases import TestDatabase
 SECRETS = ["s" * 20 + "ecret-of-tests-1"]
 OTHERS = ["o" * 20 + "ther-of-tests-12"]
 SCHEDULE = KeySchedule(SECRETS, timedelta(days=30))
-AFTER_PUBLICATION = PUBLISHED_BEFORE.total_seconds() + 1
+AFTER_PUBLICATION = PUBLICATION_DELAY.total_seconds() + 1
 
 
 @pytest.fixture
 def keys(database: TestDatabase) -> TokenKeys:
-    """Of a process that has made the first key."""
+    """Return the token keys of a process that has created the first key."""
     database.run(incarnation.current)
-    made = TokenKeys("https://mail.example", SECRETS)
-    database.run(made.check)
-    return made
+    created = TokenKeys("https://mail.example", SECRETS)
+    database.run(created.ensure_signing_key)
+    return created
 
 
-def signer(database: TestDatabase, keys: TokenKeys) -> str:
-    return database.run(lambda s: keys.keys.signer(s, database_now(s)))[0]
+def signing_kid(database: TestDatabase, keys: TokenKeys) -> str:
+    return database.run(lambda s: keys.keys.get_signing_key(s, database_now(s)))[0]
 
 
-def verifying(database: TestDatabase, keys: TokenKeys) -> set[str]:
-    return set(database.run(keys.verifying))
+def verifying_kids(database: TestDatabase, keys: TokenKeys) -> set[str]:
+    return set(database.run(keys.load_public_keys))
 
 
-def rotated(database: TestDatabase) -> Rotated:
-    return database.run(lambda s: rotate(s, SECRETS, by=IN_PROCESS))
+def rotate(database: TestDatabase) -> RotationResult:
+    return database.run(lambda s: rotate_keys(s, SECRETS, audit=IN_PROCESS))
 
 
-def removed(database: TestDatabase, kid: str) -> Rotated:
-    return database.run(lambda s: remove(s, kid, SECRETS, by=IN_PROCESS))
+def remove_key(database: TestDatabase, kid: str) -> RotationResult:
+    return database.run(lambda s: remove_server_key(s, kid, SECRETS, audit=IN_PROCESS))
 
 
 def audited(database: TestDatabase) -> list[tuple[str, str]]:
@@ -75,148 +75,142 @@ def audited(database: TestDatabase) -> list[tuple[str, str]]:
     ]
 
 
-def test_a_key_is_published_before_it_signs_and_verifies_after_it_has(
+def test_key_is_published_before_and_after_its_signing_period(
     database: TestDatabase, keys: TokenKeys
 ) -> None:
     """JO-104."""
-    old = signer(database, keys)
-    (new,) = rotated(database).made
-    assert signer(database, keys) == old
-    assert verifying(database, keys) == {old, new}
-    pass_time(database, PUBLISHED_BEFORE.total_seconds() - 1)
-    assert signer(database, keys) == old
+    old = signing_kid(database, keys)
+    (new,) = rotate(database).created
+    assert signing_kid(database, keys) == old
+    assert verifying_kids(database, keys) == {old, new}
+    pass_time(database, PUBLICATION_DELAY.total_seconds() - 1)
+    assert signing_kid(database, keys) == old
     pass_time(database, 2)
-    assert signer(database, keys) == new
-    # what the old one signed a moment ago lives as long as any token
+    assert signing_kid(database, keys) == new
+    # tokens that the old key just signed remain valid for their full lifetime
     pass_time(database, LIFETIME_SECONDS)
-    assert verifying(database, keys) == {old, new}
-    pass_time(database, VERIFIES_AFTER.total_seconds() - LIFETIME_SECONDS)
-    assert verifying(database, keys) == {new}
+    assert verifying_kids(database, keys) == {old, new}
+    pass_time(database, VERIFY_GRACE.total_seconds() - LIFETIME_SECONDS)
+    assert verifying_kids(database, keys) == {new}
     assert audited(database) == [("keys.rotate", new)]
 
 
-def test_what_can_verify_nothing_is_deleted(database: TestDatabase, keys: TokenKeys) -> None:
-    (new,) = rotated(database).made
-    pruner = Pruner(database)
+def test_expired_keys_are_pruned(database: TestDatabase, keys: TokenKeys) -> None:
+    (new,) = rotate(database).created
+    pruner = CleanupJob(database)
     pass_time(database, AFTER_PUBLICATION)
     assert pruner.run_once()["server_key"] == 0
-    pass_time(database, VERIFIES_AFTER.total_seconds())
+    pass_time(database, VERIFY_GRACE.total_seconds())
     assert pruner.run_once()["server_key"] == 1
     pass_time(database, days=400)
     assert pruner.run_once()["server_key"] == 0
     kids = database.run(lambda s: s.connection().execute(select(server_key.c.kid)).scalars().all())
     assert kids == [new]
-    assert signer(database, keys) == new
+    assert signing_kid(database, keys) == new
 
 
-def test_rotations_in_quick_succession_each_have_their_time(
+def test_quick_rotations_each_get_a_publication_period(
     database: TestDatabase, keys: TokenKeys
 ) -> None:
-    first = signer(database, keys)
-    (second,) = rotated(database).made
+    first = signing_kid(database, keys)
+    (second,) = rotate(database).created
     pass_time(database, 100)
-    (third,) = rotated(database).made
+    (third,) = rotate(database).created
     pass_time(database, AFTER_PUBLICATION - 100)
-    assert signer(database, keys) == second  # the third has been published for 231 s
+    assert signing_kid(database, keys) == second  # the third has been published for 231 s
     pass_time(database, 100)
-    assert signer(database, keys) == third
-    assert verifying(database, keys) == {first, second, third}
+    assert signing_kid(database, keys) == third
+    assert verifying_kids(database, keys) == {first, second, third}
 
 
 def test_another_process_signs_with_the_same_key(database: TestDatabase, keys: TokenKeys) -> None:
     other = TokenKeys("https://mail.example", SECRETS)
-    (new,) = rotated(database).made
-    assert signer(database, keys) == signer(database, other)
+    (new,) = rotate(database).created
+    assert signing_kid(database, keys) == signing_kid(database, other)
     pass_time(database, AFTER_PUBLICATION)
-    assert signer(database, keys) == signer(database, other) == new
+    assert signing_kid(database, keys) == signing_kid(database, other) == new
 
 
-def test_a_removed_key_is_gone_and_a_new_one_signs_at_once(
+def test_removing_the_signing_key_creates_a_new_one(
     database: TestDatabase, keys: TokenKeys
 ) -> None:
-    old = signer(database, keys)
-    told = removed(database, old)
-    (new,) = told.made
-    assert [key.kid for key in told.keys] == [new]
-    assert signer(database, keys) == new
-    assert verifying(database, keys) == {new}
+    old = signing_kid(database, keys)
+    result = remove_key(database, old)
+    (new,) = result.created
+    assert [key.kid for key in result.keys] == [new]
+    assert signing_kid(database, keys) == new
+    assert verifying_kids(database, keys) == {new}
     assert audited(database) == [("keys.remove", old)]
 
 
-def test_the_successor_of_a_removed_key_signs_where_there_is_one(
-    database: TestDatabase, keys: TokenKeys
-) -> None:
-    old = signer(database, keys)
-    (new,) = rotated(database).made
-    assert removed(database, old).made == ()
-    assert signer(database, keys) == new
-    assert verifying(database, keys) == {new}
+def test_existing_successor_replaces_removed_key(database: TestDatabase, keys: TokenKeys) -> None:
+    old = signing_kid(database, keys)
+    (new,) = rotate(database).created
+    assert remove_key(database, old).created == ()
+    assert signing_kid(database, keys) == new
+    assert verifying_kids(database, keys) == {new}
 
 
-def test_a_removed_successor_is_replaced_and_its_successor_published_in_time(
-    database: TestDatabase, keys: TokenKeys
-) -> None:
-    old = signer(database, keys)
-    (next_one,) = rotated(database).made
+def test_removed_successor_is_replaced(database: TestDatabase, keys: TokenKeys) -> None:
+    old = signing_kid(database, keys)
+    (next_one,) = rotate(database).created
     pass_time(database, 200)
-    (another,) = removed(database, next_one).made
-    assert verifying(database, keys) == {old, another}
-    pass_time(database, PUBLISHED_BEFORE.total_seconds() - 1)
-    assert signer(database, keys) == old
+    (another,) = remove_key(database, next_one).created
+    assert verifying_kids(database, keys) == {old, another}
+    pass_time(database, PUBLICATION_DELAY.total_seconds() - 1)
+    assert signing_kid(database, keys) == old
     pass_time(database, 2)
-    assert signer(database, keys) == another
+    assert signing_kid(database, keys) == another
 
 
-def test_one_that_only_verifies_is_removed_and_nothing_else_happens(
-    database: TestDatabase, keys: TokenKeys
-) -> None:
-    old = signer(database, keys)
-    (new,) = rotated(database).made
+def test_removing_verify_only_key_creates_no_key(database: TestDatabase, keys: TokenKeys) -> None:
+    old = signing_kid(database, keys)
+    (new,) = rotate(database).created
     pass_time(database, AFTER_PUBLICATION)
-    assert removed(database, old).made == ()
-    assert verifying(database, keys) == {new}
+    assert remove_key(database, old).created == ()
+    assert verifying_kids(database, keys) == {new}
 
 
-def test_an_unknown_key_is_refused_with_those_there_are(
-    database: TestDatabase, keys: TokenKeys
-) -> None:
-    with pytest.raises(NotFound, match=signer(database, keys)):
-        removed(database, "nobodys")
-    assert len(verifying(database, keys)) == 1
+def test_unknown_key_error_lists_existing_keys(database: TestDatabase, keys: TokenKeys) -> None:
+    with pytest.raises(NotFound, match=signing_kid(database, keys)):
+        remove_key(database, "nobodys")
+    assert len(verifying_kids(database, keys)) == 1
     assert audited(database) == []
 
 
-def test_with_another_secret_key_nothing_is_rotated_and_anything_removed(
+def test_wrong_secret_key_blocks_rotation_but_not_removal(
     database: TestDatabase, keys: TokenKeys
 ) -> None:
-    """Servers could not open what it made. A key that leaked has to go even so."""
-    old = signer(database, keys)
-    with pytest.raises(SealBroken):
-        database.run(lambda s: rotate(s, OTHERS, by=IN_PROCESS))
-    assert verifying(database, keys) == {old}
-    (new,) = database.run(lambda s: remove(s, old, OTHERS, by=IN_PROCESS)).made
-    assert verifying(database, keys) == {new}
+    """Servers could not decrypt the new key, but a leaked key must still be removable."""
+    old = signing_kid(database, keys)
+    with pytest.raises(DecryptionFailed):
+        database.run(lambda s: rotate_keys(s, OTHERS, audit=IN_PROCESS))
+    assert verifying_kids(database, keys) == {old}
+    (new,) = database.run(lambda s: remove_server_key(s, old, OTHERS, audit=IN_PROCESS)).created
+    assert verifying_kids(database, keys) == {new}
 
 
-def test_by_schedule_once_however_many_ask(database: TestDatabase, keys: TokenKeys) -> None:
-    old = signer(database, keys)
-    assert database.run(lambda s: rotate_due(s, SCHEDULE)) == 0
+def test_concurrent_scheduled_rotations_create_one_key(
+    database: TestDatabase, keys: TokenKeys
+) -> None:
+    old = signing_kid(database, keys)
+    assert database.run(lambda s: rotate_due_keys(s, SCHEDULE)) == 0
     pass_time(database, days=30)
     with ThreadPoolExecutor(4) as pool:
-        made = list(pool.map(lambda _: database.run(lambda s: rotate_due(s, SCHEDULE)), range(4)))
-    assert sorted(made) == [0, 0, 0, 1]
-    (new,) = verifying(database, keys) - {old}
+        created = list(
+            pool.map(lambda _: database.run(lambda s: rotate_due_keys(s, SCHEDULE)), range(4))
+        )
+    assert sorted(created) == [0, 0, 0, 1]
+    (new,) = verifying_kids(database, keys) - {old}
     assert audited(database) == [("keys.rotate", new)]
     pass_time(database, days=29)
-    assert database.run(lambda s: rotate_due(s, SCHEDULE)) == 0
+    assert database.run(lambda s: rotate_due_keys(s, SCHEDULE)) == 0
 
 
-def test_maintenance_rotates_where_there_is_a_schedule(
-    database: TestDatabase, keys: TokenKeys
-) -> None:
+def test_maintenance_rotates_keys_on_schedule(database: TestDatabase, keys: TokenKeys) -> None:
     database.context.key_schedule = SCHEDULE
-    services = Services(
-        [s for s in maintenance_services(database) if s.name == KEY_ROTATION_JOB.name]
+    services = JobGroup(
+        [s for s in make_maintenance_jobs(database) if s.name == KEY_ROTATION_JOB.name]
     )
     assert services.run_once() == {"key_rotation": {"made": 0}}
     pass_time(database, days=30)
@@ -227,26 +221,24 @@ def test_maintenance_rotates_where_there_is_a_schedule(
     assert services.run_once() == {"key_rotation": {"made": 0}}
 
 
-def test_keys_of_another_purpose_rotate_too_and_verify_no_token(
+def test_other_purpose_keys_rotate_and_verify_no_tokens(
     database: TestDatabase, keys: TokenKeys
 ) -> None:
-    webhooks = ServerKeys(SECRETS, Purpose.WEBHOOK)
-    hook, _ = database.run(lambda s: webhooks.signer(s, database_now(s)))
-    token = signer(database, keys)
+    webhooks = ServerKeys(SECRETS, KeyPurpose.WEBHOOK)
+    hook, _ = database.run(lambda s: webhooks.get_signing_key(s, database_now(s)))
+    token = signing_kid(database, keys)
     assert hook != token
-    assert verifying(database, keys) == {token}
-    told = rotated(database)
-    made = {key.purpose: key.kid for key in told.keys if key.kid in told.made}
-    assert set(made) == {Purpose.TOKEN, Purpose.WEBHOOK}
-    assert len(verifying(database, keys)) == 2
-    assert removed(database, hook).made == ()
-    of_hooks = database.run(lambda s: live_keys(s, database_now(s), [Purpose.WEBHOOK]))
-    assert [key.kid for key in of_hooks] == [made[Purpose.WEBHOOK]]
+    assert verifying_kids(database, keys) == {token}
+    result = rotate(database)
+    created = {key.purpose: key.kid for key in result.keys if key.kid in result.created}
+    assert set(created) == {KeyPurpose.TOKEN, KeyPurpose.WEBHOOK}
+    assert len(verifying_kids(database, keys)) == 2
+    assert remove_key(database, hook).created == ()
+    of_hooks = database.run(lambda s: list_server_keys(s, database_now(s), [KeyPurpose.WEBHOOK]))
+    assert [key.kid for key in of_hooks] == [created[KeyPurpose.WEBHOOK]]
 
 
-def test_a_private_key_opens_for_its_own_purpose_only(
-    database: TestDatabase, keys: TokenKeys
-) -> None:
+def test_private_key_decrypts_only_for_its_purpose(database: TestDatabase, keys: TokenKeys) -> None:
     row = database.run(lambda s: s.connection().execute(select(server_key)).one())
-    with pytest.raises(SealBroken):
-        ServerKeys(SECRETS, Purpose.WEBHOOK)._sealer.open(row.private_encrypted, row.kid)
+    with pytest.raises(DecryptionFailed):
+        ServerKeys(SECRETS, KeyPurpose.WEBHOOK)._encryptor.decrypt(row.private_encrypted, row.kid)

@@ -1,15 +1,15 @@
-"""Rate limits of one principal, in one process."""
+"""Test per-principal rate limits within one process."""
 
 from __future__ import annotations
 
 import pytest
 
-from restante.auth.rate_limits import Rates
+from restante.auth.rate_limits import RateLimiter
 from restante.errors import RateLimited
 
 
 class Clock:
-    """Moves when it is told to."""
+    """A clock that tests advance manually."""
 
     def __init__(self) -> None:
         self.now = 0.0
@@ -18,34 +18,34 @@ class Clock:
         return self.now
 
 
-def test_two_seconds_worth_at_once_then_one_at_a_time() -> None:
+def test_allows_two_second_burst_then_steady_rate() -> None:
     clock = Clock()
-    rates = Rates(2.0, clock=clock)
+    rates = RateLimiter(2.0, clock=clock)
     for _ in range(4):
-        rates.take(b"a")
+        rates.acquire(b"a")
     with pytest.raises(RateLimited) as refused:
-        rates.take(b"a")
+        rates.acquire(b"a")
     assert refused.value.retry_after_seconds == 1
-    rates.take(b"b")
+    rates.acquire(b"b")
     clock.now = 0.5
-    rates.take(b"a")
+    rates.acquire(b"a")
     with pytest.raises(RateLimited):
-        rates.take(b"a")
+        rates.acquire(b"a")
 
 
-def test_a_refused_call_costs_nothing() -> None:
+def test_rejected_call_consumes_no_quota() -> None:
     clock = Clock()
-    rates = Rates(1.0, clock=clock)
+    rates = RateLimiter(1.0, clock=clock)
     for _ in range(2):
-        rates.take(b"a")
+        rates.acquire(b"a")
     for _ in range(10):
         with pytest.raises(RateLimited):
-            rates.take(b"a")
+            rates.acquire(b"a")
     clock.now = 1.0
-    rates.take(b"a")
+    rates.acquire(b"a")
 
 
-def test_without_a_limit_nothing_is_counted() -> None:
-    rates = Rates(0.0, clock=Clock())
+def test_no_limit_allows_all_calls() -> None:
+    rates = RateLimiter(0.0, clock=Clock())
     for _ in range(1000):
-        rates.take(b"a")
+        rates.acquire(b"a")

@@ -1,4 +1,4 @@
-"""Operators, links and sessions as verbs, on each database."""
+"""Test operators, sign-in links and sessions."""
 
 from __future__ import annotations
 
@@ -13,22 +13,22 @@ from restante.accounts.operators import (
     Operator,
     disable_operator,
     find_operator,
-    invite,
+    invite_operator,
 )
-from restante.audit.entries import Actor, ActorKind, Origin
+from restante.audit.entries import Actor, ActorKind, AuditContext
 from restante.audit.listing import list_entries
 from restante.auth.login.links import (
+    LinkPurpose,
+    LinkRejected,
+    LinkRejectionReason,
     OperatorDisabled,
-    Purpose,
-    Refusal,
-    Refused,
-    look_at_link,
-    make_link,
+    consume_link,
+    create_link,
+    inspect_link,
     sign_in_by_link,
-    take_link,
 )
 from restante.auth.login.sessions import (
-    Method,
+    LoginMethod,
     begin_session,
     end_session,
     list_sessions,
@@ -44,7 +44,7 @@ from tests.races.players import Player
 from tests.support.databases import TestDatabase
 
 EMAIL = "ops@example.com"
-FROM = Origin(Actor(ActorKind.CLIENT), "192.0.2.7", "request-1")
+FROM = AuditContext(Actor(ActorKind.CLIENT), "192.0.2.7", "request-1")
 
 
 @pytest.fixture
@@ -54,16 +54,16 @@ def tenant(database: TestDatabase) -> Tenant:
 
 @pytest.fixture
 def who(database: TestDatabase, tenant: Tenant) -> Operator:
-    return database.run(lambda s: invite(s, tenant.id, email=EMAIL, role=Role.OPERATOR))
+    return database.run(lambda s: invite_operator(s, tenant.id, email=EMAIL, role=Role.OPERATOR))
 
 
-def link(database: TestDatabase, who: Operator, purpose: Purpose = Purpose.SIGN_IN) -> str:
-    return database.run(lambda s: make_link(s, who, purpose))
+def link(database: TestDatabase, who: Operator, purpose: LinkPurpose = LinkPurpose.SIGN_IN) -> str:
+    return database.run(lambda s: create_link(s, who, purpose))
 
 
 def signed_in(database: TestDatabase, who: Operator) -> str:
     secret = link(database, who)
-    token = database.run(lambda s: sign_in_by_link(s, secret, by=FROM))
+    token = database.run(lambda s: sign_in_by_link(s, secret, audit=FROM))
     assert isinstance(token, str)
     return token
 
@@ -76,33 +76,37 @@ def later(database: TestDatabase, **lengths: float) -> None:
     database.clock_offset += timedelta(**lengths)
 
 
-def test_an_email_is_one_operators_of_a_tenant(database: TestDatabase, tenant: Tenant) -> None:
-    made = database.run(
-        lambda s: invite(s, tenant.id, email="Ops@Example.com", role=Role.TENANT_ADMIN)
+def test_email_is_unique_within_a_tenant(database: TestDatabase, tenant: Tenant) -> None:
+    created = database.run(
+        lambda s: invite_operator(s, tenant.id, email="Ops@Example.com", role=Role.TENANT_ADMIN)
     )
-    assert (made.email, made.role, made.status.value) == (EMAIL, "tenant_admin", "invited")
+    assert (created.email, created.role, created.status.value) == (EMAIL, "tenant_admin", "invited")
     for email in ("OPS@example.com", "no-email", "a@b c", "a@b\n", f"{'x' * 250}@b.de"):
         with pytest.raises(ValidationFailed):
-            database.run(lambda s, e=email: invite(s, tenant.id, email=e, role=Role.OPERATOR))
+            database.run(
+                lambda s, e=email: invite_operator(s, tenant.id, email=e, role=Role.OPERATOR)
+            )
 
 
-def test_only_the_platforms_operators_have_no_tenant(database: TestDatabase) -> None:
+def test_only_platform_operators_have_no_tenant(database: TestDatabase) -> None:
     with pytest.raises(ValidationFailed):
-        database.run(lambda s: invite(s, None, email=EMAIL, role=Role.TENANT_ADMIN))
+        database.run(lambda s: invite_operator(s, None, email=EMAIL, role=Role.TENANT_ADMIN))
     with pytest.raises(ValidationFailed):
-        database.run(lambda s: invite(s, new_id(), email=EMAIL, role=Role.PLATFORM_ADMIN))
-    made = database.run(lambda s: invite(s, None, email=EMAIL, role=Role.PLATFORM_ADMIN))
-    assert made.tenant_id is None
+        database.run(lambda s: invite_operator(s, new_id(), email=EMAIL, role=Role.PLATFORM_ADMIN))
+    created = database.run(
+        lambda s: invite_operator(s, None, email=EMAIL, role=Role.PLATFORM_ADMIN)
+    )
+    assert created.tenant_id is None
     with pytest.raises(ValidationFailed):
-        database.run(lambda s: invite(s, None, email=EMAIL, role=Role.PLATFORM_ADMIN))
+        database.run(lambda s: invite_operator(s, None, email=EMAIL, role=Role.PLATFORM_ADMIN))
 
 
-def test_one_person_in_two_tenants_has_to_say_which(
+def test_email_in_two_tenants_is_ambiguous(
     database: TestDatabase, tenant: Tenant, who: Operator
 ) -> None:
     assert database.run(lambda s: find_operator(s, EMAIL)).id == who.id
     other = make_tenant(database, "other")
-    there = database.run(lambda s: invite(s, other.id, email=EMAIL, role=Role.OPERATOR))
+    there = database.run(lambda s: invite_operator(s, other.id, email=EMAIL, role=Role.OPERATOR))
     with pytest.raises(AmbiguousOperator):
         database.run(lambda s: find_operator(s, EMAIL))
     assert database.run(lambda s: find_operator(s, EMAIL, other.id)).id == there.id
@@ -110,7 +114,7 @@ def test_one_person_in_two_tenants_has_to_say_which(
         database.run(lambda s: find_operator(s, "nobody@example.com"))
 
 
-def test_secrets_are_kept_as_hashes(database: TestDatabase, who: Operator) -> None:
+def test_secrets_are_stored_as_hashes(database: TestDatabase, who: Operator) -> None:
     secret = link(database, who)
     token = signed_in(database, who)
     hashes = database.run(
@@ -122,48 +126,48 @@ def test_secrets_are_kept_as_hashes(database: TestDatabase, who: Operator) -> No
     assert {hashlib.sha256(text.encode()).digest() for text in (secret, token)} <= set(hashes)
 
 
-def test_a_link_lets_in_once_and_looking_spends_nothing(
+def test_link_is_single_use_and_inspection_does_not_consume_it(
     database: TestDatabase, who: Operator
 ) -> None:
-    secret = link(database, who, Purpose.INVITE)
+    secret = link(database, who, LinkPurpose.INVITE)
     for _ in range(2):
-        seen = database.run(lambda s: look_at_link(s, secret))
+        seen = database.run(lambda s: inspect_link(s, secret))
         assert isinstance(seen, Operator)
-    assert isinstance(database.run(lambda s: take_link(s, secret)), Operator)
-    again = database.run(lambda s: take_link(s, secret))
-    assert isinstance(again, Refused)
-    assert again.why is Refusal.SPENT
+    assert isinstance(database.run(lambda s: consume_link(s, secret)), Operator)
+    again = database.run(lambda s: consume_link(s, secret))
+    assert isinstance(again, LinkRejected)
+    assert again.reason is LinkRejectionReason.SPENT
     assert database.run(lambda s: find_operator(s, EMAIL)).status.value == "active"
 
 
-@pytest.mark.parametrize(("purpose", "minutes"), [(Purpose.SIGN_IN, 15), (Purpose.INVITE, 4320)])
-def test_a_link_is_good_for_its_time(
-    database: TestDatabase, who: Operator, purpose: Purpose, minutes: int
+@pytest.mark.parametrize(
+    ("purpose", "minutes"), [(LinkPurpose.SIGN_IN, 15), (LinkPurpose.INVITE, 4320)]
+)
+def test_link_expires(
+    database: TestDatabase, who: Operator, purpose: LinkPurpose, minutes: int
 ) -> None:
     first, second = link(database, who, purpose), link(database, who, purpose)
     later(database, minutes=minutes, seconds=-5)
-    assert isinstance(database.run(lambda s: take_link(s, first)), Operator)
+    assert isinstance(database.run(lambda s: consume_link(s, first)), Operator)
     later(database, seconds=10)
-    late = database.run(lambda s: take_link(s, second))
-    assert isinstance(late, Refused)
-    assert late.why is Refusal.EXPIRED
+    late = database.run(lambda s: consume_link(s, second))
+    assert isinstance(late, LinkRejected)
+    assert late.reason is LinkRejectionReason.EXPIRED
 
 
 @pytest.mark.servers_only
-def test_of_two_at_once_one_is_let_in(database: TestDatabase, who: Operator) -> None:
+def test_concurrent_link_use_succeeds_once(database: TestDatabase, who: Operator) -> None:
     secret = link(database, who)
-    first = Player(database, lambda s: take_link(s, secret), holding=True)
-    second = Player(database, lambda s: take_link(s, secret))
+    first = Player(database, lambda s: consume_link(s, secret), holding=True)
+    second = Player(database, lambda s: consume_link(s, secret))
     second.wait_until_blocked()
     assert isinstance(first.commit(), Operator)
     late = second.answer()
-    assert isinstance(late, Refused)
-    assert late.why is Refusal.SPENT
+    assert isinstance(late, LinkRejected)
+    assert late.reason is LinkRejectionReason.SPENT
 
 
-def test_a_session_ends_when_it_was_not_used_for_half_an_hour(
-    database: TestDatabase, who: Operator
-) -> None:
+def test_session_expires_after_30_idle_minutes(database: TestDatabase, who: Operator) -> None:
     token = signed_in(database, who)
     for _ in range(3):
         later(database, minutes=29)
@@ -172,9 +176,7 @@ def test_a_session_ends_when_it_was_not_used_for_half_an_hour(
     assert not is_live(database, token)
 
 
-def test_a_session_ends_after_twelve_hours_however_much_it_is_used(
-    database: TestDatabase, who: Operator
-) -> None:
+def test_session_expires_after_12_hours_despite_use(database: TestDatabase, who: Operator) -> None:
     token = signed_in(database, who)
     for _ in range(35):
         later(database, minutes=20)
@@ -183,7 +185,7 @@ def test_a_session_ends_after_twelve_hours_however_much_it_is_used(
     assert not is_live(database, token)
 
 
-def test_being_seen_is_written_once_a_minute(database: TestDatabase, who: Operator) -> None:
+def test_last_seen_is_written_once_a_minute(database: TestDatabase, who: Operator) -> None:
     token = signed_in(database, who)
 
     def seen() -> object:
@@ -204,11 +206,13 @@ def test_signing_out_and_revoking_end_a_session_at_once(
     database: TestDatabase, tenant: Tenant, who: Operator
 ) -> None:
     one, two, three = (signed_in(database, who) for _ in range(3))
-    database.run(lambda s: end_session(s, one, by=FROM))
-    database.run(lambda s: end_session(s, one, by=FROM))
+    database.run(lambda s: end_session(s, one, audit=FROM))
+    database.run(lambda s: end_session(s, one, audit=FROM))
     assert [is_live(database, t) for t in (one, two, three)] == [False, True, True]
     newest = database.run(lambda s: list_sessions(s, who.id))[0]
-    stranger = database.run(lambda s: invite(s, tenant.id, email="b@b.de", role=Role.OPERATOR))
+    stranger = database.run(
+        lambda s: invite_operator(s, tenant.id, email="b@b.de", role=Role.OPERATOR)
+    )
     for named in (newest.public_id, "ses_nonsense", "opr_" + "0" * 32):
         with pytest.raises(NotFound):
             database.run(lambda s, n=named: revoke_session(s, stranger, n))
@@ -216,7 +220,7 @@ def test_signing_out_and_revoking_end_a_session_at_once(
     assert [is_live(database, t) for t in (one, two, three)] == [False, True, False]
 
 
-def test_who_is_disabled_is_out_at_once(
+def test_disabled_operator_is_signed_out_immediately(
     database: TestDatabase, tenant: Tenant, who: Operator
 ) -> None:
     token, secret = signed_in(database, who), link(database, who)
@@ -226,38 +230,40 @@ def test_who_is_disabled_is_out_at_once(
     assert is_live(database, token)
     database.run(lambda s: disable_operator(s, tenant.id, who.id))
     assert not is_live(database, token)
-    assert isinstance(database.run(lambda s: take_link(s, secret)), Refused)
+    assert isinstance(database.run(lambda s: consume_link(s, secret)), LinkRejected)
     disabled = database.run(lambda s: find_operator(s, EMAIL))
     with pytest.raises(OperatorDisabled):
         link(database, disabled)
-    begun = database.run(lambda s: begin_session(s, disabled, method=Method.LINK))
+    begun = database.run(lambda s: begin_session(s, disabled, method=LoginMethod.LINK))
     assert not is_live(database, begun), "a session that was begun as he was disabled"
 
 
-def test_guessing_from_one_address_ends_after_twenty(database: TestDatabase, who: Operator) -> None:
+def test_address_is_rate_limited_after_20_wrong_links(
+    database: TestDatabase, who: Operator
+) -> None:
     for number in range(20):
-        guess = database.run(lambda s, n=number: sign_in_by_link(s, f"rstl_{n}", by=FROM))
-        assert guess == Refused(Refusal.UNKNOWN)
+        guess = database.run(lambda s, n=number: sign_in_by_link(s, f"rstl_{n}", audit=FROM))
+        assert guess == LinkRejected(LinkRejectionReason.UNKNOWN)
     good = link(database, who)
     with pytest.raises(RateLimited):
-        database.run(lambda s: sign_in_by_link(s, good, by=FROM))
-    elsewhere = Origin(FROM.actor, "192.0.2.8")
-    assert isinstance(database.run(lambda s: sign_in_by_link(s, good, by=elsewhere)), str)
+        database.run(lambda s: sign_in_by_link(s, good, audit=FROM))
+    elsewhere = AuditContext(FROM.actor, "192.0.2.8")
+    assert isinstance(database.run(lambda s: sign_in_by_link(s, good, audit=elsewhere)), str)
     later(database, seconds=61)
     signed_in(database, who)
 
 
-def test_the_audit_has_it_and_no_secret(
+def test_sign_in_is_audited_without_secrets(
     database: TestDatabase, tenant: Tenant, who: Operator
 ) -> None:
     token = signed_in(database, who)
     secret = link(database, who)
-    database.run(lambda s: take_link(s, secret))
-    database.run(lambda s: sign_in_by_link(s, secret, by=FROM))
-    database.run(lambda s: end_session(s, token, by=FROM))
+    database.run(lambda s: consume_link(s, secret))
+    database.run(lambda s: sign_in_by_link(s, secret, audit=FROM))
+    database.run(lambda s: end_session(s, token, audit=FROM))
     entries = database.run(lambda s: list_entries(s, tenant.id, limit=50)).entries
-    told = [(e.action, e.outcome, e.actor_kind) for e in reversed(entries)][-6:]
-    assert told == [
+    audited = [(e.action, e.outcome, e.actor_kind) for e in reversed(entries)][-6:]
+    assert audited == [
         ("operator.invite", "done", "application"),
         ("link.create", "done", "application"),
         ("session.begin", "done", "operator"),

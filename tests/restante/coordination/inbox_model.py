@@ -1,4 +1,4 @@
-"""Agents with their inboxes against the model of together.py: the verbs of an inbox, and time."""
+"""A state machine that compares the inboxes of several agents with the model in model.py."""
 
 from __future__ import annotations
 
@@ -14,14 +14,14 @@ from restante.coordination.rooms import create_room
 from restante.errors import EventFinal, StaleClaim
 from restante.inbox.failures import Failure
 from restante.inbox.leasing.commit import commit_through
-from restante.inbox.leasing.settle import Ack, Order, Reject, Release, Renew
-from restante.lifecycle import STATUS_OF, Gate
+from restante.inbox.leasing.settle import Ack, Reject, Release, Renew, Settlement
+from restante.lifecycle import STATUS_BY_STATE, State
 from restante.quarantine.redrive import Superseded
 from restante.storage.tables.inbox import agent_inbox, scheduled_event
 from tests.factories import Mailbox, Tenant, make_tenant, pass_time
-from tests.restante.coordination.memory_helpers import keeper, scribe
-from tests.restante.coordination.model import Together
-from tests.restante.inbox_model import Mail
+from tests.restante.coordination.memory_helpers import make_memory_agent, make_memory_service
+from tests.restante.coordination.model import CoordinationModel
+from tests.restante.inbox_model import ModelEvent
 from tests.support.databases import TestDatabase
 
 AGENTS = 3
@@ -36,7 +36,7 @@ _ALL = ("scheduled", "pending", "claimed", "quarantined", *_FINAL)
 
 
 class Inboxes(RuleBasedStateMachine):
-    """Every rule is a verb, on the database and on the model."""
+    """Apply each operation to both the database and the model."""
 
     database: TestDatabase
 
@@ -45,10 +45,10 @@ class Inboxes(RuleBasedStateMachine):
         self.database.clock_offset *= 0
         self.tenant: Tenant = make_tenant(self.database, "p")
         self.mails: list[Mailbox] = sorted(
-            (keeper(self.tenant) for _ in range(AGENTS)), key=lambda m: m.id
+            (make_memory_agent(self.tenant) for _ in range(AGENTS)), key=lambda m: m.id
         )
-        self.scribe = scribe(self.tenant)
-        self.model = Together(AGENTS)
+        self.scribe = make_memory_service(self.tenant)
+        self.model = CoordinationModel(AGENTS)
         self.ids: list[dict[int, bytes]] = [{} for _ in range(AGENTS)]
         self.works: list[bytes] = []
         first = self.mails[0]
@@ -57,14 +57,14 @@ class Inboxes(RuleBasedStateMachine):
             lambda s: create_room(s, first.agent, project="p", name="r", members=ids)
         )
 
-    def pick(self, number: int, *statuses: str) -> tuple[int, Mail]:
-        """An agent and one of its events in these states: every other time an assignment's."""
+    def pick(self, number: int, *statuses: str) -> tuple[int, ModelEvent]:
+        """Pick an agent and an event by status, preferring assignments half of the time."""
         some = [(w, m) for w, m in self.all() if m.status in statuses]
         work = [(w, m) for w, m in some if m.work is not None]
         chosen = work if number % 2 and work else some
         return chosen[number // 2 % len(chosen)]
 
-    def all(self) -> list[tuple[int, Mail]]:
+    def all(self) -> list[tuple[int, ModelEvent]]:
         return [(w, mail) for w, inbox in enumerate(self.model.inboxes) for mail in inbox.all]
 
     def has(self, *statuses: str) -> bool:
@@ -81,7 +81,7 @@ class Inboxes(RuleBasedStateMachine):
     )
     def publish(self, to: set[int], **members: Any) -> None:
         members["max_attempts"] = 1
-        made = [self.model.inboxes[who].publish(**members) for who in sorted(to)]
+        expected = [self.model.inboxes[who].publish(**members) for who in sorted(to)]
         published = self.mails[0].publish_many(
             [
                 self.mails[0].publication(
@@ -93,7 +93,7 @@ class Inboxes(RuleBasedStateMachine):
                 )
             ]
         )
-        for who, mail, event in zip(sorted(to), made, published, strict=True):
+        for who, mail, event in zip(sorted(to), expected, published, strict=True):
             self.ids[who][mail.number] = event.event_id
             assert event.sequence_number == mail.sequence
 
@@ -105,16 +105,16 @@ class Inboxes(RuleBasedStateMachine):
     def claim(self, who: int, limit: int, lease: float) -> None:
         expected = self.model.inboxes[who].claim(limit, lease)
         taken = self.mails[who].take(limit=limit, lease_seconds=int(lease))
-        told = [(e.id, e.generation, e.told["fence"]) for e in taken]
-        assert told == [(self.ids[who][m.number], m.generation, f) for m, f in expected]
+        actual = [(e.id, e.generation, e.told["fence"]) for e in taken]
+        assert actual == [(self.ids[who][m.number], m.generation, f) for m, f in expected]
 
-    def settle(self, who: int, mail: Mail, order: Order) -> bool:
-        """Give the order; tell whether it must have been carried out."""
-        held = self.model.inboxes[who].holds(mail, order.claim_generation)
-        (answer,) = self.mails[who].settle(order)
-        repeats = isinstance(order, Ack) and mail.status == "completed"
-        repeats &= mail.generation == order.claim_generation > 0
-        assert isinstance(answer, dict if held or repeats else StaleClaim), answer
+    def settle(self, who: int, mail: ModelEvent, settlement: Settlement) -> bool:
+        """Apply the settlement and return whether the model expects it to take effect."""
+        held = self.model.inboxes[who].holds(mail, settlement.claim_generation)
+        (result,) = self.mails[who].settle(settlement)
+        repeats = isinstance(settlement, Ack) and mail.status == "completed"
+        repeats &= mail.generation == settlement.claim_generation > 0
+        assert isinstance(result, dict if held or repeats else StaleClaim), result
         return held
 
     @precondition(lambda self: self.has("claimed", "completed"))
@@ -135,17 +135,17 @@ class Inboxes(RuleBasedStateMachine):
     @precondition(lambda self: self.has("pending", "claimed"))
     @rule(number=PICK, acks=st.booleans())
     def end_many(self, number: int, *, acks: bool) -> None:
-        """All that an agent can have, in one transaction."""
+        """Claim and settle all of an agent's events, settling in one transaction."""
         who, _ = self.pick(number, "pending", "claimed")
         self.claim(who, limit=100, lease=2500)
         inbox, ids = self.model.inboxes[who], self.ids[who]
         held = [mail for mail in inbox.all if mail.status == "claimed"]
-        orders: list[Order] = [
+        settlements: list[Settlement] = [
             Ack(ids[m.number], m.generation) if acks else Reject(ids[m.number], m.generation, "no")
             for m in held
         ]
-        answers = self.mails[who].settle(*orders)
-        assert [isinstance(answer, dict) for answer in answers] == [True] * len(held)
+        results = self.mails[who].settle(*settlements)
+        assert [isinstance(result, dict) for result in results] == [True] * len(held)
         for mail in held:
             (inbox.ack if acks else inbox.reject)(mail)
         self.model.commit()
@@ -155,8 +155,8 @@ class Inboxes(RuleBasedStateMachine):
     def release(self, number: int, delay: float | None, *, failed: bool) -> None:
         who, mail = self.pick(number, "claimed")
         error = Failure("boom", "it broke") if failed else None
-        order = Release(self.ids[who][mail.number], mail.generation, delay, error)
-        if self.settle(who, mail, order):
+        settlement = Release(self.ids[who][mail.number], mail.generation, delay, error)
+        if self.settle(who, mail, settlement):
             self.model.inboxes[who].release(mail, delay, failed=failed)
         self.model.commit()
 
@@ -166,10 +166,10 @@ class Inboxes(RuleBasedStateMachine):
         statuses = ("scheduled", "claimed", "quarantined", *_FINAL, "pending")[number % 7 :]
         who, mail = self.pick(number, *statuses if self.has(*statuses) else _ALL)
         try:
-            answer = self.mails[who].cancel(self.ids[who][mail.number])
+            result = self.mails[who].cancel(self.ids[who][mail.number])
         except EventFinal:
-            answer = "final"
-        assert answer == self.model.inboxes[who].cancel(mail)
+            result = "final"
+        assert result == self.model.inboxes[who].cancel(mail)
         self.model.commit()
 
     @precondition(lambda self: self.has("quarantined"))
@@ -198,7 +198,7 @@ class Inboxes(RuleBasedStateMachine):
         pass_time(self.database, thousands * 1000)
         for mail in self.mails:
             mail.run_due()
-        # those of earlier examples lie there as well
+        # The database also holds assignments from earlier examples.
         for due in self.database.run(lambda s: due_assignments(s, limit=10_000)):
             if due in self.works:
                 self.database.run(lambda s, due=due: run_timer(s, due))
@@ -215,7 +215,7 @@ class Inboxes(RuleBasedStateMachine):
             )
             for table in (agent_inbox, scheduled_event)
         )
-        scheduled = {row.event_id: STATUS_OF[Gate(row.state)] for row in waiting}
+        scheduled = {row.event_id: STATUS_BY_STATE[State(row.state)] for row in waiting}
         for who, inbox in enumerate(self.model.inboxes):
             mine = {r.sequence_number: r for r in rows if r.recipient_id == ids[who]}
             assert sorted(mine) == list(range(1, inbox.head + 1))
@@ -225,8 +225,8 @@ class Inboxes(RuleBasedStateMachine):
                     continue
                 row = mine[mail.sequence]
                 assert self.ids[who].setdefault(mail.number, row.event_id) == row.event_id
-                seen = (STATUS_OF[Gate(row.state)], row.attempts, row.claim_generation)
+                seen = (STATUS_BY_STATE[State(row.state)], row.attempts, row.claim_generation)
                 assert seen == (mail.status, mail.attempts, mail.generation)
                 assert bool(row.claim_only) == (mail.work is not None)
             claimable = {m.sequence for m in inbox.claimable()}
-            assert {n for n, r in mine.items() if r.state == Gate.CLAIMABLE} == claimable
+            assert {n for n, r in mine.items() if r.state == State.CLAIMABLE} == claimable

@@ -1,4 +1,4 @@
-"""Writing and reading memory in tests, each call a unit of work of its own."""
+"""Helpers that read and write agent memory, each in its own transaction."""
 
 from __future__ import annotations
 
@@ -8,61 +8,61 @@ import orjson
 
 from restante.coordination.memory import (
     Delete,
-    Entry,
-    Expect,
+    KeyWrite,
     Merge,
+    Precondition,
     Put,
-    Write,
+    StoredEntry,
     read_entry,
-    writable,
+    require_writable_project,
     write_one,
 )
 from restante.coordination.memory_changes import (
-    Changes,
+    MemoryChanges,
+    advance_oldest_revision,
     agents_with_old_tombstones,
-    forget_tombstones,
-    raise_memory_floor,
+    delete_tombstones,
     read_changes,
 )
-from restante.coordination.state import State, read_state
+from restante.coordination.state import AgentStatePage, read_state
 from restante.permissions.principal import Principal, PrincipalKind
-from restante.permissions.scopes import ProjectScope, TenantScope, Verb
+from restante.permissions.scopes import ProjectScope, ScopeAction, TenantScope
 from tests.factories import Mailbox, Tenant
 
-ALL = (Verb.READ, Verb.CLAIM, Verb.PUBLISH, Verb.MEMORY)
+ALL = (ScopeAction.READ, ScopeAction.CLAIM, ScopeAction.PUBLISH, ScopeAction.MEMORY)
 
 
-def keeper(tenant: Tenant, *slugs: str) -> Mailbox:
-    """An agent with every verb of this in these projects, all of them unless named."""
+def make_memory_agent(tenant: Tenant, *slugs: str) -> Mailbox:
+    """Create an agent with memory access in the given projects (default: all)."""
     return tenant.agent(*slugs, verbs=ALL)
 
 
-def scribe(tenant: Tenant) -> Principal:
-    """A service that writes every memory."""
+def make_memory_service(tenant: Tenant) -> Principal:
+    """Create a service that may write any agent's memory."""
     return tenant.principal(PrincipalKind.SERVICE, [TenantScope.MEMORY_WRITE])
 
 
 def writer_in(tenant: Tenant, slug: str) -> Principal:
-    """Another agent that may write memory in a project, and nothing else."""
-    return tenant.principal(PrincipalKind.AGENT, [ProjectScope(slug, Verb.PEER_MEMORY)])
+    """Create an agent that may only write other agents' memory in one project."""
+    return tenant.principal(PrincipalKind.AGENT, [ProjectScope(slug, ScopeAction.PEER_MEMORY)])
 
 
-def version(number: int) -> Expect:
-    return Expect(frozenset({number}))
+def version(number: int) -> Precondition:
+    return Precondition(frozenset({number}))
 
 
-def put(mail: Mailbox, key: str, value: Any = 1, **told: Any) -> Entry:
-    """A value of Python's, or JSON's text."""
+def put(mail: Mailbox, key: str, value: Any = 1, **options: Any) -> StoredEntry:
+    """Store a Python value, or JSON text given as bytes."""
     text = value if isinstance(value, bytes) else orjson.dumps(value)
-    return write(mail, key, Put(text), **told)
+    return write(mail, key, Put(text), **options)
 
 
-def delete(mail: Mailbox, key: str, **told: Any) -> Entry:
-    return write(mail, key, Delete(), **told)
+def delete(mail: Mailbox, key: str, **options: Any) -> StoredEntry:
+    return write(mail, key, Delete(), **options)
 
 
-def merge(mail: Mailbox, key: str, patch: Any, **told: Any) -> Entry:
-    return write(mail, key, Merge(orjson.dumps(patch)), **told)
+def merge(mail: Mailbox, key: str, patch: Any, **options: Any) -> StoredEntry:
+    return write(mail, key, Merge(orjson.dumps(patch)), **options)
 
 
 def write(
@@ -72,37 +72,44 @@ def write(
     *,
     by: Principal | None = None,
     project: str = "p",
-    expect: Expect | None = None,
+    expect: Precondition | None = None,
     notify: bool = False,
-) -> Entry:
+) -> StoredEntry:
     writer = by or mail.agent
-    asked = Write(project=writable(writer, mail.id, project), key=key, change=change, expect=expect)
-    return mail.run(lambda s: write_one(s, writer, mail.id, asked, notify=notify))
+    key_write = KeyWrite(
+        project=require_writable_project(writer, mail.id, project),
+        key=key,
+        change=change,
+        expect=expect,
+    )
+    return mail.run(lambda s: write_one(s, writer, mail.id, key_write, notify=notify))
 
 
-def get(mail: Mailbox, key: str, project: str = "p") -> Entry:
+def get(mail: Mailbox, key: str, project: str = "p") -> StoredEntry:
     return mail.run(lambda s: read_entry(s, mail.agent, project, key))
 
 
-def since(mail: Mailbox, revision: int | None = None, *slugs: str, limit: int = 1000) -> Changes:
-    projects = [p for p in mail.agent.require_any(Verb.READ) if not slugs or p.slug in slugs]
+def since(
+    mail: Mailbox, revision: int | None = None, *slugs: str, limit: int = 1000
+) -> MemoryChanges:
+    projects = [p for p in mail.agent.require_any(ScopeAction.READ) if not slugs or p.slug in slugs]
     return mail.run(
         lambda s: read_changes(s, mail.agent, projects, after_revision=revision, limit=limit)
     )
 
 
-def state(mail: Mailbox, token: str | None = None, *, limit: int = 1000) -> State:
+def state(mail: Mailbox, token: str | None = None, *, limit: int = 1000) -> AgentStatePage:
     return mail.run(lambda s: read_state(s, mail.agent, limit=limit, token=token))
 
 
-def forget(mail: Mailbox) -> int:
-    """Retention of the tombstones of all agents → how many went."""
-    gone = 0
+def prune_tombstones(mail: Mailbox) -> int:
+    """Prune the old tombstones of all agents and return how many were deleted."""
+    deleted = 0
     for agent_id in mail.run(lambda s: agents_with_old_tombstones(s, limit=100)):
-        mail.run(lambda s, a=agent_id: raise_memory_floor(s, a))
-        gone += mail.run(lambda s, a=agent_id: forget_tombstones(s, a))
-    return gone
+        mail.run(lambda s, a=agent_id: advance_oldest_revision(s, a))
+        deleted += mail.run(lambda s, a=agent_id: delete_tombstones(s, a))
+    return deleted
 
 
-def told(entries: list[Entry]) -> list[tuple[str, bytes | None, int]]:
+def entry_tuples(entries: list[StoredEntry]) -> list[tuple[str, bytes | None, int]]:
     return [(entry.key, entry.value, entry.version) for entry in entries]

@@ -1,7 +1,7 @@
-"""Agents that work together, in plain Python: what the contract says in 5.7, 5.8 and 6.2.
+"""An in-memory reference model of assignments, rooms, memory and turns.
 
-Each has an inbox as in model.py and a memory; they have one room. Work is told of ends once the
-transaction that ends events is over (`commit`), as the product does it before its commit.
+Each agent has an inbox and a memory, and all agents share one room. Assignments react to finished
+events in `commit`, as the server does at the end of a transaction.
 """
 
 from __future__ import annotations
@@ -10,12 +10,12 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
-from tests.restante.inbox_model import Mail, Model
+from tests.restante.inbox_model import InboxModel, ModelEvent
 
 
 @dataclass
-class Work:
-    """An assignment; agents by their place in the list. `due`: (when, which of those set then)."""
+class ModelAssignment:
+    """An assignment. Agents are list indexes, and `due` is `(time, tie-breaker)`."""
 
     number: int
     policy: str
@@ -26,7 +26,7 @@ class Work:
     most: int
     state: str = "assigned"
     agent: int | None = None
-    mail: Mail | None = None
+    mail: ModelEvent | None = None
     failed: int = 0
     tried: list[int] = field(default_factory=list)
     due: tuple[float, int] | None = None
@@ -34,13 +34,13 @@ class Work:
 
 @dataclass
 class Memory:
-    """Of one agent in one project: {key: (value, version)}; a value of None is a tombstone."""
+    """An agent's memory in one project, as `{key: (value, version)}`. None is a tombstone."""
 
     revision: int = 0
     keys: dict[str, tuple[Any, int]] = field(default_factory=dict)
 
     def version(self, key: str) -> int | None:
-        """None: nothing is there."""
+        """Return the version of a key, or None if the key does not exist."""
         value, version = self.keys.get(key, (None, 0))
         return None if value is None else version
 
@@ -52,7 +52,7 @@ class Memory:
         self.set(key, merged(self.keys.get(key, (None, 0))[0], patch))
 
     def live(self) -> dict[str, tuple[Any, int]]:
-        return {key: told for key, told in self.keys.items() if told[0] is not None}
+        return {key: entry for key, entry in self.keys.items() if entry[0] is not None}
 
 
 def merged(target: Any, patch: Any) -> Any:
@@ -68,42 +68,42 @@ def merged(target: Any, patch: Any) -> Any:
     return whole
 
 
-class Together:
-    """All of them."""
+class CoordinationModel:
+    """The model of all agents."""
 
     def __init__(self, agents: int) -> None:
         self.now = 0.0
-        self.inboxes = [Model(on_end=self._note) for _ in range(agents)]
+        self.inboxes = [InboxModel(on_end=self._note) for _ in range(agents)]
         self.memories = [Memory() for _ in range(agents)]
         self.members = set(range(agents))
         self.posts: list[int] = []  # their authors
         self.read = [0] * agents
-        self.works: list[Work] = []
+        self.works: list[ModelAssignment] = []
         self.stuck: dict[str, int] = {}
-        self._ends: list[tuple[Mail, str]] = []
+        self._ends: list[tuple[ModelEvent, str]] = []
         self._timers = 0
 
     # Work
 
-    def assign(self, work: Work) -> None:
+    def assign(self, work: ModelAssignment) -> None:
         self.works.append(work)
         if self._route(work) is None:
             self._end(work, "unroutable")
 
-    def call_off(self, work: Work) -> str:
+    def call_off(self, work: ModelAssignment) -> str:
         if work.state not in ("assigned", "unroutable"):
             return "final"
         over = True
         if work.mail is not None and work.agent is not None:
-            asked = self.inboxes[work.agent].cancel(work.mail)
-            over = work.state == "unroutable" or asked != "cancel_requested"
+            outcome = self.inboxes[work.agent].cancel(work.mail)
+            over = work.state == "unroutable" or outcome != "cancel_requested"
         if over:
             self._end(work, "cancelled")
         self._ends.clear()
         return "over" if over else "asked"
 
     def commit(self) -> None:
-        """Events have ended: whose work they were goes on, or is over."""
+        """Reroute or finish the assignments whose events have finished."""
         ends, self._ends = self._ends, []
         for mail, status in sorted(ends, key=lambda end: end[0].work.number):
             work = mail.work
@@ -134,20 +134,20 @@ class Together:
                 self._ends.clear()
                 self._route_on(work)
 
-    def _note(self, mail: Mail, status: str) -> None:
+    def _note(self, mail: ModelEvent, status: str) -> None:
         if mail.work is not None:
             self._ends.append((mail, status))
 
-    def _fail(self, work: Work) -> None:
+    def _fail(self, work: ModelAssignment) -> None:
         work.failed += 1
         if work.failed >= work.most:
             self._end(work, "unroutable")
         elif work.mail is not None:
-            # its work goes on elsewhere, unless nobody is left
+            # The event is superseded if another candidate takes the assignment.
             before = work.mail
             before.superseded = self._route_on(work)
 
-    def _route_on(self, work: Work) -> bool:
+    def _route_on(self, work: ModelAssignment) -> bool:
         if work.deadline is not None and work.deadline <= self.now:
             self._end(work, "expired")
             return False
@@ -156,7 +156,7 @@ class Together:
             return False
         return True
 
-    def _route(self, work: Work) -> int | None:
+    def _route(self, work: ModelAssignment) -> int | None:
         chosen = self._choose(work)
         if chosen is None:
             return None
@@ -171,7 +171,7 @@ class Together:
             self.stuck[work.sticky] = chosen
         return chosen
 
-    def _choose(self, work: Work) -> int | None:
+    def _choose(self, work: ModelAssignment) -> int | None:
         named: Sequence[int] = range(len(self.inboxes)) if work.named is None else work.named
         eligible = [agent for agent in named if agent not in work.tried]
         if not eligible:
@@ -185,7 +185,7 @@ class Together:
     def load(self, agent: int) -> int:
         return sum(mail.status == "pending" for mail in self.inboxes[agent].all)
 
-    def _end(self, work: Work, state: str) -> None:
+    def _end(self, work: ModelAssignment, state: str) -> None:
         work.state, work.due = state, None
 
     # Rooms and turns

@@ -1,4 +1,4 @@
-"""Memory: put, merge, delete, read; versions, what is expected, limits, the event (contract 5.8)."""
+"""Tests for memory reads, writes, versions, preconditions, limits and notifications."""
 
 from __future__ import annotations
 
@@ -10,7 +10,13 @@ import pytest
 from sqlalchemy import func, select
 
 from restante.coordination import memory
-from restante.coordination.memory import VALUE_BYTES, Expect, Merge, Put, writable
+from restante.coordination.memory import (
+    MAX_VALUE_BYTES,
+    Merge,
+    Precondition,
+    Put,
+    require_writable_project,
+)
 from restante.errors import (
     InsufficientScope,
     NotFound,
@@ -23,25 +29,25 @@ from restante.storage.tables.coordination import agent_memory, memory_entry
 from tests.factories import Mailbox, Tenant, make_tenant, pass_time, set_rules
 from tests.restante.coordination.memory_helpers import (
     delete,
-    forget,
     get,
-    keeper,
+    make_memory_agent,
+    make_memory_service,
     merge,
+    prune_tombstones,
     put,
-    scribe,
     since,
     version,
     write,
     writer_in,
 )
 
-ABSENT = Expect(present=False)
-PRESENT = Expect(present=True)
+ABSENT = Precondition(present=False)
+PRESENT = Precondition(present=True)
 
 
 @pytest.fixture
 def mail(tenant: Tenant) -> Mailbox:
-    return keeper(tenant)
+    return make_memory_agent(tenant)
 
 
 def rows(mail: Mailbox) -> int:
@@ -60,22 +66,22 @@ def rows(mail: Mailbox) -> int:
         b"true",
     ],
 )
-def test_a_value_is_kept_as_it_was_received(mail: Mailbox, value: bytes) -> None:
+def test_value_is_stored_byte_for_byte(mail: Mailbox, value: bytes) -> None:
     written = put(mail, "k", value)
     read = get(mail, "k")
     assert (written.value, read.value, read.version) == (value, value, written.version)
-    assert orjson.loads(orjson.dumps(read.told())) == {
+    assert orjson.loads(orjson.dumps(read.to_dict())) == {
         "project": "p",
         "key": "k",
         "value": orjson.loads(value),
         "version": 1,
         "memory_revision": 1,
-        "updated_at": read.told()["updated_at"],
+        "updated_at": read.to_dict()["updated_at"],
         "deleted": False,
     }
 
 
-def test_null_is_a_value_and_deleted_is_none(mail: Mailbox) -> None:
+def test_null_is_a_value_and_deleted_key_is_not_found(mail: Mailbox) -> None:
     put(mail, "k", None)
     assert get(mail, "k").value == b"null"
     gone = delete(mail, "k")
@@ -87,17 +93,17 @@ def test_null_is_a_value_and_deleted_is_none(mail: Mailbox) -> None:
 
 
 def test_versions_never_repeat(mail: Mailbox) -> None:
-    """Not after a delete, not after its tombstone is forgotten, not among keys and projects."""
+    """Versions stay unique across deletes, pruning, keys and projects."""
     set_rules(mail.database, retention_seconds=60)
     given = [put(mail, "k"), put(mail, "k", 2), delete(mail, "k"), put(mail, "k"), put(mail, "l")]
     given += [put(mail, "k", project="q"), delete(mail, "k")]
     pass_time(mail.database, 61)
-    assert forget(mail) == 1
+    assert prune_tombstones(mail) == 1
     given.append(put(mail, "k"))
     assert [entry.version for entry in given] == list(range(1, 9))
 
 
-def test_keys_are_exact(mail: Mailbox) -> None:
+def test_keys_are_compared_exactly(mail: Mailbox) -> None:
     keys = ["k", "k ", "K", "é", "e\u0301", " k", "a/b", "k" * 200, "日本", "🗝"]
     for key in keys:
         put(mail, key, key)
@@ -105,7 +111,7 @@ def test_keys_are_exact(mail: Mailbox) -> None:
     assert [entry.key for entry in since(mail).entries] == keys
 
 
-def test_projects_are_apart(mail: Mailbox) -> None:
+def test_projects_have_separate_memory(mail: Mailbox) -> None:
     put(mail, "k", "in p")
     put(mail, "k", "in q", project="q")
     delete(mail, "k")
@@ -129,18 +135,18 @@ def test_projects_are_apart(mail: Mailbox) -> None:
         (1, {"a": {"bb": {"ccc": None}}}, {"a": {"bb": {}}}),
     ],
 )
-def test_merges_are_those_of_rfc_7396(mail: Mailbox, target: Any, patch: Any, result: Any) -> None:
+def test_merge_follows_rfc_7396(mail: Mailbox, target: Any, patch: Any, result: Any) -> None:
     put(mail, "k", target)
     assert orjson.loads(merge(mail, "k", patch).value or b"") == result
 
 
-def test_a_merge_into_nothing_makes_the_key(mail: Mailbox) -> None:
+def test_merge_creates_a_missing_key(mail: Mailbox) -> None:
     assert merge(mail, "k", {"a": 1, "b": None}).value == b'{"a":1}'
     delete(mail, "k")
     assert merge(mail, "k", {"c": 1}).value == b'{"c":1}'
 
 
-def test_a_merge_keeps_the_digits_of_what_it_does_not_name(mail: Mailbox) -> None:
+def test_merge_preserves_number_formatting(mail: Mailbox) -> None:
     put(mail, "k", b'{"n":123456789012345678901234567890,"f":1.10,"t":{"x":1e400}}')
     patched = write(mail, "k", Merge(b'{"t":{"y":0.10}}'))
     assert patched.value == (
@@ -148,11 +154,11 @@ def test_a_merge_keeps_the_digits_of_what_it_does_not_name(mail: Mailbox) -> Non
     )
 
 
-def test_what_is_expected_must_be_there(mail: Mailbox) -> None:
+def test_failed_precondition_raises_version_conflict(mail: Mailbox) -> None:
     put(mail, "k", expect=ABSENT)
     put(mail, "k", 2, expect=version(1))
     put(mail, "k", 3, expect=PRESENT)
-    put(mail, "k", 4, expect=Expect(frozenset({1, 3})))
+    put(mail, "k", 4, expect=Precondition(frozenset({1, 3})))
     for wrong in (version(3), version(5), ABSENT):
         for attempted in (put, delete, lambda m, k, **t: merge(m, k, {}, **t)):
             with pytest.raises(VersionConflict) as refused:
@@ -166,12 +172,12 @@ def test_what_is_expected_must_be_there(mail: Mailbox) -> None:
     assert put(mail, "k", expect=ABSENT).version == 6
 
 
-def test_a_refused_write_changes_nothing(mail: Mailbox) -> None:
+def test_rejected_write_changes_nothing(mail: Mailbox) -> None:
     put(mail, "k")
     head, before = mail.inbox_row().head, since(mail)
     for refused in (
         lambda: put(mail, "k", 2, expect=version(9), notify=True),
-        lambda: put(mail, "k", b'"' + b"x" * VALUE_BYTES + b'"', notify=True),
+        lambda: put(mail, "k", b'"' + b"x" * MAX_VALUE_BYTES + b'"', notify=True),
         lambda: delete(mail, "absent", notify=True),
     ):
         with pytest.raises((VersionConflict, PayloadTooLarge, NotFound)):
@@ -180,23 +186,21 @@ def test_a_refused_write_changes_nothing(mail: Mailbox) -> None:
     assert mail.inbox_row().head == head
 
 
-def test_a_value_has_at_most_256_kib_merged_too(mail: Mailbox) -> None:
-    most = b'"' + b"x" * (VALUE_BYTES - 2) + b'"'
-    assert put(mail, "k", most).value == most
-    put(mail, "l", {"a": "x" * (VALUE_BYTES - 10)})
+def test_size_limit_applies_to_merged_values(mail: Mailbox) -> None:
+    largest = b'"' + b"x" * (MAX_VALUE_BYTES - 2) + b'"'
+    assert put(mail, "k", largest).value == largest
+    put(mail, "l", {"a": "x" * (MAX_VALUE_BYTES - 10)})
     with pytest.raises(PayloadTooLarge):
         merge(mail, "l", {"b": "y" * 20})
 
 
-def test_so_many_keys_of_a_project_and_no_more(
-    mail: Mailbox, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(memory, "MOST_KEYS", 3)
+def test_key_count_is_limited_per_project(mail: Mailbox, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(memory, "MAX_KEYS", 3)
     for key in ("a", "b", "c"):
         put(mail, key)
     with pytest.raises(TooManyMemoryKeys):
         put(mail, "d")
-    put(mail, "a", 2)  # no new one
+    put(mail, "a", 2)  # An update adds no key.
     put(mail, "d", project="q")  # another project
     delete(mail, "b")
     put(mail, "d")
@@ -204,10 +208,10 @@ def test_so_many_keys_of_a_project_and_no_more(
         put(mail, "b")
 
 
-def test_the_agent_is_told_of_what_others_write(mail: Mailbox, tenant: Tenant) -> None:
+def test_write_by_another_principal_notifies_the_agent(mail: Mailbox, tenant: Tenant) -> None:
     put(mail, "own")
     assert mail.page().events == []
-    other, service = writer_in(tenant, "p"), scribe(tenant)
+    other, service = writer_in(tenant, "p"), make_memory_service(tenant)
     entries = [
         put(mail, "k", {"secret": 1}, by=other),
         merge(mail, "k", {"a": 1}, by=service),
@@ -224,72 +228,72 @@ def test_the_agent_is_told_of_what_others_write(mail: Mailbox, tenant: Tenant) -
         "key": "k",
         "version": 2,
     }
-    makers = [other.public_id, service.public_id, service.public_id, mail.agent.public_id]
-    assert [e["producer"]["id"] for e in events] == makers
+    writers = [other.public_id, service.public_id, service.public_id, mail.agent.public_id]
+    assert [e["producer"]["id"] for e in events] == writers
     assert [e["project"] for e in events] == ["p"] * 4
 
 
-def test_the_write_and_its_event_are_one_transaction(
+def test_write_and_notification_are_atomic(
     mail: Mailbox, tenant: Tenant, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def fail(*_: Any) -> None:
         raise ZeroDivisionError
 
-    monkeypatch.setattr(supersede, "cancel_own", fail)  # the last step of writing an event
+    monkeypatch.setattr(
+        supersede, "cancel_within_transaction", fail
+    )  # the last step of writing an event
     with pytest.raises(ZeroDivisionError):
-        put(mail, "k", by=scribe(tenant))
+        put(mail, "k", by=make_memory_service(tenant))
     assert (rows(mail), mail.inbox_row().head) == (0, 0)
     assert since(mail).revision == 0
 
 
-def test_a_full_inbox_takes_no_write_it_would_be_told_of(mail: Mailbox, tenant: Tenant) -> None:
+def test_full_inbox_rejects_writes_that_notify(mail: Mailbox, tenant: Tenant) -> None:
     mail.publish()
     mail.set_limits(max_pending=1)
     with pytest.raises(Exception, match="inbox is full"):
-        put(mail, "k", by=scribe(tenant))
+        put(mail, "k", by=make_memory_service(tenant))
     assert put(mail, "k").version == 1
 
 
-def test_who_may_write(mail: Mailbox, tenant: Tenant) -> None:
+def test_write_requires_a_memory_scope(mail: Mailbox, tenant: Tenant) -> None:
     only_q = writer_in(tenant, "q")
     for slug in ("p", "no-such"):
         with pytest.raises(InsufficientScope):
-            writable(only_q, mail.id, slug)
+            require_writable_project(only_q, mail.id, slug)
         with pytest.raises(InsufficientScope):
-            writable(tenant.service, mail.id, slug)
+            require_writable_project(tenant.service, mail.id, slug)
     with pytest.raises(NotFound):
-        writable(scribe(tenant), mail.id, "no-such")
-    assert writable(scribe(tenant), mail.id, "q").slug == "q"
+        require_writable_project(make_memory_service(tenant), mail.id, "no-such")
+    assert require_writable_project(make_memory_service(tenant), mail.id, "q").slug == "q"
 
 
-def test_whose_memory_may_be_written_alike_for_all_that_may_not(
-    mail: Mailbox, tenant: Tenant
-) -> None:
+def test_write_to_an_inaccessible_agent_raises_not_found(mail: Mailbox, tenant: Tenant) -> None:
     put(mail, "k")
-    foreign = keeper(make_tenant(mail.database))
+    foreign = make_memory_agent(make_tenant(mail.database))
     put(foreign, "k")
-    without = keeper(tenant, "q")
-    removed = keeper(tenant)
+    without = make_memory_agent(tenant, "q")
+    removed = make_memory_agent(tenant)
     removed.set_limits(status="removed")
     unknown = replace(mail, agent=replace(mail.agent, id=b"\0" * 16))
     for other in (foreign, without, removed, unknown):
-        for writer in (scribe(tenant), writer_in(tenant, "p")):
+        for writer in (make_memory_service(tenant), writer_in(tenant, "p")):
             with pytest.raises(NotFound):
                 put(other, "k", by=writer, expect=version(9))
     assert get(foreign, "k").version == 1
-    made = select(func.count()).select_from(agent_memory)
-    assert mail.run(lambda s: s.connection().execute(made).scalar_one()) == 2
+    query = select(func.count()).select_from(agent_memory)
+    assert mail.run(lambda s: s.connection().execute(query).scalar_one()) == 2
 
 
-def test_reading_is_for_the_projects_covered(mail: Mailbox) -> None:
+def test_read_requires_scope_for_the_project(mail: Mailbox) -> None:
     put(mail, "k")
     for slug in ("p", "no-such"):
         with pytest.raises(InsufficientScope):
             get(mail.only("q"), "k", slug)
 
 
-def test_the_row_says_who_wrote_it(mail: Mailbox, tenant: Tenant) -> None:
-    service = scribe(tenant)
+def test_entry_records_its_writer(mail: Mailbox, tenant: Tenant) -> None:
+    service = make_memory_service(tenant)
     write(mail, "k", Put(b"1"), by=service)
     row = mail.run(lambda s: s.connection().execute(select(memory_entry)).one())
     assert (row.writer, row.entry_key, row.value_bytes) == (service.public_id, "k", 1)

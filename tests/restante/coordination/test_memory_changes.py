@@ -1,4 +1,4 @@
-"""What changed since a revision: order, tombstones, pages, and what is no longer known (contract 5.8)."""
+"""Tests for the memory change feed: ordering, tombstones, pagination and retention."""
 
 from __future__ import annotations
 
@@ -6,19 +6,27 @@ import pytest
 from sqlalchemy import select, update
 
 from restante.coordination import memory_changes
-from restante.coordination.memory_changes import forget_tombstones, raise_memory_floor
+from restante.coordination.memory_changes import advance_oldest_revision, delete_tombstones
 from restante.errors import CursorGone, InsufficientScope
-from restante.operations.restore import LEAP, restore_memory
-from restante.permissions.scopes import Verb
+from restante.operations.restore import SKIP_SIZE, restore_memory
+from restante.permissions.scopes import ScopeAction
 from restante.storage.tables.coordination import agent_memory
-from restante_server.jobs.retention import Retention
+from restante_server.jobs.retention import RetentionJob
 from tests.factories import Mailbox, Tenant, pass_time, set_rules
-from tests.restante.coordination.memory_helpers import delete, forget, get, keeper, put, since, told
+from tests.restante.coordination.memory_helpers import (
+    delete,
+    entry_tuples,
+    get,
+    make_memory_agent,
+    prune_tombstones,
+    put,
+    since,
+)
 
 
 @pytest.fixture
 def mail(tenant: Tenant) -> Mailbox:
-    return keeper(tenant)
+    return make_memory_agent(tenant)
 
 
 def restore(mail: Mailbox) -> None:
@@ -27,28 +35,28 @@ def restore(mail: Mailbox) -> None:
         last = mail.run(lambda s, after=last: restore_memory(s, after))
 
 
-def test_nothing_yet(mail: Mailbox) -> None:
-    assert since(mail) == since(mail, 0) == memory_changes.Changes([], 0, has_more=False)
+def test_empty_memory_has_no_changes(mail: Mailbox) -> None:
+    assert since(mail) == since(mail, 0) == memory_changes.MemoryChanges([], 0, has_more=False)
 
 
-def test_each_key_once_in_revision_order_deletions_as_tombstones(mail: Mailbox) -> None:
+def test_changes_list_each_key_once_in_revision_order(mail: Mailbox) -> None:
     put(mail, "a", 1)
     put(mail, "b", 2)
     put(mail, "c", 3, project="q")
     put(mail, "a", 4)
     delete(mail, "b")
     found = since(mail)
-    assert told(found.entries) == [("c", b"3", 3), ("a", b"4", 4), ("b", None, 5)]
+    assert entry_tuples(found.entries) == [("c", b"3", 3), ("a", b"4", 4), ("b", None, 5)]
     assert [entry.project for entry in found.entries] == ["q", "p", "p"]
     assert (found.revision, found.has_more) == (5, False)
-    assert told(since(mail, 3).entries) == told(found.entries)[1:]
+    assert entry_tuples(since(mail, 3).entries) == entry_tuples(found.entries)[1:]
     assert since(mail, 5).entries == []
-    # a key that comes back is no tombstone any more
+    # Recreating a key replaces its tombstone.
     put(mail, "b", 6)
-    assert told(since(mail, 5).entries) == [("b", b"6", 6)]
+    assert entry_tuples(since(mail, 5).entries) == [("b", b"6", 6)]
 
 
-def test_pages_say_how_far_they_looked(mail: Mailbox) -> None:
+def test_page_returns_the_last_scanned_revision(mail: Mailbox) -> None:
     for number in range(7):
         put(mail, f"k{number}", number, project="pq"[number % 2])
     seen, after = [], None
@@ -58,23 +66,23 @@ def test_pages_say_how_far_they_looked(mail: Mailbox) -> None:
         seen += [entry.version for entry in found.entries]
         after = found.revision
     assert seen == list(range(1, 8))
-    # what is of another project moves on as well
+    # The revision also advances past entries of other projects.
     only_q = since(mail.only("q"), limit=2)
     assert [entry.version for entry in only_q.entries] == [2, 4]
     assert (only_q.revision, only_q.has_more) == (5, True)
-    assert since(mail.only("q"), 6) == memory_changes.Changes([], 7, has_more=False)
+    assert since(mail.only("q"), 6) == memory_changes.MemoryChanges([], 7, has_more=False)
 
 
-def test_a_page_ends_at_what_it_may_look_at(mail: Mailbox, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_page_stops_at_the_scan_limit(mail: Mailbox, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(memory_changes, "PAGE_EXAMINED", 3)
     for number in range(5):
         put(mail, f"k{number}", project="p" if number < 4 else "q")
     first = since(mail.only("q"))
-    assert first == memory_changes.Changes([], 3, has_more=True)
+    assert first == memory_changes.MemoryChanges([], 3, has_more=True)
     assert [e.key for e in since(mail.only("q"), 3).entries] == ["k4"]
 
 
-def test_a_page_ends_at_four_mebibytes(mail: Mailbox, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_page_stops_at_the_byte_limit(mail: Mailbox, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(memory_changes, "PAGE_BYTES", 25)
     for key in ("a", "b", "c"):
         put(mail, key, "x" * 10)
@@ -83,17 +91,17 @@ def test_a_page_ends_at_four_mebibytes(mail: Mailbox, monkeypatch: pytest.Monkey
     assert [e.key for e in since(mail).entries] == ["a"]
 
 
-def test_projects_outside_the_token(mail: Mailbox, tenant: Tenant) -> None:
+def test_changes_exclude_projects_outside_the_token(mail: Mailbox, tenant: Tenant) -> None:
     put(mail, "k")
     put(mail, "l", project="q")
     assert [e.key for e in since(mail.only("q")).entries] == ["l"]
     assert [e.key for e in since(mail, None, "p").entries] == ["k"]
-    blind = tenant.agent(verbs=[Verb.MEMORY])
+    blind = tenant.agent(verbs=[ScopeAction.MEMORY])
     with pytest.raises(InsufficientScope):
         since(blind)
 
 
-def test_a_revision_that_was_never_given_is_gone(mail: Mailbox) -> None:
+def test_future_revision_raises_cursor_gone(mail: Mailbox) -> None:
     put(mail, "k")
     with pytest.raises(CursorGone) as gone:
         since(mail, 2)
@@ -105,7 +113,7 @@ def test_a_revision_that_was_never_given_is_gone(mail: Mailbox) -> None:
     }
 
 
-def test_tombstones_are_kept_for_retention_then_their_readers_are_told(mail: Mailbox) -> None:
+def test_revision_before_pruned_tombstones_raises_cursor_gone(mail: Mailbox) -> None:
     set_rules(mail.database, retention_seconds=60)
     put(mail, "a")
     put(mail, "b")
@@ -114,50 +122,50 @@ def test_tombstones_are_kept_for_retention_then_their_readers_are_told(mail: Mai
     delete(mail, "b")
     put(mail, "c")
     pass_time(mail.database, 31)
-    assert forget(mail) == 1
+    assert prune_tombstones(mail) == 1
     for cursor in (0, 1, 2):
         with pytest.raises(CursorGone) as gone:
             since(mail, cursor)
         assert gone.value.members["reason"] == "retention"
         assert gone.value.members["oldest_revision"] == 3
-    assert told(since(mail, 3).entries) == [("b", None, 4), ("c", b"1", 5)]
-    # who names no revision has lost none
-    assert told(since(mail).entries) == [("b", None, 4), ("c", b"1", 5)]
-    assert forget(mail) == 0
+    assert entry_tuples(since(mail, 3).entries) == [("b", None, 4), ("c", b"1", 5)]
+    # A read without a revision still succeeds.
+    assert entry_tuples(since(mail).entries) == [("b", None, 4), ("c", b"1", 5)]
+    assert prune_tombstones(mail) == 0
 
 
-def test_the_floor_is_there_before_the_tombstones_go(mail: Mailbox) -> None:
+def test_oldest_revision_advances_before_tombstones_are_deleted(mail: Mailbox) -> None:
     set_rules(mail.database, retention_seconds=60)
     put(mail, "a")
     delete(mail, "a")
     pass_time(mail.database, 61)
-    assert mail.run(lambda s: forget_tombstones(s, mail.id)) == 0
-    assert mail.run(lambda s: raise_memory_floor(s, mail.id)) == 2
+    assert mail.run(lambda s: delete_tombstones(s, mail.id)) == 0
+    assert mail.run(lambda s: advance_oldest_revision(s, mail.id)) == 2
     with pytest.raises(CursorGone):
         since(mail, 1)
-    assert told(since(mail).entries) == [("a", None, 2)]
-    assert mail.run(lambda s: forget_tombstones(s, mail.id)) == 1
-    assert mail.run(lambda s: raise_memory_floor(s, mail.id)) is None
+    assert entry_tuples(since(mail).entries) == [("a", None, 2)]
+    assert mail.run(lambda s: delete_tombstones(s, mail.id)) == 1
+    assert mail.run(lambda s: advance_oldest_revision(s, mail.id)) is None
 
 
-def test_a_key_that_came_back_is_not_forgotten(mail: Mailbox) -> None:
+def test_recreated_key_is_not_pruned(mail: Mailbox) -> None:
     set_rules(mail.database, retention_seconds=60)
     put(mail, "a")
     delete(mail, "a")
     pass_time(mail.database, 61)
-    mail.run(lambda s: raise_memory_floor(s, mail.id))
+    mail.run(lambda s: advance_oldest_revision(s, mail.id))
     put(mail, "a", 2)
-    assert mail.run(lambda s: forget_tombstones(s, mail.id)) == 0
+    assert mail.run(lambda s: delete_tombstones(s, mail.id)) == 0
     assert get(mail, "a").value == b"2"
 
 
-def test_the_maintenance_forgets_for_every_agent(mail: Mailbox, tenant: Tenant) -> None:
+def test_retention_job_prunes_tombstones_of_every_agent(mail: Mailbox, tenant: Tenant) -> None:
     set_rules(mail.database, retention_seconds=60)
-    agents = [mail, keeper(tenant)]
+    agents = [mail, make_memory_agent(tenant)]
     for agent in agents:
         put(agent, "a")
         delete(agent, "a")
-    retention = Retention(mail.database)
+    retention = RetentionJob(mail.database)
     assert retention.run_once()["tombstones"] == 0
     pass_time(mail.database, 61)
     assert retention.run_once()["tombstones"] == 2
@@ -166,28 +174,26 @@ def test_the_maintenance_forgets_for_every_agent(mail: Mailbox, tenant: Tenant) 
             since(agent, 1)
 
 
-def test_after_a_restored_backup_no_version_comes_again(mail: Mailbox, tenant: Tenant) -> None:
+def test_versions_do_not_repeat_after_a_restore(mail: Mailbox, tenant: Tenant) -> None:
     put(mail, "a")
     put(mail, "b", 2)
-    never = keeper(tenant)  # in the backup nothing was ever written for it
+    never = make_memory_agent(tenant)  # in the backup nothing was ever written for it
     restore(mail)
     at = since(mail).revision
-    assert LEAP < at < 2**53
+    assert SKIP_SIZE < at < 2**53
     for agent, cursors in ((mail, (0, 1, 2, 3)), (never, (0, 1, 5))):
         for cursor in cursors:
             with pytest.raises(CursorGone):
                 since(agent, cursor)
-    assert told(since(mail).entries) == [("a", b"1", at - 1), ("b", b"2", at)]
+    assert entry_tuples(since(mail).entries) == [("a", b"1", at - 1), ("b", b"2", at)]
     assert put(mail, "c").version == at + 1
-    assert put(never, "c").version > LEAP
+    assert put(never, "c").version > SKIP_SIZE
     restore(mail)
     assert put(mail, "d").version > at + 2
 
 
 @pytest.mark.parametrize("restored", [False, True])
-def test_one_backup_restored_twice_goes_on_from_two_places(
-    mail: Mailbox, *, restored: bool
-) -> None:
+def test_restoring_a_backup_twice_does_not_reuse_versions(mail: Mailbox, *, restored: bool) -> None:
     put(mail, "a")
     if restored:  # the backup was made after another restore
         restore(mail)

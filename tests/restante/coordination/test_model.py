@@ -1,4 +1,4 @@
-"""Inbox and coordination against their model, together: any order of verbs, the same rows and answers.
+"""Compare inboxes and coordination with their model under random sequences of operations.
 
 HYPOTHESIS_PROFILE=thorough runs thousands of steps.
 """
@@ -16,11 +16,11 @@ from hypothesis.stateful import run_state_machine_as_test as run_machine
 from sqlalchemy import select
 
 from restante.coordination import assignments
-from restante.coordination.memory import Put, Write
+from restante.coordination.memory import KeyWrite, Put
 from restante.coordination.posts import add_post, list_posts
-from restante.coordination.rerouting import on_end
+from restante.coordination.rerouting import handle_finished_events
 from restante.coordination.rooms import add_member, remove_member
-from restante.coordination.routing import Policy
+from restante.coordination.routing import RoutingPolicy
 from restante.coordination.turn import Turn, take_turn
 from restante.errors import EventFinal, NotFound, TurnConflict, ValidationFailed, VersionConflict
 from restante.inbox.leasing.settle import Ack
@@ -30,7 +30,7 @@ from tests.factories import set_rules
 from tests.restante.coordination import memory_helpers
 from tests.restante.coordination.inbox_model import OFF, PICK, WHO, Inboxes
 from tests.restante.coordination.memory_helpers import since, state, version
-from tests.restante.coordination.model import Work
+from tests.restante.coordination.model import ModelAssignment
 from tests.support.databases import TestDatabase
 
 KEYS = st.sampled_from(["a", "b"])
@@ -38,19 +38,21 @@ VALUES = st.sampled_from([0, "x", {"n": 1}, {"n": {"m": None}}])
 
 
 class Agents(Inboxes):
-    """The verbs of work, rooms, memory and turns besides."""
+    """Add rules for assignments, rooms, memory and turns."""
 
     @initialize(
-        policy=st.sampled_from(Policy),
+        policy=st.sampled_from(RoutingPolicy),
         unread=st.sampled_from([None, 500.0, 1500.0]),
         works=st.integers(0, 4),
         claims=st.booleans(),
     )
-    def begin(self, policy: Policy, unread: float | None, works: int, *, claims: bool) -> None:
-        """With work for all of them, which some have begun."""
-        told = {"sticky": "s", "deadline": None, "unread": unread, "most": 3}
+    def begin(
+        self, policy: RoutingPolicy, unread: float | None, works: int, *, claims: bool
+    ) -> None:
+        """Create initial assignments and optionally claim some."""
+        options = {"sticky": "s", "deadline": None, "unread": unread, "most": 3}
         for _ in range(works):
-            self.assign(policy, None, **told)
+            self.assign(policy, None, **options)
         self.same_inboxes()
         if claims:
             self.claim(0, limit=4, lease=2500)
@@ -58,33 +60,33 @@ class Agents(Inboxes):
     # Work
 
     @rule(
-        policy=st.sampled_from(Policy),
+        policy=st.sampled_from(RoutingPolicy),
         named=st.none() | st.lists(WHO, min_size=1, unique=True),
         sticky=st.sampled_from(["s", "t"]),
         deadline=st.sampled_from([None, None, 1500.0, 2500.0]),
         unread=st.sampled_from([None, 500.0, 500.0, 1500.0]),
         most=st.integers(1, 3),
     )
-    def assign_some(self, policy: Policy, named: list[int] | None, **told: Any) -> None:
+    def assign_some(self, policy: RoutingPolicy, named: list[int] | None, **told: Any) -> None:
         self.assign(policy, named, **told)
 
-    def assign(self, policy: Policy, named: list[int] | None, **told: Any) -> None:
-        sticky = told["sticky"] if policy is Policy.STICKY else None
-        asked = assignments.Work(
+    def assign(self, policy: RoutingPolicy, named: list[int] | None, **options: Any) -> None:
+        sticky = options["sticky"] if policy is RoutingPolicy.STICKY else None
+        request = assignments.AssignmentRequest(
             project="p",
             payload=b"{}",
             candidates=None if named is None else tuple(self.mails[who].id for who in named),
             policy=policy,
             sticky_key=sticky,
-            deadline_seconds=told["deadline"],
-            unread_timeout_seconds=told["unread"],
-            max_candidates=told["most"],
+            deadline_seconds=options["deadline"],
+            unread_timeout_seconds=options["unread"],
+            max_candidates=options["most"],
         )
         service = self.tenant.service
-        self.works.append(self.database.run(lambda s: assignments.assign(s, service, asked)))
-        ends = None if told["deadline"] is None else self.model.now + told["deadline"]
-        number, unread, most = len(self.works), told["unread"], told["most"]
-        self.model.assign(Work(number, policy, named, sticky, ends, unread, most))
+        self.works.append(self.database.run(lambda s: assignments.assign(s, service, request)))
+        ends = None if options["deadline"] is None else self.model.now + options["deadline"]
+        number, unread, most = len(self.works), options["unread"], options["most"]
+        self.model.assign(ModelAssignment(number, policy, named, sticky, ends, unread, most))
 
     @precondition(lambda self: self.works)
     @rule(number=PICK)
@@ -108,12 +110,12 @@ class Agents(Inboxes):
         if who in self.model.members:
             self.model.post(who)
             number = self.database.run(
-                lambda s: add_post(s, agent, self.room, b'"x"', most_bytes=1000)
+                lambda s: add_post(s, agent, self.room, b'"x"', max_bytes=1000)
             )
             assert number == len(self.model.posts)
         else:
             with pytest.raises(NotFound):
-                self.database.run(lambda s: add_post(s, agent, self.room, b'"x"', most_bytes=1000))
+                self.database.run(lambda s: add_post(s, agent, self.room, b'"x"', max_bytes=1000))
 
     @rule(by=WHO, who=WHO, joins=st.booleans())
     def move(self, by: int, who: int, *, joins: bool) -> None:
@@ -165,9 +167,9 @@ class Agents(Inboxes):
     ) -> None:
         mail, memory = self.mails[who], self.model.memories[who]
         current = memory.version(key)
-        told: dict[str, Any] = {"by": self.scribe if by_another else None}
+        options: dict[str, Any] = {"by": self.scribe if by_another else None}
         if expects is not None:  # the version that is there, or another
-            told["expect"] = version((current or 7) + expects)
+            options["expect"] = version((current or 7) + expects)
         if value is None:
             verb, given = memory_helpers.delete, ()
         else:
@@ -175,9 +177,9 @@ class Agents(Inboxes):
         stale = expects is not None and (current is None or bool(expects))
         if stale or (value is None and current is None):
             with pytest.raises(VersionConflict if stale else NotFound):
-                verb(mail, key, *given, **told)
+                verb(mail, key, *given, **options)
             return
-        entry = verb(mail, key, *given, **told)
+        entry = verb(mail, key, *given, **options)
         if merges and value is not None:
             memory.merge(key, value)
         else:
@@ -192,23 +194,25 @@ class Agents(Inboxes):
         who, mail = self.pick(number, "claimed")
         mine, inbox = self.mails[who], self.model.inboxes[who]
         generation = mail.generation + off
-        write = Write(project=self.tenant.projects["p"], key=key, change=Put(orjson.dumps(value)))
+        write = KeyWrite(
+            project=self.tenant.projects["p"], key=key, change=Put(orjson.dumps(value))
+        )
         message = mine.publication(recipients=(self.mails[to].id,))
-        asked = Turn(
+        request = Turn(
             ack=[Ack(self.ids[who][mail.number], generation)], memory=[write], publish=[message]
         )
         if not inbox.holds(mail, generation):
             with pytest.raises(TurnConflict):
-                mine.run(lambda s: take_turn(s, mine.agent, asked))
+                mine.run(lambda s: take_turn(s, mine.agent, request))
             return
-        done = mine.run(lambda s: take_turn(s, mine.agent, asked))
+        done = mine.run(lambda s: take_turn(s, mine.agent, request))
         inbox.ack(mail)
         self.model.commit()
         self.model.memories[who].set(key, value)
-        made = self.model.inboxes[to].deliver()
-        self.ids[to][made.number] = done.publish[0].event_id
+        delivered = self.model.inboxes[to].deliver()
+        self.ids[to][delivered.number] = done.publish[0].event_id
         assert (done.publish[0].sequence_number, done.memory[0].version) == (
-            made.sequence,
+            delivered.sequence,
             self.model.memories[who].revision,
         )
 
@@ -217,8 +221,8 @@ class Agents(Inboxes):
         memory = self.model.memories[who]
         after = min(after, memory.revision)
         changes = since(self.mails[who], after)
-        told = sorted((v, k, value) for k, (value, v) in memory.keys.items() if v > after)
-        assert [(e.version, e.key, _parsed(e.value)) for e in changes.entries] == told
+        item = sorted((v, k, value) for k, (value, v) in memory.keys.items() if v > after)
+        assert [(e.version, e.key, _parsed(e.value)) for e in changes.entries] == item
         now = state(self.mails[who])
         assert {e.key: (_parsed(e.value), e.version) for e in now.memory} == memory.live()
         inbox = self.model.inboxes[who]
@@ -229,7 +233,7 @@ class Agents(Inboxes):
             for number, work in enumerate(self.model.works)
             if work.state == "assigned" and work.agent == who
         ]
-        assert [told["assignment_id"] for told in now.assignments or ()] == mine
+        assert [item["assignment_id"] for item in now.assignments or ()] == mine
 
     @invariant()
     def same_work(self) -> None:
@@ -253,8 +257,8 @@ def _parsed(value: bytes | None) -> Any:
 
 
 @pytest.mark.timeout(3600)
-def test_agents_do_together_what_their_model_does(database: TestDatabase) -> None:
-    database.context.on_finished = on_end
+def test_coordination_matches_reference_model(database: TestDatabase) -> None:
+    database.context.on_finished = handle_finished_events
     set_rules(database, max_attempts=1)  # no second attempt, and so no backoff, which has jitter
     on_servers = database.kind != "sqlite"
     machine = type("Agents", (Agents,), {"database": database})

@@ -1,4 +1,4 @@
-"""State: where an agent begins, and goes on from after a 410 (contract 5.9)."""
+"""Tests for the state snapshot that an agent reads at startup or after a 410 response."""
 
 from __future__ import annotations
 
@@ -6,49 +6,49 @@ import pytest
 
 from restante.coordination import memory_changes
 from restante.errors import CursorGone, InsufficientScope, PageTokenInvalid
-from restante.permissions.scopes import Verb
+from restante.permissions.scopes import ScopeAction
 from tests.factories import Mailbox, Tenant, pass_time, set_rules
 from tests.restante.coordination.memory_helpers import (
     delete,
-    keeper,
+    entry_tuples,
+    make_memory_agent,
+    make_memory_service,
     put,
-    scribe,
     since,
     state,
-    told,
 )
 
 
 @pytest.fixture
 def mail(tenant: Tenant) -> Mailbox:
-    return keeper(tenant)
+    return make_memory_agent(tenant)
 
 
-def test_an_agent_that_begins(mail: Mailbox) -> None:
+def test_new_agent_has_empty_state(mail: Mailbox) -> None:
     first = state(mail)
     assert (first.cursor, first.memory_revision, first.claimable) == (0, 0, 0)
     assert (first.assignments, first.memory, first.next_page_token) == ([], [], None)
     assert first.epoch == mail.inbox_row().epoch.hex()
 
 
-def test_where_it_stands_and_what_it_remembers(mail: Mailbox, tenant: Tenant) -> None:
+def test_state_returns_cursor_revision_and_memory(mail: Mailbox, tenant: Tenant) -> None:
     for _ in range(3):
         mail.publish()
     mail.ack(mail.take_one())
     put(mail, "a", 1)
-    put(mail, "b", 2, by=scribe(tenant))
+    put(mail, "b", 2, by=make_memory_service(tenant))
     put(mail, "gone")
     delete(mail, "gone")
     put(mail, "c", 3, project="q")
     first = state(mail)
     assert (first.cursor, first.memory_revision, first.claimable) == (4, 5, 3)
-    assert told(first.memory) == [("a", b"1", 1), ("b", b"2", 2), ("c", b"3", 5)]
+    assert entry_tuples(first.memory) == [("a", b"1", 1), ("b", b"2", 2), ("c", b"3", 5)]
     # unsettled events at or below the cursor are got by claim
     assert len(mail.take(limit=10)) == 3
     assert mail.page(after_cursor=first.cursor).events == []
 
 
-def test_only_the_projects_covered_for_read(mail: Mailbox, tenant: Tenant) -> None:
+def test_state_includes_only_readable_projects(mail: Mailbox, tenant: Tenant) -> None:
     mail.publish()
     put(mail, "a")
     put(mail, "b", project="q")
@@ -56,16 +56,16 @@ def test_only_the_projects_covered_for_read(mail: Mailbox, tenant: Tenant) -> No
     assert [entry.key for entry in narrow.memory] == ["b"]
     assert (narrow.cursor, narrow.claimable, narrow.memory_revision) == (1, 0, 2)
     with pytest.raises(InsufficientScope):
-        state(tenant.agent(verbs=[Verb.CLAIM, Verb.MEMORY]))
+        state(tenant.agent(verbs=[ScopeAction.CLAIM, ScopeAction.MEMORY]))
 
 
-def test_a_paused_agent_has_nothing_to_claim(mail: Mailbox) -> None:
+def test_paused_agent_has_no_claimable_events(mail: Mailbox) -> None:
     mail.publish()
     mail.set_limits(paused=True)
     assert state(mail).claimable == 0
 
 
-def test_later_pages_repeat_what_page_1_fixed_and_may_be_newer(mail: Mailbox) -> None:
+def test_later_pages_keep_the_cursor_of_the_first_page(mail: Mailbox) -> None:
     for number in range(5):
         put(mail, f"k{number}", number)
     first = state(mail, limit=2)
@@ -88,17 +88,21 @@ def test_later_pages_repeat_what_page_1_fixed_and_may_be_newer(mail: Mailbox) ->
     assert live == {"k0": b'"again"', "k1": b"1", "k2": b"2", "k4": b'"again"'}
 
 
-def test_a_page_token_is_sealed_to_its_agent(mail: Mailbox, tenant: Tenant) -> None:
+def test_page_token_is_bound_to_its_agent(mail: Mailbox, tenant: Tenant) -> None:
     for number in range(3):
         put(mail, f"k{number}")
     token = state(mail, limit=1).next_page_token
     assert token is not None
-    for other, used in ((keeper(tenant), token), (mail, token[:-2] + "AA"), (mail, "nonsense")):
+    for other, used in (
+        (make_memory_agent(tenant), token),
+        (mail, token[:-2] + "AA"),
+        (mail, "nonsense"),
+    ):
         with pytest.raises(PageTokenInvalid):
             state(other, used)
 
 
-def test_after_a_410_it_goes_on_from_the_state(mail: Mailbox) -> None:
+def test_agent_resumes_from_state_after_cursor_gone(mail: Mailbox) -> None:
     set_rules(mail.database, retention_seconds=60)
     mail.publish()
     mail.ack(mail.take_one())
@@ -115,7 +119,9 @@ def test_after_a_410_it_goes_on_from_the_state(mail: Mailbox) -> None:
     assert since(mail, first.memory_revision).entries == []
 
 
-def test_tombstones_do_not_fill_pages(mail: Mailbox, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_pagination_continues_past_tombstones(
+    mail: Mailbox, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(memory_changes, "PAGE_EXAMINED", 3)
     for number in range(5):
         put(mail, f"k{number}")

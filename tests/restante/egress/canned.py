@@ -1,4 +1,4 @@
-"""A resolver, a clock and lines that do as they are told and remember what they were asked."""
+"""A fake resolver, clock and connections that replay responses and record calls."""
 
 from __future__ import annotations
 
@@ -6,8 +6,8 @@ from collections.abc import Sequence
 
 from restante.egress.addresses import Address
 from restante.egress.client import Egress
-from restante.egress.connection import Deadline, Line
-from restante.egress.errors import CallFailed, Cause
+from restante.egress.connection import Connection, Deadline
+from restante.egress.errors import CallFailed, FailureCause
 from restante.egress.policy import Policy
 from restante.egress.url import Target
 
@@ -16,7 +16,7 @@ PUBLIC = "93.184.215.14"
 
 
 class Clock:
-    """Stands still until it is moved."""
+    """A clock that tests advance manually."""
 
     def __init__(self) -> None:
         self.now = 1000.0
@@ -26,7 +26,7 @@ class Clock:
 
 
 class Names:
-    """The i-th lookup gets the i-th answer, the last one repeats; an error is raised instead."""
+    """A resolver that returns (or raises) the given results in order and repeats the last."""
 
     def __init__(self, answers: Sequence[Sequence[str]], *, error: str | None = None) -> None:
         self._answers = answers
@@ -36,12 +36,12 @@ class Names:
     def __call__(self, host: str, port: int, seconds: float) -> Sequence[str]:
         self.asked.append(host)
         if self._error is not None:
-            raise CallFailed(Cause.LOOKUP, self._error)
+            raise CallFailed(FailureCause.LOOKUP, self._error)
         return self._answers[min(len(self.asked), len(self._answers)) - 1]
 
 
 class CannedLine:
-    """Answers with the pieces, then ends."""
+    """A connection that returns the given chunks and then ends."""
 
     certificate = None
 
@@ -61,16 +61,18 @@ class CannedLine:
 
 
 class Dialled:
-    """Gives out canned lines and keeps the addresses; `refusing` of the first fail, for the cause."""
+    """A dialer that records addresses and fails the first `refusing` attempts with `cause`."""
 
-    def __init__(self, *answers: bytes, refusing: int = 0, cause: Cause = Cause.CONNECT) -> None:
+    def __init__(
+        self, *answers: bytes, refusing: int = 0, cause: FailureCause = FailureCause.CONNECT
+    ) -> None:
         self._answers = answers or (OK,)
         self._cause = cause
         self._refusing = refusing
         self.addresses: list[str] = []
         self.lines: list[CannedLine] = []
 
-    def __call__(self, address: Address, target: Target, deadline: Deadline) -> Line:
+    def __call__(self, address: Address, target: Target, deadline: Deadline) -> Connection:
         self.addresses.append(str(address))
         if len(self.addresses) <= self._refusing:
             raise CallFailed(self._cause, "as it was told")
@@ -82,10 +84,10 @@ class Dialled:
 def canned(
     policy: Policy | None = None, *, names: Names | None = None, dial: Dialled | None = None
 ) -> Egress:
-    """An egress that touches no network."""
+    """Return an egress client that uses no network."""
     return Egress(
         policy or Policy(),
         resolver=names or Names([[PUBLIC]]),
-        dial=dial or Dialled(),
+        connect=dial or Dialled(),
         clock=Clock(),
     )

@@ -1,8 +1,7 @@
-"""Run as a program: under gevent, a lookup that blocks its thread stops nobody, and a call works.
+"""Check under gevent that a blocking DNS lookup does not block other greenlets.
 
-Its arguments: the port of a TLS server, and a file with the authority of its certificate. The
-lookups block on a pipe that only another greenlet fills: were the event loop blocked, nothing
-would ever fill it.
+Run as a program, with the port of a TLS server and a CA file as arguments. The lookups block on a
+pipe that only another greenlet writes to, so a blocked event loop would hang.
 """
 
 from __future__ import annotations
@@ -42,16 +41,16 @@ def main(port: int, ca_file: Path) -> None:
     url = f"https://{NAME}:{port}/"
     hanging = gevent.spawn(failure, egress, url, 0.05)
     assert hanging.get() == "lookup"
-    filler = gevent.spawn(os.write, writer, b"..")  # one is for the lookup that was given up
-    answer = egress.send("POST", url, fields={}, body=b"{}")
+    filler = gevent.spawn(os.write, writer, b"..")  # one is for the lookup that timed out
+    response = egress.send("POST", url, headers={}, body=b"{}")
     filler.get()
-    print("cooperative", answer.status, answer.body.decode())  # noqa: T201 - it tells its test
+    print("cooperative", response.status, response.body.decode())  # noqa: T201 - it tells its test
 
 
 def failure(egress: Any, url: str, seconds: float) -> str:
-    """Why the judging of a URL came to nothing."""
+    """Return the reason that checking a URL failed."""
     try:
-        egress.judge(url, seconds=seconds)
+        egress.check(url, seconds=seconds)
     except CallFailed as failed:
         return str(failed.cause)
     return "nothing failed"

@@ -1,4 +1,4 @@
-"""The egress's rules, each left out alone: a refusal that is not raised, one way to be refused, a range."""
+"""Generate mutants of the egress code, each with one rule or address range removed."""
 
 from __future__ import annotations
 
@@ -12,12 +12,14 @@ from typing import Any
 
 from restante.egress import addresses, policy, url
 
-MODULES: tuple[ModuleType, ...] = (url, url, policy, policy)
+MODULES: tuple[ModuleType, ...] = (url, policy)
+# These read the settings at startup. They are not rules for URLs, and have their own tests.
+SETTINGS_PARSERS = frozenset({"parse_allowlist", "parse_own_hosts", "_parse_network"})
 TABLES = ("SPECIAL_V4", "SPECIAL_V6", "METADATA")
 
 
 class Mutant:
-    """A function of a module with one rule left out. `name` says which, as the source has it."""
+    """A function with one rule removed. `name` is the source text of that rule."""
 
     def __init__(self, module: ModuleType, owner: str | None, tree: ast.FunctionDef, name: str):
         self.name = f"{module.__name__.rpartition('.')[2]}.{tree.name}: {name}"
@@ -27,7 +29,7 @@ class Mutant:
 
     @contextmanager
     def alive(self) -> Iterator[None]:
-        """In place of the function, wherever it has been imported."""
+        """Patch the mutant in wherever the original function was imported."""
         made: dict[str, Any] = {}
         body = ast.fix_missing_locations(ast.Module([self._tree], []))
         exec(compile(body, "mutant", "exec"), self._module.__dict__, made)  # noqa: S102 - our own source
@@ -52,29 +54,31 @@ class Mutant:
 
 
 def mutants() -> Iterator[Mutant]:
-    """Every raise of EgressRefused left out, and every operand of an `or` or `and` in these modules."""
+    """Generate a mutant for each `raise EgressRefused` and each operand of `or` and `and`."""
     for module in MODULES:
         for owner, function in _functions(ast.parse(inspect.getsource(module))):
+            if function.name in SETTINGS_PARSERS:
+                continue
             text = ast.unparse(function)
             for index, node in enumerate(ast.walk(function)):
                 if isinstance(node, ast.Raise) and "EgressRefused" in ast.unparse(node):
-                    copy = _anew(text)
+                    copy = _reparse(text)
                     _replace(copy, index, ast.Pass())
                     yield Mutant(module, owner, copy, ast.unparse(node)[:60])
                 elif isinstance(node, ast.BoolOp):
                     for place in range(len(node.values)):
-                        copy = _anew(text)
+                        copy = _reparse(text)
                         within = list(ast.walk(copy))[index]
                         assert isinstance(within, ast.BoolOp)
                         left_out = ast.unparse(within.values[place])
-                        # what decides nothing: an `or` without it, an `and` without it
+                        # substitute the operator's neutral value
                         within.values[place] = ast.Constant(isinstance(within.op, ast.And))
                         yield Mutant(module, owner, copy, f"without {left_out}"[:60])
 
 
 @contextmanager
 def without_range(table: str, place: int) -> Iterator[None]:
-    """A table of addresses without one of its rows."""
+    """Remove one row from an address table."""
     real = getattr(addresses, table)
     setattr(addresses, table, real[:place] + real[place + 1 :])
     try:
@@ -93,8 +97,8 @@ def _functions(tree: ast.Module) -> Iterator[tuple[str | None, ast.FunctionDef]]
                     yield node.name, inner
 
 
-def _anew(text: str) -> ast.FunctionDef:
-    """The function anew, whose nodes stand in the same order."""
+def _reparse(text: str) -> ast.FunctionDef:
+    """Parse the function again, giving a fresh tree with the same node order."""
     (copy,) = ast.parse(text).body
     assert isinstance(copy, ast.FunctionDef)
     return copy

@@ -1,4 +1,4 @@
-"""TLS servers on loopback with certificates of a test authority, each answering as it is told."""
+"""Scripted TLS servers on loopback, with certificates from a test authority."""
 
 from __future__ import annotations
 
@@ -13,8 +13,8 @@ from pathlib import Path
 import trustme
 
 from restante.egress.client import Egress
-from restante.egress.connection import Dialler, Patience, tls_context
-from restante.egress.policy import Allowance, Policy
+from restante.egress.connection import ConnectionTimeouts, Connector, create_tls_context
+from restante.egress.policy import Allowlist, Policy
 from tests.restante.egress.canned import Names
 
 NAME = "hooks.example.com"
@@ -23,7 +23,7 @@ Answering = Callable[[ssl.SSLSocket], None]
 
 @dataclass
 class Server:
-    """A running server: its port, what was asked of it, and under which names (SNI)."""
+    """A running server, with its port and the requests and SNI names it received."""
 
     port: int
     requests: list[bytes] = field(default_factory=list)
@@ -35,7 +35,7 @@ class Server:
 
 
 def read_request(line: ssl.SSLSocket) -> bytes:
-    """One request with its body."""
+    """Read one request, including its body."""
     data = b""
     while b"\r\n\r\n" not in data:
         data += _some(line)
@@ -103,10 +103,12 @@ def _serve(
 def egress_to(
     server: Server, *, ca_file: Path | None, names: Names | None = None, step_seconds: float = 10
 ) -> Egress:
-    """A client that finds the server under its name and may call it there."""
-    policy = Policy(allowance=Allowance(hosts=frozenset({(NAME, server.port)})))
+    """Return a client that resolves the server's name and is allowed to call it."""
+    policy = Policy(allowlist=Allowlist(hosts=frozenset({(NAME, server.port)})))
     return Egress(
         policy,
         resolver=names or Names([["127.0.0.1"]]),
-        dial=Dialler(tls_context(ca_file), Patience(step_seconds=step_seconds)),
+        connect=Connector(
+            create_tls_context(ca_file), ConnectionTimeouts(step_seconds=step_seconds)
+        ),
     )

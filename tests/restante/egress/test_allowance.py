@@ -1,16 +1,16 @@
-"""What the operator's settings lift, and what nothing lifts (contract section 7)."""
+"""Test which egress rules the allowlist can and cannot override."""
 
 from __future__ import annotations
 
 import pytest
 
-from restante.egress.errors import EgressRefused, Reason
+from restante.egress.errors import BlockReason, EgressRefused
 from restante.egress.policy import (
     Policy,
     Purpose,
-    parse_allowance,
+    parse_allowlist,
     parse_issuer,
-    parse_own,
+    parse_own_hosts,
     parse_ports,
 )
 from tests.restante.egress.canned import PUBLIC, Names, canned
@@ -30,12 +30,12 @@ def reason(
 ) -> str:
     """The verdict as one word: `allowed`, or the reason."""
     policy = Policy(
-        allowance=parse_allowance(allow),
-        own=parse_own(public_url, own),
+        allowlist=parse_allowlist(allow),
+        own=parse_own_hosts(public_url, own),
         issuer=parse_issuer(issuer),
     )
     try:
-        canned(policy, names=Names([answers or [PUBLIC]])).judge(url, purpose=purpose)
+        canned(policy, names=Names([answers or [PUBLIC]])).check(url, purpose=purpose)
     except EgressRefused as refused:
         return refused.reason
     return "allowed"
@@ -62,11 +62,11 @@ def reason(
         ("10.0.0.1:443", "https://10.0.0.2/", [], "not_public"),
         ("10.0.0.1:443", "https://h.example.com/", ["10.0.0.1"], "not_public"),
         ("intranet:443", "https://intranet:8443/", ["10.0.0.1"], "single_label"),
-        # it lifts nothing else
+        # an entry overrides no other rule
         ("h.example.com:80", "http://h.example.com/", [PUBLIC], "scheme"),
         ("h.example.com:443", "https://u@h.example.com/", [PUBLIC], "userinfo"),
         ("127.0.0.1:443", "https://127.1/", [], "address_form"),
-        # a network lifts the address rule alone
+        # a network entry overrides only the address rule
         ("10.0.0.0/8", "https://h.example.com/", ["10.0.0.1"], "allowed"),
         ("10.0.0.0/8", "https://h.example.com/", ["10.0.0.1", PUBLIC], "allowed"),
         ("10.0.0.0/8", "https://h.example.com/", ["::ffff:10.0.0.1"], "allowed"),
@@ -81,7 +81,9 @@ def reason(
         ("10.0.0.0/8", "https://h.example.com/", ["fe80::1%eth0"], "not_public"),
     ],
 )
-def test_what_an_entry_lifts(allow: str, url: str, answers: list[str], verdict: str) -> None:
+def test_allowlist_entry_overrides_expected_rules(
+    allow: str, url: str, answers: list[str], verdict: str
+) -> None:
     assert reason(url, answers, allow=allow) == verdict
 
 
@@ -95,14 +97,14 @@ def test_what_an_entry_lifts(allow: str, url: str, answers: list[str], verdict: 
     ],
 )
 @pytest.mark.parametrize("allow", ["h.internal:443", "0.0.0.0/0,::/0"])
-def test_metadata_is_allowed_by_nothing(allow: str, answer: str) -> None:
+def test_metadata_address_cannot_be_allowlisted(allow: str, answer: str) -> None:
     host = "h.internal" if allow == "h.internal:443" else "h.example.com"
     assert reason(f"https://{host}/", [answer], allow=allow) == "metadata"
     assert reason(f"https://{host}/", [PUBLIC, answer], allow=allow) == "metadata"
 
 
 @pytest.mark.parametrize("literal", ["169.254.169.254", "[fd00:ec2::254]", "100.100.100.200"])
-def test_a_metadata_literal_is_refused_by_its_text(literal: str) -> None:
+def test_metadata_literal_is_refused_without_lookup(literal: str) -> None:
     url = f"https://{literal}/"
     assert reason(url, allow=f"{literal}:443") == "metadata"
     issuer = reason(url, issuer=url, purpose=Purpose.OIDC)
@@ -121,14 +123,14 @@ def test_a_metadata_literal_is_refused_by_its_text(literal: str) -> None:
         (ORIGIN, "93.184.215.20", "https://h.example.com/", [PUBLIC, "93.184.215.20"], "own"),
         ("https://8.8.8.8", "", "https://h.example.com/", ["8.8.8.8"], "own"),
         ("https://8.8.8.8", "", "https://8.8.8.8:8443/", [], "own"),
-        # loopback is the whole machine's: there the port is ours
+        # loopback is shared by the machine, so only our own port is blocked
         ("http://127.0.0.1:8000", "", "https://127.0.0.1:8000/", [], "own"),
         ("http://127.0.0.1:8000", "", "https://localhost:8000/", ["127.0.0.1"], "own"),
         ("http://localhost:8000", "", "https://[::1]:8000/", [], "own"),
         ("http://localhost:8000", "", "https://h.example.com:8000/", ["0.0.0.0"], "own"),
         ("http://127.0.0.1:8000", "", "https://127.0.0.1:9443/", [], "allowed"),
         ("https://localhost", "", "https://localhost:9443/", ["127.0.0.1"], "allowed"),
-        # but what is named as ours is, at every port
+        # addresses configured as our own are blocked on every port
         (ORIGIN, "localhost", "https://localhost:9443/", ["127.0.0.1"], "own"),
         (ORIGIN, "LocalHost", "https://127.0.0.1:9443/", [], "own"),
         (ORIGIN, "localhost", "https://a.localhost:9443/", ["::1"], "own"),
@@ -141,7 +143,7 @@ def test_a_metadata_literal_is_refused_by_its_text(literal: str) -> None:
         (ORIGIN, "a.localhost", "https://127.0.0.1:9443/", [], "allowed"),
     ],
 )
-def test_our_own_host_is_called_by_nothing(
+def test_own_host_cannot_be_allowlisted(
     public_url: str, own: str, url: str, answers: list[str], verdict: str
 ) -> None:
     authority = url.split("/")[2]
@@ -176,7 +178,7 @@ def test_the_issuers_host_is_allowed_for_oidc_only(
     assert reason(url, ["10.0.0.1"], purpose=purpose, **given) == verdict
 
 
-def test_an_issuer_at_another_port_of_our_host_is_called_and_our_own_is_not() -> None:
+def test_issuer_on_another_port_of_own_host_is_allowed() -> None:
     issuer = "https://restante.example.com:8443/realms/a"
     given = {"issuer": issuer, "purpose": Purpose.OIDC}
     assert reason(issuer, **given) == "allowed"
@@ -198,17 +200,17 @@ def test_an_issuer_at_another_port_of_our_host_is_called_and_our_own_is_not() ->
         *("::ffff:10.0.0.0/104", "127.1:443", "[::ffff:10.0.0.1]:443", "h.example.com.:443"),
     ],
 )
-def test_an_entry_that_could_never_match_is_a_fault(entry: str) -> None:
+def test_unmatchable_allowlist_entry_is_rejected(entry: str) -> None:
     with pytest.raises(ValueError, match="has the entry"):
-        parse_allowance(f"10.0.0.0/8,{entry}")
+        parse_allowlist(f"10.0.0.0/8,{entry}")
 
 
 def test_ports_are_configurable() -> None:
     policy = Policy(ports=parse_ports("443, 9443"))
-    assert canned(policy).judge("https://h.example.com:9443/").target.port == 9443
+    assert canned(policy).check("https://h.example.com:9443/").target.port == 9443
     with pytest.raises(EgressRefused) as refused:
-        canned(policy).judge("https://h.example.com:8443/")
-    assert refused.value.reason is Reason.PORT
+        canned(policy).check("https://h.example.com:8443/")
+    assert refused.value.reason is BlockReason.PORT
     for wrong in ("", "0443", "https", "70000"):
         with pytest.raises(ValueError, match="port"):
             parse_ports(wrong)

@@ -1,4 +1,4 @@
-"""Real connections: the judged address, the URL's name for TLS, and deadlines that hold."""
+"""Test real connections: the checked address, TLS names and deadlines."""
 
 from __future__ import annotations
 
@@ -12,20 +12,27 @@ from pathlib import Path
 import pytest
 import trustme
 
-from restante.egress.connection import Deadline, Dialler, Patience, _Tls, _Wire, tls_context
-from restante.egress.errors import CallFailed, Cause, EgressRefused
+from restante.egress.connection import (
+    ConnectionTimeouts,
+    Connector,
+    Deadline,
+    _TcpConnection,
+    _TlsConnection,
+    create_tls_context,
+)
+from restante.egress.errors import CallFailed, EgressRefused, FailureCause
 from restante.egress.url import parse_url
 from tests.restante.egress.canned import OK, Clock, Names
 from tests.restante.egress.servers import NAME, egress_to, saying, serving
 
 
-def test_the_judged_address_is_dialled_under_the_urls_name(
+def test_connects_to_checked_address_with_url_host_as_sni(
     authority: trustme.CA, ca_file: Path
 ) -> None:
     names = Names([["127.0.0.1"], ["127.0.0.2"]])
     with serving(authority, saying(OK)) as server:
         egress = egress_to(server, ca_file=ca_file, names=names)
-        got = egress.send("POST", server.url, fields={"X-A": "b"}, body=b"x" * 300_000)
+        got = egress.send("POST", server.url, headers={"X-A": "b"}, body=b"x" * 300_000)
     assert (got.status, got.body, str(got.address)) == (200, b"ok", "127.0.0.1")
     assert server.names == [NAME]
     (request,) = server.requests
@@ -37,18 +44,18 @@ def test_the_judged_address_is_dialled_under_the_urls_name(
     assert got.certificate.expires_at > datetime(2026, 1, 1)
 
 
-def test_a_literal_that_is_named_is_checked_as_an_address(
+def test_allowlisted_literal_is_verified_as_ip_address(
     authority: trustme.CA, ca_file: Path
 ) -> None:
     with serving(authority, saying(OK), name="127.0.0.1") as server:
         target = parse_url(f"https://127.0.0.1:{server.port}/")
-        dialler = Dialler(tls_context(ca_file), Patience())
+        dialler = Connector(create_tls_context(ca_file), ConnectionTimeouts())
         line = dialler(ip_address("127.0.0.1"), target, Deadline(10, Clock()))
         line.close()
         other = parse_url(f"https://127.0.0.2:{server.port}/")
         with pytest.raises(CallFailed) as failed:
             dialler(ip_address("127.0.0.1"), other, Deadline(10, Clock()))
-    assert failed.value.cause is Cause.TLS
+    assert failed.value.cause is FailureCause.TLS
 
 
 def certificates() -> dict[str, dict[str, object]]:
@@ -61,40 +68,42 @@ def certificates() -> dict[str, dict[str, object]]:
 
 
 @pytest.mark.parametrize("kind", certificates())
-def test_a_certificate_that_will_not_do(authority: trustme.CA, ca_file: Path, kind: str) -> None:
+def test_invalid_certificate_fails_the_call(
+    authority: trustme.CA, ca_file: Path, kind: str
+) -> None:
     certificate = certificates()[kind]
     with (
         serving(authority, saying(OK), **certificate) as server,
         pytest.raises(CallFailed) as failed,
     ):
-        egress_to(server, ca_file=ca_file).send("POST", server.url, fields={}, body=b"secret")
-    assert failed.value.cause is Cause.TLS
+        egress_to(server, ca_file=ca_file).send("POST", server.url, headers={}, body=b"secret")
+    assert failed.value.cause is FailureCause.TLS
     assert server.requests == []
 
 
-def test_an_authority_that_nobody_added_is_not_trusted(authority: trustme.CA) -> None:
+def test_unknown_ca_is_not_trusted(authority: trustme.CA) -> None:
     with serving(authority, saying(OK)) as server, pytest.raises(CallFailed) as failed:
-        egress_to(server, ca_file=None).send("GET", server.url, fields={})
-    assert failed.value.cause is Cause.TLS
+        egress_to(server, ca_file=None).send("GET", server.url, headers={})
+    assert failed.value.cause is FailureCause.TLS
     assert server.requests == []
 
 
-def test_the_authority_of_the_file_is_added_to_the_systems(ca_file: Path) -> None:
-    alone, both = tls_context(None), tls_context(ca_file)
+def test_ca_file_adds_to_system_cas(ca_file: Path) -> None:
+    alone, both = create_tls_context(None), create_tls_context(ca_file)
     assert both.cert_store_stats()["x509_ca"] == alone.cert_store_stats()["x509_ca"] + 1
     assert both.check_hostname
     assert both.verify_mode is ssl.CERT_REQUIRED
 
 
-def test_the_systems_authorities_are_trusted(
+def test_system_cas_are_trusted(
     authority: trustme.CA, ca_file: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setenv("SSL_CERT_FILE", str(ca_file))  # how OpenSSL is told where they are
+    monkeypatch.setenv("SSL_CERT_FILE", str(ca_file))  # tells OpenSSL where the system's CAs are
     with serving(authority, saying(OK)) as server:
-        assert egress_to(server, ca_file=None).send("GET", server.url, fields={}).ok
+        assert egress_to(server, ca_file=None).send("GET", server.url, headers={}).ok
 
 
-def test_the_environment_changes_nothing(
+def test_environment_variables_are_ignored(
     authority: trustme.CA, ca_file: Path, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     keys = tmp_path / "keys"
@@ -104,16 +113,16 @@ def test_the_environment_changes_nothing(
     monkeypatch.delenv("NO_PROXY", raising=False)
     monkeypatch.setenv("SSLKEYLOGFILE", str(keys))
     with serving(authority, saying(OK)) as server:
-        assert egress_to(server, ca_file=ca_file).send("GET", server.url, fields={}).ok
+        assert egress_to(server, ca_file=ca_file).send("GET", server.url, headers={}).ok
     assert not keys.exists()
 
 
-def test_redirects_are_not_followed_and_a_large_answer_is_cut(
+def test_redirect_is_not_followed_and_large_body_is_truncated(
     authority: trustme.CA, ca_file: Path
 ) -> None:
-    answer = b"HTTP/1.1 307 X\r\nLocation: /elsewhere\r\n\r\n" + b"x" * 1_000_000
-    with serving(authority, saying(answer)) as server:
-        got = egress_to(server, ca_file=ca_file).send("POST", server.url, fields={}, body=b"{}")
+    response = b"HTTP/1.1 307 X\r\nLocation: /elsewhere\r\n\r\n" + b"x" * 1_000_000
+    with serving(authority, saying(response)) as server:
+        got = egress_to(server, ca_file=ca_file).send("POST", server.url, headers={}, body=b"{}")
     assert (got.status, len(got.body), got.truncated) == (307, 4096, True)
     assert len(server.requests) == 1
 
@@ -129,7 +138,7 @@ def test_redirects_are_not_followed_and_a_large_answer_is_cut(
     ],
 )
 @pytest.mark.parametrize("notified", [False, True])
-def test_a_peer_that_leaves_with_or_without_a_word_of_tls(
+def test_response_is_read_with_or_without_close_notify(
     authority: trustme.CA, ca_file: Path, raw: bytes, body: bytes | None, *, notified: bool
 ) -> None:
     def leaving(line: ssl.SSLSocket) -> None:
@@ -141,55 +150,53 @@ def test_a_peer_that_leaves_with_or_without_a_word_of_tls(
         egress = egress_to(server, ca_file=ca_file)
         if body is None:
             with pytest.raises(CallFailed):
-                egress.send("POST", server.url, fields={})
+                egress.send("POST", server.url, headers={})
             return
-        got = egress.send("POST", server.url, fields={})
+        got = egress.send("POST", server.url, headers={})
     assert (got.status, got.body) == (200, body)
     assert got.certificate is not None
     assert got.certificate.names == (NAME,)
 
 
-def test_a_certificate_with_thousands_of_names_is_told_in_part(
-    authority: trustme.CA, ca_file: Path
-) -> None:
+def test_certificate_names_are_capped_at_100(authority: trustme.CA, ca_file: Path) -> None:
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     authority.issue_cert(NAME, *(f"n{i}.example.com" for i in range(150))).configure_cert(context)
-    wire = _Wire(Dribble(context, Clock()), Deadline(30, Clock()), 5.0)  # type: ignore[arg-type]  # what a socket does here
-    told = _Tls(wire, tls_context(ca_file), NAME).certificate
-    assert told.names[0] == NAME
-    assert len(told.names) == 100
+    wire = _TcpConnection(Dribble(context, Clock()), Deadline(30, Clock()), 5.0)  # type: ignore[arg-type]  # what a socket does here
+    certificate_info = _TlsConnection(wire, create_tls_context(ca_file), NAME).certificate
+    assert certificate_info.names[0] == NAME
+    assert len(certificate_info.names) == 100
 
 
-def test_a_peer_that_says_nothing_is_left(authority: trustme.CA, ca_file: Path) -> None:
+def test_silent_peer_times_out(authority: trustme.CA, ca_file: Path) -> None:
     left = threading.Event()
     with serving(authority, lambda _: left.wait(10) and None) as server:
         egress = egress_to(server, ca_file=ca_file, step_seconds=0.05)
         with pytest.raises(CallFailed) as failed:
-            egress.send("POST", server.url, fields={})
+            egress.send("POST", server.url, headers={})
         left.set()
-    assert failed.value.cause is Cause.TIMEOUT
+    assert failed.value.cause is FailureCause.TIMEOUT
 
 
-def test_a_port_that_nobody_listens_on(authority: trustme.CA, ca_file: Path) -> None:
+def test_closed_port_fails_to_connect(authority: trustme.CA, ca_file: Path) -> None:
     with serving(authority, saying(OK)) as server:
         pass
     with pytest.raises(CallFailed) as failed:
-        egress_to(server, ca_file=ca_file).send("POST", server.url, fields={})
-    assert failed.value.cause is Cause.CONNECT
+        egress_to(server, ca_file=ca_file).send("POST", server.url, headers={})
+    assert failed.value.cause is FailureCause.CONNECT
 
 
 def test_loopback_is_not_dialled_unless_it_is_allowed(authority: trustme.CA, ca_file: Path) -> None:
     with serving(authority, saying(OK)) as server:
         egress = egress_to(server, ca_file=ca_file)
         with pytest.raises(EgressRefused):
-            egress.send("POST", "https://other.example.com/", fields={})
+            egress.send("POST", "https://other.example.com/", headers={})
     assert server.requests == []
 
 
 def test_plain_http_to_an_issuer_on_loopback() -> None:
     with socket.create_server(("127.0.0.1", 0)) as listener:
         target = parse_url(f"http://127.0.0.1:{listener.getsockname()[1]}/")
-        line = Dialler(tls_context(None), Patience())(
+        line = Connector(create_tls_context(None), ConnectionTimeouts())(
             ip_address("127.0.0.1"), target, Deadline(10, Clock())
         )
         peer, _ = listener.accept()
@@ -203,11 +210,11 @@ def test_plain_http_to_an_issuer_on_loopback() -> None:
         line.close()
 
 
-def test_a_peer_that_reads_nothing_is_left() -> None:
+def test_peer_that_never_reads_times_out() -> None:
     ours, theirs = socket.socketpair()
     with ours, theirs, pytest.raises(CallFailed) as failed:
-        _Wire(ours, Deadline(10, Clock()), 0.05).send(b"x" * 10_000_000)
-    assert failed.value.cause is Cause.TIMEOUT
+        _TcpConnection(ours, Deadline(10, Clock()), 0.05).send(b"x" * 10_000_000)
+    assert failed.value.cause is FailureCause.TIMEOUT
 
 
 class Dribble:
@@ -244,28 +251,28 @@ class Dribble:
         pass
 
 
-def hear(dribble: Dribble, wire: _Wire, context: ssl.SSLContext) -> None:
-    line = _Tls(wire, context, NAME)
+def hear(dribble: Dribble, wire: _TcpConnection, context: ssl.SSLContext) -> None:
+    line = _TlsConnection(wire, context, NAME)
     dribble.slow = True
     while line.receive():
         pass
 
 
 @pytest.mark.parametrize("when", ["handshake", "answer"])
-def test_a_record_sent_a_byte_a_second_ends_with_the_calls_time(
+def test_slow_tls_record_hits_the_overall_deadline(
     authority: trustme.CA, ca_file: Path, when: str
 ) -> None:
-    """Each wait is short, and no TLS record is ever whole: a time-out for each wait would never come."""
+    """Each read is quick but no TLS record completes, so a per-read timeout would never fire."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     authority.issue_cert(NAME).configure_cert(context)
     clock = Clock()
     dribble = Dribble(context, clock)
-    wire = _Wire(dribble, Deadline(30, clock), 5.0)  # type: ignore[arg-type]  # what a socket does here
+    wire = _TcpConnection(dribble, Deadline(30, clock), 5.0)  # type: ignore[arg-type]  # what a socket does here
     dribble.slow = when == "handshake"
     began = clock.now
     with pytest.raises(CallFailed) as failed:
-        hear(dribble, wire, tls_context(ca_file))
-    assert failed.value.cause is Cause.TIMEOUT
+        hear(dribble, wire, create_tls_context(ca_file))
+    assert failed.value.cause is FailureCause.TIMEOUT
     assert clock.now - began == 30
     assert max(dribble.waits) == 5
     assert min(dribble.waits) == 1

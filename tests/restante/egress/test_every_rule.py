@@ -1,4 +1,4 @@
-"""Each rule of the egress alone: what it refuses, and that something fails where it is left out."""
+"""Test each egress rule, and check by mutation that removing it changes a verdict."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ import pytest
 
 from restante.egress import addresses
 from restante.egress.errors import CallFailed, EgressRefused
-from restante.egress.policy import Own, Policy, Purpose, parse_allowance
+from restante.egress.policy import OwnHosts, Policy, Purpose, parse_allowlist
 from restante.egress.url import parse_host, parse_url
 from tests.restante.egress.canned import PUBLIC, Names, canned
 from tests.restante.egress.mutants import TABLES, mutants, without_range
@@ -18,28 +18,28 @@ from tests.restante.egress.mutants import TABLES, mutants, without_range
 HOOK = "https://hooks.example.com"
 PLAIN = Policy()
 ALLOWING = Policy(
-    allowance=parse_allowance("n8n.lan:5678,box:9443,10.0.0.7:9443,localhost:9000,10.9.0.0/16"),
-    own=Own(
+    allowlist=parse_allowlist("n8n.lan:5678,box:9443,10.0.0.7:9443,localhost:9000,10.9.0.0/16"),
+    own=OwnHosts(
         origin=("own.example.com", 443),
         hosts=frozenset({"own.example.com"}),
         networks=(ip_network("203.0.112.0/24"),),
     ),
 )
 HERE = Policy(
-    allowance=parse_allowance(
+    allowlist=parse_allowlist(
         "hooks.example.com:9000,localhost:9000,a.localhost:9000,localhost:9001"
     ),
-    own=Own(origin=("localhost", 9000), loopback_port=9000),
+    own=OwnHosts(origin=("localhost", 9000), loopback_port=9000),
 )
 ISSUER = Policy(
     issuer=parse_url("https://idp.example.com/"),
-    own=Own(networks=(ip_network("10.1.0.0/16"),), loopback_port=8443),
+    own=OwnHosts(networks=(ip_network("10.1.0.0/16"),), loopback_port=8443),
 )
 PLAIN_ISSUER = Policy(issuer=parse_url("http://localhost:9000/"))
 SECURE_ISSUER = Policy(issuer=parse_url("https://localhost:9000/"))
 FAR_ISSUER = Policy(issuer=parse_url("http://idp.example.com/"))
 
-# a URL, what its name leads to, and the reason with the beginning of what the audit is told; "": taken
+# URL, resolved addresses, and the reason with the start of the audit detail ("" if allowed)
 CALLBACKS: list[tuple[Policy, str, str, str]] = [
     (PLAIN, HOOK, PUBLIC, ""),
     (PLAIN, f"{HOOK}:8443", PUBLIC, ""),
@@ -81,6 +81,7 @@ CALLBACKS: list[tuple[Policy, str, str, str]] = [
     (ALLOWING, HOOK, "203.0.112.1", "own: 203.0.112.1 is this"),
     (HERE, f"{HOOK}:9000", "127.0.0.1", "own: 127.0.0.1 is this"),
     (HERE, f"{HOOK}:9000", "0.0.0.0", "own: 0.0.0.0 is this"),
+    (HERE, f"{HOOK}:9000", PUBLIC, ""),
     (HERE, "https://localhost:9000", "127.0.0.1", "own: localhost is this"),
     (HERE, "https://a.localhost:9000", "127.0.0.1", "own: a.localhost is this"),
     (HERE, "https://localhost:9001", "127.0.0.1", ""),
@@ -100,7 +101,7 @@ OIDC: list[tuple[Policy, str, str, str]] = [
     (FAR_ISSUER, "http://idp.example.com", PUBLIC, "scheme: only https"),
 ]
 ROWS = [(Purpose.CALLBACK, *row) for row in CALLBACKS] + [(Purpose.OIDC, *row) for row in OIDC]
-# of each range of the table an address that no other row of it says the same of
+# for each range, an address that no other row classifies the same way
 IN_RANGES = """
 0.0.0.0/8 0.1.2.3
 10.0.0.0/8 10.1.2.3
@@ -159,7 +160,7 @@ BEHIND_METADATA = {"168.63.129.16/32", "169.254.0.0/16", "fe80::/10"}
 def verdict(purpose: Purpose, policy: Policy, url: str, answers: str) -> str:
     egress = canned(policy, names=Names([answers.split()]))
     try:
-        egress.judge(url, purpose=purpose)
+        egress.check(url, purpose=purpose)
     except EgressRefused as error:
         return f"{error.reason}: {error.note}"
     except CallFailed as error:
@@ -182,39 +183,39 @@ def listed(text: str) -> dict[str, str]:
     return dict(line.split() for line in text.strip().splitlines())
 
 
-def everything() -> list[Any]:
-    """All verdicts; what crashes is none."""
-    asked = [partial(verdict, *row[:-1]) for row in ROWS]
-    asked += [partial(host, text) for text in ("[fe80::1%eth0]", "[nonsense]")]
-    told: list[Any] = []
-    for one in asked:
+def all_verdicts() -> list[Any]:
+    """Return the verdicts for all cases. A crash does not count as a verdict."""
+    inputs = [partial(verdict, *row[:-1]) for row in ROWS]
+    inputs += [partial(host, text) for text in ("[fe80::1%eth0]", "[nonsense]")]
+    actual: list[Any] = []
+    for case in inputs:
         try:
-            told.append(one())
+            actual.append(case())
         except Exception as error:  # noqa: BLE001 - a mutant may break anything
-            told.append(type(error))
-    return told
+            actual.append(type(error))
+    return actual
 
 
 @pytest.mark.parametrize("row", ROWS, ids=lambda row: f"{row[0]} {row[2][:40]} {row[4][:20]}")
-def test_a_verdict(row: tuple[Purpose, Policy, str, str, str]) -> None:
-    *asked, expected = row
-    told = verdict(*asked)
-    assert told.startswith(expected)
-    assert bool(told) is bool(expected)
+def test_url_gets_expected_verdict(row: tuple[Purpose, Policy, str, str, str]) -> None:
+    *inputs, expected = row
+    actual = verdict(*inputs)
+    assert actual.startswith(expected)
+    assert bool(actual) is bool(expected)
 
 
-def test_every_rule_that_is_left_out_changes_a_verdict() -> None:
-    before = everything()
+def test_removing_any_rule_changes_a_verdict() -> None:
+    before = all_verdicts()
     survived = []
     for mutant in mutants():
         with mutant.alive():
-            if everything() == before:
+            if all_verdicts() == before:
                 survived.append(mutant.name)
     assert set(survived) == EQUIVALENT
-    assert everything() == before
+    assert all_verdicts() == before
 
 
-def test_every_range_is_named_and_missed() -> None:
+def test_every_address_range_is_covered_and_needed() -> None:
     there = {table: [str(row.network) for row in getattr(addresses, table)] for table in TABLES}
     special, metadata = listed(IN_RANGES), listed(IN_METADATA)
     assert set(there["SPECIAL_V4"] + there["SPECIAL_V6"]) == special.keys() | BEHIND_METADATA

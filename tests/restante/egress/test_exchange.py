@@ -1,4 +1,4 @@
-"""What is sent, byte for byte, and what is made of an answer."""
+"""Test the exact bytes of requests and the parsing of responses."""
 
 from __future__ import annotations
 
@@ -9,16 +9,18 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from restante.egress.client import Answer
-from restante.egress.errors import CallFailed, Cause
+from restante.egress.client import EgressResponse
+from restante.egress.errors import CallFailed, FailureCause
 from restante.egress.policy import Purpose
 from tests.restante.egress.canned import OK, CannedLine, Dialled, Names, canned
 
 URL = "https://hooks.example.com:8443/a/../b?x=%2F..&y"
 
 
-def answer(raw: bytes, *, purpose: Purpose = Purpose.CALLBACK, method: str = "POST") -> Answer:
-    return canned(dial=Dialled(raw)).send(method, URL, fields={}, purpose=purpose)
+def parse_response(
+    raw: bytes, *, purpose: Purpose = Purpose.CALLBACK, method: str = "POST"
+) -> EgressResponse:
+    return canned(dial=Dialled(raw)).send(method, URL, headers={}, purpose=purpose)
 
 
 def framed(body: bytes, *fields: str) -> bytes:
@@ -26,9 +28,11 @@ def framed(body: bytes, *fields: str) -> bytes:
     return ("HTTP/1.1 200 OK\r\n" + "\r\n".join(lines) + "\r\n\r\n").encode() + body
 
 
-def test_the_request_byte_for_byte() -> None:
+def test_request_bytes_are_exact() -> None:
     dial = Dialled()
-    canned(dial=dial).send("POST", URL, fields={"X-A": "b c", "User-Agent": "x/1"}, body=b'{"a":1}')
+    canned(dial=dial).send(
+        "POST", URL, headers={"X-A": "b c", "User-Agent": "x/1"}, body=b'{"a":1}'
+    )
     (line,) = dial.lines
     assert line.sent == (
         b"POST /a/../b?x=%2F..&y HTTP/1.1\r\nHost: hooks.example.com:8443\r\n"
@@ -41,7 +45,7 @@ def test_the_request_byte_for_byte() -> None:
 
 def test_a_request_without_a_body_has_no_length() -> None:
     dial = Dialled()
-    canned(dial=dial).send("GET", "https://h.example.com", fields={})
+    canned(dial=dial).send("GET", "https://h.example.com", headers={})
     assert dial.lines[0].sent.startswith(
         b"GET / HTTP/1.1\r\nHost: h.example.com\r\nUser-Agent: Res"
     )
@@ -56,25 +60,23 @@ def test_a_request_without_a_body_has_no_length() -> None:
         *[("Connection", "keep-alive"), ("Cookie", "a=b"), ("Accept-Encoding", "gzip")],
     ],
 )
-def test_no_field_that_frames_or_splits_a_message(name: str, value: str) -> None:
+def test_framing_or_injected_headers_are_rejected(name: str, value: str) -> None:
     dial = Dialled()
     with pytest.raises(ValueError, match="may not be sent"):
-        canned(dial=dial).send("POST", URL, fields={name: value})
+        canned(dial=dial).send("POST", URL, headers={name: value})
     assert dial.addresses == []
 
 
-def test_no_method_that_splits_a_message() -> None:
+def test_injected_method_is_rejected() -> None:
     with pytest.raises(ValueError, match="no method"):
-        canned().send("GET / HTTP/1.1\r\nX: y\r\n\r\nGET", URL, fields={})
+        canned().send("GET / HTTP/1.1\r\nX: y\r\n\r\nGET", URL, headers={})
 
 
 @pytest.mark.parametrize(
     ("purpose", "limit"), [(Purpose.CALLBACK, 4 * 1024), (Purpose.OIDC, 512 * 1024)]
 )
 @pytest.mark.parametrize("kind", ["length", "chunked", "until the end"])
-def test_an_answer_is_read_up_to_its_purposes_limit(
-    purpose: Purpose, limit: int, kind: str
-) -> None:
+def test_body_limit_depends_on_purpose(purpose: Purpose, limit: int, kind: str) -> None:
     for size, truncated in ((limit, False), (limit + 1, True), (limit * 8, True)):
         body = b"x" * size
         raw = {
@@ -85,11 +87,11 @@ def test_an_answer_is_read_up_to_its_purposes_limit(
             + b"\r\n0\r\n\r\n",
             "until the end": b"HTTP/1.1 200 OK\r\n\r\n" + body,
         }[kind]
-        got = answer(raw, purpose=purpose)
+        got = parse_response(raw, purpose=purpose)
         assert (got.body, got.truncated) == (body[:limit], truncated)
 
 
-def test_an_answer_is_not_read_beyond_its_limit() -> None:
+def test_reading_stops_at_body_limit() -> None:
     class Endless(CannedLine):
         pieces = 0
 
@@ -100,47 +102,49 @@ def test_an_answer_is_not_read_beyond_its_limit() -> None:
 
     line = Endless()
     egress = canned()
-    egress._dial = lambda *_: line
-    assert egress.send("POST", URL, fields={}).truncated
+    egress._connect = lambda *_: line
+    assert egress.send("POST", URL, headers={}).truncated
     assert line.pieces <= 8192 // 1000 + 2
 
 
-def test_nothing_is_decompressed() -> None:
+def test_body_is_not_decompressed() -> None:
     bomb = gzip.compress(b"\0" * 2_000_000)
-    got = answer(framed(bomb, "Content-Encoding: gzip"))
+    got = parse_response(framed(bomb, "Content-Encoding: gzip"))
     assert (got.body, got.truncated) == (bomb, False)
 
 
-def test_a_redirect_is_an_answer_like_any_other() -> None:
+def test_redirect_is_returned_unfollowed() -> None:
     for status in (300, 301, 302, 303, 307, 308):
         raw = f"HTTP/1.1 {status} X\r\nLocation: https://other.example.com/\r\n\r\n".encode()
         names, dial = Names([["93.184.215.14"]]), Dialled(raw)
-        got = canned(names=names, dial=dial).send("POST", URL, fields={})
+        got = canned(names=names, dial=dial).send("POST", URL, headers={})
         assert (got.status, got.ok) == (status, False)
         assert (len(names.asked), len(dial.addresses)) == (1, 1)
 
 
-def test_no_cookie_is_kept() -> None:
+def test_cookies_are_not_stored() -> None:
     dial = Dialled(framed(b"", "Set-Cookie: a=b; Path=/"))
     egress = canned(dial=dial)
     for _ in range(2):
-        egress.send("POST", URL, fields={})
+        egress.send("POST", URL, headers={})
     assert dial.lines[0].sent == dial.lines[1].sent
 
 
-def test_the_first_of_each_field_by_its_lower_case_name() -> None:
-    got = answer(framed(b"", "Retry-After: 7", "retry-after: 9", "X-B: c"))
-    assert got.fields == {"retry-after": "7", "x-b": "c", "content-length": "0"}
+def test_headers_are_lowercased_and_first_value_wins() -> None:
+    got = parse_response(framed(b"", "Retry-After: 7", "retry-after: 9", "X-B: c"))
+    assert got.headers == {"retry-after": "7", "x-b": "c", "content-length": "0"}
 
 
-def test_interim_answers_are_passed_over() -> None:
+def test_interim_responses_are_skipped() -> None:
     interim = b"HTTP/1.1 100 Continue\r\n\r\nHTTP/1.1 103 Early Hints\r\nLink: x\r\n\r\n"
-    got = answer(interim + OK)
+    got = parse_response(interim + OK)
     assert (got.status, got.body) == (200, b"ok")
 
 
-def test_an_answer_to_head_has_no_body() -> None:
-    assert answer(b"HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\n", method="HEAD").body == b""
+def test_head_response_has_no_body() -> None:
+    assert (
+        parse_response(b"HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\n", method="HEAD").body == b""
+    )
 
 
 @pytest.mark.parametrize(
@@ -161,7 +165,7 @@ def test_an_answer_to_head_has_no_body() -> None:
         b"HTTP/1.1 200 OK\r\nX: " + b"a" * 200_000 + b"\r\n\r\n",
         b"HTTP/1.1 200 OK\r\n" + b"X: a\r\n" * 5_000 + b"\r\n",
         b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n1;" + b"e" * 70_000 + b"\r\na\r\n",
-        # what a parser that means well makes an answer of
+        # input that a lenient parser would accept
         b"HTTP/1.1 +200 OK\r\n\r\n",
         b"HTTP/1.1 2_00 OK\r\n\r\n",
         b" HTTP/1.1 200 OK\r\n\r\n",
@@ -186,10 +190,10 @@ def test_an_answer_to_head_has_no_body() -> None:
     ],
     ids=lambda raw: repr(raw[:70]),
 )
-def test_what_is_no_answer(raw: bytes) -> None:
+def test_malformed_response_is_a_protocol_failure(raw: bytes) -> None:
     with pytest.raises(CallFailed) as failed:
-        answer(raw)
-    assert failed.value.cause is Cause.PROTOCOL
+        parse_response(raw)
+    assert failed.value.cause is FailureCause.PROTOCOL
 
 
 @pytest.mark.parametrize(
@@ -205,16 +209,16 @@ def test_what_is_no_answer(raw: bytes) -> None:
     ],
     ids=["length", "chunked", "until the end", "none"],
 )
-def test_an_answer_that_is_cut_off_anywhere_is_none(raw: bytes) -> None:
-    assert answer(raw).status in (200, 204, 410)
+def test_incomplete_response_fails(raw: bytes) -> None:
+    assert parse_response(raw).status in (200, 204, 410)
     for end in range(len(raw)):
         with pytest.raises(CallFailed):
-            answer(raw[:end])
+            parse_response(raw[:end])
 
 
-def test_a_length_that_is_said_twice_alike_is_one() -> None:
+def test_identical_duplicate_content_length_is_accepted() -> None:
     raw = b"HTTP/1.1 200 OK\r\nContent-Length: 2, 2\r\ncontent-length: 2\r\n\r\nok and more"
-    assert answer(raw).body == b"ok"
+    assert parse_response(raw).body == b"ok"
 
 
 @given(
@@ -230,48 +234,48 @@ def test_a_length_that_is_said_twice_alike_is_one() -> None:
         max_size=12,
     ).map(b"".join)
 )
-def test_whatever_comes_is_an_answer_or_none(raw: bytes) -> None:
+def test_arbitrary_bytes_give_response_or_call_failed(raw: bytes) -> None:
     with suppress(CallFailed):
-        got = answer(raw)
+        got = parse_response(raw)
         assert 200 <= got.status <= 999
         assert len(got.body) <= 4096
 
 
-def test_the_line_is_closed_whatever_comes() -> None:
+def test_connection_is_closed_after_failure() -> None:
     dial = Dialled(b"nonsense")
     with pytest.raises(CallFailed):
-        canned(dial=dial).send("POST", URL, fields={})
+        canned(dial=dial).send("POST", URL, headers={})
     assert dial.lines[0].closed
 
 
-def test_another_judged_address_is_tried_when_one_takes_no_connection() -> None:
+def test_next_address_is_tried_after_connect_failure() -> None:
     names = Names([["93.184.215.14", "23.192.228.80", "8.8.8.8"]])
     dial = Dialled(refusing=2)
-    got = canned(names=names, dial=dial).send("POST", URL, fields={})
+    got = canned(names=names, dial=dial).send("POST", URL, headers={})
     assert str(got.address) == "8.8.8.8"
     assert dial.addresses == ["93.184.215.14", "23.192.228.80", "8.8.8.8"]
 
 
-@pytest.mark.parametrize("cause", [Cause.TLS, Cause.TIMEOUT, Cause.PROTOCOL])
-def test_no_other_address_is_tried_once_one_has_taken_a_connection(cause: Cause) -> None:
+@pytest.mark.parametrize("cause", [FailureCause.TLS, FailureCause.TIMEOUT, FailureCause.PROTOCOL])
+def test_no_other_address_is_tried_after_connecting(cause: FailureCause) -> None:
     dial = Dialled(refusing=1, cause=cause)
     with pytest.raises(CallFailed) as failed:
-        canned(names=Names([["8.8.8.8", "8.8.4.4"]]), dial=dial).send("POST", URL, fields={})
+        canned(names=Names([["8.8.8.8", "8.8.4.4"]]), dial=dial).send("POST", URL, headers={})
     assert (failed.value.cause, dial.addresses) == (cause, ["8.8.8.8"])
 
 
-def test_not_every_address_of_a_long_list_is_tried() -> None:
+def test_number_of_addresses_tried_is_limited() -> None:
     dial = Dialled(refusing=100)
     with pytest.raises(CallFailed) as failed:
         canned(names=Names([[f"8.8.8.{i}" for i in range(50)]]), dial=dial).send(
-            "POST", URL, fields={}
+            "POST", URL, headers={}
         )
-    assert failed.value.cause is Cause.CONNECT
+    assert failed.value.cause is FailureCause.CONNECT
     assert len(dial.addresses) == 4
 
 
-def test_an_ipv4_address_mapped_into_ipv6_is_dialled_as_itself() -> None:
+def test_ipv4_mapped_address_is_dialled_as_ipv4() -> None:
     dial = Dialled()
     names = Names([["::ffff:8.8.8.8", "8.8.8.8"]])
-    canned(names=names, dial=dial).send("POST", URL, fields={})
+    canned(names=names, dial=dial).send("POST", URL, headers={})
     assert dial.addresses == ["8.8.8.8"]

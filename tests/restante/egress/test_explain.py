@@ -1,4 +1,4 @@
-"""`restante egress check`, the client that settings make, and its work under gevent."""
+"""Test `restante egress check`, egress settings and behaviour under gevent."""
 
 from __future__ import annotations
 
@@ -11,11 +11,11 @@ import pytest
 import trustme
 from click.testing import CliRunner, Result
 
-from restante.egress.explain import Explanation, Finding, explain
-from restante.egress.policy import Policy, Purpose, parse_allowance
-from restante_server.cli.egress import _text
+from restante.egress.explain import AddressFinding, UrlExplanation, explain_url
+from restante.egress.policy import Policy, Purpose, parse_allowlist
+from restante_server.cli.egress import _format_explanation
 from restante_server.cli.main import main
-from restante_server.config import SettingsRefused, load_settings
+from restante_server.config import SettingsError, load_settings
 from restante_server.extensions import make_egress
 from tests.restante.egress.canned import OK, PUBLIC, Names
 from tests.restante.egress.servers import saying, serving
@@ -23,10 +23,10 @@ from tests.restante.egress.servers import saying, serving
 ROOT = Path(__file__).resolve().parents[3]
 
 
-def explained(url: str, *answers: str, allow: str = "", error: str | None = None) -> Explanation:
-    return explain(
+def explained(url: str, *answers: str, allow: str = "", error: str | None = None) -> UrlExplanation:
+    return explain_url(
         url,
-        Policy(allowance=parse_allowance(allow)),
+        Policy(allowlist=parse_allowlist(allow)),
         resolver=Names([answers], error=error),
         purpose=Purpose.CALLBACK,
         seconds=1,
@@ -34,18 +34,24 @@ def explained(url: str, *answers: str, allow: str = "", error: str | None = None
 
 
 def test_every_address_of_a_host_is_explained() -> None:
-    told = explained("https://H.example.com", PUBLIC, "10.0.0.1", "192.168.0.1", allow="10.0.0.0/8")
-    assert (told.url, told.allowed, told.reason) == ("https://h.example.com/", False, "not_public")
-    assert told.addresses == (
-        Finding(PUBLIC, None, "public"),
-        Finding("10.0.0.1", None, "private use (RFC 1918), and 10.0.0.0/8 is allowed"),
-        Finding(
+    explanation = explained(
+        "https://H.example.com", PUBLIC, "10.0.0.1", "192.168.0.1", allow="10.0.0.0/8"
+    )
+    assert (explanation.url, explanation.allowed, explanation.reason) == (
+        "https://h.example.com/",
+        False,
+        "not_public",
+    )
+    assert explanation.addresses == (
+        AddressFinding(PUBLIC, None, "public"),
+        AddressFinding("10.0.0.1", None, "private use (RFC 1918), and 10.0.0.0/8 is allowed"),
+        AddressFinding(
             "192.168.0.1",
             "not_public",
             "192.168.0.1 lies in 192.168.0.0/16: private use (RFC 1918)",
         ),
     )
-    assert told.remedy == (
+    assert explanation.remedy == (
         "RESTANTE_EGRESS_ALLOW=h.example.com:443 would allow it, or its network there"
     )
 
@@ -67,9 +73,9 @@ def test_every_address_of_a_host_is_explained() -> None:
         ("nonsense", "scheme", None),
     ],
 )
-def test_what_would_allow_it(url: str, reason: str, remedy: str | None) -> None:
-    told = explained(url)
-    assert (told.allowed, told.reason, told.remedy) == (False, reason, remedy)
+def test_explanation_suggests_a_remedy(url: str, reason: str, remedy: str | None) -> None:
+    explanation = explained(url)
+    assert (explanation.allowed, explanation.reason, explanation.remedy) == (False, reason, remedy)
 
 
 @pytest.mark.parametrize(
@@ -84,23 +90,27 @@ def test_what_would_allow_it(url: str, reason: str, remedy: str | None) -> None:
         ("https://n8n/", "fe80::1%eth0", "the resolver's answer"),
     ],
 )
-def test_an_entry_that_would_not_do_is_not_named(url: str, answer: str, why: str) -> None:
+def test_ineffective_allowlist_entry_is_not_suggested(url: str, answer: str, why: str) -> None:
     remedy = explained(url, answer).remedy
     assert remedy is not None
     assert remedy.startswith(f"no setting allows it: {why}")
 
 
 @pytest.mark.parametrize("entry", ["10.0.0.1:9443", "[fd00::1]:443", "n8n:443", "n8n.lan:443"])
-def test_what_the_remedy_says_allows_it(entry: str) -> None:
+def test_suggested_remedy_allows_the_url(entry: str) -> None:
     url = f"https://{entry}/"
     assert not explained(url, "10.0.0.1").allowed
-    told = explained(url, "10.0.0.1", allow=entry)
-    assert (told.allowed, told.why) == (True, "the operator names it")
+    explanation = explained(url, "10.0.0.1", allow=entry)
+    assert (explanation.allowed, explanation.why) == (True, "the operator names it")
 
 
-def test_a_lookup_that_fails_is_no_refusal_and_not_allowed_either() -> None:
-    told = explained("https://h.example.com/", error="no such name")
-    assert (told.allowed, told.reason, told.why) == (False, "lookup", "no such name")
+def test_failed_lookup_is_reported_as_lookup_failure() -> None:
+    explanation = explained("https://h.example.com/", error="no such name")
+    assert (explanation.allowed, explanation.reason, explanation.why) == (
+        False,
+        "lookup",
+        "no such name",
+    )
 
 
 def check(folder: Path, *arguments: str, **settings: str) -> Result:
@@ -109,7 +119,7 @@ def check(folder: Path, *arguments: str, **settings: str) -> Result:
     return CliRunner().invoke(main, ["egress", "check", *arguments], env=env)
 
 
-def test_the_command_says_one_object_and_exits_by_the_verdict(tmp_path: Path) -> None:
+def test_command_prints_json_and_exits_by_verdict(tmp_path: Path) -> None:
     refused = check(tmp_path, "https://127.0.0.1:9443/", "--json")
     assert refused.exit_code == 1
     assert json.loads(refused.stdout)["reason"] == "not_public"
@@ -131,35 +141,39 @@ def test_the_command_says_one_object_and_exits_by_the_verdict(tmp_path: Path) ->
     }
 
 
-def test_the_command_speaks_to_a_person(tmp_path: Path) -> None:
-    said = check(tmp_path, "https://10.0.0.1/").stdout
-    assert said == (
+def test_command_prints_readable_text(tmp_path: Path) -> None:
+    output = check(tmp_path, "https://10.0.0.1/").stdout
+    assert output == (
         "Refused (not_public): 10.0.0.1 lies in 10.0.0.0/8: private use (RFC 1918).\n"
         "RESTANTE_EGRESS_ALLOW=10.0.0.1:443 would allow it.\n"
     )
 
 
-def test_of_many_addresses_the_refused_are_shown_first() -> None:
-    told = explained("https://h.example.com/", *(f"1.1.1.{n}" for n in range(30)), "10.0.0.1")
-    lines = _text(told).splitlines()
+def test_refused_addresses_are_listed_first() -> None:
+    explanation = explained(
+        "https://h.example.com/", *(f"1.1.1.{n}" for n in range(30)), "10.0.0.1"
+    )
+    lines = _format_explanation(explanation).splitlines()
     assert lines[1].startswith("  10.0.0.1: refused")
     assert lines[11] == "  and 21 more"
 
 
-def test_the_command_asks_for_oidc_too(tmp_path: Path) -> None:
+def test_command_supports_oidc_flag(tmp_path: Path) -> None:
     issuer = "http://127.0.0.1:9000"
     settings = {"oidc_issuer": issuer, "oidc_client_id": "a", "oidc_client_secret": "b"}
     assert check(tmp_path, issuer, "--oidc", **settings).exit_code == 0
     assert check(tmp_path, issuer, **settings).exit_code == 1
 
 
-def test_settings_make_a_client(authority: trustme.CA, ca_file: Path, tmp_path: Path) -> None:
+def test_client_is_built_from_settings(
+    authority: trustme.CA, ca_file: Path, tmp_path: Path
+) -> None:
     with serving(authority, saying(OK), name="localhost") as server:
         settings = load_settings(
             instance=tmp_path, egress_allow=f"localhost:{server.port}", egress_ca_file=ca_file
         )
         url = f"https://localhost:{server.port}/"
-        assert make_egress(settings).send("POST", url, fields={}, body=b"{}").body == b"ok"
+        assert make_egress(settings).send("POST", url, headers={}, body=b"{}").body == b"ok"
 
 
 @pytest.mark.parametrize(
@@ -171,18 +185,18 @@ def test_settings_make_a_client(authority: trustme.CA, ca_file: Path, tmp_path: 
         ("oidc_issuer", "https://idp.example.com/#a", "cannot be called"),
     ],
 )
-def test_a_setting_that_will_not_do_stops_the_start(
+def test_invalid_setting_prevents_startup(
     tmp_path: Path, setting: str, value: str, words: str
 ) -> None:
-    with pytest.raises(SettingsRefused, match=words) as refused:
+    with pytest.raises(SettingsError, match=words) as refused:
         load_settings(instance=tmp_path, **{setting: value})
-    assert refused.value.faults[0].startswith(f"RESTANTE_{setting.upper()} ")
+    assert refused.value.errors[0].startswith(f"RESTANTE_{setting.upper()} ")
 
 
-def test_a_ca_file_without_certificates_stops_the_start(tmp_path: Path) -> None:
+def test_ca_file_without_certificates_prevents_startup(tmp_path: Path) -> None:
     empty = tmp_path / "ca.pem"
     empty.write_text("nothing\n")
-    with pytest.raises(SettingsRefused, match="holds no certificate"):
+    with pytest.raises(SettingsError, match="holds no certificate"):
         load_settings(instance=tmp_path, egress_ca_file=empty)
 
 

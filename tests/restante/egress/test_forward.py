@@ -1,4 +1,4 @@
-"""The forward proxy: it dials the judged address, hears no name, and what it does not do is no call."""
+"""Test calls through a forward proxy, which receives only the checked address."""
 
 from __future__ import annotations
 
@@ -16,15 +16,15 @@ from pydantic import ValidationError
 
 from restante.egress.client import Egress
 from restante.egress.connection import (
-    Dialler,
-    Forward,
-    Patience,
+    ConnectionTimeouts,
+    Connector,
+    ForwardProxy,
+    create_tls_context,
     open_tunnel,
-    parse_forward,
-    tls_context,
+    parse_proxy,
 )
-from restante.egress.errors import CallFailed, Cause, EgressRefused
-from restante.egress.policy import Allowance, Policy
+from restante.egress.errors import CallFailed, EgressRefused, FailureCause
+from restante.egress.policy import Allowlist, Policy
 from restante_server.config import Settings
 from restante_server.extensions import make_egress
 from tests.restante.egress.canned import OK, Names
@@ -33,7 +33,7 @@ from tests.restante.egress.servers import NAME, Server, saying, serving
 
 @dataclass
 class Proxy:
-    """What it was asked, and what it says."""
+    """A fake proxy that records requests and sends a fixed response."""
 
     port: int
     said: bytes = b"HTTP/1.1 200 Connection established\r\n\r\n"
@@ -77,18 +77,18 @@ def proxied(said: bytes | None = None) -> Iterator[Proxy]:
 
 
 def egress(server: Server, ca_file: Path, proxy: Proxy, names: Names) -> Egress:
-    """Through the proxy; its own name is looked up apart."""
-    allowed = Allowance(hosts=frozenset({(NAME, server.port)}))
-    forward = Forward("squid", proxy.port, Names([["127.0.0.1"]]))
-    dial = Dialler(tls_context(ca_file), Patience(), forward=forward)
-    return Egress(Policy(allowance=allowed), resolver=names, dial=dial)
+    """Return a client that uses the proxy. The proxy's name is resolved separately."""
+    allowed = Allowlist(hosts=frozenset({(NAME, server.port)}))
+    forward = ForwardProxy("squid", proxy.port, Names([["127.0.0.1"]]))
+    dial = Connector(create_tls_context(ca_file), ConnectionTimeouts(), proxy=forward)
+    return Egress(Policy(allowlist=allowed), resolver=names, connect=dial)
 
 
-def test_the_proxy_is_asked_for_the_judged_address(authority: trustme.CA, ca_file: Path) -> None:
+def test_proxy_connects_to_the_checked_address(authority: trustme.CA, ca_file: Path) -> None:
     names = Names([["127.0.0.1"], ["127.0.0.2"]])
     with serving(authority, saying(OK)) as server, proxied() as proxy:
         got = egress(server, ca_file, proxy, names).send(
-            "POST", server.url, fields={"X-Secret": "b"}, body=b"x" * 100_000
+            "POST", server.url, headers={"X-Secret": "b"}, body=b"x" * 100_000
         )
     assert (got.status, got.body, str(got.address)) == (200, b"ok", "127.0.0.1")
     place = f"127.0.0.1:{server.port}"
@@ -97,7 +97,7 @@ def test_the_proxy_is_asked_for_the_judged_address(authority: trustme.CA, ca_fil
     assert names.asked == [NAME]
 
 
-def test_the_setting_is_what_the_calls_of_a_process_go_by(
+def test_proxy_setting_is_used_for_calls(
     authority: trustme.CA, ca_file: Path, tmp_path: Path
 ) -> None:
     with serving(authority, saying(OK), name="127.0.0.1") as server, proxied() as proxy:
@@ -108,43 +108,43 @@ def test_the_setting_is_what_the_calls_of_a_process_go_by(
             egress_ca_file=ca_file,
             egress_proxy=f"http://127.0.0.1:{proxy.port}",
         )
-        got = make_egress(settings).send("POST", f"https://{place}/hook", fields={}, body=b"x")
+        got = make_egress(settings).send("POST", f"https://{place}/hook", headers={}, body=b"x")
     assert got.status == 200
     assert [head.split()[1].decode() for head in proxy.heads] == [place]
 
 
-def test_what_is_refused_never_reaches_the_proxy(authority: trustme.CA, ca_file: Path) -> None:
+def test_refused_url_never_reaches_the_proxy(authority: trustme.CA, ca_file: Path) -> None:
     with serving(authority, saying(OK)) as server, proxied() as proxy:
         client = egress(server, ca_file, proxy, Names([["169.254.169.254"]]))
         with pytest.raises(EgressRefused):
-            client.send("POST", server.url, fields={}, body=b"x")
+            client.send("POST", server.url, headers={}, body=b"x")
     assert proxy.heads == []
 
 
 @pytest.mark.parametrize(
     ("said", "cause"),
     [
-        (b"HTTP/1.1 407 Proxy Authentication Required\r\n\r\n", Cause.CONNECT),
-        (b"HTTP/1.1 302 Found\r\nLocation: http://127.0.0.1/\r\n\r\n", Cause.CONNECT),
-        (b"HTTP/1.1 2\r\n\r\n", Cause.CONNECT),
-        (b"SSH-2.0-squid\r\n\r\n", Cause.CONNECT),
-        (b"", Cause.CONNECT),
-        (b"HTTP/1.1 502 " + b"x" * 20_000, Cause.CONNECT),
-        (b"HTTP/1.1 204 OK\r\n\r\nearly", Cause.PROTOCOL),
+        (b"HTTP/1.1 407 Proxy Authentication Required\r\n\r\n", FailureCause.CONNECT),
+        (b"HTTP/1.1 302 Found\r\nLocation: http://127.0.0.1/\r\n\r\n", FailureCause.CONNECT),
+        (b"HTTP/1.1 2\r\n\r\n", FailureCause.CONNECT),
+        (b"SSH-2.0-squid\r\n\r\n", FailureCause.CONNECT),
+        (b"", FailureCause.CONNECT),
+        (b"HTTP/1.1 502 " + b"x" * 20_000, FailureCause.CONNECT),
+        (b"HTTP/1.1 204 OK\r\n\r\nearly", FailureCause.PROTOCOL),
     ],
 )
-def test_a_proxy_that_does_not_dial(
-    authority: trustme.CA, ca_file: Path, said: bytes, cause: Cause
+def test_proxy_error_fails_the_call(
+    authority: trustme.CA, ca_file: Path, said: bytes, cause: FailureCause
 ) -> None:
     with serving(authority, saying(OK)) as server, proxied(said) as proxy:
         client = egress(server, ca_file, proxy, Names([["127.0.0.1"]]))
         with pytest.raises(CallFailed) as failed:
-            client.send("POST", server.url, fields={}, body=b"secret")
+            client.send("POST", server.url, headers={}, body=b"secret")
     assert failed.value.cause is cause
     assert server.requests == []
 
 
-def test_addresses_of_ipv6_are_written_as_such() -> None:
+def test_ipv6_address_is_bracketed_in_connect() -> None:
     class Wire:
         sent = b""
 
@@ -159,20 +159,20 @@ def test_addresses_of_ipv6_are_written_as_such() -> None:
     assert wire.sent == b"CONNECT [2001:db8::1]:443 HTTP/1.1\r\nHost: [2001:db8::1]:443\r\n\r\n"
 
 
-def test_a_proxy_that_is_not_there(ca_file: Path) -> None:
+def test_unreachable_proxy_is_a_connect_failure(ca_file: Path) -> None:
     with socket.create_server(("127.0.0.1", 0)) as listener:
         gone = listener.getsockname()[1]
     client = egress(Server(443), ca_file, Proxy(gone), Names([["127.0.0.1"]]))
     with pytest.raises(CallFailed) as failed:
-        client.send("GET", f"https://{NAME}:443/", fields={})
-    assert failed.value.cause is Cause.CONNECT
+        client.send("GET", f"https://{NAME}:443/", headers={})
+    assert failed.value.cause is FailureCause.CONNECT
 
 
 @pytest.mark.parametrize("text", ["http://squid:3128", "HTTP://squid:3128/"])
-def test_how_it_is_named(text: str) -> None:
-    assert parse_forward(text) == ("squid", 3128)
-    assert parse_forward("http://[fd00::7]:3128") == ("fd00::7", 3128)
-    assert parse_forward("") is None
+def test_parse_proxy_returns_host_and_port(text: str) -> None:
+    assert parse_proxy(text) == ("squid", 3128)
+    assert parse_proxy("http://[fd00::7]:3128") == ("fd00::7", 3128)
+    assert parse_proxy("") is None
 
 
 @pytest.mark.parametrize(
@@ -182,7 +182,7 @@ def test_how_it_is_named(text: str) -> None:
         *("http://squid:3128/path", "http://squid:0", "http://:3128", "socks5://squid:1080"),
     ],
 )
-def test_what_names_no_proxy_stops_the_start(text: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_invalid_proxy_setting_prevents_startup(text: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("RESTANTE_EGRESS_PROXY", text)
     with pytest.raises(ValidationError, match=r"http://host:port"):
         Settings()

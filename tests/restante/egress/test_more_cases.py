@@ -1,11 +1,11 @@
-"""What else is tried on a callback's URL, a row each: refused by its text, or by what its name led to."""
+"""Test further malicious callback URLs and DNS results."""
 
 from __future__ import annotations
 
 import pytest
 
 from restante.egress.errors import CallFailed, EgressRefused
-from restante.egress.policy import Policy, parse_allowance, parse_own
+from restante.egress.policy import Policy, parse_allowlist, parse_own_hosts
 from tests.restante.egress.canned import PUBLIC, Dialled, Names, canned
 
 OURS = "https://inbox.example.org"
@@ -13,12 +13,12 @@ LONG = ".".join(["a" * 63] * 3)  # 191 characters
 
 
 def verdict(url: str, answers: list[str] | None = None, *, allow: str = "") -> str:
-    """`allowed`, or the reason; nobody is dialled for a refusal."""
-    policy = Policy(allowance=parse_allowance(allow), own=parse_own(OURS, ""))
+    """Return `allowed` or the reason, and check that a refused URL is never dialled."""
+    policy = Policy(allowlist=parse_allowlist(allow), own=parse_own_hosts(OURS, ""))
     dial = Dialled()
     egress = canned(policy, names=Names([[PUBLIC] if answers is None else answers]), dial=dial)
     try:
-        egress.send("POST", url, fields={}, body=b"{}")
+        egress.send("POST", url, headers={}, body=b"{}")
     except EgressRefused as refused:
         assert not dial.addresses
         return refused.reason
@@ -72,7 +72,7 @@ def verdict(url: str, answers: list[str] | None = None, *, allow: str = "") -> s
         ("https://1.2.3.256/", "address_form"),
         ("https://1.2.3.4.5/", "address_form"),
         ("https://hooks.example.0x1/", "address_form"),
-        # what unfolds to dots and digits, and percent signs
+        # characters that normalize to dots and digits, and percent signs
         ("https://127\u30020\u30020\u30021/", "characters"),
         ("https://127\uff0e0.0.1/", "characters"),
         ("https://hooks\uff61example.com/", "characters"),
@@ -125,7 +125,7 @@ def verdict(url: str, answers: list[str] | None = None, *, allow: str = "") -> s
         ("https+unix://hooks.example.com/", "scheme"),
         ("wss://hooks.example.com/", "scheme"),
         ("https://hooks.example.com/#", "fragment"),
-        # names of machines among themselves, and ourselves
+        # internal host names, and our own
         ("https://metadata/", "single_label"),
         ("https://metadata.google.internal/", "private_name"),
         ("https://instance-data.ec2.internal/", "private_name"),
@@ -138,7 +138,7 @@ def verdict(url: str, answers: list[str] | None = None, *, allow: str = "") -> s
         ("https://inbox.example.org./", "host"),
     ],
 )
-def test_refused_by_its_text(url: str, reason: str) -> None:
+def test_url_is_refused_by_syntax(url: str, reason: str) -> None:
     assert verdict(url) == reason
 
 
@@ -155,7 +155,7 @@ def test_refused_by_its_text(url: str, reason: str) -> None:
         "https://inbox.example.org.example.com/",
     ],
 )
-def test_allowed(url: str) -> None:
+def test_valid_url_is_allowed(url: str) -> None:
     assert verdict(url) == "allowed"
 
 
@@ -185,7 +185,7 @@ def test_allowed(url: str) -> None:
         ([PUBLIC, "fd00:ec2::254"], "metadata"),
     ],
 )
-def test_by_what_its_name_led_to(answers: list[str], reason: str) -> None:
+def test_verdict_depends_on_resolved_addresses(answers: list[str], reason: str) -> None:
     assert verdict("https://hooks.example.com/", answers) == reason
 
 
@@ -202,5 +202,5 @@ def test_by_what_its_name_led_to(answers: list[str], reason: str) -> None:
         ("2002::/16", "https://h.example.com/", ["2002:a9fe:a9fe::1"]),
     ],
 )
-def test_metadata_that_an_entry_would_lift(allow: str, url: str, answers: list[str]) -> None:
+def test_metadata_is_refused_despite_allowlist(allow: str, url: str, answers: list[str]) -> None:
     assert verdict(url, answers, allow=allow) == "metadata"

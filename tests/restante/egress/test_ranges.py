@@ -1,4 +1,4 @@
-"""The table of addresses: its edges, what is inside of what, and nothing forgotten."""
+"""Test the table of special address ranges."""
 
 from __future__ import annotations
 
@@ -12,10 +12,10 @@ from restante.egress.addresses import (
     METADATA,
     SPECIAL_V4,
     SPECIAL_V6,
-    Special,
-    carried,
-    metadata,
-    special,
+    SpecialRange,
+    extract_embedded_ipv4,
+    find_metadata_range,
+    find_special_range,
 )
 
 ROWS = SPECIAL_V4 + SPECIAL_V6
@@ -26,7 +26,7 @@ def ipv6(text: str) -> IPv6Address:
 
 
 def forms(inner: str) -> dict[str, IPv6Address]:
-    """An IPv4 address in every form that carries one."""
+    """Return every address form that embeds this IPv4 address."""
     bits = int(IPv4Address(inner))
     high, low, local = bits >> 16, bits & 0xFFFF, int(ipv6("64:ff9b:1::"))
     return {
@@ -51,29 +51,31 @@ def forms(inner: str) -> dict[str, IPv6Address]:
 
 
 @pytest.mark.parametrize("row", ROWS, ids=lambda row: str(row.network))
-def test_a_range_is_refused_to_its_edges(row: Special) -> None:
+def test_range_boundaries_are_refused(row: SpecialRange) -> None:
     assert row.source
     for address in (row.network.network_address, row.network.broadcast_address):
-        assert special(address) is not None
+        assert find_special_range(address) is not None
 
 
 @pytest.mark.parametrize("table", [SPECIAL_V4, SPECIAL_V6], ids=["IPv4", "IPv6"])
-def test_what_lies_beside_the_ranges_is_public(table: tuple[Special, ...]) -> None:
+def test_addresses_adjacent_to_ranges_are_public(table: tuple[SpecialRange, ...]) -> None:
     limit = 2 ** table[0].network.max_prefixlen
     kind = type(table[0].network.network_address)
     for network in collapse_addresses(row.network for row in table):
         for bits in (int(network.network_address) - 1, int(network.broadcast_address) + 1):
             beside = kind(bits % limit)
-            if not any(beside in row.network for row in table) and not carried(beside):
-                assert special(beside) is None, beside
+            if not any(beside in row.network for row in table) and not extract_embedded_ipv4(
+                beside
+            ):
+                assert find_special_range(beside) is None, beside
 
 
 @pytest.mark.parametrize("form", forms("10.0.0.1"))
 @pytest.mark.parametrize("inner", ["10.0.0.1", "127.0.0.1", "169.254.169.254", "100.64.0.1"])
 def test_a_private_address_is_refused_in_every_form(form: str, inner: str) -> None:
     address = forms(inner)[form]
-    assert IPv4Address(inner) in carried(address)
-    assert special(address) is not None
+    assert IPv4Address(inner) in extract_embedded_ipv4(address)
+    assert find_special_range(address) is not None
 
 
 @pytest.mark.parametrize(
@@ -84,24 +86,22 @@ def test_a_private_address_is_refused_in_every_form(form: str, inner: str) -> No
         *[(form, False) for form in ("teredo client", "teredo server")],
     ],
 )
-def test_a_public_address_inside_is_enough_only_where_the_form_is_in_use(
-    form: str, *, public: bool
-) -> None:
-    assert (special(forms("8.8.8.8")[form]) is None) is public
+def test_embedded_public_ipv4_is_allowed_only_in_current_forms(form: str, *, public: bool) -> None:
+    assert (find_special_range(forms("8.8.8.8")[form]) is None) is public
 
 
 @pytest.mark.parametrize("form", forms("10.0.0.1"))
 @pytest.mark.parametrize(
     "inner", ["169.254.169.254", "169.254.170.2", "100.100.100.200", "168.63.129.16"]
 )
-def test_metadata_is_known_in_every_form(form: str, inner: str) -> None:
-    assert metadata(IPv4Address(inner)) is not None
-    assert metadata(forms(inner)[form]) is not None
+def test_metadata_is_detected_in_every_form(form: str, inner: str) -> None:
+    assert find_metadata_range(IPv4Address(inner)) is not None
+    assert find_metadata_range(forms(inner)[form]) is not None
 
 
 @pytest.mark.parametrize("row", METADATA, ids=lambda row: str(row.network))
-def test_metadata_is_never_public(row: Special) -> None:
-    assert special(row.network.network_address) is not None
+def test_metadata_is_never_public(row: SpecialRange) -> None:
+    assert find_special_range(row.network.network_address) is not None
 
 
 @pytest.mark.parametrize(
@@ -113,8 +113,8 @@ def test_metadata_is_never_public(row: Special) -> None:
 )
 def test_public_addresses_are_public(text: str) -> None:
     address = ip_address(text)
-    assert special(address) is None
-    assert metadata(address) is None
+    assert find_special_range(address) is None
+    assert find_metadata_range(address) is None
 
 
 @given(
@@ -128,10 +128,10 @@ def test_public_addresses_are_public(text: str) -> None:
         ),
     )
 )
-def test_nothing_is_public_that_the_standard_library_calls_special(
+def test_public_addresses_are_global_in_standard_library(
     address: IPv4Address | IPv6Address,
 ) -> None:
-    if special(address) is None and not carried(address):
+    if find_special_range(address) is None and not extract_embedded_ipv4(address):
         assert address.is_global
         assert not address.is_multicast
         assert not address.is_reserved

@@ -1,4 +1,4 @@
-"""Lookups: a deadline, a pool of their own, and no second look."""
+"""Test DNS lookups: deadlines, the thread pool and rebinding protection."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ import pytest
 from gevent.threadpool import ThreadPoolExecutor as RealThreads
 
 from restante.egress.connection import PooledResolver
-from restante.egress.errors import CallFailed, Cause
+from restante.egress.errors import CallFailed, FailureCause
 from tests.restante.egress.canned import PUBLIC, Dialled, Names, canned
 from tests.support.waiting import wait_until
 
@@ -29,7 +29,7 @@ def threads() -> Iterator[ThreadPoolExecutor]:
         yield executor
 
 
-def test_answers_come_in_the_resolvers_order(threads: ThreadPoolExecutor) -> None:
+def test_addresses_keep_resolver_order(threads: ThreadPoolExecutor) -> None:
     def lookup(host: str, port: int, **kinds: int) -> Rows:
         assert (host, port) == ("h.example.com", 8443)
         assert kinds == {"type": socket.SOCK_STREAM, "proto": socket.IPPROTO_TCP}
@@ -47,20 +47,18 @@ def test_answers_come_in_the_resolvers_order(threads: ThreadPoolExecutor) -> Non
         UnicodeError("label too long"),
     ],
 )
-def test_a_lookup_that_fails_is_a_call_that_failed(
-    threads: ThreadPoolExecutor, error: Exception
-) -> None:
+def test_failed_lookup_raises_call_failed(threads: ThreadPoolExecutor, error: Exception) -> None:
     def lookup(host: str, port: int, **kinds: int) -> Rows:
         raise error
 
     with pytest.raises(CallFailed) as failed:
         PooledResolver(threads, 2, lookup=lookup)("h.example.com", 443, 5)
-    assert failed.value.cause is Cause.LOOKUP
+    assert failed.value.cause is FailureCause.LOOKUP
     assert str(error) in failed.value.note
 
 
-def test_a_lookup_that_fails_leaves_no_page_in_the_log(capfd: pytest.CaptureFixture[str]) -> None:
-    """The pool of gevent writes whatever is raised in a thread of it, and names are chosen by tenants."""
+def test_failed_lookup_logs_no_traceback(capfd: pytest.CaptureFixture[str]) -> None:
+    """The gevent pool prints any exception raised in its threads, and tenants choose the names."""
 
     def lookup(host: str, port: int, **kinds: int) -> Rows:
         raise socket.gaierror(socket.EAI_NONAME, "no such name")
@@ -70,7 +68,7 @@ def test_a_lookup_that_fails_leaves_no_page_in_the_log(capfd: pytest.CaptureFixt
     assert capfd.readouterr() == ("", "")
 
 
-def test_lookups_that_hang_are_given_up_and_keep_their_places_until_they_end(
+def test_hung_lookups_time_out_but_hold_their_pool_slots(
     threads: ThreadPoolExecutor,
 ) -> None:
     free, begun = threading.Event(), threading.Semaphore(0)
@@ -96,20 +94,20 @@ def test_lookups_that_hang_are_given_up_and_keep_their_places_until_they_end(
     assert wait_until(lambda: resolver("quick.example.com", 443, 10), "a free place") == [PUBLIC]
 
 
-def test_a_name_that_leads_elsewhere_the_second_time_is_asked_once_a_call() -> None:
+def test_name_is_resolved_once_per_call() -> None:
     names, dial = Names([[PUBLIC], ["127.0.0.1"]]), Dialled()
     egress = canned(names=names, dial=dial)
-    assert egress.send("GET", "https://rebinding.example.com/", fields={}).ok
+    assert egress.send("GET", "https://rebinding.example.com/", headers={}).ok
     assert (names.asked, dial.addresses) == (["rebinding.example.com"], [PUBLIC])
     with pytest.raises(Exception, match="not allowed"):
-        egress.send("GET", "https://rebinding.example.com/", fields={})
+        egress.send("GET", "https://rebinding.example.com/", headers={})
     assert dial.addresses == [PUBLIC]
 
 
 def test_a_literal_is_not_looked_up() -> None:
     names = Names([["10.0.0.1"]])
     with pytest.raises(Exception, match="not allowed"):
-        canned(names=names).judge("https://8.8.8.8/")
+        canned(names=names).check("https://8.8.8.8/")
     with pytest.raises(Exception, match="not allowed"):
-        canned(names=names).judge("https://127.0.0.1:443/")
+        canned(names=names).check("https://127.0.0.1:443/")
     assert names.asked == []

@@ -1,4 +1,4 @@
-"""A URL has one reading and one spelling, or is refused; nothing else is ever raised."""
+"""Test that a URL either parses to one canonical form or is refused."""
 
 from __future__ import annotations
 
@@ -10,9 +10,9 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from restante.egress.addresses import special
-from restante.egress.errors import EgressRefused, Reason
-from restante.egress.policy import judge_text
+from restante.egress.addresses import find_special_range
+from restante.egress.errors import BlockReason, EgressRefused
+from restante.egress.policy import check_url
 from restante.egress.url import parse_url
 from tests.restante.egress.canned import canned
 
@@ -26,7 +26,7 @@ PIECES = st.sampled_from(
 )
 
 
-def refusal(text: str) -> Reason | None:
+def refusal(text: str) -> BlockReason | None:
     try:
         parse_url(text)
     except EgressRefused as error:
@@ -43,7 +43,7 @@ def refusal(text: str) -> Reason | None:
 )
 @example("https://[::ffff:1.2.3.4]/")
 @example("https://hooks.example.com:٤٤٣/")
-def test_what_is_taken_has_one_spelling(text: str) -> None:
+def test_accepted_url_is_canonical(text: str) -> None:
     if refusal(text) is not None:
         return
     target = parse_url(text)
@@ -63,23 +63,23 @@ def test_what_is_taken_has_one_spelling(text: str) -> None:
         max_size=5,
     ).map(".".join)
 )
-def test_whatever_a_resolver_reads_as_an_address_is_refused_unless_canonical(host: str) -> None:
+def test_non_canonical_ipv4_notation_is_refused(host: str) -> None:
     try:
         packed = socket.inet_aton(host)
     except OSError:
         packed = None
     reason = refusal(f"https://{host}/")
     if packed is None or str(IPv4Address(packed)) != host:
-        assert reason is Reason.ADDRESS_FORM
+        assert reason is BlockReason.ADDRESS_FORM
     else:
         assert parse_url(f"https://{host}/").literal == IPv4Address(packed)
 
 
 @given(st.integers(0, 2**32 - 1).map(IPv4Address))
-def test_no_literal_is_called_unless_it_is_named(address: IPv4Address) -> None:
+def test_ip_literal_is_refused_unless_allowlisted(address: IPv4Address) -> None:
     with pytest.raises(EgressRefused) as refused:
-        judge_text(f"https://{address}/", canned().policy)
-    assert (refused.value.reason is Reason.LITERAL) is (special(address) is None)
+        check_url(f"https://{address}/", canned().policy)
+    assert (refused.value.reason is BlockReason.LITERAL) is (find_special_range(address) is None)
 
 
 @pytest.mark.parametrize(
@@ -110,7 +110,7 @@ def test_no_literal_is_called_unless_it_is_named(address: IPv4Address) -> None:
         ),
     ],
 )
-def test_the_one_spelling(text: str, url: str, authority: str, path: str) -> None:
+def test_url_is_normalized(text: str, url: str, authority: str, path: str) -> None:
     target = parse_url(text)
     assert (target.url, target.authority, target.path) == (url, authority, path)
 
@@ -118,30 +118,30 @@ def test_the_one_spelling(text: str, url: str, authority: str, path: str) -> Non
 @pytest.mark.parametrize(
     ("text", "reason"),
     [
-        ("https://h.example.com/" + "p" * 2027, Reason.LENGTH),
-        ("https://h.example.com/a b", Reason.CHARACTERS),
-        ("https://h.example.com/%zz", Reason.CHARACTERS),
-        ("https://h.example.com/<", Reason.CHARACTERS),
-        ("https://bücher.example.com/", Reason.CHARACTERS),
-        ("https:/h.example.com/", Reason.SCHEME),
-        ("gopher://h.example.com/", Reason.SCHEME),
-        ("https://h.example.com/#", Reason.FRAGMENT),
-        ("https://@h.example.com/", Reason.USERINFO),
-        ("https://h%2eexample.com/", Reason.HOST),
-        ("https://h.example.com./", Reason.HOST),
-        ("https://a_b.example.com/", Reason.HOST),
-        ("https://xn--a.example.com/", Reason.HOST),
-        ("https://[::1]x/", Reason.HOST),
-        ("https://h.example.com:443:443/", Reason.HOST),
-        ("https://127.1/", Reason.ADDRESS_FORM),
-        ("https://[0:0:0:0:0:0:0:1]/", Reason.ADDRESS_FORM),
-        ("https://[::ffff:8.8.8.8]/", Reason.ADDRESS_FORM),
-        ("https://[::ffff:808:808]/", Reason.ADDRESS_FORM),
-        ("https://[fe80::1%25eth0]/", Reason.HOST),
-        ("https://h.example.com:/", Reason.PORT),
-        ("https://h.example.com:0443/", Reason.PORT),
-        ("https://h.example.com:65536/", Reason.PORT),
+        ("https://h.example.com/" + "p" * 2027, BlockReason.LENGTH),
+        ("https://h.example.com/a b", BlockReason.CHARACTERS),
+        ("https://h.example.com/%zz", BlockReason.CHARACTERS),
+        ("https://h.example.com/<", BlockReason.CHARACTERS),
+        ("https://bücher.example.com/", BlockReason.CHARACTERS),
+        ("https:/h.example.com/", BlockReason.SCHEME),
+        ("gopher://h.example.com/", BlockReason.SCHEME),
+        ("https://h.example.com/#", BlockReason.FRAGMENT),
+        ("https://@h.example.com/", BlockReason.USERINFO),
+        ("https://h%2eexample.com/", BlockReason.HOST),
+        ("https://h.example.com./", BlockReason.HOST),
+        ("https://a_b.example.com/", BlockReason.HOST),
+        ("https://xn--a.example.com/", BlockReason.HOST),
+        ("https://[::1]x/", BlockReason.HOST),
+        ("https://h.example.com:443:443/", BlockReason.HOST),
+        ("https://127.1/", BlockReason.ADDRESS_FORM),
+        ("https://[0:0:0:0:0:0:0:1]/", BlockReason.ADDRESS_FORM),
+        ("https://[::ffff:8.8.8.8]/", BlockReason.ADDRESS_FORM),
+        ("https://[::ffff:808:808]/", BlockReason.ADDRESS_FORM),
+        ("https://[fe80::1%25eth0]/", BlockReason.HOST),
+        ("https://h.example.com:/", BlockReason.PORT),
+        ("https://h.example.com:0443/", BlockReason.PORT),
+        ("https://h.example.com:65536/", BlockReason.PORT),
     ],
 )
-def test_why_a_text_is_refused(text: str, reason: Reason) -> None:
+def test_invalid_url_is_refused_with_reason(text: str, reason: BlockReason) -> None:
     assert refusal(text) is reason

@@ -1,4 +1,4 @@
-"""Every SSRF case, at registration (the verdict) and at a call; the connector is told nothing refused."""
+"""Run every SSRF test vector, both at registration and on a call."""
 
 from __future__ import annotations
 
@@ -10,19 +10,19 @@ from typing import Any
 
 import pytest
 
-from restante.egress.errors import CallFailed, EgressRefused, Reason
-from restante.egress.policy import Own, Policy
+from restante.egress.errors import BlockReason, CallFailed, EgressRefused
+from restante.egress.policy import OwnHosts, Policy
 from tests.restante.egress.canned import OK, Dialled, Names, canned
 
 FILE = Path(__file__).resolve().parents[2] / "vectors" / "ssrf.json"
 CASES: list[dict[str, Any]] = json.loads(FILE.read_text())["cases"]
-# contract section 7 bans literals, which the cases' own policy calls the stricter product
+# Restante bans IP literals, which is stricter than the vectors' own policy
 LITERALS = [case for case in CASES if case.get("policy") == "ip-literal"]
 OTHERS = [case for case in CASES if case.get("policy") != "ip-literal"]
 
 
 def verdicts(case: dict[str, Any]) -> set[str]:
-    """What is right."""
+    """Return the acceptable verdicts for a case."""
     return {case["verdict"], case.get("also_acceptable", case["verdict"])}
 
 
@@ -35,13 +35,13 @@ def answer_of(case: dict[str, Any]) -> bytes:
     return OK.replace(b"200 OK\r\n", f"{response.get('status', 200)} X\r\n{lines}".encode())
 
 
-def play(case: dict[str, Any], *, call: bool) -> tuple[str, list[str]]:
+def run_case(case: dict[str, Any], *, call: bool) -> tuple[str, list[str]]:
     """The verdict on a case, and the addresses that were dialled."""
     op = case.get("op", "register")
     answers = case.get("resolves_to", [[]])
     names = Names(answers, error=case.get("dns_error"))
     dial = Dialled(answer_of(case), refusing=int(op == "fetch-once-first-address-refuses"))
-    own = Own(networks=tuple(map(ip_network, case.get("own_addresses", ()))))
+    own = OwnHosts(networks=tuple(map(ip_network, case.get("own_addresses", ()))))
     egress = canned(Policy(own=own), names=names, dial=dial)
     rounds = len(answers) if op.endswith("deliver") else 1
     verdict = "allow"
@@ -49,8 +49,8 @@ def play(case: dict[str, Any], *, call: bool) -> tuple[str, list[str]]:
         for number in range(rounds):
             first = number == 0 and not op.startswith(("challenge", "fetch"))
             if first and not (call and rounds == 1):
-                egress.judge(case["url"])
-            elif not egress.send("POST", case["url"], fields={}, body=b"{}").ok:
+                egress.check(case["url"])
+            elif not egress.send("POST", case["url"], headers={}, body=b"{}").ok:
                 verdict = "reject"
     except (EgressRefused, CallFailed):
         verdict = "reject"
@@ -59,8 +59,8 @@ def play(case: dict[str, Any], *, call: bool) -> tuple[str, list[str]]:
 
 @pytest.mark.parametrize("call", [False, True], ids=["judged", "called"])
 @pytest.mark.parametrize("case", OTHERS, ids=lambda case: case["id"])
-def test_a_case(case: dict[str, Any], *, call: bool) -> None:
-    verdict, dialled = play(case, call=call)
+def test_ssrf_vector_gets_expected_verdict(case: dict[str, Any], *, call: bool) -> None:
+    verdict, dialled = run_case(case, call=call)
     assert verdict in verdicts(case), case["reason"]
     assert set(dialled) <= set(case.get("may_connect", ()))
     if call and verdict == "allow":
@@ -68,28 +68,28 @@ def test_a_case(case: dict[str, Any], *, call: bool) -> None:
 
 
 @pytest.mark.parametrize("case", LITERALS, ids=lambda case: case["id"])
-def test_a_public_literal_is_refused_for_being_one_and_its_address_is_not(
+def test_public_literal_is_refused_but_its_address_is_allowed(
     case: dict[str, Any],
 ) -> None:
     with pytest.raises(EgressRefused) as refused:
-        canned().judge(case["url"])
-    assert refused.value.reason is Reason.LITERAL
+        canned().check(case["url"])
+    assert refused.value.reason is BlockReason.LITERAL
     address = case["url"].removeprefix("https://").strip("[]/")
-    route = canned(names=Names([[address]])).judge("https://hooks.example.com/")
-    assert [str(one) for one in route.addresses] == [address]
+    route = canned(names=Names([[address]])).check("https://hooks.example.com/")
+    assert [str(item) for item in route.addresses] == [address]
 
 
-def test_all_cases_are_there() -> None:
+def test_all_vectors_are_loaded() -> None:
     assert len(CASES) == 347
     assert 0 < len(LITERALS) < 30
 
 
-def test_a_tenant_could_not_tell_one_refusal_from_another() -> None:
-    told = set()
+def test_refusals_are_indistinguishable_to_tenants() -> None:
+    messages = set()
     for case in CASES:
         with suppress(CallFailed):
             try:
-                canned(names=Names(case.get("resolves_to", [[]]))).judge(case["url"])
+                canned(names=Names(case.get("resolves_to", [[]]))).check(case["url"])
             except EgressRefused as refused:
-                told.add((refused.detail, str(refused), *refused.members))
-    assert told == {("This URL is not allowed.", "This URL is not allowed.")}
+                messages.add((refused.detail, str(refused), *refused.members))
+    assert messages == {("This URL is not allowed.", "This URL is not allowed.")}

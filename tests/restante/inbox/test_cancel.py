@@ -7,9 +7,9 @@ from sqlalchemy import select
 
 from restante.errors import EventFinal, InsufficientScope, NotFound
 from restante.inbox.cancel import withdraw
-from restante.lifecycle import Gate
+from restante.lifecycle import State
 from restante.permissions.principal import PrincipalKind
-from restante.permissions.scopes import ProjectScope, TenantScope, Verb
+from restante.permissions.scopes import ProjectScope, ScopeAction, TenantScope
 from restante.storage.ids import new_id
 from restante.storage.tables.quarantine import event_failure
 from tests.factories import Mailbox, Tenant, make_tenant, pass_time
@@ -17,14 +17,12 @@ from tests.restante.snapshot import only_changing, unchanged
 
 
 @pytest.mark.parametrize("state", ["pending", "delayed", "waiting", "quarantined", "scheduled"])
-def test_what_has_not_started_is_cancelled(
-    mail: Mailbox, gallery: dict[str, bytes], state: str
-) -> None:
+def test_unclaimed_event_is_cancelled(mail: Mailbox, gallery: dict[str, bytes], state: str) -> None:
     event = gallery[state]
     payload = None if state == "quarantined" else mail.read(event)["payload"]
     with only_changing(mail.database, event):
         assert mail.cancel(event, "wrong address") == "cancelled"
-    assert mail.state(event) is Gate.CANCELLED
+    assert mail.state(event) is State.CANCELLED
     read = mail.read(event)
     assert read["status"] == "cancelled"
     assert read["payload"] == (payload or {"a": 1, "b": "é"})
@@ -36,21 +34,23 @@ def test_what_has_not_started_is_cancelled(
     assert event not in [e.id for e in mail.take("q")]
 
 
-def test_a_claimed_event_is_only_asked_for(mail: Mailbox, gallery: dict[str, bytes]) -> None:
+def test_cancel_of_a_claimed_event_is_only_requested(
+    mail: Mailbox, gallery: dict[str, bytes]
+) -> None:
     event = gallery["claimed"]
     before = mail.row(event)
     with only_changing(mail.database, event):
         assert mail.cancel(event) == "cancel_requested"
     row = mail.row(event)
-    assert (row.state, row.cancel_requested) == (Gate.CLAIMED, True)
+    assert (row.state, row.cancel_requested) == (State.CLAIMED, True)
     assert row.claim_expires_at == before.claim_expires_at
     assert mail.cancel(event) == "cancel_requested"
     pass_time(mail.database, 41_000)
     mail.run_due()
-    assert mail.state(event) is Gate.CANCELLED
+    assert mail.state(event) is State.CANCELLED
 
 
-def test_a_lease_that_is_over_holds_nothing_up(mail: Mailbox) -> None:
+def test_event_with_expired_lease_is_cancelled_immediately(mail: Mailbox) -> None:
     mail.publish()
     event = mail.take_one(lease_seconds=5)
     pass_time(mail.database, 5)
@@ -58,14 +58,16 @@ def test_a_lease_that_is_over_holds_nothing_up(mail: Mailbox) -> None:
 
 
 @pytest.mark.parametrize("state", ["completed", "cancelled", "expired", "archived", "unscheduled"])
-def test_what_is_final_stays(mail: Mailbox, gallery: dict[str, bytes], state: str) -> None:
+def test_cancel_of_a_final_event_raises_event_final(
+    mail: Mailbox, gallery: dict[str, bytes], state: str
+) -> None:
     with unchanged(mail.database), pytest.raises(EventFinal) as final:
         mail.cancel(gallery[state])
     status = {"archived": "completed", "unscheduled": "cancelled"}.get(state, state)
     assert final.value.members == {"event_status": status}
 
 
-def test_a_quarantined_event_leaves_quarantine(mail: Mailbox, gallery: dict[str, bytes]) -> None:
+def test_cancel_removes_the_event_from_quarantine(mail: Mailbox, gallery: dict[str, bytes]) -> None:
     mail.cancel(gallery["quarantined"])
     error = mail.read(gallery["quarantined"])["last_error"]
     assert error["code"] == "boom"
@@ -75,12 +77,14 @@ def test_a_quarantined_event_leaves_quarantine(mail: Mailbox, gallery: dict[str,
         mail.redrive(gallery["quarantined"])
 
 
-def test_who_may_cancel(mail: Mailbox, tenant: Tenant, database) -> None:
-    publishing = [ProjectScope("p", Verb.PUBLISH)]
+def test_cancel_requires_the_producer_or_cancel_scope(
+    mail: Mailbox, tenant: Tenant, database
+) -> None:
+    publishing = [ProjectScope("p", ScopeAction.PUBLISH)]
     producer = tenant.principal(PrincipalKind.AGENT, publishing)
     twin = tenant.principal(PrincipalKind.AGENT, publishing)
-    elsewhere = tenant.principal(PrincipalKind.AGENT, [ProjectScope("q", Verb.PUBLISH)])
-    reader = tenant.principal(PrincipalKind.AGENT, [ProjectScope("p", Verb.READ)])
+    elsewhere = tenant.principal(PrincipalKind.AGENT, [ProjectScope("q", ScopeAction.PUBLISH)])
+    reader = tenant.principal(PrincipalKind.AGENT, [ProjectScope("p", ScopeAction.READ)])
     foreign = make_tenant(database).service
     canceller = tenant.principal(PrincipalKind.SERVICE, [TenantScope.EVENTS_CANCEL])
     events = [mail.publish(producer=producer).event_id for _ in range(2)]
@@ -93,7 +97,7 @@ def test_who_may_cancel(mail: Mailbox, tenant: Tenant, database) -> None:
         mail.cancel(events[0], by=reader)
     with unchanged(database), pytest.raises(NotFound):
         mail.cancel(new_id(), by=producer)
-    moved = replace(producer, scopes=frozenset([ProjectScope("q", Verb.PUBLISH)]))
+    moved = replace(producer, scopes=frozenset([ProjectScope("q", ScopeAction.PUBLISH)]))
     with unchanged(database), pytest.raises(NotFound):
         mail.cancel(events[0], by=moved)
     assert mail.cancel(events[0], by=producer) == "cancelled"
@@ -101,7 +105,7 @@ def test_who_may_cancel(mail: Mailbox, tenant: Tenant, database) -> None:
     assert mail.cancel(scheduled, by=producer) == "cancelled"
 
 
-def test_a_scheduled_event_that_is_cancelled_never_gets_a_sequence(mail: Mailbox) -> None:
+def test_cancelled_scheduled_event_gets_no_sequence_number(mail: Mailbox) -> None:
     event = mail.publish(delay_seconds=5).event_id
     mail.cancel(event)
     pass_time(mail.database, 10)
@@ -110,16 +114,18 @@ def test_a_scheduled_event_that_is_cancelled_never_gets_a_sequence(mail: Mailbox
     assert mail.inbox_row().head == 0
 
 
-def test_what_was_ever_claimed_is_not_withdrawn_as_unread(mail: Mailbox) -> None:
+def test_withdraw_only_unclaimed_skips_events_once_claimed(mail: Mailbox) -> None:
     read, unread = (mail.publish().event_id for _ in range(2))
     mail.release(mail.take_one())
-    withdrawn = {"by": "restante", "reason": "unread_timeout"}
+    withdrawn = {"actor": "restante", "reason": "unread_timeout"}
     with unchanged(mail.database):
-        taken = mail.run(lambda s: withdraw(s, read, only_unread=True, **withdrawn))
+        taken = mail.run(lambda s: withdraw(s, read, only_unclaimed=True, **withdrawn))
     assert taken is None
     with only_changing(mail.database, unread):
-        assert mail.run(lambda s: withdraw(s, unread, only_unread=True, **withdrawn)) == "cancelled"
-    assert mail.state(unread) is Gate.CANCELLED
+        assert (
+            mail.run(lambda s: withdraw(s, unread, only_unclaimed=True, **withdrawn)) == "cancelled"
+        )
+    assert mail.state(unread) is State.CANCELLED
     assert mail.run(lambda s: withdraw(s, read, **withdrawn)) == "cancelled"
     with unchanged(mail.database), pytest.raises(EventFinal):
-        mail.run(lambda s: withdraw(s, read, only_unread=True, **withdrawn))
+        mail.run(lambda s: withdraw(s, read, only_unclaimed=True, **withdrawn))

@@ -1,11 +1,11 @@
-"""Rule 6: at most one event of a key is claimable or claimed, and they go in sequence order."""
+"""Tests for ordering keys, which deliver events one at a time in sequence order."""
 
 from __future__ import annotations
 
 import pytest
 
 from restante.inbox.leasing.commit import commit_through
-from restante.lifecycle import Gate
+from restante.lifecycle import State
 from tests.factories import Mailbox, Tenant, pass_time
 from tests.restante.snapshot import only_changing
 
@@ -14,7 +14,7 @@ def publish_three(mail: Mailbox, **members: object) -> list[bytes]:
     return [mail.publish(ordering_key="k", **members).event_id for _ in range(3)]
 
 
-def states(mail: Mailbox, ids: list[bytes]) -> list[Gate | None]:
+def states(mail: Mailbox, ids: list[bytes]) -> list[State | None]:
     return [mail.state(event) for event in ids]
 
 
@@ -24,10 +24,10 @@ def test_one_claim_returns_at_most_one_event_of_a_key(mail: Mailbox) -> None:
     free = mail.publish().event_id
     assert [e.id for e in mail.take()] == [ids[0], other, free]
     assert mail.take() == []
-    assert states(mail, ids) == [Gate.CLAIMED, Gate.WAITING, Gate.WAITING]
+    assert states(mail, ids) == [State.CLAIMED, State.WAITING, State.WAITING]
 
 
-def test_a_key_goes_in_sequence_order_whatever_the_priority(mail: Mailbox) -> None:
+def test_key_order_ignores_priority(mail: Mailbox) -> None:
     ids = [mail.publish(ordering_key="k", priority=p).event_id for p in (0, 5, 100)]
     order = []
     for number in (1, 2, 3):
@@ -39,7 +39,7 @@ def test_a_key_goes_in_sequence_order_whatever_the_priority(mail: Mailbox) -> No
 
 
 @pytest.mark.parametrize("end", ["ack", "reject", "cancel", "commit", "expire", "lease", "retain"])
-def test_every_end_of_a_head_hands_the_key_on(mail: Mailbox, end: str) -> None:
+def test_finishing_the_head_promotes_the_next_event(mail: Mailbox, end: str) -> None:
     members = {"expire": {"expires_in_seconds": 500}, "lease": {"max_attempts": 1}}.get(end, {})
     ids = [mail.publish(ordering_key="k", **members).event_id]
     pass_time(mail.database, 100)
@@ -68,12 +68,12 @@ def test_every_end_of_a_head_hands_the_key_on(mail: Mailbox, end: str) -> None:
             pass_time(mail.database, days=30, seconds=-50)
             with only_changing(mail.database, *changed):
                 assert mail.retain() == 1
-    assert states(mail, ids)[1:] == [Gate.CLAIMABLE, Gate.WAITING]
+    assert states(mail, ids)[1:] == [State.CLAIMABLE, State.WAITING]
     head = mail.take_one()
     assert (head.id, head.told["ordering_sequence"]) == (ids[1], 2)
 
 
-def test_an_end_further_back_leaves_the_head_alone(mail: Mailbox) -> None:
+def test_finishing_a_waiting_event_does_not_affect_the_head(mail: Mailbox) -> None:
     ids = [
         mail.publish(ordering_key="k", **m).event_id
         for m in ({}, {"expires_in_seconds": 5}, {}, {})
@@ -82,13 +82,13 @@ def test_an_end_further_back_leaves_the_head_alone(mail: Mailbox) -> None:
     mail.cancel(ids[2])
     pass_time(mail.database, 6)
     mail.run_due()
-    assert states(mail, ids) == [Gate.CLAIMED, Gate.EXPIRED, Gate.CANCELLED, Gate.WAITING]
+    assert states(mail, ids) == [State.CLAIMED, State.EXPIRED, State.CANCELLED, State.WAITING]
     mail.ack(head)
     assert mail.take_one().id == ids[3]
 
 
 @pytest.mark.parametrize("back", ["release", "delay", "fail", "lease"])
-def test_a_head_that_comes_back_is_still_the_head(mail: Mailbox, back: str) -> None:
+def test_released_head_remains_the_head(mail: Mailbox, back: str) -> None:
     ids = publish_three(mail, backoff=(0.0, 0.0))
     event = mail.take_one(lease_seconds=20)
     match back:
@@ -104,24 +104,22 @@ def test_a_head_that_comes_back_is_still_the_head(mail: Mailbox, back: str) -> N
             pass_time(mail.database, 20)
     again = mail.take_one()
     assert (again.id, again.generation, again.told["fence"]) == (ids[0], 2, 2)
-    assert states(mail, ids)[1:] == [Gate.WAITING, Gate.WAITING]
+    assert states(mail, ids)[1:] == [State.WAITING, State.WAITING]
 
 
-def test_a_scheduled_event_joins_when_it_gets_its_sequence(mail: Mailbox) -> None:
+def test_scheduled_event_joins_its_key_when_due(mail: Mailbox) -> None:
     early = mail.publish(ordering_key="k", delay_seconds=10).event_id
     late = mail.publish(ordering_key="k").event_id
-    assert mail.state(late) is Gate.CLAIMABLE
+    assert mail.state(late) is State.CLAIMABLE
     pass_time(mail.database, 10)
     head = mail.take_one()
-    assert (head.id, mail.state(early)) == (late, Gate.WAITING)
+    assert (head.id, mail.state(early)) == (late, State.WAITING)
     mail.ack(head)
     joined = mail.take_one()
     assert (joined.id, joined.told["ordering_sequence"]) == (early, 2)
 
 
-def test_keys_are_compared_exactly_and_belong_to_one_inbox_and_project(
-    mail: Mailbox, tenant: Tenant
-) -> None:
+def test_keys_are_exact_and_scoped_to_inbox_and_project(mail: Mailbox, tenant: Tenant) -> None:
     keys = ["k", "K", "k ", "\u00e9", "e\u0301", "x" * 200]
     for key in keys:
         mail.publish(ordering_key=key)
@@ -160,7 +158,7 @@ def test_waiting_events_are_read_and_counted_as_pending(mail: Mailbox) -> None:
     ]
 
 
-def test_a_fan_out_keeps_each_inboxs_own_key(mail: Mailbox, tenant: Tenant) -> None:
+def test_fan_out_orders_each_inbox_separately(mail: Mailbox, tenant: Tenant) -> None:
     other = tenant.agent()
     both = (mail.id, other.id)
     mail.publish(ordering_key="k")

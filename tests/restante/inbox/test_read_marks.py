@@ -8,17 +8,17 @@ import pytest
 from sqlalchemy import func, select
 
 from restante.errors import Overloaded
-from restante.inbox.publishing.receipts import receipt
+from restante.inbox.publishing.receipts import get_receipt
 from restante.inbox.read_marks import ReadBuffer, prune_marks, write_marks
 from restante.storage.tables.inbox import read_mark
 from restante_server.jobs.schedule import READ_MARKS_JOB
 from tests.factories import Mailbox, Tenant, pass_time
 from tests.races.players import Player
-from tests.restante.inbox.test_escalation import ask, listed, look
+from tests.restante.inbox.test_escalation import load_escalations, run_escalations, set_policy
 
 
 def read_at(mail: Mailbox, event_id: bytes) -> Any:
-    return mail.run(lambda s: receipt(s, mail.tenant.service, event_id))["read_at"]
+    return mail.run(lambda s: get_receipt(s, mail.tenant.service, event_id))["read_at"]
 
 
 def stored(mail: Mailbox) -> int:
@@ -30,13 +30,13 @@ def test_reading_one_project_does_not_silence_the_escalation_of_another(
     tenant: Tenant, mail: Mailbox
 ) -> None:
     for slug in "pq":
-        ask(tenant, None, slug=slug)
+        set_policy(tenant, None, slug=slug)
     unread = mail.publish(project="q")
     mail.publish(project="p")
     mail.mark_read("p")
     pass_time(mail.database, 61)
-    look(tenant)
-    assert [row.event_id for row in listed(tenant)] == [unread.event_id]
+    run_escalations(tenant)
+    assert [row.event_id for row in load_escalations(tenant)] == [unread.event_id]
 
 
 def test_late_mark_of_another_process_does_not_move_read_at(mail: Mailbox) -> None:

@@ -8,7 +8,7 @@ from sqlalchemy.orm import Session
 from restante.context import PAGE_BYTES
 from restante.errors import CursorGone
 from restante.inbox import read
-from restante.lifecycle import Gate
+from restante.lifecycle import State
 from restante.storage.clock import database_now
 from restante.storage.ids import new_id
 from restante.storage.tables.inbox import inbox
@@ -21,13 +21,13 @@ def numbers(mail: Mailbox, *slugs: str, **members: object) -> list[int]:
     return [orjson.loads(e)["sequence_number"] for e in mail.page(*slugs, **members).events]
 
 
-def test_a_page_shows_every_state_and_changes_nothing(
+def test_page_shows_every_state_and_changes_nothing(
     mail: Mailbox, gallery: dict[str, bytes]
 ) -> None:
     with unchanged(mail.database):
         page = mail.page(limit=50, after_cursor=1)
-    told = {bytes.fromhex(e["event_id"][4:]): e for e in map(orjson.loads, page.events)}
-    here = {name: told[event] for name, event in gallery.items() if event in told}
+    actual = {bytes.fromhex(e["event_id"][4:]): e for e in map(orjson.loads, page.events)}
+    here = {name: actual[event] for name, event in gallery.items() if event in actual}
     assert {name: e["status"] for name, e in here.items()} == {
         "expired": "expired",
         "completed": "completed",
@@ -43,19 +43,19 @@ def test_a_page_shows_every_state_and_changes_nothing(
         "completed",
         "quarantined",
     }
-    assert [e["sequence_number"] for e in told.values()] == list(range(2, 11))
+    assert [e["sequence_number"] for e in actual.values()] == list(range(2, 11))
     assert (page.next_cursor, page.has_more, page.claimable) == (10, False, 1)
     assert page.epoch == mail.inbox_row().epoch.hex()
 
 
-def test_open_leaves_the_final_ones_out(mail: Mailbox, gallery: dict[str, bytes]) -> None:
+def test_open_only_excludes_final_events(mail: Mailbox, gallery: dict[str, bytes]) -> None:
     page = mail.page(limit=50, open_only=True)
     statuses = [orjson.loads(e)["status"] for e in page.events]
     assert statuses == ["quarantined", "pending", "claimed", "pending", "claimed", "pending"]
     assert page.next_cursor == 10
 
 
-def test_pages_follow_each_other(mail: Mailbox) -> None:
+def test_cursor_pagination_has_no_gaps(mail: Mailbox) -> None:
     mail.publish_many(mail.publication(project="pq"[i % 2]) for i in range(9))
     first = mail.page(limit=4)
     assert (first.next_cursor, first.has_more) == (4, True)
@@ -70,13 +70,13 @@ def test_pages_follow_each_other(mail: Mailbox) -> None:
     assert (page.next_cursor, page.has_more) == (9, False)
 
 
-def test_only_covered_projects(mail: Mailbox) -> None:
+def test_page_includes_only_the_token_projects(mail: Mailbox) -> None:
     mail.publish(project="q")
     page = mail.only("p").page()
     assert (page.events, page.next_cursor, page.claimable) == ([], 1, 0)
 
 
-def test_an_empty_page_says_how_far_it_looked(mail: Mailbox) -> None:
+def test_empty_page_advances_the_cursor(mail: Mailbox) -> None:
     mail.publish_many(mail.publication(project="q") for _ in range(1000))
     mail.publish_many(mail.publication(project="q") for _ in range(1000))
     mail.publish()
@@ -86,7 +86,7 @@ def test_an_empty_page_says_how_far_it_looked(mail: Mailbox) -> None:
     assert (len(page.events), page.next_cursor, page.has_more) == (1, 2001, False)
 
 
-def test_a_page_ends_at_four_mebibytes(mail: Mailbox) -> None:
+def test_page_stops_at_the_byte_limit(mail: Mailbox) -> None:
     big = b'{"x":"' + b"a" * (PAGE_BYTES // 3) + b'"}'
     for _ in range(3):
         mail.publish(payload=big)
@@ -95,10 +95,10 @@ def test_a_page_ends_at_four_mebibytes(mail: Mailbox) -> None:
     assert numbers(mail, after_cursor=2) == [3]
 
 
-def test_effective_states_whether_or_not_the_row_was_written(
+def test_page_shows_effective_state_before_timers_run(
     mail: Mailbox, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """As when another look holds the rows: the timers do not run, the page is right all the same."""
+    """Timers may skip rows that another transaction has locked."""
     mail.publish(expires_in_seconds=5)
     mail.publish()
     mail.release(mail.take(limit=2)[1], delay=8)
@@ -106,17 +106,17 @@ def test_effective_states_whether_or_not_the_row_was_written(
     mail.take_one(lease_seconds=9)
     monkeypatch.setattr(read.timers, "run_due", lambda *_, **__: 0)
     pass_time(mail.database, 7)
-    told = [orjson.loads(e) for e in mail.page().events]
-    assert [e["status"] for e in told] == ["claimed", "pending", "claimed"]
-    assert told[1]["not_before"] is not None
+    actual = [orjson.loads(e) for e in mail.page().events]
+    assert [e["status"] for e in actual] == ["claimed", "pending", "claimed"]
+    assert actual[1]["not_before"] is not None
     pass_time(mail.database, 3)
-    told = [orjson.loads(e) for e in mail.page().events]
-    assert [e["status"] for e in told] == ["claimed", "pending", "pending"]
-    assert told[1]["not_before"] is None
-    assert mail.row(bytes.fromhex(told[2]["event_id"][4:])).state == Gate.CLAIMED
+    actual = [orjson.loads(e) for e in mail.page().events]
+    assert [e["status"] for e in actual] == ["claimed", "pending", "pending"]
+    assert actual[1]["not_before"] is None
+    assert mail.row(bytes.fromhex(actual[2]["event_id"][4:])).state == State.CLAIMED
 
 
-def test_a_scheduled_event_past_due_and_expiry_is_shown_expired(
+def test_overdue_scheduled_event_is_shown_as_expired(
     mail: Mailbox, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     event = mail.publish(delay_seconds=5, expires_in_seconds=5).event_id
@@ -126,7 +126,7 @@ def test_a_scheduled_event_past_due_and_expiry_is_shown_expired(
     assert [mail.read(e)["status"] for e in (event, due)] == ["expired", "pending"]
 
 
-def test_a_cursor_of_a_lost_history_is_gone(mail: Mailbox) -> None:
+def test_invalid_or_pruned_cursor_raises_cursor_gone(mail: Mailbox) -> None:
     mail.publish_many(mail.publication() for _ in range(3))
     mail.ack(mail.take_one())
     pass_time(mail.database, days=31)
@@ -143,24 +143,24 @@ def test_a_cursor_of_a_lost_history_is_gone(mail: Mailbox) -> None:
     ):
         with pytest.raises(CursorGone) as gone:
             mail.page(**members)
-        told = gone.value.members
-        assert (told["reason"], told["oldest_cursor"], told["head"]) == (reason, 3, 4)
-        assert told["state_url"] == f"/api/v1/agents/{mail.agent.public_id}/state"
+        actual = gone.value.members
+        assert (actual["reason"], actual["oldest_cursor"], actual["head"]) == (reason, 3, 4)
+        assert actual["state_url"] == f"/api/v1/agents/{mail.agent.public_id}/state"
         after = members.get("after_cursor", 0)
         lost = {"from": after + 1, "to": 3, "count": 3 - after, "unsettled": 3 - after}
-        assert told["lost"] == (lost if reason == "retention" else None)
+        assert actual["lost"] == (lost if reason == "retention" else None)
     with pytest.raises(CursorGone) as gone:
         mail.page(after_cursor=0)
     assert gone.value.members["lost"] == {"from": 1, "to": 3, "count": 3, "unsettled": 2}
     assert numbers(mail, after_cursor=3, epoch=epoch) == numbers(mail) == [4]
 
 
-def test_a_floor_raised_while_reading_is_seen(
+def test_retention_during_a_read_is_detected(
     mail: Mailbox, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The floor is read after the rows; who named no cursor is shown the page from there."""
+    """The oldest cursor is read after the rows, so a concurrent advance is detected."""
     mail.publish_many(mail.publication() for _ in range(3))
-    choose, raised = read._choose, []
+    choose, raised = read._scan_page, []
 
     def and_then(session: Session, *rest: object) -> object:
         chosen = choose(session, *rest)
@@ -169,16 +169,16 @@ def test_a_floor_raised_while_reading_is_seen(
             session.connection().execute(update(inbox).values(oldest_cursor=2))
         return chosen
 
-    monkeypatch.setattr(read, "_choose", and_then)
+    monkeypatch.setattr(read, "_scan_page", and_then)
     with pytest.raises(CursorGone) as gone:
         mail.page(after_cursor=0)
     assert gone.value.members["lost"]["to"] == 2
     raised.clear()
-    assert numbers(mail) == [1, 2, 3]  # the whole was repeated: the first was rolled back
+    assert numbers(mail) == [1, 2, 3]  # The first attempt was rolled back and retried.
     assert raised
 
 
-def test_when_to_ask_again(mail: Mailbox) -> None:
+def test_poll_interval_grows_when_idle_or_streaming(mail: Mailbox) -> None:
     def within(low: int, high: int) -> bool:
         return low * 0.8 <= mail.page().next_poll_ms <= high * 1.2
 

@@ -1,6 +1,6 @@
-"""Verbs look without a lock and then lock: what has changed in between is seen under the lock.
+"""Check that operations detect changes made between their unlocked read and their lock.
 
-The change is made in the same transaction, just before the lock; tests/races has it from another.
+Each test makes the change in the same transaction. tests/races uses a second transaction.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from restante.inbox.leasing import commit as commit_module
 from restante.inbox.leasing.claim import ClaimRequest, claim
 from restante.inbox.leasing.commit import commit_through
 from restante.inbox.leasing.settle import Ack, Reject, Release, Renew, settle_one
-from restante.lifecycle import Gate
+from restante.lifecycle import State
 from restante.quarantine import redrive
 from tests.factories import Event, Mailbox, pass_time
 
@@ -29,31 +29,31 @@ Change = Callable[[Session], Any]
 
 
 def just_before(patch: pytest.MonkeyPatch, owner: Any, name: str, change: Change) -> None:
-    """Have the change made, once, before `owner.name` is called."""
+    """Apply the change once, before `owner.name` is called."""
     real, left = getattr(owner, name), [change]
 
-    def call(session: Session, *args: Any, **named: Any) -> Any:
+    def call(session: Session, *args: Any, **kwargs: Any) -> Any:
         if left:
             left.pop()(session)
-        return real(session, *args, **named)
+        return real(session, *args, **kwargs)
 
     patch.setattr(owner, name, call)
 
 
 def just_after(patch: pytest.MonkeyPatch, owner: Any, name: str, change: Change) -> None:
-    """Have the change made, once, after `owner.name` has answered."""
+    """Apply the change once, after `owner.name` returns."""
     real, left = getattr(owner, name), [change]
 
-    def call(session: Session, *args: Any, **named: Any) -> Any:
-        answer = real(session, *args, **named)
+    def call(session: Session, *args: Any, **kwargs: Any) -> Any:
+        result = real(session, *args, **kwargs)
         if left:
             left.pop()(session)
-        return answer
+        return result
 
     patch.setattr(owner, name, call)
 
 
-def test_timers_leave_a_lease_that_was_renewed_or_settled(
+def test_timers_skip_a_lease_renewed_or_settled_concurrently(
     mail: Mailbox, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     mail.publish_many(mail.publication() for _ in range(3))
@@ -70,11 +70,11 @@ def test_timers_leave_a_lease_that_was_renewed_or_settled(
     pass_time(mail.database, 100)
     assert mail.run_due() == 0
     states = [mail.state(e.id) for e in (renewed, acked, released)]
-    assert states == [Gate.CLAIMED, Gate.COMPLETED, Gate.DELAYED]
+    assert states == [State.CLAIMED, State.COMPLETED, State.DELAYED]
     assert mail.row(renewed.id).attempts == 1
 
 
-def test_timers_leave_events_whose_key_somebody_holds(
+def test_timers_skip_events_whose_key_is_locked(
     mail: Mailbox, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     mail.publish(ordering_key="k")
@@ -83,11 +83,11 @@ def test_timers_leave_events_whose_key_somebody_holds(
     pass_time(mail.database, 100)
     monkeypatch.setattr(timers.ordering, "lock_keys", lambda *_, **__: {})
     assert mail.run_due() == 1
-    assert mail.state(keyed.id) is Gate.CLAIMED
-    assert mail.state(plain.id) is not Gate.CLAIMED
+    assert mail.state(keyed.id) is State.CLAIMED
+    assert mail.state(plain.id) is not State.CLAIMED
 
 
-def test_a_cancel_finds_the_event_final(mail: Mailbox, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_cancel_detects_a_concurrent_ack(mail: Mailbox, monkeypatch: pytest.MonkeyPatch) -> None:
     mail.publish(ordering_key="k")
     event = mail.take_one()
     just_before(
@@ -101,12 +101,14 @@ def test_a_cancel_finds_the_event_final(mail: Mailbox, monkeypatch: pytest.Monke
     assert final.value.members == {"event_status": "completed"}
 
 
-def test_a_cancel_finds_the_event_archived(mail: Mailbox, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_cancel_detects_concurrent_archiving(
+    mail: Mailbox, monkeypatch: pytest.MonkeyPatch
+) -> None:
     event = mail.publish(ordering_key="k").event_id
     pass_time(mail.database, days=31)
 
     def eat(session: Session) -> None:
-        retention.raise_floor(session, mail.id)
+        retention.advance_oldest_cursor(session, mail.id)
         retention.archive(session, mail.id)
 
     just_before(monkeypatch, cancel_module, "check_visible", eat)
@@ -114,20 +116,20 @@ def test_a_cancel_finds_the_event_archived(mail: Mailbox, monkeypatch: pytest.Mo
         mail.cancel(event)
 
 
-def test_a_cancel_finds_the_scheduled_event_in_the_inbox(
+def test_cancel_follows_a_scheduled_event_into_the_inbox(
     mail: Mailbox, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     event = mail.publish(delay_seconds=5).event_id
     pass_time(mail.database, 6)
     just_before(monkeypatch, cancel_module, "check_visible", lambda s: timers.run_due(s, mail.id))
     assert mail.cancel(event) == "cancelled"
-    assert (mail.state(event), mail.inbox_row().head) == (Gate.CANCELLED, 1)
+    assert (mail.state(event), mail.inbox_row().head) == (State.CANCELLED, 1)
 
 
-def test_a_commit_passes_over_what_was_claimed_and_given_back(
+def test_commit_skips_events_changed_concurrently(
     mail: Mailbox, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    made = mail.publish_many(mail.publication() for _ in range(5))
+    published = mail.publish_many(mail.publication() for _ in range(5))
     projects = tuple(mail.tenant.projects.values())
 
     def change(session: Session) -> None:
@@ -135,20 +137,20 @@ def test_a_commit_passes_over_what_was_claimed_and_given_back(
         held, given, done = map(Event.of, taken.events)
         settle_one(session, mail.agent, Release(given.id, 1))
         settle_one(session, mail.agent, Ack(done.id, 1, b'{"r":1}'))
-        cancel_module.cancel(session, mail.tenant.service, made[3].event_id, "no longer")
+        cancel_module.cancel(session, mail.tenant.service, published[3].event_id, "no longer")
         assert held
 
-    just_after(monkeypatch, commit_module, "_candidates", change)
+    just_after(monkeypatch, commit_module, "_find_candidates", change)
     done = mail.run(lambda s: commit_through(s, mail.agent, 5, None))
     assert done == (1, False)
     ids = [Event.of(text).id for text in mail.page().events]
     states = [mail.state(event) for event in ids]
-    ends = [Gate.COMPLETED, Gate.CANCELLED, Gate.COMPLETED]
-    assert states == [Gate.CLAIMED, Gate.CLAIMABLE, *ends]
+    ends = [State.COMPLETED, State.CANCELLED, State.COMPLETED]
+    assert states == [State.CLAIMED, State.CLAIMABLE, *ends]
     assert mail.read(ids[2])["result"] == {"r": 1}
 
 
-def test_a_commit_does_not_complete_what_expired_while_it_looked(
+def test_commit_skips_an_event_that_expires_before_the_lock(
     mail: Mailbox, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     event = mail.publish(expires_in_seconds=60).event_id
@@ -158,12 +160,12 @@ def test_a_commit_does_not_complete_what_expired_while_it_looked(
             context(session), clock_offset=mail.database.clock_offset + timedelta(hours=1)
         )
 
-    just_after(monkeypatch, commit_module, "_candidates", wait)
+    just_after(monkeypatch, commit_module, "_find_candidates", wait)
     assert mail.run(lambda s: commit_through(s, mail.agent, 1, None)) == (0, False)
-    assert mail.state(event) is Gate.CLAIMABLE
+    assert mail.state(event) is State.CLAIMABLE
 
 
-def test_a_redrive_finds_it_gone_from_quarantine(
+def test_redrive_detects_a_concurrent_discard(
     mail: Mailbox, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     mail.publish(ordering_key="k")
@@ -179,12 +181,12 @@ def test_a_redrive_finds_it_gone_from_quarantine(
         mail.redrive(event.id)
 
 
-def test_an_archive_leaves_what_was_claimed_or_redriven_meanwhile(
+def test_archive_skips_events_claimed_or_redriven_concurrently(
     mail: Mailbox, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     events = [mail.publish(ordering_key=f"{n}").event_id for n in range(3)]
     pass_time(mail.database, days=31)
-    mail.run(lambda s: retention.raise_floor(s, mail.id))
+    mail.run(lambda s: retention.advance_oldest_cursor(s, mail.id))
     projects = tuple(mail.tenant.projects.values())
 
     def change(session: Session) -> None:
@@ -198,5 +200,5 @@ def test_an_archive_leaves_what_was_claimed_or_redriven_meanwhile(
 
     just_before(monkeypatch, ordering, "lock_keys", change)
     assert mail.run(lambda s: retention.archive(s, mail.id)) == 1
-    assert [mail.state(e) for e in events] == [Gate.CLAIMED, Gate.CLAIMABLE, None]
+    assert [mail.state(e) for e in events] == [State.CLAIMED, State.CLAIMABLE, None]
     assert mail.run(lambda s: retention.archive(s, mail.id)) == 0

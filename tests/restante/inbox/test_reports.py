@@ -1,11 +1,11 @@
-"""`report`: the producer's own inbox is told of an end, in the same transaction (contract 6.1)."""
+"""Tests for delivery reports, which notify a producer when its event does not complete."""
 
 from __future__ import annotations
 
 import orjson
 import pytest
 
-from restante.lifecycle import Gate
+from restante.lifecycle import State
 from restante.storage.ids import Prefix, encode_id
 from tests.factories import Mailbox, Tenant, pass_time
 
@@ -22,7 +22,7 @@ def reports(producer: Mailbox) -> list[dict[str, object]]:
 
 
 @pytest.mark.parametrize("end", ["quarantined", "expired", "cancelled", "retention", "scheduled"])
-def test_an_end_is_reported(mail: Mailbox, producer: Mailbox, end: str) -> None:
+def test_unsuccessful_outcome_is_reported(mail: Mailbox, producer: Mailbox, end: str) -> None:
     members = {"expires_in_seconds": 5} if end == "expired" else {}
     if end == "scheduled":
         members = {"delay_seconds": 50}
@@ -40,17 +40,21 @@ def test_an_end_is_reported(mail: Mailbox, producer: Mailbox, end: str) -> None:
         case "retention":
             pass_time(mail.database, days=31)
             mail.retain()
-    (told,) = reports(producer)
+    (report,) = reports(producer)
     status = {"retention": "expired", "scheduled": "cancelled"}.get(end, end)
     reason = {
         "quarantined": "rejected",
         "expired": "expires_at",
         "retention": "retention",
     }.get(end, "no longer")
-    assert (told["type"], told["project"], told["correlation_id"]) == ("delivery_report", "p", "c")
-    assert (told["producer"]["kind"], told["producer"]["name"]) == ("server", "restante")
-    assert told["causation_id"] == encode_id(Prefix.EVENT, event)
-    payload = told["payload"]
+    assert (report["type"], report["project"], report["correlation_id"]) == (
+        "delivery_report",
+        "p",
+        "c",
+    )
+    assert (report["producer"]["kind"], report["producer"]["name"]) == ("server", "restante")
+    assert report["causation_id"] == encode_id(Prefix.EVENT, event)
+    payload = report["payload"]
     assert (payload["event_id"], payload["status"], payload["reason"]) == (
         encode_id(Prefix.EVENT, event),
         status,
@@ -60,7 +64,7 @@ def test_an_end_is_reported(mail: Mailbox, producer: Mailbox, end: str) -> None:
     assert producer.take_one().told["payload"] == payload
 
 
-def test_only_what_was_asked_for_and_only_to_agents(mail: Mailbox, producer: Mailbox) -> None:
+def test_only_requested_outcomes_are_reported_to_agents(mail: Mailbox, producer: Mailbox) -> None:
     only = frozenset({"expired"})
     mail.publish(producer=producer.agent, report=only)
     mail.reject(mail.take_one())
@@ -71,15 +75,15 @@ def test_only_what_was_asked_for_and_only_to_agents(mail: Mailbox, producer: Mai
     assert reports(producer) == []
 
 
-def test_a_removed_producer_is_told_nothing(mail: Mailbox, producer: Mailbox) -> None:
+def test_removed_producer_gets_no_report(mail: Mailbox, producer: Mailbox) -> None:
     event = mail.publish(producer=producer.agent, report=ALL).event_id
     producer.set_limits(status="removed")
     mail.cancel(event)
     assert producer.inbox_row().head == 0
-    assert mail.state(event) is Gate.CANCELLED
+    assert mail.state(event) is State.CANCELLED
 
 
-def test_an_agent_may_report_to_itself(mail: Mailbox) -> None:
+def test_agent_can_report_to_itself(mail: Mailbox) -> None:
     event = mail.publish(producer=mail.agent, report=ALL).event_id
     mail.reject(mail.take_one())
     (report,) = mail.take()

@@ -1,7 +1,7 @@
-"""How many statements the hot paths send: written down here, so that a change is noticed.
+"""Pin the SQL statements that the hot paths send.
 
-BEGIN and COMMIT are not counted. That nothing asks for RETURNING is checked on every statement of
-the suite (tests/support/databases.py).
+BEGIN and COMMIT are not counted. tests/support/databases.py checks that no statement uses
+RETURNING.
 """
 
 from __future__ import annotations
@@ -18,26 +18,26 @@ from tests.factories import Mailbox
 from tests.support.databases import refuse_returning
 
 
-def counted(database: Database, call: Callable[[], Any]) -> list[str]:
-    """The first words of each statement sent within."""
-    heard: list[str] = []
+def record_statements(database: Database, call: Callable[[], Any]) -> list[str]:
+    """Return the verb and table of each statement that the call sends."""
+    statements: list[str] = []
 
     def hear(_c: Any, _cursor: Any, statement: str, *_rest: Any) -> None:
         words = statement.replace("`", "").split()
         if "restante_inbox.changed_at," in words and words[0] == "SELECT":
-            heard.append(LOOK)
+            statements.append(SUMMARY_QUERY)
             return
-        if words[0] == "BEGIN":  # SQLite's is a statement like another
+        if words[0] == "BEGIN":  # SQLite sends BEGIN as an ordinary statement.
             return
         table = next((w for w in words if w in TABLES), "")
-        heard.append(f"{words[0]} {table}".strip())
+        statements.append(f"{words[0]} {table}".strip())
 
     event.listen(database.engine, "before_cursor_execute", hear)
     try:
         call()
     finally:
         event.remove(database.engine, "before_cursor_execute", hear)
-    return heard
+    return statements
 
 
 TABLES = {
@@ -51,15 +51,15 @@ TABLES = {
     ),
     *("restante_principal", "restante_publication_key", "restante_claim_record"),
 }
-LOOK = "look"
+SUMMARY_QUERY = "look"
 SIZES = pytest.mark.parametrize("size", [1, 100])
 
 
 @SIZES
-def test_publish(mail: Mailbox, size: int) -> None:
+def test_publish_statements(mail: Mailbox, size: int) -> None:
     many = [mail.publication() for _ in range(size)]
     mail.publish()
-    sent = counted(mail.database, lambda: mail.publish_many(many))
+    sent = record_statements(mail.database, lambda: mail.publish_many(many))
     lock = (
         ["UPDATE restante_inbox"] if mail.database.dialect == "mysql" else ["SELECT restante_inbox"]
     )
@@ -78,33 +78,33 @@ def test_publish(mail: Mailbox, size: int) -> None:
 
 
 @SIZES
-def test_claim(mail: Mailbox, size: int) -> None:
+def test_claim_statements(mail: Mailbox, size: int) -> None:
     mail.publish_many(mail.publication() for _ in range(size))
-    sent = counted(mail.database, lambda: mail.take("p", limit=size))
+    sent = record_statements(mail.database, lambda: mail.take("p", limit=size))
     assert sent == [
-        LOOK,
+        SUMMARY_QUERY,
         "SELECT restante_agent_inbox",
         "UPDATE restante_agent_inbox",
         "SELECT restante_event_content",
     ]
 
 
-def test_a_named_claim_costs_two_more(mail: Mailbox) -> None:
+def test_claim_id_adds_two_statements(mail: Mailbox) -> None:
     mail.publish()
-    sent = counted(mail.database, lambda: mail.take("p", claim_id="n" * 16))
+    sent = record_statements(mail.database, lambda: mail.take("p", claim_id="n" * 16))
     assert sent[1:3] == ["SELECT restante_claim_record", "INSERT restante_claim_record"]
     assert len(sent) == 6
 
 
-def test_an_empty_claim_only_looks(mail: Mailbox) -> None:
-    assert counted(mail.database, mail.take) == [LOOK]
+def test_empty_claim_sends_only_the_summary_query(mail: Mailbox) -> None:
+    assert record_statements(mail.database, mail.take) == [SUMMARY_QUERY]
 
 
 @SIZES
-def test_ack(mail: Mailbox, size: int) -> None:
+def test_ack_statements(mail: Mailbox, size: int) -> None:
     mail.publish_many(mail.publication() for _ in range(size))
     orders = [Ack(e.id, e.generation) for e in mail.take(limit=size)]
-    sent = counted(mail.database, lambda: mail.settle(*orders))
+    sent = record_statements(mail.database, lambda: mail.settle(*orders))
     assert sent == [
         "SELECT restante_agent_inbox",
         "UPDATE restante_agent_inbox",
@@ -113,22 +113,22 @@ def test_ack(mail: Mailbox, size: int) -> None:
 
 
 @SIZES
-def test_read(mail: Mailbox, size: int) -> None:
+def test_read_statements(mail: Mailbox, size: int) -> None:
     mail.publish_many(mail.publication() for _ in range(size))
-    sent = counted(mail.database, lambda: mail.page(limit=size))
+    sent = record_statements(mail.database, lambda: mail.page(limit=size))
     assert sent == [
-        LOOK,
+        SUMMARY_QUERY,
         "SELECT restante_agent_inbox",
         "SELECT restante_event_content",
         "SELECT restante_inbox",
     ]
 
 
-def test_an_ordering_key_costs_the_lock_of_its_row(mail: Mailbox) -> None:
-    first = counted(mail.database, lambda: mail.publish(ordering_key="k"))
+def test_ordering_key_statements(mail: Mailbox) -> None:
+    first = record_statements(mail.database, lambda: mail.publish(ordering_key="k"))
     assert first.count("SELECT restante_ordering_key") == 1
     head = mail.take_one()
-    sent = counted(mail.database, lambda: mail.ack(head))
+    sent = record_statements(mail.database, lambda: mail.ack(head))
     assert sent == [
         "SELECT restante_agent_inbox",
         "SELECT restante_ordering_key",
@@ -139,6 +139,6 @@ def test_an_ordering_key_costs_the_lock_of_its_row(mail: Mailbox) -> None:
     ]
 
 
-def test_returning_is_refused() -> None:
+def test_returning_clause_is_rejected() -> None:
     with pytest.raises(AssertionError):
         refuse_returning(None, None, "INSERT INTO a VALUES (1) RETURNING id")

@@ -3,17 +3,17 @@ from __future__ import annotations
 from typing import Any
 
 from restante.inbox import stats as stats_module
-from restante.inbox.stats import stats
+from restante.inbox.stats import load_stats
 from tests.factories import Mailbox, pass_time
 
 
-def told(mail: Mailbox) -> dict[str, Any]:
-    return mail.run(lambda session: stats(session, mail.agent))
+def get_stats(mail: Mailbox) -> dict[str, Any]:
+    return mail.run(lambda session: load_stats(session, mail.agent))
 
 
-def test_an_empty_inbox(mail: Mailbox) -> None:
+def test_empty_inbox_has_zero_counts(mail: Mailbox) -> None:
     row = mail.inbox_row()
-    assert told(mail) == {
+    assert get_stats(mail) == {
         "pending": 0,
         "claimable": 0,
         "scheduled": 0,
@@ -28,38 +28,38 @@ def test_an_empty_inbox(mail: Mailbox) -> None:
     }
 
 
-def test_every_state_is_counted_in_covered_projects(
+def test_stats_count_every_state_in_the_token_projects(
     mail: Mailbox, gallery: dict[str, bytes]
 ) -> None:
-    seen = told(mail)
-    assert {name: seen[name] for name in list(seen)[:5]} == {
+    stats = get_stats(mail)
+    assert {name: stats[name] for name in list(stats)[:5]} == {
         "pending": 3,
         "claimable": 1,
         "scheduled": 1,
         "claimed": 2,
         "quarantined": 1,
     }
-    assert (seen["head"], seen["oldest_cursor"]) == (10, 1)
-    narrow = told(mail.only("p"))
+    assert (stats["head"], stats["oldest_cursor"]) == (10, 1)
+    narrow = get_stats(mail.only("p"))
     assert [narrow[name] for name in list(narrow)[:5]] == [0] * 5
     assert narrow["head"] == 10
 
 
-def test_the_age_of_the_longest_pending(mail: Mailbox) -> None:
+def test_stats_report_the_oldest_pending_age(mail: Mailbox) -> None:
     mail.publish(priority=3)
     mail.publish(priority=-3)
     pass_time(mail.database, 100)
     mail.publish(priority=5)
-    assert 100 <= told(mail)["oldest_pending_age_seconds"] < 130
+    assert 100 <= get_stats(mail)["oldest_pending_age_seconds"] < 130
     mail.ack(mail.take(limit=2)[1])
-    assert 100 <= told(mail)["oldest_pending_age_seconds"] < 130
+    assert 100 <= get_stats(mail)["oldest_pending_age_seconds"] < 130
     mail.ack(mail.take_one())
-    assert told(mail)["oldest_pending_age_seconds"] is None
+    assert get_stats(mail)["oldest_pending_age_seconds"] is None
 
 
-def test_counts_stop_at_ten_thousand_and_say_so(mail: Mailbox, monkeypatch) -> None:
-    monkeypatch.setattr(stats_module, "MOST", 10)
+def test_counts_are_capped_and_flagged(mail: Mailbox, monkeypatch) -> None:
+    monkeypatch.setattr(stats_module, "COUNT_CAP", 10)
     mail.publish_many(mail.publication() for _ in range(10))
-    assert (told(mail)["pending"], told(mail).get("capped")) == (10, None)
+    assert (get_stats(mail)["pending"], get_stats(mail).get("capped")) == (10, None)
     mail.publish()
-    assert (told(mail)["pending"], told(mail)["capped"]) == (10, True)
+    assert (get_stats(mail)["pending"], get_stats(mail)["capped"]) == (10, True)

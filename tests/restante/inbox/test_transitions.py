@@ -1,4 +1,4 @@
-"""Every step of the lifecycle's table happens, and none that is not in it."""
+"""Check that the engine performs exactly the transitions in the lifecycle table."""
 
 from __future__ import annotations
 
@@ -10,11 +10,11 @@ from restante.errors import RestanteError
 from restante.inbox.failures import Failure
 from restante.inbox.leasing.commit import commit_through
 from restante.inbox.leasing.settle import Ack, Reject, Release
-from restante.lifecycle import STATUS_OF, TRANSITIONS, Status, Verb
+from restante.lifecycle import STATUS_BY_STATE, TRANSITIONS, Status, Trigger
 from tests.factories import Mailbox, Tenant, pass_time, set_rules
-from tests.restante.event_states import hang
+from tests.restante.event_states import create_event_in_every_state
 
-Steps = set[tuple[Status, Verb, Status]]
+Steps = set[tuple[Status, Trigger, Status]]
 BOOM = Failure("boom", "it broke")
 
 
@@ -22,65 +22,65 @@ def status(mail: Mailbox, event: bytes) -> Status:
     return Status(mail.read(event)["status"])
 
 
-class Walk:
-    """Takes steps with events of one inbox and notes which they were."""
+class TransitionRecorder:
+    """Drive events through transitions and record each one."""
 
     def __init__(self, mail: Mailbox) -> None:
         self.mail = mail
         self.steps: Steps = set()
         self._priority = 100
 
-    def step(self, verb: Verb, event: bytes, act: Callable[[], Any]) -> None:
+    def step(self, verb: Trigger, event: bytes, act: Callable[[], Any]) -> None:
         row = self.mail.state(event)
         assert row is not None
-        before = STATUS_OF[row]
+        before = STATUS_BY_STATE[row]
         act()
         after = self.mail.state(event)
-        self.steps.add((before, verb, Status.EXPIRED if after is None else STATUS_OF[after]))
+        self.steps.add((before, verb, Status.EXPIRED if after is None else STATUS_BY_STATE[after]))
 
     def pending(self, **members: Any) -> bytes:
         return self.mail.publish(backoff=(0.0, 0.0), **members).event_id
 
     def claimed(self, seconds: int = 10, *, asked: bool = False, **members: Any) -> bytes:
-        self._priority += 1  # above all that came back to be claimed again
+        self._priority += 1  # Outrank the events that were released earlier.
         event = self.pending(priority=self._priority, **members)
-        self.step(Verb.CLAIM, event, lambda: self.mail.take(limit=1, lease_seconds=seconds))
+        self.step(Trigger.CLAIM, event, lambda: self.mail.take(limit=1, lease_seconds=seconds))
         if asked:
             self.mail.cancel(event)
         return event
 
     def quarantined(self) -> bytes:
         event = self.claimed()
-        self.step(Verb.REJECT, event, lambda: self.mail.settle(Reject(event, 1, "never")))
+        self.step(Trigger.REJECT, event, lambda: self.mail.settle(Reject(event, 1, "never")))
         return event
 
     def late(self, seconds: float) -> None:
         pass_time(self.mail.database, seconds)
 
 
-def test_every_step_happens_and_no_other(mail: Mailbox) -> None:
+def test_observed_transitions_match_the_table(mail: Mailbox) -> None:
     set_rules(mail.database, max_releases=0)
-    walk = Walk(mail)
+    walk = TransitionRecorder(mail)
     scheduled = mail.publish(delay_seconds=5, priority=-9).event_id
     walk.late(5)
-    walk.step(Verb.DUE, scheduled, mail.run_due)
+    walk.step(Trigger.DUE, scheduled, mail.run_due)
     unscheduled = mail.publish(delay_seconds=5).event_id
-    walk.step(Verb.CANCEL, unscheduled, lambda: mail.cancel(unscheduled))
+    walk.step(Trigger.CANCEL, unscheduled, lambda: mail.cancel(unscheduled))
     for event in (walk.pending(), walk.quarantined()):
-        walk.step(Verb.CANCEL, event, lambda e=event: mail.cancel(e))
+        walk.step(Trigger.CANCEL, event, lambda e=event: mail.cancel(e))
     expiring = walk.pending(expires_in_seconds=5)
     walk.late(5)
-    walk.step(Verb.EXPIRE, expiring, mail.run_due)
+    walk.step(Trigger.EXPIRE, expiring, mail.run_due)
     acked = walk.claimed()
-    walk.step(Verb.ACK, acked, lambda: mail.settle(Ack(acked, 1)))
+    walk.step(Trigger.ACK, acked, lambda: mail.settle(Ack(acked, 1)))
     redriven, discarded = walk.quarantined(), walk.quarantined()
-    walk.step(Verb.REDRIVE, redriven, lambda: mail.redrive(redriven))
-    walk.step(Verb.DISCARD, discarded, lambda: mail.discard(discarded))
+    walk.step(Trigger.REDRIVE, redriven, lambda: mail.redrive(redriven))
+    walk.step(Trigger.DISCARD, discarded, lambda: mail.discard(discarded))
     rejected = walk.claimed(asked=True)
-    walk.step(Verb.REJECT, rejected, lambda: mail.settle(Reject(rejected, 1, "never")))
+    walk.step(Trigger.REJECT, rejected, lambda: mail.settle(Reject(rejected, 1, "never")))
     over = walk.claimed(5)
     walk.late(5)
-    walk.step(Verb.CANCEL, over, lambda: mail.cancel(over))
+    walk.step(Trigger.CANCEL, over, lambda: mail.cancel(over))
     releases = [
         (walk.claimed(), Release, (None, BOOM)),
         (walk.claimed(max_attempts=1), Release, (None, BOOM)),
@@ -88,11 +88,11 @@ def test_every_step_happens_and_no_other(mail: Mailbox) -> None:
         (walk.claimed(asked=True), Release, (None, None)),
     ]
     for event, order, rest in releases:
-        told = order(event, 1, *rest)
-        walk.step(Verb.RELEASE, event, lambda o=told: mail.settle(o))
+        settlement = order(event, 1, *rest)
+        walk.step(Trigger.RELEASE, event, lambda o=settlement: mail.settle(o))
     tardy = walk.claimed(60, expires_in_seconds=5)
     walk.late(6)
-    walk.step(Verb.RELEASE, tardy, lambda: mail.settle(Release(tardy, 1)))
+    walk.step(Trigger.RELEASE, tardy, lambda: mail.settle(Release(tardy, 1)))
     for members in (
         {},
         {"max_attempts": 1},
@@ -101,38 +101,37 @@ def test_every_step_happens_and_no_other(mail: Mailbox) -> None:
     ):
         event = walk.claimed(7, **members)
         walk.late(8)
-        walk.step(Verb.LEASE_END, event, mail.run_due)
+        walk.step(Trigger.LEASE_END, event, mail.run_due)
     committed = walk.pending(priority=-50)
     through = mail.inbox_row().head
     walk.step(
-        Verb.COMMIT,
+        Trigger.COMMIT,
         committed,
         lambda: mail.run(lambda s: commit_through(s, mail.agent, through, None)),
     )
     old = walk.pending(priority=-50)
     walk.late(31 * 86_400)
-    walk.step(Verb.RETENTION, old, lambda: (mail.run_due(), mail.retain()))
+    walk.step(Trigger.RETENTION, old, lambda: (mail.run_due(), mail.retain()))
     coded = {(before, verb, end) for (before, verb), ends in TRANSITIONS.items() for end in ends}
     assert walk.steps == coded
 
 
-def test_a_step_that_is_not_in_the_table_changes_no_state(tenant: Tenant) -> None:
-    """Each verb on an event in each state that it does not start from."""
-    starts = {verb: {s for s, v in TRANSITIONS if v is verb} for verb in Verb}
+def test_triggers_outside_the_table_change_no_status(tenant: Tenant) -> None:
+    starts = {verb: {s for s, v in TRANSITIONS if v is verb} for verb in Trigger}
     mail = tenant.agent()
-    hung = hang(mail)
-    acts: dict[Verb, Callable[[bytes], Any]] = {
-        Verb.ACK: lambda e: mail.settle(Ack(e, 1)),
-        Verb.RELEASE: lambda e: mail.settle(Release(e, 1)),
-        Verb.REJECT: lambda e: mail.settle(Reject(e, 1, "never")),
-        Verb.CANCEL: mail.cancel,
-        Verb.REDRIVE: mail.redrive,
-        Verb.DISCARD: mail.discard,
-        Verb.DUE: lambda _: mail.run_due(),
-        Verb.RETENTION: lambda _: mail.retain(),
+    events = create_event_in_every_state(mail)
+    acts: dict[Trigger, Callable[[bytes], Any]] = {
+        Trigger.ACK: lambda e: mail.settle(Ack(e, 1)),
+        Trigger.RELEASE: lambda e: mail.settle(Release(e, 1)),
+        Trigger.REJECT: lambda e: mail.settle(Reject(e, 1, "never")),
+        Trigger.CANCEL: mail.cancel,
+        Trigger.REDRIVE: mail.redrive,
+        Trigger.DISCARD: mail.discard,
+        Trigger.DUE: lambda _: mail.run_due(),
+        Trigger.RETENTION: lambda _: mail.retain(),
     }
     wrong = []
-    for name, event in hung.items():
+    for name, event in events.items():
         for verb, act in acts.items():
             before = status(mail, event)
             if before in starts[verb]:

@@ -1,4 +1,4 @@
-"""Which commits ring, and that a rollback does not."""
+"""Test which commits send notifications."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from sqlalchemy.orm import Session
 
 from restante.inbox.publishing.publish import publish
 from restante.notifications.hub import Hub
-from restante.notifications.notify import Ring
+from restante.notifications.notify import Notification
 from restante.storage.tables.notifications import notification
 from tests.factories import Mailbox, Tenant, pass_time
 from tests.support.databases import TestDatabase
@@ -17,7 +17,7 @@ from tests.support.databases import TestDatabase
 @pytest.fixture
 def hub(database: TestDatabase) -> Hub:
     hub = Hub()
-    database.context.on_notify = hub.ring_many
+    database.context.on_notify = hub.publish
     return hub
 
 
@@ -26,21 +26,21 @@ def wakes(database: TestDatabase) -> int:
     return database.run(lambda session: session.connection().execute(count).scalar_one())
 
 
-def test_a_publish_rings_its_recipients_once_each(
+def test_publish_notifies_each_recipient_once(
     database: TestDatabase, hub: Hub, tenant: Tenant, mail: Mailbox
 ) -> None:
     other, stranger = tenant.agent(), tenant.agent()
     p = tenant.projects["p"].id
-    bells = [hub.listen(who.id, [p]) for who in (mail, other, stranger)]
+    bells = [hub.subscribe(who.id, [p]) for who in (mail, other, stranger)]
     mail.publish_many([mail.publication(recipients=(mail.id, other.id)) for _ in range(3)])
-    assert [bell.take() for bell in bells] == [True, True, False]
+    assert [bell.consume() for bell in bells] == [True, True, False]
     assert [bell.head for bell in bells] == [3, 3, 0]
-    assert hub.rings == 2
+    assert hub.wake_count == 2
     assert wakes(database) == 2
 
 
-def test_a_rollback_rings_nothing(database: TestDatabase, hub: Hub, mail: Mailbox) -> None:
-    bell = hub.listen(mail.id, [p.id for p in mail.tenant.projects.values()])
+def test_rollback_does_not_notify(database: TestDatabase, hub: Hub, mail: Mailbox) -> None:
+    bell = hub.subscribe(mail.id, [p.id for p in mail.tenant.projects.values()])
 
     def work(session: Session) -> None:
         publish(session, mail.tenant.service, [mail.publication()])
@@ -48,54 +48,54 @@ def test_a_rollback_rings_nothing(database: TestDatabase, hub: Hub, mail: Mailbo
 
     with pytest.raises(RuntimeError):
         database.run(work)
-    assert not bell.rung
+    assert not bell.notified
     assert wakes(database) == 0
     assert mail.inbox_row().head == 0
 
 
-def test_what_makes_an_event_claimable_again_rings(hub: Hub, mail: Mailbox) -> None:
-    bell = hub.listen(mail.id, [mail.tenant.projects["p"].id])
+def test_event_becoming_claimable_again_notifies(hub: Hub, mail: Mailbox) -> None:
+    bell = hub.subscribe(mail.id, [mail.tenant.projects["p"].id])
     mail.publish()
-    assert bell.take()
+    assert bell.consume()
     event = mail.take_one()
-    assert not bell.rung
+    assert not bell.notified
     mail.release(event)
-    assert bell.take()
+    assert bell.consume()
     mail.fail(mail.take_one(), delay=60)
-    assert not bell.rung
+    assert not bell.notified
     pass_time(mail.database, 61)
     mail.run_due()
-    assert bell.take()
+    assert bell.consume()
     mail.take_one(lease_seconds=10)
     pass_time(mail.database, 11)
     mail.run_due()
     pass_time(mail.database, 10)
     mail.run_due()
-    assert bell.take()
+    assert bell.consume()
 
 
-def test_a_scheduled_event_rings_when_it_is_due(hub: Hub, mail: Mailbox) -> None:
-    bell = hub.listen(mail.id, [mail.tenant.projects["p"].id])
+def test_scheduled_event_notifies_when_due(hub: Hub, mail: Mailbox) -> None:
+    bell = hub.subscribe(mail.id, [mail.tenant.projects["p"].id])
     mail.publish(delay_seconds=60.0)
-    assert not bell.rung
+    assert not bell.notified
     pass_time(mail.database, 61)
     mail.run_due()
-    assert bell.take()
+    assert bell.consume()
     assert bell.head == 1
 
 
-def test_the_end_of_a_keys_head_rings_for_the_next(hub: Hub, mail: Mailbox) -> None:
+def test_settling_key_head_notifies_for_next_event(hub: Hub, mail: Mailbox) -> None:
     mail.publish_many([mail.publication(ordering_key="k") for _ in range(2)])
     first = mail.take_one()
-    bell = hub.listen(mail.id, [mail.tenant.projects["p"].id])
+    bell = hub.subscribe(mail.id, [mail.tenant.projects["p"].id])
     mail.ack(first)
-    assert bell.take()
+    assert bell.consume()
 
 
-def test_a_ring_names_inbox_project_and_head(database: TestDatabase, mail: Mailbox) -> None:
-    told: list[Ring] = []
+def test_notification_has_inbox_project_and_head(database: TestDatabase, mail: Mailbox) -> None:
+    told: list[Notification] = []
     database.context.on_notify = told.extend
     mail.publish()
     mail.publish(project="q")
     p, q = (mail.tenant.projects[slug].id for slug in "pq")
-    assert told == [Ring(mail.id, p, 1), Ring(mail.id, q, 2)]
+    assert told == [Notification(mail.id, p, 1), Notification(mail.id, q, 2)]

@@ -1,4 +1,4 @@
-"""Rings between processes of a host."""
+"""Test notifications between processes on one host."""
 
 from __future__ import annotations
 
@@ -9,54 +9,58 @@ from pathlib import Path
 
 import pytest
 
-from restante.notifications.notify import Ring
-from restante.notifications.peers import MOST_RINGS, Neighbours, pack, unpack
+from restante.notifications.notify import Notification
+from restante.notifications.peers import MAX_PER_DATAGRAM, LocalPeers, pack, unpack
 from tests.support.waiting import wait_until
 
 P = b"p" * 16
-Heard = list[Ring]
+Heard = list[Notification]
 
 
-def rings(count: int) -> list[Ring]:
-    return [Ring(number.to_bytes(16), P, number or None) for number in range(count)]
+def make_notifications(count: int) -> list[Notification]:
+    return [Notification(number.to_bytes(16), P, number or None) for number in range(count)]
 
 
 @pytest.fixture
-def join(tmp_path: Path) -> Iterator[Callable[[], tuple[Neighbours, Heard]]]:
-    """Starts a neighbour in the folder; gives it and what it hears."""
-    started: list[Neighbours] = []
+def join(tmp_path: Path) -> Iterator[Callable[[], tuple[LocalPeers, Heard]]]:
+    """Return a function that starts a peer and returns it with the list of what it receives."""
+    started: list[LocalPeers] = []
 
-    def start() -> tuple[Neighbours, Heard]:
+    def start() -> tuple[LocalPeers, Heard]:
         heard: Heard = []
-        one = Neighbours(tmp_path, heard.extend)
-        one.start()
-        started.append(one)
-        return one, heard
+        peer = LocalPeers(tmp_path, heard.extend)
+        peer.start()
+        started.append(peer)
+        return peer, heard
 
     yield start
-    for one in started:
-        one.stop()
+    for peer in started:
+        peer.stop()
 
 
-def test_everybody_hears_but_who_rings(join: Callable[[], tuple[Neighbours, Heard]]) -> None:
+def test_all_peers_except_sender_receive_notification(
+    join: Callable[[], tuple[LocalPeers, Heard]],
+) -> None:
     (first, own), (_, second), (_, third) = join(), join(), join()
-    first.ring_many([Ring(b"m" * 16, P, 5), Ring(b"m" * 16, P)])
+    first.broadcast([Notification(b"m" * 16, P, 5), Notification(b"m" * 16, P)])
     for heard in (second, third):
         wait_until(lambda heard=heard: len(heard) == 2, "the rings")
-        assert set(heard) == {Ring(b"m" * 16, P, 5), Ring(b"m" * 16, P)}
+        assert set(heard) == {Notification(b"m" * 16, P, 5), Notification(b"m" * 16, P)}
     assert own == []
 
 
-def test_more_than_a_datagram_holds(join: Callable[[], tuple[Neighbours, Heard]]) -> None:
+def test_large_batch_is_split_across_datagrams(
+    join: Callable[[], tuple[LocalPeers, Heard]],
+) -> None:
     (first, _), (_, heard) = join(), join()
-    many = rings(MOST_RINGS * 3 + 7)
-    first.ring_many(many)
+    many = make_notifications(MAX_PER_DATAGRAM * 3 + 7)
+    first.broadcast(many)
     wait_until(lambda: len(heard) == len(many), "all rings")
     assert set(heard) == set(many)
 
 
-def test_a_dead_neighbours_socket_is_removed(
-    join: Callable[[], tuple[Neighbours, Heard]], tmp_path: Path
+def test_dead_peers_socket_is_removed(
+    join: Callable[[], tuple[LocalPeers, Heard]], tmp_path: Path
 ) -> None:
     (first, _), (dead, _) = join(), join()
     socket_file = Path(str(dead._path))
@@ -64,26 +68,26 @@ def test_a_dead_neighbours_socket_is_removed(
 
     def gone() -> bool:
         # the socket lives until the thread that reads it has come back with one more datagram
-        first.ring_many(rings(1))
+        first.broadcast(make_notifications(1))
         return not socket_file.exists()
 
     wait_until(gone, "the stale socket to go")
 
 
-def test_who_comes_later_is_found(join: Callable[[], tuple[Neighbours, Heard]]) -> None:
+def test_new_peer_is_discovered(join: Callable[[], tuple[LocalPeers, Heard]]) -> None:
     first, _ = join()
     assert first.peers() == []
     _, heard = join()
 
     def rung() -> bool:
-        first.ring_many(rings(1))
+        first.broadcast(make_notifications(1))
         return bool(heard)
 
     wait_until(rung, "the newcomer to be rung")
 
 
-def test_sockets_are_this_users_alone(
-    join: Callable[[], tuple[Neighbours, Heard]], tmp_path: Path
+def test_sockets_are_private_to_the_user(
+    join: Callable[[], tuple[LocalPeers, Heard]], tmp_path: Path
 ) -> None:
     join()
     (file,) = tmp_path.glob("*.ring")
@@ -91,6 +95,6 @@ def test_sockets_are_this_users_alone(
     assert file.name.startswith(f"{os.getpid()}-")
 
 
-def test_a_datagram_that_is_none_of_ours_is_refused() -> None:
+def test_foreign_datagram_is_ignored() -> None:
     assert unpack(b"hello") == []
-    assert unpack(pack(rings(3))) == rings(3)
+    assert unpack(pack(make_notifications(3))) == make_notifications(3)

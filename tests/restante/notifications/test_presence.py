@@ -1,4 +1,4 @@
-"""When agents were seen."""
+"""Test recording when agents were last seen."""
 
 from __future__ import annotations
 
@@ -6,7 +6,12 @@ from typing import Any
 
 from sqlalchemy import select
 
-from restante.notifications.presence import MOST_ROWS, PAUSE_SECONDS, Notes, write_presence
+from restante.notifications.presence import (
+    MAX_ROWS,
+    WRITE_INTERVAL_SECONDS,
+    PresenceBuffer,
+    write_presence,
+)
 from restante.storage.tables.inbox import presence
 from tests.factories import Tenant, pass_time
 from tests.support.databases import TestDatabase
@@ -30,34 +35,32 @@ def write(database: TestDatabase, seen: list[bytes]) -> None:
     database.run(lambda session: write_presence(session, seen))
 
 
-def test_nothing_seen_writes_nothing(database: TestDatabase) -> None:
+def test_no_activity_writes_nothing(database: TestDatabase) -> None:
     write(database, [])
 
 
-def test_an_agent_is_told_of_at_most_once_in_ten_seconds() -> None:
+def test_agent_is_recorded_at_most_every_ten_seconds() -> None:
     clock = Clock()
-    notes = Notes(clock=clock)
-    notes.note(ME)
-    notes.note(ME)
+    notes = PresenceBuffer(clock=clock)
+    notes.record(ME)
+    notes.record(ME)
     assert notes.take() == [ME]
-    notes.note(ME)
-    notes.note(OTHER)
+    notes.record(ME)
+    notes.record(OTHER)
     assert notes.take() == [OTHER]
-    clock.now += PAUSE_SECONDS
+    clock.now += WRITE_INTERVAL_SECONDS
     assert notes.take() == [ME]
     assert notes.take() == []
 
 
-def test_many_agents_are_written_in_bounded_pieces() -> None:
-    notes = Notes(clock=Clock())
-    for number in range(MOST_ROWS + 5):
-        notes.note(number.to_bytes(16))
-    assert (len(notes.take()), len(notes.take()), len(notes.take())) == (MOST_ROWS, 5, 0)
+def test_agents_are_written_in_bounded_batches() -> None:
+    notes = PresenceBuffer(clock=Clock())
+    for number in range(MAX_ROWS + 5):
+        notes.record(number.to_bytes(16))
+    assert (len(notes.take()), len(notes.take()), len(notes.take())) == (MAX_ROWS, 5, 0)
 
 
-def test_who_has_a_row_is_seen_again_and_never_earlier(
-    database: TestDatabase, tenant: Tenant
-) -> None:
+def test_last_seen_only_moves_forward(database: TestDatabase, tenant: Tenant) -> None:
     listener, reader, newcomer = (tenant.agent().id for _ in range(3))
     write(database, [listener, reader])
     first = row(database, listener)

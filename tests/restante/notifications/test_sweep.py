@@ -1,60 +1,62 @@
-"""For which of many inboxes something waits."""
+"""Test the sweep that finds which inboxes have work."""
 
 from __future__ import annotations
 
 import pytest
 from sqlalchemy import event
 
-from restante.notifications.tailer import PAIRS, Waiting, waiting
+from restante.notifications.tailer import SWEEP_BATCH_SIZE, SweepResult, sweep_inboxes
 from restante.storage.ids import new_id
 from tests.factories import Mailbox, Tenant, pass_time
 from tests.support.databases import TestDatabase
 
 
-def standing(mail: Mailbox, slug: str = "p") -> Waiting | None:
+def sweep_result(mail: Mailbox, slug: str = "p") -> SweepResult | None:
     pair = (mail.id, mail.tenant.projects[slug].id)
-    return mail.run(lambda session: waiting(session, {pair})).get(pair)
+    return mail.run(lambda session: sweep_inboxes(session, {pair})).get(pair)
 
 
-def test_an_empty_inbox_waits_for_nothing(mail: Mailbox) -> None:
-    assert standing(mail) == Waiting(0, waits=False)
+def test_empty_inbox_has_no_work(mail: Mailbox) -> None:
+    assert sweep_result(mail) == SweepResult(0, has_work=False)
 
 
-def test_something_claimable_waits_in_its_project_until_it_is_claimed(mail: Mailbox) -> None:
+def test_claimable_event_is_work_in_its_project_until_claimed(mail: Mailbox) -> None:
     mail.publish()
-    assert standing(mail) == Waiting(1, waits=True)
-    assert standing(mail, "q") == Waiting(1, waits=False)
+    assert sweep_result(mail) == SweepResult(1, has_work=True)
+    assert sweep_result(mail, "q") == SweepResult(1, has_work=False)
     event = mail.take_one(lease_seconds=60)
-    assert standing(mail) == Waiting(1, waits=False)
+    assert sweep_result(mail) == SweepResult(1, has_work=False)
     mail.release(event)
-    assert standing(mail) == Waiting(1, waits=True)
+    assert sweep_result(mail) == SweepResult(1, has_work=True)
 
 
-def test_an_overdue_timer_waits_though_nobody_has_run_it(mail: Mailbox) -> None:
+def test_overdue_timer_counts_as_work(mail: Mailbox) -> None:
     mail.publish()
     mail.take_one(lease_seconds=10)
     pass_time(mail.database, 9)
-    assert standing(mail) == Waiting(1, waits=False)
+    assert sweep_result(mail) == SweepResult(1, has_work=False)
     pass_time(mail.database, 2)
-    assert standing(mail) == Waiting(1, waits=True)
+    assert sweep_result(mail) == SweepResult(1, has_work=True)
 
 
-def test_a_scheduled_event_waits_once_it_is_due(mail: Mailbox) -> None:
+def test_scheduled_event_counts_as_work_once_due(mail: Mailbox) -> None:
     mail.publish(delay_seconds=60.0)
-    assert standing(mail) == Waiting(0, waits=False)
+    assert sweep_result(mail) == SweepResult(0, has_work=False)
     pass_time(mail.database, 61)
-    assert standing(mail) == Waiting(0, waits=True)
-    assert standing(mail, "q") == Waiting(0, waits=False)
+    assert sweep_result(mail) == SweepResult(0, has_work=True)
+    assert sweep_result(mail, "q") == SweepResult(0, has_work=False)
 
 
-def test_who_waits_behind_a_key_and_who_expires_does_not_ring(mail: Mailbox) -> None:
+def test_key_blocked_and_expiring_events_are_not_work(mail: Mailbox) -> None:
     mail.publish_many([mail.publication(ordering_key="k") for _ in range(2)])
     mail.take_one(lease_seconds=600)
-    assert standing(mail) == Waiting(2, waits=False)
+    assert sweep_result(mail) == SweepResult(2, has_work=False)
 
 
-@pytest.mark.parametrize("count", [1, 9, PAIRS, PAIRS + 1, 2 * PAIRS + 50])
-def test_many_are_asked_about_at_once(
+@pytest.mark.parametrize(
+    "count", [1, 9, SWEEP_BATCH_SIZE, SWEEP_BATCH_SIZE + 1, 2 * SWEEP_BATCH_SIZE + 50]
+)
+def test_inboxes_are_swept_in_batches(
     tenant: Tenant, mail: Mailbox, database: TestDatabase, count: int
 ) -> None:
     p, q = tenant.projects["p"].id, tenant.projects["q"].id
@@ -69,12 +71,12 @@ def test_many_are_asked_about_at_once(
 
     event.listen(database.engine, "before_cursor_execute", note)
     try:
-        found = database.run(lambda session: waiting(session, pairs))
+        found = database.run(lambda session: sweep_inboxes(session, pairs))
     finally:
         event.remove(database.engine, "before_cursor_execute", note)
     assert found == {
-        (mail.id, p): Waiting(0, waits=False),
-        (other.id, q): Waiting(1, waits=True),
-        (other.id, p): Waiting(1, waits=False),
+        (mail.id, p): SweepResult(0, has_work=False),
+        (other.id, q): SweepResult(1, has_work=True),
+        (other.id, p): SweepResult(1, has_work=False),
     }
-    assert len(statements) == -(-len(pairs) // PAIRS)
+    assert len(statements) == -(-len(pairs) // SWEEP_BATCH_SIZE)

@@ -1,17 +1,17 @@
-"""What other processes commit is found, in whatever order their ids appear."""
+"""Test tailing the notification table when IDs commit out of order."""
 
 from __future__ import annotations
 
 import pytest
 from sqlalchemy import delete, insert
 
-from restante.notifications.notify import Ring
+from restante.notifications.notify import Notification
 from restante.notifications.tailer import (
-    KEPT_SECONDS,
-    MISSED_SECONDS,
-    MOST_MISSED,
-    MOST_ROWS,
-    RingPruner,
+    GAP_TIMEOUT_SECONDS,
+    MAX_GAPS,
+    MAX_ROWS,
+    RETENTION_SECONDS,
+    NotificationPruner,
     Tailer,
 )
 from restante.storage.tables.notifications import notification
@@ -33,17 +33,17 @@ def clock() -> Clock:
 
 
 def put(database: TestDatabase, *ids: int) -> None:
-    """Rows of `notification` with these ids; the head is the id."""
+    """Insert notification rows with these IDs, using each ID as the head."""
     rows = [{"notification_id": i, "recipient_id": ME, "project_id": P, "head": i} for i in ids]
     database.run(lambda session: session.connection().execute(insert(notification), rows))
 
 
 def read(database: TestDatabase, tailer: Tailer) -> list[int | None]:
-    """The heads of the rings that one tick finds."""
-    return [ring.head for ring in tailer.note(database.run(tailer.read))]
+    """Return the heads of the notifications that one poll finds."""
+    return [ring.head for ring in tailer.advance(database.run(tailer.read))]
 
 
-def test_it_starts_at_the_end_and_reads_each_ring_once(database: TestDatabase) -> None:
+def test_starts_at_the_end_and_reads_each_row_once(database: TestDatabase) -> None:
     put(database, 1, 2, 3)
     tailer = Tailer()
     assert read(database, tailer) == []
@@ -65,7 +65,7 @@ def test_a_lower_id_that_commits_later_is_found(database: TestDatabase) -> None:
     assert read(database, tailer) == []
 
 
-def test_an_id_given_before_it_started_is_found(database: TestDatabase) -> None:
+def test_id_allocated_before_start_is_found(database: TestDatabase) -> None:
     put(database, 10)
     tailer = Tailer()
     read(database, tailer)
@@ -73,27 +73,25 @@ def test_an_id_given_before_it_started_is_found(database: TestDatabase) -> None:
     assert read(database, tailer) == [9]
 
 
-def test_it_does_not_ask_for_ever_for_an_id_that_was_rolled_back(
-    database: TestDatabase, clock: Clock
-) -> None:
+def test_rolled_back_ids_are_eventually_dropped(database: TestDatabase, clock: Clock) -> None:
     tailer = Tailer(clock=clock)
     put(database, 1)
     read(database, tailer)
     put(database, 5)
     read(database, tailer)
-    assert sorted(tailer._missed) == [2, 3, 4]
-    clock.now += MISSED_SECONDS + 1
+    assert sorted(tailer._gaps) == [2, 3, 4]
+    clock.now += GAP_TIMEOUT_SECONDS + 1
     read(database, tailer)
-    assert not tailer._missed
+    assert not tailer._gaps
 
 
-def test_a_gap_of_any_size_is_remembered_within_bounds(database: TestDatabase) -> None:
+def test_tracked_gaps_are_bounded(database: TestDatabase) -> None:
     tailer = Tailer()
     put(database, 1)
     read(database, tailer)
     put(database, 1_000_000)
     assert read(database, tailer) == [1_000_000]
-    assert len(tailer._missed) <= MOST_MISSED
+    assert len(tailer._gaps) <= MAX_GAPS
     put(database, 999_999)
     assert read(database, tailer) == [999_999]
 
@@ -103,49 +101,49 @@ def test_a_repeated_read_loses_nothing(database: TestDatabase) -> None:
     put(database, 1)
     read(database, tailer)
     put(database, 2)
-    database.run(tailer.read)  # its commit failed, and nothing was noted
+    database.run(tailer.read)  # the commit failed, so the position did not advance
     assert read(database, tailer) == [2]
 
 
-def test_many_are_read_in_bounded_pieces(database: TestDatabase) -> None:
+def test_rows_are_read_in_bounded_batches(database: TestDatabase) -> None:
     tailer = Tailer()
     put(database, 1)
     read(database, tailer)
-    put(database, *range(2, MOST_ROWS + 12))
-    assert len(read(database, tailer)) == MOST_ROWS
+    put(database, *range(2, MAX_ROWS + 12))
+    assert len(read(database, tailer)) == MAX_ROWS
     assert len(read(database, tailer)) == 10
 
 
-def test_a_table_that_begins_anew_is_followed(database: TestDatabase) -> None:
+def test_restarted_id_sequence_is_followed(database: TestDatabase) -> None:
     tailer = Tailer()
     put(database, 1000)
     read(database, tailer)
     database.run(lambda session: session.connection().execute(delete(notification)))
     put(database, 3)
     assert read(database, tailer) == []
-    database.run(tailer.find_place)
+    database.run(tailer.seek_to_end)
     put(database, 4)
     assert read(database, tailer) == [4]
 
 
-def test_heads_that_are_not_known_stay_so(database: TestDatabase) -> None:
+def test_unknown_head_stays_none(database: TestDatabase) -> None:
     tailer = Tailer()
     database.run(tailer.read)
     row = {"recipient_id": ME, "project_id": P, "head": None}
     database.run(lambda session: session.connection().execute(insert(notification), row))
-    assert tailer.note(database.run(tailer.read)) == [Ring(ME, P, None)]
+    assert tailer.advance(database.run(tailer.read)) == [Notification(ME, P, None)]
 
 
-def test_rings_are_deleted_when_they_are_a_minute_old(database: TestDatabase, clock: Clock) -> None:
-    pruner = RingPruner(clock=clock)
+def test_notifications_are_pruned_after_a_minute(database: TestDatabase, clock: Clock) -> None:
+    pruner = NotificationPruner(clock=clock)
     assert database.run(pruner.run) == 0
     put(database, 1, 2, 3)
     assert database.run(pruner.run) == 0
-    clock.now += KEPT_SECONDS / 2
+    clock.now += RETENTION_SECONDS / 2
     put(database, 4)
     assert database.run(pruner.run) == 0
-    clock.now += KEPT_SECONDS / 2
+    clock.now += RETENTION_SECONDS / 2
     assert database.run(pruner.run) == 3
     assert database.run(pruner.run) == 0
-    clock.now += KEPT_SECONDS
+    clock.now += RETENTION_SECONDS
     assert database.run(pruner.run) == 1

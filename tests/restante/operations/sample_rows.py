@@ -1,4 +1,4 @@
-"""A row in every table that is copied, with values that are easily spoilt on the way."""
+"""Sample rows for every copied table, with values that copying could corrupt."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from typing import Any
 
 from sqlalchemy import Column, Table, insert, select
 
-from restante.lifecycle import Gate
+from restante.lifecycle import State
 from restante.operations.copy import copied_tables
 from restante.storage.tables.stats import incarnation
 from restante.storage.transaction import Database
@@ -18,14 +18,14 @@ TEXT = "é \"quoted\" 'twice' 100%s \\n 😀"
 BYTES = bytes(range(256)) * 2
 INSTANT = datetime(2031, 2, 3, 4, 5, 6, 70_008)
 BIG = 2**62 + 1
-# what the CHECKs ask for
+# values that the CHECK constraints require
 FITTING: dict[str, dict[str, Any]] = {
     "restante_agent_inbox": {
         **dict.fromkeys(("claim_expires_at", "consumer", "finished_at", "due_at")),
-        "state": Gate.QUARANTINED,
+        "state": State.QUARANTINED,
     },
     "restante_agent_memory": {"memory_revision": BIG, "oldest_revision": 3},
-    "restante_archived_event": {"state": Gate.COMPLETED},
+    "restante_archived_event": {"state": State.COMPLETED},
     "restante_assignment": {"state": "assigned"},
     "restante_callback": {"mode": "notify", "status": "active"},
     "restante_device_authorization": {"status": "approved"},
@@ -33,7 +33,7 @@ FITTING: dict[str, dict[str, Any]] = {
     "restante_memory_entry": {"deleted_at": None},
     "restante_operator": {"role": "platform_admin", "status": "active"},
     "restante_operator_session": {"method": "link"},
-    "restante_scheduled_event": {"state": Gate.SCHEDULED, "finished_at": None},
+    "restante_scheduled_event": {"state": State.SCHEDULED, "finished_at": None},
     "restante_sign_in_link": {"purpose": "invite"},
     "restante_signing_key": {"public_jwk": None},
     "restante_triage_job": {"state": "running", "finished_at": None},

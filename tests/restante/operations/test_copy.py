@@ -1,4 +1,4 @@
-"""`restante db copy`: a database's rows in another one, all of them, as they were (contract section 8)."""
+"""Test that `restante db copy` copies every row unchanged."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from sqlalchemy.orm import Session
 
 from restante.operations import copy as copying
 from restante.operations import incarnation
-from restante.operations.copy import LEFT_OUT, CopyRefused, copied_tables, copy
+from restante.operations.copy import SKIPPED_TABLES, CopyError, copied_tables, copy
 from restante.operations.incarnation import HalfCopied
 from restante.storage.engine import make_engine
 from restante.storage.tables import metadata
@@ -21,7 +21,7 @@ from restante.storage.tables.inbox import agent_inbox, event_content
 from restante.storage.tables.stats import sample
 from restante_server import migrate
 from tests.factories import make_tenant
-from tests.restante.event_states import hang
+from tests.restante.event_states import create_event_in_every_state
 from tests.restante.operations.sample_rows import BYTES, INSTANT, TEXT, fill
 from tests.restante.snapshot import snapshot
 from tests.support.databases import TestDatabase, create_empty, create_with_tables, empty_tables
@@ -31,7 +31,7 @@ MIGRATIONS = Path(__file__).resolve().parents[3] / "migrations"
 
 @pytest.fixture
 def old(tmp_path: Path) -> Iterator[TestDatabase]:
-    """The embedded default, which is left for `database`."""
+    """Return the embedded SQLite database to copy from."""
     url, engine = create_with_tables("sqlite", "old", tmp_path)
     database = TestDatabase("sqlite", url, engine)
     database.run(incarnation.advance)
@@ -41,7 +41,7 @@ def old(tmp_path: Path) -> Iterator[TestDatabase]:
 
 def move(old: TestDatabase, new: TestDatabase) -> dict[str, Any]:
     def work(session: Session) -> dict[str, Any]:
-        history = copying.history(session)
+        history = copying.load_incarnation_row(session)
         found = copy(session, new, lambda _: None)
         new.run(lambda s: copying.finish(s, history))
         return {name: content.rows for name, content in found.items()}
@@ -49,11 +49,11 @@ def move(old: TestDatabase, new: TestDatabase) -> dict[str, Any]:
     return old.run(work)
 
 
-def test_mail_in_every_state_is_as_it_was_and_goes_on(
+def test_events_in_every_state_are_copied_and_usable(
     old: TestDatabase, database: TestDatabase
 ) -> None:
     mail = make_tenant(old).agent()
-    hung = hang(mail)
+    hung = create_event_in_every_state(mail)
     held = mail.take_one("q", lease_seconds=40_000)
     mail.redrive(hung["quarantined"])
     key = mail.publish(idempotency_key="once", ordering_key="k").event_id
@@ -67,7 +67,7 @@ def test_mail_in_every_state_is_as_it_was_and_goes_on(
     there = mail.on(database)
     seen = mail.page(limit=3)
     assert there.page(after_cursor=seen.next_cursor).events
-    # the same claim settles, another one gets what comes next, and the key is known
+    # the old claim settles, a new claim gets the next event, and the key is still known
     assert there.ack(held)["status"] == "completed"
     again = {e.id: e for e in there.take("q", limit=20)}
     assert again[hung["quarantined"]].generation == 2
@@ -76,31 +76,33 @@ def test_mail_in_every_state_is_as_it_was_and_goes_on(
     assert there.publish().sequence_number == head + 1
 
 
-def test_a_row_of_every_table_is_as_it_was(old: TestDatabase, database: TestDatabase) -> None:
-    """What is left out is named, and nothing else is."""
-    hang(make_tenant(old).agent())
+def test_every_table_is_copied_unchanged(old: TestDatabase, database: TestDatabase) -> None:
+    """Only the tables in SKIPPED_TABLES are left out."""
+    create_event_in_every_state(make_tenant(old).agent())
     fill(old)
     before = snapshot(old)
     counts = move(old, database)
-    # the incarnation, and what a test's snapshot leaves out, are looked at by themselves
-    assert {*counts, "restante_incarnation", *(table.name for table in LEFT_OUT)} == set(
+    # the incarnation and tables outside the snapshot are checked separately
+    assert {*counts, "restante_incarnation", *(table.name for table in SKIPPED_TABLES)} == set(
         metadata.tables
     )
     assert all(counts.values())
     assert snapshot(database) == before
-    assert database.run(lambda s: copying.content(s, sample)).rows == counts[sample.name] == 1
+    assert (
+        database.run(lambda s: copying.checksum_table(s, sample)).rows == counts[sample.name] == 1
+    )
     entry = database.run(lambda s: s.connection().execute(select(memory_entry)).one())
     assert (entry.value, entry.entry_key) == (BYTES, TEXT[:200])
     assert entry.updated_at.microsecond != INSTANT.microsecond
 
 
-def test_every_table_of_the_migrations_is_copied_or_left_out_by_name(tmp_path: Path) -> None:
-    """Whoever adds one is asked."""
+def test_every_migrated_table_is_copied_or_explicitly_skipped(tmp_path: Path) -> None:
+    """Fails when a new table is added without deciding whether to copy it."""
     engine = make_engine(create_empty("sqlite", "new", tmp_path))
     migrate.upgrade(engine, MIGRATIONS)
-    known = {table.name for table in (*copied_tables(), *LEFT_OUT)}
+    known = {table.name for table in (*copied_tables(), *SKIPPED_TABLES)}
     assert set(inspect(engine).get_table_names()) - known == {"restante_alembic_version"}
-    assert {table.name for table in LEFT_OUT} == {
+    assert {table.name for table in SKIPPED_TABLES} == {
         "restante_node",
         "restante_open_stream",
         "restante_notification",
@@ -108,10 +110,9 @@ def test_every_table_of_the_migrations_is_copied_or_left_out_by_name(tmp_path: P
     engine.dispose()
 
 
-def test_a_table_that_is_forgotten_is_noticed(
+def test_snapshot_comparison_detects_an_omitted_table(
     old: TestDatabase, database: TestDatabase, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The test above would."""
     fill(old)
     kept = [table for table in copied_tables() if table is not event_content]
     monkeypatch.setattr(copying, "copied_tables", lambda: kept)
@@ -122,12 +123,12 @@ def test_a_table_that_is_forgotten_is_noticed(
     }
 
 
-def test_a_copy_that_was_broken_off_serves_nobody_and_goes_on(
+def test_interrupted_copy_blocks_serving_and_resumes(
     old: TestDatabase, database: TestDatabase, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     fill(old)
-    monkeypatch.setattr(copying, "ROWS", 2)
-    monkeypatch.setattr(copying, "ROWS_WITH_BYTES", 2)
+    monkeypatch.setattr(copying, "BATCH_SIZE", 2)
+    monkeypatch.setattr(copying, "BLOB_BATCH_SIZE", 2)
     mail = make_tenant(old).agent()
     for _ in range(5):
         mail.publish()
@@ -150,29 +151,27 @@ def test_a_copy_that_was_broken_off_serves_nobody_and_goes_on(
     assert database.run(incarnation.current) == old.run(incarnation.current)
 
 
-def test_what_is_not_empty_is_refused_and_left_alone(
+def test_non_empty_target_is_rejected_and_unchanged(
     old: TestDatabase, database: TestDatabase
 ) -> None:
     mail = make_tenant(database).agent()
     mail.publish()
     before = snapshot(database)
-    with pytest.raises(CopyRefused, match="restante_agent_inbox"):
+    with pytest.raises(CopyError, match="restante_agent_inbox"):
         move(old, database)
     assert snapshot(database) == before
 
 
-def test_half_a_copy_of_something_else_is_refused(
+def test_partial_copy_of_another_source_is_rejected(
     old: TestDatabase, database: TestDatabase
 ) -> None:
     old.run(lambda session: copy(session, database, lambda _: None))
-    old.run(incarnation.advance)  # it was served again
-    with pytest.raises(CopyRefused, match="served again"):
+    old.run(incarnation.advance)  # the source was used again
+    with pytest.raises(CopyError, match="served again"):
         move(old, database)
 
 
-def test_a_row_that_came_after_its_table_was_copied_is_noticed(
-    old: TestDatabase, database: TestDatabase
-) -> None:
+def test_row_added_during_copy_is_detected(old: TestDatabase, database: TestDatabase) -> None:
     mail = make_tenant(old).agent()
     mail.publish()
     old.run(lambda session: copy(session, database, lambda _: None))
@@ -180,22 +179,23 @@ def test_a_row_that_came_after_its_table_was_copied_is_noticed(
     database.run(lambda session: session.connection().execute(gone))
     changed = update(agent_inbox).values(attempts=3)
     old.run(lambda session: session.connection().execute(changed))
-    with pytest.raises(CopyRefused, match="restante_agent_inbox is not the same"):
+    with pytest.raises(CopyError, match="restante_agent_inbox is not the same"):
         move(old, database)
 
 
-def test_the_pulse_tells_whether_anybody_was_at_work(old: TestDatabase) -> None:
+def test_activity_checksum_detects_writes(old: TestDatabase) -> None:
     mail = make_tenant(old).agent()
-    before = old.run(copying.pulse)
-    assert old.run(copying.pulse) == before
+    before = old.run(copying.checksum_activity)
+    assert old.run(copying.checksum_activity) == before
     mail.publish()
-    assert old.run(copying.pulse) != before
+    assert old.run(copying.checksum_activity) != before
 
 
-def test_back_again(old: TestDatabase, database: TestDatabase, tmp_path: Path) -> None:
-    """From a server into a file."""
+def test_copy_back_from_server_to_sqlite(
+    old: TestDatabase, database: TestDatabase, tmp_path: Path
+) -> None:
     mail = make_tenant(database).agent()
-    hang(mail)
+    create_event_in_every_state(mail)
     fill(database)
     database.run(incarnation.current)
     before = snapshot(database)

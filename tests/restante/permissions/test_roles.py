@@ -1,4 +1,4 @@
-"""Whether a service or an operator may: one table for both."""
+"""Test the permission table that services and operators share."""
 
 from __future__ import annotations
 
@@ -8,26 +8,34 @@ from restante.accounts.operators import Administrator, Operator, OperatorStatus
 from restante.audit.entries import IN_PROCESS
 from restante.errors import InsufficientScope
 from restante.permissions.principal import Principal, PrincipalKind
-from restante.permissions.roles import RULES, ProofTooOld, Right, RightMissing, Role, may, scopes_of
-from restante.permissions.scopes import ProjectScope, Scope, TenantScope, Verb
+from restante.permissions.roles import (
+    RULES,
+    Permission,
+    PermissionDenied,
+    Role,
+    SudoRequired,
+    role_allows,
+    scopes_for_permission,
+)
+from restante.permissions.scopes import ProjectScope, Scope, ScopeAction, TenantScope
 
 TENANT = bytes(16)
-READ = ProjectScope("p", Verb.READ)
+READ = ProjectScope("p", ScopeAction.READ)
 
 
 def service(*scopes: Scope) -> Administrator:
-    made = Principal(TENANT, PrincipalKind.SERVICE, bytes(16), "s", frozenset(scopes), {})
-    return Administrator.of_service(made, IN_PROCESS)
+    caller = Principal(TENANT, PrincipalKind.SERVICE, bytes(16), "s", frozenset(scopes), {})
+    return Administrator.from_service(caller, IN_PROCESS)
 
 
 def operator(role: Role, *, anew: bool = True, tenant: bytes | None = TENANT) -> Administrator:
-    made = Operator(bytes(16), tenant, None, "o@example.com", role, OperatorStatus.ACTIVE)
-    return Administrator.of_operator(made, IN_PROCESS, anew=anew)
+    caller = Operator(bytes(16), tenant, None, "o@example.com", role, OperatorStatus.ACTIVE)
+    return Administrator.from_operator(caller, IN_PROCESS, sudo=anew)
 
 
-@pytest.mark.parametrize("right", list(Right))
-def test_a_service_needs_the_scope_of_the_rule(right: Right) -> None:
-    enough = scopes_of(right)
+@pytest.mark.parametrize("right", list(Permission))
+def test_a_service_needs_the_scope_of_the_rule(right: Permission) -> None:
+    enough = scopes_for_permission(right)
     for scope in TenantScope:
         if scope in enough:
             service(scope).require(right)
@@ -39,42 +47,45 @@ def test_a_service_needs_the_scope_of_the_rule(right: Right) -> None:
 
 
 @pytest.mark.parametrize("role", list(Role))
-@pytest.mark.parametrize("right", list(Right))
-def test_an_operator_needs_a_role_of_the_rule(right: Right, role: Role) -> None:
+@pytest.mark.parametrize("right", list(Permission))
+def test_an_operator_needs_a_role_of_the_rule(right: Permission, role: Role) -> None:
     if role is Role.PLATFORM_ADMIN:
-        with pytest.raises(RightMissing):
+        with pytest.raises(PermissionDenied):
             operator(role, tenant=None)
         return
-    if not may(role, right):
-        with pytest.raises(RightMissing):
+    if not role_allows(role, right):
+        with pytest.raises(PermissionDenied):
             operator(role).require(right)
         return
     operator(role).require(right)
-    if RULES[right].anew:
-        with pytest.raises(ProofTooOld):
+    if RULES[right].requires_sudo:
+        with pytest.raises(SudoRequired):
             operator(role, anew=False).require(right)
     else:
         operator(role, anew=False).require(right)
 
 
-def test_who_may_write_may_read() -> None:
-    assert scopes_of(Right.AGENTS_READ) == (TenantScope.AGENTS_READ, TenantScope.AGENTS_WRITE)
-    assert scopes_of(Right.AGENTS_WRITE) == (TenantScope.AGENTS_WRITE,)
-    assert scopes_of(Right.AUDIT_READ) == (TenantScope.AUDIT_READ,)
-    assert scopes_of(Right.OPERATORS_WRITE) == ()
+def test_write_scope_implies_read() -> None:
+    assert scopes_for_permission(Permission.AGENTS_READ) == (
+        TenantScope.AGENTS_READ,
+        TenantScope.AGENTS_WRITE,
+    )
+    assert scopes_for_permission(Permission.AGENTS_WRITE) == (TenantScope.AGENTS_WRITE,)
+    assert scopes_for_permission(Permission.AUDIT_READ) == (TenantScope.AUDIT_READ,)
+    assert scopes_for_permission(Permission.OPERATORS_WRITE) == ()
 
 
-def test_any_one_of_several_is_enough() -> None:
-    service(TenantScope.GRANTS_READ).require(Right.GRANTS_READ, Right.AGENTS_READ)
-    service(TenantScope.AGENTS_READ).require(Right.GRANTS_READ, Right.AGENTS_READ)
-    # one that need not be proved anew is enough as well
-    operator(Role.TENANT_ADMIN, anew=False).require(Right.GRANTS_WRITE, Right.AGENTS_READ)
+def test_any_of_several_permissions_is_enough() -> None:
+    service(TenantScope.GRANTS_READ).require(Permission.GRANTS_READ, Permission.AGENTS_READ)
+    service(TenantScope.AGENTS_READ).require(Permission.GRANTS_READ, Permission.AGENTS_READ)
+    # a permission that needs no reauthentication is also enough
+    operator(Role.TENANT_ADMIN, anew=False).require(Permission.GRANTS_WRITE, Permission.AGENTS_READ)
 
 
-def wanting(who: Administrator, *scopes: Scope) -> tuple[str | None, str | None]:
-    """The scope that is wanting to give these, and to be one who has them."""
+def missing_scopes(who: Administrator, *scopes: Scope) -> tuple[str | None, str | None]:
+    """Return the scopes missing to grant these scopes, and to act as their holder."""
     found: list[str | None] = []
-    for check in (who.require_to_give, who.require_to_be):
+    for check in (who.require_can_grant, who.require_can_act_as):
         try:
             check(scopes)
         except InsufficientScope as refused:
@@ -84,19 +95,19 @@ def wanting(who: Administrator, *scopes: Scope) -> tuple[str | None, str | None]
     return found[0], found[1]
 
 
-def test_nobody_gives_a_tenant_scope_that_he_has_not() -> None:
+def test_cannot_grant_tenant_scope_without_holding_it() -> None:
     granting, redrive = TenantScope.GRANTS_WRITE, TenantScope.QUARANTINE_WRITE
-    assert wanting(service()) == (None, None)
-    assert wanting(service(), READ) == (granting, granting)
-    assert wanting(service(granting), READ) == (None, None)
-    assert wanting(service(granting), READ, redrive) == (redrive, redrive)
-    assert wanting(service(granting, redrive), READ, redrive) == (None, None)
-    # what he has he may not give on by himself, but it is no more to be another who has it
-    assert wanting(service(redrive), redrive) == (granting, None)
-    assert wanting(service(READ), READ) == (granting, None)
-    # an administrator of the tenant has the right itself
-    operator(Role.TENANT_ADMIN).require_to_be([READ, redrive])
-    with pytest.raises(RightMissing):
-        operator(Role.OPERATOR).require_to_be([READ])
-    with pytest.raises(ProofTooOld):
-        operator(Role.TENANT_ADMIN, anew=False).require_to_give([redrive])
+    assert missing_scopes(service()) == (None, None)
+    assert missing_scopes(service(), READ) == (granting, granting)
+    assert missing_scopes(service(granting), READ) == (None, None)
+    assert missing_scopes(service(granting), READ, redrive) == (redrive, redrive)
+    assert missing_scopes(service(granting, redrive), READ, redrive) == (None, None)
+    # holding a scope does not allow granting it, but acting as another holder is no escalation
+    assert missing_scopes(service(redrive), redrive) == (granting, None)
+    assert missing_scopes(service(READ), READ) == (granting, None)
+    # a tenant administrator has the permission directly
+    operator(Role.TENANT_ADMIN).require_can_act_as([READ, redrive])
+    with pytest.raises(PermissionDenied):
+        operator(Role.OPERATOR).require_can_act_as([READ])
+    with pytest.raises(SudoRequired):
+        operator(Role.TENANT_ADMIN, anew=False).require_can_grant([redrive])

@@ -1,4 +1,4 @@
-"""Which scopes a token gets, and which of them still hold."""
+"""Test which scopes a token receives and which remain effective."""
 
 from __future__ import annotations
 
@@ -7,14 +7,21 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from restante.permissions.principal import PrincipalKind
-from restante.permissions.scopes import ProjectScope, Scope, TenantScope, Verb, covers, parse_scope
-from restante.permissions.token_scopes import InvalidScope, scopes_for_token, still_given
+from restante.permissions.scopes import (
+    ProjectScope,
+    Scope,
+    ScopeAction,
+    TenantScope,
+    covers,
+    parse_scope,
+)
+from restante.permissions.token_scopes import InvalidScope, effective_scopes, scopes_for_token
 
 SLUGS = ("a", "b", "c")
 grants = st.frozensets(
     st.one_of(
         st.builds(
-            ProjectScope, st.sampled_from(("*", *SLUGS, "gone")), st.sampled_from(list(Verb))
+            ProjectScope, st.sampled_from(("*", *SLUGS, "gone")), st.sampled_from(list(ScopeAction))
         ),
         st.sampled_from(list(TenantScope)),
     ),
@@ -37,11 +44,10 @@ def test_a_token_never_holds_more_than_granted(
 
 
 @given(grants, kinds)
-def test_all_that_is_granted_can_be_asked_for(
+def test_exactly_the_granted_scopes_can_be_requested(
     granted: frozenset[Scope], kind: PrincipalKind
 ) -> None:
-    """One by one; and a scope the grants do not give is refused."""
-    everything = [ProjectScope(slug, verb) for slug in (*SLUGS, "gone") for verb in Verb]
+    everything = [ProjectScope(slug, verb) for slug in (*SLUGS, "gone") for verb in ScopeAction]
     for scope in [*everything, *TenantScope]:
         given_now = any(covers(grant, scope) for grant in granted) and (
             isinstance(scope, TenantScope) or scope.project in SLUGS
@@ -53,21 +59,30 @@ def test_all_that_is_granted_can_be_asked_for(
                 scopes_for_token(str(scope), kind, grants=granted, slugs=SLUGS)
 
 
-def test_asked_twice_is_asked_once() -> None:
-    granted = {ProjectScope("*", Verb.READ)}
+def test_duplicate_scopes_are_merged() -> None:
+    granted = {ProjectScope("*", ScopeAction.READ)}
     text = "agent:a:read agent:a:read"
     assert scopes_for_token(text, PrincipalKind.AGENT, grants=granted, slugs=SLUGS) == [
-        ProjectScope("a", Verb.READ)
+        ProjectScope("a", ScopeAction.READ)
     ]
 
 
-def test_what_still_holds() -> None:
-    token = [ProjectScope("a", Verb.READ), ProjectScope("gone", Verb.READ), TenantScope.AUDIT_READ]
-    every = frozenset({ProjectScope("*", Verb.READ)})
-    assert still_given(token, grants=every, slugs=SLUGS) == {ProjectScope("a", Verb.READ)}
-    assert still_given(token, grants=frozenset(), slugs=SLUGS) == frozenset()
-    # signed by ourselves or not: `*` in a token matches nothing
-    assert still_given([ProjectScope("*", Verb.READ)], grants=every, slugs=SLUGS) == frozenset()
+def test_effective_scopes_follow_current_grants() -> None:
+    token = [
+        ProjectScope("a", ScopeAction.READ),
+        ProjectScope("gone", ScopeAction.READ),
+        TenantScope.AUDIT_READ,
+    ]
+    every = frozenset({ProjectScope("*", ScopeAction.READ)})
+    assert effective_scopes(token, grants=every, slugs=SLUGS) == {
+        ProjectScope("a", ScopeAction.READ)
+    }
+    assert effective_scopes(token, grants=frozenset(), slugs=SLUGS) == frozenset()
+    # `*` in a token matches nothing, even with a valid signature
+    assert (
+        effective_scopes([ProjectScope("*", ScopeAction.READ)], grants=every, slugs=SLUGS)
+        == frozenset()
+    )
 
 
 @pytest.mark.parametrize(
@@ -87,5 +102,5 @@ def test_what_still_holds() -> None:
         "agent:a:Read",
     ],
 )
-def test_what_is_no_scope(text: str) -> None:
+def test_invalid_scope_parses_to_none(text: str) -> None:
     assert parse_scope(text) is None

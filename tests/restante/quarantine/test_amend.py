@@ -1,4 +1,4 @@
-"""Amending many by one JSON Merge Patch: what fits, what is passed over and counted, and what goes first."""
+"""Test amending quarantined events in bulk with a JSON Merge Patch."""
 
 from __future__ import annotations
 
@@ -9,11 +9,11 @@ import pytest
 
 from restante.audit.listing import list_entries
 from restante.inbox.failures import Failure
-from restante.lifecycle import Gate
-from restante.permissions.roles import RightMissing, Role
+from restante.lifecycle import State
+from restante.permissions.roles import PermissionDenied, Role
 from restante.quarantine import jobs
-from restante.quarantine.amend import NotPatched, Unfit, patched
-from restante.quarantine.jobs import Action, State
+from restante.quarantine.amend import NotPatched, PatchFailure, patch_payload
+from restante.quarantine.jobs import JobState, TriageAction
 from restante.quarantine.redrive import DEDUP_HORIZON
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.tables.accounts import tenant
@@ -33,8 +33,8 @@ from tests.restante.snapshot import unchanged
 PATCH = b'{"currency":"EUR","price":null}'
 
 
-def patch_of(chosen, patch: bytes = PATCH, **members) -> jobs.Order:
-    return order(chosen, Action.PATCH, merge_patch=patch, **members)
+def patch_of(chosen, patch: bytes = PATCH, **members) -> jobs.TriageRequest:
+    return order(chosen, TriageAction.PATCH, merge_patch=patch, **members)
 
 
 @pytest.mark.parametrize(
@@ -42,29 +42,29 @@ def patch_of(chosen, patch: bytes = PATCH, **members) -> jobs.Order:
     [
         (b'{"price":1,"n":1000000000000000001.50}', PATCH, b'{"n":1000000000000000001.50,"currency":"EUR"}'),
         (b'{"a":{"b":1,"c":2}}', b'{"a":{"b":null}}', b'{"a":{"c":2}}'),
-        (b'{"currency":"EUR"}', PATCH, Unfit.UNCHANGED),
-        (b'{ "currency" : "EUR" }', PATCH, Unfit.UNCHANGED),
-        (b'{"n":1}', b"{}", Unfit.UNCHANGED),
-        (b"[1]", PATCH, Unfit.NO_OBJECT),
-        (b'"x"', PATCH, Unfit.NO_OBJECT),
-        (b"", PATCH, Unfit.NO_OBJECT),
-        (b'{"s":"\\ud800"}', PATCH, Unfit.NO_OBJECT),
-        (b'{"n":1}', b'{"s":"' + b"x" * 100 + b'"}', Unfit.TOO_LARGE),
+        (b'{"currency":"EUR"}', PATCH, PatchFailure.UNCHANGED),
+        (b'{ "currency" : "EUR" }', PATCH, PatchFailure.UNCHANGED),
+        (b'{"n":1}', b"{}", PatchFailure.UNCHANGED),
+        (b"[1]", PATCH, PatchFailure.NO_OBJECT),
+        (b'"x"', PATCH, PatchFailure.NO_OBJECT),
+        (b"", PATCH, PatchFailure.NO_OBJECT),
+        (b'{"s":"\\ud800"}', PATCH, PatchFailure.NO_OBJECT),
+        (b'{"n":1}', b'{"s":"' + b"x" * 100 + b'"}', PatchFailure.TOO_LARGE),
     ],
 )  # fmt: skip
-def test_what_a_patch_makes_of_a_payload(
-    payload: bytes, patch: bytes, after: bytes | Unfit
+def test_patch_is_applied_or_rejected_with_reason(
+    payload: bytes, patch: bytes, after: bytes | PatchFailure
 ) -> None:
     if isinstance(after, bytes):
-        assert patched(payload, patch, most_bytes=100) == after
+        assert patch_payload(payload, patch, max_bytes=100) == after
         return
     with pytest.raises(NotPatched) as refused:
-        patched(payload, patch, most_bytes=100)
+        patch_payload(payload, patch, max_bytes=100)
     assert refused.value.why is after
 
 
 def mixed(mail: Mailbox) -> Sequence[bytes]:
-    """Two that it fits, one that it leaves as it is, one that it would make too large."""
+    """Create four events: two patchable, one left unchanged and one made too large."""
     set_rules(mail.database, max_payload_bytes=60)
     return [
         poison(mail, 1, payload=payload)[0]
@@ -77,64 +77,68 @@ def mixed(mail: Mailbox) -> Sequence[bytes]:
     ]
 
 
-def test_a_dry_run_says_what_it_would_make_of_the_first(mail: Mailbox) -> None:
+def test_dry_run_previews_patch_results(mail: Mailbox) -> None:
     ids = mixed(mail)
     with unchanged(mail.database):
-        told = mail.run(lambda s: jobs.count(s, admin_of(mail.tenant), patch_of(EVERYTHING)))
-    fit = told.fit
-    assert (told.action, told.matched, told.total) == (Action.AMEND, 4, 4)
+        result = mail.run(
+            lambda s: jobs.preview_job(s, admin_of(mail.tenant), patch_of(EVERYTHING))
+        )
+    fit = result.fit
+    assert (result.action, result.matched, result.total) == (TriageAction.AMEND, 4, 4)
     assert (fit.looked_at, fit.fits, fit.unchanged, fit.too_large, fit.no_object) == (4, 2, 1, 1, 0)
     assert fit.first == ids[0]
 
 
-def test_each_is_amended_by_what_it_says_itself_and_the_rest_is_counted(mail: Mailbox) -> None:
+def test_job_patches_each_payload_and_counts_skips(mail: Mailbox) -> None:
     ids = mixed(mail)
     job_id = start(mail, patch_of(EVERYTHING))
     work_off(mail)
     job = read(mail, job_id)
-    assert (job.action, job.state) == (Action.AMEND, State.COMPLETED)
+    assert (job.action, job.state) == (TriageAction.AMEND, JobState.COMPLETED)
     assert (job.done, job.skipped, job.unpatched) == (2, 2, 2)
     assert [mail.state(e) for e in ids] == [
-        Gate.CANCELLED,
-        Gate.QUARANTINED,
-        Gate.QUARANTINED,
-        Gate.CANCELLED,
+        State.CANCELLED,
+        State.QUARANTINED,
+        State.QUARANTINED,
+        State.CANCELLED,
     ]
-    told = [event.told for event in mail.take()]
-    assert [one["payload"] for one in told] == [{"currency": "EUR"}] * 2
-    assert [one["corrects"] for one in told] == [encode_id(Prefix.EVENT, ids[n]) for n in (0, 3)]
+    result = [event.told for event in mail.take()]
+    assert [item["payload"] for item in result] == [{"currency": "EUR"}] * 2
+    assert [item["corrects"] for item in result] == [
+        encode_id(Prefix.EVENT, ids[n]) for n in (0, 3)
+    ]
     page = mail.run(lambda s: list_entries(s, mail.tenant.id, limit=10))
     entry = page.entries[0]
     assert (entry.action, entry.reason) == ("event.amend", "4 events: the disk is larger now")
 
 
-def test_what_left_quarantine_meanwhile_is_skipped_but_not_called_unpatched(mail: Mailbox) -> None:
+def test_event_that_left_quarantine_is_skipped_not_unpatched(mail: Mailbox) -> None:
     ids = poison(mail, 2)
     job_id = start(mail, patch_of(EVERYTHING, stagger_seconds=60))
     work_off(mail)
-    start(mail, order([ids[1]], Action.DISCARD))
+    start(mail, order([ids[1]], TriageAction.DISCARD))
     pass_time(mail.database, 61)
     work_off(mail)
     assert (read(mail, job_id).skipped, read(mail, job_id).unpatched) == (1, 0)
 
 
-def test_stopped_nothing_more_is_amended_and_the_patch_is_not_kept(mail: Mailbox) -> None:
+def test_cancelled_job_stops_and_deletes_its_patch(mail: Mailbox) -> None:
     ids = poison(mail, 2)
     job_id = start(mail, patch_of(EVERYTHING, stagger_seconds=60))
     work_off(mail)
-    mail.run(lambda s: jobs.cancel(s, admin_of(mail.tenant), job_id))
+    mail.run(lambda s: jobs.cancel_job(s, admin_of(mail.tenant), job_id))
     pass_time(mail.database, 61)
-    assert (work_off(mail), mail.state(ids[1])) == (0, Gate.QUARANTINED)
-    row = mail.run(lambda s: jobs._find(s, mail.tenant.id, job_id))
+    assert (work_off(mail), mail.state(ids[1])) == (0, State.QUARANTINED)
+    row = mail.run(lambda s: jobs._find_job_row(s, mail.tenant.id, job_id))
     assert (row.merge_patch, row.action) == (None, "patch")
 
 
 @pytest.mark.parametrize("ends", ["completes", "fails"])
-def test_the_corrected_one_goes_first_and_decides_on_the_rest(mail: Mailbox, ends: str) -> None:
+def test_amended_canary_decides_whether_the_rest_proceed(mail: Mailbox, ends: str) -> None:
     ids = poison(mail, 3)
     job_id = start(mail, patch_of(EVERYTHING, canary=True))
     work_off(mail)
-    assert [mail.state(e) for e in ids] == [Gate.CANCELLED] + [Gate.QUARANTINED] * 2
+    assert [mail.state(e) for e in ids] == [State.CANCELLED] + [State.QUARANTINED] * 2
     event = mail.take_one()
     assert read(mail, job_id).canary_id == event.id
     completes = ends == "completes"
@@ -144,53 +148,53 @@ def test_the_corrected_one_goes_first_and_decides_on_the_rest(mail: Mailbox, end
         mail.release(event, delay=0, error=Failure("boom", "still"))
     pass_time(mail.database, 2)
     work_off(mail)
-    left = Gate.CANCELLED if completes else Gate.QUARANTINED
+    left = State.CANCELLED if completes else State.QUARANTINED
     assert [mail.state(e) for e in ids[1:]] == [left] * 2
     assert read(mail, job_id).stop_reason == (None if completes else "canary_failed")
 
 
 @pytest.mark.parametrize("by_ids", [False, True])
-def test_what_belongs_to_an_assignment_is_left_out_and_counted(
-    mail: Mailbox, *, by_ids: bool
-) -> None:
+def test_assignment_events_are_excluded_and_counted(mail: Mailbox, *, by_ids: bool) -> None:
     (plain,), (work,) = poison(mail, 1), poison(mail, 1, type="work_assignment")
     wanted = patch_of([plain, work] if by_ids else EVERYTHING)
-    told = mail.run(lambda s: jobs.count(s, admin_of(mail.tenant), wanted))
-    assert (told.matched, told.assigned, told.total, told.fit.looked_at) == (2, 1, 1, 1)
+    result = mail.run(lambda s: jobs.preview_job(s, admin_of(mail.tenant), wanted))
+    assert (result.matched, result.assigned, result.total, result.fit.looked_at) == (2, 1, 1, 1)
     job_id = start(mail, wanted)
     work_off(mail)
     job = read(mail, job_id)
     assert (job.total, job.done, job.skipped) == (1, 1, 0)
-    assert (mail.state(plain), mail.state(work)) == (Gate.CANCELLED, Gate.QUARANTINED)
-    assert mail.run(lambda s: jobs.count(s, admin_of(mail.tenant), order(EVERYTHING))).total == 1
+    assert (mail.state(plain), mail.state(work)) == (State.CANCELLED, State.QUARANTINED)
+    assert (
+        mail.run(lambda s: jobs.preview_job(s, admin_of(mail.tenant), order(EVERYTHING))).total == 1
+    )
 
 
-def test_what_would_go_is_told_without_what_the_patch_leaves_out(mail: Mailbox) -> None:
+def test_preview_omits_events_that_the_patch_skips(mail: Mailbox) -> None:
     poison(mail, 1, payload=b'{"currency":"EUR"}')
     (goes,) = poison(mail, 1)
-    told = mail.run(lambda s: jobs.count(s, admin_of(mail.tenant), patch_of(EVERYTHING)))
-    assert told.inboxes == ((mail.agent.public_id, 1),)
-    assert told.first_event_id == encode_id(Prefix.EVENT, goes)
+    result = mail.run(lambda s: jobs.preview_job(s, admin_of(mail.tenant), patch_of(EVERYTHING)))
+    assert result.inboxes == ((mail.agent.public_id, 1),)
+    assert result.first_event_id == encode_id(Prefix.EVENT, goes)
 
 
-@pytest.mark.parametrize("action", [Action.AMEND, Action.PATCH])
-def test_amending_late_needs_force(mail: Mailbox, action: Action) -> None:
+@pytest.mark.parametrize("action", [TriageAction.AMEND, TriageAction.PATCH])
+def test_amending_out_of_order_needs_force(mail: Mailbox, action: TriageAction) -> None:
     first = mail.publish(ordering_key="k").event_id
     mail.publish(ordering_key="k")
     mail.reject(mail.take_one())
     mail.ack(mail.take_one())
-    content = {"amended_payload": PATCH} if action is Action.AMEND else {"merge_patch": PATCH}
+    content = {"amended_payload": PATCH} if action is TriageAction.AMEND else {"merge_patch": PATCH}
     for force in (False, True):
         wanted = order([first], action, force=force, **content)
-        told = mail.run(lambda s, w=wanted: jobs.count(s, admin_of(mail.tenant), w))
-        assert (told.matched, told.later_settled, told.total) == (1, 1, int(force))
+        result = mail.run(lambda s, w=wanted: jobs.preview_job(s, admin_of(mail.tenant), w))
+        assert (result.matched, result.later_settled, result.total) == (1, 1, int(force))
         job_id = start(mail, wanted)
         work_off(mail)
         assert (read(mail, job_id).total, read(mail, job_id).done) == (force, force)
-        assert mail.state(first) is (Gate.CANCELLED if force else Gate.QUARANTINED)
+        assert mail.state(first) is (State.CANCELLED if force else State.QUARANTINED)
 
 
-def test_what_has_become_late_since_is_passed_over(mail: Mailbox) -> None:
+def test_event_that_became_out_of_order_is_skipped(mail: Mailbox) -> None:
     first = mail.publish(ordering_key="k").event_id
     mail.publish(ordering_key="k")
     mail.reject(mail.take_one())
@@ -198,43 +202,43 @@ def test_what_has_become_late_since_is_passed_over(mail: Mailbox) -> None:
     mail.ack(mail.take_one())
     work_off(mail)
     assert (read(mail, job_id).done, read(mail, job_id).skipped) == (0, 1)
-    assert mail.state(first) is Gate.QUARANTINED
+    assert mail.state(first) is State.QUARANTINED
 
 
-def test_what_was_corrected_first_makes_no_other_of_its_key_late(mail: Mailbox) -> None:
+def test_amended_event_does_not_make_its_key_out_of_order(mail: Mailbox) -> None:
     ids = poison(mail, 2, ordering_key="k")
     start(mail, patch_of(EVERYTHING, canary=True))
     work_off(mail)
     mail.ack(mail.take_one())
     pass_time(mail.database, 2)
     work_off(mail)
-    assert [mail.state(e) for e in ids] == [Gate.CANCELLED] * 2
+    assert [mail.state(e) for e in ids] == [State.CANCELLED] * 2
 
 
-def test_what_its_agent_may_have_forgotten_is_amended_by_force(mail: Mailbox) -> None:
+def test_amending_beyond_dedup_horizon_needs_force(mail: Mailbox) -> None:
     poison(mail, 1)
     moved = inbox.update().where(inbox.c.recipient_id == mail.id).values(head=DEDUP_HORIZON + 2)
     mail.run(lambda s: s.connection().execute(moved))
     for force in (False, True):
         wanted = patch_of(EVERYTHING, force=force)
-        told = mail.run(lambda s, w=wanted: jobs.count(s, admin_of(mail.tenant), w))
-        assert (told.beyond_dedup_horizon, told.total) == (1, int(force))
+        result = mail.run(lambda s, w=wanted: jobs.preview_job(s, admin_of(mail.tenant), w))
+        assert (result.beyond_dedup_horizon, result.total) == (1, int(force))
 
 
-def test_whoever_does_not_see_a_value_does_not_write_it(mail: Mailbox) -> None:
+def test_caller_cannot_patch_values_redacted_for_them(mail: Mailbox) -> None:
     ids = poison(mail, 1)
     ruled = tenant.update().where(tenant.c.tenant_id == mail.tenant.id)
     ruled = ruled.values(redacted_paths='["/customer/iban"]')
     mail.run(lambda s: s.connection().execute(ruled))
     operator = replace(admin_of(mail.tenant), role=Role.OPERATOR)
     guess = patch_of(EVERYTHING, b'{"customer":{"iban":"DE02"}}')
-    whole = order(ids, Action.AMEND, amended_payload=b"{}")
+    whole = order(ids, TriageAction.AMEND, amended_payload=b"{}")
     for wanted in (guess, whole):
-        for verb in (jobs.count, jobs.start):
-            with unchanged(mail.database), pytest.raises(RightMissing) as refused:
+        for verb in (jobs.preview_job, jobs.start_job):
+            with unchanged(mail.database), pytest.raises(PermissionDenied) as refused:
                 mail.run(lambda s, v=verb, w=wanted: v(s, operator, w))
             assert "/customer/iban" in refused.value.detail
             assert "You need the role tenant admin to" in refused.value.detail
-        mail.run(lambda s, w=wanted: jobs.count(s, admin_of(mail.tenant), w))
+        mail.run(lambda s, w=wanted: jobs.preview_job(s, admin_of(mail.tenant), w))
     beside = patch_of(EVERYTHING, b'{"customer":{"name":"x"}}')
-    assert mail.run(lambda s: jobs.count(s, operator, beside)).fit.fits == 1
+    assert mail.run(lambda s: jobs.preview_job(s, operator, beside)).fit.fits == 1

@@ -1,3 +1,5 @@
+"""Test bulk triage jobs and quarantine listings."""
+
 from __future__ import annotations
 
 from dataclasses import replace
@@ -7,13 +9,13 @@ import pytest
 
 from restante.audit.listing import list_entries
 from restante.errors import InsufficientScope, NotFound, ValidationFailed
-from restante.lifecycle import Gate
+from restante.lifecycle import State
 from restante.permissions.scopes import TenantScope
 from restante.quarantine import jobs
 from restante.quarantine.causes import list_groups
-from restante.quarantine.jobs import Action, State
+from restante.quarantine.jobs import JobState, TriageAction
 from restante.quarantine.listing import list_quarantined
-from restante.quarantine.runner import carry_out_next, take
+from restante.quarantine.runner import lease_job, run_batch
 from restante.storage.ids import Prefix, encode_id, new_id
 from restante_server.jobs.schedule import BATCH_SIZE, TRIAGE_JOB
 from tests.factories import Mailbox, make_tenant, pass_time
@@ -32,19 +34,19 @@ from tests.restante.snapshot import unchanged
 def test_a_dry_run_counts_and_changes_nothing(mail: Mailbox) -> None:
     poison(mail, 3)
     with unchanged(mail.database):
-        told = mail.run(lambda s: jobs.count(s, admin_of(mail.tenant), order(EVERYTHING)))
-    assert (told.job_id, told.matched, told.total, told.later_settled) == (None, 3, 3, 0)
+        result = mail.run(lambda s: jobs.preview_job(s, admin_of(mail.tenant), order(EVERYTHING)))
+    assert (result.job_id, result.matched, result.total, result.later_settled) == (None, 3, 3, 0)
 
 
-def test_a_job_redrives_in_sequence_order_and_says_who_and_why(mail: Mailbox) -> None:
+def test_job_redrives_in_order_and_records_actor_and_reason(mail: Mailbox) -> None:
     ids = poison(mail, 3)
     job_id = start(mail, order(EVERYTHING))
-    assert (read(mail, job_id).state, read(mail, job_id).total) == (State.RUNNING, 3)
+    assert (read(mail, job_id).state, read(mail, job_id).total) == (JobState.RUNNING, 3)
     assert work_off(mail) == 3
     job = read(mail, job_id)
-    assert (job.state, job.done, job.skipped) == (State.COMPLETED, 3, 0)
+    assert (job.state, job.done, job.skipped) == (JobState.COMPLETED, 3, 0)
     assert job.finished_at is not None
-    assert [mail.state(e) for e in ids] == [Gate.CLAIMABLE] * 3
+    assert [mail.state(e) for e in ids] == [State.CLAIMABLE] * 3
     entry = mail.read(ids[0])["timeline"][-1]
     assert (entry["kind"], entry["actor"], entry["reason"]) == (
         "redriven",
@@ -52,75 +54,82 @@ def test_a_job_redrives_in_sequence_order_and_says_who_and_why(mail: Mailbox) ->
         "the disk is larger now",
     )
     page = mail.run(lambda s: list_entries(s, mail.tenant.id, limit=10))
-    told = page.entries[0]
-    assert (told.action, told.target) == ("event.redrive", encode_id(Prefix.JOB, job_id))
-    assert told.reason == "3 events: the disk is larger now"
+    result = page.entries[0]
+    assert (result.action, result.target) == ("event.redrive", encode_id(Prefix.JOB, job_id))
+    assert result.reason == "3 events: the disk is larger now"
 
 
-def test_what_comes_into_quarantine_later_is_not_the_jobs_business(mail: Mailbox) -> None:
+def test_job_ignores_events_quarantined_later(mail: Mailbox) -> None:
     poison(mail, 1)
     start(mail, order(EVERYTHING))
     late = poison(mail, 1)
     work_off(mail)
-    assert mail.state(late[0]) is Gate.QUARANTINED
+    assert mail.state(late[0]) is State.QUARANTINED
 
 
 def test_staggered_events_go_one_after_another(mail: Mailbox) -> None:
     ids = poison(mail, 3)
     job_id = start(mail, order(EVERYTHING, stagger_seconds=60))
     assert work_off(mail) == 1
-    assert [mail.state(e) for e in ids] == [Gate.CLAIMABLE, Gate.QUARANTINED, Gate.QUARANTINED]
+    assert [mail.state(e) for e in ids] == [
+        State.CLAIMABLE,
+        State.QUARANTINED,
+        State.QUARANTINED,
+    ]
     assert work_off(mail) == 0
     pass_time(mail.database, 61)
     assert work_off(mail) == 1
     pass_time(mail.database, 61)
     assert work_off(mail) == 1
-    assert (read(mail, job_id).state, read(mail, job_id).done) == (State.COMPLETED, 3)
+    assert (read(mail, job_id).state, read(mail, job_id).done) == (JobState.COMPLETED, 3)
 
 
 def test_a_cancelled_job_does_no_more(mail: Mailbox) -> None:
     ids = poison(mail, 2)
     job_id = start(mail, order(EVERYTHING, stagger_seconds=60))
     work_off(mail)
-    ended = mail.run(lambda s: jobs.cancel(s, admin_of(mail.tenant), job_id))
-    assert (ended.state, ended.done) == (State.CANCELLED, 1)
+    ended = mail.run(lambda s: jobs.cancel_job(s, admin_of(mail.tenant), job_id))
+    assert (ended.state, ended.done) == (JobState.CANCELLED, 1)
     pass_time(mail.database, 3600)
     assert work_off(mail) == 0
-    assert mail.state(ids[1]) is Gate.QUARANTINED
-    again = mail.run(lambda s: jobs.cancel(s, admin_of(mail.tenant), job_id))
+    assert mail.state(ids[1]) is State.QUARANTINED
+    again = mail.run(lambda s: jobs.cancel_job(s, admin_of(mail.tenant), job_id))
     assert again == ended
 
 
-def test_a_worker_that_was_killed_leaves_its_job_to_the_next(mail: Mailbox) -> None:
+def test_another_worker_resumes_job_after_crash(mail: Mailbox) -> None:
     ids = poison(mail, 2)
     start(mail, order(EVERYTHING))
-    job_id = mail.run(take)
-    assert mail.run(lambda s: carry_out_next(s, job_id, most=1)) == 1
-    assert mail.run(take) is None  # somebody has it
+    job_id = mail.run(lease_job)
+    assert mail.run(lambda s: run_batch(s, job_id, limit=1)) == 1
+    assert mail.run(lease_job) is None  # another worker holds the lease
     pass_time(mail.database, 31)
     assert work_off(mail) == 1
-    assert [mail.state(e) for e in ids] == [Gate.CLAIMABLE] * 2
+    assert [mail.state(e) for e in ids] == [State.CLAIMABLE] * 2
 
 
-def test_a_pass_is_bounded_and_the_job_goes_on(mail: Mailbox) -> None:
+def test_job_continues_across_bounded_passes(mail: Mailbox) -> None:
     poison(mail, BATCH_SIZE + 5)
     job_id = start(mail, order(EVERYTHING))
     assert TRIAGE_JOB.bind(mail.database).run_once() == {"events": BATCH_SIZE, "more": 1}
     work_off(mail)
-    assert (read(mail, job_id).done, read(mail, job_id).state) == (BATCH_SIZE + 5, State.COMPLETED)
+    assert (read(mail, job_id).done, read(mail, job_id).state) == (
+        BATCH_SIZE + 5,
+        JobState.COMPLETED,
+    )
 
 
-def test_an_event_that_has_left_quarantine_is_passed_over(mail: Mailbox) -> None:
+def test_event_that_left_quarantine_is_skipped(mail: Mailbox) -> None:
     ids = poison(mail, 3)
     job_id = start(mail, order(EVERYTHING))
     mail.discard(ids[1])
     work_off(mail)
     job = read(mail, job_id)
-    assert (job.done, job.skipped, job.state) == (2, 1, State.COMPLETED)
-    assert mail.state(ids[1]) is Gate.CANCELLED
+    assert (job.done, job.skipped, job.state) == (2, 1, JobState.COMPLETED)
+    assert mail.state(ids[1]) is State.CANCELLED
 
 
-def test_what_was_archived_meanwhile_is_passed_over(mail: Mailbox) -> None:
+def test_archived_event_is_skipped(mail: Mailbox) -> None:
     ids = poison(mail, 2)
     job_id = start(mail, order(EVERYTHING))
     for event_id in ids:
@@ -129,13 +138,13 @@ def test_what_was_archived_meanwhile_is_passed_over(mail: Mailbox) -> None:
     assert mail.retain() == 2
     work_off(mail)
     job = read(mail, job_id)
-    assert (job.done, job.skipped, job.state) == (0, 2, State.COMPLETED)
+    assert (job.done, job.skipped, job.state) == (0, 2, JobState.COMPLETED)
 
 
 @pytest.mark.parametrize("stagger", [0, 60])
-@pytest.mark.parametrize("action", [Action.REDRIVE, Action.DISCARD])
-def test_what_failed_again_since_a_job_was_made_is_passed_over(
-    mail: Mailbox, action: Action, stagger: int
+@pytest.mark.parametrize("action", [TriageAction.REDRIVE, TriageAction.DISCARD])
+def test_event_quarantined_again_is_skipped(
+    mail: Mailbox, action: TriageAction, stagger: int
 ) -> None:
     first, other = poison(mail, 2)
     job_id = start(mail, order(EVERYTHING, action, stagger_seconds=stagger))
@@ -145,28 +154,28 @@ def test_what_failed_again_since_a_job_was_made_is_passed_over(
     pass_time(mail.database, 61)
     work_off(mail)
     job = read(mail, job_id)
-    assert (job.done, job.skipped, job.state) == (1, 1, State.COMPLETED)
-    assert mail.state(first) is Gate.QUARANTINED
-    assert mail.state(other) is not Gate.QUARANTINED
+    assert (job.done, job.skipped, job.state) == (1, 1, JobState.COMPLETED)
+    assert mail.state(first) is State.QUARANTINED
+    assert mail.state(other) is not State.QUARANTINED
 
 
 def test_two_jobs_over_the_same_events_redrive_each_once(mail: Mailbox) -> None:
     ids = poison(mail, 2)
-    made = [start(mail, order(EVERYTHING, stagger_seconds=pause)) for pause in (60, 0)]
+    job_ids = [start(mail, order(EVERYTHING, stagger_seconds=pause)) for pause in (60, 0)]
     work_off(mail)
     for event in mail.take():
         mail.fail(event)
     pass_time(mail.database, 61)
     work_off(mail)
-    told = [read(mail, job_id) for job_id in made]
-    assert {job.state for job in told} == {State.COMPLETED}
-    assert [sum(job.done for job in told), sum(job.skipped for job in told)] == [2, 2]
+    result = [read(mail, job_id) for job_id in job_ids]
+    assert {job.state for job in result} == {JobState.COMPLETED}
+    assert [sum(job.done for job in result), sum(job.skipped for job in result)] == [2, 2]
     for event_id in ids:
         kinds = [entry["kind"] for entry in mail.read(event_id)["timeline"]]
         assert kinds.count("redriven") == 1
 
 
-def test_ids_that_are_not_in_quarantine_are_named_and_nothing_is_done(mail: Mailbox) -> None:
+def test_ids_not_in_quarantine_reject_the_request(mail: Mailbox) -> None:
     ids = poison(mail, 1)
     foreign = poison(make_tenant(mail.database).agent(), 1)
     plain = mail.publish().event_id
@@ -178,54 +187,54 @@ def test_ids_that_are_not_in_quarantine_are_named_and_nothing_is_done(mail: Mail
     ]
 
 
-def test_what_has_changed_since_it_was_counted_is_not_done(mail: Mailbox) -> None:
+def test_job_is_rejected_if_expected_count_differs(mail: Mailbox) -> None:
     poison(mail, 2)
     with unchanged(mail.database), pytest.raises(jobs.SelectionChanged):
         start(mail, order(EVERYTHING, expected=3))
     assert read(mail, start(mail, order(EVERYTHING, expected=2))).total == 2
 
 
-def test_another_tenants_job_and_quarantine_are_not_there(mail: Mailbox) -> None:
+def test_other_tenants_jobs_and_events_are_hidden(mail: Mailbox) -> None:
     poison(mail, 1)
     job_id = start(mail, order(EVERYTHING))
     foreign = admin_of(make_tenant(mail.database))
-    for verb in (jobs.read, jobs.cancel):
+    for verb in (jobs.read_job, jobs.cancel_job):
         for named in (job_id, new_id(), None):
             with unchanged(mail.database), pytest.raises(NotFound):
                 mail.run(lambda s, v=verb, n=named: v(s, foreign, n))
-    assert mail.run(lambda s: jobs.count(s, foreign, order(EVERYTHING))).matched == 0
+    assert mail.run(lambda s: jobs.preview_job(s, foreign, order(EVERYTHING))).matched == 0
     assert mail.run(lambda s: list_groups(s, foreign, EVERYTHING)) == []
     assert mail.run(lambda s: list_quarantined(s, foreign, EVERYTHING, limit=10)) == ([], None)
 
 
-def test_each_verb_wants_its_right(mail: Mailbox) -> None:
+def test_each_action_requires_its_permission(mail: Mailbox) -> None:
     poison(mail, 1)
     job_id = start(mail, order(EVERYTHING))
     reader = replace(admin_of(mail.tenant), scopes=frozenset({TenantScope.QUARANTINE_READ}))
     nobody = replace(reader, scopes=frozenset({TenantScope.EVENTS_READ}))
     refused = [
-        (reader, lambda s, a: jobs.start(s, a, order(EVERYTHING))),
-        (reader, lambda s, a: jobs.count(s, a, order(EVERYTHING, Action.DISCARD))),
-        (reader, lambda s, a: jobs.cancel(s, a, job_id)),
-        (nobody, lambda s, a: jobs.read(s, a, job_id)),
+        (reader, lambda s, a: jobs.start_job(s, a, order(EVERYTHING))),
+        (reader, lambda s, a: jobs.preview_job(s, a, order(EVERYTHING, TriageAction.DISCARD))),
+        (reader, lambda s, a: jobs.cancel_job(s, a, job_id)),
+        (nobody, lambda s, a: jobs.read_job(s, a, job_id)),
         (nobody, lambda s, a: list_groups(s, a, EVERYTHING)),
         (nobody, lambda s, a: list_quarantined(s, a, EVERYTHING, limit=1)),
     ]
     for who, verb in refused:
         with unchanged(mail.database), pytest.raises(InsufficientScope):
             mail.run(lambda s, w=who, v=verb: v(s, w))
-    assert mail.run(lambda s: jobs.read(s, reader, job_id)).total == 1
+    assert mail.run(lambda s: jobs.read_job(s, reader, job_id)).total == 1
 
 
 def test_an_amended_event_takes_the_place_of_the_old_one(mail: Mailbox) -> None:
     ids = poison(
         mail, 1, priority=7, correlation_id="c", ordering_key="k", report=frozenset({"cancelled"})
     )
-    wanted = order(ids, Action.AMEND, amended_payload=b'{"a": 2}')
+    wanted = order(ids, TriageAction.AMEND, amended_payload=b'{"a": 2}')
     job_id = start(mail, wanted)
     work_off(mail)
     assert read(mail, job_id).done == 1
-    assert mail.state(ids[0]) is Gate.CANCELLED
+    assert mail.state(ids[0]) is State.CANCELLED
     taken = mail.take_one()
     old = encode_id(Prefix.EVENT, ids[0])
     assert (taken.told["payload"], taken.told["corrects"]) == ({"a": 2}, old)
@@ -242,7 +251,7 @@ def test_an_amended_event_takes_the_place_of_the_old_one(mail: Mailbox) -> None:
     assert entry["reason"] == f"corrected by {taken.told['event_id']}: the disk is larger now"
 
 
-def test_a_kind_of_failure_is_one_group(mail: Mailbox) -> None:
+def test_events_are_grouped_by_failure(mail: Mailbox) -> None:
     poison(mail, 2, message="no column 'a' in row 17")
     poison(mail, 1, message="something else")
     groups = mail.run(lambda s: list_groups(s, admin_of(mail.tenant), EVERYTHING))
@@ -250,32 +259,32 @@ def test_a_kind_of_failure_is_one_group(mail: Mailbox) -> None:
     assert groups[0].first_at <= groups[0].last_at
 
 
-def test_the_list_has_payloads_and_goes_on_where_it_ended(mail: Mailbox) -> None:
+def test_list_includes_payloads_and_paginates(mail: Mailbox) -> None:
     ids = poison(mail, 3)
     admin = admin_of(mail.tenant)
-    told, token, pages = [], None, 0
+    result, token, pages = [], None, 0
     while True:
         page, token = mail.run(
             lambda s, t=token: list_quarantined(s, admin, EVERYTHING, limit=2, token=t)
         )
-        told += [orjson.loads(event) for event in page]
+        result += [orjson.loads(event) for event in page]
         pages += 1
         if token is None:
             break
     assert pages == 2
-    assert {e["event_id"] for e in told} == {encode_id(Prefix.EVENT, e) for e in ids}
-    assert told[0]["payload"] == {"a": 1, "b": "é"}
-    assert told[0]["status"] == "quarantined"
-    assert told[0]["recipient_id"] == mail.agent.public_id
-    assert told[0]["last_error"]["code"]
-    ats = [e["quarantined_at"] for e in told]
+    assert {e["event_id"] for e in result} == {encode_id(Prefix.EVENT, e) for e in ids}
+    assert result[0]["payload"] == {"a": 1, "b": "é"}
+    assert result[0]["status"] == "quarantined"
+    assert result[0]["recipient_id"] == mail.agent.public_id
+    assert result[0]["last_error"]["code"]
+    ats = [e["quarantined_at"] for e in result]
     assert ats == sorted(ats, reverse=True)
 
 
 def test_a_work_assignment_is_not_amended(mail: Mailbox) -> None:
     ids = poison(mail, 1, type="work_assignment")
-    wanted = order(ids, Action.AMEND, amended_payload=b"{}")
-    for verb in (jobs.count, jobs.start):
+    wanted = order(ids, TriageAction.AMEND, amended_payload=b"{}")
+    for verb in (jobs.preview_job, jobs.start_job):
         with unchanged(mail.database), pytest.raises(ValidationFailed) as refused:
             mail.run(lambda s, v=verb: v(s, admin_of(mail.tenant), wanted))
         (fault,) = refused.value.members["errors"]

@@ -1,4 +1,4 @@
-"""What running jobs have still to do of the events that somebody looks at."""
+"""Test progress reports for running triage jobs."""
 
 from __future__ import annotations
 
@@ -6,64 +6,71 @@ import pytest
 
 from restante.errors import InsufficientScope
 from restante.quarantine import progress as module
-from restante.quarantine.jobs import Action
-from restante.quarantine.progress import UnderWay, under_way
-from restante.quarantine.selection import Filter
+from restante.quarantine.jobs import TriageAction
+from restante.quarantine.progress import JobProgress, list_job_progress
+from restante.quarantine.selection import FailureFilter
 from tests.factories import Mailbox, make_tenant, pass_time
 from tests.restante.quarantine.factories import EVERYTHING, admin_of, order, poison, start, work_off
 
 
-def told(mail: Mailbox, chosen=None, **members) -> list[UnderWay]:
-    return mail.run(lambda s: under_way(s, admin_of(mail.tenant), chosen, **members))
+def job_progress(mail: Mailbox, chosen=None, **members) -> list[JobProgress]:
+    return mail.run(lambda s: list_job_progress(s, admin_of(mail.tenant), chosen, **members))
 
 
-def test_a_running_job_tells_what_it_has_left_of_what_is_meant(mail: Mailbox) -> None:
+def test_running_job_reports_remaining_matching_events(mail: Mailbox) -> None:
     first, *_ = poison(mail, 3, message="bad")
     (other,) = poison(mail, 1, message="worse")
     job_id = start(mail, order(EVERYTHING, stagger_seconds=60))
     work_off(mail)
-    (one,) = told(mail)
-    assert one.job.job_id == job_id
-    assert [(left.code, left.message, left.many) for left in one.left] == [
+    (progress,) = job_progress(mail)
+    assert progress.job.job_id == job_id
+    assert [(left.code, left.message, left.count) for left in progress.remaining] == [
         ("boom", "bad", 2),
         ("boom", "worse", 1),
     ]
-    assert (one.many, one.cut, one.of(one.left[1].failure_signature)) == (3, False, 1)
-    (of_one,) = told(mail, Filter(failure_signature=one.left[1].failure_signature))
-    assert [left.message for left in of_one.left] == ["worse"]
-    assert [left.many for left in told(mail, [other, None])[0].left] == [1]
-    assert told(mail, [first])[0].many == 0
-    assert told(mail, job_id=job_id)[0].many == 3
+    assert (
+        progress.remaining_count,
+        progress.truncated,
+        progress.count_for_cause(progress.remaining[1].failure_signature),
+    ) == (3, False, 1)
+    (of_one,) = job_progress(
+        mail, FailureFilter(failure_signature=progress.remaining[1].failure_signature)
+    )
+    assert [left.message for left in of_one.remaining] == ["worse"]
+    assert [left.count for left in job_progress(mail, [other, None])[0].remaining] == [1]
+    assert job_progress(mail, [first])[0].remaining_count == 0
+    assert job_progress(mail, job_id=job_id)[0].remaining_count == 3
 
 
-def test_what_has_left_or_come_back_since_is_not_its_business(mail: Mailbox) -> None:
+def test_progress_excludes_events_that_left_or_reentered(mail: Mailbox) -> None:
     first, second, _ = poison(mail, 3)
-    start(mail, order(EVERYTHING, Action.DISCARD, stagger_seconds=60))
+    start(mail, order(EVERYTHING, TriageAction.DISCARD, stagger_seconds=60))
     mail.discard(first)
     mail.redrive(second)
     mail.fail(mail.take_one())
-    assert told(mail)[0].many == 1
+    assert job_progress(mail)[0].remaining_count == 1
 
 
-def test_no_more_than_the_next_ones_are_looked_at_and_it_says_so(
-    mail: Mailbox, monkeypatch
-) -> None:
-    monkeypatch.setattr(module, "LOOKED_AT", 2)
+def test_remaining_count_is_capped_and_marked_truncated(mail: Mailbox, monkeypatch) -> None:
+    monkeypatch.setattr(module, "SCAN_LIMIT", 2)
     poison(mail, 3)
     start(mail, order(EVERYTHING))
-    (one,) = told(mail)
-    assert (one.many, one.cut) == (2, True)
+    (progress,) = job_progress(mail)
+    assert (progress.remaining_count, progress.truncated) == (2, True)
 
 
-def test_jobs_that_are_over_and_those_of_others_are_not_told(mail: Mailbox) -> None:
+def test_progress_excludes_finished_jobs_and_other_tenants(mail: Mailbox) -> None:
     poison(mail, 1)
     job_id = start(mail, order(EVERYTHING))
     other = make_tenant(mail.database)
-    asked = mail.run(lambda s: under_way(s, admin_of(other)))
-    assert (asked, mail.run(lambda s: under_way(s, admin_of(other), job_id=job_id))) == ([], [])
+    by_id = mail.run(lambda s: list_job_progress(s, admin_of(other)))
+    assert (by_id, mail.run(lambda s: list_job_progress(s, admin_of(other), job_id=job_id))) == (
+        [],
+        [],
+    )
     work_off(mail)
     pass_time(mail.database, 1)
     work_off(mail)
-    assert told(mail) == []
+    assert job_progress(mail) == []
     with pytest.raises(InsufficientScope):
-        mail.run(lambda s: under_way(s, admin_of(mail.tenant, frozenset())))
+        mail.run(lambda s: list_job_progress(s, admin_of(mail.tenant, frozenset())))

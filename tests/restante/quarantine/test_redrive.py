@@ -1,3 +1,5 @@
+"""Test redriving and discarding single quarantined events."""
+
 from __future__ import annotations
 
 import pytest
@@ -5,7 +7,7 @@ import pytest
 from restante.audit.entries import Actor, ActorKind
 from restante.errors import InboxFull, NotFound
 from restante.inbox import failures
-from restante.lifecycle import Gate
+from restante.lifecycle import State
 from restante.quarantine.amend import amend
 from restante.quarantine.redrive import (
     DEDUP_HORIZON,
@@ -22,7 +24,7 @@ from tests.factories import Mailbox, make_tenant, pass_time
 from tests.restante.snapshot import only_changing, unchanged
 
 
-def test_a_redrive_keeps_id_sequence_and_generation_and_opens_a_new_budget(
+def test_redrive_keeps_identity_and_resets_attempts(
     mail: Mailbox, gallery: dict[str, bytes]
 ) -> None:
     event = gallery["quarantined"]
@@ -30,7 +32,7 @@ def test_a_redrive_keeps_id_sequence_and_generation_and_opens_a_new_budget(
     with only_changing(mail.database, event):
         mail.redrive(event, actor="opr_1", reason="the disk is larger now")
     row = mail.row(event)
-    assert (row.state, row.attempts, row.releases, row.redriven) == (Gate.CLAIMABLE, 0, 0, True)
+    assert (row.state, row.attempts, row.releases, row.redriven) == (State.CLAIMABLE, 0, 0, True)
     assert (row.sequence_number, row.claim_generation) == (
         before.sequence_number,
         before.claim_generation,
@@ -57,7 +59,7 @@ def test_a_discard_is_final_and_keeps_the_payload(mail: Mailbox, gallery: dict[s
     assert [e["kind"] for e in read["timeline"]][-1] == "discarded"
 
 
-def test_only_what_is_in_quarantine(mail: Mailbox, gallery: dict[str, bytes]) -> None:
+def test_event_must_be_in_quarantine(mail: Mailbox, gallery: dict[str, bytes]) -> None:
     for name, event in gallery.items():
         if name == "quarantined":
             continue
@@ -66,7 +68,7 @@ def test_only_what_is_in_quarantine(mail: Mailbox, gallery: dict[str, bytes]) ->
                 verb(event)
 
 
-def test_another_tenants_event_is_not_there(mail: Mailbox, gallery: dict[str, bytes]) -> None:
+def test_other_tenants_event_is_not_found(mail: Mailbox, gallery: dict[str, bytes]) -> None:
     foreign = make_tenant(mail.database)
     for verb in (redrive, discard):
         for event in (gallery["quarantined"], new_id()):
@@ -76,7 +78,7 @@ def test_another_tenants_event_is_not_there(mail: Mailbox, gallery: dict[str, by
                 )
 
 
-def test_a_passed_expiry_is_cleared_and_one_to_come_is_kept(mail: Mailbox) -> None:
+def test_redrive_clears_past_expiry_and_keeps_future_expiry(mail: Mailbox) -> None:
     passed = mail.publish(max_attempts=1, expires_in_seconds=5).event_id
     coming = mail.publish(max_attempts=1, expires_in_seconds=500).event_id
     for event in mail.take():
@@ -89,7 +91,7 @@ def test_a_passed_expiry_is_cleared_and_one_to_come_is_kept(mail: Mailbox) -> No
     assert row.due_at == row.expires_at is not None
     pass_time(mail.database, 500)
     mail.run_due()
-    assert (mail.state(passed), mail.state(coming)) == (Gate.CLAIMABLE, Gate.EXPIRED)
+    assert (mail.state(passed), mail.state(coming)) == (State.CLAIMABLE, State.EXPIRED)
 
 
 def quarantine_head(mail: Mailbox) -> bytes:
@@ -111,7 +113,7 @@ def test_a_redriven_event_of_a_key_joins_the_waiting_ones(mail: Mailbox) -> None
     assert mail.take() == []
 
 
-def test_running_late_needs_force(mail: Mailbox) -> None:
+def test_out_of_order_redrive_needs_force(mail: Mailbox) -> None:
     ids = [mail.publish(ordering_key="k").event_id for _ in range(3)]
     quarantine_head(mail)
     mail.ack(mail.take_one())
@@ -121,7 +123,7 @@ def test_running_late_needs_force(mail: Mailbox) -> None:
     assert [mail.state(e) for e in ids] == [2, 6, 1]
 
 
-def test_what_lies_in_quarantine_as_well_is_not_settled(mail: Mailbox) -> None:
+def test_quarantined_successors_do_not_count_as_settled(mail: Mailbox) -> None:
     """A key's events that failed together are redriven in sequence order without force."""
     ids = [mail.publish(ordering_key="k").event_id for _ in range(3)]
     for _ in ids:
@@ -131,7 +133,7 @@ def test_what_lies_in_quarantine_as_well_is_not_settled(mail: Mailbox) -> None:
     assert [mail.state(e) for e in ids] == [1, 2, 2]
 
 
-def test_the_fence_of_a_redriven_event_lies_above_all_before(mail: Mailbox) -> None:
+def test_redriven_event_gets_a_higher_fence(mail: Mailbox) -> None:
     for _ in range(2):
         mail.publish(ordering_key="k")
     fences = []
@@ -160,11 +162,11 @@ def test_a_project_may_hold_the_key_until_the_head_is_redriven(database) -> None
     event = mail.take_one()
     fences.append(event.told["fence"])
     mail.reject(event)
-    assert (mail.take(), mail.state(ids[1])) == ([], Gate.WAITING)
+    assert (mail.take(), mail.state(ids[1])) == ([], State.WAITING)
     mail.redrive(ids[0])
     again = mail.take_one()
     fences.append(again.told["fence"])
-    assert (again.id, mail.state(ids[1])) == (ids[0], Gate.WAITING)
+    assert (again.id, mail.state(ids[1])) == (ids[0], State.WAITING)
     mail.ack(again)
     fences.append(mail.take_one().told["fence"])
     assert fences == [1, 2, 3, 4, 5]
@@ -195,7 +197,7 @@ def test_quarantined_events_count_as_pending_again_once_redriven(mail: Mailbox) 
         mail.publish()
 
 
-def test_what_its_agent_may_have_forgotten_needs_force(mail: Mailbox) -> None:
+def test_redrive_beyond_dedup_horizon_needs_force(mail: Mailbox) -> None:
     event = mail.publish().event_id
     quarantine_head(mail)
     far = inbox.update().where(inbox.c.recipient_id == mail.id)
@@ -203,22 +205,22 @@ def test_what_its_agent_may_have_forgotten_needs_force(mail: Mailbox) -> None:
     with unchanged(mail.database), pytest.raises(BeyondDedupHorizon):
         mail.redrive(event)
     mail.redrive(event, force=True)
-    assert mail.state(event) is Gate.CLAIMABLE
+    assert mail.state(event) is State.CLAIMABLE
 
 
-def test_what_is_not_yet_beyond_the_horizon_needs_none(mail: Mailbox) -> None:
+def test_redrive_within_dedup_horizon_needs_no_force(mail: Mailbox) -> None:
     event = mail.publish().event_id
     quarantine_head(mail)
     near = inbox.update().where(inbox.c.recipient_id == mail.id)
     mail.run(lambda s: s.connection().execute(near.values(head=DEDUP_HORIZON + 1)))
     mail.redrive(event)
-    assert mail.state(event) is Gate.CLAIMABLE
+    assert mail.state(event) is State.CLAIMABLE
 
 
-def test_what_another_event_has_superseded_is_not_redriven(mail: Mailbox) -> None:
+def test_superseded_event_is_not_redriven(mail: Mailbox) -> None:
     event = mail.publish().event_id
     quarantine_head(mail)
-    mail.run(lambda s: failures.supersede(s, event, new_id()))
+    mail.run(lambda s: failures.mark_superseded(s, event, new_id()))
     for force in (False, True):
         with unchanged(mail.database), pytest.raises(Superseded):
             mail.redrive(event, force=force)

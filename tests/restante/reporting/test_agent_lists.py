@@ -1,4 +1,4 @@
-"""What operators see of an agent beside its inbox: memory, streams, callbacks; one tenant's, by pages."""
+"""Test operator listings of an agent's memory, streams and callbacks."""
 
 from __future__ import annotations
 
@@ -7,38 +7,38 @@ from typing import Any
 import pytest
 from sqlalchemy import insert
 
-from restante.accounts.clients import Machine, find_machine
+from restante.accounts.clients import Client, find_client
 from restante.accounts.operators import Administrator
-from restante.audit.entries import Actor, ActorKind, Origin
+from restante.audit.entries import Actor, ActorKind, AuditContext
 from restante.errors import NotFound, PageTokenInvalid
 from restante.permissions.principal import PrincipalKind
 from restante.permissions.roles import Role
-from restante.permissions.scopes import Verb
+from restante.permissions.scopes import ScopeAction
 from restante.reporting.inboxes import list_streams
-from restante.reporting.memory import Remembered, list_memory, read_value
+from restante.reporting.memory import MemoryKeyInfo, list_memory, read_value
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id, new_id
 from restante.storage.tables.notifications import node, open_stream
-from restante.webhooks.callbacks import Status, Step, count_callbacks, list_for_review
+from restante.webhooks.callbacks import CallbackTransition, Status, count_callbacks, list_for_review
 from tests.factories import Mailbox, Tenant, make_tenant
-from tests.restante.coordination.memory_helpers import delete, keeper, put
+from tests.restante.coordination.memory_helpers import delete, make_memory_agent, put
 from tests.restante.webhooks.fakes import VERBS, Hooks
 
-BY = Origin(Actor(ActorKind.OPERATOR, "opr_1"))
+BY = AuditContext(Actor(ActorKind.OPERATOR, "opr_1"))
 
 
 def operator(tenant: Tenant) -> Administrator:
     return Administrator(tenant.id, BY, role=Role.OPERATOR)
 
 
-def machine(mail: Mailbox) -> Machine:
+def machine(mail: Mailbox) -> Client:
     public_id = encode_id(Prefix.AGENT, mail.id)
-    return mail.run(lambda s: find_machine(s, mail.tenant.id, PrincipalKind.AGENT, public_id))
+    return mail.run(lambda s: find_client(s, mail.tenant.id, PrincipalKind.AGENT, public_id))
 
 
-def remembered(mail: Mailbox, **said: Any) -> list[Remembered]:
+def remembered(mail: Mailbox, **said: Any) -> list[MemoryKeyInfo]:
     agent, who = machine(mail), operator(mail.tenant)
-    found: list[Remembered] = []
+    found: list[MemoryKeyInfo] = []
     token = None
     while True:
         rows, token = mail.run(
@@ -49,8 +49,8 @@ def remembered(mail: Mailbox, **said: Any) -> list[Remembered]:
             return found
 
 
-def test_memory_is_listed_written_last_first(tenant: Tenant) -> None:
-    mail, other = keeper(tenant), keeper(tenant)
+def test_memory_is_listed_most_recently_written_first(tenant: Tenant) -> None:
+    mail, other = make_memory_agent(tenant), make_memory_agent(tenant)
     put(other, "not-its-own")
     for key in ("a", "b", "c"):
         put(mail, key, {"of": key})
@@ -77,7 +77,7 @@ def test_memory_is_listed_written_last_first(tenant: Tenant) -> None:
         mail.run(lambda s: list_memory(s, who, others, limit=1, token=token))
 
 
-def test_streams_of_processes_that_live_are_listed(tenant: Tenant) -> None:
+def test_streams_of_live_processes_are_listed(tenant: Tenant) -> None:
     mail, other = tenant.agent(), tenant.agent()
 
     def opened(session: Any) -> None:
@@ -96,15 +96,15 @@ def test_streams_of_processes_that_live_are_listed(tenant: Tenant) -> None:
     assert len(mail.run(lambda s: list_streams(s, who, agent))) == 1
 
 
-def test_callbacks_to_approve_are_counted_and_listed_apart(tenant: Tenant) -> None:
+def test_callbacks_awaiting_approval_are_listed_separately(tenant: Tenant) -> None:
     hooks = Hooks(tenant.database)  # type: ignore[arg-type]  # it is the test's
     one, other = tenant.agent("p", verbs=VERBS), tenant.agent("q", verbs=VERBS)
-    stranger = make_tenant(tenant.database).agent("p", verbs=(*VERBS, Verb.READ))
+    stranger = make_tenant(tenant.database).agent("p", verbs=(*VERBS, ScopeAction.READ))
     active = [
         hooks.active(mail, url=f"https://{n}.example.com/") for n, mail in enumerate((one, other))
     ]
     hooks.active(stranger, url="https://s.example.com/")
-    suspended = hooks.decide(active[1], Step.SUSPEND)
+    suspended = hooks.decide(active[1], CallbackTransition.SUSPEND)
     who = operator(tenant)
 
     def listed(**said: Any) -> list[bytes]:

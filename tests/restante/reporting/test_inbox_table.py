@@ -1,4 +1,4 @@
-"""The table of inboxes: in the order of each column, paged under it, narrowed; what is about to be full."""
+"""Test sorting, paging and filtering of the inbox table, and nearly full inboxes."""
 
 from __future__ import annotations
 
@@ -9,15 +9,26 @@ from sqlalchemy import insert, select
 
 from restante.accounts.operators import Administrator
 from restante.errors import PageTokenInvalid
-from restante.reporting.alerts import INBOXES, SINCE, attention, list_filling
-from restante.reporting.inboxes import By, InboxPage, Which, list_inboxes
-from restante.stats.inbox_history import KEPT, SLOT, SLOTS, trails, write_depths
-from restante.stats.tenant_history import HALF_HOUR, slot_of
+from restante.reporting.alerts import (
+    MAX_INBOXES,
+    STALL_THRESHOLD,
+    list_nearly_full_inboxes,
+    load_alerts,
+)
+from restante.reporting.inboxes import InboxCategory, InboxPage, InboxSort, list_inboxes
+from restante.stats.inbox_history import (
+    RETENTION,
+    SLOT,
+    SLOTS,
+    load_pending_history,
+    write_depth_history,
+)
+from restante.stats.tenant_history import HALF_HOUR, slot_start
 from restante.storage.clock import database_now
 from restante.storage.tables.inbox import presence
 from restante.storage.tables.stats import inbox_history
-from restante_server.jobs.cleanup import Pruner
-from restante_server.jobs.stats import Sampler
+from restante_server.jobs.cleanup import CleanupJob
+from restante_server.jobs.stats import SamplerJob
 from tests.factories import Mailbox, make_tenant, pass_time
 from tests.restante.quarantine.factories import poison
 from tests.restante.reporting.test_inbox_list import operator
@@ -44,7 +55,7 @@ def seen(mail: Mailbox, ago: timedelta) -> None:
 
 @pytest.fixture
 def five(mail: Mailbox) -> list[Mailbox]:
-    """By name: pending 2, 0, 1, 2, 0; the fourth waits longest; in flight and in quarantine one each."""
+    """Create five inboxes with 2, 0, 1, 2 and 0 pending events. The fourth has waited longest."""
     agents = [mail, *(mail.tenant.agent() for _ in range(4))]
     agents.sort(key=lambda one: one.agent.name)
     first, second, third, fourth, _ = agents
@@ -58,77 +69,77 @@ def five(mail: Mailbox) -> list[Mailbox]:
     second.take_one()
     seen(third, timedelta(hours=1))
     seen(first, timedelta(days=1))
-    Sampler(mail.database).run_once()
+    SamplerJob(mail.database).run_once()
     return agents
 
 
 @pytest.mark.parametrize(
     ("by", "forwards", "backwards"),
     [
-        (By.NAME, "01234", "43210"),
-        (By.PENDING, "30214", "20314"),
-        (By.OLDEST, "32014", "02314"),
-        (By.CLAIMED, "10234", "10234"),
-        (By.QUARANTINED, "10234", "10234"),
-        (By.SEEN, "20134", "02134"),
+        (InboxSort.NAME, "01234", "43210"),
+        (InboxSort.PENDING, "30214", "20314"),
+        (InboxSort.OLDEST, "32014", "02314"),
+        (InboxSort.CLAIMED, "10234", "10234"),
+        (InboxSort.QUARANTINED, "10234", "10234"),
+        (InboxSort.SEEN, "20134", "02134"),
     ],
 )
-def test_each_column_orders_and_pages_hold_under_it(
-    five: list[Mailbox], by: By, forwards: str, backwards: str
+def test_table_sorts_and_pages_by_each_column(
+    five: list[Mailbox], by: InboxSort, forwards: str, backwards: str
 ) -> None:
-    """What has nothing to be ordered by comes last both ways; what is alike goes by name."""
+    """Rows without a value come last in both directions. Ties are sorted by name."""
     mail = five[0]
     for turned, expected in ((False, forwards), (True, backwards)):
         found: list[bytes] = []
         token = None
         while True:
-            page = table(mail, limit=2, token=token, by=by, backwards=turned)
+            page = table(mail, limit=2, token=token, sort_by=by, reverse=turned)
             found += ids(page)
             if (token := page.next_page_token) is None:
                 break
             with pytest.raises(PageTokenInvalid):
-                table(mail, token=token, by=by, backwards=not turned)
+                table(mail, token=token, sort_by=by, reverse=not turned)
         assert found == [five[int(number)].id for number in expected], turned
 
 
-def test_the_table_is_narrowed(five: list[Mailbox]) -> None:
+def test_table_filters_by_category_and_name(five: list[Mailbox]) -> None:
     first, second, third, fourth, fifth = five
     seen(second, timedelta(0))
     third.set_limits(paused=True)
     fourth.set_limits(status="disabled", max_pending=2)
     fifth.set_limits(status="removed")
     first.set_limits(max_pending=3)
-    by_name = {which: ids(table(first, which=which)) for which in (None, *Which)}
+    by_name = {which: ids(table(first, category=which)) for which in (None, *InboxCategory)}
     assert by_name == {
         None: [first.id, second.id, third.id, fourth.id],
-        Which.ACTIVE: [first.id, second.id, third.id],
-        Which.AWAY: [first.id],
-        Which.AWAY_WITH_MAIL: [first.id],
-        Which.PAUSED: [third.id],
-        Which.FULL: [fourth.id],
-        Which.DISABLED: [fourth.id],
-        Which.REMOVED: [fifth.id],
+        InboxCategory.ACTIVE: [first.id, second.id, third.id],
+        InboxCategory.AWAY: [first.id],
+        InboxCategory.AWAY_WITH_MAIL: [first.id],
+        InboxCategory.PAUSED: [third.id],
+        InboxCategory.FULL: [fourth.id],
+        InboxCategory.DISABLED: [fourth.id],
+        InboxCategory.REMOVED: [fifth.id],
     }
-    assert ids(table(first, begins=first.agent.name)) == [first.id]
-    assert ids(table(first, begins="%")) == []
+    assert ids(table(first, name_prefix=first.agent.name)) == [first.id]
+    assert ids(table(first, name_prefix="%")) == []
 
 
-def test_nothing_sampled_yet_is_in_the_order_of_names(mail: Mailbox) -> None:
+def test_unsampled_inboxes_are_sorted_by_name(mail: Mailbox) -> None:
     agents = sorted([mail, mail.tenant.agent()], key=lambda one: one.agent.name)
-    for by in By:
-        page = table(mail, by=by)
+    for by in InboxSort:
+        page = table(mail, sort_by=by)
         assert (ids(page), page.slot_at) == ([one.id for one in agents], None)
 
 
-def test_of_others_there_is_nothing(five: list[Mailbox], database: TestDatabase) -> None:
+def test_table_excludes_other_tenants(five: list[Mailbox], database: TestDatabase) -> None:
     rival = make_tenant(database).agent()
-    for by in By:
-        assert ids(table(rival, by=by)) == [rival.id]
-        assert rival.id not in ids(table(five[0], by=by))
-    assert rival.run(lambda s: list_filling(s, operator(rival.tenant.id))) == []
+    for by in InboxSort:
+        assert ids(table(rival, sort_by=by)) == [rival.id]
+        assert rival.id not in ids(table(five[0], sort_by=by))
+    assert rival.run(lambda s: list_nearly_full_inboxes(s, operator(rival.tenant.id))) == []
 
 
-def test_what_is_about_to_be_full_is_found_by_what_lies_and_is_still_to_come(
+def test_nearly_full_counts_current_and_scheduled_events(
     five: list[Mailbox],
 ) -> None:
     first, _, third, fourth, _ = five
@@ -138,60 +149,60 @@ def test_what_is_about_to_be_full_is_found_by_what_lies_and_is_still_to_come(
     fourth.set_limits(max_pending=2)
     first.set_limits(max_pending=3)
     pass_time(first.database, 15)
-    Sampler(first.database).run_once()
-    found = first.run(lambda s: list_filling(s, who))
-    assert [(one.agent.id, one.unsettled, one.most) for one in found] == [
+    SamplerJob(first.database).run_once()
+    found = first.run(lambda s: list_nearly_full_inboxes(s, who))
+    assert [(item.agent.id, item.unsettled, item.limit) for item in found] == [
         (fourth.id, 2, 2),
         (third.id, 4, 5),
     ]
 
 
-def test_the_deepest_are_looked_at_and_not_those_that_had_the_most_mail(mail: Mailbox) -> None:
-    """A bound only grows; the sample knows what lies there."""
-    others = [mail.tenant.agent() for _ in range(INBOXES)]
+def test_alerts_pick_deepest_inboxes_not_busiest(mail: Mailbox) -> None:
+    """The bound only grows, but the sample has the current depth."""
+    others = [mail.tenant.agent() for _ in range(MAX_INBOXES)]
     for other in others:
         other.publish_many([other.publication()] * 3)
         for event in other.take(limit=2):
             other.ack(event)
     mail.publish_many([mail.publication()] * 2)
-    Sampler(mail.database).run_once()
-    found = mail.run(lambda s: attention(s, operator(mail.tenant.id)))
+    SamplerJob(mail.database).run_once()
+    found = mail.run(lambda s: load_alerts(s, operator(mail.tenant.id)))
     assert found.inboxes[0].agent.id == mail.id
 
 
-def test_leases_that_ended_are_told_of_until_somebody_takes_them_up(mail: Mailbox) -> None:
+def test_expired_leases_are_reported_until_reclaimed(mail: Mailbox) -> None:
     who: Administrator = operator(mail.tenant.id)
 
     def told() -> list[tuple[bytes, int]]:
-        found = mail.run(lambda s: attention(s, who)).untaken
-        return [(one.line.agent.id, one.count) for one in found]
+        found = mail.run(lambda s: load_alerts(s, who)).stalled
+        return [(item.inbox.agent.id, item.count) for item in found]
 
     mail.publish_many([mail.publication(project=slug) for slug in "pqp"])
     mail.take(limit=3, lease_seconds=30)
     pass_time(mail.database, 31)
     assert told() == []
-    pass_time(mail.database, SINCE.total_seconds())
+    pass_time(mail.database, STALL_THRESHOLD.total_seconds())
     assert told() == [(mail.id, 3)], "nobody has rewritten their rows"
     mail.run_due()
-    pass_time(mail.database, SINCE.total_seconds() + 900)  # after any backoff
+    pass_time(mail.database, STALL_THRESHOLD.total_seconds() + 900)  # after any backoff
     mail.run_due()
     assert told() == [(mail.id, 3)]
     rival = operator(make_tenant(mail.database).id)
-    assert mail.run(lambda s: attention(s, rival)).untaken == []
+    assert mail.run(lambda s: load_alerts(s, rival)).stalled == []
     mail.take(limit=2)
     assert told() == [(mail.id, 1)]
 
 
-def test_a_day_of_an_inbox_is_kept_by_half_hours(mail: Mailbox, database: TestDatabase) -> None:
-    quiet, sampler = mail.tenant.agent(), Sampler(database)
+def test_inbox_history_covers_a_day_in_half_hours(mail: Mailbox, database: TestDatabase) -> None:
+    quiet, sampler = mail.tenant.agent(), SamplerJob(database)
     both = [mail.id, quiet.id]
 
     def trail(agent: Mailbox) -> list[int | None]:
-        return list(mail.run(lambda s: trails(s, mail.tenant.id, both))[agent.id])
+        return list(mail.run(lambda s: load_pending_history(s, mail.tenant.id, both))[agent.id])
 
     now = mail.run(database_now)
     pass_time(
-        database, (slot_of(now, HALF_HOUR) + SLOT - now).total_seconds()
+        database, (slot_start(now, HALF_HOUR) + SLOT - now).total_seconds()
     )  # to a slot's beginning
     mail.publish()
     sampler.run_once()
@@ -201,16 +212,16 @@ def test_a_day_of_an_inbox_is_kept_by_half_hours(mail: Mailbox, database: TestDa
     sampler.run_once()
     mail.take(limit=2)
     pass_time(database, 15)
-    sampler.run_once()  # the last sample of a slot says how it stood
+    sampler.run_once()  # a slot keeps its last sample
     assert (trail(mail)[-3:], trail(quiet)[-3:]) == ([None, 1, 0], [None, 0, 0])
     assert len(trail(mail)) == SLOTS
     rows = select(inbox_history.c.recipient_id)
     assert {row.recipient_id for row in mail.run(lambda s: s.connection().execute(rows).all())} == {
         mail.id
     }
-    pass_time(database, KEPT.total_seconds() + 1)
+    pass_time(database, RETENTION.total_seconds() + 1)
     assert trail(mail)[-1] is None, "nobody is there to tell"
-    while Pruner(database).run_once()["inbox_history"]:
+    while CleanupJob(database).run_once()["inbox_history"]:
         pass
     assert mail.run(lambda s: s.connection().execute(rows).all()) == []
-    assert mail.run(lambda s: write_depths(s, database_now(s), [])) == 0
+    assert mail.run(lambda s: write_depth_history(s, database_now(s), [])) == 0

@@ -1,4 +1,4 @@
-"""How inboxes stand: what the sampler keeps of them, and the order that pages have from it."""
+"""Test sampled inbox depths and the page order that they produce."""
 
 from __future__ import annotations
 
@@ -9,17 +9,22 @@ import pytest
 from sqlalchemy import select
 
 from restante.lifecycle import Status
-from restante.reporting.alerts import COUNTED, INBOXES, attention, list_filling
-from restante.reporting.inboxes import By, Which, list_inboxes
-from restante.stats.depths import depths
-from restante.stats.inbox_history import write_inboxes
+from restante.reporting.alerts import (
+    MAX_INBOXES,
+    MAX_NEARLY_FULL,
+    list_nearly_full_inboxes,
+    load_alerts,
+)
+from restante.reporting.inboxes import InboxCategory, InboxSort, list_inboxes
+from restante.stats.depths import measure_depths
+from restante.stats.inbox_history import write_latest_depths
 from restante.storage.tables.stats import inbox_depth
-from restante_server.jobs.stats import Sampler
+from restante_server.jobs.stats import SamplerJob
 from tests.factories import Mailbox, make_tenant, pass_time, set_rules
 from tests.restante.reporting.test_inbox_list import operator
 from tests.support.databases import TestDatabase
 
-LYING = (By.PENDING, By.OLDEST, By.CLAIMED, By.QUARANTINED)
+LYING = (InboxSort.PENDING, InboxSort.OLDEST, InboxSort.CLAIMED, InboxSort.QUARANTINED)
 
 
 def paged(mail: Mailbox, limit: int, **asked: Any) -> list[bytes]:
@@ -33,7 +38,7 @@ def paged(mail: Mailbox, limit: int, **asked: Any) -> list[bytes]:
             return found
 
 
-def standing(mail: Mailbox) -> dict[bytes, tuple[int, ...]]:
+def stored_depths(mail: Mailbox) -> dict[bytes, tuple[int, ...]]:
     rows = mail.run(lambda s: s.connection().execute(select(inbox_depth)).all())
     return {
         row.recipient_id: (row.pending, row.scheduled, row.claimed, row.quarantined, row.unsettled)
@@ -43,12 +48,12 @@ def standing(mail: Mailbox) -> dict[bytes, tuple[int, ...]]:
 
 def sample(mail: Mailbox) -> None:
     pass_time(mail.database, 15)
-    Sampler(mail.database).run_once()
+    SamplerJob(mail.database).run_once()
 
 
 @pytest.fixture
 def seven(mail: Mailbox) -> list[Mailbox]:
-    """In the order of ids and names: pending 1, 0, 2, 1, 0, 1, 0."""
+    """Create seven inboxes, in ID and name order, with 1, 0, 2, 1, 0, 1 and 0 pending events."""
     agents = [mail, *(mail.tenant.agent() for _ in range(6))]
     for agent, number in zip(agents, (1, 0, 2, 1, 0, 1, 0), strict=True):
         for _ in range(number):
@@ -58,39 +63,37 @@ def seven(mail: Mailbox) -> list[Mailbox]:
 
 
 @pytest.mark.parametrize("limit", [1, 2, 3, 4, 7])
-def test_pages_go_on_from_those_that_hold_something_to_those_that_do_not(
-    seven: list[Mailbox], limit: int
-) -> None:
-    """What is alike goes by id, the same way round; the others by name, either way."""
+def test_paging_continues_from_non_empty_to_empty_inboxes(seven: list[Mailbox], limit: int) -> None:
+    """Ties follow ID in the sort direction. Empty inboxes are always sorted by name."""
     for backwards, expected in ((False, "2530146"), (True, "0352146")):
-        found = paged(seven[0], limit, by=By.PENDING, backwards=backwards)
+        found = paged(seven[0], limit, sort_by=InboxSort.PENDING, reverse=backwards)
         assert found == [seven[int(n)].id for n in expected], backwards
 
 
-@pytest.mark.parametrize("by", By)
-def test_each_is_there_once_however_it_is_narrowed(seven: list[Mailbox], by: By) -> None:
+@pytest.mark.parametrize("by", InboxSort)
+def test_each_inbox_appears_once_under_any_filter(seven: list[Mailbox], by: InboxSort) -> None:
     first = seven[0]
     seven[1].set_limits(paused=True)
     seven[2].set_limits(max_pending=2)
     seven[3].set_limits(status="disabled")
     shown = {
         None: "0123456",
-        Which.ACTIVE: "012456",
-        Which.PAUSED: "1",
-        Which.DISABLED: "3",
-        Which.FULL: "2",
-        Which.AWAY: "02456",
-        Which.AWAY_WITH_MAIL: "025",
+        InboxCategory.ACTIVE: "012456",
+        InboxCategory.PAUSED: "1",
+        InboxCategory.DISABLED: "3",
+        InboxCategory.FULL: "2",
+        InboxCategory.AWAY: "02456",
+        InboxCategory.AWAY_WITH_MAIL: "025",
     }
     for backwards in (False, True):
         for which, expected in shown.items():
-            found = paged(first, 2, by=by, backwards=backwards, which=which)
+            found = paged(first, 2, sort_by=by, reverse=backwards, category=which)
             assert sorted(found) == [seven[int(n)].id for n in expected], (which, backwards)
         name = seven[5].agent.name
-        assert paged(first, 2, by=by, backwards=backwards, begins=name) == [seven[5].id]
+        assert paged(first, 2, sort_by=by, reverse=backwards, name_prefix=name) == [seven[5].id]
 
 
-def test_what_became_empty_and_who_is_new_go_with_those_that_hold_nothing(
+def test_emptied_and_new_inboxes_sort_as_empty(
     seven: list[Mailbox],
 ) -> None:
     deepest = seven[2]
@@ -98,17 +101,17 @@ def test_what_became_empty_and_who_is_new_go_with_those_that_hold_nothing(
         deepest.ack(event)
     new = deepest.tenant.agent()
     for by in LYING:
-        assert paged(deepest, 3, by=by)[-1] == new.id, "it has no row"
+        assert paged(deepest, 3, sort_by=by)[-1] == new.id, "it has no row"
     sample(deepest)
-    assert deepest.id not in standing(deepest)
-    assert paged(deepest, 3, by=By.PENDING) == [
+    assert deepest.id not in stored_depths(deepest)
+    assert paged(deepest, 3, sort_by=InboxSort.PENDING) == [
         *(seven[n].id for n in (5, 3, 0)),
         *(seven[n].id for n in (1, 2, 4, 6)),
         new.id,
     ]
 
 
-def test_a_row_for_each_in_which_anything_lies_written_when_it_changed(mail: Mailbox) -> None:
+def test_depth_rows_are_written_only_on_change(mail: Mailbox) -> None:
     claims, empty, waits = (mail.tenant.agent() for _ in range(3))
     claims.publish()
     claims.take_one()
@@ -116,38 +119,42 @@ def test_a_row_for_each_in_which_anything_lies_written_when_it_changed(mail: Mai
     mail.publish()
     mail.publish(delay_seconds=600)
     sample(mail)
-    assert standing(mail) == {
+    assert stored_depths(mail) == {
         mail.id: (1, 1, 0, 0, 1),
         claims.id: (0, 0, 1, 0, 0),
         waits.id: (0, 1, 0, 0, 1),
     }
-    lie, _ = mail.run(lambda s: depths(s, b""))
-    assert mail.run(lambda s: write_inboxes(s, lie)) == 0
-    assert mail.run(lambda s: write_inboxes(s, [])) == 0
-    changed = [replace(one, pending=5) if one.recipient_id == empty.id else one for one in lie]
-    assert mail.run(lambda s: write_inboxes(s, changed)) == 1
-    assert standing(mail)[empty.id] == (5, 0, 0, 0, 5)
-    assert mail.run(lambda s: write_inboxes(s, lie)) == 1
-    assert empty.id not in standing(mail)
+    lie, _ = mail.run(lambda s: measure_depths(s, b""))
+    assert mail.run(lambda s: write_latest_depths(s, lie)) == 0
+    assert mail.run(lambda s: write_latest_depths(s, [])) == 0
+    changed = [replace(item, pending=5) if item.recipient_id == empty.id else item for item in lie]
+    assert mail.run(lambda s: write_latest_depths(s, changed)) == 1
+    assert stored_depths(mail)[empty.id] == (5, 0, 0, 0, 5)
+    assert mail.run(lambda s: write_latest_depths(s, lie)) == 1
+    assert empty.id not in stored_depths(mail)
 
 
-def test_each_tenant_has_its_own(seven: list[Mailbox], database: TestDatabase) -> None:
+def test_depths_are_isolated_by_tenant(seven: list[Mailbox], database: TestDatabase) -> None:
     rival = make_tenant(database).agent()
     rival.publish_many([rival.publication()] * 9)
     sample(rival)
     who = operator(rival.tenant.id)
-    for by in By:
-        assert paged(rival, 5, by=by) == [rival.id]
-        assert sorted(paged(seven[0], 5, by=by)) == [one.id for one in seven]
-    assert [one.agent.id for one in rival.run(lambda s: attention(s, who)).inboxes] == [rival.id]
+    for by in InboxSort:
+        assert paged(rival, 5, sort_by=by) == [rival.id]
+        assert sorted(paged(seven[0], 5, sort_by=by)) == [item.id for item in seven]
+    assert [item.agent.id for item in rival.run(lambda s: load_alerts(s, who)).inboxes] == [
+        rival.id
+    ]
     set_rules(database, max_pending=10)
-    assert [one.agent.id for one in rival.run(lambda s: list_filling(s, who))] == [rival.id]
-    assert seven[0].run(lambda s: list_filling(s, operator(seven[0].tenant.id))) == []
+    assert [item.agent.id for item in rival.run(lambda s: list_nearly_full_inboxes(s, who))] == [
+        rival.id
+    ]
+    assert seven[0].run(lambda s: list_nearly_full_inboxes(s, operator(seven[0].tenant.id))) == []
 
 
-def test_a_limit_of_its_own_is_found_behind_many_that_are_deeper(mail: Mailbox) -> None:
-    """And who may hold more than the others is not called full where those would be."""
-    many = [mail.tenant.agent() for _ in range(COUNTED + 1)]
+def test_inbox_with_low_limit_is_found_behind_deeper_ones(mail: Mailbox) -> None:
+    """An inbox with a higher limit is not reported as full at the default limit."""
+    many = [mail.tenant.agent() for _ in range(MAX_NEARLY_FULL + 1)]
     for agent in many:
         agent.publish_many([agent.publication()] * 4)
     roomy, small = many[0], mail
@@ -156,35 +163,42 @@ def test_a_limit_of_its_own_is_found_behind_many_that_are_deeper(mail: Mailbox) 
     small.set_limits(max_pending=1)
     sample(mail)
     who = operator(mail.tenant.id)
-    assert [one.agent.id for one in mail.run(lambda s: list_filling(s, who))] == [small.id]
-    assert paged(mail, 5, which=Which.FULL, by=By.PENDING) == [small.id]
+    assert [item.agent.id for item in mail.run(lambda s: list_nearly_full_inboxes(s, who))] == [
+        small.id
+    ]
+    assert paged(mail, 5, category=InboxCategory.FULL, sort_by=InboxSort.PENDING) == [small.id]
     set_rules(mail.database, max_pending=5)
-    found = mail.run(lambda s: list_filling(s, who))
+    found = mail.run(lambda s: list_nearly_full_inboxes(s, who))
     assert found[0].agent.id == small.id
-    assert [(one.unsettled, one.most) for one in found[1:]] == [(4, 5)] * (COUNTED - 1)
-    assert roomy.id not in [one.agent.id for one in found]
-    assert sorted(paged(mail, 5, which=Which.FULL)) == sorted([small.id, *(a.id for a in many[1:])])
+    assert [(item.unsettled, item.limit) for item in found[1:]] == [(4, 5)] * (MAX_NEARLY_FULL - 1)
+    assert roomy.id not in [item.agent.id for item in found]
+    assert sorted(paged(mail, 5, category=InboxCategory.FULL)) == sorted(
+        [small.id, *(a.id for a in many[1:])]
+    )
 
 
-def test_what_came_since_the_sample_is_looked_at_where_few_were_found(mail: Mailbox) -> None:
-    others = [mail.tenant.agent() for _ in range(INBOXES)]
+def test_alerts_include_unsampled_inboxes_when_few_are_found(mail: Mailbox) -> None:
+    others = [mail.tenant.agent() for _ in range(MAX_INBOXES)]
     mail.publish()
     sample(mail)
     for other in others:
         other.publish()
-    found = mail.run(lambda s: attention(s, operator(mail.tenant.id)))
-    assert len(found.inboxes) == INBOXES
+    found = mail.run(lambda s: load_alerts(s, operator(mail.tenant.id)))
+    assert len(found.inboxes) == MAX_INBOXES
     assert mail.id in [line.agent.id for line in found.inboxes]
-    assert not found.all_seen
+    assert not found.covers_all_inboxes
 
 
-def test_totals_are_of_all_inboxes_though_few_are_looked_at(mail: Mailbox) -> None:
-    for other in [mail, *(mail.tenant.agent() for _ in range(INBOXES + 1))]:
+def test_totals_cover_all_inboxes_beyond_the_scan_limit(mail: Mailbox) -> None:
+    for other in [mail, *(mail.tenant.agent() for _ in range(MAX_INBOXES + 1))]:
         other.publish()
     who = operator(mail.tenant.id)
-    assert mail.run(lambda s: attention(s, who)).total(Status.PENDING) == (INBOXES, True)
+    assert mail.run(lambda s: load_alerts(s, who)).total(Status.PENDING) == (MAX_INBOXES, True)
     sample(mail)
-    found = mail.run(lambda s: attention(s, who))
-    assert (found.total(Status.PENDING), found.all_seen) == ((INBOXES + 2, False), False)
+    found = mail.run(lambda s: load_alerts(s, who))
+    assert (found.total(Status.PENDING), found.covers_all_inboxes) == (
+        (MAX_INBOXES + 2, False),
+        False,
+    )
     assert found.total(Status.SCHEDULED) == (0, True)
     assert found.oldest_pending_at is not None

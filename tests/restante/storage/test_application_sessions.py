@@ -1,4 +1,4 @@
-"""However an application commits, its rows and its events are stored together or not at all."""
+"""Test that an application's rows and events commit atomically, however it commits."""
 
 from __future__ import annotations
 
@@ -22,8 +22,7 @@ from sqlalchemy.orm import (
 )
 
 from restante.errors import InboxFull, UnsupportedSession
-from restante.inbox import producer_of
-from restante.inbox.publishing import publish
+from restante.inbox import producer_of, publish
 from tests.factories import Mailbox
 
 JOIN_MODES = ["conditional_savepoint", "rollback_only", "control_fully", "create_savepoint"]
@@ -62,11 +61,11 @@ class Shop:
 
 @pytest.fixture
 def shop(mail: Mailbox) -> Iterator[Shop]:
-    made = Shop(mail)
-    Base.metadata.create_all(made.engine)
-    yield made
-    Base.metadata.drop_all(made.engine)
-    made.engine.dispose()
+    shop = Shop(mail)
+    Base.metadata.create_all(shop.engine)
+    yield shop
+    Base.metadata.drop_all(shop.engine)
+    shop.engine.dispose()
 
 
 def begin_for_real(connection: Any) -> None:
@@ -306,7 +305,7 @@ def test_autocommit_is_refused(shop: Shop) -> None:
     assert shop.stored() == (0, 0)
 
 
-def test_unsupported_arguments_get_one_sentence_with_a_remedy(shop: Shop) -> None:
+def test_unsupported_session_error_names_a_remedy(shop: Shop) -> None:
     postgres: Any = create_mock_engine("postgresql+psycopg2://", print)
     django = type("DatabaseWrapper", (), {"__module__": "django.db"})()
     with shop.engine.connect() as connection:

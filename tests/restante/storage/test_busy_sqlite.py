@@ -1,4 +1,4 @@
-"""SQLite whose lock somebody else holds: a unit of work that cannot begin keeps no connection."""
+"""Test transactions while another connection holds the SQLite write lock."""
 
 from __future__ import annotations
 
@@ -10,16 +10,16 @@ from sqlalchemy import QueuePool, text
 from sqlalchemy.exc import OperationalError
 
 from restante.storage.engine import make_engine
-from restante.storage.session import Unit
+from restante.storage.session import FastSession
 
 
-def test_a_unit_that_cannot_begin_gives_its_connection_back(tmp_path: Path) -> None:
+def test_failed_begin_returns_connection_to_pool(tmp_path: Path) -> None:
     url = f"sqlite:///{tmp_path / 'mail.db'}"
     ours, theirs = make_engine(url, busy_seconds=0), make_engine(url, busy_seconds=0)
-    gc.disable()  # which would give it back some day
+    gc.disable()  # garbage collection would hide a leak
     try:
         with theirs.begin():
-            unit = Unit(ours, {})
+            unit = FastSession(ours, {})
             with pytest.raises(OperationalError):
                 unit.connection()
             unit.rollback()
@@ -27,7 +27,7 @@ def test_a_unit_that_cannot_begin_gives_its_connection_back(tmp_path: Path) -> N
             pool = ours.pool
             assert isinstance(pool, QueuePool)
             assert pool.checkedout() == 0
-        unit = Unit(ours, {})
+        unit = FastSession(ours, {})
         assert unit.connection().execute(text("SELECT 1")).scalar_one() == 1
         unit.close()
     finally:

@@ -1,4 +1,4 @@
-"""What a database refuses is logged, so it is told without what was to be written."""
+"""Test that database errors, which are logged, contain no parameter values."""
 
 from __future__ import annotations
 
@@ -13,8 +13,8 @@ from sqlalchemy.orm import Session
 
 from restante.storage.clock import database_now
 from restante.storage.ids import new_id
-from restante.storage.mysql.statements import Insert
-from restante.storage.session import without_values
+from restante.storage.mysql.statements import BulkInsert
+from restante.storage.session import redact_sql
 from restante.storage.tables.coordination import room_post
 from tests.support.databases import TestDatabase
 
@@ -32,18 +32,20 @@ def by_core(session: Session) -> None:
 
 
 def as_text(session: Session) -> None:
-    Insert(room_post, *COLUMNS).later(session, [row(session)])
+    BulkInsert(room_post, *COLUMNS).defer(session, [row(session)])
     session.connection()
 
 
 @pytest.mark.parametrize("write", [by_core, as_text])
-def test_no_value_is_told(database: TestDatabase, write: Callable[[Session], None]) -> None:
+def test_error_message_omits_values(
+    database: TestDatabase, write: Callable[[Session], None]
+) -> None:
     with pytest.raises(IntegrityError) as refused:
         database.run(write)
-    told = "".join(traceback.format_exception(refused.value))
-    assert "INSERT INTO restante_room_post" in told.replace("`", "")
+    traceback_text = "".join(traceback.format_exception(refused.value))
+    assert "INSERT INTO restante_room_post" in traceback_text.replace("`", "")
     for secret in (SECRET, SECRET.encode().hex(), "somebody"):
-        assert secret not in told
+        assert secret not in traceback_text
 
 
 @pytest.mark.parametrize(
@@ -56,11 +58,11 @@ def test_no_value_is_told(database: TestDatabase, write: Callable[[Session], Non
         "'" + "a" * 489 + r"\\",  # cut within an escape
     ],
 )
-def test_a_value_is_none_however_it_is_written_or_cut(text: str) -> None:
-    assert without_values(f"VALUES ({text}") == "VALUES (?"
+def test_literals_are_redacted_even_if_escaped_or_truncated(text: str) -> None:
+    assert redact_sql(f"VALUES ({text}") == "VALUES (?"
 
 
-def test_what_is_no_value_stays() -> None:
-    assert without_values("UPDATE t SET a = X'00', b = 'x' WHERE c = 1") == (
+def test_redaction_keeps_the_rest_of_the_statement() -> None:
+    assert redact_sql("UPDATE t SET a = X'00', b = 'x' WHERE c = 1") == (
         "UPDATE t SET a = ?, b = ? WHERE c = 1"
     )

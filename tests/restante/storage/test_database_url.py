@@ -1,4 +1,4 @@
-"""Database URLs, of one host and of several."""
+"""Test parsing of single-host and multi-host database URLs."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import pytest
 from sqlalchemy.engine import make_url
 from sqlalchemy.exc import ArgumentError
 
-from restante.storage.engine import parse_address
+from restante.storage.engine import parse_database_url
 
 
 @pytest.mark.parametrize(
@@ -20,14 +20,16 @@ from restante.storage.engine import parse_address
         "sqlite:///relative.db",
     ],
 )
-def test_one_host_is_read_as_sqlalchemy_reads_it(text: str) -> None:
-    address = parse_address(text)
+def test_single_host_url_parses_like_sqlalchemy(text: str) -> None:
+    address = parse_database_url(text)
     assert address.url == make_url(text)
     assert len(address.hosts) == (0 if text.startswith("sqlite") else 1)
 
 
-def test_several_hosts_are_read_with_their_ports() -> None:
-    address = parse_address("mysql://u:a,b%2Fc@db1,db2:3307,[fd00::3]:3308/mail?ssl_ca=/a,b.pem")
+def test_multi_host_url_parses_hosts_and_ports() -> None:
+    address = parse_database_url(
+        "mysql://u:a,b%2Fc@db1,db2:3307,[fd00::3]:3308/mail?ssl_ca=/a,b.pem"
+    )
     assert address.hosts == (("db1", 3306), ("db2", 3307), ("fd00::3", 3308))
     assert address.url == make_url("mysql://u:a,b%2Fc@db1/mail?ssl_ca=/a,b.pem")
 
@@ -45,19 +47,22 @@ def test_several_hosts_are_read_with_their_ports() -> None:
         "mysql://u:sec@r/et@db/mail",
     ],
 )
-def test_what_is_no_list_of_hosts_is_refused(text: str) -> None:
+def test_invalid_host_list_is_rejected(text: str) -> None:
     with pytest.raises(ArgumentError):
-        parse_address(text)
+        parse_database_url(text)
 
 
-def test_a_database_is_the_same_in_whatever_order_its_hosts_are_named() -> None:
-    one, other = "mysql://u:p@b:3307,a/mail", "mysql://v:q@a,b:3307/mail"
-    assert parse_address(one).name == parse_address(other).name
-    assert parse_address(one).name != parse_address("mysql://u:p@a,c/mail").name
-    assert "u:p" not in parse_address(one).name
-    # as files of earlier releases are named
-    assert parse_address("mysql://u:p@a/mail").name == "mysql|a|None|mail"
-    assert parse_address("mysql://a/mail").place == parse_address("mariadb://a/mail").place
+def test_identity_ignores_host_order() -> None:
+    first, other = "mysql://u:p@b:3307,a/mail", "mysql://v:q@a,b:3307/mail"
+    assert parse_database_url(first).identity == parse_database_url(other).identity
+    assert parse_database_url(first).identity != parse_database_url("mysql://u:p@a,c/mail").identity
+    assert "u:p" not in parse_database_url(first).identity
+    # matches the file names of earlier releases
+    assert parse_database_url("mysql://u:p@a/mail").identity == "mysql|a|None|mail"
+    assert (
+        parse_database_url("mysql://a/mail").location
+        == parse_database_url("mariadb://a/mail").location
+    )
 
 
 @pytest.mark.parametrize(
@@ -69,5 +74,5 @@ def test_a_database_is_the_same_in_whatever_order_its_hosts_are_named() -> None:
         ("sqlite:////var/lib/mail.db", "sqlite:////var/lib/mail.db"),
     ],
 )
-def test_it_is_shown_without_what_is_secret(text: str, shown: str) -> None:
-    assert parse_address(text).shown == shown
+def test_display_url_hides_secrets(text: str, shown: str) -> None:
+    assert parse_database_url(text).display_url == shown

@@ -1,4 +1,4 @@
-"""What the server's settings mean, without a server."""
+"""Test the checks of database server settings, without a server."""
 
 from __future__ import annotations
 
@@ -11,17 +11,17 @@ from sqlalchemy.exc import DBAPIError
 
 from restante.errors import UnsupportedDatabase
 from restante.storage.diagnostics import (
-    OLDEST,
-    Level,
-    Server,
-    _cluster,
-    _isolation,
-    _refused,
-    _too_old,
-    durability,
+    MIN_VERSIONS,
+    ServerReport,
+    Severity,
+    _check_cluster,
+    _check_isolation,
+    _check_version,
+    _fatal,
+    check_durability,
     parse_version,
 )
-from restante.storage.mysql.failover import GRANT
+from restante.storage.mysql.failover import REQUIRED_GRANT
 
 SAFE = {
     "innodb_flush_log_at_trx_commit": "1",
@@ -44,7 +44,7 @@ SAFE = {
         ("nonsense", (0,)),
     ],
 )
-def test_versions(spoken: str, version: tuple[int, ...]) -> None:
+def test_parse_version(spoken: str, version: tuple[int, ...]) -> None:
     assert parse_version(spoken) == version
 
 
@@ -52,69 +52,69 @@ def test_versions(spoken: str, version: tuple[int, ...]) -> None:
     ("product", "version"),
     [("MySQL", (5, 7, 44)), ("MariaDB", (10, 5, 99)), ("MySQL", (0,)), ("SQLite", (3, 34, 1))],
 )
-def test_what_is_too_old_is_refused_with_what_would_do(
-    product: str, version: tuple[int, ...]
-) -> None:
-    (finding,) = _too_old(product, version)
-    assert finding.level is Level.REFUSED
-    assert ".".join(map(str, OLDEST[product])) in finding.sentence
+def test_old_version_is_fatal_and_names_the_minimum(product: str, version: tuple[int, ...]) -> None:
+    (finding,) = _check_version(product, version)
+    assert finding.level is Severity.FATAL
+    assert ".".join(map(str, MIN_VERSIONS[product])) in finding.sentence
     with pytest.raises(UnsupportedDatabase, match="too old"):
-        Server(product, version, (finding,)).require()
+        ServerReport(product, version, (finding,)).require_supported()
 
 
 @pytest.mark.parametrize(
     ("product", "version"),
     [("MySQL", (8, 0, 0)), ("MySQL", (9, 7, 4)), ("MariaDB", (10, 6, 0)), ("MariaDB", (11, 4, 2))],
 )
-def test_what_is_new_enough(product: str, version: tuple[int, ...]) -> None:
-    assert list(_too_old(product, version)) == []
+def test_supported_version_has_no_findings(product: str, version: tuple[int, ...]) -> None:
+    assert list(_check_version(product, version)) == []
 
 
-def test_a_safe_server_has_nothing_to_mend() -> None:
-    assert list(durability(SAFE)) == []
-    Server("MySQL", (8, 4), ()).require()
+def test_durable_settings_have_no_findings() -> None:
+    assert list(check_durability(SAFE)) == []
+    ServerReport("MySQL", (8, 4), ()).require_supported()
 
 
 @pytest.mark.parametrize(
     ("name", "value", "level"),
     [
-        ("innodb_flush_log_at_trx_commit", "2", Level.WARNING),
-        ("innodb_flush_log_at_trx_commit", "0", Level.WARNING),
-        ("sync_binlog", "0", Level.WARNING),
-        ("innodb_doublewrite", "OFF", Level.WARNING),
-        ("max_allowed_packet", "1048576", Level.WARNING),
-        ("binlog_row_image", "FULL", Level.NOTE),
+        ("innodb_flush_log_at_trx_commit", "2", Severity.WARNING),
+        ("innodb_flush_log_at_trx_commit", "0", Severity.WARNING),
+        ("sync_binlog", "0", Severity.WARNING),
+        ("innodb_doublewrite", "OFF", Severity.WARNING),
+        ("max_allowed_packet", "1048576", Severity.WARNING),
+        ("binlog_row_image", "FULL", Severity.NOTE),
     ],
 )
-def test_a_relaxed_flag_is_told_with_its_remedy(name: str, value: str, level: Level) -> None:
-    (finding,) = durability({**SAFE, name: value})
+def test_relaxed_durability_setting_is_reported(name: str, value: str, level: Severity) -> None:
+    (finding,) = check_durability({**SAFE, name: value})
     assert (finding.level, finding.subject) == (level, name)
     assert name in finding.sentence
 
 
-def test_the_binary_log_matters_only_where_there_is_one() -> None:
+def test_binlog_settings_are_ignored_without_binlog() -> None:
     without = {**SAFE, "log_bin": "OFF", "sync_binlog": "0", "binlog_row_image": "FULL"}
-    assert list(durability(without)) == []
+    assert list(check_durability(without)) == []
 
 
-def test_a_server_with_a_refusal_says_why() -> None:
+def test_fatal_finding_raises_unsupported_database() -> None:
     with pytest.raises(UnsupportedDatabase, match="because"):
-        Server("MySQL", (8, 4), (_refused("x", "because."),)).require()
+        ServerReport("MySQL", (8, 4), (_fatal("x", "because."),)).require_supported()
 
 
-def test_a_group_that_does_not_tell_its_members_is_refused_with_the_grant() -> None:
+def test_unreadable_group_members_finding_names_the_grant() -> None:
     class Denying:
         def execute(self, _: object) -> None:
             raise DBAPIError(None, None, OperationalError(1142, "SELECT command denied"))
 
-    (finding,) = _cluster({"group_replication_group_name": "x"}, cast("Connection", Denying()))
-    assert finding.level is Level.REFUSED
-    assert GRANT in finding.sentence
-    assert list(_cluster({}, cast("Connection", Denying()))) == []
+    (finding,) = _check_cluster(
+        {"group_replication_group_name": "x"}, cast("Connection", Denying())
+    )
+    assert finding.level is Severity.FATAL
+    assert REQUIRED_GRANT in finding.sentence
+    assert list(_check_cluster({}, cast("Connection", Denying()))) == []
 
 
 def levels(variables: dict[str, str], spoken: str = "READ-COMMITTED") -> list[str]:
-    """What a server with these variables is refused for, and whose connections get this isolation."""
+    """Return the subjects of the fatal findings for these variables and isolation level."""
 
     class Answering:
         def execute(self, _: object) -> Answering:
@@ -124,8 +124,8 @@ def levels(variables: dict[str, str], spoken: str = "READ-COMMITTED") -> list[st
             return spoken
 
     connection = cast("Connection", Answering())
-    found = [*_isolation(variables, connection), *_cluster(variables, connection)]
-    assert all(finding.level is Level.REFUSED for finding in found)
+    found = [*_check_isolation(variables, connection), *_check_cluster(variables, connection)]
+    assert all(finding.level is Severity.FATAL for finding in found)
     return [finding.subject for finding in found]
 
 
@@ -152,11 +152,9 @@ GROUP = {
         ),
     ],
 )
-def test_a_server_that_cannot_keep_a_promise(
-    variables: dict[str, str], subjects: list[str]
-) -> None:
+def test_unsafe_server_variables_are_fatal(variables: dict[str, str], subjects: list[str]) -> None:
     assert levels(variables) == subjects
 
 
-def test_a_proxy_that_keeps_its_own_isolation() -> None:
+def test_proxy_that_overrides_isolation_is_fatal() -> None:
     assert levels({}, "REPEATABLE-READ") == ["isolation"]

@@ -1,4 +1,4 @@
-"""A database without room to write is 503: nothing was done, and the call may be repeated."""
+"""Test that a full disk returns a retryable 503 and changes nothing."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from tests.support.databases import TestDatabase
 FULL = (1021, 1026, 1114)
 
 
-def test_a_full_disk_refuses_the_call(database: TestDatabase) -> None:
+def test_full_disk_rejects_the_call(database: TestDatabase) -> None:
     for code in FULL:
         _refused(database, code)
 
@@ -24,7 +24,7 @@ def _refused(database: TestDatabase, code: int) -> None:
         connection = session.connection()
         if database.dialect != "sqlite":
             connection.exec_driver_sql(f"SIGNAL SQLSTATE 'HY000' SET MYSQL_ERRNO = {code}")
-        # as many pages as there are, in use and free
+        # cap the file at its current page count, including free pages
         pages = connection.exec_driver_sql("PRAGMA page_count").scalar()
         connection.exec_driver_sql(f"PRAGMA max_page_count = {pages}")
         free = connection.exec_driver_sql("PRAGMA freelist_count").scalar() or 0

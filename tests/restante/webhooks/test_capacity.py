@@ -1,50 +1,50 @@
-"""Whom a relay has room for."""
+"""Test how a relay allocates its delivery slots."""
 
 from __future__ import annotations
 
 from typing import NamedTuple
 
-from restante.webhooks.scheduler import AILING_PLACES, PLACES, TENANT_PLACES, Room
+from restante.webhooks.scheduler import MAX_DEGRADED_LEASES, MAX_LEASES, MAX_TENANT_LEASES, Capacity
 
 
 class Want(NamedTuple):
     tenant_id: bytes
-    ails: bool = False
+    degraded: bool = False
     number: int = 0
 
 
-def wants(tenant: bytes, count: int, *, ails: bool = False) -> list[Want]:
-    return [Want(tenant, ails, number) for number in range(count)]
+def wants(tenant: bytes, count: int, *, degraded: bool = False) -> list[Want]:
+    return [Want(tenant, degraded, number) for number in range(count)]
 
 
-def test_receivers_that_hang_fill_their_own_places_and_no_others() -> None:
-    hanging = [Want(b"t%d" % n, ails=True) for n in range(200)]
-    taken, full = Room().choose(hanging + wants(b"well", 3))
-    assert sum(one.ails for one in taken) == AILING_PLACES
-    assert [one for one in taken if not one.ails] == wants(b"well", 3)
-    assert len(full) == 200 - AILING_PLACES
-    later, _ = Room.beside(taken).choose(hanging + wants(b"well", 1))
+def test_degraded_receivers_use_only_their_own_slots() -> None:
+    hanging = [Want(b"t%d" % n, degraded=True) for n in range(200)]
+    taken, full = Capacity().choose(hanging + wants(b"well", 3))
+    assert sum(item.degraded for item in taken) == MAX_DEGRADED_LEASES
+    assert [item for item in taken if not item.degraded] == wants(b"well", 3)
+    assert len(full) == 200 - MAX_DEGRADED_LEASES
+    later, _ = Capacity.from_running(taken).choose(hanging + wants(b"well", 1))
     assert later == wants(b"well", 1)
 
 
 def test_a_tenant_fills_no_more_than_its_share() -> None:
-    taken, full = Room().choose(wants(b"loud", 100))
-    assert (len(taken), len(full)) == (TENANT_PLACES, 100 - TENANT_PLACES)
-    again, _ = Room.beside(taken).choose(wants(b"loud", 100) + wants(b"quiet", 2))
+    taken, full = Capacity().choose(wants(b"loud", 100))
+    assert (len(taken), len(full)) == (MAX_TENANT_LEASES, 100 - MAX_TENANT_LEASES)
+    again, _ = Capacity.from_running(taken).choose(wants(b"loud", 100) + wants(b"quiet", 2))
     assert again == wants(b"quiet", 2)
 
 
-def test_tenants_take_turns_and_who_holds_places_comes_later() -> None:
+def test_tenants_holding_slots_are_served_later() -> None:
     both = wants(b"loud", 3) + wants(b"quiet", 1)
-    taken, full = Room(free=2).choose(both)
-    assert [one.tenant_id for one in taken] == [b"loud", b"quiet"]
+    taken, full = Capacity(free=2).choose(both)
+    assert [item.tenant_id for item in taken] == [b"loud", b"quiet"]
     assert full == []  # they come first once there is room
-    taken, _ = Room(free=1, held={b"loud": 1}).choose(both)
-    assert [one.tenant_id for one in taken] == [b"quiet"]
+    taken, _ = Capacity(free=1, by_tenant={b"loud": 1}).choose(both)
+    assert [item.tenant_id for item in taken] == [b"quiet"]
 
 
-def test_no_more_than_there_is_room_for() -> None:
+def test_leases_are_limited_to_capacity() -> None:
     many = [Want(b"t%d" % n) for n in range(200)]
-    taken, full = Room().choose(many)
-    assert (taken, full) == (many[:PLACES], [])
-    assert Room.beside(taken).choose(many) == ([], [])
+    taken, full = Capacity().choose(many)
+    assert (taken, full) == (many[:MAX_LEASES], [])
+    assert Capacity.from_running(taken).choose(many) == ([], [])

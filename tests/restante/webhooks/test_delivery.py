@@ -1,4 +1,4 @@
-"""Deliveries: events claimed, posted, settled by what the receiver answered."""
+"""Test claiming events, posting them and settling them by the receiver's response."""
 
 from __future__ import annotations
 
@@ -10,14 +10,14 @@ from sqlalchemy import delete
 
 from restante.audit.entries import IN_PROCESS
 from restante.context import Limits
-from restante.egress.errors import Cause
-from restante.instrumentation import What
-from restante.permissions.scopes import Verb
+from restante.egress.errors import FailureCause
+from restante.instrumentation import EngineMetric
+from restante.permissions.scopes import ScopeAction
 from restante.storage.tables.accounts import granted_scope
 from restante.webhooks import registration
-from restante.webhooks.callbacks import Mode, Step
-from restante.webhooks.delivery import TurnOver, prepare
-from restante.webhooks.scheduler import Room
+from restante.webhooks.callbacks import CallbackMode, CallbackTransition
+from restante.webhooks.delivery import LeaseEnded, prepare_batch
+from restante.webhooks.scheduler import Capacity
 from tests.blueprints.support.callbacks import http
 from tests.factories import Mailbox, make_tenant, pass_time
 from tests.restante.webhooks.fakes import VERBS, Hooks
@@ -26,9 +26,9 @@ from tests.support.databases import TestDatabase
 
 @pytest.fixture
 def hooks(database: TestDatabase) -> Hooks:
-    made = Hooks(database)
-    answers(made, 200)
-    return made
+    fake = Hooks(database)
+    answers(fake, 200)
+    return fake
 
 
 @pytest.fixture
@@ -41,14 +41,14 @@ def answers(hooks: Hooks, status: int, fields: str = "") -> None:
 
 
 def states(mail: Mailbox) -> list[tuple[str, int]]:
-    """(status, attempts) of what others have published; what the server says is told of elsewhere."""
+    """Return (status, attempts) of each event, excluding those that the server published."""
     events = map(orjson.loads, mail.page().events)
     return [(e["status"], e["attempts"]) for e in events if e["producer"]["kind"] != "server"]
 
 
 def test_every_event_is_delivered_and_acked_in_order(hooks: Hooks, mail: Mailbox) -> None:
     published = [mail.publish() for _ in range(3)]
-    one = hooks.active(mail)
+    callback = hooks.active(mail)
     assert hooks.pass_once() == 3
     bodies = hooks.receiver.bodies
     assert [body["sequence_number"] for body in bodies] == [1, 2, 3]
@@ -59,15 +59,15 @@ def test_every_event_is_delivered_and_acked_in_order(hooks: Hooks, mail: Mailbox
         assert body["claim_generation"] == 1
         assert body["status"] == "claimed"
     assert [state for state, _ in states(mail)] == ["completed"] * 3
-    assert hooks.attempts(one) == [("delivered", 200)] * 3
-    assert hooks.now(one).delivered_at is not None
+    assert hooks.attempts(callback) == [("delivered", 200)] * 3
+    assert hooks.now(callback).delivered_at is not None
     assert hooks.pass_once() == 0
 
 
 def test_a_delivery_belongs_to_the_trace_of_its_event(hooks: Hooks, mail: Mailbox) -> None:
     trace = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01"
     mail.publish(traceparent=trace)
-    mail.publish(traceparent="none\r\nthat: may go out")  # an application's own
+    mail.publish(traceparent="none\r\nthat: may go out")  # set by the application
     hooks.active(mail)
     assert hooks.pass_once() == 2
     heads = [sent.partition(b"\r\n\r\n")[0].decode() for sent in hooks.receiver.requests]
@@ -75,9 +75,7 @@ def test_a_delivery_belongs_to_the_trace_of_its_event(hooks: Hooks, mail: Mailbo
     assert "traceparent" not in heads[1]
 
 
-def test_202_leaves_the_settling_to_the_receiver_within_its_limit(
-    hooks: Hooks, mail: Mailbox
-) -> None:
+def test_202_leaves_settling_to_the_receiver_up_to_its_limit(hooks: Hooks, mail: Mailbox) -> None:
     for _ in range(3):
         mail.publish()
     hooks.active(mail, max_in_flight=2)
@@ -95,40 +93,40 @@ def test_400_409_413_and_422_are_failed_attempts_of_the_event(
     hooks: Hooks, mail: Mailbox, status: int
 ) -> None:
     mail.publish()
-    one = hooks.active(mail)
+    callback = hooks.active(mail)
     answers(hooks, status)
-    sent = hooks.pass_once()  # its backoff is full jitter: it may be over at once
+    sent = hooks.pass_once()  # the backoff uses full jitter, so it can be zero
     assert sent >= 1
     assert states(mail) in ([("pending", sent)], [("quarantined", 5)])
-    assert hooks.now(one).failures == 0
-    assert hooks.attempts(one) == [("refused", status)] * sent
+    assert hooks.now(callback).failures == 0
+    assert hooks.attempts(callback) == [("refused", status)] * sent
 
 
 @pytest.mark.parametrize("status", [302, 401, 403, 404, 405, 408, 429, 500, 503])
-def test_what_the_transport_does_counts_against_the_callback_alone(
+def test_transport_failure_counts_only_against_the_callback(
     hooks: Hooks, mail: Mailbox, status: int
 ) -> None:
     mail.publish()
-    one = hooks.active(mail)
+    callback = hooks.active(mail)
     answers(hooks, status)
     assert hooks.pass_once() == 1
     assert states(mail) == [("pending", 0)]
-    assert hooks.now(one).failures == 1
-    assert hooks.attempts(one) == [("failed", status)]
-    assert hooks.pass_once() == 0 or hooks.row(one).failures == 2
+    assert hooks.now(callback).failures == 1
+    assert hooks.attempts(callback) == [("failed", status)]
+    assert hooks.pass_once() == 0 or hooks.row(callback).failures == 2
 
 
 def test_ten_transport_failures_in_a_row_suspend_and_events_wait_for_pull(
     hooks: Hooks, mail: Mailbox
 ) -> None:
     mail.publish()
-    one = hooks.active(mail)
-    hooks.receiver.failing = Cause.CONNECT
+    callback = hooks.active(mail)
+    hooks.receiver.failing = FailureCause.CONNECT
     for _ in range(10):
         pass_time(hooks.database, 2)
-        hooks.make_due(one)
+        hooks.make_due(callback)
         assert hooks.pass_once() == 1
-    there = hooks.now(one)
+    there = hooks.now(callback)
     assert (there.status, there.failures) == ("suspended", 10)
     assert "10 deliveries in a row" in (there.status_reason or "")
     pass_time(hooks.database, 2)
@@ -137,47 +135,47 @@ def test_ten_transport_failures_in_a_row_suspend_and_events_wait_for_pull(
     assert hooks.pass_once() == 0
 
 
-def test_a_success_begins_the_count_anew(hooks: Hooks, mail: Mailbox) -> None:
+def test_success_resets_the_failure_count(hooks: Hooks, mail: Mailbox) -> None:
     mail.publish()
-    one = hooks.active(mail)
+    callback = hooks.active(mail)
     answers(hooks, 500)
     hooks.pass_once()
-    assert hooks.now(one).failures == 1
+    assert hooks.now(callback).failures == 1
     answers(hooks, 200)
     pass_time(hooks.database, 2)
-    hooks.make_due(one)
+    hooks.make_due(callback)
     assert hooks.pass_once() == 1
-    assert hooks.now(one).failures == 0
+    assert hooks.now(callback).failures == 0
 
 
 def test_a_day_of_failures_suspends(hooks: Hooks, mail: Mailbox) -> None:
     mail.publish()
-    one = hooks.active(mail)
+    callback = hooks.active(mail)
     answers(hooks, 500)
     hooks.pass_once()
     pass_time(hooks.database, days=1, seconds=1)
-    hooks.make_due(one)
+    hooks.make_due(callback)
     assert hooks.pass_once() == 1
-    assert "24 hours" in (hooks.now(one).status_reason or "")
+    assert "24 hours" in (hooks.now(callback).status_reason or "")
 
 
-def test_410_suspends_at_once_and_the_event_is_given_back(hooks: Hooks, mail: Mailbox) -> None:
+def test_410_suspends_immediately_and_releases_the_event(hooks: Hooks, mail: Mailbox) -> None:
     mail.publish()
-    one = hooks.active(mail)
+    callback = hooks.active(mail)
     answers(hooks, 410)
     assert hooks.pass_once() == 1
-    assert hooks.now(one).status == "suspended"
+    assert hooks.now(callback).status == "suspended"
     pass_time(hooks.database, 2)
     assert states(mail) == [("pending", 0)]
-    hooks.decide(one, Step.RESUME)
+    hooks.decide(callback, CallbackTransition.RESUME)
     answers(hooks, 200)
     hooks.pass_once()
     assert states(mail) == [("completed", 1)]
 
 
-def test_retry_after_is_waited_for(hooks: Hooks, mail: Mailbox) -> None:
+def test_retry_after_is_honoured(hooks: Hooks, mail: Mailbox) -> None:
     mail.publish()
-    one = hooks.active(mail)
+    callback = hooks.active(mail)
     answers(hooks, 503, "Retry-After: 600\r\n")
     hooks.pass_once()
     answers(hooks, 200)
@@ -185,13 +183,13 @@ def test_retry_after_is_waited_for(hooks: Hooks, mail: Mailbox) -> None:
     assert hooks.pass_once() == 0
     pass_time(hooks.database, 20)
     assert hooks.pass_once() == 1
-    assert hooks.attempts(one) == [("failed", 503), ("delivered", 200)]
+    assert hooks.attempts(callback) == [("failed", 503), ("delivered", 200)]
 
 
-def test_notify_tells_once_however_much_there_is(hooks: Hooks, mail: Mailbox) -> None:
+def test_notify_mode_sends_one_request_for_many_events(hooks: Hooks, mail: Mailbox) -> None:
     for _ in range(3):
         mail.publish()
-    hooks.active(mail, mode=Mode.NOTIFY)
+    hooks.active(mail, mode=CallbackMode.NOTIFY)
     assert hooks.pass_once() == 1
     assert hooks.receiver.bodies == [
         {"type": "inbox_updated", "agent_id": mail.agent.public_id, "cursor_hint": 3}
@@ -207,7 +205,7 @@ def test_notify_tells_once_however_much_there_is(hooks: Hooks, mail: Mailbox) ->
     assert [state for state, _ in states(mail)] == ["pending"] * 4
 
 
-def test_only_projects_that_are_granted_and_named(hooks: Hooks, mail: Mailbox) -> None:
+def test_only_granted_and_selected_projects_are_delivered(hooks: Hooks, mail: Mailbox) -> None:
     mail.publish(project="p")
     mail.publish(project="q")
     hooks.active(mail, projects=["q"])
@@ -215,55 +213,63 @@ def test_only_projects_that_are_granted_and_named(hooks: Hooks, mail: Mailbox) -
     assert [body["project"] for body in hooks.receiver.bodies] == ["q"]
 
 
-def test_what_is_withdrawn_ends_deliveries(hooks: Hooks, mail: Mailbox) -> None:
+def test_revoked_access_stops_deliveries(hooks: Hooks, mail: Mailbox) -> None:
     mail.publish()
-    one = hooks.active(mail)
-    scope = granted_scope.c.scope.in_([f"agent:{p}:{Verb.CALLBACK}" for p in "pq"])
+    callback = hooks.active(mail)
+    scope = granted_scope.c.scope.in_([f"agent:{p}:{ScopeAction.CALLBACK}" for p in "pq"])
     hooks.database.run(lambda s: s.connection().execute(delete(granted_scope).where(scope)))
     assert hooks.pass_once() == 0
-    assert hooks.row(one).due_at is not None
+    assert hooks.row(callback).due_at is not None
     assert states(mail) == [("pending", 0)]
 
 
-def test_a_disabled_agents_are_not_delivered(hooks: Hooks, mail: Mailbox) -> None:
+def test_disabled_agents_events_are_not_delivered(hooks: Hooks, mail: Mailbox) -> None:
     mail.publish()
     hooks.active(mail)
     mail.set_limits(status="disabled")
     assert hooks.pass_once() == 0
 
 
-@pytest.mark.parametrize("step", [Step.SUSPEND, Step.REJECT, Step.REMOVE])
-def test_nothing_goes_out_once_it_is_over(hooks: Hooks, mail: Mailbox, step: Step) -> None:
+@pytest.mark.parametrize(
+    "step", [CallbackTransition.SUSPEND, CallbackTransition.REJECT, CallbackTransition.REMOVE]
+)
+def test_nothing_is_sent_after_the_lease_ends(
+    hooks: Hooks, mail: Mailbox, step: CallbackTransition
+) -> None:
     mail.publish()
-    one = hooks.active(mail)
+    callback = hooks.active(mail)
     relay = hooks.relay()
-    (turn,) = relay.take(Room()).turns
-    if step is Step.REMOVE:
-        hooks.database.run(lambda s: registration.remove(s, mail.agent, one.id, by=IN_PROCESS))
+    (turn,) = relay.acquire_leases(Capacity()).leases
+    if step is CallbackTransition.REMOVE:
+        hooks.database.run(
+            lambda s: registration.remove(s, mail.agent, callback.id, audit=IN_PROCESS)
+        )
     else:
-        hooks.decide(one, step)
-    assert relay.carry_out(turn) == 0
-    with pytest.raises(TurnOver):
-        hooks.database.run(lambda s: prepare(s, turn, relay._keys, hooks.secrets))
+        hooks.decide(callback, step)
+    assert relay.run_lease(turn) == 0
+    with pytest.raises(LeaseEnded):
+        hooks.database.run(lambda s: prepare_batch(s, turn, relay._keys, hooks.secrets))
     assert hooks.receiver.requests == []
     assert states(mail) == [("pending", 0)]
 
 
-def test_a_url_that_is_not_allowed_any_more_is_not_called(hooks: Hooks, mail: Mailbox) -> None:
+def test_url_that_is_no_longer_allowed_is_not_called(hooks: Hooks, mail: Mailbox) -> None:
     mail.publish()
-    one = hooks.active(mail)
+    callback = hooks.active(mail)
     dialled = len(hooks.receiver.addresses)
     hooks.names._answers = [["169.254.169.254"]]
     assert hooks.pass_once() == 1
     assert len(hooks.receiver.addresses) == dialled
-    assert hooks.attempts(one) == [("blocked", None)]
+    assert hooks.attempts(callback) == [("blocked", None)]
     assert states(mail) == [("pending", 0)]
 
 
-def test_what_was_tried_is_counted(hooks: Hooks, mail: Mailbox) -> None:
+def test_delivery_attempts_are_counted(hooks: Hooks, mail: Mailbox) -> None:
     counted: list[tuple[str, tuple[str, ...]]] = []
     hooks.database.context.on_metrics = lambda seen: counted.extend(
-        (one.what, one.labels) for one in seen if one.what is What.CALLBACK_TRIED
+        (callback.metric, callback.labels)
+        for callback in seen
+        if callback.metric is EngineMetric.CALLBACK_TRIED
     )
     mail.publish()
     hooks.active(mail)
@@ -286,33 +292,33 @@ def test_events_behind_two_minutes_of_404_are_all_delivered(
     hooks: Hooks, mail: Mailbox, monkeypatch: pytest.MonkeyPatch, *, shortest_pauses: bool
 ) -> None:
     if shortest_pauses:
-        monkeypatch.setattr("restante.webhooks.attempts.pause", lambda *_: timedelta(0))
-    one = hooks.active(mail)
+        monkeypatch.setattr("restante.webhooks.attempts.compute_backoff", lambda *_: timedelta(0))
+    callback = hooks.active(mail)
     for _ in range(40):
         mail.publish()
     answers(hooks, 404)
     for _ in range(60):
         hooks.pass_once()
         pass_time(hooks.database, 2)
-    assert (hooks.now(one).status, hooks.now(one).circuit) == ("active", "open")
+    assert (hooks.now(callback).status, hooks.now(callback).circuit) == ("active", "open")
     assert set(states(mail)) == {("pending", 0)}
     answers(hooks, 204)
     pass_time(hooks.database, 900)
     assert hooks.pass_once() == 40
     assert [body["attempts"] for body in hooks.receiver.bodies[-40:]] == [1] * 40
     assert set(states(mail)) == {("completed", 1)}
-    assert hooks.now(one).circuit == "closed"
+    assert hooks.now(callback).circuit == "closed"
 
 
 def test_endpoint_failures_are_not_a_release_loop(hooks: Hooks, mail: Mailbox) -> None:
     hooks.database.context.limits = Limits(max_releases=1)
     mail.publish()
-    one = hooks.active(mail)
+    callback = hooks.active(mail)
     answers(hooks, 403)
     for _ in range(5):
         assert hooks.pass_once() == 1
         pass_time(hooks.database, 2)
-        hooks.make_due(one)
+        hooks.make_due(callback)
     assert states(mail) == [("pending", 0)]
 
 
@@ -321,8 +327,8 @@ def test_refused_notification_counts_against_the_endpoint(
     hooks: Hooks, mail: Mailbox, status: int
 ) -> None:
     mail.publish()
-    one = hooks.active(mail, mode=Mode.NOTIFY)
+    callback = hooks.active(mail, mode=CallbackMode.NOTIFY)
     answers(hooks, status)
     assert hooks.pass_once() == 1
-    row = hooks.row(one)
+    row = hooks.row(callback)
     assert (row.failures, row.circuit, row.notified_cursor) == (1, "open", None)

@@ -1,4 +1,4 @@
-"""Deliveries are signed in two ways, and both are verified by code that is not ours."""
+"""Test both delivery signatures against independent code, and retry rules."""
 
 from __future__ import annotations
 
@@ -14,11 +14,16 @@ from http_message_signatures import HTTPMessageVerifier, HTTPSignatureKeyResolve
 from joserfc.jwk import OKPKey
 from requests import Request
 
-from restante.egress.client import Answer
+from restante.egress.client import EgressResponse
 from restante.egress.url import parse_url
-from restante.webhooks.delivery import Outcome, outcome_of, pause, retry_after
-from restante.webhooks.secrets import key_of
-from restante.webhooks.signing import Signer, signed_fields
+from restante.webhooks.delivery import (
+    DeliveryOutcome,
+    classify_status,
+    compute_backoff,
+    parse_retry_after,
+)
+from restante.webhooks.secrets import decode_key
+from restante.webhooks.signing import WebhookKeys, build_signed_headers
 
 KEY = OKPKey.generate_key("Ed25519")
 SECRETS = ["whsec_C2FVsBQIhrscChlQIMV+b5sSYspob7oD", "an earlier secret of thirty-two bytes"]
@@ -36,8 +41,8 @@ class Keys(HTTPSignatureKeyResolver):
 
 def fields_of(url: str) -> dict[str, str]:
     now = datetime.now(UTC).replace(tzinfo=None)
-    signer = Signer("kid-1", KEY, SECRETS)
-    return signed_fields(parse_url(url), BODY, message_id="evt_1", signer=signer, now=now)
+    signer = WebhookKeys("kid-1", KEY, SECRETS)
+    return build_signed_headers(parse_url(url), BODY, message_id="evt_1", signer=signer, now=now)
 
 
 @pytest.mark.parametrize(
@@ -70,7 +75,7 @@ def test_standard_webhooks_with_both_secrets() -> None:
     fields = fields_of("https://hooks.example.com/")
     text = f"{fields['webhook-id']}.{fields['webhook-timestamp']}.".encode() + BODY
     wanted = [
-        "v1," + base64.b64encode(hmac.digest(key_of(secret), text, "sha256")).decode()
+        "v1," + base64.b64encode(hmac.digest(decode_key(secret), text, "sha256")).decode()
         for secret in SECRETS
     ]
     assert fields["webhook-signature"].split(" ") == wanted
@@ -79,33 +84,33 @@ def test_standard_webhooks_with_both_secrets() -> None:
 @pytest.mark.parametrize(
     ("status", "outcome"),
     [
-        (200, Outcome.DELIVERED),
-        (204, Outcome.DELIVERED),
-        (299, Outcome.DELIVERED),
-        (202, Outcome.ACCEPTED),
-        (410, Outcome.GONE),
-        (400, Outcome.REFUSED),
-        (422, Outcome.REFUSED),
-        (404, Outcome.FAILED),
-        (499, Outcome.FAILED),
-        (408, Outcome.FAILED),
-        (429, Outcome.FAILED),
-        (301, Outcome.FAILED),
-        (304, Outcome.FAILED),
-        (500, Outcome.FAILED),
-        (599, Outcome.FAILED),
+        (200, DeliveryOutcome.DELIVERED),
+        (204, DeliveryOutcome.DELIVERED),
+        (299, DeliveryOutcome.DELIVERED),
+        (202, DeliveryOutcome.ACCEPTED),
+        (410, DeliveryOutcome.GONE),
+        (400, DeliveryOutcome.REFUSED),
+        (422, DeliveryOutcome.REFUSED),
+        (404, DeliveryOutcome.FAILED),
+        (499, DeliveryOutcome.FAILED),
+        (408, DeliveryOutcome.FAILED),
+        (429, DeliveryOutcome.FAILED),
+        (301, DeliveryOutcome.FAILED),
+        (304, DeliveryOutcome.FAILED),
+        (500, DeliveryOutcome.FAILED),
+        (599, DeliveryOutcome.FAILED),
     ],
 )
-def test_what_a_status_means(status: int, outcome: Outcome) -> None:
-    assert outcome_of(status) is outcome
+def test_status_code_maps_to_outcome(status: int, outcome: DeliveryOutcome) -> None:
+    assert classify_status(status) is outcome
 
 
-def test_pauses_grow_to_a_quarter_of_an_hour_with_full_jitter() -> None:
-    assert all(pause(1, None).total_seconds() <= 4 for _ in range(50))
-    assert max(pause(30, None).total_seconds() for _ in range(200)) <= 900
-    assert min(pause(30, None).total_seconds() for _ in range(200)) < 300
-    asked = outcome_of(200) and pause(1, None)
-    assert pause(0, asked) >= asked
+def test_backoff_grows_to_15_minutes_with_full_jitter() -> None:
+    assert all(compute_backoff(1, None).total_seconds() <= 4 for _ in range(50))
+    assert max(compute_backoff(30, None).total_seconds() for _ in range(200)) <= 900
+    assert min(compute_backoff(30, None).total_seconds() for _ in range(200)) < 300
+    delay = classify_status(200) and compute_backoff(1, None)
+    assert compute_backoff(0, delay) >= delay
 
 
 @pytest.mark.parametrize(
@@ -125,7 +130,9 @@ def test_pauses_grow_to_a_quarter_of_an_hour_with_full_jitter() -> None:
     ],
     ids=lambda said: str(said)[:30],
 )
-def test_how_long_a_receiver_asks_to_wait(said: str, seconds: int | None) -> None:
-    answer = Answer(503, {"retry-after": said}, b"", False, ip_address("8.8.8.8"), None, 0.1)
-    asked = retry_after(answer, datetime(2026, 1, 1))
-    assert (None if asked is None else asked.total_seconds()) == seconds
+def test_retry_after_header_is_parsed(said: str, seconds: int | None) -> None:
+    response = EgressResponse(
+        503, {"retry-after": said}, b"", False, ip_address("8.8.8.8"), None, 0.1
+    )
+    delay = parse_retry_after(response, datetime(2026, 1, 1))
+    assert (None if delay is None else delay.total_seconds()) == seconds

@@ -1,4 +1,4 @@
-"""A span for each delivery, which goes on with its event's trace; signatures do not know of it."""
+"""Test that each delivery has a span that continues its event's trace."""
 
 from __future__ import annotations
 
@@ -8,11 +8,11 @@ from opentelemetry.sdk.trace.export import SimpleSpanProcessor
 from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
 from opentelemetry.trace import SpanKind
 
-from restante.egress.errors import Cause
+from restante.egress.errors import FailureCause
 from restante.storage.ids import Prefix, encode_id
-from restante.webhooks.callbacks import Mode
+from restante.webhooks.callbacks import CallbackMode
 from restante.webhooks.relay import Relay, untraced
-from restante_server.tracing import delivery_spans
+from restante_server.tracing import make_delivery_tracing
 from tests.blueprints.support.callbacks import http
 from tests.factories import Mailbox, make_tenant, pass_time
 from tests.restante.webhooks.fakes import VERBS, Hooks
@@ -24,9 +24,9 @@ SENT = f"00-{TRACE}-{SPAN}-01"
 
 @pytest.fixture
 def hooks(database: TestDatabase) -> Hooks:
-    made = Hooks(database)
-    made.receiver.answering = lambda _: http(b"")
-    return made
+    instance = Hooks(database)
+    instance.receiver.answering = lambda _: http(b"")
+    return instance
 
 
 @pytest.fixture
@@ -43,9 +43,9 @@ def kept() -> InMemorySpanExporter:
 def relay(hooks: Hooks, kept: InMemorySpanExporter) -> Relay:
     provider = TracerProvider()
     provider.add_span_processor(SimpleSpanProcessor(kept))
-    made = hooks.relay()
-    made._tracing = delivery_spans(provider)
-    return made
+    instance = hooks.relay()
+    instance._tracing = make_delivery_tracing(provider)
+    return instance
 
 
 def head(sent: bytes) -> dict[str, str]:
@@ -53,7 +53,7 @@ def head(sent: bytes) -> dict[str, str]:
     return {name.lower(): value for name, value in (line.split(": ", 1) for line in lines)}
 
 
-def told(span: ReadableSpan) -> dict[str, object]:
+def span_attributes(span: ReadableSpan) -> dict[str, object]:
     return {
         name.removeprefix("restante."): value
         for name, value in (span.attributes or {}).items()
@@ -61,11 +61,11 @@ def told(span: ReadableSpan) -> dict[str, object]:
     }
 
 
-def test_a_delivery_is_a_span_of_its_events_trace_and_says_so(
+def test_delivery_span_continues_and_propagates_event_trace(
     hooks: Hooks, mail: Mailbox, relay: Relay, kept: InMemorySpanExporter
 ) -> None:
     event_id = mail.publish(traceparent=SENT, payload=b'{"n":"planted"}').event_id
-    one = hooks.active(mail)
+    callback = hooks.active(mail)
     assert hooks.pass_once(relay) == 1
     (span,) = kept.get_finished_spans()
     assert (span.name, span.kind) == ("callback deliver", SpanKind.CLIENT)
@@ -74,45 +74,53 @@ def test_a_delivery_is_a_span_of_its_events_trace_and_says_so(
     assert span.parent.span_id == int(SPAN, 16)
     attributes = span.attributes or {}
     assert attributes["messaging.message.id"] == encode_id(Prefix.EVENT, event_id)
-    assert attributes["restante.callback"] == one.public_id
+    assert attributes["restante.callback"] == callback.public_id
     assert attributes["restante.agent"] == mail.agent.public_id
-    assert told(span) == {"attempt": 1, "outcome": "delivered", "http.response.status_code": 200}
+    assert span_attributes(span) == {
+        "attempt": 1,
+        "outcome": "delivered",
+        "http.response.status_code": 200,
+    }
     fields = head(hooks.receiver.requests[0])
     assert fields["traceparent"] == f"00-{TRACE}-{span.context.span_id:016x}-01"
     assert "traceparent" not in fields["signature-input"]
     assert "planted" not in span.to_json()
-    assert one.url not in span.to_json()
+    assert callback.url not in span.to_json()
 
 
-def test_each_attempt_has_one_and_those_that_came_to_nothing_are_errors(
+def test_each_attempt_has_a_span_and_failures_are_errors(
     hooks: Hooks, mail: Mailbox, relay: Relay, kept: InMemorySpanExporter
 ) -> None:
     mail.publish(traceparent=SENT)
-    one = hooks.active(mail)
-    hooks.receiver.failing = Cause.CONNECT
+    callback = hooks.active(mail)
+    hooks.receiver.failing = FailureCause.CONNECT
     hooks.pass_once(relay)
     hooks.receiver.failing = None
     hooks.receiver.answering = lambda _: http(b"", status=503)
     pass_time(hooks.database, 2)
-    hooks.make_due(one)
+    hooks.make_due(callback)
     hooks.pass_once(relay)
     hooks.receiver.answering = lambda _: http(b"", status=202)
     pass_time(hooks.database, 2)
-    hooks.make_due(one)
+    hooks.make_due(callback)
     hooks.pass_once(relay)
     spans = kept.get_finished_spans()
-    assert [told(span)["outcome"] for span in spans] == ["failed", "failed", "accepted"]
-    assert [told(span).get("http.response.status_code") for span in spans] == [None, 503, 202]
+    assert [span_attributes(span)["outcome"] for span in spans] == ["failed", "failed", "accepted"]
+    assert [span_attributes(span).get("http.response.status_code") for span in spans] == [
+        None,
+        503,
+        202,
+    ]
     assert [span.status.is_ok for span in spans] == [False, False, True]
     assert {span.context.trace_id for span in spans} == {int(TRACE, 16)}
     assert len({span.context.span_id for span in spans}) == 3
 
 
-def test_what_only_says_that_something_is_there_begins_a_trace(
+def test_notify_delivery_starts_a_new_trace(
     hooks: Hooks, mail: Mailbox, relay: Relay, kept: InMemorySpanExporter
 ) -> None:
     mail.publish(traceparent=SENT)
-    hooks.active(mail, mode=Mode.NOTIFY)
+    hooks.active(mail, mode=CallbackMode.NOTIFY)
     assert hooks.pass_once(relay) == 1
     (span,) = kept.get_finished_spans()
     assert (span.name, span.parent) == ("callback notify", None)
@@ -121,8 +129,8 @@ def test_what_only_says_that_something_is_there_begins_a_trace(
     )
 
 
-def test_where_no_spans_are_sent_the_events_trace_goes_with_it(hooks: Hooks, mail: Mailbox) -> None:
-    assert delivery_spans(None) is untraced
+def test_event_trace_is_forwarded_when_tracing_is_off(hooks: Hooks, mail: Mailbox) -> None:
+    assert make_delivery_tracing(None) is untraced
     mail.publish(traceparent=SENT)
     mail.publish()
     hooks.active(mail)

@@ -1,4 +1,4 @@
-"""Every command that contract section 8 names is there, with the options it names, and `--json`."""
+"""Test that the CLI has the expected commands and options."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ COMMANDS = {
 REPEATED = {"--grant", "--capability", "--scope"}
 
 
-def found(words: str) -> click.Command:
+def find_command(words: str) -> click.Command:
     command: click.Command = main
     for word in words.split():
         assert isinstance(command, click.Group)
@@ -36,22 +36,21 @@ def found(words: str) -> click.Command:
 
 
 @pytest.mark.parametrize("words", COMMANDS)
-def test_a_command_has_the_options_of_the_contract(words: str) -> None:
-    options = {name: option for option in found(words).params for name in option.opts}
+def test_command_has_its_expected_options(words: str) -> None:
+    options = {name: option for option in find_command(words).params for name in option.opts}
     assert {*COMMANDS[words], "--json"} <= options.keys()
     for name in REPEATED & {*COMMANDS[words]}:
         assert options[name].multiple, f"{name} is repeated, it takes no list"
 
 
-def test_the_list_of_operators_commands_cuts_no_sentence() -> None:
-    group = found("operator")
+def test_operator_help_is_not_truncated() -> None:
+    group = find_command("operator")
     shown = group.get_help(click.Context(group, terminal_width=80))
     assert "list" in shown
     assert "..." not in shown.partition("Commands:")[2]
 
 
-def test_every_command_has_a_sentence_and_json() -> None:
-    """Whatever the contract names, and whatever it does not."""
+def test_every_command_has_help_and_a_json_option() -> None:
 
     def leaves(command: click.Command, words: str) -> list[tuple[str, click.Command]]:
         if not isinstance(command, click.Group):

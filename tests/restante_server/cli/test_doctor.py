@@ -1,4 +1,4 @@
-"""What `doctor` finds in the database, each by itself."""
+"""Test the database checks of `restante doctor`."""
 
 from __future__ import annotations
 
@@ -13,11 +13,11 @@ from sqlalchemy import create_engine
 
 from restante.auth.server_keys import TokenKeys
 from restante.operations import incarnation
-from restante.storage.diagnostics import Finding, examine
+from restante.storage.diagnostics import Finding, check_server
 from restante.storage.engine import make_engine
 from restante_server.app_root import MIGRATIONS
 from restante_server.cli import doctor
-from restante_server.cli.doctor import Examination
+from restante_server.cli.doctor import Doctor
 from restante_server.config import Settings
 from tests.factories import make_tenant, pass_time
 from tests.support.databases import TestDatabase
@@ -33,121 +33,125 @@ def subjects(findings: Iterable[Finding]) -> list[str]:
     return [finding.subject for finding in findings]
 
 
-def test_a_key_that_our_secret_key_does_not_open(database: TestDatabase) -> None:
+def test_reports_server_key_that_cannot_be_decrypted(database: TestDatabase) -> None:
     ours = settings(database)
-    assert list(doctor.keys(ours, database)) == []  # none yet, and none is made
-    assert list(database.run(lambda s: TokenKeys("http://x", (SECRET_KEY,)).verifying(s))) == []
-    database.run(TokenKeys("http://x", (SECRET_KEY,)).check)
-    assert list(doctor.keys(ours, database)) == []
+    assert list(doctor.check_server_keys(ours, database)) == []  # the check does not create a key
+    assert (
+        list(database.run(lambda s: TokenKeys("http://x", (SECRET_KEY,)).load_public_keys(s))) == []
+    )
+    database.run(TokenKeys("http://x", (SECRET_KEY,)).ensure_signing_key)
+    assert list(doctor.check_server_keys(ours, database)) == []
     other = settings(database, secret_key="another-secret-key-that-is-long-enough")
-    (finding,) = doctor.keys(other, database)
+    (finding,) = doctor.check_server_keys(other, database)
     assert finding.level == "refused"
     assert "RESTANTE_SECRET_KEY_PREVIOUS" in finding.sentence
     both = settings(database, secret_key=other.secret_key, secret_key_previous=SECRET_KEY)
-    assert list(doctor.keys(both, database)) == []
+    assert list(doctor.check_server_keys(both, database)) == []
 
 
-def test_timers_that_nobody_runs_and_connections(database: TestDatabase) -> None:
+def test_reports_overdue_timers(database: TestDatabase) -> None:
     ours = settings(database)
     mail = make_tenant(database).agent()
     mail.publish()
     mail.take_one(lease_seconds=10)
-    rights = [] if database.kind == "sqlite" else ["database_user"]  # it is root's
-    assert subjects(doctor.burdens(ours, database)) == rights
+    rights = [] if database.kind == "sqlite" else ["database_user"]  # tests connect as root
+    assert subjects(doctor.check_database_load(ours, database)) == rights
     pass_time(database, 60)
-    assert subjects(doctor.burdens(ours, database)) == ["maintenance", *rights]
+    assert subjects(doctor.check_database_load(ours, database)) == ["maintenance", *rights]
 
 
 @pytest.mark.servers_only
-def test_more_connections_than_the_server_gives(database: TestDatabase) -> None:
+def test_reports_too_many_connections(database: TestDatabase) -> None:
     greedy = settings(database, database_slots=300)
-    assert "max_connections" in subjects(doctor.burdens(greedy, database))
+    assert "max_connections" in subjects(doctor.check_database_load(greedy, database))
 
 
-def test_many_agents_on_sqlite(database: TestDatabase) -> None:
+def test_reports_too_many_agents_for_sqlite(database: TestDatabase) -> None:
     tenant = make_tenant(database)
     for _ in range(51):
         tenant.agent()
-    found = subjects(doctor.burdens(settings(database), database))
+    found = subjects(doctor.check_database_load(settings(database), database))
     assert ("sqlite_size" in found) is (database.kind == "sqlite")
 
 
-def test_a_clock_that_is_off(database: TestDatabase) -> None:
-    assert list(doctor.clocks(database)) == []
+def test_reports_clock_skew(database: TestDatabase) -> None:
+    assert list(doctor.check_clock(database)) == []
     database.clock_offset += timedelta(seconds=30)
-    (finding,) = doctor.clocks(database)
+    (finding,) = doctor.check_clock(database)
     assert finding.subject == "clock"
     assert "NTP" in finding.sentence
     assert "+30 s" in finding.sentence
 
 
-def test_the_servers_of_this_run_do(database: TestDatabase) -> None:
-    assert not [f for f in examine(database.engine).findings if f.level == "refused"]
+def test_test_databases_have_no_fatal_findings(database: TestDatabase) -> None:
+    assert not [f for f in check_server(database.engine).findings if f.level == "refused"]
 
 
 @pytest.fixture
 def examined(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, migrated_on: Callable[[str], str]
-) -> Callable[..., Examination]:
-    """Looks at a database, which is migrated unless another is named, with these settings."""
+) -> Callable[..., Doctor]:
+    """Return a function that runs the doctor, on a migrated database by default."""
 
-    def look(url: str | None = None, **given: str) -> Examination:
-        told = {
+    def look(url: str | None = None, **given: str) -> Doctor:
+        reported = {
             "RESTANTE_DATABASE_URL": url or migrated_on("sqlite"),
             "RESTANTE_SECRET_KEY": SECRET_KEY,
             "RESTANTE_INSTANCE": str(tmp_path / "instance"),
             **given,
         }
-        for name, text in told.items():
+        for name, text in reported.items():
             monkeypatch.setenv(name, text)
-        examination = Examination()
-        examination.run(MIGRATIONS, told)
+        examination = Doctor()
+        examination.run(MIGRATIONS, reported)
         return examination
 
     return look
 
 
-def refused(examination: Examination) -> list[str]:
+def fatal_subjects(examination: Doctor) -> list[str]:
     assert examination.ok is all(f.level != "refused" for f in examination.findings)
     return [f.subject for f in examination.findings if f.level == "refused"]
 
 
-def test_a_database_that_is_migrated_will_do(examined: Callable[..., Examination]) -> None:
-    assert refused(examined()) == []
+def test_migrated_database_passes(examined: Callable[..., Doctor]) -> None:
+    assert fatal_subjects(examined()) == []
 
 
-def test_settings_and_a_database_that_cannot_be_used(
-    examined: Callable[..., Examination], tmp_path: Path
+def test_invalid_settings_and_unusable_database_are_fatal(
+    examined: Callable[..., Doctor], tmp_path: Path
 ) -> None:
-    assert refused(examined(RESTANTE_LEASE_SECONDS="0")) == ["settings"]
+    assert fatal_subjects(examined(RESTANTE_LEASE_SECONDS="0")) == ["settings"]
     nowhere = {"url": "mysql://nobody@127.0.0.1:1/x", "RESTANTE_LEASE_SECONDS": "60"}
-    assert refused(examined(**nowhere)) == ["database"]
-    assert refused(examined(f"sqlite:///{tmp_path}/none.db")) == ["database"]
+    assert fatal_subjects(examined(**nowhere)) == ["database"]
+    assert fatal_subjects(examined(f"sqlite:///{tmp_path}/none.db")) == ["database"]
 
 
-def test_a_schema_that_is_too_old(examined: Callable[..., Examination], tmp_path: Path) -> None:
+def test_outdated_schema_is_fatal(examined: Callable[..., Doctor], tmp_path: Path) -> None:
     file = tmp_path / "old.db"
     engine = make_engine(f"sqlite:///{file}")
     engine.connect().close()
     engine.dispose()
-    assert refused(examined(f"sqlite:///{file}")) == ["schema"]
+    assert fatal_subjects(examined(f"sqlite:///{file}")) == ["schema"]
 
 
-def test_a_file_that_cannot_be_written_ahead(tmp_path: Path) -> None:
+def test_sqlite_without_wal_is_fatal(tmp_path: Path) -> None:
     engine = create_engine(f"sqlite:///{tmp_path}/plain.db")
-    found = [f.subject for f in examine(engine).findings if f.level == "refused"]
+    found = [f.subject for f in check_server(engine).findings if f.level == "refused"]
     engine.dispose()
     assert found == ["journal_mode"]
 
 
-def test_a_database_older_than_it_was(
-    examined: Callable[..., Examination], migrated_on: Callable[[str], str], tmp_path: Path
+def test_restored_database_is_fatal(
+    examined: Callable[..., Doctor], migrated_on: Callable[[str], str], tmp_path: Path
 ) -> None:
     url = migrated_on("sqlite")
     present = TestDatabase("sqlite", url, make_engine(url)).run(incarnation.current)
     (tmp_path / "instance").mkdir()
-    incarnation.note_seen(tmp_path / "instance", url, replace(present, mark=present.mark + 5))
-    assert refused(examined(url)) == ["incarnation"]
+    incarnation.save_seen(
+        tmp_path / "instance", url, replace(present, checkpoint=present.checkpoint + 5)
+    )
+    assert fatal_subjects(examined(url)) == ["incarnation"]
 
 
 @pytest.mark.parametrize(
@@ -160,19 +164,19 @@ def test_a_database_older_than_it_was(
         ("RESTANTE_QQQ", "."),
     ],
 )
-def test_a_setting_that_is_none_is_told_with_the_nearest(wrong: str, hint: str) -> None:
-    (finding,) = doctor.unknown_settings({wrong: "1", "RESTANTE_LEASE_SECONDS": "1"})
+def test_unknown_setting_suggests_the_closest_name(wrong: str, hint: str) -> None:
+    (finding,) = doctor.check_unknown_settings({wrong: "1", "RESTANTE_LEASE_SECONDS": "1"})
     assert finding.sentence == f"{wrong} is no setting and has no effect{hint}"
 
 
-def test_a_database_that_does_not_answer_is_named(
+def test_unreachable_database_is_named_without_its_password(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     url = f"mysql://u:hush@127.0.0.1:{free_port()}/mail"
     monkeypatch.setenv("RESTANTE_DATABASE_URL", url)
     monkeypatch.setenv("RESTANTE_SECRET_KEY", SECRET_KEY)
     monkeypatch.setenv("RESTANTE_INSTANCE", str(tmp_path))
-    found = Examination()
+    found = Doctor()
     found.run(MIGRATIONS, {})
     (silent,) = (f.sentence for f in found.findings if f.subject == "database")
     assert silent.startswith(f"The database, {url.replace(':hush', '')}, does not answer: ")

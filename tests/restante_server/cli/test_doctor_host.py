@@ -1,4 +1,4 @@
-"""Each thing that `doctor` finds of a host and its settings, by itself, with what mends it."""
+"""Test the host and settings checks of `restante doctor`."""
 
 from __future__ import annotations
 
@@ -7,18 +7,18 @@ from datetime import datetime, timedelta
 
 import pytest
 
-from restante.storage.diagnostics import Finding, Level
+from restante.storage.diagnostics import Finding, Severity
 from restante_server.cli import doctor
 from restante_server.cli.doctor import (
-    of_connections,
-    of_embedded,
-    of_host,
-    of_maintenance,
-    of_rights,
-    of_settings,
+    check_database_grants,
+    check_host,
+    check_max_connections,
+    check_settings,
+    check_sqlite_size,
+    check_timer_lag,
 )
 from restante_server.config import Settings
-from restante_server.run_dir import RunFolderRefused
+from restante_server.run_dir import RunFolderError
 from tests.support.serving import SECRET_KEY
 
 NOW = datetime(2031, 5, 1)
@@ -30,42 +30,48 @@ def settings(**given: object) -> Settings:
     return Settings(**{"database_url": SERVER, "secret_key": SECRET_KEY, **given})
 
 
-def found(findings: Iterable[Finding]) -> list[tuple[str, str]]:
+def levels_and_subjects(findings: Iterable[Finding]) -> list[tuple[str, str]]:
     """(level, subject) of each."""
     return [(finding.level.value, finding.subject) for finding in findings]
 
 
-BEHIND = {
+BEHIND_PROXY = {
     "public_url": "https://restante.example.com",
     "trusted_proxies": 1,
     "egress_own": "192.0.2.7",
 }
 
 
-@pytest.mark.parametrize("given", [{}, BEHIND, {"egress_allow": "10.0.0.0/8,n8n.lan:5678"}])
-def test_nothing_is_found_where_nothing_is(given: dict[str, object]) -> None:
-    assert found(of_settings(settings(**given))) == []
+@pytest.mark.parametrize("given", [{}, BEHIND_PROXY, {"egress_allow": "10.0.0.0/8,n8n.lan:5678"}])
+def test_good_settings_have_no_findings(given: dict[str, object]) -> None:
+    assert levels_and_subjects(check_settings(settings(**given))) == []
 
 
 @pytest.mark.parametrize(
     ("given", "subject", "remedy"),
     [
-        ({**BEHIND, "trusted_proxies": 0}, "trusted_proxies", "Set it to the number of proxies"),
+        (
+            {**BEHIND_PROXY, "trusted_proxies": 0},
+            "trusted_proxies",
+            "Set it to the number of proxies",
+        ),
         ({"trusted_proxies": 1}, "trusted_proxies", "Remove the one"),
         ({"heartbeat_seconds": 60}, "heartbeat_seconds", "Take 30"),
         ({"egress_allow": "0.0.0.0/0"}, "egress_allow", "Name the networks"),
         ({"egress_allow": "::/0"}, "egress_allow", "Name the networks"),
     ],
 )
-def test_settings(given: dict[str, object], subject: str, remedy: str) -> None:
-    (finding,) = of_settings(settings(**given))
-    assert (finding.level, finding.subject) == (Level.WARNING, subject)
+def test_risky_setting_gets_a_warning_with_a_fix(
+    given: dict[str, object], subject: str, remedy: str
+) -> None:
+    (finding,) = check_settings(settings(**given))
+    assert (finding.level, finding.subject) == (Severity.WARNING, subject)
     assert remedy in finding.sentence
 
 
-def test_addresses_of_ones_own_that_are_not_named() -> None:
-    (finding,) = of_settings(settings(**{**BEHIND, "egress_own": ""}))
-    assert (finding.level, finding.subject) == (Level.NOTE, "egress_own")
+def test_notes_missing_egress_own() -> None:
+    (finding,) = check_settings(settings(**{**BEHIND_PROXY, "egress_own": ""}))
+    assert (finding.level, finding.subject) == (Severity.NOTE, "egress_own")
     assert "RESTANTE_EGRESS_OWN" in finding.sentence
 
 
@@ -78,58 +84,58 @@ def test_addresses_of_ones_own_that_are_not_named() -> None:
         (["GRANT SELECT, INSERT ON *.* TO `r`@`%`"], 1),
     ],
 )
-def test_a_user_with_rights_elsewhere(grants: list[str], told: int) -> None:
-    findings = list(of_rights(grants))
-    assert found(findings) == [("note", "database_user")] * told
+def test_notes_database_user_with_global_privileges(grants: list[str], told: int) -> None:
+    findings = list(check_database_grants(grants))
+    assert levels_and_subjects(findings) == [("note", "database_user")] * told
     assert all("GRANT ALL ON" in finding.sentence for finding in findings)
 
 
 @pytest.mark.parametrize(
     ("agents", "pending", "told"), [(50, 100_000.0, 0), (51, 0.0, 1), (1, 100_001.0, 1)]
 )
-def test_more_than_sqlite_is_meant_for(agents: int, pending: float, told: int) -> None:
-    findings = list(of_embedded(agents, pending))
-    assert found(findings) == [("warning", "sqlite_size")] * told
+def test_warns_when_too_large_for_sqlite(agents: int, pending: float, told: int) -> None:
+    findings = list(check_sqlite_size(agents, pending))
+    assert levels_and_subjects(findings) == [("warning", "sqlite_size")] * told
     assert all("restante db copy" in finding.sentence for finding in findings)
 
 
 @pytest.mark.parametrize(("files", "told"), [(-1, 0), (11_000, 0), (10_999, 1), (1_024, 1)])
-def test_files_for_streams(files: int, told: int) -> None:
-    findings = list(of_host(settings(), {}, files=files))
-    assert found(findings) == [("warning", "open_files")] * told
+def test_warns_when_open_file_limit_is_too_low(files: int, told: int) -> None:
+    findings = list(check_host(settings(), {}, files=files))
+    assert levels_and_subjects(findings) == [("warning", "open_files")] * told
     assert all("LimitNOFILE" in finding.sentence for finding in findings)
 
 
-def test_a_collector_without_what_sends(monkeypatch: pytest.MonkeyPatch) -> None:
-    assert found(of_host(settings(), COLLECTOR, files=-1)) == []
-    monkeypatch.setattr(doctor, "can_be_had", lambda: False)
-    assert found(of_host(settings(), {}, files=-1)) == []
-    (finding,) = of_host(settings(), COLLECTOR, files=-1)
+def test_reports_collector_without_exporter(monkeypatch: pytest.MonkeyPatch) -> None:
+    assert levels_and_subjects(check_host(settings(), COLLECTOR, files=-1)) == []
+    monkeypatch.setattr(doctor, "is_exporter_installed", lambda: False)
+    assert levels_and_subjects(check_host(settings(), {}, files=-1)) == []
+    (finding,) = check_host(settings(), COLLECTOR, files=-1)
     assert finding.subject == "tracing"
     assert "restante[otel]" in finding.sentence
 
 
-def test_a_run_folder_that_others_enter_is_what_serve_refuses(
+def test_unsafe_run_folder_is_fatal(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     def refuse(_: str) -> Iterator[None]:
-        raise RunFolderRefused("somebody else's: set XDG_RUNTIME_DIR")
+        raise RunFolderError("somebody else's: set XDG_RUNTIME_DIR")
 
     monkeypatch.setattr(doctor, "run_folder", refuse)
-    assert found(of_host(settings(), {}, files=-1)) == [("refused", "run_folder")]
+    assert levels_and_subjects(check_host(settings(), {}, files=-1)) == [("refused", "run_folder")]
 
 
 @pytest.mark.parametrize(("most", "told"), [(151, 0), (36, 0), (35, 1)])
-def test_connections(most: int, told: int) -> None:
-    findings = list(of_connections(settings(), most))
-    assert found(findings) == [("warning", "max_connections")] * told
+def test_warns_when_max_connections_is_too_low(most: int, told: int) -> None:
+    findings = list(check_max_connections(settings(), most))
+    assert levels_and_subjects(findings) == [("warning", "max_connections")] * told
     assert all("RESTANTE_DATABASE_SLOTS" in finding.sentence for finding in findings)
 
 
 @pytest.mark.parametrize(("lag", "told"), [(None, 0), (30, 0), (31, 1)])
-def test_timers_that_nobody_runs(lag: int | None, told: int) -> None:
+def test_warns_about_overdue_timers(lag: int | None, told: int) -> None:
     due_at = None if lag is None else NOW - timedelta(seconds=lag)
     for maintenance, remedy in (("on", "Start `restante serve`"), ("off", "`restante maintain`")):
-        findings = list(of_maintenance(settings(maintenance=maintenance), due_at, NOW))
-        assert found(findings) == [("warning", "maintenance")] * told
+        findings = list(check_timer_lag(settings(maintenance=maintenance), due_at, NOW))
+        assert levels_and_subjects(findings) == [("warning", "maintenance")] * told
         assert all(remedy in finding.sentence for finding in findings)

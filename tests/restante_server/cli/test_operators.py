@@ -1,4 +1,4 @@
-"""`restante operator`: as a person or a script runs it."""
+"""Test the `restante operator` commands."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from restante.accounts.operators import Operator
-from restante.auth.login.links import take_link
+from restante.auth.login.links import consume_link
 from restante.storage.engine import make_engine
 from restante.storage.transaction import Database
 from tests.blueprints.console.support.rogue_provider import RogueProvider
@@ -17,35 +17,37 @@ from tests.support.serving import RestanteCommand
 
 @pytest.fixture
 def command(tmp_path: Path, restante_command: Callable[[str], RestanteCommand]) -> RestanteCommand:
-    made = restante_command(f"sqlite:///{tmp_path / 'mail.db'}")
-    made.environment["RESTANTE_INSTANCE"] = str(tmp_path / "instance")
-    made.environment["RESTANTE_PUBLIC_URL"] = "https://inbox.example.com"
-    made.upgrade()
-    made.create_tenant("acme")
-    return made
+    created = restante_command(f"sqlite:///{tmp_path / 'mail.db'}")
+    created.environment["RESTANTE_INSTANCE"] = str(tmp_path / "instance")
+    created.environment["RESTANTE_PUBLIC_URL"] = "https://inbox.example.com"
+    created.upgrade()
+    created.create_tenant("acme")
+    return created
 
 
 def invited(command: RestanteCommand, *words: str) -> dict[str, str]:
     return command.json("operator", "invite", "--email", "ops@example.com", *words)
 
 
-def test_an_invitation_and_a_new_link_let_in(command: RestanteCommand, tmp_path: Path) -> None:
-    made = invited(command, "--tenant", "acme", "--role", "tenant_admin")
+def test_invite_and_link_create_valid_sign_in_links(
+    command: RestanteCommand, tmp_path: Path
+) -> None:
+    created = invited(command, "--tenant", "acme", "--role", "tenant_admin")
     again = command.json("operator", "link", "--email", "OPS@example.com")
-    assert made.keys() == again.keys() == {"operator_id", "url"}
-    assert made["operator_id"] == again["operator_id"]
-    assert made["operator_id"].startswith("opr_")
+    assert created.keys() == again.keys() == {"operator_id", "url"}
+    assert created["operator_id"] == again["operator_id"]
+    assert created["operator_id"].startswith("opr_")
     engine = make_engine(f"sqlite:///{tmp_path / 'mail.db'}")
-    for told in (made, again):
-        start, secret = told["url"].rsplit("/", 1)
+    for reported in (created, again):
+        start, secret = reported["url"].rsplit("/", 1)
         assert start == "https://inbox.example.com/sign-in"
-        found = Database(engine).run(lambda s, x=secret: take_link(s, x))
+        found = Database(engine).run(lambda s, x=secret: consume_link(s, x))
         assert isinstance(found, Operator)
         assert (found.email, found.tenant_name) == ("ops@example.com", "acme")
     engine.dispose()
 
 
-def test_what_is_refused_is_a_sentence(command: RestanteCommand) -> None:
+def test_errors_exit_1_with_a_message_and_no_traceback(command: RestanteCommand) -> None:
     invite = ("operator", "invite", "--email")
     assert invited(command, "--role", "platform_admin")["operator_id"]
     invited(command, "--tenant", "acme", "--role", "operator")
@@ -63,9 +65,7 @@ def test_what_is_refused_is_a_sentence(command: RestanteCommand) -> None:
         assert "Traceback" not in done.stderr
 
 
-def test_unbinding_disabling_and_what_doctor_says_of_a_provider(
-    command: RestanteCommand, tmp_path: Path
-) -> None:
+def test_unbind_disable_and_doctor_oidc_checks(command: RestanteCommand, tmp_path: Path) -> None:
     invited(command, "--tenant", "acme", "--role", "operator")
     assert command.json("operator", "unbind", "--email", "ops@example.com")["operator_id"]
     assert "no operator" in command.run("operator", "unbind", "--email", "x@example.com").stderr
@@ -82,11 +82,11 @@ def test_unbinding_disabling_and_what_doctor_says_of_a_provider(
             "RESTANTE_OIDC_GROUPS_CLAIM": "groups",
             "RESTANTE_OIDC_GROUPS": '{"a": ["acme:operator", "nowhere:operator"]}',
         }
-        told = command.run("doctor").stdout
-        assert "RESTANTE_OIDC_ISSUER does not do" not in told
-        assert "'nowhere'" in told
-        assert "identity_provider" in told
-        assert "'acme'" not in told
+        reported = command.run("doctor").stdout
+        assert "RESTANTE_OIDC_ISSUER does not do" not in reported
+        assert "'nowhere'" in reported
+        assert "identity_provider" in reported
+        assert "'acme'" not in reported
         provider.discovery["issuer"] = "https://evil.example"
         done = command.run("doctor")
         assert "calls itself 'https://evil.example'" in done.stdout

@@ -1,4 +1,4 @@
-"""Each thing that `doctor --url` finds of a proxy, one proxy a finding; a good one is in tests/acceptance."""
+"""Test that `restante doctor --url` detects each proxy misconfiguration."""
 
 from __future__ import annotations
 
@@ -14,9 +14,9 @@ from urllib.parse import unquote
 
 import pytest
 
-from restante.storage.diagnostics import Finding, Level
+from restante.storage.diagnostics import Finding, Severity
 from restante_server.cli import proxy_check
-from restante_server.cli.proxy_check import look_from_outside
+from restante_server.cli.proxy_check import check_proxy
 
 AGENT = {"RESTANTE_CLIENT_ID": "agt_1", "RESTANTE_CLIENT_SECRET": "secret"}
 PROXIED = {**AGENT, "RESTANTE_TRUSTED_PROXIES": "1"}
@@ -26,7 +26,7 @@ BEAT = b"event: heartbeat\ndata: {}\n\n"
 
 @dataclass
 class Behaviour:
-    """What a proxy does to requests and answers, and Restante behind it."""
+    """The behaviour of a fake proxy and the server behind it."""
 
     issuer: str = ""
     path: Callable[[str], str] = str
@@ -59,7 +59,7 @@ class Handler(BaseHTTPRequestHandler):
         length = int(self.headers.get("Content-Length", 0))
         self.rfile.read(length)
         token = self.headers.get("Authorization", "")
-        # the library has merged its slashes already
+        # `self.path` has its leading slashes merged already.
         path = self.is_.path(self.requestline.split()[1])
         if self.command not in self.is_.methods:
             self.tell(405, ours=False)
@@ -75,7 +75,7 @@ class Handler(BaseHTTPRequestHandler):
     do_GET = do_POST = do_PUT = answer  # noqa: N815 - the library's names
 
     def served(self, path: str, token: str) -> None:
-        """As Restante does."""
+        """Respond as Restante would."""
         if path.endswith("/subscribe"):
             self.streamed()
         elif path == "/oauth/token":
@@ -105,7 +105,7 @@ class Handler(BaseHTTPRequestHandler):
 
 
 @contextmanager
-def behind(behaviour: Behaviour) -> Iterator[str]:
+def fake_proxy(behaviour: Behaviour) -> Iterator[str]:
     handler = type("Here", (Handler,), {"is_": behaviour})
     server = ThreadingHTTPServer(("127.0.0.1", 0), handler)
     threading.Thread(target=server.serve_forever, args=(0.02,), daemon=True).start()
@@ -118,13 +118,13 @@ def behind(behaviour: Behaviour) -> Iterator[str]:
         server.server_close()
 
 
-def look(behaviour: Behaviour, *, environ: dict[str, str] | None = None) -> list[Finding]:
-    with behind(behaviour) as url:
-        return list(look_from_outside(url, environ or PROXIED, patient=True))
+def run_check(behaviour: Behaviour, *, environ: dict[str, str] | None = None) -> list[Finding]:
+    with fake_proxy(behaviour) as url:
+        return list(check_proxy(url, environ or PROXIED, patient=True))
 
 
-def test_a_good_proxy_has_nothing_to_mend() -> None:
-    assert look(Behaviour()) == []
+def test_good_proxy_has_no_findings() -> None:
+    assert run_check(Behaviour()) == []
 
 
 def merged(path: str) -> str:
@@ -158,50 +158,52 @@ def decoded(path: str) -> str:
         (Behaviour(stream=(b"event: ready\n\n",)), "silence", "proxy_read_timeout"),
     ],
 )
-def test_a_proxy_that_does_something_wrong(behaviour: Behaviour, subject: str, remedy: str) -> None:
-    (finding,) = look(behaviour)
+def test_misconfigured_proxy_is_reported_with_a_fix(
+    behaviour: Behaviour, subject: str, remedy: str
+) -> None:
+    (finding,) = run_check(behaviour)
     assert finding.subject == subject
     assert remedy in finding.sentence
 
 
-def test_a_proxy_that_keeps_a_stream_to_itself(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_buffered_stream_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(proxy_check, "FIRST_FRAME_SECONDS", 0.2)
     holds = threading.Event()
     try:
-        (finding,) = look(Behaviour(holds=holds))
+        (finding,) = run_check(Behaviour(holds=holds))
     finally:
         holds.set()
     assert finding.subject == "streams"
     assert "proxy_buffering off" in finding.sentence
 
 
-def test_without_an_agent_streams_are_not_tried_and_that_is_said() -> None:
-    (finding,) = look(Behaviour(), environ={"RESTANTE_TRUSTED_PROXIES": "1"})
-    assert (finding.level, finding.subject) == (Level.NOTE, "streams")
+def test_stream_check_is_skipped_without_credentials() -> None:
+    (finding,) = run_check(Behaviour(), environ={"RESTANTE_TRUSTED_PROXIES": "1"})
+    assert (finding.level, finding.subject) == (Severity.NOTE, "streams")
 
 
-def test_a_secret_that_gets_no_token_is_said(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_rejected_credentials_are_reported(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Handler, "do_POST", lambda self: self.tell(401))
-    found = [finding.subject for finding in look(Behaviour())]
+    found = [finding.subject for finding in run_check(Behaviour())]
     assert found == ["streams"]
 
 
-def test_who_looks_at_loopback_without_a_proxy_is_inside() -> None:
+def test_internal_routes_are_allowed_on_loopback_without_a_proxy() -> None:
     shown = Behaviour(inside=())
-    assert look(shown, environ=AGENT) == []
+    assert run_check(shown, environ=AGENT) == []
 
 
-def test_nobody_there() -> None:
-    with behind(Behaviour()) as url:
+def test_unreachable_url_is_fatal() -> None:
+    with fake_proxy(Behaviour()) as url:
         pass
-    (finding,) = look_from_outside(url, {})
-    assert (finding.level, finding.subject) == (Level.REFUSED, "url")
+    (finding,) = check_proxy(url, {})
+    assert (finding.level, finding.subject) == (Severity.FATAL, "url")
 
 
 @pytest.mark.parametrize(
     "url", ["mail.example", "http://[", "http://u:sesame@127.0.0.1:1", "file:///"]
 )
-def test_what_is_no_address_is_said_without_its_password(url: str) -> None:
-    (finding,) = look_from_outside(url, {})
-    assert (finding.level, finding.subject) == (Level.REFUSED, "url")
+def test_invalid_url_is_reported_without_its_password(url: str) -> None:
+    (finding,) = check_proxy(url, {})
+    assert (finding.level, finding.subject) == (Severity.FATAL, "url")
     assert "sesame" not in finding.sentence

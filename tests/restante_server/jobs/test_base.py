@@ -1,15 +1,15 @@
-"""Loops: what they do with time, failures and stopping."""
+"""Test the background job loop: pauses, failures and stopping."""
 
 from __future__ import annotations
 
 import threading
 from collections.abc import Mapping
 
-from restante_server.jobs.base import LONGEST_PAUSE_SECONDS, Service, Services
+from restante_server.jobs.base import MAX_BACKOFF_SECONDS, BackgroundJob, JobGroup
 from tests.support.waiting import wait_until
 
 
-class Counting(Service):
+class CountingJob(BackgroundJob):
     name = "counting"
     pause_seconds = 0.001
 
@@ -33,8 +33,8 @@ class Counting(Service):
         self.finished = True
 
 
-def test_it_runs_again_and_again_until_stopped() -> None:
-    service = Counting()
+def test_job_repeats_until_stopped() -> None:
+    service = CountingJob()
     service.start()
     assert service.done.wait(30)
     service.stop()
@@ -46,18 +46,18 @@ def test_it_runs_again_and_again_until_stopped() -> None:
 
 
 def test_a_failed_pass_is_tried_again() -> None:
-    service = Counting(fails=2)
-    told: list[Mapping[str, int]] = []
-    service.on_pass = told.append
+    service = CountingJob(fails=2)
+    reported: list[Mapping[str, int]] = []
+    service.on_pass = reported.append
     service.start()
     assert service.done.wait(30)
     service.stop()
-    assert told[0]["runs"] == 3
+    assert reported[0]["runs"] == 3
     assert service.failures == 0
 
 
-class Rare(Counting):
-    """Notes when it would pause, and then pauses long."""
+class LongPauseJob(CountingJob):
+    """A job that counts its pauses and makes each one long."""
 
     def __init__(self) -> None:
         super().__init__(more=5)
@@ -68,8 +68,8 @@ class Rare(Counting):
         return 60.0
 
 
-def test_what_is_left_over_is_done_without_a_pause() -> None:
-    service = Rare()
+def test_job_does_not_pause_while_work_remains() -> None:
+    service = LongPauseJob()
     service.start()
     assert service.done.wait(30)
     wait_until(lambda: service.pauses, "the pause after the last of it")
@@ -77,18 +77,18 @@ def test_what_is_left_over_is_done_without_a_pause() -> None:
     assert (service.runs, service.pauses) == (5, 1)
 
 
-def test_a_pass_that_took_long_is_followed_by_a_pause_all_the_same() -> None:
-    service = Counting()
+def test_slow_pass_is_still_followed_by_a_pause() -> None:
+    service = CountingJob()
     service.pause_seconds = 10.0
     assert all(8.0 <= service.next_pause(0) <= 12.0 for _ in range(50))
     assert all(1.6 <= service.next_pause(60) <= 2.4 for _ in range(50))
-    assert LONGEST_PAUSE_SECONDS <= 60
+    assert MAX_BACKOFF_SECONDS <= 60
 
 
-def test_several_are_started_and_stopped_together() -> None:
-    some = Services([Counting(), Counting()])
+def test_job_group_starts_and_stops_all_jobs() -> None:
+    some = JobGroup([CountingJob(), CountingJob()])
     assert some.run_once() == {"counting": {"runs": 1, "more": 0}}
     some.start()
-    assert all(service.done.wait(30) for service in some.all if isinstance(service, Counting))
+    assert all(service.done.wait(30) for service in some.jobs if isinstance(service, CountingJob))
     some.stop()
-    assert all(service.finished for service in some.all if isinstance(service, Counting))
+    assert all(service.finished for service in some.jobs if isinstance(service, CountingJob))

@@ -1,4 +1,4 @@
-"""What identity keeps for a while is deleted once nobody can need it, and not before."""
+"""Test that expired identity records are deleted, and not before they expire."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from restante.storage.ids import new_id
 from restante.storage.tables import metadata
 from restante.storage.tables.accounts import credential
 from restante.storage.tables.auth import refresh_family
-from restante_server.jobs.cleanup import KEPT, Pruner
+from restante_server.jobs.cleanup import EXPIRY_COLUMNS, CleanupJob
 from tests.factories import pass_time
 from tests.support.databases import TestDatabase
 
@@ -72,19 +72,19 @@ def put(database: TestDatabase, table: Table, row: dict[str, Any]) -> None:
 
 
 @pytest.mark.parametrize("name", ROWS)
-def test_what_is_over_goes(database: TestDatabase, name: str) -> None:
+def test_expired_row_is_deleted(database: TestDatabase, name: str) -> None:
     table = metadata.tables[name]
     put(database, table, ROWS[name])
-    pruner = Pruner(database)
+    cleanup = CleanupJob(database)
     pass_time(database, 3500)
-    pruner.run_once()
+    cleanup.run_once()
     assert count(database, table) == 1
     pass_time(database, days=8)
-    assert pruner.run_once()[name.removeprefix("restante_")] == 1
+    assert cleanup.run_once()[name.removeprefix("restante_")] == 1
     assert count(database, table) == 0
 
 
-def test_a_family_goes_with_its_credential_and_no_other(database: TestDatabase) -> None:
+def test_expired_refresh_family_deletes_only_its_own_credential(database: TestDatabase) -> None:
     now = database.run(database_now)
     family, secret = new_id(), new_id()
     rows = [
@@ -97,21 +97,21 @@ def test_a_family_goes_with_its_credential_and_no_other(database: TestDatabase) 
         },
     ]
     database.run(lambda s: s.connection().execute(insert(credential), rows))
-    told = {"family_id": family, "principal_id": bytes(16), "tenant_id": bytes(16)}
-    put(database, refresh_family, told | {"client": "restante-agent", "scopes": ""})
-    pruner = Pruner(database)
-    pruner.run_once()
+    reported = {"family_id": family, "principal_id": bytes(16), "tenant_id": bytes(16)}
+    put(database, refresh_family, reported | {"client": "restante-agent", "scopes": ""})
+    cleanup = CleanupJob(database)
+    cleanup.run_once()
     assert (count(database, refresh_family), count(database, credential)) == (1, 2)
     pass_time(database, days=8)
-    assert pruner.run_once()["refresh_family"] == 1
+    assert cleanup.run_once()["refresh_family"] == 1
     left = select(credential.c.credential_id)
     assert database.run(lambda s: s.connection().execute(left).scalars().all()) == [secret]
     assert count(database, refresh_family) == 0
 
 
-def test_every_table_that_expires_has_an_end() -> None:
-    """A table with `expires_at` that nobody prunes grows for ever; events have timers of their own."""
-    pruned = {column.table.name for column, _ in KEPT} | {"restante_refresh_family"}
+def test_every_table_with_expires_at_is_cleaned_up() -> None:
+    """Event tables are exempt because timers expire their rows."""
+    pruned = {column.table.name for column, _ in EXPIRY_COLUMNS} | {"restante_refresh_family"}
     expiring = {table.name for table in metadata.sorted_tables if "expires_at" in table.c}
     assert expiring - pruned == {
         "restante_agent_inbox",

@@ -1,4 +1,4 @@
-"""Before each heartbeat the right to listen is checked again, for all streams by one question."""
+"""Test stream heartbeats, and the authorization check before each one."""
 
 from __future__ import annotations
 
@@ -10,11 +10,15 @@ from sqlalchemy import Executable, delete, event, insert, update
 
 from restante.auth.access_tokens import Claims
 from restante.errors import Overloaded
-from restante.notifications.presence import Notes
-from restante.notifications.streams import End, Stream, Streams
+from restante.notifications.presence import PresenceBuffer
+from restante.notifications.streams import EndReason, OpenStreams, Stream
 from restante.storage.tables.accounts import credential, granted_scope, principal, server_key
 from restante.storage.tables.auth import revoked_token
-from restante_server.jobs.streams import FEW, MOST_UNCHECKED, Heartbeat
+from restante_server.jobs.streams import (
+    MAX_UNCHECKED_HEARTBEATS,
+    SLICING_THRESHOLD,
+    AgentHeartbeatJob,
+)
 from tests.factories import Mailbox, Tenant
 from tests.restante_server.conftest import HEARTBEAT_SECONDS, Clock
 from tests.support.databases import TestDatabase
@@ -22,9 +26,7 @@ from tests.support.databases import TestDatabase
 Subscribe = Callable[[Mailbox], Stream[Claims]]
 
 
-class Wire:
-    """A connection that tells what became of it."""
-
+class FakeConnection:
     def __init__(self) -> None:
         self.gone = False
         self.hung_up = False
@@ -37,16 +39,18 @@ class Wire:
 
 
 @pytest.fixture
-def notes() -> Notes:
-    return Notes()
+def notes() -> PresenceBuffer:
+    return PresenceBuffer()
 
 
 @pytest.fixture
-def heartbeat(database: TestDatabase, streams: Streams[Claims], notes: Notes) -> Heartbeat:
-    return Heartbeat(database, streams, notes)
+def heartbeat(
+    database: TestDatabase, streams: OpenStreams[Claims], notes: PresenceBuffer
+) -> AgentHeartbeatJob:
+    return AgentHeartbeatJob(database, streams, notes)
 
 
-def reason(stream: Stream[Claims]) -> End | None:
+def reason(stream: Stream[Claims]) -> EndReason | None:
     return None if stream.ending is None else stream.ending.reason
 
 
@@ -55,20 +59,24 @@ def change(database: TestDatabase, statement: Executable) -> None:
 
 
 def test_a_stream_that_is_due_gets_its_heartbeat(
-    heartbeat: Heartbeat, subscribe: Subscribe, mail: Mailbox, clock: Clock, notes: Notes
+    heartbeat: AgentHeartbeatJob,
+    subscribe: Subscribe,
+    mail: Mailbox,
+    clock: Clock,
+    notes: PresenceBuffer,
 ) -> None:
     stream = subscribe(mail)
     assert heartbeat.run_once()["beats"] == 0
     clock.now += HEARTBEAT_SECONDS
     assert heartbeat.run_once() == {"beats": 1, "revoked": 0}
-    assert stream.beating
-    assert clock.now < stream.beat_at <= clock.now + HEARTBEAT_SECONDS
+    assert stream.heartbeat_pending
+    assert clock.now < stream.heartbeat_at <= clock.now + HEARTBEAT_SECONDS
     assert notes.take() == [mail.id]
 
 
 @pytest.mark.parametrize("what", ["disabled", "credential", "grants", "token", "key"])
-def test_who_may_no_longer_listen_is_told_within_a_heartbeat(
-    heartbeat: Heartbeat,
+def test_revoked_stream_ends_within_one_heartbeat(
+    heartbeat: AgentHeartbeatJob,
     database: TestDatabase,
     subscribe: Subscribe,
     tenant: Tenant,
@@ -87,21 +95,27 @@ def test_who_may_no_longer_listen_is_told_within_a_heartbeat(
         "grants": delete(granted_scope).where(granted_scope.c.principal_id == mail.id),
         "token": insert(revoked_token).values(
             principal_id=mail.id,
-            token_id=stream.standing.token_id,
-            expires_at=datetime.fromtimestamp(stream.standing.expires_at, UTC).replace(tzinfo=None),
+            token_id=stream.subscriber.token_id,
+            expires_at=datetime.fromtimestamp(stream.subscriber.expires_at, UTC).replace(
+                tzinfo=None
+            ),
         ),
         "key": delete(server_key),
     }
     change(database, mine[what])
     clock.now += HEARTBEAT_SECONDS
     heartbeat.run_once()
-    assert reason(stream) is End.REVOKED
-    assert not stream.beating
-    assert reason(theirs) is (End.REVOKED if what == "key" else None)
+    assert reason(stream) is EndReason.REVOKED
+    assert not stream.heartbeat_pending
+    assert reason(theirs) is (EndReason.REVOKED if what == "key" else None)
 
 
-def test_a_stream_hears_only_for_what_is_still_granted(
-    heartbeat: Heartbeat, database: TestDatabase, subscribe: Subscribe, mail: Mailbox, clock: Clock
+def test_stream_drops_projects_that_are_no_longer_granted(
+    heartbeat: AgentHeartbeatJob,
+    database: TestDatabase,
+    subscribe: Subscribe,
+    mail: Mailbox,
+    clock: Clock,
 ) -> None:
     stream = subscribe(mail)
     gone = delete(granted_scope).where(granted_scope.c.scope == "agent:p:read")
@@ -112,8 +126,12 @@ def test_a_stream_hears_only_for_what_is_still_granted(
     assert stream.project_ids == {mail.tenant.projects["q"].id}
 
 
-def test_the_cost_does_not_grow_with_the_streams(
-    heartbeat: Heartbeat, database: TestDatabase, subscribe: Subscribe, tenant: Tenant, clock: Clock
+def test_statement_count_does_not_grow_with_streams(
+    heartbeat: AgentHeartbeatJob,
+    database: TestDatabase,
+    subscribe: Subscribe,
+    tenant: Tenant,
+    clock: Clock,
 ) -> None:
     statements = []
 
@@ -127,7 +145,7 @@ def test_the_cost_does_not_grow_with_the_streams(
         heartbeat.run_once()
         event.remove(database.engine, "before_cursor_execute", note)
         for stream in heartbeat._streams.all():
-            stream.beating = False
+            stream.heartbeat_pending = False
         return len(statements)
 
     subscribe(tenant.agent())
@@ -138,21 +156,21 @@ def test_the_cost_does_not_grow_with_the_streams(
 
 
 def test_a_stream_ends_with_its_token(
-    heartbeat: Heartbeat,
+    heartbeat: AgentHeartbeatJob,
     subscribe: Subscribe,
-    streams: Streams[Claims],
+    streams: OpenStreams[Claims],
     mail: Mailbox,
     clock: Clock,
 ) -> None:
     stream = subscribe(mail)
-    streams.bound(stream, 100)
+    streams.limit_to_token(stream, 100)
     clock.now += 99.9
     heartbeat.run_once()
-    assert reason(stream) is End.TOKEN_EXPIRED
+    assert reason(stream) is EndReason.TOKEN_EXPIRED
 
 
-def test_without_the_database_streams_beat_on_for_a_while(
-    heartbeat: Heartbeat,
+def test_streams_survive_a_short_database_outage(
+    heartbeat: AgentHeartbeatJob,
     database: TestDatabase,
     subscribe: Subscribe,
     mail: Mailbox,
@@ -166,68 +184,68 @@ def test_without_the_database_streams_beat_on_for_a_while(
 
     with monkeypatch.context() as patch:
         patch.setattr(database, "run", away)
-        for _ in range(MOST_UNCHECKED - 1):
+        for _ in range(MAX_UNCHECKED_HEARTBEATS - 1):
             clock.now += HEARTBEAT_SECONDS
             heartbeat.run_once()
-            assert stream.beating
-            stream.beating = False
+            assert stream.heartbeat_pending
+            stream.heartbeat_pending = False
     clock.now += HEARTBEAT_SECONDS
     heartbeat.run_once()
-    assert stream.unchecked == 0  # it came back in time
+    assert stream.failed_checks == 0  # the database recovered in time
     with monkeypatch.context() as patch:
         patch.setattr(database, "run", away)
-        for _ in range(MOST_UNCHECKED):
-            stream.beating = False
+        for _ in range(MAX_UNCHECKED_HEARTBEATS):
+            stream.heartbeat_pending = False
             clock.now += HEARTBEAT_SECONDS
             heartbeat.run_once()
-    assert reason(stream) is End.LIFETIME
+    assert reason(stream) is EndReason.LIFETIME
 
 
-def test_a_writer_that_is_stuck_is_cut_off(
-    heartbeat: Heartbeat, subscribe: Subscribe, mail: Mailbox, clock: Clock
+def test_stuck_writer_is_disconnected(
+    heartbeat: AgentHeartbeatJob, subscribe: Subscribe, mail: Mailbox, clock: Clock
 ) -> None:
-    stream, stream.line = (made := subscribe(mail)), Wire()
-    assert stream is made
+    stream, stream.connection = (created := subscribe(mail)), FakeConnection()
+    assert stream is created
     clock.now += HEARTBEAT_SECONDS
     heartbeat.run_once()
-    assert stream.beating  # and nobody takes it
+    assert stream.heartbeat_pending  # the writer never sends it
     clock.now += HEARTBEAT_SECONDS
     heartbeat.run_once()
-    assert not stream.line.hung_up
+    assert not stream.connection.hung_up
     clock.now += HEARTBEAT_SECONDS
     heartbeat.run_once()
-    assert stream.line.hung_up
+    assert stream.connection.hung_up
 
 
 def test_a_closed_connection_is_noticed_within_five_passes(
-    heartbeat: Heartbeat, subscribe: Subscribe, mail: Mailbox
+    heartbeat: AgentHeartbeatJob, subscribe: Subscribe, mail: Mailbox
 ) -> None:
-    wire, stream = Wire(), subscribe(mail)
-    stream.line = wire
+    wire, stream = FakeConnection(), subscribe(mail)
+    stream.connection = wire
     wire.gone = True
     for _ in range(5):
         heartbeat.run_once()
     assert wire.hung_up
-    assert stream.beating  # so that its writer finds out
+    assert stream.heartbeat_pending  # wakes the writer
 
 
-def test_many_streams_are_asked_about_thirty_times_a_heartbeat_and_none_is_late(
-    heartbeat: Heartbeat,
+def test_many_streams_are_checked_in_batches_and_on_time(
+    heartbeat: AgentHeartbeatJob,
     subscribe: Subscribe,
-    streams: Streams[Claims],
+    streams: OpenStreams[Claims],
     mail: Mailbox,
     clock: Clock,
 ) -> None:
-    streams.limit = 2 * FEW
-    standing, projects = subscribe(mail).standing, [p.id for p in mail.tenant.projects.values()]
-    for number in range(FEW):
-        assert streams.open(number.to_bytes(16), projects, standing=standing) is not None
+    streams.limit = 2 * SLICING_THRESHOLD
+    standing, projects = subscribe(mail).subscriber, [p.id for p in mail.tenant.projects.values()]
+    for number in range(SLICING_THRESHOLD):
+        assert streams.open(number.to_bytes(16), projects, subscriber=standing) is not None
     for number, stream in enumerate(streams.all()):
-        stream.beat_at = clock.now + 0.9 * HEARTBEAT_SECONDS * number / FEW
+        stream.heartbeat_at = clock.now + 0.9 * HEARTBEAT_SECONDS * number / SLICING_THRESHOLD
     beats = []
     for _ in range(120):
         clock.now += HEARTBEAT_SECONDS / 120
         beats.append(heartbeat.run_once()["beats"])
-    assert all(stream.beating for stream in streams.all())
-    assert sum(beats) == FEW + 1
+    assert all(stream.heartbeat_pending for stream in streams.all())
+    assert sum(beats) == SLICING_THRESHOLD + 1
     assert 15 <= sum(map(bool, beats)) <= 30

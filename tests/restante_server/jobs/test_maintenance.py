@@ -1,4 +1,4 @@
-"""The maintenance does for inboxes that nobody looks at what a look would do, in any number of copies."""
+"""Test the background maintenance jobs, including concurrent copies."""
 
 from __future__ import annotations
 
@@ -10,19 +10,19 @@ import pytest
 from sqlalchemy import func, insert, select, update
 
 from restante.inbox.leasing.settle import Ack
-from restante.lifecycle import Gate
-from restante.stats.samples import ALL, SLOT_SECONDS, Measure, latest_samples
+from restante.lifecycle import State
+from restante.stats.samples import GLOBAL_SCOPE, SLOT_SECONDS, Measure, latest_samples
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id
-from restante.storage.prune import ROWS, prune
+from restante.storage.prune import BATCH_SIZE, prune
 from restante.storage.tables.accounts import project
 from restante.storage.tables.inbox import claim_record, unread_escalation
-from restante_server.jobs.base import Services
-from restante_server.jobs.cleanup import Pruner
-from restante_server.jobs.retention import Retention
-from restante_server.jobs.runtime import LOCK_FILE, Maintenance, maintenance_services
+from restante_server.jobs.base import JobGroup
+from restante_server.jobs.cleanup import CleanupJob
+from restante_server.jobs.retention import RetentionJob
+from restante_server.jobs.runtime import LOCK_FILE, HostMaintenance, make_maintenance_jobs
 from restante_server.jobs.schedule import ESCALATIONS_JOB, TIMERS_JOB
-from restante_server.jobs.stats import DEEPEST, Sampler
+from restante_server.jobs.stats import TOP_INBOXES, SamplerJob
 from restante_server.metrics import Metrics
 from restante_server.run_dir import HostLock
 from tests.factories import Mailbox, Tenant, pass_time, set_rules
@@ -30,9 +30,7 @@ from tests.support.databases import TestDatabase
 from tests.support.waiting import wait_until
 
 
-def test_lease_ends_delays_expiries_and_schedules_are_run(
-    database: TestDatabase, tenant: Tenant
-) -> None:
+def test_timers_job_runs_all_kinds_of_timer(database: TestDatabase, tenant: Tenant) -> None:
     leased, delayed, expiring, scheduled = (tenant.agent() for _ in range(4))
     first = leased.publish(max_attempts=1)
     leased.take_one(lease_seconds=10)
@@ -44,14 +42,14 @@ def test_lease_ends_delays_expiries_and_schedules_are_run(
     assert timers.run_once() == {"inboxes": 0, "moved": 0, "failed": 0, "more": 0}
     pass_time(database, 11)
     assert timers.run_once() == {"inboxes": 4, "moved": 4, "failed": 0, "more": 0}
-    assert leased.state(first.event_id) is Gate.QUARANTINED
-    assert delayed.state(second.event_id) is Gate.CLAIMABLE
-    assert expiring.state(third.event_id) is Gate.EXPIRED
-    assert scheduled.state(fourth.event_id) is Gate.CLAIMABLE
+    assert leased.state(first.event_id) is State.QUARANTINED
+    assert delayed.state(second.event_id) is State.CLAIMABLE
+    assert expiring.state(third.event_id) is State.EXPIRED
+    assert scheduled.state(fourth.event_id) is State.CLAIMABLE
     assert timers.run_once()["inboxes"] == 0
 
 
-def test_two_copies_at_once_move_each_event_once(database: TestDatabase, tenant: Tenant) -> None:
+def test_concurrent_timer_jobs_move_each_event_once(database: TestDatabase, tenant: Tenant) -> None:
     agents = [tenant.agent() for _ in range(10)]
     for agent in agents:
         agent.publish_many([agent.publication(delay_seconds=5.0) for _ in range(10)])
@@ -60,8 +58,8 @@ def test_two_copies_at_once_move_each_event_once(database: TestDatabase, tenant:
 
     def maintain() -> None:
         copy = TIMERS_JOB.bind(database)
-        while (did := copy.run_once())["inboxes"]:
-            moved.append(did["moved"])
+        while (counts := copy.run_once())["inboxes"]:
+            moved.append(counts["moved"])
 
     copies = [threading.Thread(target=maintain) for _ in range(2)]
     for copy in copies:
@@ -74,17 +72,17 @@ def test_two_copies_at_once_move_each_event_once(database: TestDatabase, tenant:
         assert len(agent.take(limit=20)) == 10
 
 
-def test_retention_goes_round_all_inboxes(database: TestDatabase, tenant: Tenant) -> None:
+def test_retention_covers_all_inboxes(database: TestDatabase, tenant: Tenant) -> None:
     set_rules(database, retention_seconds=60)
     agents = [tenant.agent() for _ in range(3)]
     for agent in agents:
         agent.publish()
         agent.ack(agent.take_one())
-    retention = Retention(database)
+    retention = RetentionJob(database)
     assert retention.run_once()["archived"] == 0
     pass_time(database, 61)
-    did = retention.run_once()
-    assert (did["inboxes"], did["archived"], did["failed"], did["more"]) == (3, 3, 0, 0)
+    counts = retention.run_once()
+    assert (counts["inboxes"], counts["archived"], counts["failed"], counts["more"]) == (3, 3, 0, 0)
     assert all(agent.inbox_row().oldest_cursor == 1 for agent in agents)
 
 
@@ -92,20 +90,20 @@ def test_old_records_are_deleted_in_bounded_batches(database: TestDatabase) -> N
     now = database.run(database_now)
     rows = [
         {"recipient_id": b"r" * 16, "claim_ref": n.to_bytes(16), "created_at": now}
-        for n in range(ROWS + 10)
+        for n in range(BATCH_SIZE + 10)
     ]
 
     database.run(lambda session: session.connection().execute(insert(claim_record), rows))
-    pruner = Pruner(database)
-    assert pruner.run_once()["claim_record"] == 0
+    cleanup = CleanupJob(database)
+    assert cleanup.run_once()["claim_record"] == 0
     pass_time(database, days=2.1)
-    assert pruner.run_once()["claim_record"] >= ROWS
-    pruner.run_once()
+    assert cleanup.run_once()["claim_record"] >= BATCH_SIZE
+    cleanup.run_once()
     count = select(func.count()).select_from(claim_record)
     assert database.run(lambda s: s.connection().execute(count).scalar_one()) == 0
 
 
-def test_pruning_ends_at_an_instant(database: TestDatabase) -> None:
+def test_prune_deletes_only_rows_before_the_cutoff(database: TestDatabase) -> None:
     now = database.run(database_now)
     rows = [
         {
@@ -130,40 +128,42 @@ def test_a_sample_is_taken_once_a_slot(database: TestDatabase, tenant: Tenant) -
     shallow.take_one(lease_seconds=10)
     assert late.event_id
     pass_time(database, 30)
-    # from the beginning of a slot on, so that none ends between the two looks
+    # Start at a slot boundary, so that both samplers run in the same slot.
     pass_time(database, SLOT_SECONDS - database.run(database_now).second % SLOT_SECONDS)
-    sampler, other = Sampler(database), Sampler(database)
+    sampler, other = SamplerJob(database), SamplerJob(database)
     assert sampler.run_once()["samples"] > 0
     assert other.run_once() == {"samples": 0}
     figures = database.run(latest_samples)
-    assert figures[ALL, Measure.PENDING] == 4
+    assert figures[GLOBAL_SCOPE, Measure.PENDING] == 4
     assert figures[encode_id(Prefix.AGENT, deep.id), Measure.PENDING] == 3
     assert figures[encode_id(Prefix.AGENT, shallow.id), Measure.PENDING] == 1
     assert (encode_id(Prefix.AGENT, empty.id), Measure.PENDING) not in figures
-    assert figures[ALL, Measure.DEPTH_OF_THE_REST] == 0
-    assert 129 < figures[ALL, Measure.OLDEST_PENDING_AGE] < 160
-    assert 19 < figures[ALL, Measure.OLDEST_TIMER_AGE] < 50
+    assert figures[GLOBAL_SCOPE, Measure.DEPTH_OF_THE_REST] == 0
+    assert 129 < figures[GLOBAL_SCOPE, Measure.OLDEST_PENDING_AGE] < 160
+    assert 19 < figures[GLOBAL_SCOPE, Measure.OLDEST_TIMER_AGE] < 50
     pass_time(database, SLOT_SECONDS)
     assert other.run_once()["samples"] > 0
 
 
-def test_the_deepest_are_named_and_the_rest_summed(database: TestDatabase, tenant: Tenant) -> None:
-    agents = [tenant.agent() for _ in range(DEEPEST + 3)]
+def test_sample_names_the_deepest_inboxes_and_sums_the_rest(
+    database: TestDatabase, tenant: Tenant
+) -> None:
+    agents = [tenant.agent() for _ in range(TOP_INBOXES + 3)]
     first = agents[0]
     first.publish_many([first.publication(recipients=tuple(a.id for a in agents))])
     first.publish()
-    Sampler(database).run_once()
+    SamplerJob(database).run_once()
     figures = database.run(latest_samples)
-    named = {scope for scope, _ in figures if scope != ALL}
-    assert len(named) == DEEPEST
+    named = {scope for scope, _ in figures if scope != GLOBAL_SCOPE}
+    assert len(named) == TOP_INBOXES
     assert encode_id(Prefix.AGENT, first.id) in named
-    assert figures[ALL, Measure.DEPTH_OF_THE_REST] == 3
+    assert figures[GLOBAL_SCOPE, Measure.DEPTH_OF_THE_REST] == 3
     text = Metrics()
-    text.figures = figures
+    text.sample = figures
     assert b'inbox_depth_per_agent{agent="rest"} 3.0' in text.render()
 
 
-def test_what_verbs_notice_is_counted(database: TestDatabase, mail: Mailbox) -> None:
+def test_inbox_operations_update_metrics(database: TestDatabase, mail: Mailbox) -> None:
     metrics = Metrics()
     before = _figures(metrics)
     database.context.on_metrics = metrics.observe
@@ -197,27 +197,25 @@ def _figures(metrics: Metrics) -> dict[str, float]:
     }
 
 
-def test_one_process_of_a_host_maintains_until_it_ends(
-    database: TestDatabase, tmp_path: Path
-) -> None:
+def test_only_one_process_per_host_runs_maintenance(database: TestDatabase, tmp_path: Path) -> None:
     lock = HostLock(tmp_path / LOCK_FILE)
-    assert lock.take()
-    waiting = Maintenance(database, tmp_path)
+    assert lock.try_acquire()
+    waiting = HostMaintenance(database, tmp_path)
     waiting.start()
-    assert not waiting._runs
-    lock.free()
-    wait_until(lambda: waiting._runs, "the lock to be taken over")
-    assert not HostLock(tmp_path / LOCK_FILE).take()
+    assert not waiting._is_running
+    lock.release()
+    wait_until(lambda: waiting._is_running, "the lock to be taken over")
+    assert not HostLock(tmp_path / LOCK_FILE).try_acquire()
     waiting.stop()
-    assert HostLock(tmp_path / LOCK_FILE).take()
+    assert HostLock(tmp_path / LOCK_FILE).try_acquire()
 
 
-def test_one_pass_of_everything(database: TestDatabase, mail: Mailbox) -> None:
+def test_job_group_runs_every_maintenance_job(database: TestDatabase, mail: Mailbox) -> None:
     mail.publish(delay_seconds=1.0)
     pass_time(database, 2)
-    did = Services(maintenance_services(database)).run_once()
-    assert did["timers"]["moved"] == 1
-    assert set(did) >= {"timers", "retention", "pruner", "sampler", "key_rotation"}
+    counts = JobGroup(make_maintenance_jobs(database)).run_once()
+    assert counts["timers"]["moved"] == 1
+    assert set(counts) >= {"timers", "retention", "pruner", "sampler", "key_rotation"}
 
 
 def test_busy_inboxes_do_not_starve_the_timers_of_others(
@@ -232,7 +230,7 @@ def test_busy_inboxes_do_not_starve_the_timers_of_others(
             mail.publish(delay_seconds=5.0)
         pass_time(database, 6)
         timers.run_once()
-    assert last.state(event.event_id) is Gate.CLAIMABLE
+    assert last.state(event.event_id) is State.CLAIMABLE
 
 
 def test_busy_inboxes_do_not_starve_the_escalations_of_others(

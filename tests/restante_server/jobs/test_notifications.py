@@ -1,4 +1,4 @@
-"""Rings from other hosts, and rings again while something waits."""
+"""Test notifications from other hosts, and the sweep that repeats them."""
 
 from __future__ import annotations
 
@@ -8,11 +8,11 @@ from typing import Any
 import pytest
 
 from restante.auth.access_tokens import Claims
-from restante.notifications.hub import Echoes
-from restante.notifications.notify import Ring
-from restante.notifications.streams import Stream, Streams
+from restante.notifications.hub import Deduplicator
+from restante.notifications.notify import Notification
+from restante.notifications.streams import OpenStreams, Stream
 from restante_server.jobs import schedule
-from restante_server.jobs.notifications import PLACE_EVERY, Tailing
+from restante_server.jobs.notifications import POSITION_CHECK_PASSES, NotificationPollJob
 from restante_server.jobs.schedule import SWEEPER_JOB
 from tests.factories import Mailbox, pass_time
 from tests.restante_server.conftest import Clock
@@ -21,98 +21,98 @@ from tests.support.databases import TestDatabase
 Subscribe = Callable[[Mailbox], Stream[Claims]]
 
 
-def test_what_another_host_has_committed_rings_here(
-    database: TestDatabase, streams: Streams[Claims], subscribe: Subscribe, mail: Mailbox
+def test_commit_on_another_host_notifies_local_streams(
+    database: TestDatabase, streams: OpenStreams[Claims], subscribe: Subscribe, mail: Mailbox
 ) -> None:
-    tailing = Tailing(database, streams.hub, Echoes(streams.hub.listens))
+    tailing = NotificationPollJob(database, streams.hub, Deduplicator(streams.hub.has_subscribers))
     stream = subscribe(mail)
     tailing.run_once()
-    mail.publish()  # this database rings nobody
-    assert not stream.rung
+    mail.publish()  # sends no direct notification
+    assert not stream.notified
     assert tailing.run_once() == {"read": 1, "rung": 1, "more": 0}
-    assert stream.take()
+    assert stream.consume()
     assert stream.head == 1
 
 
-def test_what_was_committed_before_the_tailer_had_its_place_rings(
-    database: TestDatabase, streams: Streams[Claims], subscribe: Subscribe, mail: Mailbox
+def test_commit_before_the_first_poll_is_not_missed(
+    database: TestDatabase, streams: OpenStreams[Claims], subscribe: Subscribe, mail: Mailbox
 ) -> None:
-    """A worker listens before its tailer has looked where the table ends. No time passes here."""
-    tailing = Tailing(database, streams.hub, Echoes(streams.hub.listens))
+    """A worker accepts subscribers before its first poll finds the end of the table."""
+    tailing = NotificationPollJob(database, streams.hub, Deduplicator(streams.hub.has_subscribers))
     sweeper = SWEEPER_JOB.bind(database, streams)
     stream, idle = subscribe(mail), subscribe(mail.tenant.agent())
-    held = streams.hub.listen(mail.id, stream.project_ids)  # a call: nothing sweeps it
-    mail.publish()  # by another host, after the first look of both
+    held = streams.hub.subscribe(mail.id, stream.project_ids)  # a long poll, which is never swept
+    mail.publish()  # as another host would, after both have subscribed
     assert sweeper.run_once()["swept"] == 0
     assert tailing.run_once() == {"read": 0, "rung": 0, "more": 0}
-    assert held.take()
+    assert held.consume()
     assert sweeper.run_once() == {"swept": 2, "rung": 1, "more": 0}
-    assert stream.take()
-    assert not idle.rung
+    assert stream.consume()
+    assert not idle.notified
     assert sweeper.run_once()["swept"] == 0
 
 
-def test_what_was_committed_before_the_table_began_anew_rings(
-    database: TestDatabase, streams: Streams[Claims], subscribe: Subscribe, mail: Mailbox
+def test_commit_before_a_table_reset_is_not_missed(
+    database: TestDatabase, streams: OpenStreams[Claims], subscribe: Subscribe, mail: Mailbox
 ) -> None:
-    tailing = Tailing(database, streams.hub, Echoes(streams.hub.listens))
+    tailing = NotificationPollJob(database, streams.hub, Deduplicator(streams.hub.has_subscribers))
     sweeper = SWEEPER_JOB.bind(database, streams)
     mail.publish()
     tailing.run_once()
-    tailing._tailer._last = 2**60
+    tailing._tailer._last_id = 2**60
     stream = subscribe(mail)
-    tailing.passes = PLACE_EVERY
+    tailing.passes = POSITION_CHECK_PASSES
     mail.publish()
     assert tailing.run_once()["rung"] == 0
     sweeper.run_once()
-    assert stream.take()
+    assert stream.consume()
     mail.publish()
     assert tailing.run_once()["rung"] == 1
 
 
-def test_a_doubt_that_comes_while_the_sweep_looks_is_not_lost(
+def test_recheck_requested_during_a_sweep_is_not_lost(
     database: TestDatabase,
-    streams: Streams[Claims],
+    streams: OpenStreams[Claims],
     subscribe: Subscribe,
     mail: Mailbox,
     clock: Clock,
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     stream = subscribe(mail)
-    looked = schedule.waiting
+    looked = schedule.sweep_inboxes
 
     def interrupted(*given: Any) -> Any:
         found = looked(*given)
-        streams.hub.doubt()
+        streams.hub.request_recheck()
         return found
 
     clock.now += 2
-    monkeypatch.setattr(schedule, "waiting", interrupted)
+    monkeypatch.setattr(schedule, "sweep_inboxes", interrupted)
     assert SWEEPER_JOB.bind(database, streams).run_once() == {"swept": 1, "rung": 0, "more": 0}
-    monkeypatch.setattr(schedule, "waiting", looked)
+    monkeypatch.setattr(schedule, "sweep_inboxes", looked)
     mail.publish()
     assert SWEEPER_JOB.bind(database, streams).run_once() == {"swept": 1, "rung": 1, "more": 0}
-    assert stream.take()
+    assert stream.consume()
 
 
-def test_what_was_rung_directly_is_not_rung_again(
-    database: TestDatabase, streams: Streams[Claims], subscribe: Subscribe, mail: Mailbox
+def test_direct_notification_is_not_repeated(
+    database: TestDatabase, streams: OpenStreams[Claims], subscribe: Subscribe, mail: Mailbox
 ) -> None:
-    hub, echoes = streams.hub, Echoes(streams.hub.listens)
-    tailing = Tailing(database, hub, echoes)
-    database.context.on_notify = hub.ring_many
-    hub.forward = echoes.heard
+    hub, echoes = streams.hub, Deduplicator(streams.hub.has_subscribers)
+    tailing = NotificationPollJob(database, hub, echoes)
+    database.context.on_notify = hub.publish
+    hub.forward = echoes.record_direct
     stream = subscribe(mail)
     tailing.run_once()
     mail.publish()
-    assert stream.take()
+    assert stream.consume()
     assert tailing.run_once() == {"read": 1, "rung": 0, "more": 0}
-    assert not stream.rung
+    assert not stream.notified
 
 
-def test_the_sweep_rings_with_growing_pauses_until_it_is_taken(
+def test_sweep_repeats_with_backoff_until_the_event_is_claimed(
     database: TestDatabase,
-    streams: Streams[Claims],
+    streams: OpenStreams[Claims],
     subscribe: Subscribe,
     mail: Mailbox,
     clock: Clock,
@@ -120,23 +120,23 @@ def test_the_sweep_rings_with_growing_pauses_until_it_is_taken(
     sweeper = SWEEPER_JOB.bind(database, streams)
     stream = subscribe(mail)
     mail.publish()
-    streams.hub.ring_many([Ring(mail.id, mail.tenant.projects["p"].id, 1)])
-    assert stream.take()
+    streams.hub.publish([Notification(mail.id, mail.tenant.projects["p"].id, 1)])
+    assert stream.consume()
     rings = 0
     for _ in range(200):
         clock.now += 1
         sweeper.run_once()
-        rings += stream.take()
-    assert 7 <= rings <= 11  # after 1, 2, 4, 8, 16, 32, 60, 60 seconds, a fifth less or more
+        rings += stream.consume()
+    assert 7 <= rings <= 11  # after 1, 2, 4, 8, 16, 32, 60, 60 seconds, with 20% jitter
     mail.take_one()
     clock.now += 120
     sweeper.run_once()
-    assert not stream.rung
+    assert not stream.notified
 
 
-def test_a_lost_ring_is_made_good_within_a_minute(
+def test_lost_notification_is_recovered_within_a_minute(
     database: TestDatabase,
-    streams: Streams[Claims],
+    streams: OpenStreams[Claims],
     subscribe: Subscribe,
     mail: Mailbox,
     clock: Clock,
@@ -146,19 +146,19 @@ def test_a_lost_ring_is_made_good_within_a_minute(
     for _ in range(120):
         clock.now += 1
         sweeper.run_once()
-    assert not stream.rung
+    assert not stream.notified
     mail.publish()
-    event = mail.take_one()  # gone already: a cursor reader must hear of it all the same
+    event = mail.take_one()  # a cursor reader still needs the notification
     mail.ack(event)
     clock.now += 60
     sweeper.run_once()
-    assert stream.take()
+    assert stream.consume()
     assert stream.head == 1
 
 
-def test_a_timer_that_nobody_runs_rings(
+def test_overdue_timer_notifies_the_stream(
     database: TestDatabase,
-    streams: Streams[Claims],
+    streams: OpenStreams[Claims],
     subscribe: Subscribe,
     mail: Mailbox,
     clock: Clock,
@@ -170,8 +170,8 @@ def test_a_timer_that_nobody_runs_rings(
     stream.head = 1
     clock.now += 60
     sweeper.run_once()
-    assert not stream.rung
+    assert not stream.notified
     pass_time(database, 31)
     clock.now += 60
     sweeper.run_once()
-    assert stream.take()
+    assert stream.consume()

@@ -1,4 +1,4 @@
-"""What the services ask touches rows in proportion to what waits, not to what is completed."""
+"""Test that job queries read rows in proportion to pending events."""
 
 from __future__ import annotations
 
@@ -11,9 +11,9 @@ from sqlalchemy import insert, text
 from sqlalchemy.orm import Session
 
 from restante.inbox.timers import due_inboxes, oldest_due
-from restante.lifecycle import Gate
-from restante.notifications.tailer import waiting
-from restante.stats.depths import depths
+from restante.lifecycle import State
+from restante.notifications.tailer import sweep_inboxes
+from restante.stats.depths import measure_depths
 from restante.storage.clock import database_now
 from restante.storage.ids import new_id
 from restante.storage.tables.inbox import agent_inbox
@@ -50,7 +50,7 @@ def full(database: TestDatabase, tenant: Tenant) -> list[Mailbox]:
                 "sequence_number": 1_000_000 + number,
                 "event_id": new_id(),
                 "project_id": tenant.projects["p"].id,
-                "state": Gate.COMPLETED,
+                "state": State.COMPLETED,
                 "rank": 0,
                 "payload_bytes": 1,
                 "max_attempts": 5,
@@ -66,11 +66,11 @@ def full(database: TestDatabase, tenant: Tenant) -> list[Mailbox]:
 
 
 @pytest.mark.servers_only
-def test_services_read_what_waits(
+def test_job_queries_do_not_scan_completed_events(
     database: TestDatabase, tenant: Tenant, full: list[Mailbox]
 ) -> None:
     pairs = {(agent.id, p.id) for agent in full for p in tenant.projects.values()}
-    assert touched(database, lambda s: depths(s, b"")) < 150
-    assert touched(database, lambda s: waiting(s, pairs)) < 150
+    assert touched(database, lambda s: measure_depths(s, b"")) < 150
+    assert touched(database, lambda s: sweep_inboxes(s, pairs)) < 150
     assert touched(database, lambda s: due_inboxes(s, limit=100)) < 20
     assert touched(database, oldest_due) < 20

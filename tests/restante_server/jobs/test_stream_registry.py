@@ -1,4 +1,4 @@
-"""The rows of open streams follow the streams, whatever happens to either."""
+"""Test that the open stream table stays in sync with the open streams."""
 
 from __future__ import annotations
 
@@ -10,9 +10,9 @@ from sqlalchemy import delete, select
 from restante.auth.access_tokens import Claims
 from restante.errors import Overloaded
 from restante.notifications.hub import Hub
-from restante.notifications.streams import MOST_OF_AN_AGENT, End, Stream, Streams
+from restante.notifications.streams import MAX_STREAMS_PER_AGENT, EndReason, OpenStreams, Stream
 from restante.storage.tables.notifications import node, open_stream
-from restante_server.jobs.streams import SEEN_EVERY, Registrar
+from restante_server.jobs.streams import LIVENESS_UPDATE_PASSES, StreamRegistryJob
 from tests.factories import Mailbox, pass_time
 from tests.restante_server.conftest import Clock
 from tests.support.databases import TestDatabase
@@ -21,8 +21,8 @@ Subscribe = Callable[[Mailbox], Stream[Claims]]
 
 
 @pytest.fixture
-def registrar(database: TestDatabase, streams: Streams[Claims]) -> Registrar:
-    return Registrar(database, streams)
+def registrar(database: TestDatabase, streams: OpenStreams[Claims]) -> StreamRegistryJob:
+    return StreamRegistryJob(database, streams)
 
 
 def rows(database: TestDatabase) -> set[bytes]:
@@ -31,9 +31,9 @@ def rows(database: TestDatabase) -> set[bytes]:
 
 
 def test_rows_follow_streams(
-    registrar: Registrar,
+    registrar: StreamRegistryJob,
     database: TestDatabase,
-    streams: Streams[Claims],
+    streams: OpenStreams[Claims],
     subscribe: Subscribe,
     mail: Mailbox,
 ) -> None:
@@ -49,44 +49,48 @@ def test_rows_follow_streams(
 
 
 def test_a_ninth_stream_closes_the_oldest_of_another_process(
-    registrar: Registrar, database: TestDatabase, subscribe: Subscribe, mail: Mailbox, clock: Clock
+    registrar: StreamRegistryJob,
+    database: TestDatabase,
+    subscribe: Subscribe,
+    mail: Mailbox,
+    clock: Clock,
 ) -> None:
     mine = []
-    for _ in range(MOST_OF_AN_AGENT):
+    for _ in range(MAX_STREAMS_PER_AGENT):
         mine.append(subscribe(mail))
         clock.now += 1
     registrar.run_once()
-    elsewhere = Streams(Hub(), limit=10, heartbeat_seconds=30, clock=clock)
-    other = Registrar(database, elsewhere)
-    ninth = elsewhere.open(mail.id, mine[0].project_ids, standing=mine[0].standing)
+    elsewhere = OpenStreams(Hub(), limit=10, heartbeat_seconds=30, clock=clock)
+    other = StreamRegistryJob(database, elsewhere)
+    ninth = elsewhere.open(mail.id, mine[0].project_ids, subscriber=mine[0].subscriber)
     other.run_once()
     assert mine[0].ending is None
-    for _ in range(SEEN_EVERY):
+    for _ in range(LIVENESS_UPDATE_PASSES):
         registrar.run_once()
     assert mine[0].ending is not None
-    assert mine[0].ending.reason is End.REPLACED
+    assert mine[0].ending.reason is EndReason.REPLACED
     assert all(stream.ending is None for stream in (*mine[1:], ninth))
-    assert len(rows(database)) == MOST_OF_AN_AGENT
+    assert len(rows(database)) == MAX_STREAMS_PER_AGENT
 
 
-def test_a_process_taken_for_dead_comes_back_with_its_streams(
-    registrar: Registrar, database: TestDatabase, subscribe: Subscribe, mail: Mailbox
+def test_process_presumed_dead_registers_its_streams_again(
+    registrar: StreamRegistryJob, database: TestDatabase, subscribe: Subscribe, mail: Mailbox
 ) -> None:
     stream = subscribe(mail)
     registrar.run_once()
     database.run(lambda session: session.connection().execute(delete(open_stream)))
     database.run(lambda session: session.connection().execute(delete(node)))
     pass_time(database, 100)
-    for _ in range(SEEN_EVERY):
+    for _ in range(LIVENESS_UPDATE_PASSES):
         registrar.run_once()
     assert stream.ending is None
     assert rows(database) == {stream.stream_id}
 
 
-def test_after_a_failure_everything_is_written_anew(
-    registrar: Registrar,
+def test_all_rows_are_rewritten_after_a_failure(
+    registrar: StreamRegistryJob,
     database: TestDatabase,
-    streams: Streams[Claims],
+    streams: OpenStreams[Claims],
     subscribe: Subscribe,
     mail: Mailbox,
     monkeypatch: pytest.MonkeyPatch,
@@ -98,7 +102,7 @@ def test_after_a_failure_everything_is_written_anew(
 
     def breaks(work: object) -> None:
         run(work)  # type: ignore[arg-type] # it is what run takes
-        raise Overloaded  # written, and nobody knows
+        raise Overloaded  # the write committed, but the job sees a failure
 
     monkeypatch.setattr(database, "run", breaks)
     with pytest.raises(Overloaded):

@@ -1,4 +1,4 @@
-"""The relay at work: receivers that hang hold up nobody else."""
+"""Test that a hanging webhook receiver does not delay other receivers."""
 
 from __future__ import annotations
 
@@ -10,20 +10,20 @@ from typing import Any
 import orjson
 import pytest
 
-from restante_server.jobs.webhooks import Webhooks, side_by_side
+from restante_server.jobs.webhooks import WebhookJob, deliver_in_parallel
 from tests.blueprints.support.callbacks import Receiver, http
 from tests.factories import Mailbox, make_tenant
 from tests.restante.webhooks.fakes import VERBS, Hooks
 from tests.support.databases import TestDatabase
 from tests.support.waiting import wait_until
 
-HANG, WELL = 3, 6
+HANGING_COUNT, HEALTHY_COUNT = 3, 6
 EVENTS = 4
 
 
 @dataclass
 class Hanging(Receiver):
-    """Some of its hosts answer nothing until they may."""
+    """A receiver whose "hangs" hosts block until `may_answer` is set."""
 
     may_answer: threading.Event = field(default_factory=threading.Event)
     hanging: set[str] = field(default_factory=set)
@@ -37,16 +37,16 @@ class Hanging(Receiver):
 
 @pytest.fixture
 def hooks(database: TestDatabase) -> Hooks:
-    made = Hooks(database, Hanging())
-    made.receiver.answering = lambda _: http(b"")
-    return made
+    created = Hooks(database, Hanging())
+    created.receiver.answering = lambda _: http(b"")
+    return created
 
 
 @pytest.fixture
-def service(hooks: Hooks) -> Iterator[Webhooks]:
+def service(hooks: Hooks) -> Iterator[WebhookJob]:
     relay = hooks.relay()
-    relay._side_by_side = side_by_side
-    service = Webhooks(relay)
+    relay._map_parallel = deliver_in_parallel
+    service = WebhookJob(relay)
     service.pause_seconds = 0.05
     yield service
     hooks.receiver.may_answer.set()  # type: ignore[attr-defined]  # it is a Hanging
@@ -58,23 +58,23 @@ def is_done(box: Mailbox) -> bool:
 
 
 def test_receivers_that_hang_delay_no_other(
-    hooks: Hooks, database: TestDatabase, service: Webhooks
+    hooks: Hooks, database: TestDatabase, service: WebhookJob
 ) -> None:
     receiver = hooks.receiver
     assert isinstance(receiver, Hanging)
     receiver.may_answer.set()
     tenant = make_tenant(database)
-    boxes = [tenant.agent(verbs=VERBS) for _ in range(HANG + WELL)]
+    boxes = [tenant.agent(verbs=VERBS) for _ in range(HANGING_COUNT + HEALTHY_COUNT)]
     for number, box in enumerate(boxes):
-        kind = "hangs" if number < HANG else "well"
+        kind = "hangs" if number < HANGING_COUNT else "well"
         hooks.active(box, url=f"https://{kind}{number}.example.com/")
     receiver.may_answer.clear()
     receiver.hanging.clear()
     for box in boxes:
         box.publish_many([box.publication() for _ in range(EVENTS)])
     service.start()
-    wait_until(lambda: len(receiver.hanging) == HANG, "three hang")
-    wait_until(lambda: all(map(is_done, boxes[HANG:])), "all others have their events")
-    assert not any(map(is_done, boxes[:HANG]))
+    wait_until(lambda: len(receiver.hanging) == HANGING_COUNT, "three hang")
+    wait_until(lambda: all(map(is_done, boxes[HANGING_COUNT:])), "all others have their events")
+    assert not any(map(is_done, boxes[:HANGING_COUNT]))
     receiver.may_answer.set()
     wait_until(lambda: all(map(is_done, boxes)), "those that hung go on")

@@ -1,4 +1,4 @@
-"""What the relay says of a database that is away: a line a pass, and the whole story of a fault of ours."""
+"""Test how the webhook job logs database outages and unexpected errors."""
 
 from __future__ import annotations
 
@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 
 from restante.errors import Overloaded
-from restante.webhooks.scheduler import Taken
-from restante_server.jobs.webhooks import Webhooks
+from restante.webhooks.scheduler import AcquiredLeases
+from restante_server.jobs.webhooks import WebhookJob
 
 
 class Failing:
@@ -18,18 +18,18 @@ class Failing:
     def __init__(self, error: Exception) -> None:
         self.error = error
 
-    def challenge_due(self, *, most: int) -> int:
+    def challenge_due(self, *, limit: int) -> int:
         raise self.error
 
-    def take(self, room: Any) -> Taken:
-        return Taken([], more=False)
+    def acquire_leases(self, room: Any) -> AcquiredLeases:
+        return AcquiredLeases([], has_more=False)
 
 
 @pytest.mark.parametrize(("error", "whole"), [(Overloaded(), False), (KeyError("x"), True)])
-def test_challenges_that_cannot_be(
+def test_challenge_failure_logs_a_traceback_only_if_unexpected(
     caplog: pytest.LogCaptureFixture, error: Exception, *, whole: bool
 ) -> None:
-    service = Webhooks(Failing(error))  # type: ignore[arg-type]  # it has what a pass needs
+    service = WebhookJob(Failing(error))  # type: ignore[arg-type]  # it has what a pass needs
     with caplog.at_level(logging.WARNING, logger="restante.workers"):
         service.run_once()
     service.finish()

@@ -1,4 +1,4 @@
-"""SIGTERM in a worker: streams leave in slices over ten seconds, on a clock that the pauses move."""
+"""Test that a worker drains its streams gradually on SIGTERM."""
 
 from __future__ import annotations
 
@@ -7,19 +7,19 @@ from types import SimpleNamespace
 import pytest
 
 from restante.notifications.hub import Hub
-from restante.notifications.streams import End, Stream, Streams
+from restante.notifications.streams import EndReason, OpenStreams, Stream
 from restante_server.serving import worker
 from restante_server.serving.worker import (
     DRAIN_SECONDS,
     LAST_FRAMES_SECONDS,
-    NOTICE_SECONDS,
+    MIN_DRAIN_SECONDS,
     SLICE_SECONDS,
-    Worker,
+    RestanteWorker,
 )
 
 
-class Leaving:
-    """A worker of some streams, which writes their last frames while it pauses."""
+class DrainingWorker:
+    """A worker with open streams and a fake clock. Each sleep writes the final frames."""
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch, count: int, *, stuck: bool = False) -> None:
         self.now, self.stuck = 0.0, stuck
@@ -28,16 +28,16 @@ class Leaving:
         self.hung_up: list[bytes] = []
         monkeypatch.setattr(worker, "time", SimpleNamespace(monotonic=lambda: self.now))
         monkeypatch.setattr(worker, "gevent", SimpleNamespace(sleep=self.sleep))
-        self.streams: Streams[None] = Streams(
+        self.streams: OpenStreams[None] = OpenStreams(
             Hub(), limit=count + 1, heartbeat_seconds=30, clock=lambda: self.now
         )
         for number in range(count):
-            made = self.streams.open(number.to_bytes(16, "big"), [b"p" * 16], standing=None)
+            made = self.streams.open(number.to_bytes(16, "big"), [b"p" * 16], subscriber=None)
             assert made is not None
-            made.line = SimpleNamespace(
+            made.connection = SimpleNamespace(
                 hang_up=lambda made=made: self.hung_up.append(made.stream_id)
             )
-        self.worker = object.__new__(Worker)
+        self.worker = object.__new__(RestanteWorker)
         self.worker.runtime = SimpleNamespace(streams=self.streams, hub=self.streams.hub)
         self.worker._idle, self.worker.alive = set(), True
 
@@ -52,14 +52,14 @@ class Leaving:
 
     def write(self, stream: Stream[None]) -> None:
         assert stream.ending is not None
-        assert stream.ending.reason is End.SHUTDOWN
+        assert stream.ending.reason is EndReason.SHUTDOWN
         if not self.stuck:
             self.streams.close(stream)
 
 
-def test_streams_leave_in_slices_over_ten_seconds(monkeypatch: pytest.MonkeyPatch) -> None:
-    leaving = Leaving(monkeypatch, 80)
-    leaving.worker._leave()
+def test_streams_close_in_batches_over_ten_seconds(monkeypatch: pytest.MonkeyPatch) -> None:
+    leaving = DrainingWorker(monkeypatch, 80)
+    leaving.worker._drain()
     assert [number for _, number in leaving.told] == [2] * round(DRAIN_SECONDS / SLICE_SECONDS)
     last = leaving.told[-1][0]
     assert DRAIN_SECONDS / 2 - SLICE_SECONDS < last < DRAIN_SECONDS
@@ -68,16 +68,16 @@ def test_streams_leave_in_slices_over_ten_seconds(monkeypatch: pytest.MonkeyPatc
     assert leaving.streams.hub.draining
 
 
-def test_who_does_not_take_the_last_frame_is_hung_up_on(monkeypatch: pytest.MonkeyPatch) -> None:
-    leaving = Leaving(monkeypatch, 40, stuck=True)
-    leaving.worker._leave()
+def test_stuck_streams_are_disconnected(monkeypatch: pytest.MonkeyPatch) -> None:
+    leaving = DrainingWorker(monkeypatch, 40, stuck=True)
+    leaving.worker._drain()
     assert len(leaving.hung_up) == 40
     assert leaving.now < DRAIN_SECONDS + LAST_FRAMES_SECONDS + 0.1
 
 
-def test_without_streams_it_stays_a_moment_for_who_asks_whether_it_is_ready(
+def test_drain_without_streams_lasts_the_minimum_time(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    leaving = Leaving(monkeypatch, 0)
-    leaving.worker._leave()
-    assert NOTICE_SECONDS <= leaving.now < NOTICE_SECONDS + 0.1
+    leaving = DrainingWorker(monkeypatch, 0)
+    leaving.worker._drain()
+    assert MIN_DRAIN_SECONDS <= leaving.now < MIN_DRAIN_SECONDS + 0.1

@@ -1,4 +1,4 @@
-"""A body has to have come by a certain time, however it comes."""
+"""Test the deadline for reading a request body."""
 
 from __future__ import annotations
 
@@ -8,11 +8,11 @@ import time
 import pytest
 from gevent.event import Event
 
-from restante_server.serving.sockets import BodyTooSlow, Dated
+from restante_server.serving.sockets import BodyTooSlow, DeadlineBody
 
 
 class Trickle:
-    """A body of which a byte comes at every read, but for the last one, which never comes."""
+    """A body that returns one byte per read and blocks forever on the last byte."""
 
     def __init__(self, size: int) -> None:
         self._left = size
@@ -25,24 +25,24 @@ class Trickle:
     readline = read
 
 
-def test_what_does_not_come_is_given_up() -> None:
-    body = Dated(Trickle(3), seconds=0.05)
+def test_stalled_body_times_out() -> None:
+    body = DeadlineBody(Trickle(3), seconds=0.05)
     assert body.read(1) + body.readline() == b"xx"
     with pytest.raises(BodyTooSlow):
         body.read(1)
 
 
-def test_its_time_is_that_of_all_its_reads(monkeypatch: pytest.MonkeyPatch) -> None:
-    body = Dated(Trickle(1_000_000), seconds=60)
+def test_deadline_covers_all_reads_together(monkeypatch: pytest.MonkeyPatch) -> None:
+    body = DeadlineBody(Trickle(1_000_000), seconds=60)
     began = time.monotonic()
     monkeypatch.setattr(time, "monotonic", lambda: began + 61)
     with pytest.raises(BodyTooSlow):
         all(body.read(1) for _ in range(1_000))
 
 
-def test_what_has_come_is_read_as_ever() -> None:
+def test_available_body_is_read_normally() -> None:
     kept = io.BytesIO(b"a\nb\nc")
-    body = Dated(kept)
+    body = DeadlineBody(kept)
     assert body.readline() == b"a\n"
     assert list(body) == [b"b\n", b"c"]
     kept.seek(0)

@@ -10,10 +10,10 @@ from typing import Any
 
 import httpx2
 
-from blueprints.api.problems import kind_of
-from restante.auth.signatures.base import Message
+from blueprints.api.problems import get_problem_type
+from restante.auth.signatures.base import RawRequest
 from restante.auth.signatures.jwk import Algorithm, VerifyingKey
-from restante.auth.signatures.verify import Spending, verify
+from restante.auth.signatures.verify import NonceUse, verify
 from restante.errors import RestanteError
 
 AGENT = "agt_" + "1" * 32
@@ -72,7 +72,9 @@ class FakeSigningServer:
         if len(self.keys) >= 4:
             return self._problem("too-many-keys", 409)
         key_id, secret = f"key_{self.seen['mint']}", "s" * 43
-        self.keys[key_id] = VerifyingKey.of(key_id, Algorithm.HMAC_SHA256, secret.encode())
+        self.keys[key_id] = VerifyingKey.from_material(
+            key_id, Algorithm.HMAC_SHA256, secret.encode()
+        )
         return self._reply(
             201,
             key_id=key_id,
@@ -85,12 +87,12 @@ class FakeSigningServer:
         fields: defaultdict[str, list[str]] = defaultdict(list)
         for name, value in request.headers.multi_items():
             fields[name.lower()].append(value)
-        message = Message(
+        message = RawRequest(
             method=request.method,
             target=request.url.raw_path.decode(),
             host=request.headers["host"],
             origin=ORIGIN,
-            fields=fields,
+            headers=fields,
         )
         try:
             key = verify(
@@ -98,14 +100,14 @@ class FakeSigningServer:
                 now=self.now,
                 find_key=self.keys.get,
                 read_content=lambda: request.content,
-                spend_nonce=self._spend,
+                consume_nonce=self._spend,
             )
         except RestanteError as error:
-            return kind_of(type(error)).slug
+            return get_problem_type(type(error)).slug
         self.signers.append(key.key_id)
         return None
 
-    def _spend(self, spending: Spending) -> bool:
+    def _spend(self, spending: NonceUse) -> bool:
         pair = (spending.key.key_id, spending.nonce)
         is_new = pair not in self.spent
         self.spent.add(pair)

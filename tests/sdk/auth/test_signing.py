@@ -64,7 +64,7 @@ def test_vectors_cover_three_key_types() -> None:
 
 def parse_vector(vector: dict[str, Any]) -> Any:
     message = vectors.message_of(vector["message"], origin=vectors.origin_of(vector["id"]))
-    return read_signature(message.fields)
+    return read_signature(message.headers)
 
 
 @pytest.mark.parametrize("vector", VALID, ids=lambda v: v["id"])
@@ -264,7 +264,9 @@ def test_own_key_is_used_and_never_replaced(
     server: FakeSigningServer, open_client: Callable[..., Client]
 ) -> None:
     private = ed25519.Ed25519PrivateKey.generate()
-    server.keys["mine"] = VerifyingKey.of("mine", Algorithm.ED25519, private.public_key())
+    server.keys["mine"] = VerifyingKey.from_material(
+        "mine", Algorithm.ED25519, private.public_key()
+    )
     client = open_client(sign=SigningKey("mine", private.sign))
     assert client.stats().head == 7
     assert (server.signers, server.seen["mint"]) == (["mine"], 0)

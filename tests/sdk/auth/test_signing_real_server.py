@@ -16,6 +16,8 @@ from restante_agent.protocol.messages import Request, parse_json_body
 from tests.blueprints.support.signer import public_jwk
 from tests.sdk.real_server import PROJECT, Account, Server
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(scope="module")
 def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:

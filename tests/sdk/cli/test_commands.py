@@ -18,6 +18,8 @@ from tests.sdk.fake_server import FakeServer
 from tests.support.processes import Process
 from tests.support.waiting import wait_until
 
+pytestmark = pytest.mark.slow
+
 COMMAND = [sys.executable, "-m", "restante_agent"]
 
 

@@ -20,6 +20,8 @@ from tests.sdk.real_server import COMMAND, PROJECT, Server
 from tests.support.processes import Process
 from tests.support.waiting import wait_until
 
+pytestmark = pytest.mark.slow
+
 CODE = re.compile(r"enter the code +(\S+)")
 
 

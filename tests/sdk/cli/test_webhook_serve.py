@@ -23,13 +23,15 @@ from joserfc.jwk import OKPKey
 
 from restante.egress.url import parse_url
 from restante.webhooks.challenge import new_challenge
-from restante.webhooks.secrets import response_to
-from restante.webhooks.signing import Signer, signed_fields
+from restante.webhooks.secrets import compute_challenge_response
+from restante.webhooks.signing import WebhookKeys, build_signed_headers
 from restante_agent.cli.main import main
 from restante_agent.cli.webhook_serve import wait_for_keys
 from restante_agent.errors import UnexpectedAnswer, Unreachable
 from tests.support.processes import Process
 from tests.support.waiting import wait_until
+
+pytestmark = pytest.mark.slow
 
 KEY = OKPKey.generate_key("Ed25519")
 BODY = b'{"event_id":"evt_1","type":"greeting","project":"main","payload":{"text":"\\u001b[31m"}}'
@@ -48,8 +50,10 @@ def post(url: str, body: bytes, fields: dict[str, str], trust: ssl.SSLContext | 
 
 def sign(secret: str, path: str, body: bytes = BODY) -> dict[str, str]:
     now = datetime.now(UTC).replace(tzinfo=None)
-    signer = Signer("kid-1", KEY, [secret])
-    return signed_fields(parse_url(ORIGIN + path), body, message_id="evt_1", signer=signer, now=now)
+    signer = WebhookKeys("kid-1", KEY, [secret])
+    return build_signed_headers(
+        parse_url(ORIGIN + path), body, message_id="evt_1", signer=signer, now=now
+    )
 
 
 @pytest.fixture
@@ -114,7 +118,7 @@ def test_json_output_has_one_line_per_request(tmp_path: Path) -> None:
     status, answer = post(f"{url}/hook", challenge.body, {}, trust)
     assert (status, json.loads(answer)) == (
         200,
-        {"challenge_response": response_to(secret, challenge.token)},
+        {"challenge_response": compute_challenge_response(secret, challenge.token)},
     )
     headers = sign(secret, "/hook?a=b")
     assert post(f"{url}/hook?a=b", BODY, headers, trust) == (204, b"")

@@ -34,6 +34,8 @@ from tests.support.processes import Process
 from tests.support.unavailable import had
 from tests.support.waiting import wait_until
 
+pytestmark = pytest.mark.slow
+
 HTML = {"content-type": "text/html"}
 CLAIM_FAILED = {"python": "Claim failed: ", "javascript": "claim-failed error="}
 EXPLANATION = "something between the agent and the server"

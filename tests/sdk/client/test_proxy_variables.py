@@ -24,6 +24,8 @@ from tests.support.npm import node
 from tests.support.ports import free_port
 from tests.support.unavailable import had
 
+pytestmark = pytest.mark.slow
+
 REMOTE = "inbox.example"
 PYTHON = """
 import anyio, os

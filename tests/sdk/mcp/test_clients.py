@@ -19,7 +19,7 @@ from tests.support.unavailable import had
 from tests.support.waiting import wait_until
 
 # Fixtures download about 800 MB on a fresh machine, so only the test's body is timed.
-pytestmark = pytest.mark.timeout(120, func_only=True)
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(120, func_only=True)]
 
 Start = Callable[[launch.Session], Process]
 CODING_AGENTS = [launch.claude_code, launch.codex]

@@ -14,7 +14,7 @@ from tests.sdk.mcp.mcp_client import ALL_GRANTS, HOSTILE, connect, parse_fenced,
 from tests.sdk.real_server import PROJECT, Account, Server
 from tests.support.waiting import wait_until
 
-pytestmark = pytest.mark.anyio
+pytestmark = [pytest.mark.slow, pytest.mark.anyio]
 
 
 @pytest.fixture

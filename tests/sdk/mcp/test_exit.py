@@ -18,6 +18,8 @@ from tests.sdk.mcp.mcp_client import publish_note
 from tests.sdk.real_server import COMMAND, PROJECT, Account, Server
 from tests.support.waiting import wait_until
 
+pytestmark = pytest.mark.slow
+
 
 class StdioServer:
     """The real command, with a lease long enough that expiry cannot pass a test."""

@@ -10,7 +10,7 @@ import pytest
 from tests.sdk.mcp.mcp_client import ALL_GRANTS, connect, publish_note
 from tests.sdk.real_server import PROJECT, Server
 
-pytestmark = pytest.mark.anyio
+pytestmark = [pytest.mark.slow, pytest.mark.anyio]
 
 
 async def test_publish_with_an_idempotency_key_takes_effect_once(

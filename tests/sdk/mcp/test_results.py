@@ -27,7 +27,7 @@ from tests.sdk.mcp.mcp_client import (
 )
 from tests.sdk.real_server import PROJECT, Account, Server
 
-pytestmark = pytest.mark.anyio
+pytestmark = [pytest.mark.slow, pytest.mark.anyio]
 
 
 @pytest.fixture(scope="module")

@@ -16,6 +16,8 @@ from tests.sdk.mcp.mcp_client import ALL_GRANTS, publish_note
 from tests.sdk.real_server import PROJECT, Server
 from tests.support.waiting import wait_until
 
+pytestmark = pytest.mark.slow
+
 SECONDS = 30
 
 

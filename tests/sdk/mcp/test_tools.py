@@ -24,6 +24,8 @@ from tests.sdk.mcp.mcp_client import (
 )
 from tests.sdk.real_server import PROJECT, Account, Server
 
+pytestmark = pytest.mark.slow
+
 
 def test_wait_claim_and_ack(real_server: Server, tmp_path: Path) -> None:
     sender, agent = real_server.agent(), real_server.agent(*ALL_GRANTS)

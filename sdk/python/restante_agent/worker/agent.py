@@ -97,7 +97,7 @@ class Agent(_BaseAgent):
         lease_seconds: The lease length, from 1 to 43,200. Leases are renewed in the background,
             so it has to cover outages, not the handler's running time.
         projects: Claim only events of these projects.
-        consumer: The name that holds the leases. The default is unique to this host and process.
+        consumer: The name that holds the leases. The default is unique among running workers.
         state_dir: Where to keep the journal of completed events. The default is the user's state
             directory.
         drain_seconds: How long running handlers may continue after a stop.

@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 log = logging.getLogger("restante_agent")
 
 # Renewal starts after about a third of the lease, so that retries fit in before half has passed.
-RENEW_FROM, RENEW_TO = 0.28, 0.36
+RENEW_MIN_FRACTION, RENEW_MAX_FRACTION = 0.28, 0.36
 RETRY_FRACTION = 0.08
 MIN_RETRY_SECONDS = 0.2
 CONFIRM_SECONDS = 1.5
@@ -180,7 +180,9 @@ class LeaseTable:
     def add(self, delivery: Delivery, *, since: float, remaining_seconds: float) -> None:
         """Track a lease that had `remaining_seconds` left at the time `since`."""
         expires_at = since + remaining_seconds
-        renew_at = since + remaining_seconds * self._random.uniform(RENEW_FROM, RENEW_TO)
+        renew_at = since + remaining_seconds * self._random.uniform(
+            RENEW_MIN_FRACTION, RENEW_MAX_FRACTION
+        )
         self._leases[delivery] = _Lease(delivery, remaining_seconds, expires_at, renew_at)
         delivery.extend(expires_at)
 

@@ -1,4 +1,4 @@
-"""Callbacks in the console: what their state and the way to reject one say."""
+"""Test how the console shows a callback's status and its reject form."""
 
 from __future__ import annotations
 
@@ -8,32 +8,32 @@ from sqlalchemy import update
 from restante.storage.ids import Prefix, decode_id
 from restante.storage.tables.webhooks import callback
 from tests.blueprints.console.support.browser import signed_in
-from tests.blueprints.console.support.callbacks import Hooked, hooked_in
+from tests.blueprints.console.support.callbacks import CallbackSetup, make_callback_setup
 from tests.blueprints.support.callbacks import registered
 from tests.blueprints.support.world import World, verbs
 
 
 @pytest.fixture
-def hooked(world: World) -> Hooked:
-    return hooked_in(world)
+def hooked(world: World) -> CallbackSetup:
+    return make_callback_setup(world)
 
 
-def test_one_that_fails_says_so_wherever_its_state_stands(hooked: Hooked) -> None:
-    one = registered(hooked.agent)
-    hooked.does(one, "approve")
-    raw = decode_id(Prefix.CALLBACK, one)
+def test_failing_callback_is_marked_in_list_and_detail(hooked: CallbackSetup) -> None:
+    callback_id = registered(hooked.agent)
+    hooked.does(callback_id, "approve")
+    raw = decode_id(Prefix.CALLBACK, callback_id)
     failing = update(callback).where(callback.c.callback_id == raw).values(failures=6)
-    for said, change in ((False, None), (True, failing)):
+    for expected, change in ((False, None), (True, failing)):
         if change is not None:
             hooked.world.house.database.run(lambda s, c=change: s.connection().execute(c))
-        for path in ("/callbacks", f"/callbacks/{one}"):
+        for path in ("/callbacks", f"/callbacks/{callback_id}"):
             hooked.admin.get(path)
-            look = "state away" if said else "state completed"
+            look = "state away" if expected else "state completed"
             state = hooked.admin.page.all("span", **{"class": look})[0]
-            assert state.text == ("active, 6 failing" if said else "active")
+            assert state.text == ("active, 6 failing" if expected else "active")
 
 
-def test_rejecting_is_two_steps_and_says_what_it_ends(hooked: Hooked) -> None:
+def test_reject_needs_confirmation_and_warns_it_is_final(hooked: CallbackSetup) -> None:
     hooked.page(registered(hooked.agent))
     more = hooked.admin.page.one("div", id="decision").one("details")
     assert "open" not in more.attributes
@@ -43,23 +43,25 @@ def test_rejecting_is_two_steps_and_says_what_it_ends(hooked: Hooked) -> None:
     assert "Reject" not in hooked.admin.page.buttons()
 
 
-def test_who_may_not_approve_is_not_told_to(hooked: Hooked, world: World) -> None:
+def test_approval_reminder_is_shown_only_to_admins(hooked: CallbackSetup, world: World) -> None:
     registered(hooked.agent)
-    for browser, told in (
+    for browser, expected in (
         (hooked.admin, True),
         (signed_in(world, email="other@example.com"), False),
     ):
         browser.get("/overview")
         rail = browser.page.one("nav", **{"aria-label": "Console"})
-        assert ("to approve" in rail.text) is told
-        assert ("waits for approval" in browser.page.text) is told
+        assert ("to approve" in rail.text) is expected
+        assert ("waits for approval" in browser.page.text) is expected
         browser.get("/callbacks")
         assert "Waits for approval" in browser.page.text
 
 
-def test_who_is_called_is_not_away(hooked: Hooked, world: World) -> None:
-    one = registered(hooked.agent)
-    hooked.does(one, "approve")
+def test_agent_with_active_callback_is_not_shown_as_away(
+    hooked: CallbackSetup, world: World
+) -> None:
+    callback_id = registered(hooked.agent)
+    hooked.does(callback_id, "approve")
     world.agent("acme", "bob", verbs("main", "publish")).publish(hooked.agent)
     hooked.admin.get(f"/inboxes/{hooked.agent.id}")
     assert hooked.admin.page.one("h1").text.split() == ["classifier", "callback"]

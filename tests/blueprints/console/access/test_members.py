@@ -1,4 +1,4 @@
-"""Members in the console: a link shown once, roles, disabling and its undoing, sessions of others."""
+"""Test inviting, disabling and changing members, and ending their sessions."""
 
 from __future__ import annotations
 
@@ -9,13 +9,13 @@ from restante.permissions.roles import Role
 from tests.blueprints.console.support.browser import (
     Browser,
     actions,
-    audited,
-    operator_of,
+    audit_entries,
+    make_operator,
     signed_in,
 )
 from tests.blueprints.support.world import World, unknown_id
 
-ACTS = (
+ACTION_PATHS = (
     "invitation",
     "role",
     "disable",
@@ -27,7 +27,7 @@ ACTS = (
 
 @pytest.fixture
 def boss(world: World) -> Operator:
-    return operator_of(world, role=Role.TENANT_ADMIN, email="boss@example.com")
+    return make_operator(world, role=Role.TENANT_ADMIN, email="boss@example.com")
 
 
 @pytest.fixture
@@ -35,17 +35,15 @@ def admin(world: World, boss: Operator) -> Browser:
     return signed_in(world, boss)
 
 
-def test_who_is_invited_comes_in_by_the_link_that_is_shown_once(
-    world: World, admin: Browser
-) -> None:
+def test_invitation_link_is_shown_once_and_signs_member_in(world: World, admin: Browser) -> None:
     base = world.house.settings.public_url
     admin.get("/members/invite")
-    answer = admin.send("/members/invite", email="New@example.com", role="operator")
-    assert answer.headers["Cache-Control"] == "no-store"
+    response = admin.send("/members/invite", email="New@example.com", role="operator")
+    assert response.headers["Cache-Control"] == "no-store"
     first = admin.page.one("p", id="link").text
     assert actions(world)[-2:] == [("operator.invite", "done"), ("link.create", "done")]
     admin.get("/members")
-    emails = [one.text for one in admin.page.all("th", scope="row")]
+    emails = [item.text for item in admin.page.all("th", scope="row")]
     assert emails == ["boss@example.com", "new@example.com"]
     path = next(a.attributes["href"] for a in admin.page.all("a") if a.text == "new@example.com")
     admin.get(path)
@@ -59,31 +57,33 @@ def test_who_is_invited_comes_in_by_the_link_that_is_shown_once(
     token = new.page.one("input", name="csrf").attributes["value"]
     assert new.post(path_in, {"csrf": token}).status_code == 303
     assert admin.post(f"{path}/invitation", {"csrf": admin.token()}).status_code == 404
-    # sent again, it changes nothing
-    count = len(audited(world))
+    # Repeating the invitation changes nothing.
+    count = len(audit_entries(world))
     form = {"csrf": admin.token(), "email": "new@example.com", "role": "tenant_admin"}
     assert admin.post("/members/invite", form).status_code == 422
     assert "already" in admin.page.one("p", id="error-email").text
     for typed in ({"email": "no address"}, {"email": "p@example.com", "role": "platform_admin"}):
         assert admin.post("/members/invite", {**form, **typed}).status_code == 422
-    assert len(audited(world)) == count
+    assert len(audit_entries(world)) == count
 
 
-def test_a_role_is_changed_and_he_comes_back_as_that(world: World, admin: Browser) -> None:
-    staff = operator_of(world)
+def test_role_change_ends_sessions_and_applies_at_next_sign_in(
+    world: World, admin: Browser
+) -> None:
+    staff = make_operator(world)
     his = signed_in(world, staff)
     path = f"/members/{staff.public_id}"
     admin.get(path)
     assert admin.send(f"{path}/role", role="tenant_admin").headers["Location"] == path
-    assert audited(world)[-1].reason == "operator is now tenant_admin"
+    assert audit_entries(world)[-1].reason == "operator is now tenant_admin"
     assert his.get("/overview").headers["Location"].startswith("/sign-in")
     his.signs_in(staff)
     assert his.get("/settings").status_code == 200
     assert admin.post(f"{path}/role", {"csrf": admin.token(), "role": "king"}).status_code == 422
 
 
-def test_disabling_and_enabling_again(world: World, admin: Browser) -> None:
-    staff = operator_of(world)
+def test_member_can_be_disabled_and_enabled(world: World, admin: Browser) -> None:
+    staff = make_operator(world)
     his = signed_in(world, staff)
     path = f"/members/{staff.public_id}"
     admin.get(path)
@@ -98,28 +98,28 @@ def test_disabling_and_enabling_again(world: World, admin: Browser) -> None:
     assert his.signs_in(staff).status_code == 303
 
 
-def test_the_last_admin_cannot_lock_the_tenant_out(
+def test_last_admin_cannot_be_disabled_or_demoted(
     world: World, admin: Browser, boss: Operator
 ) -> None:
-    operator_of(world, role=Role.TENANT_ADMIN, email="invited@example.com")
+    make_operator(world, role=Role.TENANT_ADMIN, email="invited@example.com")
     path = f"/members/{boss.public_id}"
     for act, form in (("disable", {}), ("role", {"role": "operator"})):
         admin.get(path)
-        answer = admin.post(f"{path}/{act}", {"csrf": admin.token(), **form})
-        assert answer.status_code == 409
+        response = admin.post(f"{path}/{act}", {"csrf": admin.token(), **form})
+        assert response.status_code == 409
         assert "nobody left to administer it" in admin.page.text
-        entry = audited(world)[-1]
+        entry = audit_entries(world)[-1]
         assert (entry.target, entry.outcome) == (boss.public_id, "refused")
     assert admin.get("/members").status_code == 200
 
 
-def test_sessions_of_another_end_one_or_all(world: World, admin: Browser) -> None:
-    staff = operator_of(world)
+def test_admin_can_end_one_or_all_sessions_of_a_member(world: World, admin: Browser) -> None:
+    staff = make_operator(world)
     browsers = [signed_in(world, staff) for _ in range(3)]
     path = f"/members/{staff.public_id}"
 
     def alive() -> int:
-        return sum(one.get("/overview").status_code == 200 for one in browsers)
+        return sum(item.get("/overview").status_code == 200 for item in browsers)
 
     admin.get(path)
     ends = [
@@ -136,28 +136,26 @@ def test_sessions_of_another_end_one_or_all(world: World, admin: Browser) -> Non
     assert "No session is open." in admin.page.text
 
 
-def test_wu_039_members_of_others_are_as_those_that_never_were(
-    world: World, admin: Browser
-) -> None:
+def test_wu_039_members_of_other_tenants_return_404(world: World, admin: Browser) -> None:
     world.tenant("rival", "main")
-    theirs = operator_of(world, "rival", email="r@example.com")
-    platform = operator_of(world, None, role=Role.PLATFORM_ADMIN, email="p@example.com")
-    form, count = {"csrf": admin.token()}, len(audited(world))
+    theirs = make_operator(world, "rival", email="r@example.com")
+    platform = make_operator(world, None, role=Role.PLATFORM_ADMIN, email="p@example.com")
+    form, count = {"csrf": admin.token()}, len(audit_entries(world))
     for named in (theirs.public_id, platform.public_id, unknown_id("opr"), "x"):
         assert admin.get(f"/members/{named}").status_code == 404
-        for act in ACTS:
-            answer = admin.post(f"/members/{named}/{act}", {**form, "role": "operator"})
-            assert (answer.status_code, admin.heading) == (404, "There is nothing here"), act
-    assert len(audited(world)) == count
+        for act in ACTION_PATHS:
+            response = admin.post(f"/members/{named}/{act}", {**form, "role": "operator"})
+            assert (response.status_code, admin.heading) == (404, "There is nothing here"), act
+    assert len(audit_entries(world)) == count
     admin.get("/members")
     assert "r@example.com" not in admin.answer.text
 
 
-def test_wu_038_an_operator_has_no_members_to_see_or_change(world: World, boss: Operator) -> None:
+def test_wu_038_operator_cannot_view_or_change_members(world: World, boss: Operator) -> None:
     browser = signed_in(world)
     form = {"csrf": browser.token()}
     for path in ("/members", f"/members/{boss.public_id}", "/members/invite"):
         assert browser.get(path).status_code == 403, path
-    for act in ACTS:
-        answer = browser.post(f"/members/{boss.public_id}/{act}", form)
-        assert (answer.status_code, actions(world)[-1]) == (403, ("request.refuse", "refused"))
+    for act in ACTION_PATHS:
+        response = browser.post(f"/members/{boss.public_id}/{act}", form)
+        assert (response.status_code, actions(world)[-1]) == (403, ("request.refuse", "refused"))

@@ -1,4 +1,4 @@
-"""Scopes changed in the console: all changes or none, with a reason; by whom, and whose."""
+"""Test applying scope changes in the console."""
 
 from __future__ import annotations
 
@@ -8,34 +8,32 @@ from restante.accounts.grants import replace_grants
 from restante.accounts.operators import Administrator
 from restante.audit.entries import IN_PROCESS
 from restante.permissions.roles import Role
-from tests.blueprints.console.support.browser import actions, audited, signed_in
-from tests.blueprints.console.support.operators import APPLY, PREVIEW, Desk
+from tests.blueprints.console.support.browser import actions, audit_entries, signed_in
+from tests.blueprints.console.support.operators import APPLY, PREVIEW, ScopeSetup
 from tests.blueprints.support.world import Caller, World, unknown_id, verbs
 
 
 @pytest.fixture
-def desk(world: World) -> Desk:
+def desk(world: World) -> ScopeSetup:
     agent = world.agent("acme", "laptop", verbs("main", "read", "claim", "publish"))
-    return Desk(world, agent, signed_in(world, role=Role.TENANT_ADMIN))
+    return ScopeSetup(world, agent, signed_in(world, role=Role.TENANT_ADMIN))
 
 
-def test_what_is_applied_holds_is_told_with_its_reason_and_closes_the_way(
-    desk: Desk, bob: Caller
-) -> None:
+def test_applied_changes_take_effect_and_are_audited(desk: ScopeSetup, bob: Caller) -> None:
     assert "agent:main:claim" in desk.held()
-    answer = desk.sends(
+    response = desk.sends(
         APPLY, desk.change("-", "agent:main:claim"), desk.change("+", "agent:other:read")
     )
-    assert (answer.status_code, answer.headers["Location"]) == (303, "/scopes?applied=2")
+    assert (response.status_code, response.headers["Location"]) == (303, "/scopes?applied=2")
     assert desk.held() == ["agent:main:publish", "agent:main:read", "agent:other:read"]
     bob.publish(desk.agent)
     assert desk.agent.post("A/inbox/claim", {}).status_code == 403
-    told = [
+    actual = [
         entry.reason
-        for entry in audited(desk.world)
+        for entry in audit_entries(desk.world)
         if (entry.action, entry.target) == ("grant.assign", desk.agent.id)
     ]
-    assert told[-3:] == [
+    assert actual[-3:] == [
         "withdrawn: agent:main:claim",
         "given: agent:other:read",
         "why: drafting moves",
@@ -44,43 +42,45 @@ def test_what_is_applied_holds_is_told_with_its_reason_and_closes_the_way(
     assert "2 changes applied." in desk.admin.page.text
     desk.admin.get("/scopes/history")
     newest = desk.admin.page.one("ol", **{"class": "panel decisions"}).all("li")[0].text
-    for said in (
+    for expected in (
         "laptop by ops@example.com",
         "withdrawn in main: claim",
         "given in other: read",
         "drafting moves",
     ):
-        assert said in newest, said
-    told = [one.text for one in desk.admin.page.one("ol", **{"class": "panel decisions"}).all("p")]
-    assert "given in main: read, claim, publish" in told  # what it was made with
-    assert "given: tenant:agents:read" in told  # of a service, which has a page of its own
+        assert expected in newest, expected
+    actual = [
+        item.text for item in desk.admin.page.one("ol", **{"class": "panel decisions"}).all("p")
+    ]
+    assert "given in main: read, claim, publish" in actual  # The initial grants.
+    assert "given: tenant:agents:read" in actual  # A service's grant.
     assert desk.admin.page.all("a", href=f"/services/{desk.boss.id}")
 
 
-def test_what_has_changed_meanwhile_is_said_and_nothing_is_done(desk: Desk) -> None:
-    who = Administrator(desk.world.tenants["acme"], IN_PROCESS, role=Role.TENANT_ADMIN, anew=True)
+def test_stale_changes_return_409_and_apply_nothing(desk: ScopeSetup) -> None:
+    who = Administrator(desk.world.tenants["acme"], IN_PROCESS, role=Role.TENANT_ADMIN, sudo=True)
     desk.world.house.database.run(
         lambda s: replace_grants(s, who, desk.agent.id, ["agent:main:read"])
     )
-    answer = desk.sends(
+    response = desk.sends(
         APPLY, desk.change("-", "agent:main:claim"), desk.change("+", "agent:other:read")
     )
-    assert answer.status_code == 409
+    assert response.status_code == 409
     assert "What is granted has changed since" in desk.admin.page.text
-    left = [one.attributes["value"] for one in desk.admin.page.all("input", name="change")]
+    left = [item.attributes["value"] for item in desk.admin.page.all("input", name="change")]
     assert left == [desk.change("+", "agent:other:read")]
     assert desk.held() == ["agent:main:read"]
 
 
 @pytest.mark.parametrize("why", ["", "  ", "x" * 481])
-def test_changes_without_a_reason_are_none(desk: Desk, why: str) -> None:
-    answer = desk.sends(APPLY, desk.change("-", "agent:main:claim"), why=why)
-    assert answer.status_code == 422
+def test_changes_without_valid_reason_return_422(desk: ScopeSetup, why: str) -> None:
+    response = desk.sends(APPLY, desk.change("-", "agent:main:claim"), why=why)
+    assert response.status_code == 422
     assert "Say why" in desk.admin.page.text
     assert "agent:main:claim" in desk.held()
 
 
-def test_what_is_no_change_is_left_out(desk: Desk) -> None:
+def test_invalid_and_duplicate_changes_are_ignored(desk: ScopeSetup) -> None:
     for nonsense in (
         "",
         "+x",
@@ -98,7 +98,7 @@ def test_what_is_no_change_is_left_out(desk: Desk) -> None:
     assert desk.admin.heading == "1 change, not applied yet"
 
 
-def test_who_has_not_just_proved_who_he_is_only_looks(desk: Desk) -> None:
+def test_changes_require_recent_authentication(desk: ScopeSetup) -> None:
     token = desk.admin.token()
     desk.world.pass_time(601)
     desk.admin.get("/scopes")
@@ -115,7 +115,7 @@ def test_who_has_not_just_proved_who_he_is_only_looks(desk: Desk) -> None:
     assert "agent:main:claim" in desk.held()
 
 
-def test_wu_038_an_operator_looks_and_is_refused_the_rest(desk: Desk) -> None:
+def test_wu_038_operator_can_view_but_not_change_scopes(desk: ScopeSetup) -> None:
     other = signed_in(desk.world, email="o@example.com")
     other.get("/scopes")
     assert "read, claim, publish" in other.page.text
@@ -129,7 +129,7 @@ def test_wu_038_an_operator_looks_and_is_refused_the_rest(desk: Desk) -> None:
     assert "agent:main:claim" in desk.held()
 
 
-def test_wu_039_agents_of_others_are_as_those_that_never_were(desk: Desk) -> None:
+def test_wu_039_agents_of_other_tenants_return_404(desk: ScopeSetup) -> None:
     desk.world.tenant("rival", "main")
     rival = signed_in(desk.world, tenant="rival", email="r@example.com", role=Role.TENANT_ADMIN)
     before = actions(desk.world)
@@ -141,9 +141,9 @@ def test_wu_039_agents_of_others_are_as_those_that_never_were(desk: Desk) -> Non
                 "change": [desk.change("-", "agent:main:claim", agent)],
                 "why": "x",
             }
-            assert rival.post(path, form).status_code == 404, path  # type: ignore[arg-type]  # as above
+            assert rival.post(path, form).status_code == 404, path  # type: ignore[arg-type]  # repeated field
             whole = {"csrf": rival.token(), "agent": agent, "shown": ["main"], "why": "x"}
-            assert rival.post(path, whole).status_code == 404, path  # type: ignore[arg-type]  # as above
+            assert rival.post(path, whole).status_code == 404, path  # type: ignore[arg-type]  # repeated field
     rival.get("/scopes")
     assert "laptop" not in rival.page.text
     rival.get(f"/scopes/history?agent={desk.agent.id}")

@@ -1,39 +1,39 @@
-"""Scopes in the console: the matrix, one agent's form, and who would lose what."""
+"""Test the scope matrix, the per-agent form and the preview of changes."""
 
 from __future__ import annotations
 
 import pytest
 
 from restante.permissions.roles import Role
-from tests.blueprints.console.support.browser import Browser, audited, signed_in
-from tests.blueprints.console.support.html_checks import check_light, check_made
-from tests.blueprints.console.support.operators import PREVIEW, Desk
+from tests.blueprints.console.support.browser import Browser, audit_entries, signed_in
+from tests.blueprints.console.support.html_checks import check_markup, check_style_size
+from tests.blueprints.console.support.operators import PREVIEW, ScopeSetup
 from tests.blueprints.support.callbacks import call_out_to, decided, registered
 from tests.blueprints.support.world import Caller, World, verbs
 
 
 @pytest.fixture
-def desk(world: World) -> Desk:
+def desk(world: World) -> ScopeSetup:
     agent = world.agent("acme", "laptop", verbs("main", "read", "claim", "publish"))
-    return Desk(world, agent, signed_in(world, role=Role.TENANT_ADMIN))
+    return ScopeSetup(world, agent, signed_in(world, role=Role.TENANT_ADMIN))
 
 
 def cells(browser: Browser, agent: str) -> list[str]:
-    """What an editable row says of its cells, in words."""
+    """Return the screen reader text of each cell in an agent's row."""
     links = [
         a for a in browser.page.all("a", **{"class": "cell"}) if a.attributes["data-name"] == agent
     ]
     return [a.all("span", **{"class": "sr-only"})[0].text.partition(": ")[2] for a in links]
 
 
-def test_the_matrix_shows_what_is_granted_and_what_comes_through_the_star(desk: Desk) -> None:
+def test_matrix_shows_direct_and_wildcard_grants(desk: ScopeSetup) -> None:
     desk.world.agent(
         "acme", "keeper", ["agent:*:read", "agent:main:claim"], scopes=verbs("main", "read")
     )
     desk.admin.get("/scopes")
-    check_made(desk.admin.page)
-    check_light(desk.admin.page)
-    heads = [one.text for one in desk.admin.page.one("thead").all("th")]
+    check_markup(desk.admin.page)
+    check_style_size(desk.admin.page)
+    heads = [item.text for item in desk.admin.page.one("thead").all("th")]
     assert heads == ["Agent", "* all", "main", "other"]
     assert cells(desk.admin, "laptop") == ["none", "read, claim, publish", "none"]
     assert cells(desk.admin, "keeper") == ["read", "claim, read through *", "read through *"]
@@ -44,14 +44,14 @@ def test_the_matrix_shows_what_is_granted_and_what_comes_through_the_star(desk: 
     assert kinds == ["through", "on", None, None, None, None]
 
 
-def test_agents_are_paged_and_narrowed_by_name_project_and_verb(desk: Desk) -> None:
+def test_agents_are_paginated_and_filtered(desk: ScopeSetup) -> None:
     for number in range(20):
         desk.world.agent("acme", f"agent-{number:02}", verbs("other", "read"))
     desk.world.agent("acme", "star", ["agent:*:claim"], scopes=verbs("main", "claim"))
 
     def names(path: str) -> list[str]:
         desk.admin.get(path)
-        return [one.all("a")[0].text for one in desk.admin.page.all("th", scope="row")]
+        return [item.all("a")[0].text for item in desk.admin.page.all("th", scope="row")]
 
     first = names("/scopes")
     rest = names(desk.admin.page.one("a", rel="next").attributes["href"])
@@ -65,7 +65,7 @@ def test_agents_are_paged_and_narrowed_by_name_project_and_verb(desk: Desk) -> N
     assert desk.admin.get("/scopes?page=forged").status_code == 404
 
 
-def test_more_projects_than_fit_go_on_in_another_view(desk: Desk) -> None:
+def test_project_columns_are_paginated(desk: ScopeSetup) -> None:
     desk.world.tenant("wide", *(f"p{number:02}" for number in range(20)))
     desk.world.agent("wide", "w", verbs("p00", "read"))
     browser = signed_in(desk.world, tenant="wide", email="w@example.com")
@@ -73,26 +73,26 @@ def test_more_projects_than_fit_go_on_in_another_view(desk: Desk) -> None:
     path: str | None = "/scopes"
     while path:
         browser.get(path)
-        seen += [one.text for one in browser.page.one("thead").all("th")[2:]]
+        seen += [item.text for item in browser.page.one("thead").all("th")[2:]]
         more = [a for a in browser.page.all("a") if a.text == "More projects"]
         path = more[0].attributes["href"] if more else None
     assert seen == [f"p{number:02}" for number in range(20)]
 
 
-def test_a_form_says_who_would_lose_what_and_nothing_is_done(desk: Desk, bob: Caller) -> None:
+def test_preview_shows_impact_and_changes_nothing(desk: ScopeSetup, bob: Caller) -> None:
     for _ in range(3):
         bob.publish(desk.agent)
     (held,) = desk.agent.claim(limit=1, consumer="laptop-a")
     desk.admin.get(f"/scopes/{desk.agent.id}")
-    check_made(desk.admin.page)
-    check_light(desk.admin.page)
+    check_markup(desk.admin.page)
+    check_style_size(desk.admin.page)
     ticked = [
-        one.attributes["value"]
-        for one in desk.admin.page.all("input", name="grant")
-        if "checked" in one.attributes
+        item.attributes["value"]
+        for item in desk.admin.page.all("input", name="grant")
+        if "checked" in item.attributes
     ]
     assert ticked == verbs("main", "read", "claim", "publish")
-    before = len(audited(desk.world))
+    before = len(audit_entries(desk.world))
     data = {
         "csrf": desk.admin.token(),
         "agent": desk.agent.id,
@@ -100,32 +100,32 @@ def test_a_form_says_who_would_lose_what_and_nothing_is_done(desk: Desk, bob: Ca
         "had": ticked,
         "grant": ["agent:main:read", "agent:main:publish", "agent:other:publish"],
     }
-    assert desk.admin.post(PREVIEW, data).status_code == 200  # type: ignore[arg-type]  # as above
-    check_made(desk.admin.page)
+    assert desk.admin.post(PREVIEW, data).status_code == 200  # type: ignore[arg-type]  # repeated field
+    check_markup(desk.admin.page)
     text = desk.admin.page.text.replace("\N{NO-BREAK SPACE}", " ")
     assert desk.admin.heading == "2 changes, not applied yet"
-    for said in (
+    for expected in (
         "1 lease in flight will fail.",
         f"laptop-a holds {held['sequence_number']} for",
         "2 pending events in main stay readable; nobody else can claim them.",
         "It can no longer claim or settle its mail in main.",
         "It may send to the 0 other agents of other.",
     ):
-        assert said in text, said
-    changes = [one.attributes["value"] for one in desk.admin.page.all("input", name="change")]
+        assert expected in text, expected
+    changes = [item.attributes["value"] for item in desk.admin.page.all("input", name="change")]
     assert changes == [
         desk.change("-", "agent:main:claim"),
         desk.change("+", "agent:other:publish"),
     ]
-    assert len(audited(desk.world)) == before
+    assert len(audit_entries(desk.world)) == before
     assert "agent:main:claim" in desk.held()
 
 
-def test_the_matrix_gets_the_part_of_the_page(desk: Desk) -> None:
-    answer = desk.sends(PREVIEW, desk.change("-", "agent:main:read"))
-    assert answer.text.lstrip().startswith("<!doctype html>")
+def test_htmx_preview_returns_a_fragment(desk: ScopeSetup) -> None:
+    response = desk.sends(PREVIEW, desk.change("-", "agent:main:read"))
+    assert response.text.lstrip().startswith("<!doctype html>")
     form = {"csrf": desk.admin.token(), "change": [desk.change("-", "agent:main:read")]}
-    part = desk.admin.post(PREVIEW, form, headers={"HX-Request": "true"})  # type: ignore[arg-type]  # as above
+    part = desk.admin.post(PREVIEW, form, headers={"HX-Request": "true"})  # type: ignore[arg-type]  # repeated field
     assert "<html" not in part.text
     assert "HX-Request" in part.headers["Vary"]
     undo = desk.admin.page.one("button", type="button")
@@ -134,7 +134,7 @@ def test_the_matrix_gets_the_part_of_the_page(desk: Desk) -> None:
     assert foreign.status_code == 403
 
 
-def test_streams_and_callbacks_that_lose_are_told(desk: Desk) -> None:
+def test_preview_warns_about_affected_callbacks(desk: ScopeSetup) -> None:
     hooked = desk.world.agent("acme", "hooked", verbs("main", "read", "claim", "callback"))
     admin = desk.world.service("acme", "hooks", ["tenant:callbacks:write"])
     call_out_to(desk.world)
@@ -145,12 +145,12 @@ def test_streams_and_callbacks_that_lose_are_told(desk: Desk) -> None:
     assert "active callback" not in desk.admin.page.text
 
 
-def test_a_template_is_ticked_and_saves_nothing(desk: Desk) -> None:
+def test_template_prefills_the_form_without_saving(desk: ScopeSetup) -> None:
     desk.admin.get(f"/scopes/{desk.agent.id}?project=other&template=keeps")
     ticked = {
-        one.attributes["value"]
-        for one in desk.admin.page.all("input", name="grant")
-        if "checked" in one.attributes
+        item.attributes["value"]
+        for item in desk.admin.page.all("input", name="grant")
+        if "checked" in item.attributes
     }
     assert ticked == {
         *verbs("main", "read", "claim", "publish"),
@@ -161,11 +161,11 @@ def test_a_template_is_ticked_and_saves_nothing(desk: Desk) -> None:
     assert "Works and answers" in desk.admin.page.text
 
 
-def test_no_form_is_preset_to_all_projects(desk: Desk) -> None:
+def test_form_never_preselects_all_projects(desk: ScopeSetup) -> None:
     wide = desk.world.agent("acme", "wide", [*verbs("main", "read"), *verbs("other", "read")])
     for agent, preset in ((desk.agent, ["main"]), (wide, [])):
         desk.admin.get(f"/scopes/{agent.id}")
         projects = desk.admin.page.one("select", name="project")
         assert "required" in projects.attributes
-        chosen = [one.text for one in projects.all("option") if "selected" in one.attributes]
+        chosen = [item.text for item in projects.all("option") if "selected" in item.attributes]
         assert (chosen, projects.all("option")[0].attributes["value"]) == (preset, "")

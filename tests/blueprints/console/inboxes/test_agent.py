@@ -1,4 +1,4 @@
-"""One agent in the console: its tabs, credentials made and revoked there, its memory, who did what to it."""
+"""Test the tabs of an agent's page, including credentials, memory and history."""
 
 from __future__ import annotations
 
@@ -10,13 +10,13 @@ from joserfc.jwk import OKPKey
 from sqlalchemy import insert
 
 from restante.audit.chain import record
-from restante.audit.entries import IN_PROCESS, Action, Entry, Outcome
+from restante.audit.entries import IN_PROCESS, Action, AuditEntry, AuditOutcome
 from restante.permissions.roles import Role
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, decode_id, new_id
 from restante.storage.tables.notifications import node, open_stream
-from tests.blueprints.console.support.browser import Browser, actions, audited, signed_in
-from tests.blueprints.console.support.html_checks import check_light, check_made
+from tests.blueprints.console.support.browser import Browser, actions, audit_entries, signed_in
+from tests.blueprints.console.support.html_checks import check_markup, check_style_size
 from tests.blueprints.support.callbacks import call_out_to, registered
 from tests.blueprints.support.world import Caller, World, unknown_id, verbs
 
@@ -28,32 +28,30 @@ def admin(world: World) -> Browser:
     return signed_in(world, role=Role.TENANT_ADMIN)
 
 
-def tab(browser: Browser, agent: Caller, name: str) -> str:
-    """What the tab says; the page says that it is the one."""
+def open_tab(browser: Browser, agent: Caller, name: str) -> str:
+    """Open a tab, check that it is marked as current, and return the page text."""
     assert browser.get(f"/inboxes/{agent.id}/{name}").status_code == 200
     tabs = browser.page.one("nav", **{"class": "tabs"}).all("a")
     current = [a.attributes["href"] for a in tabs if a.attributes.get("aria-current") == "page"]
     assert current == [f"/inboxes/{agent.id}/{name}"]
-    check_made(browser.page)
-    check_light(browser.page)
+    check_markup(browser.page)
+    check_style_size(browser.page)
     return str(browser.page.text)
 
 
-def test_an_agent_with_nothing_has_pages_that_say_what_would_be_there(
-    world: World, admin: Browser
-) -> None:
+def test_tabs_of_a_new_agent_show_empty_states(world: World, admin: Browser) -> None:
     bare = world.agent("acme", "bare", verbs("main"))
-    for name, said in (
+    for name, expected in (
         ("in-flight", "It holds nothing"),
         ("streams", "No stream is open"),
         ("callbacks", "It has no callback"),
         ("memory", "It remembers nothing yet"),
     ):
-        assert said in tab(admin, bare, name), name
-    assert "agent.create" in tab(admin, bare, "history")
+        assert expected in open_tab(admin, bare, name), name
+    assert "agent.create" in open_tab(admin, bare, "history")
 
 
-def test_what_it_holds_is_shown_with_what_is_left_of_each_lease(
+def test_in_flight_tab_shows_remaining_lease_time(
     world: World, admin: Browser, alice: Caller, bob: Caller
 ) -> None:
     for _ in range(2):
@@ -61,156 +59,156 @@ def test_what_it_holds_is_shown_with_what_is_left_of_each_lease(
     alice.claim(limit=1, consumer="laptop-a", lease_seconds=600)
     alice.claim(limit=1, lease_seconds=30)
     world.pass_time(27)
-    text = tab(admin, alice, "in-flight")
+    text = open_tab(admin, alice, "in-flight")
     assert "laptop-a" in text
     assert "no name given" in text
     assert "its lease is over" not in text
     leases = {
-        int(one.attributes["data-duration"]): (
-            int(one.attributes["data-remaining"]),
-            one.attributes.get("class"),
+        int(item.attributes["data-duration"]): (
+            int(item.attributes["data-remaining"]),
+            item.attributes.get("class"),
         )
-        for one in admin.page.all("time")
-        if "data-remaining" in one.attributes
+        for item in admin.page.all("time")
+        if "data-remaining" in item.attributes
     }
     assert set(leases) == {600, 30}
     assert 565 <= leases[600][0] <= 573
     assert leases[600][1] is None
     assert leases[30][1] == "expiring"
-    rings = [one.attributes for one in admin.page.all("animate")]
-    assert {one["dur"] for one in rings} == {f"{left}s" for left, _ in leases.values()}
-    steps = {one["dur"]: one["values"].split(";") for one in rings}
+    rings = [item.attributes for item in admin.page.all("animate")]
+    assert {item["dur"] for item in rings} == {f"{left}s" for left, _ in leases.values()}
+    steps = {item["dur"]: item["values"].split(";") for item in rings}
     assert all(some[-1] == "0 100" for some in steps.values())
     assert len(steps[f"{leases[600][0]}s"]) == 31
     assert len(steps[f"{leases[30][0]}s"]) <= leases[30][0] + 1
     world.pass_time(60)
-    assert "its lease is over" in tab(admin, alice, "in-flight")
+    assert "its lease is over" in open_tab(admin, alice, "in-flight")
 
 
-def test_streams_are_those_of_processes_that_live(
-    world: World, admin: Browser, alice: Caller
-) -> None:
+def test_streams_tab_excludes_dead_processes(world: World, admin: Browser, alice: Caller) -> None:
     def opened(session: Any) -> None:
         now, living, dead = database_now(session), new_id(), new_id()
         connection = session.connection()
-        for one, seen_at in ((living, now), (dead, now.replace(year=2020))):
-            connection.execute(insert(node).values(node_id=one, seen_at=seen_at))
+        for item, seen_at in ((living, now), (dead, now.replace(year=2020))):
+            connection.execute(insert(node).values(node_id=item, seen_at=seen_at))
             connection.execute(
                 insert(open_stream).values(
                     stream_id=new_id(),
                     recipient_id=decode_id(Prefix.AGENT, alice.id),
-                    node_id=one,
+                    node_id=item,
                     opened_at=now,
                 )
             )
 
     world.house.database.run(opened)
-    text = tab(admin, alice, "streams")
+    text = open_tab(admin, alice, "streams")
     assert len(admin.page.one("tbody").all("tr")) == 1
     assert "process" in text
 
 
-def test_grants_and_callbacks_have_tabs_of_their_own(world: World, admin: Browser) -> None:
-    one = world.agent("acme", "hooked", verbs("main", "read", "callback"))
+def test_grants_and_callbacks_tabs_show_only_this_agent(world: World, admin: Browser) -> None:
+    agent = world.agent("acme", "hooked", verbs("main", "read", "callback"))
     other = world.agent("acme", "other", verbs("main", "read", "callback"))
     call_out_to(world)
-    registered(one, url="https://one.example.com/in")
+    registered(agent, url="https://one.example.com/in")
     registered(other, url="https://other.example.com/in")
-    text = tab(admin, one, "callbacks")
+    text = open_tab(admin, agent, "callbacks")
     assert "one.example.com" in text
     assert "other.example.com" not in text
     (review,) = admin.page.one("main").all("a", **{"class": "button"})
     assert review.text.startswith("Review one.example.com")
-    assert "2 grants" in tab(admin, one, "grants")
+    assert "2 grants" in open_tab(admin, agent, "grants")
     assert "read, callback" in admin.page.text
-    assert admin.page.one("a", href=f"/scopes/{one.id}").text == "Edit in Scopes"
+    assert admin.page.one("a", href=f"/scopes/{agent.id}").text == "Edit in Scopes"
 
 
-def test_a_new_secret_is_shown_once_and_lets_it_in(
+def test_new_secret_is_shown_once_and_authenticates(
     world: World, admin: Browser, alice: Caller
 ) -> None:
     base = f"/inboxes/{alice.id}/credentials"
-    assert alice.secret not in tab(admin, alice, "credentials")
-    answer = admin.send(f"{base}/secret")
-    assert answer.status_code == 200
-    assert "no-store" in answer.headers["Cache-Control"]
-    told = admin.page.one("pre").raw
-    secret = told.split()[-1]
+    assert alice.secret not in open_tab(admin, alice, "credentials")
+    response = admin.send(f"{base}/secret")
+    assert response.status_code == 200
+    assert "no-store" in response.headers["Cache-Control"]
+    actual = admin.page.one("pre").raw
+    secret = actual.split()[-1]
     told_again = [admin.get(path).text for path in (base, f"/inboxes/{alice.id}/history")]
     assert all(secret not in text for text in told_again)
-    assert secret not in str(audited(world))
+    assert secret not in str(audit_entries(world))
     alice.secret = secret
     assert world.narrowed(alice, verbs("main", "read")).get("A/inbox").status_code == 200
-    tab(admin, alice, "credentials")
+    open_tab(admin, alice, "credentials")
     assert admin.send(f"{base}/secret").status_code == 409
     assert "moment ago" not in admin.page.text
     assert "Nothing was made." in admin.page.text
 
 
-def test_a_public_key_is_registered_and_its_private_half_is_not_shown_again(
+def test_public_key_is_registered_and_private_key_never_echoed(
     world: World, admin: Browser, alice: Caller
 ) -> None:
     base = f"/inboxes/{alice.id}/credentials"
     key = OKPKey.generate_key("Ed25519")
-    tab(admin, alice, "credentials")
-    answer = admin.send(f"{base}/key", public_jwk=json.dumps(key.as_dict(private=False)))
-    assert answer.status_code == 303
-    admin.get(answer.headers["Location"])
+    open_tab(admin, alice, "credentials")
+    response = admin.send(f"{base}/key", public_jwk=json.dumps(key.as_dict(private=False)))
+    assert response.status_code == 303
+    admin.get(response.headers["Location"])
     assert "public key Ed25519" in admin.page.text
     private = key.as_dict(private=True)
-    for wrong, said in (
+    for wrong, expected in (
         ("", "That is no JSON object"),
         ("[1]", "That is no JSON object"),
         (json.dumps(private), "The key "),
         (json.dumps(key.as_dict(private=False)), "is registered already"),
         ("{" * 5000, "That is no JSON object"),
     ):
-        tab(admin, alice, "credentials")
+        open_tab(admin, alice, "credentials")
         assert admin.send(f"{base}/key", public_jwk=wrong).status_code == 422, wrong[:20]
-        assert said in admin.page.text
+        assert expected in admin.page.text
         assert str(private["d"]) not in admin.answer.text
 
 
-def test_a_credential_that_is_revoked_is_over(world: World, admin: Browser, alice: Caller) -> None:
+def test_revoked_credential_no_longer_authenticates(
+    world: World, admin: Browser, alice: Caller
+) -> None:
     base = f"/inboxes/{alice.id}/credentials"
-    tab(admin, alice, "credentials")
+    open_tab(admin, alice, "credentials")
     (action,) = {
-        one.attributes["action"]
-        for one in admin.page.all("form")
-        if one.attributes.get("action", "").endswith("/revoke")
+        item.attributes["action"]
+        for item in admin.page.all("form")
+        if item.attributes.get("action", "").endswith("/revoke")
     }
     assert admin.send(action).headers["Location"] == base
     assert actions(world)[-1] == ("credential.revoke", "done")
-    assert "None is good now" in tab(admin, alice, "credentials")
-    world.house.authority.expire(decode_id(Prefix.AGENT, alice.id))
+    assert "None is good now" in open_tab(admin, alice, "credentials")
+    world.house.authenticator.invalidate(decode_id(Prefix.AGENT, alice.id))
     assert alice.get("A/inbox").status_code == 401
 
 
-def test_memory_is_listed_by_key_and_a_value_is_shown_when_asked_for(
+def test_memory_lists_keys_and_shows_values_on_request(
     world: World, admin: Browser, alice: Caller
 ) -> None:
     for number in range(30):
         body = {"value": {"n": number, "secret": "plum"}}
         assert alice.call("PUT", f"A/memory/main/k{number:02}", json=body).status_code == 200
     alice.call("DELETE", "A/memory/main/k07")
-    text = tab(admin, alice, "memory")
+    text = open_tab(admin, alice, "memory")
     assert "plum" not in admin.answer.text
     keys = []
     while True:
-        keys += [one.text for one in admin.page.all("th", scope="row")]
+        keys += [item.text for item in admin.page.all("th", scope="row")]
         more = admin.page.all("a", rel="next")
         if not more:
             break
         assert admin.get(more[0].attributes["href"]).status_code == 200
     assert keys == ["k07", *(f"k{n:02}" for n in range(29, -1, -1) if n != 7)]
     assert "deleted" in text
-    before = len(audited(world))
+    before = len(audit_entries(world))
     admin.get(f"/inboxes/{alice.id}/memory?key=k03&project=main")
-    assert [one.text for one in admin.page.all("th", scope="row")] == ["k03"]
-    assert len(audited(world)) == before
+    assert [item.text for item in admin.page.all("th", scope="row")] == ["k03"]
+    assert len(audit_entries(world)) == before
     admin.send(f"/inboxes/{alice.id}/memory#value")
     assert '"secret": "plum"' in admin.page.one("pre").raw
-    entry = audited(world)[-1]
+    entry = audit_entries(world)[-1]
     assert (entry.action, entry.target) == ("payload.read", alice.id)
     assert entry.reason == "memory of main: k03"
     for none in ({"of": "main", "shown": "k07"}, {"of": "main", "shown": "x"}, {"of": "x"}):
@@ -221,67 +219,67 @@ def test_memory_is_listed_by_key_and_a_value_is_shown_when_asked_for(
     assert "It remembers nothing under none" in admin.page.text
 
 
-def test_what_was_done_to_it_is_told_with_who_and_why(
-    world: World, admin: Browser, alice: Caller
-) -> None:
+def test_history_tab_shows_action_and_actor(world: World, admin: Browser, alice: Caller) -> None:
     admin.get(f"/inboxes/{alice.id}")
     admin.send(f"/inboxes/{alice.id}/pause")
-    tab(admin, alice, "history")
+    open_tab(admin, alice, "history")
     first = admin.page.one("tbody").all("tr")[0].text
     assert first.startswith("agent.pause ops@example.com")
 
 
-def test_what_was_refused_says_so_on_a_small_screen_too(
+def test_history_shows_refused_outcome_on_small_screens(
     world: World, admin: Browser, alice: Caller
 ) -> None:
-    refused = Entry(
-        world.tenants["acme"], IN_PROCESS, Action.AGENT_PAUSE, alice.id, Outcome.REFUSED
+    refused = AuditEntry(
+        world.tenants["acme"], IN_PROCESS, Action.AGENT_PAUSE, alice.id, AuditOutcome.REFUSED
     )
     world.house.database.run(lambda s: record(s, refused))
-    tab(admin, alice, "history")
+    open_tab(admin, alice, "history")
     rows = [row.all("td") for row in admin.page.one("tbody").all("tr")]
-    told = [(row[2].text, "desktop" in row[2].attributes.get("class", "")) for row in rows]
-    assert told[:2] == [("refused", False), ("done", True)], "what is wide is not on a small one"
+    actual = [(row[2].text, "desktop" in row[2].attributes.get("class", "")) for row in rows]
+    assert actual[:2] == [("refused", False), ("done", True)], (
+        "desktop-only cells are hidden on small screens"
+    )
 
 
-def test_who_has_not_just_proved_who_he_is_changes_no_credential(
+def test_credential_changes_require_recent_authentication(
     world: World, admin: Browser, alice: Caller
 ) -> None:
     base = f"/inboxes/{alice.id}/credentials"
     token = admin.token()
     world.pass_time(601)
-    tab(admin, alice, "credentials")
+    open_tab(admin, alice, "credentials")
     assert not [b for b in admin.page.buttons() if b.startswith(("Make", "Register", "Revoke"))]
     assert admin.page.one("a", href=f"/sign-in/again?next={base}")
     for act in ("secret", "key", f"{unknown_id('key')}/revoke"):
-        answer = admin.post(f"{base}/{act}", {"csrf": token})
-        assert answer.headers["Location"].startswith("/sign-in/again"), act
+        response = admin.post(f"{base}/{act}", {"csrf": token})
+        assert response.headers["Location"].startswith("/sign-in/again"), act
     assert ("credential.create", "done") not in actions(world)[-3:]
 
 
-def test_wu_038_an_operator_reads_all_of_it_and_changes_no_credential(
+def test_wu_038_operator_can_view_tabs_but_not_change_credentials(
     world: World, alice: Caller
 ) -> None:
     browser = signed_in(world)
     for name in TABS:
-        tab(browser, alice, name)
-    tab(browser, alice, "credentials")
+        open_tab(browser, alice, name)
+    open_tab(browser, alice, "credentials")
     assert "You may look at this, a tenant admin may change it." in browser.page.text
     assert not [f for f in browser.page.all("form") if alice.id in f.attributes.get("action", "")]
     form = {"csrf": browser.token()}
     for act in ("secret", "key", f"{unknown_id('key')}/revoke"):
-        answer = browser.post(f"/inboxes/{alice.id}/credentials/{act}", form)
-        assert answer.status_code == 403, act
+        response = browser.post(f"/inboxes/{alice.id}/credentials/{act}", form)
+        assert response.status_code == 403, act
     platform = signed_in(world, tenant=None, role=Role.PLATFORM_ADMIN, email="p@example.com")
     for name in TABS:
         assert platform.get(f"/inboxes/{alice.id}/{name}").status_code == 403, name
 
 
-def test_wu_039_agents_of_others_are_as_those_that_never_were(
+def test_wu_039_agents_of_other_tenants_return_404(
     world: World, admin: Browser, alice: Caller
 ) -> None:
     alice.call("PUT", "A/memory/main/k", json={"value": 1})
-    tab(admin, alice, "credentials")
+    open_tab(admin, alice, "credentials")
     credential = admin.page.one("tbody").all("code")[0].text
     world.tenant("rival", "main")
     rival = signed_in(world, tenant="rival", email="r@example.com", role=Role.TENANT_ADMIN)

@@ -1,14 +1,14 @@
-"""Removing an agent in the console: what it has is counted first, why is kept, and it is for good."""
+"""Test removing an agent in the console."""
 
 from __future__ import annotations
 
 import pytest
 
 from restante.permissions.roles import Role
-from tests.blueprints.admin.test_quarantine import poison
-from tests.blueprints.console.quarantine.test_list import sums
-from tests.blueprints.console.support.browser import Browser, audited, signed_in
-from tests.blueprints.console.support.html_checks import check_light, check_made
+from tests.blueprints.admin.test_quarantine import quarantine_events
+from tests.blueprints.console.quarantine.test_list import read_totals
+from tests.blueprints.console.support.browser import Browser, audit_entries, signed_in
+from tests.blueprints.console.support.html_checks import check_markup, check_style_size
 from tests.blueprints.support.assignments import assign
 from tests.blueprints.support.world import Caller, World, unknown_id, verbs
 from tests.support.waiting import wait_until
@@ -19,15 +19,15 @@ def admin(world: World) -> Browser:
     return signed_in(world, role=Role.TENANT_ADMIN)
 
 
-def counted(browser: Browser) -> dict[str, str]:
-    """The figures by the first word of what they are of."""
-    return {title.split(":")[0].split(" ")[0]: many for title, many in sums(browser).items()}
+def totals_by_first_word(browser: Browser) -> dict[str, str]:
+    """Return the totals, keyed by the first word of their label."""
+    return {title.split(":")[0].split(" ")[0]: many for title, many in read_totals(browser).items()}
 
 
-def test_what_it_has_is_counted_and_what_becomes_of_it_is_said(
+def test_removal_page_counts_what_is_affected(
     world: World, alice: Caller, bob: Caller, admin: Browser
 ) -> None:
-    poison(alice, bob, "x")
+    quarantine_events(alice, bob, "x")
     bob.publish(alice)
     bob.publish(alice, delay_seconds=600)
     assign(bob, alice)
@@ -39,18 +39,18 @@ def test_what_it_has_is_counted_and_what_becomes_of_it_is_said(
     admin.get(path)
     (link,) = [a for a in admin.page.all("a") if a.text == "Remove…"]
     admin.get(link.attributes["href"])
-    told = counted(admin)
-    assert (told["Waits."], told["In"], told["Assignments"]) == ("2", "1", "1")
-    assert (told["Credential,"], told["Grants,"], told["Streams,"]) == ("1", "4", "\u2013")
+    actual = totals_by_first_word(admin)
+    assert (actual["Waits."], actual["In"], actual["Assignments"]) == ("2", "1", "1")
+    assert (actual["Credential,"], actual["Grants,"], actual["Streams,"]) == ("1", "4", "\u2013")
     assert "it expires once it is older than 30 days" in admin.page.text
     (others,) = [a for a in admin.page.all("a") if a.text == "Reassign them first"]
     assert admin.get(others.attributes["href"]).status_code == 200
     admin.get(link.attributes["href"])
-    check_made(admin.page)
-    check_light(admin.page)
+    check_markup(admin.page)
+    check_style_size(admin.page)
 
 
-def test_a_name_with_two_spaces_is_typed_as_it_is_shown(world: World, admin: Browser) -> None:
+def test_name_with_double_space_is_confirmed_as_displayed(world: World, admin: Browser) -> None:
     agent = world.agent("acme", "a  b", verbs("main"))
     path = f"/inboxes/{agent.id}/remove"
     admin.get(path)
@@ -60,25 +60,25 @@ def test_a_name_with_two_spaces_is_typed_as_it_is_shown(world: World, admin: Bro
     assert admin.answer.status_code == 303
 
 
-def test_it_takes_a_reason_and_its_name_and_then_nobody_can_send_to_it(
+def test_removal_needs_reason_and_name_and_blocks_publishing(
     world: World, alice: Caller, bob: Caller, admin: Browser
 ) -> None:
     (event,) = bob.publish(alice)
     path = f"/inboxes/{alice.id}/remove"
     admin.get(path)
     assert "Disabling it stops it as well" in admin.page.text
-    for why, typed, said in (
+    for why, typed, expected in (
         ("", "alice", "Say why"),
         ("x" * 301, "alice", "Say why"),
         ("replaced", "alic", "That is not its name"),
     ):
         admin.send(path, why=why, typed=typed)
         assert admin.answer.status_code == 422
-        assert said in admin.page.one("div", role="alert").text
+        assert expected in admin.page.one("div", role="alert").text
     assert alice.get("A/inbox").status_code == 200
     admin.send(path, why="replaced by alice-2", typed="alice")
     assert admin.answer.headers["Location"] == f"/inboxes/{alice.id}"
-    entry = audited(world)[-1]
+    entry = audit_entries(world)[-1]
     assert (entry.action, entry.target, entry.reason) == (
         "agent.remove",
         alice.id,
@@ -89,17 +89,17 @@ def test_it_takes_a_reason_and_its_name_and_then_nobody_can_send_to_it(
     assert admin.get(f"/events/{event['event_id']}").status_code == 200
     assert "pending" in admin.page.one("h1").text
     more = {"recipients": [alice.id], "project": "main", "type": "t", "payload": {}}
-    wait_until(  # a process may go for half a second by a recipient that it has just found
+    wait_until(  # A process caches a recipient for half a second.
         lambda: bob.post("events", more).json.get("type") == "/problems/recipient-refused",
         "nobody can send to it",
     )
     assert admin.get(path).status_code == 404
     form = {"csrf": admin.token(), "why": "again", "typed": "alice"}
     admin.post(path, form)
-    assert len([one for one in audited(world) if one.action == "agent.remove"]) == 1
+    assert len([item for item in audit_entries(world) if item.action == "agent.remove"]) == 1
 
 
-def test_wu_039_anothers_agent_is_as_one_that_never_was_and_an_operator_removes_none(
+def test_wu_039_removal_is_denied_to_other_tenants_and_operators(
     world: World, alice: Caller, admin: Browser
 ) -> None:
     world.tenant("rival", "main")

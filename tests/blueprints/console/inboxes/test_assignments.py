@@ -1,4 +1,4 @@
-"""Assignments in the console: those that nobody has first, one with its decisions, and calling it off."""
+"""Test listing, viewing and cancelling assignments in the console."""
 
 from __future__ import annotations
 
@@ -7,72 +7,74 @@ import pytest
 from restante.notifications.presence import write_presence
 from restante.permissions.roles import Role
 from restante.storage.ids import Prefix, decode_id
-from tests.blueprints.console.support.browser import Browser, audited, signed_in
-from tests.blueprints.console.support.html_checks import check_light, check_made
+from tests.blueprints.console.support.browser import Browser, audit_entries, signed_in
+from tests.blueprints.console.support.html_checks import check_markup, check_style_size
 from tests.blueprints.support.assignments import assign, read, settle
 from tests.blueprints.support.world import Caller, World, unknown_id
 
 
-def listed(browser: Browser, path: str = "/assignments") -> list[str]:
-    """The assignments of a page, as they stand there."""
+def list_assignment_ids(browser: Browser, path: str = "/assignments") -> list[str]:
+    """Open a list page and return its assignment IDs in order."""
     assert browser.get(path).status_code == 200
-    return [one.all("a")[0].attributes["href"][13:] for one in browser.page.all("th", scope="row")]
+    return [
+        item.all("a")[0].attributes["href"][13:] for item in browser.page.all("th", scope="row")
+    ]
 
 
-def test_what_nobody_has_comes_first_and_is_counted(
+def test_unassigned_work_is_listed_first_and_counted(
     world: World, alice: Caller, bob: Caller
 ) -> None:
     browser = signed_in(world)
-    assert listed(browser) == []
+    assert list_assignment_ids(browser) == []
     assert "No assignments yet" in browser.page.text
     done = assign(bob, alice)["assignment_id"]
     settle(alice, "ack")
     nobody = assign(bob, capability="none")["assignment_id"]
     runs = [assign(bob, alice)["assignment_id"] for _ in range(2)]
-    assert listed(browser) == [nobody, *runs[::-1], done]
+    assert list_assignment_ids(browser) == [nobody, *runs[::-1], done]
     (number,) = browser.page.all("b", **{"class": "assignments"})
     assert number.text == "1 that nobody has"
-    answer = browser.get("/search", query_string={"q": done})
-    assert answer.headers["Location"] == f"/assignments/{done}"
-    assert listed(browser, "/assignments?state=completed") == [done]
-    assert listed(browser, "/assignments?agent=alice&state=assigned") == runs[::-1]
-    assert listed(browser, "/assignments?agent=bob") == []
+    response = browser.get("/search", query_string={"q": done})
+    assert response.headers["Location"] == f"/assignments/{done}"
+    assert list_assignment_ids(browser, "/assignments?state=completed") == [done]
+    assert list_assignment_ids(browser, "/assignments?agent=alice&state=assigned") == runs[::-1]
+    assert list_assignment_ids(browser, "/assignments?agent=bob") == []
     browser.get("/overview")
     assert "1 assignment nobody has taken" in browser.page.text
     assert browser.get("/assignments?page=forged").status_code == 404
 
 
-def test_a_list_goes_on_from_one_state_to_the_next(
+def test_pagination_continues_across_states(world: World, alice: Caller, bob: Caller) -> None:
+    ids = [assign(bob, alice)["assignment_id"] for _ in range(20)]
+    ids += [assign(bob, capability="none")["assignment_id"] for _ in range(10)]
+    browser = signed_in(world)
+    seen = list_assignment_ids(browser)
+    seen += list_assignment_ids(browser, browser.page.one("a", rel="next").attributes["href"])
+    assert seen == ids[::-1]
+
+
+def test_detail_shows_candidates_and_why_they_were_skipped(
     world: World, alice: Caller, bob: Caller
 ) -> None:
-    made = [assign(bob, alice)["assignment_id"] for _ in range(20)]
-    made += [assign(bob, capability="none")["assignment_id"] for _ in range(10)]
-    browser = signed_in(world)
-    seen = listed(browser)
-    seen += listed(browser, browser.page.one("a", rel="next").attributes["href"])
-    assert seen == made[::-1]
-
-
-def test_one_tells_whom_it_considered_and_why_not(world: World, alice: Caller, bob: Caller) -> None:
     boss = world.service("acme", "boss", ["tenant:agents:write"])
     assert boss.post(f"admin/agents/{bob.id}/pause").status_code == 200
-    made = assign(bob, bob, alice, max_candidates=1)
+    assignment = assign(bob, bob, alice, max_candidates=1)
     browser = signed_in(world)
-    browser.get(f"/assignments/{made['assignment_id']}")
+    browser.get(f"/assignments/{assignment['assignment_id']}")
     rows = [[c.text for c in row.all("th") + row.all("td")] for row in browser.page.all("tr")[1:]]
     assert [(row[0], row[3]) for row in rows] == [("bob", "is paused"), ("alice chosen", "nothing")]
     assert "alice has it in its inbox and is away. Nothing passes it on" in browser.page.text
-    check_made(browser.page)
-    check_light(browser.page)
+    check_markup(browser.page)
+    check_style_size(browser.page)
     settle(alice, "reject", reason="not mine")
-    browser.get(f"/assignments/{made['assignment_id']}")
+    browser.get(f"/assignments/{assignment['assignment_id']}")
     assert "Nobody has it: 1 candidate failed, as many as may try." in browser.page.text
     (event,) = [a for a in browser.page.all("a") if a.text == "Open its last event"]
     assert browser.get(event.attributes["href"]).status_code == 200
     assert "quarantined" in browser.page.one("h1").text
 
 
-def test_what_an_away_agent_will_pass_on_is_no_warning(
+def test_away_warning_needs_absent_agent_and_no_unread_timeout(
     world: World, alice: Caller, bob: Caller
 ) -> None:
     goes_on = assign(bob, alice, unread_timeout_seconds=300)["assignment_id"]
@@ -89,7 +91,7 @@ def test_what_an_away_agent_will_pass_on_is_no_warning(
     assert "Nothing passes it on" not in browser.page.text
 
 
-def test_what_nobody_has_leads_to_reassigning_it(world: World, alice: Caller, bob: Caller) -> None:
+def test_unassigned_work_links_to_reassign(world: World, alice: Caller, bob: Caller) -> None:
     path = f"/assignments/{assign(bob, capability='none')['assignment_id']}/reassign"
     assign(bob, alice)
     browser = signed_in(world)
@@ -98,20 +100,20 @@ def test_what_nobody_has_leads_to_reassigning_it(world: World, alice: Caller, bo
     assert link.attributes["href"] == path
 
 
-def test_it_is_called_off_with_a_reason(world: World, alice: Caller, bob: Caller) -> None:
-    made = assign(bob, alice)
-    path = f"/assignments/{made['assignment_id']}"
+def test_cancel_requires_a_reason_and_is_audited(world: World, alice: Caller, bob: Caller) -> None:
+    assignment = assign(bob, alice)
+    path = f"/assignments/{assignment['assignment_id']}"
     browser = signed_in(world)
     browser.get(path)
     browser.send(f"{path}/cancel", why=" ")
-    assert (browser.answer.status_code, read(bob, made)["state"]) == (422, "assigned")
+    assert (browser.answer.status_code, read(bob, assignment)["state"]) == (422, "assigned")
     browser.send(f"{path}/cancel", why="ordered twice")
     assert browser.answer.headers["Location"] == path
-    assert (read(bob, made)["state"], alice.claim()) == ("cancelled", [])
-    entry = audited(world)[-1]
+    assert (read(bob, assignment)["state"], alice.claim()) == ("cancelled", [])
+    entry = audit_entries(world)[-1]
     assert (entry.action, entry.target, entry.reason) == (
         "event.cancel",
-        made["assignment_id"],
+        assignment["assignment_id"],
         "ordered twice",
     )
     browser.get(path)
@@ -121,10 +123,12 @@ def test_it_is_called_off_with_a_reason(world: World, alice: Caller, bob: Caller
     assert "It has ended meanwhile" in browser.page.text
 
 
-def test_who_holds_it_is_asked_to_stop(world: World, alice: Caller, bob: Caller) -> None:
-    made = assign(bob, alice)
+def test_cancelling_claimed_work_asks_the_agent_to_stop(
+    world: World, alice: Caller, bob: Caller
+) -> None:
+    assignment = assign(bob, alice)
     (event,) = alice.claim()
-    path = f"/assignments/{made['assignment_id']}"
+    path = f"/assignments/{assignment['assignment_id']}"
     browser = signed_in(world)
     browser.get(path)
     assert "its ack wins" in browser.page.text
@@ -138,17 +142,19 @@ def test_who_holds_it_is_asked_to_stop(world: World, alice: Caller, bob: Caller)
 
 
 @pytest.mark.parametrize("role", [Role.OPERATOR, Role.TENANT_ADMIN])
-def test_wu_039_assignments_of_others_are_as_those_that_never_were(
+def test_wu_039_assignments_of_other_tenants_return_404(
     world: World, alice: Caller, bob: Caller, role: Role
 ) -> None:
-    made = assign(bob, alice)["assignment_id"]
+    assignment_id = assign(bob, alice)["assignment_id"]
     nobody = assign(bob, capability="none")["assignment_id"]
     world.tenant("rival", "main")
     rival = signed_in(world, tenant="rival", email="r@example.com", role=role)
-    assert listed(rival) == listed(rival, "/assignments?agent=alice") == []
+    assert (
+        list_assignment_ids(rival) == list_assignment_ids(rival, "/assignments?agent=alice") == []
+    )
     assert rival.page.all("b", **{"class": "assignments"}) == []
     form = {"csrf": rival.token(), "why": "theirs"}
-    for named in (made, nobody, unknown_id("asg"), "x"):
+    for named in (assignment_id, nobody, unknown_id("asg"), "x"):
         assert rival.get("/search", query_string={"q": named}).status_code == 404
         assert rival.get(f"/assignments/{named}").status_code == 404
         assert rival.post(f"/assignments/{named}/cancel", form).status_code == 404

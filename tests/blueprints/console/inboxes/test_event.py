@@ -1,4 +1,4 @@
-"""One event in the console: its story, its payload when asked for, its correction; and search."""
+"""Test an event's page (timeline, payload, amend, republish) and search."""
 
 from __future__ import annotations
 
@@ -7,24 +7,24 @@ import pytest
 from blueprints.console.json_format import MAX_DISPLAY_BYTES, format_json
 from blueprints.console.quarantine.amend import validate_json
 from restante.permissions.roles import Role
-from tests.blueprints.admin.test_quarantine import poison, work_off
-from tests.blueprints.console.support.browser import actions, audited, signed_in
+from tests.blueprints.admin.test_quarantine import quarantine_events, run_triage_jobs
+from tests.blueprints.console.support.browser import actions, audit_entries, signed_in
 from tests.blueprints.console.support.html import parse
-from tests.blueprints.console.support.html_checks import check_light, check_made
+from tests.blueprints.console.support.html_checks import check_markup, check_style_size
 from tests.blueprints.console.test_escaping import ATTACKS, skeleton
 from tests.blueprints.support.resources import expire_by_retention
 from tests.blueprints.support.world import Caller, World, unknown_id, verbs
 
 
-def test_what_happened_is_told_and_the_payload_only_when_asked(
+def test_timeline_is_shown_and_payload_only_on_request(
     world: World, alice: Caller, bob: Caller
 ) -> None:
-    (event,) = poison(alice, bob, "not for me")
+    (event,) = quarantine_events(alice, bob, "not for me")
     browser = signed_in(world)
     browser.get(f"/events/{event}")
     page = browser.page
-    told = [li.one("strong").text for li in page.one("ol", **{"class": "timeline"}).all("li")]
-    assert told == [
+    actual = [li.one("strong").text for li in page.one("ol", **{"class": "timeline"}).all("li")]
+    assert actual == [
         "Published",
         "Claimed for the first time",
         "Rejected by its agent",
@@ -36,17 +36,17 @@ def test_what_happened_is_told_and_the_payload_only_when_asked(
     browser.send(f"/events/{event}/payload#payload")
     assert browser.answer.status_code == 200
     assert browser.page.one("pre").raw == '{\n  "n": 1\n}'
-    entry = audited(world)[-1]
+    entry = audit_entries(world)[-1]
     assert (entry.action, entry.target) == ("payload.read", event)
-    answer = browser.get(f"/events/{event}/payload")  # Back, or the address alone
-    assert (answer.status_code, answer.headers["Location"]) == (303, f"/events/{event}")
-    assert audited(world)[-1] == entry
+    response = browser.get(f"/events/{event}/payload")  # The Back button, or a pasted URL.
+    assert (response.status_code, response.headers["Location"]) == (303, f"/events/{event}")
+    assert audit_entries(world)[-1] == entry
 
 
-def test_who_holds_an_event_is_told_and_for_how_long(
+def test_claimed_event_shows_holder_and_remaining_lease(
     world: World, alice: Caller, bob: Caller
 ) -> None:
-    """Its agent where the consumer has no name; what cancelling does has an address of its own."""
+    """The agent's name is used when the consumer has none."""
     ids = [bob.publish(alice)[0]["event_id"] for _ in range(2)]
     alice.claim(limit=1, lease_seconds=600)
     browser = signed_in(world)
@@ -56,27 +56,27 @@ def test_who_holds_an_event_is_told_and_for_how_long(
     assert "Held by alice, for another" in browser.page.one("section", id="facts").text
     assert "open" not in browser.page.one("details", **{"class": "confirm"}).attributes
     browser.get(f"/events/{ids[0]}/cancel")
-    asked = browser.page.one("details", **{"class": "confirm"})
-    assert "open" in asked.attributes
-    assert "alice works on it: it is asked to stop" in asked.text
+    confirmation = browser.page.one("details", **{"class": "confirm"})
+    assert "open" in confirmation.attributes
+    assert "alice works on it: it is asked to stop" in confirmation.text
     browser.get(f"/events/{ids[1]}/cancel")
     assert "Nobody will work on it" in browser.page.one("details", **{"class": "confirm"}).text
     assert "Held by" not in browser.page.text
 
 
-def test_the_payload_is_had_as_a_file(world: World, alice: Caller, bob: Caller) -> None:
+def test_payload_can_be_downloaded(world: World, alice: Caller, bob: Caller) -> None:
     (event,) = bob.publish(alice, payload={"type": 'x"\r\nHX-Redirect: //evil.example', "é": 1})
     browser = signed_in(world)
     browser.get(f"/events/{event['event_id']}")
-    answer = browser.send(f"/events/{event['event_id']}/raw")
-    assert answer.headers["Content-Disposition"] == (
+    response = browser.send(f"/events/{event['event_id']}/raw")
+    assert response.headers["Content-Disposition"] == (
         f'attachment; filename="{event["event_id"]}.json"'
     )
-    assert answer.mimetype == "application/json"
-    assert answer.headers["Cache-Control"] == "no-store"
-    assert not [value for _, value in answer.headers if "evil" in value]
-    assert answer.get_json()["é"] == 1
-    assert audited(world)[-1].action == "payload.read"
+    assert response.mimetype == "application/json"
+    assert response.headers["Cache-Control"] == "no-store"
+    assert not [value for _, value in response.headers if "evil" in value]
+    assert response.get_json()["é"] == 1
+    assert audit_entries(world)[-1].action == "payload.read"
 
 
 def test_a_completed_event_has_no_payload(world: World, alice: Caller, bob: Caller) -> None:
@@ -91,15 +91,17 @@ def test_a_completed_event_has_no_payload(world: World, alice: Caller, bob: Call
     assert browser.post(f"/events/{event['event_id']}/raw", form).status_code == 404
 
 
-def test_an_event_is_amended_in_steps(world: World, alice: Caller, bob: Caller) -> None:
-    (event,) = poison(alice, bob, "x")
+def test_amend_validates_previews_and_creates_a_correction(
+    world: World, alice: Caller, bob: Caller
+) -> None:
+    (event,) = quarantine_events(alice, bob, "x")
     browser = signed_in(world)
     path = f"/events/{event}/amend"
     browser.get(f"/events/{event}")
-    check_light(browser.page)
-    check_made(browser.page)
+    check_style_size(browser.page)
+    check_markup(browser.page)
     browser.send(path)
-    check_light(browser.page)
+    check_style_size(browser.page)
     assert browser.page.form(path)["payload"] == '{\n  "n": 1\n}'
     browser.send(path, step="check", payload='{\r\n  "n": 2,\r\n}')
     assert browser.answer.status_code == 422
@@ -113,13 +115,13 @@ def test_an_event_is_amended_in_steps(world: World, alice: Caller, bob: Caller) 
     form = {**browser.page.form(path), "step": "go", "why": "a slip of the producer"}
     job = browser.post(path, form).headers["Location"]
     assert job.startswith("/quarantine/jobs/job_")
-    work_off(world)
+    run_triage_jobs(world)
     assert browser.post(path, form).headers["Location"] == job
-    (made,) = alice.claim()
-    assert (made["payload"], made["corrects"]) == ({"n": 2}, event)
+    (claimed,) = alice.claim()
+    assert (claimed["payload"], claimed["corrects"]) == ({"n": 2}, event)
     browser.get(f"/events/{event}")
     assert "A corrected event took its place" in browser.page.text
-    correction = f"/events/{made['event_id']}"
+    correction = f"/events/{claimed['event_id']}"
     assert correction in [a.attributes["href"] for a in browser.page.all("a")]
     browser.get(correction)
     assert f"/events/{event}" in [a.attributes["href"] for a in browser.page.all("a")]
@@ -140,7 +142,7 @@ def test_an_event_is_amended_in_steps(world: World, alice: Caller, bob: Caller) 
         ('{"a"\n 1}', "Line 2, column 2"),
     ],
 )
-def test_what_is_no_payload_is_said_with_its_place(text: str, said: str) -> None:
+def test_invalid_payload_error_names_the_problem(text: str, said: str) -> None:
     assert said in str(validate_json(text, max_bytes=262_144))
 
 
@@ -150,9 +152,7 @@ def test_numbers_are_shown_as_they_were_received() -> None:
     assert format_json(b"\xff") == "\\xff"
 
 
-def test_wu_030_a_large_payload_is_cut_on_the_page(
-    world: World, alice: Caller, bob: Caller
-) -> None:
+def test_wu_030_large_payload_is_truncated(world: World, alice: Caller, bob: Caller) -> None:
     (event,) = bob.publish(alice, payload={"type": "large", "text": "<&" * 100_000})
     browser = signed_in(world)
     browser.get(f"/events/{event['event_id']}")
@@ -164,18 +164,18 @@ def test_wu_030_a_large_payload_is_cut_on_the_page(
 
 
 @pytest.mark.parametrize("attack", ATTACKS)
-def test_wu_027_markup_of_events_is_text(world: World, attack: str) -> None:
-    """Type, payload, correlation, ordering key, error: the same elements as with harmless text."""
+def test_wu_027_event_fields_are_escaped(world: World, attack: str) -> None:
+    """Hostile and harmless field values must produce the same elements."""
     shapes = []
     for name, text in (("harmless", "harmless"), ("hostile", attack)):
         agent = world.agent("acme", name, verbs("main"))
-        said = {
+        fields = {
             "type": text[:100],
             "payload": {"type": text[:100], "note": text},
             "correlation_id": f"{name}{text}"[:128],
             "ordering_key": text,
         }
-        (event,) = agent.publish(agent, **said)
+        (event,) = agent.publish(agent, **fields)
         (held,) = agent.claim()
         error = {"claim_generation": held["claim_generation"], "reason": text}
         agent.post(f"A/inbox/{event['event_id']}/reject", error)
@@ -188,7 +188,7 @@ def test_wu_027_markup_of_events_is_text(world: World, attack: str) -> None:
         shown.append(browser.page)
         browser.send(f"{pages[0]}/amend")
         shown.append(browser.page)
-        browser.get("/search", query_string={"q": said["correlation_id"]})
+        browser.get("/search", query_string={"q": fields["correlation_id"]})
         assert browser.answer.status_code == 200
         shown.append(browser.page)
         shapes.append([skeleton(page) for page in shown])
@@ -197,10 +197,10 @@ def test_wu_027_markup_of_events_is_text(world: World, attack: str) -> None:
     assert shapes[0] == shapes[1]
 
 
-def test_wu_039_events_of_others_are_as_those_that_never_were(
+def test_wu_039_events_of_other_tenants_return_404(
     world: World, alice: Caller, bob: Caller
 ) -> None:
-    (event,) = poison(alice, bob, "x")
+    (event,) = quarantine_events(alice, bob, "x")
     world.tenant("rival", "main")
     rival = signed_in(world, tenant="rival", email="r@example.com", role=Role.TENANT_ADMIN)
     for named in (event, unknown_id("evt"), "evt_x", "x"):
@@ -215,7 +215,7 @@ def test_wu_039_events_of_others_are_as_those_that_never_were(
     assert alice.get(f"A/inbox/{event}").json["status"] == "quarantined"
 
 
-def test_search_leads_to_what_is_named_exactly(world: World, alice: Caller, bob: Caller) -> None:
+def test_search_finds_exact_matches_only(world: World, alice: Caller, bob: Caller) -> None:
     (event,) = bob.publish(alice, correlation_id="order 7")
     browser = signed_in(world)
     for q, path in (
@@ -223,29 +223,29 @@ def test_search_leads_to_what_is_named_exactly(world: World, alice: Caller, bob:
         (f" {alice.id} ", f"/inboxes/{alice.id}"),
         ("alice", f"/inboxes/{alice.id}"),
     ):
-        answer = browser.get("/search", query_string={"q": q})
-        assert (answer.status_code, answer.headers.get("Location")) == (303, path)
+        response = browser.get("/search", query_string={"q": q})
+        assert (response.status_code, response.headers.get("Location")) == (303, path)
     browser.get("/search", query_string={"q": "order 7"})
     assert f"/events/{event['event_id']}" in [a.attributes["href"] for a in browser.page.all("a")]
     assert browser.get("/search", query_string={"q": "order"}).status_code == 404
     assert browser.get("/search").status_code == 200
 
 
-def test_a_long_thread_goes_on_elsewhere(world: World, alice: Caller, bob: Caller) -> None:
+def test_long_thread_links_to_the_full_list(world: World, alice: Caller, bob: Caller) -> None:
     for _ in range(21):
         (event,) = bob.publish(alice, correlation_id="order 7")
     browser = signed_in(world)
     browser.get(f"/events/{event['event_id']}")
     assert "Thread 20+ events" in browser.page.text
-    (more,) = [one for one in browser.page.all("a") if one.text == "more of the thread"]
+    (more,) = [item for item in browser.page.all("a") if item.text == "more of the thread"]
     browser.get(more.attributes["href"])
     assert "21 events, in the order of their making" in browser.page.text
 
 
-def test_amend_page_says_when_the_diff_is_coarse_and_never_diffs_refused_text(
+def test_amend_marks_coarse_diff_and_skips_invalid_json(
     world: World, alice: Caller, bob: Caller
 ) -> None:
-    (event,) = poison(alice, bob, "x")
+    (event,) = quarantine_events(alice, bob, "x")
     browser = signed_in(world)
     path = f"/events/{event}/amend"
     browser.get(f"/events/{event}")

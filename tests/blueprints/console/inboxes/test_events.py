@@ -1,36 +1,36 @@
-"""All events of a tenant in the console, by inbox, type, state and time; and what was unread for too long."""
+"""Test the tenant-wide event list and the list of overdue unread events."""
 
 from __future__ import annotations
 
-from restante.accounts.projects import policies
+from restante.accounts.projects import load_escalation_policies
 from restante.inbox.escalation import escalate
 from restante.permissions.roles import Role
 from restante.reporting import events
 from restante.storage.ids import Prefix, decode_id
-from tests.blueprints.admin.test_quarantine import poison
+from tests.blueprints.admin.test_quarantine import quarantine_events
 from tests.blueprints.console.support.browser import Browser, signed_in
 from tests.blueprints.support.world import Caller, World, verbs
 
 
-def shown(browser: Browser, path: str = "/events") -> list[str]:
-    """The events of a page, as they stand there."""
+def list_event_ids(browser: Browser, path: str = "/events") -> list[str]:
+    """Open a list page and return its event IDs in order."""
     assert browser.get(path).status_code == 200
-    return [one.all("a")[0].attributes["href"][8:] for one in browser.page.all("th", scope="row")]
+    return [item.all("a")[0].attributes["href"][8:] for item in browser.page.all("th", scope="row")]
 
 
-def test_the_newest_of_all_inboxes_come_first_and_are_narrowed(
+def test_events_are_listed_newest_first_and_filtered(
     world: World, alice: Caller, bob: Caller
 ) -> None:
     browser = signed_in(world)
-    assert shown(browser) == []
+    assert list_event_ids(browser) == []
     assert "No events yet" in browser.page.text
-    (bad,) = poison(alice, bob, "x")
+    (bad,) = quarantine_events(alice, bob, "x")
     (second,) = (e["event_id"] for e in bob.publish(bob, type="order.made"))
     world.pass_time(7200)
     third = bob.publish(alice, type="order.made", project="main")[0]["event_id"]
     bob.publish(alice, delay_seconds=600)
     browser = signed_in(world, email="b@example.com")
-    assert shown(browser) == [third, second, bad]
+    assert list_event_ids(browser) == [third, second, bad]
     for query, expected in (
         ("inbox=alice", [third, bad]),
         ("type=order.made", [third, second]),
@@ -43,17 +43,17 @@ def test_the_newest_of_all_inboxes_come_first_and_are_narrowed(
         ("type=order", []),
         ("since=2020-01-01", [third, second, bad]),
     ):
-        assert shown(browser, f"/events?{query}") == expected, query
+        assert list_event_ids(browser, f"/events?{query}") == expected, query
     for query in ("state=nonsense", "hours=5", "since=2026-13-45"):
-        assert shown(browser, f"/events?{query}") == [], query
+        assert list_event_ids(browser, f"/events?{query}") == [], query
         name = query.partition("=")[0].capitalize()
         assert browser.page.one("div", role="alert").text.startswith(f"{name}: ")
 
 
-def test_a_long_value_is_cut_and_stands_whole_in_its_title(
+def test_long_type_is_truncated_with_full_text_in_title(
     world: World, alice: Caller, bob: Caller
 ) -> None:
-    """The same in every list of events; what was not tried yet says so alike."""
+    """Both event lists truncate in the same way."""
     type_ = "t" * 128
     bob.publish(alice, type=type_)
     browser = signed_in(world)
@@ -63,65 +63,61 @@ def test_a_long_value_is_cut_and_stands_whole_in_its_title(
         assert (cell.attributes["class"], cell.attributes["title"]) == ("truncate", type_), path
 
 
-def test_it_goes_on_where_it_ended_whatever_arrives(
-    world: World, alice: Caller, bob: Caller
-) -> None:
+def test_pagination_is_stable_when_events_arrive(world: World, alice: Caller, bob: Caller) -> None:
     ids = [bob.publish(who)[0]["event_id"] for _ in range(15) for who in (alice, bob)]
     browser = signed_in(world)
-    seen = shown(browser, "/events?hours=24")
+    seen = list_event_ids(browser, "/events?hours=24")
     bob.publish(alice)
     world.pass_time(30)
-    seen += shown(browser, browser.page.one("a", rel="next").attributes["href"])
+    seen += list_event_ids(browser, browser.page.one("a", rel="next").attributes["href"])
     assert seen == ids[::-1]
     assert browser.page.all("a", rel="next") == []
     assert browser.get("/events?page=forged").status_code == 404
 
 
-def test_a_page_says_where_it_has_looked_at_enough(
+def test_page_reports_when_scan_limit_is_reached(
     world: World, alice: Caller, bob: Caller, monkeypatch
 ) -> None:
-    monkeypatch.setattr(events, "EXAMINED", 5)
+    monkeypatch.setattr(events, "SCAN_LIMIT", 5)
     for _ in range(12):
         bob.publish(alice)
     browser = signed_in(world)
-    assert len(shown(browser)) == 5
-    assert shown(browser, "/events?state=expired") == []
+    assert len(list_event_ids(browser)) == 5
+    assert list_event_ids(browser, "/events?state=expired") == []
     assert "None among" in browser.page.text
     (more,) = [a for a in browser.page.all("a") if a.text == "Look at older ones"]
-    assert shown(browser, more.attributes["href"]) == []
+    assert list_event_ids(browser, more.attributes["href"]) == []
 
 
-def test_wu_039_events_of_others_are_not_in_the_list(
-    world: World, alice: Caller, bob: Caller
-) -> None:
+def test_wu_039_list_excludes_other_tenants(world: World, alice: Caller, bob: Caller) -> None:
     bob.publish(alice)
     world.tenant("rival", "main")
     rival = signed_in(world, tenant="rival", email="r@example.com", role=Role.TENANT_ADMIN)
     mine = signed_in(world)
     for _ in range(26):
         bob.publish(alice)
-    shown(mine)
+    list_event_ids(mine)
     token = mine.page.one("a", rel="next").attributes["href"]
-    assert shown(rival) == shown(rival, "/events?inbox=alice") == []
+    assert list_event_ids(rival) == list_event_ids(rival, "/events?inbox=alice") == []
     assert rival.get(token).status_code == 404
-    assert shown(rival, "/events/unread") == []
+    assert list_event_ids(rival, "/events/unread") == []
 
 
-def test_what_nobody_reads_is_told_to_the_operators(
-    world: World, alice: Caller, bob: Caller
-) -> None:
+def test_overdue_unread_events_are_reported(world: World, alice: Caller, bob: Caller) -> None:
     boss = world.service("acme", "boss", ["tenant:agents:write"])
     wanted = {"unread_after_seconds": 60}
     assert boss.call("PATCH", "admin/projects/main", json=wanted).status_code == 200
     browser = signed_in(world)
-    assert shown(browser, "/events/unread") == []
+    assert list_event_ids(browser, "/events/unread") == []
     assert "Nothing was unread for too long" in browser.page.text
     (event,) = bob.publish(alice, type="<b>urgent</b>")
     world.pass_time(120)
     alice_id = decode_id(Prefix.AGENT, alice.id)
     assert alice_id is not None
-    world.house.database.run(lambda s: [escalate(s, policy, alice_id) for policy in policies(s)])
-    assert shown(browser, "/events/unread") == [event["event_id"]]
+    world.house.database.run(
+        lambda s: [escalate(s, policy, alice_id) for policy in load_escalation_policies(s)]
+    )
+    assert list_event_ids(browser, "/events/unread") == [event["event_id"]]
     assert "<b>urgent</b> pending alice main" in browser.page.text.replace("  ", " ")
     browser.get("/overview")
     assert "1 event unread for too long" in browser.page.text
@@ -131,14 +127,14 @@ def test_what_nobody_reads_is_told_to_the_operators(
     assert "unread for too long" not in browser.page.text
 
 
-def test_a_tenant_of_many_inboxes_is_told_that_there_are_others(world: World, monkeypatch) -> None:
-    monkeypatch.setattr(events, "INBOXES", 2)
+def test_list_reports_when_inbox_limit_is_reached(world: World, monkeypatch) -> None:
+    monkeypatch.setattr(events, "MAX_INBOXES", 2)
     agents = [world.agent("acme", f"a{n}", verbs("main")) for n in range(3)]
     ids = []
-    for one in agents:
-        ids += one.publish(one)
+    for item in agents:
+        ids += item.publish(item)
         world.pass_time(1)
     browser = signed_in(world)
-    assert shown(browser) == [event["event_id"] for event in ids[:0:-1]]
+    assert list_event_ids(browser) == [event["event_id"] for event in ids[:0:-1]]
     assert "Name an inbox" in browser.page.text
-    assert shown(browser, "/events?inbox=a0") == [ids[0]["event_id"]]
+    assert list_event_ids(browser, "/events?inbox=a0") == [ids[0]["event_id"]]

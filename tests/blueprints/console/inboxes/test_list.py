@@ -1,4 +1,4 @@
-"""Inboxes in the console: the table, one agent's page, and what an admin changes there."""
+"""Test the inbox list, an inbox's page, and pausing or disabling an agent."""
 
 from __future__ import annotations
 
@@ -7,52 +7,52 @@ import pytest
 from restante.operations.restore import restore_inboxes
 from restante.permissions.roles import Role
 from restante_server.jobs.schedule import READ_MARKS_JOB
-from restante_server.jobs.stats import Sampler
-from tests.blueprints.admin.test_quarantine import poison
+from restante_server.jobs.stats import SamplerJob
+from tests.blueprints.admin.test_quarantine import quarantine_events
 from tests.blueprints.console.support.browser import actions, signed_in
 from tests.blueprints.support.world import Caller, World, unknown_id, verbs
 
-ACTS = ("pause", "resume", "disable", "enable")
+ACTIONS = ("pause", "resume", "disable", "enable")
 
 
 def cells(browser, name: str) -> list[str]:
-    """The row of the table that begins with that name."""
-    rows = [[c.text for c in row.all("td")] for row in named(browser, name)]
+    """Return the cell texts of the named agent's row."""
+    rows = [[c.text for c in row.all("td")] for row in find_rows(browser, name)]
     assert len(rows) == 1
     return rows[0]
 
 
-def named(browser, name: str) -> list:
+def find_rows(browser, name: str) -> list:
     rows = browser.page.all("tr")
     return [row for row in rows if row.all("th", scope="row") and row.all("th")[0].text == name]
 
 
-def test_a_tenant_without_agents_is_told_how_to_make_one(world: World) -> None:
+def test_empty_list_shows_how_to_create_an_agent(world: World) -> None:
     browser = signed_in(world)
     browser.get("/inboxes")
     assert "No agents yet" in browser.page.text
     assert "restante agent create --tenant acme" in browser.page.text
 
 
-def test_inboxes_tell_what_waits(world: World, alice: Caller, bob: Caller) -> None:
-    poison(alice, bob, "x")
+def test_list_shows_counts_and_can_be_filtered(world: World, alice: Caller, bob: Caller) -> None:
+    quarantine_events(alice, bob, "x")
     for _ in range(3):
         bob.publish(alice)
     alice.claim(limit=1)
     browser = signed_in(world)
     browser.get("/inboxes")
     waiting = cells(browser, "alice")
-    assert waiting[0].split() == ["never", "came"], "the overview calls it away too"
-    assert cells(browser, "bob")[0] == "never seen", "nothing waits for it"
+    assert waiting[0].split() == ["never", "came"], "the overview also shows it as away"
+    assert cells(browser, "bob")[0] == "never seen", "it has no pending events"
     assert [waiting[n].split()[0] for n in (1, 4, 5)] == ["2", "1", "1"]
     assert cells(browser, "bob")[1].endswith("pending")
     browser.get("/inboxes?name=al")
-    assert (len(named(browser, "alice")), len(named(browser, "bob"))) == (1, 0)
+    assert (len(find_rows(browser, "alice")), len(find_rows(browser, "bob"))) == (1, 0)
     browser.get("/inboxes?name=zed")
     assert "No agent whose name begins with zed" in browser.page.text
     for none in ("?state=disabled", "?name=%25", "?name=_lice"):
         browser.get(f"/inboxes{none}")
-        assert named(browser, "alice") == [], none
+        assert find_rows(browser, "alice") == [], none
     assert browser.get("/inboxes?page=forged").status_code == 404
     browser.get("/inboxes?state=nonsense")
     assert "State: there is none like that" in browser.page.one("div", role="alert").text
@@ -62,75 +62,76 @@ def test_inboxes_tell_what_waits(world: World, alice: Caller, bob: Caller) -> No
         assert "State: there is none like that" in browser.page.text
 
 
-def test_inboxes_are_paged_by_name(world: World) -> None:
+def test_inboxes_are_paginated_by_name(world: World) -> None:
     for number in range(30):
         world.agent("acme", f"agent-{number:02}", verbs("main"))
     browser = signed_in(world)
     browser.get("/inboxes?name=agent-")
-    first = [one.text for one in browser.page.all("th", scope="row")]
+    first = [item.text for item in browser.page.all("th", scope="row")]
     browser.get(browser.page.one("a", rel="next").attributes["href"])
-    rest = [one.text for one in browser.page.all("th", scope="row")]
+    rest = [item.text for item in browser.page.all("th", scope="row")]
     assert first + rest == [f"agent-{number:02}" for number in range(30)]
 
 
-def heads(browser) -> dict[str, tuple[str | None, str]]:
-    """By the words of a head that orders: which way it does now, and where it leads."""
+def sort_headers(browser) -> dict[str, tuple[str | None, str]]:
+    """Return the sort direction and link of each sortable column, keyed by title."""
     found = browser.page.one("thead").all("th", scope="col")
     return {
-        one.all("a")[0].text.strip(" \u2193\u2191"): (
-            one.attributes.get("aria-sort"),
-            one.all("a")[0].attributes["href"],
+        item.all("a")[0].text.strip(" \u2193\u2191"): (
+            item.attributes.get("aria-sort"),
+            item.all("a")[0].attributes["href"],
         )
-        for one in found
-        if one.all("a")
+        for item in found
+        if item.all("a")
     }
 
 
 def names(browser) -> list[str]:
-    return [one.text for one in browser.page.all("th", scope="row")]
+    return [item.text for item in browser.page.all("th", scope="row")]
 
 
-def test_each_head_orders_and_turns_round_and_the_address_says_so(
-    world: World, alice: Caller, bob: Caller
-) -> None:
+def test_column_headers_sort_and_reverse_the_list(world: World, alice: Caller, bob: Caller) -> None:
     world.agent("acme", "carol", verbs("main"))
-    poison(bob, alice, "x")
+    quarantine_events(bob, alice, "x")
     alice.publish(bob)
-    Sampler(world.house.database).run_once()
+    SamplerJob(world.house.database).run_once()
     browser = signed_in(world)
     browser.get("/inboxes?state=active")
-    assert set(heads(browser)) == {
+    assert set(sort_headers(browser)) == {
         *("Agent", "Pending", "Oldest", "In flight", "Quarantined", "Last seen")
     }
-    assert heads(browser)["Pending"] == ("descending", "/inboxes?state=active&order=back")
+    assert sort_headers(browser)["Pending"] == ("descending", "/inboxes?state=active&order=back")
     assert names(browser) == ["bob", "alice", "carol"], "the fullest first"
-    browser.get(heads(browser)["Agent"][1])
-    assert heads(browser)["Agent"] == ("ascending", "/inboxes?state=active&sort=name&order=back")
+    browser.get(sort_headers(browser)["Agent"][1])
+    assert sort_headers(browser)["Agent"] == (
+        "ascending",
+        "/inboxes?state=active&sort=name&order=back",
+    )
     for title, falls in (
         ("Pending", "descending"),
         ("Oldest", "descending"),
         ("Quarantined", "descending"),
-        ("Last seen", "ascending"),  # carol never was
+        ("Last seen", "ascending"),  # carol has never been seen.
     ):
-        browser.get(heads(browser)[title][1])
-        assert {t: how for t, (how, _) in heads(browser).items() if how} == {title: falls}
+        browser.get(sort_headers(browser)[title][1])
+        assert {t: how for t, (how, _) in sort_headers(browser).items() if how} == {title: falls}
         assert names(browser)[0] == "bob" or title == "Last seen"
         assert names(browser)[-1] == "carol"
         assert browser.page.one("option", selected="", value="active")
-        browser.get(heads(browser)[title][1])
-        assert heads(browser)[title][0] != falls, title
-        browser.get(heads(browser)[title][1])
-        assert heads(browser)[title][0] == falls, title
+        browser.get(sort_headers(browser)[title][1])
+        assert sort_headers(browser)[title][0] != falls, title
+        browser.get(sort_headers(browser)[title][1])
+        assert sort_headers(browser)[title][0] == falls, title
     assert browser.get("/inboxes?sort=nonsense&order=nonsense").status_code == 200
     assert names(browser) == ["bob", "alice", "carol"]
 
 
-def test_pages_hold_under_an_order(world: World, bob: Caller) -> None:
+def test_pagination_keeps_the_sort_order(world: World, bob: Caller) -> None:
     agents = [world.agent("acme", f"agent-{n:02}", verbs("main")) for n in range(30)]
     for number, agent in enumerate(agents):
         for _ in range(number % 3):
             bob.publish(agent)
-    Sampler(world.house.database).run_once()
+    SamplerJob(world.house.database).run_once()
     browser = signed_in(world)
     browser.get("/inboxes?name=agent-&sort=pending")
     assert "a sample that is taken every 15 s" in browser.page.text
@@ -147,31 +148,27 @@ def test_pages_hold_under_an_order(world: World, bob: Caller) -> None:
     assert "in the order of the last sample, " in browser.page.text
 
 
-def test_a_day_of_each_inbox_is_a_small_line_that_says_what_it_shows(
-    world: World, alice: Caller, bob: Caller
-) -> None:
+def test_sparkline_has_an_accessible_summary(world: World, alice: Caller, bob: Caller) -> None:
     browser = signed_in(world)
     browser.get("/inboxes?sort=oldest")
     assert browser.page.all("svg", **{"class": "spark"}) == []
     assert "has not been taken yet" in browser.page.text
     for _ in range(2):
         alice.publish(bob)
-    Sampler(world.house.database).run_once()
+    SamplerJob(world.house.database).run_once()
     browser.get("/inboxes")
-    told = {
+    actual = {
         row.all("th")[0].text: row.one("svg", **{"class": "spark"}).attributes["aria-label"]
         for row in browser.page.one("tbody").all("tr")
     }
-    assert told == {
+    assert actual == {
         "alice": "At most 0 pending in 24 h, 0 at last",
         "bob": "At most 2 pending in 24 h, 2 at last",
     }
 
 
-def test_one_agents_page_shows_its_events_by_state(
-    world: World, alice: Caller, bob: Caller
-) -> None:
-    (bad,) = poison(alice, bob, "x")
+def test_inbox_page_filters_events_by_state(world: World, alice: Caller, bob: Caller) -> None:
+    (bad,) = quarantine_events(alice, bob, "x")
     (held,) = bob.publish(alice, priority=5)
     alice.claim(limit=1, consumer="laptop-a")
     (waits,) = bob.publish(alice, type="waits")
@@ -190,19 +187,21 @@ def test_one_agents_page_shows_its_events_by_state(
         ("cancelled", set()),
     ):
         browser.get(f"/inboxes/{alice.id}?state={state}")
-        links = {one.all("a")[0].attributes["href"] for one in browser.page.all("th", scope="row")}
+        links = {
+            item.all("a")[0].attributes["href"] for item in browser.page.all("th", scope="row")
+        }
         assert links == {f"/events/{event}" for event in expected}, state
     assert "laptop-a" in browser.page.text
     assert "main read, claim, publish, memory" in browser.page.text
 
 
-def test_what_a_restore_leaps_over_was_not_left_unread(
+def test_sequence_gap_from_restore_is_not_counted_as_unread(
     world: World, alice: Caller, bob: Caller
 ) -> None:
     for _ in range(3):
         bob.publish(alice)
     alice.get("A/inbox?limit=1")
-    READ_MARKS_JOB.bind(world.house.database, world.house.reads).run_once()
+    READ_MARKS_JOB.bind(world.house.database, world.house.read_marks).run_once()
     browser = signed_in(world)
     browser.get(f"/inboxes/{alice.id}")
     assert "Read to 1, 2 behind the head." in browser.page.one("section", id="read").text
@@ -217,14 +216,16 @@ def test_what_a_restore_leaps_over_was_not_left_unread(
 
 
 @pytest.mark.parametrize("state", ["pending", "scheduled"])
-def test_events_of_an_inbox_are_paged(world: World, alice: Caller, bob: Caller, state: str) -> None:
+def test_inbox_events_are_paginated(world: World, alice: Caller, bob: Caller, state: str) -> None:
     later = {"delay_seconds": 600} if state == "scheduled" else {}
     ids = [bob.publish(alice, priority=n % 3, **later)[0]["event_id"] for n in range(30)]
     browser = signed_in(world)
     browser.get(f"/inboxes/{alice.id}?state={state}")
     seen = []
     while True:
-        seen += [one.all("a")[0].attributes["href"] for one in browser.page.all("th", scope="row")]
+        seen += [
+            item.all("a")[0].attributes["href"] for item in browser.page.all("th", scope="row")
+        ]
         more = browser.page.all("a", rel="next")
         if not more:
             break
@@ -233,40 +234,38 @@ def test_events_of_an_inbox_are_paged(world: World, alice: Caller, bob: Caller, 
     assert set(seen) == {f"/events/{event}" for event in ids}
 
 
-def test_an_admin_pauses_and_disables_and_undoes_it(
+def test_admin_can_pause_resume_disable_and_enable(
     world: World, alice: Caller, bob: Caller
 ) -> None:
     browser = signed_in(world, role=Role.TENANT_ADMIN)
     path = f"/inboxes/{alice.id}"
     bob.publish(alice)
-    for act, action, said in (
+    for act, action, expected in (
         ("pause", "agent.pause", "It is paused. It keeps receiving."),
         ("resume", "agent.resume", "Pause inbox"),
         ("disable", "agent.disable", "It is disabled."),
         ("enable", "agent.enable", "Disable this agent"),
     ):
         browser.get(path)
-        answer = browser.send(f"{path}/{act}")
-        assert (answer.status_code, answer.headers["Location"]) == (303, f"{path}#acts")
+        response = browser.send(f"{path}/{act}")
+        assert (response.status_code, response.headers["Location"]) == (303, f"{path}#acts")
         assert actions(world)[-1] == (action, "done")
         browser.get(path)
-        assert said in browser.page.text, act
+        assert expected in browser.page.text, act
     assert len(alice.claim()) == 1
 
 
-def test_wu_038_an_operator_is_not_shown_what_he_may_not_do_and_is_refused(
-    world: World, alice: Caller
-) -> None:
+def test_wu_038_operator_cannot_pause_or_disable(world: World, alice: Caller) -> None:
     browser = signed_in(world)
     browser.get(f"/inboxes/{alice.id}")
     assert not [b for b in browser.page.buttons() if b.startswith(("Pause", "Disable"))]
     form = {"csrf": browser.token()}
-    for act in ACTS:
+    for act in ACTIONS:
         assert browser.post(f"/inboxes/{alice.id}/{act}", form).status_code == 403, act
     assert not [a for a, _ in actions(world) if a.startswith("agent.") and a != "agent.create"]
 
 
-def test_wu_039_inboxes_of_others_are_as_those_that_never_were(world: World, alice: Caller) -> None:
+def test_wu_039_inboxes_of_other_tenants_return_404(world: World, alice: Caller) -> None:
     world.tenant("rival", "main")
     service = world.service("acme", "ci", ["tenant:events:publish"])
     rival = signed_in(world, tenant="rival", email="r@example.com", role=Role.TENANT_ADMIN)
@@ -274,7 +273,7 @@ def test_wu_039_inboxes_of_others_are_as_those_that_never_were(world: World, ali
     for named_id in (alice.id, unknown_id("agt"), service.id, "x"):
         assert rival.get(f"/inboxes/{named_id}").status_code == 404
         assert rival.heading == "There is nothing here"
-        for act in ACTS:
+        for act in ACTIONS:
             assert rival.post(f"/inboxes/{named_id}/{act}", form).status_code == 404
     rival.get("/inboxes")
     assert "alice" not in rival.page.text

@@ -1,61 +1,64 @@
-"""What a tenant has redacted is kept from its operators on every page; and other parts of an event's page."""
+"""Test redaction on console pages, and cancelling and displaying an event."""
 
 from __future__ import annotations
 
 from restante.permissions.roles import Role
-from tests.blueprints.admin.test_quarantine import poison
+from tests.blueprints.admin.test_quarantine import quarantine_events
 from tests.blueprints.console.support.browser import Browser, actions, signed_in
 from tests.blueprints.support.world import Caller, World, unknown_id
 
 IBAN = "DE02120300000000202051"
 
 
-def redacted(world: World, *paths: str) -> None:
+def set_redacted_paths(world: World, *paths: str) -> None:
     boss = world.service("acme", "boss", ["tenant:agents:write"])
-    answer = boss.call("PATCH", "admin/tenant", json={"redacted_paths": list(paths)})
-    assert (answer.status_code, answer.json["redacted_paths"]) == (200, sorted(paths))
+    response = boss.call("PATCH", "admin/tenant", json={"redacted_paths": list(paths)})
+    assert (response.status_code, response.json["redacted_paths"]) == (200, sorted(paths))
 
 
-def opened(browser: Browser, event_id: str) -> Browser:
+def open_payload(browser: Browser, event_id: str) -> Browser:
     browser.get(f"/events/{event_id}")
     browser.send(f"/events/{event_id}/payload#payload")
     assert browser.answer.status_code == 200
     return browser
 
 
-def test_an_operator_sees_the_rule_where_the_value_was(
+def test_redacted_values_are_hidden_from_operators_only(
     world: World, alice: Caller, bob: Caller
 ) -> None:
-    redacted(world, "/customer/iban", "/lines/*/price")
+    set_redacted_paths(world, "/customer/iban", "/lines/*/price")
     payload = {"customer": {"id": 7, "iban": IBAN}, "lines": [{"price": 41}, {"price": [42, {}]}]}
     (event,) = bob.publish(alice, payload=payload)
-    browser = opened(signed_in(world), event["event_id"])
+    browser = open_payload(signed_in(world), event["event_id"])
     assert IBAN not in browser.answer.text
-    chips = [one.attributes["title"] for one in browser.page.all("span", **{"class": "redacted"})]
+    chips = [item.attributes["title"] for item in browser.page.all("span", **{"class": "redacted"})]
     assert chips == ["/customer/iban", "/lines/*/price", "/lines/*/price"]
     assert '"id": 7' in browser.page.one("pre").raw
     assert "42" not in browser.page.one("pre").raw
     assert "Download" not in browser.page.buttons()
     form = {"csrf": browser.token()}
-    answer = browser.post(f"/events/{event['event_id']}/raw", form)
-    assert (answer.status_code, IBAN in answer.text) == (403, False)
+    response = browser.post(f"/events/{event['event_id']}/raw", form)
+    assert (response.status_code, IBAN in response.text) == (403, False)
     assert actions(world)[-1] == ("request.refuse", "refused")
-    admin = opened(
+    admin = open_payload(
         signed_in(world, role=Role.TENANT_ADMIN, email="a@example.com"), event["event_id"]
     )
     assert IBAN in admin.page.one("pre").raw
     assert "Download" in admin.page.buttons()
 
 
-def test_neither_an_editor_nor_a_result_shows_it(world: World, alice: Caller, bob: Caller) -> None:
-    redacted(world, "/n")
-    (event,) = poison(alice, bob, "x")
+def test_redaction_blocks_amend_and_hides_results(world: World, alice: Caller, bob: Caller) -> None:
+    set_redacted_paths(world, "/n")
+    (event,) = quarantine_events(alice, bob, "x")
     browser = signed_in(world)
     browser.get(f"/events/{event}")
-    assert not [one for one in browser.page.buttons() if one.startswith("Amend")]
+    assert not [item for item in browser.page.buttons() if item.startswith("Amend")]
     form = {"csrf": browser.token(), "step": "check", "payload": "{}"}
-    answer = browser.post(f"/events/{event}/amend", form)
-    assert (answer.status_code, "You need the role tenant admin to" in answer.text) == (403, True)
+    response = browser.post(f"/events/{event}/amend", form)
+    assert (response.status_code, "You need the role tenant admin to" in response.text) == (
+        403,
+        True,
+    )
     assert actions(world)[-1] == ("request.refuse", "refused")
     (done,) = bob.publish(alice)
     (held,) = alice.claim()
@@ -63,33 +66,35 @@ def test_neither_an_editor_nor_a_result_shows_it(world: World, alice: Caller, bo
     assert alice.post(f"A/inbox/{done['event_id']}/ack", settled).status_code == 200
     browser.get(f"/events/{done['event_id']}")
     assert "A tenant admin may see it" in browser.page.text
-    answer = browser.post(f"/events/{done['event_id']}/payload", {"csrf": browser.token()})
-    assert IBAN not in answer.text
-    admin = opened(
+    response = browser.post(f"/events/{done['event_id']}/payload", {"csrf": browser.token()})
+    assert IBAN not in response.text
+    admin = open_payload(
         signed_in(world, role=Role.TENANT_ADMIN, email="a@example.com"), done["event_id"]
     )
     assert admin.page.one("pre").raw == f'{{\n  "iban": "{IBAN}"\n}}'
 
 
-def test_posts_are_redacted_as_their_events_are(world: World, alice: Caller, bob: Caller) -> None:
-    redacted(world, "/content/iban")
-    made = bob.post("rooms", {"project": "main", "name": "r", "members": [alice.id]}).json
-    room = f"/rooms/{made['room_id']}"
+def test_redaction_applies_to_room_posts(world: World, alice: Caller, bob: Caller) -> None:
+    set_redacted_paths(world, "/content/iban")
+    created = bob.post("rooms", {"project": "main", "name": "r", "members": [alice.id]}).json
+    room = f"/rooms/{created['room_id']}"
     for content in ({"iban": IBAN, "n": 1}, IBAN):
-        bob.post(f"rooms/{made['room_id']}/posts", {"content": content})
+        bob.post(f"rooms/{created['room_id']}/posts", {"content": content})
     browser = signed_in(world)
     browser.get(room)
     browser.send(f"{room}/posts#posts")
-    said = [one.raw for one in browser.page.all("pre", **{"class": "post-content"})]
-    assert said == [f'"{IBAN}"', '{\n  "iban": redacted,\n  "n": 1\n}']
+    contents = [item.raw for item in browser.page.all("pre", **{"class": "post-content"})]
+    assert contents == [f'"{IBAN}"', '{\n  "iban": redacted,\n  "n": 1\n}']
 
 
-def test_the_line_that_the_error_names_is_marked(world: World, alice: Caller, bob: Caller) -> None:
+def test_payload_line_named_by_the_error_is_highlighted(
+    world: World, alice: Caller, bob: Caller
+) -> None:
     (event,) = bob.publish(alice, payload={"lines": [{"a": 1}, {"b": 2}]})
     (held,) = alice.claim()
     refusal = {"claim_generation": held["claim_generation"], "reason": "no currency at /lines/1"}
     alice.post(f"A/inbox/{event['event_id']}/reject", refusal)
-    browser = opened(signed_in(world), event["event_id"])
+    browser = open_payload(signed_in(world), event["event_id"])
     (line,) = browser.page.all("span", **{"class": "code-line error-line"})
     assert line.raw == "    {"
 
@@ -97,15 +102,15 @@ def test_the_line_that_the_error_names_is_marked(world: World, alice: Caller, bo
 def test_an_event_is_cancelled_with_a_reason(world: World, alice: Caller, bob: Caller) -> None:
     browser = signed_in(world)
     (waits,), (later,) = bob.publish(alice), bob.publish(alice, delay_seconds=600)
-    for one in (waits, later):
-        path = f"/events/{one['event_id']}"
+    for item in (waits, later):
+        path = f"/events/{item['event_id']}"
         browser.get(path)
         browser.send(f"{path}/cancel", why="")
         assert browser.answer.status_code == 422
         browser.send(f"{path}/cancel", why="ordered twice")
         assert browser.answer.headers["Location"] == path
         assert actions(world)[-1] == ("event.cancel", "done")
-        assert alice.get(f"A/inbox/{one['event_id']}").json["status"] == "cancelled"
+        assert alice.get(f"A/inbox/{item['event_id']}").json["status"] == "cancelled"
         form = {"csrf": browser.token(), "why": "again"}
         assert browser.post(f"{path}/cancel", form).status_code == 409
     world.tenant("rival", "main")
@@ -117,7 +122,7 @@ def test_an_event_is_cancelled_with_a_reason(world: World, alice: Caller, bob: C
     assert alice.get(f"A/inbox/{mine['event_id']}").json["status"] == "pending"
 
 
-def test_failures_alike_are_told_as_one_and_causes_come_before_what_they_caused(
+def test_repeated_failures_are_grouped_and_thread_is_nested(
     world: World, alice: Caller, bob: Caller
 ) -> None:
     (first,) = bob.publish(alice, correlation_id="c")
@@ -125,13 +130,13 @@ def test_failures_alike_are_told_as_one_and_causes_come_before_what_they_caused(
     for _ in range(3):
         (held,) = alice.claim(limit=1)
         error = {"code": "E_X", "message": "no field", "outcome": "none"}
-        said = {"claim_generation": held["claim_generation"], "error": error, "delay_seconds": 0}
-        alice.post(f"A/inbox/{first['event_id']}/release", said)
+        fields = {"claim_generation": held["claim_generation"], "error": error, "delay_seconds": 0}
+        alice.post(f"A/inbox/{first['event_id']}/release", fields)
     browser = signed_in(world)
     browser.get(f"/events/{first['event_id']}")
     story = browser.page.one("ol", **{"class": "timeline"})
-    told = [one.text for one in story.all("strong")]
-    assert told[2] == "3 times: attempt failed: E_X"
+    actual = [item.text for item in story.all("strong")]
+    assert actual[2] == "3 times: attempt failed: E_X"
     assert story.all("span", **{"class": "chip"})[0].text == "gen 1\N{EN DASH}3"
     assert story.one("blockquote").text == "no field"
     thread = browser.page.one("ol", **{"class": "thread"}).all("a")
@@ -144,11 +149,11 @@ def test_failures_alike_are_told_as_one_and_causes_come_before_what_they_caused(
 
 
 def test_progress_is_hidden_like_a_result(world: World, alice: Caller, bob: Caller) -> None:
-    redacted(world, "/n")
+    set_redacted_paths(world, "/n")
     event = bob.publish(alice)[0]["event_id"]
     alice.claim()
     alice.post(f"A/inbox/{event}/renew", {"claim_generation": 1, "progress": {"iban": IBAN}})
-    assert IBAN not in opened(signed_in(world), event).answer.text
+    assert IBAN not in open_payload(signed_in(world), event).answer.text
     alice.post(f"A/inbox/{event}/ack", {"claim_generation": 1})
     admin = signed_in(world, role=Role.TENANT_ADMIN, email="a@example.com")
     assert IBAN not in admin.get(f"/events/{event}").text
@@ -160,7 +165,7 @@ def test_progress_is_hidden_like_a_result(world: World, alice: Caller, bob: Call
 
 
 def test_redaction_applies_to_memory_values(world: World, alice: Caller) -> None:
-    redacted(world, "/customer/iban")
+    set_redacted_paths(world, "/customer/iban")
     value = {"customer": {"iban": IBAN, "name": "Acme Ltd"}}
     assert alice.call("PUT", "A/memory/main/k", json={"value": value}).status_code == 200
     for role, sees_all in ((Role.OPERATOR, False), (Role.TENANT_ADMIN, True)):

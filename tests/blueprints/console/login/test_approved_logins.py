@@ -10,15 +10,15 @@ import pytest
 
 from restante.accounts.operators import Operator
 from restante.auth.oauth.device_approval import approve
-from restante.auth.oauth.device_flow import LoggedIn, Poll
-from restante.permissions.roles import RightMissing, Role
+from restante.auth.oauth.device_flow import DevicePollError, DeviceTokenGrant
+from restante.permissions.roles import PermissionDenied, Role
 from restante.storage.ids import Prefix, encode_id
 from tests.blueprints.console.support.browser import (
     Browser,
-    audited,
+    audit_entries,
     device,
-    operator_of,
-    polled,
+    make_operator,
+    poll_device,
     signed_in,
 )
 from tests.blueprints.support.world import Caller, World, open_world, verbs
@@ -27,7 +27,7 @@ from tests.support.serving import RestanteCommand
 
 @pytest.fixture
 def leaver(world: World) -> Operator:
-    return operator_of(world, role=Role.TENANT_ADMIN, email="leaver@example.com")
+    return make_operator(world, role=Role.TENANT_ADMIN, email="leaver@example.com")
 
 
 @pytest.fixture
@@ -41,13 +41,13 @@ def approved_device(world: World, approver: Operator, agent: Caller) -> Any:
     return started
 
 
-def log_in(world: World, approver: Operator, agent: Caller) -> LoggedIn:
-    login = polled(world, approved_device(world, approver, agent), agent.id)
-    assert isinstance(login, LoggedIn)
+def log_in(world: World, approver: Operator, agent: Caller) -> DeviceTokenGrant:
+    login = poll_device(world, approved_device(world, approver, agent), agent.id)
+    assert isinstance(login, DeviceTokenGrant)
     return login
 
 
-def can_refresh(world: World, agent: Caller, login: LoggedIn) -> bool:
+def can_refresh(world: World, agent: Caller, login: DeviceTokenGrant) -> bool:
     form = {
         "grant_type": "refresh_token",
         "refresh_token": login.refresh_token,
@@ -57,15 +57,15 @@ def can_refresh(world: World, agent: Caller, login: LoggedIn) -> bool:
 
 
 def test_operator_cannot_approve_and_is_told_who_can(world: World, alice: Caller) -> None:
-    operator = operator_of(world)
+    operator = make_operator(world)
     browser, started = signed_in(world, operator), device(world, alice.id)
     form = {"csrf": browser.token(), "user_code": started.user_code, "same": "yes"}
-    for answer in (browser.get("/device"), browser.post("/device/approve", form)):
-        assert answer.status_code == 403
-        assert "Ask a tenant admin" in answer.text
-    with pytest.raises(RightMissing):
+    for response in (browser.get("/device"), browser.post("/device/approve", form)):
+        assert response.status_code == 403
+        assert "Ask a tenant admin" in response.text
+    with pytest.raises(PermissionDenied):
         approved_device(world, operator, alice)
-    assert polled(world, started, alice.id) is Poll.PENDING
+    assert poll_device(world, started, alice.id) is DevicePollError.PENDING
 
 
 def test_approval_needs_recent_authentication(world: World, admin: Browser, alice: Caller) -> None:
@@ -74,7 +74,7 @@ def test_approval_needs_recent_authentication(world: World, admin: Browser, alic
     started = device(world, alice.id)
     form = {"csrf": csrf, "user_code": started.user_code, "same": "yes"}
     assert admin.post("/device/approve", form).location.startswith("/sign-in/again")
-    assert polled(world, started, alice.id) is Poll.PENDING
+    assert poll_device(world, started, alice.id) is DevicePollError.PENDING
     assert started.user_code in admin.get(f"/device?user_code={started.user_code}").location
 
 
@@ -82,13 +82,13 @@ def test_approval_needs_recent_authentication(world: World, admin: Browser, alic
 def test_member_page_offers_to_revoke_logins_after_access_ends(
     world: World, admin: Browser, leaver: Operator, alice: Caller, action: str, form: dict[str, str]
 ) -> None:
-    other = operator_of(world, role=Role.TENANT_ADMIN, email="other@example.com")
+    other = make_operator(world, role=Role.TENANT_ADMIN, email="other@example.com")
     login, kept = log_in(world, leaver, alice), log_in(world, other, alice)
     unused = approved_device(world, leaver, alice)
     page, key = f"/members/{leaver.public_id}", encode_id(Prefix.KEY, login.family_id)
     admin.get(page)
     assert admin.post(f"{page}/{action}", {"csrf": admin.token(), **form}).status_code == 303
-    assert polled(world, unused, alice.id) is Poll.DENIED
+    assert poll_device(world, unused, alice.id) is DevicePollError.DENIED
     shown = admin.get(page).text
     assert key in shown
     assert encode_id(Prefix.KEY, kept.family_id) not in shown
@@ -96,7 +96,7 @@ def test_member_page_offers_to_revoke_logins_after_access_ends(
     assert key not in admin.get(page).text
     assert not can_refresh(world, alice, login)
     assert can_refresh(world, alice, kept)
-    (entry,) = [one for one in audited(world) if one.action == "credential.revoke"]
+    (entry,) = [item for item in audit_entries(world) if item.action == "credential.revoke"]
     assert (entry.target, entry.reason) == (
         alice.id,
         f"device {key}, approved by {leaver.public_id}",
@@ -131,7 +131,7 @@ def test_disable_command_lists_the_logins_and_revokes_them_on_request(
     command = restante_command(url)
     command.upgrade()
     with open_world(url, {}) as world:
-        leaver = operator_of(world, role=Role.TENANT_ADMIN)
+        leaver = make_operator(world, role=Role.TENANT_ADMIN)
         alice = world.agent("acme", "alice", verbs("main"))
         login = log_in(world, leaver, alice)
         key = encode_id(Prefix.KEY, login.family_id)

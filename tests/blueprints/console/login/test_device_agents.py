@@ -1,16 +1,16 @@
-"""A program that names no agent: the operator picks which of his agents it shall log in as."""
+"""Test choosing the agent for a device login that does not name one."""
 
 from __future__ import annotations
 
-from restante.auth.oauth.device_flow import ANY_AGENT, LoggedIn, Poll
-from tests.blueprints.console.login.test_device import browser, dock, looked_up
-from tests.blueprints.console.support.browser import Browser, actions, device, polled
+from restante.auth.oauth.device_flow import ANY_AGENT, DevicePollError, DeviceTokenGrant
+from tests.blueprints.console.login.test_device import browser, dock, submit_code
+from tests.blueprints.console.support.browser import Browser, actions, device, poll_device
 from tests.blueprints.support.world import Caller, World, unknown_id, verbs
 
 __all__ = ["browser", "dock"]
 
 
-def test_for_a_program_that_names_no_agent_the_operator_picks_one(
+def test_admin_picks_the_agent_when_device_names_none(
     world: World, browser: Browser, dock: Caller
 ) -> None:
     for number in range(20):
@@ -18,7 +18,7 @@ def test_for_a_program_that_names_no_agent_the_operator_picks_one(
     world.tenant("rival", "main")
     rival = world.agent("rival", "worker-of-a-rival", verbs("main"))
     waiting = device(world, ANY_AGENT)
-    looked_up(browser, waiting.user_code)
+    submit_code(browser, waiting.user_code)
     assert (browser.answer.status_code, browser.heading) == (200, "Which agent is it?")
     assert rival.id not in browser.answer.text
     listed = browser.page.all("button", name="agent")
@@ -26,7 +26,7 @@ def test_for_a_program_that_names_no_agent_the_operator_picks_one(
     browser.send("/device", index=2)  # Next
     assert browser.page.all("button", name="agent")[0].text.startswith("worker-11")
     browser.send("/device", named="DOCK")
-    assert [one.attributes["value"] for one in browser.page.all("button", name="agent")] == [
+    assert [item.attributes["value"] for item in browser.page.all("button", name="agent")] == [
         dock.id
     ]
     for named in ("%", "_", "no such"):
@@ -37,18 +37,18 @@ def test_for_a_program_that_names_no_agent_the_operator_picks_one(
     assert "It names no scopes, and gets 2 of its 4 scopes" in browser.page.text
     browser.send("/device/approve", same="yes")
     world.pass_time(1)
-    found = polled(world, waiting)
-    assert isinstance(found, LoggedIn)
+    found = poll_device(world, waiting)
+    assert isinstance(found, DeviceTokenGrant)
     assert sorted(map(str, found.scopes)) == ["agent:main:claim", "agent:main:read"]
 
 
-def test_agents_of_others_and_none_are_not_picked(world: World, browser: Browser) -> None:
+def test_foreign_or_unknown_agent_cannot_be_picked(world: World, browser: Browser) -> None:
     world.tenant("rival", "main")
     rival = world.agent("rival", "other", verbs("main"))
     waiting = device(world)
     answers = []
     for agent in (rival.id, unknown_id("agt"), "nonsense"):
-        looked_up(browser, waiting.user_code, agent=agent)
+        submit_code(browser, waiting.user_code, agent=agent)
         answers.append((browser.answer.status_code, browser.page.one("p", role="alert").text))
         form = browser.page.form("/device/refuse") | {"same": "yes", "agent": agent}
         browser.post("/device/approve", form)
@@ -56,17 +56,17 @@ def test_agents_of_others_and_none_are_not_picked(world: World, browser: Browser
     assert set(answers) == {(422, "There is no such agent, or it is not active any more.")}
     browser.post("/device/approve", browser.page.form("/device/refuse") | {"same": "yes"})
     assert (browser.answer.status_code, browser.heading) == (409, "There is no agent yet")
-    assert polled(world, waiting) is Poll.PENDING
+    assert poll_device(world, waiting) is DevicePollError.PENDING
     assert ("device.approve", "done") not in actions(world)
 
 
-def test_another_agent_than_the_one_asked_for_is_not_approved(
+def test_agent_other_than_the_requested_one_is_rejected(
     world: World, browser: Browser, dock: Caller
 ) -> None:
     other = world.agent("acme", "other", verbs("main"))
     waiting = device(world, dock.id)
-    looked_up(browser, waiting.user_code, agent=other.id)
+    submit_code(browser, waiting.user_code, agent=other.id)
     assert browser.heading == "Approve dock-tablet?"
     browser.send("/device/approve", same="yes", agent=other.id)
     assert browser.answer.status_code == 409
-    assert polled(world, waiting, dock.id) is Poll.PENDING
+    assert poll_device(world, waiting, dock.id) is DevicePollError.PENDING

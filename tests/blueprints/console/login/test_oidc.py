@@ -1,4 +1,4 @@
-"""Signing in through an identity provider that behaves: who is let in, as whom, and where to."""
+"""Test signing in through a well-behaved OpenID Connect provider."""
 
 from __future__ import annotations
 
@@ -8,9 +8,12 @@ import pytest
 
 from restante.accounts.operators import Operator, disable_operator, find_operator, unbind_operator
 from restante.audit.listing import list_entries
-from restante.auth.login.links import Purpose, make_link, take_link
-from tests.blueprints.console.support.oidc_fixtures import (
-    world,  # noqa: F401 - fixtures
+from restante.auth.login.links import LinkPurpose, consume_link, create_link
+from tests.blueprints.console.support.oidc_fixtures import (  # noqa: F401 - pytest fixtures
+    provider,
+    settings,
+    visitor,
+    world,
 )
 from tests.blueprints.console.support.oidc_visitor import Visitor, invited
 from tests.blueprints.console.support.rogue_provider import EMAIL, SUBJECT, RogueProvider
@@ -19,15 +22,15 @@ from tests.blueprints.support.world import World
 # ruff: noqa: F811 - fixtures are arguments
 
 
-def test_an_invited_person_is_let_in_and_out(visitor: Visitor, world: World) -> None:
+def test_invited_operator_can_sign_in_and_out(visitor: Visitor, world: World) -> None:
     who = invited(world)
     url = visitor.leave("/account")
-    asked = dict(parse_qsl(urlsplit(url).query))
-    assert asked["code_challenge_method"] == "S256"
-    assert asked["response_type"] == "code"
-    assert asked["redirect_uri"] == f"{visitor.base}/sign-in/oidc/return"
-    assert {"state", "nonce", "code_challenge"} <= asked.keys()
-    assert "prompt" not in asked
+    params = dict(parse_qsl(urlsplit(url).query))
+    assert params["code_challenge_method"] == "S256"
+    assert params["response_type"] == "code"
+    assert params["redirect_uri"] == f"{visitor.base}/sign-in/oidc/return"
+    assert {"state", "nonce", "code_challenge"} <= params.keys()
+    assert "prompt" not in params
     back = visitor.come_back(visitor.provider.approve(url))
     assert (back.status_code, back.headers["Location"]) == (303, "/account"), back.text
     assert back.headers["Cache-Control"] == "no-store"
@@ -45,14 +48,14 @@ def test_an_invited_person_is_let_in_and_out(visitor: Visitor, world: World) -> 
     assert bound.subject_key is not None
 
 
-def test_verifier_nonce_and_state_are_new_for_each(visitor: Visitor) -> None:
+def test_verifier_nonce_and_state_are_unique_per_sign_in(visitor: Visitor) -> None:
     seen = [dict(parse_qsl(urlsplit(visitor.leave()).query)) for _ in range(3)]
     for name in ("state", "nonce", "code_challenge"):
-        assert len({asked[name] for asked in seen}) == 3
+        assert len({requested[name] for requested in seen}) == 3
 
 
 @pytest.mark.parametrize("said", ["Ops@Example.com", "OPS@EXAMPLE.COM"])
-def test_case_of_an_address_counts_for_nothing(visitor: Visitor, world: World, said: str) -> None:
+def test_email_match_is_case_insensitive(visitor: Visitor, world: World, said: str) -> None:
     invited(world, email="oPs@example.com")
     assert visitor.sign_in(email=said).status_code == 303
 
@@ -61,16 +64,14 @@ def test_case_of_an_address_counts_for_nothing(visitor: Visitor, world: World, s
     "said",
     ["op\u017f@example.com", "ops@e\u00d7ample.com", "ops@example.com ", "ops@example.com\u0000"],
 )
-def test_an_address_that_only_looks_alike_is_another(
-    visitor: Visitor, world: World, said: str
-) -> None:
-    """The long s in upper case is `S`; spaces at the end are none for a database of MySQL's kind."""
+def test_lookalike_email_is_rejected(visitor: Visitor, world: World, said: str) -> None:
+    """The long s uppercases to `S`, and MySQL ignores trailing spaces in comparisons."""
     invited(world)
     assert visitor.sign_in(email=said).status_code == 403
     assert not visitor.is_in()
 
 
-def test_the_subject_counts_from_then_on_and_not_the_address(
+def test_bound_operator_is_identified_by_subject_not_email(
     visitor: Visitor, world: World, provider: RogueProvider
 ) -> None:
     invited(world)
@@ -101,7 +102,7 @@ def test_the_subject_counts_from_then_on_and_not_the_address(
         ({"email": "<script>alert(1)</script>@example.com"}, "&lt;script&gt;"),
     ],
 )
-def test_nobody_here_is_told_what_was_seen_and_whom_to_ask(
+def test_unknown_or_unverified_email_returns_403_with_reason(
     visitor: Visitor, world: World, claims: dict[str, object], words: str
 ) -> None:
     invited(world)
@@ -119,7 +120,7 @@ def test_nobody_here_is_told_what_was_seen_and_whom_to_ask(
     )
 
 
-def test_a_disabled_operator_is_let_in_by_nothing(visitor: Visitor, world: World) -> None:
+def test_disabled_operator_cannot_sign_in(visitor: Visitor, world: World) -> None:
     who = invited(world)
     assert visitor.sign_in().status_code == 303
     world.house.database.run(lambda s: disable_operator(s, who.tenant_id, who.id))
@@ -128,21 +129,21 @@ def test_a_disabled_operator_is_let_in_by_nothing(visitor: Visitor, world: World
     assert not visitor.is_in()
 
 
-def test_a_link_that_waited_is_gone_once_he_is_bound(visitor: Visitor, world: World) -> None:
+def test_oidc_sign_in_invalidates_the_invitation_link(visitor: Visitor, world: World) -> None:
     who = invited(world)
-    secret = world.house.database.run(lambda s: make_link(s, who, Purpose.INVITE))
+    secret = world.house.database.run(lambda s: create_link(s, who, LinkPurpose.INVITE))
     assert visitor.sign_in().status_code == 303
-    assert not isinstance(world.house.database.run(lambda s: take_link(s, secret)), Operator)
+    assert not isinstance(world.house.database.run(lambda s: consume_link(s, secret)), Operator)
 
 
-def test_what_the_id_token_does_not_say_userinfo_may(
+def test_userinfo_supplies_claims_missing_from_id_token(
     visitor: Visitor, world: World, provider: RogueProvider
 ) -> None:
     invited(world)
-    told = {"email": EMAIL, "email_verified": True}
-    assert visitor.sign_in(email=None, email_verified=None, userinfo=told).status_code == 303
+    userinfo = {"email": EMAIL, "email_verified": True}
+    assert visitor.sign_in(email=None, email_verified=None, userinfo=userinfo).status_code == 303
     stranger = Visitor(world, provider)
-    wrong = stranger.sign_in(sub="subject-3", email=None, userinfo={**told, "sub": SUBJECT})
+    wrong = stranger.sign_in(sub="subject-3", email=None, userinfo={**userinfo, "sub": SUBJECT})
     assert wrong.status_code == 400
     mixed = stranger.sign_in(
         sub="subject-3", email=EMAIL, email_verified=None, userinfo={"email_verified": True}
@@ -150,7 +151,7 @@ def test_what_the_id_token_does_not_say_userinfo_may(
     assert (mixed.status_code, stranger.is_in()) == (403, False)
 
 
-def test_an_operator_of_two_tenants_chooses(
+def test_operator_of_two_tenants_chooses_one(
     visitor: Visitor, world: World, provider: RogueProvider
 ) -> None:
     world.tenant("rival")
@@ -178,15 +179,13 @@ def test_an_operator_of_two_tenants_chooses(
     assert not visitor.is_in()
 
 
-def test_where_no_provider_is_configured_there_is_no_way_to_it(
-    visitor: Visitor, world: World
-) -> None:
-    object.__setattr__(world.house, "entrance", None)
+def test_oidc_routes_are_absent_without_a_provider(visitor: Visitor, world: World) -> None:
+    object.__setattr__(world.house, "oidc_flow", None)
     assert "/sign-in/oidc" not in visitor.get("/sign-in").text
     assert visitor.get("/sign-in/oidc/return?state=x&code=y").status_code == 404
 
 
-def test_who_has_one_place_only_is_not_told_of_more(visitor: Visitor, world: World) -> None:
+def test_tenant_chooser_mentions_only_one_membership(visitor: Visitor, world: World) -> None:
     invited(world)
     visitor.sign_in("/account")
     shown = " ".join(visitor.get("/sign-in/which").text.split())
@@ -195,7 +194,7 @@ def test_who_has_one_place_only_is_not_told_of_more(visitor: Visitor, world: Wor
 
 
 @pytest.mark.parametrize("status", [400, 401, 403])
-def test_proxy_error_at_the_token_endpoint_does_not_blame_the_client_secret(
+def test_proxy_error_is_not_blamed_on_the_client_secret(
     visitor: Visitor, caplog: pytest.LogCaptureFixture, status: int
 ) -> None:
     visitor.provider.answers["/token"] = (status, b"<html>Blocked</html>")

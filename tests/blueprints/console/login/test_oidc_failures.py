@@ -1,4 +1,4 @@
-"""A provider that is down, slow, huge or misconfigured is a page that says so, and changes nothing."""
+"""Test sign-in when the identity provider is down, slow or misconfigured."""
 
 from __future__ import annotations
 
@@ -9,8 +9,11 @@ from typing import Any
 import pytest
 
 from restante.auth.login import oidc_client as calls
-from tests.blueprints.console.support.oidc_fixtures import (
-    world,  # noqa: F401 - fixtures
+from tests.blueprints.console.support.oidc_fixtures import (  # noqa: F401 - pytest fixtures
+    provider,
+    settings,
+    visitor,
+    world,
 )
 from tests.blueprints.console.support.oidc_visitor import Visitor, invited
 from tests.blueprints.console.support.rogue_provider import RogueProvider
@@ -19,12 +22,12 @@ from tests.blueprints.support.world import World
 # ruff: noqa: F811 - fixtures are arguments
 
 
-def unavailable(visitor: Visitor) -> None:
+def assert_unavailable(visitor: Visitor) -> None:
     visitor.get("/sign-in")
-    answer = visitor.post("/sign-in/oidc")
-    assert (answer.status_code, answer.headers["Retry-After"]) == (502, "10"), answer.text
-    assert "cannot be asked" in answer.text
-    assert "127.0.0.1:" not in answer.text.replace(visitor.provider.issuer.partition("//")[2], "")
+    response = visitor.post("/sign-in/oidc")
+    assert (response.status_code, response.headers["Retry-After"]) == (502, "10"), response.text
+    assert "cannot be asked" in response.text
+    assert "127.0.0.1:" not in response.text.replace(visitor.provider.issuer.partition("//")[2], "")
 
 
 @pytest.mark.parametrize(
@@ -44,7 +47,7 @@ def unavailable(visitor: Visitor) -> None:
     ],
     ids=str,
 )
-def test_a_provider_that_does_not_do(
+def test_unusable_discovery_document_returns_502(
     visitor: Visitor,
     provider: RogueProvider,
     discovery: dict[str, Any],
@@ -53,7 +56,7 @@ def test_a_provider_that_does_not_do(
 ) -> None:
     provider.discovery = discovery
     with caplog.at_level(logging.ERROR, "restante.oidc"):
-        unavailable(visitor)
+        assert_unavailable(visitor)
     assert f"cause={cause}" in caplog.text
 
 
@@ -70,7 +73,7 @@ def test_a_provider_that_does_not_do(
     ],
     ids=lambda value: str(value)[:30],
 )
-def test_an_answer_that_is_none(
+def test_invalid_discovery_response_returns_502(
     visitor: Visitor,
     provider: RogueProvider,
     answer: tuple[int, bytes],
@@ -79,27 +82,27 @@ def test_an_answer_that_is_none(
 ) -> None:
     provider.answers["/.well-known/openid-configuration"] = answer
     with caplog.at_level(logging.ERROR, "restante.oidc"):
-        unavailable(visitor)
+        assert_unavailable(visitor)
     assert f"cause={cause}" in caplog.text
 
 
-def test_a_provider_that_is_down(visitor: Visitor, provider: RogueProvider) -> None:
+def test_unreachable_provider_returns_502(visitor: Visitor, provider: RogueProvider) -> None:
     provider.close()
-    unavailable(visitor)
-    unavailable(visitor)  # remembered for a moment
+    assert_unavailable(visitor)
+    assert_unavailable(visitor)  # The failure is cached briefly.
 
 
-def test_a_provider_that_is_slow(
+def test_slow_provider_returns_502(
     visitor: Visitor, provider: RogueProvider, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(calls, "CALL_SECONDS", 0.2)
+    monkeypatch.setattr(calls, "TIMEOUT_SECONDS", 0.2)
     provider.hang.clear()
-    unavailable(visitor)
+    assert_unavailable(visitor)
 
 
 @pytest.mark.parametrize("path", ["/token", "/jwks", "/userinfo"])
 @pytest.mark.parametrize("answer", [(500, b"x"), (200, b"x"), (200, b"{" * 70_000)], ids=str)
-def test_one_that_fails_on_the_way_back_lets_nobody_in(
+def test_provider_failure_during_callback_signs_nobody_in(
     visitor: Visitor,
     world: World,
     provider: RogueProvider,
@@ -113,27 +116,27 @@ def test_one_that_fails_on_the_way_back_lets_nobody_in(
     assert not visitor.is_in()
 
 
-def test_one_that_does_not_know_us(
+def test_invalid_client_error_is_logged_without_the_secret(
     visitor: Visitor, provider: RogueProvider, caplog: pytest.LogCaptureFixture
 ) -> None:
-    said = {"error": "invalid_client", "error_description": "s3cret/with:signs"}
-    provider.answers["/token"] = (401, json.dumps(said).encode())
+    fields = {"error": "invalid_client", "error_description": "s3cret/with:signs"}
+    provider.answers["/token"] = (401, json.dumps(fields).encode())
     assert visitor.sign_in().status_code == 502
     assert "cause=client" in caplog.text
     assert "s3cret" not in caplog.text
 
 
-def test_no_transaction_is_open_while_it_is_asked(
+def test_provider_is_called_outside_a_transaction(
     visitor: Visitor, world: World, provider: RogueProvider
 ) -> None:
-    """On SQLite another writer would wait: here one writes in the midst of every call."""
+    """Run a transaction during each provider call. On SQLite it would block if another were open."""
     invited(world)
     seen: list[str] = []
-    answer = provider.answer
+    original_answer = provider.answer
 
     def writing(asked: Any, body: bytes) -> tuple[int, bytes]:
         world.house.database.run(lambda _: seen.append(asked.path))
-        return answer(asked, body)
+        return original_answer(asked, body)
 
     provider.answer = writing  # type: ignore[method-assign]  # the test's own
     assert visitor.sign_in(email=None, userinfo={}).status_code == 403

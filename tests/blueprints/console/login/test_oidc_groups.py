@@ -1,4 +1,4 @@
-"""Who is what by the groups that the provider says he is in."""
+"""Test mapping the identity provider's groups to roles."""
 
 from __future__ import annotations
 
@@ -9,8 +9,10 @@ import pytest
 from restante.accounts.operators import disable_operator, find_operator
 from restante.audit.listing import list_entries
 from restante.permissions.roles import Role
-from tests.blueprints.console.support.oidc_fixtures import (
-    world,  # noqa: F401 - fixtures
+from tests.blueprints.console.support.oidc_fixtures import (  # noqa: F401 - pytest fixtures
+    provider,
+    visitor,
+    world,
 )
 from tests.blueprints.console.support.oidc_visitor import Visitor, invited
 from tests.blueprints.console.support.rogue_provider import (
@@ -48,14 +50,14 @@ def role(world: World, tenant: str = "acme") -> Role:
     return world.house.database.run(lambda s: find_operator(s, EMAIL, tenant_id)).role
 
 
-def test_a_member_is_an_operator_from_his_first_sign_in_on(visitor: Visitor, world: World) -> None:
+def test_group_member_becomes_operator_at_first_sign_in(visitor: Visitor, world: World) -> None:
     assert "scope=openid+email+groups" in visitor.leave()
     assert visitor.sign_in(groups=["on-call", "lunch"]).status_code == 303
     assert role(world) is Role.OPERATOR
     assert "acme" in visitor.get("/account").text
 
 
-def test_of_several_roles_the_one_that_may_more(visitor: Visitor, world: World) -> None:
+def test_highest_of_several_roles_wins(visitor: Visitor, world: World) -> None:
     world.tenant("rival")
     back = visitor.sign_in(groups=["on-call", "owners"])
     assert back.headers["Location"] == "/sign-in/which"
@@ -63,7 +65,7 @@ def test_of_several_roles_the_one_that_may_more(visitor: Visitor, world: World) 
     assert role(world, "rival") is Role.OPERATOR
 
 
-def test_what_the_groups_say_holds_from_the_next_sign_in_on(
+def test_group_changes_apply_at_next_sign_in(
     visitor: Visitor, world: World, provider: RogueProvider
 ) -> None:
     visitor.sign_in(groups=["owners"])
@@ -74,13 +76,13 @@ def test_what_the_groups_say_holds_from_the_next_sign_in_on(
     out = Visitor(world, provider)
     refused = out.sign_in(groups=[])
     assert (refused.status_code, "in no group" in refused.text) == (403, True)
-    assert not changed.is_in(), "who is in no group any more has no session either"
+    assert not changed.is_in(), "leaving all groups ends the sessions"
     tenant_id = world.tenants["acme"]
     newest = world.house.database.run(lambda s: list_entries(s, tenant_id, limit=1)).entries[0]
     assert newest.action == "session.revoke"
 
 
-def test_who_has_left_a_tenants_group_does_not_change_to_it(
+def test_cannot_switch_to_tenant_after_leaving_its_group(
     visitor: Visitor, world: World, provider: RogueProvider
 ) -> None:
     world.tenant("rival")
@@ -106,22 +108,22 @@ def test_who_has_left_a_tenants_group_does_not_change_to_it(
     ],
     ids=str,
 )
-def test_no_member_and_nobody_in_particular_is_nobody(
+def test_sign_in_needs_a_mapped_group_and_verified_email(
     visitor: Visitor, world: World, claims: dict[str, object]
 ) -> None:
-    invited(world)  # an invitation counts for nothing where groups decide
+    invited(world)  # Invitations are ignored when groups are configured.
     assert visitor.sign_in(**claims).status_code == 403
     assert not visitor.is_in()
 
 
-def test_userinfo_may_say_them_and_one_word_is_one_group(
+def test_groups_may_come_from_userinfo_or_be_a_string(
     visitor: Visitor, provider: RogueProvider, world: World
 ) -> None:
     assert visitor.sign_in(userinfo={"groups": ["on-call"]}).status_code == 303
     assert Visitor(world, provider).sign_in(groups="on-call").status_code == 303
 
 
-def test_groups_do_not_let_in_who_is_disabled_nor_take_over_who_is_another(
+def test_groups_do_not_override_disabling_or_subject_binding(
     visitor: Visitor, world: World, provider: RogueProvider
 ) -> None:
     visitor.sign_in(groups=["on-call"])
@@ -132,7 +134,7 @@ def test_groups_do_not_let_in_who_is_disabled_nor_take_over_who_is_another(
     assert visitor.sign_in(groups=["on-call"]).status_code == 403
 
 
-def test_whom_the_tenant_knows_already_is_not_made_twice(visitor: Visitor, world: World) -> None:
+def test_existing_operator_is_not_duplicated(visitor: Visitor, world: World) -> None:
     who = invited(world)
     assert visitor.sign_in(groups=["on-call"]).status_code == 303
     assert world.house.database.run(lambda s: find_operator(s, EMAIL)).id == who.id
@@ -140,6 +142,6 @@ def test_whom_the_tenant_knows_already_is_not_made_twice(visitor: Visitor, world
     assert {"operator.bind", "session.begin"} <= {entry.action for entry in entries}
 
 
-def test_the_platforms_admin_has_no_tenant(visitor: Visitor, world: World) -> None:
+def test_platform_admin_has_no_tenant(visitor: Visitor, world: World) -> None:
     assert visitor.sign_in(groups=["root"]).status_code == 303
     assert "the platform" in visitor.get("/account").text

@@ -1,4 +1,4 @@
-"""ID tokens that do not hold: claims, algorithms, keys. Each is a page, and lets nobody in."""
+"""Test that ID tokens with invalid claims, algorithms or keys are rejected."""
 
 from __future__ import annotations
 
@@ -14,8 +14,11 @@ from joserfc import jws
 from joserfc.jwk import ECKey, OctKey, RSAKey
 
 from restante.audit.listing import list_entries
-from tests.blueprints.console.support.oidc_fixtures import (
-    world,  # noqa: F401 - fixtures
+from tests.blueprints.console.support.oidc_fixtures import (  # noqa: F401 - pytest fixtures
+    provider,
+    settings,
+    visitor,
+    world,
 )
 from tests.blueprints.console.support.oidc_visitor import Visitor, invited
 from tests.blueprints.console.support.rogue_provider import CLIENT_ID, CLIENT_SECRET, RogueProvider
@@ -33,7 +36,7 @@ def last_reason(world: World) -> str:
     return str(world.house.database.run(lambda s: list_entries(s, None, limit=1)).entries[0].reason)
 
 
-def part(content: Any) -> str:
+def encode_segment(content: Any) -> str:
     data = content if isinstance(content, bytes) else json.dumps(content).encode()
     return urlsafe_b64encode(data).rstrip(b"=").decode()
 
@@ -78,7 +81,9 @@ HOUR = timedelta(hours=1)  # from now on
     ],
     ids=str,
 )
-def test_claims_that_do_not_hold(visitor: Visitor, world: World, claims: dict[str, object]) -> None:
+def test_invalid_claims_are_rejected(
+    visitor: Visitor, world: World, claims: dict[str, object]
+) -> None:
     refused = visitor.sign_in(**claims)
     assert refused.status_code == 400
     assert "does not hold" in refused.text
@@ -86,15 +91,15 @@ def test_claims_that_do_not_hold(visitor: Visitor, world: World, claims: dict[st
     assert last_reason(world).startswith("the provider's answer does not hold: ")
 
 
-def test_several_audiences_do_with_azp(visitor: Visitor) -> None:
+def test_several_audiences_are_accepted_with_azp(visitor: Visitor) -> None:
     assert visitor.sign_in(aud=[CLIENT_ID, "another"], azp=CLIENT_ID).status_code == 303
 
 
-Make = Callable[[RogueProvider, dict[str, Any]], str]
+TokenFactory = Callable[[RogueProvider, dict[str, Any]], str]
 
 
 def _unsigned(provider: RogueProvider, claims: dict[str, Any]) -> str:
-    return f"{part({'alg': 'none'})}.{part(claims)}."
+    return f"{encode_segment({'alg': 'none'})}.{encode_segment(claims)}."
 
 
 def _by_secret(provider: RogueProvider, claims: dict[str, Any]) -> str:
@@ -104,9 +109,9 @@ def _by_secret(provider: RogueProvider, claims: dict[str, Any]) -> str:
 
 def _by_public_key(provider: RogueProvider, claims: dict[str, Any]) -> str:
     """Key confusion: the public key's PEM as a secret."""
-    signed = f"{part({'alg': 'HS256', 'kid': provider.kid})}.{part(claims)}"
+    signed = f"{encode_segment({'alg': 'HS256', 'kid': provider.kid})}.{encode_segment(claims)}"
     secret = provider.key.as_pem(private=False)
-    return f"{signed}.{part(hmac.digest(secret, signed.encode(), 'sha256'))}"
+    return f"{signed}.{encode_segment(hmac.digest(secret, signed.encode(), 'sha256'))}"
 
 
 def _by_own_key(provider: RogueProvider, claims: dict[str, Any]) -> str:
@@ -121,7 +126,7 @@ def _by_unknown_key(provider: RogueProvider, claims: dict[str, Any]) -> str:
     return jws.serialize_compact({"alg": "RS256", "kid": "x"}, json.dumps(claims), own)
 
 
-def _by_unsaid_algorithm(provider: RogueProvider, claims: dict[str, Any]) -> str:
+def _by_unadvertised_algorithm(provider: RogueProvider, claims: dict[str, Any]) -> str:
     return provider.sign(claims, alg="PS256")
 
 
@@ -131,24 +136,24 @@ def _as_access_token(provider: RogueProvider, claims: dict[str, Any]) -> str:
 
 def _critical(provider: RogueProvider, claims: dict[str, Any]) -> str:
     signed = provider.sign(claims)
-    head = part({"alg": "RS256", "kid": provider.kid, "crit": ["x"], "x": 1})
+    head = encode_segment({"alg": "RS256", "kid": provider.kid, "crit": ["x"], "x": 1})
     return f"{head}.{signed.split('.', 1)[1]}"
 
 
 def _altered(provider: RogueProvider, claims: dict[str, Any]) -> str:
     head, _, signature = provider.sign(claims).split(".")
-    return f"{head}.{part({**claims, 'email': 'root@example.com'})}.{signature}"
+    return f"{head}.{encode_segment({**claims, 'email': 'root@example.com'})}.{signature}"
 
 
-def _twice(provider: RogueProvider, claims: dict[str, Any]) -> str:
-    """One member twice, rightly signed."""
+def _with_duplicate_claim(provider: RogueProvider, claims: dict[str, Any]) -> str:
+    """Return a correctly signed token with a duplicate claim."""
     text = json.dumps(claims)[:-1] + f', "sub": {json.dumps(claims["sub"])}}}'
     header = {"alg": "RS256", "kid": provider.kid}
     return jws.serialize_compact(header, text, provider.key)
 
 
 def _deep(provider: RogueProvider, claims: dict[str, Any]) -> str:
-    return f"{part(b'[' * 5000)}.{part(claims)}.{part(b'x')}"
+    return f"{encode_segment(b'[' * 5000)}.{encode_segment(claims)}.{encode_segment(b'x')}"
 
 
 def _huge(provider: RogueProvider, claims: dict[str, Any]) -> str:
@@ -159,11 +164,21 @@ def _huge(provider: RogueProvider, claims: dict[str, Any]) -> str:
     "make",
     [
         *(_unsigned, _by_secret, _by_public_key, _by_own_key, _by_unknown_key),
-        *(_by_unsaid_algorithm, _as_access_token, _critical, _altered, _twice, _deep, _huge),
+        *(
+            _by_unadvertised_algorithm,
+            _as_access_token,
+            _critical,
+            _altered,
+            _with_duplicate_claim,
+            _deep,
+            _huge,
+        ),
         *("", ".", "..", "a.b.c", "é.é.é", "x" * 100),
     ],
 )
-def test_tokens_that_do_not_hold(visitor: Visitor, provider: RogueProvider, make: Make) -> None:
+def test_forged_or_malformed_tokens_are_rejected(
+    visitor: Visitor, provider: RogueProvider, make: TokenFactory
+) -> None:
     refused = visitor.sign_in(
         make=lambda claims: make if isinstance(make, str) else make(provider, claims)
     )
@@ -171,9 +186,7 @@ def test_tokens_that_do_not_hold(visitor: Visitor, provider: RogueProvider, make
     assert not visitor.is_in()
 
 
-def test_a_key_of_another_kind_or_use_signs_nothing(
-    visitor: Visitor, provider: RogueProvider
-) -> None:
+def test_unsuitable_signing_keys_are_rejected(visitor: Visitor, provider: RogueProvider) -> None:
     good = provider.jwk(provider.key, provider.kid)
     short = RSAKey.generate_key(1024)
     for keys in (
@@ -189,21 +202,21 @@ def test_a_key_of_another_kind_or_use_signs_nothing(
         ["nonsense", None],
     ):
         provider.keys = keys
-        visitor.client.application.extensions["restante"].entrance.provider._keys.held = None
+        visitor.client.application.extensions["restante"].oidc_flow.provider._keys.value = None
         assert visitor.sign_in().status_code == 400, keys
     assert not visitor.is_in()
 
 
-def test_a_new_key_is_fetched_once_in_a_while(
+def test_key_refresh_is_rate_limited(
     visitor: Visitor, world: World, provider: RogueProvider
 ) -> None:
-    kept = world.house.entrance.provider._keys
+    kept = world.house.oidc_flow.provider._keys
     clock = [1000.0]
     kept._monotonic = lambda: clock[0]
     assert visitor.sign_in().status_code == 303
     provider.key, provider.kid = RSAKey.generate_key(2048), "second"
     provider.keys = [provider.jwk(provider.key, "second")]
-    assert visitor.sign_in().status_code == 400  # asked for keys just now
+    assert visitor.sign_in().status_code == 400  # The keys were fetched too recently.
     clock[0] += 31
     assert visitor.sign_in().status_code == 303
     assert provider.calls.count("/jwks") == 2

@@ -1,4 +1,4 @@
-"""Proving anew who one is: what takes it sends one there; one comes back as the same person or not at all."""
+"""Test reauthentication (sudo mode) for sensitive actions."""
 
 from __future__ import annotations
 
@@ -6,12 +6,15 @@ from datetime import timedelta
 
 import pytest
 
-from restante.accounts.operators import Operator, invite
+from restante.accounts.operators import Operator, invite_operator
 from restante.audit.listing import list_entries
-from restante.auth.login.links import Purpose, Refused, make_link, take_link
+from restante.auth.login.links import LinkPurpose, LinkRejected, consume_link, create_link
 from restante.permissions.roles import Role
-from tests.blueprints.console.support.oidc_fixtures import (
-    world,  # noqa: F401 - fixtures
+from tests.blueprints.console.support.oidc_fixtures import (  # noqa: F401 - pytest fixtures
+    provider,
+    settings,
+    visitor,
+    world,
 )
 from tests.blueprints.console.support.oidc_visitor import Visitor, invited
 from tests.blueprints.console.support.rogue_provider import RogueProvider
@@ -30,7 +33,7 @@ def who(world: World) -> Operator:
 
 
 def link(world: World, who: Operator) -> str:
-    return str(world.house.database.run(lambda s: make_link(s, who, Purpose.SIGN_IN)))
+    return str(world.house.database.run(lambda s: create_link(s, who, LinkPurpose.SIGN_IN)))
 
 
 def cookie(visitor: Visitor) -> str:
@@ -40,18 +43,18 @@ def cookie(visitor: Visitor) -> str:
 
 
 def end_others(visitor: Visitor, world: World) -> str:
-    """Where the form of the account's page leads, with another session to end."""
+    """Open a second session, submit the form that ends it, and return the redirect URL."""
     assert Visitor(world, visitor.provider).sign_in().status_code == 303
     visitor.get("/account")
     headers = {"Referer": f"{visitor.base}/account"}
-    answer = visitor.client.post(
+    response = visitor.client.post(
         OTHERS, base_url=visitor.base, data={"csrf": visitor.token()}, headers=headers
     )
-    assert answer.status_code == 303
-    return str(answer.headers["Location"])
+    assert response.status_code == 303
+    return str(response.headers["Location"])
 
 
-def test_ten_minutes_after_signing_in_a_proof_is_asked_for(
+def test_reauthentication_is_required_after_ten_minutes(
     visitor: Visitor, world: World, who: Operator
 ) -> None:
     assert visitor.sign_in().status_code == 303
@@ -61,7 +64,7 @@ def test_ten_minutes_after_signing_in_a_proof_is_asked_for(
     assert "End the other one" in visitor.get("/account").text, "nothing was done"
 
 
-def test_the_provider_asks_again_and_the_session_goes_on_under_another_cookie(
+def test_oidc_reauthentication_rotates_the_cookie(
     visitor: Visitor, world: World, who: Operator
 ) -> None:
     visitor.sign_in()
@@ -96,7 +99,7 @@ def test_the_provider_asks_again_and_the_session_goes_on_under_another_cookie(
     ],
     ids=str,
 )
-def test_no_proof(
+def test_failed_reauthentication_leaves_session_unchanged(
     visitor: Visitor, world: World, who: Operator, claims: dict[str, object], status: int
 ) -> None:
     visitor.sign_in()
@@ -106,36 +109,36 @@ def test_no_proof(
     refused = visitor.come_back(visitor.provider.approve(url, **claims))
     assert refused.status_code == status
     assert cookie(visitor) == before
-    assert visitor.is_in(), "the session goes on as it was"
+    assert visitor.is_in(), "the session is unchanged"
 
 
-def test_the_session_that_left_is_the_one_that_comes_back(
+def test_reauthentication_fails_if_the_session_ended(
     visitor: Visitor, world: World, who: Operator
 ) -> None:
     visitor.sign_in()
     visitor.get(AGAIN)
-    told = visitor.provider.approve(visitor.onward(visitor.post("/sign-in/again/oidc")))
+    params = visitor.provider.approve(visitor.onward(visitor.post("/sign-in/again/oidc")))
     visitor.get("/account")
     visitor.post("/sign-out")
-    assert "session is over" in visitor.come_back(told).text
+    assert "session is over" in visitor.come_back(params).text
     assert not visitor.is_in()
 
 
-def test_without_a_session_there_is_nothing_to_prove(visitor: Visitor) -> None:
+def test_reauthentication_requires_a_session(visitor: Visitor) -> None:
     assert visitor.get(AGAIN).headers["Location"].startswith("/sign-in")
     visitor.get("/sign-in")
     assert visitor.post("/sign-in/again/oidc").status_code == 403
 
 
-def test_by_a_link_of_ones_own_that_is_fresh(visitor: Visitor, world: World, who: Operator) -> None:
-    """The embedded default; and an operator whose session began with a link keeps to links."""
+def test_reauthentication_by_own_fresh_link(visitor: Visitor, world: World, who: Operator) -> None:
+    """Links are the default in embedded mode, and for sessions that began with a link."""
     path = f"/sign-in/{link(world, who)}"
     visitor.get(path)
     assert visitor.post(path).status_code == 303
     before = cookie(visitor)
     visitor.pass_time(601)
     other = world.house.database.run(
-        lambda s: invite(s, who.tenant_id, email="other@example.com", role=Role.OPERATOR)
+        lambda s: invite_operator(s, who.tenant_id, email="other@example.com", role=Role.OPERATOR)
     )
     foreign, mine = link(world, other), link(world, who)
     for wrong in ("", "nonsense", foreign):
@@ -143,7 +146,7 @@ def test_by_a_link_of_ones_own_that_is_fresh(visitor: Visitor, world: World, who
         refused = visitor.post("/sign-in/again", link=wrong, next="/account")
         assert (refused.status_code, "no fresh link" in refused.text) == (403, True)
         assert foreign not in refused.text
-    assert isinstance(world.house.database.run(lambda s: take_link(s, foreign)), Operator)
+    assert isinstance(world.house.database.run(lambda s: consume_link(s, foreign)), Operator)
     visitor.get(AGAIN)
     proved = visitor.post(
         "/sign-in/again", link=f" {visitor.base}/sign-in/{mine}\n", next="/account"
@@ -151,11 +154,11 @@ def test_by_a_link_of_ones_own_that_is_fresh(visitor: Visitor, world: World, who
     assert (proved.status_code, proved.headers["Location"]) == (303, "/account")
     assert cookie(visitor) != before
     assert end_others(visitor, world) == "/account"
-    assert isinstance(world.house.database.run(lambda s: take_link(s, mine)), Refused)
+    assert isinstance(world.house.database.run(lambda s: consume_link(s, mine)), LinkRejected)
 
 
 @pytest.mark.parametrize("wanted", ["//evil.example", "https://evil.example", "/sign-out", ""])
-def test_one_goes_on_to_pages_of_this_console_alone(
+def test_next_url_is_limited_to_console_pages(
     visitor: Visitor, provider: RogueProvider, who: Operator, wanted: str
 ) -> None:
     visitor.sign_in()

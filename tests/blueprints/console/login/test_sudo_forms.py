@@ -1,4 +1,4 @@
-"""A form that is older than the fresh proof it takes: what was typed is there afterwards, and no secret."""
+"""Test that form input, except secrets, survives reauthentication."""
 
 from __future__ import annotations
 
@@ -7,18 +7,21 @@ from urllib.parse import parse_qs, urlsplit
 import pytest
 from sqlalchemy import select
 
-from blueprints.api.auth import stated_by
+from blueprints.api.auth import get_access
 from blueprints.console.guard import find_sudo_form
 from restante.accounts.operators import Operator
-from restante.auth.login.links import Purpose, make_link
+from restante.auth.login.links import LinkPurpose, create_link
 from restante.permissions.roles import RULES, Role
 from restante.storage.tables.accounts import form_draft
-from tests.blueprints.console.support.browser import Browser, actions, operator_of, signed_in
-from tests.blueprints.console.support.oidc_fixtures import (
-    visitor,  # noqa: F401 - fixtures
+from tests.blueprints.console.support.browser import Browser, actions, make_operator, signed_in
+from tests.blueprints.console.support.oidc_fixtures import (  # noqa: F401 - pytest fixtures
+    provider,
+    settings,
+    visitor,
+    world,
 )
 from tests.blueprints.console.support.oidc_visitor import Visitor, invited
-from tests.blueprints.console.test_csrf import CONSOLE, filled, routes
+from tests.blueprints.console.test_csrf import CONSOLE, placeholder_url, routes
 from tests.blueprints.support.world import World, verbs
 
 # ruff: noqa: F811 - fixtures are arguments
@@ -28,46 +31,46 @@ INVITE = "/members/invite"
 
 @pytest.fixture
 def who(world: World) -> Operator:
-    return operator_of(world, role=Role.TENANT_ADMIN)
+    return make_operator(world, role=Role.TENANT_ADMIN)
 
 
 @pytest.fixture
 def late(world: World, who: Operator) -> Browser:
-    """An admin whose proof is no longer fresh, before a form that he has filled in."""
+    """Return an admin's browser on the invitation form, after sudo mode has expired."""
     browser = signed_in(world, who)
     browser.get(INVITE)
     world.pass_time(601)
     return browser
 
 
-def proves(browser: Browser, who: Operator) -> None:
-    """On the page that asks for it, by a fresh link, and on to where that leads."""
+def reauthenticate(browser: Browser, who: Operator) -> None:
+    """Reauthenticate with a new link and follow the redirect."""
     browser.follow()
-    link = browser.world.house.database.run(lambda s: make_link(s, who, Purpose.SIGN_IN))
+    link = browser.world.house.database.run(lambda s: create_link(s, who, LinkPurpose.SIGN_IN))
     browser.send("/sign-in/again", link=str(link))
     assert browser.answer.status_code == 303
     browser.follow()
 
 
-def test_what_was_typed_is_there_after_the_proof_and_is_sent_by_one_press(
+def test_form_is_restored_after_reauthentication(
     late: Browser, who: Operator, world: World
 ) -> None:
     late.send(INVITE, email="new@example.com", role="tenant_admin")
-    there = late.answer.headers["Location"]
-    assert there.startswith("/sign-in/again?next=/sign-in/again/kept/")
-    assert "example" not in there
-    proves(late, who)
+    location = late.answer.headers["Location"]
+    assert location.startswith("/sign-in/again?next=/sign-in/again/kept/")
+    assert "example" not in location
+    reauthenticate(late, who)
     assert late.heading == "Go on where you were"
-    assert "invite" not in str(actions(world)[-1]), "nothing was done so far"
+    assert "invite" not in str(actions(world)[-1]), "the action has not run yet"
     form = late.page.form(INVITE)
     assert (form["email"], form["role"]) == ("new@example.com", "tenant_admin")
     assert "Invite the member" in late.page.buttons()
-    late.send(INVITE, email="newer@example.com")  # it may still be changed
+    late.send(INVITE, email="newer@example.com")  # The restored form is editable.
     assert "newer@example.com" in late.page.text
     assert ("operator.invite", "done") in actions(world)
 
 
-def test_the_reason_of_a_decision_stays_and_there_is_a_way_out(
+def test_restored_form_keeps_reason_and_offers_cancel(
     late: Browser, who: Operator, world: World
 ) -> None:
     path = f"/callbacks/cb_{'0' * 32}/approve"
@@ -77,18 +80,18 @@ def test_the_reason_of_a_decision_stays_and_there_is_a_way_out(
     late.follow()
     assert "What you typed is kept for half an hour" in late.page.text
     late.post(path, form, headers={"Referer": f"{base}/members"})
-    proves(late, who)
+    reauthenticate(late, who)
     assert late.page.form(path)["why"] == "agreed & <checked>"
     assert late.page.one("a", href="/members").text == "Leave it, change nothing"
 
 
-def test_changes_of_scopes_are_shown_anew_before_they_are_applied(
+def test_restored_scope_changes_are_previewed_again(
     late: Browser, who: Operator, world: World
 ) -> None:
     agent = world.agent("acme", "anna", verbs("main"))
     form = {"csrf": late.token(), "change": f"-{agent.id}.agent:main:publish", "why": "reads along"}
     late.post("/scopes/apply", form)
-    proves(late, who)
+    reauthenticate(late, who)
     late.send("/scopes/preview")
     assert late.answer.status_code == 200
     assert late.page.form("/scopes/apply")["why"] == "reads along"
@@ -101,7 +104,7 @@ def test_changes_of_scopes_are_shown_anew_before_they_are_applied(
     [{"public_jwk": '{"kty": "OKP", "d": "hush"}'}, {"secret": "hush"}, {"x": "hush"}],
     ids=str,
 )
-def test_a_form_with_a_field_that_is_not_known_to_be_none_is_no_secret_is_not_kept(
+def test_form_with_possibly_secret_field_is_not_saved(
     late: Browser, world: World, secret: dict[str, str]
 ) -> None:
     path = f"/inboxes/{world.agent('acme', 'anna', verbs('main')).id}/credentials/key"
@@ -111,7 +114,7 @@ def test_a_form_with_a_field_that_is_not_known_to_be_none_is_no_secret_is_not_ke
     assert rows == []
 
 
-def test_it_is_of_one_session_and_keeps_no_token(late: Browser, world: World) -> None:
+def test_draft_is_private_and_omits_the_csrf_token(late: Browser, world: World) -> None:
     late.send(INVITE, email="new@example.com")
     (row,) = world.house.database.run(lambda s: s.connection().execute(select(form_draft)).all())
     assert late.token().encode() not in row.fields
@@ -120,38 +123,42 @@ def test_it_is_of_one_session_and_keeps_no_token(late: Browser, world: World) ->
     other = signed_in(world, email="b@example.com", role=Role.TENANT_ADMIN)
     for wrong in (path, "/sign-in/again/kept/x", f"/sign-in/again/kept/{'0' * 32}"):
         assert other.get(wrong).status_code == 404, wrong
-    assert late.post(INVITE, {"email": "c@example.com"}).status_code == 403, "not without its token"
+    assert late.post(INVITE, {"email": "c@example.com"}).status_code == 403, (
+        "the CSRF token is required"
+    )
     assert (
         len(world.house.database.run(lambda s: s.connection().execute(select(form_draft)).all()))
         == 1
     )
 
 
-def test_through_the_provider_too(visitor: Visitor, world: World) -> None:
+def test_form_is_restored_after_oidc_reauthentication(visitor: Visitor, world: World) -> None:
     invited(world)
     visitor.sign_in()
     visitor.get("/account")
     visitor.pass_time(601)
     sent = visitor.post(INVITE, email="new@example.com", role="operator")
-    there = sent.headers["Location"]
-    visitor.get(there)
-    wanted = parse_qs(urlsplit(there).query)["next"][0]
+    location = sent.headers["Location"]
+    visitor.get(location)
+    wanted = parse_qs(urlsplit(location).query)["next"][0]
     url = visitor.onward(visitor.post("/sign-in/again/oidc", next=wanted))
     back = visitor.come_back(visitor.provider.approve(url))
     assert back.headers["Location"] == wanted
     assert 'value="new@example.com"' in visitor.get(wanted).text
 
 
-def test_every_form_that_takes_a_proof_is_said_in_words(world: World) -> None:
+def test_every_sudo_form_has_a_label(world: World) -> None:
     taking = {
         rule.rule
         for rule in world.app.url_map.iter_rules()
         if rule.endpoint.startswith(CONSOLE)
         and "POST" in (rule.methods or ())
-        and (access := stated_by(world.app.view_functions[rule.endpoint])) is not None
-        and access.right is not None
-        and RULES[access.right].anew
+        and (access := get_access(world.app.view_functions[rule.endpoint])) is not None
+        and access.permission is not None
+        and RULES[access.permission].requires_sudo
     }
     with world.app.app_context():
-        labelled = {rule.rule for rule, _ in routes(world, "POST") if find_sudo_form(filled(rule))}
+        labelled = {
+            rule.rule for rule, _ in routes(world, "POST") if find_sudo_form(placeholder_url(rule))
+        }
     assert taking | {"/account/sessions/revoke-others"} == labelled

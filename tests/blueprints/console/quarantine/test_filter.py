@@ -1,22 +1,20 @@
-"""Quarantine in the console: nothing ticked, filters that mean nothing, a reason that outlives a count."""
+"""Test empty selections, invalid filters and recounts in quarantine."""
 
 from __future__ import annotations
 
 import pytest
 
 from restante.permissions.roles import Role
-from tests.blueprints.admin.test_quarantine import poison
-from tests.blueprints.console.support.browser import audited, signed_in
+from tests.blueprints.admin.test_quarantine import quarantine_events
+from tests.blueprints.console.support.browser import audit_entries, signed_in
 from tests.blueprints.support.world import Caller, World
 
 REDRIVE, AMEND, DISCARD = (f"/quarantine/{what}" for what in ("redrive", "amend", "discard"))
 
 
 @pytest.mark.parametrize("action", [REDRIVE, AMEND, DISCARD])
-def test_with_nothing_ticked_there_is_nothing_to_act_on(
-    world: World, alice: Caller, bob: Caller, action: str
-) -> None:
-    ids = poison(alice, bob, "x", "y")
+def test_empty_selection_returns_422(world: World, alice: Caller, bob: Caller, action: str) -> None:
+    ids = quarantine_events(alice, bob, "x", "y")
     browser = signed_in(world)
     browser.get("/quarantine/events?inbox=alice&hours=24")
     form = browser.page.form(REDRIVE)
@@ -30,17 +28,17 @@ def test_with_nothing_ticked_there_is_nothing_to_act_on(
 
 
 @pytest.mark.parametrize("wrong", ["until=bogus", "since=bogus", "hours=5"])
-def test_a_filter_that_means_nothing_is_told_and_nothing_is_shown_or_done(
+def test_invalid_filter_is_reported_and_matches_nothing(
     world: World, alice: Caller, bob: Caller, wrong: str
 ) -> None:
-    (event,) = poison(alice, bob, "x")
+    (event,) = quarantine_events(alice, bob, "x")
     browser = signed_in(world)
     name, _, value = wrong.partition("=")
     for path in ("/quarantine", "/quarantine/events"):
         assert browser.get(f"{path}?{wrong}").status_code == 200
-        said = browser.page.one("div", role="alert").text
-        assert said.startswith(f"{name.capitalize()}: ")
-        assert said.endswith("Nothing is shown. Clear")
+        message = browser.page.one("div", role="alert").text
+        assert message.startswith(f"{name.capitalize()}: ")
+        assert message.endswith("Nothing is shown. Clear")
         assert "Quarantine is empty" not in browser.page.text
         shown = [a for a in browser.page.all("a") if event in a.attributes["href"]]
         assert shown == browser.page.all("ol", **{"class": "panel causes"}) == []
@@ -53,13 +51,11 @@ def test_a_filter_that_means_nothing_is_told_and_nothing_is_shown_or_done(
 
 
 @pytest.mark.parametrize("action", [REDRIVE, DISCARD])
-def test_who_counts_again_keeps_the_reason(
-    world: World, alice: Caller, bob: Caller, action: str
-) -> None:
-    poison(alice, bob, "x")
+def test_recount_keeps_the_reason(world: World, alice: Caller, bob: Caller, action: str) -> None:
+    quarantine_events(alice, bob, "x")
     browser = signed_in(world)
     browser.get(f"{action}?inbox=alice")
-    poison(alice, bob, "y")
+    quarantine_events(alice, bob, "y")
     assert "count again" in browser.page.buttons()
     browser.send(action, to=action.rpartition("/")[2], why="as agreed")
     assert browser.answer.status_code == 303
@@ -68,11 +64,11 @@ def test_who_counts_again_keeps_the_reason(
     assert browser.page.form(action)["why"] == "as agreed"
 
 
-def test_what_is_refused_is_told_whole_in_the_audit(world: World) -> None:
+def test_refused_request_is_audited_with_its_full_path(world: World) -> None:
     reader = signed_in(world, role=Role.OPERATOR)
     path = f"/callbacks/cb_{'0' * 32}/secret"
     assert reader.post(path, {"csrf": reader.token()}).status_code == 403
-    reason = audited(world)[-1].reason or ""
+    reason = audit_entries(world)[-1].reason or ""
     assert path in reason
     assert "[removed]" not in reason
     assert "approve" in reason

@@ -1,14 +1,14 @@
-"""A job's page: what stands there once it is over, and who stopped it."""
+"""Test a quarantine job's page, and that unavailable actions are hidden."""
 
 from __future__ import annotations
 
 from restante.permissions.roles import Role
-from tests.blueprints.admin.test_quarantine import ADMIN, poison, work_off
-from tests.blueprints.console.support.browser import Browser, operator_of, signed_in
+from tests.blueprints.admin.test_quarantine import ADMIN, quarantine_events, run_triage_jobs
+from tests.blueprints.console.support.browser import Browser, make_operator, signed_in
 from tests.blueprints.support.world import Caller, World
 
 
-def started(browser: Browser, way: str) -> str:
+def start_redrive(browser: Browser, way: str) -> str:
     browser.get("/quarantine")
     links = [a.attributes["href"] for a in browser.page.all("a")]
     browser.get(next(href for href in links if href.startswith("/quarantine/redrive")))
@@ -16,10 +16,10 @@ def started(browser: Browser, way: str) -> str:
     return browser.answer.headers["Location"]
 
 
-def test_who_stopped_a_job_is_told(world: World, alice: Caller, bob: Caller) -> None:
-    poison(alice, bob, "x", "x", "x")
+def test_job_shows_who_stopped_it(world: World, alice: Caller, bob: Caller) -> None:
+    quarantine_events(alice, bob, "x", "x", "x")
     browser, other = signed_in(world), signed_in(world, email="other@example.com")
-    job = started(browser, "slow")
+    job = start_redrive(browser, "slow")
     other.get(job)
     assert "Stop, keep the rest" in other.page.buttons()
     assert other.page.one("footer", id="stop")
@@ -30,38 +30,36 @@ def test_who_stopped_a_job_is_told(world: World, alice: Caller, bob: Caller) -> 
     browser.get("/quarantine/jobs")
     assert "Redrive 3 stopped" in browser.page.text
     stops = world.service("acme", "ci", ["tenant:quarantine:write"])
-    job = started(browser, "slow")
+    job = start_redrive(browser, "slow")
     assert stops.post(f"{ADMIN}/jobs/{job.rpartition('/')[2]}/cancel", {}).status_code == 200
     browser.get(job)
     assert "Stopped by ci" in browser.page.text
 
 
-def test_all_that_moves_is_in_the_part_that_is_asked_for_anew(
+def test_progress_fragment_contains_all_changing_values(
     world: World, alice: Caller, bob: Caller
 ) -> None:
-    poison(alice, bob, "answered 503", "answered 502", "answered 503")
+    quarantine_events(alice, bob, "answered 503", "answered 502", "answered 503")
     browser = signed_in(world)
-    job = started(browser, "slow")
+    job = start_redrive(browser, "slow")
     browser.get(f"{job}/progress")
-    said = browser.page.text
-    assert "What is left by cause" in said
-    assert "answered 503 and alike 3" in said
-    assert "Running, about 3 s left" in said
+    message = browser.page.text
+    assert "What is left by cause" in message
+    assert "answered 503 and alike 3" in message
+    assert "Running, about 3 s left" in message
     assert "What is left" not in browser.get(job).text.split('id="progress"')[0]
 
 
-def test_a_job_that_is_over_is_not_offered_to_be_stopped(
-    world: World, alice: Caller, bob: Caller
-) -> None:
-    """The button stands outside the part that is asked for anew: with its end that has it taken away."""
-    poison(alice, bob, "x")
+def test_finished_job_has_no_stop_button(world: World, alice: Caller, bob: Caller) -> None:
+    """The button is outside the polled fragment, so an out-of-band swap removes it."""
+    quarantine_events(alice, bob, "x")
     browser = signed_in(world)
-    job = started(browser, "now")
+    job = start_redrive(browser, "now")
     browser.get(job)
     assert " ago" not in browser.page.one("p", **{"class": "facts-line"}).text
     browser.get(f"{job}/progress")
     assert not browser.page.all("footer")
-    work_off(world)
+    run_triage_jobs(world)
     browser.get(f"{job}/progress")
     assert browser.page.one("footer", id="stop").attributes["hx-swap-oob"] == "delete"
     browser.get(job)
@@ -69,7 +67,7 @@ def test_a_job_that_is_over_is_not_offered_to_be_stopped(
     assert "Stop, keep the rest" not in browser.page.buttons()
 
 
-def test_the_last_admin_is_not_offered_to_leave(world: World) -> None:
+def test_last_admin_is_not_offered_disable_or_role_change(world: World) -> None:
     admin = signed_in(world, role=Role.TENANT_ADMIN)
     admin.get("/members")
     (path,) = [
@@ -81,9 +79,9 @@ def test_the_last_admin_is_not_offered_to_leave(world: World) -> None:
     assert not {"Disable this member", "Change the role"} & set(admin.page.buttons())
     assert "the only one who can sign in" in admin.page.text
     for verb, form in (("disable", {}), ("role", {"role": "operator"})):
-        answer = admin.post(f"{path}/{verb}", {"csrf": admin.token(), **form})
-        assert answer.status_code == 409
-    operator_of(world, role=Role.TENANT_ADMIN, email="asked@example.com")  # has never been here
+        response = admin.post(f"{path}/{verb}", {"csrf": admin.token(), **form})
+        assert response.status_code == 409
+    make_operator(world, role=Role.TENANT_ADMIN, email="asked@example.com")  # Never signed in.
     admin.get(path)
     assert "Disable this member" not in admin.page.buttons()
     signed_in(world, role=Role.TENANT_ADMIN, email="second@example.com")
@@ -91,7 +89,7 @@ def test_the_last_admin_is_not_offered_to_leave(world: World) -> None:
     assert {"Disable this member", "Change the role"} <= set(admin.page.buttons())
 
 
-def test_who_may_not_change_scopes_has_no_form_for_them(world: World, alice: Caller) -> None:
+def test_operator_sees_no_scope_form(world: World, alice: Caller) -> None:
     browser = signed_in(world)
     browser.get(f"/scopes/{alice.id}")
     assert browser.page.one("table")

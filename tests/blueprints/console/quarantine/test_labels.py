@@ -1,19 +1,19 @@
-"""What quarantine is told in: causes by their words, errors cut, no form for nothing, one red button."""
+"""Test the labels, notices and buttons on quarantine pages."""
 
 from __future__ import annotations
 
 import pytest
 
-from tests.blueprints.admin.test_quarantine import poison, work_off
+from tests.blueprints.admin.test_quarantine import quarantine_events, run_triage_jobs
 from tests.blueprints.console.quarantine.test_list import DISCARD, REDRIVE, links
 from tests.blueprints.console.support.browser import signed_in
 from tests.blueprints.support.world import Caller, World
 
 
-def test_a_dry_run_names_the_cause_and_the_first_as_people_know_them(
+def test_dry_run_shows_readable_cause_and_first_event(
     world: World, alice: Caller, bob: Caller
 ) -> None:
-    ids = poison(alice, bob, "E_SCHEMA: no field", "E_SCHEMA: no field", "else")
+    ids = quarantine_events(alice, bob, "E_SCHEMA: no field", "E_SCHEMA: no field", "else")
     sequence = alice.get(f"A/inbox/{ids[0]}").json["sequence_number"]
     browser = signed_in(world)
     browser.get("/quarantine")
@@ -32,40 +32,42 @@ def test_a_dry_run_names_the_cause_and_the_first_as_people_know_them(
 
 
 @pytest.mark.parametrize("action", [REDRIVE, DISCARD])
-def test_of_nothing_there_is_no_form(world: World, action: str) -> None:
-    """A cause that is absent, or another tenant's, is as one that never was."""
+def test_empty_match_shows_no_form(world: World, action: str) -> None:
+    """An unknown cause returns 404, and an empty quarantine returns 200."""
     browser = signed_in(world)
     for query, status in ((f"?cause={'0' * 32}", 404), ("?cause=x", 404), ("?all=yes", 200)):
         assert browser.get(f"{action}{query}").status_code == status
-        said = "Quarantine is empty" if status == 200 else "Nothing of it lies in quarantine"
-        assert browser.heading == said
+        expected = "Quarantine is empty" if status == 200 else "Nothing of it lies in quarantine"
+        assert browser.heading == expected
         assert browser.page.all("form", action=action) == []
 
 
-def test_lists_cut_an_error_and_have_no_red_buttons(
+def test_lists_truncate_errors_and_have_no_danger_buttons(
     world: World, alice: Caller, bob: Caller
 ) -> None:
-    """Red opens a discard where it is the one; the whole error is in the title."""
+    """Only a cause's own page has a danger button. The full error is in the title attribute."""
     error = "E_LONG: " + "word " * 80 + "end"
-    poison(alice, bob, error, "else")
+    quarantine_events(alice, bob, error, "else")
     browser, causes = signed_in(world), [""]
     for path, red in (("/quarantine", 0), ("/quarantine/events", 0), (None, 1)):
         browser.get(path or causes[0])
         if path == "/quarantine":
             causes = links(browser, "/quarantine/causes/")
-            titles = [one.attributes.get("title", "") for one in browser.page.all("a")]
+            titles = [item.attributes.get("title", "") for item in browser.page.all("a")]
             assert any(title.endswith("end") for title in titles)
-        tags = [one for tag in ("a", "button") for one in browser.page.one("main").all(tag)]
-        assert sum("danger" in one.attributes.get("class", "") for one in tags) == red, path
+        tags = [item for tag in ("a", "button") for item in browser.page.one("main").all(tag)]
+        assert sum("danger" in item.attributes.get("class", "") for item in tags) == red, path
         if path == "/quarantine/events":
             cells = browser.page.all("td", **{"class": "truncate error"})
-            assert any(one.attributes["title"].endswith("end") for one in cells)
+            assert any(item.attributes["title"].endswith("end") for item in cells)
 
 
-def test_what_a_running_job_will_take_is_said_wherever_more_could_be_done_to_it(
+def test_pages_warn_about_an_overlapping_running_job(
     world: World, alice: Caller, bob: Caller
 ) -> None:
-    poison(alice, bob, "E_SCHEMA: no field", "E_SCHEMA: no field", "E_SCHEMA: no field", "else")
+    quarantine_events(
+        alice, bob, "E_SCHEMA: no field", "E_SCHEMA: no field", "E_SCHEMA: no field", "else"
+    )
     browser = signed_in(world)
     browser.get("/quarantine")
     orders = [links(browser, REDRIVE)[0], f"{DISCARD}?all=yes", "/quarantine/amend?all=yes"]
@@ -75,7 +77,7 @@ def test_what_a_running_job_will_take_is_said_wherever_more_could_be_done_to_it(
     assert "still to do" not in browser.page.text
     browser.send(REDRIVE, why="mended", way="slow")
     job = browser.answer.headers["Location"]
-    work_off(world)
+    run_triage_jobs(world)
     for address in (*orders, cause):
         browser.get(address)
         note = browser.page.one("div", **{"class": "alert amber"})

@@ -1,4 +1,4 @@
-"""Quarantine in the console: causes, a dry run, a job, and what is done to whom picked what."""
+"""Test the quarantine list, dry runs, and redrive and discard jobs."""
 
 from __future__ import annotations
 
@@ -6,27 +6,27 @@ import pytest
 
 from blueprints.console.quarantine import redrive
 from restante.permissions.roles import Role
-from tests.blueprints.admin.test_quarantine import poison, work_off
-from tests.blueprints.console.support.browser import Browser, audited, signed_in
+from tests.blueprints.admin.test_quarantine import quarantine_events, run_triage_jobs
+from tests.blueprints.console.support.browser import Browser, audit_entries, signed_in
 from tests.blueprints.support.world import Caller, World, verbs
 
 REDRIVE, DISCARD = "/quarantine/redrive", "/quarantine/discard"
 
 
 def links(browser: Browser, start: str) -> list[str]:
-    """Where links of the page that begin like this lead."""
+    """Return the page's link targets that start with the given prefix."""
     found = [a.attributes["href"] for a in browser.page.all("a")]
     return [href for href in found if href.startswith(start)]
 
 
-def sums(browser: Browser) -> dict[str, str]:
-    """The figures of a dry run or a job."""
+def read_totals(browser: Browser) -> dict[str, str]:
+    """Return the totals of a dry run or job, keyed by label."""
     lists = browser.page.all("dl", **{"class": "totals"})
-    names, values = ([e for one in lists for e in one.all(tag)] for tag in ("dt", "dd"))
+    names, values = ([e for item in lists for e in item.all(tag)] for tag in ("dt", "dd"))
     return {name.text: value.text for name, value in zip(names, values, strict=True)}
 
 
-def test_an_empty_quarantine_says_what_comes_here(world: World) -> None:
+def test_empty_quarantine_shows_an_explanation(world: World) -> None:
     browser = signed_in(world)
     browser.get("/quarantine")
     assert "Quarantine is empty" in browser.page.text
@@ -37,19 +37,19 @@ def test_an_empty_quarantine_says_what_comes_here(world: World) -> None:
     assert "/quarantine" in links(browser, "/quarantine")
 
 
-def test_a_wave_is_counted_put_back_and_watched(world: World, alice: Caller, bob: Caller) -> None:
-    ids = poison(alice, bob, "no field 'a' in 17", "no field 'b' in 23", "else")
+def test_cause_is_counted_redriven_and_tracked(world: World, alice: Caller, bob: Caller) -> None:
+    ids = quarantine_events(alice, bob, "no field 'a' in 17", "no field 'b' in 23", "else")
     browser = signed_in(world)
     browser.get("/quarantine")
-    assert [one.text for one in browser.page.all("span", **{"class": "count highest"})] == [
+    assert [item.text for item in browser.page.all("span", **{"class": "count highest"})] == [
         "2 events"
     ]
-    assert [one.text for one in browser.page.all("span", **{"class": "count"})] == ["1 event"]
+    assert [item.text for item in browser.page.all("span", **{"class": "count"})] == ["1 event"]
     trend = browser.page.all("svg", **{"class": "trend"})[0].attributes["aria-label"]
     assert trend.startswith("By hour of the last 24: 2 in all, at most 2")
     browser.get(links(browser, REDRIVE)[0])
     assert browser.heading == "Redrive 2 events"
-    assert sums(browser) == {"would be redriven": "2"}
+    assert read_totals(browser) == {"would be redriven": "2"}
     assert browser.page.one("p", **{"class": "breakdown"}).text == "alice"
     assert f"/events/{ids[0]}" in links(browser, "/events/")
     assert browser.page.one("main").buttons()[-1] == "Redrive 1, then 1Redrive 2 events"
@@ -60,16 +60,16 @@ def test_a_wave_is_counted_put_back_and_watched(world: World, alice: Caller, bob
     browser.send(REDRIVE, why="the schema has it now", way="now")
     assert browser.answer.status_code == 303
     job = browser.answer.headers["Location"]
-    entry = audited(world)[-1]
+    entry = audit_entries(world)[-1]
     assert (entry.action, entry.reason) == ("event.redrive", "2 events: the schema has it now")
     browser.get(job)
     assert browser.page.one("div", id="progress").attributes["hx-trigger"] == "every 2s"
     assert "ops@example.com" in browser.page.text
-    work_off(world)
+    run_triage_jobs(world)
     browser.get(f"{job}/progress")
     assert browser.page.all("html") == []
     assert "hx-trigger" not in browser.page.one("div", id="progress").attributes
-    assert sums(browser)["redriven"] == "2 of 2"
+    assert read_totals(browser)["redriven"] == "2 of 2"
     browser.get(job)
     assert "hx-get" not in browser.answer.text
     assert [e["event_id"] for e in alice.claim(limit=10)] == ids[:2]
@@ -77,29 +77,31 @@ def test_a_wave_is_counted_put_back_and_watched(world: World, alice: Caller, bob
     assert "Redrive 2 done 2 of 2 ops@example.com the schema has it now" in browser.page.text
 
 
-def test_only_what_was_counted_goes(world: World, alice: Caller, bob: Caller) -> None:
-    poison(alice, bob, "x")
+def test_redrive_excludes_events_added_after_the_count(
+    world: World, alice: Caller, bob: Caller
+) -> None:
+    quarantine_events(alice, bob, "x")
     browser = signed_in(world)
     browser.get("/quarantine")
     browser.get(links(browser, REDRIVE)[0])
     world.pass_time(1)
-    poison(alice, bob, "x")
+    quarantine_events(alice, bob, "x")
     browser.send(REDRIVE, why="one was counted", way="now")
-    work_off(world)
+    run_triage_jobs(world)
     browser.get(browser.answer.headers["Location"])
-    assert sums(browser)["redriven"] == "1 of 1"
+    assert read_totals(browser)["redriven"] == "1 of 1"
 
 
-def test_where_one_that_was_counted_has_left_nothing_is_done(
+def test_redrive_is_refused_if_a_counted_event_left(
     world: World, alice: Caller, bob: Caller
 ) -> None:
-    ids = poison(alice, bob, "x", "x")
+    ids = quarantine_events(alice, bob, "x", "x")
     browser, other = signed_in(world), signed_in(world, email="b@example.com")
     browser.get("/quarantine")
     browser.get(links(browser, REDRIVE)[0])
     other.get(f"{DISCARD}?event={ids[0]}")
     other.send(DISCARD, why="junk", typed="1")
-    work_off(world)
+    run_triage_jobs(world)
     browser.send(REDRIVE, why="late", way="now")
     browser.follow()
     assert "no longer those that were counted" in browser.page.text
@@ -107,18 +109,16 @@ def test_where_one_that_was_counted_has_left_nothing_is_done(
     assert alice.get(f"A/inbox/{ids[1]}").json["status"] == "quarantined"
 
 
-def test_one_goes_first_unless_another_way_is_chosen(
-    world: World, alice: Caller, bob: Caller
-) -> None:
-    ids = poison(alice, bob, "x", "x", "x")
+def test_redrive_tries_one_event_first_by_default(world: World, alice: Caller, bob: Caller) -> None:
+    ids = quarantine_events(alice, bob, "x", "x", "x")
     browser = signed_in(world)
     browser.get(f"{REDRIVE}?all=yes")
     assert browser.page.form(REDRIVE)["way"] == "first"
     assert browser.page.one("span", **{"class": "if-first"}).text == "Redrive 1, then 2"
     browser.send(REDRIVE, why="is it mended?")
     job = browser.answer.headers["Location"]
-    assert audited(world)[-1].reason == "1, then 2 events: is it mended?"
-    work_off(world)
+    assert audit_entries(world)[-1].reason == "1, then 2 events: is it mended?"
+    run_triage_jobs(world)
     browser.get(job)
     assert "The other 2 follow once it is completed" in browser.page.text
     assert links(browser, "/events/") == [f"/events/{ids[0]}"]
@@ -126,26 +126,28 @@ def test_one_goes_first_unless_another_way_is_chosen(
     refusal = {"claim_generation": event["claim_generation"], "reason": "x"}
     alice.post(f"A/inbox/{ids[0]}/reject", refusal)
     world.pass_time(2)
-    work_off(world)
+    run_triage_jobs(world)
     browser.get(job)
     assert "the first one failed again, so the rest stays in quarantine" in browser.page.text
-    assert sums(browser)["kept back when it was stopped"] == "2"
+    assert read_totals(browser)["kept back when it was stopped"] == "2"
 
 
-def test_one_alone_is_not_followed_by_any(world: World, alice: Caller, bob: Caller) -> None:
-    poison(alice, bob, "x")
+def test_single_event_redrive_mentions_no_remainder(
+    world: World, alice: Caller, bob: Caller
+) -> None:
+    quarantine_events(alice, bob, "x")
     browser = signed_in(world)
     browser.get(f"{REDRIVE}?all=yes")
     browser.send(REDRIVE, why="is it mended?")
     job = browser.answer.headers["Location"]
-    work_off(world)
+    run_triage_jobs(world)
     browser.get(job)
     assert "It went back. This ends once it is completed." in browser.page.text
     assert "follow" not in browser.page.one("div", id="progress").text
 
 
-def test_a_way_that_is_none_is_refused(world: World, alice: Caller, bob: Caller) -> None:
-    poison(alice, bob, "x", "x")
+def test_unknown_pace_is_rejected(world: World, alice: Caller, bob: Caller) -> None:
+    quarantine_events(alice, bob, "x", "x")
     browser = signed_in(world)
     browser.get(f"{REDRIVE}?all=yes")
     browser.send(REDRIVE, why="mended", way="nonsense")
@@ -157,19 +159,19 @@ def test_a_way_that_is_none_is_refused(world: World, alice: Caller, bob: Caller)
 
 
 @pytest.mark.parametrize("action", [REDRIVE, DISCARD])
-def test_a_form_that_is_sent_twice_makes_one_job(
+def test_double_submit_creates_one_job(
     world: World, alice: Caller, bob: Caller, action: str
 ) -> None:
-    poison(alice, bob, "x")
+    quarantine_events(alice, bob, "x")
     browser = signed_in(world)
     browser.get(f"{action}?all=yes")
     form = {**browser.page.form(action), "why": "once", "typed": "1"}
-    made = [browser.post(action, form).headers["Location"] for _ in range(2)]
-    work_off(world)
-    made.append(browser.post(action, form).headers["Location"])
-    assert len(set(made)) == 1
+    created = [browser.post(action, form).headers["Location"] for _ in range(2)]
+    run_triage_jobs(world)
+    created.append(browser.post(action, form).headers["Location"])
+    assert len(set(created)) == 1
     browser.get("/quarantine/jobs")
-    assert links(browser, "/quarantine/jobs/") == made[:1]
+    assert links(browser, "/quarantine/jobs/") == created[:1]
     other = signed_in(world, email="b@example.com")
     other.get(f"{action}?code=none")
     other.post(action, {**form, "csrf": other.token()})
@@ -177,8 +179,8 @@ def test_a_form_that_is_sent_twice_makes_one_job(
     assert other.heading == "Quarantine is empty"
 
 
-def test_a_discard_takes_the_number(world: World, alice: Caller, bob: Caller) -> None:
-    ids = poison(alice, bob, "x", "y")
+def test_discard_requires_typing_the_count(world: World, alice: Caller, bob: Caller) -> None:
+    ids = quarantine_events(alice, bob, "x", "y")
     browser = signed_in(world)
     browser.get(f"{DISCARD}?all=yes")
     assert "This cannot be undone" in browser.page.text
@@ -187,31 +189,31 @@ def test_a_discard_takes_the_number(world: World, alice: Caller, bob: Caller) ->
     assert "not the number" in browser.page.one("div", role="alert").text
     assert alice.get(f"A/inbox/{ids[0]}").json["status"] == "quarantined"
     browser.send(DISCARD, why="junk", typed="2")
-    work_off(world)
+    run_triage_jobs(world)
     assert {alice.get(f"A/inbox/{i}").json["status"] for i in ids} == {"cancelled"}
 
 
-def test_a_job_is_stopped(
+def test_job_can_be_stopped(
     world: World, alice: Caller, bob: Caller, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setitem(
         redrive.PACE_SECONDS, "slow", 60.0
-    )  # a second may pass meanwhile, and one more go
-    poison(alice, bob, "x", "x", "x")
+    )  # At the normal pace, a second event could be redriven.
+    quarantine_events(alice, bob, "x", "x", "x")
     browser = signed_in(world)
     browser.get(f"{REDRIVE}?all=yes")
     browser.send(REDRIVE, why="slowly", way="slow")
     job = browser.answer.headers["Location"]
-    work_off(world)
+    run_triage_jobs(world)
     browser.get(job)
     browser.send(f"{job}/cancel")
     browser.get(job)
-    assert sums(browser)["kept back when it was stopped"] == "2"
+    assert read_totals(browser)["kept back when it was stopped"] == "2"
     assert "Stop, keep the rest" not in browser.page.buttons()
 
 
-def test_events_are_paged_and_narrowed(world: World, alice: Caller, bob: Caller) -> None:
-    poison(alice, bob, *("x" for _ in range(25)))
+def test_events_are_paginated_and_filtered(world: World, alice: Caller, bob: Caller) -> None:
+    quarantine_events(alice, bob, *("x" for _ in range(25)))
     browser = signed_in(world)
     browser.get("/quarantine/events?inbox=alice&project=main")
     assert len(browser.page.all("input", name="event")) == 20
@@ -224,10 +226,10 @@ def test_events_are_paged_and_narrowed(world: World, alice: Caller, bob: Caller)
     assert browser.get("/quarantine/events?page=forged").status_code == 404
 
 
-def test_wu_039_causes_and_jobs_of_others_are_as_those_that_never_were(
+def test_wu_039_causes_and_jobs_of_other_tenants_return_404(
     world: World, alice: Caller, bob: Caller
 ) -> None:
-    ids = poison(alice, bob, "x")
+    ids = quarantine_events(alice, bob, "x")
     mine = signed_in(world)
     mine.get("/quarantine")
     cause = links(mine, "/quarantine/causes/")[0]
@@ -239,8 +241,8 @@ def test_wu_039_causes_and_jobs_of_others_are_as_those_that_never_were(
     rival.get("/quarantine")
     assert "Quarantine is empty" in rival.page.text
     paths = (cause, f"/quarantine/causes/{'0' * 32}")
-    told = [(rival.get(path).status_code, rival.heading) for path in paths]
-    assert told == [(404, "Nothing of it lies in quarantine")] * 2
+    actual = [(rival.get(path).status_code, rival.heading) for path in paths]
+    assert actual == [(404, "Nothing of it lies in quarantine")] * 2
     signature = cause.rpartition("/")[2]
     for action in (REDRIVE, DISCARD):
         assert rival.get(f"{action}?cause={signature}").status_code == 404
@@ -257,10 +259,10 @@ def test_wu_039_causes_and_jobs_of_others_are_as_those_that_never_were(
 
 
 @pytest.mark.parametrize("total", ["", "-1", "two", "99999999999"])
-def test_a_form_without_its_count_does_nothing(
+def test_form_with_invalid_count_does_nothing(
     world: World, alice: Caller, bob: Caller, total: str
 ) -> None:
-    (event,) = poison(alice, bob, "x")
+    (event,) = quarantine_events(alice, bob, "x")
     browser = signed_in(world)
     browser.get(f"{REDRIVE}?all=yes")
     browser.send(REDRIVE, why="w", total=total)
@@ -269,7 +271,7 @@ def test_a_form_without_its_count_does_nothing(
     assert alice.get(f"A/inbox/{event}").json["status"] == "quarantined"
 
 
-def test_what_would_run_late_goes_only_when_it_is_ticked(world: World) -> None:
+def test_out_of_order_redrive_works_with_force(world: World) -> None:
     agent = world.agent("acme", "keyed", verbs("main"))
     world.service("acme", "ci", ["tenant:events:publish"]).publish(agent, ordering_key="k")
     (event,) = agent.claim()
@@ -282,7 +284,7 @@ def test_what_would_run_late_goes_only_when_it_is_ticked(world: World) -> None:
     agent.post(f"A/inbox/{later['event_id']}/ack", {"claim_generation": later["claim_generation"]})
     browser = signed_in(world)
     browser.get(f"{REDRIVE}?all=yes")
-    assert sums(browser)["would be redriven"] == "0"
+    assert read_totals(browser)["would be redriven"] == "0"
     browser.send(REDRIVE, why="late is right", way="now", force="yes")
-    work_off(world)
+    run_triage_jobs(world)
     assert [e["event_id"] for e in agent.claim()] == [event["event_id"]]

@@ -1,4 +1,4 @@
-"""Which events an order of quarantine is about outlives all that happens to its page; all has to be said."""
+"""Test that a selection of quarantined events is explicit and survives page changes."""
 
 from __future__ import annotations
 
@@ -7,10 +7,10 @@ from urllib.parse import parse_qs, urlsplit
 import pytest
 
 from restante.accounts.operators import Operator
-from restante.auth.login.sessions import IDLE
-from tests.blueprints.admin.test_quarantine import poison
-from tests.blueprints.console.quarantine.test_amend import PATCH, check
-from tests.blueprints.console.support.browser import Browser, operator_of, signed_in
+from restante.auth.login.sessions import IDLE_TIMEOUT
+from tests.blueprints.admin.test_quarantine import quarantine_events
+from tests.blueprints.console.quarantine.test_amend import PATCH, preview_patch
+from tests.blueprints.console.support.browser import Browser, make_operator, signed_in
 from tests.blueprints.support.world import Caller, World
 
 REDRIVE, AMEND, DISCARD = (f"/quarantine/{what}" for what in ("redrive", "amend", "discard"))
@@ -19,13 +19,13 @@ ACTIONS = [REDRIVE, AMEND, DISCARD]
 
 @pytest.fixture
 def who(world: World) -> Operator:
-    return operator_of(world)
+    return make_operator(world)
 
 
 @pytest.fixture
 def ids(alice: Caller, bob: Caller) -> list[str]:
-    """Three that lie there, each of its own cause."""
-    return [str(one) for one in poison(alice, bob, "x", "y", "z")]
+    """Quarantine three events with different causes and return their IDs."""
+    return [str(item) for item in quarantine_events(alice, bob, "x", "y", "z")]
 
 
 @pytest.fixture
@@ -33,27 +33,25 @@ def browser(world: World, who: Operator, ids: list[str]) -> Browser:
     return signed_in(world, who)
 
 
-def signs_in_again(browser: Browser, who: Operator) -> None:
-    """By way of the page that a session that is over leads to, and on to where that goes."""
+def sign_in_again(browser: Browser, who: Operator) -> None:
+    """Follow the redirect to the sign-in page, sign in, and return to the original page."""
     assert browser.answer.headers["Location"].startswith("/sign-in")
     browser.follow()
     browser.signs_in(who)
     browser.follow()
 
 
-def which(browser: Browser, action: str) -> list[str]:
-    """The events that the form of the page is about."""
-    form = next(one for one in browser.page.all("form", action=action))
-    return [one.attributes["value"] for one in form.all("input", name="event")]
+def selected_ids(browser: Browser, action: str) -> list[str]:
+    """Return the IDs of the events that the form selects."""
+    form = next(item for item in browser.page.all("form", action=action))
+    return [item.attributes["value"] for item in form.all("input", name="event")]
 
 
 @pytest.mark.parametrize("action", ACTIONS)
 @pytest.mark.parametrize(
     "query", ["", "?draft=x", f"?draft={'0' * 32}", "?inbox=", "?counted=2031-05-01"]
 )
-def test_an_address_that_says_nothing_chooses_nothing(
-    browser: Browser, action: str, query: str
-) -> None:
+def test_url_without_selection_returns_422(browser: Browser, action: str, query: str) -> None:
     assert browser.get(f"{action}{query}").status_code == 422
     assert browser.heading == "Which events?"
     assert browser.page.all("form", action=action) == []
@@ -62,7 +60,7 @@ def test_an_address_that_says_nothing_chooses_nothing(
 
 
 @pytest.mark.parametrize("action", ACTIONS)
-def test_a_form_that_says_nothing_does_nothing(browser: Browser, action: str) -> None:
+def test_form_without_selection_returns_422(browser: Browser, action: str) -> None:
     form = {"csrf": browser.token(), "why": "w", "total": "3", "matched": "3", "typed": "3"}
     for more in ({}, {"step": "check"}, {"why": ""}, {"to": "discard"}):
         assert browser.post(action, {**form, **more}).status_code == 422
@@ -70,36 +68,32 @@ def test_a_form_that_says_nothing_does_nothing(browser: Browser, action: str) ->
 
 
 @pytest.mark.parametrize(("action", "typed"), [(REDRIVE, {"why": ""}), (DISCARD, {"typed": "7"})])
-def test_a_refusal_is_at_an_address_of_the_same_events(
+def test_rejected_form_keeps_the_selection(
     browser: Browser, ids: list[str], action: str, typed: dict[str, str]
 ) -> None:
     browser.get(f"{action}?event={ids[0]}")
     browser.send(action, **{"why": "kept", **typed})
-    there = browser.answer.headers["Location"]
-    for _ in range(2):  # as it is shown, and loaded again
-        assert browser.get(there).status_code == 200
-        assert which(browser, action) == ids[:1]
+    location = browser.answer.headers["Location"]
+    for _ in range(2):  # The first load and a reload.
+        assert browser.get(location).status_code == 200
+        assert selected_ids(browser, action) == ids[:1]
         assert "Nothing was done" in browser.page.one("div", role="alert").text
     assert browser.page.form(action)["why"] == typed.get("why", "kept")
-    answer = browser.send("/theme", theme="dark")
-    assert answer.headers["Location"] == there
+    response = browser.send("/theme", theme="dark")
+    assert response.headers["Location"] == location
 
 
-def test_a_patch_that_is_broken_is_at_an_address_of_the_same_events(
-    browser: Browser, ids: list[str]
-) -> None:
+def test_invalid_patch_keeps_the_selection(browser: Browser, ids: list[str]) -> None:
     browser.get(f"{AMEND}?event={ids[0]}")
-    check(browser, patch="{")
+    preview_patch(browser, patch="{")
     assert browser.answer.status_code == 422
-    assert which(browser, AMEND) == ids[:1]
+    assert selected_ids(browser, AMEND) == ids[:1]
     browser.send("/theme", theme="dark")
     browser.follow()
-    assert (which(browser, AMEND), browser.page.form(AMEND)["patch"]) == (ids[:1], "{")
+    assert (selected_ids(browser, AMEND), browser.page.form(AMEND)["patch"]) == (ids[:1], "{")
 
 
-def test_a_set_that_changed_is_counted_anew_within_the_same_cause(
-    browser: Browser, world: World
-) -> None:
+def test_recount_stays_within_the_same_cause(browser: Browser, world: World) -> None:
     browser.get("/quarantine")
     path = next(
         a.attributes["href"] for a in browser.page.all("a") if REDRIVE in a.attributes["href"]
@@ -113,31 +107,31 @@ def test_a_set_that_changed_is_counted_anew_within_the_same_cause(
 
 @pytest.mark.parametrize("action", ACTIONS)
 @pytest.mark.parametrize("picked", [1, 3])
-def test_a_session_that_ran_out_leaves_the_events_and_what_was_typed(
+def test_selection_and_input_survive_session_timeout(
     browser: Browser, world: World, who: Operator, ids: list[str], action: str, picked: int
 ) -> None:
     browser.get(action, query_string={"event": ids[:picked]})
     sent = {**browser.page.form(action), "why": "as agreed", "patch": PATCH, "typed": str(picked)}
-    world.pass_time(IDLE.total_seconds() + 1)
-    browser.post(action, {**sent, "event": ids[:picked]})  # type: ignore[dict-item]  # one for each
+    world.pass_time(IDLE_TIMEOUT.total_seconds() + 1)
+    browser.post(action, {**sent, "event": ids[:picked]})  # type: ignore[dict-item]  # repeated field
     wanted = parse_qs(urlsplit(browser.answer.headers["Location"]).query)["next"][0]
-    signs_in_again(browser, who)
+    sign_in_again(browser, who)
     assert browser.answer.status_code == 200
-    assert which(browser, action) == ids[:picked]
+    assert selected_ids(browser, action) == ids[:picked]
     form = browser.page.form(action)
     assert (form.get("why"), form.get("patch")) == ("as agreed", PATCH)
     other = signed_in(world, email="b@example.com")
     assert other.get(wanted).status_code == 422, "another operator's"
 
 
-def test_a_long_address_outlives_the_session_too(
+def test_long_url_survives_session_timeout(
     browser: Browser, world: World, who: Operator, ids: list[str], alice: Caller, bob: Caller
 ) -> None:
-    given = {"event": [*ids, *poison(alice, bob, "u", "v")]}
-    world.pass_time(IDLE.total_seconds() + 1)
+    given = {"event": [*ids, *quarantine_events(alice, bob, "u", "v")]}
+    world.pass_time(IDLE_TIMEOUT.total_seconds() + 1)
     browser.get(REDRIVE, query_string=given)
-    signs_in_again(browser, who)
-    assert which(browser, REDRIVE) == given["event"]
+    sign_in_again(browser, who)
+    assert selected_ids(browser, REDRIVE) == given["event"]
 
 
 @pytest.mark.parametrize(
@@ -145,14 +139,18 @@ def test_a_long_address_outlives_the_session_too(
     ["inbx=alice", "inbox=alice&inbox=bob", "inbox=alice&reason=x", "inbox=alice&all=no", "all=x"],
 )
 @pytest.mark.parametrize("action", ACTIONS)
-def test_what_an_address_says_in_vain_is_told(browser: Browser, action: str, wrong: str) -> None:
+def test_unknown_or_conflicting_parameters_return_422(
+    browser: Browser, action: str, wrong: str
+) -> None:
     assert browser.get(f"{action}?{wrong}").status_code == 422
     assert browser.heading == "Not understood"
     assert "Nothing was done" in browser.page.text
 
 
 @pytest.mark.parametrize("action", ACTIONS)
-def test_an_instant_in_an_address_narrows(browser: Browser, ids: list[str], action: str) -> None:
+def test_until_parameter_narrows_the_selection(
+    browser: Browser, ids: list[str], action: str
+) -> None:
     browser.get(f"{action}?until=2020-01-01")
     assert browser.heading == "Nothing of it lies in quarantine"
     browser.get(f"{action}?until=2035-01-01")

@@ -1,4 +1,4 @@
-"""An agent that may have callbacks, and an admin who decides about them in a browser."""
+"""Set up an agent that may register callbacks and an admin who reviews them."""
 
 from __future__ import annotations
 
@@ -11,14 +11,14 @@ from restante.permissions.roles import Role
 from restante.storage.ids import Prefix, decode_id
 from restante.storage.tables.webhooks import callback
 from tests.blueprints.console.support.browser import Browser, signed_in
-from tests.blueprints.console.support.html_checks import check_light, check_made
+from tests.blueprints.console.support.html_checks import check_markup, check_style_size
 from tests.blueprints.support.callbacks import Outside, call_out_to
 from tests.blueprints.support.world import Caller, World, verbs
 
 
 @dataclass
-class Hooked:
-    """An agent that may have callbacks, an admin's browser, and what is called."""
+class CallbackSetup:
+    """An agent, an admin's browser and a fake callback receiver."""
 
     world: World
     agent: Caller
@@ -27,12 +27,12 @@ class Hooked:
 
     def page(self, callback_id: str) -> str:
         assert self.admin.get(f"/callbacks/{callback_id}").status_code == 200
-        check_made(self.admin.page)
-        check_light(self.admin.page)
+        check_markup(self.admin.page)
+        check_style_size(self.admin.page)
         return str(self.admin.page.text)
 
     def does(self, callback_id: str, step: str, why: str = "agreed") -> Any:
-        """The answer to the form of its page."""
+        """Submit a callback action as the admin and return the response."""
         form = {"csrf": self.admin.token(), "why": why}
         return self.admin.post(f"/callbacks/{callback_id}/{step}", form)
 
@@ -42,8 +42,8 @@ class Hooked:
         return self.world.house.database.run(lambda s: s.connection().execute(query).one())
 
 
-def hooked_in(world: World) -> Hooked:
-    """In the tenant acme, with nothing registered yet."""
+def make_callback_setup(world: World) -> CallbackSetup:
+    """Create the setup in the tenant acme, with no callback registered."""
     agent = world.agent("acme", "classifier", verbs("main", "read", "claim", "callback"))
     outside = call_out_to(world)
-    return Hooked(world, agent, signed_in(world, role=Role.TENANT_ADMIN), outside)
+    return CallbackSetup(world, agent, signed_in(world, role=Role.TENANT_ADMIN), outside)

@@ -1,4 +1,4 @@
-"""Pages as a browser without scripts has them: elements, text, and forms to fill in and send."""
+"""Parse HTML pages so that tests can query elements, text and forms."""
 
 from __future__ import annotations
 
@@ -12,14 +12,14 @@ _VOID = {"input", "meta", "link", "br", "img", "hr", "base", "source"}
 
 @dataclass
 class Element:
-    """One element; `text` is all that is in it."""
+    """An HTML element. `text` includes the text of its descendants."""
 
     tag: str
     attributes: dict[str, str]
     children: list[Element | str] = field(default_factory=list)
 
     def __iter__(self) -> Iterator[Element]:
-        """It and all that are in it, as they stand in the page."""
+        """Yield this element and its descendants in document order."""
         yield self
         for child in self.children:
             if isinstance(child, Element):
@@ -31,7 +31,7 @@ class Element:
 
     @property
     def raw(self) -> str:
-        """The text as it stands there, with its spaces."""
+        """The text with its whitespace preserved."""
         return "".join(c if isinstance(c, str) else c.raw for c in self.children)
 
     def _text(self) -> str:
@@ -52,7 +52,7 @@ class Element:
         return found[0]
 
     def form(self, action: str, index: int = 0) -> dict[str, str]:
-        """What that form sends as it stands, without its buttons; those that belong to it by id too."""
+        """Return the fields that a form would submit, including those linked by a `form` attribute."""
         found = self.all("form", action=action)[index]
         owner = found.attributes.get("id")
         inside = [one for one in found if "form" not in one.attributes]
@@ -78,10 +78,10 @@ class _Builder(HTMLParser):
 
     def handle_starttag(self, tag: str, attrs: list[tuple[str, str | None]]) -> None:
         assert len({name for name, _ in attrs}) == len(attrs), (tag, attrs)
-        made = Element(tag, {name: value or "" for name, value in attrs})
-        self.open[-1].children.append(made)
+        element = Element(tag, {name: value or "" for name, value in attrs})
+        self.open[-1].children.append(element)
         if tag not in _VOID:
-            self.open.append(made)
+            self.open.append(element)
 
     def handle_endtag(self, tag: str) -> None:
         assert self.open[-1].tag == tag, f"</{tag}> ends <{self.open[-1].tag}>"
@@ -92,7 +92,7 @@ class _Builder(HTMLParser):
 
 
 def parse(text: str) -> Element:
-    """The page; whatever is not closed as it was opened fails the test."""
+    """Parse a page. Unbalanced tags fail the test."""
     builder = _Builder()
     builder.feed(text)
     builder.close()

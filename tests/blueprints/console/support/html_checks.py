@@ -1,4 +1,4 @@
-"""What every page of the console keeps to: one heading, names for fields, nothing inline, light styles."""
+"""Check the markup and stylesheet size rules that apply to every console page."""
 
 from __future__ import annotations
 
@@ -8,26 +8,26 @@ from pathlib import Path
 from tests.blueprints.console.support.html import Element
 
 STATIC = Path(__file__).parents[4] / "static"
-MOST_STYLE = 20 * 1024 - 400
-"""Room is left, so that a rule more on one page is no reason to take one from all."""
+MAX_STYLE_BYTES = 20 * 1024 - 400
+"""20 KiB, less some headroom for future rules."""
 
 
-def check_made(page: Element) -> None:
-    """One heading, a name for what is typed, and no style, script or address that is not ours."""
+def check_markup(page: Element) -> None:
+    """Assert one heading, unique IDs, labelled fields, and no inline or external resources."""
     assert len(page.all("h1")) == 1
     assert not page.all("style")
     assert page.one("a", **{"class": "skip"}).attributes["href"] == "#page"
-    ids = [one.attributes["id"] for one in page if "id" in one.attributes]
+    ids = [item.attributes["id"] for item in page if "id" in item.attributes]
     assert len(set(ids)) == len(ids), sorted(ids)
     named = {label.attributes.get("for") for label in page.all("label")}
     for tag in ("input", "select", "textarea"):
-        for one in page.all(tag):
-            if one.attributes.get("type") not in ("hidden", "checkbox", "radio"):
-                assert one.attributes["id"] in named, one.attributes
-    for one in page:
-        for name, value in one.attributes.items():
+        for item in page.all(tag):
+            if item.attributes.get("type") not in ("hidden", "checkbox", "radio"):
+                assert item.attributes["id"] in named, item.attributes
+    for item in page:
+        for name, value in item.attributes.items():
             assert name != "style"
-            assert not name.startswith("on"), (one.tag, name)
+            assert not name.startswith("on"), (item.tag, name)
             if name in ("href", "src", "action", "formaction"):
                 assert re.match(r"[/?#](?!/)", value), value
     for script in page.all("script"):
@@ -35,8 +35,8 @@ def check_made(page: Element) -> None:
         assert script.text == ""
 
 
-def check_light(page: Element) -> None:
-    """Its styles are at most 20 KiB raw, with room to spare."""
-    sheets = [one.attributes["href"] for one in page.all("link", rel="stylesheet")]
+def check_style_size(page: Element) -> None:
+    """Assert that the page's uncompressed stylesheets are within the size limit."""
+    sheets = [item.attributes["href"] for item in page.all("link", rel="stylesheet")]
     sizes = [len((STATIC / href.removeprefix("/static/")).read_bytes()) for href in sheets]
-    assert 0 < sum(sizes) <= MOST_STYLE, dict(zip(sheets, sizes, strict=True))
+    assert 0 < sum(sizes) <= MAX_STYLE_BYTES, dict(zip(sheets, sizes, strict=True))

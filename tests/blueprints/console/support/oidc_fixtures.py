@@ -1,4 +1,4 @@
-"""`provider`: an identity provider of the test's own; `visitor`: a browser of a console that trusts it."""
+"""Provide fixtures for a fake identity provider and a browser that signs in through it."""
 
 from __future__ import annotations
 
@@ -16,9 +16,9 @@ __all__ = ["provider", "settings", "visitor", "world"]
 
 @pytest.fixture
 def provider() -> Iterator[RogueProvider]:
-    made = RogueProvider()
-    yield made
-    made.close()
+    fake = RogueProvider()
+    yield fake
+    fake.close()
 
 
 @pytest.fixture

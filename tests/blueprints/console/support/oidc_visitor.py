@@ -1,4 +1,4 @@
-"""Somebody's browser before the console: cookies, forms, and the way to a provider and back."""
+"""Simulate a browser that signs in through an identity provider."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from urllib.parse import urlencode
 
 from werkzeug.test import TestResponse
 
-from restante.accounts.operators import Operator, invite
+from restante.accounts.operators import Operator, invite_operator
 from restante.auth.login.oidc_settings import RETURN_PATH
 from restante.permissions.roles import Role
 from tests.blueprints.console.support.rogue_provider import EMAIL, RogueProvider
@@ -17,7 +17,7 @@ from tests.blueprints.support.world import World
 
 
 class Visitor:
-    """One browser; another visitor has other cookies."""
+    """A browser with its own cookies."""
 
     def __init__(self, world: World, provider: RogueProvider) -> None:
         self.world = world
@@ -26,8 +26,8 @@ class Visitor:
         self.client = world.app.test_client()
         self.shown: TestResponse | None = None
 
-    def get(self, path: str, **given: Any) -> TestResponse:
-        self.shown = self.client.get(path, base_url=self.base, **given)
+    def get(self, path: str, **kwargs: Any) -> TestResponse:
+        self.shown = self.client.get(path, base_url=self.base, **kwargs)
         return self.shown
 
     def post(self, path: str, **form: str) -> TestResponse:
@@ -43,22 +43,22 @@ class Visitor:
         return found[1]
 
     def leave(self, wanted: str = "", **form: str) -> str:
-        """The URL of the provider that the console leads to."""
+        """Start signing in and return the provider's authorization URL."""
         self.get(f"/sign-in?next={wanted}" if wanted else "/sign-in")
         return self.onward(self.post("/sign-in/oidc", **form))
 
-    def onward(self, leaving: TestResponse) -> str:
-        """The URL that a page goes on to."""
-        assert leaving.status_code == 200, leaving.text
-        found = re.search(r'http-equiv="refresh" content="0;url=([^"]+)"', leaving.text)
-        assert found, leaving.text
+    def onward(self, response: TestResponse) -> str:
+        """Return the target of the page's meta refresh."""
+        assert response.status_code == 200, response.text
+        found = re.search(r'http-equiv="refresh" content="0;url=([^"]+)"', response.text)
+        assert found, response.text
         return html.unescape(found[1])
 
-    def come_back(self, told: dict[str, str]) -> TestResponse:
-        return self.get(f"{RETURN_PATH}?{urlencode(told)}")
+    def come_back(self, params: dict[str, str]) -> TestResponse:
+        return self.get(f"{RETURN_PATH}?{urlencode(params)}")
 
     def sign_in(self, wanted: str = "", **claims: Any) -> TestResponse:
-        """All the way; `claims` as `RogueProvider.approve` has them."""
+        """Run the whole sign-in flow. `claims` are passed to `RogueProvider.approve`."""
         return self.come_back(self.provider.approve(self.leave(wanted), **claims))
 
     def pass_time(self, seconds: int) -> None:
@@ -71,7 +71,7 @@ class Visitor:
 
 
 def invited(world: World, tenant: str = "acme", *, email: str = EMAIL) -> Operator:
-    """An operator who was invited and has not been there."""
+    """Invite a tenant admin who has not signed in yet."""
     return world.house.database.run(
-        lambda s: invite(s, world.tenants[tenant], email=email, role=Role.TENANT_ADMIN)
+        lambda s: invite_operator(s, world.tenants[tenant], email=email, role=Role.TENANT_ADMIN)
     )

@@ -1,4 +1,4 @@
-"""An admin at his browser, and an agent whose scopes he changes."""
+"""Set up an admin's browser and an agent for tests of scope changes."""
 
 from __future__ import annotations
 
@@ -6,10 +6,10 @@ from dataclasses import dataclass
 from typing import Any
 
 from restante.accounts.operators import Administrator
-from restante.accounts.scope_templates import Rule, add_template
+from restante.accounts.scope_templates import TemplateRule, add_template
 from restante.audit.entries import IN_PROCESS
 from restante.permissions.roles import Role
-from restante.permissions.scopes import Verb
+from restante.permissions.scopes import ScopeAction
 from tests.blueprints.console.support.browser import Browser
 from tests.blueprints.support.world import Caller, World
 
@@ -17,8 +17,8 @@ PREVIEW, APPLY = "/scopes/preview", "/scopes/apply"
 
 
 @dataclass
-class Desk:
-    """An admin at his browser, and an agent whose scopes he changes."""
+class ScopeSetup:
+    """An admin's browser and the agent whose scopes are changed."""
 
     world: World
     agent: Caller
@@ -29,10 +29,10 @@ class Desk:
 
     def sends(self, path: str, *changes: str, why: str = "drafting moves", **also: Any) -> Any:
         form = {"csrf": self.admin.token(), "change": list(changes), "why": why, **also}
-        return self.admin.post(path, form)  # type: ignore[arg-type]  # a name may come often
+        return self.admin.post(path, form)  # type: ignore[arg-type]  # repeated field
 
     def held(self) -> list[str]:
-        """What is granted, as the administration's API says."""
+        """Return the agent's grants from the admin API."""
         return list(self.boss.get(f"admin/agents/{self.agent.id}").json["grants"])
 
     @property
@@ -42,9 +42,9 @@ class Desk:
         return self._boss
 
 
-def template_of(world: World, tenant: str, project: str = "main") -> str:
-    """A template of scopes in that project which the tenant keeps; its id."""
-    who = Administrator(world.tenants[tenant], IN_PROCESS, role=Role.TENANT_ADMIN, anew=True)
-    rules = [Rule(project, (Verb.READ,))]
-    made = world.house.database.run(lambda s: add_template(s, who, "readers", rules))
-    return made.public_id
+def make_template(world: World, tenant: str, project: str = "main") -> str:
+    """Create a scope template for a project and return its ID."""
+    who = Administrator(world.tenants[tenant], IN_PROCESS, role=Role.TENANT_ADMIN, sudo=True)
+    rules = [TemplateRule(project, (ScopeAction.READ,))]
+    template = world.house.database.run(lambda s: add_template(s, who, "readers", rules))
+    return template.public_id

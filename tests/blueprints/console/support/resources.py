@@ -1,28 +1,28 @@
-"""What a tenant has, by the names that routes of the console give it."""
+"""Create a tenant's resources, keyed by the URL variables of console routes."""
 
 from __future__ import annotations
 
 from sqlalchemy import select
 
 from restante.audit.listing import list_entries
-from restante.auth.login.drafts import Draft, keep_draft
+from restante.auth.login.drafts import Draft, save_draft
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.tables.accounts import operator_session
-from tests.blueprints.console.support.browser import operator_of, signed_in
-from tests.blueprints.console.support.operators import template_of
-from tests.blueprints.support.resources import Household, settle_in
+from tests.blueprints.console.support.browser import make_operator, signed_in
+from tests.blueprints.console.support.operators import make_template
+from tests.blueprints.support.resources import Resources, create_resources
 from tests.blueprints.support.world import World
 
 DRAFT = Draft("/members/invite", None, (("email", "new@example.com"),))
 
 
-def things_of(
+def seed_resources(
     world: World, tenant: str, name: str, *, slug: str
-) -> tuple[Household, dict[str, str]]:
-    """A household of a tenant that has the project `slug`, and an example of each name."""
-    home = settle_in(world, tenant, name)
+) -> tuple[Resources, dict[str, str]]:
+    """Seed a tenant that has the project `slug`, and return an example for each URL variable."""
+    home = create_resources(world, tenant, name)
     event = home.agent.get(f"A/inbox/{home.ids.rejected}").json
-    who = operator_of(world, tenant, email=f"{name}@example.com")
+    who = make_operator(world, tenant, email=f"{name}@example.com")
     signed_in(world, who)
     session = select(operator_session.c.session_id).where(operator_session.c.operator_id == who.id)
     raw = world.house.database.run(lambda s: s.connection().execute(session).scalar_one())
@@ -38,14 +38,14 @@ def things_of(
         "service_id": home.ids.service_id,
         "credential_id": home.ids.service_credential,
         "operator_id": who.public_id,
-        "entry_id": entry_of(world, tenant),
-        "template_id": template_of(world, tenant),
-        "draft_id": world.house.database.run(lambda s: keep_draft(s, who, DRAFT)),
+        "entry_id": latest_entry_id(world, tenant),
+        "template_id": make_template(world, tenant),
+        "draft_id": world.house.database.run(lambda s: save_draft(s, who, DRAFT)),
         "slug": slug,
     }
 
 
-def entry_of(world: World, tenant: str) -> str:
-    """An entry of its audit."""
+def latest_entry_id(world: World, tenant: str) -> str:
+    """Return the ID of the tenant's newest audit entry."""
     page = world.house.database.run(lambda s: list_entries(s, world.tenants[tenant], limit=1))
     return page.entries[0].entry_id

@@ -1,4 +1,4 @@
-"""An identity provider on loopback that says whatever a test has it say, right by default."""
+"""Run a fake identity provider on loopback. It behaves correctly unless a test overrides it."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ SUBJECT, EMAIL = "subject-1", "ops@example.com"
 
 @dataclass
 class Grant:
-    """What was asked for, and what is answered. Of claims: None leaves out, a timedelta is from now on."""
+    """An authorization request and its claims. None omits a claim; a timedelta is relative to now."""
 
     asked: dict[str, str]
     claims: dict[str, Any] = field(default_factory=dict)
@@ -82,8 +82,8 @@ class RogueProvider:
     def jwk(key: RSAKey | ECKey, kid: str) -> dict[str, Any]:
         return {**key.as_dict(private=False), "kid": kid, "use": "sig"}
 
-    def answer(self, asked: BaseHTTPRequestHandler, body: bytes) -> tuple[int, bytes]:
-        path = urlsplit(asked.path).path
+    def answer(self, request: BaseHTTPRequestHandler, body: bytes) -> tuple[int, bytes]:
+        path = urlsplit(request.path).path
         self.calls.append(path)
         self.hang.wait(30)
         if path in self.answers:
@@ -93,9 +93,9 @@ class RogueProvider:
         if path == "/jwks":
             return 200, json.dumps({"keys": self.keys}).encode()
         if path == "/token":
-            return self._token(asked, dict(parse_qsl(body.decode())))
+            return self._token(request, dict(parse_qsl(body.decode())))
         if path == "/userinfo":
-            token = asked.headers.get("Authorization", "").removeprefix("Bearer ")
+            token = request.headers.get("Authorization", "").removeprefix("Bearer ")
             return 200, json.dumps({"sub": SUBJECT, **self.tokens[token].userinfo}).encode()
         return 404, b"{}"
 
@@ -107,14 +107,14 @@ class RogueProvider:
         userinfo: dict[str, Any] | None = None,
         **claims: Any,
     ) -> dict[str, str]:
-        """As if a person had signed in there; the parameters to come back with."""
-        asked = dict(parse_qsl(urlsplit(url).query))
+        """Simulate a sign-in at the provider and return the callback parameters."""
+        request = dict(parse_qsl(urlsplit(url).query))
         code = secrets.token_urlsafe(16)
-        self.grants[code] = Grant(asked, claims, userinfo or {}, make)
-        return {"code": code, "state": asked["state"]}
+        self.grants[code] = Grant(request, claims, userinfo or {}, make)
+        return {"code": code, "state": request["state"]}
 
     def sign(self, claims: dict[str, Any], **header: Any) -> str:
-        """A token as it should be, but for what the header is told to say."""
+        """Sign a token, with optional header overrides."""
         full = {"alg": "RS256", "kid": self.kid, **header}
         full = {name: value for name, value in full.items() if value is not None}
         algorithms = [full["alg"]]
@@ -133,8 +133,8 @@ class RogueProvider:
         merged = {**own, **self.discovery}
         return {name: value for name, value in merged.items() if value is not None}
 
-    def _token(self, asked: BaseHTTPRequestHandler, form: dict[str, str]) -> tuple[int, bytes]:
-        sent = b64decode(asked.headers.get("Authorization", "").removeprefix("Basic ")).decode()
+    def _token(self, request: BaseHTTPRequestHandler, form: dict[str, str]) -> tuple[int, bytes]:
+        sent = b64decode(request.headers.get("Authorization", "").removeprefix("Basic ")).decode()
         pair = [unquote_plus(part) for part in sent.split(":")]
         grant = self.grants.pop(form.get("code", ""), None)
         if pair != [CLIENT_ID, CLIENT_SECRET]:
@@ -164,13 +164,13 @@ class RogueProvider:
         token = secrets.token_urlsafe(16)
         self.tokens[token] = grant
         id_token = (grant.make or self.sign)(claims)
-        said = {"access_token": token, "token_type": "Bearer", "id_token": id_token}
-        return 200, json.dumps(said).encode()
+        body = {"access_token": token, "token_type": "Bearer", "id_token": id_token}
+        return 200, json.dumps(body).encode()
 
 
 @cache
 def first_key() -> RSAKey:
-    """One for all tests of a process: making one takes a while."""
+    """Return an RSA key that is cached because generating one is slow."""
     return RSAKey.generate_key(2048)
 
 

@@ -1,4 +1,4 @@
-"""The audit in the console: by who, what and when; one entry; verified in pieces; taken away as a file."""
+"""Test filtering, viewing, verifying and exporting the audit log."""
 
 from __future__ import annotations
 
@@ -12,28 +12,30 @@ from sqlalchemy import update
 
 from blueprints.console.tenant import audit
 from blueprints.console.tenant.audit import EXPORT_COLUMNS, escape_csv_cell
-from restante.accounts.names import called
+from restante.accounts.names import display_names
 from restante.audit.chain import record
-from restante.audit.entries import Action, Actor, ActorKind, Entry, Origin, Outcome
+from restante.audit.entries import Action, Actor, ActorKind, AuditContext, AuditEntry, AuditOutcome
 from restante.permissions.roles import Role
 from restante.storage.tables.audit import audit_entry
-from tests.blueprints.console.support.browser import Browser, actions, audited, signed_in
+from tests.blueprints.console.support.browser import Browser, actions, audit_entries, signed_in
 from tests.blueprints.support.callbacks import call_out_to, registered
 from tests.blueprints.support.world import World, verbs
 
-BY = Origin(Actor(ActorKind.OPERATOR, "opr_" + "1" * 32), "192.0.2.7", "req-1")
+CONTEXT = AuditContext(Actor(ActorKind.OPERATOR, "opr_" + "1" * 32), "192.0.2.7", "req-1")
 
 
-def add(world: World, *reasons: str, tenant: str = "acme", by: Origin = BY) -> None:
+def add_entries(
+    world: World, *reasons: str, tenant: str = "acme", by: AuditContext = CONTEXT
+) -> None:
     entries = [
-        Entry(world.tenants[tenant], by, Action.AGENT_PAUSE, "agt_1", reason=reason)
+        AuditEntry(world.tenants[tenant], by, Action.AGENT_PAUSE, "agt_1", reason=reason)
         for reason in reasons
     ]
     world.house.database.run(lambda s: record(s, *entries))
 
 
 def reasons(browser: Browser) -> list[str]:
-    """Of the entries shown that `add` has made."""
+    """Return the reasons of the listed entries that `add_entries` created."""
     found = [(row, row.all("td")) for row in browser.page.all("tr") if row.all("td")]
     return [cells[3].text for row, cells in found if row.all("th")[0].text == "agent.pause"]
 
@@ -43,20 +45,22 @@ def export(browser: Browser, format_: str, **fields: str) -> Any:
     return browser.post("/audit/export", form)
 
 
-def test_entries_are_found_by_what_who_and_when(world: World) -> None:
-    add(world, "early")
+def test_entries_are_filtered_by_action_actor_and_time(world: World) -> None:
+    add_entries(world, "early")
     world.pass_time(3 * 86_400)
     browser = signed_in(world, email="boss@example.com")
-    add(world, "late")
-    refused = Entry(world.tenants["acme"], BY, Action.KEYS_ROTATE, None, Outcome.REFUSED, "no")
+    add_entries(world, "late")
+    refused = AuditEntry(
+        world.tenants["acme"], CONTEXT, Action.KEYS_ROTATE, None, AuditOutcome.REFUSED, "no"
+    )
     world.house.database.run(lambda s: record(s, refused))
-    at = {entry.reason: entry.at for entry in audited(world)}
+    at = {entry.reason: entry.at for entry in audit_entries(world)}
     day, before = at["late"].date().isoformat(), at["early"].date().isoformat()
     for query, expected in (
         ("", ["late", "early"]),
         ("?action=agent.pause", ["late", "early"]),
         ("?action=agent.create", []),
-        (f"?actor={BY.actor.id}", ["late", "early"]),
+        (f"?actor={CONTEXT.actor.id}", ["late", "early"]),
         ("?actor=boss@example.com", []),
         ("?target=agt_1", ["late", "early"]),
         (f"?since={day}", ["late"]),
@@ -77,9 +81,9 @@ def test_entries_are_found_by_what_who_and_when(world: World) -> None:
     assert browser.get("/audit?page=forged").status_code == 404
 
 
-def test_entries_are_paged(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_entries_are_paginated(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(audit, "PAGE_SIZE", 3)
-    add(world, *"abcdefgh")
+    add_entries(world, *"abcdefgh")
     browser = signed_in(world)
     browser.get("/audit?action=agent.pause")
     seen = reasons(browser)
@@ -89,14 +93,14 @@ def test_entries_are_paged(world: World, monkeypatch: pytest.MonkeyPatch) -> Non
     assert seen == list("hgfedcba")
 
 
-def test_one_entry_tells_all_of_it_and_whether_it_is_what_was_written(world: World) -> None:
-    add(world, "because")
+def test_entry_page_shows_details_and_detects_tampering(world: World) -> None:
+    add_entries(world, "because")
     browser = signed_in(world)
     browser.get("/audit?action=agent.pause")
     link = browser.page.one("tbody").one("a").attributes["href"]
     browser.get(link)
-    for told in ("agent.pause", "because", "192.0.2.7", "req-1", "its hash is right"):
-        assert told in browser.page.text, told
+    for expected in ("agent.pause", "because", "192.0.2.7", "req-1", "its hash is right"):
+        assert expected in browser.page.text, expected
     before = browser.page.one("a", rel="prev").attributes["href"]
     browser.get(before)
     assert browser.page.one("a", rel="next").attributes["href"] == link
@@ -114,23 +118,21 @@ def test_one_entry_tells_all_of_it_and_whether_it_is_what_was_written(world: Wor
     assert "another" not in rival.page.text
 
 
-def test_the_chain_is_verified_piece_by_piece(
-    world: World, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_chain_is_verified_in_batches(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(audit, "VERIFY_BATCH_SIZE", 4)
-    add(world, *"abcdefgh")
+    add_entries(world, *"abcdefgh")
     browser = signed_in(world)
-    before = len(audited(world))
+    before = len(audit_entries(world))
     browser.get("/audit/verification")
     steps = 1
     while onward := browser.page.all("meta", **{"http-equiv": "refresh"}):
         browser.get(onward[0].attributes["content"].removeprefix("0;url="))
         steps += 1
-    count = sum(entry.chain_id == world.tenants["acme"] for entry in audited(world))
+    count = sum(entry.chain_id == world.tenants["acme"] for entry in audit_entries(world))
     assert f"All {count} entries are what was written." in browser.page.text
     assert steps >= 3
     assert browser.get("/audit/verification", headers={"Restante-Live": "1"}).status_code == 204
-    assert len(audited(world)) == before
+    assert len(audit_entries(world)) == before
     world.house.database.run(
         lambda s: s.connection().execute(
             update(audit_entry).where(audit_entry.c.reason == "h").values(reason="H")
@@ -151,46 +153,46 @@ def test_the_chain_is_verified_piece_by_piece(
     "text",
     ["=1+1", "+1", "-1", "@SUM(A1)", "\t=1", "\r=1", " =1", "\uff1d1", "=cmd|' /C calc'!A0"],
 )
-def test_wu_033_no_cell_is_a_formula(text: str) -> None:
+def test_wu_033_csv_cells_cannot_be_formulas(text: str) -> None:
     assert escape_csv_cell(text) == f"'{text}"
     assert escape_csv_cell(f"a{text}") == f"a{text}"
 
 
-def test_wu_033_a_file_is_safe_for_a_spreadsheet_and_says_so(
+def test_wu_033_export_is_safe_for_spreadsheets(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(audit, "EXPORT_BATCH_SIZE", 3)
     hostile = '=HYPERLINK("//evil.example";"x"), a'
-    add(world, *"abcdefg", hostile)
+    add_entries(world, *"abcdefg", hostile)
     world.agent("acme", "=1+1", verbs("main"))
     browser = signed_in(world)
     browser.get("/audit")
     assert "begins with an apostrophe" in browser.page.text
-    answer = export(browser, "csv")
-    assert answer.headers["Content-Type"] == "text/csv; charset=utf-8"
-    assert answer.headers["Content-Disposition"] == 'attachment; filename="audit.csv"'
-    assert answer.headers["Cache-Control"] == "no-store"
-    head, *rows = list(csv.reader(io.StringIO(answer.text)))
+    response = export(browser, "csv")
+    assert response.headers["Content-Type"] == "text/csv; charset=utf-8"
+    assert response.headers["Content-Disposition"] == 'attachment; filename="audit.csv"'
+    assert response.headers["Cache-Control"] == "no-store"
+    head, *rows = list(csv.reader(io.StringIO(response.text)))
     assert tuple(head) == EXPORT_COLUMNS
-    told = [row[EXPORT_COLUMNS.index("reason")] for row in rows]
-    assert f"'{hostile}" in told
-    assert "'=1+1" in told
-    assert told[-1:] == ["main"] or len(rows) > 10
+    actual = [row[EXPORT_COLUMNS.index("reason")] for row in rows]
+    assert f"'{hostile}" in actual
+    assert "'=1+1" in actual
+    assert actual[-1:] == ["main"] or len(rows) > 10
     assert not [text for row in rows for text in row if text[:1] in ("=", "+", "-", "@")]
-    answer = export(browser, "jsonl", action="agent.pause")
-    lines = [json.loads(line) for line in answer.text.splitlines()]
-    assert [one["reason"] for one in lines] == [hostile, *"gfedcba"]
+    response = export(browser, "jsonl", action="agent.pause")
+    lines = [json.loads(line) for line in response.text.splitlines()]
+    assert [item["reason"] for item in lines] == [hostile, *"gfedcba"]
     assert actions(world)[-1] == ("audit.export", "done")
-    assert audited(world)[-1].reason == "as jsonl: action agent.pause"
+    assert audit_entries(world)[-1].reason == "as jsonl: action agent.pause"
 
 
-def test_wu_034_a_file_is_of_ones_own_tenant_bounded_and_ends_with_the_session(
+def test_wu_034_export_is_per_tenant_bounded_and_ends_with_session(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(audit, "EXPORT_BATCH_SIZE", 2)
-    add(world, *"abcdef")
+    add_entries(world, *"abcdef")
     world.tenant("rival", "main")
-    add(world, "theirs", tenant="rival")
+    add_entries(world, "theirs", tenant="rival")
     platform = signed_in(world, tenant=None, role=Role.PLATFORM_ADMIN, email="p@example.com")
     assert export(platform, "csv").status_code == 403
     browser = signed_in(world)
@@ -201,26 +203,26 @@ def test_wu_034_a_file_is_of_ones_own_tenant_bounded_and_ends_with_the_session(
         ({"format": "csv", "since": "yesterday"}, "Since: write a day"),
         ({"format": "csv", "action": "x.y"}, "Did: there is no such action"),
     )
-    for wrong, said in wrongs:
-        answer = browser.post("/audit/export", {"csrf": browser.token(), **wrong})
-        assert (answer.status_code, said in browser.page.text) == (422, True), wrong
+    for wrong, expected in wrongs:
+        response = browser.post("/audit/export", {"csrf": browser.token(), **wrong})
+        assert (response.status_code, expected in browser.page.text) == (422, True), wrong
     with monkeypatch.context() as bounded:
         bounded.setattr(audit, "MAX_EXPORT_ENTRIES", 3)
         assert len(export(browser, "jsonl").text.splitlines()) == 3
-    answer = browser.client.post(
+    response = browser.client.post(
         "/audit/export",
         data={"csrf": browser.token(), "format": "jsonl", "action": "agent.pause"},
         base_url=world.house.settings.public_url,
         buffered=False,
     )
-    sent = answer.iter_encoded()
+    sent = response.iter_encoded()
     first = next(sent)
     browser.post("/sign-out", {"csrf": browser.token()})
     assert first.count(b"\n") == 2
     assert b"".join(sent) == b""
 
 
-def test_the_list_names_whom_an_entry_is_about_and_says_a_name_once(world: World) -> None:
+def test_list_shows_target_names_without_repeating_them(world: World) -> None:
     browser = signed_in(world, email="boss@example.com")
     browser.get("/audit?action=project.create")
     rows = [[cell.text for cell in row.all("td")] for row in browser.page.one("tbody").all("tr")]
@@ -233,7 +235,7 @@ def test_the_list_names_whom_an_entry_is_about_and_says_a_name_once(world: World
     assert (cells[1], cells[3]) == ("boss@example.com", "by a sign-in link")
 
 
-def test_a_callback_is_named_by_its_agent_in_its_own_tenant_alone(world: World) -> None:
+def test_callback_name_is_resolved_only_in_its_tenant(world: World) -> None:
     call_out_to(world)
     agent = world.agent("acme", "planner", verbs("main", "callback"))
     callback_id = registered(agent, url="https://one.example.com/in")
@@ -242,5 +244,7 @@ def test_a_callback_is_named_by_its_agent_in_its_own_tenant_alone(world: World) 
     cells = [cell.text for cell in browser.page.one("tbody").all("td")]
     assert cells[2] == "callback of planner"
     world.tenant("rival", "main")
-    names = world.house.database.run(lambda s: called(s, world.tenants["rival"], [callback_id]))
+    names = world.house.database.run(
+        lambda s: display_names(s, world.tenants["rival"], [callback_id])
+    )
     assert names == {}

@@ -1,4 +1,4 @@
-"""What an entry of the audit says in words, and what it does not say twice."""
+"""Test the readable descriptions of audit entries."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from datetime import datetime
 import pytest
 
 from blueprints.console.tenant.audit import describe_entry
-from restante.audit.listing import Recorded
+from restante.audit.listing import StoredEntry
 
 
 @pytest.mark.parametrize(
@@ -21,7 +21,9 @@ from restante.audit.listing import Recorded
         ("agent.pause", None, None),
     ],
 )
-def test_an_entry_in_words(action: str, reason: str | None, words: str | None) -> None:
+def test_entry_description_is_readable_and_omits_target_name(
+    action: str, reason: str | None, words: str | None
+) -> None:
     at = datetime(2031, 5, 1)
-    entry = Recorded("aud_1", at, "operator", None, action, "opr_1", "done", reason, None, None)
+    entry = StoredEntry("aud_1", at, "operator", None, action, "opr_1", "done", reason, None, None)
     assert describe_entry(entry, {"opr_1": "a@example.com"}) == words

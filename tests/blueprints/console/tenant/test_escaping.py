@@ -1,4 +1,4 @@
-"""Text of others on the tenant's pages: names, reasons, browsers and what was typed are shown as they are."""
+"""Test that untrusted text is escaped on the tenant administration pages."""
 
 from __future__ import annotations
 
@@ -6,29 +6,29 @@ from typing import Any
 
 from restante.accounts.services import create_service
 from restante.audit.chain import record
-from restante.audit.entries import Action, Actor, ActorKind, Entry, Origin
+from restante.audit.entries import Action, Actor, ActorKind, AuditContext, AuditEntry
 from restante.permissions.roles import Role
 from restante.storage.ids import Prefix, encode_id
-from tests.blueprints.console.support.browser import Browser, operator_of
+from tests.blueprints.console.support.browser import Browser, make_operator
 from tests.blueprints.console.support.html import Element
 from tests.blueprints.console.test_escaping import ATTACKS, skeleton
 from tests.blueprints.support.world import World
 
 
-def seen_by(world: World, tenant: str, texts: list[str]) -> dict[str, Element]:
-    """The pages of a tenant in which all that others may say is of these texts."""
+def render_tenant_pages(world: World, tenant: str, texts: list[str]) -> dict[str, Element]:
+    """Create a tenant with `texts` in every untrusted field and return its pages."""
     tenant_id = world.tenant(tenant, "main")
 
     def fill(session: Any) -> str:
         scopes = ("tenant:audit:read",)
-        made = [create_service(session, tenant_id, name=text, scopes=scopes) for text in texts]
+        created = [create_service(session, tenant_id, name=text, scopes=scopes) for text in texts]
         for text in texts:
-            by = Origin(Actor(ActorKind.CLIENT, text), text, text)
-            record(session, Entry(tenant_id, by, Action.TOKEN_REFUSE, text, reason=text))
-        return encode_id(Prefix.SERVICE, made[0].id)
+            by = AuditContext(Actor(ActorKind.CLIENT, text), text, text)
+            record(session, AuditEntry(tenant_id, by, Action.TOKEN_REFUSE, text, reason=text))
+        return encode_id(Prefix.SERVICE, created[0].id)
 
     service_id = world.house.database.run(fill)
-    boss = operator_of(world, tenant, Role.TENANT_ADMIN, f"<svg/onload=x>@{tenant}.example")
+    boss = make_operator(world, tenant, Role.TENANT_ADMIN, f"<svg/onload=x>@{tenant}.example")
     browser = Browser(world)
     browser.client.environ_base["HTTP_USER_AGENT"] = texts[0]
     browser.signs_in(boss)
@@ -61,10 +61,13 @@ def seen_by(world: World, tenant: str, texts: list[str]) -> dict[str, Element]:
     return seen
 
 
-def test_wu_027_markup_of_others_is_text_on_pages_of_the_tenant(world: World) -> None:
-    """Compared with the pages of harmless text: the same elements with the same attributes."""
+def test_wu_027_untrusted_text_is_escaped_on_tenant_pages(world: World) -> None:
+    """Hostile and harmless text must produce the same elements and attributes."""
     harmless = [f"harmless {number:02}" for number in range(len(ATTACKS))]
-    plain, attacked = seen_by(world, "plain", harmless), seen_by(world, "attacked", ATTACKS)
+    plain, attacked = (
+        render_tenant_pages(world, "plain", harmless),
+        render_tenant_pages(world, "attacked", ATTACKS),
+    )
     for name, page in plain.items():
         assert skeleton(attacked[name]) == skeleton(page), name
     assert "{{7*7}}" in attacked["services"].text

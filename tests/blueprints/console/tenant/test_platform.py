@@ -1,11 +1,11 @@
-"""The platform's pages: for who is the platform's alone, with nothing of what is in a tenant."""
+"""Test the platform admin's pages."""
 
 from __future__ import annotations
 
-from restante.auth.login.links import Purpose, make_link
+from restante.auth.login.links import LinkPurpose, create_link
 from restante.permissions.roles import Role
-from tests.blueprints.console.support.browser import Browser, actions, operator_of, signed_in
-from tests.blueprints.console.support.html_checks import check_light, check_made
+from tests.blueprints.console.support.browser import Browser, actions, make_operator, signed_in
+from tests.blueprints.console.support.html_checks import check_markup, check_style_size
 from tests.blueprints.support.world import Caller, World
 
 PAGES = ("/platform", "/platform/tenants", "/platform/audit")
@@ -15,7 +15,7 @@ def platform(world: World) -> Browser:
     return signed_in(world, tenant=None, role=Role.PLATFORM_ADMIN, email="p@example.com")
 
 
-def test_the_server_tells_what_it_is_and_how(world: World, alice: Caller) -> None:
+def test_status_page_shows_version_database_and_maintenance(world: World, alice: Caller) -> None:
     browser = platform(world)
     browser.get("/platform")
     text = browser.page.text
@@ -33,11 +33,11 @@ def test_the_server_tells_what_it_is_and_how(world: World, alice: Caller) -> Non
     assert browser.page.all("form", role="search") == []
     for path in PAGES:
         assert browser.get(path).status_code == 200
-        check_made(browser.page)
-        check_light(browser.page)
+        check_markup(browser.page)
+        check_style_size(browser.page)
 
 
-def test_what_lags_behind_is_said(world: World, alice: Caller, bob: Caller) -> None:
+def test_status_page_reports_maintenance_lag(world: World, alice: Caller, bob: Caller) -> None:
     bob.publish(alice, delay_seconds=5)
     world.pass_time(125)
     browser = platform(world)
@@ -45,8 +45,8 @@ def test_what_lags_behind_is_said(world: World, alice: Caller, bob: Caller) -> N
     assert "2 min behind" in browser.page.text.replace("\N{NO-BREAK SPACE}", " ")
 
 
-def test_a_tenant_is_made_once_who_makes_it_has_proved_anew(world: World, alice: Caller) -> None:
-    who = operator_of(world, None, Role.PLATFORM_ADMIN, "p@example.com")
+def test_creating_a_tenant_requires_recent_authentication(world: World, alice: Caller) -> None:
+    who = make_operator(world, None, Role.PLATFORM_ADMIN, "p@example.com")
     browser = signed_in(world, who)
     browser.get("/platform/tenants")
     assert "acme" in browser.page.text
@@ -54,7 +54,7 @@ def test_a_tenant_is_made_once_who_makes_it_has_proved_anew(world: World, alice:
     world.pass_time(1200)
     browser.send("/platform/tenants", name="new-one")
     assert browser.answer.headers["Location"].startswith("/sign-in/again")
-    secret = world.house.database.run(lambda s: make_link(s, who, Purpose.SIGN_IN))
+    secret = world.house.database.run(lambda s: create_link(s, who, LinkPurpose.SIGN_IN))
     browser.get("/sign-in/again")
     assert browser.send("/sign-in/again", link=secret).status_code == 303
     browser.get("/platform/tenants")

@@ -1,4 +1,4 @@
-"""Projects, services and settings in the console: what is made and set there, and secrets shown once."""
+"""Test managing projects, services and tenant settings in the console."""
 
 from __future__ import annotations
 
@@ -9,11 +9,11 @@ from restante.permissions.roles import Role
 from tests.blueprints.console.support.browser import (
     Browser,
     actions,
-    audited,
-    operator_of,
+    audit_entries,
+    make_operator,
     signed_in,
 )
-from tests.blueprints.console.support.html_checks import check_light, check_made
+from tests.blueprints.console.support.html_checks import check_markup, check_style_size
 from tests.blueprints.support.world import Caller, World, unknown_id, verbs
 
 
@@ -23,20 +23,20 @@ def admin(world: World) -> Browser:
 
 
 def rows(browser: Browser) -> list[str]:
-    return [one.text for one in browser.page.all("th", scope="row")]
+    return [item.text for item in browser.page.all("th", scope="row")]
 
 
-def test_a_project_is_made_and_set(world: World, admin: Browser, alice: Caller) -> None:
+def test_project_is_created_and_configured(world: World, admin: Browser, alice: Caller) -> None:
     admin.get("/projects")
     assert rows(admin) == ["main", "other"]
-    answer = admin.send("/projects", slug="third")
-    assert (answer.status_code, answer.headers["Location"]) == (303, "/projects/third")
+    response = admin.send("/projects", slug="third")
+    assert (response.status_code, response.headers["Location"]) == (303, "/projects/third")
     admin.get("/projects/main")
     form = {"unread_after_seconds": "90", "unit": "min", "unread_escalate_to": "alice"}
-    answer = admin.send("/projects/main", on_quarantine="hold", **form)
-    assert answer.status_code == 303
+    response = admin.send("/projects/main", on_quarantine="hold", **form)
+    assert response.status_code == 303
     assert actions(world)[-1] == ("project.update", "done")
-    admin.get(answer.headers["Location"])
+    admin.get(response.headers["Location"])
     assert "It is set." in admin.page.text
     now = admin.page.form("/projects/main")
     assert (now["on_quarantine"], now["unread_after_seconds"]) == ("hold", "90")
@@ -48,14 +48,12 @@ def test_a_project_is_made_and_set(world: World, admin: Browser, alice: Caller) 
     assert rows(admin) == ["main", "other", "third"]
 
 
-def test_what_is_wrong_with_a_project_is_said_and_nothing_changes(
-    world: World, admin: Browser
-) -> None:
-    before = len(audited(world))
+def test_invalid_project_input_returns_422(world: World, admin: Browser) -> None:
+    before = len(audit_entries(world))
     admin.get("/projects")
-    for slug, said in (("main", "already"), ("with space", "letters, digits"), ("", "letters")):
+    for slug, expected in (("main", "already"), ("with space", "letters, digits"), ("", "letters")):
         assert admin.post("/projects", {"csrf": admin.token(), "slug": slug}).status_code == 422
-        assert said in admin.page.one("p", id="error-slug").text
+        assert expected in admin.page.one("p", id="error-slug").text
     admin.get("/projects/main")
     good = admin.page.form("/projects/main")
     for field, typed in (
@@ -64,20 +62,20 @@ def test_what_is_wrong_with_a_project_is_said_and_nothing_changes(
         ("unread_after_seconds", "99999999"),
         ("unread_escalate_to", "nobody"),
     ):
-        answer = admin.post("/projects/main", {**good, "unit": "d", field: typed})
-        assert answer.status_code == 422, field
+        response = admin.post("/projects/main", {**good, "unit": "d", field: typed})
+        assert response.status_code == 422, field
         assert admin.page.one("p", id=f"error-{field}").text, field
-    assert len(audited(world)) == before
+    assert len(audit_entries(world)) == before
 
 
-def test_a_service_is_made_and_its_secret_is_shown_once(world: World, admin: Browser) -> None:
+def test_service_is_created_and_its_secret_shown_once(world: World, admin: Browser) -> None:
     admin.get("/services")
     assert "No services yet" in admin.page.text
     admin.get("/services/new")
     form = {**admin.page.form("/services/new"), "name": "ci", "more": "agent:main:read"}
-    answer = admin.post("/services/new", {**form, "scope": "tenant:events:publish"})
-    assert answer.status_code == 200
-    assert answer.headers["Cache-Control"] == "no-store"
+    response = admin.post("/services/new", {**form, "scope": "tenant:events:publish"})
+    assert response.status_code == 200
+    assert response.headers["Cache-Control"] == "no-store"
     service_id = admin.page.one("p", id="client-id").text
     caller = Caller(world.client, service_id, admin.page.one("p", id="client-secret").text)
     caller = world.narrowed(caller, ["tenant:events:publish", "agent:main:read"])
@@ -86,8 +84,8 @@ def test_a_service_is_made_and_its_secret_is_shown_once(world: World, admin: Bro
     admin.get(f"/services/{service_id}")
     assert "Publish to every agent" in admin.page.text
     assert caller.secret not in admin.answer.text
-    # two secrets at most; the one before stays good until it is revoked
-    answer = admin.send(f"/services/{service_id}/credentials")
+    # A service has at most two secrets. The old one is valid until it is revoked.
+    response = admin.send(f"/services/{service_id}/credentials")
     second = admin.page.one("p", id="client-secret").text
     assert second != caller.secret
     full = admin.post(f"/services/{service_id}/credentials", {"csrf": admin.token()})
@@ -104,7 +102,7 @@ def test_a_service_is_disabled_enabled_and_removed(
     world: World, admin: Browser, ci: Caller
 ) -> None:
     path = f"/services/{ci.id}"
-    for act, action, said in (
+    for act, action, expected in (
         ("disable", "service.disable", "It is disabled."),
         ("enable", "service.enable", "Disable this service"),
         ("disable", "service.disable", "It is disabled."),
@@ -114,14 +112,14 @@ def test_a_service_is_disabled_enabled_and_removed(
         assert admin.send(f"{path}/{act}").headers["Location"] == path
         assert actions(world)[-1] == (action, "done")
         admin.get(path)
-        assert said in admin.page.text, act
+        assert expected in admin.page.text, act
     assert "Enable" not in admin.page.buttons()
     assert admin.get("/services?state=removed").status_code == 200
     assert rows(admin) == ["ci"]
 
 
-def test_what_is_wrong_with_a_service_is_said(world: World, admin: Browser, ci: Caller) -> None:
-    before = len(audited(world))
+def test_invalid_service_input_returns_422(world: World, admin: Browser, ci: Caller) -> None:
+    before = len(audit_entries(world))
     form = {"csrf": admin.token(), "name": "new", "scope": "tenant:audit:read"}
     for changed, field in (
         ({"name": "ci"}, "name"),
@@ -130,13 +128,13 @@ def test_what_is_wrong_with_a_service_is_said(world: World, admin: Browser, ci: 
         ({"more": "agent:nowhere:read"}, "scopes"),
         ({"more": "tenant:everything"}, "scopes"),
     ):
-        answer = admin.post("/services/new", {**form, **changed})
-        assert answer.status_code == 422, changed
+        response = admin.post("/services/new", {**form, **changed})
+        assert response.status_code == 422, changed
         assert admin.page.one("p", id=f"error-{field}").text
-    assert len(audited(world)) == before
+    assert len(audit_entries(world)) == before
 
 
-def test_settings_are_read_and_set(world: World, admin: Browser) -> None:
+def test_settings_are_validated_and_saved(world: World, admin: Browser) -> None:
     admin.get("/settings")
     form = {
         **admin.page.form("/settings"),
@@ -146,7 +144,7 @@ def test_settings_are_read_and_set(world: World, admin: Browser) -> None:
         "redacted_paths": "/lines/*/price\r\n\r\n /customer/iban",
     }
     assert admin.post("/settings", form).headers["Location"] == "/settings?set=yes"
-    entry = audited(world)[-1]
+    entry = audit_entries(world)[-1]
     assert entry.action == "tenant.update"
     assert "require_signatures true" in entry.reason
     admin.get("/settings?set=yes")
@@ -167,13 +165,13 @@ def test_settings_are_read_and_set(world: World, admin: Browser) -> None:
         assert admin.post("/settings", wrong).status_code == 422
         assert admin.page.one("p", id=f"error-{field}").text
         assert "checked" in admin.page.one("input", name="require_signatures").attributes
-    assert audited(world)[-1] == entry
+    assert audit_entries(world)[-1] == entry
 
 
-def test_pages_of_admins_are_well_made_and_light(world: World, admin: Browser, ci: Caller) -> None:
-    staff = operator_of(world)
+def test_admin_pages_pass_markup_and_size_checks(world: World, admin: Browser, ci: Caller) -> None:
+    staff = make_operator(world)
     world.house.database.run(lambda s: disable_operator(s, staff.tenant_id, staff.id))
-    invited = operator_of(world, email="new@example.com")
+    invited = make_operator(world, email="new@example.com")
     for path in (
         "/projects/main",
         "/services/new",
@@ -185,15 +183,15 @@ def test_pages_of_admins_are_well_made_and_light(world: World, admin: Browser, c
         "/settings",
     ):
         assert admin.get(path).status_code == 200
-        check_made(admin.page)
-        check_light(admin.page)
+        check_markup(admin.page)
+        check_style_size(admin.page)
 
 
-def test_wu_038_an_operator_looks_and_changes_nothing(world: World, ci: Caller) -> None:
+def test_wu_038_operator_has_read_only_access(world: World, ci: Caller) -> None:
     browser = signed_in(world)
     for path in ("/projects", "/projects/main", "/services", f"/services/{ci.id}"):
         assert browser.get(path).status_code == 200, path
-        actions_there = {one.attributes.get("action", "") for one in browser.page.all("form")}
+        actions_there = {item.attributes.get("action", "") for item in browser.page.all("form")}
         assert actions_there <= {"", "/search", "/theme", "/sign-out", "/services"}, path
         assert not browser.page.all("a", href="/services/new")
     rail = browser.page.one("nav", **{"aria-label": "Console"}).text
@@ -204,11 +202,11 @@ def test_wu_038_an_operator_looks_and_changes_nothing(world: World, ci: Caller) 
         assert browser.get(path).status_code == 403, path
 
 
-def test_what_takes_a_fresh_proof_asks_for_it_and_leads_back(world: World, ci: Caller) -> None:
+def test_sensitive_actions_redirect_to_reauthentication(world: World, ci: Caller) -> None:
     browser = signed_in(world, role=Role.TENANT_ADMIN)
     token = browser.token()
     world.pass_time(601)
-    before = len(audited(world))
+    before = len(audit_entries(world))
     for method, path in (
         ("GET", "/services/new"),
         ("GET", "/members/invite"),
@@ -216,17 +214,17 @@ def test_what_takes_a_fresh_proof_asks_for_it_and_leads_back(world: World, ci: C
         ("POST", f"/services/{ci.id}/credentials/{unknown_id('key')}/revoke"),
         ("POST", f"/members/{unknown_id('opr')}/disable"),
     ):
-        answer = browser.ask(method, path, data={"csrf": token})
-        assert answer.headers["Location"].startswith("/sign-in/again"), path
+        response = browser.ask(method, path, data={"csrf": token})
+        assert response.headers["Location"].startswith("/sign-in/again"), path
     assert browser.get("/services/new").headers["Location"] == "/sign-in/again?next=/services/new"
-    # a page that asks by itself takes nobody from what he types
+    # A background refresh must not redirect a user who is typing.
     live = {"Restante-Live": "1", "HX-Request": "true"}
-    answer = browser.get("/services/new", headers=live)
-    assert (answer.status_code, answer.headers.get("HX-Redirect")) == (204, None)
-    assert len(audited(world)) == before
+    response = browser.get("/services/new", headers=live)
+    assert (response.status_code, response.headers.get("HX-Redirect")) == (204, None)
+    assert len(audit_entries(world)) == before
 
 
-def test_wu_039_services_of_others_are_as_those_that_never_were(world: World) -> None:
+def test_wu_039_services_of_other_tenants_return_404(world: World) -> None:
     world.tenant("rival", "theirs")
     theirs = world.service("rival", "ci", ["tenant:events:publish"])
     agent = world.agent("acme", "mine", verbs("main"))
@@ -240,7 +238,7 @@ def test_wu_039_services_of_others_are_as_those_that_never_were(world: World) ->
             ("POST", "/credentials"),
             ("POST", f"/credentials/{unknown_id('key')}/revoke"),
         ):
-            answer = browser.ask(method, f"/services/{named}{path}", data=form)
-            assert (answer.status_code, browser.heading) == (404, "There is nothing here")
+            response = browser.ask(method, f"/services/{named}{path}", data=form)
+            assert (response.status_code, browser.heading) == (404, "There is nothing here")
     assert browser.get("/projects/theirs").status_code == 404
     assert browser.post("/projects/theirs", form).status_code == 404

@@ -8,8 +8,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from restante.auth.signatures.base import Message
-from restante.auth.signatures.errors import DigestRefused, SignatureRefused
+from restante.auth.signatures.base import RawRequest
+from restante.auth.signatures.errors import DigestError, SignatureError
 from restante.auth.signatures.verify import check_digest, verify
 from tests.vectors import rfc9421 as vectors
 
@@ -47,7 +47,7 @@ def test_it_is_refused_by_a_name(**sent: str) -> None:
     fields["signature-input"] = [sent["signature_input"]]
     fields["signature"] = [sent["signature"]]
     fields["content-digest"] = [sent["digest"]]
-    message = Message("POST", sent["target"], sent["host"], vectors.origin_of("PV-10"), fields)
+    message = RawRequest("POST", sent["target"], sent["host"], vectors.origin_of("PV-10"), fields)
     spent: list[str] = []
     try:
         verify(
@@ -55,13 +55,13 @@ def test_it_is_refused_by_a_name(**sent: str) -> None:
             now=VECTOR["now"],
             find_key=KEYS.get,
             read_content=lambda: vectors.content_of(VECTOR["message"]),
-            spend_nonce=lambda spending: not spent.append(spending.nonce),
+            consume_nonce=lambda spending: not spent.append(spending.nonce),
         )
-    except (SignatureRefused, DigestRefused):
+    except (SignatureError, DigestError):
         assert spent == []
 
 
 @given(digest=mutated(FIELDS["Content-Digest"] + ", sha-512=:AAAA:"))
 def test_a_digest_is_refused_by_a_name(digest: str) -> None:
-    with pytest.raises(DigestRefused):
+    with pytest.raises(DigestError):
         check_digest([digest], b"of no such digest")

@@ -6,8 +6,8 @@ from typing import Any
 
 import pytest
 
-from blueprints.api.problems import kind_of
-from restante.auth.signatures.verify import Spending, verify
+from blueprints.api.problems import get_problem_type
+from restante.auth.signatures.verify import NonceUse, verify
 from restante.errors import RestanteError
 from tests.vectors import rfc9421 as vectors
 
@@ -18,7 +18,7 @@ class Nonces:
     def __init__(self) -> None:
         self.spent: set[tuple[str, str]] = set()
 
-    def spend(self, spending: Spending) -> bool:
+    def spend(self, spending: NonceUse) -> bool:
         pair = (spending.key.key_id, spending.nonce)
         if pair in self.spent:
             return False
@@ -35,10 +35,10 @@ def told(vector: dict[str, Any], nonces: Nonces, now: float) -> str:
             now=now,
             find_key=vectors.profile_keys().get,
             read_content=lambda: vectors.content_of(message),
-            spend_nonce=nonces.spend,
+            consume_nonce=nonces.spend,
         )
     except RestanteError as error:
-        return kind_of(type(error)).slug
+        return get_problem_type(type(error)).slug
     assert f'keyid="{key.key_id}"' in dict(message["headers"])["Signature-Input"]
     return "valid"
 

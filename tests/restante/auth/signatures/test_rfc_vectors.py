@@ -12,15 +12,15 @@ from cryptography.hazmat.primitives.serialization import load_pem_public_key
 
 from restante.auth.signatures.base import (
     Component,
-    Message,
-    Offered,
+    ParsedSignature,
+    RawRequest,
     component_value,
     read_signature,
     signature_base,
 )
 from restante.auth.signatures.errors import DigestMalformed, DigestMismatch, DigestUnsupported
 from restante.auth.signatures.jwk import Algorithm, VerifyingKey
-from restante.auth.signatures.verify import ALGORITHMS, check_digest
+from restante.auth.signatures.verify import DIGEST_ALGORITHMS, check_digest
 from tests.vectors import rfc9421 as vectors
 
 SIGNATURES = [
@@ -37,10 +37,10 @@ def key_of(vector: dict[str, Any]) -> VerifyingKey:
         if "public_pem" in key
         else base64.b64decode(key["secret_b64"])
     )
-    return VerifyingKey.of(vector["keyid"], Algorithm(vector["alg"]), material)
+    return VerifyingKey.from_material(vector["keyid"], Algorithm(vector["alg"]), material)
 
 
-def offered_of(vector: dict[str, Any]) -> tuple[Offered, Message]:
+def offered_of(vector: dict[str, Any]) -> tuple[ParsedSignature, RawRequest]:
     message = dict(vectors.DATA["messages"][vector["message"]])
     message["headers"] = [
         *message["headers"],
@@ -48,7 +48,7 @@ def offered_of(vector: dict[str, Any]) -> tuple[Offered, Message]:
         ("Signature", vector["signature"]),
     ]
     found = vectors.message_of(message, origin="https://example.com")
-    return read_signature(found.fields), found
+    return read_signature(found.headers), found
 
 
 @pytest.mark.parametrize("vector", SIGNATURES, ids=lambda v: v["id"])
@@ -66,7 +66,7 @@ def test_a_component_is_written_as_the_rfc_writes_it(case: dict[str, Any]) -> No
     fields: defaultdict[str, list[str]] = defaultdict(list)
     for name, value in case.get("headers", ()):
         fields[name.lower()].append(value)
-    message = Message(
+    message = RawRequest(
         asked["method"], asked["target"], asked["authority"], "https://www.example.com", fields
     )
     listed = f"sig=({' '.join(case['components'])})"
@@ -79,7 +79,7 @@ def test_a_component_is_written_as_the_rfc_writes_it(case: dict[str, Any]) -> No
 def test_a_digest_of_the_rfc(vector: dict[str, Any]) -> None:
     content = base64.b64decode(vector["content_b64"])
     assert vector["expected"] == "match"
-    if vector["algorithm"] not in ALGORITHMS:  # the RFC knows insecure ones too
+    if vector["algorithm"] not in DIGEST_ALGORITHMS:  # the RFC knows insecure ones too
         with pytest.raises(DigestUnsupported):
             check_digest([vector["field_value"]], content)
         return

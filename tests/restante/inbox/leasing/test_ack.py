@@ -6,7 +6,7 @@ from sqlalchemy import select
 from restante.errors import NotFound, StaleClaim
 from restante.inbox.leasing.commit import commit_through
 from restante.inbox.leasing.settle import Ack
-from restante.lifecycle import Gate
+from restante.lifecycle import State
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id, new_id
 from restante.storage.tables.inbox import event_content
@@ -15,17 +15,17 @@ from tests.factories import Event, Mailbox, Tenant, pass_time
 from tests.restante.snapshot import only_changing, unchanged
 
 
-def test_an_ack_completes_the_event(mail: Mailbox, gallery: dict[str, bytes]) -> None:
+def test_ack_completes_the_event(mail: Mailbox, gallery: dict[str, bytes]) -> None:
     mail.publish()
     event = mail.take_one("p")
     before = mail.run(database_now)
     with only_changing(mail.database, event.id):
-        told = mail.ack(event, b'{"r": 1}')
+        result = mail.ack(event, b'{"r": 1}')
     row = mail.row(event.id)
     assert (row.state, row.claim_expires_at, row.consumer, row.due_at) == (6, None, None, None)
     assert row.claim_generation == 1
     assert row.finished_at >= before
-    assert told == {
+    assert result == {
         "event_id": encode_id(Prefix.EVENT, event.id),
         "status": "completed",
         "completed_at": row.finished_at.isoformat(timespec="microseconds") + "Z",
@@ -34,7 +34,7 @@ def test_an_ack_completes_the_event(mail: Mailbox, gallery: dict[str, bytes]) ->
     assert (read["status"], read["payload"], read["result"]) == ("completed", None, {"r": 1})
 
 
-def test_the_payload_is_dropped_and_the_plain_path_leaves_no_history(mail: Mailbox) -> None:
+def test_ack_drops_the_payload_and_writes_no_history(mail: Mailbox) -> None:
     mail.publish()
     mail.publish()
     one, two = mail.take()
@@ -47,7 +47,7 @@ def test_the_payload_is_dropped_and_the_plain_path_leaves_no_history(mail: Mailb
         assert mail.run(lambda s, t=table: s.connection().execute(select(t)).all()) == []
 
 
-def test_the_same_ack_again_is_answered_with_the_first_outcome(mail: Mailbox) -> None:
+def test_repeated_ack_returns_the_first_result(mail: Mailbox) -> None:
     mail.publish()
     event = mail.take_one()
     first = mail.ack(event, b'{"r":1}')
@@ -62,53 +62,53 @@ def test_the_same_ack_again_is_answered_with_the_first_outcome(mail: Mailbox) ->
     assert mail.read(event.id)["result"] == {"r": 1}
 
 
-def refused(mail: Mailbox, event: Event, generation: int | None = None) -> tuple[str, int]:
-    """The reason and the current generation of the refusal, which changed nothing."""
+def stale_ack(mail: Mailbox, event: Event, generation: int | None = None) -> tuple[str, int]:
+    """Assert that an ack is stale and changes nothing; return its reason and generation."""
     order = Ack(event.id, event.generation if generation is None else generation)
     with unchanged(mail.database), pytest.raises(StaleClaim) as stale:
         mail.order(order)
     return stale.value.members["reason"], stale.value.members["current_generation"]
 
 
-def test_why_a_claim_does_not_hold(mail: Mailbox) -> None:
+def test_stale_ack_reports_reason_and_current_generation(mail: Mailbox) -> None:
     mail.publish(backoff=(0.0, 0.0), max_attempts=3)
     first = mail.take_one(lease_seconds=10)
-    assert refused(mail, first, 2) == ("never_claimed", 1)
-    assert refused(mail, first, 0) == ("never_claimed", 1)
+    assert stale_ack(mail, first, 2) == ("never_claimed", 1)
+    assert stale_ack(mail, first, 0) == ("never_claimed", 1)
     pass_time(mail.database, 10)
-    assert refused(mail, first) == ("lease_expired", 1)
+    assert stale_ack(mail, first) == ("lease_expired", 1)
     mail.run_due()
-    assert mail.state(first.id) is Gate.CLAIMABLE
-    assert refused(mail, first) == ("lease_expired", 1)
+    assert mail.state(first.id) is State.CLAIMABLE
+    assert stale_ack(mail, first) == ("lease_expired", 1)
     second = mail.take_one()
-    assert refused(mail, first) == ("reclaimed", 2)
+    assert stale_ack(mail, first) == ("reclaimed", 2)
     mail.release(second)
-    assert refused(mail, first) == ("reclaimed", 2)
-    assert refused(mail, second) == ("released", 2)
+    assert stale_ack(mail, first) == ("reclaimed", 2)
+    assert stale_ack(mail, second) == ("released", 2)
     third = mail.take_one()
     mail.fail(third)
-    assert refused(mail, third) == ("released", 3)
+    assert stale_ack(mail, third) == ("released", 3)
     fourth = mail.take_one()
     mail.reject(fourth)
-    assert refused(mail, fourth) == refused(mail, first) == ("quarantined", 4)
+    assert stale_ack(mail, fourth) == stale_ack(mail, first) == ("quarantined", 4)
     mail.redrive(fourth.id)
-    assert refused(mail, fourth) == ("released", 4)
+    assert stale_ack(mail, fourth) == ("released", 4)
     fifth = mail.take_one()
     mail.ack(fifth)
-    assert refused(mail, fourth) == ("completed", 5)
+    assert stale_ack(mail, fourth) == ("completed", 5)
 
 
-def test_a_redriven_event_whose_lease_had_ended_was_not_given_back(mail: Mailbox) -> None:
+def test_redrive_keeps_lease_expired_as_the_stale_reason(mail: Mailbox) -> None:
     mail.publish(max_attempts=1)
     event = mail.take_one(lease_seconds=5)
     pass_time(mail.database, 6)
     mail.run_due()
-    assert mail.state(event.id) is Gate.QUARANTINED
+    assert mail.state(event.id) is State.QUARANTINED
     mail.redrive(event.id)
-    assert refused(mail, event) == ("lease_expired", 1)
+    assert stale_ack(mail, event) == ("lease_expired", 1)
 
 
-def test_the_end_of_an_event_is_the_reason_whatever_the_generation(mail: Mailbox) -> None:
+def test_ack_of_finished_or_scheduled_event_reports_its_state(mail: Mailbox) -> None:
     cancelled = mail.publish().event_id
     mail.cancel(cancelled)
     expired = mail.publish(expires_in_seconds=1).event_id
@@ -117,15 +117,17 @@ def test_the_end_of_an_event_is_the_reason_whatever_the_generation(mail: Mailbox
     scheduled = mail.publish(delay_seconds=90).event_id
     unscheduled = mail.publish(delay_seconds=90).event_id
     mail.cancel(unscheduled)
-    reasons = [refused(mail, Event(e, 1, {})) for e in (cancelled, expired, scheduled, unscheduled)]
+    reasons = [
+        stale_ack(mail, Event(e, 1, {})) for e in (cancelled, expired, scheduled, unscheduled)
+    ]
     assert [r for r, _ in reasons] == ["cancelled", "expired", "never_claimed", "cancelled"]
     pass_time(mail.database, days=31)
     mail.retain()
-    assert refused(mail, Event(cancelled, 1, {})) == ("cancelled", 0)
-    assert refused(mail, Event(expired, 1, {})) == ("expired", 0)
+    assert stale_ack(mail, Event(cancelled, 1, {})) == ("cancelled", 0)
+    assert stale_ack(mail, Event(expired, 1, {})) == ("expired", 0)
 
 
-def test_a_holder_may_finish_after_the_event_has_expired(mail: Mailbox) -> None:
+def test_holder_can_ack_after_the_event_expires(mail: Mailbox) -> None:
     mail.publish(expires_in_seconds=5)
     event = mail.take_one(lease_seconds=60)
     pass_time(mail.database, 30)
@@ -136,20 +138,20 @@ def test_ack_wins_over_a_requested_cancel(mail: Mailbox) -> None:
     mail.publish()
     event = mail.take_one()
     assert mail.cancel(event.id) == "cancel_requested"
-    told = mail.ack(event)
-    assert (told["status"], told["cancel_requested"]) == ("completed", True)
-    assert mail.ack(event) == told
+    result = mail.ack(event)
+    assert (result["status"], result["cancel_requested"]) == ("completed", True)
+    assert mail.ack(event) == result
 
 
-def test_what_a_commit_completed_no_generation_did(mail: Mailbox) -> None:
+def test_ack_after_cursor_commit_is_stale(mail: Mailbox) -> None:
     event = mail.publish().event_id
     mail.run(lambda s: commit_through(s, mail.agent, 1, None))
     for generation in (0, 1):
-        assert refused(mail, Event(event, generation, {})) == ("completed", 0)
+        assert stale_ack(mail, Event(event, generation, {})) == ("completed", 0)
 
 
-def test_what_is_not_the_agents_is_not_there(mail: Mailbox, tenant: Tenant) -> None:
-    """Another's event, an unknown id and a project that is not covered answer alike."""
+def test_ack_of_an_inaccessible_event_raises_not_found(mail: Mailbox, tenant: Tenant) -> None:
+    """Other agents' events, unknown IDs and projects outside the token look the same."""
     other = tenant.agent()
     other.publish()
     theirs = other.take_one()

@@ -4,8 +4,8 @@ import pytest
 
 from restante.errors import CursorGone, InsufficientScope, ValidationFailed
 from restante.inbox.leasing.commit import commit_through
-from restante.lifecycle import Gate
-from restante.permissions.scopes import Verb
+from restante.lifecycle import State
+from restante.permissions.scopes import ScopeAction
 from tests.factories import Mailbox, Tenant, pass_time
 from tests.restante.snapshot import only_changing, unchanged
 
@@ -14,7 +14,7 @@ def commit(mail: Mailbox, through: int, epoch: str | None = None) -> tuple[int, 
     return mail.run(lambda session: commit_through(session, mail.agent, through, epoch))
 
 
-def test_it_completes_what_was_never_claimed_and_nothing_else(
+def test_commit_completes_only_events_never_claimed(
     mail: Mailbox, gallery: dict[str, bytes]
 ) -> None:
     released = mail.publish().event_id
@@ -31,24 +31,24 @@ def test_it_completes_what_was_never_claimed_and_nothing_else(
     narrow = mail.only("p")
     with only_changing(mail.database, released, *fine, expired):
         assert commit(narrow, through) == (2, False)
-    assert {mail.state(e) for e in fine} == {Gate.COMPLETED}
-    assert mail.state(expired) is Gate.EXPIRED
+    assert {mail.state(e) for e in fine} == {State.COMPLETED}
+    assert mail.state(expired) is State.EXPIRED
     for event in (failed, assignment, beyond):
-        assert mail.state(event) is Gate.CLAIMABLE
-    assert mail.state(scheduled) is Gate.SCHEDULED
+        assert mail.state(event) is State.CLAIMABLE
+    assert mail.state(scheduled) is State.SCHEDULED
     assert mail.read(fine[0])["payload"] is None
     with unchanged(mail.database):
         assert commit(narrow, through) == (0, False)
 
 
-def test_waiting_and_delayed_ones_too(mail: Mailbox) -> None:
+def test_commit_completes_events_waiting_on_an_ordering_key(mail: Mailbox) -> None:
     ids = [mail.publish(ordering_key="k").event_id for _ in range(4)]
     assert commit(mail, 3) == (3, False)
     assert [mail.state(e) for e in ids] == [6, 6, 6, 1]
     assert mail.take_one().told["ordering_sequence"] == 4
 
 
-def test_a_claimed_head_is_passed_over(mail: Mailbox) -> None:
+def test_commit_skips_a_claimed_head(mail: Mailbox) -> None:
     ids = [mail.publish(ordering_key="k").event_id for _ in range(3)]
     head = mail.take_one()
     assert commit(mail, 2) == (1, False)
@@ -57,7 +57,7 @@ def test_a_claimed_head_is_passed_over(mail: Mailbox) -> None:
     assert mail.take_one().id == ids[2]
 
 
-def test_at_most_a_thousand_in_sequence_order(mail: Mailbox) -> None:
+def test_commit_completes_at_most_1000_events_in_order(mail: Mailbox) -> None:
     mail.publish_many(mail.publication(project="pq"[i % 2], priority=i % 3) for i in range(1000))
     mail.publish_many(mail.publication() for _ in range(5))
     assert commit(mail, 1005) == (1000, True)
@@ -66,26 +66,26 @@ def test_at_most_a_thousand_in_sequence_order(mail: Mailbox) -> None:
     assert commit(mail, 1005) == (5, False)
 
 
-def test_a_cursor_beyond_head_is_refused(mail: Mailbox) -> None:
+def test_commit_beyond_head_is_rejected(mail: Mailbox) -> None:
     mail.publish()
     with unchanged(mail.database), pytest.raises(ValidationFailed) as refused:
         commit(mail, 2)
     assert refused.value.members["errors"][0]["pointer"] == "/through_cursor"
 
 
-def test_another_epoch_is_refused(mail: Mailbox) -> None:
+def test_commit_with_wrong_epoch_raises_cursor_gone(mail: Mailbox) -> None:
     mail.publish()
     with unchanged(mail.database), pytest.raises(CursorGone):
         commit(mail, 1, "0" * 32)
     assert commit(mail, 1, mail.inbox_row().epoch.hex()) == (1, False)
 
 
-def test_it_needs_claim_and_covers_only_that(tenant: Tenant) -> None:
-    reader = tenant.agent("p", verbs=[Verb.READ])
+def test_commit_is_limited_to_projects_with_claim_scope(tenant: Tenant) -> None:
+    reader = tenant.agent("p", verbs=[ScopeAction.READ])
     with pytest.raises(InsufficientScope):
         commit(reader, 0)
     mail = tenant.agent()
     other = mail.publish(project="q").event_id
     mail.publish()
     assert commit(mail.only("p"), 2) == (1, False)
-    assert mail.state(other) is Gate.CLAIMABLE
+    assert mail.state(other) is State.CLAIMABLE

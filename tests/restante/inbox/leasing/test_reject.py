@@ -3,17 +3,17 @@ from __future__ import annotations
 import pytest
 
 from restante.errors import StaleClaim
-from restante.lifecycle import Gate
+from restante.lifecycle import State
 from tests.factories import PAYLOAD, Mailbox, pass_time
 from tests.restante.snapshot import only_changing, unchanged
 
 
-def test_a_reject_is_quarantine_now(mail: Mailbox, gallery: dict[str, bytes]) -> None:
+def test_reject_quarantines_immediately(mail: Mailbox, gallery: dict[str, bytes]) -> None:
     mail.publish(max_attempts=9)
     event = mail.take_one("p", consumer="laptop")
     with only_changing(mail.database, event.id):
-        told = mail.reject(event, "no such customer")
-    assert (told["status"], told["not_before"]) == ("quarantined", None)
+        result = mail.reject(event, "no such customer")
+    assert (result["status"], result["not_before"]) == ("quarantined", None)
     read = mail.read(event.id)
     assert (read["status"], read["payload"], read["attempts"]) == ("quarantined", None, 1)
     error = read["last_error"]
@@ -35,23 +35,23 @@ def test_a_reject_is_quarantine_now(mail: Mailbox, gallery: dict[str, bytes]) ->
     assert PAYLOAD
 
 
-def test_a_requested_cancel_wins(mail: Mailbox) -> None:
+def test_reject_after_cancel_request_cancels(mail: Mailbox) -> None:
     mail.publish()
     event = mail.take_one()
     mail.cancel(event.id)
     assert mail.reject(event)["status"] == "cancelled"
 
 
-def test_a_late_reject_changes_nothing(mail: Mailbox) -> None:
+def test_reject_after_lease_expiry_changes_nothing(mail: Mailbox) -> None:
     mail.publish()
     late = mail.take_one(lease_seconds=5)
     pass_time(mail.database, 5)
     with unchanged(mail.database), pytest.raises(StaleClaim):
         mail.reject(late)
-    assert mail.state(late.id) is Gate.CLAIMED
+    assert mail.state(late.id) is State.CLAIMED
 
 
-def test_an_expired_event_is_quarantined_all_the_same(mail: Mailbox) -> None:
+def test_reject_quarantines_an_expired_event(mail: Mailbox) -> None:
     mail.publish(expires_in_seconds=5)
     event = mail.take_one()
     pass_time(mail.database, 10)

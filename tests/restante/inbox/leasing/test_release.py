@@ -6,21 +6,21 @@ import pytest
 
 from restante.errors import StaleClaim
 from restante.inbox import transitions
-from restante.inbox.failures import Failure, Outcome
+from restante.inbox.failures import Failure, FailureOutcome
 from restante.inbox.leasing.settle import Release, release_consumer
-from restante.lifecycle import Gate
+from restante.lifecycle import State
 from tests.factories import Mailbox, Tenant, pass_time, set_rules
 from tests.restante.snapshot import only_changing, unchanged
 
 
-def test_a_clean_release_gives_the_attempt_back_and_is_immediate(
+def test_release_without_error_refunds_the_attempt(
     mail: Mailbox, gallery: dict[str, bytes]
 ) -> None:
     mail.publish()
     event = mail.take_one("p")
     with only_changing(mail.database, event.id):
-        told = mail.release(event)
-    assert (told["status"], told["not_before"]) == ("pending", None)
+        result = mail.release(event)
+    assert (result["status"], result["not_before"]) == ("pending", None)
     row = mail.row(event.id)
     assert (row.state, row.attempts, row.releases, row.claim_generation) == (1, 0, 1, 1)
     assert (row.claim_expires_at, row.consumer, row.due_at) == (None, None, None)
@@ -28,15 +28,15 @@ def test_a_clean_release_gives_the_attempt_back_and_is_immediate(
     assert (again.id, again.told["attempts"], again.generation) == (event.id, 1, 2)
 
 
-def test_a_delay_is_kept_to_the_second(mail: Mailbox) -> None:
+def test_release_delay_postpones_the_next_claim(mail: Mailbox) -> None:
     mail.publish()
     event = mail.take_one()
-    told = mail.release(event, delay=30)
+    result = mail.release(event, delay=30)
     read = mail.read(event.id)
-    assert read["not_before"] == told["not_before"] is not None
-    assert read["status"] == told["status"] == "pending"
+    assert read["not_before"] == result["not_before"] is not None
+    assert read["status"] == result["status"] == "pending"
     row = mail.row(event.id)
-    assert (row.state, row.attempts) == (Gate.DELAYED, 0)
+    assert (row.state, row.attempts) == (State.DELAYED, 0)
     assert row.available_at < row.not_before == row.due_at
     pass_time(mail.database, 29)
     assert mail.take() == []
@@ -45,12 +45,12 @@ def test_a_delay_is_kept_to_the_second(mail: Mailbox) -> None:
     assert mail.row(event.id).not_before is None
 
 
-def test_an_error_is_a_failed_attempt_and_is_remembered(mail: Mailbox) -> None:
+def test_release_with_error_records_a_failed_attempt(mail: Mailbox) -> None:
     mail.publish(type="invoice")
     event = mail.take_one(consumer="laptop")
-    mail.release(event, delay=0, error=Failure("E1", "no host 10.0.0.7", Outcome.NONE))
+    mail.release(event, delay=0, error=Failure("E1", "no host 10.0.0.7", FailureOutcome.NONE))
     row = mail.row(event.id)
-    assert (row.state, row.attempts, row.releases) == (Gate.CLAIMABLE, 1, 0)
+    assert (row.state, row.attempts, row.releases) == (State.CLAIMABLE, 1, 0)
     read = mail.read(event.id)
     error = read["last_error"]
     assert (error["code"], error["message"]) == ("E1", "no host 10.0.0.7")
@@ -62,7 +62,7 @@ def test_an_error_is_a_failed_attempt_and_is_remembered(mail: Mailbox) -> None:
     assert at == error["at"]
 
 
-def test_failures_of_one_kind_have_one_signature(mail: Mailbox) -> None:
+def test_similar_failures_share_a_signature(mail: Mailbox) -> None:
     def signature(message: str, **members: object) -> str:
         event = mail.publish(**members).event_id
         mail.release(mail.take_one(), delay=9, error=Failure("E", message))
@@ -84,7 +84,7 @@ def test_failures_of_one_kind_have_one_signature(mail: Mailbox) -> None:
     ],
     ids=["default", "own", "none"],
 )
-def test_a_failed_event_waits_longer_each_time_with_full_jitter(
+def test_backoff_grows_exponentially_with_full_jitter(
     mail: Mailbox,
     monkeypatch: pytest.MonkeyPatch,
     members: dict[str, object],
@@ -94,31 +94,29 @@ def test_a_failed_event_waits_longer_each_time_with_full_jitter(
     for ceiling in ceilings:
         monkeypatch.setattr(transitions.random, "random", lambda: 1.0)
         event = mail.take_one()
-        told = mail.fail(event, delay=None)
+        result = mail.fail(event, delay=None)
         if not ceiling:
-            assert told["not_before"] is None
+            assert result["not_before"] is None
             continue
         at = datetime.fromisoformat(mail.read(event.id)["last_error"]["at"])
-        assert datetime.fromisoformat(told["not_before"]) - at == timedelta(seconds=ceiling)
+        assert datetime.fromisoformat(result["not_before"]) - at == timedelta(seconds=ceiling)
         pass_time(mail.database, ceiling)
         mail.run_due()
     monkeypatch.setattr(transitions.random, "random", lambda: 0.0)
     assert mail.fail(mail.take_one(), delay=None)["not_before"] is None
 
 
-def test_the_backoff_never_exceeds_a_quarter_of_an_hour(
-    mail: Mailbox, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_backoff_is_capped_at_15_minutes(mail: Mailbox, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(transitions.random, "random", lambda: 1.0)
     mail.publish(max_attempts=100)
     for _ in range(12):
         mail.fail(mail.take_one())
-    told = mail.fail(event := mail.take_one(), delay=None)
+    result = mail.fail(event := mail.take_one(), delay=None)
     at = datetime.fromisoformat(mail.read(event.id)["last_error"]["at"])
-    assert datetime.fromisoformat(told["not_before"]) - at == timedelta(minutes=15)
+    assert datetime.fromisoformat(result["not_before"]) - at == timedelta(minutes=15)
 
 
-def test_attempts_used_up_are_quarantine(mail: Mailbox, gallery: dict[str, bytes]) -> None:
+def test_exhausted_attempts_quarantine_the_event(mail: Mailbox, gallery: dict[str, bytes]) -> None:
     mail.publish(max_attempts=2)
     mail.fail(mail.take_one("p"))
     event = mail.take_one("p")
@@ -135,7 +133,7 @@ def test_attempts_used_up_are_quarantine(mail: Mailbox, gallery: dict[str, bytes
     assert mail.take("p") == []
 
 
-def test_too_many_immediate_releases_in_a_row_are_a_loop(mail: Mailbox) -> None:
+def test_release_loop_quarantines_the_event(mail: Mailbox) -> None:
     set_rules(mail.database, max_releases=3)
     event = mail.publish().event_id
     for _ in range(3):
@@ -154,7 +152,7 @@ def test_too_many_immediate_releases_in_a_row_are_a_loop(mail: Mailbox) -> None:
     assert mail.row(event).releases == 0
 
 
-def test_the_contracts_limit_is_a_hundred(mail: Mailbox) -> None:
+def test_default_release_limit_is_100(mail: Mailbox) -> None:
     mail.publish()
     for _ in range(100):
         assert mail.release(mail.take_one())["status"] == "pending"
@@ -162,34 +160,34 @@ def test_the_contracts_limit_is_a_hundred(mail: Mailbox) -> None:
 
 
 @pytest.mark.parametrize("how", ["clean", "error"])
-def test_a_requested_cancel_makes_it_cancelled(mail: Mailbox, how: str) -> None:
+def test_release_after_cancel_request_cancels(mail: Mailbox, how: str) -> None:
     mail.publish()
     event = mail.take_one()
     mail.cancel(event.id)
-    told = mail.release(event) if how == "clean" else mail.fail(event)
-    assert told["status"] == "cancelled"
+    result = mail.release(event) if how == "clean" else mail.fail(event)
+    assert result["status"] == "cancelled"
     assert mail.read(event.id)["payload"] is not None
 
 
 @pytest.mark.parametrize("how", ["clean", "error"])
-def test_what_has_expired_meanwhile_does_not_start_again(mail: Mailbox, how: str) -> None:
+def test_release_after_event_expiry_expires_it(mail: Mailbox, how: str) -> None:
     mail.publish(expires_in_seconds=5)
     event = mail.take_one()
     pass_time(mail.database, 6)
-    told = mail.release(event) if how == "clean" else mail.fail(event)
-    assert told["status"] == "expired"
+    result = mail.release(event) if how == "clean" else mail.fail(event)
+    assert result["status"] == "expired"
 
 
-def test_an_expiry_ends_a_delay(mail: Mailbox) -> None:
+def test_delayed_event_expires_during_its_delay(mail: Mailbox) -> None:
     event = mail.publish(expires_in_seconds=5).event_id
     mail.release(mail.take_one(), delay=60)
     pass_time(mail.database, 5)
     with only_changing(mail.database, event):
         assert mail.run_due() == 1
-    assert mail.state(event) is Gate.EXPIRED
+    assert mail.state(event) is State.EXPIRED
 
 
-def test_a_late_release_changes_nothing(mail: Mailbox) -> None:
+def test_release_after_lease_expiry_changes_nothing(mail: Mailbox) -> None:
     mail.publish(backoff=(0.0, 0.0))
     late = mail.take_one(lease_seconds=5)
     pass_time(mail.database, 5)
@@ -202,7 +200,7 @@ def test_a_late_release_changes_nothing(mail: Mailbox) -> None:
         mail.release(late)
 
 
-def test_one_consumer_gives_back_all_it_holds(mail: Mailbox, tenant: Tenant) -> None:
+def test_release_consumer_releases_all_its_events(mail: Mailbox, tenant: Tenant) -> None:
     mail.publish_many(mail.publication(project=p) for p in "ppqqp")
     a = mail.take("p", limit=2, consumer="a") + mail.take("q", limit=1, consumer="a")
     b = mail.take(consumer="b")
@@ -212,12 +210,12 @@ def test_one_consumer_gives_back_all_it_holds(mail: Mailbox, tenant: Tenant) -> 
     with only_changing(mail.database, a[2].id):
         assert mail.run(lambda s: release_consumer(s, mail.agent, "a")) == 1
     assert [mail.row(e.id).attempts for e in a] == [0, 0, 0]
-    assert {mail.state(e.id) for e in b} == {Gate.CLAIMED}
+    assert {mail.state(e.id) for e in b} == {State.CLAIMED}
     with unchanged(mail.database):
         assert mail.run(lambda s: release_consumer(s, mail.agent, "a")) == 0
 
 
-def test_a_consumers_name_is_compared_exactly(mail: Mailbox) -> None:
+def test_consumer_name_is_compared_exactly(mail: Mailbox) -> None:
     names = ("a", "A", "a ", " a", "á")
     mail.publish_many(mail.publication() for _ in names)
     held = {name: mail.take_one(consumer=name).id for name in names}
@@ -226,7 +224,7 @@ def test_a_consumers_name_is_compared_exactly(mail: Mailbox) -> None:
             assert mail.run(lambda s, name=name: release_consumer(s, mail.agent, name)) == 1
 
 
-def test_the_timeline_keeps_the_last_fifty(mail: Mailbox) -> None:
+def test_timeline_keeps_the_last_50_entries(mail: Mailbox) -> None:
     event = mail.publish().event_id
     for _ in range(53):
         mail.release(mail.take_one())
@@ -234,21 +232,21 @@ def test_the_timeline_keeps_the_last_fifty(mail: Mailbox) -> None:
     assert generations == list(range(4, 54))
 
 
-def test_of_many_each_stands_or_falls_alone(mail: Mailbox) -> None:
+def test_batch_releases_succeed_or_fail_independently(mail: Mailbox) -> None:
     mail.publish_many(mail.publication() for _ in range(2))
     one, two = mail.take()
-    told = mail.settle(Release(one.id, 7), Release(two.id, 1))
-    assert isinstance(told[0], StaleClaim)
-    assert told[1]["status"] == "pending"
-    assert mail.state(one.id) is Gate.CLAIMED
+    result = mail.settle(Release(one.id, 7), Release(two.id, 1))
+    assert isinstance(result[0], StaleClaim)
+    assert result[1]["status"] == "pending"
+    assert mail.state(one.id) is State.CLAIMED
     assert isinstance(mail.settle(Release(one.id, 1))[0], dict)
 
 
 @pytest.mark.parametrize("how", ["clean", "error"])
-def test_an_expiry_to_come_changes_nothing(mail: Mailbox, how: str) -> None:
+def test_release_before_event_expiry_keeps_the_expiry_timer(mail: Mailbox, how: str) -> None:
     mail.publish(expires_in_seconds=500)
     event = mail.take_one()
-    told = mail.release(event) if how == "clean" else mail.fail(event)
-    assert told["status"] == "pending"
+    result = mail.release(event) if how == "clean" else mail.fail(event)
+    assert result["status"] == "pending"
     row = mail.row(event.id)
     assert row.due_at == row.expires_at

@@ -3,18 +3,20 @@ from __future__ import annotations
 from restante.errors import NotFound, StaleClaim
 from restante.inbox.failures import Failure
 from restante.inbox.leasing.settle import Ack, Reject, Release, Renew
-from restante.lifecycle import Gate
+from restante.lifecycle import State
 from restante.storage.ids import new_id
 from tests.factories import Mailbox
 from tests.restante.snapshot import only_changing
 
 
-def test_each_order_stands_or_falls_alone(mail: Mailbox, gallery: dict[str, bytes]) -> None:
+def test_settlements_succeed_or_fail_independently(
+    mail: Mailbox, gallery: dict[str, bytes]
+) -> None:
     mail.publish_many(mail.publication() for _ in range(7))
     a, b, c, d, e, f, g = mail.take("p")
     unknown = new_id()
     with only_changing(mail.database, a.id, b.id, c.id, d.id, e.id):
-        told = mail.settle(
+        results = mail.settle(
             Ack(f.id, 9),
             Renew(e.id, 1, 500),
             Ack(a.id, 1, b'{"r":1}'),
@@ -25,35 +27,35 @@ def test_each_order_stands_or_falls_alone(mail: Mailbox, gallery: dict[str, byte
             Release(b.id, 1, 0, Failure("x", "y")),
             Ack(gallery["completed"], 1),
         )
-    assert isinstance(told[0], StaleClaim)
-    assert isinstance(told[4], NotFound)
-    assert isinstance(told[6], StaleClaim)
-    statuses = [o["status"] for o in told if isinstance(o, dict)]
+    assert isinstance(results[0], StaleClaim)
+    assert isinstance(results[4], NotFound)
+    assert isinstance(results[6], StaleClaim)
+    statuses = [o["status"] for o in results if isinstance(o, dict)]
     assert statuses == ["claimed", "completed", "pending", "quarantined", "pending", "completed"]
     states = [mail.state(x.id) for x in (a, b, c, d, e, f, g)]
     assert states == [
-        Gate.COMPLETED,
-        Gate.CLAIMABLE,
-        Gate.CLAIMABLE,
-        Gate.QUARANTINED,
-        Gate.CLAIMED,
-        Gate.CLAIMED,
-        Gate.CLAIMED,
+        State.COMPLETED,
+        State.CLAIMABLE,
+        State.CLAIMABLE,
+        State.QUARANTINED,
+        State.CLAIMED,
+        State.CLAIMED,
+        State.CLAIMED,
     ]
 
 
-def test_a_thousand_at_once(mail: Mailbox) -> None:
+def test_batch_acks_1000_events(mail: Mailbox) -> None:
     mail.publish_many(mail.publication() for _ in range(1000))
     taken = mail.take(limit=1000)
     assert len(taken) == 1000
-    told = mail.settle(
+    results = mail.settle(
         *(Ack(e.id, e.generation, b"{}" if i % 2 else None) for i, e in enumerate(taken))
     )
-    assert {o["status"] for o in told} == {"completed"}
-    assert len({o["completed_at"] for o in told}) == 1
+    assert {o["status"] for o in results} == {"completed"}
+    assert len({o["completed_at"] for o in results}) == 1
 
 
-def test_keys_go_on_when_their_heads_are_settled_together(mail: Mailbox) -> None:
+def test_batch_ack_advances_every_ordering_key(mail: Mailbox) -> None:
     """Two keys with two events each: the heads are acked in one call, the others become heads."""
     for key in "kl":
         mail.publish_many(mail.publication(ordering_key=key) for _ in range(2))

@@ -1,11 +1,11 @@
-"""`max_pending`, of an agent and of a tenant: a publish beyond it writes nothing (contract section 3)."""
+"""Tests for the `max_pending` limits of agents and tenants."""
 
 from __future__ import annotations
 
 import pytest
 from sqlalchemy import update
 
-from restante.cache import Recent
+from restante.cache import LRUCache
 from restante.errors import InboxFull
 from restante.inbox.leasing.settle import Ack, Reject
 from restante.storage.tables.accounts import tenant as tenants
@@ -14,41 +14,41 @@ from tests.query_plans.plans import statements_of
 from tests.restante.snapshot import unchanged
 
 
-def refused(mail: Mailbox, number: int = 1, **members: object) -> dict[str, object]:
+def assert_inbox_full(mail: Mailbox, number: int = 1, **members: object) -> dict[str, object]:
     with unchanged(mail.database), pytest.raises(InboxFull) as full:
         mail.publish_many(mail.publication(**members) for _ in range(number))
     return full.value.members
 
 
-def test_a_publish_beyond_the_limit_names_the_full_inbox(mail: Mailbox, tenant: Tenant) -> None:
+def test_publish_beyond_the_limit_names_the_full_inbox(mail: Mailbox, tenant: Tenant) -> None:
     other = tenant.agent()
     mail.set_limits(max_pending=3)
     mail.publish_many(mail.publication() for _ in range(2))
-    assert refused(mail, 2) == {"recipients": [mail.agent.public_id]}
-    assert refused(mail, 2, recipients=(other.id, mail.id)) == {
+    assert assert_inbox_full(mail, 2) == {"recipients": [mail.agent.public_id]}
+    assert assert_inbox_full(mail, 2, recipients=(other.id, mail.id)) == {
         "recipients": [mail.agent.public_id]
     }
     mail.publish()
-    assert refused(mail) == {"recipients": [mail.agent.public_id]}
+    assert assert_inbox_full(mail) == {"recipients": [mail.agent.public_id]}
     other.publish()
 
 
-def test_what_waits_counts_whatever_it_waits_for(mail: Mailbox) -> None:
+def test_waiting_and_delayed_events_count_as_pending(mail: Mailbox) -> None:
     mail.set_limits(max_pending=3)
     mail.publish(ordering_key="k")
     mail.publish(ordering_key="k")
     mail.publish()
-    refused(mail)
+    assert_inbox_full(mail)
     mail.release(mail.take(limit=2)[1], delay=60)
     mail.publish()  # the other is claimed
-    refused(mail)
+    assert_inbox_full(mail)
 
 
-def test_the_end_of_an_event_makes_room(mail: Mailbox) -> None:
+def test_finished_events_free_capacity(mail: Mailbox) -> None:
     mail.set_limits(max_pending=2)
     for end in ("ack", "reject", "cancel", "expire"):
         mail.publish_many(mail.publication(expires_in_seconds=60) for _ in range(2))
-        refused(mail)
+        assert_inbox_full(mail)
         match end:
             case "ack":
                 mail.settle(*(Ack(e.id, e.generation) for e in mail.take()))
@@ -63,50 +63,50 @@ def test_the_end_of_an_event_makes_room(mail: Mailbox) -> None:
                 mail.run_due()
 
 
-def test_a_scheduled_event_that_comes_due_is_counted_once(mail: Mailbox) -> None:
+def test_scheduled_event_is_counted_once_when_due(mail: Mailbox) -> None:
     mail.set_limits(max_pending=2)
     mail.publish(delay_seconds=5)
     pass_time(mail.database, 5)
     mail.run_due()
     mail.publish()
-    refused(mail)
+    assert_inbox_full(mail)
 
 
-def test_what_is_given_back_counts_again(mail: Mailbox) -> None:
-    """Counted while it was claimed, the inbox is fuller afterwards than the count had said."""
+def test_released_events_count_as_pending_again(mail: Mailbox) -> None:
+    """Releases can make the backlog larger than the last count."""
     mail.set_limits(max_pending=3)
     mail.publish_many(mail.publication() for _ in range(3))
     held = mail.take()
     mail.publish_many(mail.publication() for _ in range(2))
     for event in held:
         mail.release(event)
-    refused(mail)
+    assert_inbox_full(mail)
 
 
-def test_the_installations_limit_holds_where_the_agent_has_none(mail: Mailbox) -> None:
+def test_default_limit_applies_when_the_agent_has_none(mail: Mailbox) -> None:
     set_rules(mail.database, max_pending=2)
     mail.publish_many(mail.publication() for _ in range(2))
-    refused(mail)
+    assert_inbox_full(mail)
     mail.set_limits(max_pending=3)
     mail.publish()
 
 
-def test_a_tenants_own_limit(mail: Mailbox, tenant: Tenant) -> None:
+def test_tenant_limit_applies_across_agents(mail: Mailbox, tenant: Tenant) -> None:
     limit = update(tenants).values(max_pending=3)
     mail.run(lambda s: s.connection().execute(limit))
     other = tenant.agent()
     mail.publish()
     other.publish()
-    assert refused(mail, 2) == {"recipients": [], "tenant_max_pending": 3}
+    assert assert_inbox_full(mail, 2) == {"recipients": [], "tenant_max_pending": 3}
     mail.publish()
-    refused(mail)
+    assert_inbox_full(mail)
     mail.ack(mail.take_one())
     mail.publish()
 
 
 def limit_to(mail: Mailbox, owner: str, limit: int) -> None:
     """Set the limit of the agent or the tenant, in a process that remembers its counts."""
-    mail.database.context.pending_counts = Recent(100)
+    mail.database.context.pending_counts = LRUCache(100)
     if owner == "agent":
         mail.set_limits(max_pending=limit)
     else:
@@ -117,20 +117,20 @@ def limit_to(mail: Mailbox, owner: str, limit: int) -> None:
 def test_scheduled_events_have_a_limit_of_their_own(mail: Mailbox, owner: str) -> None:
     limit_to(mail, owner, 2)
     scheduled = mail.publish_many(mail.publication(delay_seconds=60) for _ in range(2))
-    refused(mail, delay_seconds=60)
+    assert_inbox_full(mail, delay_seconds=60)
     mail.publish_many(mail.publication() for _ in range(2))
-    refused(mail)
+    assert_inbox_full(mail)
     mail.cancel(scheduled[0].event_id)
     mail.publish(delay_seconds=60)
-    refused(mail, delay_seconds=60)
+    assert_inbox_full(mail, delay_seconds=60)
 
 
 @pytest.mark.parametrize("owner", ["agent", "tenant"])
 def test_batch_counts_each_event_against_its_own_limit(mail: Mailbox, owner: str) -> None:
     limit_to(mail, owner, 2)
     mail.publish_many(mail.publication(delay_seconds=s) for s in (0, 60, 0, 60))
-    refused(mail)
-    refused(mail, delay_seconds=60)
+    assert_inbox_full(mail)
+    assert_inbox_full(mail, delay_seconds=60)
 
 
 @pytest.mark.parametrize("owner", ["agent", "tenant"])
@@ -146,7 +146,7 @@ def test_publish_below_the_limit_does_not_count_the_backlog(
         for _ in range(3):
             mail.publish(delay_seconds=delay)
     assert [s for s in statements if "count(" in s] == []
-    refused(mail, delay_seconds=delay)
+    assert_inbox_full(mail, delay_seconds=delay)
 
 
 @pytest.mark.parametrize("delay", [0, 60])
@@ -159,7 +159,7 @@ def test_tenant_limit_includes_what_other_processes_published(mail: Mailbox, del
     other = mail.tenant.agent()
     other.publish_many(other.publication(delay_seconds=delay) for _ in range(2))
     mail.database.context.pending_counts = own
-    refused(mail, delay_seconds=delay)
+    assert_inbox_full(mail, delay_seconds=delay)
 
 
 def test_tenant_limit_includes_events_released_since_the_last_count(mail: Mailbox) -> None:
@@ -169,7 +169,7 @@ def test_tenant_limit_includes_events_released_since_the_last_count(mail: Mailbo
     mail.publish()
     for event in held:
         mail.release(event)
-    refused(mail)
+    assert_inbox_full(mail)
 
 
 @pytest.mark.parametrize("owner", ["agent", "tenant"])
@@ -182,6 +182,6 @@ def test_short_delays_cannot_grow_the_backlog_beyond_twice_the_limit(
         pass_time(mail.database, 1)
         mail.run_due()
     for _ in range(3):
-        refused(mail, delay_seconds=1)
+        assert_inbox_full(mail, delay_seconds=1)
         mail.take_one()
     mail.publish(delay_seconds=1)

@@ -1,4 +1,4 @@
-"""The Python of docs/publishing.md, in a transaction of an application's own."""
+"""Run the Python examples in docs/publishing.md."""
 
 from __future__ import annotations
 
@@ -9,15 +9,14 @@ from sqlalchemy import update
 from sqlalchemy.orm import Session
 
 from restante.errors import RecipientRefused
-from restante.inbox import message, producer_of
-from restante.inbox.publishing import publish
+from restante.inbox import message, producer_of, publish
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.tables.accounts import tenant as tenants
 from tests.docs.pages import ROOT, blocks
 from tests.factories import make_tenant
 from tests.support.databases import TestDatabase
 
-PROGRAM, REFUSALS = [
+PROGRAM, ERROR_EXAMPLE = [
     block.text for block in blocks(ROOT / "docs" / "publishing.md") if block.language == "python"
 ]
 SERVICE, AGENT = "svc_0198c5a1f3dc7a19a1b3c5d7e9f01234", "agt_0198c5a1f3dc7a19a1b3c5d7e9f01235"
@@ -25,8 +24,8 @@ SERVICE, AGENT = "svc_0198c5a1f3dc7a19a1b3c5d7e9f01234", "agt_0198c5a1f3dc7a19a1
 IMPORT = "from sqlalchemy.orm import Session\n"
 
 
-class OrderIsKept(Session):
-    """Stands for the application's: what it adds is a row of its own."""
+class ApplicationSession(Session):
+    """An application session whose `add` writes a row that the test can check."""
 
     def add(self, instance: Any, **_: Any) -> None:
         self.execute(update(tenants).values(name=instance))
@@ -35,10 +34,10 @@ class OrderIsKept(Session):
 def run(program: str, database: TestDatabase) -> None:
     assert program.startswith(IMPORT)
     code = compile(program.removeprefix(IMPORT), "docs/publishing.md", "exec")
-    exec(code, {"Session": OrderIsKept, "your_engine": database.engine, "order": "an order"})  # noqa: S102 - our own page
+    exec(code, {"Session": ApplicationSession, "your_engine": database.engine, "order": "an order"})  # noqa: S102 - our own page
 
 
-def test_the_order_and_its_event_are_there_together(database: TestDatabase) -> None:
+def test_example_commits_the_order_and_event_together(database: TestDatabase) -> None:
     tenant = make_tenant(database, "shop")
     mail = tenant.agent()
     known = PROGRAM.replace(SERVICE, encode_id(Prefix.SERVICE, tenant.service.id))
@@ -50,13 +49,13 @@ def test_the_order_and_its_event_are_there_together(database: TestDatabase) -> N
     assert mail.take_one("shop").told["payload"] == {"type": "order_received", "order": 103}
 
 
-def test_what_is_refused_says_its_fields_and_ids_are_as_callers_know_them(
+def test_example_reports_errors_and_returns_public_ids(
     database: TestDatabase, capsys: pytest.CaptureFixture[str]
 ) -> None:
     tenant = make_tenant(database, "shop")
     mail = tenant.agent()
     here: dict[str, Any] = {"message": message, "publish": publish}
-    exec(compile(REFUSALS, "docs/publishing.md", "exec"), here)  # noqa: S102 - our own page
+    exec(compile(ERROR_EXAMPLE, "docs/publishing.md", "exec"), here)  # noqa: S102 - our own page
     with Session(database.engine) as session, session.begin():
         producer = producer_of(session, encode_id(Prefix.SERVICE, tenant.service.id))
         known = [encode_id(Prefix.AGENT, mail.id)]

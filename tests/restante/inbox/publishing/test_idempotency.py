@@ -1,4 +1,4 @@
-"""Idempotency-Key of a request: what committed is kept, as the ids it made (contract section 3)."""
+"""Tests for storing and replaying results by `Idempotency-Key`."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ import pytest
 from sqlalchemy.orm import Session
 
 from restante.errors import IdempotencyKeyReused
-from restante.inbox.publishing.idempotency import keep, replay, request_hash
+from restante.inbox.publishing.idempotency import replay_or_reserve, request_hash, store_result
 from restante.inbox.publishing.publish import publish
 from restante.permissions.principal import Principal, PrincipalKind
 from restante.storage.clock import database_now
@@ -25,17 +25,17 @@ def request(
     service = mail.tenant.service
 
     def work(session: Session) -> Any:
-        made = replay(session, by or service, key, hashed)
-        if made is not None:
-            return made
+        stored = replay_or_reserve(session, by or service, key, hashed)
+        if stored is not None:
+            return stored
         (published,) = publish(session, service, [mail.publication()])
-        keep(session, by or service, key, {"ids": [published.event_id.hex()]})
+        store_result(session, by or service, key, {"ids": [published.event_id.hex()]})
         return None
 
     return mail.run(work)
 
 
-def test_the_repeat_is_answered_from_the_ids_of_the_first(mail: Mailbox) -> None:
+def test_repeated_request_returns_the_original_ids(mail: Mailbox) -> None:
     assert request(mail) is None
     event = mail.take_one()
     with unchanged(mail.database):
@@ -48,19 +48,21 @@ def test_the_repeat_is_answered_from_the_ids_of_the_first(mail: Mailbox) -> None
     "other",
     [("PUT", "/api/v1/events", b"{}"), ("POST", "/x", b"{}"), ("POST", "/api/v1/events", b"")],
 )
-def test_another_request_is_refused(mail: Mailbox, other: tuple[str, str, bytes]) -> None:
+def test_key_reuse_with_a_different_request_is_rejected(
+    mail: Mailbox, other: tuple[str, str, bytes]
+) -> None:
     request(mail)
     with unchanged(mail.database), pytest.raises(IdempotencyKeyReused):
         request(mail, hashed=request_hash(*other))
 
 
-def test_the_parts_of_a_request_do_not_run_into_each_other() -> None:
+def test_request_hash_separates_path_and_body() -> None:
     assert request_hash("POST", "/a", b"b") != request_hash("POST", "/ab", b"")
 
 
-def test_a_refused_request_leaves_no_key(mail: Mailbox) -> None:
+def test_failed_request_does_not_store_its_key(mail: Mailbox) -> None:
     def refused(session: Session) -> None:
-        assert replay(session, mail.tenant.service, "k", HASHED) is None
+        assert replay_or_reserve(session, mail.tenant.service, "k", HASHED) is None
         raise ZeroDivisionError
 
     with unchanged(mail.database), pytest.raises(ZeroDivisionError):
@@ -68,9 +70,7 @@ def test_a_refused_request_leaves_no_key(mail: Mailbox) -> None:
     assert request(mail, hashed=b"x" * 32) is None
 
 
-def test_a_key_belongs_to_one_principal_and_is_compared_exactly(
-    mail: Mailbox, tenant: Tenant
-) -> None:
+def test_key_is_scoped_to_the_principal_and_compared_exactly(mail: Mailbox, tenant: Tenant) -> None:
     other = tenant.principal(PrincipalKind.SERVICE, [])
     assert request(mail) is None
     assert request(mail, other) is None
@@ -79,7 +79,7 @@ def test_a_key_belongs_to_one_principal_and_is_compared_exactly(
     assert mail.inbox_row().head == 4
 
 
-def test_it_outlives_the_events_it_made(mail: Mailbox) -> None:
+def test_key_outlives_its_events(mail: Mailbox) -> None:
     before = mail.run(database_now)
     request(mail)
     row = mail.run(lambda s: s.connection().execute(idempotency_key.select()).one())

@@ -1,4 +1,4 @@
-"""An application publishes inside its own transaction (contract 6.1)."""
+"""Tests for publishing inside an application's transaction."""
 
 from __future__ import annotations
 
@@ -37,9 +37,7 @@ def names(mail: Mailbox) -> list[str]:
     return list(mail.run(lambda s: s.connection().execute(tenants.select()).all())[0])[1:2]
 
 
-def test_ids_are_known_at_once_and_sequences_after_the_commit(
-    mail: Mailbox, session: Session
-) -> None:
+def test_sequence_numbers_are_assigned_at_commit(mail: Mailbox, session: Session) -> None:
     rename(session, "new")
     first, second = put(session, mail), put(session, mail, ordering_key="k")
     assert (first.sequence_number, second.sequence_number) == (None, None)
@@ -53,34 +51,32 @@ def test_ids_are_known_at_once_and_sequences_after_the_commit(
     assert third.sequence_number == 3
 
 
-def test_a_rollback_takes_it_along_and_rings_nothing(mail: Mailbox, session: Session) -> None:
-    heard: list[object] = []
-    session.info.update(EngineContext(on_notify=heard.append).session_info())
+def test_rollback_discards_events_and_notifications(mail: Mailbox, session: Session) -> None:
+    notifications: list[object] = []
+    session.info.update(EngineContext(on_notify=notifications.append).session_info())
     with unchanged(mail.database):
         rename(session, "new")
         put(session, mail)
         session.rollback()
         session.commit()
-    assert heard == []
+    assert notifications == []
     put(session, mail)
     session.commit()
-    assert (len(heard), mail.inbox_row().head) == (1, 1)
+    assert (len(notifications), mail.inbox_row().head) == (1, 1)
 
 
-def test_messages_that_are_the_same_but_for_their_payloads_are_one_publication(
-    mail: Mailbox, session: Session
-) -> None:
-    alike = mail.publication(payload=b'{"n":1}', more=(b'{"n":2}', b'{"n":3}'))
+def test_extra_payloads_create_one_event_each(mail: Mailbox, session: Session) -> None:
+    alike = mail.publication(payload=b'{"n":1}', extra_payloads=(b'{"n":2}', b'{"n":3}'))
     published = publish(session, mail.tenant.service, [alike, mail.publication(payload=b"{}")])
     session.commit()
     assert [one.sequence_number for one in published] == [1, 2, 3, 4]
     assert [event.told["payload"] for event in mail.take()] == [{"n": 1}, {"n": 2}, {"n": 3}, {}]
-    keyed = mail.publication(more=(b"{}",), idempotency_key="k")
+    keyed = mail.publication(extra_payloads=(b"{}",), idempotency_key="k")
     with pytest.raises(ValueError, match="one idempotency_key"):
         publish(session, mail.tenant.service, [keyed])
 
 
-def test_a_refused_call_leaves_nothing_of_itself(mail: Mailbox, session: Session) -> None:
+def test_rejected_publish_leaves_no_partial_events(mail: Mailbox, session: Session) -> None:
     kept = put(session, mail)
     with pytest.raises(ValidationFailed):
         publish(
@@ -94,10 +90,8 @@ def test_a_refused_call_leaves_nothing_of_itself(mail: Mailbox, session: Session
     assert (kept.sequence_number, mail.inbox_row().head) == (1, 1)
 
 
-def test_what_cannot_be_written_cannot_be_committed_without(
-    mail: Mailbox, session: Session
-) -> None:
-    """The application's own rows do not commit where its events found no room, tried again or not."""
+def test_full_inbox_fails_the_application_commit(mail: Mailbox, session: Session) -> None:
+    """The application's rows must not commit without their events, even on a retry."""
     mail.set_limits(max_pending=1)
     with unchanged(mail.database):
         rename(session, "new")
@@ -112,7 +106,7 @@ def test_what_cannot_be_written_cannot_be_committed_without(
     assert mail.inbox_row().head == 1
 
 
-def test_a_savepoint_takes_along_what_was_recorded_in_it(mail: Mailbox, session: Session) -> None:
+def test_savepoint_rollback_discards_only_its_events(mail: Mailbox, session: Session) -> None:
     before = put(session, mail)
     inner = session.begin_nested()
     inside = put(session, mail)
@@ -126,7 +120,7 @@ def test_a_savepoint_takes_along_what_was_recorded_in_it(mail: Mailbox, session:
     assert mail.inbox_row().head == 3
 
 
-def test_a_first_publication_in_a_savepoint_goes_with_it(mail: Mailbox, session: Session) -> None:
+def test_savepoint_rollback_discards_the_first_publication(mail: Mailbox, session: Session) -> None:
     rename(session, "new")
     inner = session.begin_nested()
     put(session, mail)

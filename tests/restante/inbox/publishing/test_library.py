@@ -1,4 +1,4 @@
-"""An application with an engine and a session of its own, under each isolation it may have."""
+"""Tests for publishing with an application's own engine, at each isolation level."""
 
 from __future__ import annotations
 
@@ -23,9 +23,8 @@ from restante.errors import (
     RecipientRefused,
     ValidationFailed,
 )
-from restante.inbox import Published, message, producer_of
-from restante.inbox.publishing import publish
-from restante.lifecycle import Gate
+from restante.inbox import Published, message, producer_of, publish
+from restante.lifecycle import State
 from restante.storage.tables.accounts import granted_scope, principal
 from restante.storage.tables.accounts import tenant as tenants
 from tests.factories import Mailbox, Tenant
@@ -35,22 +34,22 @@ from tests.support.databases import TestDatabase
 
 @pytest.fixture(params=["READ COMMITTED", "REPEATABLE READ"])
 def engine(database: TestDatabase, request: pytest.FixtureRequest) -> Iterator[Engine]:
-    """As an application makes it, knowing nothing of ours."""
+    """A plain SQLAlchemy engine without Restante's configuration."""
     if database.kind == "sqlite":
         if request.param == "REPEATABLE READ":
             pytest.skip("SQLite has one isolation")
-        made = create_engine(database.url)
+        app_engine = create_engine(database.url)
     else:
         url = make_url(database.url).set(drivername="mysql+pymysql")
-        made = create_engine(url, isolation_level=request.param)
-    yield made
-    made.dispose()
+        app_engine = create_engine(url, isolation_level=request.param)
+    yield app_engine
+    app_engine.dispose()
 
 
 def put(session: Session, mail: Mailbox, **members: Any) -> Published:
-    said = {"project": "p", "payload": {"type": "t", "n": 1}} | members
+    defaults = {"project": "p", "payload": {"type": "t", "n": 1}} | members
     by = producer_of(session, mail.tenant.service.public_id)
-    (published,) = publish(session, by, [message([mail.agent.public_id], **said)])
+    (published,) = publish(session, by, [message([mail.agent.public_id], **defaults)])
     return published
 
 
@@ -59,7 +58,7 @@ def rename(session: Session) -> None:
     session.execute(update(tenants).values(name="new"))
 
 
-def test_what_it_changes_and_what_it_says_are_one(engine: Engine, mail: Mailbox) -> None:
+def test_application_changes_and_events_are_atomic(engine: Engine, mail: Mailbox) -> None:
     with unchanged(mail.database), Session(engine) as session:
         rename(session)
         put(session, mail)
@@ -69,14 +68,14 @@ def test_what_it_changes_and_what_it_says_are_one(engine: Engine, mail: Mailbox)
         first, second = put(session, mail), put(session, mail, ordering_key="k")
         assert first.sequence_number is None
     assert (first.sequence_number, second.sequence_number) == (1, 2)
-    told = [event.told for event in mail.take()]
-    assert [t["payload"] for t in told] == [{"type": "t", "n": 1}] * 2
-    assert told[0]["producer"]["id"] == mail.tenant.service.public_id
-    assert told[0]["producer"]["signed"] is False
+    bodies = [event.told for event in mail.take()]
+    assert [t["payload"] for t in bodies] == [{"type": "t", "n": 1}] * 2
+    assert bodies[0]["producer"]["id"] == mail.tenant.service.public_id
+    assert bodies[0]["producer"]["signed"] is False
 
 
-def test_what_others_commit_after_its_snapshot_is_not_lost(engine: Engine, mail: Mailbox) -> None:
-    """Numbers, keys and what is superseded are those of the moment of the commit."""
+def test_publish_sees_commits_made_after_its_snapshot(engine: Engine, mail: Mailbox) -> None:
+    """Sequence numbers, ordering keys and superseding use the state at commit time."""
     if mail.database.kind == "sqlite":
         pytest.skip("it has one writer: nobody commits in between")
     old = mail.publish(supersedes_key="s", ordering_key="k")
@@ -87,10 +86,10 @@ def test_what_others_commit_after_its_snapshot_is_not_lost(engine: Engine, mail:
         session.commit()
     assert mine.sequence_number == 4
     states = [mail.state(e.event_id) for e in (old, newer, waits, mine)]
-    assert states == [Gate.CANCELLED, Gate.CANCELLED, Gate.CLAIMABLE, Gate.WAITING]
+    assert states == [State.CANCELLED, State.CANCELLED, State.CLAIMABLE, State.WAITING]
 
 
-def test_many_at_once_number_densely(
+def test_concurrent_publishes_leave_no_sequence_gaps(
     engine: Engine, mail: Mailbox, each_in_a_thread: Callable[..., None]
 ) -> None:
     def work(_: int) -> None:
@@ -114,8 +113,7 @@ def each_in_a_thread() -> Callable[..., None]:
     return run
 
 
-def test_it_is_what_the_package_gives() -> None:
-    """In whatever order its modules are imported."""
+def test_package_exports_publish_in_any_import_order() -> None:
     for first in (
         "restante.inbox",
         "restante.inbox.publishing.publish",
@@ -125,7 +123,7 @@ def test_it_is_what_the_package_gives() -> None:
         subprocess.run([sys.executable, "-c", code], check=True, timeout=60)
 
 
-def test_a_producer_is_what_it_is_now(mail: Mailbox, tenant: Tenant) -> None:
+def test_producer_reflects_current_status_and_scopes(mail: Mailbox, tenant: Tenant) -> None:
     with Session(mail.database.engine) as session:
         agent = producer_of(session, mail.agent.public_id)
         assert (agent.kind, agent.name, agent.scopes) == (
@@ -173,14 +171,14 @@ AGENT = "agt_" + "0" * 32
         ({"payload": {"type": "t", "x": object()}}, "/payload"),
     ],
 )
-def test_what_a_message_may_not_say(members: dict[str, Any], pointer: str) -> None:
-    said: dict[str, Any] = {"project": "p", "payload": {"type": "t"}}
+def test_message_rejects_invalid_fields(members: dict[str, Any], pointer: str) -> None:
+    defaults: dict[str, Any] = {"project": "p", "payload": {"type": "t"}}
     with pytest.raises(ValidationFailed) as refused:
-        message([AGENT], **(said | members))
+        message([AGENT], **(defaults | members))
     assert [fault["pointer"] for fault in refused.value.members["errors"]] == [pointer]
 
 
-def test_whom_a_message_may_not_be_for_and_how_large_it_may_be() -> None:
+def test_message_validates_recipients_and_payload_size() -> None:
     with pytest.raises(RecipientRefused):
         message(["svc_" + "0" * 32], project="p", payload={"type": "t"})
     for nobody in ([], [AGENT, AGENT]):

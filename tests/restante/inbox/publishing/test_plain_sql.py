@@ -1,4 +1,4 @@
-"""The statements of docs/publishing.md, from a driver that knows nothing of us."""
+"""Run the SQL statements in docs/publishing.md through a plain database driver."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ import pymysql
 import pytest
 from sqlalchemy.engine import make_url
 
-from restante.lifecycle import Gate
+from restante.lifecycle import State
 from restante.storage.ids import new_id
 from tests.docs.pages import ROOT, blocks
 from tests.factories import Mailbox, Tenant
@@ -45,7 +45,7 @@ def connect(database: TestDatabase) -> Any:
 
 @pytest.fixture(params=["READ COMMITTED", "REPEATABLE READ"])
 def connection(database: TestDatabase, request: pytest.FixtureRequest) -> Iterator[Any]:
-    """An application's, with what it has of its own."""
+    """An application's connection, with its own `shop` table."""
     with connect(database) as one, one.cursor() as cursor:
         cursor.execute(f"SET SESSION TRANSACTION ISOLATION LEVEL {request.param}")
         cursor.execute("CREATE TABLE IF NOT EXISTS shop (number INTEGER PRIMARY KEY)")
@@ -70,34 +70,34 @@ def values(mail: Mailbox, **members: Any) -> dict[str, Any]:
     }
 
 
-def look_up(connection: Any, told: dict[str, Any]) -> bool:
+def look_up(connection: Any, params: dict[str, Any]) -> bool:
     with connection.cursor(pymysql.cursors.DictCursor) as cursor:
-        cursor.execute(STATEMENTS["lookup"], told)
+        cursor.execute(STATEMENTS["lookup"], params)
         row = cursor.fetchone()
-    told |= row or {}
+    params |= row or {}
     return row is not None
 
 
 def put(connection: Any, *publications: dict[str, Any]) -> list[int]:
-    """As the page says: numbers first, ascending by recipient; not committed."""
+    """Insert events without committing. Lock inboxes in recipient order, as documented."""
     with connection.cursor() as cursor:
-        for told in sorted(publications, key=lambda told: told["recipient"]):
-            assert cursor.execute(STATEMENTS["number"], told) == 1
-            told["number"] = cursor.lastrowid
-        for told in publications:
+        for params in sorted(publications, key=lambda params: params["recipient"]):
+            assert cursor.execute(STATEMENTS["number"], params) == 1
+            params["number"] = cursor.lastrowid
+        for params in publications:
             for name in ("event", "content", "ring"):
-                assert cursor.execute(STATEMENTS[name], told) == 1
-    return [told["number"] for told in publications]
+                assert cursor.execute(STATEMENTS[name], params) == 1
+    return [params["number"] for params in publications]
 
 
-def test_it_is_an_event_like_another(connection: Any, mail: Mailbox) -> None:
+def test_sql_event_matches_a_normally_published_event(connection: Any, mail: Mailbox) -> None:
     before = mail.publish(correlation_id="order-103", type="order_received", priority=3)
-    told = values(mail)
-    assert look_up(connection, told)
+    params = values(mail)
+    assert look_up(connection, params)
     with connection.cursor() as cursor:
         cursor.execute("INSERT INTO shop VALUES (103)")
-    assert put(connection, told) == [2]
-    assert mail.state(told["event"]) is None
+    assert put(connection, params) == [2]
+    assert mail.state(params["event"]) is None
     connection.commit()
     plain, like = mail.page().events
     plain, like = orjson.loads(plain), orjson.loads(like)
@@ -109,17 +109,17 @@ def test_it_is_an_event_like_another(connection: Any, mail: Mailbox) -> None:
     }
     assert like["payload"] == orjson.loads(PAYLOAD)
     assert re.fullmatch(r"\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d\.\d{6}Z", like["created_at"])
-    assert [event.id for event in mail.take()] == [before.event_id, told["event"]]
+    assert [event.id for event in mail.take()] == [before.event_id, params["event"]]
     third = mail.publish()
     assert third.sequence_number == 3
 
 
-def test_a_rollback_leaves_neither(connection: Any, mail: Mailbox) -> None:
-    told = values(mail)
-    look_up(connection, told)
+def test_rollback_discards_the_application_row_and_event(connection: Any, mail: Mailbox) -> None:
+    params = values(mail)
+    look_up(connection, params)
     with connection.cursor() as cursor:
         cursor.execute("INSERT INTO shop VALUES (103)")
-        put(connection, told)
+        put(connection, params)
         connection.rollback()
         for table in (
             "shop",
@@ -131,17 +131,18 @@ def test_a_rollback_leaves_neither(connection: Any, mail: Mailbox) -> None:
     assert mail.publish().sequence_number == 1
 
 
-def test_to_several_beside_the_server(connection: Any, mail: Mailbox, tenant: Tenant) -> None:
-    """Many at once number densely, and lock nobody out."""
+def test_concurrent_sql_and_server_publishes_leave_no_gaps(
+    connection: Any, mail: Mailbox, tenant: Tenant
+) -> None:
     other = tenant.agent()
-    told = [values(mail), values(other)]
-    assert all(look_up(connection, one) for one in told)
+    params = [values(mail), values(other)]
+    assert all(look_up(connection, one) for one in params)
     connection.commit()
 
     def apply(turn: int) -> None:
         with connect(mail.database) as one:
             for _ in range(5):
-                pair = [one_of | {"event": new_id()} for one_of in told]
+                pair = [one_of | {"event": new_id()} for one_of in params]
                 put(one, *(pair if turn % 2 else pair[::-1]))
                 one.commit()
 
@@ -162,7 +163,7 @@ def test_to_several_beside_the_server(connection: Any, mail: Mailbox, tenant: Te
         assert box.inbox_row().head == 20
 
 
-def test_who_may_not_be_written_to_is_not_found(
+def test_lookup_finds_no_row_for_invalid_targets(
     connection: Any, mail: Mailbox, tenant: Tenant
 ) -> None:
     assert not look_up(connection, values(mail, project="nothing"))
@@ -174,16 +175,16 @@ def test_who_may_not_be_written_to_is_not_found(
     assert not look_up(connection, values(mail))
 
 
-def test_a_full_inbox_takes_no_more(connection: Any, mail: Mailbox) -> None:
-    told = values(mail)
-    look_up(connection, told)
+def test_sql_publish_to_a_full_inbox_updates_no_row(connection: Any, mail: Mailbox) -> None:
+    params = values(mail)
+    look_up(connection, params)
     with connection.cursor() as cursor:
         cursor.execute("UPDATE restante_inbox SET unsettled_bound = 100000")
         connection.commit()
-        assert cursor.execute(STATEMENTS["number"], told) == 0
+        assert cursor.execute(STATEMENTS["number"], params) == 0
     connection.rollback()
-    assert mail.state(mail.publish().event_id) is Gate.CLAIMABLE  # it has counted anew
+    assert mail.state(mail.publish().event_id) is State.CLAIMABLE  # This recounts the backlog.
     connection.rollback()
-    put(connection, told)
+    put(connection, params)
     connection.commit()
     assert len(mail.take()) == 2

@@ -37,10 +37,10 @@ NOT_COMPARED: dict[str, Any] = {
     "recipients": (b"other",),
     "idempotency_key": "k",
     "traceparent": "00-trace",
-    "more": (b"{}",),
+    "extra_payloads": (b"{}",),
 }
 PRINT_HASH = """
-from restante.inbox.publication import Publication
+from restante.inbox import Publication
 report = frozenset({"quarantined", "expired", "cancelled"})
 print(Publication(recipients=(), project="p", type="t", payload=b"{}", report=report).body_hash())
 """

@@ -9,9 +9,9 @@ from sqlalchemy.orm import Session
 
 from restante.errors import InsufficientScope, RecipientRefused, ValidationFailed
 from restante.inbox.publishing.publish import publish
-from restante.lifecycle import Gate
+from restante.lifecycle import State
 from restante.permissions.principal import PrincipalKind
-from restante.permissions.scopes import ProjectScope, Verb
+from restante.permissions.scopes import ProjectScope, ScopeAction
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.tables.inbox import agent_inbox, event_content
@@ -20,16 +20,16 @@ from tests.factories import PAYLOAD, Mailbox, Tenant, make_tenant, pass_time
 from tests.restante.snapshot import only_changing, unchanged
 
 
-def test_sequences_are_dense_from_one_in_the_order_listed(mail: Mailbox) -> None:
+def test_sequence_numbers_are_consecutive_in_request_order(mail: Mailbox) -> None:
     first = mail.publish_many(mail.publication(type=f"t{i}") for i in range(3))
     second = mail.publish_many([mail.publication(), mail.publication(project="q")])
     assert [p.sequence_number for p in first + second] == [1, 2, 3, 4, 5]
     assert mail.inbox_row().head == 5
-    told = [orjson.loads(text)["type"] for text in mail.page(limit=10).events]
-    assert told == ["t0", "t1", "t2", "t", "t"]
+    actual = [orjson.loads(text)["type"] for text in mail.page(limit=10).events]
+    assert actual == ["t0", "t1", "t2", "t", "t"]
 
 
-def test_what_many_get_is_the_same_in_each_inbox(mail: Mailbox, tenant: Tenant) -> None:
+def test_fan_out_stores_the_same_content_in_each_inbox(mail: Mailbox, tenant: Tenant) -> None:
     """Payloads that are long together are sent to the database once."""
     boxes = [mail, tenant.agent(), tenant.agent()]
     to = tuple(box.id for box in boxes)
@@ -53,7 +53,7 @@ def test_what_many_get_is_the_same_in_each_inbox(mail: Mailbox, tenant: Tenant) 
         assert types == ["t", "t", "u"]
 
 
-def test_an_event_is_told_as_it_was_published(mail: Mailbox, tenant: Tenant) -> None:
+def test_read_returns_all_published_fields(mail: Mailbox, tenant: Tenant) -> None:
     other = tenant.agent()
     corrected = mail.publish().event_id
     now = mail.run(database_now)
@@ -68,13 +68,13 @@ def test_an_event_is_told_as_it_was_published(mail: Mailbox, tenant: Tenant) -> 
         corrects=corrected,
         traceparent="00-1-2-01",
     )
-    told = mail.read(published.event_id)
-    created, expires = (datetime.fromisoformat(told[m]) for m in ("created_at", "expires_at"))
+    actual = mail.read(published.event_id)
+    created, expires = (datetime.fromisoformat(actual[m]) for m in ("created_at", "expires_at"))
     assert expires - created == timedelta(seconds=50)
     assert abs(created.replace(tzinfo=None) - now) < timedelta(seconds=30)
-    assert told["available_at"] == told["created_at"]
-    del told["created_at"], told["available_at"], told["expires_at"]
-    assert told == {
+    assert actual["available_at"] == actual["created_at"]
+    del actual["created_at"], actual["available_at"], actual["expires_at"]
+    assert actual == {
         "event_id": encode_id(Prefix.EVENT, published.event_id),
         "sequence_number": 2,
         "project": "p",
@@ -108,7 +108,7 @@ def test_an_event_is_told_as_it_was_published(mail: Mailbox, tenant: Tenant) -> 
     }
 
 
-def test_a_payload_is_kept_byte_for_byte(mail: Mailbox) -> None:
+def test_payload_is_stored_byte_for_byte(mail: Mailbox) -> None:
     payload = b'{"z":1e3,  "a":"\\u00e9 \xf0\x9f\x98\x80","n":12345678901234567890123.50}'
     mail.publish(payload=payload)
     (text,) = mail.page().events
@@ -117,7 +117,7 @@ def test_a_payload_is_kept_byte_for_byte(mail: Mailbox) -> None:
     assert b'"payload":' + payload in text
 
 
-def test_a_fan_out_writes_every_inbox_and_no_other(
+def test_fan_out_writes_only_to_its_recipients(
     tenant: Tenant, mail: Mailbox, gallery: dict[str, bytes]
 ) -> None:
     others, bystander = [tenant.agent() for _ in range(3)], tenant.agent()
@@ -129,34 +129,32 @@ def test_a_fan_out_writes_every_inbox_and_no_other(
     assert [p.recipient_id for p in published] == [m.id for m in to] * 2
     assert [p.sequence_number for p in published] == [head + 1, 1, 1, 1, head + 2, 2, 2, 2]
     assert bystander.inbox_row().head == 1
-    assert mail.state(gallery["pending"]) is Gate.CLAIMABLE
+    assert mail.state(gallery["pending"]) is State.CLAIMABLE
 
 
 @pytest.mark.parametrize("ahead", [{"delay_seconds": 60}, {"available_at": None}], ids=str)
-def test_a_scheduled_event_has_no_sequence_and_is_not_seen(
-    mail: Mailbox, ahead: dict[str, object]
-) -> None:
+def test_scheduled_event_is_hidden_until_due(mail: Mailbox, ahead: dict[str, object]) -> None:
     if "available_at" in ahead:
         ahead = {"available_at": mail.run(database_now) + timedelta(seconds=60)}
     published = mail.publish(**ahead)
-    assert (published.sequence_number, published.state) == (None, Gate.SCHEDULED)
+    assert (published.sequence_number, published.state) == (None, State.SCHEDULED)
     assert mail.inbox_row().head == 0
     assert mail.page().events == mail.take() == []
-    told = mail.read(published.event_id)
-    assert (told["status"], told["sequence_number"]) == ("scheduled", None)
+    actual = mail.read(published.event_id)
+    assert (actual["status"], actual["sequence_number"]) == ("scheduled", None)
     pass_time(mail.database, 61)
     assert [e.id for e in mail.take()] == [published.event_id]
 
 
-def test_what_should_have_been_available_long_ago_is_available_now(mail: Mailbox) -> None:
-    """It was not here before: retention must not eat it unread."""
+def test_past_available_at_is_moved_to_now(mail: Mailbox) -> None:
+    """Otherwise retention could archive the event before the agent reads it."""
     now = mail.run(database_now)
     event = mail.publish(available_at=now - timedelta(days=400)).event_id
     assert mail.row(event).available_at >= now
     assert mail.retain() == 0
 
 
-def test_an_event_that_could_never_start_is_refused(mail: Mailbox) -> None:
+def test_expiry_before_availability_is_rejected(mail: Mailbox) -> None:
     now = mail.run(database_now)
     for members in (
         {"expires_at": now - timedelta(seconds=1)},
@@ -168,11 +166,13 @@ def test_an_event_that_could_never_start_is_refused(mail: Mailbox) -> None:
         assert refused.value.members["errors"][0]["pointer"] == "/events/1/expires_at"
 
 
-def test_who_may_be_written_to(tenant: Tenant, mail: Mailbox, database) -> None:
-    """Unknown, foreign, removed and without the project are refused alike, and nobody gets any."""
+def test_invalid_recipient_rejects_the_whole_publication(
+    tenant: Tenant, mail: Mailbox, database
+) -> None:
+    """Unknown, foreign, removed and unauthorised recipients produce the same error."""
     foreign = make_tenant(database).agent()
     removed, elsewhere = tenant.agent(), tenant.agent("q")
-    publisher_only = tenant.agent("p", verbs=[Verb.PUBLISH])
+    publisher_only = tenant.agent("p", verbs=[ScopeAction.PUBLISH])
     removed.set_limits(status="removed")
     for wrong in (foreign, removed, elsewhere, publisher_only, tenant.service):
         with unchanged(database), pytest.raises(RecipientRefused) as refused:
@@ -182,17 +182,18 @@ def test_who_may_be_written_to(tenant: Tenant, mail: Mailbox, database) -> None:
         mail.publish(reply_to=foreign.id)
 
 
-def test_a_disabled_agent_and_a_wildcard_grant_receive(tenant: Tenant) -> None:
-    disabled = tenant.agent("p", verbs=[Verb.READ])
+def test_disabled_and_wildcard_agents_receive_events(tenant: Tenant) -> None:
+    disabled = tenant.agent("p", verbs=[ScopeAction.READ])
     disabled.set_limits(status="disabled")
     assert disabled.publish().sequence_number == 1
-    every = tenant.agent("*", verbs=[Verb.CLAIM])
+    every = tenant.agent("*", verbs=[ScopeAction.CLAIM])
     assert every.publish(project="q").sequence_number == 1
 
 
-def test_what_a_producer_may_publish_in(tenant: Tenant, mail: Mailbox, database) -> None:
+def test_publish_requires_scope_for_the_project(tenant: Tenant, mail: Mailbox, database) -> None:
     producer = tenant.principal(
-        PrincipalKind.AGENT, [ProjectScope("p", Verb.PUBLISH), ProjectScope("q", Verb.READ)]
+        PrincipalKind.AGENT,
+        [ProjectScope("p", ScopeAction.PUBLISH), ProjectScope("q", ScopeAction.READ)],
     )
     assert mail.publish(producer=producer).sequence_number == 1
     for slug in ("q", "nosuch"):
@@ -203,14 +204,14 @@ def test_what_a_producer_may_publish_in(tenant: Tenant, mail: Mailbox, database)
         mail.publish(project="nosuch")
 
 
-def test_a_refused_publication_leaves_nothing_of_its_call(
+def test_rejected_publication_rolls_back_its_batch(
     mail: Mailbox, gallery: dict[str, bytes]
 ) -> None:
     with only_changing(mail.database), pytest.raises(RecipientRefused):
         mail.publish_many([mail.publication(), mail.publication(recipients=(b"\0" * 16,))])
 
 
-def test_the_bell_rings_with_the_commit_and_never_on_rollback(mail: Mailbox) -> None:
+def test_notification_is_sent_only_on_commit(mail: Mailbox) -> None:
     def count(session: Session) -> int:
         return (
             session.connection()
@@ -218,8 +219,8 @@ def test_the_bell_rings_with_the_commit_and_never_on_rollback(mail: Mailbox) -> 
             .scalar_one()
         )
 
-    heard: list[object] = []
-    mail.database.context.on_notify = heard.append
+    notifications: list[object] = []
+    mail.database.context.on_notify = notifications.append
 
     def fails(session: Session) -> None:
         publish(session, mail.tenant.service, [mail.publication()])
@@ -227,17 +228,17 @@ def test_the_bell_rings_with_the_commit_and_never_on_rollback(mail: Mailbox) -> 
 
     with pytest.raises(ZeroDivisionError):
         mail.run(fails)
-    assert (heard, mail.run(count)) == ([], 0)
+    assert (notifications, mail.run(count)) == ([], 0)
     mail.publish_many([mail.publication(), mail.publication(), mail.publication(project="q")])
     assert mail.run(count) == 2
-    ((p, q),) = heard
+    ((p, q),) = notifications
     assert {p.project_id, q.project_id} == {x.id for x in mail.tenant.projects.values()}
     assert {p.head, q.head} == {3}
     mail.publish(delay_seconds=5)
-    assert len(heard) == 1
+    assert len(notifications) == 1
 
 
-def test_content_and_row_stand_for_the_same_events(mail: Mailbox) -> None:
+def test_every_inbox_row_has_a_content_row(mail: Mailbox) -> None:
     mail.publish_many(mail.publication() for _ in range(3))
     for table in (agent_inbox, event_content):
         keys = select(table.c.recipient_id, table.c.sequence_number).order_by(

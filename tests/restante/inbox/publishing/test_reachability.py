@@ -1,78 +1,78 @@
-"""How a recipient can be reached: what is said of it right after a publication."""
+"""Tests for the recipient reachability that a publish reports."""
 
 from __future__ import annotations
 
-from restante.egress.errors import Cause
-from restante.inbox.publishing.reachability import COUNTED, Reachability, reach
-from restante.webhooks.callbacks import Step
+from restante.egress.errors import FailureCause
+from restante.inbox.publishing.reachability import COUNT_CAP, ReachabilityCache, get_reachability
+from restante.webhooks.callbacks import CallbackTransition
 from tests.factories import Mailbox, make_tenant
 from tests.restante.webhooks.fakes import VERBS, Hooks
 from tests.support.databases import TestDatabase
 
 
-def pending(known: Reachability, mail: Mailbox, head: int = 0) -> int:
-    told = mail.run(lambda session: known.of(session, {mail.id: head}))
-    number: int = told[mail.id]["pending"]
+def pending(cache: ReachabilityCache, mail: Mailbox, head: int = 0) -> int:
+    result = mail.run(lambda session: cache.get(session, {mail.id: head}))
+    number: int = result[mail.id]["pending"]
     return number
 
 
-def test_what_has_been_settled_meanwhile_is_not_counted(mail: Mailbox) -> None:
-    known = Reachability()
+def test_pending_count_excludes_settled_events(mail: Mailbox) -> None:
+    cache = ReachabilityCache()
     mail.publish()
-    assert pending(known, mail) == 1
+    assert pending(cache, mail) == 1
     mail.ack(mail.take_one())
     mail.publish()
-    assert pending(known, mail) == 1
+    assert pending(cache, mail) == 1
     mail.publish(delay_seconds=60)
-    assert pending(known, mail, 0) == 1
+    assert pending(cache, mail, 0) == 1
 
 
-def test_who_is_published_to_often_is_looked_at_a_few_times_a_second(mail: Mailbox) -> None:
+def test_frequent_lookups_use_the_cached_count(mail: Mailbox) -> None:
     now = 0.0
-    known = Reachability(clock=lambda: now)
+    cache = ReachabilityCache(clock=lambda: now)
     for number in range(1, 6):
         mail.publish()
-        assert pending(known, mail) == number
+        assert pending(cache, mail) == number
     mail.ack(mail.take_one())
-    assert pending(known, mail, 8) == 8
+    assert pending(cache, mail, 8) == 8
     now = 1.5
-    assert pending(known, mail, 5) == 4
+    assert pending(cache, mail, 5) == 4
 
 
-def test_a_long_queue_is_counted_once_a_second_and_what_anybody_adds_is_added(
+def test_long_backlog_is_estimated_between_counts(
     mail: Mailbox,
 ) -> None:
     now = 0.0
-    known = Reachability(clock=lambda: now)
+    cache = ReachabilityCache(clock=lambda: now)
     mail.publish_many([mail.publication() for _ in range(100)])
-    assert pending(known, mail, 100) == 100
+    assert pending(cache, mail, 100) == 100
     mail.ack(mail.take_one())
-    assert pending(known, mail, 130) == 130
-    assert pending(known, mail, 0) == pending(known, mail, 7) == 130
-    told = mail.run(lambda session: known.of(session, {mail.id: COUNTED + 1}))[mail.id]
-    assert (told["pending"], told["capped"]) == (COUNTED, True)
+    assert pending(cache, mail, 130) == 130
+    assert pending(cache, mail, 0) == pending(cache, mail, 7) == 130
+    result = mail.run(lambda session: cache.get(session, {mail.id: COUNT_CAP + 1}))[mail.id]
+    assert (result["pending"], result["capped"]) == (COUNT_CAP, True)
     now = 1.5
-    assert pending(known, mail, 100) == 99
+    assert pending(cache, mail, 100) == 99
 
 
-def test_an_active_callback_reaches_who_does_not_ask_until_its_receiver_fails(
+def test_mode_is_callback_only_while_the_callback_is_healthy(
     database: TestDatabase,
 ) -> None:
     hooks, mail = Hooks(database), make_tenant(database).agent(verbs=VERBS)
 
     def mode() -> str:
-        told: str = mail.run(lambda session: reach(session, mail.id))["mode"]
-        return told
+        result: str = mail.run(lambda session: get_reachability(session, mail.id))["mode"]
+        return result
 
     assert mode() == "away"
     one = hooks.active(mail)
     assert mode() == "callback"
-    hooks.receiver.failing = Cause.CONNECT
+    hooks.receiver.failing = FailureCause.CONNECT
     mail.publish()
     hooks.pass_once()
     assert mode() == "away"
-    hooks.decide(one, Step.SUSPEND)
-    hooks.decide(one, Step.RESUME)
+    hooks.decide(one, CallbackTransition.SUSPEND)
+    hooks.decide(one, CallbackTransition.RESUME)
     assert mode() == "callback"
-    hooks.decide(one, Step.SUSPEND)
+    hooks.decide(one, CallbackTransition.SUSPEND)
     assert mode() == "away"

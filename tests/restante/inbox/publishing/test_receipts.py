@@ -1,4 +1,4 @@
-"""What the producer learns of what he published (contract 6.1)."""
+"""Tests for the receipts that show producers the status of their events."""
 
 from __future__ import annotations
 
@@ -8,20 +8,22 @@ import orjson
 import pytest
 
 from restante.errors import InsufficientScope, NotFound, PageTokenInvalid
-from restante.inbox.publishing.receipts import ReceiptQuery, list_receipts, receipt
+from restante.inbox.publishing.receipts import ReceiptQuery, get_receipt, list_receipts
 from restante.permissions.principal import Principal, PrincipalKind
-from restante.permissions.scopes import ProjectScope, TenantScope, Verb
+from restante.permissions.scopes import ProjectScope, ScopeAction, TenantScope
 from restante.storage.ids import Prefix, encode_id, new_id
 from tests.factories import Mailbox, Tenant, make_tenant, pass_time
 
 
-def of(mail: Mailbox, event_id: bytes, by: Principal | None = None) -> dict[str, Any]:
+def read_receipt(mail: Mailbox, event_id: bytes, by: Principal | None = None) -> dict[str, Any]:
     producer = by or mail.tenant.service
-    told = mail.run(lambda session: receipt(session, producer, event_id))
-    return orjson.loads(orjson.dumps(told))
+    receipt = mail.run(lambda session: get_receipt(session, producer, event_id))
+    return orjson.loads(orjson.dumps(receipt))
 
 
-def listed(mail: Mailbox, by: Principal, **query: Any) -> tuple[list[dict[str, Any]], str | None]:
+def list_page(
+    mail: Mailbox, by: Principal, **query: Any
+) -> tuple[list[dict[str, Any]], str | None]:
     return mail.run(lambda session: list_receipts(session, by, ReceiptQuery(**query)))
 
 
@@ -30,28 +32,37 @@ def _sealed(mail: Mailbox) -> None:
     mail.database.context.page_token_keys = [b"k" * 32]
 
 
-def test_the_stages_of_an_event(mail: Mailbox) -> None:
+def test_receipt_tracks_each_stage(mail: Mailbox) -> None:
     event = mail.publish(delay_seconds=5, correlation_id="c").event_id
-    assert [of(mail, event)[m] for m in ("stage", "status")] == ["accepted", "scheduled"]
+    assert [read_receipt(mail, event)[m] for m in ("stage", "status")] == ["accepted", "scheduled"]
     pass_time(mail.database, 5)
     mail.run_due()
-    assert [of(mail, event)[m] for m in ("stage", "status")] == ["available", "pending"]
+    assert [read_receipt(mail, event)[m] for m in ("stage", "status")] == ["available", "pending"]
     held = mail.take_one()
-    assert [of(mail, event)[m] for m in ("stage", "status")] == ["claimed", "claimed"]
+    assert [read_receipt(mail, event)[m] for m in ("stage", "status")] == ["claimed", "claimed"]
     mail.release(held)
-    assert [of(mail, event)[m] for m in ("stage", "status")] == ["claimed", "pending"]
+    assert [read_receipt(mail, event)[m] for m in ("stage", "status")] == ["claimed", "pending"]
     mail.ack(mail.take_one(), b'{"r":1}')
-    told = of(mail, event)
-    assert [told[m] for m in ("stage", "status", "result")] == ["completed", "completed", {"r": 1}]
-    assert told["accepted_at"] < told["available_at"] <= told["claimed_at"] < told["completed_at"]
-    assert told["correlation_id"] == "c"
+    receipt = read_receipt(mail, event)
+    assert [receipt[m] for m in ("stage", "status", "result")] == [
+        "completed",
+        "completed",
+        {"r": 1},
+    ]
+    assert (
+        receipt["accepted_at"]
+        < receipt["available_at"]
+        <= receipt["claimed_at"]
+        < receipt["completed_at"]
+    )
+    assert receipt["correlation_id"] == "c"
     pass_time(mail.database, days=31)
     mail.retain()
-    assert of(mail, event) == told
+    assert read_receipt(mail, event) == receipt
 
 
 @pytest.mark.parametrize("end", ["quarantined", "cancelled", "expired"])
-def test_the_other_ends(mail: Mailbox, end: str) -> None:
+def test_receipt_shows_unsuccessful_outcomes(mail: Mailbox, end: str) -> None:
     event = mail.publish(expires_in_seconds=50).event_id
     match end:
         case "quarantined":
@@ -61,32 +72,32 @@ def test_the_other_ends(mail: Mailbox, end: str) -> None:
         case "expired":
             pass_time(mail.database, 50)
             mail.run_due()
-    told = of(mail, event)
-    assert (told["stage"], told["status"]) == (end, end)
-    assert told[f"{end}_at"] is not None
+    receipt = read_receipt(mail, event)
+    assert (receipt["stage"], receipt["status"]) == (end, end)
+    assert receipt[f"{end}_at"] is not None
 
 
-def test_whose_receipts(mail: Mailbox, tenant: Tenant) -> None:
-    publishing = [ProjectScope("p", Verb.PUBLISH)]
+def test_receipt_is_visible_only_to_producer_and_readers(mail: Mailbox, tenant: Tenant) -> None:
+    publishing = [ProjectScope("p", ScopeAction.PUBLISH)]
     producer = tenant.principal(PrincipalKind.AGENT, publishing)
     twin = tenant.principal(PrincipalKind.AGENT, publishing)
     nobody = tenant.principal(PrincipalKind.SERVICE, [TenantScope.AUDIT_READ])
     foreign = make_tenant(mail.database).service
     event = mail.publish(producer=producer).event_id
-    assert of(mail, event, producer)["producer"]["id"] == producer.public_id
-    assert of(mail, event)["event_id"] == encode_id(Prefix.EVENT, event)
+    assert read_receipt(mail, event, producer)["producer"]["id"] == producer.public_id
+    assert read_receipt(mail, event)["event_id"] == encode_id(Prefix.EVENT, event)
     for other in (twin, foreign):
         with pytest.raises(NotFound):
-            of(mail, event, other)
+            read_receipt(mail, event, other)
     with pytest.raises(NotFound):
-        of(mail, new_id(), producer)
+        read_receipt(mail, new_id(), producer)
     with pytest.raises(InsufficientScope):
-        of(mail, event, nobody)
+        read_receipt(mail, event, nobody)
 
 
 @pytest.mark.parametrize("by", ["correlation", "recipient"])
-def test_lists_are_paged_and_complete(mail: Mailbox, tenant: Tenant, by: str) -> None:
-    producer = tenant.principal(PrincipalKind.AGENT, [ProjectScope("p", Verb.PUBLISH)])
+def test_pagination_returns_every_receipt_once(mail: Mailbox, tenant: Tenant, by: str) -> None:
+    producer = tenant.principal(PrincipalKind.AGENT, [ProjectScope("p", ScopeAction.PUBLISH)])
     mine = [
         mail.publish(producer=producer, correlation_id="c", delay_seconds=delay).event_id
         for delay in (None, None, 60, None, 60)
@@ -96,7 +107,7 @@ def test_lists_are_paged_and_complete(mail: Mailbox, tenant: Tenant, by: str) ->
     query = {"correlation_id": "c"} if by == "correlation" else {"recipient_id": mail.id}
     seen, token = [], None
     for _ in range(9):
-        page, token = listed(mail, producer, limit=2, page_token=token, **query)
+        page, token = list_page(mail, producer, limit=2, page_token=token, **query)
         assert len(page) <= 2
         seen += [r["event_id"] for r in page]
         if token is None:
@@ -105,23 +116,23 @@ def test_lists_are_paged_and_complete(mail: Mailbox, tenant: Tenant, by: str) ->
     assert len(seen) == len(set(seen))
 
 
-def test_a_page_token_is_sealed_to_its_list_and_caller(mail: Mailbox, tenant: Tenant) -> None:
-    producer = tenant.principal(PrincipalKind.AGENT, [ProjectScope("p", Verb.PUBLISH)])
+def test_page_token_is_bound_to_query_and_caller(mail: Mailbox, tenant: Tenant) -> None:
+    producer = tenant.principal(PrincipalKind.AGENT, [ProjectScope("p", ScopeAction.PUBLISH)])
     for _ in range(3):
         mail.publish(producer=producer, correlation_id="c")
-    _, token = listed(mail, producer, correlation_id="c", limit=1)
+    _, token = list_page(mail, producer, correlation_id="c", limit=1)
     assert token is not None
     wrong = [token[:-2] + ("AA" if token[-2:] != "AA" else "BB"), "", "x", "é", token + "AAAA"]
     for altered in wrong:
         with pytest.raises(PageTokenInvalid):
-            listed(mail, producer, correlation_id="c", limit=1, page_token=altered)
+            list_page(mail, producer, correlation_id="c", limit=1, page_token=altered)
     with pytest.raises(PageTokenInvalid):
-        listed(mail, producer, correlation_id="d", limit=1, page_token=token)
+        list_page(mail, producer, correlation_id="d", limit=1, page_token=token)
     with pytest.raises(PageTokenInvalid):
-        listed(mail, tenant.service, correlation_id="c", limit=1, page_token=token)
+        list_page(mail, tenant.service, correlation_id="c", limit=1, page_token=token)
 
 
-def test_another_tenants_recipient_is_an_empty_list(mail: Mailbox, tenant: Tenant) -> None:
+def test_list_excludes_other_tenants(mail: Mailbox, tenant: Tenant) -> None:
     foreign = make_tenant(mail.database).agent()
     foreign.publish()
-    assert listed(mail, tenant.service, recipient_id=foreign.id) == ([], None)
+    assert list_page(mail, tenant.service, recipient_id=foreign.id) == ([], None)

@@ -1,4 +1,4 @@
-"""A newer event with the same supersedes_key cancels the older ones that nobody holds."""
+"""Tests for `supersedes_key`, which cancels older unclaimed events with the same key."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ import pytest
 from restante.errors import InboxFull
 from restante.inbox.publishing import supersede
 from restante.inbox.publishing.publication import Published
-from restante.lifecycle import Gate
+from restante.lifecycle import State
 from restante.storage.tables.inbox import supersede_key as noted
 from tests.factories import Mailbox, Tenant, pass_time
 from tests.restante.snapshot import changed_events, snapshot, unchanged
@@ -17,7 +17,7 @@ def put(mail: Mailbox, **members: object) -> Published:
     return mail.publish(**({"supersedes_key": "price"} | members))
 
 
-def states(mail: Mailbox, *events: Published) -> list[Gate | None]:
+def states(mail: Mailbox, *events: Published) -> list[State | None]:
     return [mail.state(event.event_id) for event in events]
 
 
@@ -25,50 +25,50 @@ def rows(mail: Mailbox) -> int:
     return len(mail.run(lambda s: s.connection().execute(noted.select()).all()))
 
 
-def test_the_older_is_cancelled_with_its_reason(mail: Mailbox) -> None:
+def test_older_event_is_cancelled_as_superseded(mail: Mailbox) -> None:
     old, bystander = put(mail), mail.publish()
     before = snapshot(mail.database)
     new = put(mail)
     changed = changed_events(before, snapshot(mail.database))
     assert changed == {old.event_id, new.event_id}
-    told = mail.read(old.event_id)
-    assert told["status"] == "cancelled"
-    assert [(e["kind"], e["reason"]) for e in told["timeline"]] == [("cancelled", "superseded")]
-    assert told["payload"] is not None  # kept until it is archived, as that of any cancelled one
+    actual = mail.read(old.event_id)
+    assert actual["status"] == "cancelled"
+    assert [(e["kind"], e["reason"]) for e in actual["timeline"]] == [("cancelled", "superseded")]
+    assert actual["payload"] is not None  # Cancelled events keep their payload.
     assert [event.id for event in mail.take()] == [bystander.event_id, new.event_id]
 
 
-def test_delayed_and_scheduled_ones_too_and_a_scheduled_one_supersedes_at_once(
+def test_delayed_and_scheduled_events_are_superseded(
     mail: Mailbox,
 ) -> None:
     delayed = put(mail)
     mail.fail(mail.take_one(), delay=500)
     scheduled = put(mail, delay_seconds=100)
-    assert states(mail, delayed, scheduled) == [Gate.CANCELLED, Gate.SCHEDULED]
+    assert states(mail, delayed, scheduled) == [State.CANCELLED, State.SCHEDULED]
     newest = put(mail)
     assert states(mail, delayed, scheduled, newest) == [
-        Gate.CANCELLED,
-        Gate.CANCELLED,
-        Gate.CLAIMABLE,
+        State.CANCELLED,
+        State.CANCELLED,
+        State.CLAIMABLE,
     ]
     pass_time(mail.database, 600)
     assert [event.id for event in mail.take()] == [newest.event_id]
     assert rows(mail) == 1
 
 
-def test_what_somebody_holds_stays_and_may_be_superseded_once_it_is_given_back(
+def test_claimed_event_is_superseded_only_after_release(
     mail: Mailbox,
 ) -> None:
     first = put(mail)
     held = mail.take_one()
     second = put(mail)
-    assert states(mail, first, second) == [Gate.CLAIMED, Gate.CLAIMABLE]
+    assert states(mail, first, second) == [State.CLAIMED, State.CLAIMABLE]
     mail.release(held)
     third = put(mail)
-    assert states(mail, first, second, third) == [Gate.CANCELLED, Gate.CANCELLED, Gate.CLAIMABLE]
+    assert states(mail, first, second, third) == [State.CANCELLED, State.CANCELLED, State.CLAIMABLE]
 
 
-def test_a_holder_may_finish_and_who_let_his_lease_end_holds_nothing(mail: Mailbox) -> None:
+def test_holder_can_ack_but_expired_lease_is_superseded(mail: Mailbox) -> None:
     first = put(mail)
     held = mail.take_one()
     put(mail)
@@ -77,73 +77,71 @@ def test_a_holder_may_finish_and_who_let_his_lease_end_holds_nothing(mail: Mailb
     pass_time(mail.database, 11)
     last = put(mail)
     assert [event.id for event in mail.take()] == [last.event_id]
-    assert mail.state(first.event_id) is Gate.COMPLETED
+    assert mail.state(first.event_id) is State.COMPLETED
 
 
-def test_what_is_in_quarantine_stays_for_the_operators(mail: Mailbox) -> None:
+def test_quarantined_event_is_not_superseded(mail: Mailbox) -> None:
     bad = put(mail)
     mail.reject(mail.take_one())
     put(mail)
-    assert mail.state(bad.event_id) is Gate.QUARANTINED
+    assert mail.state(bad.event_id) is State.QUARANTINED
     mail.redrive(bad.event_id)
     newest = put(mail)
-    assert mail.state(bad.event_id) is Gate.CANCELLED
+    assert mail.state(bad.event_id) is State.CANCELLED
     assert [event.id for event in mail.take()] == [newest.event_id]
 
 
 @pytest.mark.parametrize(
     "other", [{"supersedes_key": "price "}, {"supersedes_key": None}, {"project": "q"}]
 )
-def test_another_key_project_or_inbox_is_another_matter(
+def test_supersede_is_scoped_to_key_project_and_inbox(
     mail: Mailbox, tenant: Tenant, other: dict[str, object]
 ) -> None:
     neighbour = tenant.agent()
     elsewhere = neighbour.publish(supersedes_key="price")
     mine = put(mail)
     put(mail, **other)
-    assert mail.state(mine.event_id) is Gate.CLAIMABLE
-    assert neighbour.state(elsewhere.event_id) is Gate.CLAIMABLE
+    assert mail.state(mine.event_id) is State.CLAIMABLE
+    assert neighbour.state(elsewhere.event_id) is State.CLAIMABLE
 
 
-def test_what_another_producer_published_is_not_ones_own_to_cancel(
-    mail: Mailbox, tenant: Tenant
-) -> None:
+def test_events_of_other_producers_are_not_superseded(mail: Mailbox, tenant: Tenant) -> None:
     theirs = put(mail)
     neighbour = tenant.agent().agent
     own, newer = put(mail, producer=neighbour), put(mail, producer=neighbour)
-    assert states(mail, theirs, own, newer) == [Gate.CLAIMABLE, Gate.CANCELLED, Gate.CLAIMABLE]
+    assert states(mail, theirs, own, newer) == [State.CLAIMABLE, State.CANCELLED, State.CLAIMABLE]
     put(mail)
-    assert states(mail, theirs, newer) == [Gate.CANCELLED, Gate.CLAIMABLE]
+    assert states(mail, theirs, newer) == [State.CANCELLED, State.CLAIMABLE]
 
 
-def test_a_fan_out_supersedes_in_every_inbox(mail: Mailbox, tenant: Tenant) -> None:
+def test_fan_out_supersedes_in_every_inbox(mail: Mailbox, tenant: Tenant) -> None:
     neighbour = tenant.agent()
     both = {"recipients": (mail.id, neighbour.id), "supersedes_key": "k"}
     first = mail.publish_many([mail.publication(**both)])
     second = mail.publish_many([mail.publication(**both)])
     assert [box.state(e.event_id) for box, e in zip((mail, neighbour), first, strict=True)] == [
-        Gate.CANCELLED
+        State.CANCELLED
     ] * 2
     assert [box.state(e.event_id) for box, e in zip((mail, neighbour), second, strict=True)] == [
-        Gate.CLAIMABLE
+        State.CLAIMABLE
     ] * 2
 
 
-def test_of_one_call_the_last_stands(mail: Mailbox) -> None:
-    alike = mail.publication(supersedes_key="k", payload=b'{"n":1}', more=(b'{"n":2}',))
+def test_last_event_in_a_batch_supersedes_earlier_ones(mail: Mailbox) -> None:
+    alike = mail.publication(supersedes_key="k", payload=b'{"n":1}', extra_payloads=(b'{"n":2}',))
     later = mail.publication(supersedes_key="k", payload=b'{"n":3}', ordering_key="o")
     published = mail.publish_many([alike, mail.publication(), later])
     assert [p.state for p in published] == [
-        Gate.CANCELLED,
-        Gate.CANCELLED,
-        Gate.CLAIMABLE,
-        Gate.CLAIMABLE,
+        State.CANCELLED,
+        State.CANCELLED,
+        State.CLAIMABLE,
+        State.CLAIMABLE,
     ]
     assert [p.state for p in published] == states(mail, *published)
     assert [p.sequence_number for p in published] == [1, 2, 3, 4]
 
 
-def test_a_cancelled_head_hands_its_ordering_key_on(mail: Mailbox) -> None:
+def test_superseded_head_advances_its_ordering_key(mail: Mailbox) -> None:
     head = put(mail, ordering_key="o")
     waits = mail.publish(ordering_key="o")
     goes_too = put(mail, ordering_key="o", supersedes_key="other")
@@ -153,11 +151,11 @@ def test_a_cancelled_head_hands_its_ordering_key_on(mail: Mailbox) -> None:
     ]
     new = mail.publish_many(many)
     assert states(mail, head, waits, goes_too, *new) == [
-        Gate.CANCELLED,
-        Gate.CLAIMABLE,
-        Gate.CANCELLED,
-        Gate.WAITING,
-        Gate.WAITING,
+        State.CANCELLED,
+        State.CLAIMABLE,
+        State.CANCELLED,
+        State.WAITING,
+        State.WAITING,
     ]
     order = []
     for _ in range(3):
@@ -168,42 +166,42 @@ def test_a_cancelled_head_hands_its_ordering_key_on(mail: Mailbox) -> None:
     assert mail.take() == []
 
 
-def test_the_last_of_a_key_frees_it_for_the_one_that_supersedes_it(mail: Mailbox) -> None:
+def test_new_event_becomes_head_after_superseding_the_only_one(mail: Mailbox) -> None:
     put(mail, ordering_key="o")
     new = put(mail, ordering_key="o")
     event = mail.take_one()
     assert (event.id, event.told["ordering_sequence"]) == (new.event_id, 2)
 
 
-def test_a_producer_is_told_who_asked_to_be(mail: Mailbox, tenant: Tenant) -> None:
+def test_superseded_event_sends_the_requested_report(mail: Mailbox, tenant: Tenant) -> None:
     producer = tenant.agent()
     old = put(mail, report=frozenset({"cancelled"}), producer=producer.agent)
     later = put(mail, report=frozenset({"cancelled"}), delay_seconds=60, producer=producer.agent)
     put(mail, producer=producer.agent)
-    told = [event.told["payload"] for event in producer.take()]
-    assert [(t["status"], t["reason"]) for t in told] == [("cancelled", "superseded")] * 2
-    assert {t["event_id"][4:] for t in told} == {old.event_id.hex(), later.event_id.hex()}
+    actual = [event.told["payload"] for event in producer.take()]
+    assert [(t["status"], t["reason"]) for t in actual] == [("cancelled", "superseded")] * 2
+    assert {t["event_id"][4:] for t in actual} == {old.event_id.hex(), later.event_id.hex()}
 
 
-def test_what_goes_makes_room(mail: Mailbox) -> None:
+def test_superseded_event_frees_capacity(mail: Mailbox) -> None:
     mail.set_limits(max_pending=1)
     for _ in range(3):
         newest = put(mail)
     with unchanged(mail.database), pytest.raises(InboxFull):
         put(mail, supersedes_key="other")
-    assert mail.state(newest.event_id) is Gate.CLAIMABLE
+    assert mail.state(newest.event_id) is State.CLAIMABLE
 
 
-def test_a_repeat_supersedes_nothing(mail: Mailbox) -> None:
+def test_idempotent_repeat_supersedes_nothing(mail: Mailbox) -> None:
     first = put(mail, idempotency_key="i")
     second = put(mail)
     again = put(mail, idempotency_key="i")
     assert again.existing
     assert again.event_id == first.event_id
-    assert mail.state(second.event_id) is Gate.CLAIMABLE
+    assert mail.state(second.event_id) is State.CLAIMABLE
 
 
-def test_keys_of_events_that_are_gone_are_forgotten(mail: Mailbox) -> None:
+def test_prune_deletes_keys_of_archived_events(mail: Mailbox) -> None:
     put(mail)
     mail.ack(mail.take_one())
     kept = put(mail, supersedes_key="other")

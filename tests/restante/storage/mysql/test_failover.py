@@ -13,8 +13,13 @@ from sqlalchemy.orm import Session
 
 from app import create_app
 from restante.errors import OutcomeUnknown
-from restante.storage.mysql.failover import GRANT, PATIENCE_SECONDS, Members, leave_if_led_elsewhere
-from restante.storage.transaction import RETRYABLE, commit
+from restante.storage.mysql.failover import (
+    PROBE_TIMEOUT_SECONDS,
+    REQUIRED_GRANT,
+    PrimaryLocator,
+    reset_pool_on_failover,
+)
+from restante.storage.transaction import RETRYABLE_CODES, commit
 from restante_server import extensions
 from restante_server.config import load_settings
 from tests.support.serving import SECRET_KEY
@@ -63,14 +68,14 @@ class Servers:
 
     def connect(self, *, host: str, port: int, user: str, read_timeout: int) -> Connection:
         assert (host, port) in HOSTS
-        assert (user, read_timeout) == ("mail", PATIENCE_SECONDS)
+        assert (user, read_timeout) == ("mail", PROBE_TIMEOUT_SECONDS)
         self.asked.append(host)
         if self.rows[host] is REFUSES:
             raise REFUSES
         self.made.append(Connection(self.rows[host]))
         return self.made[-1]
 
-    def through(self, members: Members) -> Connection:
+    def through(self, members: PrimaryLocator) -> Connection:
         told = {"host": "x", "port": 0, "user": "mail", "read_timeout": 30}
         found: Connection = members.connect(self, None, (), told)
         assert found._read_timeout == 30
@@ -78,7 +83,7 @@ class Servers:
 
 
 def test_connections_go_to_the_primary_and_begin_there_the_next_time() -> None:
-    servers, members = Servers(a=REFUSES, b=FOLLOWS, c=LEADS), Members(HOSTS)
+    servers, members = Servers(a=REFUSES, b=FOLLOWS, c=LEADS), PrimaryLocator(HOSTS)
     assert servers.through(members).row == LEADS
     assert servers.asked == ["a", "b", "c"]
     assert [one.is_closed for one in servers.made] == [True, False]
@@ -87,7 +92,7 @@ def test_connections_go_to_the_primary_and_begin_there_the_next_time() -> None:
 
 
 def test_they_follow_it_when_another_takes_over() -> None:
-    servers, members = Servers(a=FOLLOWS, b=FOLLOWS, c=LEADS), Members(HOSTS)
+    servers, members = Servers(a=FOLLOWS, b=FOLLOWS, c=LEADS), PrimaryLocator(HOSTS)
     servers.through(members)
     servers.rows = {"a": FOLLOWS, "b": LEADS, "c": REFUSES}
     assert servers.through(members).row == LEADS
@@ -103,14 +108,14 @@ def test_they_follow_it_when_another_takes_over() -> None:
         (("ONLINE", "PRIMARY", 1, 1), "is read-only"),
         (("ONLINE", "PRIMARY", 0, 0), "hears from no majority"),
         (None, "is in no group"),
-        (pymysql.OperationalError(1142, "SELECT command denied"), GRANT),
+        (pymysql.OperationalError(1142, "SELECT command denied"), REQUIRED_GRANT),
         (pymysql.ProgrammingError(1146, "no such table"), "no such table"),
         (CLOSED, "lost"),
         (REFUSES, "no such host"),
     ],
 )
 def test_who_is_no_primary_is_told_with_the_reason(row: Any, why: str) -> None:
-    servers, members = Servers(a=row, b=REFUSES, c=REFUSES), Members(HOSTS)
+    servers, members = Servers(a=row, b=REFUSES, c=REFUSES), PrimaryLocator(HOSTS)
     with pytest.raises(pymysql.OperationalError, match="No primary among the hosts") as caught:
         servers.through(members)
     assert caught.value.args[0] == 2003
@@ -148,7 +153,7 @@ def test_a_connection_is_given_up_where_its_member_leads_no_more(
         connection=SimpleNamespace(connection=held),
         is_disconnect=False,
     )
-    leave_if_led_elsewhere(context)
+    reset_pool_on_failover(context)
     assert context.is_disconnect is left
 
 
@@ -156,7 +161,7 @@ def test_an_error_of_connecting_has_no_connection_to_give_up() -> None:
     context = SimpleNamespace(
         original_exception=pymysql.OperationalError(1290), connection=None, is_disconnect=False
     )
-    leave_if_led_elsewhere(context)
+    reset_pool_on_failover(context)
     assert context.is_disconnect is False
 
 
@@ -197,6 +202,19 @@ def test_an_application_is_made_on_several_hosts(tmp_path: Path) -> None:
 
 
 def test_what_a_group_refuses_is_repeated() -> None:
-    assert {1180, 3100, 3101, 1290, 1836, 3781, 3782, 3783, 3796, 3797, 3798, 3799} <= RETRYABLE
+    assert {
+        1180,
+        3100,
+        3101,
+        1290,
+        1836,
+        3781,
+        3782,
+        3783,
+        3796,
+        3797,
+        3798,
+        3799,
+    } <= RETRYABLE_CODES
     # a table that no group takes: it would be refused for ever
-    assert 3098 not in RETRYABLE
+    assert 3098 not in RETRYABLE_CODES

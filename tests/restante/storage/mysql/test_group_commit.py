@@ -12,14 +12,14 @@ import pytest
 from restante.errors import NotFound
 from restante.storage.mysql import group_commit
 from restante.storage.mysql.group_commit import (
-    LANES,
-    LARGE,
-    MOST_CALLS,
-    Combiner,
-    Kind,
-    Outcome,
-    Sharing,
-    Spoilt,
+    LARGE_REQUEST_EVENTS,
+    MAX_CONCURRENCY,
+    MAX_GROUP_REQUESTS,
+    GroupAborted,
+    GroupCommitter,
+    GroupingKey,
+    RequestKind,
+    RequestOutcome,
 )
 from restante.storage.transaction import Database
 from tests.support.waiting import wait_until
@@ -35,9 +35,11 @@ class House:
         self.shared: list[list[bytes]] = []
         self.alone: list[str] = []
         self.error: BaseException | None = None
-        patch.setattr(group_commit, "run_together", self.run_together)
+        patch.setattr(group_commit, "run_group", self.run_together)
         database: Any = self
-        self.combiner = Combiner(database, **{"patience_seconds": PATIENCE_SECONDS} | arguments)
+        self.combiner = GroupCommitter(
+            database, **{"max_wait_seconds": PATIENCE_SECONDS} | arguments
+        )
         self.gate = threading.Event()
         self.threads: list[threading.Thread] = []
         self.answers: dict[str, Any] = {}
@@ -45,16 +47,16 @@ class House:
     def run(self, work: Callable[[Any], Any]) -> Any:
         return work(None)
 
-    def run_together(self, _: Database, works: Sequence[tuple[Any, Any]]) -> list[Outcome]:
+    def run_together(self, _: Database, works: Sequence[tuple[Any, Any]]) -> list[RequestOutcome]:
         if self.error is not None:
             raise self.error
         outcomes = []
         for work, context in works:
             try:
-                outcomes.append(Outcome(context.run(work, "shared")))
+                outcomes.append(RequestOutcome(context.run(work, "shared")))
             except NotFound as refusal:
-                outcomes.append(Outcome(refusal=refusal))
-        self.shared.append([answer.answer for answer in outcomes])
+                outcomes.append(RequestOutcome(error=refusal))
+        self.shared.append([answer.result for answer in outcomes])
         return outcomes
 
     def call(self, name: str, work: Callable[[Any], Any] | None = None, **sharing: Any) -> None:
@@ -65,11 +67,11 @@ class House:
                 self.alone.append(name)
             return name
 
-        terms = {"kind": Kind.CLAIM, "order": name.encode(), "events": 1} | sharing
+        terms = {"kind": RequestKind.CLAIM, "order": name.encode(), "events": 1} | sharing
 
         def play() -> None:
             try:
-                self.answers[name] = self.combiner.run(work or plain, Sharing(**terms))
+                self.answers[name] = self.combiner.run(work or plain, GroupingKey(**terms))
             except BaseException as error:  # noqa: BLE001 - an answer like another
                 self.answers[name] = error
 
@@ -85,7 +87,7 @@ class House:
             inside.release()
             assert self.gate.wait(PATIENCE_SECONDS)
 
-        for number in range(LANES):
+        for number in range(MAX_CONCURRENCY):
             self.call(f"lane {number}", hold)
             assert inside.acquire(timeout=PATIENCE_SECONDS)
 
@@ -98,7 +100,7 @@ class House:
 
     @property
     def waiting(self) -> int:
-        return len(self.combiner._waiting)
+        return len(self.combiner._queue)
 
     def end(self) -> None:
         self.gate.set()
@@ -128,22 +130,22 @@ def test_who_finds_room_runs_alone_and_at_once(monkeypatch: pytest.MonkeyPatch) 
 def test_a_transaction_has_its_bounds(monkeypatch: pytest.MonkeyPatch) -> None:
     house = House(monkeypatch)
     house.fill()
-    house.wait(*(f"{n:02}" for n in range(MOST_CALLS + 3)))
+    house.wait(*(f"{n:02}" for n in range(MAX_GROUP_REQUESTS + 3)))
     house.end()
-    assert [len(batch) for batch in house.shared] == [MOST_CALLS, 3]
+    assert [len(batch) for batch in house.shared] == [MAX_GROUP_REQUESTS, 3]
 
 
 def test_large_calls_wait_for_nobody(monkeypatch: pytest.MonkeyPatch) -> None:
     house = House(monkeypatch)
     house.fill()
-    house.call("large", events=LARGE + 1)
+    house.call("large", events=LARGE_REQUEST_EVENTS + 1)
     wait_until(lambda: "large" in house.answers, "the large call is answered")
     house.end()
 
 
 def test_what_is_spoilt_runs_one_by_one(monkeypatch: pytest.MonkeyPatch) -> None:
     house = House(monkeypatch)
-    house.error = Spoilt()
+    house.error = GroupAborted()
     house.fill()
     house.wait("a", "b", "c")
     house.end()
@@ -179,7 +181,7 @@ def test_where_the_leader_is_killed_the_others_run_alone(monkeypatch: pytest.Mon
 
 
 def test_nobody_waits_behind_what_hangs(monkeypatch: pytest.MonkeyPatch) -> None:
-    house = House(monkeypatch, patience_seconds=0)
+    house = House(monkeypatch, max_wait_seconds=0)
     house.fill()
     house.call("a")
     wait_until(lambda: "a" in house.answers, "it runs alone, though both lanes hang")

@@ -8,7 +8,7 @@ from typing import Any
 import pymysql
 import pytest
 
-from restante.storage.mysql.protocol import Refused, ask
+from restante.storage.mysql.protocol import StatementFailed, execute_batch
 from tests.support.databases import TestDatabase
 
 pytestmark = pytest.mark.servers_only
@@ -42,8 +42,8 @@ def rows(connection: Any, text: str) -> list[tuple[Any, ...]]:
 
 def test_values_are_those_of_pymysql_alone_and_together(connection: Any) -> None:
     expected = [rows(connection, text) for text in SELECTS]
-    assert [ask(connection, [text])[0].rows for text in SELECTS] == expected
-    assert [answer.rows for answer in ask(connection, SELECTS)] == expected
+    assert [execute_batch(connection, [text])[0].rows for text in SELECTS] == expected
+    assert [answer.rows for answer in execute_batch(connection, SELECTS)] == expected
     assert rows(connection, "SELECT 5") == [(5,)]
 
 
@@ -51,7 +51,7 @@ def test_a_row_longer_than_a_packet(connection: Any) -> None:
     most = rows(connection, "SELECT @@max_allowed_packet")[0][0]
     for length in (0xFFFFFF - 5, 0xFFFFFF, 0xFFFFFF + 5):
         if length < most:
-            ((text,),) = ask(connection, [f"SELECT REPEAT('x', {length})"])[0].rows
+            ((text,),) = execute_batch(connection, [f"SELECT REPEAT('x', {length})"])[0].rows
             assert len(text) == length
 
 
@@ -59,16 +59,16 @@ def test_a_row_longer_than_a_packet(connection: Any) -> None:
     "refused", ["SELECT * FROM nothing", "SELECT (SELECT 1 UNION SELECT 2)", "nonsense"]
 )
 def test_a_refused_statement_ends_its_own_answer(connection: Any, refused: str) -> None:
-    with pytest.raises(Refused) as caught:
-        ask(connection, ["SELECT 1", refused, "SET @after = 7"])
-    assert caught.value.text == refused
+    with pytest.raises(StatementFailed) as caught:
+        execute_batch(connection, ["SELECT 1", refused, "SET @after = 7"])
+    assert caught.value.sql == refused
     assert isinstance(caught.value.error, pymysql.err.MySQLError)
-    assert ask(connection, ["SELECT @after", "SELECT 2"])[1].rows == [(2,)]
+    assert execute_batch(connection, ["SELECT @after", "SELECT 2"])[1].rows == [(2,)]
 
 
 def test_how_many_were_met_and_what_was_made(connection: Any) -> None:
     made = "CREATE TEMPORARY TABLE t (a INT AUTO_INCREMENT PRIMARY KEY, b INT)"
-    answers = ask(
+    answers = execute_batch(
         connection,
         [
             made,
@@ -77,8 +77,8 @@ def test_how_many_were_met_and_what_was_made(connection: Any) -> None:
             "UPDATE t SET b = LAST_INSERT_ID(78) WHERE a = 99",
         ],
     )
-    assert [answer.met for answer in answers] == [0, 2, 1, 0]
-    assert answers[2].made_id == 77
+    assert [answer.rowcount for answer in answers] == [0, 2, 1, 0]
+    assert answers[2].lastrowid == 77
 
 
 def test_a_killed_connection_is_told_and_closed(database: TestDatabase, connection: Any) -> None:
@@ -86,5 +86,5 @@ def test_a_killed_connection_is_told_and_closed(database: TestDatabase, connecti
         other.exec_driver_sql(f"KILL {connection.thread_id()}")
     # its last word may be an answer: then the next one finds it gone
     for _ in range(2):
-        with pytest.raises((pymysql.err.MySQLError, Refused)):
-            ask(connection, ["SELECT 1"])
+        with pytest.raises((pymysql.err.MySQLError, StatementFailed)):
+            execute_batch(connection, ["SELECT 1"])

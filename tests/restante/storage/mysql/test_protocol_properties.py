@@ -12,8 +12,8 @@ from hypothesis import strategies as st
 from sqlalchemy import Column, Connection, MetaData, Table
 from sqlalchemy.orm import Session
 
-from restante.storage.mysql.protocol import ask
-from restante.storage.mysql.statements import Insert, literal, stretch
+from restante.storage.mysql.protocol import execute_batch
+from restante.storage.mysql.statements import BulkInsert, as_range, literal
 from tests.support.databases import TestDatabase
 
 pytestmark = pytest.mark.servers_only
@@ -92,7 +92,7 @@ def test_reader_returns_the_rows_of_the_cursor(
         "SELECT * FROM sample WHERE position < 0",
         SELECT,
     ]
-    read = [answer.rows for answer in ask(connection.connection.dbapi_connection, texts)]
+    read = [answer.rows for answer in execute_batch(connection.connection.dbapi_connection, texts)]
     assert repr(read) == repr([execute(connection, text) for text in texts])
 
 
@@ -104,7 +104,7 @@ def test_insert_stores_what_the_cursor_stores(
     fill(connection, rows)
     expected = execute(connection, SELECT)
     execute(connection, "ROLLBACK")  # empties the table
-    Insert(SAMPLE, *COLUMNS).later(Session(bind=connection), rows)
+    BulkInsert(SAMPLE, *COLUMNS).defer(Session(bind=connection), rows)
     assert execute(connection, SELECT) == expected == rows
 
 
@@ -116,8 +116,8 @@ def test_literals_select_what_parameters_select(
     fill(connection, rows)
     driver = connection.connection.dbapi_connection
     where = "SELECT position FROM sample WHERE `{}` {} ORDER BY position"
-    conditions = [("position", stretch(positions), positions)]
+    conditions = [("position", as_range(positions), positions)]
     conditions += [(name, [v], [v]) for name, v in zip(COLUMNS, rows[0], strict=True)]
     for name, fast, plain in conditions:
-        (answer,) = ask(driver, [where.format(name, literal(driver, fast))])
+        (answer,) = execute_batch(driver, [where.format(name, literal(driver, fast))])
         assert answer.rows == execute(connection, where.format(name, "IN %s"), (plain,))

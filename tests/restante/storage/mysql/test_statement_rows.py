@@ -7,7 +7,7 @@ from typing import NamedTuple
 import pytest
 from sqlalchemy import select
 
-from restante.storage.mysql.statements import Statement, not_null
+from restante.storage.mysql.statements import CompiledStatement, not_null
 from restante.storage.tables.inbox import inbox
 
 
@@ -21,7 +21,7 @@ class HeadRow(NamedTuple):
 )
 def test_statement_rejects_row_type_with_other_fields(columns: tuple[str, ...]) -> None:
     with pytest.raises(TypeError, match="HeadRow has the fields"):
-        Statement(select(*(inbox.c[name] for name in columns)), HeadRow)
+        CompiledStatement(select(*(inbox.c[name] for name in columns)), HeadRow)
 
 
 def test_not_null_rejects_only_null() -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from restante.storage.mysql import statements
-from restante.storage.mysql.statements import literal, stretch
+from restante.storage.mysql.statements import as_range, literal
 
 
 @pytest.mark.parametrize(
@@ -18,28 +18,28 @@ from restante.storage.mysql.statements import literal, stretch
     ],
 )
 def test_numbers_without_a_gap_are_read_as_one_stretch(numbers: list[int], text: str) -> None:
-    assert literal(None, stretch(numbers)) == text
+    assert literal(None, as_range(numbers)) == text
 
 
 def test_what_rows_have_in_common_is_said_once_and_means_the_same() -> None:
     columns = [
-        statements._literals(None, c) for c in ((7, 7, 7), (1, 2, 3), (b"a%s", b"a%s", b"a%s"))
+        statements._render_column(None, c) for c in ((7, 7, 7), (1, 2, 3), (b"a%s", b"a%s", b"a%s"))
     ]
     assert columns == ["7", ["1", "2", "3"], "X'612573'"]
-    assert statements._rows(columns, 3) == [f"7,{n},X'612573'" for n in (1, 2, 3)]
-    assert statements._rows(["7", "'50%'"], 2) == ["7,'50%'"] * 2
+    assert statements._join_rows(columns, 3) == [f"7,{n},X'612573'" for n in (1, 2, 3)]
+    assert statements._join_rows(["7", "'50%'"], 2) == ["7,'50%'"] * 2
 
 
 def test_long_bytes_are_a_variable_where_that_leaves_out_enough() -> None:
-    long = "X'" + "61" * statements.COMMON_BYTES + "'"
+    long = "X'" + "61" * statements.MIN_SAVED_BYTES + "'"
     for rows, taken in ((1, {}), (2, {"@restante_1": long})):
         columns: list[str | list[str]] = ["7", long]
-        assert statements._taken_out(columns, rows) == taken
+        assert statements._extract_variables(columns, rows) == taken
         assert columns[1] == (next(iter(taken)) if taken else long)
 
 
 def test_an_insert_is_cut_where_it_would_be_too_long() -> None:
-    texts = ["x" * statements.TEXT_BYTES, "a", "b", "y" * statements.TEXT_BYTES, "c"]
-    parts = list(statements._parts(texts))
+    texts = ["x" * statements.MAX_INSERT_BYTES, "a", "b", "y" * statements.MAX_INSERT_BYTES, "c"]
+    parts = list(statements._split_by_size(texts))
     assert [text for part in parts for text in part] == texts
     assert [len(part) for part in parts] == [1, 2, 1, 1]

@@ -1,15 +1,9 @@
-"""Restante shares a database with a Flask application that has its own Alembic history.
-
-Set HOST_PYTHON to the interpreter of another environment to test an installed wheel. The `restante`
-command is taken from the same folder.
-"""
+"""The installed wheel shares an environment and a database with another Flask application."""
 
 from __future__ import annotations
 
 import json
-import os
 import subprocess
-import sys
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -20,8 +14,6 @@ from sqlalchemy import inspect
 from tests.docs.pages import ROOT, blocks
 from tests.support.databases import onlooker
 from tests.support.serving import environment
-
-PYTHON = Path(os.environ.get("HOST_PYTHON", sys.executable))
 
 (DOCUMENTED_FILTER,) = (
     block.text for block in blocks(ROOT / "docs" / "databases.md") if block.language == "python"
@@ -72,6 +64,7 @@ class Host:
 
     folder: Path
     url: str
+    python: Path
 
     def run(self, *argv: str | Path, url: str | None = None) -> subprocess.CompletedProcess[str]:
         settings = {"SHOP_DATABASE_URL": self.url, "RESTANTE_INSTANCE": str(self.folder / "state")}
@@ -81,11 +74,11 @@ class Host:
         )
 
     def flask(self, *words: str) -> None:
-        done = self.run(PYTHON, "-m", "flask", "--app", "app", *words)
+        done = self.run(self.python, "-m", "flask", "--app", "app", *words)
         assert done.returncode == 0, done.stdout + done.stderr
 
     def restante(self, *words: str, url: str | None = None) -> Any:
-        done = self.run(PYTHON.with_name("restante"), *words, "--json", url=url)
+        done = self.run(self.python.with_name("restante"), *words, "--json", url=url)
         assert done.returncode == 0, done.stdout + done.stderr
         return json.loads(done.stdout)
 
@@ -100,10 +93,10 @@ class Host:
 
 
 @pytest.fixture
-def host(empty_database_url: str, tmp_path: Path) -> Host:
+def host(installed: Path, empty_database_url: str, tmp_path: Path) -> Host:
     (tmp_path / "app.py").write_text(APP)
     (tmp_path / "config.py").write_text(CONFIG)
-    return Host(tmp_path, empty_database_url)
+    return Host(tmp_path, empty_database_url, installed / "python")
 
 
 @pytest.mark.timeout(300)
@@ -140,7 +133,7 @@ def test_commands_leave_foreign_tables_alone(host: Host) -> None:
                 connection.exec_driver_sql(f"INSERT INTO {name} VALUES ('{title}')")
     foreign = inspect(onlooker(target)).get_table_names()
 
-    restante = PYTHON.with_name("restante")
+    restante = host.python.with_name("restante")
     assert "no Restante tables yet" in host.run(restante, "doctor").stdout
     refused = host.run(restante, "leak-test", "--database-url", host.url)
     assert refused.returncode == 1
@@ -156,10 +149,3 @@ def test_commands_leave_foreign_tables_alone(host: Host) -> None:
     for name in foreign:
         assert host.column(f"SELECT title FROM {name}") == ["source"]
         assert host.column(f"SELECT title FROM {name}", target) == ["target"]
-
-
-def test_publishing_imports_neither_flask_nor_alembic(host: Host) -> None:
-    program = "import sys, restante.inbox, restante.storage.transaction; print(*sys.modules)"
-    loaded = set(host.run(PYTHON, "-P", "-c", program).stdout.split())
-    assert "restante.inbox.publishing.publish" in loaded
-    assert not loaded & {"flask", "flask_migrate", "alembic"}

@@ -1,0 +1,64 @@
+"""Rules for the whole repository: no local paths, no sleeping tests and no silent skips."""
+
+from __future__ import annotations
+
+import re
+
+from tests.architecture.sources import calls, files, name, tree
+
+TEXT = tuple(
+    path
+    for suffix in (
+        ".py",
+        ".md",
+        ".toml",
+        ".lock",
+        ".html",
+        ".css",
+        ".js",
+        ".sh",
+        ".yml",
+        ".json",
+        "",
+    )
+    for path in files(suffix)
+    if suffix or path.name in ("Makefile", "run", "LICENSE", ".gitignore")
+)
+
+
+def test_no_file_contains_a_local_path() -> None:
+    somewhere = re.compile(r"(?<![\w.:/-])/(?:home|root|Users|work|tmp)/[A-Za-z0-9_.-]+")
+    wrong = [
+        f"{name(path)}:{number} {match[0]}"
+        for path in TEXT
+        for number, line in enumerate(path.read_text(errors="replace").splitlines(), 1)
+        if (match := somewhere.search(line))
+    ]
+    assert not wrong
+
+
+def test_tests_do_not_sleep() -> None:
+    """Tests wait for a condition with `wait_until`. Only programs that simulate an agent may sleep."""
+    waiting = "tests/support/waiting.py"
+    wrong = [
+        f"{name(path)}:{line} {called}"
+        for path in files(".py", "tests")
+        if path.name.startswith(("test_", "conftest")) or path.parent.name == "support"
+        if name(path) != waiting
+        for called, line in calls(tree(path))
+        if called in ("time.sleep", "sleep", "gevent.sleep", "asyncio.sleep")
+    ]
+    assert not wrong
+
+
+def test_every_skip_gives_a_reason() -> None:
+    wrong = []
+    for path in files(".py", "tests"):
+        text = path.read_text()
+        wrong += [
+            f"{name(path)}:{line} {called}"
+            for called, line in calls(tree(path))
+            if called.endswith(("mark.skip", "mark.skipif", "mark.xfail"))
+            and "reason=" not in "".join(text.splitlines()[line - 1 : line + 4])
+        ]
+    assert not wrong

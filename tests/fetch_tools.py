@@ -1,0 +1,54 @@
+"""Download the programs that `make test-all` needs, so that no test spends its timeout on a download.
+
+Run it with `make test-tools`. Downloads go into the test cache (`RESTANTE_TEST_CACHE`, by default
+`~/.cache/restante-tests`). MariaDB and Chromium cannot run from a folder, so they are installed with
+apt if they are missing and this runs as root. Tests that need an unavailable program are skipped with
+the reason, except in CI, where that is an error.
+"""
+
+from __future__ import annotations
+
+import os
+import sys
+from collections.abc import Callable
+
+from tests.acceptance import github_bodies, verifiers
+from tests.chaos import clocks
+from tests.support import axe_core, chromium, debian, identity_providers, mariadb, mysql
+from tests.support.mcp_clients import launch
+from tests.support.unavailable import Unavailable
+
+TOOLS: dict[str, Callable[[], object]] = {
+    "MariaDB": mariadb.ensure,
+    "MySQL": mysql.ensure,
+    "Chromium": chromium.program,
+    "nginx": debian.nginx,
+    "HAProxy": debian.haproxy,
+    "Caddy": debian.caddy,
+    "promtool": debian.promtool,
+    "libfaketime": clocks.install_faketime,
+    "axe-core": axe_core.script,
+    "oidc-provider": identity_providers.install_npm_provider,
+    "oidc-provider-mock": identity_providers.install_mock_provider,
+    "webhook verifiers": verifiers.install_verifiers,
+    "GitHub webhook examples": github_bodies.bodies,
+    "Claude Code and Codex": launch.install_coding_agents,
+    "agent frameworks": launch.install_frameworks,
+}
+
+
+def main() -> None:
+    """Fetch every tool and report the ones that are unavailable."""
+    unavailable = []
+    for name, fetch in TOOLS.items():
+        try:
+            fetch()
+        except Unavailable as error:
+            unavailable.append(name)
+            sys.stderr.write(f"{name} is unavailable: {error}\n")
+    if unavailable and os.environ.get("CI"):
+        sys.exit(f"CI needs every test tool, but these are unavailable: {', '.join(unavailable)}.")
+
+
+if __name__ == "__main__":
+    main()
