@@ -189,7 +189,7 @@ def test_repeated_idempotency_key_header_returns_422(alice: Caller, bob: Caller)
             "events",
             body,
             headers={"Idempotency-Key": "a,b"},
-            environ_overrides={"gunicorn.socket": SimpleNamespace(lines=lines)},
+            environ_overrides={"gunicorn.socket": SimpleNamespace(raw_headers=lines)},
         )
         assert response.status_code == status, response.text
     assert alice.get("A/inbox/stats").json["head"] == 1

@@ -7,7 +7,6 @@ import re
 import signal
 import subprocess
 import sys
-import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -197,7 +196,6 @@ def test_upgrade_completes_after_sigterm(
     process = start("db", "upgrade")
     while len(inspect(engine).get_table_names()) < 4:
         assert process.poll() is None
-        time.sleep(0.002)
     process.send_signal(signal.SIGTERM)
     assert process.wait() != 0
     for command in (start("doctor"), start("serve", "--port", str(free_port()))):

@@ -197,7 +197,7 @@ def test_turn_after_lease_expiry_writes_nothing(mail: Mailbox) -> None:
     )
     player = Player(late.database, turn)
     scavenger.commit()
-    with pytest.raises(Exception, match="turn cannot be done"):
+    with pytest.raises(Exception, match="Part of the turn failed"):
         player.answer()
     assert since(mail).entries == []
     assert mail.state(event.id) is not State.COMPLETED

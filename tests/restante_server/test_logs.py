@@ -67,8 +67,7 @@ def raised(error: Exception, *, while_handling: Exception | None = None) -> logg
         (NotFound(), "restante.errors.NotFound: The resource was not found."),
         (
             RecipientRefused(recipients=["sent"]),
-            "restante.errors.RecipientRefused: A recipient is unknown, was removed "
-            "or has no access to the project.",
+            f"restante.errors.RecipientRefused: {RecipientRefused.__doc__}",
         ),
         (OSError("GET /a?ticket=planted failed"), "builtins.OSError: GET /a?[removed] failed"),
         (TypeError("unhashable type"), "builtins.TypeError: unhashable type"),
