@@ -10,7 +10,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from datetime import datetime
 from enum import StrEnum
-from typing import Any
+from typing import Any, Protocol
 
 from sqlalchemy import Select, delete, select, update
 from sqlalchemy.orm import Session
@@ -33,6 +33,21 @@ PREFIXES = {PrincipalKind.AGENT: Prefix.AGENT, PrincipalKind.SERVICE: Prefix.SER
 NAME_INDEX_HINT = "FORCE INDEX (uq_restante_principal_tenant_id_kind_name)"
 STATUS_INDEX_HINT = "FORCE INDEX (ix_restante_principal_tenant_id_kind_status_paused)"
 """The index hint for rare statuses. Without it, MySQL sorts all of a tenant's clients for each page."""
+
+
+class ClientRow(Protocol):
+    """A client, as `select_clients` returns it."""
+
+    principal_id: bytes
+    kind: str
+    name: str
+    status: str
+    created_at: datetime
+    paused: bool
+    capabilities: str | None
+    max_in_flight: int | None
+    max_pending: int | None
+    last_seen_at: datetime | None
 
 
 class ClientStatus(StrEnum):
@@ -195,7 +210,7 @@ def select_clients() -> Select[Any]:
     )
 
 
-def client_from_row(row: Any) -> Client:
+def client_from_row(row: ClientRow) -> Client:
     """Build a client from a row of `select_clients`."""
     return Client(
         id=row.principal_id,

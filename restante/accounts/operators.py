@@ -12,9 +12,9 @@ import string
 from collections.abc import Collection
 from dataclasses import dataclass, replace
 from enum import StrEnum
-from typing import Any
+from typing import Any, Protocol
 
-from sqlalchemy import Row, Select, delete, insert, select, update
+from sqlalchemy import Select, delete, insert, select, update
 from sqlalchemy.exc import IntegrityError
 from sqlalchemy.orm import Session
 
@@ -42,6 +42,18 @@ from restante.storage.transaction import RetryTransaction
 MAX_EMAIL_LENGTH = 254
 _EMAIL = re.compile(r"[^@\s]+@[^@\s]+")
 _ASCII_LOWERCASE = str.maketrans(string.ascii_uppercase, string.ascii_lowercase)
+
+
+class OperatorRow(Protocol):
+    """An operator, as `select_operators` returns it."""
+
+    operator_id: bytes
+    tenant_id: bytes | None
+    tenant_name: str | None
+    email: str
+    role: str
+    status: str
+    oidc_hash: bytes | None
 
 
 class OperatorStatus(StrEnum):
@@ -257,7 +269,7 @@ def select_operators(*extra_columns: Any) -> Select[Any]:
     ).select_from(operator.outerjoin(tenant, tenant.c.tenant_id == operator.c.tenant_id))
 
 
-def operator_from_row(row: Row[Any]) -> Operator:
+def operator_from_row(row: OperatorRow) -> Operator:
     """Build an operator from a row of `select_operators`."""
     return Operator(
         id=row.operator_id,

@@ -10,7 +10,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from enum import StrEnum
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, Protocol
 
 from sqlalchemy import Select, bindparam, insert, select, update
 from sqlalchemy.exc import IntegrityError
@@ -38,6 +38,17 @@ class TenantProjectRow(NamedTuple):
     project_id: bytes
     slug: str
     on_quarantine: str
+
+
+class ProjectSettingsRow(Protocol):
+    """A stored project, with its settings."""
+
+    project_id: bytes
+    slug: str
+    on_quarantine: str
+    unread_after_seconds: int | None
+    unread_escalate_to: bytes | None
+    created_at: datetime
 
 
 def create_project(
@@ -315,7 +326,7 @@ def _find_settings(
     return _settings_from_row(row)
 
 
-def _settings_from_row(row: Any) -> ProjectSettings:
+def _settings_from_row(row: ProjectSettingsRow) -> ProjectSettings:
     agent_id = row.unread_escalate_to
     return ProjectSettings(
         row.project_id,

@@ -12,7 +12,7 @@ from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass
 from datetime import datetime
 from fnmatch import fnmatchcase
-from typing import Any
+from typing import Any, Protocol
 
 from sqlalchemy import delete, func, insert, select
 from sqlalchemy.exc import IntegrityError
@@ -33,6 +33,16 @@ from restante.storage.tables.accounts import scope_template
 MAX_TEMPLATES = 100
 MAX_RULES = 50
 _PATTERN = re.compile(r"[A-Za-z0-9_*-]{1,64}")
+
+
+class ScopeTemplateRow(Protocol):
+    """A stored scope template. `rules` is JSON."""
+
+    template_id: bytes
+    name: str
+    rules: str
+    created_by: str
+    created_at: datetime
 
 
 @dataclass(frozen=True, slots=True, order=True)
@@ -217,7 +227,7 @@ def _find_template(session: Session, admin: Administrator, public_id: str) -> Sc
     return _template_from_row(row)
 
 
-def _template_from_row(row: Any) -> ScopeTemplate:
+def _template_from_row(row: ScopeTemplateRow) -> ScopeTemplate:
     rules = [
         TemplateRule(pattern, tuple(verb for verb in ScopeAction if verb.value in verbs))
         for pattern, verbs in json.loads(row.rules)

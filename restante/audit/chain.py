@@ -14,7 +14,7 @@ from collections.abc import Mapping, Sequence
 from datetime import datetime
 from typing import Any
 
-from sqlalchemy import bindparam, insert, select, update
+from sqlalchemy import RowMapping, bindparam, insert, select, update
 from sqlalchemy.exc import IntegrityError
 from sqlalchemy.orm import Session
 
@@ -45,7 +45,7 @@ def record(session: Session, *entries: AuditEntry) -> None:
     before_commit_last(session, _write_pending)
 
 
-def entry_hash(row: Mapping[str, Any]) -> bytes:
+def entry_hash(row: Mapping[str, Any] | RowMapping) -> bytes:
     """Return the SHA-256 of the canonical JSON of an entry's columns, including `previous_hash`."""
     fields = {name: _to_json_value(row[name]) for name in _HASHED_COLUMNS}
     canonical = json.dumps(fields, sort_keys=True, separators=(",", ":"), ensure_ascii=False)

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import datetime
-from typing import Any
+from typing import Any, Protocol
 
 from sqlalchemy import select
 from sqlalchemy.orm import Session
@@ -20,6 +20,21 @@ from restante.errors import NotFound
 from restante.storage import pagination
 from restante.storage.ids import Prefix, decode_id, encode_id
 from restante.storage.tables.audit import audit_entry
+
+
+class AuditEntryRow(Protocol):
+    """A stored audit entry, without its position in the chain."""
+
+    entry_id: bytes
+    at: datetime
+    actor_kind: str
+    actor_id: str | None
+    action: str
+    target: str | None
+    outcome: str
+    reason: str | None
+    address: str | None
+    request_id: str | None
 
 
 @dataclass(frozen=True, slots=True)
@@ -167,7 +182,7 @@ def _first_number_since(session: Session, chain_id: bytes, at: datetime) -> int 
     return number
 
 
-def _entry_from_row(row: Any) -> StoredEntry:
+def _entry_from_row(row: AuditEntryRow) -> StoredEntry:
     return StoredEntry(
         entry_id=encode_id(Prefix.AUDIT, row.entry_id),
         at=row.at,

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass, replace
 from typing import Any
 
-from sqlalchemy import Column, ColumnElement, Exists, func, literal, or_, select
+from sqlalchemy import Column, ColumnElement, Exists, RowMapping, func, literal, or_, select
 from sqlalchemy.orm import Session
 
 from restante.audit.chain import GENESIS_HASH, PLATFORM_CHAIN_ID, entry_hash
@@ -116,7 +116,7 @@ def verify_batch(
     return progress if len(rows) == batch else _check_chain_end(session, progress)
 
 
-def _check_entry(row: Any, progress: VerificationProgress) -> ChainBreak | None:
+def _check_entry(row: RowMapping, progress: VerificationProgress) -> ChainBreak | None:
     expected = progress.number + 1
     if row["number"] != expected:
         return ChainBreak(progress.chain_id, expected, "it is missing")

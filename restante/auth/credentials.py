@@ -11,7 +11,7 @@ import json
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
-from typing import Any
+from typing import Any, Protocol
 
 from sqlalchemy import Select, func, insert, or_, select, update
 from sqlalchemy.orm import Session
@@ -39,6 +39,18 @@ from restante.storage.tables.accounts import credential
 from restante.storage.tables.auth import refresh_family
 
 _MAX_KID_LENGTH = 128
+
+
+class CredentialRow(Protocol):
+    """A stored credential, without its secret."""
+
+    credential_id: bytes
+    kind: str
+    created_at: datetime
+    public_jwk: str | None
+    host: str | None
+    expires_at: datetime | None
+    description: str | None
 
 
 def add_client_key(session: Session, principal_id: bytes, jwk: Mapping[str, Any]) -> bytes:
@@ -315,7 +327,7 @@ def _select_live(session: Session, client: Client) -> Select[Any]:
     ).order_by(credential.c.credential_id)
 
 
-def _build_credential(row: Any, secret: str | None = None) -> Credential:
+def _build_credential(row: CredentialRow, secret: str | None = None) -> Credential:
     return Credential(
         id=row.credential_id,
         kind=row.kind,

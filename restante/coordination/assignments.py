@@ -12,7 +12,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 from enum import StrEnum
-from typing import Any
+from typing import Any, Protocol
 
 from sqlalchemy import delete, insert, or_, select, update
 from sqlalchemy.orm import Session
@@ -38,6 +38,33 @@ from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id, new_id
 from restante.storage.tables.coordination import assignment, assignment_event, assignment_routing
 from restante.storage.transaction import RetryTransaction
+
+
+class AssignmentRow(Protocol):
+    """A stored assignment."""
+
+    assignment_id: bytes
+    tenant_id: bytes
+    project_id: bytes
+    state: str
+    policy: str
+    capability: str | None
+    candidates: str | None
+    sticky_hash: bytes | None
+    max_candidates: int
+    unread_ms: int | None
+    created_by: str
+    envelope: bytes
+    payload: bytes
+    agent_id: bytes | None
+    event_id: bytes | None
+    failed: int
+    result: bytes | None
+    reason: str | None
+    created_at: datetime
+    deadline_at: datetime | None
+    ended_at: datetime | None
+    due_at: datetime | None
 
 
 class AssignmentState(StrEnum):
@@ -137,7 +164,9 @@ def assign(session: Session, producer: Principal, work: AssignmentRequest) -> by
     return assignment_id
 
 
-def find_assignment(session: Session, caller: Principal, assignment_id: bytes | None) -> Any:
+def find_assignment(
+    session: Session, caller: Principal, assignment_id: bytes | None
+) -> AssignmentRow:
     """Return the row if the caller may read or cancel it. Raises NotFound otherwise."""
     row = (
         session.connection()
@@ -156,7 +185,7 @@ def find_assignment(session: Session, caller: Principal, assignment_id: bytes | 
     return row
 
 
-def may_read(caller: Principal, row: Any) -> bool:
+def may_read(caller: Principal, row: AssignmentRow) -> bool:
     """Return whether the caller created or holds the assignment, or has `tenant:events:read`."""
     if caller.has(TenantScope.EVENTS_READ):
         return True
@@ -188,13 +217,13 @@ def cancel(session: Session, caller: Principal, assignment_id: bytes | None, rea
     return cancel_unchecked(session, row, by=caller.public_id, reason=reason)
 
 
-def cancel_unchecked(session: Session, row: Any, *, by: str, reason: str) -> bool:
+def cancel_unchecked(session: Session, row: AssignmentRow, *, by: str, reason: str) -> bool:
     """Cancel an assignment without checking permissions. See `cancel` for the result."""
     if row.state not in (AssignmentState.ASSIGNED, AssignmentState.UNROUTABLE):
         raise EventFinal(event_status=row.state)
     has_ended = True
     if row.state == AssignmentState.ASSIGNED:
-        outcome = withdraw(session, row.event_id, actor=by, reason=reason)
+        outcome = withdraw(session, row.event_id, actor=by, reason=reason)  # type: ignore[arg-type]  # set while assigned
         has_ended = outcome != CANCEL_REQUESTED
     elif row.event_id is not None:
         # Its last event is in quarantine, or was redriven from there.
@@ -265,12 +294,12 @@ def _build_publication(
     )
 
 
-def _may_cancel(caller: Principal, row: Any) -> bool:
+def _may_cancel(caller: Principal, row: AssignmentRow) -> bool:
     publishes = {project.id for project in caller.allowed_projects(ScopeAction.PUBLISH)}
     return row.created_by == caller.public_id and row.project_id in publishes
 
 
-def _parties(row: Any) -> set[str]:
+def _parties(row: AssignmentRow) -> set[str]:
     agent = set() if row.agent_id is None else {encode_id(Prefix.AGENT, row.agent_id)}
     return {row.created_by, *agent}
 

@@ -13,7 +13,7 @@ from collections import Counter
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, replace
 from datetime import datetime
-from typing import Any
+from typing import Any, Protocol
 
 import orjson
 from sqlalchemy import bindparam, func, insert, literal, select, update
@@ -41,6 +41,14 @@ from restante.quarantine.amend import apply_merge_patch
 from restante.storage.clock import database_now
 from restante.storage.tables.coordination import agent_memory, memory_entry
 from restante.storage.transaction import RetryTransaction
+
+
+class MemoryEntryRow(Protocol):
+    """The stored version and value of a memory key, which may be deleted."""
+
+    revision: int
+    value: bytes | None
+    deleted_at: datetime | None
 
 
 @dataclass(frozen=True, slots=True)
@@ -184,7 +192,7 @@ def save_entries(
     session: Session,
     agent_id: bytes,
     written: Sequence[tuple[EntryId, StoredEntry]],
-    rows: Mapping[EntryId, Any],
+    rows: Mapping[EntryId, MemoryEntryRow],
     *,
     writer: str,
 ) -> None:
@@ -371,7 +379,9 @@ def write_many(
     return outcomes
 
 
-def _compute_value(write: KeyWrite, row: Any | None, free_space: Counter[bytes]) -> bytes | None:
+def _compute_value(
+    write: KeyWrite, row: MemoryEntryRow | None, free_space: Counter[bytes]
+) -> bytes | None:
     """Return the key's new value, or None for a deletion. Raise if the write is not allowed."""
     exists = _is_live(row)
     version = row.revision if row is not None and exists else None
@@ -404,7 +414,7 @@ def _compute_value(write: KeyWrite, row: Any | None, free_space: Counter[bytes])
     return value
 
 
-def _is_live(row: Any | None) -> bool:
+def _is_live(row: MemoryEntryRow | None) -> bool:
     return row is not None and row.deleted_at is None
 
 

@@ -11,7 +11,6 @@ from __future__ import annotations
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import Any
 
 from sqlalchemy import select
 from sqlalchemy.orm import Session
@@ -19,7 +18,7 @@ from sqlalchemy.orm import Session
 from restante.accounts.operators import Administrator
 from restante.audit.chain import record
 from restante.audit.entries import Action, AuditEntry
-from restante.coordination.assignments import AssignmentState
+from restante.coordination.assignments import AssignmentRow, AssignmentState
 from restante.coordination.rerouting import (
     choose_next_candidate,
     get_project_slug,
@@ -140,7 +139,7 @@ def reassign(
         ended_at=None,
     )
     if is_quarantined:
-        failures.mark_superseded(session, row.event_id, event_id)
+        failures.mark_superseded(session, row.event_id, event_id)  # type: ignore[arg-type]  # it has an event
     record(
         session,
         AuditEntry(
@@ -162,7 +161,7 @@ def _require_permissions(administrator: Administrator) -> None:
 
 def _find_open_assignment(
     session: Session, administrator: Administrator, assignment_id: bytes | None
-) -> Any:
+) -> AssignmentRow:
     """Return the tenant's assignment if it can still be reassigned."""
     query = select(assignment).where(
         assignment.c.tenant_id == administrator.tenant_id,
@@ -178,7 +177,7 @@ def _find_open_assignment(
     return row
 
 
-def _plan(session: Session, row: Any, agent_id: bytes | None) -> ReassignmentPlan:
+def _plan(session: Session, row: AssignmentRow, agent_id: bytes | None) -> ReassignmentPlan:
     event = _find_current_event(session, row)
     status = None
     if event is not None:
@@ -205,24 +204,26 @@ def _plan(session: Session, row: Any, agent_id: bytes | None) -> ReassignmentPla
     return ReassignmentPlan(candidates, chosen, reason, row.agent_id, status)
 
 
-def _withdraw_event(session: Session, row: Any, *, by: str, reason: str, force: bool) -> bool:
+def _withdraw_event(
+    session: Session, row: AssignmentRow, *, by: str, reason: str, force: bool
+) -> bool:
     """Cancel the current event. Return True if it is quarantined and so stays as it is."""
     event = _find_current_event(session, row)
     if event is None:
         return False
     lock_inboxes(session, [event.recipient_id])
     with suppress(redrive.NotQuarantined):
-        found = redrive.find_quarantined(session, row.tenant_id, row.event_id)
+        found = redrive.find_quarantined(session, row.tenant_id, row.event_id)  # type: ignore[arg-type]  # it has an event
         redrive.lock_quarantined(session, found)
         return True
     with suppress(EventFinal):
-        outcome = cancel.withdraw(session, row.event_id, actor=by, reason=reason)
+        outcome = cancel.withdraw(session, row.event_id, actor=by, reason=reason)  # type: ignore[arg-type]  # it has an event
         if outcome == cancel.CANCEL_REQUESTED and not force:
             raise _force_required_error()
     return False
 
 
-def _load_payload(session: Session, row: Any) -> bytes:
+def _load_payload(session: Session, row: AssignmentRow) -> bytes:
     """Return the assignment's payload, falling back to that of its last event."""
     payload: bytes = row.payload
     if not payload and (event := _find_current_event(session, row)) is not None:
@@ -234,7 +235,7 @@ def _load_payload(session: Session, row: Any) -> bytes:
     return payload
 
 
-def _find_current_event(session: Session, row: Any) -> rows.LocatedEvent | None:
+def _find_current_event(session: Session, row: AssignmentRow) -> rows.LocatedEvent | None:
     if row.event_id is None:
         return None
     with suppress(NotFound):

@@ -17,7 +17,12 @@ from sqlalchemy import select, update
 from sqlalchemy.orm import Session
 
 from restante.context import context
-from restante.coordination.assignments import AssignmentState, build_end_values, link_event
+from restante.coordination.assignments import (
+    AssignmentRow,
+    AssignmentState,
+    build_end_values,
+    link_event,
+)
 from restante.coordination.routing import (
     Candidate,
     RoutingPolicy,
@@ -123,7 +128,7 @@ def run_timer(session: Session, assignment_id: bytes) -> bool:
     return True
 
 
-def _handle_quarantined(session: Session, row: Any) -> None:
+def _handle_quarantined(session: Session, row: AssignmentRow) -> None:
     failed = row.failed + 1
     _update_assignment(session, row, failed=failed)
     if failed >= row.max_candidates:
@@ -133,10 +138,10 @@ def _handle_quarantined(session: Session, row: Any) -> None:
         return
     event_id = _reroute(session, row, "quarantined")
     if event_id is not None:
-        failures.mark_superseded(session, row.event_id, event_id)
+        failures.mark_superseded(session, row.event_id, event_id)  # type: ignore[arg-type]  # it had an event
 
 
-def _reroute(session: Session, row: Any, cause: str) -> bytes | None:
+def _reroute(session: Session, row: AssignmentRow, cause: str) -> bytes | None:
     """Send the work to the next candidate. Return the event id, or None if the assignment ends."""
     if row.deadline_at is not None and row.deadline_at <= database_now(session):
         _end_assignment(session, row, AssignmentState.EXPIRED, reason=cause)
@@ -150,7 +155,7 @@ def _reroute(session: Session, row: Any, cause: str) -> bytes | None:
 
 
 def choose_next_candidate(
-    session: Session, row: Any
+    session: Session, row: AssignmentRow
 ) -> tuple[list[Candidate], Candidate | None, str]:
     """Choose among the agents not yet tried. Return the candidates, the choice and the reason."""
     tried = (
@@ -188,7 +193,7 @@ def get_project_slug(session: Session, project_id: bytes) -> str:
 
 
 def send_to_candidate(
-    session: Session, row: Any, chosen: Candidate, content: bytes, **values: Any
+    session: Session, row: AssignmentRow, chosen: Candidate, content: bytes, **values: Any
 ) -> bytes:
     """Publish the work to a candidate as a new event, and return the event's id.
 
@@ -223,7 +228,7 @@ def send_to_candidate(
     return event_id
 
 
-def lock_assignment(session: Session, assignment_id: bytes | None) -> Any:
+def lock_assignment(session: Session, assignment_id: bytes | None) -> AssignmentRow | None:
     """Lock and return the assignment row, or None if it does not exist."""
     if assignment_id is None:
         return None
@@ -236,11 +241,13 @@ def lock_assignment(session: Session, assignment_id: bytes | None) -> Any:
     )
 
 
-def _end_assignment(session: Session, row: Any, state: AssignmentState, **values: Any) -> None:
+def _end_assignment(
+    session: Session, row: AssignmentRow, state: AssignmentState, **values: Any
+) -> None:
     _update_assignment(session, row, **build_end_values(session, state), **values)
 
 
-def _update_assignment(session: Session, row: Any, **values: Any) -> None:
+def _update_assignment(session: Session, row: AssignmentRow, **values: Any) -> None:
     session.connection().execute(
         update(assignment).where(assignment.c.assignment_id == row.assignment_id).values(values)
     )

@@ -10,8 +10,9 @@ from __future__ import annotations
 import json
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass
+from datetime import datetime
 from enum import StrEnum
-from typing import Any, assert_never
+from typing import Any, Protocol, assert_never
 
 from sqlalchemy import delete, func, insert, select
 from sqlalchemy.exc import IntegrityError
@@ -31,6 +32,16 @@ from restante.storage.transaction import RetryTransaction
 
 MAX_CANDIDATES = 50
 """The maximum number of candidates in a decision. Recently seen agents are preferred."""
+
+
+class CandidateAgentRow(Protocol):
+    """An agent that routing considers for an assignment."""
+
+    principal_id: bytes
+    status: str
+    capabilities: str | None
+    paused: bool
+    last_seen_at: datetime | None
 
 
 @dataclass(frozen=True, slots=True)
@@ -141,7 +152,7 @@ def _load_agents(
 
 
 def _rank_by_last_seen(
-    rows: dict[bytes, Any], capability: str | None, tried: Collection[bytes]
+    rows: dict[bytes, CandidateAgentRow], capability: str | None, tried: Collection[bytes]
 ) -> list[bytes]:
     fits = [r for r in rows.values() if _capable(r, capability) and r.status == "active"]
     fits.sort(key=lambda r: r.principal_id)
@@ -150,7 +161,9 @@ def _rank_by_last_seen(
     return [row.principal_id for row in fits]
 
 
-def _ineligibility_reason(row: Any, capability: str | None, *, full: bool) -> str | None:
+def _ineligibility_reason(
+    row: CandidateAgentRow, capability: str | None, *, full: bool
+) -> str | None:
     if row.status != "active":
         return "is disabled"
     if not _capable(row, capability):
@@ -162,7 +175,7 @@ def _ineligibility_reason(row: Any, capability: str | None, *, full: bool) -> st
     return None
 
 
-def _capable(row: Any, capability: str | None) -> bool:
+def _capable(row: CandidateAgentRow, capability: str | None) -> bool:
     return capability is None or capability in json.loads(row.capabilities or "[]")
 
 

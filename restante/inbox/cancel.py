@@ -8,7 +8,7 @@ claim ends with an ack. Events in a final state cannot be cancelled.
 from __future__ import annotations
 
 from datetime import datetime
-from typing import Any
+from typing import cast
 
 import orjson
 from sqlalchemy import select, update
@@ -146,7 +146,8 @@ def _cancel_in_inbox(
     """Lock the ordering key, then the event, then read the clock and cancel the event."""
     key_id = (event.recipient_id, event.project_id, event.row.key_hash)
     keys = ordering.lock_keys(session, [key_id]) if event.row.key_hash is not None else {}
-    row: Any = (
+    row = cast(
+        "rows.LockedEventRow | None",
         session.connection()
         .execute(
             select_by_pk(*transitions.TRANSITION_COLUMNS)
@@ -156,7 +157,7 @@ def _cancel_in_inbox(
             )
             .with_for_update()
         )
-        .first()
+        .first(),
     )
     if row is None:
         raise EventFinal(event_status=STATUS_BY_STATE[event.state])
@@ -167,7 +168,7 @@ def _cancel_in_inbox(
     generation = row.claim_generation
     if only_unclaimed and generation:
         return None
-    if state is State.CLAIMED and row.claim_expires_at > now:
+    if state is State.CLAIMED and row.claim_expires_at > now:  # type: ignore[operator]  # set while claimed
         session.connection().execute(
             update_by_pk()
             .where(

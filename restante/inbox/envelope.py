@@ -10,12 +10,40 @@ from __future__ import annotations
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 from functools import lru_cache
-from typing import Any
+from typing import Protocol
 
 import orjson
 
 from restante.lifecycle import DEFAULT_BACKOFF_BASE, DEFAULT_BACKOFF_MAX, STATUS_BY_STATE, State
 from restante.storage.ids import Prefix
+
+
+class EventFieldsRow(Protocol):
+    """The columns that the JSON of every event includes."""
+
+    @property
+    def event_id(self) -> bytes: ...
+    @property
+    def sequence_number(self) -> int | None: ...
+    @property
+    def attempts(self) -> int: ...
+    @property
+    def max_attempts(self) -> int: ...
+    @property
+    def ordering_sequence(self) -> int | None: ...
+    @property
+    def available_at(self) -> datetime: ...
+    @property
+    def expires_at(self) -> datetime | None: ...
+    @property
+    def redriven(self) -> bool: ...
+
+
+class SerializableEventRow(EventFieldsRow, Protocol):
+    """An event in any state. `not_before` is read only if the event is delayed."""
+
+    @property
+    def not_before(self) -> datetime | None: ...
 
 
 # The events in one response share most of their timestamps.
@@ -58,7 +86,7 @@ _DEFAULT_OPTIONS = EventOptions()
 
 
 def serialize_event(
-    row: Any,
+    row: SerializableEventRow,
     envelope: bytes,
     payload: bytes | None,
     *,

@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import datetime
-from typing import Any
+from typing import Any, Protocol
 
 import orjson
 from sqlalchemy import Select, bindparam, case, func, insert, select, update
@@ -42,6 +42,15 @@ from restante.storage.transaction import RetryTransaction
 EVENT_TYPE = "unread_escalation"
 SCAN_LIMIT = 500
 """The number of events examined in one transaction."""
+
+
+class UnreadEventRow(Protocol):
+    """An event that its recipient has not read in time."""
+
+    recipient_id: bytes
+    sequence_number: int
+    event_id: bytes
+    available_at: datetime
 
 
 @dataclass(frozen=True, slots=True)
@@ -155,7 +164,7 @@ def _lock_checkpoint(session: Session, policy: EscalationPolicy, recipient_id: b
 def _record_escalations(
     session: Session,
     policy: EscalationPolicy,
-    unread: Sequence[Any],
+    unread: Sequence[UnreadEventRow],
     target_id: bytes | None,
     ids: Sequence[bytes | None],
     now: datetime,
@@ -180,7 +189,7 @@ def _record_escalations(
 def _build_events(
     session: Session,
     policy: EscalationPolicy,
-    unread: Sequence[Any],
+    unread: Sequence[UnreadEventRow],
     target_id: bytes,
     ids: Sequence[bytes | None],
     now: datetime,
@@ -211,7 +220,7 @@ def _build_events(
     ]
 
 
-def _build_payload(row: Any, envelope: dict[str, Any], now: datetime) -> bytes:
+def _build_payload(row: UnreadEventRow, envelope: dict[str, Any], now: datetime) -> bytes:
     """Describe an unread event. Its own payload is left out, because only its recipient may see it."""
     return orjson.dumps(
         {

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import datetime
-from typing import Any
+from typing import Any, Protocol
 
 import orjson
 from sqlalchemy import bindparam, select
@@ -17,7 +17,7 @@ from sqlalchemy.orm import Session
 from restante.context import PAGE_BYTES, PAGE_EXAMINED
 from restante.errors import NotFound
 from restante.inbox import failures, rows, timers
-from restante.inbox.envelope import format_timestamp, serialize_event
+from restante.inbox.envelope import SerializableEventRow, format_timestamp, serialize_event
 from restante.inbox.read_marks import Mark
 from restante.inbox.summary import InboxSummary, check_cursor, load_summary
 from restante.lifecycle import FINAL_STATES, State, effective_state
@@ -28,6 +28,22 @@ from restante.storage.tables.inbox import agent_inbox, event_content, inbox
 from restante.storage.transaction import RetryTransaction
 
 SCAN_BATCH_SIZE = 500
+
+
+class ExpiringEventRow(Protocol):
+    """An event from any table. Columns that only some tables have are read with `getattr`."""
+
+    @property
+    def expires_at(self) -> datetime | None: ...
+
+
+class PageEventRow(SerializableEventRow, Protocol):
+    """An event on a page of an inbox, without its content."""
+
+    @property
+    def sequence_number(self) -> int: ...
+    @property
+    def state(self) -> int: ...
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -153,7 +169,7 @@ def serialize_event_detail(session: Session, event: rows.LocatedEvent, now: date
     )
 
 
-def expiry_reason(row: Any, state: State) -> str | None:
+def expiry_reason(row: ExpiringEventRow, state: State) -> str | None:
     """Return why an event expired, `retention` or `expires_at`, or None if it did not."""
     return (getattr(row, "reason", None) or "expires_at") if state is State.EXPIRED else None
 
@@ -191,7 +207,7 @@ class _RowWithDefaults:
 _DEFAULTS = {"attempts": 0, "redriven": False}
 
 
-def effective_row_state(row: Any, state: State, now: datetime) -> State:
+def effective_row_state(row: ExpiringEventRow, state: State, now: datetime) -> State:
     """Return the effective state of a row from any of the three event tables."""
     return effective_state(
         state,
@@ -204,7 +220,7 @@ def effective_row_state(row: Any, state: State, now: datetime) -> State:
 
 def _scan_page(
     session: Session, recipient_id: bytes, request: ReadRequest, after: int, now: datetime
-) -> tuple[list[Any], int, bool]:
+) -> tuple[list[PageEventRow], int, bool]:
     """Scan the inbox. Return the page's rows, the next cursor and whether there may be more."""
     projects = {p.id for p in request.projects}
     page_rows: list[Any] = []
@@ -237,7 +253,7 @@ def _scan_page(
 
 
 def _serialize_page(
-    session: Session, recipient_id: bytes, rows: Sequence[Any], now: datetime
+    session: Session, recipient_id: bytes, rows: Sequence[PageEventRow], now: datetime
 ) -> list[bytes]:
     if not rows:
         return []

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections import Counter
 from datetime import datetime
-from typing import Any
+from typing import Any, Protocol
 
 import orjson
 from sqlalchemy import select
@@ -30,6 +30,26 @@ SERVER_PRODUCER = {"kind": "server", "id": "restante", "name": "restante", "sign
 """The `producer` field of the events that the server creates."""
 
 _FOLLOW_UPS: TransactionLocal[list[NewEvent]] = TransactionLocal()
+
+
+class ReportedEventRow(Protocol):
+    """The event that a delivery report is about."""
+
+    @property
+    def event_id(self) -> bytes: ...
+    @property
+    def recipient_id(self) -> bytes: ...
+    @property
+    def project_id(self) -> bytes: ...
+
+
+class ReportContentRow(Protocol):
+    """The envelope and options that decide whether a report is sent, and where."""
+
+    @property
+    def envelope(self) -> bytes: ...
+    @property
+    def options(self) -> bytes | None: ...
 
 
 def append_before_commit(session: Session, event: NewEvent) -> None:
@@ -71,8 +91,8 @@ def send_report(
 
 def send_report_with_content(
     session: Session,
-    row: EndingEvent,
-    content: Any,
+    row: ReportedEventRow,
+    content: ReportContentRow,
     state: State,
     now: datetime,
     *,

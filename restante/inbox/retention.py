@@ -25,7 +25,7 @@ from restante.inbox.page_size import (
 )
 from restante.inbox.publishing.append import lock_inboxes
 from restante.inbox.read_marks import read_times
-from restante.inbox.rows import select_by_pk
+from restante.inbox.rows import StoredEventRow, select_by_pk
 from restante.inbox.transitions import emit_finished
 from restante.lifecycle import FINAL_STATES, PENDING_STATES, State
 from restante.storage.clock import database_now
@@ -298,7 +298,7 @@ def _move_to_archive(
 
 
 def _build_archive_row(
-    row: Any, number: int | None, now: datetime, *, expired_by_retention: bool = False
+    row: StoredEventRow, number: int | None, now: datetime, *, expired_by_retention: bool = False
 ) -> dict[str, Any]:
     return {
         "event_id": row.event_id,

@@ -130,6 +130,29 @@ class SettleRow(NamedTuple):
 LockedEvent = LockedEventRow | SettleRow
 
 
+class StoredEventRow(Protocol):
+    """The columns that the inbox, scheduled and archived tables all have."""
+
+    event_id: bytes
+    recipient_id: bytes
+    project_id: bytes
+    state: int
+    max_attempts: int
+    available_at: datetime
+    expires_at: datetime | None
+    finished_at: datetime | None
+    envelope: bytes
+    payload: bytes | None
+
+
+class ProjectEnvelopeRow(Protocol):
+    """The envelope of an event, with its project."""
+
+    event_id: bytes
+    project_id: bytes
+    envelope: bytes
+
+
 def select_by_pk(*columns: Any) -> Select[Any]:
     """Select from `agent_inbox` by primary key: recipient id and sequence number."""
     return select(*columns).with_hint(agent_inbox, _BY_PK, "mysql")
@@ -258,7 +281,7 @@ def find_tenant_event(
     return event
 
 
-def iter_envelopes(session: Session, event_ids: Sequence[bytes]) -> Iterator[Any]:
+def iter_envelopes(session: Session, event_ids: Sequence[bytes]) -> Iterator[ProjectEnvelopeRow]:
     """Yield a row with `event_id`, `project_id` and `envelope` for each of these events that exists."""
     for query in _ENVELOPES:
         yield from session.connection().execute(
@@ -266,7 +289,7 @@ def iter_envelopes(session: Session, event_ids: Sequence[bytes]) -> Iterator[Any
         )
 
 
-def _to_located_event(table: str, row: Any, sequence_number: int | None) -> LocatedEvent:
+def _to_located_event(table: str, row: StoredEventRow, sequence_number: int | None) -> LocatedEvent:
     return LocatedEvent(
         row.event_id,
         row.recipient_id,

@@ -10,7 +10,7 @@ from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
-from typing import Any
+from typing import Any, Protocol
 
 import orjson
 from sqlalchemy import Select, String, bindparam, cast, func, literal, select
@@ -30,6 +30,16 @@ SCAN_LIMIT = 1_000
 """The number of recent events to scan when causes cannot be counted from the index."""
 _ALL_TIME = (datetime(1970, 1, 1), datetime(9999, 1, 1))
 _SIGNATURE_INDEX = "FORCE INDEX (ix_restante_event_failure_by_signature)"
+
+
+class SignatureSummaryRow(Protocol):
+    """The count and time range of quarantined events with one failure signature."""
+
+    failure_signature: str
+    events: int
+    first_at: datetime
+    last_at: datetime
+    sample_id: bytes
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -126,7 +136,7 @@ def select_latest_failures(
 
 def _count_by_signature(
     session: Session, administrator: Administrator, filters: FailureFilter, cap: int
-) -> Sequence[Any] | None:
+) -> Sequence[SignatureSummaryRow] | None:
     """Return a row per signature, or None if the filter splits causes or there are too many."""
     if filters.splits_causes:
         return None
@@ -138,7 +148,7 @@ def _count_by_signature(
         return connection.execute(
             _SIGNATURE_SUMMARY, {**tenant, **span, "signature": signature}
         ).all()
-    rows: list[Any] = []
+    rows: list[SignatureSummaryRow] = []
     signature = connection.execute(_NEXT_SIGNATURE, {**tenant, "signature": ""}).scalar()
     while signature is not None and len(rows) < MAX_GROUPS:
         row = connection.execute(

@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from datetime import datetime
 from enum import StrEnum
-from typing import Any
+from typing import Any, Protocol
 
 from sqlalchemy import delete, func, insert, select, update
 from sqlalchemy.orm import Session
@@ -34,6 +34,13 @@ from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id, new_id
 from restante.storage.tables.audit import audit_entry
 from restante.storage.tables.quarantine import triage_item, triage_job
+
+
+class TriageJobRow(Protocol):
+    """A stored triage job. `job_from_row` copies its other columns by name."""
+
+    action: str
+    state: str
 
 
 class TriageAction(StrEnum):
@@ -306,7 +313,7 @@ def _find_job_row(session: Session, tenant_id: bytes, job_id: bytes | None) -> A
     return row
 
 
-def job_from_row(row: Any) -> TriageJob:
+def job_from_row(row: TriageJobRow) -> TriageJob:
     """Convert a `triage_job` row to a TriageJob."""
     values = {
         name: getattr(row, name) for name in TriageJob.__dataclass_fields__ if name in _JOB_COLUMNS

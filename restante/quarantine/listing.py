@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 from datetime import datetime
-from typing import Any
+from typing import Any, Protocol
 
 import orjson
 from sqlalchemy import and_, func, literal, or_, select
@@ -28,6 +28,14 @@ COUNT_CAP = 10_000
 """Counts are exact up to this number."""
 CAUSE_COUNT_CACHE: TransactionLocal[dict[str, int]] = TransactionLocal()
 """Counts by failure signature, cached for the rest of the transaction."""
+
+
+class QuarantinePositionRow(Protocol):
+    """The columns by which quarantined events are sorted."""
+
+    quarantined_at: datetime
+    failure_signature: str
+    event_id: bytes
 
 
 def count_quarantined(
@@ -143,7 +151,9 @@ def _is_quarantined(tenant_id: bytes) -> Any:
     return and_(event_failure.c.tenant_id == tenant_id, event_failure.c.quarantined_at.is_not(None))
 
 
-def _encode_token(session: Session, token_scope: tuple[str, ...], row: Any) -> str:
+def _encode_token(
+    session: Session, token_scope: tuple[str, ...], row: QuarantinePositionRow
+) -> str:
     at, signature, event_id = (getattr(row, name) for name in _SORT_COLUMNS)
     return pagination.encode(session, token_scope, [at.isoformat(), signature, event_id.hex()])
 

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from datetime import datetime
-from typing import Any
+from typing import Any, Protocol
 
-from sqlalchemy import Row, bindparam, func, select
+from sqlalchemy import bindparam, func, select
 from sqlalchemy.orm import Session
 
 from restante.errors import RestanteError
@@ -27,6 +27,13 @@ from restante.storage.clock import database_now
 from restante.storage.mysql.statements import CompiledStatement
 from restante.storage.tables.accounts import principal
 from restante.storage.tables.inbox import agent_inbox, blocked_event
+
+
+class OrderedEventRow(Protocol):
+    """The position of an event in its inbox and in its ordering key."""
+
+    sequence_number: int
+    ordering_sequence: int
 
 
 class NotQuarantined(RestanteError):
@@ -163,9 +170,7 @@ def check_safe_to_rerun(
         raise LaterSettled
 
 
-def count_later_settled(
-    session: Session, row: Row[*tuple[Any, ...]], key: ordering.OrderingKey
-) -> int:
+def count_later_settled(session: Session, row: OrderedEventRow, key: ordering.OrderingKey) -> int:
     """Count the later events of the same ordering key that are in a final state."""
     connection = session.connection()
     quarantined = connection.execute(

@@ -11,7 +11,7 @@ from collections import defaultdict
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
-from typing import Any
+from typing import Any, Protocol
 
 from sqlalchemy import ColumnElement, Select, false, select
 from sqlalchemy.orm import Session
@@ -34,6 +34,21 @@ _SUPERSEDED = (
 _IS_REMOVED = "is of an agent that is removed, so nobody would claim it: discard it"
 _IS_ASSIGNED = "belongs to an assignment: redrive it or reassign the assignment"
 _OrderingKeyId = tuple[bytes, bytes, bytes]
+
+
+class SelectedEventRow(Protocol):
+    """A quarantined event, with its inbox's head and its agent's status."""
+
+    event_id: bytes
+    recipient_id: bytes
+    project_id: bytes
+    sequence_number: int
+    key_hash: bytes | None
+    ordering_sequence: int | None
+    claim_only: bool
+    superseded_by: bytes | None
+    head: int
+    agent_status: str
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -150,7 +165,7 @@ def select_by_ids(
             is true.
     """
     unique_ids = sorted({event_id for event_id in ids if event_id is not None})
-    rows: list[Any] = []
+    rows: list[SelectedEventRow] = []
     for start in range(0, len(unique_ids), CHUNK_SIZE):
         in_chunk = event_failure.c.event_id.in_(unique_ids[start : start + CHUNK_SIZE])
         rows += session.connection().execute(_select_quarantined(tenant_id).where(in_chunk))
@@ -195,11 +210,11 @@ def _select_quarantined(tenant_id: bytes) -> Select[Any]:
 
 
 def _build_selection(
-    session: Session, rows: Sequence[Any], *, to_run: bool, capped: bool = False
+    session: Session, rows: Sequence[SelectedEventRow], *, to_run: bool, capped: bool = False
 ) -> TriageSelection:
     removed = frozenset(r.event_id for r in rows if to_run and r.agent_status == "removed")
     forgotten = {r.event_id for r in rows if r.head - r.sequence_number > DEDUP_HORIZON}
-    by_key: defaultdict[_OrderingKeyId, list[Any]] = defaultdict(list)
+    by_key: defaultdict[_OrderingKeyId, list[SelectedEventRow]] = defaultdict(list)
     for row in rows:
         if row.key_hash is not None:
             by_key[row.recipient_id, row.project_id, row.key_hash].append(row)

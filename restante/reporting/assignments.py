@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import datetime
-from typing import Any
+from typing import Any, Protocol
 
 from sqlalchemy import ColumnElement, func, literal, select
 from sqlalchemy.orm import Session
@@ -36,6 +36,16 @@ STATE_ORDER = (
     AssignmentState.EXPIRED,
 )
 """The list order: assignments that need an operator, then running ones, then ended ones."""
+
+
+class AssignmentSummaryRow(Protocol):
+    """A listed assignment. The columns in `_COPIED_COLUMNS` are read by name."""
+
+    assignment_id: bytes
+    project_id: bytes
+    state: str
+    agent_id: bytes | None
+    event_id: bytes | None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -103,7 +113,7 @@ def list_assignments(
             states[states.index(AssignmentState(position[0])) :],
             bytes.fromhex(position[1]),
         )
-    rows: list[Any] = []
+    rows: list[AssignmentSummaryRow] = []
     for current_state in states:
         query = select(*_SUMMARY_COLUMNS).where(
             assignment.c.tenant_id == administrator.tenant_id, assignment.c.state == current_state
@@ -216,13 +226,13 @@ def _slugs(session: Session, tenant_id: bytes) -> dict[bytes, str]:
     return {project.id: slug for slug, project in load_projects(session, tenant_id).items()}
 
 
-def _build_summary(row: Any, slugs: dict[bytes, str]) -> AssignmentSummary:
+def _build_summary(row: AssignmentSummaryRow, slugs: dict[bytes, str]) -> AssignmentSummary:
     return AssignmentSummary(
         assignment_id=encode_id(Prefix.ASSIGNMENT, row.assignment_id),
         project=slugs[row.project_id],
         state=AssignmentState(row.state),
-        agent_id=row.agent_id and encode_id(Prefix.AGENT, row.agent_id),
-        event_id=row.event_id and encode_id(Prefix.EVENT, row.event_id),
+        agent_id=row.agent_id and encode_id(Prefix.AGENT, row.agent_id),  # type: ignore[arg-type]  # ids are never empty
+        event_id=row.event_id and encode_id(Prefix.EVENT, row.event_id),  # type: ignore[arg-type]  # ids are never empty
         **{name: getattr(row, name) for name in _COPIED_COLUMNS},
     )
 

@@ -12,7 +12,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 from datetime import datetime
 from itertools import islice
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, Protocol
 
 import orjson
 from sqlalchemy import and_, bindparam, or_, select
@@ -54,6 +54,21 @@ class ListedEventRow(NamedTuple):
     available_at: datetime
     expires_at: datetime | None
     due_at: datetime | None
+    envelope: bytes
+
+
+class InboxEventRow(Protocol):
+    """A listed event. The lease columns are read only if the event is claimed."""
+
+    event_id: bytes
+    state: int
+    rank: int
+    max_attempts: int
+    consumer: str | None
+    claimed_at: datetime | None
+    claim_expires_at: datetime | None
+    available_at: datetime
+    expires_at: datetime | None
     envelope: bytes
 
 
@@ -365,7 +380,7 @@ def _load_scheduled(
     return session.connection().execute(query).all()
 
 
-def _build_inbox_event(row: Any, now: datetime) -> InboxEvent:
+def _build_inbox_event(row: InboxEventRow, now: datetime) -> InboxEvent:
     envelope = orjson.loads(row.envelope)
     status = STATUS_BY_STATE[effective_row_state(row, State(row.state), now)]
     is_claimed = status is Status.CLAIMED

@@ -11,7 +11,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime
 from enum import StrEnum
-from typing import Any
+from typing import Any, Protocol
 
 from sqlalchemy import (
     ColumnElement,
@@ -36,6 +36,7 @@ from restante.accounts.clients import (
     NAME_INDEX_HINT,
     STATUS_INDEX_HINT,
     Client,
+    ClientRow,
     ClientStatus,
     client_from_row,
     read_client,
@@ -59,6 +60,12 @@ from restante.storage.tables.stats import inbox_depth
 INBOX_COUNT_CAP = 10_000
 LIVE_COUNT_CAP = 100
 """Counts up to this number are exact. Larger ones come from the last sample, if there is one."""
+
+
+class ListedInboxRow(ClientRow, Protocol):
+    """An agent in the list of inboxes. `place` is the value that the list is sorted by."""
+
+    place: datetime | int | None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -388,7 +395,7 @@ def list_inboxes(
         category=category,
         name_prefix=name_prefix,
     )
-    rows: list[Any] = []
+    rows: list[ListedInboxRow] = []
     column = _SORT_COLUMNS.get(sort_by)
     if column is not None and (position is None or position[0] is not None):
         descending = (sort_by is not InboxSort.OLDEST) is not reverse
@@ -415,7 +422,7 @@ def _load_with_value(
     limit: int,
     *,
     descending: bool,
-) -> Sequence[Any]:
+) -> Sequence[ListedInboxRow]:
     """Return the next agents that have a value in the sort column. Ties are sorted by id."""
     query, id_ = inbox_filter.select_by_index(column), column.table.c.recipient_id
     query = query.add_columns(column.label("place")).where(_has_value(column))
@@ -438,7 +445,7 @@ def _load_without_value(
     limit: int,
     *,
     descending: bool,
-) -> Sequence[Any]:
+) -> Sequence[ListedInboxRow]:
     """Return the next agents that have no value in the sort column, by name."""
     name = principal.c.name
     query = inbox_filter.select_agents().add_columns(null().label("place"))
@@ -464,7 +471,7 @@ def _all_have_value(category: InboxCategory | None, sort_by: InboxSort) -> bool:
     )
 
 
-def _token_position(row: Any) -> list[Any]:
+def _token_position(row: ListedInboxRow) -> list[Any]:
     """Return a row's position for a page token: its sort value and id, or None and its name."""
     if row.place is None:
         return [None, row.name]

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import datetime
-from typing import Any
+from typing import Any, Protocol
 
 from sqlalchemy import func, select
 from sqlalchemy.orm import Session
@@ -22,6 +22,17 @@ from restante.permissions.roles import Permission
 from restante.storage import pagination
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.tables.coordination import room, room_member, room_post
+
+
+class RoomRow(Protocol):
+    """A stored room."""
+
+    room_id: bytes
+    project_id: bytes
+    name: str
+    created_by: str
+    created_at: datetime
+    last_number: int
 
 
 @dataclass(frozen=True, slots=True)
@@ -149,7 +160,9 @@ def _limit_to_page(query: Any, target_room: Room, before: int | None, limit: int
     return query.order_by(room_post.c.number.desc()).limit(limit)
 
 
-def _build_overviews(session: Session, tenant_id: bytes, rows: Sequence[Any]) -> list[RoomOverview]:
+def _build_overviews(
+    session: Session, tenant_id: bytes, rows: Sequence[RoomRow]
+) -> list[RoomOverview]:
     if not rows:
         return []
     ids = [row.room_id for row in rows]

@@ -11,7 +11,7 @@ from bisect import bisect_left
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
-from typing import Any
+from typing import Any, Protocol
 
 from sqlalchemy import Table, select
 from sqlalchemy.dialects import mysql, sqlite
@@ -30,6 +30,19 @@ LATENCY_BUCKETS_MS: tuple[int, ...] = (
 _COUNTED_METRICS = frozenset(
     {EngineMetric.LEASE_EXPIRED, EngineMetric.QUARANTINED, EngineMetric.DELIVERED_MS}
 )
+
+
+class HistorySlotRow(Protocol):
+    """A slot of history. The other depth columns are read only if `pending` is set."""
+
+    slot_at: datetime
+    pending: int | None
+    oldest_pending_seconds: float
+    claimed: int
+    quarantined: int
+    arrived: int
+    lease_expirations: int
+    newly_quarantined: int
 
 
 @dataclass(slots=True)
@@ -171,7 +184,7 @@ def slot_start(at: datetime, span_seconds: int) -> datetime:
     return at - (at - _EPOCH) % span
 
 
-def _slot_from_row(row: Any) -> HistorySlot:
+def _slot_from_row(row: HistorySlotRow) -> HistorySlot:
     snapshot = None
     if row.pending is not None:
         snapshot = DepthSnapshot(

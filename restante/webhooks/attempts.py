@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 from datetime import datetime, timedelta
-from typing import Any
+from typing import Any, Protocol
 
 from sqlalchemy import insert, select, update
 from sqlalchemy.orm import Session
@@ -46,6 +46,27 @@ from restante.webhooks.scheduler import IDLE_DELAY, CallbackLease
 
 RELEASE_DELAY = timedelta(seconds=1)
 """The delay of a release. Repeated releases without a delay would quarantine a harmless event."""
+
+
+class CallbackHealthRow(Protocol):
+    """The failure count, circuit and lease of a locked callback."""
+
+    circuit: str
+    failures: int
+    failing_since: datetime | None
+    lease_generation: int
+
+
+class DeliveryAttemptRow(Protocol):
+    """A stored delivery attempt."""
+
+    at: datetime
+    event_id: bytes | None
+    outcome: str
+    status: int | None
+    duration_ms: int
+    attempt: int
+    next_at: datetime | None
 
 
 def record_attempt(
@@ -161,7 +182,11 @@ def _build_release(delivery: Delivery) -> Settlement | None:
 
 
 def _apply_result_to_callback(
-    session: Session, row: Any, lease: CallbackLease, result: DeliveryResult, now: datetime
+    session: Session,
+    row: CallbackHealthRow,
+    lease: CallbackLease,
+    result: DeliveryResult,
+    now: datetime,
 ) -> dict[str, Any]:
     """Return the callback's new column values. They include `due_at` if the lease ends."""
     duration = {"last_duration_ms": round(result.seconds * 1000)}
@@ -269,7 +294,7 @@ def _load_page(
     return list(map(_attempt_from_row, page)), next_token
 
 
-def _attempt_from_row(row: Any) -> DeliveryAttempt:
+def _attempt_from_row(row: DeliveryAttemptRow) -> DeliveryAttempt:
     outcome = DeliveryOutcome(row.outcome)
     return DeliveryAttempt(
         at=row.at,

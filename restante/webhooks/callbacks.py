@@ -10,7 +10,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime
 from enum import StrEnum
-from typing import Any
+from typing import Any, Protocol
 
 from sqlalchemy import Select, and_, func, literal, select, true
 from sqlalchemy.orm import Session
@@ -24,6 +24,39 @@ from restante.storage.ids import Prefix, decode_id, encode_id
 from restante.storage.tables.accounts import principal
 from restante.storage.tables.webhooks import callback
 from restante.webhooks.circuit_breaker import Circuit
+
+
+class CallbackRow(Protocol):
+    """A stored callback, with its agent's name."""
+
+    callback_id: bytes
+    tenant_id: bytes
+    agent_id: bytes
+    name: str
+    url: str
+    mode: str
+    projects: str | None
+    max_in_flight: int
+    status: str
+    status_reason: str | None
+    created_at: datetime
+    approved_at: datetime | None
+    challenge_id: bytes | None
+    challenge_ends_at: datetime | None
+    challenge_reason: str | None
+    challenged_at: datetime | None
+    challenge_failures: int
+    challenge_failing_since: datetime | None
+    challenge_address_class: str | None
+    challenge_certificate_names: str  # Read only if `challenge_address_class` is set.
+    challenge_certificate_expires_at: datetime | None
+    challenge_latency_ms: int  # Read only if `challenge_address_class` is set.
+    failures: int
+    failing_since: datetime | None
+    circuit: str
+    due_at: datetime | None
+    suspended_at: datetime | None
+    delivered_at: datetime | None
 
 
 class Status(StrEnum):
@@ -303,7 +336,7 @@ def _select_callbacks(tenant_id: bytes) -> Select[Any]:
     )
 
 
-def callback_from_row(row: Any) -> Callback:
+def callback_from_row(row: CallbackRow) -> Callback:
     """Build a callback from its row joined with its agent's name."""
     endpoint = None
     if row.challenge_address_class is not None:

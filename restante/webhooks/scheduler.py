@@ -39,6 +39,15 @@ MAX_DEGRADED_LEASES = 16
 MAX_TENANT_LEASES = 32
 
 
+class DueCallbackRow(Protocol):
+    """The scheduling state of a callback that is due."""
+
+    lease_generation: int
+    concurrency: int
+    last_duration_ms: int | None
+    notified_cursor: int | None
+
+
 class LeaseCandidate(Protocol):
     """A callback that needs or occupies a slot."""
 
@@ -275,7 +284,7 @@ def is_current(session: Session, lease: CallbackLease, *, locked: bool = False) 
     return generation == lease.generation
 
 
-def _build_lease(row: Any, hook: Callback, head: int) -> CallbackLease:
+def _build_lease(row: DueCallbackRow, hook: Callback, head: int) -> CallbackLease:
     last_seconds = None if row.last_duration_ms is None else row.last_duration_ms / 1000
     degraded = is_degraded(hook.circuit, last_seconds)
     return CallbackLease(
@@ -292,7 +301,9 @@ def _allowed_projects(permissions: DeliveryPermissions | None, hook: Callback) -
     return () if permissions is None else permissions.projects(hook.mode, hook.projects)
 
 
-def _has_work(row: Any, hook: Callback, backlogs: Sequence[SweepResult], now: datetime) -> bool:
+def _has_work(
+    row: DueCallbackRow, hook: Callback, backlogs: Sequence[SweepResult], now: datetime
+) -> bool:
     if not any(backlog.has_work for backlog in backlogs):
         return False
     if hook.mode is CallbackMode.DELIVER:

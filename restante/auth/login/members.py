@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from datetime import datetime
-from typing import Any
+from typing import Any, Protocol
 
 from sqlalchemy import Select, func, select
 from sqlalchemy.orm import Session
@@ -26,6 +26,7 @@ from restante.accounts.approved_logins import (
 from restante.accounts.operators import (
     Administrator,
     Operator,
+    OperatorRow,
     OperatorStatus,
     change_role,
     disable_operator,
@@ -52,6 +53,14 @@ from restante.storage.tables.accounts import operator, operator_session
 
 MEMBER_ROLES = (Role.OPERATOR, Role.TENANT_ADMIN)
 """The roles that a member of a tenant can have."""
+
+
+class MemberRow(OperatorRow, Protocol):
+    """An operator, with the last sign-in and the number of sessions."""
+
+    created_at: datetime
+    signed_in_at: datetime | None
+    sessions: int
 
 
 class LastAdministrator(RestanteError):
@@ -309,5 +318,5 @@ def _find_member(
     return _build_member(row)
 
 
-def _build_member(row: Any) -> Member:
+def _build_member(row: MemberRow) -> Member:
     return Member(operator_from_row(row), row.created_at, row.signed_in_at, row.sessions)

@@ -15,13 +15,14 @@ from collections.abc import Collection
 from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from enum import StrEnum
-from typing import Any, Self
+from typing import Any, Protocol, Self
 
 from sqlalchemy import bindparam, delete, insert, select, update
 from sqlalchemy.orm import Session
 
 from restante.accounts.operators import (
     Operator,
+    OperatorRow,
     OperatorStatus,
     operator_from_row,
     select_operators,
@@ -42,6 +43,15 @@ TOUCH_INTERVAL = timedelta(minutes=1)
 
 _SESSION_PREFIX = "rsts_"  # The prefix lets secret scanners recognise a session token.
 _MAX_USER_AGENT_LENGTH = 512
+
+
+class OperatorSessionRow(OperatorRow, Protocol):
+    """A console session, with its operator."""
+
+    session_id: bytes
+    method: str
+    created_at: datetime
+    sudo_at: datetime | None
 
 
 class LoginMethod(StrEnum):
@@ -291,7 +301,7 @@ def _matches_token(token: str) -> Any:
     return operator_session.c.token_hash == hash_session_token(token)
 
 
-def _build_signed_in(row: Any, now: datetime) -> SignedIn:
+def _build_signed_in(row: OperatorSessionRow, now: datetime) -> SignedIn:
     return SignedIn(
         session_id=row.session_id,
         operator=operator_from_row(row),

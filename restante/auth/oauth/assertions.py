@@ -14,7 +14,7 @@ from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from functools import cache
-from typing import Any
+from typing import Any, Protocol
 
 from cryptography.exceptions import InvalidSignature
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519, padding, rsa
@@ -33,6 +33,15 @@ from restante.storage.tables.auth import used_assertion
 
 _P256_BYTES = 32
 _PSS = padding.PSS(padding.MGF1(SHA512()), SHA512().digest_size)
+
+
+class AssertionKeyRow(Protocol):
+    """A public key that may have signed a client assertion."""
+
+    credential_id: bytes
+    principal_id: bytes
+    tenant_id: bytes
+    public_jwk: str
 
 
 def verify_signature(key: PublicKey, signature: bytes, signed: bytes) -> None:
@@ -132,7 +141,9 @@ def _parse_assertion(assertion: str) -> _ParsedAssertion | None:
         return None
 
 
-def _find_signer(parsed: _ParsedAssertion, rows: Sequence[Any]) -> Any:
+def _find_signer(
+    parsed: _ParsedAssertion, rows: Sequence[AssertionKeyRow]
+) -> AssertionKeyRow | None:
     """Return the credential whose key signed the assertion, or None.
 
     If there is no candidate key, a dummy key is tried, so that timing does not reveal whether the

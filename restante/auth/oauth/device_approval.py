@@ -14,7 +14,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
 from datetime import datetime
 from enum import StrEnum
-from typing import Any, Protocol
+from typing import Protocol
 
 from sqlalchemy import func, select, update
 from sqlalchemy.orm import Session
@@ -42,6 +42,15 @@ USER_CODE_ALPHABET = (
 )
 USER_CODE_LENGTH = 10
 """There are 20^10 codes. A tenant's 2,000 guesses per code lifetime succeed with odds of 2^-32."""
+
+
+class DeviceRequestRow(Protocol):
+    """The columns that decide which operators can see a device login."""
+
+    tenant_id: bytes | None
+    status: str
+    decided_by: bytes | None
+    expires_at: datetime
 
 
 class UserCodes:
@@ -203,7 +212,7 @@ _DECISIONS = {
 }
 
 
-def _is_visible(row: Any, operator: Approver, now: datetime) -> bool:
+def _is_visible(row: DeviceRequestRow, operator: Approver, now: datetime) -> bool:
     if operator.tenant_id is None or row.tenant_id not in (None, operator.tenant_id):
         return False
     if row.status == "pending":

@@ -10,7 +10,7 @@ import secrets
 from dataclasses import dataclass, field
 from datetime import timedelta
 from enum import StrEnum
-from typing import Any
+from typing import Any, Protocol
 
 from sqlalchemy import insert, select, update
 from sqlalchemy.orm import Session
@@ -42,6 +42,14 @@ INTERVAL_SECONDS = 5
 SLOW_DOWN_SECONDS = 5
 _MAX_INTERVAL_SECONDS = 300
 _PREFIX = "rstd_"  # The prefix lets secret scanners recognise a device code.
+
+
+class ApprovedDeviceRow(Protocol):
+    """An approved device login, which always has an agent and a tenant."""
+
+    principal_id: bytes
+    tenant_id: bytes
+    granted_scopes: str | None
 
 
 class DevicePollError(StrEnum):
@@ -183,7 +191,7 @@ def poll_device_login(
     return DeviceTokenGrant(row.principal_id, row.tenant_id, family_id, scopes, refresh_token)
 
 
-def _remaining_scopes(session: Session, row: Any) -> frozenset[Scope]:
+def _remaining_scopes(session: Session, row: ApprovedDeviceRow) -> frozenset[Scope]:
     """Return the approved scopes that are still granted, or none if the agent is not active."""
     if _find_active_agent(session, encode_id(Prefix.AGENT, row.principal_id)) is None:
         return frozenset()

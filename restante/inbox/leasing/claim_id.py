@@ -16,13 +16,13 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import datetime
 from functools import lru_cache
-from typing import Any
+from typing import Any, Protocol
 
 from sqlalchemy import ColumnElement, LargeBinary, Select, cast, delete, insert, select
 from sqlalchemy.exc import IntegrityError
 from sqlalchemy.orm import Session
 
-from restante.inbox.envelope import serialize_event, timestamp_json
+from restante.inbox.envelope import EventFieldsRow, serialize_event, timestamp_json
 from restante.inbox.page_size import fit_page, stored_size
 from restante.lifecycle import State
 from restante.permissions.principal import Principal, Project
@@ -36,6 +36,24 @@ from restante.storage.transaction import RetryTransaction
 _GENERATED_PREFIX = "clm_"
 _GENERATED_PATTERN = re.compile(_GENERATED_PREFIX + "[0-9a-f]{40}")
 _CHECKSUM_LENGTH = 8
+
+
+class ClaimedEventRow(EventFieldsRow, Protocol):
+    """A claimed event, from a new claim or a replayed one."""
+
+    @property
+    def fence_base(self) -> int | None: ...
+
+
+class ClaimedContentRow(Protocol):
+    """The content of a claimed event, from a new claim or a replayed one."""
+
+    @property
+    def envelope(self) -> bytes: ...
+    @property
+    def payload(self) -> bytes | None: ...
+    @property
+    def progress(self) -> bytes | None: ...
 
 
 @dataclass(frozen=True, slots=True)
@@ -203,12 +221,18 @@ def _load(session: Session, statement: Select[Any], now: datetime) -> list[bytes
 
 
 def serialize_claimed_event(
-    row: Any, content: Any, *, generation: int, attempts: int, lease_end: datetime, now: datetime
+    row: ClaimedEventRow,
+    content: ClaimedContentRow,
+    *,
+    generation: int,
+    attempts: int,
+    lease_end: datetime,
+    now: datetime,
 ) -> bytes:
     """Render a claimed event as JSON, with its generation, fence, lease and last progress."""
     lease = _lease_fields(generation, row.fence_base, lease_end, now)
     return serialize_event(
-        row,
+        row,  # type: ignore[arg-type]  # `not_before` is not read for a claimed event
         content.envelope,
         content.payload,
         status=State.CLAIMED,

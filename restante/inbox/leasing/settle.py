@@ -10,9 +10,9 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import datetime, timedelta
-from typing import Any, NamedTuple, cast
+from typing import Any, NamedTuple, Protocol, cast
 
-from sqlalchemy import Row, bindparam, select, update
+from sqlalchemy import bindparam, select, update
 from sqlalchemy.orm import Session
 
 from restante.context import MAX_CLAIM_SECONDS, context
@@ -41,6 +41,15 @@ from restante.storage.tables.inbox import agent_inbox, event_content
 
 SettleResult = dict[str, Any]
 """The result of one settlement, as it appears in the JSON response."""
+
+
+class AckedEventRow(Protocol):
+    """The columns that the result of an ack includes."""
+
+    @property
+    def event_id(self) -> bytes: ...
+    @property
+    def cancel_requested(self) -> bool: ...
 
 
 # A frozen dataclass takes three times as long to create, and a request can have 1,000 acks.
@@ -316,7 +325,7 @@ def renew(
     }
 
 
-def _ack_result(row: FencedRow | Row[*tuple[Any, ...]], completed_at: datetime) -> SettleResult:
+def _ack_result(row: AckedEventRow, completed_at: datetime) -> SettleResult:
     result: SettleResult = {
         "event_id": encode_id(Prefix.EVENT, row.event_id),
         "status": _COMPLETED,

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Sequence
 from datetime import datetime, timedelta
-from typing import Any
+from typing import Protocol
 
 from sqlalchemy import delete, insert, select, update
 from sqlalchemy.orm import Session
@@ -22,7 +22,8 @@ from restante.inbox.failures import TimelineKind
 from restante.inbox.ordering import OrderingKeyId
 from restante.inbox.page_size import CONTENT_COLUMNS, without_columns
 from restante.inbox.publishing.publication import NewEvent
-from restante.inbox.rows import select_by_event_id
+from restante.inbox.reports import ReportContentRow, ReportedEventRow
+from restante.inbox.rows import EndingEvent, select_by_event_id
 from restante.inbox.transitions import emit_finished
 from restante.lifecycle import FINAL_STATES, State
 from restante.storage.clock import database_now
@@ -31,6 +32,33 @@ from restante.storage.tables.inbox import agent_inbox, event_content, scheduled_
 from restante.storage.tables.quarantine import event_history
 
 REASON = "superseded"
+
+
+class SupersedeKeyRow(Protocol):
+    """The link from a supersede key to an earlier event."""
+
+    recipient_id: bytes
+    project_id: bytes
+    event_id: bytes
+    ordering_hash: bytes | None
+
+
+class SupersededEventRow(EndingEvent, Protocol):
+    """An earlier event in an inbox, locked for cancellation."""
+
+    state: int
+    claim_expires_at: datetime | None
+
+
+class CancelledEventRow(Protocol):
+    """A cancelled event, from an inbox or from the scheduled events."""
+
+    @property
+    def event_id(self) -> bytes: ...
+
+
+class SupersededScheduledRow(ReportedEventRow, ReportContentRow, Protocol):
+    """An earlier scheduled event, locked for cancellation."""
 
 
 def cancel_older(session: Session, newer: Sequence[NewEvent], now: datetime) -> None:
@@ -154,9 +182,9 @@ def _cancel(
     _delete_keys(session, [row for row in older if row.event_id not in protected])
 
 
-def _lock_earlier(session: Session, key_ids: Collection[OrderingKeyId]) -> list[Any]:
+def _lock_earlier(session: Session, key_ids: Collection[OrderingKeyId]) -> list[SupersedeKeyRow]:
     """Return the earlier events with these keys. A locking read sees current rows, not a snapshot."""
-    found: list[Any] = []
+    found: list[SupersedeKeyRow] = []
     for project_id, key_hash in sorted({key_id[1:] for key_id in key_ids}):
         recipients = sorted(key_id[0] for key_id in key_ids if key_id[1:] == (project_id, key_hash))
         found += session.connection().execute(
@@ -174,14 +202,17 @@ def _lock_earlier(session: Session, key_ids: Collection[OrderingKeyId]) -> list[
     return found
 
 
-def _is_protected(row: Any, now: datetime) -> bool:
+def _is_protected(row: SupersededEventRow, now: datetime) -> bool:
     if row.state == State.CLAIMED:
-        return bool(row.claim_expires_at > now)
+        return bool(row.claim_expires_at > now)  # type: ignore[operator]  # set while claimed
     return bool(row.state == State.QUARANTINED)
 
 
 def _cancel_in_inbox(
-    session: Session, rows: Sequence[Any], now: datetime, keys: transitions.LockedKeys
+    session: Session,
+    rows: Sequence[SupersededEventRow],
+    now: datetime,
+    keys: transitions.LockedKeys,
 ) -> None:
     if not rows:
         return
@@ -218,7 +249,9 @@ def _cancel_in_inbox(
         reports.send_report_with_content(session, row, content, State.CANCELLED, now, reason=REASON)
 
 
-def _cancel_scheduled(session: Session, rows: Sequence[Any], now: datetime) -> None:
+def _cancel_scheduled(
+    session: Session, rows: Sequence[SupersededScheduledRow], now: datetime
+) -> None:
     if not rows:
         return
     session.connection().execute(
@@ -230,7 +263,9 @@ def _cancel_scheduled(session: Session, rows: Sequence[Any], now: datetime) -> N
         reports.send_report_with_content(session, row, row, State.CANCELLED, now, reason=REASON)
 
 
-def _add_timeline_entries(session: Session, rows: Sequence[Any], now: datetime) -> None:
+def _add_timeline_entries(
+    session: Session, rows: Sequence[CancelledEventRow], now: datetime
+) -> None:
     if rows:
         session.connection().execute(
             insert(event_history),
@@ -250,7 +285,7 @@ def _add_timeline_entries(session: Session, rows: Sequence[Any], now: datetime) 
         )
 
 
-def _delete_keys(session: Session, rows: Sequence[Any]) -> None:
+def _delete_keys(session: Session, rows: Sequence[SupersedeKeyRow]) -> None:
     """Delete the keys of events that no longer need to be superseded."""
     if rows:
         session.connection().execute(
