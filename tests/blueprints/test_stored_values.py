@@ -82,6 +82,7 @@ def test_stored_payload_beyond_the_depth_limit_is_readable(world: World, alice: 
 
 @hypothesis_settings(suppress_health_check=[HealthCheck.function_scoped_fixture])
 @given(payload=OBJECTS, progress=OBJECTS, result=VALUES)
+@pytest.mark.slow
 def test_any_payload_progress_and_result_can_be_read_as_cloud_events(
     alice: Caller, payload: str, progress: str, result: str
 ) -> None:

@@ -22,6 +22,8 @@ from tests.factories import Event, Tenant, make_tenant, pass_time
 from tests.restante.inbox_model import InboxModel, ModelEvent
 from tests.support.databases import TestDatabase
 
+pytestmark = pytest.mark.slow
+
 LENGTHS = st.sampled_from([500.0, 1500.0, 2500.0])
 PICK = st.integers(0, 10_000)
 

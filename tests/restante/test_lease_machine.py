@@ -12,6 +12,8 @@ from tests.restante.lease_invariants import counterexample
 from tests.restante.lease_model import Guard, Machine
 from tests.restante.mutants import mutants
 
+pytestmark = pytest.mark.slow
+
 
 def test_invariants_hold_in_every_reachable_state() -> None:
     assert counterexample(Machine()) is None

@@ -34,6 +34,8 @@ from restante_agent.errors import CursorGone
 from restante_agent.storage import Journal, Position
 from tests.sdk.real_server import PROJECT, Account, Server
 
+pytestmark = pytest.mark.slow
+
 ALL = ("read", "claim", "publish", "memory")
 
 

@@ -34,6 +34,8 @@ from tests.blueprints.support.sdk_transport import Process, SteppingClient, carr
 from tests.blueprints.support.world import Caller, World, open_world, verbs
 from tests.support.databases import empty_tables
 
+pytestmark = pytest.mark.slow
+
 MINUTE = 60.0
 KEYS = st.sampled_from(["a", "b", "c", "d/e", "é"])
 VALUES = st.sampled_from([0, None, "x", [1], {"n": 1}])

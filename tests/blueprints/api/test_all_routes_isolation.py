@@ -14,6 +14,8 @@ from tests.blueprints.support.route_requests import CALLS, PATH_IDS, Ids, Route,
 from tests.blueprints.support.side_effects import ChangeWatcher, comparable_problem
 from tests.blueprints.support.world import World
 
+pytestmark = pytest.mark.slow
+
 A = "/api/v1/agents/<agent_id>"
 SHARED = {("POST", f"{A}/events")} | {
     (method, f"{A}/memory/<project>/<key:key>") for method in ("PUT", "PATCH", "DELETE")

@@ -2,9 +2,13 @@
 
 from __future__ import annotations
 
+import pytest
+
 from tests.blueprints.support.resources import create_resources
 from tests.blueprints.support.route_requests import CALLS, routes, token_rules
 from tests.blueprints.support.world import World
+
+pytestmark = pytest.mark.slow
 
 
 def test_every_route_has_a_baseline_request(world: World) -> None:

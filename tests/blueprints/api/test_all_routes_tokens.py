@@ -27,6 +27,7 @@ def assert_problem(response: Any, status: int, slug: str, what: object) -> None:
     assert (response.status_code, response.json["type"]) == (status, f"/problems/{slug}"), what
 
 
+@pytest.mark.slow
 def test_every_route_rejects_invalid_tokens(world: World, home: Resources) -> None:
     old = (home.agent.token, home.boss.token)
     remove_key(world, home.agent.token)

@@ -21,6 +21,8 @@ from tests.support.databases import create_empty
 from tests.support.serving import RestanteCommand, Served
 from tests.support.waiting import wait_until
 
+pytestmark = pytest.mark.slow
+
 
 class Client:
     """Calls a served agent's API."""

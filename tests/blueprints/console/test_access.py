@@ -29,6 +29,7 @@ CONSOLE = "console."
 HTML = {"Accept": "text/html"}
 
 
+@pytest.mark.slow
 def test_wu_037_every_route_enforces_role_permissions(world: World) -> None:
     """Request every route signed out and in each role, with a valid token and unknown IDs."""
     browsers = {

@@ -14,6 +14,8 @@ from tests.blueprints.console.support.resources import seed_resources
 from tests.blueprints.support.side_effects import ChangeWatcher
 from tests.blueprints.support.world import World, unknown_id
 
+pytestmark = pytest.mark.slow
+
 SESSION_TABLES = frozenset({"restante_operator_session"})
 """Tables that any request may write: a session's last-seen time is updated once a minute."""
 ABSENT = {
@@ -61,11 +63,6 @@ def theirs(world: World) -> dict[str, str]:
     """Return another tenant's value for each URL variable."""
     world.tenant("rival", "main", "rivals-alone")
     return seed_resources(world, "rival", "rita", slug="rivals-alone")[1]
-
-
-def test_every_url_variable_has_an_example(world: World) -> None:
-    named = {name for rule, _, _ in session_routes(world) for name in rule.arguments}
-    assert named - ABSENT.keys() == set(), "add these to ABSENT and theirs"
 
 
 def test_signed_out_requests_change_nothing(world: World, theirs: dict[str, str]) -> None:

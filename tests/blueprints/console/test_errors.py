@@ -47,7 +47,7 @@ def test_wu_044_500_page_shows_only_the_request_id(
 
     browser = signed_in(world, role=Role.TENANT_ADMIN)
     browser.get("/device")
-    monkeypatch.setattr("blueprints.console.login.device.look_up", fail)
+    monkeypatch.setattr("blueprints.console.login.device.find_device_request", fail)
     browser.send("/device", user_code="BCDFG")
     assert_safe_error_page(browser, 500)
     assert "swordfish" in caplog.text

@@ -15,6 +15,8 @@ import pytest
 from tests.support.databases import create_empty
 from tests.support.serving import RestanteCommand, Served
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def served(serve: Callable[..., Served], worker_folder: Path, worker_name: str) -> Served:

@@ -271,6 +271,7 @@ def test_every_problem_has_a_page_that_says_what_to_do(app: Flask) -> None:
         assert "What to do" in text
 
 
+@pytest.mark.slow
 def test_public_pages_have_no_broken_links(app: Flask) -> None:
     for path in ("/", "/api/docs", "/problems", "/problems/stale-claim"):
         for lead in links(app, path).leads:

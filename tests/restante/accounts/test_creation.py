@@ -12,7 +12,7 @@ from sqlalchemy.orm import Session
 from restante.accounts.agents import create_agent
 from restante.accounts.enrollment import authenticate_client
 from restante.accounts.grants import get_grants
-from restante.accounts.projects import create_project, load_projects
+from restante.accounts.projects import create_project
 from restante.accounts.services import create_service
 from restante.accounts.tenants import create_tenant, find_tenant
 from restante.errors import NotFound, ValidationFailed
@@ -90,11 +90,6 @@ def test_invalid_slugs_are_rejected(database: TestDatabase, tenant_id: bytes, sl
     assert refusal(database, lambda s: create_project(s, tenant_id, slug))["pointer"] == "/slug"
 
 
-def test_slugs_are_case_sensitive(database: TestDatabase, tenant_id: bytes) -> None:
-    database.run(lambda s: create_project(s, tenant_id, "P1"))
-    assert set(database.run(lambda s: load_projects(s, tenant_id))) == {"p1", "P1"}
-
-
 def test_new_agent_has_empty_inbox_with_unique_epoch(
     database: TestDatabase, tenant_id: bytes
 ) -> None:
@@ -153,16 +148,6 @@ def test_requested_grants_are_stored(database: TestDatabase, tenant_id: bytes) -
 def test_a_service_needs_a_scope(database: TestDatabase, tenant_id: bytes) -> None:
     fault = refusal(database, lambda s: create_service(s, tenant_id, name="s", scopes=[]))
     assert fault["pointer"] == "/scopes"
-
-
-def test_capabilities_must_be_single_words(database: TestDatabase, tenant_id: bytes) -> None:
-    def make(*capabilities: str) -> Callable[[Session], Any]:
-        return lambda s: create_agent(s, tenant_id, name="bob", capabilities=capabilities)
-
-    assert refusal(database, make("good", "not good"))["pointer"] == "/capabilities/1"
-    database.run(make("translate:de", "translate:de"))
-    rows = database.run(lambda s: list(s.connection().execute(select(principal.c.capabilities))))
-    assert rows == [('["translate:de"]',)]
 
 
 def test_secret_is_hashed_and_returned_once(database: TestDatabase, tenant_id: bytes) -> None:

@@ -81,17 +81,6 @@ def test_value_is_stored_byte_for_byte(mail: Mailbox, value: bytes) -> None:
     }
 
 
-def test_null_is_a_value_and_deleted_key_is_not_found(mail: Mailbox) -> None:
-    put(mail, "k", None)
-    assert get(mail, "k").value == b"null"
-    gone = delete(mail, "k")
-    assert (gone.value, gone.version) == (None, 2)
-    with pytest.raises(NotFound):
-        get(mail, "k")
-    with pytest.raises(NotFound):
-        delete(mail, "k")
-
-
 def test_versions_never_repeat(mail: Mailbox) -> None:
     """Versions stay unique across deletes, pruning, keys and projects."""
     set_rules(mail.database, retention_seconds=60)

@@ -33,6 +33,8 @@ from tests.restante.coordination.memory_helpers import since, state, version
 from tests.restante.coordination.model import ModelAssignment
 from tests.support.databases import TestDatabase
 
+pytestmark = pytest.mark.slow
+
 KEYS = st.sampled_from(["a", "b"])
 VALUES = st.sampled_from([0, "x", {"n": 1}, {"n": {"m": None}}])
 

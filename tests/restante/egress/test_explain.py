@@ -200,6 +200,7 @@ def test_ca_file_without_certificates_prevents_startup(tmp_path: Path) -> None:
         load_settings(instance=tmp_path, egress_ca_file=empty)
 
 
+@pytest.mark.slow
 def test_lookups_and_calls_are_cooperative_under_gevent(
     authority: trustme.CA, ca_file: Path
 ) -> None:

@@ -14,6 +14,8 @@ from restante.storage.transaction import Database
 from tests.blueprints.console.support.rogue_provider import RogueProvider
 from tests.support.serving import RestanteCommand
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def command(tmp_path: Path, restante_command: Callable[[str], RestanteCommand]) -> RestanteCommand:

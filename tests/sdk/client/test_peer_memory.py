@@ -10,6 +10,8 @@ from restante_agent import MemoryView
 from tests.sdk.real_server import PROJECT, Server
 from tests.sdk.worker.test_results import run_node
 
+pytestmark = pytest.mark.slow
+
 
 def test_peer_write_asks_for_peer_memory_and_gets_no_value(
     real_server: Server, tmp_path: Path

@@ -33,6 +33,8 @@ from restante_agent import (
 from tests.sdk.real_server import PROJECT, Account, Server
 from tests.support.waiting import wait_until
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(scope="module")
 def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:

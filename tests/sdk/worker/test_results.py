@@ -83,6 +83,7 @@ def run_node(account: Account, folder: Path, program: str) -> Any:
 
 
 @pytest.mark.parametrize("mode", ["blocking", "async"])
+@pytest.mark.slow
 def test_python_results_are_stored_or_rejected(
     real_server: Server, tmp_path: Path, mode: str
 ) -> None:
@@ -133,6 +134,7 @@ def test_python_results_are_stored_or_rejected(
     finished.close()
 
 
+@pytest.mark.slow
 def test_javascript_results_are_stored_or_rejected(real_server: Server, tmp_path: Path) -> None:
     plain = [0, "", [], False, {}, None, "text", {"answer": "word " * 1800}, nested(MAX_DEPTH)]
     invalid = ["NaN", "cycle", '"\\ud800"', "new Set([1])", "{a: new Map()}", "1n", "[() => 1]"]

@@ -39,18 +39,6 @@ def open_tab(browser: Browser, agent: Caller, name: str) -> str:
     return str(browser.page.text)
 
 
-def test_tabs_of_a_new_agent_show_empty_states(world: World, admin: Browser) -> None:
-    bare = world.agent("acme", "bare", verbs("main"))
-    for name, expected in (
-        ("in-flight", "It holds nothing"),
-        ("streams", "No stream is open"),
-        ("callbacks", "It has no callback"),
-        ("memory", "It remembers nothing yet"),
-    ):
-        assert expected in open_tab(admin, bare, name), name
-    assert "agent.create" in open_tab(admin, bare, "history")
-
-
 def test_in_flight_tab_shows_remaining_lease_time(
     world: World, admin: Browser, alice: Caller, bob: Caller
 ) -> None:

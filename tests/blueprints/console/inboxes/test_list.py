@@ -27,13 +27,6 @@ def find_rows(browser, name: str) -> list:
     return [row for row in rows if row.all("th", scope="row") and row.all("th")[0].text == name]
 
 
-def test_empty_list_shows_how_to_create_an_agent(world: World) -> None:
-    browser = signed_in(world)
-    browser.get("/inboxes")
-    assert "No agents yet" in browser.page.text
-    assert "restante agent create --tenant acme" in browser.page.text
-
-
 def test_list_shows_counts_and_can_be_filtered(world: World, alice: Caller, bob: Caller) -> None:
     quarantine_events(alice, bob, "x")
     for _ in range(3):

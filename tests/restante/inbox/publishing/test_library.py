@@ -113,6 +113,7 @@ def each_in_a_thread() -> Callable[..., None]:
     return run
 
 
+@pytest.mark.slow
 def test_package_exports_publish_in_any_import_order() -> None:
     for first in (
         "restante.inbox",

@@ -46,6 +46,7 @@ print(Publication(recipients=(), project="p", type="t", payload=b"{}", report=re
 """
 
 
+@pytest.mark.slow
 def test_hash_does_not_depend_on_the_hash_seed_of_the_process() -> None:
     hashes = {
         subprocess.check_output(

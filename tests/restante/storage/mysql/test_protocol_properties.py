@@ -16,7 +16,7 @@ from restante.storage.mysql.protocol import execute_batch
 from restante.storage.mysql.statements import BulkInsert, as_range, literal
 from tests.support.databases import TestDatabase
 
-pytestmark = pytest.mark.servers_only
+pytestmark = [pytest.mark.slow, pytest.mark.servers_only]
 REUSES_CONNECTION = settings(suppress_health_check=[HealthCheck.function_scoped_fixture])
 
 COLUMNS = {
