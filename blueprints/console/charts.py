@@ -19,7 +19,7 @@ class ChartLine:
     """A line's name, its SVG path with gaps for unknown values, and its latest known value."""
 
     name: str
-    line_path: str
+    path: str
     last: float | None
 
 

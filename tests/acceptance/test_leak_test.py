@@ -18,7 +18,7 @@ from restante.storage import transaction
 real, number = transaction.commit, itertools.count(1)
 def commit(session):
     session.rollback() if next(number) % 9 == 0 else real(session)
-if "leak_test.hand" in " ".join(__import__("sys").orig_argv):
+if "leak_test.child" in " ".join(__import__("sys").orig_argv):
     transaction.commit = commit
 """
 NO_FENCE = """

@@ -155,6 +155,6 @@ def test_documented_commands_create_database_and_copy_to_it(
     (moved,) = find_blocks("databases", "From one database to another")
     assert moved.count("mysql://…") == 2
     run_shell(moved.replace("mysql://…", url), tmp_path, installation)
-    cursor.execute(f"SELECT name FROM `{name}`.tenant")
+    cursor.execute(f"SELECT name FROM `{name}`.restante_tenant")
     assert cursor.fetchall() == (("acme",),)
     shutil.rmtree(tmp_path / "instance")

@@ -22,9 +22,9 @@ LONG = 70_000
 
 SQL_INJECTIONS = (
     f"' OR '{MARKER}'='{MARKER}",
-    f"'; DROP TABLE tenant; -- {MARKER}",
+    f"'; DROP TABLE restante_tenant; -- {MARKER}",
     f'" OR "{MARKER}"="{MARKER}',
-    f"{MARKER}' UNION SELECT client_secret, 1, 2 FROM credential -- ",
+    f"{MARKER}' UNION SELECT client_secret, 1, 2 FROM restante_credential -- ",
     f"{MARKER}\\' OR 1=1 #",
     f"{MARKER}` OR `1`=`1",
     f"{MARKER}' AND SLEEP(30) AND '1'='1",

@@ -6,19 +6,34 @@ Compiling them and loading the system's certificates takes most of an applicatio
 from __future__ import annotations
 
 from collections.abc import Callable
+from dataclasses import is_dataclass
 from functools import cache
 from types import MethodType
 from typing import Any
 
 import pytest
 from flask import Flask
+from jinja2 import Undefined
 from jinja2.bccache import Bucket, BytecodeCache
+from jinja2.utils import missing
 from sqlalchemy import Engine, engine_from_config, event
 from werkzeug.routing.rules import Rule
 
 from restante.egress.connection import create_tls_context
 from restante.storage.engine import configure_engine
 from tests.support.databases import do_not_flush
+
+
+class _StrictAttributes(Undefined):
+    """Fail a template that reads a missing attribute of a dataclass, instead of rendering nothing."""
+
+    def __init__(
+        self, *args: Any, obj: Any = missing, name: str | None = None, **kwargs: Any
+    ) -> None:
+        assert not is_dataclass(obj), (
+            f"A template reads {type(obj).__name__}.{name}, which is missing."
+        )
+        super().__init__(*args, obj=obj, name=name, **kwargs)  # type: ignore[misc]  # `args` is at most the hint
 
 
 class _Templates(BytecodeCache):
@@ -37,7 +52,11 @@ class _Templates(BytecodeCache):
 def share_what_is_compiled() -> None:
     """Enable the shared caches for all applications created from now on."""
     patch = pytest.MonkeyPatch()
-    patch.setattr(Flask, "jinja_options", {**Flask.jinja_options, "bytecode_cache": _Templates()})
+    patch.setattr(
+        Flask,
+        "jinja_options",
+        {**Flask.jinja_options, "bytecode_cache": _Templates(), "undefined": _StrictAttributes},
+    )
     patch.setattr(Rule, "compile", _compiled_once(Rule.compile))
     patch.setattr("restante_server.extensions.db._make_engine", _shared_engine)
     patch.setattr("restante_server.extensions.configure_engine", cache(_configure_unflushed))

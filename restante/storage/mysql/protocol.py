@@ -103,7 +103,9 @@ def _send(connection: Any, data: bytes) -> None:
 
 
 def _set_timeout(connection: Any, seconds: float | None) -> None:
-    if connection._current_timeout != seconds:
+    if not hasattr(connection, "_current_timeout"):  # PyMySQL 1.1 does not track the timeout.
+        connection._sock.settimeout(seconds)
+    elif connection._current_timeout != seconds:
         connection._sock.settimeout(seconds)
         connection._current_timeout = seconds
 
