@@ -54,7 +54,7 @@ from restante_server.jobs.base import BackgroundJob
 EXPIRY_COLUMNS = (
     (idempotency_key.c.expires_at, timedelta(0)),
     (publication_key.c.expires_at, timedelta(0)),
-    # A claim lasts at most one day. For another day, a retry is told that the claim has ended.
+    # A claim lasts at most one day. For another day, a retry learns that the claim has ended.
     (claim_record.c.created_at, timedelta(days=2)),
     (signature_nonce.c.expires_at, timedelta(0)),
     # Expired and revoked keys and credentials can no longer be used.
@@ -68,7 +68,7 @@ EXPIRY_COLUMNS = (
     (oidc_transaction.c.expires_at, timedelta(0)),
     (operator_session.c.expires_at, timedelta(0)),
     (form_draft.c.expires_at, timedelta(0)),
-    # For one day, a late request is told that the code or link has expired or was already used.
+    # For one day, a late request learns that the code or link has expired or was already used.
     (device_authorization.c.expires_at, timedelta(days=1)),
     (sign_in_link.c.expires_at, timedelta(days=1)),
     (refresh_token.c.expires_at, timedelta(days=1)),

@@ -104,13 +104,13 @@ GUARDS: dict[Callable[..., Any], tuple[Any, ...]] = {
 # Mutants that SQLite tests cannot distinguish from the original, with the reason.
 EQUIVALENT_MUTANTS: dict[tuple[str, str], str] = {
     ("check_fence", "without `lease.claim_expires_at is None`"): "the schema has no such row",
-    ("lock_for_settle", "never `attempt(session) == 0`"): "how rows are locked: tests/races",
-    ("lock_for_settle", "turned `attempt(session) == 0`"): "how rows are locked: tests/races",
+    ("lock_for_settle", "never `retry_count(session) == 0`"): "how rows are locked: tests/races",
+    ("lock_for_settle", "turned `retry_count(session) == 0`"): "how rows are locked: tests/races",
     ("lock_for_settle", "never `rows`"): "only changes which clock is read",
     ("lock_for_settle", "never `ack_only`"): "fewer columns",
     ("fail", "never `failure is failures.LEASE_EXPIRED`"): "only affects metrics",
     ("fail", "turned `failure is failures.LEASE_EXPIRED`"): "only affects metrics",
-    ("quarantine", "without `row.key_hash is not None`"): "leave_key asks it again",
+    ("quarantine", "without `row.key_hash is not None`"): "remove_from_ordering_key checks it again",
     ("leave", "without `0`"): "False is 0",
     ("_run_batch", "never `not candidates`"): "saves statements",
     ("_lock_page", "never `rows`"): "only changes which clock is read",

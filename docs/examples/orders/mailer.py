@@ -29,7 +29,7 @@ class AnotherBody(Exception):
 
 
 def accept(session: Session, work: dict[str, Any]) -> bool:
-    """Keep the mail and its work id in one commit → whether it is new.
+    """Store the email and its work id in one commit, and return whether it is new.
 
     The decision stands where the effect happens: a repeat is answered with what was done.
     """
