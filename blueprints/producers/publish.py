@@ -63,7 +63,7 @@ from restante.errors import (
 from restante.inbox.cancel import CANCEL_REQUESTED, cancel
 from restante.inbox.publishing.publication import Publication, Published
 from restante.inbox.publishing.publish import publish, write_events
-from restante.inbox.publishing.reachability import MAX_RECIPIENTS
+from restante.inbox.publishing.reachability import MAX_RECIPIENTS_WITH_REACHABILITY
 from restante.inbox.publishing.receipts import ReceiptQuery, get_receipt, list_receipts
 from restante.lifecycle import STATUS_BY_STATE
 from restante.permissions.scopes import ScopeAction, TenantScope
@@ -217,7 +217,7 @@ def serialize_published(published: Sequence[Published]) -> list[dict[str, Any]]:
 def _with_reachability(session: Session, events: list[dict[str, Any]]) -> list[dict[str, Any]]:
     """Add each recipient's reachability to the events, unless there are too many recipients."""
     last_sequence = {event["recipient_id"]: 0 for event in events}
-    if len(last_sequence) > MAX_RECIPIENTS:
+    if len(last_sequence) > MAX_RECIPIENTS_WITH_REACHABILITY:
         return events
     for event in events:
         if (event["sequence_number"] or 0) > last_sequence[event["recipient_id"]]:

@@ -141,6 +141,11 @@ def start_server(
                 }
                 program = Path(sys.executable).with_name("restante-agent")
                 text = format_demo_banner(demo_tenant, settings.public_url, program, link=link)
+                if not program.exists():
+                    text += (
+                        "\n\nrestante-agent is not installed yet. "
+                        "Run `pip install ./sdk/python` in the Restante checkout first."
+                    )
         elif demo:
             log.warning(
                 "Skipped the demo tenant, which is only for SQLite: RESTANTE_DATABASE_URL is set.",

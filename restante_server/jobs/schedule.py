@@ -1,7 +1,7 @@
 """The simple background jobs, and the table that says how often each one runs.
 
-To add a job, write a function that takes a `PeriodicJob` and returns counts, and add a line to the
-table at the end of this file. Then bind it in `runtime.py`: in `make_maintenance_jobs` to run it
+To add a job, write a function that takes a `PeriodicJob` and returns counts, and add a
+`JobSchedule` at the end of this file. Then bind it in `runtime.py`: in `make_maintenance_jobs` to run it
 once per host, or in `Runtime` to run it in every web process.
 
 A pass does a bounded amount of work. It returns `"more": 1` to run again without a pause.

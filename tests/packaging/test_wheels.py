@@ -151,6 +151,16 @@ def test_demo_is_served_from_any_folder(installed: Path, tmp_path: Path) -> None
     assert "demo" in run(installed, "restante", "tenant", "list", cwd=tmp_path)
 
 
+def test_demo_says_how_to_install_a_missing_sdk(installed: Path, tmp_path: Path) -> None:
+    hidden = (installed / "restante-agent").rename(installed / "hidden")
+    try:
+        with serving(installed, tmp_path, options=["--demo"]):
+            log = tmp_path / "serve.log"
+            wait_until(lambda: "pip install ./sdk/python" in log.read_text(), "the hint is printed")
+    finally:
+        hidden.rename(installed / "restante-agent")
+
+
 @pytest.fixture(scope="module")
 def library(wheels: list[str], tmp_path_factory: pytest.TempPathFactory) -> Path:
     """Return the bin directory of an environment with the wheel and its oldest allowed dependencies."""

@@ -110,7 +110,10 @@ EQUIVALENT_MUTANTS: dict[tuple[str, str], str] = {
     ("lock_for_settle", "never `ack_only`"): "fewer columns",
     ("fail", "never `failure is failures.LEASE_EXPIRED`"): "only affects metrics",
     ("fail", "turned `failure is failures.LEASE_EXPIRED`"): "only affects metrics",
-    ("quarantine", "without `row.key_hash is not None`"): "remove_from_ordering_key checks it again",
+    (
+        "quarantine",
+        "without `row.key_hash is not None`",
+    ): "remove_from_ordering_key checks it again",
     ("leave", "without `0`"): "False is 0",
     ("_run_batch", "never `not candidates`"): "saves statements",
     ("_lock_page", "never `rows`"): "only changes which clock is read",

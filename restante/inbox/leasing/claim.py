@@ -65,7 +65,7 @@ class ClaimRequest:
 
     Attributes:
         projects: The requested projects, already checked against the agent's scopes.
-        claim_id: Makes the claim idempotent. A retry returns the same events.
+        claim_id: Makes the claim idempotent. A retry returns the events that it still holds.
         after_cursor: Only validated, together with `epoch`. Neither filters the events.
         traceparent: The trace of the claim. It is recorded in each event's timeline.
     """

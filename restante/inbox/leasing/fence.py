@@ -1,6 +1,6 @@
 """Lock events for settling, and check that the caller's claim is still valid.
 
-The rows are locked first, then the clock is read, then `lifecycle.check_fence` decides. The first
+`lifecycle.check_fence` decides with a time that must not predate any wait for a lock. The first
 attempt locks with NOWAIT, so it cannot deadlock and can read the clock in the same statement. If a
 row is already locked, the transaction is retried. The retry waits for its locks in the standard
 order (ordering keys, then events in ascending order) and reads the clock afterwards.

@@ -1,8 +1,9 @@
 """Publish events to one or more inboxes, atomically.
 
 Publishing has two steps. `publish` validates the publications and buffers their events in the
-transaction. `write_events` runs just before the commit, assigns sequence numbers and inserts the
-rows. Inbox rows are locked only from then until the commit.
+transaction. `write_events` assigns sequence numbers and inserts the rows. It runs just before the
+commit, unless the caller needs the sequence numbers and calls it earlier, as the HTTP API does.
+Inbox rows are locked only from then until the commit.
 
 Lock order: the inbox rows of all recipients in ascending order, then the rows that `append` locks.
 """

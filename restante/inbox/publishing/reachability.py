@@ -25,7 +25,7 @@ from restante.storage.tables.inbox import agent_inbox, inbox, presence
 from restante.storage.tables.notifications import node, open_stream
 from restante.storage.tables.webhooks import callback
 
-MAX_RECIPIENTS = 10
+MAX_RECIPIENTS_WITH_REACHABILITY = 10
 """The response to a publication with more recipients than this omits reachability."""
 
 COUNT_CAP = 10_000

@@ -113,7 +113,7 @@ async def settle_once(client: AsyncApi, delivery: Delivery, action: Action) -> O
     A refused result rejects the event. Any other refused content counts as a failed attempt.
     If a turn lacks the claim scope itself, the fallback raises too, and the turn can be retried.
     """
-    event_id, ending = delivery.event.event_id, _get_settlement(action)
+    event_id, ending = delivery.event.event_id, _get_ending(action)
     try:
         await send_action(client, delivery, action)
     except (ApiError, InvalidScope) as error:
@@ -146,7 +146,7 @@ async def send_action(client: AsyncApi, delivery: Delivery, action: Action) -> A
             response = await client.reject(event.event_id, generation, reason=action.reason)
         case Turn():
             response = await client.turn(
-                [Settlement(event.event_id, generation, _get_settlement(action))],
+                [Settlement(event.event_id, generation, _get_ending(action))],
                 memory=_get_writes(action),
                 publish=action.publish,
                 projects=[event.project],
@@ -284,7 +284,7 @@ def _normalize_turn(delivery: Delivery, turn: Turn) -> Action:
     )
 
 
-def _get_settlement(action: Action) -> Ack | Release | Reject:
+def _get_ending(action: Action) -> Ack | Release | Reject:
     """Return the part of an action that ends the lease."""
     if not isinstance(action, Turn):
         return action
@@ -314,7 +314,7 @@ def _is_caused_by_result(action: Action, error: ApiError) -> bool:
     """Return whether the refused content is the result, not another part of the action."""
     if error.slug == PROXY_LIMIT or isinstance(action, Ack):
         return True
-    ending = _get_settlement(action)
+    ending = _get_ending(action)
     if not isinstance(ending, Ack) or ending.result is None:
         return False
     details = error.errors if isinstance(error, ValidationFailed) else [error.problem.members]
