@@ -47,7 +47,7 @@ lint: venv ## ruff, djlint, mypy, deptry and the import rules
 	$(BIN)/ruff format --check .
 	$(BIN)/djlint templates --check --lint
 	$(BIN)/mypy
-	$(BIN)/deptry app.py wsgi.py restante restante_server blueprints migrations
+	$(BIN)/deptry .
 	$(BIN)/lint-imports --no-logo
 
 .PHONY: format
