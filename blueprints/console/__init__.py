@@ -45,7 +45,10 @@ def install(app: Flask) -> None:
         untrusted_block=filters.untrusted_block,
         escape_invisible=filters.escape_invisible,
         format_time=filters.format_time,
+        age=filters.age,
         duration=filters.duration,
+        full_stop=filters.full_stop,
+        plural=filters.plural,
         milliseconds=filters.milliseconds,
     )
     app.register_blueprint(blueprint)

@@ -42,50 +42,54 @@ class _ErrorPage:
 
 
 _NOT_FOUND = _ErrorPage(
-    404, "There is nothing here", "The address leads nowhere, or to what is not yours to see."
+    404, "Page not found", "This page does not exist, or you do not have access to it."
 )
 _BY_EXCEPTION: dict[type[Exception], _ErrorPage] = {
-    SignedOut: _ErrorPage(
-        403, "You are signed out", "Nothing was changed. Sign in, then do it once more."
-    ),
+    SignedOut: _ErrorPage(403, "You are signed out", "Nothing was changed. Sign in and try again."),
     CsrfFailed: _ErrorPage(
         403,
-        "Not done",
-        "This form was not sent from a page that you were shown just now, so nothing was changed. "
-        "Open the page again and repeat it there.",
+        "Form could not be verified",
+        "The form has expired or came from another site. Nothing was changed. "
+        "Reload the page and try again.",
     ),
-    PermissionDenied: _ErrorPage(403, "Your role does not include this", "Nothing was changed."),
+    PermissionDenied: _ErrorPage(403, "Permission denied", "Nothing was changed."),
     errors.NotFound: _NOT_FOUND,
     # A page token is part of the URL, so an invalid one is a URL that does not exist.
     errors.PageTokenInvalid: _NOT_FOUND,
     WrongHost: _ErrorPage(
-        421, "This server goes by another name", "Open it under its own address."
+        421, "Wrong host name", "The console is available only at the following URL."
     ),
     errors.IdempotencyInFlight: _ErrorPage(
         409,
-        "It is being done",
-        "This form was sent a moment ago already. It is done once; look there what became of it.",
+        "Form already submitted",
+        "Your first submission is still being processed. Go back and reload to see the result.",
     ),
     errors.IdempotencyKeyReused: _ErrorPage(
         422,
-        "Not done",
-        "This form was sent before and carried out; what it says now is something else, and was not "
-        "done. Open the page again.",
+        "Form already submitted",
+        "You already submitted this form with different values. The new values were not saved. "
+        "Reload the page and try again.",
     ),
     errors.RateLimited: _ErrorPage(
-        429, "Too many tries", "Nothing was done. Wait a minute, then try again."
+        429, "Too many attempts", "Nothing was changed. Wait a minute, then try again."
     ),
     errors.Overloaded: _ErrorPage(
-        503, "Too busy just now", "Nothing was done. Try again in a moment."
+        503, "Server is busy", "Nothing was changed. Try again in a moment."
     ),
 }
 _METHOD_NOT_ALLOWED = _ErrorPage(
-    405, "Not done", "This address does not take that. Nothing was changed."
+    405, "Method not allowed", "This URL does not support the request method. Nothing was changed."
 )
-_BAD_REQUEST = _ErrorPage(400, "Not done", "The form could not be read. Nothing was changed.")
-_TOO_LARGE = _ErrorPage(413, "Not done", "The form is too large. Nothing was changed.")
+_BAD_REQUEST = _ErrorPage(
+    400, "Bad request", "The server could not read the form. Nothing was changed."
+)
+_TOO_LARGE = _ErrorPage(
+    413, "Form too large", "The form exceeds the size limit. Nothing was changed."
+)
 _SERVER_ERROR = _ErrorPage(
-    500, "Something went wrong here", "It is not your fault. Its id finds it in the server's log."
+    500,
+    "Server error",
+    "An unexpected error occurred. Search the server log for the request ID below.",
 )
 _BY_STATUS = {400: _BAD_REQUEST, 404: _NOT_FOUND, 405: _METHOD_NOT_ALLOWED, 413: _TOO_LARGE}
 

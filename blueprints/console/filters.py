@@ -14,7 +14,7 @@ _MAX_COMBINING_MARKS = 3
 _PLACEHOLDER = "\N{EN DASH}"
 _UNITS = ((86_400, "d"), (3_600, "h"), (60, "min"), (1, "s"))
 _NBSP = "\N{NO-BREAK SPACE}"
-_UNKNOWN_BROWSER = "browser not told"
+_UNKNOWN_BROWSER = "Unknown browser"
 _BROWSERS = (
     ("Edge", r"Edg(?:e|A|iOS)?/(\d+)"),
     ("Opera", r"OPR/(\d+)"),
@@ -71,8 +71,25 @@ def _escape_character(character: str) -> str:
     return f"\\u{number:04x}" if number < 0x10000 else f"\\U{number:08x}"
 
 
+def full_stop(text: str) -> str:
+    """Add a period to a message that does not already end with one."""
+    return text if text.endswith((".", "?")) else f"{text}."
+
+
+def plural(count: int, noun: str, plural_noun: str = "") -> str:
+    """Format a count with its noun, such as `1 event` or `1,200 events`."""
+    return f"{count:,} {noun if count == 1 else plural_noun or noun + 's'}"
+
+
+def age(span: timedelta) -> str:
+    """Format the span of a relative time, rounded down to one unit: the `11 min` of `11 min ago`."""
+    total = max(0, int(span.total_seconds()))
+    seconds, unit = next((item for item in _UNITS if total >= item[0]), _UNITS[-1])
+    return f"{total // seconds}{_NBSP}{unit}"
+
+
 def duration(span: timedelta) -> str:
-    """Format a duration with at most two units, such as `8 min 41 s`."""
+    """Format a setting, countdown or measured duration with up to two units: `8 min 41 s`."""
     left = max(0, int(span.total_seconds()))
     for index, (seconds, unit) in enumerate(_UNITS):
         if left < seconds and unit != "s":

@@ -12,6 +12,7 @@ from typing import Any
 import orjson
 from flask import request
 
+from blueprints.console.filters import full_stop
 from blueprints.console.user import current_user
 from restante.errors import IdempotencyKeyReused, RestanteError, ValidationFailed
 from restante.inbox.publishing.idempotency import replay_or_reserve, request_hash, store_result
@@ -20,17 +21,17 @@ from restante.storage.transaction import Session
 FORM_KEY_FIELD = "form_key"
 _MAX_FORM_KEY_LENGTH = 64
 ALREADY_SUBMITTED = (
-    "This form was sent a moment ago already, and what it made was shown there, once. "
-    "Nothing more was made. Where it was not seen, revoke it and make another."
+    "You submitted this form a moment ago, so nothing new was created. A secret is shown only once. "
+    "If you did not copy it, revoke it and create a new one."
 )
 FINGERPRINT_PREFIX = "was-"
-INVALID_DATETIME = "write a day, 2031-05-01, or an instant, 2031-05-01T09:30"
+INVALID_DATETIME = "Enter a date (2031-05-01) or a date and time in UTC (2031-05-01T09:30)"
 
 
 class InvalidInput(RestanteError):
     """The request's parameters are invalid. The error page links to `back_url`."""
 
-    def __init__(self, detail: str, *, title: str = "Not understood", back_url: str = "") -> None:
+    def __init__(self, detail: str, *, title: str = "Invalid request", back_url: str = "") -> None:
         super().__init__(detail)
         self.title = title
         self.back_url = back_url
@@ -38,7 +39,9 @@ class InvalidInput(RestanteError):
 
 def join_errors(errors: Mapping[str, str]) -> str:
     """Join field errors into one text, each prefixed with its field's name."""
-    sentences = (f"{name[:1].upper()}{name[1:]}: {message}." for name, message in errors.items())
+    sentences = (
+        f"{name[:1].upper()}{name[1:]}: {full_stop(message)}" for name, message in errors.items()
+    )
     return " ".join(sentences)
 
 
@@ -163,7 +166,10 @@ def find_form_changes(
 
 def conflict_errors(conflicts: Iterable[str], current: Mapping[str, str]) -> dict[str, str]:
     """Return an error for each conflicting setting, with its current value as text."""
-    return {name: f"Another has set this meanwhile: {current[name]}" for name in conflicts}
+    return {
+        name: f"Someone else changed this setting while you were editing. It is now: {current[name]}"
+        for name in conflicts
+    }
 
 
 def _fingerprint(value: Any) -> str:

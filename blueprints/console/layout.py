@@ -97,7 +97,7 @@ NAV_ITEMS = (
     ),
     NavItem(
         "callbacks",
-        "Callbacks",
+        "Webhooks",
         "console.callbacks.index",
         "callbacks",
         Permission.CALLBACKS_READ,
@@ -147,7 +147,7 @@ NAV_ITEMS = (
         group="Tenant",
     ),
     NavItem(
-        "audit", "Audit", "console.audit.index", "audit", Permission.AUDIT_READ, group="Tenant"
+        "audit", "Audit log", "console.audit.index", "audit", Permission.AUDIT_READ, group="Tenant"
     ),
     NavItem(
         "platform",
@@ -155,7 +155,7 @@ NAV_ITEMS = (
         "console.platform.index",
         "platform",
         Permission.TENANTS_READ,
-        group="This server",
+        group="Server",
     ),
 )
 
@@ -222,10 +222,10 @@ def load_badges(session: Session, cap: int) -> dict[str, Any]:
     to_approve = count_callbacks(session, admin) if can_approve else 0
     return {
         "badges": {
-            "quarantine": Badge(quarantined, cap, "events"),
-            "callbacks": Badge(to_approve, APPROVAL_COUNT_CAP, "to approve"),
+            "quarantine": Badge(quarantined, cap, "event" if quarantined == 1 else "events"),
+            "callbacks": Badge(to_approve, APPROVAL_COUNT_CAP, "pending approval"),
             "assignments": Badge(
-                count_unroutable(session, admin), UNROUTABLE_COUNT_CAP, "that nobody has"
+                count_unroutable(session, admin), UNROUTABLE_COUNT_CAP, "unroutable"
             ),
         },
         "quarantined_count": min(quarantined, cap),

@@ -74,7 +74,7 @@ def stream(session: Session) -> Response | RestanteError:
         channel, ALL_TOPIC_IDS, subscriber=Watcher.from_session(current_user)
     )
     if stream is None:
-        raise Overloaded("This server has as many streams open as it may: the page asks by itself.")
+        raise Overloaded("The server has too many open streams. The page will poll instead.")
     if (connection := request.environ.get("gunicorn.socket")) is not None:
         stream.connection = StreamSocket(connection)
     first_frame = b"retry: %d\nevent: ready\ndata: %b\n\n" % (

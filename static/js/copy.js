@@ -12,10 +12,10 @@
       await navigator.clipboard.writeText(button.dataset.copy);
       button.dataset.status = "copied";
     } catch {
-      button.dataset.status = "not copied";
+      button.dataset.status = "failed";
     }
     const label = button.querySelector(".sr-only");
-    if (label) label.textContent = button.dataset.status;
+    if (label) label.textContent = button.dataset.status === "copied" ? "Copied" : "Copy failed";
     setTimeout(() => {
       delete button.dataset.status;
       if (label) label.textContent = "Copy";

@@ -67,13 +67,14 @@
   const markAllStale = () => markStale(liveRegions().flatMap((region) => region.dataset.live.split(" ")));
 
   /* Swapping */
+  const singular = (noun) => noun.replace(/ies$/, "y").replace(/xes$/, "x").replace(/s$/, "");
   const offerUpdate = (region, incoming, added) => {
     region.querySelector(".newer")?.remove();
     const button = document.createElement("button");
     button.type = "button";
     button.className = "newer";
     const noun = region.dataset.rows || "rows";
-    button.textContent = added === 1 ? "Something newer arrived while you were reading" : added ? `${added} newer ${noun} arrived while you were reading` : "This list has changed since";
+    button.textContent = added ? `Show ${added} new ${added === 1 ? singular(noun) : noun}` : "Refresh list";
     button.addEventListener("click", () => { replaceRegion(region, incoming); });
     (region.querySelector("div.panel") ?? region).prepend(button);
   };

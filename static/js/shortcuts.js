@@ -14,7 +14,7 @@
   }
   const click = (selector) => document.querySelector(selector)?.click();
   const firstPage = () => [...document.querySelectorAll("main .pager a, main footer a")]
-    .find((link) => ["First", "Newest"].includes(link.textContent.trim()))?.click(); // Lists have no "previous page" link.
+    .find((link) => /^(First|Newest)( page)?$/.test(link.textContent.trim()))?.click(); // Lists have no "previous page" link.
   const listRows = () => [...document.querySelectorAll("main tbody tr, main [data-row]")].filter((row) => row.querySelector("a[href]"));
   const currentRow = () => document.activeElement.closest("tr, [data-row]");
   const moveFocus = (offset) => {

@@ -21,7 +21,7 @@ from tests.support.chromium import chromium
 FOLDER = Path(__file__).resolve().parents[2] / "screenshots"
 WIDTHS = (360, 1024, 1440)
 HEIGHT = 900
-BUSY = "Too busy just now"
+BUSY = "Server is busy"
 
 
 BARE = ("/", "/sign-in", "/signed-out", "/docs", "/problems", "/problems/stale-claim")

@@ -174,7 +174,7 @@ def test_pages_update_live_and_show_when_offline(house: Furnished, page: Page) -
     send(house.boss, publications(agent, "research", "late", 7))
     expect(row.locator("td").nth(1)).to_contain_text(str(before + 7))
     another = house.world.agent(TENANT, "another-one", ["agent:research:read"])
-    newer = page.get_by_role("button", name="Something newer arrived while you were reading")
+    newer = page.get_by_role("button", name="Show 1 new inbox")
     send(house.boss, publications(agent, "research", "late", 1))
     expect(newer).to_be_visible()
     expect(page.get_by_role("row").filter(has_text="another-one")).to_have_count(0)

@@ -107,9 +107,9 @@ def test_sidebar_collapses_and_content_width_is_capped(browser: Browser, house: 
         )
         assert found == [rail, sheet], width
         assert overflow_pixels(page) == 0
-        for place in ("Overview", "Audit"):
+        for place in ("Overview", "Audit log"):
             assert page.get_by_role("link", name=place, exact=True).is_visible()
-        for action in ("Sign out", "Dark colours"):
+        for action in ("Sign out", "Dark theme"):
             assert page.get_by_role("button", name=action).is_visible()
     page.set_viewport_size({"width": 360, "height": 900})
     find = page.locator("#find")  # an icon, until it is used
@@ -153,11 +153,11 @@ def test_form_state_survives_theme_change_and_history_navigation(
     page.set_default_timeout(STEP_MILLISECONDS)
     page.goto("/quarantine/redrive?all=yes")
     page.get_by_label("Why").fill("half a reason")
-    page.get_by_title("Dark colours").click()
+    page.get_by_title("Dark theme").click()
     page.locator("html[data-theme=dark]").wait_for()
     assert page.get_by_label("Why").input_value() == "half a reason"
     assert page.url.endswith("/quarantine/redrive?all=yes")
-    page.get_by_title("System colours").click()
+    page.get_by_title("System theme").click()
     page.locator("html:not([data-theme])").wait_for()
     page.get_by_label("Why").fill(" ")
     page.locator("#bulk-form footer button").click()

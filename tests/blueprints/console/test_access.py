@@ -57,7 +57,7 @@ def test_wu_037_every_route_enforces_role_permissions(world: World) -> None:
             response = browser.ask(method, placeholder_url(rule), data={"csrf": browser.token()})
             if access.permission is not None and not role_allows(role, access.permission):
                 assert response.status_code == 403, (rule.rule, role)
-                assert "Your role does not include this" in response.text
+                assert "Permission denied" in response.text
                 target = audit_entries(world)[-1].target
                 assert target in placeholder_url(rule), (
                     rule.rule,
@@ -106,7 +106,7 @@ def test_wu_039_session_of_another_tenant_returns_404(world: World) -> None:
     for named in (entry.target, "ses_" + "0" * 32):
         response = mine.post(f"/account/sessions/{named}/revoke", {"csrf": mine.token()})
         actual.append((response.status_code, mine.heading))
-    assert actual == [(404, "There is nothing here")] * 2
+    assert actual == [(404, "Page not found")] * 2
     assert other.get("/account").status_code == 200
 
 

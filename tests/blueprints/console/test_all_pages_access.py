@@ -101,7 +101,7 @@ def test_requests_in_the_wrong_role_change_nothing(world: World, theirs: dict[st
             with watch.nothing_changes(what, but=SESSION_TABLES), watch.audits(1, what):
                 response = browser.ask(method, build_url(rule, theirs), data={"csrf": tokens[role]})
             assert response.status_code == 403, what
-            assert "Your role does not include this" in response.text, what
+            assert "Permission denied" in response.text, what
             tried += 1
     assert tried >= 4
 

@@ -45,7 +45,7 @@ def test_conflicting_edit_returns_409_and_saves_nothing(
     response = old.send("/settings", redacted_paths="/card", max_pending="500")
     assert response.status_code == 409
     message = old.page.one("p", id="error-redacted_paths").text
-    assert "Another has set this meanwhile: /iban, /name. Nothing was changed." in message
+    assert "while you were editing. It is now: /iban, /name. Nothing was changed." in message
     assert "checked" in old.page.one("input", name="require_signatures").attributes
     typed = old.page.form("/settings")
     assert (typed["redacted_paths"], typed["max_pending"]) == ("/card", "500")
@@ -101,7 +101,7 @@ def test_concurrent_project_edits_merge_or_conflict(
     changed = {"unread_after_seconds": "3", "unit": "d", "on_quarantine": "hold"}
     response = old.send(path, unread_escalate_to="", **changed)
     assert response.status_code == 409
-    assert "meanwhile: 2 h" in old.page.one("p", id="error-unread_after_seconds").text
+    assert "It is now: 2 h" in old.page.one("p", id="error-unread_after_seconds").text
     assert not old.page.all("p", id="error-on_quarantine")
     typed = old.page.form(path)
     assert (typed["unread_after_seconds"], typed["unread_escalate_to"]) == ("3", "")

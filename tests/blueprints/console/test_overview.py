@@ -172,8 +172,10 @@ def test_incident_banner_shows_on_other_pages_until_it_ends(
 
     burns, line = told("/inboxes")
     assert burns
-    assert line.startswith(f"{SPIKE_THRESHOLD} events quarantined by one cause since ")
-    assert "still rising. Triage it" in line
+    assert line.startswith(
+        f"{SPIKE_THRESHOLD} events have been quarantined with the same error since "
+    )
+    assert "still rising. View events" in line
     link = browser.page.one("aside", id="incident").one("a").attributes["href"]
     for path in ("/overview", "/quarantine", link):
         assert told(path) == (True, ""), path  # These pages already show the incident.

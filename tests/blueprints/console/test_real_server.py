@@ -100,7 +100,7 @@ def test_sign_in_and_device_page_work_on_a_real_server(served: Served) -> None:
         f"GET //device HTTP/1.1\r\nHost: {urlsplit(served.url).netloc}\r\nCookie: {session}\r\n"
         "Connection: close\r\n\r\n".encode(),
     )
-    assert (status, b"There is nothing here" in response) == (404, True)
+    assert (status, b"Page not found" in response) == (404, True)
 
 
 BROKEN = [

@@ -19,7 +19,7 @@ def test_every_timestamp_follows_the_time_zone_switch() -> None:
         if BARE in text:
             continue
         for time in _TIME.finditer(text):
-            relative = "| duration" in time[2] or time[2] == ""
+            relative = "| duration" in time[2] or "| age" in time[2] or time[2] == ""
             if not relative and " data-format" not in time[1]:
                 left.append((path.name, time[0]))
         outside = _TIME.sub("", text)

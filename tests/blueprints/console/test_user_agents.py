@@ -38,8 +38,8 @@ KIT = "AppleWebKit/537.36 (KHTML, like Gecko)"
         ("curl/8.14.1", "curl/8.14.1"),
         ("x" * 500, "x" * 120 + "…"),
         ("a\u202eb", "a\\u202eb"),
-        ("", "browser not told"),
-        (None, "browser not told"),
+        ("", "Unknown browser"),
+        (None, "Unknown browser"),
     ],
 )
 def test_user_agent_is_described_as_browser_and_system(said: str | None, words: str) -> None:

@@ -51,7 +51,7 @@ def test_approval_reminder_is_shown_only_to_admins(hooked: CallbackSetup, world:
     ):
         browser.get("/overview")
         rail = browser.page.one("nav", **{"aria-label": "Console"})
-        assert ("to approve" in rail.text) is expected
+        assert ("pending approval" in rail.text) is expected
         assert ("waits for approval" in browser.page.text) is expected
         browser.get("/callbacks")
         assert "Waits for approval" in browser.page.text

@@ -145,7 +145,7 @@ def test_wu_039_members_of_other_tenants_return_404(world: World, admin: Browser
         assert admin.get(f"/members/{named}").status_code == 404
         for act in ACTION_PATHS:
             response = admin.post(f"/members/{named}/{act}", {**form, "role": "operator"})
-            assert (response.status_code, admin.heading) == (404, "There is nothing here"), act
+            assert (response.status_code, admin.heading) == (404, "Page not found"), act
     assert len(audit_entries(world)) == count
     admin.get("/members")
     assert "r@example.com" not in admin.answer.text

@@ -33,7 +33,7 @@ def test_unassigned_work_is_listed_first_and_counted(
     runs = [assign(bob, alice)["assignment_id"] for _ in range(2)]
     assert list_assignment_ids(browser) == [nobody, *runs[::-1], done]
     (number,) = browser.page.all("b", **{"class": "assignments"})
-    assert number.text == "1 that nobody has"
+    assert number.text == "1 unroutable"
     response = browser.get("/search", query_string={"q": done})
     assert response.headers["Location"] == f"/assignments/{done}"
     assert list_assignment_ids(browser, "/assignments?state=completed") == [done]

@@ -205,7 +205,7 @@ def test_wu_039_events_of_other_tenants_return_404(
     rival = signed_in(world, tenant="rival", email="r@example.com", role=Role.TENANT_ADMIN)
     for named in (event, unknown_id("evt"), "evt_x", "x"):
         assert rival.get(f"/events/{named}").status_code == 404
-        assert rival.heading == "There is nothing here"
+        assert rival.heading == "Page not found"
         for part in ("payload", "raw", "amend"):
             form = {"csrf": rival.token(), "step": "go", "payload": "{}", "why": "w"}
             assert rival.post(f"/events/{named}/{part}", form).status_code == 404, (named, part)

@@ -265,7 +265,7 @@ def test_wu_039_inboxes_of_other_tenants_return_404(world: World, alice: Caller)
     form = {"csrf": rival.token()}
     for named_id in (alice.id, unknown_id("agt"), service.id, "x"):
         assert rival.get(f"/inboxes/{named_id}").status_code == 404
-        assert rival.heading == "There is nothing here"
+        assert rival.heading == "Page not found"
         for act in ACTIONS:
             assert rival.post(f"/inboxes/{named_id}/{act}", form).status_code == 404
     rival.get("/inboxes")

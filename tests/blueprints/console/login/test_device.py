@@ -186,7 +186,7 @@ def test_jo_080_ten_wrong_codes_trigger_rate_limit(
         assert submit_code(browser, WRONG_CODE).answer.status_code == 404
     browser.get("/device")
     browser.send("/device", user_code=waiting.user_code)
-    assert (browser.answer.status_code, browser.heading) == (429, "Too many tries")
+    assert (browser.answer.status_code, browser.heading) == (429, "Too many attempts")
     assert 1 <= int(browser.answer.headers["Retry-After"]) <= 60
     neighbour = signed_in(world, email="b@example.com", role=Role.TENANT_ADMIN)
     assert submit_code(neighbour, waiting.user_code).answer.status_code == 429, "from that address"

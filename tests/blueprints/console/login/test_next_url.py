@@ -110,11 +110,11 @@ def test_get_on_post_only_url_links_to_its_page(browser: Browser, headers: dict[
         response = browser.get(path, headers=headers)
         assert response.content_type == "text/html; charset=utf-8", path
         if response.status_code == 405:
-            assert browser.page.one("a", href=there).text == "Go to the page it belongs to"
+            assert browser.page.one("a", href=there).text == "Back to the page"
         else:
             assert response.status_code == 404
     response = browser.get("/inboxes/x/memory/x", headers=headers)
-    assert (response.status_code, browser.heading) == (404, "There is nothing here")
+    assert (response.status_code, browser.heading) == (404, "Page not found")
     json = browser.get("/inboxes/x/memory/x", headers={"Accept": "application/json"})
     assert json.content_type == "application/problem+json"
     nobody = Browser(browser.world).get("/nowhere")

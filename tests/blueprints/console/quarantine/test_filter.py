@@ -38,7 +38,7 @@ def test_invalid_filter_is_reported_and_matches_nothing(
         assert browser.get(f"{path}?{wrong}").status_code == 200
         message = browser.page.one("div", role="alert").text
         assert message.startswith(f"{name.capitalize()}: ")
-        assert message.endswith("Nothing is shown. Clear")
+        assert message.endswith("Correct the filter to see results. Clear filters")
         assert "Quarantine is empty" not in browser.page.text
         shown = [a for a in browser.page.all("a") if event in a.attributes["href"]]
         assert shown == browser.page.all("ol", **{"class": "panel causes"}) == []

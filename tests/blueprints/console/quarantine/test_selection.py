@@ -143,7 +143,7 @@ def test_unknown_or_conflicting_parameters_return_422(
     browser: Browser, action: str, wrong: str
 ) -> None:
     assert browser.get(f"{action}?{wrong}").status_code == 422
-    assert browser.heading == "Not understood"
+    assert browser.heading == "Invalid request"
     assert "Nothing was done" in browser.page.text
 
 

@@ -200,7 +200,7 @@ def test_wu_034_export_is_per_tenant_bounded_and_ends_with_session(
     wrongs: tuple[tuple[dict[str, str], str], ...] = (
         ({}, "Format: it is one of csv, jsonl"),
         ({"format": "xls"}, "Format: it is one of csv, jsonl"),
-        ({"format": "csv", "since": "yesterday"}, "Since: write a day"),
+        ({"format": "csv", "since": "yesterday"}, "Since: Enter a date"),
         ({"format": "csv", "action": "x.y"}, "Did: there is no such action"),
     )
     for wrong, expected in wrongs:

@@ -239,6 +239,6 @@ def test_wu_039_services_of_other_tenants_return_404(world: World) -> None:
             ("POST", f"/credentials/{unknown_id('key')}/revoke"),
         ):
             response = browser.ask(method, f"/services/{named}{path}", data=form)
-            assert (response.status_code, browser.heading) == (404, "There is nothing here")
+            assert (response.status_code, browser.heading) == (404, "Page not found")
     assert browser.get("/projects/theirs").status_code == 404
     assert browser.post("/projects/theirs", form).status_code == 404
