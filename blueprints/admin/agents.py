@@ -14,14 +14,22 @@ from blueprints.admin.blueprint import admin, any_permission, current_admin
 from blueprints.api import schemas
 from blueprints.api.call import Affects, ApiRequest, ApiResponse
 from blueprints.api.endpoint import Endpoint, reject_idempotency_key
-from blueprints.api.fields import ListQuery, NoBody, RequestModel, ResponseModel, coerce_whole_float
+from blueprints.api.fields import (
+    EmptyRequest,
+    ListQuery,
+    RequestModel,
+    ResponseModel,
+    coerce_whole_float,
+)
 from blueprints.api.schemas import TimestampText
 from restante.accounts.agents import (
     MAX_CAPABILITIES,
     MAX_IN_FLIGHT,
     add_agent,
     change_agent,
-    pause_agent,
+)
+from restante.accounts.agents import (
+    pause_agent as set_agent_paused,
 )
 from restante.accounts.clients import (
     Client,
@@ -148,7 +156,7 @@ def build_state_endpoint(
         tag=TAG,
         summary=summary,
         description=f"{description} Every server goes by it within a second. Repeating it changes nothing.",
-        body=NoBody,
+        body=EmptyRequest,
         body_optional=True,
         examples={"plain": {}},
         response=response_model,
@@ -166,7 +174,7 @@ Capabilities = Annotated[
 ]
 
 
-class AgentBody(RequestModel):
+class CreateAgentRequest(RequestModel):
     """The name, capabilities and grants of a new agent."""
 
     name: Name
@@ -174,7 +182,7 @@ class AgentBody(RequestModel):
     grants: Grants | None = None
 
 
-class AgentChange(RequestModel):
+class UpdateAgentRequest(RequestModel):
     """Changes to an agent. Omitted fields are unchanged. A null limit selects the server's default."""
 
     capabilities: Capabilities | None = None
@@ -186,7 +194,7 @@ class AgentChange(RequestModel):
     ) = None
 
 
-class NewAgent(ResponseModel):
+class CreateAgentResponse(ResponseModel):
     """The new agent and its client secret, which is returned only once."""
 
     agent_id: str
@@ -194,7 +202,7 @@ class NewAgent(ResponseModel):
     client_secret: str
 
 
-class Agents(ResponseModel):
+class AgentList(ResponseModel):
     """A page of agents, sorted by name."""
 
     agents: list[Agent]
@@ -210,7 +218,7 @@ class Agents(ResponseModel):
     "besides. No Idempotency-Key: the answer is a secret that is not kept. A name that an agent of the "
     "tenant has or had is 422: read `/agents?name=` to see whether a call whose answer was lost has made it, "
     "and make it another secret.",
-    body=AgentBody,
+    body=CreateAgentRequest,
     examples={
         "plain": {"name": "builder"},
         "all": {
@@ -219,7 +227,7 @@ class Agents(ResponseModel):
             "grants": ["agent:main:read", "agent:main:claim"],
         },
     },
-    response=NewAgent,
+    response=CreateAgentResponse,
     response_examples={
         "made": {
             "agent_id": schemas.AGENT_ID,
@@ -229,10 +237,10 @@ class Agents(ResponseModel):
     },
     status=201,
 ).route(admin, "/agents", changes=Affects.AGENTS)
-def create_one_agent(session: Session, call: ApiRequest) -> ApiResponse:
+def create_agent(session: Session, call: ApiRequest) -> ApiResponse:
     """Create an agent and return its client secret."""
     reject_idempotency_key(call)
-    body: AgentBody = call.body
+    body: CreateAgentRequest = call.body
     agent = add_agent(
         session,
         current_admin(call),
@@ -250,7 +258,7 @@ def create_one_agent(session: Session, call: ApiRequest) -> ApiResponse:
     summary="List agents",
     description="The agents of the tenant, by name.",
     query=ClientsQuery,
-    response=Agents,
+    response=AgentList,
     response_examples={"one": {"agents": [AGENT_EXAMPLE], "next_page_token": None}},
     problems=(PageTokenInvalid,),
 ).route(admin, "/agents")
@@ -269,7 +277,7 @@ def list_agents(session: Session, call: ApiRequest) -> ApiResponse:
     response=AgentDetail,
     response_examples={"one": AGENT_DETAIL_EXAMPLE},
 ).route(admin, "/agents/<agent_id>")
-def read_agent(session: Session, call: ApiRequest) -> ApiResponse:
+def get_agent(session: Session, call: ApiRequest) -> ApiResponse:
     """Return one agent with its grants."""
     agent = read_client(session, current_admin(call), PrincipalKind.AGENT, call.path["agent_id"])
     return ApiResponse(serialize_agent_detail(session, agent))
@@ -283,7 +291,7 @@ def read_agent(session: Session, call: ApiRequest) -> ApiResponse:
     description="`capabilities` are what assignments choose by. It claims no more while it holds "
     "`max_in_flight` events, and publishing to it is 429 while `max_pending` of its events are pending. "
     "Scheduled events have a separate limit of the same size. Every server goes by it within a second.",
-    body=AgentChange,
+    body=UpdateAgentRequest,
     examples={
         "capabilities": {"capabilities": ["build", "test:linux"]},
         "limits": {"max_in_flight": 5, "max_pending": 5000},
@@ -292,9 +300,9 @@ def read_agent(session: Session, call: ApiRequest) -> ApiResponse:
     response=AgentDetail,
     response_examples={"changed": AGENT_DETAIL_EXAMPLE},
 ).route(admin, "/agents/<agent_id>", changes=Affects.AGENTS)
-def change_one_agent(session: Session, call: ApiRequest) -> ApiResponse:
+def update_agent(session: Session, call: ApiRequest) -> ApiResponse:
     """Update an agent's capabilities and limits."""
-    body: AgentChange = call.body
+    body: UpdateAgentRequest = call.body
     changes = {
         name: value
         for name in body.model_fields_set
@@ -347,7 +355,7 @@ def remove_agent(session: Session, call: ApiRequest) -> ApiResponse:
     "kept, and more can be published to it.",
     paused=True,
 ).route(admin, "/agents/<agent_id>/pause", changes=Affects.AGENTS)
-def pause_one_agent(session: Session, call: ApiRequest) -> ApiResponse:
+def pause_agent(session: Session, call: ApiRequest) -> ApiResponse:
     """Stop an agent from claiming events until it is resumed."""
     return _set_paused(session, call, paused=True)
 
@@ -368,7 +376,7 @@ def _change_status(session: Session, call: ApiRequest, status: ClientStatus) -> 
 
 
 def _set_paused(session: Session, call: ApiRequest, *, paused: bool) -> ApiResponse:
-    agent = pause_agent(session, current_admin(call), call.path["agent_id"], paused=paused)
+    agent = set_agent_paused(session, current_admin(call), call.path["agent_id"], paused=paused)
     return ApiResponse(serialize_agent_detail(session, agent))
 
 
@@ -378,13 +386,13 @@ _GRANTS_EXAMPLE: dict[str, Any] = {
 }
 
 
-class GrantsBody(RequestModel):
+class ReplaceGrantsRequest(RequestModel):
     """The complete list of grants that replaces the agent's current grants."""
 
     grants: Grants
 
 
-class HeldGrants(ResponseModel):
+class AgentGrants(ResponseModel):
     """The agent's grants, sorted and without duplicates."""
 
     agent_id: str
@@ -397,10 +405,10 @@ class HeldGrants(ResponseModel):
     tag=TAG,
     summary="Read an agent's grants",
     description="What it may do now.",
-    response=HeldGrants,
+    response=AgentGrants,
     response_examples={"some": _GRANTS_EXAMPLE},
 ).route(admin, "/agents/<agent_id>/grants")
-def read_agent_grants(session: Session, call: ApiRequest) -> ApiResponse:
+def get_agent_grants(session: Session, call: ApiRequest) -> ApiResponse:
     """Return an agent's grants."""
     agent_id = call.path["agent_id"]
     grants = read_grants(session, current_admin(call), agent_id)
@@ -416,12 +424,12 @@ def read_agent_grants(session: Session, call: ApiRequest) -> ApiResponse:
     "`peer_memory`. What "
     "is not named is taken away, within a second on every server and from tokens that are out too; what is "
     "new is in tokens got from now on. `tenant:` scopes are for services, and are what these were made with.",
-    body=GrantsBody,
+    body=ReplaceGrantsRequest,
     examples={
         "one project": {"grants": ["agent:main:read", "agent:main:claim", "agent:*:publish"]},
         "none": {"grants": []},
     },
-    response=HeldGrants,
+    response=AgentGrants,
     response_examples={"now": _GRANTS_EXAMPLE},
 ).route(admin, "/agents/<agent_id>/grants", changes=Affects.SCOPES)
 def replace_agent_grants(session: Session, call: ApiRequest) -> ApiResponse:

@@ -22,7 +22,7 @@ UNKNOWN_AGENT_ID = bytes(16)
 """An ID that matches no agent. It replaces a malformed ID, which then fails like an unknown one."""
 
 
-class ReassignBody(RequestModel):
+class ReassignRequest(RequestModel):
     """The agent that is to get the assignment, and the reason."""
 
     agent_id: IdText | None = Field(
@@ -63,7 +63,7 @@ REASSIGNED_EXAMPLE = {
     "again. The event it had is cancelled in the same transaction; one in quarantine stays there, "
     "`superseded_by` the new one. Where nobody gets it, nothing changes: 422. Needs "
     "`tenant:events:cancel` as well.",
-    body=ReassignBody,
+    body=ReassignRequest,
     examples={
         "by its policy": {"reason": "The builder is gone for the week."},
         "by hand": {"agent_id": schemas.AGENT_ID, "reason": "He asked for it."},
@@ -73,9 +73,9 @@ REASSIGNED_EXAMPLE = {
     problems=(EventFinal, IdempotencyKeyReused, IdempotencyInFlight),
     idempotent=True,
 ).route(admin, "/assignments/<assignment_id>/reassign", changes=Affects.ASSIGNMENTS)
-def reassign_one(session: Session, call: ApiRequest) -> ApiResponse:
+def reassign_assignment(session: Session, call: ApiRequest) -> ApiResponse:
     """Route an assignment again, to the named agent or by its policy."""
-    body: ReassignBody = call.body
+    body: ReassignRequest = call.body
     assignment_id = decode_id(Prefix.ASSIGNMENT, call.path["assignment_id"])
     public_id = body.agent_id
     agent_id = None if public_id is None else decode_id(Prefix.AGENT, public_id) or UNKNOWN_AGENT_ID

@@ -52,7 +52,7 @@ class AuditQuery(ListQuery):
     until: Timestamp | None = None
 
 
-class Actor(ResponseModel):
+class AuditActor(ResponseModel):
     """The actor of an entry. The kind `client` is a caller whose claimed identity was not verified."""
 
     kind: Literal["agent", "service", "operator", "client", "command", "server", "application"]
@@ -64,7 +64,7 @@ class AuditEntry(ResponseModel):
 
     entry_id: str
     at: TimestampText
-    actor: Actor
+    actor: AuditActor
     action: str
     target: str | None
     outcome: Literal["done", "refused", "failed"]
@@ -73,7 +73,7 @@ class AuditEntry(ResponseModel):
     request_id: str | None
 
 
-class AuditEntries(ResponseModel):
+class AuditEntryList(ResponseModel):
     """A page of entries, newest first."""
 
     entries: list[AuditEntry]
@@ -102,11 +102,11 @@ _ENTRY_EXAMPLE: dict[str, Any] = {
     "never changed, so that a page token goes on where its page ended, whatever is added meanwhile. "
     "`since` takes that instant in, `until` does not.",
     query=AuditQuery,
-    response=AuditEntries,
+    response=AuditEntryList,
     response_examples={"one": {"entries": [_ENTRY_EXAMPLE], "next_page_token": None}},
     problems=(PageTokenInvalid,),
 ).route(admin, "/audit")
-def read_audit(session: Session, call: ApiRequest) -> ApiResponse:
+def list_audit_entries(session: Session, call: ApiRequest) -> ApiResponse:
     """Return a page of the audit log, newest first."""
     query: AuditQuery = call.query
     caller = current_admin(call)

@@ -14,8 +14,8 @@ from blueprints.admin.blueprint import admin, any_permission, current_admin
 from blueprints.api.call import Affects, ApiRequest, ApiResponse
 from blueprints.api.callback_schemas import (
     ADMIN_CALLBACK_EXAMPLE,
-    AdministeredCallback,
     CallbackStatus,
+    TenantWebhook,
     attempts_endpoint,
     serialize_admin_callback,
     serialize_attempts,
@@ -38,7 +38,7 @@ from restante_server.extensions import app_state
 TAG = "Administration"
 
 
-class Decision(RequestModel):
+class WebhookDecisionRequest(RequestModel):
     """The reason for a decision. It is written to the audit log, and the agent can read it."""
 
     reason: Annotated[ReasonText, Field(min_length=1, max_length=MAX_REASON_LENGTH)]
@@ -52,10 +52,10 @@ class CallbacksQuery(ListQuery):
     )
 
 
-class TenantCallbacks(ResponseModel):
+class TenantWebhookList(ResponseModel):
     """A page of callbacks, oldest first."""
 
-    callbacks: list[AdministeredCallback]
+    callbacks: list[TenantWebhook]
     next_page_token: str | None
 
 
@@ -67,11 +67,11 @@ class TenantCallbacks(ResponseModel):
     description="Those of all agents, with what their challenges saw: the class of the address (never the "
     "address), the names of the certificate and its end, how long it took.",
     query=CallbacksQuery,
-    response=TenantCallbacks,
+    response=TenantWebhookList,
     response_examples={"one": {"callbacks": [ADMIN_CALLBACK_EXAMPLE], "next_page_token": None}},
     problems=(PageTokenInvalid,),
 ).route(admin, "/callbacks")
-def list_tenant_callbacks(session: Session, call: ApiRequest) -> ApiResponse:
+def list_tenant_webhooks(session: Session, call: ApiRequest) -> ApiResponse:
     """Return a page of the callbacks of all agents in the tenant."""
     query: CallbacksQuery = call.query
     page = list_all_callbacks(
@@ -91,10 +91,10 @@ def list_tenant_callbacks(session: Session, call: ApiRequest) -> ApiResponse:
     tag=TAG,
     summary="Read a callback",
     description="How it stands, and what its challenge saw.",
-    response=AdministeredCallback,
+    response=TenantWebhook,
     response_examples={"one": ADMIN_CALLBACK_EXAMPLE},
 ).route(admin, "/callbacks/<callback_id>")
-def read_tenant_callback(session: Session, call: ApiRequest) -> ApiResponse:
+def get_tenant_webhook(session: Session, call: ApiRequest) -> ApiResponse:
     """Return one callback with the result of its challenge."""
     return ApiResponse(
         serialize_admin_callback(
@@ -106,7 +106,7 @@ def read_tenant_callback(session: Session, call: ApiRequest) -> ApiResponse:
 @attempts_endpoint(any_permission(Permission.CALLBACKS_READ), TAG).route(
     admin, "/callbacks/<callback_id>/attempts"
 )
-def list_tenant_attempts(session: Session, call: ApiRequest) -> ApiResponse:
+def list_tenant_webhook_attempts(session: Session, call: ApiRequest) -> ApiResponse:
     """Return a page of a callback's delivery attempts."""
     query: ListQuery = call.query
     caller, callback_id = current_admin(call), call.path["callback_id"]
@@ -126,9 +126,9 @@ def _decision_endpoint(
         tag=TAG,
         summary=summary,
         description=f"{description} Repeating it changes nothing.",
-        body=Decision,
+        body=WebhookDecisionRequest,
         examples={"plain": {"reason": "agreed with the owner of hooks.example.com"}},
-        response=AdministeredCallback,
+        response=TenantWebhook,
         response_examples={"done": {**ADMIN_CALLBACK_EXAMPLE, **example_fields}},
         problems=(*problems, CallbackConflict),
     )
@@ -142,7 +142,7 @@ def _decision_endpoint(
     ChallengeFailed,
     status="active",
 ).route_without_transaction(admin, "/callbacks/<callback_id>/approve", changes=Affects.CALLBACKS)
-def approve_callback(call: ApiRequest) -> ApiResponse:
+def approve_webhook(call: ApiRequest) -> ApiResponse:
     """Activate a callback that has passed its challenge."""
     return _activate(call, CallbackTransition.APPROVE)
 
@@ -155,7 +155,7 @@ def approve_callback(call: ApiRequest) -> ApiResponse:
     ChallengeFailed,
     status="active",
 ).route_without_transaction(admin, "/callbacks/<callback_id>/resume", changes=Affects.CALLBACKS)
-def resume_callback(call: ApiRequest) -> ApiResponse:
+def resume_webhook(call: ApiRequest) -> ApiResponse:
     """Reactivate a suspended callback."""
     return _activate(call, CallbackTransition.RESUME)
 
@@ -165,7 +165,7 @@ def resume_callback(call: ApiRequest) -> ApiResponse:
     "Nothing goes out to it. Its agent may change it, which starts over, or remove it.",
     status="rejected",
 ).route(admin, "/callbacks/<callback_id>/reject", changes=Affects.CALLBACKS)
-def reject_callback(session: Session, call: ApiRequest) -> ApiResponse:
+def reject_webhook(session: Session, call: ApiRequest) -> ApiResponse:
     """Reject a callback, so that it receives nothing."""
     return _apply_decision(session, call, CallbackTransition.REJECT)
 
@@ -175,13 +175,13 @@ def reject_callback(session: Session, call: ApiRequest) -> ApiResponse:
     "No delivery begins until it is resumed. Its agent's events wait to be pulled.",
     status="suspended",
 ).route(admin, "/callbacks/<callback_id>/suspend", changes=Affects.CALLBACKS)
-def suspend_callback(session: Session, call: ApiRequest) -> ApiResponse:
+def suspend_webhook(session: Session, call: ApiRequest) -> ApiResponse:
     """Stop deliveries to a callback until it is resumed."""
     return _apply_decision(session, call, CallbackTransition.SUSPEND)
 
 
 def _apply_decision(session: Session, call: ApiRequest, step: CallbackTransition) -> ApiResponse:
-    body: Decision = call.body
+    body: WebhookDecisionRequest = call.body
     callback = apply_decision(
         session, current_admin(call), call.path["callback_id"], step, reason=body.reason
     )
@@ -189,7 +189,7 @@ def _apply_decision(session: Session, call: ApiRequest, step: CallbackTransition
 
 
 def _activate(call: ApiRequest, step: CallbackTransition) -> ApiResponse:
-    body: Decision = call.body
+    body: WebhookDecisionRequest = call.body
     callback = app_state().challenger.activate(
         current_admin(call), call.path["callback_id"], step, reason=body.reason
     )

@@ -37,14 +37,14 @@ from restante.storage.transaction import Session
 _JWK_EXAMPLE = {"kty": "OKP", "crv": "Ed25519", "x": "oVr7WXWFMGYqOGAIQsD4XbBIp3nNtbCRY3LzLcBYY9Q"}
 
 
-class CredentialBody(RequestModel):
+class CreateCredentialRequest(RequestModel):
     """A request to generate a client secret or to register a public key."""
 
     type: Literal["client_secret", "public_jwk"]
     public_jwk: dict[str, Any] | None = None
 
 
-class OneCredential(ResponseModel):
+class ClientCredential(ResponseModel):
     """A live credential. Device logins and A2A push tokens expire; a login has a `host`."""
 
     credential_id: str
@@ -59,21 +59,21 @@ class OneCredential(ResponseModel):
     )
 
 
-class NewCredential(OneCredential):
+class CreateCredentialResponse(ClientCredential):
     """The new credential. A `client_secret` is returned only once."""
 
     client_id: str
     client_secret: str | None = None
 
 
-class Credentials(ResponseModel):
+class CredentialList(ResponseModel):
     """A page of live credentials, oldest first."""
 
-    credentials: list[OneCredential]
+    credentials: list[ClientCredential]
     next_page_token: str | None
 
 
-class RevokedCredential(ResponseModel):
+class RevokeCredentialResponse(ResponseModel):
     """The revoked credential, which can no longer be used to authenticate."""
 
     credential_id: str
@@ -142,7 +142,7 @@ def _register_routes(kind: PrincipalKind, prefix: str, noun: str, client_id: str
             description="Returns the live credentials, oldest first, including device logins and A2A "
             "push tokens. No response contains a secret.",
             query=ListQuery,
-            response=Credentials,
+            response=CredentialList,
             response_examples={
                 "two": {"credentials": [_SECRET_EXAMPLE, _KEY_EXAMPLE], "next_page_token": None}
             },
@@ -165,12 +165,12 @@ def _register_routes(kind: PrincipalKind, prefix: str, noun: str, client_id: str
             "what giving that one's scopes takes, but for those that the token holds itself: every `tenant:` "
             "scope of it, and for the rest `tenant:grants:write`. An Idempotency-Key is taken with "
             "`public_jwk` only: a secret is not kept.",
-            body=CredentialBody,
+            body=CreateCredentialRequest,
             examples={
                 "a secret": {"type": "client_secret"},
                 "a key of its own": {"type": "public_jwk", "public_jwk": _JWK_EXAMPLE},
             },
-            response=NewCredential,
+            response=CreateCredentialResponse,
             response_examples={
                 "a secret": {
                     **_SECRET_EXAMPLE,
@@ -184,7 +184,7 @@ def _register_routes(kind: PrincipalKind, prefix: str, noun: str, client_id: str
             idempotent=True,
         ),
         f"{prefix}/credentials",
-        f"make_{kind}_credential",
+        f"create_{kind}_credential",
         create,
     )
     _register_route(
@@ -195,7 +195,7 @@ def _register_routes(kind: PrincipalKind, prefix: str, noun: str, client_id: str
             summary=f"Revoke {noun}'s credential",
             description="Its access tokens, signing keys, A2A push tokens and device login end with it, "
             "within a second on every server. Revoking it again answers the same.",
-            response=RevokedCredential,
+            response=RevokeCredentialResponse,
             response_examples={
                 "revoked": {"credential_id": schemas.KEY_ID, "revoked_at": schemas.LATER}
             },
@@ -209,7 +209,7 @@ def _register_routes(kind: PrincipalKind, prefix: str, noun: str, client_id: str
 def _create_credential(
     session: Session, call: ApiRequest, kind: PrincipalKind, public_id: str
 ) -> ApiResponse:
-    body: CredentialBody = call.body
+    body: CreateCredentialRequest = call.body
     caller = current_admin(call)
     if body.type == "client_secret":
         reject_idempotency_key(call)

@@ -19,13 +19,13 @@ from restante.storage.ids import Prefix, decode_id
 from restante.storage.transaction import Session
 
 
-class RepublishBody(RequestModel):
+class RepublishRequest(RequestModel):
     """The reason for publishing the event again."""
 
     reason: Reason
 
 
-class RepublishedEvent(ResponseModel):
+class RepublishResponse(ResponseModel):
     """The new event."""
 
     event_id: str
@@ -41,9 +41,9 @@ class RepublishedEvent(ResponseModel):
     description="Publishes a new event with the same recipient, type and payload. Its `corrects` names "
     "the expired event, and the caller is its producer. Each event can be republished once. "
     "`expires_at` is kept if it is still in the future. Otherwise, the new event has no deadline.",
-    body=RepublishBody,
+    body=RepublishRequest,
     examples={"plain": {"reason": "The agent is back after six weeks."}},
-    response=RepublishedEvent,
+    response=RepublishResponse,
     response_examples={
         "republished": {
             "event_id": schemas.OTHER_EVENT_ID,

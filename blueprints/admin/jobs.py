@@ -14,7 +14,7 @@ from blueprints.admin.blueprint import admin, any_permission, current_admin
 from blueprints.api import schemas
 from blueprints.api.call import Affects, ApiRequest, ApiResponse
 from blueprints.api.endpoint import Endpoint
-from blueprints.api.fields import NoBody, ResponseModel
+from blueprints.api.fields import EmptyRequest, ResponseModel
 from blueprints.api.schemas import TimestampText
 from restante.inbox.envelope import format_timestamp
 from restante.permissions.roles import Permission
@@ -26,14 +26,14 @@ from restante.storage.transaction import Session
 TAG = "Quarantine"
 
 
-class Actor(ResponseModel):
+class JobActor(ResponseModel):
     """The actor that started the job."""
 
     kind: str
     id: str | None
 
 
-class PatchFit(ResponseModel):
+class MergePatchPreview(ResponseModel):
     """A preview of a merge patch's effect on the first payloads."""
 
     looked_at: int
@@ -80,14 +80,14 @@ class Job(ResponseModel):
     unpatched: int = Field(
         description="Of these: a merge patch did not fit them, or would have left them as they were."
     )
-    patch_fit: PatchFit | None = Field(description="Of a dry run with `merge_patch`.")
+    patch_fit: MergePatchPreview | None = Field(description="Of a dry run with `merge_patch`.")
     canary: bool = Field(description="One goes first, the rest once that one is completed.")
     canary_event_id: str | None = Field(description="Which one went first.")
     stopped_because: Literal["canary_failed", "canary_late"] | None = Field(
         description="Why the rest stayed in quarantine: the first one failed once more, or was not "
         "completed within ten minutes."
     )
-    actor: Actor | None
+    actor: JobActor | None
     created_at: TimestampText | None
     finished_at: TimestampText | None
 
@@ -184,7 +184,7 @@ def _serialize_patch_fit(fit: PatchPreview) -> dict[str, Any]:
     response=Job,
     response_examples={"running": JOB_EXAMPLE},
 ).route(admin, "/jobs/<job_id>")
-def read_job(session: Session, call: ApiRequest) -> ApiResponse:
+def get_job(session: Session, call: ApiRequest) -> ApiResponse:
     """Return a job's progress."""
     return ApiResponse(
         serialize_job(jobs.read_job(session, current_admin(call), _parse_job_id(call)))
@@ -197,7 +197,7 @@ def read_job(session: Session, call: ApiRequest) -> ApiResponse:
     tag=TAG,
     summary="Cancel a job",
     description="No further event of it goes; what is done stays. Of a job that has ended nothing changes.",
-    body=NoBody,
+    body=EmptyRequest,
     body_optional=True,
     examples={"plain": {}},
     response=Job,

@@ -24,8 +24,10 @@ from restante.accounts.projects import (
     ProjectSettings,
     add_project,
     change_project,
-    list_projects,
     read_project,
+)
+from restante.accounts.projects import (
+    list_projects as load_projects,
 )
 from restante.errors import (
     IdempotencyInFlight,
@@ -41,13 +43,13 @@ TAG = "Administration"
 _OnQuarantine = Literal["skip", "hold"]
 
 
-class ProjectBody(RequestModel):
+class CreateProjectRequest(RequestModel):
     """The new project's slug. It cannot be changed later, because scopes refer to it."""
 
     slug: Slug
 
 
-class ProjectChange(RequestModel):
+class UpdateProjectRequest(RequestModel):
     """Changes to a project. Omitted fields are unchanged. A null `unread_after_seconds` ends escalation."""
 
     on_quarantine: _OnQuarantine = "skip"
@@ -69,7 +71,7 @@ class Project(ResponseModel):
     created_at: TimestampText
 
 
-class Projects(ResponseModel):
+class ProjectList(ResponseModel):
     """A page of projects, sorted by slug."""
 
     projects: list[Project]
@@ -93,7 +95,7 @@ PROJECT_EXAMPLE: dict[str, Any] = {
     summary="Create a project",
     description="Its slug stays; scopes are written for it. What is granted for `*` covers it from now on, "
     "in tokens that are issued from now on. A slug that the tenant has is 422.",
-    body=ProjectBody,
+    body=CreateProjectRequest,
     examples={"plain": {"slug": "main"}},
     response=Project,
     response_examples={"made": PROJECT_EXAMPLE},
@@ -119,14 +121,14 @@ def create_project(session: Session, call: ApiRequest) -> ApiResponse:
     summary="List projects",
     description="The projects of the tenant, by slug.",
     query=ListQuery,
-    response=Projects,
+    response=ProjectList,
     response_examples={"one": {"projects": [PROJECT_EXAMPLE], "next_page_token": None}},
     problems=(PageTokenInvalid,),
 ).route(admin, "/projects")
-def list_all_projects(session: Session, call: ApiRequest) -> ApiResponse:
+def list_projects(session: Session, call: ApiRequest) -> ApiResponse:
     """Return a page of the tenant's projects."""
     query: ListQuery = call.query
-    page = list_projects(session, current_admin(call), limit=query.limit, token=query.page_token)
+    page = load_projects(session, current_admin(call), limit=query.limit, token=query.page_token)
     return ApiResponse(
         {
             "projects": list(map(_serialize_project, page.projects)),
@@ -147,7 +149,7 @@ def list_all_projects(session: Session, call: ApiRequest) -> ApiResponse:
     "`unread_escalate_to`: an agent that has the project gets an event `unread_escalation` that names it, "
     "for `operators` it is noted, for 30 days. So it is for them where that agent does not read its own "
     "mail either, is removed, or has lost the project.",
-    body=ProjectChange,
+    body=UpdateProjectRequest,
     examples={
         "hold": {"on_quarantine": "hold"},
         "to the operators": {"unread_after_seconds": 3600, "unread_escalate_to": OPERATORS},
@@ -161,9 +163,9 @@ def list_all_projects(session: Session, call: ApiRequest) -> ApiResponse:
     response_examples={"changed": {**PROJECT_EXAMPLE, "on_quarantine": "hold"}},
     problems=(RecipientRefused,),
 ).route(admin, "/projects/<slug>")
-def change_one_project(session: Session, call: ApiRequest) -> ApiResponse:
+def update_project(session: Session, call: ApiRequest) -> ApiResponse:
     """Update a project's quarantine and escalation settings."""
-    body: ProjectChange = call.body
+    body: UpdateProjectRequest = call.body
     changes = {name: getattr(body, name) for name in body.model_fields_set}
     project = change_project(session, current_admin(call), call.path["slug"], changes)
     return ApiResponse(_serialize_project(project))

@@ -125,7 +125,7 @@ class FailureGroup(ResponseModel):
     sample_event_id: str
 
 
-class Quarantine(ResponseModel):
+class QuarantinePage(ResponseModel):
     """A page of events, most recently quarantined first. The first page also has the failure groups."""
 
     events: list[QuarantinedEvent]
@@ -171,7 +171,7 @@ QUARANTINED_EXAMPLE: dict[str, Any] = {
     summary="List quarantined events",
     description="Of the whole tenant, with their payloads; and which kinds of failure there are.",
     query=QuarantineQuery,
-    response=Quarantine,
+    response=QuarantinePage,
     response_examples={
         "one": {
             "events": [QUARANTINED_EXAMPLE],
@@ -181,7 +181,7 @@ QUARANTINED_EXAMPLE: dict[str, Any] = {
     },
     problems=(PageTokenInvalid,),
 ).route(admin, "/quarantine")
-def read_quarantine(session: Session, call: ApiRequest) -> ApiResponse:
+def list_quarantined_events(session: Session, call: ApiRequest) -> ApiResponse:
     """Return a page of quarantined events, with the failure groups on the first page."""
     query: QuarantineQuery = call.query
     caller, event_filter = current_admin(call), query.to_filter(call.principal)
@@ -212,7 +212,7 @@ def _serialize_group(group: FailureCause) -> dict[str, Any]:
     }
 
 
-class FilterBody(QuarantineFilterFields, RequestModel):
+class QuarantineFilter(QuarantineFilterFields, RequestModel):
     """A filter. An event must match all given fields, and `{}` matches every event now in quarantine."""
 
 
@@ -222,10 +222,10 @@ class Amendment(RequestModel):
     payload: Payload
 
 
-class TriageBody(RequestModel):
+class TriageFields(RequestModel):
     """The events to act on, and the reason. A dry run needs no reason."""
 
-    filter: FilterBody | None = None
+    filter: QuarantineFilter | None = None
     event_ids: Annotated[list[IdText], Field(min_length=1, max_length=MAX_EVENT_IDS)] | None = None
     reason: Reason | None = Field(
         None, description="Kept with each event; needed but for a dry run."
@@ -241,7 +241,7 @@ class TriageBody(RequestModel):
     ] = 0.0
 
     @model_validator(mode="after")
-    def _validate_required_fields(self) -> TriageBody:
+    def _validate_required_fields(self) -> TriageFields:
         if (self.filter is None) == (self.event_ids is None):
             raise PydanticCustomError("one_of", "give one of filter and event_ids: what is meant")
         if self.reason is None and not self.dry_run:
@@ -266,7 +266,11 @@ class TriageBody(RequestModel):
         )
 
 
-class RedriveBody(TriageBody):
+class DiscardRequest(TriageFields):
+    """The quarantined events to discard, and the reason."""
+
+
+class RedriveRequest(TriageFields):
     """The events to return to their inboxes, and the reason."""
 
     raw_members: ClassVar[frozenset[str]] = RAW_FIELDS | {"merge_patch"}
@@ -291,7 +295,7 @@ class RedriveBody(TriageBody):
     )
 
     @model_validator(mode="after")
-    def _validate_amend(self) -> RedriveBody:
+    def _validate_amend(self) -> RedriveRequest:
         if self.amend is not None and len(self.event_ids or ()) != 1:
             raise ValidationFailed.at("/amend", "is for one event: name it alone in event_ids")
         if self.amend is not None and self.merge_patch is not None:
@@ -318,7 +322,7 @@ TRIAGE_PROBLEMS = (IdempotencyKeyReused, IdempotencyInFlight, PayloadTooLarge)
     summary="Redrive quarantined events",
     description="They keep id, sequence and generation, have a new attempt budget and go in sequence order. "
     "A dry run answers 200 with what would go.",
-    body=RedriveBody,
+    body=RedriveRequest,
     examples={
         "group": TRIAGE_EXAMPLE,
         "dry_run": {"filter": {}, "dry_run": True},
@@ -338,9 +342,9 @@ TRIAGE_PROBLEMS = (IdempotencyKeyReused, IdempotencyInFlight, PayloadTooLarge)
     idempotent=True,
     body_limit=BodyLimit.BATCH,
 ).route(admin, "/quarantine/redrive", changes=Affects.QUARANTINE)
-def redrive_many(session: Session, call: ApiRequest) -> ApiResponse:
+def redrive_events(session: Session, call: ApiRequest) -> ApiResponse:
     """Start a job that returns events to their inboxes or publishes corrected copies."""
-    body: RedriveBody = call.body
+    body: RedriveRequest = call.body
     action, options = TriageAction.REDRIVE, dict[str, Any](canary=body.canary)
     if body.amend is not None:
         payload = _check_payload_size(body.amend.payload.text, "/amend/payload")
@@ -364,7 +368,7 @@ def redrive_many(session: Session, call: ApiRequest) -> ApiResponse:
     summary="Discard quarantined events",
     description="They are cancelled; their payloads are kept until they are archived. A dry run answers 200 "
     "with what would go.",
-    body=TriageBody,
+    body=DiscardRequest,
     examples={"group": TRIAGE_EXAMPLE, "dry_run": {"filter": {}, "dry_run": True}},
     response=Job,
     response_examples=JOB_EXAMPLES,
@@ -374,7 +378,7 @@ def redrive_many(session: Session, call: ApiRequest) -> ApiResponse:
     idempotent=True,
     body_limit=BodyLimit.BATCH,
 ).route(admin, "/quarantine/discard", changes=Affects.QUARANTINE)
-def discard_many(session: Session, call: ApiRequest) -> ApiResponse:
+def discard_events(session: Session, call: ApiRequest) -> ApiResponse:
     """Start a job that cancels quarantined events."""
     return _start_or_preview_job(
         session, call, call.body.to_job_request(TriageAction.DISCARD, call.principal)

@@ -33,14 +33,14 @@ from restante.permissions.roles import Permission
 from restante.storage.transaction import Session
 
 
-class ServiceBody(RequestModel):
+class CreateServiceRequest(RequestModel):
     """The name and scopes of a new service."""
 
     name: Name
     scopes: Annotated[Grants, Field(min_length=1)]
 
 
-class NewService(ResponseModel):
+class CreateServiceResponse(ResponseModel):
     """The new service and its client secret, which is returned only once."""
 
     service_id: str
@@ -48,7 +48,7 @@ class NewService(ResponseModel):
     client_secret: str
 
 
-class ServiceRow(ResponseModel):
+class Service(ResponseModel):
     """A service of the tenant."""
 
     service_id: str
@@ -57,16 +57,16 @@ class ServiceRow(ResponseModel):
     created_at: TimestampText
 
 
-class Service(ServiceRow):
+class ServiceDetail(Service):
     """A service of the tenant, with its scopes."""
 
     scopes: list[str]
 
 
-class Services(ResponseModel):
+class ServiceList(ResponseModel):
     """A page of services, sorted by name."""
 
-    services: list[ServiceRow]
+    services: list[Service]
     next_page_token: str | None
 
 
@@ -88,9 +88,9 @@ _SERVICE_EXAMPLE: dict[str, Any] = {
     "through one it makes; an operator may give all. No Idempotency-Key: the answer is a secret that is "
     "not kept. A name that a service of the tenant has is 422: read `/services?name=` to see whether a call "
     "whose answer was lost has made it.",
-    body=ServiceBody,
+    body=CreateServiceRequest,
     examples={"a producer": {"name": "ci", "scopes": ["tenant:events:publish"]}},
-    response=NewService,
+    response=CreateServiceResponse,
     response_examples={
         "made": {
             "service_id": schemas.SERVICE_ID,
@@ -100,7 +100,7 @@ _SERVICE_EXAMPLE: dict[str, Any] = {
     },
     status=201,
 ).route(admin, "/services")
-def create_one_service(session: Session, call: ApiRequest) -> ApiResponse:
+def create_service(session: Session, call: ApiRequest) -> ApiResponse:
     """Create a service and return its client secret."""
     reject_idempotency_key(call)
     service = add_service(
@@ -116,7 +116,7 @@ def create_one_service(session: Session, call: ApiRequest) -> ApiResponse:
     summary="List services",
     description="The services of the tenant, by name.",
     query=ClientsQuery,
-    response=Services,
+    response=ServiceList,
     response_examples={"one": {"services": [_SERVICE_EXAMPLE], "next_page_token": None}},
     problems=(PageTokenInvalid,),
 ).route(admin, "/services")
@@ -131,10 +131,10 @@ def list_services(session: Session, call: ApiRequest) -> ApiResponse:
     tag=TAG,
     summary="Read a service",
     description="What it is and what it may do.",
-    response=Service,
+    response=ServiceDetail,
     response_examples={"one": {**_SERVICE_EXAMPLE, "scopes": ["tenant:events:publish"]}},
 ).route(admin, "/services/<service_id>")
-def read_service(session: Session, call: ApiRequest) -> ApiResponse:
+def get_service(session: Session, call: ApiRequest) -> ApiResponse:
     """Return one service with its scopes."""
     service = read_client(
         session, current_admin(call), PrincipalKind.SERVICE, call.path["service_id"]
@@ -145,7 +145,7 @@ def read_service(session: Session, call: ApiRequest) -> ApiResponse:
 
 def _status_endpoint(summary: str, description: str, status: str) -> Endpoint:
     row = {**_SERVICE_EXAMPLE, "status": status}
-    return build_state_endpoint(summary, description, response_model=ServiceRow, example=row)
+    return build_state_endpoint(summary, description, response_model=Service, example=row)
 
 
 @_status_endpoint(

@@ -30,7 +30,7 @@ _RedactedPath = Annotated[str, Field(max_length=MAX_RULE_LENGTH, description="A 
 _MaxPending = Annotated[int, Field(ge=1, le=MAX_PENDING), BeforeValidator(coerce_whole_float)]
 
 
-class TenantChange(RequestModel):
+class UpdateTenantRequest(RequestModel):
     """Changes to the settings. Omitted fields are unchanged. `max_pending: null` removes the limit."""
 
     require_signatures: bool | None = None
@@ -76,7 +76,7 @@ TENANT_EXAMPLE: dict[str, Any] = {
     response=Tenant,
     response_examples={"plain": TENANT_EXAMPLE},
 ).route(admin, "/tenant")
-def read_tenant(session: Session, call: ApiRequest) -> ApiResponse:
+def get_tenant(session: Session, call: ApiRequest) -> ApiResponse:
     """Return the tenant's settings."""
     return ApiResponse(read_settings(session, current_admin(call)).to_dict())
 
@@ -91,7 +91,7 @@ def read_tenant(session: Session, call: ApiRequest) -> ApiResponse:
     f"`/api/v1/admin`) to this tenant's tokens: at most {MAX_ORIGINS}, compared exactly, no `*`. "
     "`max_pending` is a limit of all inboxes together. `redacted_paths` are JSON Pointers, `*` for every "
     "member or element; the API's answers are not redacted.",
-    body=TenantChange,
+    body=UpdateTenantRequest,
     examples={
         "pages": {"allowed_origins": ["https://app.example.com", "http://localhost:3000"]},
         "a limit": {"max_pending": 500000, "require_signatures": True},
@@ -101,9 +101,9 @@ def read_tenant(session: Session, call: ApiRequest) -> ApiResponse:
     response=Tenant,
     response_examples={"changed": TENANT_EXAMPLE},
 ).route(admin, "/tenant")
-def change_tenant(session: Session, call: ApiRequest) -> ApiResponse:
+def update_tenant(session: Session, call: ApiRequest) -> ApiResponse:
     """Update the settings that the body names."""
-    body: TenantChange = call.body
+    body: UpdateTenantRequest = call.body
     changes = {
         name: value
         for name in body.model_fields_set

@@ -17,7 +17,7 @@ from blueprints.api.call import NO_STORE, Affects, ApiRequest, ApiResponse, buil
 from blueprints.api.callback_schemas import (
     CALLBACK_EXAMPLE,
     TAG,
-    OneCallback,
+    Webhook,
     attempts_endpoint,
     serialize_attempts,
     serialize_callback,
@@ -66,13 +66,13 @@ MaxInFlight = Annotated[int, Field(ge=1, le=MAX_IN_FLIGHT), BeforeValidator(coer
 CHALLENGE_PROBLEMS = (CallbackRefused, ChallengeFailed, CallbackConflict)
 
 
-class CallbackUrl(RequestModel):
+class CheckWebhookUrlRequest(RequestModel):
     """A URL to check against the rules for callbacks."""
 
     url: str
 
 
-class CallbackBody(RequestModel):
+class CreateWebhookRequest(RequestModel):
     """A callback to register.
 
     `secret` must have at least 32 bytes. A secret that starts with `whsec_` is read as base64.
@@ -85,16 +85,16 @@ class CallbackBody(RequestModel):
     max_in_flight: MaxInFlight | None = None
 
 
-class AllowedUrl(ResponseModel):
+class CheckWebhookUrlResponse(ResponseModel):
     """The URL passed the checks that need no DNS lookup."""
 
     allowed: Literal[True]
 
 
-class OwnCallbacks(ResponseModel):
+class WebhookList(ResponseModel):
     """A page of callbacks, oldest first."""
 
-    callbacks: list[OneCallback]
+    callbacks: list[Webhook]
     next_page_token: str | None
 
 
@@ -105,13 +105,13 @@ class OwnCallbacks(ResponseModel):
     summary="Check a URL",
     description="Whether a URL would be taken, judged by its text alone: nothing is looked up and nobody is "
     "called.",
-    body=CallbackUrl,
+    body=CheckWebhookUrlRequest,
     examples={"plain": {"url": "https://hooks.example.com/restante"}},
-    response=AllowedUrl,
+    response=CheckWebhookUrlResponse,
     response_examples={"allowed": {"allowed": True}},
     problems=(CallbackRefused,),
 ).route(agents, "/callbacks/check", changes=Affects.CALLBACKS)
-def check_callback(session: Session, call: ApiRequest) -> ApiResponse:
+def check_webhook_url(session: Session, call: ApiRequest) -> ApiResponse:
     """Check a callback URL without resolving or calling it."""
     check_callback_url(call.body.url, app_state().challenger.policy)
     return ApiResponse({"allowed": True})
@@ -127,7 +127,7 @@ def check_callback(session: Session, call: ApiRequest) -> ApiResponse:
     "HMAC-SHA256(secret, challenge), within 5 s. Right: it waits for approval by an administrator. Wrong: "
     "422 `challenge-failed`, and it is there, to be challenged again. Ten challenges an hour go to a host. "
     "`notify` tells that something is there, `deliver` claims events and posts them.",
-    body=CallbackBody,
+    body=CreateWebhookRequest,
     examples={
         "plain": {
             "url": "https://hooks.example.com/restante",
@@ -142,15 +142,15 @@ def check_callback(session: Session, call: ApiRequest) -> ApiResponse:
             "max_in_flight": 5,
         },
     },
-    response=OneCallback,
+    response=Webhook,
     response_examples={"registered": CALLBACK_EXAMPLE},
     status=201,
     problems=CHALLENGE_PROBLEMS,
     idempotent=True,
 ).route_without_transaction(agents, "/callbacks", changes=Affects.CALLBACKS)
-def register_callback(call: ApiRequest) -> ApiResponse:
+def create_webhook(call: ApiRequest) -> ApiResponse:
     """Register a callback and send its verification challenge."""
-    body: CallbackBody = call.body
+    body: CreateWebhookRequest = call.body
     challenger = app_state().challenger
     projects = _authorize_projects(call, body.projects)
     config = CallbackConfig(
@@ -183,11 +183,11 @@ def register_callback(call: ApiRequest) -> ApiResponse:
     summary="List callbacks",
     description="The agent's callbacks that are not removed, without their secrets.",
     query=ListQuery,
-    response=OwnCallbacks,
+    response=WebhookList,
     response_examples={"one": {"callbacks": [CALLBACK_EXAMPLE], "next_page_token": None}},
     problems=(PageTokenInvalid,),
 ).route(agents, "/callbacks")
-def list_callbacks(session: Session, call: ApiRequest) -> ApiResponse:
+def list_webhooks(session: Session, call: ApiRequest) -> ApiResponse:
     """Return a page of the caller's callbacks."""
     query: ListQuery = call.query
     page = list_agent_callbacks(session, call.principal, limit=query.limit, token=query.page_token)
@@ -205,10 +205,10 @@ def list_callbacks(session: Session, call: ApiRequest) -> ApiResponse:
     tag=TAG,
     summary="Read a callback",
     description="How it stands, without its secrets.",
-    response=OneCallback,
+    response=Webhook,
     response_examples={"one": CALLBACK_EXAMPLE},
 ).route(agents, "/callbacks/<callback_id>")
-def read_callback(session: Session, call: ApiRequest) -> ApiResponse:
+def get_webhook(session: Session, call: ApiRequest) -> ApiResponse:
     """Return one of the caller's callbacks."""
     agent = call.principal
     callback = find_callback(session, agent.tenant_id, call.path["callback_id"], agent_id=agent.id)
@@ -216,7 +216,7 @@ def read_callback(session: Session, call: ApiRequest) -> ApiResponse:
 
 
 @attempts_endpoint(ACCESS, TAG).route(agents, "/callbacks/<callback_id>/attempts")
-def list_callback_attempts(session: Session, call: ApiRequest) -> ApiResponse:
+def list_webhook_attempts(session: Session, call: ApiRequest) -> ApiResponse:
     """Return a page of a callback's delivery attempts."""
     query: ListQuery = call.query
     agent, callback_id = call.principal, call.path["callback_id"]
@@ -260,7 +260,7 @@ def _check_url_and_audit(call: ApiRequest, url: str) -> Target:
         raise
 
 
-class CallbackChange(RequestModel):
+class UpdateWebhookRequest(RequestModel):
     """Changes to a callback.
 
     Omitted fields are unchanged. `projects: null` selects all projects granted to the agent.
@@ -272,13 +272,13 @@ class CallbackChange(RequestModel):
     max_in_flight: MaxInFlight | None = None
 
 
-class CallbackSecret(RequestModel):
+class RotateWebhookSecretRequest(RequestModel):
     """The callback's new secret."""
 
     secret: str
 
 
-class ChangedSecret(ResponseModel):
+class RotateWebhookSecretResponse(ResponseModel):
     """The time at which the new secret took effect.
 
     For one more day, deliveries are also signed with the previous secret.
@@ -288,7 +288,7 @@ class ChangedSecret(ResponseModel):
     changed_at: TimestampText
 
 
-class RemovedCallback(ResponseModel):
+class DeleteWebhookResponse(ResponseModel):
     """The removed callback, which receives no further deliveries."""
 
     callback_id: str
@@ -302,11 +302,11 @@ class RemovedCallback(ResponseModel):
     summary="Challenge a callback again",
     description="As at its registration, with the newest secret. Right: one that waited for it waits for "
     "approval now; one that is active or suspended stays that.",
-    response=OneCallback,
+    response=Webhook,
     response_examples={"challenged": CALLBACK_EXAMPLE},
     problems=CHALLENGE_PROBLEMS,
 ).route_without_transaction(agents, "/callbacks/<callback_id>/challenge", changes=Affects.CALLBACKS)
-def challenge_callback(call: ApiRequest) -> ApiResponse:
+def challenge_webhook(call: ApiRequest) -> ApiResponse:
     """Send a new verification challenge to a callback."""
     callback = app_state().challenger.rechallenge(
         call.principal,
@@ -324,18 +324,18 @@ def challenge_callback(call: ApiRequest) -> ApiResponse:
     description="Another `url`, `mode` or other `projects` start over: it is challenged at once, and waits "
     "for approval again; nothing goes out meanwhile. A failed challenge leaves it `challenge_failed`, "
     "changed. `max_in_flight` alone is just set.",
-    body=CallbackChange,
+    body=UpdateWebhookRequest,
     examples={
         "another address": {"url": "https://hooks.example.com/v2"},
         "less at once": {"max_in_flight": 2},
     },
-    response=OneCallback,
+    response=Webhook,
     response_examples={"changed": CALLBACK_EXAMPLE},
     problems=CHALLENGE_PROBLEMS,
 ).route_without_transaction(agents, "/callbacks/<callback_id>", changes=Affects.CALLBACKS)
-def change_callback(call: ApiRequest) -> ApiResponse:
+def update_webhook(call: ApiRequest) -> ApiResponse:
     """Update a callback. A new URL, mode or project list needs a new challenge and approval."""
-    body: CallbackChange = call.body
+    body: UpdateWebhookRequest = call.body
     if not body.model_fields_set:
         raise ValidationFailed.at(
             "", "names nothing to change; give url, mode, projects or max_in_flight"
@@ -372,14 +372,14 @@ def change_callback(call: ApiRequest) -> ApiResponse:
     summary="Change a callback's secret",
     description="Deliveries are signed with both for a day, a challenge is answered with this one. No "
     "Idempotency-Key: the body is a secret.",
-    body=CallbackSecret,
+    body=RotateWebhookSecretRequest,
     examples={"plain": {"secret": "whsec_MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSwXR5Cd5rDEPk="}},
-    response=ChangedSecret,
+    response=RotateWebhookSecretResponse,
     response_examples={
         "changed": {"callback_id": schemas.CALLBACK_ID, "changed_at": schemas.LATER}
     },
 ).route(agents, "/callbacks/<callback_id>/secret", changes=Affects.CALLBACKS)
-def change_callback_secret(session: Session, call: ApiRequest) -> ApiResponse:
+def rotate_webhook_secret(session: Session, call: ApiRequest) -> ApiResponse:
     """Rotate a callback's secret."""
     reject_idempotency_key(call)
     changed_at = registration.change_secret(
@@ -402,10 +402,10 @@ def change_callback_secret(session: Session, call: ApiRequest) -> ApiResponse:
     summary="Remove a callback",
     description="For good: no delivery begins any more, its secrets are deleted, and what it had not "
     "delivered waits to be pulled.",
-    response=RemovedCallback,
+    response=DeleteWebhookResponse,
     response_examples={"removed": {"callback_id": schemas.CALLBACK_ID, "status": "removed"}},
 ).route(agents, "/callbacks/<callback_id>", changes=Affects.CALLBACKS)
-def remove_callback(session: Session, call: ApiRequest) -> ApiResponse:
+def delete_webhook(session: Session, call: ApiRequest) -> ApiResponse:
     """Remove a callback permanently."""
     callback_id, audit = (
         decode_callback_id(call.path["callback_id"]),

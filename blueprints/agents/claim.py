@@ -37,7 +37,8 @@ from blueprints.api.parsing import traceparent
 from blueprints.api.schemas import ClaimedEvent
 from restante.context import context
 from restante.errors import CursorGone, PageTokenInvalid
-from restante.inbox.leasing.claim import ClaimRequest, claim
+from restante.inbox.leasing.claim import ClaimRequest as EngineClaimRequest
+from restante.inbox.leasing.claim import claim
 from restante.inbox.leasing.claim_id import list_live_claims
 from restante.inbox.leasing.settle import release_consumer
 from restante.permissions.scopes import ScopeAction
@@ -45,7 +46,7 @@ from restante.storage.mysql.group_commit import GroupingKey, RequestKind
 from restante.storage.transaction import Session
 
 
-class ClaimBody(RequestModel):
+class ClaimRequest(RequestModel):
     """A request to claim up to `limit` events for `lease_seconds`."""
 
     limit: Limit = 10
@@ -82,7 +83,7 @@ class ClaimBody(RequestModel):
     epoch: Epoch | None = None
 
 
-class Claim(ResponseModel):
+class ClaimResponse(ResponseModel):
     """The claimed events, and when to poll again."""
 
     events: list[ClaimedEvent]
@@ -93,7 +94,7 @@ class Claim(ResponseModel):
     spent: bool = False
 
 
-class LiveClaimsQuery(QueryModel):
+class ClaimListQuery(QueryModel):
     """The query parameters that select a page of live claims."""
 
     consumer: Consumer | None = None
@@ -101,20 +102,20 @@ class LiveClaimsQuery(QueryModel):
     page_token: PageToken | None = None
 
 
-class LiveClaims(ResponseModel):
+class ClaimList(ResponseModel):
     """A page of the events that are under a live lease, with their payloads."""
 
     events: list[ClaimedEvent]
     next_page_token: str | None
 
 
-class ConsumerBody(RequestModel):
+class ReleaseClaimsRequest(RequestModel):
     """The consumer whose claims are to be released."""
 
     consumer: Consumer
 
 
-class ReleasedClaims(ResponseModel):
+class ReleaseClaimsResponse(ResponseModel):
     """The number of claims that were released."""
 
     released: int
@@ -133,7 +134,7 @@ def _grouping_key(call: ApiRequest) -> GroupingKey:
     description="Claims the next events in the permitted projects: highest priority first, then lowest "
     "sequence number, across all of them. Concurrent claims get different events. Repeating a "
     "`claim_id` returns what that claim still holds and claims nothing.",
-    body=ClaimBody,
+    body=ClaimRequest,
     examples={
         "plain": {"limit": 10, "lease_seconds": 60},
         "repeatable": {
@@ -143,7 +144,7 @@ def _grouping_key(call: ApiRequest) -> GroupingKey:
             "wait_seconds": 20,
         },
     },
-    response=Claim,
+    response=ClaimResponse,
     response_examples={
         "claimed": {
             "events": [schemas.CLAIMED_EVENT],
@@ -170,11 +171,11 @@ def claim_events(session: Session, call: ApiRequest) -> ApiResponse:
     A response marked `empty` makes a long poll wait and run this view again. A paused agent, a full
     in-flight limit and a spent `claim_id` are reported at once instead.
     """
-    body: ClaimBody = call.body
+    body: ClaimRequest = call.body
     result = claim(
         session,
         call.principal,
-        ClaimRequest(
+        EngineClaimRequest(
             projects=resolve_projects(call.principal, ScopeAction.CLAIM, body.projects),
             limit=body.limit,
             lease_seconds=body.lease_seconds or context(session).limits.lease_seconds,
@@ -206,15 +207,15 @@ def claim_events(session: Session, call: ApiRequest) -> ApiResponse:
     summary="List live claims",
     description="The events under a live lease of this agent, or of one of its consumers, with their "
     "payloads: use this to resume after a restart. A page ends at `limit` events or at 4 MiB.",
-    query=LiveClaimsQuery,
-    response=LiveClaims,
+    query=ClaimListQuery,
+    response=ClaimList,
     response_examples={"one": {"events": [schemas.CLAIMED_EVENT], "next_page_token": None}},
     problems=(PageTokenInvalid,),
     cloud_events=True,
 ).route(agents, "/inbox/claims")
 def list_claims(session: Session, call: ApiRequest) -> ApiResponse:
     """Return a page of the events on which the caller holds a live lease."""
-    query: LiveClaimsQuery = call.query
+    query: ClaimListQuery = call.query
     events, next_page_token = list_live_claims(
         session, call.principal, consumer=query.consumer, limit=query.limit, token=query.page_token
     )
@@ -229,9 +230,9 @@ def list_claims(session: Session, call: ApiRequest) -> ApiResponse:
     tag="Claims",
     summary="Release all claims of a consumer",
     description="Releases every live claim of one consumer immediately, without counting an attempt.",
-    body=ConsumerBody,
+    body=ReleaseClaimsRequest,
     examples={"consumer": {"consumer": "laptop-a"}},
-    response=ReleasedClaims,
+    response=ReleaseClaimsResponse,
     response_examples={"three": {"released": 3}},
 ).route(agents, "/inbox/release", changes=Affects.QUARANTINE)
 def release_claims(session: Session, call: ApiRequest) -> ApiResponse:

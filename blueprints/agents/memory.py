@@ -82,7 +82,7 @@ Value = Annotated[
 ]
 
 
-class PutBody(RequestModel):
+class SetMemoryRequest(RequestModel):
     """The key's new value."""
 
     raw_members: ClassVar[frozenset[str]] = RAW_FIELDS | {"value"}
@@ -90,7 +90,7 @@ class PutBody(RequestModel):
     value: Value
 
 
-class MergeBody(RequestModel):
+class MergeMemoryRequest(RequestModel):
     """A patch to merge into the key's value."""
 
     raw_members: ClassVar[frozenset[str]] = RAW_FIELDS | {"merge"}
@@ -143,7 +143,7 @@ class MemoryEntry(ResponseModel):
     deleted: bool
 
 
-class WrittenEntry(MemoryEntry):
+class MemoryWriteResponse(MemoryEntry):
     """The entry after a write."""
 
     value: Any = Field(
@@ -153,7 +153,7 @@ class WrittenEntry(MemoryEntry):
     )
 
 
-class MemoryChanges(ResponseModel):
+class MemoryChangeList(ResponseModel):
     """The keys that changed, each listed once, in the order of their last writes."""
 
     entries: list[MemoryEntry]
@@ -227,16 +227,16 @@ def _entry_response(
     summary="Write a key of memory",
     description=f"Memory belongs to an agent and a project; at most 10,000 keys each. {_WRITE_DESCRIPTION}",
     query=NotifyQuery,
-    body=PutBody,
+    body=SetMemoryRequest,
     examples={"object": {"value": ENTRY_EXAMPLE["value"]}, "null": {"value": None}},
-    response=WrittenEntry,
+    response=MemoryWriteResponse,
     response_examples={"written": ENTRY_EXAMPLE},
     problems=_WRITE_PROBLEMS,
     conditional=True,
     body_limit=BodyLimit.PAYLOAD,
     projects=_project_from_path,
 ).route(agents, _KEY_RULE, changes=Affects.MEMORY)
-def put_memory(session: Session, call: ApiRequest) -> ApiResponse:
+def set_memory_key(session: Session, call: ApiRequest) -> ApiResponse:
     """Set a key's value."""
     return _apply_change(session, call, Put(call.body.value.text))
 
@@ -249,16 +249,16 @@ def put_memory(session: Session, call: ApiRequest) -> ApiResponse:
     description="Where there is no object under the key, the patch is merged into an empty one. Numbers "
     f"that the patch does not name keep their digits. {_WRITE_DESCRIPTION}",
     query=NotifyQuery,
-    body=MergeBody,
+    body=MergeMemoryRequest,
     examples={"one member": {"merge": {"builds": 12, "failing": None}}},
-    response=WrittenEntry,
+    response=MemoryWriteResponse,
     response_examples={"written": ENTRY_EXAMPLE},
     problems=_WRITE_PROBLEMS,
     conditional=True,
     body_limit=BodyLimit.PAYLOAD,
     projects=_project_from_path,
 ).route(agents, _KEY_RULE, changes=Affects.MEMORY)
-def patch_memory(session: Session, call: ApiRequest) -> ApiResponse:
+def merge_memory_key(session: Session, call: ApiRequest) -> ApiResponse:
     """Apply a JSON Merge Patch (RFC 7396) to a key's value."""
     return _apply_change(session, call, Merge(call.body.merge.text))
 
@@ -270,13 +270,13 @@ def patch_memory(session: Session, call: ApiRequest) -> ApiResponse:
     summary="Delete a key of memory",
     description=f"A tombstone is kept for as long as events are. {_WRITE_DESCRIPTION}",
     query=NotifyQuery,
-    response=WrittenEntry,
+    response=MemoryWriteResponse,
     response_examples={"deleted": TOMBSTONE_EXAMPLE},
     problems=_WRITE_PROBLEMS,
     conditional=True,
     projects=_project_from_path,
 ).route(agents, _KEY_RULE, changes=Affects.MEMORY)
-def delete_memory(session: Session, call: ApiRequest) -> ApiResponse:
+def delete_memory_key(session: Session, call: ApiRequest) -> ApiResponse:
     """Delete a key, leaving a tombstone."""
     return _apply_change(session, call, Delete())
 
@@ -291,7 +291,7 @@ def delete_memory(session: Session, call: ApiRequest) -> ApiResponse:
     response_examples={"one": ENTRY_EXAMPLE},
     supports_etag=True,
 ).route(agents, _KEY_RULE)
-def get_memory(session: Session, call: ApiRequest) -> ApiResponse:
+def get_memory_key(session: Session, call: ApiRequest) -> ApiResponse:
     """Return one key, or 304 if its version matches `If-None-Match`."""
     entry = read_entry(session, call.principal, call.path["project"], call.path["key"])
     response = _entry_response(entry, REVALIDATE_HEADERS)
@@ -309,7 +309,7 @@ def get_memory(session: Session, call: ApiRequest) -> ApiResponse:
     description="The keys changed since a revision, deletions as tombstones with `value: null`. Where "
     "tombstones after the revision are no longer kept the answer is 410, as for a cursor: fetch the state.",
     query=ChangesQuery,
-    response=MemoryChanges,
+    response=MemoryChangeList,
     response_examples={
         "two": {
             "entries": [ENTRY_EXAMPLE, TOMBSTONE_EXAMPLE],
@@ -319,7 +319,7 @@ def get_memory(session: Session, call: ApiRequest) -> ApiResponse:
     },
     problems=(CursorGone,),
 ).route(agents, "/memory")
-def list_memory(session: Session, call: ApiRequest) -> ApiResponse:
+def list_memory_changes(session: Session, call: ApiRequest) -> ApiResponse:
     """Return a page of the keys that changed after a revision."""
     query: ChangesQuery = call.query
     changes = read_changes(

@@ -61,7 +61,7 @@ QueryProjects = Annotated[
 ]
 
 
-class PageQuery(QueryModel):
+class InboxQuery(QueryModel):
     """The query parameters that select a page of events."""
 
     after_cursor: Annotated[
@@ -83,7 +83,7 @@ class StatsQuery(QueryModel):
     projects: QueryProjects = None
 
 
-class Page(ResponseModel):
+class InboxPage(ResponseModel):
     """A page of events after the cursor, in commit order."""
 
     events: list[Event]
@@ -94,21 +94,21 @@ class Page(ResponseModel):
     next_poll_ms: int
 
 
-class CommitBody(RequestModel):
+class CommitRequest(RequestModel):
     """The cursor up to which the reader has processed all events."""
 
     through_cursor: Cursor
     epoch: Epoch | None = None
 
 
-class Committed(ResponseModel):
+class CommitResponse(ResponseModel):
     """The number of events that were completed. If `has_more` is true, commit again."""
 
     completed: int
     has_more: bool
 
 
-class Departure(ResponseModel):
+class TimelineEntry(ResponseModel):
     """An entry in an event's timeline, such as a release."""
 
     at: TimestampText
@@ -129,10 +129,10 @@ class EventDetail(Event):
     superseded_by: str | None = Field(
         description="The event in which the work of this quarantined one went on."
     )
-    timeline: list[Departure]
+    timeline: list[TimelineEntry]
 
 
-class Stats(ResponseModel):
+class InboxStats(ResponseModel):
     """Event counts for the selected projects. `head`, `oldest_cursor` and `epoch` cover the whole inbox."""
 
     pending: int
@@ -157,8 +157,8 @@ class Stats(ResponseModel):
     description="Every event of the covered projects after the cursor, in any state. Reading changes no "
     "event. In the projects that are read, the returned events and those at or below `after_cursor` "
     "count as read in their receipts.",
-    query=PageQuery,
-    response=Page,
+    query=InboxQuery,
+    response=InboxPage,
     response_examples={
         "one": {
             "events": [schemas.EVENT],
@@ -176,7 +176,7 @@ class Stats(ResponseModel):
 ).route(agents, "/inbox")
 def read_inbox(session: Session, call: ApiRequest) -> ApiResponse:
     """Return a page of events after a cursor, or 304 if the page matches `If-None-Match`."""
-    query: PageQuery = call.query
+    query: InboxQuery = call.query
     page = read_page(
         session,
         call.principal,
@@ -222,13 +222,13 @@ def _compute_etag(events: list[bytes], *, has_more: bool, claimable: int) -> str
     summary="Commit through a cursor",
     description="Completes, in order, at most 1,000 pending events at or below the cursor that were never "
     "claimed: how a reader that only follows the log acknowledges.",
-    body=CommitBody,
+    body=CommitRequest,
     examples={"plain": {"through_cursor": 1045, "epoch": schemas.EPOCH}},
-    response=Committed,
+    response=CommitResponse,
     response_examples={"all": {"completed": 12, "has_more": False}},
     problems=(CursorGone,),
 ).route(agents, "/inbox/commit", changes=Affects.EVENTS)
-def commit_inbox(session: Session, call: ApiRequest) -> ApiResponse:
+def commit_cursor(session: Session, call: ApiRequest) -> ApiResponse:
     """Complete the pending, never-claimed events at or below a cursor."""
     completed, has_more = commit_through(
         session, call.principal, call.body.through_cursor, call.body.epoch
@@ -243,7 +243,7 @@ def commit_inbox(session: Session, call: ApiRequest) -> ApiResponse:
     summary="Read the statistics of the inbox",
     description="Counts are exact up to 10,000; beyond it 10,000 with `capped`.",
     query=StatsQuery,
-    response=Stats,
+    response=InboxStats,
     response_examples={
         "busy": {
             "pending": 12,
@@ -260,7 +260,7 @@ def commit_inbox(session: Session, call: ApiRequest) -> ApiResponse:
         }
     },
 ).route(agents, "/inbox/stats")
-def read_stats(session: Session, call: ApiRequest) -> ApiResponse:
+def get_inbox_stats(session: Session, call: ApiRequest) -> ApiResponse:
     """Return the statistics of the caller's inbox."""
     projects = resolve_projects(call.principal, ScopeAction.READ, call.query.projects)
     return ApiResponse(load_stats(session, call.principal, projects))
@@ -294,6 +294,6 @@ def read_stats(session: Session, call: ApiRequest) -> ApiResponse:
     },
     cloud_events=True,
 ).route(agents, "/inbox/<event:event_id>")
-def read_one(session: Session, call: ApiRequest) -> ApiResponse:
+def get_event(session: Session, call: ApiRequest) -> ApiResponse:
     """Return one event with its result and timeline."""
     return ApiResponse(read_event(session, call.principal, call.event_id()))

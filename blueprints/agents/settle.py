@@ -92,7 +92,7 @@ Progress = Annotated[
 ]
 
 
-class ErrorBody(RequestModel):
+class AttemptError(RequestModel):
     """The reason that an attempt failed. `outcome` says whether the attempt had any effect."""
 
     code: Annotated[str, Field(min_length=1, max_length=128)]
@@ -102,7 +102,7 @@ class ErrorBody(RequestModel):
     outcome: Literal["none", "unknown", "failed"] = "unknown"
 
 
-class AckBody(RequestModel):
+class AckRequest(RequestModel):
     """A request to complete a claimed event, with an optional result."""
 
     claim_generation: Generation
@@ -115,12 +115,12 @@ class AckBody(RequestModel):
         )
 
 
-class ReleaseBody(RequestModel):
+class ReleaseRequest(RequestModel):
     """A request to return a claimed event to the inbox. With `error`, the attempt counts as failed."""
 
     claim_generation: Generation
     delay_seconds: Seconds | None = None
-    error: ErrorBody | None = None
+    error: AttemptError | None = None
 
     def to_settlement(self, event_id: bytes) -> Release:
         """Convert the body to a release of the given event."""
@@ -133,7 +133,7 @@ class ReleaseBody(RequestModel):
         return Release(event_id, self.claim_generation, self.delay_seconds, failure)
 
 
-class RejectBody(RequestModel):
+class RejectRequest(RequestModel):
     """A request to quarantine a claimed event that can never be processed."""
 
     claim_generation: Generation
@@ -144,7 +144,7 @@ class RejectBody(RequestModel):
         return Reject(event_id, self.claim_generation, self.reason)
 
 
-class RenewBody(RequestModel):
+class RenewRequest(RequestModel):
     """A request to extend a lease, with optional progress."""
 
     claim_generation: Generation
@@ -157,25 +157,25 @@ class RenewBody(RequestModel):
         return Renew(event_id, self.claim_generation, self.lease_seconds, progress)
 
 
-class NamedAck(AckBody):
+class AckItem(AckRequest):
     """An ack in a batch, with the ID of its event."""
 
     event_id: IdText
 
 
-class NamedRelease(ReleaseBody):
+class ReleaseItem(ReleaseRequest):
     """A release in a batch, with the ID of its event."""
 
     event_id: IdText
 
 
-class NamedReject(RejectBody):
+class RejectItem(RejectRequest):
     """A rejection in a batch, with the ID of its event."""
 
     event_id: IdText
 
 
-class NamedRenew(RenewBody):
+class RenewItem(RenewRequest):
     """A renewal in a batch, with the ID of its event."""
 
     event_id: IdText
@@ -206,7 +206,7 @@ def validate_settlements(body: RequestModel, *fields: str) -> None:
         )
 
 
-class Acked(ResponseModel):
+class AckResponse(ResponseModel):
     """The completed event. Repeating the ack returns the same response."""
 
     event_id: str
@@ -215,7 +215,7 @@ class Acked(ResponseModel):
     cancel_requested: Literal[True] | None = None
 
 
-class Released(ResponseModel):
+class ReleaseResponse(ResponseModel):
     """The event's status after a release or a rejection."""
 
     event_id: str
@@ -223,7 +223,7 @@ class Released(ResponseModel):
     not_before: TimestampText | None
 
 
-class Renewed(ResponseModel):
+class RenewResponse(ResponseModel):
     """The renewed lease, and whether its holder should stop working on the event."""
 
     event_id: str
@@ -234,20 +234,20 @@ class Renewed(ResponseModel):
     deadline_passed: bool
 
 
-class SettleBody(RequestModel):
+class SettleRequest(RequestModel):
     """A batch of settlements. Each event may appear only once."""
 
-    ack: list[NamedAck] | None = None
-    release: list[NamedRelease] | None = None
-    reject: list[NamedReject] | None = None
-    renew: list[NamedRenew] | None = None
+    ack: list[AckItem] | None = None
+    release: list[ReleaseItem] | None = None
+    reject: list[RejectItem] | None = None
+    renew: list[RenewItem] | None = None
 
     @model_validator(mode="after")
-    def _validate_batch(self) -> SettleBody:
+    def _validate_batch(self) -> SettleRequest:
         validate_settlements(self, "ack", "release", "reject", "renew")
         return self
 
-    def settlements(self) -> list[NamedAck | NamedRelease | NamedReject | NamedRenew]:
+    def settlements(self) -> list[AckItem | ReleaseItem | RejectItem | RenewItem]:
         """Return all settlements, in the order in which their results are reported."""
         return [*(self.ack or ()), *(self.release or ()), *(self.reject or ()), *(self.renew or ())]
 
@@ -266,7 +266,7 @@ class SettleResult(ResponseModel):
     deadline_passed: bool | None = None
 
 
-class Settled(ResponseModel):
+class SettleResponse(ResponseModel):
     """One result per settlement: acks, then releases, rejections and renewals, each in request order."""
 
     results: list[SettleResult]
@@ -282,7 +282,7 @@ def _grouping_key(call: ApiRequest) -> GroupingKey | None:
     locks other inboxes.
     """
     body, inbox_id = call.body, call.principal.id
-    if isinstance(body, SettleBody):
+    if isinstance(body, SettleRequest):
         if body.release or body.reject or body.renew:
             return None
         return GroupingKey(kind=RequestKind.ACK, order=inbox_id, events=len(body.ack or ()))
@@ -303,12 +303,12 @@ def _settle_event(session: Session, call: ApiRequest) -> ApiResponse:
     summary="Complete a claimed event",
     description="Completes the event, deletes its payload and stores the result. Repeating "
     "the ack returns the same response.",
-    body=AckBody,
+    body=AckRequest,
     examples={
         "plain": _MINIMAL_EXAMPLE,
         "with a result": {**_MINIMAL_EXAMPLE, "result": {"pull_request": 17}},
     },
-    response=Acked,
+    response=AckResponse,
     response_examples={
         "completed": {
             "event_id": schemas.EVENT_ID,
@@ -331,7 +331,7 @@ def ack_event(session: Session, call: ApiRequest) -> ApiResponse:
     tag="Claims",
     summary="Release a claimed event",
     description="Returns the event to the queue (nack). With an `error`, this counts as a failed attempt.",
-    body=ReleaseBody,
+    body=ReleaseRequest,
     examples={
         "plain": _MINIMAL_EXAMPLE,
         "failed": {
@@ -344,7 +344,7 @@ def ack_event(session: Session, call: ApiRequest) -> ApiResponse:
             },
         },
     },
-    response=Released,
+    response=ReleaseResponse,
     response_examples={
         "delayed": {
             "event_id": schemas.EVENT_ID,
@@ -365,9 +365,9 @@ def release_event(session: Session, call: ApiRequest) -> ApiResponse:
     tag="Claims",
     summary="Reject a claimed event",
     description="Moves an event that cannot be processed to quarantine, without further attempts.",
-    body=RejectBody,
+    body=RejectRequest,
     examples={"plain": {**_MINIMAL_EXAMPLE, "reason": "The repository it names is gone."}},
-    response=Released,
+    response=ReleaseResponse,
     response_examples={
         "quarantined": {"event_id": schemas.EVENT_ID, "status": "quarantined", "not_before": None}
     },
@@ -386,12 +386,12 @@ def reject_event(session: Session, call: ApiRequest) -> ApiResponse:
     description="A claim can last up to 24 hours. The response says whether a request was made to cancel "
     "the event. `progress` replaces the event's last progress, which appears in the receipt, in the "
     "event and in its next claim.",
-    body=RenewBody,
+    body=RenewRequest,
     examples={
         "plain": _MINIMAL_EXAMPLE,
         "with progress": {**_MINIMAL_EXAMPLE, "lease_seconds": 120, "progress": {"step": 3}},
     },
-    response=Renewed,
+    response=RenewResponse,
     response_examples={
         "renewed": {
             "event_id": schemas.EVENT_ID,
@@ -416,7 +416,7 @@ def renew_event(session: Session, call: ApiRequest) -> ApiResponse:
     summary="Settle several events",
     description=f"Settles up to {MAX_SETTLEMENTS} events. Each settlement succeeds or fails "
     "independently. A duplicate event id fails the whole request.",
-    body=SettleBody,
+    body=SettleRequest,
     examples={
         "mixed": {
             "ack": [{"event_id": schemas.EVENT_ID, "claim_generation": 1, "result": {"ok": True}}],
@@ -425,7 +425,7 @@ def renew_event(session: Session, call: ApiRequest) -> ApiResponse:
             ],
         }
     },
-    response=Settled,
+    response=SettleResponse,
     response_examples={
         "mixed": {
             "results": [

@@ -25,13 +25,13 @@ ANY_SCOPE = Access(scopes=tuple(ScopeAction), own_agent_only=True)
 _Algorithm = Literal["hmac-sha256", "ed25519", "ecdsa-p256-sha256", "rsa-pss-sha512"]
 
 
-class SigningKeyBody(RequestModel):
+class CreateSigningKeyRequest(RequestModel):
     """A public key to register. Without `public_jwk`, the server generates a shared secret."""
 
     public_jwk: dict[str, Any] | None = None
 
 
-class NewSigningKey(ResponseModel):
+class CreateSigningKeyResponse(ResponseModel):
     """The new key. A generated `secret` is returned only once, and its UTF-8 bytes are the HMAC key."""
 
     key_id: str
@@ -40,7 +40,7 @@ class NewSigningKey(ResponseModel):
     secret: str | None = None
 
 
-class OneSigningKey(ResponseModel):
+class SigningKey(ResponseModel):
     """An active signing key."""
 
     key_id: str
@@ -53,10 +53,10 @@ class OneSigningKey(ResponseModel):
 class SigningKeyList(ResponseModel):
     """The active signing keys, oldest first."""
 
-    keys: list[OneSigningKey]
+    keys: list[SigningKey]
 
 
-class EndedSigningKey(ResponseModel):
+class RevokeSigningKeyResponse(ResponseModel):
     """The revoked key. Signatures made with it are no longer accepted."""
 
     key_id: str
@@ -83,16 +83,16 @@ _REGISTERED_EXAMPLE = {"key_id": schemas.KEY_ID, "algorithm": "ed25519", "expire
     "at least 2048 bits) that key is registered until it is deleted. Either ends with the credential whose "
     "token made it. The token must not be older than 60 s. This call need not be signed. No "
     "Idempotency-Key: the answer is a secret that is not kept.",
-    body=SigningKeyBody,
+    body=CreateSigningKeyRequest,
     body_optional=True,
     examples={"a shared secret": {}, "a key of one's own": {"public_jwk": _JWK_EXAMPLE}},
-    response=NewSigningKey,
+    response=CreateSigningKeyResponse,
     response_examples={"minted": _GENERATED_EXAMPLE, "registered": _REGISTERED_EXAMPLE},
     status=201,
     problems=(TokenTooOld, TooManyKeys),
     signature_optional=True,
 ).route(agents, "/signing-keys", changes=Affects.AGENTS)
-def make_signing_key(session: Session, call: ApiRequest) -> ApiResponse:
+def create_signing_key(session: Session, call: ApiRequest) -> ApiResponse:
     """Generate a shared secret, or register the caller's public key."""
     reject_idempotency_key(call)
     require_fresh_token(session, call.claims.issued_at)
@@ -159,10 +159,10 @@ def list_signing_keys(session: Session, call: ApiRequest) -> ApiResponse:
     summary="End a signing key",
     description="From then on, within a second on every node, it verifies nothing. Ending it again answers "
     "the same.",
-    response=EndedSigningKey,
+    response=RevokeSigningKeyResponse,
     response_examples={"ended": {"key_id": schemas.KEY_ID, "revoked_at": schemas.LATER}},
 ).route(agents, "/signing-keys/<key_id>", changes=Affects.AGENTS)
-def end_signing_key(session: Session, call: ApiRequest) -> ApiResponse:
+def revoke_signing_key(session: Session, call: ApiRequest) -> ApiResponse:
     """Revoke a signing key."""
     key_id = decode_id(Prefix.KEY, call.path["key_id"])
     if key_id is None:

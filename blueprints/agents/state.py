@@ -81,7 +81,7 @@ _POSITION_EXAMPLE = {"cursor": 1045, "epoch": schemas.EPOCH, "memory_revision": 
     },
     problems=(PageTokenInvalid,),
 ).route(agents, "/state")
-def get_state(session: Session, call: ApiRequest) -> ApiResponse:
+def get_agent_state(session: Session, call: ApiRequest) -> ApiResponse:
     """Return a page of the caller's state, compressed if the client accepts gzip."""
     query: StateQuery = call.query
     state = read_state(session, call.principal, limit=query.limit, token=query.page_token)

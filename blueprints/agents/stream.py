@@ -31,7 +31,7 @@ from blueprints.api.auth import (
 from blueprints.api.body_limits import SMALL_BODY_BYTES
 from blueprints.api.call import Affects, ApiRequest, ApiResponse
 from blueprints.api.endpoint import Endpoint, reject_idempotency_key
-from blueprints.api.fields import NoBody, QueryCursor, QueryModel, ResponseModel
+from blueprints.api.fields import EmptyRequest, QueryCursor, QueryModel, ResponseModel
 from blueprints.api.parsing import read_content, read_query
 from restante.auth.access_tokens import Claims
 from restante.auth.tickets import TICKET_SECONDS, consume_ticket, find_ticket, issue_ticket
@@ -58,7 +58,7 @@ _HEARTBEAT = b"event: heartbeat\ndata: {}\n\n"
 _REVOKED = b"event: revoked\ndata: {}\n\n"
 
 
-class Ticket(ResponseModel):
+class StreamTicket(ResponseModel):
     """A single-use ticket for `GET …/subscribe?ticket=`."""
 
     ticket: str
@@ -75,10 +75,10 @@ class Ticket(ResponseModel):
     "the token this is asked with: it ends when that ends or is revoked, and hears the projects it covers. "
     "EventSource does not come back by itself with a ticket that is spent: get a new one for each stream. No "
     "Idempotency-Key: the answer is a secret that is not kept.",
-    body=NoBody,
+    body=EmptyRequest,
     body_optional=True,
     examples={"plain": {}},
-    response=Ticket,
+    response=StreamTicket,
     response_examples={
         "one": {
             "ticket": "rstt_4kQyT0cJm1x8VbN2sWfLz7RdPe6HgA9uYoKiXqC3MnE",
@@ -87,7 +87,7 @@ class Ticket(ResponseModel):
     },
     status=201,
 ).route(agents, "/subscribe-tickets", changes=Affects.AGENTS)
-def make_subscribe_ticket(session: Session, call: ApiRequest) -> ApiResponse:
+def create_stream_ticket(session: Session, call: ApiRequest) -> ApiResponse:
     """Issue a single-use ticket that stands in for the caller's access token."""
     reject_idempotency_key(call)
     ticket = issue_ticket(session, call.claims)

@@ -21,11 +21,11 @@ from pydantic_core import core_schema
 from blueprints.agents.blueprint import agents
 from blueprints.agents.memory import ENTRY_EXAMPLE, Value
 from blueprints.agents.settle import (
-    Acked,
-    NamedAck,
-    NamedReject,
-    NamedRelease,
-    Released,
+    AckItem,
+    AckResponse,
+    RejectItem,
+    ReleaseItem,
+    ReleaseResponse,
     validate_settlements,
 )
 from blueprints.api import schemas
@@ -41,8 +41,8 @@ from blueprints.api.schemas import TimestampText
 from blueprints.producers import publish as publishing
 from blueprints.producers.schemas import (
     MAX_EVENTS,
-    AddressedMessage,
-    AddressedMessages,
+    AddressedPublication,
+    AddressedPublicationBatch,
     build_publications,
     validate_distinct_envelopes,
 )
@@ -131,18 +131,18 @@ class MemoryWrite(RequestModel):
         )
 
 
-class TurnBody(RequestModel):
+class TurnRequest(RequestModel):
     """The parts of a turn. `ack`, `release` and `reject` each take a list or a single object."""
 
     raw_members: ClassVar[frozenset[str]] = RAW_FIELDS | {"value"}
 
-    ack: Annotated[list[NamedAck], _OneOrMany()] | None = None
-    release: Annotated[list[NamedRelease], _OneOrMany()] | None = None
-    reject: Annotated[list[NamedReject], _OneOrMany()] | None = None
+    ack: Annotated[list[AckItem], _OneOrMany()] | None = None
+    release: Annotated[list[ReleaseItem], _OneOrMany()] | None = None
+    reject: Annotated[list[RejectItem], _OneOrMany()] | None = None
     memory: Annotated[list[MemoryWrite], Field(max_length=MAX_MEMORY_WRITES)] | None = None
     publish: (
         Annotated[
-            list[AddressedMessage],
+            list[AddressedPublication],
             Field(max_length=MAX_EVENTS),
             WrapValidator(validate_distinct_envelopes),
         ]
@@ -150,7 +150,7 @@ class TurnBody(RequestModel):
     ) = None
 
     @model_validator(mode="after")
-    def _validate_parts(self) -> TurnBody:
+    def _validate_parts(self) -> TurnRequest:
         validate_settlements(self, "ack", "release", "reject")
         keys: set[tuple[str, str]] = set()
         for index, write in enumerate(self.memory or ()):
@@ -163,7 +163,7 @@ class TurnBody(RequestModel):
         return self
 
 
-def _build_turn(body: TurnBody, agent: Principal, publications: Sequence[Publication]) -> Turn:
+def _build_turn(body: TurnRequest, agent: Principal, publications: Sequence[Publication]) -> Turn:
     """Convert a request body to a turn.
 
     Raises:
@@ -207,7 +207,7 @@ def _build_publications(call: ApiRequest) -> list[Publication]:
         return []
     try:
         return build_publications(
-            AddressedMessages.model_construct(events=messages),
+            AddressedPublicationBatch.model_construct(events=messages),
             app_state().settings,
             path_agent_id=None,
             traceparent=get_event_traceparent(call.http_request),
@@ -225,7 +225,7 @@ def _build_publications(call: ApiRequest) -> list[Publication]:
 
 
 def _recipient_failures(
-    messages: Sequence[AddressedMessage], invalid_ids: set[str]
+    messages: Sequence[AddressedPublication], invalid_ids: set[str]
 ) -> Iterator[tuple[str, int, RecipientRefused]]:
     """Yield a failure for each message that names one of `invalid_ids`.
 
@@ -255,7 +255,7 @@ def _rewrite_pointer(pointer: str) -> str:
     return pointer.replace("/events/", "/publish/", 1)
 
 
-class MemoryWritten(ResponseModel):
+class MemoryWriteResult(ResponseModel):
     """A memory key after the turn, without its value."""
 
     project: str
@@ -266,13 +266,13 @@ class MemoryWritten(ResponseModel):
     deleted: bool
 
 
-class Turned(ResponseModel):
+class TurnResponse(ResponseModel):
     """The results of each part, in request order. The list is empty for a part that was omitted."""
 
-    ack: list[Acked]
-    release: list[Released]
-    reject: list[Released]
-    memory: list[MemoryWritten]
+    ack: list[AckResponse]
+    release: list[ReleaseResponse]
+    reject: list[ReleaseResponse]
+    memory: list[MemoryWriteResult]
     publish: list[publishing.PublishedEvent]
 
 
@@ -314,7 +314,7 @@ _PUBLISHED_EXAMPLE = {
     "parts. With `memory` or `publish` an `Idempotency-Key` is needed: a repeat of the turn is answered with "
     "what it made, whatever has become of the lease since. In such a turn an ack that has completed its "
     "event before is stale.",
-    body=TurnBody,
+    body=TurnRequest,
     examples={
         "an answer": {
             "ack": [_ACK_EXAMPLE],
@@ -323,7 +323,7 @@ _PUBLISHED_EXAMPLE = {
         },
         "one ack alone": {"ack": {"event_id": schemas.EVENT_ID, "claim_generation": 1}},
     },
-    response=Turned,
+    response=TurnResponse,
     response_examples={
         "an answer": {
             "ack": [_COMPLETED_EXAMPLE],
@@ -344,9 +344,9 @@ _PUBLISHED_EXAMPLE = {
     traced=True,
     body_limit=BodyLimit.BATCH,
 ).route(agents, "/inbox/turn", changes=Affects.TURN)
-def turn_inbox(session: Session, call: ApiRequest) -> ApiResponse:
+def commit_turn(session: Session, call: ApiRequest) -> ApiResponse:
     """Apply a turn atomically. A turn that writes memory or publishes needs an idempotency key."""
-    body: TurnBody = call.body
+    body: TurnRequest = call.body
     memory, publish = body.memory or [], body.publish or []
     require_scopes(
         call.principal,

@@ -22,7 +22,7 @@ TAG = "Callbacks"
 CallbackStatus = Literal["challenge_failed", "pending_approval", "active", "suspended", "rejected"]
 
 
-class OneCallback(ResponseModel):
+class Webhook(ResponseModel):
     """A callback, without its secrets."""
 
     callback_id: str
@@ -56,7 +56,7 @@ class OneCallback(ResponseModel):
     created_at: TimestampText
 
 
-class SeenByChallenge(ResponseModel):
+class ChallengeDetails(ResponseModel):
     """Details of the connection on which the last challenge succeeded."""
 
     address: Literal["public_ipv4", "public_ipv6", "allowed"]
@@ -65,11 +65,11 @@ class SeenByChallenge(ResponseModel):
     latency_ms: Annotated[int, Field(ge=0)]
 
 
-class AdministeredCallback(OneCallback):
+class TenantWebhook(Webhook):
     """A callback, with its agent's name and the details of its last successful challenge."""
 
     agent_name: str
-    seen: SeenByChallenge | None
+    seen: ChallengeDetails | None
 
 
 CALLBACK_EXAMPLE: dict[str, Any] = {
@@ -152,7 +152,7 @@ ATTEMPTS_DESCRIPTION = (
 )
 
 
-class OneAttempt(ResponseModel):
+class WebhookAttempt(ResponseModel):
     """A delivery attempt."""
 
     at: TimestampText
@@ -170,10 +170,10 @@ class OneAttempt(ResponseModel):
     )
 
 
-class Attempts(ResponseModel):
+class WebhookAttemptList(ResponseModel):
     """A page of attempts, newest first."""
 
-    attempts: list[OneAttempt]
+    attempts: list[WebhookAttempt]
     next_page_token: str | None
 
 
@@ -202,7 +202,7 @@ def attempts_endpoint(access: Access, tag: str) -> Endpoint:
         summary="List a callback's attempts",
         description=ATTEMPTS_DESCRIPTION,
         query=ListQuery,
-        response=Attempts,
+        response=WebhookAttemptList,
         response_examples={"one": ATTEMPTS_EXAMPLE},
         problems=(PageTokenInvalid,),
     )

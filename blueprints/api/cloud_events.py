@@ -56,7 +56,7 @@ class CloudEvent(BaseModel):
     data_base64: Annotated[Attribute, Field(json_schema_extra={"format": "byte"})] | None = None
 
 
-class CloudEvents(RootModel[list[CloudEvent]]):
+class CloudEventBatch(RootModel[list[CloudEvent]]):
     """A batch of CloudEvents. The response's other fields are sent as `Restante-*` headers."""
 
 
@@ -77,7 +77,7 @@ def _restrict_attributes(schema: dict[str, Any]) -> None:
     }
 
 
-class PublishedCloudEvent(CloudEvent):
+class PublishCloudEventToAgentRequest(CloudEvent):
     """A CloudEvent to publish. Attributes that start with `restante` are publish options."""
 
     model_config = ConfigDict(json_schema_extra=_restrict_attributes)
@@ -98,7 +98,7 @@ class PublishedCloudEvent(CloudEvent):
     ) = None
 
 
-class AddressedCloudEvent(PublishedCloudEvent):
+class PublishCloudEventRequest(PublishCloudEventToAgentRequest):
     """A CloudEvent to publish, with its recipients."""
 
     restanterecipients: Annotated[

@@ -55,7 +55,7 @@ class ResponseModel(BaseModel):
     )
 
 
-class NoBody(RequestModel):
+class EmptyRequest(RequestModel):
     """An empty JSON object."""
 
 

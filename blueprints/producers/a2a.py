@@ -56,7 +56,7 @@ class InvalidPushToken(Unauthenticated):
     """No valid X-A2A-Notification-Token came: POST /api/v1/a2a/receivers gives one."""
 
 
-class ReceiverBody(RequestModel):
+class CreatePushTokenRequest(RequestModel):
     """The recipient, project and lifetime of a push token."""
 
     recipient: IdText
@@ -64,7 +64,7 @@ class ReceiverBody(RequestModel):
     expires_in_seconds: Annotated[int, Field(ge=60, le=MAX_LIFETIME_DAYS * 86_400)] = 86_400
 
 
-class MadeReceiver(ResponseModel):
+class CreatePushTokenResponse(ResponseModel):
     """The `url` and `token` to use in an A2A push notification configuration."""
 
     url: str
@@ -87,9 +87,9 @@ class MadeReceiver(ResponseModel):
     f"to publish. The access token must not be older than 60 s. At most {MAX_LIVE} tokens may be live. No "
     "Idempotency-Key: the answer is a secret that is not kept. If the tenant requires signatures, an "
     "agent cannot create a push token, because push notifications are not signed. Create it as a service.",
-    body=ReceiverBody,
+    body=CreatePushTokenRequest,
     examples={"a day": {"recipient": schemas.AGENT_ID, "project": "main"}},
-    response=MadeReceiver,
+    response=CreatePushTokenResponse,
     response_examples={
         "made": {
             "url": "https://inbox.example/api/v1/a2a/notifications",
@@ -101,10 +101,10 @@ class MadeReceiver(ResponseModel):
     status=201,
     problems=(RecipientRefused, TokenTooOld, TooManyKeys),
 ).route(blueprint, "/receivers")
-def make_receiver(session: Session, req: ApiRequest) -> ApiResponse:
+def create_push_token(session: Session, req: ApiRequest) -> ApiResponse:
     """Create a push token."""
     reject_idempotency_key(req)
-    body: ReceiverBody = req.body
+    body: CreatePushTokenRequest = req.body
     principal = req.principal
     if principal.must_sign:
         raise ValidationFailed.at(
@@ -141,7 +141,7 @@ def make_receiver(session: Session, req: ApiRequest) -> ApiResponse:
 
 @blueprint.post(NOTIFICATIONS_PATH)
 @requires(public("authenticated by its own push token"))
-def notify() -> Response:
+def receive_push_notification() -> Response:
     """Publish a push notification as an event, and return 204 once it is committed."""
     http_request = request._get_current_object()  # type: ignore[attr-defined] # noqa: SLF001 - Unwrap the proxy once, for speed.
     state = app_state()

@@ -48,7 +48,7 @@ from restante_server.extensions import app_state
 AssignmentState = Literal["assigned", "completed", "unroutable", "cancelled", "expired"]
 
 
-class CandidateShown(ResponseModel):
+class RoutingCandidate(ResponseModel):
     """An agent's state at the time of a routing decision."""
 
     agent_id: str
@@ -58,13 +58,13 @@ class CandidateShown(ResponseModel):
     why: str | None = Field(description="What speaks against it.")
 
 
-class Decision(ResponseModel):
+class RoutingDecision(ResponseModel):
     """A routing decision: the candidates, the chosen agent and the reason."""
 
     at: TimestampText
     chosen: str | None
     reason: str
-    candidates: list[CandidateShown]
+    candidates: list[RoutingCandidate]
 
 
 class Assignment(ResponseModel):
@@ -77,7 +77,7 @@ class Assignment(ResponseModel):
     event_id: str | None
     policy: Literal["least_loaded", "sticky", "in_order"]
     capability: str | None
-    routing: list[Decision]
+    routing: list[RoutingDecision]
     result: StoredResult
     reason: str | None = Field(description="Why it ended otherwise than by an ack.")
     created_by: str
@@ -158,7 +158,7 @@ CANCEL_ACCESS = any_of(ScopeAction.PUBLISH, TenantScope.EVENTS_PUBLISH, TenantSc
 MAX_UNREAD_SECONDS = 14 * 86_400
 
 
-class AssignmentBody(RequestModel):
+class CreateAssignmentRequest(RequestModel):
     """The work to assign, and the rules for choosing an agent."""
 
     project: Annotated[Slug, Field(description="Whoever does it may claim in this project.")]
@@ -204,7 +204,7 @@ class AssignmentBody(RequestModel):
     ] = 2
 
     @model_validator(mode="after")
-    def _check_sticky_key(self) -> AssignmentBody:
+    def _check_sticky_key(self) -> CreateAssignmentRequest:
         if (self.policy == "sticky") != (self.sticky_key is not None):
             raise ValidationFailed.at(
                 "/sticky_key", "goes with the policy sticky, and only with it"
@@ -212,7 +212,7 @@ class AssignmentBody(RequestModel):
         return self
 
 
-class EndBody(RequestModel):
+class CancelAssignmentRequest(RequestModel):
     """The reason for cancelling an assignment."""
 
     reason: Reason
@@ -226,7 +226,7 @@ class EndBody(RequestModel):
     description="A candidate is chosen and gets a `work_assignment` event, together with the assignment. Its "
     "ack completes the assignment. Who has not read it in time, or fails as often as an event may, is "
     "followed by the next candidate; without one it is `unroutable`.",
-    body=AssignmentBody,
+    body=CreateAssignmentRequest,
     examples={
         "capability": {"project": "main", "capability": "build", "payload": {"ref": "main"}},
         "in order": {
@@ -250,9 +250,9 @@ class EndBody(RequestModel):
     idempotent=True,
     body_limit=BodyLimit.PAYLOAD,
 ).route(coordination, "/assignments", changes=Affects.ASSIGNMENTS)
-def assign(session: Session, request: ApiRequest) -> ApiResponse:
+def create_assignment(session: Session, request: ApiRequest) -> ApiResponse:
     """Create an assignment and route it to an agent."""
-    body: AssignmentBody = request.body
+    body: CreateAssignmentRequest = request.body
     limit = app_state().settings.payload_limit_bytes
     if len(body.payload.text) > limit:
         raise PayloadTooLarge(
@@ -287,7 +287,7 @@ def assign(session: Session, request: ApiRequest) -> ApiResponse:
     response=Assignment,
     response_examples={"one": ASSIGNMENT_EXAMPLE},
 ).route(coordination, "/assignments/<assignment_id>")
-def read_assignment(session: Session, request: ApiRequest) -> ApiResponse:
+def get_assignment(session: Session, request: ApiRequest) -> ApiResponse:
     """Return an assignment."""
     return ApiResponse(render_assignment(session, request.principal, _path_assignment_id(request)))
 
@@ -299,7 +299,7 @@ def read_assignment(session: Session, request: ApiRequest) -> ApiResponse:
     summary="Cancel an assignment",
     description="For who made it, and with `tenant:events:cancel`. Where its event is held, the holder is "
     "asked to stop: 202; any end but its ack cancels it then.",
-    body=EndBody,
+    body=CancelAssignmentRequest,
     examples={"plain": {"reason": "Somebody did it by hand."}},
     response=Assignment,
     response_examples={

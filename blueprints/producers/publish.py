@@ -20,8 +20,8 @@ from blueprints.api.auth import any_of
 from blueprints.api.body_limits import BodyLimit
 from blueprints.api.call import Affects, ApiRequest, ApiResponse
 from blueprints.api.cloud_events import (
-    AddressedCloudEvent,
-    PublishedCloudEvent,
+    PublishCloudEventRequest,
+    PublishCloudEventToAgentRequest,
     cloud_event_parsers,
 )
 from blueprints.api.endpoint import Endpoint, idempotent
@@ -44,10 +44,10 @@ from blueprints.api.schemas import (
     TimestampText,
 )
 from blueprints.producers.schemas import (
-    AddressedMessage,
-    Message,
-    PublishBody,
-    PublishHereBody,
+    AddressedPublication,
+    AgentPublication,
+    PublishRequest,
+    PublishToAgentRequest,
     build_publications,
 )
 from restante.errors import (
@@ -64,7 +64,9 @@ from restante.inbox.cancel import CANCEL_REQUESTED, cancel
 from restante.inbox.publishing.publication import Publication, Published
 from restante.inbox.publishing.publish import publish, write_events
 from restante.inbox.publishing.reachability import MAX_RECIPIENTS_WITH_REACHABILITY
-from restante.inbox.publishing.receipts import ReceiptQuery, get_receipt, list_receipts
+from restante.inbox.publishing.receipts import ReceiptQuery
+from restante.inbox.publishing.receipts import get_receipt as load_receipt
+from restante.inbox.publishing.receipts import list_receipts as load_receipts
 from restante.lifecycle import STATUS_BY_STATE
 from restante.permissions.scopes import ScopeAction, TenantScope
 from restante.storage.clock import database_now
@@ -102,7 +104,7 @@ PUBLISHED_EXAMPLE: dict[str, Any] = {
 blueprint = Blueprint("events", __name__, url_prefix="/api/v1/events")
 
 
-class Reachable(ResponseModel):
+class Reachability(ResponseModel):
     """How a recipient is connected now: by a stream, by polling, by a callback or not at all."""
 
     mode: Literal["stream", "poll", "callback", "away"]
@@ -125,12 +127,12 @@ class PublishedEvent(ResponseModel):
     sequence_number: int | None
     status: Status
     existing: bool | None = None
-    reachability: Reachable | None = Field(
+    reachability: Reachability | None = Field(
         default=None, description="Included if there are at most ten recipients."
     )
 
 
-class PublishAnswer(ResponseModel):
+class PublishResponse(ResponseModel):
     """The published events in request order: by publication, then by recipient."""
 
     events: list[PublishedEvent]
@@ -143,7 +145,9 @@ def get_grouping_key(request: ApiRequest) -> GroupingKey | None:
     order. Publications with their own idempotency key are never grouped.
     """
     body = request.body
-    messages: Sequence[Message] = [body] if isinstance(body, Message) else body.events
+    messages: Sequence[AgentPublication] = (
+        [body] if isinstance(body, AgentPublication) else body.events
+    )
     event_count = sum(1 + len(message.payload.siblings) for message in messages)
     if event_count > LARGE_REQUEST_EVENTS:
         return None
@@ -162,7 +166,10 @@ def get_grouping_key(request: ApiRequest) -> GroupingKey | None:
 def get_project_slugs(request: ApiRequest) -> set[str]:
     """Return the slugs of the projects that a publish request names."""
     body = request.body
-    return {message.project for message in ([body] if isinstance(body, Message) else body.events)}
+    return {
+        message.project
+        for message in ([body] if isinstance(body, AgentPublication) else body.events)
+    }
 
 
 def handle_publish(
@@ -309,20 +316,20 @@ class ReceiptsQuery(QueryModel):
         return self
 
 
-class Receipts(ResponseModel):
+class ReceiptList(ResponseModel):
     """A page of receipts."""
 
     events: list[Receipt]
     next_page_token: str | None
 
 
-class CancelBody(RequestModel):
+class CancelEventRequest(RequestModel):
     """The reason for cancelling an event."""
 
     reason: Reason
 
 
-class Cancelled(ResponseModel):
+class CancelEventResponse(ResponseModel):
     """The outcome of a cancellation."""
 
     event_id: str
@@ -364,7 +371,7 @@ READ_ACCESS = any_of(
     tag="Publishing",
     summary="Publish",
     description=PUBLISH_DESCRIPTION,
-    body=PublishBody,
+    body=PublishRequest,
     examples={
         "one": {"recipients": [schemas.AGENT_ID], **MESSAGE_EXAMPLE},
         "many": {
@@ -375,9 +382,9 @@ READ_ACCESS = any_of(
         },
     },
     body_parsers=cloud_event_parsers(
-        AddressedMessage, AddressedCloudEvent, restanterecipients=schemas.AGENT_ID
+        AddressedPublication, PublishCloudEventRequest, restanterecipients=schemas.AGENT_ID
     ),
-    response=PublishAnswer,
+    response=PublishResponse,
     response_examples={"one": {"events": [PUBLISHED_EXAMPLE]}},
     status=201,
     problems=PUBLISH_ERRORS,
@@ -401,11 +408,11 @@ def publish_events(session: Session, request: ApiRequest) -> ApiResponse:
     "`tenant:events:read`, it includes those of all producers. Archived events are listed only by "
     "correlation id.",
     query=ReceiptsQuery,
-    response=Receipts,
+    response=ReceiptList,
     response_examples={"one": {"events": [RECEIPT_EXAMPLE], "next_page_token": None}},
     problems=(PageTokenInvalid,),
 ).route(blueprint, "")
-def list_events(session: Session, request: ApiRequest) -> ApiResponse:
+def list_receipts(session: Session, request: ApiRequest) -> ApiResponse:
     """List receipts by correlation id or by recipient."""
     query: ReceiptsQuery = request.query
     recipient_id = None
@@ -413,7 +420,7 @@ def list_events(session: Session, request: ApiRequest) -> ApiResponse:
         recipient_id = decode_id(Prefix.AGENT, query.recipient)
         if recipient_id is None:  # A malformed id matches no events.
             return ApiResponse({"events": [], "next_page_token": None})
-    receipts, token = list_receipts(
+    receipts, token = load_receipts(
         session,
         request.principal,
         ReceiptQuery(
@@ -435,9 +442,9 @@ def list_events(session: Session, request: ApiRequest) -> ApiResponse:
     response=Receipt,
     response_examples={"completed": RECEIPT_EXAMPLE},
 ).route(blueprint, "/<event_id>")
-def read_receipt(session: Session, request: ApiRequest) -> ApiResponse:
+def get_receipt(session: Session, request: ApiRequest) -> ApiResponse:
     """Return the receipt of one event."""
-    return ApiResponse(get_receipt(session, request.principal, request.event_id()))
+    return ApiResponse(load_receipt(session, request.principal, request.event_id()))
 
 
 @Endpoint(
@@ -447,9 +454,9 @@ def read_receipt(session: Session, request: ApiRequest) -> ApiResponse:
     summary="Cancel an event",
     description="A waiting event is cancelled at once (200). For a claimed event, cancellation is "
     "requested (202), and the event is cancelled unless its consumer acks it.",
-    body=CancelBody,
+    body=CancelEventRequest,
     examples={"plain": {"reason": "Replaced by a newer build."}},
-    response=Cancelled,
+    response=CancelEventResponse,
     response_examples={
         "cancelled": {"event_id": schemas.EVENT_ID, "status": "cancelled"},
         "requested": {"event_id": schemas.EVENT_ID, "status": "cancel_requested"},
@@ -470,10 +477,10 @@ def cancel_event(session: Session, request: ApiRequest) -> ApiResponse:
     tag="Publishing",
     summary="Publish to this agent",
     description=PUBLISH_DESCRIPTION,
-    body=PublishHereBody,
+    body=PublishToAgentRequest,
     examples={"one": MESSAGE_EXAMPLE, "many": {"events": [MESSAGE_EXAMPLE]}},
-    body_parsers=cloud_event_parsers(Message, PublishedCloudEvent),
-    response=PublishAnswer,
+    body_parsers=cloud_event_parsers(AgentPublication, PublishCloudEventToAgentRequest),
+    response=PublishResponse,
     response_examples={"one": {"events": [PUBLISHED_EXAMPLE]}},
     status=201,
     problems=PUBLISH_ERRORS,
@@ -483,6 +490,6 @@ def cancel_event(session: Session, request: ApiRequest) -> ApiResponse:
     grouping_key=get_grouping_key,
     body_limit=BodyLimit.BATCH,
 ).route(agents, "/events", changes=Affects.EVENTS)
-def publish_here(session: Session, request: ApiRequest) -> ApiResponse:
+def publish_to_agent(session: Session, request: ApiRequest) -> ApiResponse:
     """Publish to the agent that the path names."""
     return handle_publish(session, request, path_agent_id=request.path["agent_id"])

@@ -49,7 +49,7 @@ READ_ACCESS = any_of(ScopeAction.READ, TenantScope.EVENTS_READ)
 WRITE_ACCESS = any_of(ScopeAction.PUBLISH, TenantScope.EVENTS_PUBLISH)
 
 
-class RoomBody(RequestModel):
+class CreateRoomRequest(RequestModel):
     """A room to create. An agent that creates a room always becomes a member."""
 
     project: Slug
@@ -62,7 +62,7 @@ class RoomBody(RequestModel):
     ]
 
 
-class Member(ResponseModel):
+class RoomMember(ResponseModel):
     """A member of a room, and how far it has read."""
 
     agent_id: str
@@ -77,7 +77,7 @@ class Room(ResponseModel):
     project: str
     name: str
     members: list[str]
-    read: list[Member] = Field(description="How far each has read.")
+    read: list[RoomMember] = Field(description="How far each has read.")
     created_by: str
     created_at: TimestampText
     last_number: int = Field(description="Of its latest post; 0: there is none.")
@@ -94,7 +94,7 @@ class RoomSummary(ResponseModel):
     last_number: int
 
 
-class Rooms(ResponseModel):
+class RoomList(ResponseModel):
     """A page of rooms, oldest first."""
 
     rooms: list[RoomSummary]
@@ -126,7 +126,7 @@ ROOM_EXAMPLE: dict[str, Any] = {
     tag=TAG,
     summary="Create a room",
     description="Posts in it reach every member's inbox, in one order.",
-    body=RoomBody,
+    body=CreateRoomRequest,
     examples={
         "two": {"project": "main", "name": "release", "members": [schemas.WORKER_ID]},
     },
@@ -138,7 +138,7 @@ ROOM_EXAMPLE: dict[str, Any] = {
 ).route(coordination, "/rooms", changes=Affects.ROOMS)
 def create_room(session: Session, request: ApiRequest) -> ApiResponse:
     """Create a room."""
-    body: RoomBody = request.body
+    body: CreateRoomRequest = request.body
 
     def create() -> str:
         room_id = rooms.create_room(
@@ -166,7 +166,7 @@ def create_room(session: Session, request: ApiRequest) -> ApiResponse:
     summary="List rooms",
     description="Those one is in; with `tenant:events:read` all of the tenant.",
     query=ListQuery,
-    response=Rooms,
+    response=RoomList,
     response_examples={"one": {"rooms": [SUMMARY_EXAMPLE], "next_page_token": None}},
     problems=(PageTokenInvalid,),
 ).route(coordination, "/rooms")
@@ -187,7 +187,7 @@ def list_rooms(session: Session, request: ApiRequest) -> ApiResponse:
     response=Room,
     response_examples={"one": ROOM_EXAMPLE},
 ).route(coordination, "/rooms/<room_id>")
-def read_room(session: Session, request: ApiRequest) -> ApiResponse:
+def get_room(session: Session, request: ApiRequest) -> ApiResponse:
     """Return a room with its members."""
     room = rooms.find_room(session, request.principal, _path_room_id(request), ScopeAction.READ)
     return ApiResponse(serialize_room(session, room))
@@ -203,7 +203,7 @@ def read_room(session: Session, request: ApiRequest) -> ApiResponse:
     response_examples={"one": ROOM_EXAMPLE},
     problems=(RecipientRefused,),
 ).route(coordination, "/rooms/<room_id>/members/<agent_id>", changes=Affects.ROOMS)
-def add_member(session: Session, request: ApiRequest) -> ApiResponse:
+def add_room_member(session: Session, request: ApiRequest) -> ApiResponse:
     """Add an agent to a room."""
     # Find the room first, so that a caller without access to it learns nothing about agents.
     room = rooms.find_room(session, request.principal, _path_room_id(request), ScopeAction.PUBLISH)
@@ -221,7 +221,7 @@ def add_member(session: Session, request: ApiRequest) -> ApiResponse:
     response=Room,
     response_examples={"one": {**ROOM_EXAMPLE, "members": [], "read": []}},
 ).route(coordination, "/rooms/<room_id>/members/<agent_id>", changes=Affects.ROOMS)
-def remove_member(session: Session, request: ApiRequest) -> ApiResponse:
+def remove_room_member(session: Session, request: ApiRequest) -> ApiResponse:
     """Remove an agent from a room."""
     agent_id = decode_id(Prefix.AGENT, request.path["agent_id"]) or b""
     room = rooms.remove_member(session, request.principal, _path_room_id(request), agent_id)
@@ -290,7 +290,7 @@ Content = Annotated[
 ]
 
 
-class PostBody(RequestModel):
+class CreatePostRequest(RequestModel):
     """The content of a new post."""
 
     raw_members: ClassVar[frozenset[str]] = RAW_FIELDS | {"content"}
@@ -298,7 +298,7 @@ class PostBody(RequestModel):
     content: Content
 
 
-class Post(ResponseModel):
+class RoomPost(ResponseModel):
     """A post in a room."""
 
     post_id: str
@@ -308,10 +308,10 @@ class Post(ResponseModel):
     created_at: TimestampText
 
 
-class Posts(ResponseModel):
+class RoomPostList(ResponseModel):
     """A page of posts, in ascending order of number."""
 
-    posts: list[Post]
+    posts: list[RoomPost]
     has_more: bool
 
 
@@ -353,19 +353,19 @@ POST_EXAMPLE: dict[str, Any] = {
     description="Every member but the author gets an event of type `meeting_room_post` in the same "
     "transaction, with the payload `{type, room_id, post_id, author, content}`. "
     "A member that has lost the project is passed over.",
-    body=PostBody,
+    body=CreatePostRequest,
     examples={
         "text": {"content": POST_EXAMPLE["content"]},
         "object": {"content": {"build": "green"}},
     },
-    response=Post,
+    response=RoomPost,
     response_examples={"made": POST_EXAMPLE},
     status=201,
     problems=(IdempotencyKeyReused, IdempotencyInFlight, InboxFull, PayloadTooLarge),
     idempotent=True,
     body_limit=BodyLimit.PAYLOAD,
 ).route(coordination, "/rooms/<room_id>/posts", changes=Affects.ROOMS)
-def add_post(session: Session, request: ApiRequest) -> ApiResponse:
+def create_room_post(session: Session, request: ApiRequest) -> ApiResponse:
     """Post to a room."""
     room_id, max_bytes = _path_room_id(request), app_state().settings.payload_limit_bytes
 
@@ -388,10 +388,10 @@ def add_post(session: Session, request: ApiRequest) -> ApiResponse:
     "never given again, so that a first one beyond the next says that older ones are gone. What a member "
     "gives as `after` it has read: others see it as its `read_number`.",
     query=PostsQuery,
-    response=Posts,
+    response=RoomPostList,
     response_examples={"one": {"posts": [POST_EXAMPLE], "has_more": False}},
 ).route(coordination, "/rooms/<room_id>/posts")
-def list_posts(session: Session, request: ApiRequest) -> ApiResponse:
+def list_room_posts(session: Session, request: ApiRequest) -> ApiResponse:
     """List a room's posts after a given number."""
     page, has_more = posts.list_posts(
         session,

@@ -94,7 +94,7 @@ def check_size(
         )
 
 
-class Message(RequestModel):
+class AgentPublication(RequestModel):
     """An event to publish, without its recipients."""
 
     project: Annotated[Slug, Field(description="A project that every recipient has.")]
@@ -174,7 +174,7 @@ class Message(RequestModel):
     )
 
     @model_validator(mode="after")
-    def _check_exclusive_fields(self) -> Message:
+    def _check_exclusive_fields(self) -> AgentPublication:
         if self.available_at is not None and self.delay_seconds is not None:
             raise PydanticCustomError("twice", "give available_at or delay_seconds, not both")
         if self.expires_at is not None and self.expires_in_seconds is not None:
@@ -186,7 +186,7 @@ class Message(RequestModel):
         return ()
 
 
-class AddressedMessage(Message):
+class AddressedPublication(AgentPublication):
     """An event to publish to each of its recipients."""
 
     recipients: Annotated[list[IdText], Field(min_length=1, max_length=MAX_EVENTS)]
@@ -221,46 +221,46 @@ def _count_siblings(item: Any) -> int:
     return len(payload.siblings) if type(payload) is RawJson else 0
 
 
-class Messages(RequestModel):
+class AgentPublicationBatch(RequestModel):
     """A batch of events for the agent that the path names."""
 
     events: Annotated[
-        list[Message],
+        list[AgentPublication],
         Field(min_length=1, max_length=MAX_EVENTS),
         WrapValidator(validate_distinct_envelopes),
     ]
 
 
-class AddressedMessages(RequestModel):
+class AddressedPublicationBatch(RequestModel):
     """A batch of events, each with its own recipients."""
 
     events: Annotated[
-        list[AddressedMessage],
+        list[AddressedPublication],
         Field(min_length=1, max_length=MAX_EVENTS),
         WrapValidator(validate_distinct_envelopes),
     ]
 
 
-class PublishBody(RootModel[AddressedMessage | AddressedMessages]):
+class PublishRequest(RootModel[AddressedPublication | AddressedPublicationBatch]):
     """One publication, or a batch of them in `events`."""
 
     @staticmethod
     def variant(value: dict[str, Any]) -> type[RequestModel]:
         """Return the model that validates this body."""
-        return AddressedMessages if "events" in value else AddressedMessage
+        return AddressedPublicationBatch if "events" in value else AddressedPublication
 
 
-class PublishHereBody(RootModel[Message | Messages]):
+class PublishToAgentRequest(RootModel[AgentPublication | AgentPublicationBatch]):
     """One publication for the agent that the path names, or a batch of them in `events`."""
 
     @staticmethod
     def variant(value: dict[str, Any]) -> type[RequestModel]:
         """Return the model that validates this body."""
-        return Messages if "events" in value else Message
+        return AgentPublicationBatch if "events" in value else AgentPublication
 
 
 def build_publications(
-    body: Message | Messages | AddressedMessages,
+    body: AgentPublication | AgentPublicationBatch | AddressedPublicationBatch,
     settings: Settings,
     *,
     path_agent_id: str | None,
@@ -271,8 +271,10 @@ def build_publications(
     `path_agent_id` is the recipient, if the path names one. Raises PayloadTooLarge,
     ValidationFailed and RecipientRefused.
     """
-    is_batch = not isinstance(body, Message)
-    messages: Sequence[Message] = [body] if isinstance(body, Message) else body.events
+    is_batch = not isinstance(body, AgentPublication)
+    messages: Sequence[AgentPublication] = (
+        [body] if isinstance(body, AgentPublication) else body.events
+    )
     recipient_lists = [
         [path_agent_id] if path_agent_id is not None else message.named_recipients()
         for message in messages
@@ -303,7 +305,9 @@ def build_publications(
 
 
 def _decode_agent_ids(
-    messages: Sequence[Message], recipient_lists: Sequence[Sequence[str]], pointers: Sequence[str]
+    messages: Sequence[AgentPublication],
+    recipient_lists: Sequence[Sequence[str]],
+    pointers: Sequence[str],
 ) -> dict[str, bytes]:
     """Map each recipient and `reply_to` id to its bytes. Raises RecipientRefused if malformed."""
     agent_ids: dict[str, bytes] = {}
@@ -326,7 +330,7 @@ def _decode_agent_ids(
     return agent_ids
 
 
-def _resolve_type(message: Message, payload: RawJson, pointer: str) -> str:
+def _resolve_type(message: AgentPublication, payload: RawJson, pointer: str) -> str:
     event_type = message.type or payload.value.get("type")
     if type(event_type) is not str or not 1 <= len(event_type) <= 128:
         raise ValidationFailed.at(
@@ -339,7 +343,7 @@ def _resolve_type(message: Message, payload: RawJson, pointer: str) -> str:
 
 
 def _build_publication(
-    message: Message,
+    message: AgentPublication,
     recipients: tuple[bytes, ...],
     agent_ids: dict[str, bytes],
     *,

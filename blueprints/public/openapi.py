@@ -18,7 +18,12 @@ from pydantic import BaseModel
 from pydantic.json_schema import models_json_schema
 
 from blueprints.api.auth import public, requires
-from blueprints.api.cloud_events import BATCH_MEDIA_TYPE, RESPONSE_EXAMPLE, CloudEvent, CloudEvents
+from blueprints.api.cloud_events import (
+    BATCH_MEDIA_TYPE,
+    RESPONSE_EXAMPLE,
+    CloudEvent,
+    CloudEventBatch,
+)
 from blueprints.api.endpoint import Endpoint, get_endpoint
 from blueprints.api.problems import (
     MEDIA_TYPE,
@@ -266,7 +271,7 @@ def _build_document(app: Flask) -> dict[str, Any]:
                     endpoint.response,
                     endpoint.body,
                     *(parser.schema for parser in endpoint.body_parsers.values()),
-                    *((CloudEvent, CloudEvents) if endpoint.cloud_events else ()),
+                    *((CloudEvent, CloudEventBatch) if endpoint.cloud_events else ()),
                 )
                 if model is not None
             }
@@ -381,7 +386,7 @@ def _build_operation(
         operation["responses"]["200"]["content"] |= (
             {
                 BATCH_MEDIA_TYPE: {
-                    "schema": by_model[CloudEvents],
+                    "schema": by_model[CloudEventBatch],
                     "examples": _examples({"cloud events": [RESPONSE_EXAMPLE]}),
                 }
             }

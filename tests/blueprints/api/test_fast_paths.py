@@ -12,11 +12,15 @@ import pytest
 from hypothesis import assume, example, given
 from hypothesis import strategies as st
 
-from blueprints.agents.turn import TurnBody
+from blueprints.agents.turn import TurnRequest
 from blueprints.api import raw_json
 from blueprints.api.parsing import read_body
 from blueprints.api.raw_json import InvalidJsonObject, RawJson, read_object
-from blueprints.producers.schemas import AddressedMessage, AddressedMessages, build_publications
+from blueprints.producers.schemas import (
+    AddressedPublication,
+    AddressedPublicationBatch,
+    build_publications,
+)
 from restante.errors import ValidationFailed
 from restante.inbox.envelope import serialize_event
 from restante.inbox.json_text import iter_members
@@ -166,14 +170,14 @@ def test_batch_agrees_with_validating_each_item(member: str, items: list[str]) -
         try:
             if not item.startswith("{"):
                 raise ValidationFailed
-            expected += expanded(read_body(item.encode(), AddressedMessage))
+            expected += expanded(read_body(item.encode(), AddressedPublication))
         except ValidationFailed:
             invalid.add(index)
 
     def read_batch() -> list[Publication]:
         text = f'{{"{member}":[{",".join(items)}]}}'.encode()
-        body = read_body(text, TurnBody if member == "publish" else AddressedMessages)
-        return expanded(AddressedMessages.model_construct(events=getattr(body, member)))
+        body = read_body(text, TurnRequest if member == "publish" else AddressedPublicationBatch)
+        return expanded(AddressedPublicationBatch.model_construct(events=getattr(body, member)))
 
     if not invalid:
         assert read_batch() == expected

@@ -13,7 +13,7 @@ from werkzeug.test import EnvironBuilder
 from blueprints.api.call import ApiRequest
 from blueprints.api.parsing import read_body
 from blueprints.producers.publish import get_grouping_key
-from blueprints.producers.schemas import PublishHereBody
+from blueprints.producers.schemas import PublishToAgentRequest
 from restante.storage.mysql.group_commit import LARGE_REQUEST_EVENTS, GroupingKey
 
 AGENT_ID = f"agt_{uuid4().hex}"
@@ -23,7 +23,7 @@ def grouping_key_for(events: list[dict[str, Any]]) -> GroupingKey | None:
     call = object.__new__(ApiRequest)
     call.http_request = Request(EnvironBuilder(method="POST").get_environ())
     call.path = {"agent_id": AGENT_ID}
-    call.body = read_body(orjson.dumps({"events": events}), PublishHereBody)
+    call.body = read_body(orjson.dumps({"events": events}), PublishToAgentRequest)
     return get_grouping_key(call)
 
 

@@ -182,6 +182,13 @@ def test_operations_have_unique_ids_and_descriptions(document: dict[str, Any]) -
     )
 
 
+def test_schema_names_are_unique_class_names(document: dict[str, Any]) -> None:
+    """Pydantic puts the module path in the key of a schema whose title is not unique."""
+    for key, schema in document["components"]["schemas"].items():
+        assert re.fullmatch(r"[A-Z][A-Za-z0-9]+", key), key
+        assert schema["title"] == key
+
+
 def test_response_schemas_allow_additional_fields(document: dict[str, Any]) -> None:
     """Generated clients must accept fields that a later server adds."""
     schemas = document["components"]["schemas"]
