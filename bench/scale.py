@@ -1,7 +1,7 @@
 """Estimate the machines that a workload needs, and find its first limit.
 
 This is arithmetic on measured costs, plus two small simulations with a fixed seed. It starts no
-servers. docs/scale.md explains the model.
+servers. docs/explanation/scaling.md explains the model.
 """
 
 from __future__ import annotations
@@ -58,7 +58,7 @@ class Machines:
 
 @dataclass(frozen=True)
 class Costs:
-    """Measured costs: CPU microseconds, bytes and events per second. See docs/scale.md.
+    """Measured costs: CPU microseconds, bytes and events per second. See docs/explanation/scaling.md.
 
     They assume one publish request per event, and claims and acks in batches of ten.
     """

@@ -32,7 +32,7 @@ _PROCESS_KEY = os.urandom(32)
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Limits:
-    """The limits and defaults of an installation. docs/settings.md describes each of them."""
+    """The limits and defaults of an installation. docs/reference/settings.md describes each of them."""
 
     lease_seconds: int = 60
     max_attempts: int = 5

@@ -1,6 +1,6 @@
 """The state machine of an event: its states, its transitions and the fence that guards settling.
 
-This module does no I/O. Tests compare it with `docs/state-machine.md`, the schema's CHECK
+This module does no I/O. Tests compare it with `docs/reference/event-statuses.md`, the schema's CHECK
 constraints and the inbox operations.
 """
 

@@ -85,7 +85,7 @@ PROBLEM_TEXTS: dict[str, ProblemText] = {
     ),
     "right-missing": ProblemText(
         "An operator is signed in whose role does not allow this. Nothing was changed.",
-        "Ask a tenant admin; docs/roles.md says which role may do what.",
+        "Ask a tenant admin; docs/reference/scopes-and-roles.md says which role may do what.",
     ),
     "token-too-old": ProblemText(
         "Creating a signing key or an A2A push token needs an access token from the last 60 s.",

@@ -15,9 +15,6 @@ COPY migrations migrations
 COPY static static
 COPY templates templates
 COPY docs docs
-# pages of the manual that lie with what they are about
-COPY sdk/python/README.md sdk/python/
-COPY sdk/js/README.md sdk/js/
 # nothing unlocked: hatchling is in the lock
 RUN /opt/restante/bin/pip install --no-cache-dir --disable-pip-version-check --no-deps --no-build-isolation --no-index .
 

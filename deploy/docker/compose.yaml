@@ -1,6 +1,6 @@
 # docker compose --env-file deploy/docker/.env -f deploy/docker/compose.yaml up -d --build --wait
 # Before: that file, here, with RESTANTE_SECRET_KEY, RESTANTE_PUBLIC_URL (https, what agents call) and DATABASE_PASSWORD,
-# which has letters and digits alone: it stands in a URL, too (docs/deploy.md makes it).
+# which has letters and digits alone: it stands in a URL, too (docs/how-to/deploy.md makes it).
 name: restante
 
 x-restante: &restante

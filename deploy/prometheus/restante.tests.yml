@@ -81,62 +81,62 @@ tests:
         alertname: RestanteDown
         exp_alerts:
           - exp_labels: {severity: page, job: restante, instance: "a:8000"}
-            exp_annotations: {summary: "a:8000 does not answer scrapes.", runbook: docs/runbook.md#restantedown}
+            exp_annotations: {summary: "a:8000 does not answer scrapes.", runbook: docs/how-to/respond-to-alerts.md#restantedown}
       - eval_time: 50m
         alertname: RestanteErrors
         exp_alerts:
           - exp_labels: {severity: page}
-            exp_annotations: {summary: "25% of requests fail with 5xx.", runbook: docs/runbook.md#restanteerrors}
+            exp_annotations: {summary: "25% of requests fail with 5xx.", runbook: docs/how-to/respond-to-alerts.md#restanteerrors}
       - eval_time: 50m
         alertname: RestanteMaintenanceBehind
         exp_alerts:
           - exp_labels: {severity: page}
-            exp_annotations: {summary: "A timer has been due for 1m 30s, and nothing has run it.", runbook: docs/runbook.md#restantemaintenancebehind}
+            exp_annotations: {summary: "A timer has been due for 1m 30s, and nothing has run it.", runbook: docs/how-to/respond-to-alerts.md#restantemaintenancebehind}
       - eval_time: 50m
         alertname: RestanteFiguresStale
         exp_alerts:
           - exp_labels: {severity: ticket}
-            exp_annotations: {summary: "The figures of inboxes are old: no sample has been taken for ten minutes.", runbook: docs/runbook.md#restantefiguresstale}
+            exp_annotations: {summary: "The figures of inboxes are old: no sample has been taken for ten minutes.", runbook: docs/how-to/respond-to-alerts.md#restantefiguresstale}
       - eval_time: 50m
         alertname: RestanteSlow
         exp_alerts:
           - exp_labels: {severity: ticket}
-            exp_annotations: {summary: "One request in a hundred of a route takes 2.46s.", runbook: docs/runbook.md#restanteslow}
+            exp_annotations: {summary: "One request in a hundred of a route takes 2.46s.", runbook: docs/how-to/respond-to-alerts.md#restanteslow}
       - eval_time: 50m
         alertname: RestanteMailWaits
         exp_alerts:
           - exp_labels: {severity: ticket}
-            exp_annotations: {summary: "An event has waited for 2h 0m 0s.", runbook: docs/runbook.md#restantemailwaits}
+            exp_annotations: {summary: "An event has waited for 2h 0m 0s.", runbook: docs/how-to/respond-to-alerts.md#restantemailwaits}
       - eval_time: 50m
         alertname: RestanteInboxNearlyFull
         exp_alerts:
           - exp_labels: {severity: ticket, agent: agt_1}
-            exp_annotations: {summary: "agt_1 has 90000 pending events; at RESTANTE_MAX_PENDING it takes no more.", runbook: docs/runbook.md#restanteinboxnearlyfull}
+            exp_annotations: {summary: "agt_1 has 90000 pending events; at RESTANTE_MAX_PENDING it takes no more.", runbook: docs/how-to/respond-to-alerts.md#restanteinboxnearlyfull}
       - eval_time: 50m
         alertname: RestanteQuarantineGrows
         exp_alerts:
           - exp_labels: {severity: ticket, reason: attempts_exhausted}
-            exp_annotations: {summary: "30 events went into quarantine in 15 minutes (attempts_exhausted).", runbook: docs/runbook.md#restantequarantinegrows}
+            exp_annotations: {summary: "30 events went into quarantine in 15 minutes (attempts_exhausted).", runbook: docs/how-to/respond-to-alerts.md#restantequarantinegrows}
       - eval_time: 50m
         alertname: RestanteLeasesExpire
         exp_alerts:
           - exp_labels: {severity: ticket}
-            exp_annotations: {summary: "25% of claims end by their time and not by a settle.", runbook: docs/runbook.md#restanteleasesexpire}
+            exp_annotations: {summary: "25% of claims end by their time and not by a settle.", runbook: docs/how-to/respond-to-alerts.md#restanteleasesexpire}
       - eval_time: 50m
         alertname: RestanteStaleSettles
         exp_alerts:
           - exp_labels: {severity: ticket}
-            exp_annotations: {summary: "25% of claims are settled too late.", runbook: docs/runbook.md#restantestalesettles}
+            exp_annotations: {summary: "25% of claims are settled too late.", runbook: docs/how-to/respond-to-alerts.md#restantestalesettles}
       - eval_time: 50m
         alertname: RestanteRetries
         exp_alerts:
           - exp_labels: {severity: ticket}
-            exp_annotations: {summary: "10 transactions a second are begun again.", runbook: docs/runbook.md#restanteretries}
+            exp_annotations: {summary: "10 transactions a second are begun again.", runbook: docs/how-to/respond-to-alerts.md#restanteretries}
       - eval_time: 50m
         alertname: RestanteCallbacksFail
         exp_alerts:
           - exp_labels: {severity: ticket}
-            exp_annotations: {summary: "75% of deliveries to callbacks do not arrive.", runbook: docs/runbook.md#restantecallbacksfail}
+            exp_annotations: {summary: "75% of deliveries to callbacks do not arrive.", runbook: docs/how-to/respond-to-alerts.md#restantecallbacksfail}
 
   - name: a server that is not scraped at all
     interval: 1m
@@ -146,9 +146,9 @@ tests:
         alertname: RestanteDown
         exp_alerts:
           - exp_labels: {severity: page, job: restante}
-            exp_annotations: {summary: "Nothing is scraped.", runbook: docs/runbook.md#restantedown}
+            exp_annotations: {summary: "Nothing is scraped.", runbook: docs/how-to/respond-to-alerts.md#restantedown}
       - eval_time: 10m
         alertname: RestanteFiguresStale
         exp_alerts:
           - exp_labels: {severity: ticket, job: restante}
-            exp_annotations: {summary: "The figures of inboxes are old: no sample has been taken for ten minutes.", runbook: docs/runbook.md#restantefiguresstale}
+            exp_annotations: {summary: "The figures of inboxes are old: no sample has been taken for ten minutes.", runbook: docs/how-to/respond-to-alerts.md#restantefiguresstale}

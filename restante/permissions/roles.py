@@ -1,6 +1,6 @@
 """Operator roles and their permissions.
 
-`RULES` is the single source for the console, the API and docs/roles.md. A tenant permission applies
+`RULES` is the single source for the console, the API and docs/reference/scopes-and-roles.md. A tenant permission applies
 only to the operator's own tenant.
 """
 
@@ -197,7 +197,7 @@ def permission_error(permission: Permission) -> PermissionDenied:
 
 
 def render_roles_table() -> str:
-    """Render the Markdown table in docs/roles.md."""
+    """Render the Markdown table in docs/reference/scopes-and-roles.md."""
     header = ["right", "means", *(f"`{role}`" for role in Role), "prove anew", "scope of a service"]
     rows = [
         [

@@ -1,4 +1,4 @@
-"""Run docs/examples/orders: the shop in this process, and the mailer as an agent.
+"""Run examples/orders: the shop in this process, and the mailer as an agent.
 
 These tests also check that streams are notified when the publishing process has no hub.
 """
@@ -28,7 +28,7 @@ from tests.acceptance.stage import Stage
 from tests.docs.pages import ROOT
 from tests.support.serving import Served
 
-EXAMPLE = ROOT / "docs" / "examples" / "orders"
+EXAMPLE = ROOT / "examples" / "orders"
 
 
 def load(name: str) -> ModuleType:

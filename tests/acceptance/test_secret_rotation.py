@@ -1,4 +1,4 @@
-"""Test the secret key rotation procedure in docs/keys.md."""
+"""Test the secret key rotation procedure in docs/how-to/rotate-keys.md."""
 
 from __future__ import annotations
 

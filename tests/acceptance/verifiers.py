@@ -1,4 +1,4 @@
-"""Run the signature verification snippets from docs/webhooks.md."""
+"""Run the signature verification snippets from docs/how-to/receive-webhooks.md."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from typing import Any
 from tests.docs.pages import ROOT, blocks
 from tests.support.npm import installed, node
 
-PAGE = ROOT / "docs" / "webhooks.md"
+PAGE = ROOT / "docs/how-to/receive-webhooks.md"
 HERE = ROOT / "tests" / "support" / "webhook_verifiers"
 NPM = "webhook-verifiers-1"  # another one when the lock changes
 

@@ -25,7 +25,7 @@ LOAD, COSTS, MACHINES = Load(), Costs(), Machines()
 def test_docs_show_the_default_output(capsys: pytest.CaptureFixture[str]) -> None:
     main([])
     printed = capsys.readouterr().out.strip()
-    assert printed in [block.text for block in blocks(ROOT / "docs" / "scale.md")]
+    assert printed in [block.text for block in blocks(ROOT / "docs/explanation/scaling.md")]
 
 
 def test_default_load_is_a_billion_events_per_day() -> None:

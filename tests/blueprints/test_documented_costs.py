@@ -1,4 +1,4 @@
-"""The statement and round-trip counts in docs/performance.md match what each request sends."""
+"""The statement and round-trip counts in docs/explanation/performance.md match what each request sends."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from tests.support.databases import TestDatabase
 from tests.support.waiting import PATIENCE_SECONDS, wait_until
 
 pytestmark = pytest.mark.servers_only
-PAGE = ROOT / "docs/performance.md"
+PAGE = ROOT / "docs/explanation/performance.md"
 WARMUP_REQUESTS = 6
 """Requests needed to fill the caches of keys, tokens, recipients and presence."""
 ROW = re.compile(r"^\| ([^|]+?) +\| +(\d+) \| +(\d+) \|", re.MULTILINE)

@@ -23,7 +23,12 @@ from tests.support.unavailable import had
 
 pytestmark = pytest.mark.timeout(400)
 DOCS = (
-    *("/docs", "/docs/agents", "/docs/operations", "/docs/search?q=lease"),
+    *(
+        "/docs",
+        "/docs/how-to/write-an-agent",
+        "/docs/explanation/limitations",
+        "/docs/search?q=lease",
+    ),
     *("/api/docs", "/problems", "/problems/stale-claim"),
 )
 VIEWPORTS: dict[tuple[int, int], dict[Literal["light", "dark"], tuple[str, ...]]] = {

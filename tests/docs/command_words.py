@@ -30,7 +30,7 @@ def assert_parses(words: list[str], group: click.Command = restante) -> None:
 def find_commands(page: Path) -> Iterator[tuple[str, list[str]]]:
     """Yield (program, arguments) for each command in a page's shell blocks and prose."""
     for block in blocks(page):
-        if block.language.split()[:1] and block.language.split()[0] in SHELLS:
+        if block.language in SHELLS:
             for line in block.text.replace("\\\n", " ").splitlines():
                 yield from _commands(line)
     for span in re.findall(r"`(restante(?:-agent)? [^`]+)`", prose(page)):

@@ -1,4 +1,4 @@
-"""Check that every documented code block is run, parsed, or skipped with a reason."""
+"""Check that every code block is tested or says why it is not. pages.py explains the notation."""
 
 from __future__ import annotations
 
@@ -7,42 +7,42 @@ from pathlib import Path
 
 import pytest
 
-from tests.docs.accounts import LEFT, READ, RUN
-from tests.docs.pages import PAGES, ROOT, Block, blocks
-
-ALL = [*RUN, *READ, *LEFT]
+from tests.docs.pages import PAGES, ROOT, Block, blocks, page_id
 
 
-def fits(row: tuple[str, str, str, str], page: str, block: Block) -> bool:
-    of, heading, languages, _ = row
-    spoken = languages in ("*", block.language) or block.language in languages.split("|")
-    return of == page and heading in ("*", block.heading) and spoken
-
-
-@pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(ROOT)))
-def test_every_code_block_has_one_registry_row(page: Path) -> None:
-    name = str(page.relative_to(ROOT))
-    for block in blocks(page):
-        of = [row for row in ALL if fits(row, name, block)]
-        first = block.text.partition("\n")[0]
-        assert len(of) == 1, (
-            f"{name}, under {block.heading!r}, a block {block.language!r} ({first}) has {len(of)} rows "
-            "in tests/docs/accounts.py: have a test run it, or say why none can"
+def find_untested(page_blocks: list[Block]) -> list[Block]:
+    return [
+        block
+        for previous, block in zip([None, *page_blocks], page_blocks, strict=False)
+        if not (
+            block.is_command
+            or "file" in block.options
+            or block.options.get("tested-by")
+            or block.options.get("untested")
+            or (block.is_output and previous is not None and previous.is_command)
         )
+    ]
 
 
-@pytest.mark.parametrize("row", ALL, ids=lambda row: f"{row[0]} {row[1]} {row[2]}")
-def test_every_registry_row_matches_a_code_block(row: tuple[str, str, str, str]) -> None:
-    assert any(fits(row, row[0], block) for block in blocks(ROOT / row[0]))
+@pytest.mark.parametrize("page", PAGES, ids=page_id)
+def test_every_code_block_is_tested_or_gives_a_reason(page: Path) -> None:
+    assert find_untested(list(blocks(page))) == []
 
 
-@pytest.mark.parametrize("where", sorted({row[3] for row in [*RUN, *READ]}))
-def test_tests_named_in_registry_exist(where: str) -> None:
-    file, _, name = where.partition(":")
-    text = (ROOT / file).read_text()
-    assert re.search(rf"^def {name or 'test_'}", text, re.MULTILINE)
+def test_unmarked_program_counts_as_untested() -> None:
+    program = Block("Start", "ruby", "puts 1")
+    assert find_untested([program]) == [program]
 
 
-def test_unregistered_code_block_matches_no_row() -> None:
-    stray = Block("Start", "ruby", "puts 1")
-    assert not [row for row in ALL if fits(row, "README.md", stray)]
+@pytest.mark.parametrize("page", PAGES, ids=page_id)
+def test_tests_named_by_code_blocks_exist(page: Path) -> None:
+    for name in {block.options.get("tested-by") for block in blocks(page)}:
+        if name is not None:
+            assert re.search(r"^(async )?def test_", (ROOT / name).read_text(), re.MULTILINE), name
+
+
+@pytest.mark.parametrize("page", PAGES, ids=page_id)
+def test_quoted_examples_match_their_files(page: Path) -> None:
+    for block in blocks(page):
+        if block.options.get("file", "").startswith("examples/"):
+            assert f"{block.text}\n" == (ROOT / block.options["file"]).read_text()

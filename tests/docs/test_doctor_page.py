@@ -1,4 +1,4 @@
-"""Check that every `doctor` finding is listed in docs/deploy.md and tested."""
+"""Check that every `doctor` finding is listed in docs/how-to/deploy.md and tested."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ SOURCES = (
 )
 MAKERS = {"Finding": 1, "_fatal": 0, "_warning": 0, "_data_loss_warning": 0}
 """The position of the subject argument in each call that creates a finding."""
-PAGE = (ROOT / "docs" / "deploy.md").read_text().partition("## What doctor finds")[2]
+PAGE = (ROOT / "docs/how-to/deploy.md").read_text().partition("## What doctor finds")[2]
 TRIED = [
     "acceptance/test_commands.py",
     "acceptance/test_doctor_self_test.py",

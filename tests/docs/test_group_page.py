@@ -1,4 +1,4 @@
-"""Check that docs/cluster.md matches the cluster that the chaos suite runs."""
+"""Check that docs/how-to/run-a-mysql-cluster.md matches the cluster that the chaos suite runs."""
 
 from __future__ import annotations
 
@@ -14,8 +14,8 @@ from tests.chaos.run import arguments
 from tests.docs.pages import ROOT, blocks
 from tests.support.group import OF_TESTS, RECOVERY, member_options
 
-PAGE = ROOT / "docs" / "cluster.md"
-CHAOS = ROOT / "docs" / "reliability.md"
+PAGE = ROOT / "docs/how-to/run-a-mysql-cluster.md"
+CHAOS = ROOT / "docs/explanation/guarantees.md"
 
 
 def options(lines: list[str]) -> dict[str, str]:

@@ -21,7 +21,7 @@ RULES = yaml.safe_load((PROMETHEUS / "restante.rules.yml").read_text())
 ALL = [rule for group in RULES["groups"] for rule in group["rules"]]
 ALERTS = {rule["alert"]: rule for rule in ALL if "alert" in rule}
 RECORDS = {rule["record"] for rule in ALL if "record" in rule}
-RUNBOOK = (ROOT / "docs" / "runbook.md").read_text()
+RUNBOOK = (ROOT / "docs/how-to/respond-to-alerts.md").read_text()
 DASHBOARD = json.loads((ROOT / "deploy" / "grafana" / "restante.json").read_text())
 WORDS = {"by", "without", "and", "or", "unless", "on", "ignoring", "bool", "offset"}
 
@@ -96,7 +96,7 @@ def test_every_metric_is_used_by_a_panel_or_rule() -> None:
 @pytest.mark.parametrize("alert", ALERTS)
 def test_every_alert_has_runbook_section_and_tests(alert: str) -> None:
     rule: dict[str, Any] = ALERTS[alert]
-    assert rule["annotations"]["runbook"] == f"docs/runbook.md#{alert.lower()}"
+    assert rule["annotations"]["runbook"] == f"docs/how-to/respond-to-alerts.md#{alert.lower()}"
     (section,) = re.findall(rf"^## {alert}$(.*?)(?=^## |\Z)", RUNBOOK, re.MULTILINE | re.DOTALL)
     assert re.findall(r"^\*\*(.+?)\.\*\*", section, re.MULTILINE) == ["Means", "Look at", "Do"]
     tests = yaml.safe_load((PROMETHEUS / "restante.tests.yml").read_text())["tests"]

@@ -81,7 +81,7 @@ def test_documented_python_modules_exist(page: Path) -> None:
 
 
 def test_every_decision_is_listed() -> None:
-    folder = ROOT / "docs" / "decisions"
+    folder = ROOT / "docs/explanation/decisions"
     listed = re.findall(
         r"^\| \[(\d{4})\]\((\S+)\)", (folder / "README.md").read_text(), re.MULTILINE
     )

@@ -1,4 +1,4 @@
-"""Check the role permissions and their table in docs/roles.md."""
+"""Check the role permissions and their table in docs/reference/scopes-and-roles.md."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from tests.docs.pages import ROOT
 
 
 def test_roles_page_shows_current_permission_table() -> None:
-    page = (ROOT / "docs" / "roles.md").read_text()
+    page = (ROOT / "docs/reference/scopes-and-roles.md").read_text()
     assert page.endswith(f"\n\n{render_roles_table()}\n")
 
 

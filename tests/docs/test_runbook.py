@@ -22,7 +22,7 @@ ELSEWHERE, HERE = "hooks.example.com", "localhost:8443"  # Tests must not use pu
 SCOPES = ("tenant:agents:write", "tenant:quarantine:write", "tenant:events:publish")
 SHOWN = [
     replace(block, text=block.text.replace(ELSEWHERE, HERE))
-    for block in blocks(ROOT / "docs" / "runbook.md")
+    for block in blocks(ROOT / "docs/how-to/respond-to-alerts.md")
 ]
 
 

@@ -8,7 +8,7 @@ import pytest
 
 from tests.docs.pages import ROOT
 
-PAGE = (ROOT / "docs" / "security-model.md").read_text()
+PAGE = (ROOT / "docs/explanation/security.md").read_text()
 PAINS, BYPASSES = 35, 26
 SECTIONS = re.split(r"^## ", PAGE, flags=re.MULTILINE)[1:]
 

@@ -50,7 +50,9 @@ EVENT = SimpleNamespace(
 
 
 def test_memory_snippet_returns_a_turn() -> None:
-    handle = run(block(ROOT / "docs" / "memory.md", "A turn", "python").text)["handle"]
+    handle = run(block(ROOT / "docs/how-to/store-agent-memory.md", "A turn", "python").text)[
+        "handle"
+    ]
     turn = handle(SimpleNamespace(event=EVENT))
     assert isinstance(turn, Turn)
     assert turn.memory == {"last_pull_request": 17}
@@ -89,7 +91,7 @@ def test_python_readme_snippet_fences_untrusted_content() -> None:
 
 @pytest.mark.parametrize(
     ("page", "heading"),
-    [(PYTHON, "MCP server"), (ROOT / "docs" / "agents.md", "MCP")],
+    [(PYTHON, "MCP server"), (ROOT / "docs/how-to/write-an-agent.md", "MCP")],
     ids=["sdk/python", "docs/agents"],
 )
 def test_mcp_configuration_snippet_is_valid(page: Path, heading: str) -> None:

@@ -1,4 +1,4 @@
-"""Check that docs/state-machine.md, the CHECK constraints and the lifecycle agree."""
+"""Check that docs/reference/event-statuses.md, the CHECK constraints and the lifecycle agree."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from restante.lifecycle import (
 from restante.storage.tables.inbox import agent_inbox, archived_event, scheduled_event
 from tests.docs.pages import ROOT, blocks
 
-PAGE = ROOT / "docs" / "state-machine.md"
+PAGE = ROOT / "docs/reference/event-statuses.md"
 
 
 def test_diagram_matches_transition_table() -> None:

@@ -1,4 +1,4 @@
-"""Run docs/together.md and the README quickstart against the `make serve` server."""
+"""Run docs/get-started/quickstart.md and the README quickstart against the `make serve` server."""
 
 from __future__ import annotations
 
@@ -62,7 +62,7 @@ def shell(here: Checkout, text: str, log: Path) -> Process:
 
 @pytest.mark.timeout(300)
 def test_four_agents_share_the_demo_tenants_work(checkout: Checkout, tmp_path: Path) -> None:
-    shown = list(blocks(ROOT / "docs" / "together.md"))
+    shown = list(blocks(ROOT / "docs/get-started/quickstart.md"))
     port = free_port()
     site = f"http://127.0.0.1:{port}"
     script = f"\necho; echo '{END}'\n".join(b.text for b in shown if b.language == "sh")

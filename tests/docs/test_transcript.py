@@ -20,9 +20,9 @@ def readme() -> list[Block]:
         b
         for page, sections in (
             ("README.md", SECTIONS),
-            ("docs/bridges.md", ("CloudEvents", "A2A")),
-            ("docs/memory.md", ("A key",)),
-            ("docs/rooms.md", ("Two agents and a room",)),
+            ("docs/how-to/use-cloudevents-and-a2a.md", ("CloudEvents", "A2A")),
+            ("docs/how-to/store-agent-memory.md", ("A key",)),
+            ("docs/how-to/use-rooms.md", ("Two agents and a room",)),
         )
         for b in blocks(ROOT / page)
         if b.heading in sections and b.language != "python"
@@ -38,7 +38,7 @@ def test_readme_output_matches_actual_output(serve: Callable[..., Served], tmp_p
 def test_administration_page_output_matches_actual_output(
     serve: Callable[..., Served], tmp_path: Path
 ) -> None:
-    shown = list(blocks(ROOT / "docs" / "administration.md"))
+    shown = list(blocks(ROOT / "docs/how-to/use-the-admin-api.md"))
     assert compare(shown, run(shown, serve, tmp_path)) == 7
 
 

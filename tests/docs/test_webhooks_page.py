@@ -1,4 +1,4 @@
-"""Run the local walkthrough in docs/webhooks.md and compare its output."""
+"""Run the local walkthrough in docs/how-to/receive-webhooks.md and compare its output."""
 
 from __future__ import annotations
 
@@ -25,7 +25,11 @@ PORT = "8443"
 def test_webhook_walkthrough_output_matches_documentation(
     serve: Callable[..., Served], tmp_path: Path
 ) -> None:
-    shown = [b for b in blocks(ROOT / "docs" / "webhooks.md") if b.heading.startswith("Try it")]
+    shown = [
+        b
+        for b in blocks(ROOT / "docs/how-to/receive-webhooks.md")
+        if b.heading.startswith("Try it")
+    ]
     certificate, *steps = [block.text for block in shown if block.language == "sh"]
     (_, entering, receiving) = [
         line for block in shown if block.language == "console" for line in block.text.splitlines()

@@ -16,7 +16,9 @@ from tests.support.databases import onlooker
 from tests.support.serving import environment
 
 (DOCUMENTED_FILTER,) = (
-    block.text for block in blocks(ROOT / "docs" / "databases.md") if block.language == "python"
+    block.text
+    for block in blocks(ROOT / "docs/how-to/set-up-a-database.md")
+    if block.language == "python"
 )
 
 CONFIG = """

@@ -182,7 +182,7 @@ def start_group(
 
 
 def member_options(number: int, ports: Sequence[int], name: str) -> list[str]:
-    """Return the options from docs/cluster.md plus test-only options."""
+    """Return the options from docs/how-to/run-a-mysql-cluster.md plus test-only options."""
     mine = ports[number - 1]
     return [
         f"--server-id={number}",

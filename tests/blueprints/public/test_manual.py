@@ -11,15 +11,8 @@ from flask import Flask
 from flask.testing import FlaskClient
 
 from app import create_app
-from blueprints.public.manual import (
-    ANSWERS,
-    BESIDE,
-    FOLDER,
-    MAX_QUERY_WORDS,
-    READERS,
-    list_page_names,
-    search,
-)
+from blueprints.public.manual_pages import INDEX, list_page_names, load_sidebar
+from blueprints.public.manual_search import MAX_QUERY_WORDS, search
 from restante_server.config import Settings
 from tests.support.serving import SECRET_KEY
 
@@ -73,13 +66,17 @@ def pages() -> Iterator[str]:
     yield from (f"/docs/{name}" for name in list_page_names())
 
 
-def test_every_page_is_listed_in_the_index() -> None:
-    listed = {name for found in READERS.values() for name in found}
-    there = {p.relative_to(FOLDER).with_suffix("").as_posix() for p in FOLDER.glob("**/*.md")}
-    there |= set(BESIDE)
-    assert listed <= there
-    assert {name for name in there - listed if not name.startswith("decisions/")} == set()
-    assert set(list_page_names()) == there
+def test_sidebar_lists_every_page_in_four_groups() -> None:
+    groups = [group.title for group in load_sidebar() if group.level == 2]
+    assert groups == ["Get started", "How-to guides", "Reference", "Explanation"]
+    listed = {url for group in load_sidebar() for _, url in group.links}
+    unlisted = {name for name in list_page_names() if f"/docs/{name}" not in listed}
+    assert {name for name in unlisted if "/decisions/0" not in name} == {INDEX}
+
+
+def test_sidebar_marks_the_current_page(client: FlaskClient) -> None:
+    path = "/docs/get-started/quickstart"
+    assert re.findall(r'href="([^"]+)"\s+aria-current', client.get(path).text) == [path]
 
 
 def test_pages_load_only_local_assets_and_have_no_broken_links(client: FlaskClient) -> None:
@@ -87,8 +84,12 @@ def test_pages_load_only_local_assets_and_have_no_broken_links(client: FlaskClie
     tried = {CONSOLE}
     for path, page in found.items():
         assert page.loads
-        assert all(target.startswith("/static/") for target in page.loads), path
-        assert not page.tags & {"script", "iframe", "img", "style", "object"}, path
+        for target in set(page.loads) - tried:
+            tried.add(target)
+            assert target.startswith(("/static/", "/docs/images/")), path
+            with client.get(target) as response:
+                assert response.status_code == 200, (path, target)
+        assert not page.tags & {"script", "iframe", "style", "object"}, path
         assert len(set(page.anchors)) == len(page.anchors), path
         for link in page.links:
             target, _, anchor = link.partition("#")
@@ -102,16 +103,8 @@ def test_pages_load_only_local_assets_and_have_no_broken_links(client: FlaskClie
                 assert client.get(target).status_code == 200, (path, link)
 
 
-def test_sdk_readmes_are_served_and_linked(client: FlaskClient) -> None:
-    python, js = (fetch_page(client, f"/docs/{name}") for name in BESIDE)
-    assert "/docs/webhooks" in python.links
-    assert {"/docs/sdk/python/README", "/docs/sdk-parity", "/docs/webhooks"} <= set(js.links)
-    assert {f"/docs/{name}" for name in BESIDE} <= set(fetch_page(client, "/docs/agents").links)
-    assert {f"/docs/{name}" for name in BESIDE} <= set(fetch_page(client, "/docs").links)
-
-
 def test_page_has_security_headers(client: FlaskClient) -> None:
-    response = client.get("/docs/agents")
+    response = client.get("/docs/how-to/write-an-agent")
     policy = response.headers["Content-Security-Policy"]
     assert "default-src 'none'" in policy
     assert "form-action 'self'" in policy
@@ -125,7 +118,7 @@ def test_page_has_security_headers(client: FlaskClient) -> None:
         "/docs/none",
         "/docs/../config",
         "/docs/%2e%2e/README",
-        "/docs/agents.md",
+        "/docs/how-to/write-an-agent.md",
         "/docs/requirements",
     ],
 )
@@ -134,14 +127,14 @@ def test_unknown_page_returns_404(client: FlaskClient, path: str) -> None:
 
 
 def test_search_finds_the_matching_section(client: FlaskClient) -> None:
-    page = fetch_page(client, "/docs/search?q=Publish+once")
+    page = fetch_page(client, "/docs/search?q=quickstart")
     found = [link for link in page.links if link.startswith("/docs/") and "#" in link]
-    assert found[0] == "/docs/producers#publish-once"
+    assert found[0] == "/docs/get-started/quickstart#quickstart"
     assert "<mark>" in client.get("/docs/search?q=idempotency").text
 
 
 def test_search_requires_all_words(client: FlaskClient) -> None:
-    assert "Nothing found" in client.get("/docs/search?q=idempotency+xyzzy").text
+    assert "No results" in client.get("/docs/search?q=idempotency+xyzzy").text
     assert "Search the docs" in client.get("/docs/search").text
 
 
@@ -159,7 +152,3 @@ def test_search_query_is_escaped(client: FlaskClient) -> None:
     assert client.get("/docs/search", query_string={"q": "(" * 5000}).status_code == 200
     marked = client.get("/docs/search", query_string={"q": "lease <b"}).text
     assert not re.search(r"<b\b(?!ody|utton)", marked)
-
-
-def test_every_index_entry_has_a_description() -> None:
-    assert set(ANSWERS) == {name for listed in READERS.values() for name in listed}

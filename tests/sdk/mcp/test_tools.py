@@ -152,7 +152,7 @@ def test_finished_event_is_acked_again_without_reaching_the_model(
 
 def test_documented_stdio_configuration_works(real_server: Server, tmp_path: Path) -> None:
     agent = real_server.agent(*ALL_GRANTS)
-    page = ROOT / "docs" / "agents.md"
+    page = ROOT / "docs/how-to/write-an-agent.md"
     (output,) = [b.text for b in blocks(page) if (b.heading, b.language) == ("MCP", "json")]
     config = json.loads(output)["mcpServers"]["restante"]
     env = {**agent.environment(tmp_path), "RESTANTE_PROJECT": PROJECT}

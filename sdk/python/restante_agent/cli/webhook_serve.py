@@ -90,7 +90,7 @@ def webhook_serve(
     """Run a webhook receiver for development.
 
     Prints verified deliveries, answers challenges, and responds to other requests with 401. To receive
-    webhooks in your own application, see docs/webhooks.md.
+    webhooks in your own application, see docs/how-to/receive-webhooks.md.
     """
     try:
         callback_secrets = _read_or_create_secrets(secret_file)

@@ -1,4 +1,4 @@
-"""Run the Python examples in docs/publishing.md."""
+"""Run the Python examples in docs/how-to/publish-in-a-transaction.md."""
 
 from __future__ import annotations
 
@@ -17,7 +17,9 @@ from tests.factories import make_tenant
 from tests.support.databases import TestDatabase
 
 PROGRAM, ERROR_EXAMPLE = [
-    block.text for block in blocks(ROOT / "docs" / "publishing.md") if block.language == "python"
+    block.text
+    for block in blocks(ROOT / "docs/how-to/publish-in-a-transaction.md")
+    if block.language == "python"
 ]
 SERVICE, AGENT = "svc_0198c5a1f3dc7a19a1b3c5d7e9f01234", "agt_0198c5a1f3dc7a19a1b3c5d7e9f01235"
 
@@ -33,7 +35,7 @@ class ApplicationSession(Session):
 
 def run(program: str, database: TestDatabase) -> None:
     assert program.startswith(IMPORT)
-    code = compile(program.removeprefix(IMPORT), "docs/publishing.md", "exec")
+    code = compile(program.removeprefix(IMPORT), "docs/how-to/publish-in-a-transaction.md", "exec")
     exec(code, {"Session": ApplicationSession, "your_engine": database.engine, "order": "an order"})  # noqa: S102 - our own page
 
 
@@ -55,7 +57,7 @@ def test_example_reports_errors_and_returns_public_ids(
     tenant = make_tenant(database, "shop")
     mail = tenant.agent()
     here: dict[str, Any] = {"message": message, "publish": publish}
-    exec(compile(ERROR_EXAMPLE, "docs/publishing.md", "exec"), here)  # noqa: S102 - our own page
+    exec(compile(ERROR_EXAMPLE, "docs/how-to/publish-in-a-transaction.md", "exec"), here)  # noqa: S102 - our own page
     with Session(database.engine) as session, session.begin():
         producer = producer_of(session, encode_id(Prefix.SERVICE, tenant.service.id))
         known = [encode_id(Prefix.AGENT, mail.id)]

@@ -1,4 +1,4 @@
-"""Run the SQL statements in docs/publishing.md through a plain database driver."""
+"""Run the SQL statements in docs/how-to/publish-in-a-transaction.md through a plain database driver."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ STATEMENTS = {
     block.language.split()[1]: re.sub(
         r"(?<=[\s(=-]):(\w+)", r"%(\1)s", block.text.replace("%", "%%")
     )
-    for block in blocks(ROOT / "docs" / "publishing.md")
+    for block in blocks(ROOT / "docs/how-to/publish-in-a-transaction.md")
     if block.language.startswith("sql ")
 }
 PAYLOAD = '{"order": 103, "for": "Mina \u00e9"}'.encode()

@@ -1,0 +1,118 @@
+"""Follow a documentation page as a reader would: in a checkout where `make serve` is running."""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+import shlex
+import shutil
+import signal
+import sys
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass
+from pathlib import Path
+
+from tests.docs.pages import ROOT, Block
+from tests.docs.transcripts import SERVED_AT, assert_alike, pattern
+from tests.support.ports import free_port
+from tests.support.processes import Process
+from tests.support.serving import RestanteProcess, environment
+from tests.support.waiting import wait_until
+
+
+@dataclass(frozen=True, slots=True)
+class Checkout:
+    """A folder that stands in for a clone, and the URL of its demo server."""
+
+    folder: Path
+    url: str
+    environment: Mapping[str, str]
+
+
+@contextmanager
+def serve_demo(folder: Path) -> Iterator[Checkout]:
+    """Make `folder` look like a clone, and start the command of the `make serve` recipe."""
+    (folder / "sdk").symlink_to(ROOT / "sdk")
+    (folder / ".venv").symlink_to(Path(sys.executable).parents[1])
+    shutil.copytree(ROOT / "examples", folder / "examples")
+    recipe = re.search(r"@exec \$\(BIN\)/restante (serve .*)", (ROOT / "Makefile").read_text())
+    assert recipe is not None
+    port = free_port()
+    url = f"http://127.0.0.1:{port}"
+    settings = {
+        "RESTANTE_INSTANCE": str(folder / "instance"),
+        "RESTANTE_PUBLIC_URL": url,
+        "RESTANTE_STATE_DIR": str(folder / "state"),
+        "PYTHONUNBUFFERED": "1",  # Output to a terminal appears line by line too.
+    }
+    variables = environment(f"sqlite:///{folder / 'instance' / 'restante.db'}", settings)
+    words = recipe[1].replace("$(PORT)", str(port)).split()
+    server = RestanteProcess(words, log=folder / "serve.log", env=variables)
+    try:
+        wait_until(lambda: f"{url}/sign-in/" in server.tail(80), "the demo server to start")
+        yield Checkout(folder, url, variables)
+    finally:
+        server.kill_group()
+
+
+def follow(checkout: Checkout, page_blocks: Sequence[Block]) -> None:
+    """Save a page's files, run its commands in one shell, and check the documented output.
+
+    The next step starts as soon as a `background` command has started. Its output is checked last.
+    """
+    outputs = checkout.folder / "outputs"
+    outputs.mkdir(exist_ok=True)
+    script = "\n".join(
+        _to_script(block, outputs / str(number)).replace(SERVED_AT, checkout.url)
+        for number, block in enumerate(page_blocks)
+        if not block.is_exempt and not block.is_output
+    )
+    shell = Process(
+        ["bash", "-e", "-c", script],
+        log=outputs / "shell",
+        env=checkout.environment,
+        cwd=checkout.folder,
+    )
+    try:
+        assert shell.popen.wait(240) == 0, _read_all(outputs)
+        for number, expected in enumerate(page_blocks[1:]):
+            if expected.is_output and not page_blocks[number].is_exempt:
+                text = expected.text.replace(SERVED_AT, checkout.url)
+                _check(page_blocks[number], expected.language, text, outputs / str(number))
+    finally:
+        with suppress(ProcessLookupError):
+            os.killpg(shell.pid, signal.SIGKILL)
+
+
+def _to_script(block: Block, output: Path) -> str:
+    if not block.is_command:
+        return f"printf '%s\\n' {shlex.quote(block.text)} > {shlex.quote(block.options['file'])}"
+    if "background" in block.options:
+        return f"(\n{block.text}\n) > {output} 2>&1 &"
+    return f"{{\n{block.text}\n}} > {output} 2> {output}.stderr"
+
+
+def _check(command: Block, language: str, expected: str, output: Path) -> None:
+    if language == "json":
+        assert_alike(json.loads(expected), json.loads(output.read_text()), command.text)
+        return
+
+    def read_stderr() -> str:
+        return "".join(file.read_text() for file in output.parent.glob(f"{output.name}.stderr"))
+
+    def matches() -> bool:
+        return re.search(pattern(expected), output.read_text() + read_stderr()) is not None
+
+    if "background" in command.options:
+        with suppress(AssertionError):
+            wait_until(matches, "the documented output", timeout_seconds=60)
+    assert matches(), f"Expected:\n{expected}\n\n{_read_all(output.parent)}"
+
+
+def _read_all(outputs: Path) -> str:
+    files = sorted(outputs.iterdir(), key=lambda file: file.name.partition(".")[0].zfill(5))
+    return "\n".join(
+        f"Block {file.name}:\n{file.read_text()}" for file in files if file.stat().st_size
+    )

@@ -1,0 +1,32 @@
+"""Run the commands of every documentation page, each page against a new demo server."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from tests.docs.checkout import follow, serve_demo
+from tests.docs.pages import PAGES, Block, blocks, page_id
+from tests.sdk_js.node_tests import node
+from tests.support.unavailable import had
+
+RUNNABLE = [page for page in PAGES if any(b.is_command and not b.is_exempt for b in blocks(page))]
+
+
+@pytest.mark.timeout(400)
+@pytest.mark.parametrize("page", RUNNABLE, ids=page_id)
+def test_page_commands_print_the_documented_output(page: Path, tmp_path: Path) -> None:
+    page_blocks = list(blocks(page))
+    if any(block.language == "js" and not block.is_exempt for block in page_blocks):
+        had(node)
+    with serve_demo(tmp_path) as checkout:
+        follow(checkout, page_blocks)
+
+
+def test_failing_command_and_wrong_output_are_reported(tmp_path: Path) -> None:
+    with serve_demo(tmp_path) as checkout:
+        with pytest.raises(AssertionError, match="first"):
+            follow(checkout, [Block("", "sh", "echo first\nfalse\necho second")])
+        with pytest.raises(AssertionError, match="Expected:\nthree"):
+            follow(checkout, [Block("", "sh", "echo two"), Block("", "text", "three")])
