@@ -17,6 +17,7 @@ from blueprints.api.endpoint import Endpoint, reject_idempotency_key
 from blueprints.api.fields import (
     EmptyRequest,
     ListQuery,
+    NextPageToken,
     RequestModel,
     ResponseModel,
     coerce_whole_float,
@@ -48,7 +49,7 @@ from restante.permissions.principal import PrincipalKind
 from restante.permissions.roles import Permission
 from restante.storage.transaction import Session
 
-TAG = "Administration"
+TAG = "Agents"
 SECRET_EXAMPLE = "rst_h3Zk8Wm1Qx5vT9bN2cR7yLp4Ds6Ff0Gj-aEiOuKqVMs"
 
 Status = Literal["active", "disabled", "removed"]
@@ -59,9 +60,11 @@ Grants = Annotated[list[Annotated[str, Field(max_length=96)]], Field(max_length=
 class ClientsQuery(ListQuery):
     """The query parameters that select a page of agents or services."""
 
-    status: Status | None = Field(default=None, description="Left out: all that are not removed.")
+    status: Status | None = Field(
+        default=None, description="Filter by status. By default, the list omits removed clients."
+    )
     name: Annotated[str, Field(max_length=MAX_NAME_LENGTH)] | None = Field(
-        default=None, description="The one of exactly this name."
+        default=None, description="Filter by exact name."
     )
 
 
@@ -71,18 +74,28 @@ class Agent(ResponseModel):
     agent_id: str
     name: str
     status: Status
-    paused: bool = Field(description="Its claims answer nothing; its mail is kept.")
-    capabilities: list[str]
-    max_in_flight: int | None = Field(description="null: the server's.")
-    max_pending: int | None = Field(description="null: the server's.")
+    paused: bool = Field(
+        description="Whether the agent is paused. A paused agent cannot claim events."
+    )
+    capabilities: list[str] = Field(description="Labels that are used to route assignments.")
+    max_in_flight: int | None = Field(
+        description="The maximum number of events that the agent can hold at once. Null means "
+        "the server's default."
+    )
+    max_pending: int | None = Field(
+        description="The maximum number of pending events in the inbox. Null means the server's "
+        "default."
+    )
     created_at: TimestampText
-    last_seen_at: TimestampText | None
+    last_seen_at: TimestampText | None = Field(
+        description="When the agent was last active, accurate to about 10 seconds."
+    )
 
 
 class AgentDetail(Agent):
     """An agent of the tenant, with its grants."""
 
-    grants: list[str] = Field(description="`agent:<project or *>:<verb>`, sorted.")
+    grants: list[str] = Field(description="The scopes that the agent may request, in sorted order.")
 
 
 AGENT_EXAMPLE: dict[str, Any] = {
@@ -147,20 +160,26 @@ def client_list_response(
 
 
 def build_state_endpoint(
-    summary: str, description: str, *, response_model: type[ResponseModel], example: dict[str, Any]
+    summary: str,
+    description: str,
+    *,
+    tag: str,
+    response_model: type[ResponseModel],
+    example: dict[str, Any],
 ) -> Endpoint:
     """Build the endpoint for an action that changes the state of an agent or a service."""
     return Endpoint(
         method="POST",
         access=any_permission(Permission.AGENTS_WRITE),
-        tag=TAG,
+        tag=tag,
         summary=summary,
-        description=f"{description} Every server goes by it within a second. Repeating it changes nothing.",
+        description=f"{description}\n\n"
+        "The change takes effect within one second. You can safely retry this request.",
         body=EmptyRequest,
         body_optional=True,
-        examples={"plain": {}},
+        examples={"basic": {}},
         response=response_model,
-        response_examples={"done": example},
+        response_examples={"updated": example},
     )
 
 
@@ -177,21 +196,40 @@ Capabilities = Annotated[
 class CreateAgentRequest(RequestModel):
     """The name, capabilities and grants of a new agent."""
 
-    name: Name
-    capabilities: Capabilities | None = None
-    grants: Grants | None = None
+    name: Name = Field(
+        description="A name that is unique among the tenant's agents, including removed ones."
+    )
+    capabilities: Capabilities | None = Field(
+        default=None, description="Labels that are used to route assignments."
+    )
+    grants: Grants | None = Field(
+        default=None,
+        description="The scopes that the agent may request, such as `agent:main:claim`.",
+    )
 
 
 class UpdateAgentRequest(RequestModel):
-    """Changes to an agent. Omitted fields are unchanged. A null limit selects the server's default."""
+    """Changes to an agent. Omitted fields are unchanged."""
 
-    capabilities: Capabilities | None = None
+    capabilities: Capabilities | None = Field(
+        default=None,
+        description="Labels that are used to route assignments. The list replaces the current one.",
+    )
     max_in_flight: (
         Annotated[int, Field(ge=1, le=MAX_IN_FLIGHT), BeforeValidator(coerce_whole_float)] | None
-    ) = None
+    ) = Field(
+        default=None,
+        description="The maximum number of events that the agent can hold at once. Null restores "
+        "the server's default.",
+    )
     max_pending: (
         Annotated[int, Field(ge=1, le=MAX_PENDING), BeforeValidator(coerce_whole_float)] | None
-    ) = None
+    ) = Field(
+        default=None,
+        description="The maximum number of pending events in the inbox. At the limit, publishing "
+        "returns 429. Scheduled events have a separate limit of the same size. Null restores the "
+        "server's default.",
+    )
 
 
 class CreateAgentResponse(ResponseModel):
@@ -206,7 +244,7 @@ class AgentList(ResponseModel):
     """A page of agents, sorted by name."""
 
     agents: list[Agent]
-    next_page_token: str | None
+    next_page_token: NextPageToken
 
 
 @Endpoint(
@@ -214,14 +252,15 @@ class AgentList(ResponseModel):
     access=any_permission(Permission.AGENTS_WRITE),
     tag=TAG,
     summary="Create an agent",
-    description="With an empty inbox. Grants (`agent:<project or *>:<verb>`) take `tenant:grants:write` "
-    "besides. No Idempotency-Key: the answer is a secret that is not kept. A name that an agent of the "
-    "tenant has or had is 422: read `/agents?name=` to see whether a call whose answer was lost has made it, "
-    "and make it another secret.",
+    description="Creates an agent with an empty inbox and returns its client secret. To set "
+    "`grants`, you also need the `tenant:grants:write` scope. A name that is already taken "
+    "returns 422.\n\n"
+    "This endpoint does not accept an `Idempotency-Key`, because the response contains a secret. "
+    "If you lose the response, find the agent by name and create a new credential for it.",
     body=CreateAgentRequest,
     examples={
-        "plain": {"name": "builder"},
-        "all": {
+        "basic": {"name": "builder"},
+        "all fields": {
             "name": "builder",
             "capabilities": ["build", "test:linux"],
             "grants": ["agent:main:read", "agent:main:claim"],
@@ -229,7 +268,7 @@ class AgentList(ResponseModel):
     },
     response=CreateAgentResponse,
     response_examples={
-        "made": {
+        "created": {
             "agent_id": schemas.AGENT_ID,
             "client_id": schemas.AGENT_ID,
             "client_secret": SECRET_EXAMPLE,
@@ -256,10 +295,10 @@ def create_agent(session: Session, call: ApiRequest) -> ApiResponse:
     access=any_permission(Permission.AGENTS_READ),
     tag=TAG,
     summary="List agents",
-    description="The agents of the tenant, by name.",
+    description="Returns the tenant's agents, sorted by name.",
     query=ClientsQuery,
     response=AgentList,
-    response_examples={"one": {"agents": [AGENT_EXAMPLE], "next_page_token": None}},
+    response_examples={"basic": {"agents": [AGENT_EXAMPLE], "next_page_token": None}},
     problems=(PageTokenInvalid,),
 ).route(admin, "/agents")
 def list_agents(session: Session, call: ApiRequest) -> ApiResponse:
@@ -271,11 +310,10 @@ def list_agents(session: Session, call: ApiRequest) -> ApiResponse:
     method="GET",
     access=any_permission(Permission.AGENTS_READ),
     tag=TAG,
-    summary="Read an agent",
-    description="What it is, what it may do, its limits, and when it was last seen (give or take ten "
-    "seconds).",
+    summary="Get an agent",
+    description="Returns an agent with its status, limits and grants.",
     response=AgentDetail,
-    response_examples={"one": AGENT_DETAIL_EXAMPLE},
+    response_examples={"basic": AGENT_DETAIL_EXAMPLE},
 ).route(admin, "/agents/<agent_id>")
 def get_agent(session: Session, call: ApiRequest) -> ApiResponse:
     """Return one agent with its grants."""
@@ -287,18 +325,17 @@ def get_agent(session: Session, call: ApiRequest) -> ApiResponse:
     method="PATCH",
     access=any_permission(Permission.AGENTS_WRITE),
     tag=TAG,
-    summary="Change an agent",
-    description="`capabilities` are what assignments choose by. It claims no more while it holds "
-    "`max_in_flight` events, and publishing to it is 429 while `max_pending` of its events are pending. "
-    "Scheduled events have a separate limit of the same size. Every server goes by it within a second.",
+    summary="Update an agent",
+    description="Updates an agent's capabilities and limits. Changes take effect within one "
+    "second.",
     body=UpdateAgentRequest,
     examples={
         "capabilities": {"capabilities": ["build", "test:linux"]},
         "limits": {"max_in_flight": 5, "max_pending": 5000},
-        "the server's limit": {"max_pending": None},
+        "restore the default": {"max_pending": None},
     },
     response=AgentDetail,
-    response_examples={"changed": AGENT_DETAIL_EXAMPLE},
+    response_examples={"updated": AGENT_DETAIL_EXAMPLE},
 ).route(admin, "/agents/<agent_id>", changes=Affects.AGENTS)
 def update_agent(session: Session, call: ApiRequest) -> ApiResponse:
     """Update an agent's capabilities and limits."""
@@ -315,13 +352,16 @@ def update_agent(session: Session, call: ApiRequest) -> ApiResponse:
 
 def _agent_state_endpoint(summary: str, description: str, **state: Any) -> Endpoint:
     example = {**AGENT_DETAIL_EXAMPLE, **state}
-    return build_state_endpoint(summary, description, response_model=AgentDetail, example=example)
+    return build_state_endpoint(
+        summary, description, tag=TAG, response_model=AgentDetail, example=example
+    )
 
 
 @_agent_state_endpoint(
     "Disable an agent",
-    "Its tokens stop, it gets no new ones, and its streams end by their next heartbeat. Its mail is kept, "
-    "and more can be published to it; what it holds comes back when the leases end.",
+    "Blocks the agent's access. Its tokens stop working, it cannot get new ones, and its streams "
+    "close by the next heartbeat. Its inbox keeps its events and accepts new ones. Claimed "
+    "events return to the inbox when their leases expire.",
     status="disabled",
 ).route(admin, "/agents/<agent_id>/disable", changes=Affects.AGENTS)
 def disable_agent(session: Session, call: ApiRequest) -> ApiResponse:
@@ -330,7 +370,8 @@ def disable_agent(session: Session, call: ApiRequest) -> ApiResponse:
 
 
 @_agent_state_endpoint(
-    "Enable an agent", "It gets tokens again, with the credentials and grants it had."
+    "Enable an agent",
+    "Restores a disabled agent's access, with its existing credentials and grants.",
 ).route(admin, "/agents/<agent_id>/enable", changes=Affects.AGENTS)
 def enable_agent(session: Session, call: ApiRequest) -> ApiResponse:
     """Restore a disabled agent's access."""
@@ -339,8 +380,9 @@ def enable_agent(session: Session, call: ApiRequest) -> ApiResponse:
 
 @_agent_state_endpoint(
     "Remove an agent",
-    "For good: its credentials and grants end, and publishing to it is `recipient-refused`. Its events "
-    "remain until retention takes them, and its name stays taken, since events name it.",
+    "Permanently removes an agent and revokes its credentials and grants. Publishing to it then "
+    "fails with `recipient-refused`. Its events remain until the retention period ends, and its "
+    "name cannot be reused.",
     status="removed",
     grants=[],
 ).route(admin, "/agents/<agent_id>/remove", changes=Affects.AGENTS)
@@ -351,8 +393,9 @@ def remove_agent(session: Session, call: ApiRequest) -> ApiResponse:
 
 @_agent_state_endpoint(
     "Pause an agent",
-    'Its claims answer no events and `"reason": "paused"`. It reads, and settles what it holds; its mail is '
-    "kept, and more can be published to it.",
+    "Stops an agent from claiming events. Its claims return no events, with the reason `paused`. "
+    "The agent can still read its inbox and settle the events that it holds, and its inbox "
+    "accepts new events.",
     paused=True,
 ).route(admin, "/agents/<agent_id>/pause", changes=Affects.AGENTS)
 def pause_agent(session: Session, call: ApiRequest) -> ApiResponse:
@@ -361,7 +404,8 @@ def pause_agent(session: Session, call: ApiRequest) -> ApiResponse:
 
 
 @_agent_state_endpoint(
-    "Have an agent go on", "It is given work again; its bell rings where something waits."
+    "Resume an agent",
+    "Lets a paused agent claim events again, and notifies it if events are waiting.",
 ).route(admin, "/agents/<agent_id>/resume", changes=Affects.AGENTS)
 def resume_agent(session: Session, call: ApiRequest) -> ApiResponse:
     """Let a paused agent claim events again."""
@@ -389,7 +433,10 @@ _GRANTS_EXAMPLE: dict[str, Any] = {
 class ReplaceGrantsRequest(RequestModel):
     """The complete list of grants that replaces the agent's current grants."""
 
-    grants: Grants
+    grants: Grants = Field(
+        description="Scopes in the form `agent:<project>:<action>`. Use `*` for all projects. "
+        "The actions are `read`, `claim`, `publish`, `memory`, `callback` and `peer_memory`."
+    )
 
 
 class AgentGrants(ResponseModel):
@@ -403,10 +450,10 @@ class AgentGrants(ResponseModel):
     method="GET",
     access=any_permission(Permission.GRANTS_READ, Permission.AGENTS_READ),
     tag=TAG,
-    summary="Read an agent's grants",
-    description="What it may do now.",
+    summary="Get an agent's grants",
+    description="Returns the scopes that the agent may request.",
     response=AgentGrants,
-    response_examples={"some": _GRANTS_EXAMPLE},
+    response_examples={"basic": _GRANTS_EXAMPLE},
 ).route(admin, "/agents/<agent_id>/grants")
 def get_agent_grants(session: Session, call: ApiRequest) -> ApiResponse:
     """Return an agent's grants."""
@@ -420,17 +467,16 @@ def get_agent_grants(session: Session, call: ApiRequest) -> ApiResponse:
     access=any_permission(Permission.GRANTS_WRITE),
     tag=TAG,
     summary="Replace an agent's grants",
-    description="`agent:<project or *>:<verb>`, verbs `read`, `claim`, `publish`, `memory`, `callback`, "
-    "`peer_memory`. What "
-    "is not named is taken away, within a second on every server and from tokens that are out too; what is "
-    "new is in tokens got from now on. `tenant:` scopes are for services, and are what these were made with.",
+    description="Replaces all of an agent's grants. Removed grants stop working within one "
+    "second, even in existing tokens. The agent needs a new token to use added grants. Agents "
+    "cannot have `tenant:` scopes.",
     body=ReplaceGrantsRequest,
     examples={
         "one project": {"grants": ["agent:main:read", "agent:main:claim", "agent:*:publish"]},
-        "none": {"grants": []},
+        "no grants": {"grants": []},
     },
     response=AgentGrants,
-    response_examples={"now": _GRANTS_EXAMPLE},
+    response_examples={"replaced": _GRANTS_EXAMPLE},
 ).route(admin, "/agents/<agent_id>/grants", changes=Affects.SCOPES)
 def replace_agent_grants(session: Session, call: ApiRequest) -> ApiResponse:
     """Replace all of an agent's grants."""

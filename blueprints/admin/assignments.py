@@ -23,18 +23,19 @@ UNKNOWN_AGENT_ID = bytes(16)
 
 
 class ReassignRequest(RequestModel):
-    """The agent that is to get the assignment, and the reason."""
+    """The agent to move an assignment to, and the reason."""
 
     agent_id: IdText | None = Field(
         None,
-        description="Who gets it: any agent that may claim in the project, is active and has room. Left "
-        "out: its policy chooses of those that have not had it.",
+        description="The ID of the new agent. It must be active, have the `claim` grant in the "
+        "project and have space in its inbox. By default, the assignment's policy chooses among "
+        "the agents that have not had it yet.",
     )
-    reason: Reason
+    reason: Reason = Field(description="Why you are reassigning the assignment.")
     force: bool = Field(
         False,
-        description="Also while it is claimed: the holder is asked to stop, and may have finished before "
-        "he learns of it. What he acks then is no concern of the assignment.",
+        description="Reassign even if the event is claimed. The current agent is asked to stop, "
+        "but may finish the work anyway. Its ack no longer affects the assignment.",
     )
 
 
@@ -59,14 +60,19 @@ REASSIGNED_EXAMPLE = {
     access=any_permission(Permission.ASSIGNMENTS_REASSIGN),
     tag="Assignments",
     summary="Reassign an assignment",
-    description="One that is `assigned` or `unroutable` is routed anew, and may fail with `max_candidates` "
-    "again. The event it had is cancelled in the same transaction; one in quarantine stays there, "
-    "`superseded_by` the new one. Where nobody gets it, nothing changes: 422. Needs "
-    "`tenant:events:cancel` as well.",
+    description="Moves an `assigned` or `unroutable` assignment to another agent, and resets the "
+    "count of failures toward `max_candidates`. You also need the `tenant:events:cancel` "
+    "scope.\n\n"
+    "The previous event is cancelled in the same transaction. If it is in quarantine, it stays "
+    "there and its `superseded_by` is set to the new event. If no agent can take the assignment, "
+    "nothing changes and the server returns 422.",
     body=ReassignRequest,
     examples={
-        "by its policy": {"reason": "The builder is gone for the week."},
-        "by hand": {"agent_id": schemas.AGENT_ID, "reason": "He asked for it."},
+        "by policy": {"reason": "The builder is offline this week."},
+        "to a specific agent": {
+            "agent_id": schemas.AGENT_ID,
+            "reason": "This agent already has the build cache.",
+        },
     },
     response=Assignment,
     response_examples={"reassigned": REASSIGNED_EXAMPLE},

@@ -11,7 +11,7 @@ from blueprints.admin.blueprint import admin, any_permission, current_admin
 from blueprints.api import schemas
 from blueprints.api.call import ApiRequest, ApiResponse
 from blueprints.api.endpoint import Endpoint
-from blueprints.api.fields import ListQuery, ResponseModel, Timestamp
+from blueprints.api.fields import ListQuery, NextPageToken, ResponseModel, Timestamp
 from blueprints.api.schemas import TimestampText
 from restante.audit.entries import Action
 from restante.audit.listing import StoredEntry, list_entries
@@ -41,21 +41,29 @@ class AuditQuery(ListQuery):
             WithJsonSchema({"type": "string", "enum": _ACTIONS}),
         ]
         | None
-    ) = Field(default=None, description="What was done.")
+    ) = Field(default=None, description="Filter by action.")
     actor: Annotated[str, Field(min_length=1, max_length=190)] | None = Field(
-        default=None, description="Who did it: an id, as entries have it."
+        default=None, description="Filter by the ID of the actor."
     )
     target: Annotated[str, Field(min_length=1, max_length=190)] | None = Field(
-        default=None, description="What it was done to: an id, as entries have it."
+        default=None, description="Filter by the ID of the affected resource."
     )
-    since: Timestamp | None = None
-    until: Timestamp | None = None
+    since: Timestamp | None = Field(
+        default=None, description="Return entries from this time or later (RFC 3339)."
+    )
+    until: Timestamp | None = Field(
+        default=None, description="Return entries from before this time (RFC 3339)."
+    )
 
 
 class AuditActor(ResponseModel):
-    """The actor of an entry. The kind `client` is a caller whose claimed identity was not verified."""
+    """The person or program that performed an action."""
 
-    kind: Literal["agent", "service", "operator", "client", "command", "server", "application"]
+    kind: Literal["agent", "service", "operator", "client", "command", "server", "application"] = (
+        Field(
+            description="The kind of actor. `client` is a caller whose identity was not verified."
+        )
+    )
     id: str | None
 
 
@@ -65,19 +73,19 @@ class AuditEntry(ResponseModel):
     entry_id: str
     at: TimestampText
     actor: AuditActor
-    action: str
-    target: str | None
+    action: str = Field(description="The action, such as `agent.create`.")
+    target: str | None = Field(description="The ID of the affected resource.")
     outcome: Literal["done", "refused", "failed"]
-    reason: str | None
-    address: str | None
-    request_id: str | None
+    reason: str | None = Field(description="The reason for the action, or further details.")
+    address: str | None = Field(description="The caller's IP address.")
+    request_id: str | None = Field(description="The request's `X-Request-Id`.")
 
 
 class AuditEntryList(ResponseModel):
-    """A page of entries, newest first."""
+    """A page of audit log entries, newest first."""
 
     entries: list[AuditEntry]
-    next_page_token: str | None
+    next_page_token: NextPageToken
 
 
 _ENTRY_EXAMPLE: dict[str, Any] = {
@@ -96,14 +104,13 @@ _ENTRY_EXAMPLE: dict[str, Any] = {
 @Endpoint(
     method="GET",
     access=any_permission(Permission.AUDIT_READ),
-    tag="Administration",
-    summary="Read the audit",
-    description="Who did what to what, why, from where and by which request; the newest first. Entries are "
-    "never changed, so that a page token goes on where its page ended, whatever is added meanwhile. "
-    "`since` takes that instant in, `until` does not.",
+    tag="Audit log",
+    summary="List audit log entries",
+    description="Returns the tenant's audit log, newest first. Entries never change, and new "
+    "entries do not affect paging.",
     query=AuditQuery,
     response=AuditEntryList,
-    response_examples={"one": {"entries": [_ENTRY_EXAMPLE], "next_page_token": None}},
+    response_examples={"basic": {"entries": [_ENTRY_EXAMPLE], "next_page_token": None}},
     problems=(PageTokenInvalid,),
 ).route(admin, "/audit")
 def list_audit_entries(session: Session, call: ApiRequest) -> ApiResponse:

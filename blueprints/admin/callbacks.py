@@ -21,7 +21,7 @@ from blueprints.api.callback_schemas import (
     serialize_attempts,
 )
 from blueprints.api.endpoint import Endpoint
-from blueprints.api.fields import ListQuery, ReasonText, RequestModel, ResponseModel
+from blueprints.api.fields import ListQuery, NextPageToken, ReasonText, RequestModel, ResponseModel
 from restante.errors import CallbackConflict, CallbackRefused, ChallengeFailed, PageTokenInvalid
 from restante.permissions.roles import Permission
 from restante.storage.transaction import Session
@@ -35,40 +35,42 @@ from restante.webhooks.callbacks import (
 )
 from restante_server.extensions import app_state
 
-TAG = "Administration"
+TAG = "Webhook administration"
 
 
 class WebhookDecisionRequest(RequestModel):
-    """The reason for a decision. It is written to the audit log, and the agent can read it."""
+    """The reason for changing a webhook's status."""
 
-    reason: Annotated[ReasonText, Field(min_length=1, max_length=MAX_REASON_LENGTH)]
+    reason: Annotated[ReasonText, Field(min_length=1, max_length=MAX_REASON_LENGTH)] = Field(
+        description="The reason. It is recorded in the audit log, and the agent can read it."
+    )
 
 
 class CallbacksQuery(ListQuery):
     """The query parameters that select a page of callbacks."""
 
     status: CallbackStatus | None = Field(
-        default=None, description="Left out: all that are not removed."
+        default=None, description="Filter by status. Deleted webhooks are never listed."
     )
 
 
 class TenantWebhookList(ResponseModel):
-    """A page of callbacks, oldest first."""
+    """A page of webhooks, oldest first."""
 
     callbacks: list[TenantWebhook]
-    next_page_token: str | None
+    next_page_token: NextPageToken
 
 
 @Endpoint(
     method="GET",
     access=any_permission(Permission.CALLBACKS_READ),
     tag=TAG,
-    summary="List callbacks",
-    description="Those of all agents, with what their challenges saw: the class of the address (never the "
-    "address), the names of the certificate and its end, how long it took.",
+    summary="List the tenant's webhooks",
+    description="Returns the webhooks of all agents, with their challenge results. The results "
+    "include the class of IP address, but never the address itself.",
     query=CallbacksQuery,
     response=TenantWebhookList,
-    response_examples={"one": {"callbacks": [ADMIN_CALLBACK_EXAMPLE], "next_page_token": None}},
+    response_examples={"basic": {"callbacks": [ADMIN_CALLBACK_EXAMPLE], "next_page_token": None}},
     problems=(PageTokenInvalid,),
 ).route(admin, "/callbacks")
 def list_tenant_webhooks(session: Session, call: ApiRequest) -> ApiResponse:
@@ -89,10 +91,10 @@ def list_tenant_webhooks(session: Session, call: ApiRequest) -> ApiResponse:
     method="GET",
     access=any_permission(Permission.CALLBACKS_READ),
     tag=TAG,
-    summary="Read a callback",
-    description="How it stands, and what its challenge saw.",
+    summary="Get any agent's webhook",
+    description="Returns a webhook with its delivery status and challenge result.",
     response=TenantWebhook,
-    response_examples={"one": ADMIN_CALLBACK_EXAMPLE},
+    response_examples={"basic": ADMIN_CALLBACK_EXAMPLE},
 ).route(admin, "/callbacks/<callback_id>")
 def get_tenant_webhook(session: Session, call: ApiRequest) -> ApiResponse:
     """Return one callback with the result of its challenge."""
@@ -103,9 +105,9 @@ def get_tenant_webhook(session: Session, call: ApiRequest) -> ApiResponse:
     )
 
 
-@attempts_endpoint(any_permission(Permission.CALLBACKS_READ), TAG).route(
-    admin, "/callbacks/<callback_id>/attempts"
-)
+@attempts_endpoint(
+    any_permission(Permission.CALLBACKS_READ), TAG, "List delivery attempts of any webhook"
+).route(admin, "/callbacks/<callback_id>/attempts")
 def list_tenant_webhook_attempts(session: Session, call: ApiRequest) -> ApiResponse:
     """Return a page of a callback's delivery attempts."""
     query: ListQuery = call.query
@@ -125,19 +127,19 @@ def _decision_endpoint(
         access=any_permission(Permission.CALLBACKS_WRITE),
         tag=TAG,
         summary=summary,
-        description=f"{description} Repeating it changes nothing.",
+        description=f"{description} You can safely retry this request.",
         body=WebhookDecisionRequest,
-        examples={"plain": {"reason": "agreed with the owner of hooks.example.com"}},
+        examples={"basic": {"reason": "Agreed with the owner of hooks.example.com."}},
         response=TenantWebhook,
-        response_examples={"done": {**ADMIN_CALLBACK_EXAMPLE, **example_fields}},
+        response_examples={"updated": {**ADMIN_CALLBACK_EXAMPLE, **example_fields}},
         problems=(*problems, CallbackConflict),
     )
 
 
 @_decision_endpoint(
-    "Approve a callback",
-    "One that has answered its challenge becomes active. Its URL is judged again, by all addresses of its "
-    "name. Of the callbacks with mode `deliver` one per agent and project may be active.",
+    "Approve a webhook",
+    "Activates a webhook that has passed its challenge. The server first checks the URL and all "
+    "of its IP addresses again. An agent can have only one active `deliver` webhook per project.",
     CallbackRefused,
     ChallengeFailed,
     status="active",
@@ -148,9 +150,10 @@ def approve_webhook(call: ApiRequest) -> ApiResponse:
 
 
 @_decision_endpoint(
-    "Have a suspended callback go on",
-    "It is active again, and begins with one thing at a time. It is challenged at once, which counts as one "
-    "of its host's ten an hour, unless its last challenge was answered rightly within the hour.",
+    "Resume a webhook",
+    "Reactivates a suspended webhook, starting with one delivery at a time. The server first "
+    "sends a new challenge, unless the webhook passed one in the last hour. That challenge "
+    "counts toward the limit of 10 per host per hour.",
     CallbackRefused,
     ChallengeFailed,
     status="active",
@@ -161,8 +164,9 @@ def resume_webhook(call: ApiRequest) -> ApiResponse:
 
 
 @_decision_endpoint(
-    "Reject a callback",
-    "Nothing goes out to it. Its agent may change it, which starts over, or remove it.",
+    "Reject a webhook",
+    "Rejects a webhook, so that it receives no deliveries. The agent can delete the webhook, or "
+    "update it to request approval again.",
     status="rejected",
 ).route(admin, "/callbacks/<callback_id>/reject", changes=Affects.CALLBACKS)
 def reject_webhook(session: Session, call: ApiRequest) -> ApiResponse:
@@ -171,8 +175,9 @@ def reject_webhook(session: Session, call: ApiRequest) -> ApiResponse:
 
 
 @_decision_endpoint(
-    "Suspend a callback",
-    "No delivery begins until it is resumed. Its agent's events wait to be pulled.",
+    "Suspend a webhook",
+    "Stops new deliveries until the webhook is resumed. Events stay in the inbox, where the "
+    "agent can claim them.",
     status="suspended",
 ).route(admin, "/callbacks/<callback_id>/suspend", changes=Affects.CALLBACKS)
 def suspend_webhook(session: Session, call: ApiRequest) -> ApiResponse:

@@ -6,12 +6,11 @@ from typing import Any, Literal
 
 from pydantic import Field
 
-from blueprints.admin.agents import TAG
 from blueprints.admin.blueprint import admin, any_permission, current_admin
 from blueprints.api import schemas
 from blueprints.api.call import Affects, ApiRequest, ApiResponse
 from blueprints.api.endpoint import Endpoint, Handler, idempotent, reject_idempotency_key
-from blueprints.api.fields import ListQuery, RequestModel, ResponseModel
+from blueprints.api.fields import ListQuery, NextPageToken, RequestModel, ResponseModel
 from blueprints.api.schemas import TimestampText
 from restante.auth.credentials import (
     MAX_PUBLIC_KEYS,
@@ -34,28 +33,37 @@ from restante.permissions.principal import PrincipalKind
 from restante.permissions.roles import Permission
 from restante.storage.transaction import Session
 
+TAG = "Credentials"
 _JWK_EXAMPLE = {"kty": "OKP", "crv": "Ed25519", "x": "oVr7WXWFMGYqOGAIQsD4XbBIp3nNtbCRY3LzLcBYY9Q"}
 
 
 class CreateCredentialRequest(RequestModel):
     """A request to generate a client secret or to register a public key."""
 
-    type: Literal["client_secret", "public_jwk"]
-    public_jwk: dict[str, Any] | None = None
+    type: Literal["client_secret", "public_jwk"] = Field(
+        description="`client_secret` generates a secret. `public_jwk` registers a public key."
+    )
+    public_jwk: dict[str, Any] | None = Field(
+        default=None,
+        description="The public key as a JWK: Ed25519, P-256, or RSA with at least 2048 bits. "
+        "Required if `type` is `public_jwk`, and not allowed otherwise.",
+    )
 
 
 class ClientCredential(ResponseModel):
-    """A live credential. Device logins and A2A push tokens expire; a login has a `host`."""
+    """An active credential of an agent or a service."""
 
     credential_id: str
     type: Literal["client_secret", "public_jwk", "device", "a2a_push"]
     created_at: TimestampText
-    expires_at: TimestampText | None
-    host: str | None
+    expires_at: TimestampText | None = Field(
+        description="When a device login or an A2A push token expires. Null for other types."
+    )
+    host: str | None = Field(description="The host name that a device reported when it signed in.")
     public_jwk: dict[str, str] | None
     description: str | None = Field(
         default=None,
-        description="For an A2A push token only: the inbox and project it publishes to.",
+        description="The inbox and project that an A2A push token publishes to.",
     )
 
 
@@ -67,10 +75,10 @@ class CreateCredentialResponse(ClientCredential):
 
 
 class CredentialList(ResponseModel):
-    """A page of live credentials, oldest first."""
+    """A page of active credentials, oldest first."""
 
     credentials: list[ClientCredential]
-    next_page_token: str | None
+    next_page_token: NextPageToken
 
 
 class RevokeCredentialResponse(ResponseModel):
@@ -139,12 +147,12 @@ def _register_routes(kind: PrincipalKind, prefix: str, noun: str, client_id: str
             access=any_permission(Permission.AGENTS_READ),
             tag=TAG,
             summary=f"List {noun}'s credentials",
-            description="Returns the live credentials, oldest first, including device logins and A2A "
-            "push tokens. No response contains a secret.",
+            description="Returns the active credentials, including device logins and A2A push "
+            "tokens. Secrets are never included.",
             query=ListQuery,
             response=CredentialList,
             response_examples={
-                "two": {"credentials": [_SECRET_EXAMPLE, _KEY_EXAMPLE], "next_page_token": None}
+                "basic": {"credentials": [_SECRET_EXAMPLE, _KEY_EXAMPLE], "next_page_token": None}
             },
             problems=(PageTokenInvalid,),
         ),
@@ -157,27 +165,28 @@ def _register_routes(kind: PrincipalKind, prefix: str, noun: str, client_id: str
             method="POST",
             access=any_permission(Permission.CREDENTIALS_WRITE),
             tag=TAG,
-            summary=f"Make {noun} a credential",
-            description="With `client_secret` a secret is made; two may be live, so that one can be rotated: "
-            "make the second, have it used, revoke the first. With `public_jwk` (Ed25519, P-256, or RSA of "
-            "at least 2048 bits) a key of its own is registered for `private_key_jwt`; "
-            f"{MAX_PUBLIC_KEYS} may be live. Whoever makes a credential may be whom it is for, so it takes "
-            "what giving that one's scopes takes, but for those that the token holds itself: every `tenant:` "
-            "scope of it, and for the rest `tenant:grants:write`. An Idempotency-Key is taken with "
-            "`public_jwk` only: a secret is not kept.",
+            summary=f"Create a credential for {noun}",
+            description="Generates a client secret, or registers a public key for "
+            f"`private_key_jwt`. A client can have 2 secrets and {MAX_PUBLIC_KEYS} public keys "
+            "at once. To rotate a secret, create a second one, deploy it and then revoke the "
+            "first.\n\n"
+            "A credential gives access to all of the client's scopes. Your token therefore needs "
+            "every `tenant:` scope that the client has. It also needs `tenant:grants:write` if "
+            "the client has other scopes that your token lacks.\n\n"
+            "This endpoint accepts an `Idempotency-Key` only when you register a public key.",
             body=CreateCredentialRequest,
             examples={
-                "a secret": {"type": "client_secret"},
-                "a key of its own": {"type": "public_jwk", "public_jwk": _JWK_EXAMPLE},
+                "client secret": {"type": "client_secret"},
+                "public key": {"type": "public_jwk", "public_jwk": _JWK_EXAMPLE},
             },
             response=CreateCredentialResponse,
             response_examples={
-                "a secret": {
+                "client secret": {
                     **_SECRET_EXAMPLE,
                     "client_id": client_id,
                     "client_secret": "rst_h3Zk8Wm1Qx5vT9bN2cR7yLp4Ds6Ff0Gj-aEiOuKqVMs",
                 },
-                "a key": {**_KEY_EXAMPLE, "client_id": client_id},
+                "public key": {**_KEY_EXAMPLE, "client_id": client_id},
             },
             status=201,
             problems=(TooManyKeys, IdempotencyKeyReused, IdempotencyInFlight),
@@ -193,8 +202,9 @@ def _register_routes(kind: PrincipalKind, prefix: str, noun: str, client_id: str
             access=any_permission(Permission.CREDENTIALS_WRITE),
             tag=TAG,
             summary=f"Revoke {noun}'s credential",
-            description="Its access tokens, signing keys, A2A push tokens and device login end with it, "
-            "within a second on every server. Revoking it again answers the same.",
+            description="Revokes a credential, together with its access tokens, signing keys, "
+            "A2A push tokens and device login. The change takes effect within one second. You "
+            "can safely retry this request.",
             response=RevokeCredentialResponse,
             response_examples={
                 "revoked": {"credential_id": schemas.KEY_ID, "revoked_at": schemas.LATER}

@@ -7,7 +7,6 @@ from dataclasses import asdict
 from pydantic import Field
 
 from blueprints.admin.blueprint import admin, any_permission, current_admin
-from blueprints.admin.jobs import TAG
 from blueprints.api import schemas
 from blueprints.api.call import Affects, ApiRequest, ApiResponse
 from blueprints.api.endpoint import Endpoint, idempotent
@@ -22,7 +21,7 @@ from restante.storage.transaction import Session
 class RepublishRequest(RequestModel):
     """The reason for publishing the event again."""
 
-    reason: Reason
+    reason: Reason = Field(description="Why you are republishing the event.")
 
 
 class RepublishResponse(ResponseModel):
@@ -30,19 +29,20 @@ class RepublishResponse(ResponseModel):
 
     event_id: str
     recipient_id: str
-    corrects: str = Field(description="The expired event.")
+    corrects: str = Field(description="The ID of the expired event.")
 
 
 @Endpoint(
     method="POST",
     access=any_permission(Permission.EVENTS_REDRIVE),
-    tag=TAG,
-    summary="Republish an event that expired through retention",
-    description="Publishes a new event with the same recipient, type and payload. Its `corrects` names "
-    "the expired event, and the caller is its producer. Each event can be republished once. "
-    "`expires_at` is kept if it is still in the future. Otherwise, the new event has no deadline.",
+    tag="Publishing",
+    summary="Republish an expired event",
+    description="Publishes a copy of an event that was still pending when the retention period "
+    "ended. The copy has the same recipient, type and payload. You are its producer, and its "
+    "`corrects` field is the ID of the expired event. It keeps `expires_at` only if that time is "
+    "still in the future. Each event can be republished once.",
     body=RepublishRequest,
-    examples={"plain": {"reason": "The agent is back after six weeks."}},
+    examples={"basic": {"reason": "The agent is back after six weeks."}},
     response=RepublishResponse,
     response_examples={
         "republished": {

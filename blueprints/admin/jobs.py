@@ -23,7 +23,7 @@ from restante.quarantine.amend import PatchPreview
 from restante.storage.ids import Prefix, decode_id, encode_id
 from restante.storage.transaction import Session
 
-TAG = "Quarantine"
+TAG = "Jobs"
 
 
 class JobActor(ResponseModel):
@@ -34,58 +34,73 @@ class JobActor(ResponseModel):
 
 
 class MergePatchPreview(ResponseModel):
-    """A preview of a merge patch's effect on the first payloads."""
+    """The effect of a merge patch on a sample of the selected events."""
 
-    looked_at: int
-    fits: int
-    no_object: int = Field(description="They are no JSON objects.")
-    unchanged: int = Field(description="It would leave them as they are.")
-    too_large: int = Field(description="It would make them larger than a payload may be.")
-    first_event_id: str | None = Field(description="One that it fits.")
+    looked_at: int = Field(description="The number of events in the sample.")
+    fits: int = Field(description="The number of payloads that the patch would change.")
+    no_object: int = Field(description="The number of payloads that are not JSON objects.")
+    unchanged: int = Field(description="The number of payloads that the patch would not change.")
+    too_large: int = Field(description="The number of payloads that would exceed the size limit.")
+    first_event_id: str | None = Field(
+        description="The ID of the first event that the patch would change."
+    )
 
 
 class Job(ResponseModel):
-    """A bulk job, or a dry run, which has no ID. All counts are numbers of events."""
+    """A bulk action on quarantined events, or the result of a dry run."""
 
-    job_id: str | None
+    job_id: str | None = Field(description="The job's ID. Null for a dry run.")
     action: Literal["redrive", "discard", "amend"]
     state: Literal["dry_run", "running", "completed", "cancelled"]
     reason: str | None
     matched: int = Field(
-        description="How many were meant. A filter of a redrive means none whose work went on in another "
-        "event (`superseded_by`)."
+        description="The number of selected events. A redrive filter never selects events that "
+        "have `superseded_by` set."
     )
     later_settled: int = Field(
-        description="Of these: later events of their ordering key are settled; needs `force`."
+        description="The number of matched events that would run out of order, because later "
+        "events with the same ordering key are already settled. Redriving them requires `force`."
     )
     beyond_dedup_horizon: int = Field(
-        description="Of these: more than 10,000 events came after them, so that their agent may have "
-        "forgotten that it worked them; needs `force`."
+        description="The number of matched events that are followed by more than 10,000 newer "
+        "events. The agent may no longer recognize them as duplicates, so redriving them "
+        "requires `force`."
     )
     assigned: int | None = Field(
-        description="Of these, of a dry run that amends: they belong to assignments, and are left out; "
-        "redrive them or reassign the assignments."
+        description="The number of matched events that cannot be amended because they belong to "
+        "assignments. Redrive them unchanged, or reassign the assignments. Set only in a dry run "
+        "that amends events."
     )
     removed: int | None = Field(
-        description="Of those matched, of a dry run but for discards: their agents are removed, so nobody "
-        "would claim them; they are left out, of the counts before too. Discard them."
+        description="The number of matched events whose agents were removed. These events can "
+        "only be discarded, and the other counts omit them. Set only in a dry run of a redrive "
+        "or an amendment."
     )
-    capped: bool = Field(description="There are more; ask again for those.")
-    total: int = Field(description="How many go.")
-    done: int
+    capped: bool = Field(
+        description="Whether more events match than one job can process. Start another job for "
+        "the rest."
+    )
+    total: int = Field(description="The number of events that the job will process.")
+    done: int = Field(description="The number of events processed so far.")
     skipped: int = Field(
-        description="By then they had left quarantine, had gone on in another event, needed `force` or had "
-        "lost their agent; or are `unpatched`."
+        description="The number of events that the job skipped. An event is skipped if it has "
+        "left quarantine, was superseded, requires `force`, belongs to a removed agent or could "
+        "not be patched."
     )
     unpatched: int = Field(
-        description="Of these: a merge patch did not fit them, or would have left them as they were."
+        description="The number of events that were skipped because the merge patch could not be "
+        "applied or changed nothing."
     )
-    patch_fit: MergePatchPreview | None = Field(description="Of a dry run with `merge_patch`.")
-    canary: bool = Field(description="One goes first, the rest once that one is completed.")
-    canary_event_id: str | None = Field(description="Which one went first.")
+    patch_fit: MergePatchPreview | None = Field(
+        description="The preview of the patch. Set only in a dry run with `merge_patch`."
+    )
+    canary: bool = Field(
+        description="Whether the job waits for one test event to complete before it continues."
+    )
+    canary_event_id: str | None = Field(description="The ID of the test event.")
     stopped_because: Literal["canary_failed", "canary_late"] | None = Field(
-        description="Why the rest stayed in quarantine: the first one failed once more, or was not "
-        "completed within ten minutes."
+        description="Why the job stopped early: the test event failed again (`canary_failed`), "
+        "or was not completed within 10 minutes (`canary_late`)."
     )
     actor: JobActor | None
     created_at: TimestampText | None
@@ -96,7 +111,7 @@ JOB_EXAMPLE: dict[str, Any] = {
     "job_id": "job_0198c5b27c3d7e408f1a2b3c4d5e6f71",
     "action": "redrive",
     "state": "running",
-    "reason": "The schema has the currency now.",
+    "reason": "The consumer now handles a missing currency.",
     "matched": 4783,
     "later_settled": 12,
     "beyond_dedup_horizon": 0,
@@ -179,8 +194,9 @@ def _serialize_patch_fit(fit: PatchPreview) -> dict[str, Any]:
         Permission.QUARANTINE_READ, Permission.EVENTS_REDRIVE, Permission.EVENTS_DISCARD
     ),
     tag=TAG,
-    summary="Read a job",
-    description="How far it is. It is kept for 30 days after its end.",
+    summary="Get a job",
+    description="Returns the progress of a redrive or discard job. Jobs are kept for 30 days "
+    "after they finish.",
     response=Job,
     response_examples={"running": JOB_EXAMPLE},
 ).route(admin, "/jobs/<job_id>")
@@ -196,10 +212,11 @@ def get_job(session: Session, call: ApiRequest) -> ApiResponse:
     access=any_permission(Permission.EVENTS_REDRIVE, Permission.EVENTS_DISCARD),
     tag=TAG,
     summary="Cancel a job",
-    description="No further event of it goes; what is done stays. Of a job that has ended nothing changes.",
+    description="Stops a running job. Processed events are not rolled back, and the remaining "
+    "events stay in quarantine. The request has no effect on a finished job.",
     body=EmptyRequest,
     body_optional=True,
-    examples={"plain": {}},
+    examples={"basic": {}},
     response=Job,
     response_examples={
         "cancelled": {**JOB_EXAMPLE, "state": "cancelled", "finished_at": schemas.LATER},

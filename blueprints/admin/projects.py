@@ -12,6 +12,7 @@ from blueprints.api.endpoint import Endpoint, idempotent
 from blueprints.api.fields import (
     IdText,
     ListQuery,
+    NextPageToken,
     RequestModel,
     ResponseModel,
     Slug,
@@ -39,25 +40,39 @@ from restante.inbox.envelope import format_timestamp
 from restante.permissions.roles import Permission
 from restante.storage.transaction import Session
 
-TAG = "Administration"
+TAG = "Projects"
 _OnQuarantine = Literal["skip", "hold"]
 
 
 class CreateProjectRequest(RequestModel):
-    """The new project's slug. It cannot be changed later, because scopes refer to it."""
+    """A project to create."""
 
-    slug: Slug
+    slug: Slug = Field(
+        description="The name that identifies the project in scopes and requests. It cannot be "
+        "changed later."
+    )
 
 
 class UpdateProjectRequest(RequestModel):
-    """Changes to a project. Omitted fields are unchanged. A null `unread_after_seconds` ends escalation."""
+    """Changes to a project. Omitted fields are unchanged."""
 
-    on_quarantine: _OnQuarantine = "skip"
+    on_quarantine: _OnQuarantine = Field(
+        default="skip",
+        description="Controls an ordering key after one of its events is quarantined. With "
+        "`skip`, the next event can be claimed. With `hold`, later events wait until the "
+        "quarantined event is redriven or discarded.",
+    )
     unread_after_seconds: (
         Annotated[int, Field(ge=1, le=MAX_UNREAD_SECONDS), BeforeValidator(coerce_whole_float)]
         | None
-    ) = None
-    unread_escalate_to: IdText = OPERATORS
+    ) = Field(
+        default=None,
+        description="Escalate a pending event that is neither read nor claimed within this many "
+        "seconds. Null turns escalation off.",
+    )
+    unread_escalate_to: IdText = Field(
+        default=OPERATORS, description="The recipient of escalations: an agent ID, or `operators`."
+    )
 
 
 class Project(ResponseModel):
@@ -65,9 +80,17 @@ class Project(ResponseModel):
 
     project_id: str
     slug: str
-    on_quarantine: _OnQuarantine
-    unread_after_seconds: int | None
-    unread_escalate_to: str
+    on_quarantine: _OnQuarantine = Field(
+        description="Whether an ordering key continues (`skip`) or waits (`hold`) after one of "
+        "its events is quarantined."
+    )
+    unread_after_seconds: int | None = Field(
+        description="The number of seconds after which an unread event is escalated. Null if "
+        "escalation is off."
+    )
+    unread_escalate_to: str = Field(
+        description="The recipient of escalations: an agent ID, or `operators`."
+    )
     created_at: TimestampText
 
 
@@ -75,7 +98,7 @@ class ProjectList(ResponseModel):
     """A page of projects, sorted by slug."""
 
     projects: list[Project]
-    next_page_token: str | None
+    next_page_token: NextPageToken
 
 
 PROJECT_EXAMPLE: dict[str, Any] = {
@@ -93,12 +116,12 @@ PROJECT_EXAMPLE: dict[str, Any] = {
     access=any_permission(Permission.AGENTS_WRITE),
     tag=TAG,
     summary="Create a project",
-    description="Its slug stays; scopes are written for it. What is granted for `*` covers it from now on, "
-    "in tokens that are issued from now on. A slug that the tenant has is 422.",
+    description="Creates a project. Grants for all projects (`*`) cover it in tokens that are "
+    "issued from now on. A slug that is already taken returns 422.",
     body=CreateProjectRequest,
-    examples={"plain": {"slug": "main"}},
+    examples={"basic": {"slug": "main"}},
     response=Project,
-    response_examples={"made": PROJECT_EXAMPLE},
+    response_examples={"created": PROJECT_EXAMPLE},
     status=201,
     problems=(IdempotencyKeyReused, IdempotencyInFlight),
     idempotent=True,
@@ -119,10 +142,10 @@ def create_project(session: Session, call: ApiRequest) -> ApiResponse:
     access=any_permission(Permission.AGENTS_READ),
     tag=TAG,
     summary="List projects",
-    description="The projects of the tenant, by slug.",
+    description="Returns the tenant's projects, sorted by slug.",
     query=ListQuery,
     response=ProjectList,
-    response_examples={"one": {"projects": [PROJECT_EXAMPLE], "next_page_token": None}},
+    response_examples={"basic": {"projects": [PROJECT_EXAMPLE], "next_page_token": None}},
     problems=(PageTokenInvalid,),
 ).route(admin, "/projects")
 def list_projects(session: Session, call: ApiRequest) -> ApiResponse:
@@ -141,26 +164,25 @@ def list_projects(session: Session, call: ApiRequest) -> ApiResponse:
     method="PATCH",
     access=any_permission(Permission.AGENTS_WRITE),
     tag=TAG,
-    summary="Change a project",
-    description="`on_quarantine` says what an event that goes into quarantine from now on does to those that "
-    "wait behind it under its ordering key: `skip`, the next of them can be claimed; `hold`, they wait until "
-    "it is redriven or discarded. A key that is held already stays held until then.\n\n"
-    "An event that is pending, was never claimed and not read for `unread_after_seconds` is told, once, to "
-    "`unread_escalate_to`: an agent that has the project gets an event `unread_escalation` that names it, "
-    "for `operators` it is noted, for 30 days. So it is for them where that agent does not read its own "
-    "mail either, is removed, or has lost the project.",
+    summary="Update a project",
+    description="Updates a project's quarantine and escalation settings. Changing "
+    "`on_quarantine` does not release ordering keys that are already held.\n\n"
+    "Each unread event is escalated once. An escalation to an agent is an `unread_escalation` "
+    "event, and that agent needs a grant in the project. An escalation to `operators` is "
+    "recorded for 30 days. The server escalates to operators instead if the agent was removed, "
+    "lost its grant or does not read the escalation.",
     body=UpdateProjectRequest,
     examples={
         "hold": {"on_quarantine": "hold"},
-        "to the operators": {"unread_after_seconds": 3600, "unread_escalate_to": OPERATORS},
-        "to an agent": {
+        "escalate to operators": {"unread_after_seconds": 3600, "unread_escalate_to": OPERATORS},
+        "escalate to an agent": {
             "unread_after_seconds": 900,
             "unread_escalate_to": "agt_0198c5a1f3dc7a19a1b3c5d7e9f01234",
         },
-        "no more": {"unread_after_seconds": None},
+        "turn escalation off": {"unread_after_seconds": None},
     },
     response=Project,
-    response_examples={"changed": {**PROJECT_EXAMPLE, "on_quarantine": "hold"}},
+    response_examples={"updated": {**PROJECT_EXAMPLE, "on_quarantine": "hold"}},
     problems=(RecipientRefused,),
 ).route(admin, "/projects/<slug>")
 def update_project(session: Session, call: ApiRequest) -> ApiResponse:

@@ -17,7 +17,6 @@ from blueprints.admin.jobs import (
     DRY_RUN_EXAMPLE,
     JOB_EXAMPLE,
     PATCH_DRY_RUN_EXAMPLE,
-    TAG,
     Job,
     serialize_job,
 )
@@ -28,6 +27,7 @@ from blueprints.api.endpoint import Endpoint, idempotent
 from blueprints.api.fields import (
     IdText,
     ListQuery,
+    NextPageToken,
     Payload,
     Reason,
     RequestModel,
@@ -58,6 +58,7 @@ from restante.storage.ids import Prefix, decode_id, encode_id
 from restante.storage.transaction import Session
 from restante_server.extensions import app_state
 
+TAG = "Quarantine"
 MAX_EVENT_IDS = 10_000
 UNKNOWN_ID = bytes(16)
 """An ID that matches no agent and no project."""
@@ -66,17 +67,23 @@ UNKNOWN_ID = bytes(16)
 class QuarantineFilterFields(BaseModel):
     """The filter fields that a query and a body share. An event must match all that are given."""
 
-    failure_signature: Annotated[str, Field(pattern=r"^[0-9a-f]{32}$")] | None = None
-    recipient_id: IdText | None = None
-    project: Slug | None = None
+    failure_signature: Annotated[str, Field(pattern=r"^[0-9a-f]{32}$")] | None = Field(
+        default=None, description="Filter by the `failure_signature` of a failure group."
+    )
+    recipient_id: IdText | None = Field(default=None, description="Filter by agent ID.")
+    project: Slug | None = Field(default=None, description="Filter by project slug.")
     code: Annotated[str, Field(min_length=1, max_length=128)] | None = Field(
-        None, description="`last_error.code`."
+        None, description="Filter by the `code` of the last error."
     )
     quarantine_reason: Annotated[str, Field(max_length=32)] | None = Field(
-        None, description="`attempts_exhausted`, `release_loop` or `rejected`."
+        None, description="Filter by reason: `attempts_exhausted`, `release_loop` or `rejected`."
     )
-    since: Timestamp | None = Field(None, description="Quarantined then or later.")
-    until: Timestamp | None = Field(None, description="Quarantined before then.")
+    since: Timestamp | None = Field(
+        None, description="Select events that were quarantined at this time or later (RFC 3339)."
+    )
+    until: Timestamp | None = Field(
+        None, description="Select events that were quarantined before this time (RFC 3339)."
+    )
 
     def to_filter(self, principal: Principal) -> FailureFilter:
         """Convert the fields to a filter. An unknown project or recipient matches no events."""
@@ -108,20 +115,22 @@ class QuarantinedEvent(Event):
     recipient_id: str
     quarantined_at: TimestampText
     last_error: LastError
-    failure_signature: str
+    failure_signature: str = Field(description="The signature of the event's failure group.")
 
 
 class FailureGroup(ResponseModel):
     """Events that failed with the same type, code and message, ignoring numbers and quoted values."""
 
-    failure_signature: str
-    count: int
-    capped: bool = Field(description="There are more than the 10,000 counted.")
+    failure_signature: str = Field(
+        description="Identifies the group. Use it in a filter to select the group's events."
+    )
+    count: int = Field(description="The number of events in the group, up to 10,000.")
+    capped: bool = Field(description="Whether the group has more than 10,000 events.")
     first_quarantined_at: TimestampText
     last_quarantined_at: TimestampText
-    type: str
-    code: str
-    message: str = Field(description="Of the latest.")
+    type: str = Field(description="The event type.")
+    code: str = Field(description="The error code.")
+    message: str = Field(description="The error message of the most recent event.")
     sample_event_id: str
 
 
@@ -130,9 +139,9 @@ class QuarantinePage(ResponseModel):
 
     events: list[QuarantinedEvent]
     groups: list[FailureGroup] = Field(
-        description="The most frequent first, at most 100; empty on later pages."
+        description="Up to 100 failure groups, largest first. Empty after the first page."
     )
-    next_page_token: str | None
+    next_page_token: NextPageToken
 
 
 GROUP_EXAMPLE: dict[str, Any] = {
@@ -169,11 +178,12 @@ QUARANTINED_EXAMPLE: dict[str, Any] = {
     access=any_permission(Permission.QUARANTINE_READ),
     tag=TAG,
     summary="List quarantined events",
-    description="Of the whole tenant, with their payloads; and which kinds of failure there are.",
+    description="Returns the tenant's quarantined events with their payloads. The first page "
+    "also groups the events by similar errors.",
     query=QuarantineQuery,
     response=QuarantinePage,
     response_examples={
-        "one": {
+        "basic": {
             "events": [QUARANTINED_EXAMPLE],
             "groups": [GROUP_EXAMPLE],
             "next_page_token": None,
@@ -219,26 +229,33 @@ class QuarantineFilter(QuarantineFilterFields, RequestModel):
 class Amendment(RequestModel):
     """The payload of the corrected event."""
 
-    payload: Payload
+    payload: Payload = Field(description="The JSON object that replaces the original payload.")
 
 
 class TriageFields(RequestModel):
     """The events to act on, and the reason. A dry run needs no reason."""
 
-    filter: QuarantineFilter | None = None
-    event_ids: Annotated[list[IdText], Field(min_length=1, max_length=MAX_EVENT_IDS)] | None = None
-    reason: Reason | None = Field(
-        None, description="Kept with each event; needed but for a dry run."
+    filter: QuarantineFilter | None = Field(
+        default=None,
+        description="Selects events by their attributes. Provide either this or `event_ids`.",
     )
-    dry_run: bool = Field(False, description="Count, and change nothing.")
+    event_ids: Annotated[list[IdText], Field(min_length=1, max_length=MAX_EVENT_IDS)] | None = (
+        Field(default=None, description="The IDs of the events. Provide either this or `filter`.")
+    )
+    reason: Reason | None = Field(
+        None,
+        description="The reason, which is recorded with each event. Required unless `dry_run` is "
+        "true.",
+    )
+    dry_run: bool = Field(False, description="Count the events without changing anything.")
     force: bool = Field(
-        False, description="Also what would run late, or twice: see `later_settled` in the answer."
+        False,
+        description="Also redrive events that could run out of order or twice. A dry run counts "
+        "them in `later_settled` and `beyond_dedup_horizon`.",
     )
     stagger_seconds: Annotated[
-        float,
-        Field(ge=0, le=3600, allow_inf_nan=False, description="Pause between two events."),
-        BeforeValidator(coerce_to_float),
-    ] = 0.0
+        float, Field(ge=0, le=3600, allow_inf_nan=False), BeforeValidator(coerce_to_float)
+    ] = Field(default=0.0, description="The pause between events, in seconds.")
 
     @model_validator(mode="after")
     def _validate_required_fields(self) -> TriageFields:
@@ -277,21 +294,21 @@ class RedriveRequest(TriageFields):
 
     amend: Amendment | None = Field(
         None,
-        description="Publish one event anew with this payload, `corrects` naming the old one, which is "
-        "discarded: with one `event_ids` alone.",
+        description="Discards one event and publishes a copy with this payload. The copy's "
+        "`corrects` field is the ID of the original. Requires exactly one ID in `event_ids`.",
     )
 
     merge_patch: Payload | None = Field(
         None,
-        description="Amend each by a JSON Merge Patch (RFC 7396) of its payload: an event anew, `corrects` "
-        "naming the old one, which is discarded. What it does not fit or change is passed over and "
-        "counted. Not with `amend`.",
+        description="A JSON Merge Patch (RFC 7396) for the payloads. Each event is discarded and "
+        "replaced by a patched copy, whose `corrects` field is the ID of the original. Events "
+        "that the patch cannot change are skipped. Cannot be combined with `amend`.",
     )
 
     canary: bool = Field(
         False,
-        description="One first; the rest once it is completed. They stay where it fails once more, or is "
-        "not completed within ten minutes.",
+        description="Redrive one test event first, and the rest after it completes. If it fails "
+        "again or does not complete within 10 minutes, the rest stay in quarantine.",
     )
 
     @model_validator(mode="after")
@@ -307,11 +324,17 @@ TRIAGE_EXAMPLE: dict[str, Any] = {
     "filter": {"failure_signature": GROUP_EXAMPLE["failure_signature"]},
     "reason": JOB_EXAMPLE["reason"],
 }
-JOB_EXAMPLES = {
-    "made": JOB_EXAMPLE,
+REDRIVE_JOB_EXAMPLES = {
+    "started": JOB_EXAMPLE,
     "dry_run": DRY_RUN_EXAMPLE,
-    "dry_run_of_a_patch": PATCH_DRY_RUN_EXAMPLE,
+    "merge_patch_dry_run": PATCH_DRY_RUN_EXAMPLE,
 }
+_DISCARD_FIELDS = {"action": "discard", "reason": "These builds are obsolete.", "removed": None}
+DISCARD_JOB_EXAMPLES = {
+    "started": {**JOB_EXAMPLE, **_DISCARD_FIELDS},
+    "dry_run": {**DRY_RUN_EXAMPLE, **_DISCARD_FIELDS},
+}
+DRY_RUN_DESCRIPTION = "The counts from a dry run. Nothing was changed."
 TRIAGE_PROBLEMS = (IdempotencyKeyReused, IdempotencyInFlight, PayloadTooLarge)
 
 
@@ -320,13 +343,14 @@ TRIAGE_PROBLEMS = (IdempotencyKeyReused, IdempotencyInFlight, PayloadTooLarge)
     access=any_permission(Permission.EVENTS_REDRIVE),
     tag=TAG,
     summary="Redrive quarantined events",
-    description="They keep id, sequence and generation, have a new attempt budget and go in sequence order. "
-    "A dry run answers 200 with what would go.",
+    description="Starts a job that returns quarantined events to their inboxes, in sequence "
+    "order. Each event keeps its ID, sequence number and claim generation, and its attempt count "
+    "is reset. Set `dry_run` to count the events first.",
     body=RedriveRequest,
     examples={
-        "group": TRIAGE_EXAMPLE,
+        "failure group": TRIAGE_EXAMPLE,
         "dry_run": {"filter": {}, "dry_run": True},
-        "one_first": {**TRIAGE_EXAMPLE, "canary": True, "stagger_seconds": 0.05},
+        "canary": {**TRIAGE_EXAMPLE, "canary": True, "stagger_seconds": 0.05},
         "amend": {
             "event_ids": [schemas.EVENT_ID],
             "reason": JOB_EXAMPLE["reason"],
@@ -335,9 +359,9 @@ TRIAGE_PROBLEMS = (IdempotencyKeyReused, IdempotencyInFlight, PayloadTooLarge)
         "merge_patch": {**TRIAGE_EXAMPLE, "merge_patch": {"currency": "EUR", "price": None}},
     },
     response=Job,
-    response_examples=JOB_EXAMPLES,
+    response_examples=REDRIVE_JOB_EXAMPLES,
     status=202,
-    other_statuses={200: ("It was a dry run.", "dry_run")},
+    other_statuses={200: (DRY_RUN_DESCRIPTION, "dry_run", "merge_patch_dry_run")},
     problems=TRIAGE_PROBLEMS,
     idempotent=True,
     body_limit=BodyLimit.BATCH,
@@ -366,14 +390,17 @@ def redrive_events(session: Session, call: ApiRequest) -> ApiResponse:
     access=any_permission(Permission.EVENTS_DISCARD),
     tag=TAG,
     summary="Discard quarantined events",
-    description="They are cancelled; their payloads are kept until they are archived. A dry run answers 200 "
-    "with what would go.",
+    description="Starts a job that cancels quarantined events. Their payloads are kept until the "
+    "events are archived. Set `dry_run` to count the events first.",
     body=DiscardRequest,
-    examples={"group": TRIAGE_EXAMPLE, "dry_run": {"filter": {}, "dry_run": True}},
+    examples={
+        "failure group": {**TRIAGE_EXAMPLE, "reason": _DISCARD_FIELDS["reason"]},
+        "dry_run": {"filter": {}, "dry_run": True},
+    },
     response=Job,
-    response_examples=JOB_EXAMPLES,
+    response_examples=DISCARD_JOB_EXAMPLES,
     status=202,
-    other_statuses={200: ("It was a dry run.", "dry_run")},
+    other_statuses={200: (DRY_RUN_DESCRIPTION, "dry_run")},
     problems=TRIAGE_PROBLEMS,
     idempotent=True,
     body_limit=BodyLimit.BATCH,

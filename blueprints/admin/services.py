@@ -8,7 +8,6 @@ from pydantic import Field
 
 from blueprints.admin.agents import (
     SECRET_EXAMPLE,
-    TAG,
     ClientsQuery,
     Grants,
     Name,
@@ -21,7 +20,7 @@ from blueprints.admin.blueprint import admin, any_permission, current_admin
 from blueprints.api import schemas
 from blueprints.api.call import ApiRequest, ApiResponse
 from blueprints.api.endpoint import Endpoint, reject_idempotency_key
-from blueprints.api.fields import RequestModel, ResponseModel
+from blueprints.api.fields import NextPageToken, RequestModel, ResponseModel
 from blueprints.api.schemas import TimestampText
 from restante.accounts.clients import Client, ClientStatus, read_client, set_status
 from restante.accounts.grants import get_grants
@@ -32,12 +31,18 @@ from restante.permissions.principal import PrincipalKind
 from restante.permissions.roles import Permission
 from restante.storage.transaction import Session
 
+TAG = "Services"
+
 
 class CreateServiceRequest(RequestModel):
     """The name and scopes of a new service."""
 
-    name: Name
-    scopes: Annotated[Grants, Field(min_length=1)]
+    name: Name = Field(
+        description="A name that is unique among the tenant's services, including removed ones."
+    )
+    scopes: Annotated[Grants, Field(min_length=1)] = Field(
+        description="The scopes that the service may request. They cannot be changed later."
+    )
 
 
 class CreateServiceResponse(ResponseModel):
@@ -67,7 +72,7 @@ class ServiceList(ResponseModel):
     """A page of services, sorted by name."""
 
     services: list[Service]
-    next_page_token: str | None
+    next_page_token: NextPageToken
 
 
 _SERVICE_EXAMPLE: dict[str, Any] = {
@@ -83,16 +88,16 @@ _SERVICE_EXAMPLE: dict[str, Any] = {
     access=any_permission(Permission.AGENTS_WRITE),
     tag=TAG,
     summary="Create a service",
-    description="A producer or an administrator without an inbox. It takes `tenant:grants:write` besides, "
-    "and a service gives another one only scopes that its own token holds, so that none raises itself "
-    "through one it makes; an operator may give all. No Idempotency-Key: the answer is a secret that is "
-    "not kept. A name that a service of the tenant has is 422: read `/services?name=` to see whether a call "
-    "whose answer was lost has made it.",
+    description="Creates a service and returns its client secret. You also need the "
+    "`tenant:grants:write` scope, and you can grant only scopes that your own token has. A name "
+    "that is already taken returns 422.\n\n"
+    "This endpoint does not accept an `Idempotency-Key`, because the response contains a secret. "
+    "If you lose the response, find the service by name and create a new credential for it.",
     body=CreateServiceRequest,
-    examples={"a producer": {"name": "ci", "scopes": ["tenant:events:publish"]}},
+    examples={"producer": {"name": "ci", "scopes": ["tenant:events:publish"]}},
     response=CreateServiceResponse,
     response_examples={
-        "made": {
+        "created": {
             "service_id": schemas.SERVICE_ID,
             "client_id": schemas.SERVICE_ID,
             "client_secret": SECRET_EXAMPLE,
@@ -114,10 +119,10 @@ def create_service(session: Session, call: ApiRequest) -> ApiResponse:
     access=any_permission(Permission.AGENTS_READ),
     tag=TAG,
     summary="List services",
-    description="The services of the tenant, by name.",
+    description="Returns the tenant's services, sorted by name.",
     query=ClientsQuery,
     response=ServiceList,
-    response_examples={"one": {"services": [_SERVICE_EXAMPLE], "next_page_token": None}},
+    response_examples={"basic": {"services": [_SERVICE_EXAMPLE], "next_page_token": None}},
     problems=(PageTokenInvalid,),
 ).route(admin, "/services")
 def list_services(session: Session, call: ApiRequest) -> ApiResponse:
@@ -129,10 +134,10 @@ def list_services(session: Session, call: ApiRequest) -> ApiResponse:
     method="GET",
     access=any_permission(Permission.AGENTS_READ),
     tag=TAG,
-    summary="Read a service",
-    description="What it is and what it may do.",
+    summary="Get a service",
+    description="Returns a service with its status and scopes.",
     response=ServiceDetail,
-    response_examples={"one": {**_SERVICE_EXAMPLE, "scopes": ["tenant:events:publish"]}},
+    response_examples={"basic": {**_SERVICE_EXAMPLE, "scopes": ["tenant:events:publish"]}},
 ).route(admin, "/services/<service_id>")
 def get_service(session: Session, call: ApiRequest) -> ApiResponse:
     """Return one service with its scopes."""
@@ -145,11 +150,13 @@ def get_service(session: Session, call: ApiRequest) -> ApiResponse:
 
 def _status_endpoint(summary: str, description: str, status: str) -> Endpoint:
     row = {**_SERVICE_EXAMPLE, "status": status}
-    return build_state_endpoint(summary, description, response_model=Service, example=row)
+    return build_state_endpoint(summary, description, tag=TAG, response_model=Service, example=row)
 
 
 @_status_endpoint(
-    "Disable a service", "Its tokens stop, and it gets no new ones.", "disabled"
+    "Disable a service",
+    "Blocks the service's access. Its tokens stop working, and it cannot get new ones.",
+    "disabled",
 ).route(admin, "/services/<service_id>/disable")
 def disable_service(session: Session, call: ApiRequest) -> ApiResponse:
     """Block a service's access until it is enabled again."""
@@ -157,7 +164,9 @@ def disable_service(session: Session, call: ApiRequest) -> ApiResponse:
 
 
 @_status_endpoint(
-    "Enable a service", "It gets tokens again, with the credentials and scopes it had.", "active"
+    "Enable a service",
+    "Restores a disabled service's access, with its existing credentials and scopes.",
+    "active",
 ).route(admin, "/services/<service_id>/enable")
 def enable_service(session: Session, call: ApiRequest) -> ApiResponse:
     """Restore a disabled service's access."""
@@ -166,7 +175,8 @@ def enable_service(session: Session, call: ApiRequest) -> ApiResponse:
 
 @_status_endpoint(
     "Remove a service",
-    "For good: its credentials and scopes end. Its name stays taken, since events name it.",
+    "Permanently removes a service and revokes its credentials and scopes. Its name cannot be "
+    "reused.",
     "removed",
 ).route(admin, "/services/<service_id>/remove")
 def remove_service(session: Session, call: ApiRequest) -> ApiResponse:

@@ -16,27 +16,47 @@ from restante.accounts.tenants import MAX_PENDING, change_settings, read_setting
 from restante.permissions.roles import Permission
 from restante.storage.transaction import Session
 
-TAG = "Administration"
+TAG = "Tenant"
 
 _Origin = Annotated[
     str,
     Field(
         max_length=300,
-        description="As browsers send it: https, host, and the port where it is not 443; nothing after it. "
-        "http only for this machine itself.",
+        description="An origin without a path, such as `https://app.example.com`. Include the "
+        "port only if it is not the default. `http` is allowed only for localhost.",
     ),
 ]
-_RedactedPath = Annotated[str, Field(max_length=MAX_RULE_LENGTH, description="A JSON Pointer.")]
+_RedactedPath = Annotated[
+    str,
+    Field(
+        max_length=MAX_RULE_LENGTH,
+        description="A JSON Pointer, in which `*` matches any field or array element.",
+    ),
+]
 _MaxPending = Annotated[int, Field(ge=1, le=MAX_PENDING), BeforeValidator(coerce_whole_float)]
 
 
 class UpdateTenantRequest(RequestModel):
-    """Changes to the settings. Omitted fields are unchanged. `max_pending: null` removes the limit."""
+    """Changes to the tenant's settings. Omitted fields are unchanged."""
 
-    require_signatures: bool | None = None
-    allowed_origins: Annotated[list[_Origin], Field(max_length=MAX_ORIGINS)] | None = None
-    max_pending: _MaxPending | None = None
-    redacted_paths: Annotated[list[_RedactedPath], Field(max_length=MAX_RULES)] | None = None
+    require_signatures: bool | None = Field(
+        default=None, description="Require agents to sign write requests (RFC 9421)."
+    )
+    allowed_origins: Annotated[list[_Origin], Field(max_length=MAX_ORIGINS)] | None = Field(
+        default=None,
+        description="The origins from which browsers may call the API (CORS). Origins must match "
+        "exactly, and `*` is not supported. The setting does not apply to `/api/v1/admin`.",
+    )
+    max_pending: _MaxPending | None = Field(
+        default=None,
+        description="The maximum number of pending events across all inboxes. Null removes the "
+        "limit.",
+    )
+    redacted_paths: Annotated[list[_RedactedPath], Field(max_length=MAX_RULES)] | None = Field(
+        default=None,
+        description="The payload fields that the console hides from operators other than "
+        "administrators. API responses are never redacted.",
+    )
 
 
 class Tenant(ResponseModel):
@@ -44,16 +64,20 @@ class Tenant(ResponseModel):
 
     tenant_id: str
     name: str
-    require_signatures: bool = Field(description="Agents sign what changes something (RFC 9421).")
+    require_signatures: bool = Field(
+        description="Whether agents must sign write requests (RFC 9421)."
+    )
     allowed_origins: list[str] = Field(
-        description="Origins whose pages may read what its agents are answered."
+        description="The origins from which browsers may call the API (CORS)."
     )
     max_pending: int | None = Field(
-        description="The limit on pending events, and separately on scheduled events, in all inboxes "
-        "together. Beyond it, publishing returns 429. null means no limit."
+        description="The maximum number of pending events across all inboxes, or null for no "
+        "limit. At the limit, publishing returns 429. Scheduled events have a separate limit of "
+        "the same size."
     )
     redacted_paths: list[str] = Field(
-        description="What operators of the console are not shown of payloads, administrators excepted."
+        description="JSON Pointers to the payload fields that the console hides from operators "
+        "other than administrators."
     )
 
 
@@ -71,10 +95,10 @@ TENANT_EXAMPLE: dict[str, Any] = {
     method="GET",
     access=any_permission(Permission.SETTINGS_WRITE),
     tag=TAG,
-    summary="Read the tenant's settings",
-    description="Those of the tenant that the token is of.",
+    summary="Get tenant settings",
+    description="Returns the settings of the tenant that your token belongs to.",
     response=Tenant,
-    response_examples={"plain": TENANT_EXAMPLE},
+    response_examples={"basic": TENANT_EXAMPLE},
 ).route(admin, "/tenant")
 def get_tenant(session: Session, call: ApiRequest) -> ApiResponse:
     """Return the tenant's settings."""
@@ -85,21 +109,19 @@ def get_tenant(session: Session, call: ApiRequest) -> ApiResponse:
     method="PATCH",
     access=any_permission(Permission.SETTINGS_WRITE),
     tag=TAG,
-    summary="Change the tenant's settings",
-    description="Every server goes by them within a second. `require_signatures` is about the agents' unsafe "
-    "methods. `allowed_origins` are the pages that browsers let read answers of `/api/v1` (but not of "
-    f"`/api/v1/admin`) to this tenant's tokens: at most {MAX_ORIGINS}, compared exactly, no `*`. "
-    "`max_pending` is a limit of all inboxes together. `redacted_paths` are JSON Pointers, `*` for every "
-    "member or element; the API's answers are not redacted.",
+    summary="Update tenant settings",
+    description="Updates the tenant's settings. Changes take effect within one second.",
     body=UpdateTenantRequest,
     examples={
-        "pages": {"allowed_origins": ["https://app.example.com", "http://localhost:3000"]},
-        "a limit": {"max_pending": 500000, "require_signatures": True},
+        "allowed origins": {
+            "allowed_origins": ["https://app.example.com", "http://localhost:3000"]
+        },
+        "limit and signatures": {"max_pending": 500000, "require_signatures": True},
         "no limit": {"max_pending": None},
         "redaction": {"redacted_paths": ["/customer/iban", "/lines/*/price"]},
     },
     response=Tenant,
-    response_examples={"changed": TENANT_EXAMPLE},
+    response_examples={"updated": TENANT_EXAMPLE},
 ).route(admin, "/tenant")
 def update_tenant(session: Session, call: ApiRequest) -> ApiResponse:
     """Update the settings that the body names."""

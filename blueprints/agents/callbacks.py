@@ -23,7 +23,14 @@ from blueprints.api.callback_schemas import (
     serialize_callback,
 )
 from blueprints.api.endpoint import REPLAY_HEADERS, Endpoint, reject_idempotency_key
-from blueprints.api.fields import ListQuery, RequestModel, ResponseModel, Slug, coerce_whole_float
+from blueprints.api.fields import (
+    ListQuery,
+    NextPageToken,
+    RequestModel,
+    ResponseModel,
+    Slug,
+    coerce_whole_float,
+)
 from blueprints.api.parsing import idempotency_key
 from blueprints.api.schemas import TimestampText
 from restante.audit.entries import Action
@@ -67,22 +74,33 @@ CHALLENGE_PROBLEMS = (CallbackRefused, ChallengeFailed, CallbackConflict)
 
 
 class CheckWebhookUrlRequest(RequestModel):
-    """A URL to check against the rules for callbacks."""
+    """A webhook URL to check."""
 
-    url: str
+    url: str = Field(description="The URL to check.")
 
 
 class CreateWebhookRequest(RequestModel):
-    """A callback to register.
+    """A webhook to create."""
 
-    `secret` must have at least 32 bytes. A secret that starts with `whsec_` is read as base64.
-    """
-
-    url: str
-    secret: str
-    mode: Literal["notify", "deliver"]
-    projects: Projects | None = None
-    max_in_flight: MaxInFlight | None = None
+    url: str = Field(description="The HTTPS URL that the server posts to.")
+    secret: str = Field(
+        description="The secret for signing deliveries and verifying the challenge. It must have "
+        "at least 32 bytes. A secret that starts with `whsec_` is decoded as base64."
+    )
+    mode: Literal["notify", "deliver"] = Field(
+        description="`notify` sends a notification when events are available. `deliver` claims "
+        "the events and sends them."
+    )
+    projects: Projects | None = Field(
+        default=None,
+        description="The projects to cover. Defaults to all projects in which the agent has the "
+        "`callback` grant.",
+    )
+    max_in_flight: MaxInFlight | None = Field(
+        default=None,
+        description="The maximum number of deliveries in progress at once. Defaults to "
+        f"{DEFAULT_IN_FLIGHT}.",
+    )
 
 
 class CheckWebhookUrlResponse(ResponseModel):
@@ -92,21 +110,21 @@ class CheckWebhookUrlResponse(ResponseModel):
 
 
 class WebhookList(ResponseModel):
-    """A page of callbacks, oldest first."""
+    """A page of webhooks, oldest first."""
 
     callbacks: list[Webhook]
-    next_page_token: str | None
+    next_page_token: NextPageToken
 
 
 @Endpoint(
     method="POST",
     access=ACCESS,
     tag=TAG,
-    summary="Check a URL",
-    description="Whether a URL would be taken, judged by its text alone: nothing is looked up and nobody is "
-    "called.",
+    summary="Check a webhook URL",
+    description="Checks whether a URL is allowed for a webhook. The server does not resolve the "
+    "host name or send a request.",
     body=CheckWebhookUrlRequest,
-    examples={"plain": {"url": "https://hooks.example.com/restante"}},
+    examples={"basic": {"url": "https://hooks.example.com/restante"}},
     response=CheckWebhookUrlResponse,
     response_examples={"allowed": {"allowed": True}},
     problems=(CallbackRefused,),
@@ -121,20 +139,23 @@ def check_webhook_url(session: Session, call: ApiRequest) -> ApiResponse:
     method="POST",
     access=ACCESS,
     tag=TAG,
-    summary="Register a callback",
-    description="The receiver is challenged at once: it is posted `{type: callback_challenge, callback_id, "
-    "challenge, expires_at}` and answers 200 with `{challenge_response}`, the lower-case hex of "
-    "HMAC-SHA256(secret, challenge), within 5 s. Right: it waits for approval by an administrator. Wrong: "
-    "422 `challenge-failed`, and it is there, to be challenged again. Ten challenges an hour go to a host. "
-    "`notify` tells that something is there, `deliver` claims events and posts them.",
+    summary="Create a webhook",
+    description="Registers a URL to receive the agent's events or notifications. The server "
+    "immediately verifies the URL by posting a challenge: "
+    "`{type: callback_challenge, callback_id, challenge, expires_at}`. The receiver must respond "
+    "within 5 seconds with status 200 and `{challenge_response}`. That value is "
+    "HMAC-SHA256(secret, challenge) in lowercase hex.\n\n"
+    "If the challenge passes, the webhook waits for an administrator's approval. If it fails, "
+    "the server saves the webhook and returns 422 `challenge-failed`, and you can retry the "
+    "challenge. The server sends at most 10 challenges per hour to one host.",
     body=CreateWebhookRequest,
     examples={
-        "plain": {
+        "basic": {
             "url": "https://hooks.example.com/restante",
             "secret": "whsec_C2FVsBQIhrscChlQIMV+b5sSYYsooboDXR5Cd5rDEPg=",
             "mode": "notify",
         },
-        "all": {
+        "all fields": {
             "url": "https://hooks.example.com/restante",
             "secret": "whsec_C2FVsBQIhrscChlQIMV+b5sSYYsooboDXR5Cd5rDEPg=",
             "mode": "deliver",
@@ -180,11 +201,11 @@ def create_webhook(call: ApiRequest) -> ApiResponse:
     method="GET",
     access=ACCESS,
     tag=TAG,
-    summary="List callbacks",
-    description="The agent's callbacks that are not removed, without their secrets.",
+    summary="List webhooks",
+    description="Returns the agent's webhooks, except deleted ones.",
     query=ListQuery,
     response=WebhookList,
-    response_examples={"one": {"callbacks": [CALLBACK_EXAMPLE], "next_page_token": None}},
+    response_examples={"basic": {"callbacks": [CALLBACK_EXAMPLE], "next_page_token": None}},
     problems=(PageTokenInvalid,),
 ).route(agents, "/callbacks")
 def list_webhooks(session: Session, call: ApiRequest) -> ApiResponse:
@@ -203,10 +224,10 @@ def list_webhooks(session: Session, call: ApiRequest) -> ApiResponse:
     method="GET",
     access=ACCESS,
     tag=TAG,
-    summary="Read a callback",
-    description="How it stands, without its secrets.",
+    summary="Get a webhook",
+    description="Returns a webhook's settings and delivery status.",
     response=Webhook,
-    response_examples={"one": CALLBACK_EXAMPLE},
+    response_examples={"basic": CALLBACK_EXAMPLE},
 ).route(agents, "/callbacks/<callback_id>")
 def get_webhook(session: Session, call: ApiRequest) -> ApiResponse:
     """Return one of the caller's callbacks."""
@@ -215,7 +236,9 @@ def get_webhook(session: Session, call: ApiRequest) -> ApiResponse:
     return ApiResponse(serialize_callback(callback))
 
 
-@attempts_endpoint(ACCESS, TAG).route(agents, "/callbacks/<callback_id>/attempts")
+@attempts_endpoint(ACCESS, TAG, "List delivery attempts").route(
+    agents, "/callbacks/<callback_id>/attempts"
+)
 def list_webhook_attempts(session: Session, call: ApiRequest) -> ApiResponse:
     """Return a page of a callback's delivery attempts."""
     query: ListQuery = call.query
@@ -261,35 +284,40 @@ def _check_url_and_audit(call: ApiRequest, url: str) -> Target:
 
 
 class UpdateWebhookRequest(RequestModel):
-    """Changes to a callback.
+    """Changes to a webhook. Omitted fields are unchanged."""
 
-    Omitted fields are unchanged. `projects: null` selects all projects granted to the agent.
-    """
-
-    url: str | None = None
-    mode: Literal["notify", "deliver"] | None = None
-    projects: Projects | None = None
-    max_in_flight: MaxInFlight | None = None
+    url: str | None = Field(default=None, description="The HTTPS URL that the server posts to.")
+    mode: Literal["notify", "deliver"] | None = Field(
+        default=None, description="`notify` sends notifications only. `deliver` sends the events."
+    )
+    projects: Projects | None = Field(
+        default=None,
+        description="The projects to cover. Null selects all projects in which the agent has the "
+        "`callback` grant.",
+    )
+    max_in_flight: MaxInFlight | None = Field(
+        default=None, description="The maximum number of deliveries in progress at once."
+    )
 
 
 class RotateWebhookSecretRequest(RequestModel):
-    """The callback's new secret."""
+    """The webhook's new secret."""
 
-    secret: str
+    secret: str = Field(
+        description="The new secret. It must have at least 32 bytes. A secret that starts with "
+        "`whsec_` is decoded as base64."
+    )
 
 
 class RotateWebhookSecretResponse(ResponseModel):
-    """The time at which the new secret took effect.
-
-    For one more day, deliveries are also signed with the previous secret.
-    """
+    """The time at which the new secret took effect."""
 
     callback_id: str
     changed_at: TimestampText
 
 
 class DeleteWebhookResponse(ResponseModel):
-    """The removed callback, which receives no further deliveries."""
+    """The deleted webhook."""
 
     callback_id: str
     status: Literal["removed"]
@@ -299,9 +327,10 @@ class DeleteWebhookResponse(ResponseModel):
     method="POST",
     access=ACCESS,
     tag=TAG,
-    summary="Challenge a callback again",
-    description="As at its registration, with the newest secret. Right: one that waited for it waits for "
-    "approval now; one that is active or suspended stays that.",
+    summary="Retry a webhook's challenge",
+    description="Sends a new challenge, which the receiver must sign with the newest secret. If "
+    "it passes, a webhook in the `challenge_failed` status moves to `pending_approval`. An "
+    "active or suspended webhook keeps its status.",
     response=Webhook,
     response_examples={"challenged": CALLBACK_EXAMPLE},
     problems=CHALLENGE_PROBLEMS,
@@ -320,17 +349,18 @@ def challenge_webhook(call: ApiRequest) -> ApiResponse:
     method="PATCH",
     access=ACCESS,
     tag=TAG,
-    summary="Change a callback",
-    description="Another `url`, `mode` or other `projects` start over: it is challenged at once, and waits "
-    "for approval again; nothing goes out meanwhile. A failed challenge leaves it `challenge_failed`, "
-    "changed. `max_in_flight` alone is just set.",
+    summary="Update a webhook",
+    description="Updates a webhook. Changing `url`, `mode` or `projects` sends a new challenge "
+    "and stops deliveries until an administrator approves the webhook again. If the challenge "
+    "fails, the changes are saved and the status becomes `challenge_failed`. Changing only "
+    "`max_in_flight` needs no approval.",
     body=UpdateWebhookRequest,
     examples={
-        "another address": {"url": "https://hooks.example.com/v2"},
-        "less at once": {"max_in_flight": 2},
+        "new URL": {"url": "https://hooks.example.com/v2"},
+        "lower concurrency": {"max_in_flight": 2},
     },
     response=Webhook,
-    response_examples={"changed": CALLBACK_EXAMPLE},
+    response_examples={"updated": CALLBACK_EXAMPLE},
     problems=CHALLENGE_PROBLEMS,
 ).route_without_transaction(agents, "/callbacks/<callback_id>", changes=Affects.CALLBACKS)
 def update_webhook(call: ApiRequest) -> ApiResponse:
@@ -369,14 +399,15 @@ def update_webhook(call: ApiRequest) -> ApiResponse:
     method="POST",
     access=ACCESS,
     tag=TAG,
-    summary="Change a callback's secret",
-    description="Deliveries are signed with both for a day, a challenge is answered with this one. No "
-    "Idempotency-Key: the body is a secret.",
+    summary="Rotate a webhook's secret",
+    description="Replaces the secret. For the next 24 hours, deliveries are signed with both the "
+    "old and the new secret. Challenges use only the new secret. This endpoint does not accept "
+    "an `Idempotency-Key`, because the request contains a secret.",
     body=RotateWebhookSecretRequest,
-    examples={"plain": {"secret": "whsec_MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSwXR5Cd5rDEPk="}},
+    examples={"basic": {"secret": "whsec_MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSwXR5Cd5rDEPk="}},
     response=RotateWebhookSecretResponse,
     response_examples={
-        "changed": {"callback_id": schemas.CALLBACK_ID, "changed_at": schemas.LATER}
+        "updated": {"callback_id": schemas.CALLBACK_ID, "changed_at": schemas.LATER}
     },
 ).route(agents, "/callbacks/<callback_id>/secret", changes=Affects.CALLBACKS)
 def rotate_webhook_secret(session: Session, call: ApiRequest) -> ApiResponse:
@@ -399,9 +430,9 @@ def rotate_webhook_secret(session: Session, call: ApiRequest) -> ApiResponse:
     method="DELETE",
     access=ACCESS,
     tag=TAG,
-    summary="Remove a callback",
-    description="For good: no delivery begins any more, its secrets are deleted, and what it had not "
-    "delivered waits to be pulled.",
+    summary="Delete a webhook",
+    description="Permanently deletes a webhook and its secrets. Undelivered events stay in the "
+    "inbox, where the agent can claim them.",
     response=DeleteWebhookResponse,
     response_examples={"removed": {"callback_id": schemas.CALLBACK_ID, "status": "removed"}},
 ).route(agents, "/callbacks/<callback_id>", changes=Affects.CALLBACKS)

@@ -24,6 +24,7 @@ from blueprints.api.fields import (
     Epoch,
     LeaseSeconds,
     Limit,
+    NextPageToken,
     PageToken,
     PrintableText,
     QueryLimit,
@@ -50,69 +51,78 @@ class ClaimRequest(RequestModel):
     """A request to claim up to `limit` events for `lease_seconds`."""
 
     limit: Limit = 10
-    lease_seconds: LeaseSeconds | None = None
-    consumer: Consumer | None = None
-    claim_id: (
-        Annotated[
-            PrintableText,
-            Field(
-                min_length=16,
-                max_length=64,
-                description="An idempotency key. Reuse it only to retry this claim.",
-            ),
-        ]
-        | None
-    ) = None
-    projects: (
-        Annotated[
-            list[Slug],
-            Field(min_length=1, max_length=50, description="Defaults to all permitted projects."),
-        ]
-        | None
-    ) = None
+    lease_seconds: LeaseSeconds | None = Field(
+        default=None,
+        description="The length of the lease, in seconds. The default is 60, unless the server "
+        "is configured otherwise.",
+    )
+    consumer: Consumer | None = Field(
+        default=None,
+        description="A name for the process that holds the leases. Use it to list or release "
+        "that process's claims.",
+    )
+    claim_id: Annotated[PrintableText, Field(min_length=16, max_length=64)] | None = Field(
+        default=None,
+        description="An idempotency key. Use a new value for each claim, and reuse it only to "
+        "retry that claim.",
+    )
+    projects: Annotated[list[Slug], Field(min_length=1, max_length=50)] | None = Field(
+        default=None,
+        description="The projects to claim from. Defaults to all projects that the token covers.",
+    )
     wait_seconds: WaitSeconds = 0
-    after_cursor: (
-        Annotated[
-            Cursor,
-            Field(
-                description="The agent's cursor. It filters nothing, but an expired one gets 410."
-            ),
-        ]
-        | None
-    ) = None
-    epoch: Epoch | None = None
+    after_cursor: Cursor | None = Field(
+        default=None,
+        description="The agent's saved cursor. It does not filter events. The server returns 410 "
+        "if the cursor has expired.",
+    )
+    epoch: Epoch | None = Field(
+        default=None,
+        description="The epoch that was returned with the cursor. The server returns 410 if it "
+        "has changed.",
+    )
 
 
 class ClaimResponse(ResponseModel):
     """The claimed events, and when to poll again."""
 
     events: list[ClaimedEvent]
-    claim_id: str
+    claim_id: str = Field(description="The idempotency key of this claim.")
     claimable: int = Field(description="The number of events that are still claimable, up to 100.")
-    next_poll_ms: int
-    reason: Literal["paused", "in_flight"] | None = None
-    spent: bool = False
+    next_poll_ms: int = Field(description="How long to wait before the next poll, in milliseconds.")
+    reason: Literal["paused", "in_flight"] | None = Field(
+        default=None,
+        description="Present if the agent is paused (`paused`) or holds its maximum number of "
+        "events (`in_flight`).",
+    )
+    spent: bool = Field(
+        default=False,
+        description="True if this `claim_id` was used before and all of its leases have ended. "
+        "Claim again with a new `claim_id`.",
+    )
 
 
 class ClaimListQuery(QueryModel):
     """The query parameters that select a page of live claims."""
 
-    consumer: Consumer | None = None
+    consumer: Consumer | None = Field(
+        default=None, description="Return only this consumer's claims."
+    )
     limit: QueryLimit = 1000
     page_token: PageToken | None = None
 
 
 class ClaimList(ResponseModel):
-    """A page of the events that are under a live lease, with their payloads."""
+    """A page of the events that the agent currently holds, with their payloads."""
 
     events: list[ClaimedEvent]
-    next_page_token: str | None
+    next_page_token: NextPageToken
 
 
 class ReleaseClaimsRequest(RequestModel):
-    """The consumer whose claims are to be released."""
+    """The consumer whose claims to release."""
 
-    consumer: Consumer
+    consumer: Consumer = Field(description="The `consumer` name that was sent with the claims.")
 
 
 class ReleaseClaimsResponse(ResponseModel):
@@ -130,14 +140,17 @@ def _grouping_key(call: ApiRequest) -> GroupingKey:
     method="POST",
     access=own_agent(ScopeAction.CLAIM),
     tag="Claims",
-    summary="Claim events under a lease",
-    description="Claims the next events in the permitted projects: highest priority first, then lowest "
-    "sequence number, across all of them. Concurrent claims get different events. Repeating a "
-    "`claim_id` returns what that claim still holds and claims nothing.",
+    summary="Claim events",
+    description="Claims the next available events and leases them to the caller. Other consumers "
+    "cannot claim an event until its lease (visibility timeout) expires. Acknowledge, release or "
+    "reject each event before then, or renew the lease.\n\n"
+    "Events are returned by highest priority, then by lowest sequence number. Set `wait_seconds` "
+    "to long-poll. A request that repeats a `claim_id` claims nothing new and returns the events "
+    "that the original claim still holds.",
     body=ClaimRequest,
     examples={
-        "plain": {"limit": 10, "lease_seconds": 60},
-        "repeatable": {
+        "basic": {"limit": 10, "lease_seconds": 60},
+        "with an idempotency key": {
             "limit": 1,
             "consumer": "laptop-a",
             "claim_id": schemas.CLAIM_ID,
@@ -152,7 +165,7 @@ def _grouping_key(call: ApiRequest) -> GroupingKey:
             "claimable": 2,
             "next_poll_ms": 1043,
         },
-        "nothing": {
+        "no events": {
             "events": [],
             "claim_id": schemas.CLAIM_ID,
             "claimable": 0,
@@ -204,12 +217,12 @@ def claim_events(session: Session, call: ApiRequest) -> ApiResponse:
     method="GET",
     access=own_agent(ScopeAction.CLAIM),
     tag="Claims",
-    summary="List live claims",
-    description="The events under a live lease of this agent, or of one of its consumers, with their "
-    "payloads: use this to resume after a restart. A page ends at `limit` events or at 4 MiB.",
+    summary="List active claims",
+    description="Returns the events that the agent currently holds, with their payloads. Use it "
+    "to resume work after a restart.",
     query=ClaimListQuery,
     response=ClaimList,
-    response_examples={"one": {"events": [schemas.CLAIMED_EVENT], "next_page_token": None}},
+    response_examples={"basic": {"events": [schemas.CLAIMED_EVENT], "next_page_token": None}},
     problems=(PageTokenInvalid,),
     cloud_events=True,
 ).route(agents, "/inbox/claims")
@@ -229,11 +242,12 @@ def list_claims(session: Session, call: ApiRequest) -> ApiResponse:
     access=own_agent(ScopeAction.CLAIM),
     tag="Claims",
     summary="Release all claims of a consumer",
-    description="Releases every live claim of one consumer immediately, without counting an attempt.",
+    description="Immediately returns all of a consumer's claimed events to the inbox, without "
+    "counting a failed attempt. Use it when a process shuts down.",
     body=ReleaseClaimsRequest,
     examples={"consumer": {"consumer": "laptop-a"}},
     response=ReleaseClaimsResponse,
-    response_examples={"three": {"released": 3}},
+    response_examples={"basic": {"released": 3}},
 ).route(agents, "/inbox/release", changes=Affects.QUARANTINE)
 def release_claims(session: Session, call: ApiRequest) -> ApiResponse:
     """Release every live claim of one consumer, for example when it shuts down."""

@@ -76,7 +76,8 @@ Value = Annotated[
     RawValue,
     WithJsonSchema(
         {
-            "description": f"Any JSON, null too; kept byte for byte, at most {MAX_VALUE_BYTES} bytes.",
+            "description": f"Any JSON value, including null, of up to {MAX_VALUE_BYTES // 1024} "
+            "KiB. It is stored byte for byte.",
         }
     ),
 ]
@@ -100,7 +101,8 @@ class MergeMemoryRequest(RequestModel):
         WithJsonSchema(
             {
                 "type": "object",
-                "description": "A JSON Merge Patch (RFC 7396): members set, null takes one away.",
+                "description": "A JSON Merge Patch (RFC 7396). Each field replaces the stored "
+                "field, and null removes it.",
             }
         ),
     ]
@@ -109,23 +111,24 @@ class MergeMemoryRequest(RequestModel):
 class NotifyQuery(QueryModel):
     """Whether the agent gets an event for its own write. Writes by other callers always send one."""
 
-    notify: Literal["true", "false"] = "false"
+    notify: Literal["true", "false"] = Field(
+        default="false",
+        description="Set to `true` to get a `memory_update` event for the agent's own write. "
+        "Writes by other callers always send one.",
+    )
 
 
 class ChangesQuery(QueryModel):
     """The query parameters that select a page of memory changes."""
 
     after_revision: Annotated[
-        int | None,
-        Field(
-            ge=0,
-            le=MAX_INT64,
-            description="The memory_revision of the page before, or of the state; left out: from the "
-            "oldest kept.",
-        ),
-        BeforeValidator(parse_query_int),
-    ] = None
-    limit: QueryLimit = 10
+        int | None, Field(ge=0, le=MAX_INT64), BeforeValidator(parse_query_int)
+    ] = Field(
+        default=None,
+        description="The `memory_revision` of the previous page or of the agent's state. Omit it "
+        "to start at the oldest retained change.",
+    )
+    limit: QueryLimit = Field(default=10, description="The maximum number of keys to return.")
     projects: QueryProjects = None
 
 
@@ -136,20 +139,21 @@ class MemoryEntry(ResponseModel):
     key: str
     value: Any
     version: int = Field(
-        description="The memory revision of its last write: no version of an agent's memory comes twice."
+        description="The memory revision of the key's last write. Versions are never reused "
+        "within an agent's memory."
     )
-    memory_revision: int
+    memory_revision: int = Field(description="The same number as `version`.")
     updated_at: TimestampText
     deleted: bool
 
 
 class MemoryWriteResponse(MemoryEntry):
-    """The entry after a write."""
+    """The memory entry after the write."""
 
     value: Any = Field(
         default=None,
-        description="Present only if the caller may read the entry: the agent itself, with `read` "
-        "for the project.",
+        description="The stored value. Included only if the caller is the agent itself and has "
+        "the `read` scope for the project.",
     )
 
 
@@ -158,7 +162,8 @@ class MemoryChangeList(ResponseModel):
 
     entries: list[MemoryEntry]
     memory_revision: int = Field(
-        description="How far this looked, even where it found nothing: the next after_revision."
+        description="The `after_revision` for the next request. It can advance even if the page "
+        "is empty."
     )
     has_more: bool
 
@@ -181,9 +186,8 @@ TOMBSTONE_EXAMPLE: dict[str, Any] = {
     "deleted": True,
 }
 _WRITE_DESCRIPTION = (
-    "An agent needs `memory` to write its own memory. Any other caller needs `peer_memory` for the project "
-    "or `tenant:memory:write`, and the agent then gets a `memory_update` event in the same transaction. "
-    "The response has no `value` unless the caller may read the entry."
+    "An agent needs the `memory` scope to write its own memory. Other callers need `peer_memory` "
+    "or `tenant:memory:write`, and their writes send the agent a `memory_update` event."
 )
 _WRITE_PROBLEMS = (VersionConflict, RecipientRefused, PayloadTooLarge, TooManyKeys, InboxFull)
 
@@ -224,8 +228,10 @@ def _entry_response(
     method="PUT",
     access=WRITE_ACCESS,
     tag="Memory",
-    summary="Write a key of memory",
-    description=f"Memory belongs to an agent and a project; at most 10,000 keys each. {_WRITE_DESCRIPTION}",
+    summary="Set a memory key",
+    description="Creates a key or replaces its value. An agent can store up to 10,000 keys per "
+    "project.\n\n"
+    f"{_WRITE_DESCRIPTION}",
     query=NotifyQuery,
     body=SetMemoryRequest,
     examples={"object": {"value": ENTRY_EXAMPLE["value"]}, "null": {"value": None}},
@@ -245,12 +251,14 @@ def set_memory_key(session: Session, call: ApiRequest) -> ApiResponse:
     method="PATCH",
     access=WRITE_ACCESS,
     tag="Memory",
-    summary="Merge into a key of memory",
-    description="Where there is no object under the key, the patch is merged into an empty one. Numbers "
-    f"that the patch does not name keep their digits. {_WRITE_DESCRIPTION}",
+    summary="Merge into a memory key",
+    description="Applies a JSON Merge Patch to a key's value. If the key is missing or its value "
+    "is not an object, the patch is applied to an empty object. Numbers that the patch does not "
+    "change keep their exact digits.\n\n"
+    f"{_WRITE_DESCRIPTION}",
     query=NotifyQuery,
     body=MergeMemoryRequest,
-    examples={"one member": {"merge": {"builds": 12, "failing": None}}},
+    examples={"set and remove fields": {"merge": {"builds": 12, "failing": None}}},
     response=MemoryWriteResponse,
     response_examples={"written": ENTRY_EXAMPLE},
     problems=_WRITE_PROBLEMS,
@@ -267,8 +275,10 @@ def merge_memory_key(session: Session, call: ApiRequest) -> ApiResponse:
     method="DELETE",
     access=WRITE_ACCESS,
     tag="Memory",
-    summary="Delete a key of memory",
-    description=f"A tombstone is kept for as long as events are. {_WRITE_DESCRIPTION}",
+    summary="Delete a memory key",
+    description="Deletes a key. The deletion appears in the list of memory changes for the event "
+    "retention period.\n\n"
+    f"{_WRITE_DESCRIPTION}",
     query=NotifyQuery,
     response=MemoryWriteResponse,
     response_examples={"deleted": TOMBSTONE_EXAMPLE},
@@ -285,10 +295,11 @@ def delete_memory_key(session: Session, call: ApiRequest) -> ApiResponse:
     method="GET",
     access=own_agent(ScopeAction.READ),
     tag="Memory",
-    summary="Read a key of memory",
-    description="Its value, byte for byte, and its version, which is its ETag.",
+    summary="Get a memory key",
+    description="Returns a key's value exactly as it was stored. The `ETag` header contains the "
+    "key's version.",
     response=MemoryEntry,
-    response_examples={"one": ENTRY_EXAMPLE},
+    response_examples={"basic": ENTRY_EXAMPLE},
     supports_etag=True,
 ).route(agents, _KEY_RULE)
 def get_memory_key(session: Session, call: ApiRequest) -> ApiResponse:
@@ -305,13 +316,13 @@ def get_memory_key(session: Session, call: ApiRequest) -> ApiResponse:
     method="GET",
     access=own_agent(ScopeAction.READ),
     tag="Memory",
-    summary="What has changed in memory",
-    description="The keys changed since a revision, deletions as tombstones with `value: null`. Where "
-    "tombstones after the revision are no longer kept the answer is 410, as for a cursor: fetch the state.",
+    summary="List memory changes",
+    description="Returns the keys that changed after a revision, including deleted keys. If the "
+    "revision is too old, the server returns 410. In that case, reload the agent's state.",
     query=ChangesQuery,
     response=MemoryChangeList,
     response_examples={
-        "two": {
+        "basic": {
             "entries": [ENTRY_EXAMPLE, TOMBSTONE_EXAMPLE],
             "memory_revision": 18,
             "has_more": False,

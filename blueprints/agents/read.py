@@ -55,7 +55,8 @@ QueryProjects = Annotated[
         {
             "type": "string",
             "pattern": "^[A-Za-z0-9_-]{1,64}(,[A-Za-z0-9_-]{1,64}){0,49}$",
-            "description": "Slugs with commas between; left out: all that are covered.",
+            "description": "A comma-separated list of project slugs. Defaults to all projects "
+            "that the token covers.",
         }
     ),
 ]
@@ -64,17 +65,22 @@ QueryProjects = Annotated[
 class InboxQuery(QueryModel):
     """The query parameters that select a page of events."""
 
-    after_cursor: Annotated[
-        QueryCursor | None,
-        Field(description="The next_cursor of the page before; left out: the oldest kept."),
-    ] = None
+    after_cursor: QueryCursor | None = Field(
+        default=None,
+        description="The `next_cursor` of the previous page. Omit it to start at the oldest "
+        "retained event.",
+    )
     limit: QueryLimit = 10
     projects: QueryProjects = None
-    status: Annotated[
-        Literal["open"] | None, Field(description="`open` leaves final events out.")
-    ] = None
+    status: Literal["open"] | None = Field(
+        default=None, description="Set to `open` to omit events that have reached a final status."
+    )
     wait_seconds: QueryWait = 0
-    epoch: Epoch | None = None
+    epoch: Epoch | None = Field(
+        default=None,
+        description="The epoch that was returned with the cursor. The server returns 410 if it "
+        "has changed.",
+    )
 
 
 class StatsQuery(QueryModel):
@@ -87,36 +93,54 @@ class InboxPage(ResponseModel):
     """A page of events after the cursor, in commit order."""
 
     events: list[Event]
-    next_cursor: int = Field(description="How far this looked, even where it found nothing.")
-    has_more: bool
-    claimable: int
-    epoch: str
-    next_poll_ms: int
+    next_cursor: int = Field(
+        description="The `after_cursor` for the next request. It can advance even if the page is "
+        "empty."
+    )
+    has_more: bool = Field(description="Whether to request the next page immediately.")
+    claimable: int = Field(description="The number of events that can be claimed now, up to 100.")
+    epoch: str = Field(
+        description="Identifies the inbox's history, and changes when the database is restored. "
+        "Save it with the cursor."
+    )
+    next_poll_ms: int = Field(description="How long to wait before the next poll, in milliseconds.")
 
 
 class CommitRequest(RequestModel):
     """The cursor up to which the reader has processed all events."""
 
-    through_cursor: Cursor
-    epoch: Epoch | None = None
+    through_cursor: Cursor = Field(
+        description="The sequence number of the last event that you processed."
+    )
+    epoch: Epoch | None = Field(
+        default=None,
+        description="The epoch that was returned with the cursor. The server returns 410 if it "
+        "has changed.",
+    )
 
 
 class CommitResponse(ResponseModel):
-    """The number of events that were completed. If `has_more` is true, commit again."""
+    """The number of events that were completed."""
 
     completed: int
-    has_more: bool
+    has_more: bool = Field(description="Whether more events remain. If true, repeat the request.")
 
 
 class TimelineEntry(ResponseModel):
     """An entry in an event's timeline, such as a release."""
 
     at: TimestampText
-    kind: str
-    generation: int
+    kind: str = Field(
+        description="The kind of entry, such as `lease_expired`, `released`, `quarantined` or "
+        "`redriven`."
+    )
+    generation: int = Field(description="The event's claim generation at the time.")
     consumer: str | None
     reason: str | None
-    actor: str | None = None
+    actor: str | None = Field(
+        default=None,
+        description="The ID of the caller that performed the action, if it was recorded.",
+    )
 
 
 class EventDetail(Event):
@@ -125,42 +149,53 @@ class EventDetail(Event):
     result: StoredResult
     progress: LastProgress
     last_error: LastError | None
-    failure_signature: str | None = Field(description="The same for failures of one kind.")
-    superseded_by: str | None = Field(
-        description="The event in which the work of this quarantined one went on."
+    failure_signature: str | None = Field(
+        description="A hash that is the same for events that failed with similar errors."
     )
-    timeline: list[TimelineEntry]
+    superseded_by: str | None = Field(
+        description="The ID of the event that replaced this quarantined event."
+    )
+    timeline: list[TimelineEntry] = Field(
+        description="The last 50 notable changes, such as releases, expired leases and redrives."
+    )
 
 
 class InboxStats(ResponseModel):
-    """Event counts for the selected projects. `head`, `oldest_cursor` and `epoch` cover the whole inbox."""
+    """Event counts for the selected projects, and the state of the whole inbox."""
 
-    pending: int
-    claimable: int
+    pending: int = Field(
+        description="The number of waiting events, including those that cannot be claimed yet."
+    )
+    claimable: int = Field(description="The number of events that can be claimed now.")
     scheduled: int
     claimed: int
     quarantined: int
-    oldest_pending_age_seconds: float | None
-    head: int
-    oldest_cursor: int
-    epoch: str
-    streams: int
+    oldest_pending_age_seconds: float | None = Field(
+        description="The age of the oldest pending event, in seconds. Null if no event is pending."
+    )
+    head: int = Field(description="The latest sequence number in the inbox, or 0.")
+    oldest_cursor: int = Field(description="The smallest valid cursor. An older cursor gets 410.")
+    epoch: str = Field(
+        description="Identifies the inbox's history, and changes when the database is restored."
+    )
+    streams: int = Field(description="The number of notification streams that the agent has open.")
     last_seen_at: TimestampText | None
-    capped: bool | None = None
+    capped: bool | None = Field(default=None, description="Present if a count stopped at 10,000.")
 
 
 @Endpoint(
     method="GET",
     access=own_agent(ScopeAction.READ),
     tag="Inbox",
-    summary="Read the inbox after a cursor",
-    description="Every event of the covered projects after the cursor, in any state. Reading changes no "
-    "event. In the projects that are read, the returned events and those at or below `after_cursor` "
-    "count as read in their receipts.",
+    summary="List inbox events",
+    description="Returns the events after a cursor, in any status, without claiming them. Set "
+    "`wait_seconds` to long-poll.\n\n"
+    "The server sets `read_at` in the receipts of the returned events and of the events up to "
+    "`after_cursor`. This applies only to the selected projects.",
     query=InboxQuery,
     response=InboxPage,
     response_examples={
-        "one": {
+        "basic": {
             "events": [schemas.EVENT],
             "next_cursor": 1045,
             "has_more": False,
@@ -219,13 +254,14 @@ def _compute_etag(events: list[bytes], *, has_more: bool, claimable: int) -> str
     method="POST",
     access=own_agent(ScopeAction.CLAIM),
     tag="Inbox",
-    summary="Commit through a cursor",
-    description="Completes, in order, at most 1,000 pending events at or below the cursor that were never "
-    "claimed: how a reader that only follows the log acknowledges.",
+    summary="Commit a cursor",
+    description="Completes the pending events up to and including a cursor, at most 1,000 per "
+    "request. Use it instead of acks if your agent reads the inbox without claiming. Events that "
+    "have ever been claimed are not affected.",
     body=CommitRequest,
-    examples={"plain": {"through_cursor": 1045, "epoch": schemas.EPOCH}},
+    examples={"basic": {"through_cursor": 1045, "epoch": schemas.EPOCH}},
     response=CommitResponse,
-    response_examples={"all": {"completed": 12, "has_more": False}},
+    response_examples={"all fields": {"completed": 12, "has_more": False}},
     problems=(CursorGone,),
 ).route(agents, "/inbox/commit", changes=Affects.EVENTS)
 def commit_cursor(session: Session, call: ApiRequest) -> ApiResponse:
@@ -240,12 +276,13 @@ def commit_cursor(session: Session, call: ApiRequest) -> ApiResponse:
     method="GET",
     access=own_agent(ScopeAction.READ),
     tag="Inbox",
-    summary="Read the statistics of the inbox",
-    description="Counts are exact up to 10,000; beyond it 10,000 with `capped`.",
+    summary="Get inbox statistics",
+    description="Returns the numbers of pending, scheduled, claimed and quarantined events. "
+    "Counts stop at 10,000.",
     query=StatsQuery,
     response=InboxStats,
     response_examples={
-        "busy": {
+        "basic": {
             "pending": 12,
             "claimable": 9,
             "scheduled": 1,
@@ -270,8 +307,8 @@ def get_inbox_stats(session: Session, call: ApiRequest) -> ApiResponse:
     method="GET",
     access=own_agent(ScopeAction.READ),
     tag="Inbox",
-    summary="Read one event",
-    description="The event with its result, its last failure and what departed from the plain path.",
+    summary="Get an event",
+    description="Returns an event with its result, progress, last error and timeline.",
     response=EventDetail,
     response_examples={
         "released once": {

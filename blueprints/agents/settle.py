@@ -76,37 +76,42 @@ def _max_bytes(limit: int) -> AfterValidator:
 
 Result = Annotated[
     RawValue,
-    WithJsonSchema(
-        {
-            "description": "Any JSON value, up to the payload limit; it is returned byte for byte. "
-            "null means no result."
-        }
-    ),
+    WithJsonSchema({"description": "Any JSON value, which is stored byte for byte."}),
 ]
 Progress = Annotated[
     RawObject,
     _max_bytes(PROGRESS_BYTES),
     WithJsonSchema(
-        {"type": "object", "description": f"How far it is; at most {PROGRESS_BYTES} bytes."}
+        {"type": "object", "description": f"A JSON object of up to {PROGRESS_BYTES} bytes."}
     ),
 ]
 
 
 class AttemptError(RequestModel):
-    """The reason that an attempt failed. `outcome` says whether the attempt had any effect."""
+    """The error that caused an attempt to fail."""
 
-    code: Annotated[str, Field(min_length=1, max_length=128)]
-    message: Annotated[
-        str, Field(max_length=8000, description="The first 2,000 characters are kept.")
-    ]
-    outcome: Literal["none", "unknown", "failed"] = "unknown"
+    code: Annotated[str, Field(min_length=1, max_length=128)] = Field(
+        description="Your code for this kind of error, such as `upstream_down`."
+    )
+    message: Annotated[str, Field(max_length=8000)] = Field(
+        description="A description of the error. The server stores the first 2,000 characters."
+    )
+    outcome: Literal["none", "unknown", "failed"] = Field(
+        default="unknown",
+        description="Whether the attempt had side effects: `none` if it had no effect, `failed` "
+        "if the work ran and failed, or `unknown`.",
+    )
 
 
 class AckRequest(RequestModel):
     """A request to complete a claimed event, with an optional result."""
 
     claim_generation: Generation
-    result: Result | None = None
+    result: Result | None = Field(
+        default=None,
+        description="A JSON value that the producer can read in the receipt. The payload size "
+        "limit applies (256 KiB by default).",
+    )
 
     def to_settlement(self, event_id: bytes) -> Ack:
         """Convert the body to an ack of the given event."""
@@ -119,8 +124,14 @@ class ReleaseRequest(RequestModel):
     """A request to return a claimed event to the inbox. With `error`, the attempt counts as failed."""
 
     claim_generation: Generation
-    delay_seconds: Seconds | None = None
-    error: AttemptError | None = None
+    delay_seconds: Seconds | None = Field(
+        default=None,
+        description="How long to wait before the event can be claimed again, in seconds. "
+        "Defaults to the retry backoff if you send `error`, and to 0 otherwise.",
+    )
+    error: AttemptError | None = Field(
+        default=None, description="The error. Send it to count this attempt as failed."
+    )
 
     def to_settlement(self, event_id: bytes) -> Release:
         """Convert the body to a release of the given event."""
@@ -137,7 +148,9 @@ class RejectRequest(RequestModel):
     """A request to quarantine a claimed event that can never be processed."""
 
     claim_generation: Generation
-    reason: Annotated[str, Field(min_length=1, max_length=2000)]
+    reason: Annotated[str, Field(min_length=1, max_length=2000)] = Field(
+        description="Why the event cannot be processed."
+    )
 
     def to_settlement(self, event_id: bytes) -> Reject:
         """Convert the body to a rejection of the given event."""
@@ -148,8 +161,16 @@ class RenewRequest(RequestModel):
     """A request to extend a lease, with optional progress."""
 
     claim_generation: Generation
-    lease_seconds: LeaseSeconds | None = None
-    progress: Progress | None = None
+    lease_seconds: LeaseSeconds | None = Field(
+        default=None,
+        description="The new length of the lease, in seconds from now. The default is 60, unless "
+        "the server is configured otherwise.",
+    )
+    progress: Progress | None = Field(
+        default=None,
+        description=f"A JSON object of up to {PROGRESS_BYTES} bytes that replaces the previous "
+        "progress.",
+    )
 
     def to_settlement(self, event_id: bytes) -> Renew:
         """Convert the body to a renewal of the given event's lease."""
@@ -160,25 +181,25 @@ class RenewRequest(RequestModel):
 class AckItem(AckRequest):
     """An ack in a batch, with the ID of its event."""
 
-    event_id: IdText
+    event_id: IdText = Field(description="The ID of the event to acknowledge.")
 
 
 class ReleaseItem(ReleaseRequest):
     """A release in a batch, with the ID of its event."""
 
-    event_id: IdText
+    event_id: IdText = Field(description="The ID of the event to release.")
 
 
 class RejectItem(RejectRequest):
     """A rejection in a batch, with the ID of its event."""
 
-    event_id: IdText
+    event_id: IdText = Field(description="The ID of the event to reject.")
 
 
 class RenewItem(RenewRequest):
     """A renewal in a batch, with the ID of its event."""
 
-    event_id: IdText
+    event_id: IdText = Field(description="The ID of the event whose lease to renew.")
 
 
 def validate_settlements(body: RequestModel, *fields: str) -> None:
@@ -207,12 +228,15 @@ def validate_settlements(body: RequestModel, *fields: str) -> None:
 
 
 class AckResponse(ResponseModel):
-    """The completed event. Repeating the ack returns the same response."""
+    """The completed event."""
 
     event_id: str
     status: Literal["completed"]
     completed_at: TimestampText
-    cancel_requested: Literal[True] | None = None
+    cancel_requested: Literal[True] | None = Field(
+        default=None,
+        description="Present if cancellation was requested. The event is completed anyway.",
+    )
 
 
 class ReleaseResponse(ResponseModel):
@@ -220,27 +244,34 @@ class ReleaseResponse(ResponseModel):
 
     event_id: str
     status: Status
-    not_before: TimestampText | None
+    not_before: TimestampText | None = Field(
+        description="When the event can be claimed again. Null if there is no delay."
+    )
 
 
 class RenewResponse(ResponseModel):
-    """The renewed lease, and whether its holder should stop working on the event."""
+    """The renewed lease, and whether the consumer should stop working on the event."""
 
     event_id: str
     status: Literal["claimed"]
-    claim_expires_at: TimestampText
-    lease_remaining_ms: int
-    cancel_requested: bool
-    deadline_passed: bool
+    claim_expires_at: TimestampText = Field(description="When the lease expires.")
+    lease_remaining_ms: int = Field(description="The time left on the lease, in milliseconds.")
+    cancel_requested: bool = Field(
+        description="Whether cancellation was requested. If true, stop working and release the "
+        "event."
+    )
+    deadline_passed: bool = Field(description="Whether the event's `expires_at` has passed.")
 
 
 class SettleRequest(RequestModel):
-    """A batch of settlements. Each event may appear only once."""
+    """A batch of acks, releases, rejections and renewals. Each event may appear only once."""
 
-    ack: list[AckItem] | None = None
-    release: list[ReleaseItem] | None = None
-    reject: list[RejectItem] | None = None
-    renew: list[RenewItem] | None = None
+    ack: list[AckItem] | None = Field(default=None, description="The events to acknowledge.")
+    release: list[ReleaseItem] | None = Field(default=None, description="The events to release.")
+    reject: list[RejectItem] | None = Field(
+        default=None, description="The events to move to quarantine."
+    )
+    renew: list[RenewItem] | None = Field(default=None, description="The leases to renew.")
 
     @model_validator(mode="after")
     def _validate_batch(self) -> SettleRequest:
@@ -253,11 +284,11 @@ class SettleRequest(RequestModel):
 
 
 class SettleResult(ResponseModel):
-    """The result of one settlement: the fields of its usual response, or a `problem`."""
+    """The result for one event. It has the fields of the single-event response, or a `problem`."""
 
     event_id: str
     status: Status | None = None
-    problem: Problem | None = None
+    problem: Problem | None = Field(default=None, description="The error, if this item failed.")
     completed_at: TimestampText | None = None
     not_before: TimestampText | None = None
     claim_expires_at: TimestampText | None = None
@@ -267,7 +298,7 @@ class SettleResult(ResponseModel):
 
 
 class SettleResponse(ResponseModel):
-    """One result per settlement: acks, then releases, rejections and renewals, each in request order."""
+    """One result per event. Acks come first, then releases, rejections and renewals."""
 
     results: list[SettleResult]
 
@@ -300,12 +331,12 @@ def _settle_event(session: Session, call: ApiRequest) -> ApiResponse:
     method="POST",
     access=own_agent(ScopeAction.CLAIM),
     tag="Claims",
-    summary="Complete a claimed event",
-    description="Completes the event, deletes its payload and stores the result. Repeating "
-    "the ack returns the same response.",
+    summary="Acknowledge an event",
+    description="Marks a claimed event as completed, stores the optional result and deletes the "
+    "payload. You can safely retry this request.",
     body=AckRequest,
     examples={
-        "plain": _MINIMAL_EXAMPLE,
+        "basic": _MINIMAL_EXAMPLE,
         "with a result": {**_MINIMAL_EXAMPLE, "result": {"pull_request": 17}},
     },
     response=AckResponse,
@@ -329,17 +360,19 @@ def ack_event(session: Session, call: ApiRequest) -> ApiResponse:
     method="POST",
     access=own_agent(ScopeAction.CLAIM),
     tag="Claims",
-    summary="Release a claimed event",
-    description="Returns the event to the queue (nack). With an `error`, this counts as a failed attempt.",
+    summary="Release an event",
+    description="Returns a claimed event to the inbox (nack). If you send an `error`, the "
+    "attempt counts as failed and the event is retried after a delay. After `max_attempts` "
+    "failures, the event moves to quarantine.",
     body=ReleaseRequest,
     examples={
-        "plain": _MINIMAL_EXAMPLE,
+        "basic": _MINIMAL_EXAMPLE,
         "failed": {
             **_MINIMAL_EXAMPLE,
             "delay_seconds": 30,
             "error": {
                 "code": "upstream_down",
-                "message": "The registry answered 502.",
+                "message": "The registry returned 502.",
                 "outcome": "none",
             },
         },
@@ -363,10 +396,11 @@ def release_event(session: Session, call: ApiRequest) -> ApiResponse:
     method="POST",
     access=own_agent(ScopeAction.CLAIM),
     tag="Claims",
-    summary="Reject a claimed event",
-    description="Moves an event that cannot be processed to quarantine, without further attempts.",
+    summary="Reject an event",
+    description="Moves a claimed event to quarantine (dead-letter queue) without further "
+    "attempts. Use it when a retry cannot succeed.",
     body=RejectRequest,
-    examples={"plain": {**_MINIMAL_EXAMPLE, "reason": "The repository it names is gone."}},
+    examples={"basic": {**_MINIMAL_EXAMPLE, "reason": "The repository no longer exists."}},
     response=ReleaseResponse,
     response_examples={
         "quarantined": {"event_id": schemas.EVENT_ID, "status": "quarantined", "not_before": None}
@@ -383,12 +417,12 @@ def reject_event(session: Session, call: ApiRequest) -> ApiResponse:
     access=own_agent(ScopeAction.CLAIM),
     tag="Claims",
     summary="Renew a lease",
-    description="A claim can last up to 24 hours. The response says whether a request was made to cancel "
-    "the event. `progress` replaces the event's last progress, which appears in the receipt, in the "
-    "event and in its next claim.",
+    description="Extends the lease on a claimed event, up to 24 hours in total. The response "
+    "tells you whether cancellation was requested. You can also report `progress`, which appears "
+    "in the receipt and in the event's next claim.",
     body=RenewRequest,
     examples={
-        "plain": _MINIMAL_EXAMPLE,
+        "basic": _MINIMAL_EXAMPLE,
         "with progress": {**_MINIMAL_EXAMPLE, "lease_seconds": 120, "progress": {"step": 3}},
     },
     response=RenewResponse,
@@ -413,9 +447,10 @@ def renew_event(session: Session, call: ApiRequest) -> ApiResponse:
     method="POST",
     access=own_agent(ScopeAction.CLAIM),
     tag="Claims",
-    summary="Settle several events",
-    description=f"Settles up to {MAX_SETTLEMENTS} events. Each settlement succeeds or fails "
-    "independently. A duplicate event id fails the whole request.",
+    summary="Settle events in a batch",
+    description=f"Acknowledges, releases, rejects or renews up to {MAX_SETTLEMENTS:,} events in "
+    "one request. Each item succeeds or fails independently. A duplicate event ID fails the "
+    "whole request.",
     body=SettleRequest,
     examples={
         "mixed": {

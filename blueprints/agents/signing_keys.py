@@ -5,6 +5,8 @@ from __future__ import annotations
 from functools import partial
 from typing import Any, Literal
 
+from pydantic import Field
+
 from blueprints.agents.blueprint import agents
 from blueprints.api import schemas
 from blueprints.api.auth import Access
@@ -26,18 +28,28 @@ _Algorithm = Literal["hmac-sha256", "ed25519", "ecdsa-p256-sha256", "rsa-pss-sha
 
 
 class CreateSigningKeyRequest(RequestModel):
-    """A public key to register. Without `public_jwk`, the server generates a shared secret."""
+    """A request to register a public key or to generate a shared secret."""
 
-    public_jwk: dict[str, Any] | None = None
+    public_jwk: dict[str, Any] | None = Field(
+        default=None,
+        description="The public key as a JWK: Ed25519, P-256, or RSA with at least 2048 bits. "
+        "Omit it to generate a shared secret.",
+    )
 
 
 class CreateSigningKeyResponse(ResponseModel):
-    """The new key. A generated `secret` is returned only once, and its UTF-8 bytes are the HMAC key."""
+    """The new signing key."""
 
-    key_id: str
+    key_id: str = Field(description="The value for the signature's `keyid` parameter.")
     algorithm: _Algorithm
-    expires_at: TimestampText | None
-    secret: str | None = None
+    expires_at: TimestampText | None = Field(
+        description="When a shared secret expires. Null for a public key."
+    )
+    secret: str | None = Field(
+        default=None,
+        description="The shared secret, which is returned only once. Use its UTF-8 bytes as the "
+        "HMAC key.",
+    )
 
 
 class SigningKey(ResponseModel):
@@ -46,8 +58,12 @@ class SigningKey(ResponseModel):
     key_id: str
     algorithm: _Algorithm
     created_at: TimestampText
-    expires_at: TimestampText | None
-    public_jwk: dict[str, str] | None
+    expires_at: TimestampText | None = Field(
+        description="When a shared secret expires. Null for a public key."
+    )
+    public_jwk: dict[str, str] | None = Field(
+        description="The public key. Null for a shared secret."
+    )
 
 
 class SigningKeyList(ResponseModel):
@@ -57,7 +73,7 @@ class SigningKeyList(ResponseModel):
 
 
 class RevokeSigningKeyResponse(ResponseModel):
-    """The revoked key. Signatures made with it are no longer accepted."""
+    """The revoked signing key."""
 
     key_id: str
     revoked_at: TimestampText
@@ -77,17 +93,18 @@ _REGISTERED_EXAMPLE = {"key_id": schemas.KEY_ID, "algorithm": "ed25519", "expire
     method="POST",
     access=ANY_SCOPE,
     tag="Signing keys",
-    summary="Make or register a signing key",
-    description="Without `public_jwk` a shared secret is made that signs with hmac-sha256 and lives a day: "
-    "make its successor before that, both are good meanwhile. With `public_jwk` (Ed25519, P-256, or RSA of "
-    "at least 2048 bits) that key is registered until it is deleted. Either ends with the credential whose "
-    "token made it. The token must not be older than 60 s. This call need not be signed. No "
-    "Idempotency-Key: the answer is a secret that is not kept.",
+    summary="Create a signing key",
+    description="Registers a public key, or generates a shared secret for `hmac-sha256`. A "
+    "public key is valid until you revoke it. A shared secret expires after 24 hours, so create "
+    "the next one before then. Revoking a credential also revokes the keys that were created "
+    "with its tokens.\n\n"
+    "The access token must be at most 60 seconds old. This request does not need a signature. It "
+    "does not accept an `Idempotency-Key`, because the response can contain a secret.",
     body=CreateSigningKeyRequest,
     body_optional=True,
-    examples={"a shared secret": {}, "a key of one's own": {"public_jwk": _JWK_EXAMPLE}},
+    examples={"shared secret": {}, "public key": {"public_jwk": _JWK_EXAMPLE}},
     response=CreateSigningKeyResponse,
-    response_examples={"minted": _GENERATED_EXAMPLE, "registered": _REGISTERED_EXAMPLE},
+    response_examples={"shared secret": _GENERATED_EXAMPLE, "registered": _REGISTERED_EXAMPLE},
     status=201,
     problems=(TokenTooOld, TooManyKeys),
     signature_optional=True,
@@ -120,11 +137,11 @@ def create_signing_key(session: Session, call: ApiRequest) -> ApiResponse:
     method="GET",
     access=ANY_SCOPE,
     tag="Signing keys",
-    summary="The live signing keys",
-    description="Those that verify now, without their secrets.",
+    summary="List signing keys",
+    description="Returns the agent's active signing keys, without their secrets.",
     response=SigningKeyList,
     response_examples={
-        "one of each": {
+        "basic": {
             "keys": [
                 {
                     "key_id": schemas.KEY_ID,
@@ -156,11 +173,11 @@ def list_signing_keys(session: Session, call: ApiRequest) -> ApiResponse:
     method="DELETE",
     access=ANY_SCOPE,
     tag="Signing keys",
-    summary="End a signing key",
-    description="From then on, within a second on every node, it verifies nothing. Ending it again answers "
-    "the same.",
+    summary="Revoke a signing key",
+    description="Revokes a signing key. All servers reject its signatures within one second. You "
+    "can safely retry this request.",
     response=RevokeSigningKeyResponse,
-    response_examples={"ended": {"key_id": schemas.KEY_ID, "revoked_at": schemas.LATER}},
+    response_examples={"revoked": {"key_id": schemas.KEY_ID, "revoked_at": schemas.LATER}},
 ).route(agents, "/signing-keys/<key_id>", changes=Affects.AGENTS)
 def revoke_signing_key(session: Session, call: ApiRequest) -> ApiResponse:
     """Revoke a signing key."""

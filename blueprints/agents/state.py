@@ -12,7 +12,13 @@ from blueprints.api import schemas
 from blueprints.api.auth import own_agent
 from blueprints.api.call import ApiRequest, ApiResponse, GzippedResponse, accepts_gzip
 from blueprints.api.endpoint import Endpoint
-from blueprints.api.fields import PageToken, QueryModel, ResponseModel, parse_query_int
+from blueprints.api.fields import (
+    NextPageToken,
+    PageToken,
+    QueryModel,
+    ResponseModel,
+    parse_query_int,
+)
 from restante.coordination.state import read_state
 from restante.errors import PageTokenInvalid
 from restante.permissions.scopes import ScopeAction
@@ -27,7 +33,8 @@ class StateQuery(QueryModel):
         Field(
             ge=1,
             le=1000,
-            description="The maximum number of keys to return. A page also ends at 4 MiB of values.",
+            description="The maximum number of keys to return. The server returns fewer if their "
+            "values exceed 4 MiB.",
         ),
         BeforeValidator(parse_query_int),
     ] = 1000
@@ -37,20 +44,25 @@ class StateQuery(QueryModel):
 class AgentState(ResponseModel):
     """The agent's position in its inbox, as of the first page, and one page of its memory."""
 
-    cursor: int = Field(description="Read on after it; what is unsettled up to it is got by claim.")
-    epoch: str
-    memory_revision: int = Field(
-        description="After the last page read the memory's changes after this revision."
+    cursor: int = Field(
+        description="The cursor to continue reading from. Claim events to get unfinished work "
+        "from before the cursor."
     )
-    claimable: int
+    epoch: str = Field(description="Identifies the inbox's history. Save it with the cursor.")
+    memory_revision: int = Field(
+        description="The memory revision when the first page was read. After the last page, list "
+        "the memory changes since this revision."
+    )
+    claimable: int = Field(description="The number of events that can be claimed now.")
     assignments: list[dict[str, Any]] | None = Field(
-        default=None, description="The open ones; on page 1 alone."
+        default=None, description="The agent's open assignments. Only the first page includes them."
     )
     memory: list[MemoryEntry] = Field(
-        description="Keep, per key, the higher version; a key that no page has and that changed at or "
-        "below memory_revision is gone."
+        description="A page of memory entries. If you have a local copy, keep the higher version "
+        "of each key. Delete a local key if no page contains it and its version is at most "
+        "`memory_revision`."
     )
-    next_page_token: str | None
+    next_page_token: NextPageToken
 
 
 _POSITION_EXAMPLE = {"cursor": 1045, "epoch": schemas.EPOCH, "memory_revision": 18, "claimable": 3}
@@ -60,20 +72,25 @@ _POSITION_EXAMPLE = {"cursor": 1045, "epoch": schemas.EPOCH, "memory_revision": 
     method="GET",
     access=own_agent(ScopeAction.READ),
     tag="Inbox",
-    summary="Read the agent's state",
-    description="Where to begin at first start, and to go on from after a 410: keep the cursor and the "
-    "epoch, take the memory of all pages, read its changes after `memory_revision`, then claim. Nothing is "
-    "held for it between pages. Compressed for those who take gzip.",
+    summary="Get the agent's state",
+    description="Returns the agent's cursor, epoch and memory. Call it when the agent first "
+    "starts, and after a 410 response.\n\n"
+    "1. Save `cursor` and `epoch`.\n"
+    "2. Load `memory` from every page.\n"
+    "3. List the memory changes after `memory_revision`, because memory can change between "
+    "pages.\n"
+    "4. Start claiming events.\n\n"
+    "The response is compressed if the client accepts gzip.",
     query=StateQuery,
     response=AgentState,
     response_examples={
-        "the only page": {
+        "single page": {
             **_POSITION_EXAMPLE,
             "assignments": [],
             "memory": [ENTRY_EXAMPLE],
             "next_page_token": None,
         },
-        "a later page": {
+        "page with more to follow": {
             **_POSITION_EXAMPLE,
             "memory": [ENTRY_EXAMPLE],
             "next_page_token": "q83vEjRWeJCrze8SNFZ4kA",

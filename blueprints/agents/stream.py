@@ -18,6 +18,7 @@ from typing import Any, Generic, Self
 
 from flask import Request, Response, request
 from orjson import dumps
+from pydantic import Field
 
 from blueprints.agents.blueprint import agents
 from blueprints.api.auth import (
@@ -59,28 +60,29 @@ _REVOKED = b"event: revoked\ndata: {}\n\n"
 
 
 class StreamTicket(ResponseModel):
-    """A single-use ticket for `GET …/subscribe?ticket=`."""
+    """A single-use ticket that opens a notification stream."""
 
-    ticket: str
-    expires_in_seconds: int
+    ticket: str = Field(description="The value for the stream's `ticket` query parameter.")
+    expires_in_seconds: int = Field(description="How long the ticket is valid, in seconds.")
 
 
 @Endpoint(
     method="POST",
     access=own_agent(ScopeAction.READ),
-    tag="Inbox",
-    summary="Get a ticket to subscribe with",
-    description="For the EventSource of a browser, which cannot send a token: `GET "
-    "/api/v1/agents/{agent_id}/subscribe?ticket=` opens one stream, once, within 30 s. The stream is that of "
-    "the token this is asked with: it ends when that ends or is revoked, and hears the projects it covers. "
-    "EventSource does not come back by itself with a ticket that is spent: get a new one for each stream. No "
-    "Idempotency-Key: the answer is a secret that is not kept.",
+    tag="Notifications",
+    summary="Create a stream ticket",
+    description="Creates a ticket for a browser's `EventSource`, which cannot send an "
+    "`Authorization` header. Pass it to `GET /api/v1/agents/{agent_id}/subscribe?ticket=` within "
+    "30 seconds. The stream covers the same projects as your access token, and closes when that "
+    "token expires or is revoked.\n\n"
+    "A ticket works only once, so create a new one each time you reconnect. This endpoint does "
+    "not accept an `Idempotency-Key`, because the response contains a secret.",
     body=EmptyRequest,
     body_optional=True,
-    examples={"plain": {}},
+    examples={"basic": {}},
     response=StreamTicket,
     response_examples={
-        "one": {
+        "basic": {
             "ticket": "rstt_4kQyT0cJm1x8VbN2sWfLz7RdPe6HgA9uYoKiXqC3MnE",
             "expires_in_seconds": TICKET_SECONDS,
         }

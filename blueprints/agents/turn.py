@@ -95,20 +95,20 @@ class _OneOrMany:
 
 
 class MemoryWrite(RequestModel):
-    """A write to, or deletion of, one memory key."""
+    """A change that sets or deletes one memory key."""
 
-    project: Slug
-    key: Annotated[str, Field(min_length=1, max_length=MAX_KEY_LENGTH)]
-    value: Annotated[Value, Field(description="null deletes the key, also one that is not there.")]
+    project: Slug = Field(description="The project's slug.")
+    key: Annotated[str, Field(min_length=1, max_length=MAX_KEY_LENGTH)] = Field(
+        description="The memory key."
+    )
+    value: Value = Field(description="The new JSON value. Null deletes the key if it exists.")
     if_version: Annotated[
-        int | None,
-        Field(
-            ge=0,
-            le=MAX_INT64,
-            description="Only if the key is at this version; 0: only if it is not there.",
-        ),
-        BeforeValidator(coerce_whole_float),
-    ] = None
+        int | None, Field(ge=0, le=MAX_INT64), BeforeValidator(coerce_whole_float)
+    ] = Field(
+        default=None,
+        description="Write only if the key has this version. Use 0 to write only if the key does "
+        "not exist.",
+    )
 
     def to_write(self, agent: Principal) -> KeyWrite:
         """Convert the body to a memory write.
@@ -136,10 +136,18 @@ class TurnRequest(RequestModel):
 
     raw_members: ClassVar[frozenset[str]] = RAW_FIELDS | {"value"}
 
-    ack: Annotated[list[AckItem], _OneOrMany()] | None = None
-    release: Annotated[list[ReleaseItem], _OneOrMany()] | None = None
-    reject: Annotated[list[RejectItem], _OneOrMany()] | None = None
-    memory: Annotated[list[MemoryWrite], Field(max_length=MAX_MEMORY_WRITES)] | None = None
+    ack: Annotated[list[AckItem], _OneOrMany()] | None = Field(
+        default=None, description="The events to acknowledge."
+    )
+    release: Annotated[list[ReleaseItem], _OneOrMany()] | None = Field(
+        default=None, description="The events to release."
+    )
+    reject: Annotated[list[RejectItem], _OneOrMany()] | None = Field(
+        default=None, description="The events to move to quarantine."
+    )
+    memory: Annotated[list[MemoryWrite], Field(max_length=MAX_MEMORY_WRITES)] | None = Field(
+        default=None, description="The memory keys to set or delete. Each key may appear only once."
+    )
     publish: (
         Annotated[
             list[AddressedPublication],
@@ -147,7 +155,7 @@ class TurnRequest(RequestModel):
             WrapValidator(validate_distinct_envelopes),
         ]
         | None
-    ) = None
+    ) = Field(default=None, description="The events to publish.")
 
     @model_validator(mode="after")
     def _validate_parts(self) -> TurnRequest:
@@ -260,14 +268,14 @@ class MemoryWriteResult(ResponseModel):
 
     project: str
     key: str
-    version: int
-    memory_revision: int
+    version: int = Field(description="The key's new version.")
+    memory_revision: int = Field(description="The memory revision of this write.")
     updated_at: TimestampText
     deleted: bool
 
 
 class TurnResponse(ResponseModel):
-    """The results of each part, in request order. The list is empty for a part that was omitted."""
+    """The results of each part, in request order. An omitted part has an empty list."""
 
     ack: list[AckResponse]
     release: list[ReleaseResponse]
@@ -308,24 +316,25 @@ _PUBLISHED_EXAMPLE = {
         scopes=(ScopeAction.CLAIM, ScopeAction.MEMORY, ScopeAction.PUBLISH), own_agent_only=True
     ),
     tag="Claims",
-    summary="Take a turn",
-    description="Settles claims, writes the agent's memory and publishes, in one transaction: all of it, or "
-    "nothing, and then `failures` says of each part what was refused. The token needs the scopes of all "
-    "parts. With `memory` or `publish` an `Idempotency-Key` is needed: a repeat of the turn is answered with "
-    "what it made, whatever has become of the lease since. In such a turn an ack that has completed its "
-    "event before is stale.",
+    summary="Settle, write memory and publish atomically",
+    description="Settles claimed events, writes to the agent's memory and publishes events in "
+    "one transaction, called a turn. If any part fails, nothing changes and the error's "
+    "`failures` field lists the failed parts. The token needs the scopes for every part.\n\n"
+    "A turn with `memory` or `publish` requires an `Idempotency-Key`. A retry with the same key "
+    "returns the original response, even after the lease has ended. With a new key, the turn "
+    "fails if it acknowledges a completed event.",
     body=TurnRequest,
     examples={
-        "an answer": {
+        "reply and memory write": {
             "ack": [_ACK_EXAMPLE],
             "memory": [_WRITE_EXAMPLE],
             "publish": [_FOLLOW_UP_EXAMPLE],
         },
-        "one ack alone": {"ack": {"event_id": schemas.EVENT_ID, "claim_generation": 1}},
+        "single ack": {"ack": {"event_id": schemas.EVENT_ID, "claim_generation": 1}},
     },
     response=TurnResponse,
     response_examples={
-        "an answer": {
+        "reply and memory write": {
             "ack": [_COMPLETED_EXAMPLE],
             "release": [],
             "reject": [],

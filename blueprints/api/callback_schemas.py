@@ -10,7 +10,7 @@ from pydantic import Field
 from blueprints.api import schemas
 from blueprints.api.auth import Access
 from blueprints.api.endpoint import Endpoint
-from blueprints.api.fields import ListQuery, ResponseModel
+from blueprints.api.fields import ListQuery, NextPageToken, ResponseModel
 from blueprints.api.schemas import TimestampText
 from restante.errors import PageTokenInvalid
 from restante.inbox.envelope import format_timestamp
@@ -18,58 +18,76 @@ from restante.storage.ids import Prefix, encode_id
 from restante.webhooks.attempts import DeliveryAttempt
 from restante.webhooks.callbacks import Callback
 
-TAG = "Callbacks"
+TAG = "Webhooks"
 CallbackStatus = Literal["challenge_failed", "pending_approval", "active", "suspended", "rejected"]
 
 
 class Webhook(ResponseModel):
-    """A callback, without its secrets."""
+    """A webhook. Its secret is never returned."""
 
     callback_id: str
     agent_id: str
-    url: str = Field(description="In the one spelling that is called.")
-    mode: Literal["notify", "deliver"]
-    projects: list[str] | None = Field(
-        description="null: all for which the agent is granted `callback`."
+    url: str = Field(description="The URL that the server posts to, in normalized form.")
+    mode: Literal["notify", "deliver"] = Field(
+        description="`notify` sends notifications only. `deliver` sends the events."
     )
-    max_in_flight: int
-    status: CallbackStatus
+    projects: list[str] | None = Field(
+        description="The projects that the webhook covers. Null means all projects in which the "
+        "agent has the `callback` grant."
+    )
+    max_in_flight: int = Field(description="The maximum number of deliveries in progress at once.")
+    status: CallbackStatus = Field(description="Only an `active` webhook receives deliveries.")
     status_reason: str | None = Field(
-        description="What an administrator said, or why the server suspended it."
+        description="The reason that an administrator or the server gave for the status."
     )
     challenge_reason: Literal["unreachable", "status", "body", "signature"] | None = Field(
-        description="Why the last challenge failed; null: it did not, or none has been judged."
+        description="Why the last challenge failed: no connection, or a wrong status, body or "
+        "signature. Null if it passed or has not finished."
     )
     challenged_at: TimestampText | None = Field(
-        description="When a challenge was last answered rightly."
+        description="When the webhook last passed a challenge."
     )
     approved_at: TimestampText | None
-    failures: int = Field(description="Transport failures in a row.")
-    failing_since: TimestampText | None
-    circuit: Literal["closed", "open", "half_open"] = Field(
-        description="`closed`: deliveries flow; `open`: one has failed, and nothing goes out before "
-        "`next_try_at`; `half_open`: one goes out to see."
+    failures: int = Field(description="The number of consecutive failed deliveries.")
+    failing_since: TimestampText | None = Field(
+        description="When the current series of failures began."
     )
-    next_try_at: TimestampText | None
+    circuit: Literal["closed", "open", "half_open"] = Field(
+        description="The state of the circuit breaker. `closed`: deliveries are sent normally. "
+        "`open`: deliveries are paused until `next_try_at`. `half_open`: the server sends one "
+        "trial delivery."
+    )
+    next_try_at: TimestampText | None = Field(
+        description="When the server will retry after a failure."
+    )
     suspended_at: TimestampText | None
-    delivered_at: TimestampText | None = Field(description="When the receiver last took something.")
+    delivered_at: TimestampText | None = Field(
+        description="When the last successful delivery was made."
+    )
     created_at: TimestampText
 
 
 class ChallengeDetails(ResponseModel):
     """Details of the connection on which the last challenge succeeded."""
 
-    address: Literal["public_ipv4", "public_ipv6", "allowed"]
-    certificate_names: list[str]
+    address: Literal["public_ipv4", "public_ipv6", "allowed"] = Field(
+        description="The class of IP address that the server connected to. `allowed` means that "
+        "RESTANTE_EGRESS_ALLOW permits the address."
+    )
+    certificate_names: list[str] = Field(description="The host names in the TLS certificate.")
     certificate_expires_at: TimestampText | None
-    latency_ms: Annotated[int, Field(ge=0)]
+    latency_ms: Annotated[int, Field(ge=0)] = Field(
+        description="The response time, in milliseconds."
+    )
 
 
 class TenantWebhook(Webhook):
-    """A callback, with its agent's name and the details of its last successful challenge."""
+    """A webhook, with its agent's name and the details of its last successful challenge."""
 
     agent_name: str
-    seen: ChallengeDetails | None
+    seen: ChallengeDetails | None = Field(
+        description="The details of the last successful challenge, or null."
+    )
 
 
 CALLBACK_EXAMPLE: dict[str, Any] = {
@@ -147,8 +165,9 @@ def serialize_admin_callback(callback: Callback) -> dict[str, Any]:
 
 
 ATTEMPTS_DESCRIPTION = (
-    "Newest first, as long as events are kept. What the receiver answered is told by its status alone; what "
-    "the network did is `failed`, without a time, whatever it was."
+    "Returns a webhook's delivery attempts, newest first. Attempts are kept for the event "
+    "retention period. Response bodies are not included, and every network error appears as "
+    "`failed` with no duration."
 )
 
 
@@ -156,25 +175,32 @@ class WebhookAttempt(ResponseModel):
     """A delivery attempt."""
 
     at: TimestampText
-    event_id: str | None = Field(description="null: it said only that something is there.")
-    outcome: Literal["delivered", "accepted", "gone", "refused", "failed"] = Field(
-        description="`accepted`: 202, the receiver settles itself; `gone`: 410; `refused`: 400, 409, "
-        "413 or 422, a failed attempt of the event; `failed`: any other status or no response, which "
-        "counts against the callback only."
+    event_id: str | None = Field(
+        description="The ID of the delivered event. Null for a notification."
     )
-    status: int | None = Field(description="Of HTTP; null: there was no answer.")
-    duration_ms: int | None
-    attempt: int = Field(description="Of the event.")
+    outcome: Literal["delivered", "accepted", "gone", "refused", "failed"] = Field(
+        description="`delivered`: the delivery succeeded. `accepted`: the receiver returned 202 "
+        "and will settle the event itself. `gone`: it returned 410. `refused`: it returned 400, "
+        "409, 413 or 422, which counts as a failed attempt of the event. `failed`: it returned "
+        "another status or did not respond, which counts only against the webhook."
+    )
+    status: int | None = Field(
+        description="The HTTP status of the response, or null if there was no response."
+    )
+    duration_ms: int | None = Field(
+        description="The duration in milliseconds. Null after a network error."
+    )
+    attempt: int = Field(description="The event's attempt number.")
     next_try_at: TimestampText | None = Field(
-        description="When the callback is tried again; null: nothing had to wait."
+        description="When the server retries the webhook, or null if no retry was scheduled."
     )
 
 
 class WebhookAttemptList(ResponseModel):
-    """A page of attempts, newest first."""
+    """A page of delivery attempts, newest first."""
 
     attempts: list[WebhookAttempt]
-    next_page_token: str | None
+    next_page_token: NextPageToken
 
 
 ATTEMPTS_EXAMPLE: dict[str, Any] = {
@@ -193,17 +219,17 @@ ATTEMPTS_EXAMPLE: dict[str, Any] = {
 }
 
 
-def attempts_endpoint(access: Access, tag: str) -> Endpoint:
+def attempts_endpoint(access: Access, tag: str, summary: str) -> Endpoint:
     """Declare an endpoint that lists a callback's delivery attempts."""
     return Endpoint(
         method="GET",
         access=access,
         tag=tag,
-        summary="List a callback's attempts",
+        summary=summary,
         description=ATTEMPTS_DESCRIPTION,
         query=ListQuery,
         response=WebhookAttemptList,
-        response_examples={"one": ATTEMPTS_EXAMPLE},
+        response_examples={"basic": ATTEMPTS_EXAMPLE},
         problems=(PageTokenInvalid,),
     )
 

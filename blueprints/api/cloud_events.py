@@ -44,16 +44,26 @@ class CloudEvent(BaseModel):
 
     model_config = ConfigDict(extra="allow")
 
-    specversion: Literal["1.0"]
-    id: Attribute
-    source: Attribute
-    type: Annotated[str, Field(min_length=1, max_length=128)]
-    time: Annotated[Attribute, Field(json_schema_extra={"format": "date-time"})] | None = None
-    subject: Attribute | None = None
-    datacontenttype: Attribute | None = None
-    dataschema: Attribute | None = None
-    data: Any = None
-    data_base64: Annotated[Attribute, Field(json_schema_extra={"format": "byte"})] | None = None
+    specversion: Literal["1.0"] = Field(description="The CloudEvents version.")
+    id: Attribute = Field(description="An ID that is unique within `source`.")
+    source: Attribute = Field(
+        description="A URI that identifies the system that produced the event."
+    )
+    type: Annotated[str, Field(min_length=1, max_length=128)] = Field(description="The event type.")
+    time: Annotated[Attribute, Field(json_schema_extra={"format": "date-time"})] | None = Field(
+        default=None, description="When the event occurred (RFC 3339)."
+    )
+    subject: Attribute | None = Field(
+        default=None, description="The resource that the event is about."
+    )
+    datacontenttype: Attribute | None = Field(
+        default=None, description="The media type of the data."
+    )
+    dataschema: Attribute | None = Field(default=None, description="The URI of the data's schema.")
+    data: Any = Field(default=None, description="The event data, as JSON.")
+    data_base64: Annotated[Attribute, Field(json_schema_extra={"format": "byte"})] | None = Field(
+        default=None, description="Binary event data in base64. Use it instead of `data`."
+    )
 
 
 class CloudEventBatch(RootModel[list[CloudEvent]]):
@@ -82,28 +92,39 @@ class PublishCloudEventToAgentRequest(CloudEvent):
 
     model_config = ConfigDict(json_schema_extra=_restrict_attributes)
 
-    restanteproject: Annotated[
-        str, Field(pattern=r"^[A-Za-z0-9_-]{1,64}$", description="A project of every recipient.")
-    ]
-    restantepriority: Annotated[int, Field(ge=-100, le=100)] | None = None
-    restantereplyto: Attribute | None = None
-    restantemaxattempts: Annotated[int, Field(ge=1, le=100)] | None = None
-    correlationid: Annotated[str, Field(max_length=200)] | None = None
-    causationid: Annotated[str, Field(max_length=200)] | None = None
+    restanteproject: Annotated[str, Field(pattern="^[A-Za-z0-9_-]{1,64}$")] = Field(
+        description="The project's slug. Every recipient needs a grant in the project."
+    )
+    restantepriority: Annotated[int, Field(ge=-100, le=100)] | None = Field(
+        default=None, description="Higher priorities are claimed first. Defaults to 0."
+    )
+    restantereplyto: Attribute | None = Field(
+        default=None, description="The ID of the agent that should receive replies."
+    )
+    restantemaxattempts: Annotated[int, Field(ge=1, le=100)] | None = Field(
+        default=None,
+        description="The number of failed attempts after which the event moves to quarantine.",
+    )
+    correlationid: Annotated[str, Field(max_length=200)] | None = Field(
+        default=None, description="Your ID for a group of related events."
+    )
+    causationid: Annotated[str, Field(max_length=200)] | None = Field(
+        default=None, description="The ID of the event or request that caused this event."
+    )
     partitionkey: Annotated[str, Field(max_length=200, description="The ordering key.")] | None = (
         None
     )
-    expirytime: (
-        Annotated[str, Field(description="Expires if nobody has begun it by then.")] | None
-    ) = None
+    expirytime: str | None = Field(
+        default=None, description="When the event expires if it is still waiting (RFC 3339)."
+    )
 
 
 class PublishCloudEventRequest(PublishCloudEventToAgentRequest):
     """A CloudEvent to publish, with its recipients."""
 
-    restanterecipients: Annotated[
-        str, Field(min_length=1, description="Agents, with commas between.")
-    ]
+    restanterecipients: Annotated[str, Field(min_length=1)] = Field(
+        description="A comma-separated list of agent IDs."
+    )
 
 
 REQUEST_EXAMPLE: dict[str, Any] = {
@@ -144,7 +165,7 @@ def cloud_event_parsers(
         schema: The model that describes the CloudEvent in the OpenAPI document.
         example_attributes: Attributes to add to the example.
     """
-    example = {"cloud event": {**REQUEST_EXAMPLE, **example_attributes}}
+    example = {"CloudEvent": {**REQUEST_EXAMPLE, **example_attributes}}
     return {MEDIA_TYPE: BodyParser(lambda text: _parse_cloud_event(text, message), schema, example)}
 
 

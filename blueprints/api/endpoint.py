@@ -89,8 +89,8 @@ class Endpoint:
     response: type[BaseModel]
     response_examples: dict[str, Any]
     status: int = 200
-    # Further success statuses with the same response model: {status: (description, example name)}.
-    other_statuses: dict[int, tuple[str, str]] = field(default_factory=dict)
+    # Further success statuses with the same response model: {status: (description, *example names)}.
+    other_statuses: dict[int, tuple[str, ...]] = field(default_factory=dict)
     body: type[BaseModel] | None = None
     body_limit: BodyLimit = BodyLimit.SMALL
     examples: dict[str, Any] = field(default_factory=dict)

@@ -144,7 +144,11 @@ class RawValue(RawJson):
 Cursor = Annotated[int, Field(ge=0, le=MAX_INT64), BeforeValidator(coerce_whole_float)]
 Generation = Annotated[
     int,
-    Field(ge=0, le=MAX_INT64, description="The generation of the claim that is settled."),
+    Field(
+        ge=0,
+        le=MAX_INT64,
+        description="The `claim_generation` that the claim returned for this event.",
+    ),
     BeforeValidator(coerce_whole_float),
 ]
 Limit = Annotated[
@@ -152,20 +156,23 @@ Limit = Annotated[
     Field(
         ge=1,
         le=1000,
-        description="The maximum number of events to return. A response also ends at 4 MiB of payloads.",
+        description="The maximum number of events to return. The server returns fewer if their "
+        "payloads exceed 4 MiB.",
     ),
     BeforeValidator(coerce_whole_float),
 ]
 WaitSeconds = Annotated[
     int,
-    Field(ge=0, le=30, description="Wait so long for something to come, in seconds."),
+    Field(
+        ge=0,
+        le=30,
+        description="How long to wait for events if there are none, in seconds (long polling).",
+    ),
     BeforeValidator(coerce_whole_float),
 ]
 LeaseSeconds = Annotated[
     int,
-    Field(
-        ge=1, le=43_200, description="Length of the lease in seconds; left out: the server's, 60."
-    ),
+    Field(ge=1, le=43_200, description="The length of the lease, in seconds."),
     BeforeValidator(coerce_whole_float),
 ]
 Seconds = Annotated[
@@ -185,18 +192,18 @@ Timestamp = Annotated[
         {
             "type": "string",
             "format": "date-time",
-            "description": "RFC 3339; any offset is read.",
+            "description": "An RFC 3339 timestamp with any UTC offset.",
             "pattern": r"^(19[7-9]\d|[2-8]\d{3})-",
         }
     ),
 ]
 Payload = Annotated[
     RawObject,
-    WithJsonSchema({"type": "object", "description": "Any JSON object; kept byte for byte."}),
+    WithJsonSchema({"type": "object", "description": "Any JSON object."}),
 ]
 Slug = Annotated[str, Field(pattern=r"^[A-Za-z0-9_-]{1,64}$")]
 Epoch = Annotated[
-    str, Field(max_length=64, description="The epoch of the cursor, as it was given.")
+    str, Field(max_length=64, description="The epoch that was returned with the cursor.")
 ]
 PrintableText = Annotated[str, Field(pattern=NO_CONTROLS_PATTERN)]
 """A string without control characters, for names and keys."""
@@ -206,7 +213,7 @@ Consumer = Annotated[
     Field(
         min_length=1,
         max_length=128,
-        description="Which process of the agent this is.",
+        description="The name of one of the agent's processes.",
     ),
 ]
 ReasonText = Annotated[str, Field(pattern=REASON_PATTERN)]
@@ -222,13 +229,18 @@ QueryLimit = Annotated[
     Field(
         ge=1,
         le=1000,
-        description="The maximum number of events to return. A page also ends at 4 MiB of payloads.",
+        description="The maximum number of events to return. The server returns fewer if their "
+        "payloads exceed 4 MiB.",
     ),
     BeforeValidator(parse_query_int),
 ]
 QueryWait = Annotated[
     int,
-    Field(ge=0, le=30, description="Wait so long for something to come, in seconds."),
+    Field(
+        ge=0,
+        le=30,
+        description="How long to wait for events if there are none, in seconds (long polling).",
+    ),
     BeforeValidator(parse_query_int),
 ]
 ListLimit = Annotated[
@@ -237,7 +249,10 @@ ListLimit = Annotated[
     BeforeValidator(parse_query_int),
 ]
 PageToken = Annotated[
-    str, Field(max_length=2048, description="`next_page_token` of the page before, as it is.")
+    str, Field(max_length=2048, description="The `next_page_token` of the previous page.")
+]
+NextPageToken = Annotated[
+    str | None, Field(description="The `page_token` for the next page, or null on the last page.")
 ]
 
 
@@ -251,8 +266,12 @@ class ListQuery(QueryModel):
 class Backoff(RequestModel):
     """The delay between failed attempts, which doubles from `base_seconds` up to `max_seconds`."""
 
-    base_seconds: Seconds
-    max_seconds: Seconds
+    base_seconds: Seconds = Field(
+        description="The longest delay after the first failure, in seconds."
+    )
+    max_seconds: Seconds = Field(
+        description="The upper limit of the delay, in seconds. Must be at least `base_seconds`."
+    )
 
     @model_validator(mode="after")
     def _check_order(self) -> Backoff:

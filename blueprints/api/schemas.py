@@ -15,26 +15,31 @@ TimestampText = Annotated[
     str,
     Field(
         pattern=r"^\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d\.\d{6}Z$",
-        description="RFC 3339, UTC, six decimals.",
+        description="An RFC 3339 timestamp in UTC, with microseconds.",
     ),
 ]
 LastProgress = Annotated[
     dict[str, Any] | None,
-    Field(description="The last `progress` sent with a renewal, in any attempt; null if none."),
+    Field(description="The latest `progress` from a lease renewal in any attempt, or null."),
 ]
 
 StoredResult = Annotated[
-    Any, Field(description="The JSON value that the ack carried, or null if it had none.")
+    Any, Field(description="The `result` that was sent with the ack, or null.")
 ]
 
 
 class Producer(ResponseModel):
     """The publisher of an event, as recorded by the server."""
 
-    kind: Literal["agent", "service", "server", "operator"]
+    kind: Literal["agent", "service", "server", "operator"] = Field(
+        description="The kind of publisher. `server` marks events that Restante creates, such as "
+        "delivery reports."
+    )
     id: str
     name: str
-    signed: bool
+    signed: bool = Field(
+        description="Whether the publish request had a valid HTTP message signature."
+    )
 
 
 class Event(ResponseModel):
@@ -42,30 +47,49 @@ class Event(ResponseModel):
 
     event_id: str
     sequence_number: int | None = Field(
-        description="Its place in the inbox; null while it is scheduled."
+        description="The event's position in the inbox, starting at 1. Null while the event is "
+        "scheduled."
     )
     status: Status
-    attempts: int
-    max_attempts: int
-    ordering_sequence: int | None
-    available_at: TimestampText
-    not_before: TimestampText | None
-    expires_at: TimestampText | None
-    redriven: bool
+    attempts: int = Field(description="The number of attempts so far. A redrive resets the count.")
+    max_attempts: int = Field(
+        description="The number of failed attempts after which the event moves to quarantine."
+    )
+    ordering_sequence: int | None = Field(
+        description="The event's position among the events with its ordering key, or null."
+    )
+    available_at: TimestampText = Field(
+        description="When the event first became available, or when it is scheduled to."
+    )
+    not_before: TimestampText | None = Field(
+        description="When the current retry delay ends, or null if there is none."
+    )
+    expires_at: TimestampText | None = Field(
+        description="When the event expires if it is still waiting, or null."
+    )
+    redriven: bool = Field(description="Whether the event was redriven from quarantine.")
     project: str
     type: str
-    priority: int
-    correlation_id: str | None
-    causation_id: str | None
-    reply_to: str | None
-    ordering_key: str | None
+    priority: int = Field(description="From -100 to 100. Higher priorities are claimed first.")
+    correlation_id: str | None = Field(
+        description="The producer's ID for a group of related events."
+    )
+    causation_id: str | None = Field(
+        description="The ID of the event or request that caused this event."
+    )
+    reply_to: str | None = Field(description="The ID of the agent that should receive replies.")
+    ordering_key: str | None = Field(
+        description="Events with the same key are processed one at a time, in order."
+    )
     producer: Producer
     created_at: TimestampText
-    corrects: str | None
-    traceparent: str | None
+    corrects: str | None = Field(
+        description="The ID of the earlier event that this event corrects."
+    )
+    traceparent: str | None = Field(description="The W3C `traceparent` of the publish request.")
     payload: dict[str, Any] | None = Field(
-        description="As it was received, byte for byte; null once the event is completed, and in pages of "
-        "quarantined ones."
+        description="The JSON object exactly as it was published. Null for a completed event, "
+        "and for a quarantined event in an inbox page."
     )
 
 
@@ -74,19 +98,30 @@ class LastError(ResponseModel):
 
     code: str
     message: str
-    outcome: Literal["none", "unknown", "failed"]
+    outcome: Literal["none", "unknown", "failed"] = Field(
+        description="The consumer's report of the attempt's side effects."
+    )
     at: TimestampText
-    attempt: int
-    quarantine_reason: str | None
+    attempt: int = Field(description="The number of the attempt that failed, starting at 1.")
+    quarantine_reason: str | None = Field(
+        description="`attempts_exhausted`, `release_loop` or `rejected`. Null if the failure did "
+        "not quarantine the event."
+    )
 
 
 class ClaimedEvent(Event):
     """An event that the caller has claimed, with its lease."""
 
-    claim_generation: int = Field(description="To be named by ack, release, reject and renew.")
-    fence: int | None = Field(description="Grows with every claim in the event's ordering key.")
-    claim_expires_at: TimestampText
-    lease_remaining_ms: int
+    claim_generation: int = Field(
+        description="The number of this claim. Send it when you acknowledge, release, reject or "
+        "renew the event."
+    )
+    fence: int | None = Field(
+        description="A fencing token that increases with every claim in the event's ordering "
+        "key. Null if the event has no ordering key."
+    )
+    claim_expires_at: TimestampText = Field(description="When the lease expires.")
+    lease_remaining_ms: int = Field(description="The time left on the lease, in milliseconds.")
     progress: LastProgress
 
 
@@ -95,10 +130,10 @@ class Problem(ResponseModel):
 
     model_config = ConfigDict(extra="allow")
 
-    type: str
-    title: str
-    status: int
-    detail: str
+    type: str = Field(description="The error's stable identifier, such as `/problems/stale-claim`.")
+    title: str = Field(description="A short summary of the error type.")
+    status: int = Field(description="The HTTP status code.")
+    detail: str = Field(description="An explanation for people. The wording may change.")
 
 
 # Fictitious values that the examples in the OpenAPI document share.

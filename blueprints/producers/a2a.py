@@ -59,39 +59,45 @@ class InvalidPushToken(Unauthenticated):
 class CreatePushTokenRequest(RequestModel):
     """The recipient, project and lifetime of a push token."""
 
-    recipient: IdText
-    project: Annotated[Slug, Field(description="A project that the recipient has.")]
-    expires_in_seconds: Annotated[int, Field(ge=60, le=MAX_LIFETIME_DAYS * 86_400)] = 86_400
+    recipient: IdText = Field(description="The ID of the agent that receives the notifications.")
+    project: Slug = Field(
+        description="The project's slug. The recipient needs a grant in the project."
+    )
+    expires_in_seconds: Annotated[int, Field(ge=60, le=MAX_LIFETIME_DAYS * 86_400)] = Field(
+        default=86_400, description="The token's lifetime, in seconds."
+    )
 
 
 class CreatePushTokenResponse(ResponseModel):
     """The `url` and `token` to use in an A2A push notification configuration."""
 
-    url: str
-    token: str
-    credential_id: str
+    url: str = Field(description="The URL that the A2A server posts notifications to.")
+    token: str = Field(description="The push token, which is returned only once.")
+    credential_id: str = Field(description="The ID that an administrator uses to revoke the token.")
     expires_at: TimestampText
 
 
 @Endpoint(
     method="POST",
     access=any_of(ScopeAction.PUBLISH, TenantScope.EVENTS_PUBLISH),
-    tag="Publishing",
-    summary="Get a token for A2A push notifications",
-    description="An A2A server that is given this `url` and `token` sends what becomes of a task there, and "
-    "each update is an event of the recipient's inbox: type `a2a.task`, `a2a.message`, `a2a.status-update` "
-    "or `a2a.artifact-update`, the notification as its payload, the task's id as correlation_id and ordering "
-    "key. Its producer is who asks for the token: make a service for each server that is to be told apart. "
-    "The token is a credential of the caller: administrators can list and revoke it, and the caller can "
-    "send it to `POST /oauth/revoke`. It also ends with the credential that created it and with the right "
-    f"to publish. The access token must not be older than 60 s. At most {MAX_LIVE} tokens may be live. No "
-    "Idempotency-Key: the answer is a secret that is not kept. If the tenant requires signatures, an "
-    "agent cannot create a push token, because push notifications are not signed. Create it as a service.",
+    tag="A2A",
+    summary="Create an A2A push token",
+    description="Returns a `url` and a `token` for an A2A server's push notification "
+    "configuration. Each notification becomes an event in the recipient's inbox, with the type "
+    "`a2a.task`, `a2a.message`, `a2a.status-update` or `a2a.artifact-update`. The notification "
+    "is the payload, and the task ID is the correlation ID and ordering key. You are recorded as "
+    "the producer, so use a separate service for each A2A server that you need to identify.\n\n"
+    "You can revoke the token at `POST /oauth/revoke`, and administrators can manage it as one "
+    "of your credentials. It also stops working if you lose the publish scope, or if the "
+    f"credential that created it is revoked. You can have up to {MAX_LIVE} active push tokens.\n\n"
+    "The access token must be at most 60 seconds old. If the tenant requires signatures, only "
+    "services can create push tokens. This endpoint does not accept an `Idempotency-Key`, "
+    "because the response contains a secret.",
     body=CreatePushTokenRequest,
-    examples={"a day": {"recipient": schemas.AGENT_ID, "project": "main"}},
+    examples={"basic": {"recipient": schemas.AGENT_ID, "project": "main"}},
     response=CreatePushTokenResponse,
     response_examples={
-        "made": {
+        "created": {
             "url": "https://inbox.example/api/v1/a2a/notifications",
             "token": "rsta_AVr7WXWFMGYqOGAIQsD4XbBIp3nNtbCRY3LzLcBYY9Q",
             "credential_id": schemas.KEY_ID,

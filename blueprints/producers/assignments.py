@@ -52,37 +52,48 @@ class RoutingCandidate(ResponseModel):
     """An agent's state at the time of a routing decision."""
 
     agent_id: str
-    presence: Literal["stream", "poll", "callback", "away"]
-    pending: int
+    presence: Literal["stream", "poll", "callback", "away"] = Field(
+        description="How the agent was connected. `callback` means by webhook, and `away` means "
+        "offline."
+    )
+    pending: int = Field(description="The number of pending events in the agent's inbox.")
     eligible: bool
-    why: str | None = Field(description="What speaks against it.")
+    why: str | None = Field(description="Why the agent was not eligible, or null.")
 
 
 class RoutingDecision(ResponseModel):
     """A routing decision: the candidates, the chosen agent and the reason."""
 
     at: TimestampText
-    chosen: str | None
+    chosen: str | None = Field(
+        description="The ID of the chosen agent, or null if no agent was eligible."
+    )
     reason: str
     candidates: list[RoutingCandidate]
 
 
 class Assignment(ResponseModel):
-    """A piece of work, with its current agent, routing history and result."""
+    """A task, with its current agent, routing history and result."""
 
     assignment_id: str
     project: str
-    state: AssignmentState
-    agent_id: str | None = Field(description="Who has it now, or had it last.")
-    event_id: str | None
+    state: AssignmentState = Field(
+        description="`unroutable` means that no candidate is left to take the assignment."
+    )
+    agent_id: str | None = Field(description="The ID of the current or most recent agent.")
+    event_id: str | None = Field(description="The ID of that agent's `work_assignment` event.")
     policy: Literal["least_loaded", "sticky", "in_order"]
     capability: str | None
-    routing: list[RoutingDecision]
+    routing: list[RoutingDecision] = Field(description="The routing decisions, oldest first.")
     result: StoredResult
-    reason: str | None = Field(description="Why it ended otherwise than by an ack.")
-    created_by: str
+    reason: str | None = Field(description="Why the assignment ended without being completed.")
+    created_by: str = Field(
+        description="The ID of the agent or service that created the assignment."
+    )
     created_at: TimestampText
-    deadline_at: TimestampText | None
+    deadline_at: TimestampText | None = Field(
+        description="When the assignment expires if no agent has started it."
+    )
     ended_at: TimestampText | None
 
 
@@ -161,47 +172,51 @@ MAX_UNREAD_SECONDS = 14 * 86_400
 class CreateAssignmentRequest(RequestModel):
     """The work to assign, and the rules for choosing an agent."""
 
-    project: Annotated[Slug, Field(description="Whoever does it may claim in this project.")]
-    capability: (
-        Annotated[
-            PrintableText,
-            Field(min_length=1, max_length=128, description="Whoever does it has it."),
-        ]
-        | None
-    ) = None
-    candidates: (
-        Annotated[
-            list[IdText],
-            Field(max_length=MAX_CANDIDATES, description="Left out: every agent that fits."),
-        ]
-        | None
-    ) = None
-    policy: Literal["least_loaded", "sticky", "in_order"] = "least_loaded"
-    sticky_key: Annotated[PrintableText, Field(min_length=1, max_length=200)] | None = Field(
-        None, description="With `sticky`: what has one key goes to one agent."
+    project: Slug = Field(
+        description="The project's slug. Candidates need the `claim` grant in the project."
     )
-    payload: Payload
+    capability: Annotated[PrintableText, Field(min_length=1, max_length=128)] | None = Field(
+        default=None, description="A capability that the agent must have."
+    )
+    candidates: Annotated[list[IdText], Field(max_length=MAX_CANDIDATES)] | None = Field(
+        default=None,
+        description="The IDs of the agents to choose from. Defaults to all agents that qualify.",
+    )
+    policy: Literal["least_loaded", "sticky", "in_order"] = Field(
+        default="least_loaded",
+        description="How to choose an agent. `least_loaded` picks the agent with the least work. "
+        "`sticky` prefers the agent that last had the same `sticky_key`. `in_order` picks the "
+        "first eligible candidate.",
+    )
+    sticky_key: Annotated[PrintableText, Field(min_length=1, max_length=200)] | None = Field(
+        None,
+        description="Assignments with the same key go to the same agent if it is eligible. "
+        "Required with the `sticky` policy, and not allowed otherwise.",
+    )
+    payload: Payload = Field(
+        description="A JSON object that describes the task. The default size limit is 256 KiB."
+    )
     deadline_seconds: PositiveSeconds | None = Field(
-        None, description="It must have been started by then; else it is `expired`."
+        None, description="The assignment expires if no agent starts it within this many seconds."
     )
     unread_timeout_seconds: (
         Annotated[
             float,
-            Field(
-                gt=0,
-                le=MAX_UNREAD_SECONDS,
-                allow_inf_nan=False,
-                description="Not claimed by then, it goes to the next candidate.",
-            ),
+            Field(gt=0, le=MAX_UNREAD_SECONDS, allow_inf_nan=False),
             BeforeValidator(coerce_to_float),
         ]
         | None
-    ) = None
+    ) = Field(
+        default=None,
+        description="The assignment moves to the next candidate if the agent does not claim it "
+        "within this many seconds.",
+    )
     max_candidates: Annotated[
-        int,
-        Field(ge=1, le=MAX_CANDIDATES, description="So many may fail before it is `unroutable`."),
-        BeforeValidator(coerce_whole_float),
-    ] = 2
+        int, Field(ge=1, le=MAX_CANDIDATES), BeforeValidator(coerce_whole_float)
+    ] = Field(
+        default=2,
+        description="The assignment becomes `unroutable` after this many agents have failed it.",
+    )
 
     @model_validator(mode="after")
     def _check_sticky_key(self) -> CreateAssignmentRequest:
@@ -213,19 +228,21 @@ class CreateAssignmentRequest(RequestModel):
 
 
 class CancelAssignmentRequest(RequestModel):
-    """The reason for cancelling an assignment."""
+    """A request to cancel an assignment."""
 
-    reason: Reason
+    reason: Reason = Field(description="The reason for the cancellation.")
 
 
 @Endpoint(
     method="POST",
     access=WRITE_ACCESS,
     tag=TAG,
-    summary="Assign work",
-    description="A candidate is chosen and gets a `work_assignment` event, together with the assignment. Its "
-    "ack completes the assignment. Who has not read it in time, or fails as often as an event may, is "
-    "followed by the next candidate; without one it is `unroutable`.",
+    summary="Create an assignment",
+    description="Chooses an agent and sends it a `work_assignment` event. The assignment is "
+    "completed when the agent acknowledges the event.\n\n"
+    "If the event moves to quarantine or is not claimed within `unread_timeout_seconds`, the "
+    "server tries the next candidate. If no candidate is left, the assignment becomes "
+    "`unroutable`.",
     body=CreateAssignmentRequest,
     examples={
         "capability": {"project": "main", "capability": "build", "payload": {"ref": "main"}},
@@ -238,7 +255,7 @@ class CancelAssignmentRequest(RequestModel):
         },
     },
     response=Assignment,
-    response_examples={"made": ASSIGNMENT_EXAMPLE},
+    response_examples={"created": ASSIGNMENT_EXAMPLE},
     status=201,
     problems=(
         RecipientRefused,
@@ -282,10 +299,11 @@ def create_assignment(session: Session, request: ApiRequest) -> ApiResponse:
     method="GET",
     access=READ_ACCESS,
     tag=TAG,
-    summary="Read an assignment",
-    description="For who made it, for the agent that has it, and with `tenant:events:read`.",
+    summary="Get an assignment",
+    description="Returns an assignment with its routing history and result. You must be its "
+    "creator or its current agent, or have the `tenant:events:read` scope.",
     response=Assignment,
-    response_examples={"one": ASSIGNMENT_EXAMPLE},
+    response_examples={"basic": ASSIGNMENT_EXAMPLE},
 ).route(coordination, "/assignments/<assignment_id>")
 def get_assignment(session: Session, request: ApiRequest) -> ApiResponse:
     """Return an assignment."""
@@ -297,16 +315,17 @@ def get_assignment(session: Session, request: ApiRequest) -> ApiResponse:
     access=CANCEL_ACCESS,
     tag=TAG,
     summary="Cancel an assignment",
-    description="For who made it, and with `tenant:events:cancel`. Where its event is held, the holder is "
-    "asked to stop: 202; any end but its ack cancels it then.",
+    description="Cancels an assignment. You must be its creator or have the "
+    "`tenant:events:cancel` scope. If its event is claimed, the server asks the agent to stop "
+    "and returns 202. The assignment is then cancelled unless the agent acknowledges the event.",
     body=CancelAssignmentRequest,
-    examples={"plain": {"reason": "Somebody did it by hand."}},
+    examples={"basic": {"reason": "The task was done manually."}},
     response=Assignment,
     response_examples={
         "cancelled": {**ASSIGNMENT_EXAMPLE, "state": "cancelled", "ended_at": schemas.LATER},
         "requested": ASSIGNMENT_EXAMPLE,
     },
-    other_statuses={202: ("Its holder is asked to stop.", "requested")},
+    other_statuses={202: ("The event is claimed, so the agent was asked to stop.", "requested")},
     problems=(EventFinal,),
 ).route(coordination, "/assignments/<assignment_id>/cancel", changes=Affects.ASSIGNMENTS)
 def cancel_assignment(session: Session, request: ApiRequest) -> ApiResponse:

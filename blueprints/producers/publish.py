@@ -27,6 +27,7 @@ from blueprints.api.cloud_events import (
 from blueprints.api.endpoint import Endpoint, idempotent
 from blueprints.api.fields import (
     IdText,
+    NextPageToken,
     PageToken,
     QueryLimit,
     QueryModel,
@@ -44,6 +45,8 @@ from blueprints.api.schemas import (
     TimestampText,
 )
 from blueprints.producers.schemas import (
+    MAX_EVENTS,
+    MAX_TOTAL_BYTES,
     AddressedPublication,
     AgentPublication,
     PublishRequest,
@@ -83,9 +86,13 @@ PUBLISH_ERRORS = (
     PayloadTooLarge,
 )
 PUBLISH_DESCRIPTION = (
-    "All events of a call are written, or none. Recipients are notified after the commit. With an "
-    "`Idempotency-Key` a retry returns the original events. A CloudEvent is one publication: "
-    "it is the payload, and its `source` and `id` are its idempotency key."
+    "The request is atomic: the server stores all of the events or none. It can create up to "
+    f"{MAX_EVENTS:,} events with {MAX_TOTAL_BYTES // 2**20} MiB of payloads, counting each "
+    "recipient separately.\n\n"
+    "Send an `Idempotency-Key` header so that a retry returns the original events instead of "
+    "creating duplicates.\n\n"
+    "You can also send a CloudEvent. The whole CloudEvent becomes the payload, and its `source` "
+    "and `id` form the idempotency key."
 )
 MESSAGE_EXAMPLE: dict[str, Any] = {
     "project": "main",
@@ -105,35 +112,45 @@ blueprint = Blueprint("events", __name__, url_prefix="/api/v1/events")
 
 
 class Reachability(ResponseModel):
-    """How a recipient is connected now: by a stream, by polling, by a callback or not at all."""
+    """The recipient's current connection and backlog."""
 
-    mode: Literal["stream", "poll", "callback", "away"]
+    mode: Literal["stream", "poll", "callback", "away"] = Field(
+        description="How the recipient gets events: from a notification stream (`stream`), by "
+        "polling (`poll`) or by webhook (`callback`). `away` means that it is offline."
+    )
     last_seen_at: TimestampText | None
     pending: int = Field(
-        description="The recipient's pending events, up to one second out of date. Counting stops "
-        "at 10,000 and sets `capped`."
+        description="The number of pending events in the recipient's inbox, up to 10,000. It can "
+        "be one second out of date."
     )
-    capped: bool | None = None
+    capped: bool | None = Field(
+        default=None, description="Present if more than 10,000 events are pending."
+    )
 
 
 class PublishedEvent(ResponseModel):
-    """The event for one recipient.
-
-    `existing` is true if this producer had already published it with the same idempotency key.
-    """
+    """The event for one recipient."""
 
     event_id: str
     recipient_id: str
-    sequence_number: int | None
+    sequence_number: int | None = Field(
+        description="The event's position in the inbox. Null while the event is scheduled."
+    )
     status: Status
-    existing: bool | None = None
+    existing: bool | None = Field(
+        default=None,
+        description="Present if you had already published this event with the same "
+        "`idempotency_key`.",
+    )
     reachability: Reachability | None = Field(
-        default=None, description="Included if there are at most ten recipients."
+        default=None,
+        description="The recipient's connection and backlog. Included if the request has at most "
+        "10 recipients.",
     )
 
 
 class PublishResponse(ResponseModel):
-    """The published events in request order: by publication, then by recipient."""
+    """The published events, one per recipient, in request order."""
 
     events: list[PublishedEvent]
 
@@ -258,11 +275,13 @@ def _strip_batch_pointers(error: ValidationFailed) -> ValidationFailed:
 
 
 class Receipt(ResponseModel):
-    """The progress of an event, as its producer sees it."""
+    """The delivery status and result of a published event."""
 
     event_id: str
     recipient_id: str
-    sequence_number: int | None
+    sequence_number: int | None = Field(
+        description="The event's position in the inbox. Null while the event is scheduled."
+    )
     project: str
     type: str
     correlation_id: str | None
@@ -277,21 +296,26 @@ class Receipt(ResponseModel):
         "quarantined",
         "cancelled",
         "expired",
-    ]
+    ] = Field(
+        description="How far the event has progressed. `accepted` means that it is scheduled, "
+        "and `available` means that the recipient has not read it yet."
+    )
     attempts: int
-    accepted_at: TimestampText
-    available_at: TimestampText
+    accepted_at: TimestampText = Field(description="When the event was published.")
+    available_at: TimestampText = Field(
+        description="When the event first became available, or when it is scheduled to."
+    )
     read_at: TimestampText | None = Field(
-        description="When a page of the inbox first showed the event to its agent, or the agent's "
-        "cursor in that project passed it. It can be up to ten seconds late and never changes."
+        description="When the recipient first listed the event or moved its cursor past it. This "
+        "time can be up to 10 seconds late."
     )
     claimed_at: TimestampText | None
     completed_at: TimestampText | None
     cancelled_at: TimestampText | None
     expired_at: TimestampText | None
     expiry_reason: Literal["expires_at", "retention"] | None = Field(
-        description="Why the event expired: its own deadline, or it was still pending when the "
-        "retention period ended."
+        description="Why the event expired: its deadline passed (`expires_at`), or it was still "
+        "pending when the retention period ended (`retention`)."
     )
     quarantined_at: TimestampText | None
     result: StoredResult
@@ -302,9 +326,16 @@ class Receipt(ResponseModel):
 class ReceiptsQuery(QueryModel):
     """The filter and page of a list of receipts."""
 
-    correlation_id: Annotated[str, Field(min_length=1, max_length=200)] | None = None
-    recipient: IdText | None = None
-    limit: QueryLimit = 10
+    correlation_id: Annotated[str, Field(min_length=1, max_length=200)] | None = Field(
+        default=None,
+        description="Return the events with this correlation ID. Provide either this or "
+        "`recipient`.",
+    )
+    recipient: IdText | None = Field(
+        default=None,
+        description="Return the events for this agent ID. Provide either this or `correlation_id`.",
+    )
+    limit: QueryLimit = Field(default=10, description="The maximum number of receipts to return.")
     page_token: PageToken | None = None
 
     @model_validator(mode="after")
@@ -320,17 +351,17 @@ class ReceiptList(ResponseModel):
     """A page of receipts."""
 
     events: list[Receipt]
-    next_page_token: str | None
+    next_page_token: NextPageToken
 
 
 class CancelEventRequest(RequestModel):
-    """The reason for cancelling an event."""
+    """A request to cancel an event."""
 
-    reason: Reason
+    reason: Reason = Field(description="The reason for the cancellation.")
 
 
 class CancelEventResponse(ResponseModel):
-    """The outcome of a cancellation."""
+    """The event's status after the cancellation."""
 
     event_id: str
     status: Literal["cancelled", "cancel_requested"]
@@ -369,12 +400,13 @@ READ_ACCESS = any_of(
     method="POST",
     access=any_of(ScopeAction.PUBLISH, TenantScope.EVENTS_PUBLISH),
     tag="Publishing",
-    summary="Publish",
-    description=PUBLISH_DESCRIPTION,
+    summary="Publish events",
+    description="Publishes one event or a batch to the inboxes of one or more agents. "
+    f"{PUBLISH_DESCRIPTION}",
     body=PublishRequest,
     examples={
-        "one": {"recipients": [schemas.AGENT_ID], **MESSAGE_EXAMPLE},
-        "many": {
+        "basic": {"recipients": [schemas.AGENT_ID], **MESSAGE_EXAMPLE},
+        "batch": {
             "events": [
                 {"recipients": [schemas.AGENT_ID, schemas.WORKER_ID], **MESSAGE_EXAMPLE},
                 {"recipients": [schemas.AGENT_ID], **MESSAGE_EXAMPLE, "delay_seconds": 60},
@@ -385,7 +417,7 @@ READ_ACCESS = any_of(
         AddressedPublication, PublishCloudEventRequest, restanterecipients=schemas.AGENT_ID
     ),
     response=PublishResponse,
-    response_examples={"one": {"events": [PUBLISHED_EXAMPLE]}},
+    response_examples={"basic": {"events": [PUBLISHED_EXAMPLE]}},
     status=201,
     problems=PUBLISH_ERRORS,
     idempotent=True,
@@ -402,14 +434,15 @@ def publish_events(session: Session, request: ApiRequest) -> ApiResponse:
 @Endpoint(
     method="GET",
     access=READ_ACCESS,
-    tag="Publishing",
+    tag="Receipts",
     summary="List receipts",
-    description="Lists the caller's events for one correlation id or recipient, oldest first. With "
-    "`tenant:events:read`, it includes those of all producers. Archived events are listed only by "
-    "correlation id.",
+    description="Returns the receipts of the events that you published, oldest first. Filter by "
+    "either `correlation_id` or `recipient`. With the `tenant:events:read` scope, the list "
+    "includes the events of all producers. Archived events appear only when you filter by "
+    "`correlation_id`.",
     query=ReceiptsQuery,
     response=ReceiptList,
-    response_examples={"one": {"events": [RECEIPT_EXAMPLE], "next_page_token": None}},
+    response_examples={"basic": {"events": [RECEIPT_EXAMPLE], "next_page_token": None}},
     problems=(PageTokenInvalid,),
 ).route(blueprint, "")
 def list_receipts(session: Session, request: ApiRequest) -> ApiResponse:
@@ -436,9 +469,9 @@ def list_receipts(session: Session, request: ApiRequest) -> ApiResponse:
 @Endpoint(
     method="GET",
     access=READ_ACCESS,
-    tag="Publishing",
-    summary="Read a receipt",
-    description="Returns the status and result of an event that the caller published.",
+    tag="Receipts",
+    summary="Get a receipt",
+    description="Returns the status and result of an event that you published.",
     response=Receipt,
     response_examples={"completed": RECEIPT_EXAMPLE},
 ).route(blueprint, "/<event_id>")
@@ -452,16 +485,17 @@ def get_receipt(session: Session, request: ApiRequest) -> ApiResponse:
     access=any_of(ScopeAction.PUBLISH, TenantScope.EVENTS_CANCEL, TenantScope.EVENTS_PUBLISH),
     tag="Publishing",
     summary="Cancel an event",
-    description="A waiting event is cancelled at once (200). For a claimed event, cancellation is "
-    "requested (202), and the event is cancelled unless its consumer acks it.",
+    description="Cancels a waiting event immediately and returns 200. If the event is claimed, "
+    "the server asks the consumer to stop and returns 202. The event is then cancelled unless "
+    "the consumer acknowledges it.",
     body=CancelEventRequest,
-    examples={"plain": {"reason": "Replaced by a newer build."}},
+    examples={"basic": {"reason": "Replaced by a newer build."}},
     response=CancelEventResponse,
     response_examples={
         "cancelled": {"event_id": schemas.EVENT_ID, "status": "cancelled"},
         "requested": {"event_id": schemas.EVENT_ID, "status": "cancel_requested"},
     },
-    other_statuses={202: ("Its holder is asked to stop.", "requested")},
+    other_statuses={202: ("The event is claimed, so the consumer was asked to stop.", "requested")},
     problems=(EventFinal,),
 ).route(blueprint, "/<event_id>/cancel", changes=Affects.EVENTS)
 def cancel_event(session: Session, request: ApiRequest) -> ApiResponse:
@@ -475,13 +509,13 @@ def cancel_event(session: Session, request: ApiRequest) -> ApiResponse:
     method="POST",
     access=any_of(ScopeAction.PUBLISH, TenantScope.EVENTS_PUBLISH),
     tag="Publishing",
-    summary="Publish to this agent",
-    description=PUBLISH_DESCRIPTION,
+    summary="Publish events to one agent",
+    description=f"Publishes one event or a batch to the agent in the URL. {PUBLISH_DESCRIPTION}",
     body=PublishToAgentRequest,
-    examples={"one": MESSAGE_EXAMPLE, "many": {"events": [MESSAGE_EXAMPLE]}},
+    examples={"basic": MESSAGE_EXAMPLE, "batch": {"events": [MESSAGE_EXAMPLE]}},
     body_parsers=cloud_event_parsers(AgentPublication, PublishCloudEventToAgentRequest),
     response=PublishResponse,
-    response_examples={"one": {"events": [PUBLISHED_EXAMPLE]}},
+    response_examples={"basic": {"events": [PUBLISHED_EXAMPLE]}},
     status=201,
     problems=PUBLISH_ERRORS,
     idempotent=True,

@@ -16,6 +16,7 @@ from blueprints.api.endpoint import Endpoint, idempotent
 from blueprints.api.fields import (
     IdText,
     ListQuery,
+    NextPageToken,
     PrintableText,
     QueryCursor,
     QueryModel,
@@ -52,22 +53,23 @@ WRITE_ACCESS = any_of(ScopeAction.PUBLISH, TenantScope.EVENTS_PUBLISH)
 class CreateRoomRequest(RequestModel):
     """A room to create. An agent that creates a room always becomes a member."""
 
-    project: Slug
-    name: Annotated[PrintableText, Field(min_length=1, max_length=190)]
-    members: Annotated[
-        list[IdText],
-        Field(
-            max_length=rooms.MAX_MEMBERS, description="Agents of the tenant that have the project."
-        ),
-    ]
+    project: Slug = Field(description="The project's slug.")
+    name: Annotated[PrintableText, Field(min_length=1, max_length=190)] = Field(
+        description="The room's name."
+    )
+    members: Annotated[list[IdText], Field(max_length=rooms.MAX_MEMBERS)] = Field(
+        description="The IDs of the member agents. Each agent needs a grant in the project."
+    )
 
 
 class RoomMember(ResponseModel):
-    """A member of a room, and how far it has read."""
+    """A member of a room, with its read position."""
 
     agent_id: str
     joined_at: TimestampText
-    read_number: int = Field(description="The post after which it last asked for more; 0: none.")
+    read_number: int = Field(
+        description="The number of the last post that the member has read, or 0."
+    )
 
 
 class Room(ResponseModel):
@@ -76,11 +78,11 @@ class Room(ResponseModel):
     room_id: str
     project: str
     name: str
-    members: list[str]
-    read: list[RoomMember] = Field(description="How far each has read.")
-    created_by: str
+    members: list[str] = Field(description="The IDs of the member agents.")
+    read: list[RoomMember] = Field(description="The read position of each member.")
+    created_by: str = Field(description="The ID of the agent or service that created the room.")
     created_at: TimestampText
-    last_number: int = Field(description="Of its latest post; 0: there is none.")
+    last_number: int = Field(description="The number of the latest post, or 0.")
 
 
 class RoomSummary(ResponseModel):
@@ -89,16 +91,16 @@ class RoomSummary(ResponseModel):
     room_id: str
     project: str
     name: str
-    created_by: str
+    created_by: str = Field(description="The ID of the agent or service that created the room.")
     created_at: TimestampText
-    last_number: int
+    last_number: int = Field(description="The number of the latest post, or 0.")
 
 
 class RoomList(ResponseModel):
     """A page of rooms, oldest first."""
 
     rooms: list[RoomSummary]
-    next_page_token: str | None
+    next_page_token: NextPageToken
 
 
 ROOM_ID = "room_0198c5a1f3f17e3692a4b6c8dae1f357"
@@ -125,13 +127,14 @@ ROOM_EXAMPLE: dict[str, Any] = {
     access=WRITE_ACCESS,
     tag=TAG,
     summary="Create a room",
-    description="Posts in it reach every member's inbox, in one order.",
+    description="Creates a room. Its posts are delivered to the members' inboxes, in the same "
+    "order for every member.",
     body=CreateRoomRequest,
     examples={
-        "two": {"project": "main", "name": "release", "members": [schemas.WORKER_ID]},
+        "basic": {"project": "main", "name": "release", "members": [schemas.WORKER_ID]},
     },
     response=Room,
-    response_examples={"made": ROOM_EXAMPLE},
+    response_examples={"created": ROOM_EXAMPLE},
     status=201,
     problems=(RecipientRefused, IdempotencyKeyReused, IdempotencyInFlight),
     idempotent=True,
@@ -164,10 +167,11 @@ def create_room(session: Session, request: ApiRequest) -> ApiResponse:
     access=READ_ACCESS,
     tag=TAG,
     summary="List rooms",
-    description="Those one is in; with `tenant:events:read` all of the tenant.",
+    description="Returns the rooms that you are a member of. With the `tenant:events:read` "
+    "scope, it returns all rooms in the tenant.",
     query=ListQuery,
     response=RoomList,
-    response_examples={"one": {"rooms": [SUMMARY_EXAMPLE], "next_page_token": None}},
+    response_examples={"basic": {"rooms": [SUMMARY_EXAMPLE], "next_page_token": None}},
     problems=(PageTokenInvalid,),
 ).route(coordination, "/rooms")
 def list_rooms(session: Session, request: ApiRequest) -> ApiResponse:
@@ -182,10 +186,11 @@ def list_rooms(session: Session, request: ApiRequest) -> ApiResponse:
     method="GET",
     access=READ_ACCESS,
     tag=TAG,
-    summary="Read a room",
-    description="For its members, and with `tenant:events:read`.",
+    summary="Get a room",
+    description="Returns a room with its members. You must be a member or have the "
+    "`tenant:events:read` scope.",
     response=Room,
-    response_examples={"one": ROOM_EXAMPLE},
+    response_examples={"basic": ROOM_EXAMPLE},
 ).route(coordination, "/rooms/<room_id>")
 def get_room(session: Session, request: ApiRequest) -> ApiResponse:
     """Return a room with its members."""
@@ -197,10 +202,11 @@ def get_room(session: Session, request: ApiRequest) -> ApiResponse:
     method="PUT",
     access=WRITE_ACCESS,
     tag=TAG,
-    summary="Let an agent into a room",
-    description="Any member may. One that is in stays as it is.",
+    summary="Add a room member",
+    description="Adds an agent to a room. Any member can add agents. Adding an existing member "
+    "has no effect.",
     response=Room,
-    response_examples={"one": ROOM_EXAMPLE},
+    response_examples={"basic": ROOM_EXAMPLE},
     problems=(RecipientRefused,),
 ).route(coordination, "/rooms/<room_id>/members/<agent_id>", changes=Affects.ROOMS)
 def add_room_member(session: Session, request: ApiRequest) -> ApiResponse:
@@ -216,10 +222,11 @@ def add_room_member(session: Session, request: ApiRequest) -> ApiResponse:
     method="DELETE",
     access=WRITE_ACCESS,
     tag=TAG,
-    summary="Let an agent out of a room",
-    description="Any member may, and may leave. Posts from then on do not reach it; what it has stays.",
+    summary="Remove a room member",
+    description="Removes an agent from a room. Any member can remove itself or another member. "
+    "The agent gets no new posts, but keeps the events that it already received.",
     response=Room,
-    response_examples={"one": {**ROOM_EXAMPLE, "members": [], "read": []}},
+    response_examples={"basic": {**ROOM_EXAMPLE, "members": [], "read": []}},
 ).route(coordination, "/rooms/<room_id>/members/<agent_id>", changes=Affects.ROOMS)
 def remove_room_member(session: Session, request: ApiRequest) -> ApiResponse:
     """Remove an agent from a room."""
@@ -284,7 +291,7 @@ Content = Annotated[
                 {"type": "string", "minLength": 1},
                 {"type": "object", "minProperties": 1},
             ],
-            "description": "A text, or an object; kept byte for byte.",
+            "description": "A non-empty string or JSON object, which is stored byte for byte.",
         }
     ),
 ]
@@ -302,14 +309,14 @@ class RoomPost(ResponseModel):
     """A post in a room."""
 
     post_id: str
-    number: int = Field(description="Its place in the room: ascending.")
-    author: str = Field(description="The agent's or service's id.")
+    number: int = Field(description="The post's position in the room, starting at 1.")
+    author: str = Field(description="The ID of the agent or service that wrote the post.")
     content: str | dict[str, Any]
     created_at: TimestampText
 
 
 class RoomPostList(ResponseModel):
-    """A page of posts, in ascending order of number."""
+    """A page of posts, oldest first."""
 
     posts: list[RoomPost]
     has_more: bool
@@ -318,19 +325,18 @@ class RoomPostList(ResponseModel):
 class PostsQuery(QueryModel):
     """The page of posts to return. Posts up to `after` are marked as read."""
 
-    after: Annotated[
-        QueryCursor,
-        Field(
-            description="The number of a post; of a member it becomes its `read_number`, which never goes "
-            "back. Beyond the room's last post it is refused."
-        ),
-    ] = 0
+    after: QueryCursor = Field(
+        default=0,
+        description="Return the posts after this number, and mark the posts up to it as read. It "
+        "must not exceed the room's `last_number`.",
+    )
     limit: Annotated[
         int,
         Field(
             ge=1,
             le=1000,
-            description="The maximum number of posts to return. A page also ends at 4 MiB of content.",
+            description="The maximum number of posts to return. The server returns fewer if "
+            "their content exceeds 4 MiB.",
         ),
         BeforeValidator(parse_query_int),
     ] = 10
@@ -349,17 +355,17 @@ POST_EXAMPLE: dict[str, Any] = {
     method="POST",
     access=WRITE_ACCESS,
     tag=TAG,
-    summary="Post in a room",
-    description="Every member but the author gets an event of type `meeting_room_post` in the same "
-    "transaction, with the payload `{type, room_id, post_id, author, content}`. "
-    "A member that has lost the project is passed over.",
+    summary="Post to a room",
+    description="Creates a post. In the same transaction, every member except the author gets a "
+    "`meeting_room_post` event with the payload `{type, room_id, post_id, author, content}`. "
+    "Members that no longer have a grant in the project are skipped.",
     body=CreatePostRequest,
     examples={
         "text": {"content": POST_EXAMPLE["content"]},
         "object": {"content": {"build": "green"}},
     },
     response=RoomPost,
-    response_examples={"made": POST_EXAMPLE},
+    response_examples={"created": POST_EXAMPLE},
     status=201,
     problems=(IdempotencyKeyReused, IdempotencyInFlight, InboxFull, PayloadTooLarge),
     idempotent=True,
@@ -383,13 +389,14 @@ def create_room_post(session: Session, request: ApiRequest) -> ApiResponse:
     method="GET",
     access=READ_ACCESS,
     tag=TAG,
-    summary="Read posts",
-    description="Those with a greater number, ascending. They are kept for as long as events; numbers are "
-    "never given again, so that a first one beyond the next says that older ones are gone. What a member "
-    "gives as `after` it has read: others see it as its `read_number`.",
+    summary="List a room's posts",
+    description="Returns the posts after a given number, oldest first. For a member, `after` "
+    "also advances its `read_number`, which other members can see.\n\n"
+    "Posts are kept for the event retention period, and their numbers are never reused. If the "
+    "first number is greater than `after` + 1, the posts in between have been deleted.",
     query=PostsQuery,
     response=RoomPostList,
-    response_examples={"one": {"posts": [POST_EXAMPLE], "has_more": False}},
+    response_examples={"basic": {"posts": [POST_EXAMPLE], "has_more": False}},
 ).route(coordination, "/rooms/<room_id>/posts")
 def list_room_posts(session: Session, request: ApiRequest) -> ApiResponse:
     """List a room's posts after a given number."""

@@ -97,80 +97,88 @@ def check_size(
 class AgentPublication(RequestModel):
     """An event to publish, without its recipients."""
 
-    project: Annotated[Slug, Field(description="A project that every recipient has.")]
-    type: (
-        Annotated[
-            PrintableText,
-            Field(min_length=1, max_length=128, description="Left out: the payload's `type`."),
-        ]
-        | None
-    ) = None
-    payload: Payload
-    priority: Annotated[
-        int,
-        Field(ge=-100, le=100, description="The highest is claimed first."),
-        BeforeValidator(coerce_whole_float),
-    ] = 0
-    correlation_id: ShortText | None = Field(
-        None, description="What it belongs to; receipts can be listed by it."
+    project: Slug = Field(
+        description="The project's slug. Every recipient needs a grant in the project."
     )
-    causation_id: ShortText | None = Field(None, description="What it follows from.")
+    type: Annotated[PrintableText, Field(min_length=1, max_length=128)] | None = Field(
+        default=None,
+        description="The event type, such as `build.finished`. Required unless the payload has a "
+        "`type` field.",
+    )
+    payload: Payload = Field(
+        description="A JSON object, which is delivered byte for byte. The default size limit is "
+        "256 KiB."
+    )
+    priority: Annotated[int, Field(ge=-100, le=100), BeforeValidator(coerce_whole_float)] = Field(
+        default=0, description="Higher priorities are claimed first."
+    )
+    correlation_id: ShortText | None = Field(
+        None, description="Your ID for a group of related events. You can list receipts by this ID."
+    )
+    causation_id: ShortText | None = Field(
+        None, description="The ID of the event or request that caused this event."
+    )
     reply_to: IdText | None = Field(
         None,
-        description="An agent of the tenant that answers should go to; nothing is sent by itself.",
+        description="The ID of the agent that should receive replies. The server does not send "
+        "replies automatically.",
     )
     ordering_key: ShortText | None = Field(
         None,
-        description="Events with the same key in one inbox and one project are processed one at a "
-        "time, in order. A scheduled event joins its key when it becomes due.",
+        description="Events with the same key in one inbox and project are processed one at a "
+        "time, in order. A scheduled event takes its place in that order when it becomes due.",
     )
     available_at: Timestamp | None = Field(
         None,
-        description="Not before this instant (RFC 3339, any offset); or give delay_seconds. At most "
-        "RESTANTE_MAX_DELAY_DAYS (366) days ahead.",
+        description="Schedules the event for this time (RFC 3339). The default limit is 366 days "
+        "ahead. Cannot be combined with `delay_seconds`.",
     )
     delay_seconds: Seconds | None = Field(
-        None, description="Not before so long from now. At most RESTANTE_MAX_DELAY_DAYS (366) days."
+        None,
+        description="Schedules the event for this many seconds from now. The default limit is "
+        "366 days. Cannot be combined with `available_at`.",
     )
     expires_at: Timestamp | None = Field(
         None,
-        description="Expires if nobody has begun it by then (RFC 3339, any offset); or give "
-        "expires_in_seconds.",
+        description="When the event expires if it is still waiting (RFC 3339). Cannot be "
+        "combined with `expires_in_seconds`.",
     )
-    expires_in_seconds: PositiveSeconds | None = Field(None, description="From available_at on.")
+    expires_in_seconds: PositiveSeconds | None = Field(
+        None,
+        description="The event expires if it is still waiting this many seconds after it becomes "
+        "available. Cannot be combined with `expires_at`.",
+    )
     max_attempts: (
         Annotated[int, Field(ge=1, le=100), BeforeValidator(coerce_whole_float)] | None
     ) = Field(
-        None, description="After so many failed ones it is quarantined; left out: the server's, 5."
+        None,
+        description="The number of failed attempts after which the event moves to quarantine. "
+        "The default is 5, unless the server is configured otherwise.",
     )
     backoff: Backoff | None = Field(
         None,
-        description="The longest wait after a failure: base_seconds, doubled each time up to "
-        "max_seconds. Left out: 5 and 900.",
+        description="The delay between retries, to which the server applies random jitter. By "
+        "default, it starts at 5 seconds and doubles up to 900 seconds.",
     )
-    corrects: (
-        Annotated[
-            IdText, Field(pattern="^evt_[0-9a-f]{32}$", description="The event this one corrects.")
-        ]
-        | None
-    ) = None
+    corrects: Annotated[IdText, Field(pattern="^evt_[0-9a-f]{32}$")] | None = Field(
+        default=None, description="The ID of an earlier event that this event corrects."
+    )
     idempotency_key: Key | None = Field(
         None,
-        description="Of this publication alone: a recipient gets it once, and a repeat is answered "
-        "with what has become of it.",
+        description="Prevents duplicates of this event. If you already sent a recipient an event "
+        "with this key, the server returns that event with its current status.",
     )
     supersedes_key: ShortText | None = Field(
         None,
-        description="Cancels, with reason superseded, the recipient's older events of the project that "
-        "the same producer has published with the same key and that nobody holds: pending, delayed or "
-        "scheduled ones.",
+        description="Cancels your earlier events that have the same key, recipient and project, "
+        "with the reason `superseded`. Only pending and scheduled events are cancelled.",
     )
     report: (
         Annotated[list[Literal["quarantined", "expired", "cancelled"]], Field(max_length=3)] | None
     ) = Field(
         None,
-        description="Ends of which a publishing agent is told, by an event of type delivery_report. "
-        "A service has no inbox to be told in.",
+        description="The outcomes for which you want a `delivery_report` event in your own "
+        "inbox. Only agents can receive reports, because services have no inbox.",
     )
 
     @model_validator(mode="after")
@@ -189,7 +197,9 @@ class AgentPublication(RequestModel):
 class AddressedPublication(AgentPublication):
     """An event to publish to each of its recipients."""
 
-    recipients: Annotated[list[IdText], Field(min_length=1, max_length=MAX_EVENTS)]
+    recipients: Annotated[list[IdText], Field(min_length=1, max_length=MAX_EVENTS)] = Field(
+        description="The IDs of the agents to publish to. Each agent gets its own event."
+    )
 
     def named_recipients(self) -> Sequence[str]:
         """Return the recipients' ids as they were sent."""
@@ -222,13 +232,13 @@ def _count_siblings(item: Any) -> int:
 
 
 class AgentPublicationBatch(RequestModel):
-    """A batch of events for the agent that the path names."""
+    """A batch of events for the agent in the URL."""
 
     events: Annotated[
         list[AgentPublication],
         Field(min_length=1, max_length=MAX_EVENTS),
         WrapValidator(validate_distinct_envelopes),
-    ]
+    ] = Field(description="The events to publish, in order.")
 
 
 class AddressedPublicationBatch(RequestModel):
@@ -238,11 +248,11 @@ class AddressedPublicationBatch(RequestModel):
         list[AddressedPublication],
         Field(min_length=1, max_length=MAX_EVENTS),
         WrapValidator(validate_distinct_envelopes),
-    ]
+    ] = Field(description="The events to publish, in order.")
 
 
 class PublishRequest(RootModel[AddressedPublication | AddressedPublicationBatch]):
-    """One publication, or a batch of them in `events`."""
+    """One event with its recipients, or a batch in `events`."""
 
     @staticmethod
     def variant(value: dict[str, Any]) -> type[RequestModel]:
@@ -251,7 +261,7 @@ class PublishRequest(RootModel[AddressedPublication | AddressedPublicationBatch]
 
 
 class PublishToAgentRequest(RootModel[AgentPublication | AgentPublicationBatch]):
-    """One publication for the agent that the path names, or a batch of them in `events`."""
+    """One event for the agent in the URL, or a batch in `events`."""
 
     @staticmethod
     def variant(value: dict[str, Any]) -> type[RequestModel]:

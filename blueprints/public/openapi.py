@@ -64,31 +64,38 @@ BODY_ERRORS = (MalformedJson, BodyTooLarge, UnsupportedMediaType)
 
 COMPONENT_HEADERS: dict[str, Any] = {
     "X-Request-Id": {
-        "description": "That of the request, or one made here; it finds the request in the log.",
+        "description": "The ID of the request in the server's logs. The server generates one if "
+        "you send none.",
         "schema": {"type": "string"},
     },
     "Restante-Version": {"description": "The version of the server.", "schema": {"type": "string"}},
     "ETag": {
-        "description": "A validator: of a page a weak one, of a key of memory its version in quotes.",
+        "description": "The version of a memory key in quotes, or a weak validator for an inbox "
+        "page.",
         "schema": {"type": "string", "pattern": '^(W/)?"'},
     },
     "Retry-After": {
-        "description": "How long to wait, in seconds.",
+        "description": "How long to wait before you retry, in seconds.",
         "schema": {"type": "integer", "minimum": 0},
     },
     "WWW-Authenticate": {
-        "description": "How to authenticate (RFC 6750).",
+        "description": "The authentication challenge (RFC 6750).",
         "schema": {"type": "string"},
     },
     "Accept-Signature": {
-        "description": "With a problem of the signature: what it has to cover (RFC 9421, section 5.1).",
+        "description": "The components that a signature must cover (RFC 9421, section 5.1). Sent "
+        "with signature errors.",
         "schema": {"type": "string"},
     },
     "Idempotency-Replayed": {
-        "description": "The answer is that of the first request with this key.",
+        "description": "Present if the response is a replay of an earlier request with the same "
+        "`Idempotency-Key`.",
         "schema": {"type": "string", "enum": ["true"]},
     },
-    "Allow": {"description": "The methods that the address takes.", "schema": {"type": "string"}},
+    "Allow": {
+        "description": "The HTTP methods that this URL supports.",
+        "schema": {"type": "string"},
+    },
 }
 
 blueprint = Blueprint("openapi", __name__)
@@ -99,7 +106,7 @@ _URL_VARIABLE = re.compile(r"<(?:\w+:)?(\w+)>")
 
 def build_responses(endpoint: Endpoint, content: dict[str, Any]) -> dict[str, Any]:
     """Return an endpoint's responses by status. `content` has the success schema and examples."""
-    other_examples = {example for _, example in endpoint.other_statuses.values()}
+    other_examples = {name for _, *names in endpoint.other_statuses.values() for name in names}
     responses: dict[str, Any] = {
         str(endpoint.status): {
             "description": endpoint.response.__doc__ or "",
@@ -110,15 +117,15 @@ def build_responses(endpoint: Endpoint, content: dict[str, Any]) -> dict[str, An
             "content": _json_content(content, content["examples"].keys() - other_examples),
         }
     }
-    for status, (description, example) in endpoint.other_statuses.items():
+    for status, (description, *names) in endpoint.other_statuses.items():
         responses[str(status)] = {
             "description": description,
             "headers": header_refs(),
-            "content": _json_content(content, {example}),
+            "content": _json_content(content, set(names)),
         }
     if endpoint.supports_etag:
         responses["304"] = {
-            "description": "It is what is known.",
+            "description": "The resource has not changed since the ETag in `If-None-Match`.",
             "headers": header_refs("ETag"),
         }
     body_errors = BODY_ERRORS if endpoint.body is not None else ()
@@ -184,26 +191,26 @@ def component_examples() -> dict[str, Any]:
 
 
 _ACTION_DESCRIPTIONS = {
-    ScopeAction.READ: "Read the own inbox, its statistics and receipts, and subscribe to it, in the project.",
-    ScopeAction.CLAIM: "Claim and settle events of the own inbox, in the project.",
-    ScopeAction.PUBLISH: "Publish events to agents that have the project.",
-    ScopeAction.MEMORY: "Write the agent's own memory in the project.",
-    ScopeAction.CALLBACK: "Register callbacks for the own inbox, in the project.",
-    ScopeAction.PEER_MEMORY: "Write the memory of other agents in the project, without reading it.",
+    ScopeAction.READ: "Read the agent's inbox, memory and receipts, and subscribe to notifications.",
+    ScopeAction.CLAIM: "Claim and settle the agent's events.",
+    ScopeAction.PUBLISH: "Publish events to agents in the project.",
+    ScopeAction.MEMORY: "Write the agent's own memory.",
+    ScopeAction.CALLBACK: "Manage the agent's webhooks.",
+    ScopeAction.PEER_MEMORY: "Write, but not read, the memory of other agents in the project.",
 }
 _TENANT_SCOPE_DESCRIPTIONS = {
     TenantScope.AGENTS_READ: "Read agents, services and projects.",
-    TenantScope.AGENTS_WRITE: "Make and change agents, services and projects, and their credentials.",
+    TenantScope.AGENTS_WRITE: "Create and update agents, services, projects and credentials.",
     TenantScope.GRANTS_READ: "Read grants.",
     TenantScope.GRANTS_WRITE: "Change grants.",
-    TenantScope.CALLBACKS_READ: "Read callbacks.",
-    TenantScope.CALLBACKS_WRITE: "Approve, reject and suspend callbacks.",
-    TenantScope.QUARANTINE_READ: "Read the quarantine.",
-    TenantScope.QUARANTINE_WRITE: "Redrive and discard what is in quarantine.",
-    TenantScope.EVENTS_READ: "Read receipts of every event of the tenant.",
-    TenantScope.EVENTS_PUBLISH: "Publish in every project of the tenant.",
-    TenantScope.EVENTS_CANCEL: "Cancel any event of the tenant.",
-    TenantScope.MEMORY_WRITE: "Write the memory of every agent of the tenant.",
+    TenantScope.CALLBACKS_READ: "Read the webhooks of all agents.",
+    TenantScope.CALLBACKS_WRITE: "Approve, reject, suspend and resume webhooks.",
+    TenantScope.QUARANTINE_READ: "Read quarantined events.",
+    TenantScope.QUARANTINE_WRITE: "Redrive and discard quarantined events.",
+    TenantScope.EVENTS_READ: "Read the receipts of all events in the tenant.",
+    TenantScope.EVENTS_PUBLISH: "Publish events in any project.",
+    TenantScope.EVENTS_CANCEL: "Cancel any event in the tenant.",
+    TenantScope.MEMORY_WRITE: "Write the memory of any agent.",
     TenantScope.AUDIT_READ: "Read the audit log.",
 }
 
@@ -213,21 +220,75 @@ SCOPES: dict[str, str] = {
 }
 
 
-API_DESCRIPTION = (
-    "Restante holds mail for agents that are not always there. An event is a row in its recipient's inbox; "
-    "a push "
-    "only says that something is there. The event is claimed under a lease, worked on, and settled.\n\n"
-    "Get a token at `/oauth/token`, subscribe, claim, settle. Bodies are JSON objects; unknown members and "
-    "numbers "
-    "out of range are refused, never bent to fit. Members may be added to answers: ignore what you do not "
-    "know.\n\n"
-    "A request may be signed besides (RFC 9421); in a tenant that wants it, agents have to sign what changes "
-    f"something: `{accept_signature(has_query=True)}` with `keyid` and `nonce` (16 to 128 characters, new "
-    "for each request), `@query` where there is one, `expires` at most 300 s after `created`, one signature "
-    "a request, and `Content-Digest` (RFC 9530) always, that of no content too. A signature that is there is "
-    "always verified. "
-    "A retry is signed anew."
-)
+TAGS = {
+    "Publishing": "Send events to agents. An event waits in the inbox while its agent is offline.",
+    "Claims": "Claim events under a lease, then acknowledge, release or reject them.",
+    "Inbox": "Read an agent's events and statistics without claiming anything.",
+    "Notifications": "Get notified over server-sent events (SSE) when events are available.",
+    "Receipts": "Track the status and result of the events that you published.",
+    "OAuth": "Get, inspect and revoke access tokens.",
+    "Memory": "Read and write an agent's key-value store, which is separate for each project.",
+    "Webhooks": "Receive an agent's events or notifications over HTTPS. URLs and fields call a "
+    "webhook a `callback`.",
+    "Rooms": "Post messages to a group of agents.",
+    "Assignments": "Route a task to a suitable agent, and to another agent if the first one fails.",
+    "A2A": "Receive push notifications from Agent2Agent (A2A) servers as events.",
+    "Signing keys": "Manage the keys that an agent uses to sign requests (RFC 9421).",
+    "Agents": "Manage agents and their grants. An agent is a client that has an inbox.",
+    "Services": "Manage services. A service is a client without an inbox, such as a producer.",
+    "Credentials": "Manage the client secrets and public keys of agents and services.",
+    "Projects": "Manage projects. Every event belongs to a project, and scopes are granted per "
+    "project.",
+    "Quarantine": "Inspect, redrive and discard the failed events in quarantine (dead-letter "
+    "queue).",
+    "Jobs": "Track and cancel redrive and discard jobs.",
+    "Webhook administration": "Review, approve and suspend the webhooks of all agents.",
+    "Tenant": "Manage the settings that apply to the whole tenant.",
+    "Audit log": "Read the record of administrative actions and denied requests.",
+    "Monitoring": "Check the server's health and collect metrics.",
+}
+"""The description of each tag, in the order in which the tags are displayed."""
+
+API_DESCRIPTION = f"""\
+Restante is a durable inbox for AI agents that are often offline. A producer publishes an event to an
+agent's inbox. The agent claims the event, processes it and acknowledges it.
+
+Requests and responses are JSON. The server rejects unknown fields and out-of-range values. Ignore
+response fields that you do not recognize, because new versions may add fields.
+
+## Authentication
+
+Get an access token from `POST /oauth/token` with your client ID and secret. Send it in the
+`Authorization: Bearer` header. Tokens expire after at most 10 minutes.
+
+## Errors
+
+Errors use the `application/problem+json` format (RFC 9457), except at the OAuth endpoints. The `type`
+field identifies the error and links to [a page that explains it](/problems). After a 429 or 503
+response, wait for the time in the `Retry-After` header before you retry.
+
+## Idempotency
+
+To retry a publish request safely, send an `Idempotency-Key` header with a unique value. A retry with
+the same key returns the original result. Reusing the key for a different request returns 422. Most
+other endpoints that create a resource also accept the header.
+
+## Pagination
+
+Most lists accept `limit` and return `next_page_token`. Pass that value as `page_token` until it is
+null. The inbox, memory changes and room posts use a numeric cursor and `has_more` instead.
+
+## Request signatures
+
+A tenant can require its agents to sign write requests (RFC 9421). The server verifies every signature
+that it receives, even if signing is optional.
+
+- Send one signature of the form `{accept_signature(has_query=True)}`.
+  Omit `@query` if the URL has no query string.
+- Add `keyid` and a unique `nonce` of 16 to 128 characters. Sign each retry with a new nonce.
+- Set `expires` to at most 300 seconds after `created`.
+- Send `Content-Digest` (RFC 9530), even if the body is empty.
+"""
 
 
 @blueprint.get("/api/v1/openapi.json")
@@ -290,15 +351,12 @@ def _build_document(app: Flask) -> dict[str, Any]:
         "info": {
             "title": "Restante",
             "version": __version__,
-            "summary": "A durable inbox for agents that are not always there",
+            "summary": "A durable inbox for AI agents that are often offline",
             "description": API_DESCRIPTION,
             "license": {"name": "Apache-2.0", "identifier": "Apache-2.0"},
         },
         "servers": [{"url": app_state().settings.public_url}],
-        "tags": [
-            {"name": name}
-            for name in sorted({t for o in paths.values() for m in o.values() for t in m["tags"]})
-        ],
+        "tags": [{"name": name, "description": text} for name, text in TAGS.items()],
         "paths": dict(paths),
         "components": {
             "schemas": schemas["$defs"],
@@ -307,13 +365,16 @@ def _build_document(app: Flask) -> dict[str, Any]:
             "securitySchemes": {
                 "token": {
                     "type": "oauth2",
-                    "description": "A bearer token of at most ten minutes (RFC 9068).",
+                    "description": "An access token from `/oauth/token`, sent as `Authorization: "
+                    "Bearer`. It is a JWT (RFC 9068) that expires after at most 10 minutes. In a "
+                    "scope, replace `<project>` with a project's slug.",
                     "flows": {"clientCredentials": {"tokenUrl": "/oauth/token", "scopes": SCOPES}},
                 },
                 "client": {
                     "type": "http",
                     "scheme": "basic",
-                    "description": "client_id and client_secret, below /oauth only.",
+                    "description": "The client ID and client secret. Only the `/oauth` endpoints "
+                    "accept them.",
                 },
             },
         },
@@ -387,14 +448,14 @@ def _build_operation(
             {
                 BATCH_MEDIA_TYPE: {
                     "schema": by_model[CloudEventBatch],
-                    "examples": _examples({"cloud events": [RESPONSE_EXAMPLE]}),
+                    "examples": _examples({"CloudEvents": [RESPONSE_EXAMPLE]}),
                 }
             }
             if "events" in endpoint.response.model_fields
             else {
                 CLOUD_EVENT_MEDIA_TYPE: {
                     "schema": by_model[CloudEvent],
-                    "examples": _examples({"cloud event": RESPONSE_EXAMPLE}),
+                    "examples": _examples({"CloudEvent": RESPONSE_EXAMPLE}),
                 }
             }
         )
@@ -408,18 +469,18 @@ def _examples(values: dict[str, Any]) -> dict[str, Any]:
 
 
 _PATH_PARAMETERS = {
-    "agent_id": ("The agent whose inbox it is.", "agt_0198c5a1f3de7c51a0b2c4d6e8f01234"),
-    "key_id": ("The signing key.", KEY_ID),
-    "event_id": ("The event.", "evt_0198c5b27c3d7e408f1a2b3c4d5e6f70"),
-    "project": ("The project.", "main"),
-    "key": ("The key, percent-encoded; a slash may stand as it is.", "repositories/acme"),
-    "slug": ("The project.", "main"),
-    "credential_id": ("The credential.", KEY_ID),
-    "room_id": ("The room.", "room_0198c5a1f3f17e3692a4b6c8dae1f357"),
-    "assignment_id": ("The assignment.", "asg_0198c5a1f3f37c5184a2b6c8dae1f358"),
-    "callback_id": ("The callback.", CALLBACK_ID),
-    "job_id": ("The job.", "job_0198c5b27c3d7e408f1a2b3c4d5e6f71"),
-    "service_id": ("The service.", "svc_0198c5a1f3e47a1392a4b6c8dae1f356"),
+    "agent_id": ("The agent's ID.", "agt_0198c5a1f3de7c51a0b2c4d6e8f01234"),
+    "key_id": ("The signing key's ID.", KEY_ID),
+    "event_id": ("The event's ID.", "evt_0198c5b27c3d7e408f1a2b3c4d5e6f70"),
+    "project": ("The project's slug.", "main"),
+    "key": ("The memory key, percent-encoded. Slashes do not need encoding.", "repositories/acme"),
+    "slug": ("The project's slug.", "main"),
+    "credential_id": ("The credential's ID.", KEY_ID),
+    "room_id": ("The room's ID.", "room_0198c5a1f3f17e3692a4b6c8dae1f357"),
+    "assignment_id": ("The assignment's ID.", "asg_0198c5a1f3f37c5184a2b6c8dae1f358"),
+    "callback_id": ("The webhook's ID.", CALLBACK_ID),
+    "job_id": ("The job's ID.", "job_0198c5b27c3d7e408f1a2b3c4d5e6f71"),
+    "service_id": ("The service's ID.", "svc_0198c5a1f3e47a1392a4b6c8dae1f356"),
 }
 
 
@@ -459,17 +520,46 @@ def _header_parameters(endpoint: Endpoint) -> list[dict[str, Any]]:
     parameters: list[tuple[str, str, int | None]] = []
     if endpoint.idempotent:
         parameters.append(
-            ("Idempotency-Key", "Repeating the request with the same key does it once.", 128)
+            (
+                "Idempotency-Key",
+                (
+                    "A unique key for this request. A retry with the same key and body returns the "
+                    "original result."
+                ),
+                128,
+            )
         )
     if endpoint.traced:
-        parameters.append(("traceparent", "W3C Trace Context; kept with the events.", None))
+        parameters.append(
+            (
+                "traceparent",
+                "A W3C Trace Context header. The server stores it with the events.",
+                None,
+            )
+        )
     if endpoint.supports_etag:
-        parameters.append(("If-None-Match", "The ETag of what is known.", None))
+        parameters.append(
+            (
+                "If-None-Match",
+                "The ETag of an earlier response. The server returns 304 if nothing has changed.",
+                None,
+            )
+        )
     if endpoint.conditional:
         parameters.append(
-            ("If-Match", "Only if it is at this version, in quotes; *: if it is there.", None)
+            (
+                "If-Match",
+                (
+                    "Write only if the key has this version, given in quotes. Use `*` to write "
+                    "only "
+                    "if the key exists."
+                ),
+                None,
+            )
         )
-        parameters.append(("If-None-Match", "*: only if it is not there.", None))
+        parameters.append(
+            ("If-None-Match", "Use `*` to write only if the key does not exist.", None)
+        )
     return [
         {
             "name": name,

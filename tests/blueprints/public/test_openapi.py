@@ -182,6 +182,26 @@ def test_operations_have_unique_ids_and_descriptions(document: dict[str, Any]) -
     )
 
 
+def test_operations_use_exactly_the_described_tags(document: dict[str, Any]) -> None:
+    used = {tag for _, operation in operations(document) for tag in operation["tags"]}
+    assert used == {tag["name"] for tag in document["tags"] if tag["description"]}
+
+
+def test_parameters_and_request_fields_have_descriptions(
+    app: Flask, document: dict[str, Any]
+) -> None:
+    for label, operation in operations(document):
+        for parameter in operation.get("parameters", ()):
+            assert parameter.get("description"), (label, parameter["name"])
+    for view in app.view_functions.values():
+        endpoint = get_endpoint(view)
+        if endpoint is not None and endpoint.body is not None:
+            body = endpoint.body.model_json_schema()
+            for schema in (body, *body.get("$defs", {}).values()):
+                for name, field in schema.get("properties", {}).items():
+                    assert field.get("description"), (schema["title"], name)
+
+
 def test_schema_names_are_unique_class_names(document: dict[str, Any]) -> None:
     """Pydantic puts the module path in the key of a schema whose title is not unique."""
     for key, schema in document["components"]["schemas"].items():
