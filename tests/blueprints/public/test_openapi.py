@@ -281,7 +281,7 @@ def test_front_page_has_description_and_links(app: Flask) -> None:
     assert not page.tags & {"script", "img", "iframe", "object", "style"}
     assert {"/api/docs", "/problems", "/api/v1/openapi.json"} <= set(page.leads)
     text = app.test_client().get("/").text
-    assert "durable inbox for agents" in text
+    assert "durable inbox for AI agents" in text
     assert "restante-agent listen" in text
 
 
